@@ -530,6 +530,7 @@ pub const fn position_in(lsn: u64, at: usize) -> u64 {
 }
 
 /// Returns false if `bytes` cannot be a frame header. It examines two fields only; the scan for later frames relies on it.
+#[inline]
 pub fn may_be_frame(bytes: &[u8]) -> bool {
     match (get_u32(bytes, 8), get_u32(bytes, 12)) {
         // Kind in the third byte, flags in the fourth.

@@ -264,9 +264,8 @@ pub(crate) fn scan_behind<E: Env>(
         let bytes = &window.bytes[range];
         let mut at = 0;
         while at + FRAME_BYTES <= bytes.len() {
-            let place = frame_place(env, segment, lsn);
             if format::may_be_frame(&bytes[at..])
-                && let Ok(header) = FrameHeader::decode(&bytes[at..], &place)
+                && let Ok(header) = FrameHeader::decode(&bytes[at..], &frame_place(env, segment, lsn))
             {
                 if let Some(durable) = header.durable(lsn).filter(|durable| *durable > behind.durable) {
                     behind = Behind { durable, witness: lsn, ..behind };
@@ -301,8 +300,9 @@ pub(super) fn next_frame<E: Env>(
         let bytes = &window.bytes[range];
         let mut at = 0;
         while at + FRAME_BYTES <= bytes.len() {
-            let place = frame_place(env, segment, lsn);
-            if format::may_be_frame(&bytes[at..]) && FrameHeader::decode(&bytes[at..], &place).is_ok() {
+            if format::may_be_frame(&bytes[at..])
+                && FrameHeader::decode(&bytes[at..], &frame_place(env, segment, lsn)).is_ok()
+            {
                 return Ok(Some(lsn));
             }
             at += format::ALIGN as usize;
