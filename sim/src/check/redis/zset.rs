@@ -98,23 +98,26 @@ fn reversed(zset: &Zset) -> Vec<(Vec<u8>, f64)> {
     sorted(zset).into_iter().rev().collect()
 }
 
-fn pop(zset: &mut Zset, highest: bool) -> Option<(Vec<u8>, f64)> {
-    let all = if highest { reversed(zset) } else { sorted(zset) };
-    all.into_iter().next().inspect(|(member, _)| {
+/// Removes and returns up to `count` members from one end.
+fn pop(zset: &mut Zset, highest: bool, count: usize) -> Vec<(Vec<u8>, f64)> {
+    let mut popped = if highest { reversed(zset) } else { sorted(zset) };
+    popped.truncate(count);
+    for (member, _) in &popped {
         zset.remove(member);
-    })
+    }
+    popped
 }
 
 /// `ZPOPMIN key count`, or from the other end.
 fn pops(zset: &mut Zset, highest: bool, call: Call<'_>) -> Outcome {
-    let popped = (0..call.number(2)?).map_while(|_| pop(zset, highest));
+    let popped = pop(zset, highest, usize::try_from(call.number(2)?).unwrap_or(0)).into_iter();
     Ok(Reply::Array(popped.flat_map(|(member, score)| [Reply::Bulk(member), told(score)]).collect()))
 }
 
 /// `BZPOPMIN (key)+ timeout`, or from the other end: nothing if all sets are empty.
 fn first(db: &mut Db, highest: bool, call: Call<'_>) -> Outcome {
     for key in &call.args[1..call.args.len() - 1] {
-        if let Some((member, score)) = db.collection(key, |zset: &mut Zset| Ok(pop(zset, highest)))? {
+        if let Some((member, score)) = db.collection(key, |zset: &mut Zset| Ok(pop(zset, highest, 1).pop()))? {
             return Ok(Reply::Array(vec![Reply::Bulk(key.clone()), Reply::Bulk(member), told(score)]));
         }
     }

@@ -185,8 +185,8 @@ pub fn encode(key: KeyId, stamp: Stamp) -> Vec<u8> {
 
 /// Returns whether `bytes` begin like an encoded value, for any key.
 pub fn begins_value(bytes: &[u8]) -> bool {
-    // The upper half of the key rejects most positions.
-    if !matches!(bytes, [_, _, _, _, _, _, 0, 0, ..]) {
+    // The upper half of the key rejects most positions in random bytes, and the length rejects those in zeros.
+    if !matches!(bytes, [_, _, _, _, _, _, 0, 0, ..]) || matches!(bytes, [_, _, _, _, _, _, _, _, 0, 0, 0, ..]) {
         return false;
     }
     let mut head = Decoder::new(bytes);
