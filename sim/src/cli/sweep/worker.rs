@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// The exit code of a worker after a run that took too long.
 const TOO_LONG: i32 = 86;
+/// The unit in which a worker counts the time of a run.
+const TICK: Duration = Duration::from_secs(1);
 /// The maximum length of a dead worker's output that is searched.
 const LAST_WORDS_MAX: u64 = 64 << 10;
 
@@ -88,18 +90,18 @@ pub(super) fn serve() -> Result<(), String> {
 }
 
 /// Ends the process when a run exceeds its time limit.
+///
+/// The time is counted in ticks, so that a process that is suspended (Ctrl-Z, `SIGSTOP`) loses one tick only.
 fn watch(patience: &mpsc::Receiver<Option<Duration>>) {
-    let mut limit = None;
+    let mut left = None;
     loop {
-        let told = limit.map_or_else(
-            || patience.recv().map_err(|_| RecvTimeoutError::Disconnected),
-            |limit| patience.recv_timeout(limit),
-        );
-        match told {
-            Ok(next) => limit = next,
-            Err(RecvTimeoutError::Timeout) => std::process::exit(TOO_LONG),
+        left = match patience.recv_timeout(TICK) {
+            Ok(limit) => limit,
+            Err(RecvTimeoutError::Timeout) => {
+                left.map(|left| left.checked_sub(TICK).unwrap_or_else(|| std::process::exit(TOO_LONG)))
+            }
             Err(RecvTimeoutError::Disconnected) => return,
-        }
+        };
     }
 }
 
