@@ -1,10 +1,12 @@
 //! The data that cluster nodes write and send: log records, writes of entries, messages. Decoded data encodes to the same again.
 
-use aidb::cluster::format::{Applied, begin_entry, put_write, writes};
+use aidb::cluster::format::{Applied, Write, begin_entry, put_write, writes};
+use aidb::cluster::roster::{self, Seen, plan};
 use aidb::raft::format::{Record, decode, put_entries, put_state};
 use aidb::raft::wire::format::{
     Hello, PassedClient, Status, decode_frame_head, decode_messages, is_intact, put_message,
 };
+use aidb::raft::wire::request::format::{KeysReply, Outcome};
 use aidb::raft::{Entry, EntryId};
 
 /// Decodes `input` as a frame of the log.
@@ -27,7 +29,7 @@ pub fn log(input: &[u8]) {
     assert_eq!(again, input);
 }
 
-/// Decodes `input` as the data of an entry, and as a node's applied state.
+/// Decodes `input` as the data of an entry, as a node's applied state, and as the writes of a roster.
 pub fn entry(input: &[u8]) {
     if let Some(writes) = writes(input).collect::<Option<Vec<_>>>()
         && !input.is_empty()
@@ -38,6 +40,13 @@ pub fn entry(input: &[u8]) {
     }
     if let Some(applied) = Applied::decode(input) {
         assert_eq!(applied.encode(), input);
+    }
+    let puts = writes(input)
+        .filter_map(|write| if let Some(Write::Put(key, value)) = write { Some((key, value)) } else { None });
+    if let Some(roster) = roster::format::decode(puts) {
+        plan(&roster, &Seen::default());
+        let again = roster::format::encode(&roster);
+        assert_eq!(roster::format::decode(again.iter().map(|(key, value)| (&key[..], &value[..]))), Some(roster));
     }
 }
 
@@ -54,6 +63,12 @@ pub fn message(input: &[u8]) {
     }
     if let Some(client) = PassedClient::decode(input) {
         assert_eq!(PassedClient::decode(&client.encode()), Some(client));
+    }
+    if let Some(outcome) = Outcome::decode(input) {
+        assert_eq!(Outcome::decode(&outcome.encode()), Some(outcome));
+    }
+    if let Some(reply) = KeysReply::decode(input) {
+        assert_eq!(KeysReply::decode(&reply.encode()), Some(reply));
     }
     if let Some(hello) = Hello::decode(input) {
         assert_eq!(Hello::decode(&hello.encode()), Some(hello));

@@ -4,9 +4,8 @@
 //! The engine has no log of its own, so after a crash it holds a prefix of the group's log. The remaining entries are applied again.
 
 use super::format::{self, Applied, Write};
-use super::frozen::Frozen;
 use super::lives::buffered;
-use super::replica::{Pending, ReplicaStore};
+use super::replica::ReplicaStore;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::env::Env;
@@ -135,8 +134,7 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
             let is_divided = !self.engine.env().planted("cluster_moment_in_batch");
             let (before, behind) = entries.split_at(if is_divided { at + 1 } else { entries.len() });
             self.apply_batch(before, members)?;
-            let freeze = || Frozen { data: self.engine.snapshot(), life: self.life(), pending: Pending::default() };
-            self.moments.reached(self.group, id, self.is_leading(), freeze);
+            self.moments.reached(self.group, id, self.is_leading(), || self.applied_data());
             entries = behind;
         }
         self.apply_batch(entries, members)

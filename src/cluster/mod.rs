@@ -21,9 +21,7 @@
 //! The slots are divided among groups. Each group has its own databases, log and leader, so every node leads some of them. See
 //! [`raft`](crate::raft) for the log.
 //!
-//! Nodes join and leave while the others serve; [`raft`](crate::raft) tells how.
-//!
-//! **Limits.** Every node has a replica of each group.
+//! Nodes join and leave while the others serve; [`raft`](crate::raft) tells how. The [`roster`] says which nodes have each group.
 
 mod apply;
 pub mod format;
@@ -42,10 +40,11 @@ mod walk;
 pub use founding::Founding;
 pub use node::Node;
 pub use replica::ReplicaStore;
-pub use stopped::{Stopped, find_node};
+pub use stopped::{Latest, Stopped, find_node};
 
 /// Bugs that a test can switch on in this floor, each with its effect.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
+    ("cluster_copy_dropped_early", "a node drops its copy of a group while it is still a voter there (D16)"),
     ("cluster_load_not_flushed", "a cluster begins before the data that was loaded for it is durable"),
     ("cluster_moment_in_batch", "the snapshot of a moment has entries behind it, which were applied with it"),
     ("cluster_moment_not_held", "replies behind a moment leave although other groups have none yet (D15)"),

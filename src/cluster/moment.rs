@@ -13,12 +13,13 @@
 //! within [`MARK_TIME`]. Replies are held for [`HOLD_TIME`], which is longer, or until they are released. Another leader of the group has
 //! applied the entry before it leads, and holds replies from then on.
 //!
+//! Several nodes may save at the same time, each with a moment of its own. A snapshot that nobody takes is dropped after [`KEEP_TIME`].
+//!
 //! **The entry** puts the moment's number at one key, which every released program applies as any other.
 //!
 //! **Tripped by** `cluster_moment_not_held` and `cluster_moment_in_batch`.
 
 use super::Node;
-use super::frozen::Frozen;
 use crate::command::store::Store;
 use crate::env::{Env, Mono, Mutex};
 use crate::raft::{Confirmation, OnConfirmed};
@@ -31,6 +32,8 @@ use std::time::Duration;
 pub const MARK_TIME: Duration = Duration::from_millis(150);
 /// The longest time for which replies are held. It begins later than [`MARK_TIME`] at each leader.
 pub const HOLD_TIME: Duration = Duration::from_millis(200);
+/// How long a node keeps the snapshots of a moment for the one that saves.
+pub const KEEP_TIME: Duration = Duration::from_secs(60);
 const _: () = assert!(HOLD_TIME.as_millis() > MARK_TIME.as_millis());
 
 /// The number of a moment, drawn by the node that saves.
@@ -41,58 +44,55 @@ pub(super) struct Moments<E: Env> {
     env: E,
     /// Whether any replies are held, to be asked without the lock.
     holds: AtomicBool,
-    state: Mutex<E, State<E>>,
+    state: Mutex<E, State>,
 }
 
 /// The snapshots of a moment, by group.
-type Snapshots<E> = BTreeMap<usize, Arc<Frozen<E>>>;
+type Snapshots = BTreeMap<usize, Arc<dyn Store>>;
 
-struct State<E: Env> {
-    /// The groups whose replies are held, each with the moment and the end of the time.
-    held: BTreeMap<usize, (MomentId, Mono)>,
+struct State {
+    /// The groups whose replies are held, each with a moment, and the end of the time.
+    held: BTreeMap<(usize, MomentId), Mono>,
     /// The last moment whose replies were released.
     released: Option<MomentId>,
-    /// The moment that this node saves, with the snapshots so far.
-    wanted: Option<(MomentId, Snapshots<E>)>,
+    /// The moments at which this node takes snapshots, each with the end of its time and the snapshots so far.
+    wanted: BTreeMap<MomentId, (Mono, Snapshots)>,
 }
 
 impl<E: Env> Moments<E> {
     pub(super) fn new(env: E) -> Moments<E> {
-        let state = State { held: BTreeMap::new(), released: None, wanted: None };
+        let state = State { held: BTreeMap::new(), released: None, wanted: BTreeMap::new() };
         Moments { env, holds: AtomicBool::new(false), state: Mutex::<E, _>::new(state) }
     }
 
     fn hold(&self, group: usize, id: MomentId) {
         let mut state = self.state.lock();
         if state.released != Some(id) {
-            state.held.insert(group, (id, self.env.now().after(HOLD_TIME)));
+            state.held.insert((group, id), self.env.now().after(HOLD_TIME));
             self.holds.store(true, Ordering::Release);
         }
     }
 
-    fn release(&self, of: impl Fn(usize, MomentId) -> bool) {
+    fn release(&self, of: impl Fn((usize, MomentId), Mono) -> bool) {
         let mut state = self.state.lock();
-        state.held.retain(|group, (id, _)| !of(*group, *id));
+        state.held.retain(|held, until| !of(*held, *until));
         self.holds.store(!state.held.is_empty(), Ordering::Release);
     }
 
-    /// Takes snapshots at the moment `id` from now on. Those of an earlier one are dropped.
+    /// Takes snapshots at the moment `id` from now on.
     pub(super) fn want(&self, id: MomentId) {
-        self.state.lock().wanted = Some((id, BTreeMap::new()));
+        self.state.lock().wanted.insert(id, (self.env.now().after(KEEP_TIME), BTreeMap::new()));
     }
 
-    /// Returns the snapshots of a moment, once there is one of each of the first `groups` groups.
-    pub(super) fn take(&self, id: MomentId, groups: usize) -> Option<Vec<Arc<dyn Store>>> {
-        let mut state = self.state.lock();
-        let has_all = |taken: &Snapshots<E>| (0..groups).all(|group| taken.contains_key(&group));
-        let taken = state.wanted.take_if(|(wanted, taken)| *wanted == id && has_all(taken));
-        taken.map(|(_, taken)| taken.into_values().take(groups).map(|frozen| frozen as Arc<dyn Store>).collect())
+    /// Removes the snapshot of a group, if there is one.
+    pub(super) fn take(&self, id: MomentId, group: usize) -> Option<Arc<dyn Store>> {
+        self.state.lock().wanted.get_mut(&id)?.1.remove(&group)
     }
 
     /// Records that this replica has applied the entry of a moment, and nothing behind it. `leads` tells whether it had marked it.
-    pub(super) fn reached(&self, group: usize, id: MomentId, leads: bool, freeze: impl FnOnce() -> Frozen<E>) {
-        if let Some((_, taken)) = self.state.lock().wanted.as_mut().filter(|(wanted, _)| *wanted == id) {
-            taken.insert(group, Arc::new(freeze()));
+    pub(super) fn reached(&self, group: usize, id: MomentId, leads: bool, freeze: impl FnOnce() -> Arc<dyn Store>) {
+        if let Some((_, taken)) = self.state.lock().wanted.get_mut(&id) {
+            taken.insert(group, freeze());
         }
         if !leads {
             self.hold(group, id);
@@ -124,19 +124,25 @@ impl<E: Env> Node<E> {
         &self.store(0).moments
     }
 
-    /// Makes this node take a snapshot of each group at the moment `id`. Snapshots of an earlier moment are dropped.
+    /// Makes this node take a snapshot of each of its groups at the moment `id`.
     pub fn want_moment(&self, id: MomentId) {
         self.moments().want(id);
     }
 
-    /// Returns the snapshots of the first `groups` groups, once this node has applied the moment in each. The caller then has them alone.
-    pub fn take_moment(&self, id: MomentId, groups: usize) -> Option<Vec<Arc<dyn Store>>> {
-        self.moments().take(id, groups)
+    /// Returns the snapshot of a group, once this node has applied the moment there. The caller then has it alone.
+    pub fn take_moment(&self, id: MomentId, group: usize) -> Option<Arc<dyn Store>> {
+        self.moments().take(id, group)
     }
 
     /// Drops the snapshots of a moment that nobody will take.
     pub fn forget_moment(&self, id: MomentId) {
-        self.moments().state.lock().wanted.take_if(|(wanted, _)| *wanted == id);
+        self.moments().state.lock().wanted.remove(&id);
+    }
+
+    /// Drops the snapshots that nobody has taken in time. Call it now and then.
+    pub fn forget_old_moments(&self) {
+        let now = self.moments().env.now();
+        self.moments().state.lock().wanted.retain(|_, (until, _)| now < *until);
     }
 
     /// Marks a moment in each group that this node leads, and holds back their replies. `done` gets the groups in which it has committed. It
@@ -149,7 +155,7 @@ impl<E: Env> Node<E> {
             // A write behind the entry finds its replies held, since this comes first.
             self.moments().hold(group, id);
             if !self.store(group).stage_moment(lead, &id) {
-                self.moments().release(|held, _| held == group);
+                self.moments().release(|held, _| held == (group, id));
                 marking.lock().end_one(None);
                 continue;
             }
@@ -164,7 +170,7 @@ impl<E: Env> Node<E> {
     /// Lets replies behind a moment leave, since all groups have theirs or the moment was given up.
     pub fn release_replies(&self, id: MomentId) {
         self.moments().state.lock().released = Some(id);
-        self.moments().release(|_, held| held == id);
+        self.moments().release(|(_, held), _| held == id);
     }
 
     /// Returns until when the replies of a group are held back; `None` if they may leave.
@@ -173,11 +179,8 @@ impl<E: Env> Node<E> {
         if !moments.holds.load(Ordering::Acquire) || moments.env.planted("cluster_moment_not_held") {
             return None;
         }
-        let until = moments.state.lock().held.get(&group).map(|(_, until)| *until)?;
-        let is_over = until.since(moments.env.now()).is_zero();
-        if is_over {
-            moments.release(|held, _| held == group);
-        }
-        (!is_over).then_some(until)
+        let now = moments.env.now();
+        moments.release(|_, until| until <= now);
+        moments.state.lock().held.iter().filter(|((held, _), _)| *held == group).map(|(_, until)| *until).max()
     }
 }

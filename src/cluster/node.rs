@@ -1,4 +1,4 @@
-//! [`Node`]: one process of a cluster. It has a replica of each group, and serves the databases of the groups that it leads.
+//! [`Node`]: one process of a cluster. It has replicas of some or all groups, and serves the databases of the groups that it leads.
 //!
 //! ```text
 //! session  node.lead(group) -> run a batch on the group's databases, as on one node -> node.ask(group, lead, ..)
@@ -188,6 +188,11 @@ impl<E: Env> Node<E> {
         self.raft.replica(GroupId::at(group))
     }
 
+    /// Replaces this node's replica of a group by an empty one; see [`raft::Node::renew`].
+    pub fn renew(&self, group: usize, replica: ReplicaId) {
+        self.raft.renew(GroupId::at(group), replica);
+    }
+
     /// Sets the replicas that a group should have; see [`raft::Node::wish`].
     pub fn wish(&self, group: usize, wish: impl Into<Wish>) {
         self.raft.wish(GroupId::at(group), wish);
@@ -327,6 +332,13 @@ impl<E: Env> Node<E> {
     /// Transfers its leaderships to other nodes, for good. Blocks for half a second at most.
     pub fn leave(&self) {
         self.raft.transfer_leads(LEAVE_TIME);
+    }
+
+    /// Stops taking part at once, as in a crash.
+    #[cfg(all(test, feature = "server"))]
+    pub(crate) fn halt(&self) {
+        self.raft.close();
+        self.raft.watch().wait(&self.env, None, || self.has_ended());
     }
 
     /// Transfers its leaderships to other nodes, ends the threads and closes the data.

@@ -250,6 +250,11 @@ impl<E: Env> ReplicaStore<E> {
         Ok(())
     }
 
+    /// Takes a snapshot of the data as this node has applied it, whichever node leads.
+    pub fn applied_data(&self) -> Arc<dyn Store> {
+        Arc::new(Frozen { data: self.engine.snapshot(), life: self.life(), pending: Pending::default() })
+    }
+
     /// Refuses writes with this error, or accepts them again.
     pub(super) fn note_room(&self, room: Result<()>) {
         self.pending.write().full = room.err();

@@ -3,9 +3,13 @@
 //! The engine has the applied entries, and the log those that follow. All entries of the log count, since a single node does not know which
 //! of the last ones are committed, and no acknowledged write may be missing. So the data may include a write whose client never learned the
 //! outcome. Nothing is changed, and the node can be started again.
+//!
+//! A node may have only some groups. Several nodes together give the [`Latest`] copy of each: by Raft's election rule, that one has every
+//! committed entry that any of them has.
 
 use super::node::LOG_DIR;
 use super::replica::ReplicaStore;
+use super::roster::stored;
 use crate::base::{Error, Result};
 use crate::command::Databases;
 use crate::command::db::DatabaseSnapshot;
@@ -24,9 +28,21 @@ const NODE_DIR: &str = "cluster";
 /// The data of a stopped node, see the module.
 pub struct Stopped<E: Env> {
     engine: Engine<E>,
-    databases: Vec<Databases<E>>,
-    last: Vec<EntryId>,
+    /// The copy of each group with its last entry, if the node has one.
+    groups: Vec<Option<(Databases<E>, EntryId)>>,
+    /// How many of them have slots.
+    with_slots: usize,
+    /// The number of the cluster, if it has a roster.
+    cluster: Option<u64>,
     lacks_past: bool,
+}
+
+/// The latest copy of each group that some nodes have.
+pub struct Latest {
+    /// The snapshots of the groups that any node has, and of the libraries of functions.
+    pub moments: Vec<DatabaseSnapshot>,
+    /// The last entry of each group of slots; none if no node has it.
+    pub last: Vec<Option<EntryId>>,
 }
 
 /// Returns how many of a node's groups have slots. A cluster has one such group or 32, and maybe a group for its own state behind them.
@@ -47,49 +63,55 @@ impl<E: Env> Stopped<E> {
     /// Opens the data found by [`find_node`].
     ///
     /// # Errors
-    /// The node is running, its data is damaged, or the data is incomplete and only other nodes have the rest.
+    /// The node is running, or its data is damaged.
     pub fn open(env: &E, dir: &Path, options: Options) -> Result<Stopped<E>> {
         let keys = options.encryption.clone();
         let options = Options { wal: false, durability: Durability::Buffered, create_if_missing: false, ..options };
         let engine = Engine::open_in(env.clone(), dir, options)?;
         let log = StoppedLog::open_encrypted(env, &dir.join(LOG_DIR), keys)?;
-        let groups = log.groups().len();
-        let stores = ReplicaStore::all(&engine, groups, 0, 0)?;
-        let (mut databases, mut last) = (Vec::new(), Vec::new());
-        let with_slots = groups_with_slots(groups);
-        for (place, store) in stores.into_iter().enumerate().take(with_slots) {
-            let group = &log.groups()[place];
+        let with_slots = groups_with_slots(log.groups().len());
+        let (mut groups, mut cluster, mut lacks_past) = (Vec::new(), None, false);
+        let stores = ReplicaStore::all(&engine, log.groups().len(), 0, 0)?;
+        for (place, (store, group)) in stores.into_iter().zip(log.groups()).enumerate() {
             let applied = store.marked(group.life())?.index;
-            if applied < group.base().index && group.base() > log.first() {
-                let what = format_args!(
-                    "{}: the data of group {} ends with entry {applied}, and its log begins behind entry {}: other nodes have the rest",
-                    dir.display(),
-                    place + 1,
-                    group.base().index
-                );
-                return Err(Error::invalid_argument(what));
+            if group.is_empty() || applied < group.base().index && group.base() > log.first() {
+                groups.push(None);
+                continue;
             }
             store.show(group.life(), &group.behind(applied)?)?;
             let layout = store.get(LAYOUT_KEY)?.and_then(|layout| Layout::decode(&layout));
             let count = layout.map_or(1, |layout| layout.epochs.len());
-            databases.push(Databases::open_part(store, count, Arc::default(), slots_of(place, with_slots))?);
-            last.push(group.last());
+            if place == with_slots {
+                cluster = stored::read(&*store)?.map(|roster| roster.cluster);
+            }
+            lacks_past |= place < with_slots && group.is_new();
+            let slots = if place < with_slots { slots_of(place, with_slots) } else { 0..0 };
+            groups.push(Some((Databases::open_part(store, count, Arc::default(), slots)?, group.last())));
         }
-        let lacks_past = log.groups().iter().any(|group| group.is_new());
-        Ok(Stopped { engine, databases, last, lacks_past })
+        Ok(Stopped { engine, groups, with_slots, cluster, lacks_past })
     }
 
-    /// Takes a snapshot of each group's databases.
+    /// Takes a snapshot of the latest copy of each group that one of `nodes` has.
     ///
     /// # Errors
-    /// The data cannot be read.
-    pub fn moments(&self, now_ms: u64) -> Result<Vec<DatabaseSnapshot>> {
-        self.databases.iter().map(|databases| databases.freeze(now_ms)).collect()
-    }
-
-    /// Returns the last entry of each group.
-    pub fn last(&self) -> &[EntryId] {
-        &self.last
+    /// The nodes belong to different clusters, or the data cannot be read.
+    pub fn latest(nodes: &[Stopped<E>], now_ms: u64) -> Result<Latest> {
+        let differ = |one: &Stopped<E>, other: &Stopped<E>| {
+            one.with_slots != other.with_slots
+                || one.cluster.zip(other.cluster).is_some_and(|(one, other)| one != other)
+        };
+        if let Some((one, other)) = nodes.iter().find_map(|one| Some((one, nodes.iter().find(|of| differ(one, of))?))) {
+            let [one, other] = [one, other].map(|node| node.engine.path().display());
+            return Err(Error::invalid_argument(format_args!("{one} and {other} are nodes of different clusters")));
+        }
+        let latest = |place: usize| {
+            let copies = nodes.iter().filter_map(|node| node.groups.get(place)?.as_ref());
+            copies.max_by_key(|(_, last)| (last.term, last.index))
+        };
+        let with_slots = nodes.first().map_or(0, |node| node.with_slots);
+        let moments = (0..=with_slots).filter_map(latest).map(|(databases, _)| databases.freeze(now_ms));
+        let last = (0..with_slots).map(|place| latest(place).map(|(_, last)| *last)).collect();
+        Ok(Latest { moments: moments.collect::<Result<_>>()?, last })
     }
 
     /// Returns whether the node was new and had not received all data from the others yet.

@@ -347,7 +347,7 @@ fn divides_a_batch(bug: &'static str) -> bool {
     // After a full disk, the caller repeats entries.
     store.apply(&entries).unwrap();
     assert_eq!(store.applied(Life::FIRST).unwrap().index, 4);
-    let taken = store.moments.take(ID, 1).unwrap().remove(0);
+    let taken = store.moments.take(ID, 0).unwrap();
     taken.get(b"before").unwrap().is_some() && taken.get(b"behind").unwrap().is_none()
 }
 
@@ -403,13 +403,12 @@ fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: MomentId, bug: &'static str) -> O
     if !is_in_time || [vec![0], vec![1], vec![2]] != [&[first][..], &others].concat()[..] {
         return None;
     }
-    let taken = loop {
-        match nodes[2].take_moment(id, 3) {
-            Some(taken) => break taken,
+    let has = |group: usize| loop {
+        match nodes[2].take_moment(id, group) {
+            Some(taken) => break taken.get(format!("{id:?}").as_bytes()).unwrap().is_some(),
             None => StdEnv.sleep(Duration::from_millis(5)),
         }
     };
-    let has = |group: usize| taken[group].get(format!("{id:?}").as_bytes()).unwrap().is_some();
     Some(has(0) || !has(1))
 }
 

@@ -20,6 +20,8 @@
 //! | 8, 8, 8 | term, vote (0 for none), commit index |
 //! | 8, 8 | index and term of the base: entries up to there are gone, and all are if it lies behind the last or another term stands there |
 //!
+//! A STATE of term 0 is a *tombstone*. It begins an empty replica, and drops all earlier records of the group (D7).
+//!
 //! ENTRIES, which replace every entry from the first of them on:
 //!
 //! | size | field |
@@ -45,7 +47,7 @@
 //! 0100000000000000 00 02000000 6869`.
 
 use super::members::{MemberChange, is_change};
-use super::types::{Entry, EntryId, GroupId, HardState, Life};
+use super::types::{Entry, EntryId, GroupId, HardState, Life, ReplicaId};
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use ::bytes::Bytes;
 use std::ops::Range;
@@ -78,6 +80,18 @@ pub struct State {
     pub hard: HardState,
     /// The entry before the first one of the log.
     pub base: EntryId,
+}
+
+impl State {
+    /// Returns the state of an empty `replica` that takes the place of all earlier ones of its node.
+    pub fn tombstone(replica: ReplicaId, life: Life) -> State {
+        State { replica: replica.0, life, is_new: true, hard: HardState::default(), base: EntryId::default() }
+    }
+
+    /// Returns whether the earlier records of the group are dropped.
+    pub fn is_tombstone(&self) -> bool {
+        self.hard.term == 0
+    }
 }
 
 /// A record of the log.

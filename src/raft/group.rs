@@ -15,7 +15,7 @@
 //! elected, this one goes on leading. After each transfer the preferred leader must be reachable for twice as long, so a flapping node
 //! causes few elections.
 
-use super::core::{Committed, PendingReady, RaftCore};
+use super::core::{Committed, PendingReady, RaftCore, ReplicaConfig};
 use super::machine::{Confirmation, LeaderTerm, OnConfirmed, StateMachine};
 use super::members::{Members, Wish, is_change, without_change};
 use super::snapshot::Snapshots;
@@ -48,8 +48,8 @@ const COPIED_MAX: usize = 32;
 /// The state of a group that all threads see; 0 stands for none.
 pub(super) struct GroupShared<E: Env> {
     pub(super) id: GroupId,
-    /// This node's replica.
-    pub(super) replica: ReplicaId,
+    /// The number of this node's replica.
+    replica: AtomicU64,
     pub(super) env: E,
     pub(super) machine: Arc<dyn StateMachine>,
     pub(super) snapshots: Snapshots<E>,
@@ -70,7 +70,9 @@ pub(super) struct GroupShared<E: Env> {
     /// The last index in the log of each other member, as the leader knows it.
     pub(super) copied: [AtomicU64; COPIED_MAX],
     pub(super) members: Mutex<E, Members>,
-    /// The number of the last wish for the members, and of the one that this leader has fulfilled.
+    /// The last wish for the members.
+    pub(super) wish: Mutex<E, Option<Wish>>,
+    /// The number of the last wish for other members, and of the one that this leader has fulfilled.
     pub(super) wished: AtomicU64,
     pub(super) settled: AtomicU64,
 }
@@ -85,7 +87,7 @@ impl<E: Env> GroupShared<E> {
     ) -> GroupShared<E> {
         GroupShared {
             id: snapshots.group(),
-            replica: core.own(),
+            replica: AtomicU64::new(core.own().0),
             env: env.clone(),
             machine,
             snapshots,
@@ -101,9 +103,15 @@ impl<E: Env> GroupShared<E> {
             is_full: AtomicBool::new(false),
             copied: Default::default(),
             members: Mutex::<E, _>::new(core.members().clone()),
+            wish: Mutex::<E, _>::new(None),
             wished: AtomicU64::new(0),
             settled: AtomicU64::new(0),
         }
+    }
+
+    /// Returns this node's replica.
+    pub(super) fn replica(&self) -> ReplicaId {
+        ReplicaId(self.replica.load(Ordering::Acquire))
     }
 
     /// Sends a message. For a snapshot, offers the current data and records the receiver.
@@ -198,6 +206,47 @@ impl<E: Env> GroupDriver<E> {
         }
     }
 
+    /// Sets the node that should lead. It need not wait as long as its predecessor would have.
+    pub(super) fn prefer(&mut self, node: NodeId) {
+        if std::mem::replace(&mut self.preferred, node) != node {
+            (self.preferred_ticks, self.patience) = (0, PATIENCE_MIN);
+        }
+        self.core.prefer(node);
+    }
+
+    /// Replaces the replica by an empty one with a higher number, and adds its tombstone to `frame`. Once that is durable, the caller
+    /// [drops](Self::drop_former_data) the data.
+    ///
+    /// # Errors
+    /// As [`RaftCore::new`].
+    pub(super) fn renew(&mut self, replica: ReplicaId, frame: &mut Vec<u8>) -> Result<()> {
+        let group = self.group.clone();
+        let replica = if group.env.planted("raft_replica_number_reused") { self.core.own() } else { replica };
+        self.end();
+        group.snapshots.withdraw();
+        group.snapshots.end(false);
+        let log = self.core.log().successor(frame, replica, group.machine.new_life());
+        let config = ReplicaConfig { replica, nodes: 0, members: Members::default(), preferred: self.preferred };
+        let core = RaftCore::new(log, config, 0, group.env.rand_u64())?;
+        *self = GroupDriver { wish: self.wish.take(), ..GroupDriver::new(group.clone(), core, self.preferred) };
+        *group.members.lock() = Members::default();
+        group.applied.store(0, Ordering::Relaxed);
+        group.is_transferring.store(false, Ordering::Release);
+        group.replica.store(replica.0, Ordering::Release);
+        self.see();
+        group.watch.notify();
+        group.env.reached("raft.replica_renewed");
+        Ok(())
+    }
+
+    /// Drops the data of the replica that this one has [replaced](Self::renew).
+    ///
+    /// # Errors
+    /// The device fails.
+    pub(super) fn drop_former_data(&mut self) -> Result<()> {
+        self.group.machine.switch_to(self.core.log().life())
+    }
+
     /// Switches the log to the data of a completed snapshot, or to the entry behind which the cluster begins.
     ///
     /// # Errors
@@ -209,14 +258,17 @@ impl<E: Env> GroupDriver<E> {
         }
         let Some((offer, life)) = self.group.snapshots.completed() else { return Ok(()) };
         let members = self.group.machine.members(life)?.unwrap_or_else(|| self.core.members().clone());
-        if !self.core.install_snapshot(offer, (life, members)) {
+        if offer.receiver() != self.core.own() || !self.core.install_snapshot(offer, (life, members)) {
             self.group.snapshots.end(false);
         }
         Ok(())
     }
 
-    /// Handles a message of another node.
+    /// Handles a message of another node, unless it is for a replica that was replaced since it arrived.
     pub(super) fn hear(&mut self, message: Message) -> Result<()> {
+        if message.receiver() != self.core.own() {
+            return Ok(());
+        }
         self.has_heard = true;
         self.core.step(message)
     }

@@ -142,18 +142,7 @@ impl<E: Env> NodeLog<E> {
         let group = |(place, found): (usize, Option<_>)| {
             let (group, has_begun) = (GroupId::at(place), found.is_some() || place < shape.groups - shape.later);
             let (state, entries) = found.unwrap_or_else(|| (first(group), EntryIndex::new(base)));
-            GroupLog {
-                env: env.clone(),
-                log: log.clone(),
-                dir: dir.to_path_buf(),
-                group,
-                has_begun,
-                state,
-                entries,
-                staged: None,
-                joins: false,
-                reader: Mutex::<E, _>::new(None),
-            }
+            GroupLog { has_begun, ..GroupLog::new((env, &log, dir), group, state, entries) }
         };
         let mut groups: Vec<GroupLog<E>> = found.into_iter().enumerate().map(group).collect();
         let needed = (0..shape.lanes).map(|_| AtomicU64::new(0)).collect();
@@ -238,6 +227,11 @@ impl<E: Env> NodeLog<E> {
         self.append(frame, !self.env.planted("raft_ack_before_sync"))
     }
 
+    /// As [`write`](Self::write), for a frame of [tombstones](GroupLog::successor).
+    pub(super) fn write_tombstones(&self, frame: &[u8]) -> Result<Lsn> {
+        self.append(frame, !self.env.planted("raft_tombstone_not_synced"))
+    }
+
     fn append(&self, frame: &[u8], syncs: bool) -> Result<Lsn> {
         let append = Append { kind: FrameKind::Data, count: 1, first_id: Some(0), tag: 1, parts: &[frame] };
         // Write all of it or nothing if space runs out.
@@ -309,6 +303,30 @@ impl<E: Env> NodeLog<E> {
 }
 
 impl<E: Env> GroupLog<E> {
+    fn new((env, log, dir): (&E, &Log<E>, &Path), group: GroupId, state: State, entries: EntryIndex) -> GroupLog<E> {
+        GroupLog {
+            env: env.clone(),
+            log: log.clone(),
+            dir: dir.to_path_buf(),
+            group,
+            has_begun: true,
+            state,
+            entries,
+            staged: None,
+            joins: false,
+            reader: Mutex::<E, _>::new(None),
+        }
+    }
+
+    /// Returns the log of an empty `replica` that takes the place of this one, and adds its tombstone to `frame`. The frame must be durable
+    /// before any other one of the group, and before the data of this log is dropped (D7).
+    pub(super) fn successor(&self, frame: &mut Vec<u8>, replica: ReplicaId, life: Life) -> GroupLog<E> {
+        assert!(life > self.state.life && self.staged.is_none(), "{life:?} behind {:?}", self.state);
+        let state = State::tombstone(replica, life);
+        format::put_state(frame, self.group, &state);
+        GroupLog::new((&self.env, &self.log, &self.dir), self.group, state, EntryIndex::new(state.base))
+    }
+
     /// Asks whether a planted bug is switched on.
     pub(super) fn planted(&self, name: &'static str) -> bool {
         self.env.planted(name)

@@ -147,17 +147,31 @@ pub struct Wish {
     pub voters: Vec<ReplicaId>,
     /// The replicas that get all data and do not vote.
     pub learners: Vec<ReplicaId>,
+    /// The highest [count](ReplicaId::count) that any replica had when the wish was made. A member with a higher one shows that the wish is
+    /// out of date, and a leader then waits for a newer one. `None` if replicas are not counted.
+    pub count_max: Option<u64>,
 }
 
 impl From<Vec<ReplicaId>> for Wish {
     fn from(voters: Vec<ReplicaId>) -> Wish {
-        Wish { voters, learners: Vec::new() }
+        Wish { voters, ..Wish::default() }
     }
 }
 
 impl Wish {
     fn all(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         self.voters.iter().chain(&self.learners).copied()
+    }
+
+    /// Returns whether both wishes lead to the same members.
+    pub(super) fn has_members_of(&self, other: &Wish) -> bool {
+        let set = |replicas: &[ReplicaId]| replicas.iter().copied().collect::<BTreeSet<_>>();
+        set(&self.voters) == set(&other.voters) && set(&self.learners) == set(&other.learners)
+    }
+
+    /// Returns whether a later wish has named one of the `members`.
+    pub(super) fn is_older_than(&self, members: &Members) -> bool {
+        self.count_max.is_some_and(|count_max| members.all().any(|replica| replica.count() > count_max))
     }
 
     /// Returns a wished replica that is no member yet.
@@ -275,7 +289,7 @@ mod tests {
 
     #[test]
     fn a_voter_learns_once_the_joint_state_ends() {
-        let wish = Wish { voters: vec![ReplicaId(1)], learners: vec![ReplicaId(2)] };
+        let wish = Wish { voters: vec![ReplicaId(1)], learners: vec![ReplicaId(2)], count_max: None };
         let joint = Members::founders(2).after(&wish.change(&Members::founders(2)), 5);
         assert_eq!((ids(joint.learners()), ids(joint.next_learners())), (vec![], vec![2]));
         assert!(joint.after(&MemberChange::end_of_joint(), 6).are(&wish));

@@ -24,7 +24,8 @@
 //! - D5: the batch that applies entries also records the index of the last one. The log is truncated only up to the index that the state
 //!   machine has made durable.
 //! - D6: a snapshot is durable, under a new life, before the log names that life.
-//! - D7: a replica that has lost its log gets a successor under a new number. No message creates a replica.
+//! - D7: a replica that has lost or dropped its log gets a successor under a new number. The tombstone with that number is synced before
+//!   any data is deleted. No message creates a replica.
 //! - D8: the members are part of the applied state. A frame in which the commit index passes a change of the members also has the STATE
 //!   that shows it. The change takes effect after that, so a replica that confirms a later change never forgets that this one is committed.
 //! - D10: when the outcome of a request is unknown, the client loses its connection. It gets no error that it would retry.
@@ -44,11 +45,12 @@
 //! | [`Node::wish`] at all nodes, and after each start | the leader brings the members to the [`Wish`], step by step |
 //! | [`Node::members`] | the present [`Members`]: voters, learners, and whether two majorities decide |
 //! | [`Node::settled`] | the members are as wished: nodes that are no members any more may be closed and deleted |
+//! | [`Node::renew`] | a node that stays drops its replica of one group, or prepares a new one |
 //!
 //! To replace a dead node, wish a new one in its place: a majority of the voters is enough. The [`Net`](crate::env::Net) must reach every
 //! node that is named by a wish or sends messages.
 //!
-//! **Limits.** A node has a replica of each group. Until the members of a group first change, a founder with an emptied directory takes part
+//! **Limits.** Until the members of a group first change, a founder with an emptied directory takes part
 //! again once it has reached all others; later it must join as a new node. A node with an older copy of its directory must not take part:
 //! the transport refuses it by [`Node::identity`].
 
@@ -88,7 +90,7 @@ pub use self::{
 };
 
 /// Coverage marks of this floor; a campaign that never reaches one of them fails.
-pub const MARKS: &[&str] = &["raft.log_cut", "raft.snapshot_offered", "raft.snapshot_taken"];
+pub const MARKS: &[&str] = &["raft.log_cut", "raft.replica_renewed", "raft.snapshot_offered", "raft.snapshot_taken"];
 
 /// Bugs that a test can switch on in this floor, each with its effect.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
@@ -104,6 +106,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("raft_old_proof_counts", "a read is confirmed by a proof that was asked for before it arrived"),
     ("raft_read_without_proof", "a read counts although the node may have lost its lead"),
     ("raft_replaced_suffix_kept", "entries that another leader has replaced come back when the log is opened"),
+    ("raft_replica_number_reused", "an empty replica has the number of one that has voted (D7)"),
     ("raft_reply_before_commit", "a write is confirmed before a majority has it"),
     ("raft_reply_with_earlier_entry", "a write is confirmed once the entry before it has committed"),
     ("raft_rewrite_not_synced", "what the log begins with is not durable when older files go"),
@@ -113,6 +116,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ),
     ("raft_snapshot_beside_index", "the data of a snapshot is later than its index says"),
     ("raft_sync_error_ignored", "a node goes on after the device has failed to keep something (D4)"),
+    ("raft_tombstone_not_synced", "the data of a replica is deleted while a crash may bring its log back (D7)"),
     ("raft_vote_before_sync", "a vote, or a request for one, leaves before it is durable (D1)"),
     ("raft_vote_not_logged", "a node that restarts does not know whom it has voted for (D1)"),
     ("raft_wiped_node_votes", "a node that has lost its log takes part at once, as if it had promised nothing"),

@@ -91,6 +91,8 @@ struct Inbox {
     asked: Vec<(GroupId, LeaderTerm, OnConfirmed)>,
     wishes: Vec<(GroupId, u64, Wish)>,
     begins: Vec<GroupId>,
+    /// The replicas that take the place of the present ones.
+    renewals: BTreeMap<GroupId, ReplicaId>,
     /// There is other work.
     is_called: bool,
     closed: bool,
@@ -133,6 +135,8 @@ impl<E: Env> Worker<E> {
 struct Unwritten {
     frame: Vec<u8>,
     begun: Vec<(GroupId, PendingReady)>,
+    /// The groups whose tombstones are in the frame. Such a frame has nothing else.
+    renewed: Vec<GroupId>,
 }
 
 /// Input for the background thread.
@@ -329,6 +333,8 @@ impl<E: Env> Node<E> {
             let (preferred, life) = (member.preferred_leader(place, count - later), log.life());
             machine.switch_to(life)?;
             let applied = machine.applied(life)?.index;
+            // Only the first replica of a node is a founder.
+            let nodes = if log.replica().count() == 0 { nodes } else { 0 };
             let members = machine.members(life)?.unwrap_or_else(|| Members::founders(nodes));
             let config = ReplicaConfig { replica: log.replica(), nodes, members, preferred };
             let core = RaftCore::new(log, config, applied, seed ^ place as u64)?;
@@ -381,7 +387,11 @@ impl<E: Env> Node<E> {
 
     /// Returns whether the log is so new that no node relies on it. Only then may a node return under another [identity](Self::identity).
     pub fn is_new(&self) -> bool {
-        self.groups[..self.groups.len() - self.later].iter().any(|group| group.is_new.load(Ordering::Acquire))
+        let is_new = |group: &Arc<GroupShared<E>>| group.is_new.load(Ordering::Acquire);
+        if self.member.nodes == 0 {
+            return self.groups.iter().all(is_new);
+        }
+        self.groups[..self.groups.len() - self.later].iter().any(|group| is_new(group) && group.replica().count() == 0)
     }
 
     /// Keeps leaderships where they are. Otherwise each group returns to its preferred leader. A stopping node still transfers them.
@@ -454,9 +464,25 @@ impl<E: Env> Node<E> {
         self.group(group).members.lock().clone()
     }
 
-    /// Returns this node's replica of a group.
+    /// Returns this node's replica of a group. It is empty and idle until a leader makes it a member.
     pub fn replica(&self, group: GroupId) -> ReplicaId {
-        self.group(group).replica
+        self.group(group).replica()
+    }
+
+    /// Replaces this node's replica of a group by the empty `replica`, and drops its data. Does nothing unless the number is higher.
+    ///
+    /// The present replica must be no member any more, see [`settled`](Self::settled). Its number is never used again (D7). The change
+    /// takes effect in the next round, unless the disk is full: repeat the call until [`replica`](Self::replica) shows it.
+    ///
+    /// # Panics
+    /// `replica` belongs to another node.
+    pub fn renew(&self, group: GroupId, replica: ReplicaId) {
+        assert_eq!(replica.node(), self.number(), "a replica of this node");
+        if replica > self.replica(group) && self.has_begun(group) {
+            let mut inbox = self.lane_of(group).inbox.lock();
+            let next = inbox.renewals.entry(group).or_default();
+            *next = replica.max(*next);
+        }
     }
 
     /// Sets the replicas that a group should have, which takes the place of the last wish. Tell every node: the leader brings the members
@@ -470,12 +496,16 @@ impl<E: Env> Node<E> {
         let (wish, shared) = (wish.into(), self.group(group));
         assert!(!wish.voters.is_empty(), "a group needs a voter");
         assert!(shared.machine.keeps_members(), "the members of this state machine never change");
-        let number = shared.wished.fetch_add(1, Ordering::AcqRel) + 1;
-        self.lane_of(group).inbox.lock().wishes.push((group, number, wish));
+        let mut last = shared.wish.lock();
+        if last.as_ref() != Some(&wish) {
+            let is_other = u64::from(last.replace(wish.clone()).is_none_or(|last| !last.has_members_of(&wish)));
+            let number = shared.wished.fetch_add(is_other, Ordering::AcqRel) + is_other;
+            self.lane_of(group).inbox.lock().wishes.push((group, number, wish));
+        }
     }
 
     /// Returns whether this node leads a group whose members are as wished last, and a majority knows it. Only then may a replica that is no
-    /// member any more be deleted (D16). After a [wish](Self::wish) it takes a tenth of a second at least. A leader that was not told the
+    /// member any more be deleted (D16). After a [wish](Self::wish) for other members it takes a tenth of a second at least. A leader that was not told the
     /// latest wish judges by an older one.
     pub fn settled(&self, group: GroupId) -> bool {
         let group = self.group(group);
@@ -508,7 +538,7 @@ impl<E: Env> Node<E> {
         }
         let is_here = |(group, message): &(GroupId, Message)| {
             let group = self.groups.get(group.place()).filter(|group| group.has_begun.load(Ordering::Acquire));
-            group.is_some_and(|group| group.replica == message.receiver())
+            group.is_some_and(|group| group.replica() == message.receiver())
         };
         let messages: Vec<_> = messages.into_iter().filter(is_here).collect();
         let is_copy = |(_, message): &(GroupId, Message)| {
@@ -568,13 +598,10 @@ impl<E: Env> Node<E> {
     /// The device failed, or data was lost: the node must stop.
     pub fn round(&self, lane: usize) -> Result<Mono> {
         let worker = &mut *self.lanes[lane].worker.lock();
-        if worker.unwritten.is_some() {
-            let mut parts: Vec<_> = worker.parts.iter_mut().collect();
-            if !self.write(&mut worker.unwritten, &mut parts)? {
-                return Ok(self.env.now().after(SPACE_PAUSE));
-            }
+        if !self.write_unwritten(worker)? {
+            return Ok(self.env.now().after(SPACE_PAUSE));
         }
-        let Inbox { messages, asked, wishes, begins, .. } = {
+        let Inbox { messages, asked, wishes, begins, renewals, .. } = {
             let mut inbox = self.lanes[lane].inbox.lock();
             let closed = inbox.closed;
             std::mem::replace(&mut *inbox, Inbox { closed, ..Inbox::default() })
@@ -626,12 +653,38 @@ impl<E: Env> Node<E> {
             parts.iter_mut().for_each(|part| part.core.be_patient(ticks_for(longest)));
         }
         while self.settle(&mut parts, &mut worker.unwritten)? {}
+        self.renew_replicas(worker, renewals)?;
         if !gathers {
             worker.asked_at = now;
             return Ok(worker.tick_at);
         }
         // Some requests in flight may be answered by now.
         Ok(if worker.gathers(now) { worker.asked_at.after(GATHER) } else { now })
+    }
+
+    /// Writes the frame that waits, if there is one. Returns false if the disk is full.
+    fn write_unwritten(&self, worker: &mut Worker<E>) -> Result<bool> {
+        if worker.unwritten.is_none() {
+            return Ok(true);
+        }
+        self.write(&mut worker.unwritten, &mut worker.parts.iter_mut().collect::<Vec<_>>())
+    }
+
+    /// Replaces replicas, unless a frame waits for space: the caller asks again.
+    fn renew_replicas(&self, worker: &mut Worker<E>, renewals: BTreeMap<GroupId, ReplicaId>) -> Result<()> {
+        let (mut frame, mut renewed) = (Vec::new(), Vec::new());
+        for (group, replica) in renewals {
+            let part = &mut worker.parts[group.place() / self.lanes.len()];
+            if replica > part.core.own() && worker.unwritten.is_none() {
+                part.renew(replica, &mut frame)?;
+                renewed.push(group);
+            }
+        }
+        if !renewed.is_empty() {
+            worker.unwritten = Some(Unwritten { frame, begun: Vec::new(), renewed });
+            self.write_unwritten(worker)?;
+        }
+        Ok(())
     }
 
     /// Begins a group, unless the disk is full: the caller asks again.
@@ -680,7 +733,7 @@ impl<E: Env> Node<E> {
         let ticks = ticks_for(self.large_bytes.load(Ordering::Relaxed));
         let mut out = self.outbox();
         for group in &self.groups {
-            let (own, lead) = (group.replica, group.lead.load(Ordering::Acquire));
+            let (own, lead) = (group.replica(), group.lead.load(Ordering::Acquire));
             if lead != 0 {
                 let others = group.members.lock().clone();
                 others.all().filter(|to| *to != own).for_each(|to| {
@@ -731,24 +784,32 @@ impl<E: Env> Node<E> {
         }
         out.flush();
         self.announce_again();
-        *unwritten = Some(Unwritten { frame, begun });
+        *unwritten = Some(Unwritten { frame, begun, renewed: Vec::new() });
         self.write(unwritten, parts)
     }
 
     /// Syncs the frame of a round, if there is one, and sends the messages that depend on it. Returns false if the disk is full; those
     /// messages wait until it has space.
     fn write(&self, unwritten: &mut Option<Unwritten>, parts: &mut [&mut GroupDriver<E>]) -> Result<bool> {
-        let Some(Unwritten { frame, .. }) = unwritten else { return Ok(true) };
-        let lsn = match self.log.write(frame) {
+        let Some(Unwritten { frame, renewed, .. }) = unwritten else { return Ok(true) };
+        let lsn = match if renewed.is_empty() { self.log.write(frame) } else { self.log.write_tombstones(frame) } {
             Err(error) if error.is_transient() => return Ok(false),
             written => written?,
         };
+        let Unwritten { begun, renewed, .. } = unwritten.take().expect("it was written");
+        let at = |parts: &[&mut GroupDriver<E>], group| {
+            parts.binary_search_by_key(&group, |part| part.group.id).expect("the parts of its lane")
+        };
         let mut out = self.outbox();
-        for (group, begun) in unwritten.take().into_iter().flat_map(|written| written.begun) {
-            let at = parts.binary_search_by_key(&group, |part| part.group.id).expect("the parts of its lane");
-            parts[at].end_round(begun, lsn, &mut |group, message| out.send(group, message))?;
+        for (group, begun) in begun {
+            parts[at(parts, group)].end_round(begun, lsn, &mut |group, message| out.send(group, message))?;
         }
         out.flush();
+        for group in renewed {
+            parts[at(parts, group)].drop_former_data()?;
+            // The space is free once the deletion is in a table.
+            self.wants_flush.store(group.0, Ordering::Relaxed);
+        }
         Ok(true)
     }
 

@@ -2,6 +2,7 @@
 //!
 //! | found, in this order | step |
 //! |---|---|
+//! | a member is newer than the wish | wait for the wish that has named it |
 //! | no majority knows yet that the last change is committed | wait (D16) |
 //! | the members are in a joint state | end it; a leader without a vote after it hands over first |
 //! | a wished replica is no member | add it as a learner, which gets a snapshot |
@@ -18,8 +19,7 @@ impl<E: Env> GroupDriver<E> {
     /// Takes the wish with this number. Its first voter becomes the preferred leader.
     pub(super) fn wish(&mut self, number: u64, wish: Wish) {
         if let Some(first) = wish.voters.first() {
-            self.preferred = first.node();
-            self.core.prefer(first.node());
+            self.prefer(first.node());
         }
         self.wish = Some((number, wish));
     }
@@ -32,7 +32,7 @@ impl<E: Env> GroupDriver<E> {
         let is_settled = leads && is_known && members.are(wish);
         self.group.settled.store(if is_settled { *number } else { 0 }, Ordering::Release);
         let has_room = !self.group.is_full.load(Ordering::Relaxed);
-        if is_settled || !is_known || !leads || self.leaving.is_some() || !has_room {
+        if is_settled || !is_known || !leads || self.leaving.is_some() || !has_room || wish.is_older_than(members) {
             return;
         }
         let promotes_early = self.group.env.planted("raft_learner_promoted_early");

@@ -49,6 +49,9 @@ impl<'a> Replays<'a> {
                     return Err(Error::invalid_argument(format_args!("{}: {what}", dir.display())));
                 }
                 Record::State(state) => {
+                    if state.is_tombstone() {
+                        group.entries = None;
+                    }
                     group.state = Some(state);
                     group.begin_at(state.base);
                 }

@@ -78,6 +78,11 @@ impl<E: Env> StoppedGroup<E> {
         self.0.is_new()
     }
 
+    /// Returns whether the node has no data of the group: no leader has sent it a snapshot since it joined or dropped its replica.
+    pub fn is_empty(&self) -> bool {
+        self.base() == EntryId::default()
+    }
+
     /// Returns the entry before the first one.
     pub fn base(&self) -> EntryId {
         self.0.entries().base()

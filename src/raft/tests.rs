@@ -469,8 +469,10 @@ fn three_nodes_agree_whatever_happens() {
 }
 
 /// Bugs that the tests of a single file find. Those of the log need a power loss at one exact moment. Those of the core need a snapshot of
-/// entries that the follower has, a replica that lost its data, and a death at one exact moment.
-const BY_UNITS: [&str; 5] = [
+/// entries that the follower has, a replica that lost its data, and a death at one exact moment. Two need a replica that is dropped.
+const BY_UNITS: [&str; 7] = [
+    "raft_replica_number_reused",
+    "raft_tombstone_not_synced",
     "raft_rewrite_not_synced",
     "raft_cut_past_quiet_group",
     "raft_snapshot_awaited_for_ever",

@@ -7,7 +7,7 @@ use ::bytes::Bytes;
 #[doc(hidden)]
 pub use self::EntryId as Mark;
 
-/// A group of replicas, one on each node, that share one log. Counted from 1.
+/// A group of replicas, each on another node, that share one log. Counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupId(pub u32);
 

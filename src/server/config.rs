@@ -491,9 +491,10 @@ impl Config {
         self.engine == EngineKind::Aidb || is_on()
     }
 
-    /// Returns whether this server is a node of a cluster.
+    /// Returns whether this server is a node of a cluster, or waits to become one.
     pub(super) fn is_in_cluster(&self) -> bool {
-        !self.text("cluster-nodes").is_empty() || !self.text("cluster-join").is_empty()
+        let is_enabled = self.given("cluster-enabled").is_some_and(is_yes);
+        is_enabled || !self.text("cluster-nodes").is_empty() || !self.text("cluster-join").is_empty()
     }
 
     /// Returns the name of the storage engine.
@@ -513,11 +514,14 @@ impl Config {
             return Err("bind: no address given; for example --bind 127.0.0.1".to_owned());
         }
         let in_cluster = Members::are_in(self)?;
-        if !in_cluster && !self.text("cluster-load").is_empty() {
+        if self.text("cluster-nodes").is_empty() && !self.text("cluster-load").is_empty() {
             return Err("cluster-load: a cluster begins with that data; --cluster-nodes lists its nodes".to_owned());
         }
         if in_cluster && self.engine == EngineKind::Memory {
-            return Err("cluster-nodes: a cluster has its data on disk; leave out --engine memory".to_owned());
+            return Err(
+                "a cluster has its data on disk: leave out --engine memory, or add --engine aidb to a redis.conf"
+                    .to_owned(),
+            );
         }
         if in_cluster && !self.text("replicaof").is_empty() {
             return Err("replicaof: a node of a cluster follows no other server; leave it out".to_owned());
@@ -721,7 +725,7 @@ mod tests {
         let evicting = [("maxmemory-policy", "allkeys-lru"), ("maxmemory", "100mb")];
         assert!(refusal(&evicting).1.unwrap().contains("choose --engine memory"));
         assert!(config.changed(&evicting[..1]).is_ok(), "without a limit it means nothing");
-        assert!(refusal(&[("cluster-enabled", "yes")]).1.unwrap().contains("not supported"));
+        assert!(refusal(&[("gopher-enabled", "yes")]).1.unwrap().contains("not supported"));
     }
 
     #[test]

@@ -203,6 +203,12 @@ impl Endpoints {
         *self.0.lock() = Some(Open { server: Arc::downgrade(server), serving });
     }
 
+    /// Stops accepting connections, and frees the addresses.
+    pub(super) fn close(&self) {
+        let open = self.0.lock().take();
+        open.into_iter().for_each(|mut open| close(&mut open.serving));
+    }
+
     /// Returns the first address, if the server has bound one, and whether it speaks TLS.
     pub(super) fn first(&self) -> Option<(SocketAddr, bool)> {
         self.0.lock().as_ref()?.serving.first().map(|first| (first.address, first.endpoint.is_tls))

@@ -58,8 +58,8 @@ pub use daemon::{begin_log, log_to_stderr, start_in_background, starts_in_backgr
 use std::fmt;
 use std::io::Write as _;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -72,7 +72,7 @@ use acl::Users;
 use activation::Passed;
 use backend::Backend;
 use clients::Clients;
-use cluster::Cluster;
+use cluster::{Cluster, Idle};
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 pub use cluster::{ClusterSecrets, Links, Members, Network, PeerIdentities};
 use config::{AppendFsync, Config, EngineKind};
@@ -140,6 +140,8 @@ pub struct Server {
     fast: FastSettings,
     /// This server's node, if it belongs to a cluster.
     cluster: Option<Arc<Cluster>>,
+    /// Set if this server only waits until its process can become a node.
+    idle: OnceLock<Idle>,
     /// Whether the storage refused the last write.
     refuses_writes: AtomicBool,
     stopping: AtomicBool,
@@ -157,6 +159,8 @@ struct FastSettings {
     active_expire: AtomicBool,
     /// Event classes, as bits of [`notify`].
     notify: AtomicU32,
+    /// Whether all nodes of a cluster publish the events of this one.
+    spreads_events: AtomicBool,
 }
 
 impl fmt::Debug for Server {
@@ -229,7 +233,7 @@ impl Server {
             synced
         };
         let syncer = Syncer::start(&env, sync).map_err(|error| format!("cannot start a thread: {error}"))?;
-        let run_id = (0..3).map(|_| format!("{:016x}", env.rand_u64())).collect::<String>()[..40].to_owned();
+        let run_id = cluster::random_name();
         let clients = Arc::new(Clients::default());
         let users = Arc::new(Users::new(acl::file::at_start(&env, &config)?));
         let server = Arc::new(Server {
@@ -237,6 +241,7 @@ impl Server {
             scripts: backend.scripts.clone(),
             backend,
             cluster,
+            idle: OnceLock::new(),
             saves: Saves::new(started_seconds),
             loading: Loading::begin(&env, config.engine == EngineKind::Memory),
             syncer,
@@ -354,6 +359,11 @@ impl Server {
         let before = self.config();
         let next = before.changed(changes)?;
         let tls = self.changed_tls(changes, &next)?;
+        for (name, _) in changes {
+            let shared =
+                self.cluster.as_ref().map_or(Ok(()), |cluster| cluster.share_if_common(name, &next.text(name)));
+            shared.map_err(|why| ((*name).to_owned(), Some(why)))?;
+        }
         let moves = |name: &str| ["port", "bind", "tls-port"].iter().any(|known| known.eq_ignore_ascii_case(name));
         self.endpoints.change(&before, &next).map_err(|why| {
             let name = changes.iter().map(|(name, _)| *name).find(|name| moves(name));
@@ -406,6 +416,8 @@ impl Server {
         fast.bulk_bytes_max.store(config.proto_max_bulk_len, Ordering::Relaxed);
         fast.query_buffer_bytes_max.store(config.query_buffer_bytes_max, Ordering::Relaxed);
         fast.notify.store(config.notify, Ordering::Relaxed);
+        fast.spreads_events
+            .store(config.text("cluster-keyspace-events").eq_ignore_ascii_case("all"), Ordering::Relaxed);
         self.backend.databases().tell_all(notify::wants_all(config.notify));
         self.scripts.set_threshold(config.busy_threshold());
         let log_entries_max = usize::try_from(config.number("acllog-max-len")).unwrap_or(usize::MAX);
@@ -480,7 +492,7 @@ impl Server {
 
     /// Returns whether several nodes lead parts of the slots, so that clients need to know them.
     fn is_divided(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| !cluster.has_one_group())
+        self.idle.get().is_some() || self.cluster.as_ref().is_some_and(|cluster| !cluster.has_one_group())
     }
 
     /// Returns the time by which keys expire, in milliseconds since 1970. The nodes of a cluster have nearly the same.
@@ -509,6 +521,14 @@ impl Server {
         }
         self.publish_to_replicas(kind, channel, text);
         self.hub.publish(kind, channel, text)
+    }
+
+    /// Publishes a keyspace event of a committed change: on this node, or on all if `cluster-keyspace-events` says so.
+    fn tell_event(&self, kind: ChannelKind, channel: &[u8], text: &[u8]) {
+        if let Some(cluster) = self.cluster.as_ref().filter(|_| self.fast.spreads_events.load(Ordering::Relaxed)) {
+            cluster.spread(channel, text);
+        }
+        self.hub.publish(kind, channel, text);
     }
 
     /// Announces the changes of a batch of client `author`: to clients that track its keys, and as keyspace events. Must be called under the
@@ -624,6 +644,7 @@ async fn end_orderly(server: Arc<Server>) {
         closing.backend.close()
     });
     match closed.await {
+        Ok(Ok(())) if server.idle.get().is_some() => {}
         Ok(Ok(())) => tracing::info!("data synced and closed"),
         Ok(Err(error)) => tracing::error!("cannot close the data: {error}"),
         Err(error) => tracing::error!("closing the data failed: {error}"),
@@ -666,7 +687,20 @@ async fn serve(config: Config) -> Result<(), String> {
         tracing::info!("without effect here, and kept for those who ask: {}", without_effect.join(", "));
     }
     config.remarks().iter().for_each(|remark| tracing::warn!("{remark}"));
-    let socket = config.text("unixsocket");
+    let (mut idle, mut service) = (None, None);
+    if let Some(meeting) = Cluster::meeting(&config)? {
+        let (server, (state, introductions)) = (Server::open(Idle::settings(&config)?)?, Idle::new());
+        let _ = server.idle.set(state);
+        let server = server.loaded()?;
+        print_addresses(&server, "none yet: this server waits for CLUSTER MEET, as from `redis-cli --cluster create`");
+        service = Some(Service::begin(&config));
+        tokio::select! {
+            met = meeting.hold(&config, introductions) => met?,
+            () = signals.ending(&server) => return Ok(()),
+        }
+        server.endpoints.close();
+        idle = Some(server);
+    }
     let server = Server::open(config)?;
     let loading = server.clone();
     tokio::select! {
@@ -677,13 +711,11 @@ async fn serve(config: Config) -> Result<(), String> {
             return Ok(());
         }
     }
-    let mut addresses = server.endpoints.names();
-    addresses.extend((!socket.is_empty()).then_some(socket));
-    let (version, addresses) = (env!("CARGO_PKG_VERSION"), addresses.join(" and "));
-    let connect = connect_line(&server);
-    // The reader may have closed the pipe (`aikv | head -1`). That must not stop the server.
-    let _ = writeln!(std::io::stdout(), "aikv {version} listens on {addresses}\ndata {place}\nconnect with: {connect}");
-    let service = Service::begin(&server.config());
+    if let Some(idle) = idle {
+        tokio::spawn(retire(idle, server.clone()));
+    }
+    print_addresses(&server, &place);
+    let service = service.unwrap_or_else(|| Service::begin(&server.config()));
     tokio::select! {
         () = signals.obeyed(&server) => {}
         () = server.stopping() => {}
@@ -691,6 +723,26 @@ async fn serve(config: Config) -> Result<(), String> {
     service.stopping();
     server.stopped().await;
     server.cluster.as_ref().and_then(|cluster| cluster.failure()).map_or(Ok(()), Err)
+}
+
+/// Lets an idle server answer for the `node` that has replaced it, and stops it when its last client is gone.
+async fn retire(idle: Arc<Server>, node: Arc<Server>) {
+    idle.idle.get().into_iter().for_each(|state| state.hand_over(&node));
+    drop(node);
+    while !idle.clients.is_empty() {
+        let _ = tokio::time::timeout(Duration::from_secs(1), idle.clients.left()).await;
+    }
+    idle.stop();
+}
+
+/// Prints where the server listens, where its data is, and how to connect.
+fn print_addresses(server: &Server, place: &str) {
+    let (mut addresses, socket) = (server.endpoints.names(), server.config().text("unixsocket"));
+    addresses.extend((!socket.is_empty()).then_some(socket));
+    let (version, addresses) = (env!("CARGO_PKG_VERSION"), addresses.join(" and "));
+    let connect = connect_line(server);
+    // The reader may have closed the pipe (`aikv | head -1`). That must not stop the server.
+    let _ = writeln!(std::io::stdout(), "aikv {version} listens on {addresses}\ndata {place}\nconnect with: {connect}");
 }
 
 fn connect_line(server: &Server) -> String {

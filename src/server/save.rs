@@ -18,6 +18,7 @@ use super::pause::Whom;
 use super::{Server, file};
 use crate::base::{Error, Result};
 use crate::command::db::DatabaseSnapshot;
+use crate::command::dump::RemoteKeys;
 use crate::command::dump::{self, Loaded, Saved};
 use crate::command::{Context, Plan};
 use crate::env::{Condvar, Disk, Env, EnvCondvar, Mono, Mutex, StdEnv};
@@ -56,8 +57,17 @@ pub(super) enum Task {
     SaveUsers,
 }
 
-/// A view of all data, in one part for each group of slots, with the count of changes before it.
-type Moment = (u64, Vec<DatabaseSnapshot>);
+/// A view of all data.
+#[derive(Default)]
+pub(super) struct View {
+    /// A snapshot of each group of slots that this server has.
+    pub(super) moments: Vec<DatabaseSnapshot>,
+    /// The keys that other nodes of a cluster have.
+    pub(super) remote: Vec<Box<dyn RemoteKeys + Send>>,
+}
+
+/// A view, with the count of changes before it.
+type Moment = (u64, View);
 
 /// The state of snapshots.
 #[derive(Clone, Copy, Debug, Default)]
@@ -149,18 +159,20 @@ impl Saves {
         view: impl FnOnce() -> Result<Moment>,
     ) -> Result<Saved> {
         let written = (|| {
-            let (changes, moments) = view()?;
+            let (changes, View { moments, mut remote }) = view()?;
             let dir = path.parent().unwrap_or(path);
             env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
-            let all = moments.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys).sum();
-            let go_on = |written| {
+            let here = moments.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
+            let all = here.chain(remote.iter().map(|part| part.summary().keys)).sum();
+            let go_on = &mut |written| {
                 self.set_keys(written, all);
                 if self.stopping.load(Ordering::Acquire) { Err(Error::closed()) } else { Ok(()) }
             };
-            let [compresses, has_checksum] =
-                [&self.compresses, &self.has_checksum].map(|option| option.load(Ordering::Relaxed));
-            let options = SaveOptions { compresses, has_checksum };
-            Ok((changes, dump::save_parts_as(env, &moments, path, options, &mut { go_on })?))
+            let saved = match remote.is_empty() {
+                true => dump::save_parts_as(env, &moments, path, self.options(), go_on),
+                false => dump::save_with_remote(env, (&moments, &mut remote), path, self.options(), go_on),
+            };
+            Ok((changes, saved?))
         })();
         self.set_keys(0, 0);
         let (now, seconds) = (env.now(), env.wall().0 / 1_000_000);
@@ -183,6 +195,13 @@ impl Saves {
         self.judge_writes(backend);
         self.ended.notify_all();
         written.map(|(_, saved)| saved)
+    }
+
+    /// Returns how files are written.
+    fn options(&self) -> SaveOptions {
+        let [compresses, has_checksum] =
+            [&self.compresses, &self.has_checksum].map(|option| option.load(Ordering::Relaxed));
+        SaveOptions { compresses, has_checksum }
     }
 
     /// Applies changed settings.
@@ -215,7 +234,7 @@ impl Saves {
 /// Freezes a view of the data.
 fn freeze(env: &StdEnv, backend: &Backend) -> Result<Moment> {
     let changes = backend.stats().changes.load(Ordering::Relaxed);
-    Ok((changes, vec![backend.databases().freeze(env.wall().millis())?]))
+    Ok((changes, View { moments: vec![backend.databases().freeze(env.wall().millis())?], remote: Vec::new() }))
 }
 
 impl Server {
@@ -239,7 +258,7 @@ impl Server {
     /// Returns a function that returns `early`, or else a view of the data as it is then. It blocks until that data is committed: in a cluster
     /// a leader may lose writes that nobody has confirmed. Call it before the snapshot.
     fn view(&self, early: Option<Moment>) -> impl FnOnce() -> Result<Moment> + Send + 'static {
-        let (env, backend) = (self.env, self.backend.clone());
+        let (env, backend, options) = (self.env, self.backend.clone(), self.saves.options());
         let led = self.cluster.as_ref().map(|cluster| {
             let runtime = tokio::runtime::Handle::current();
             (cluster.clone(), cluster.lead(0), runtime)
@@ -247,7 +266,7 @@ impl Server {
         move || {
             if let Some((cluster, _, runtime)) = led.as_ref().filter(|(cluster, ..)| !cluster.has_one_group()) {
                 let changes = backend.stats().changes.load(Ordering::Relaxed);
-                return runtime.block_on(cluster.moment()).map(|moments| (changes, moments)).map_err(Error::timed_out);
+                return runtime.block_on(cluster.moment(options)).map(|view| (changes, view)).map_err(Error::timed_out);
             }
             let moment = early.map_or_else(|| freeze(&env, &backend), Ok)?;
             match &led {

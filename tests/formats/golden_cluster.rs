@@ -3,19 +3,25 @@
 use super::golden::same_as;
 use super::{corpus, rewriting};
 use aidb::cluster::format::{Applied, Write, begin_entry, encode_applied, put_write};
+use aidb::cluster::roster::{self, Candidate, Change, Member, Roster, Standing};
 use aidb::env::NodeId;
 use aidb::raft::format::{State, put_entries, put_state};
-use aidb::raft::wire::format::{FrameKind, Hello, Message, MessageKind, VERSION, frame_head, put_message};
+use aidb::raft::wire::format::{
+    FrameKind, Hello, LedGroup, Message, MessageKind, Status, VERSION, frame_head, put_message,
+};
+use aidb::raft::wire::request::format::{KeysReply, Outcome, RequestKind, encode_request};
 use aidb::raft::{Entry, EntryId, GroupId, HardState, Life, Members, ReplicaId};
 use std::fs;
-use std::path::PathBuf;
 
-fn file() -> PathBuf {
-    corpus("formats/v5").join("cluster_records.txt")
+/// A line of a golden file: the fuzz target for the bytes, their description, and the bytes.
+type Line = (&'static str, &'static str, Vec<u8>);
+
+/// Returns the lines of both files.
+pub(crate) fn lines() -> Vec<Line> {
+    [records(), roster_records()].concat()
 }
 
-/// Returns the lines of the golden file: the fuzz target for the bytes, their description, and the bytes.
-pub(crate) fn lines() -> Vec<(&'static str, &'static str, Vec<u8>)> {
+fn records() -> Vec<Line> {
     let entry = |index, data: &'static [u8]| Entry { mark: EntryId { index, term: 3 }, data: data.into() };
     let hard = HardState { term: 3, vote: 2, commit: 7 };
     let state = State { replica: 2, life: Life(4), is_new: false, hard, base: EntryId { index: 5, term: 2 } };
@@ -52,7 +58,7 @@ pub(crate) fn lines() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     lines
 }
 
-fn messages(entries: &[Entry]) -> Vec<(&'static str, &'static str, Vec<u8>)> {
+fn messages(entries: &[Entry]) -> Vec<Line> {
     let message = |kind| Message {
         kind,
         from: NodeId(2),
@@ -103,14 +109,51 @@ fn messages(entries: &[Entry]) -> Vec<(&'static str, &'static str, Vec<u8>)> {
     ]
 }
 
+/// Returns the roster of four nodes as the writes of one entry. A copy of group 1 moves from the third node, which leaves, to the fourth.
+fn roster_entry() -> Vec<u8> {
+    let (name, address) = (|node: u64| format!("{node:040}"), |node: u64| format!("db{node}:6379"));
+    let member =
+        |node| Member { token: 0, standing: Standing::In, since_ms: 5, name: name(node), address: address(node) };
+    let mut roster = Roster::found(5, 99, (1..=3).map(member).collect(), 1);
+    roster.join(Candidate { token: 7, name: name(4), address: address(4) }, 6, |_| false).unwrap();
+    roster.forget(NodeId(3), 7, false).unwrap();
+    roster.change(&Change::Wish { group: GroupId(1), home: NodeId(2), nodes: [1, 2, 4].map(NodeId).into() });
+    roster.note_libraries();
+    let mut entry = begin_entry();
+    roster::format::encode(&roster).iter().for_each(|(key, value)| put_write(&mut entry, Write::Put(key, value)));
+    entry
+}
+
+fn roster_records() -> Vec<Line> {
+    let mut tombstone = Vec::new();
+    put_state(&mut tombstone, GroupId(1), &State::tombstone(ReplicaId::new(NodeId(3), 2), Life(40)));
+    let (ip, hostname, program, zone) = ("10.0.0.1".into(), "db1".into(), "0.1.0".into(), "east".into());
+    let leads = vec![LedGroup { group: GroupId(3), term: 5, is_settled: true }];
+    let addresses =
+        Status { port: 6379, tls_port: 6380, link_port: 16_379, ip, hostname, program, ..Status::default() };
+    let status = Status { clock_ms: 7, roster: 8, leads, used_bytes: 9, free_bytes: 10, zone, ..addresses };
+    vec![
+        ("raft_log", "tombstone", tombstone),
+        ("cluster_entry", "roster", roster_entry()),
+        ("node_message", "status", status.encode()),
+        ("node_message", "request", encode_request(RequestKind::Setting, b"cluster-copies 5")),
+        ("node_message", "reply", Outcome::Elsewhere(NodeId(2)).encode()),
+        ("node_message", "key_summary", KeysReply::Summary(9, 2, true).encode()),
+    ]
+}
+
+fn compare(file: &str, title: &str, lines: Vec<Line>) {
+    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let line = |(target, name, bytes): Line| format!("{target}.{name} {}\n", hex(&bytes));
+    let text = format!("# {title}, in hexadecimal.\n") + &lines.into_iter().map(line).collect::<String>();
+    if rewriting() {
+        return fs::write(corpus(file), text).unwrap();
+    }
+    same_as(&corpus(file), text.as_bytes());
+}
+
 #[test]
 fn what_nodes_store_and_send() {
-    let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-    let title = "# What nodes of a cluster store and send, in hexadecimal.\n".to_owned();
-    let line = |(target, name, bytes): (&str, &str, Vec<u8>)| format!("{target}.{name} {}\n", hex(&bytes));
-    let text = title + &lines().into_iter().map(line).collect::<String>();
-    if rewriting() {
-        return fs::write(file(), text).unwrap();
-    }
-    same_as(&file(), text.as_bytes());
+    compare("formats/v5/cluster_records.txt", "What nodes of a cluster store and send", records());
+    compare("formats/v6/cluster_roster.txt", "The roster of a cluster, and the messages about it", roster_records());
 }

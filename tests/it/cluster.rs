@@ -41,7 +41,7 @@ static NEXT_PORT: AtomicU16 = AtomicU16::new(7200);
 pub(crate) fn free_addresses() -> Vec<SocketAddr> {
     let is_free = |port: u16| [port, port + 10_000].iter().all(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
     let mut next = || NEXT_PORT.fetch_add(NODES as u16, Ordering::Relaxed);
-    let first = std::iter::repeat_with(&mut next).take(30).find(|first| (*first..first + NODES as u16).all(is_free));
+    let first = std::iter::repeat_with(&mut next).take(60).find(|first| (*first..first + NODES as u16).all(is_free));
     let first = first.expect("three free ports");
     (first..first + NODES as u16).map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect()
 }
@@ -133,7 +133,7 @@ pub(crate) struct Client<'c> {
     addresses: &'c [SocketAddr],
     next: usize,
     connection: Option<(SocketAddr, BufReader<TcpStream>)>,
-    reply: String,
+    pub(crate) reply: String,
 }
 
 impl<'c> Client<'c> {
@@ -169,7 +169,7 @@ impl<'c> Client<'c> {
     }
 
     /// Returns true if a request was executed. Otherwise its result is unknown, and the next request goes to another node if necessary.
-    fn ask(&mut self, args: &[&str]) -> bool {
+    pub(crate) fn ask(&mut self, args: &[&str]) -> bool {
         if self.connection.is_none() {
             self.next += 1;
             if self.connect(self.addresses[self.next % self.addresses.len()]).is_none() {
@@ -580,6 +580,10 @@ fn a_cluster_begins_with_the_data_of_a_single_server() {
     let mut raw = server.connect();
     (0..KEYS).for_each(|key| raw.ask(&format!("SET key:{key} {key}"), "+OK\r\n"));
     raw.ask("RPUSH list a b c", ":3\r\n");
+    raw.ask(
+        r##"FUNCTION LOAD "#!lua name=one\nredis.register_function('one', function() return 1 end)""##,
+        "$3\r\none\r\n",
+    );
     raw.ask("SAVE", "+OK\r\n");
     server.terminate();
     let before = image(&single);
@@ -597,6 +601,7 @@ fn a_cluster_begins_with_the_data_of_a_single_server() {
         }
         until(|| client.ask(&["LPOP", "list"]).then_some(()));
         assert_eq!(client.reply, "a\r\n");
+        until(|| (cluster.node(1).connect().line_after("FUNCTION LIST") == "*1\r\n").then_some(()));
         // With the same command line, the node goes on with the cluster.
         cluster.revive(0);
         cluster.settle();

@@ -4,6 +4,7 @@
 mod access;
 mod any_client;
 mod aof_tool;
+mod capacity;
 mod cluster;
 mod commands;
 mod db_tool;

@@ -13,9 +13,9 @@ use super::linear::Call;
 use super::promise::each_frame;
 use aidb::cluster::format::{Write, writes};
 use aidb::env::NodeId;
-use aidb::raft::GroupId;
 use aidb::raft::format::{Record, decode};
 use aidb::raft::wire::format::{Message, MessageKind};
+use aidb::raft::{GroupId, ReplicaId};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The number of terms for which a node's last acknowledgement is kept.
@@ -64,7 +64,7 @@ impl Acknowledged {
     /// Records a message when it is sent.
     pub fn sends(&self, group: GroupId, message: &Message) {
         if matches!(message.kind, MessageKind::Appended | MessageKind::HeartbeatHeard) {
-            let last = self.at(message.from.0, group.0 as usize - 1, message.term);
+            let last = self.at(ReplicaId(message.from.0).node().0, group.0 as usize - 1, message.term);
             last.store(message.term << MOMENT_BITS | self.tick(), Ordering::Relaxed);
         }
     }

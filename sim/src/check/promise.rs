@@ -8,14 +8,17 @@
 //! **A lost disk** loses promises that others may rely on. After a disk was replaced, a node votes and stands for election only when its
 //! log has an entry of a later term than any lost promise ([`Lost`]).
 //!
-//! **Tripped by** `raft_vote_before_sync`, `raft_ack_before_sync`, `raft_vote_not_logged`, `raft_wiped_node_votes`.
+//! **A dropped replica** loses its promises too, so its successor has another number (D7).
+//!
+//! **Tripped by** `raft_replica_number_reused`, `raft_vote_before_sync`, `raft_ack_before_sync`, `raft_vote_not_logged`,
+//! `raft_wiped_node_votes`.
 
 use aidb::env::NodeId;
 use aidb::log::FrameKind;
 use aidb::log::format::{FRAME_BYTES, FrameHeader, HEADER_BYTES, SegmentHeader};
 use aidb::raft::format::{Record, decode};
 use aidb::raft::wire::format::{Message, MessageKind};
-use aidb::raft::{EntryId, GroupId, HardState};
+use aidb::raft::{EntryId, GroupId, HardState, ReplicaId};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -30,6 +33,10 @@ pub struct Kept {
     pub hard: HardState,
     /// Its last entry.
     pub last: EntryId,
+    /// The number of the replica.
+    pub replica: u64,
+    /// Whether a tombstone has dropped the promises of a replica, and kept its number.
+    pub has_forgotten: bool,
 }
 
 impl Durable {
@@ -45,7 +52,11 @@ impl Durable {
             let kept = self.0.entry(group).or_default();
             match record {
                 Record::State(state) => {
-                    kept.hard = state.hard;
+                    if state.is_tombstone() {
+                        kept.has_forgotten |= state.replica == kept.replica && kept.hard.term > 0;
+                        kept.last = EntryId::default();
+                    }
+                    (kept.hard, kept.replica) = (state.hard, state.replica);
                     kept.last = kept.last.max(state.base);
                 }
                 Record::Entries { before, entries } => {
@@ -54,6 +65,17 @@ impl Durable {
                 }
             }
         }
+    }
+
+    /// Judges the log by itself.
+    ///
+    /// # Errors
+    /// A replica has dropped its promises, and goes on under the same number.
+    pub fn is_sound(&self) -> Result<(), String> {
+        let forgotten = self.0.iter().find(|(_, kept)| kept.has_forgotten);
+        forgotten.map_or(Ok(()), |(group, kept)| {
+            Err(format!("replica {} of group {} has dropped its log, and kept its number", kept.replica, group.0))
+        })
     }
 
     /// Judges a message of a group at the moment it is sent.
@@ -123,7 +145,7 @@ impl Lost {
     }
 
     fn first_of(&self, node: NodeId) -> usize {
-        (node.0 as usize - 1) * self.groups
+        (ReplicaId(node.0).node().0 as usize - 1) * self.groups
     }
 
     /// Records that a node has lost its disk.
@@ -174,7 +196,11 @@ mod tests {
 
     #[test]
     fn what_is_said_is_compared_with_what_is_kept() {
-        let kept = Kept { hard: HardState { term: 4, vote: 2, commit: 0 }, last: EntryId { index: 9, term: 4 } };
+        let kept = Kept {
+            hard: HardState { term: 4, vote: 2, commit: 0 },
+            last: EntryId { index: 9, term: 4 },
+            ..Kept::default()
+        };
         let durable = Durable([(GroupId(2), kept)].into());
         let says = |kind, to, term, index, refuses| {
             let (from, to) = (NodeId(1), NodeId(to));

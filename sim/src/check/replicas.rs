@@ -3,10 +3,13 @@
 //! **Invariant.** No two nodes lead in the same term. The last applied entry determines the content of a node's engine: at the same entry
 //! all nodes have the same content, before and after crashes.
 //!
-//! No planted bug names this checker, because another checker of the profile finds each of them first.
+//! A node keeps its replica until the group has removed that voter (D16).
+//!
+//! **Tripped by** `cluster_copy_dropped_early`.
 
 use aidb::base::hash::hash64;
-use std::collections::BTreeMap;
+use aidb::raft::{Members, ReplicaId};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The observed state of the nodes so far.
 #[derive(Debug, Default)]
@@ -15,6 +18,10 @@ pub struct Replicas {
     leaders: BTreeMap<u64, u8>,
     /// The content after each entry: its hash, and the first node that had it.
     contents: BTreeMap<u64, (u64, u8)>,
+    /// The latest members that any node has applied.
+    members: Members,
+    /// The replicas that the group has removed at some time. A leader with an older wish may have added one again.
+    removed: BTreeSet<ReplicaId>,
 }
 
 impl Replicas {
@@ -25,6 +32,27 @@ impl Replicas {
     pub fn leads(&mut self, node: u8, term: u64) -> Result<(), String> {
         let leader = *self.leaders.entry(term).or_insert(node);
         if leader == node { Ok(()) } else { Err(format!("nodes {leader} and {node} both lead in term {term}")) }
+    }
+
+    /// Records the members as a node has applied them.
+    pub fn has_members(&mut self, members: &Members) {
+        if self.members.is_empty() || members.changed_at() > self.members.changed_at() {
+            self.removed.extend(self.members.all().filter(|replica| !members.contains(*replica)));
+            self.members.clone_from(members);
+        }
+    }
+
+    /// Judges that a node runs `replica`, and so has dropped all earlier ones.
+    ///
+    /// # Errors
+    /// One of those is a voter.
+    pub fn runs(&self, replica: ReplicaId) -> Result<(), String> {
+        let is_dropped = |voter: &ReplicaId| voter.node() == replica.node() && *voter < replica;
+        let mut dropped = self.members.voters().chain(self.members.former_voters()).filter(is_dropped);
+        match dropped.find(|voter| !self.removed.contains(voter)) {
+            Some(voter) => Err(format!("node {} has dropped its replica {voter}, which still votes", voter.node())),
+            None => Ok(()),
+        }
     }
 
     /// Records the content of `node` when `applied` is its last applied entry.

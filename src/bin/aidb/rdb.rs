@@ -22,7 +22,8 @@ pub(crate) const IMPORT_HELP: &str = "Examples:
 
 pub(crate) const EXPORT_HELP: &str = "Examples:
   aidb export dump.rdb --data-dir data     then `redis-server --dbfilename dump.rdb` loads it
-  aidb export dump.rdb --data-dir n1       of a node of a cluster: all that it has, with writes whose outcome nobody was told";
+  aidb export dump.rdb --data-dir n1       of a node of a cluster: all that it has, with writes whose outcome nobody was told
+  aidb export dump.rdb --data-dir n1 --with n4 --with n5     of several nodes: the latest copy of each slot";
 
 /// Which data.
 #[derive(clap::Args)]
@@ -81,6 +82,12 @@ pub(crate) struct Import {
 pub(crate) struct Export {
     /// The RDB file to write; one that is there is replaced when the new one is whole.
     file: PathBuf,
+    /// The directory of a further stopped node of the same cluster; may be repeated.
+    #[arg(long, value_name = "DIR")]
+    with: Vec<PathBuf>,
+    /// Exports the other slots of a cluster although the nodes have no copy of some.
+    #[arg(long)]
+    partial: bool,
     #[command(flatten)]
     data: Data,
 }
@@ -148,14 +155,20 @@ pub(crate) fn import(options: &Import) -> Result<(), String> {
 
 /// Writes the data of the server to an RDB file.
 pub(crate) fn export(options: &Export) -> Result<(), String> {
-    let Export { file, data } = options;
+    let Export { file, data, with, .. } = options;
     let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     if !dir.is_dir() {
         return Err(format!("{}: there is no such directory", dir.display()));
     }
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     if let Some(node) = data.node() {
-        return export_node(&node, data, file);
+        return export_nodes(&node, options);
+    }
+    if !with.is_empty() || options.partial {
+        return Err(format!(
+            "--with and --partial are for nodes of a cluster, and {} is none",
+            data.data_dir.display()
+        ));
     }
     let (store, databases) = data.open(false)?;
     let moment = databases.freeze(StdEnv.wall().millis()).map_err(|error| error.to_string())?;
@@ -164,18 +177,39 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
     say(&format!("{}: {} keys exported, {} bytes", file.display(), saved.keys, saved.bytes))
 }
 
-/// Writes the data of a stopped cluster node to an RDB file.
+/// Writes the data of stopped cluster nodes to an RDB file. The first one is in `dir`.
 #[cfg(all(feature = "cluster", target_os = "linux"))]
-fn export_node(dir: &Path, data: &Data, file: &Path) -> Result<(), String> {
-    let stopped = cluster::Stopped::open(&StdEnv, dir, data.keys.options()?).map_err(|error| error.to_string())?;
-    if stopped.lacks_past() {
+fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
+    let Export { file, with, partial, data } = options;
+    let open = |dir: &Path| {
+        let node = cluster::find_node(&StdEnv, dir);
+        let node = node.ok_or_else(|| format!("{} has no data of a node of a cluster", dir.display()))?;
+        cluster::Stopped::open(&StdEnv, &node, data.keys.options()?).map_err(|error| error.to_string())
+    };
+    let dirs = std::iter::once(dir).chain(with.iter().map(PathBuf::as_path));
+    let nodes = dirs.map(open).collect::<Result<Vec<_>, _>>()?;
+    if nodes.iter().all(cluster::Stopped::lacks_past) {
         tell(format_args!("aidb: this node was new, and had not got all data of the others yet"));
     }
-    let saved = save(file, stopped.moments(StdEnv.wall().millis()).map_err(|error| error.to_string())?)?;
-    let last: Vec<String> = stopped.last().iter().map(|last| last.index.to_string()).collect();
-    stopped.close().map_err(|error| error.to_string())?;
-    let (file, last) = (file.display(), last.join(" "));
-    say(&format!("{file}: exported {} keys of a node of a cluster, {} bytes", saved.keys, saved.bytes))?;
+    let latest = cluster::Stopped::latest(&nodes, StdEnv.wall().millis()).map_err(|error| error.to_string())?;
+    let missing = (0..latest.last.len()).filter(|group| latest.last[*group].is_none());
+    let missing = missing.map(|group| aidb::command::slot::slots_of(group, latest.last.len()));
+    let missing = missing.map(|slots| format!("{}-{}", slots.start, slots.end - 1)).collect::<Vec<_>>().join(" ");
+    match (missing.is_empty(), partial) {
+        (true, _) => {}
+        (false, true) => tell(format_args!("aidb: the file lacks the slots {missing}")),
+        (false, false) => {
+            return Err(format!(
+                "other nodes have the slots {missing}: add their directories with --with DIR, or export the rest with --partial"
+            ));
+        }
+    }
+    let saved = save(file, latest.moments)?;
+    let of = if nodes.len() == 1 { "a node".to_owned() } else { format!("{} nodes", nodes.len()) };
+    nodes.into_iter().try_for_each(cluster::Stopped::close).map_err(|error| error.to_string())?;
+    let last = latest.last.iter().map(|last| last.map_or("-".to_owned(), |last| last.index.to_string()));
+    let (file, last) = (file.display(), last.collect::<Vec<_>>().join(" "));
+    say(&format!("{file}: exported {} keys of {of} of a cluster, {} bytes", saved.keys, saved.bytes))?;
     say(&format!("its groups of slots go up to these entries: {last}"))
 }
 

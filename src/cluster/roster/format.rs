@@ -2,24 +2,27 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `00 "roster"` | version (4), cluster (8), next node (2), revision (8) |
+//! | `00 "roster"` | version (4), cluster (8), next node (2), revision (8), highest count of a replica (8), revision of the libraries (8) |
 //! | `00 "rosternode"`, node (2) | token (8), standing (1: 1 in, 2 leaves, 3 gone), since in ms (8), texts: name, address |
-//! | `00 "rostergroup"`, group (4) | preferred leader (2), number of replicas (1), each (8) |
+//! | `00 "rostergroup"`, group (4) | preferred leader (2), number of wished replicas (1), each (8), number of former ones (1), each (8) |
+//! | `00 "rostersetting"`, name | its value, as text without a length |
 //!
-//! **Validity.** Groups have the numbers from 1 on, without a gap. Any other value was written by a later version, or is damage that a
+//! **Validity.** Groups have the numbers from 1 on, without a gap. Each has a wished replica on its preferred leader, and replicas on known
+//! nodes only. Any other value was written by a later version, or is damage that a
 //! checksum has missed. Later versions may append fields to each value.
 //!
-//! Example: group 1 with the preferred leader 2 and replicas of the nodes 1 and 2 is `0200 02 0100000000000000 0200000000000000`.
+//! Example: group 1 with the preferred leader 2 and replicas of the nodes 1 and 2 is `0200 02 0100000000000000 0200000000000000 00`.
 
 use super::{Member, Placement, Roster, Standing};
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::env::NodeId;
 use crate::raft::ReplicaId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const HEAD: &[u8] = b"\x00roster";
 const NODE: &[u8] = b"\x00rosternode";
 const GROUP: &[u8] = b"\x00rostergroup";
+const SETTING: &[u8] = b"\x00rostersetting";
 /// The range of all keys.
 pub const KEYS: (&[u8], &[u8]) = (HEAD, b"\x00roster\xff");
 
@@ -47,7 +50,7 @@ pub fn encode(roster: &Roster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     put_u32(&mut head, roster.version);
     put_u64(&mut head, roster.cluster);
     put_u16(&mut head, roster.next_node);
-    put_u64(&mut head, roster.revision);
+    [roster.revision, roster.count_max, roster.libraries].iter().for_each(|number| put_u64(&mut head, *number));
     let node = |(node, member): (&NodeId, &Member)| {
         let mut value = Vec::new();
         put_u64(&mut value, member.token);
@@ -64,33 +67,41 @@ pub fn encode(roster: &Roster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let group = |(number, wish): (u32, &Placement)| {
         let mut value = Vec::new();
         put_u16(&mut value, number_of(wish.home));
-        value.push(u8::try_from(wish.nodes.len()).expect("a few replicas"));
-        wish.nodes.iter().for_each(|node| put_u64(&mut value, ReplicaId::new(*node, 0).0));
+        for replicas in [&wish.replicas, &wish.former] {
+            value.push(u8::try_from(replicas.len()).expect("a few replicas"));
+            replicas.iter().for_each(|replica| put_u64(&mut value, replica.0));
+        }
         ([GROUP, &number.to_le_bytes()].concat(), value)
     };
     let (nodes, groups) = (roster.nodes.iter().map(node), (1..).zip(&roster.groups).map(group));
-    std::iter::once((HEAD.to_vec(), head)).chain(nodes).chain(groups).collect()
+    let settings =
+        roster.settings.iter().map(|(name, value)| ([SETTING, name.as_bytes()].concat(), value.clone().into()));
+    std::iter::once((HEAD.to_vec(), head)).chain(nodes).chain(groups).chain(settings).collect()
 }
 
 /// Reads a roster from its keys and values. Returns `None` if one of them is malformed or missing.
 pub fn decode<'e>(entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> Option<Roster> {
-    let (mut head, mut nodes, mut groups) = (None, BTreeMap::new(), BTreeMap::new());
+    let (mut head, mut nodes, mut groups, mut settings) = (None, BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     for (key, value) in entries {
         let mut from = Decoder::new(value);
         if let Some(node) = key.strip_prefix(NODE) {
             nodes.insert(NodeId(u16::from_le_bytes(node.try_into().ok()?).into()), take_member(&mut from)?);
         } else if let Some(group) = key.strip_prefix(GROUP) {
             groups.insert(u32::from_le_bytes(group.try_into().ok()?), take_wish(&mut from)?);
+        } else if let Some(name) = key.strip_prefix(SETTING) {
+            settings.insert(String::from_utf8(name.to_vec()).ok()?, String::from_utf8(value.to_vec()).ok()?);
         } else if key == HEAD {
-            head = Some((from.u32()?, from.u64()?, from.u16()?, from.u64()?));
+            head = Some((from.u32()?, from.u64()?, from.u16()?, from.u64()?, from.u64()?, from.u64()?));
         } else {
             return None;
         }
     }
-    let (version, cluster, next_node, revision) = head?;
-    let has_all = groups.keys().copied().eq(1..=groups.len() as u32);
-    let groups = groups.into_values().collect();
-    has_all.then_some(Roster { version, cluster, revision, nodes, groups, next_node })
+    let (version, cluster, next_node, revision, count_max, libraries) = head?;
+    let has_all = groups.keys().copied().eq(1..=groups.len().max(1) as u32);
+    let groups: Vec<Placement> = groups.into_values().collect();
+    let is_valid = |wish: &Placement| wish.is_on(wish.home) && wish.nodes().all(|node| nodes.contains_key(&node));
+    let is_valid = has_all && groups.iter().all(is_valid);
+    is_valid.then_some(Roster { version, cluster, revision, nodes, groups, settings, libraries, next_node, count_max })
 }
 
 fn take_member(from: &mut Decoder<'_>) -> Option<Member> {
@@ -105,15 +116,14 @@ fn take_member(from: &mut Decoder<'_>) -> Option<Member> {
 }
 
 fn take_wish(from: &mut Decoder<'_>) -> Option<Placement> {
-    let (home, count) = (NodeId(from.u16()?.into()), from.u8()?);
-    // A later version may give a node more than one replica in turn.
-    let node = |replica: ReplicaId| (replica.count() == 0).then_some(replica.node());
-    let nodes = (0..count).map(|_| node(ReplicaId(from.u64()?))).collect::<Option<_>>()?;
-    Some(Placement { home, nodes })
+    let home = NodeId(from.u16()?.into());
+    let mut replicas = || (0..from.u8()?).map(|_| from.u64().map(ReplicaId)).collect::<Option<BTreeSet<_>>>();
+    Some(Placement { home, replicas: replicas()?, former: replicas()? })
 }
 
 #[cfg(test)]
 mod tests {
+    use super::super::Change;
     use super::super::tests::members;
     use super::*;
     use crate::raft::GroupId;
@@ -126,7 +136,8 @@ mod tests {
     #[test]
     fn a_roster_comes_back() {
         let mut roster = Roster::found(4, 9, members(3), 32);
-        roster.wish(GroupId(7), Placement { home: NodeId(3), nodes: [NodeId(2), NodeId(3)].into() });
+        roster.change(&Change::Wish { group: GroupId(7), home: NodeId(3), nodes: [NodeId(2), NodeId(3)].into() });
+        roster.note_libraries();
         roster.nodes.get_mut(&NodeId(2)).unwrap().standing = Standing::Gone;
         let mut entries = encode(&roster);
         assert_eq!(read(&entries), Some(roster));
@@ -142,7 +153,7 @@ mod tests {
         roster.groups[0].home = NodeId(2);
         let value = &encode(&roster)[&[GROUP, &1u32.to_le_bytes()].concat()];
         let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, "0200 02 0100000000000000 0200000000000000".replace(' ', ""));
+        assert_eq!(hex, "0200 02 0100000000000000 0200000000000000 00".replace(' ', ""));
     }
 
     proptest! {

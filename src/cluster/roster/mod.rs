@@ -6,42 +6,60 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `plan` | chooses the next wish: copies groups to new nodes, empties leaving ones, spreads leaders |
+//! | `plan`, `homes` | choose the next wish: replace lost copies, empty leaving nodes, spread copies and leaders |
+//! | `follow` | a node acts on its copy of the roster |
 //! | [`mod@format`], [`stored`] | the keys and values that the group stores |
 //!
-//! **Invariants:** the number of a node is given once, even if its owner never comes. A node that is gone stays on the roster, so that its
-//! old directory is refused by name.
+//! **Invariants:** the number of a node is given once, even if its owner never comes. So is that of a replica (D7). A node that is gone
+//! stays on the roster, so that its old directory is refused by name. The roster names a replica until its group has done without it (D16).
 //!
-//! **Limits:** every node has a replica of each group, and each of them votes.
+//! **The roster's own group** has a voter on every node. That survives as many deaths as three or five voters would, and no vote has to move
+//! when a node dies. Its entries are rare, so their cost does not matter.
 
+mod follow;
 pub mod format;
+mod homes;
 mod plan;
 pub mod stored;
 
-pub use plan::{Seen, plan};
+pub use plan::{Change, NodeReport, Seen, plan};
 
 use crate::env::NodeId;
-use crate::raft::{GroupId, ReplicaId};
+use crate::raft::{GroupId, ReplicaId, Wish};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most nodes of a cluster, without those that are gone.
 pub const NODES_MAX: usize = 16;
 /// The fewest nodes that go on when one of them stops.
-const NODES_MIN: usize = 3;
+pub const NODES_MIN: usize = 3;
+/// The name of the [setting](Roster::settings) for the number of replicas of each group.
+pub const COPIES: &str = "cluster-copies";
+
 /// The replicas that a group should have.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placement {
-    /// The preferred leader, one of `nodes`.
+    /// The preferred leader, one of the nodes with a replica.
     pub home: NodeId,
-    /// The nodes with a replica.
-    pub nodes: BTreeSet<NodeId>,
+    /// The wished replicas, each on another node.
+    pub replicas: BTreeSet<ReplicaId>,
+    /// Replicas of earlier wishes that may still be members. Their nodes keep the data.
+    pub former: BTreeSet<ReplicaId>,
 }
 
 impl Placement {
-    /// Returns the voters, the preferred leader first.
-    pub fn voters(&self) -> Vec<ReplicaId> {
-        let others = self.nodes.iter().filter(|node| **node != self.home);
-        std::iter::once(&self.home).chain(others).map(|node| ReplicaId::new(*node, 0)).collect()
+    /// Lists the nodes with a wished replica.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
+        self.replicas.iter().map(|replica| replica.node())
+    }
+
+    /// Returns whether `node` has a wished replica.
+    pub fn is_on(&self, node: NodeId) -> bool {
+        self.nodes().any(|wished| wished == node)
+    }
+
+    /// Returns the replica that `node` has to keep: a wished one, or a former one.
+    pub fn kept_by(&self, node: NodeId) -> Option<ReplicaId> {
+        self.replicas.iter().chain(&self.former).copied().find(|replica| replica.node() == node)
     }
 }
 
@@ -95,28 +113,77 @@ pub struct Roster {
     pub nodes: BTreeMap<NodeId, Member>,
     /// The wish of each group, by its [place](GroupId::place). The last one is the group of the roster itself.
     pub groups: Vec<Placement>,
+    /// The settings that hold for all nodes, by name.
+    pub settings: BTreeMap<String, String>,
+    /// The revision with which the libraries of functions changed last. They lie beside the roster.
+    pub libraries: u64,
     next_node: u16,
+    /// The highest [count](ReplicaId::count) of any replica so far.
+    count_max: u64,
 }
 
 impl Roster {
     /// Writes the first roster of a cluster whose nodes have the numbers from 1 on. Each has a replica of the `groups` groups of slots, and of
-    /// the roster's own group.
+    /// the roster's own group. The groups keep as many copies, three at least.
     ///
     /// # Panics
     /// There are more than [`NODES_MAX`] nodes.
     pub fn found(version: u32, cluster: u64, nodes: Vec<Member>, groups: usize) -> Roster {
         assert!((1..=NODES_MAX).contains(&nodes.len()), "{} nodes", nodes.len());
         let count = nodes.len();
-        let all: BTreeSet<NodeId> = (1..=count as u64).map(NodeId).collect();
-        let wish = |place| Placement { home: NodeId(1 + (place * count / groups) as u64), nodes: all.clone() };
+        let wish = |place| Placement {
+            home: NodeId(1 + (place * count / groups) as u64),
+            replicas: (1..=count as u64).map(ReplicaId).collect(),
+            former: BTreeSet::new(),
+        };
         Roster {
             version,
             cluster,
             revision: 1,
             groups: (0..groups).chain([0]).map(wish).collect(),
             nodes: (1..).map(NodeId).zip(nodes).collect(),
+            settings: [(COPIES.to_owned(), count.max(NODES_MIN).to_string())].into(),
+            libraries: 0,
             next_node: count as u16 + 1,
+            count_max: 0,
         }
+    }
+
+    /// Returns how many replicas each group of slots should have: as many as are [set](COPIES), if so many nodes stay.
+    pub fn copies(&self) -> usize {
+        let set = self.settings.get(COPIES).and_then(|copies| copies.parse().ok());
+        set.unwrap_or(NODES_MIN).max(NODES_MIN).min(self.staying().count())
+    }
+
+    /// Estimates how many copies of groups are still to be made: those that the nodes lack of an even share.
+    pub fn copies_to_come(&self) -> usize {
+        let groups = &self.groups[..self.own_group()];
+        let share = (groups.len() * self.copies()).checked_div(self.staying().count()).unwrap_or(0);
+        let count = |node| groups.iter().filter(|placement| placement.is_on(node)).count();
+        self.staying().map(|node| share.saturating_sub(count(node))).sum()
+    }
+
+    /// Sets a setting for all nodes, or removes it.
+    pub fn set(&mut self, name: &str, value: Option<&str>) {
+        let before = match value {
+            Some(value) => self.settings.insert(name.to_owned(), value.to_owned()),
+            None => self.settings.remove(name),
+        };
+        self.revision += u64::from(before.as_deref() != value);
+    }
+
+    /// Records a change of the libraries of functions.
+    pub fn note_libraries(&mut self) {
+        self.revision += 1;
+        self.libraries = self.revision;
+    }
+
+    /// Returns the wish for the group at `place`, the preferred leader first.
+    fn wish(&self, place: usize) -> Wish {
+        let Placement { home, replicas, .. } = &self.groups[place];
+        let mut voters: Vec<ReplicaId> = replicas.iter().copied().collect();
+        voters.sort_by_key(|replica| replica.node() != *home);
+        Wish { voters, learners: Vec::new(), count_max: Some(self.count_max) }
     }
 
     /// Returns the [place](GroupId::place) of the roster's own group.
@@ -134,9 +201,9 @@ impl Roster {
         self.present().any(|(present, _)| present == node)
     }
 
-    /// Returns the number of nodes that stay.
-    fn staying(&self) -> usize {
-        self.nodes.values().filter(|member| member.standing == Standing::In).count()
+    /// Lists the nodes that stay.
+    pub fn staying(&self) -> impl Iterator<Item = NodeId> {
+        self.present().filter(|(_, member)| member.standing == Standing::In).map(|(node, _)| node)
     }
 
     /// Adds a node, and returns its number. It takes the place of a dead node with the same address, which `is_dead` tells.
@@ -183,7 +250,7 @@ impl Roster {
     /// Too few nodes would stay. The text says so to the operator.
     pub fn forget(&mut self, node: NodeId, now_ms: u64, is_dead: bool) -> Result<(), String> {
         let standing = self.nodes.get(&node).map(|member| member.standing);
-        let left = self.staying() - usize::from(standing == Some(Standing::In));
+        let left = self.staying().count() - usize::from(standing == Some(Standing::In));
         match standing {
             None => return Err(format!("node {node} is not on the roster")),
             Some(Standing::In) if left < NODES_MIN => {
@@ -197,33 +264,39 @@ impl Roster {
         Ok(())
     }
 
-    /// Lets the leaving nodes go that no group needs any more. `is_settled` tells whether a group's members are as wished. Returns whether
-    /// there were any.
-    pub fn release(&mut self, now_ms: u64, is_settled: impl Fn(GroupId) -> bool) -> bool {
-        let is_over = |node: &NodeId| {
-            let mut groups = self.groups.iter().enumerate();
-            groups.all(|(place, wish)| !wish.nodes.contains(node) && is_settled(GroupId::at(place)))
-        };
-        let leaving = self.nodes.iter().filter(|(_, member)| member.standing == Standing::Leaves);
-        let over: Vec<NodeId> = leaving.map(|(node, _)| *node).filter(is_over).collect();
-        over.iter().for_each(|node| self.set_standing(*node, Standing::Gone, now_ms));
-        !over.is_empty()
-    }
-
     fn set_standing(&mut self, node: NodeId, standing: Standing, now_ms: u64) {
         let member = self.nodes.get_mut(&node).expect("a node on the roster");
         (member.standing, member.since_ms) = (standing, now_ms);
         self.revision += 1;
     }
 
-    /// Records a wish of [`plan`].
+    /// Records a change of the [`plan`].
     ///
     /// # Panics
     /// The preferred leader has no replica.
-    pub fn wish(&mut self, group: GroupId, wish: Placement) {
-        assert!(wish.nodes.contains(&wish.home), "{wish:?}");
-        self.groups[group.place()] = wish;
+    pub fn change(&mut self, change: &Change) {
+        match change {
+            Change::Wish { group, home, nodes } => {
+                assert!(nodes.contains(home), "{change:?}");
+                let before = self.groups[group.place()].clone();
+                let replica = |node: &NodeId| before.kept_by(*node).unwrap_or_else(|| self.new_replica(*group, *node));
+                let replicas: BTreeSet<ReplicaId> = nodes.iter().map(replica).collect();
+                let former = &(&before.replicas | &before.former) - &replicas;
+                self.groups[group.place()] = Placement { home: *home, replicas, former };
+            }
+            Change::Release(group) => self.groups[group.place()].former.clear(),
+            Change::LetGo { node, now_ms } => return self.set_standing(*node, Standing::Gone, *now_ms),
+        }
         self.revision += 1;
+    }
+
+    fn new_replica(&mut self, group: GroupId, node: NodeId) -> ReplicaId {
+        if group.place() == self.own_group() {
+            // A node learns numbers from the roster, so the one for the roster itself is fixed. It joins that group once.
+            return ReplicaId::new(node, 0);
+        }
+        self.count_max += 1;
+        ReplicaId::new(node, self.count_max)
     }
 }
 
@@ -264,6 +337,21 @@ mod tests {
     }
 
     #[test]
+    fn a_replica_keeps_its_number_until_it_is_released() {
+        let (mut roster, group) = (Roster::found(4, 9, members(4), 32), GroupId(7));
+        let wish = |roster: &mut Roster, nodes: [u64; 3]| {
+            roster.change(&Change::Wish { group, home: NodeId(1), nodes: nodes.map(NodeId).into() });
+            roster.groups[group.place()].kept_by(NodeId(4))
+        };
+        assert_eq!(wish(&mut roster, [1, 2, 3]), Some(ReplicaId(4)), "it may still be a member");
+        assert_eq!(wish(&mut roster, [1, 2, 4]), Some(ReplicaId(4)));
+        wish(&mut roster, [1, 2, 3]);
+        roster.change(&Change::Release(group));
+        assert_eq!(roster.groups[group.place()].kept_by(NodeId(4)), None);
+        assert_eq!(wish(&mut roster, [1, 2, 4]), Some(ReplicaId::new(NodeId(4), 1)));
+    }
+
+    #[test]
     fn three_nodes_stay() {
         let mut roster = Roster::found(4, 9, members(3), 32);
         let refused = "two nodes would be left, which stop when one does: add one first";
@@ -273,7 +361,6 @@ mod tests {
         roster.forget(NodeId(1), 6, false).unwrap();
         assert_eq!(roster.nodes[&NodeId(1)].standing, Standing::Leaves);
         assert!(roster.forget(NodeId(2), 6, true).is_err());
-        assert!(!roster.release(7, |_| true), "it has replicas");
         roster.forget(NodeId(1), 8, true).unwrap();
         assert_eq!(roster.nodes[&NodeId(1)].standing, Standing::Gone, "it died while it left");
         assert!(roster.forget(NodeId(9), 8, true).is_err());

@@ -1,246 +1,250 @@
-//! [`plan`]: chooses the next change of a wish, from the roster and the latest reports of the nodes.
+//! [`plan`]: chooses the next change of the roster, from the latest reports of the nodes.
 //!
-//! It is a pure function, which the leader of the roster's group calls again and again. Each call changes the replicas or the preferred
-//! leader of one group. The first rule that applies decides:
+//! It is a pure function, which the leader of the roster's group calls again and again. The first rule that applies decides:
 //!
-//! 1. a new node gets a copy of the roster, and then of each other group, [some](AT_ONCE) at a time. In the same step the replicas of nodes
-//!    that are gone give way;
-//! 2. the other replicas of nodes that leave or are gone give way, once all nodes that stay have one. That of the roster is the last: without
-//!    it, a node would not hear of the wishes for the groups that it leads;
-//! 3. while a node is the preferred leader of two groups more than another one, it gives one of them away.
+//! 1. a group whose members are as wished releases its former replicas, and a leaving node without replicas is let go;
+//! 2. a new node gets a copy of the roster. A leaving node gives that copy up last, since it needs it to follow the wishes;
+//! 3. a copy on a node that is gone, or was silent for too long, is made on another node;
+//! 4. a group with too few copies gets one more, a leaving node gives one away, and a group with too many drops one;
+//! 5. a copy that shares its zone with another one moves to a zone without one;
+//! 6. while a node has two copies more than another one, one of them moves;
+//! 7. the preferred leaders are [spread](super::homes).
 //!
-//! **Invariants**, tested from random rosters: the changes end. A group loses the replica of a node that answers only if all nodes that stay
-//! have a replica, and answer. At the end every node that stays has all groups, no other node has any, and the leaders are even.
+//! The target of a copy is a node that answers and has twice the space for it: in a zone without a copy if there is one, and the emptiest
+//! such node. Load plays no part, since the groups have equally many slots. [Some](AT_ONCE) groups change at a time.
+//!
+//! **Invariants**, tested from random rosters: the changes end. A group gives up a copy on a node that answers only if all its other nodes
+//! answer. At the end each group has its copies on nodes that stay, in as many zones as possible. Without zones, copies and leaders are even.
 
-use super::{Placement, Roster, Standing};
+use super::homes::next_home;
+use super::{NODES_MIN, Placement, Roster, Standing};
 use crate::env::NodeId;
 use crate::raft::GroupId;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The groups that are copied at the same time.
+/// The groups that change at the same time.
 const AT_ONCE: usize = 8;
 
 /// The latest reports of the nodes.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
+    /// The time, in milliseconds since 1970.
+    pub now_ms: u64,
     /// The nodes that answer.
-    pub answering: BTreeSet<NodeId>,
+    pub answering: BTreeMap<NodeId, NodeReport>,
+    /// The nodes that were silent for so long that their copies are made anew.
+    pub lost: BTreeSet<NodeId>,
     /// The groups whose members are not known to be as wished.
     pub unsettled: BTreeSet<GroupId>,
 }
 
+/// The report of one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeReport {
+    /// Nodes that may fail together have the same zone. Empty for a node that fails by itself.
+    pub zone: String,
+    /// The bytes of its data.
+    pub used_bytes: u64,
+    /// The free bytes on its disk.
+    pub free_bytes: u64,
+}
+
+/// A change of the roster; [`Roster::change`] records it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// A group gets other replicas, or another preferred leader.
+    Wish {
+        /// The group.
+        group: GroupId,
+        /// Its preferred leader, one of `nodes`.
+        home: NodeId,
+        /// The nodes with a replica.
+        nodes: BTreeSet<NodeId>,
+    },
+    /// The former replicas of a group are no members any more, so their nodes may drop them.
+    Release(GroupId),
+    /// A leaving node has no replicas any more.
+    LetGo {
+        /// The node.
+        node: NodeId,
+        /// The time, in milliseconds since 1970.
+        now_ms: u64,
+    },
+}
+
 /// Returns the next change; none if all is as it should be, or has to wait.
-pub fn plan(roster: &Roster, seen: &Seen) -> Option<(GroupId, Placement)> {
-    let staying: BTreeSet<NodeId> = nodes_that(roster, |standing| standing == Standing::In).collect();
-    let gone: BTreeSet<NodeId> = nodes_that(roster, |standing| standing == Standing::Gone).collect();
-    // A node follows the roster only once it has a copy.
-    let places = || std::iter::once(roster.own_group()).chain(0..roster.own_group());
-    let groups = || places().map(|place| (GroupId::at(place), &roster.groups[place]));
-    let settled = || groups().filter(|(group, _)| !seen.unsettled.contains(group));
-
-    let missing =
-        |wish: &Placement| staying.difference(&wish.nodes).copied().find(|node| seen.answering.contains(node));
-    let copied = settled().find_map(|(group, wish)| {
-        let kept = wish.nodes.difference(&gone).copied();
-        Some((group, with_home(wish.home, kept.chain([missing(wish)?]).collect(), &staying)))
-    });
-    if let Some((group, _)) = copied {
-        // Without a roster, a new node reports no group as settled.
-        let has_turn = group.place() == roster.own_group() || seen.unsettled.len() < AT_ONCE;
-        return copied.filter(|_| has_turn);
-    }
-    let is_whole = |wish: &Placement| staying.is_subset(&wish.nodes) && staying.is_subset(&seen.answering);
-    let is_last = |group: GroupId| {
-        let others = &roster.groups[..roster.own_group()];
-        group.place() != roster.own_group()
-            || seen.unsettled.is_empty() && others.iter().all(|wish| wish.nodes.is_subset(&staying))
+pub fn plan(roster: &Roster, seen: &Seen) -> Option<Change> {
+    let planner = Planner::new(roster, seen);
+    let has_turn = seen.unsettled.len() < AT_ONCE;
+    let each = |rule: fn(&Planner<'_>, &Placement) -> Option<Move>| {
+        let mut settled = planner.groups().filter(|(group, _)| has_turn && planner.is_settled(*group));
+        settled.find_map(|(group, placement)| Some(planner.wish(group, rule(&planner, placement)?)))
     };
-    let emptied = settled().filter(|(group, _)| is_last(*group)).find_map(|(group, wish)| {
-        let gives_way = |node: &NodeId| gone.contains(node) || is_whole(wish) && !staying.contains(node);
-        let kept: BTreeSet<NodeId> = wish.nodes.iter().copied().filter(|node| !gives_way(node)).collect();
-        (kept != wish.nodes).then(|| (group, with_home(wish.home, kept, &staying)))
-    });
-    emptied.or_else(|| spread_leaders(roster, seen, &staying))
+    planner
+        .release()
+        .or_else(|| planner.own_group())
+        .or_else(|| planner.replace_lost(has_turn))
+        .or_else(|| each(|planner, placement| planner.add_missing(placement)))
+        .or_else(|| each(|planner, placement| planner.drop_extra(placement)))
+        .or_else(|| each(|planner, placement| planner.spread_zones(placement)))
+        .or_else(|| planner.spread_copies().filter(|_| has_turn))
+        .or_else(|| planner.spread_leaders())
 }
 
-fn nodes_that(roster: &Roster, holds: impl Fn(Standing) -> bool) -> impl Iterator<Item = NodeId> {
-    roster.nodes.iter().filter(move |(_, member)| holds(member.standing)).map(|(node, _)| *node)
+/// A copy that a group gives up, one that it gets, or both.
+#[derive(Clone, Copy)]
+struct Move {
+    from: Option<NodeId>,
+    to: Option<NodeId>,
 }
 
-/// Returns a wish with the preferred leader `home`, or with another one if that does not stay.
-fn with_home(home: NodeId, nodes: BTreeSet<NodeId>, staying: &BTreeSet<NodeId>) -> Placement {
-    let is_good = |node: &NodeId| nodes.contains(node) && staying.contains(node);
-    // The last one is the newest, which leads nothing yet.
-    let home = Some(home).filter(is_good).or_else(|| nodes.iter().copied().rfind(is_good));
-    Placement { home: home.or(nodes.last().copied()).expect("a group keeps a replica"), nodes }
+struct Planner<'p> {
+    roster: &'p Roster,
+    seen: &'p Seen,
+    staying: BTreeSet<NodeId>,
+    /// The nodes that stay and answer.
+    ready: BTreeSet<NodeId>,
+    /// How many groups of slots each node has.
+    counts: BTreeMap<NodeId, usize>,
 }
 
-fn spread_leaders(roster: &Roster, seen: &Seen, staying: &BTreeSet<NodeId>) -> Option<(GroupId, Placement)> {
-    // The roster's own group costs its leader nothing.
-    let groups = &roster.groups[..roster.own_group()];
-    if groups.iter().any(|wish| !staying.is_subset(&wish.nodes)) {
-        // A new node takes the place of the one before it first.
-        return None;
+impl<'p> Planner<'p> {
+    fn new(roster: &'p Roster, seen: &'p Seen) -> Planner<'p> {
+        let staying: BTreeSet<NodeId> = roster.staying().collect();
+        let ready = staying.iter().copied().filter(|node| seen.answering.contains_key(node)).collect();
+        let mut counts: BTreeMap<NodeId, usize> = roster.nodes.keys().map(|node| (*node, 0)).collect();
+        let with_slots = &roster.groups[..roster.own_group()];
+        with_slots.iter().flat_map(Placement::nodes).for_each(|node| *counts.entry(node).or_default() += 1);
+        Planner { roster, seen, staying, ready, counts }
     }
-    let count = |node: NodeId| groups.iter().filter(|wish| wish.home == node).count();
-    let counts: BTreeMap<NodeId, usize> = staying.iter().map(|node| (*node, count(*node))).collect();
-    let (from, most) = counts.iter().max_by_key(|(_, count)| **count)?;
-    let (to, fewest) =
-        counts.iter().filter(|(node, _)| seen.answering.contains(node)).min_by_key(|(_, count)| **count)?;
-    let mut groups = (0..).map(GroupId::at).zip(groups).filter(|(group, _)| !seen.unsettled.contains(group));
-    let (group, wish) = groups.find(|(_, wish)| wish.home == *from && wish.nodes.contains(to))?;
-    (*most >= fewest + 2).then(|| (group, Placement { home: *to, nodes: wish.nodes.clone() }))
+
+    /// Lists the groups of slots.
+    fn groups(&self) -> impl Iterator<Item = (GroupId, &'p Placement)> + use<'p> {
+        (0..self.roster.own_group()).map(GroupId::at).zip(&self.roster.groups)
+    }
+
+    fn is_settled(&self, group: GroupId) -> bool {
+        !self.seen.unsettled.contains(&group)
+    }
+
+    /// Returns whether all nodes of a group answer, except perhaps `leaving`.
+    fn is_whole_without(&self, placement: &Placement, leaving: NodeId) -> bool {
+        placement.nodes().all(|node| node == leaving || self.seen.answering.contains_key(&node))
+    }
+
+    /// Returns whether a node of the group other than `node` and `leaving` is in the zone of `node`.
+    fn shares_zone(&self, placement: &Placement, node: NodeId, leaving: Option<NodeId>) -> bool {
+        let zone = |node| self.seen.answering.get(&node).map(|report| &report.zone).filter(|zone| !zone.is_empty());
+        let mut others = placement.nodes().filter(|other| *other != node && Some(*other) != leaving);
+        zone(node).is_some() && others.any(|other| zone(other) == zone(node))
+    }
+
+    /// Returns the best node for a further copy of a group, which takes the place of the one at `leaving`.
+    fn target(&self, placement: &Placement, leaving: Option<NodeId>) -> Option<NodeId> {
+        let bytes = |node| Some(self.seen.answering.get(&node)?.used_bytes / self.counts[&node] as u64);
+        // A node that gets or drops copies reports bytes that do not match their number, so take the median.
+        let mut sizes: Vec<u64> = placement.nodes().filter_map(bytes).collect();
+        sizes.sort_unstable();
+        let needed = sizes.get(sizes.len().saturating_sub(1) / 2).map_or(0, |bytes| bytes.saturating_mul(2));
+        let fits = |node: &NodeId| !placement.is_on(*node) && self.seen.answering[node].free_bytes >= needed;
+        let rank = |node: &NodeId| (self.shares_zone(placement, *node, leaving), self.counts[node]);
+        self.ready.iter().copied().filter(fits).min_by_key(rank)
+    }
+
+    /// Returns the wish after a move. A preferred leader that gives its copy up hands the group to the node that leads the fewest.
+    fn wish(&self, group: GroupId, Move { from, to }: Move) -> Change {
+        let placement = &self.roster.groups[group.place()];
+        let nodes: BTreeSet<NodeId> = placement.nodes().filter(|node| Some(*node) != from).chain(to).collect();
+        let led_by = |node: NodeId| self.groups().filter(|(_, placement)| placement.home == node).count();
+        let rank = |node: &NodeId| (*node != placement.home, !self.ready.contains(node), led_by(*node));
+        Change::Wish { group, home: nodes.iter().copied().min_by_key(rank).expect("a group keeps a replica"), nodes }
+    }
+
+    fn release(&self) -> Option<Change> {
+        let all = || (0..).map(GroupId::at).zip(&self.roster.groups);
+        let settled = all().find(|(group, placement)| self.is_settled(*group) && !placement.former.is_empty());
+        let mut leaving = self.roster.present().filter(|(_, member)| member.standing == Standing::Leaves);
+        let empty = leaving.find(|(node, _)| all().all(|(_, placement)| placement.kept_by(*node).is_none()));
+        let let_go = empty.map(|(node, _)| Change::LetGo { node, now_ms: self.seen.now_ms });
+        settled.map(|(group, _)| Change::Release(group)).or(let_go)
+    }
+
+    fn own_group(&self) -> Option<Change> {
+        let group = GroupId::at(self.roster.own_group());
+        let placement = &self.roster.groups[group.place()];
+        let to = self.ready.iter().copied().find(|node| !placement.is_on(*node));
+        let is_spare = placement.replicas.len() + usize::from(to.is_some()) > NODES_MIN;
+        if let Some(gone) = placement.nodes().find(|node| is_spare && !self.roster.has(*node)) {
+            return Some(self.wish(group, Move { from: Some(gone), to }));
+        }
+        let is_empty = |node: &NodeId| self.groups().all(|(_, placement)| placement.kept_by(*node).is_none());
+        let may_go = |node: &NodeId| is_spare && to.is_none() && !self.staying.contains(node) && is_empty(node);
+        // The others must remain a majority that answers.
+        let ready = placement.nodes().filter(|node| self.ready.contains(node)).count();
+        let from = placement.nodes().find(may_go).filter(|_| 2 * ready >= placement.replicas.len());
+        (self.is_settled(group) && from.or(to).is_some()).then(|| self.wish(group, Move { from, to }))
+    }
+
+    /// Replaces a copy that is lost. A change under way does not have to end first: it may wait for that very copy.
+    fn replace_lost(&self, has_turn: bool) -> Option<Change> {
+        let mut groups = self.groups().filter(|(group, _)| has_turn || !self.is_settled(*group));
+        groups.find_map(|(group, placement)| {
+            let is_lost = |node: &NodeId| !self.roster.has(*node) || self.seen.lost.contains(node);
+            let from = placement.nodes().find(is_lost);
+            let is_extra = placement.replicas.len() > self.roster.copies().max(1);
+            let to = if is_extra { None } else { Some(self.target(placement, Some(from?))?) };
+            from.map(|_| self.wish(group, Move { from, to }))
+        })
+    }
+
+    fn add_missing(&self, placement: &Placement) -> Option<Move> {
+        let staying = placement.nodes().filter(|node| self.staying.contains(node)).count();
+        let leaves = |node: &NodeId| !self.staying.contains(node) && self.is_whole_without(placement, *node);
+        let from = placement.nodes().find(leaves);
+        let to = self.target(placement, from).filter(|_| staying < self.roster.copies());
+        to.map(|_| Move { from, to })
+    }
+
+    fn drop_extra(&self, placement: &Placement) -> Option<Move> {
+        let rank = |node: &NodeId| {
+            let is_silent = !self.seen.answering.contains_key(node);
+            (!self.staying.contains(node), is_silent, self.shares_zone(placement, *node, None), self.counts[node])
+        };
+        let from = placement.nodes().max_by_key(rank).filter(|node| self.is_whole_without(placement, *node))?;
+        let left = placement.nodes().filter(|node| *node != from && self.staying.contains(node)).count();
+        (left >= self.roster.copies().max(1)).then_some(Move { from: Some(from), to: None })
+    }
+
+    fn spread_zones(&self, placement: &Placement) -> Option<Move> {
+        let sharing = placement.nodes().filter(|node| self.shares_zone(placement, *node, None));
+        let from = sharing.max_by_key(|node| self.counts[node]).filter(|node| self.is_whole_without(placement, *node));
+        let to = self.target(placement, Some(from?)).filter(|to| !self.shares_zone(placement, *to, from));
+        to.map(|_| Move { from, to })
+    }
+
+    /// Moves a copy from the fullest node that has one to give. The group stays in as many zones.
+    fn spread_copies(&self) -> Option<Change> {
+        let settled = self.groups().filter(|(group, _)| self.is_settled(*group));
+        let copies = settled.flat_map(|(group, placement)| placement.nodes().map(move |from| (group, placement, from)));
+        let moves = copies.filter_map(|(group, placement, from)| {
+            let to = self.target(placement, Some(from)).filter(|to| self.counts[to] + 2 <= self.counts[&from])?;
+            let keeps_zones = !self.shares_zone(placement, to, Some(from)) || self.shares_zone(placement, from, None);
+            let may_move = keeps_zones && self.ready.contains(&from) && self.is_whole_without(placement, from);
+            // A group whose leader keeps its copy moves without a pause.
+            let rank = (Reverse(self.counts[&from]), self.counts[&to], placement.home == from);
+            may_move.then_some((rank, group, from, to))
+        });
+        moves.min().map(|(_, group, from, to)| self.wish(group, Move { from: Some(from), to: Some(to) }))
+    }
+
+    fn spread_leaders(&self) -> Option<Change> {
+        // The roster's own group costs its leader nothing.
+        let groups = &self.roster.groups[..self.roster.own_group()];
+        let (group, home) = next_home(groups, &self.ready).filter(|_| self.seen.unsettled.is_empty())?;
+        Some(Change::Wish { group, home, nodes: groups[group.place()].nodes().collect() })
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::super::tests::{candidate, members};
-    use super::*;
-    use proptest::prelude::*;
-
-    const GROUPS: usize = 32;
-
-    #[derive(Clone, Debug)]
-    enum Event {
-        Join,
-        Replace(u64),
-        Forget(u64),
-        Die(u64),
-        Revive(u64),
-        /// Take so many steps, and settle the groups only then.
-        Steps(usize),
-    }
-
-    fn event() -> impl Strategy<Value = Event> {
-        let node = || 1u64..12;
-        prop_oneof![
-            2 => Just(Event::Join),
-            1 => node().prop_map(Event::Replace),
-            1 => node().prop_map(Event::Forget),
-            1 => node().prop_map(Event::Die),
-            1 => node().prop_map(Event::Revive),
-            4 => (1usize..40).prop_map(Event::Steps),
-        ]
-    }
-
-    /// A roster with the nodes' reports.
-    struct World {
-        roster: Roster,
-        seen: Seen,
-    }
-
-    impl World {
-        fn new(nodes: u64) -> World {
-            let seen = Seen { answering: (1..=nodes).map(NodeId).collect(), unsettled: BTreeSet::new() };
-            World { roster: Roster::found(4, 9, members(nodes), GROUPS), seen }
-        }
-
-        /// Follows the plan by a step, and returns whether there was one.
-        fn step(&mut self) -> bool {
-            let Some((group, wish)) = plan(&self.roster, &self.seen) else { return false };
-            let before = &self.roster.groups[group.place()];
-            assert_ne!(*before, wish, "a change");
-            assert!(!self.seen.unsettled.contains(&group), "one change at a time");
-            let gone: BTreeSet<NodeId> = nodes_that(&self.roster, |standing| standing == Standing::Gone).collect();
-            let dropped = before.nodes.difference(&wish.nodes).filter(|node| !gone.contains(node));
-            if dropped.into_iter().any(|node| self.seen.answering.contains(node)) {
-                let staying = nodes_that(&self.roster, |standing| standing == Standing::In);
-                let is_safe = |node| wish.nodes.contains(&node) && self.seen.answering.contains(&node);
-                assert!(staying.into_iter().all(is_safe), "{before:?} becomes {wish:?}");
-            }
-            if group.place() == GROUPS {
-                let left = self.roster.groups[..GROUPS].iter().flat_map(|other| other.nodes.difference(&wish.nodes));
-                let left = left.into_iter().find(|node| before.nodes.contains(node) && !gone.contains(node));
-                assert_eq!(left, None, "it has to follow the roster until it is empty");
-            }
-            if before.nodes != wish.nodes {
-                self.seen.unsettled.insert(group);
-            }
-            self.roster.wish(group, wish);
-            true
-        }
-
-        fn join(&mut self, address: &str) {
-            let token = self.roster.nodes.len() as u64 + 1;
-            let answering = self.seen.answering.clone();
-            if let Ok(node) = self.roster.join(candidate(address, token), 5, |node| !answering.contains(&node)) {
-                self.seen.answering.insert(node);
-            }
-        }
-
-        fn play(&mut self, event: Event) {
-            match event {
-                Event::Join => self.join(&format!("new{}:1", self.roster.nodes.len())),
-                Event::Replace(node) => {
-                    if let Some(address) = self.roster.nodes.get(&NodeId(node)).map(|member| member.address.clone()) {
-                        self.join(&address);
-                    }
-                }
-                Event::Forget(node) => {
-                    let is_dead = !self.seen.answering.contains(&NodeId(node));
-                    let _ = self.roster.forget(NodeId(node), 5, is_dead);
-                }
-                Event::Die(node) => drop(self.seen.answering.remove(&NodeId(node))),
-                Event::Revive(node) => drop(self.seen.answering.insert(NodeId(node))),
-                Event::Steps(steps) => {
-                    (0..steps).take_while(|_| self.step()).for_each(drop);
-                    self.seen.unsettled.clear();
-                }
-            }
-        }
-
-        /// Lets all nodes answer, and follows the plan to its end.
-        fn finish(&mut self) {
-            self.seen.answering = self.roster.nodes.keys().copied().collect();
-            self.seen.unsettled.clear();
-            let mut steps = 0;
-            while self.step() {
-                self.seen.unsettled.clear();
-                steps += 1;
-                assert!(steps < GROUPS * 40, "it does not end");
-            }
-        }
-
-        fn check(&mut self) {
-            let staying: BTreeSet<NodeId> = nodes_that(&self.roster, |standing| standing == Standing::In).collect();
-            assert!(self.roster.groups.iter().all(|wish| wish.nodes == staying), "{:?}", self.roster);
-            let count = |node| self.roster.groups[..GROUPS].iter().filter(|wish| wish.home == node).count();
-            let counts: Vec<usize> = staying.iter().map(|node| count(*node)).collect();
-            assert!(counts.iter().max().unwrap() - counts.iter().min().unwrap() <= 1, "{counts:?}");
-            self.roster.release(9, |_| true);
-            assert!(self.roster.present().all(|(_, member)| member.standing == Standing::In));
-        }
-    }
-
-    #[test]
-    fn a_fourth_node_gets_all_groups_and_leads_its_share() {
-        let mut world = World::new(3);
-        assert_eq!(plan(&world.roster, &world.seen), None, "three nodes are even");
-        world.play(Event::Join);
-        assert!((0..AT_ONCE).all(|_| world.step()) && !world.step(), "a few groups at a time");
-        world.finish();
-        world.check();
-    }
-
-    #[test]
-    fn a_dead_node_gives_way_to_its_successor_in_one_step() {
-        let mut world = World::new(3);
-        world.play(Event::Die(2));
-        assert_eq!(plan(&world.roster, &world.seen), None, "it may come back");
-        world.play(Event::Replace(2));
-        let (_, wish) = plan(&world.roster, &world.seen).unwrap();
-        assert_eq!(wish.nodes, [1, 3, 4].map(NodeId).into());
-        world.finish();
-        world.check();
-    }
-
-    proptest! {
-        #[test]
-        fn the_plan_ends_even_from_any_roster(nodes in 3u64..8, events in proptest::collection::vec(event(), 0..40)) {
-            let mut world = World::new(nodes);
-            events.into_iter().for_each(|event| world.play(event));
-            world.finish();
-            world.check();
-        }
-    }
-}
+mod tests;

@@ -30,6 +30,7 @@ pub use digest::{Digest, digest, digest_value};
 pub(super) use load::library_name;
 pub use load::{Loaded, Received, Source, load, load_front, load_if, load_parts, receive};
 pub(super) use payload::COMMANDS;
+pub use save::{KeySummary, RemoteKeys, encode_keys, save_with_remote};
 pub use save::{Saved, SnapshotParts, save, save_for_replica, save_front, save_parts, save_parts_as};
 pub(super) use value_builder::{Parts, ValueBuilder};
 

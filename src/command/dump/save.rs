@@ -92,6 +92,95 @@ pub fn save_parts_as<E: Env>(
     write(saver, moments, progress)
 }
 
+/// The keys of database 0 in some snapshots, in figures.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeySummary {
+    /// About how many there are.
+    pub keys: u64,
+    /// About how many of them expire.
+    pub expires: u64,
+    /// Whether a field of a hash expires, which needs a later version of the file.
+    pub expires_fields: bool,
+}
+
+impl KeySummary {
+    /// Sums up `moments`.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn of(moments: &[DatabaseSnapshot]) -> Result<KeySummary> {
+        let (keys, expires) = sizes(moments, 0);
+        Ok(KeySummary { keys, expires, expires_fields: version(moments, VERSION)? == VERSION_TIMED })
+    }
+}
+
+/// Keys of database 0 that another process [encodes](encode_keys).
+pub trait RemoteKeys {
+    /// Returns their figures.
+    fn summary(&self) -> KeySummary;
+
+    /// Appends the next bytes to `out`. Returns the number of keys once there are no more.
+    ///
+    /// # Errors
+    /// The other process fails, or cannot be reached.
+    fn read(&mut self, out: &mut Vec<u8>) -> Result<Option<u64>>;
+}
+
+/// Encodes the keys of database 0 for a file that another process [writes](save_with_remote). `sink` gets the bytes as they grow. Returns
+/// the last bytes, and the number of keys.
+///
+/// # Errors
+/// The store fails, or `sink` does.
+pub fn encode_keys<E: Env>(moments: &[DatabaseSnapshot], options: SaveOptions, sink: Sink) -> Result<(Vec<u8>, u64)> {
+    let mut saver = Saver::<E>::to_sink(sink, VERSION, 0).with_options(SaveOptions { has_checksum: false, ..options });
+    // The file has a beginning of its own.
+    saver.out.clear();
+    let keys = write_first_database(&mut saver, moments, &mut |_| Ok(()))?;
+    Ok((saver.out, keys))
+}
+
+/// As [`save_parts_as`], with further keys from other processes. All keys are in database 0.
+///
+/// # Errors
+/// As [`save`], or one of `remote` fails.
+pub fn save_with_remote<E: Env>(
+    env: &E,
+    (moments, remote): (&[DatabaseSnapshot], &mut [Box<dyn RemoteKeys + Send>]),
+    path: &Path,
+    options: SaveOptions,
+    progress: &mut dyn FnMut(u64) -> Result<()>,
+) -> Result<Saved> {
+    let all: Vec<KeySummary> = remote.iter().map(|part| part.summary()).chain([KeySummary::of(moments)?]).collect();
+    let version = if all.iter().any(|part| part.expires_fields) { VERSION_TIMED } else { VERSION };
+    let mut saver = Saver::create_as(env, path, version)?.with_options(options);
+    write_libraries(&mut saver, moments)?;
+    let sum = |figure: fn(&KeySummary) -> u64| all.iter().map(figure).sum();
+    put_database(&mut saver.out, 0, sum(|part| part.keys), sum(|part| part.expires));
+    let mut keys = write_first_database(&mut saver, moments, progress)?;
+    for part in remote {
+        keys += loop {
+            let count = part.read(&mut saver.out)?;
+            saver.spill()?;
+            progress(keys)?;
+            if let Some(count) = count {
+                break count;
+            }
+        };
+    }
+    Ok(Saved { keys, bytes: saver.finish()? })
+}
+
+/// Writes the keys of database 0, which has begun in the file. Returns their number.
+fn write_first_database<E: Env>(
+    saver: &mut Saver<E>,
+    moments: &[DatabaseSnapshot],
+    progress: &mut dyn FnMut(u64) -> Result<()>,
+) -> Result<u64> {
+    let mut keys = 0;
+    moments.iter().try_for_each(|moment| write_keys(saver, moment, (0, 0), &mut keys, &|_| (), progress))?;
+    Ok(keys)
+}
+
 /// As [`save`], for the beginning of a command log. A reader finds the end of the snapshot by itself.
 ///
 /// # Errors
@@ -149,11 +238,22 @@ fn write<E: Env>(
     moments: &[DatabaseSnapshot],
     progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<Saved> {
+    write_libraries(&mut saver, moments)?;
+    let keys = write_databases(&mut saver, moments, progress)?;
+    Ok(Saved { keys, bytes: saver.finish()? })
+}
+
+fn write_libraries<E: Env>(saver: &mut Saver<E>, moments: &[DatabaseSnapshot]) -> Result<()> {
     for moment in moments {
         moment.libraries()?.iter().for_each(|library| put_library(&mut saver.out, library));
     }
-    let keys = write_databases(&mut saver, moments, progress)?;
-    Ok(Saved { keys, bytes: saver.finish()? })
+    Ok(())
+}
+
+/// Returns about how many keys database `db` has in `moments`, and how many of them expire.
+fn sizes(moments: &[DatabaseSnapshot], db: usize) -> (u64, u64) {
+    let sizes = moments.iter().filter_map(|moment| moment.sizes().nth(db));
+    sizes.fold((0, 0), |sum, (keys, expires)| (sum.0 + keys, sum.1 + expires))
 }
 
 /// Writes the keys of all databases. Returns their number.
@@ -164,10 +264,8 @@ fn write_databases<E: Env>(
 ) -> Result<u64> {
     let (mut keys, count) = (0, moments.first().map_or(0, |moment| moment.sizes().count()));
     for db in 0..count {
-        let sizes = moments.iter().filter_map(|moment| moment.sizes().nth(db));
-        let (sized, expires) = sizes.fold((0, 0), |sum, (keys, expires)| (sum.0 + keys, sum.1 + expires));
-        let before = keys;
-        for moment in moments {
+        let ((sized, expires), before) = (sizes(moments, db), keys);
+        for moment in moments.iter().filter(|moment| db < moment.sizes().count()) {
             let begin = |saver: &mut Saver<E>| put_database(&mut saver.out, db as u64, sized, expires);
             write_keys(saver, moment, (db, before), &mut keys, &begin, progress)?;
         }

@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::raft::members::Wish;
+use crate::raft::stopped::StoppedLog;
 use crate::raft::types::ReplicaId;
+use crate::raft::wire::format::{Message, MessageKind, put_message};
 
 /// The most nodes that take part at once.
 const NODES_MAX: usize = 5;
@@ -121,3 +123,67 @@ fn members_change_and_nothing_is_lost() {
 
 /// Bugs that only a change of the members shows.
 pub(super) const BUGS: [&str; 2] = ["raft_member_commit_not_synced", "raft_learner_promoted_early"];
+
+/// Returns a cluster whose third node has just dropped its replica of the first group.
+fn with_dropped_replica(bug: Option<&'static str>) -> Cluster {
+    let mut cluster = Cluster::with_changes(7, bug);
+    (0..30_000).for_each(|_| cluster.step(true));
+    cluster.wish_for(&[ReplicaId(1), ReplicaId(2)]);
+    let node = &cluster.nodes[2].0;
+    node.renew(GroupId(1), ReplicaId::new(NodeId(3), 1));
+    node.round(0).unwrap();
+    assert!(node.members(GroupId(1)).is_empty() && node.progress(GroupId(1)) == (0, 0));
+    cluster
+}
+
+impl Cluster {
+    /// Runs until the first group has these voters.
+    fn wish_for(&mut self, voters: &[ReplicaId]) {
+        self.nodes.iter().for_each(|(node, _)| node.wish(GroupId(1), voters.to_vec()));
+        let is_settled = |cluster: &Cluster| cluster.nodes.iter().any(|(node, _)| node.settled(GroupId(1)));
+        let steps = (0..100_000).find(|_| {
+            self.step(true);
+            is_settled(self)
+        });
+        assert!(steps.is_some(), "the members are not {voters:?}: {}", self.described());
+    }
+}
+
+#[test]
+fn a_replica_goes_and_comes_back_under_a_new_number() {
+    let (mut cluster, next) = (with_dropped_replica(None), ReplicaId::new(NodeId(3), 1));
+    cluster.lose_power(2);
+    assert_eq!(cluster.nodes[2].0.replica(GroupId(1)), next);
+    assert!(cluster.disks[2][0].lock().values().all(|data| data.numbers.is_empty()), "its data is gone");
+    assert!(!cluster.nodes[2].0.is_new(), "others rely on its second group");
+    cluster.wish_for(&[ReplicaId(1), ReplicaId(2), next]);
+    cluster.lose_power(2);
+    assert!(cluster.nodes[2].0.members(GroupId(1)).contains(next));
+    cluster.alone = Some(NodeId(1));
+    let confirmed = |cluster: &Cluster| cluster.confirmed[0].lock().len();
+    let before = confirmed(&cluster);
+    (0..40_000).for_each(|_| cluster.step(true));
+    assert!(confirmed(&cluster) > before + 20, "the new replica completes the majority");
+}
+
+#[test]
+fn a_leader_from_before_does_not_reach_the_next_replica() {
+    for (bug, goes_on) in [(None, true), (Some("raft_replica_number_reused"), false)] {
+        let cluster = with_dropped_replica(bug);
+        let late = Message { commit: 5, ..Message::new(MessageKind::Heartbeat, NodeId(1), NodeId(3), 99) };
+        let (node, mut bytes) = (&cluster.nodes[2].0, Vec::new());
+        put_message(&mut bytes, GroupId(1), &late);
+        assert!(node.receive(&bytes));
+        assert_eq!(node.round(0).is_ok(), goes_on, "under its old number it finds that it has lost entries");
+    }
+}
+
+#[test]
+fn a_crash_behind_a_tombstone_leaves_no_log_without_its_data() {
+    for (bug, count) in [(None, 1), (Some("raft_tombstone_not_synced"), 0)] {
+        let cluster = with_dropped_replica(bug);
+        let log = StoppedLog::open(&cluster.envs[2].fork_durable(), Path::new("raft")).unwrap();
+        let named = log.groups()[0].life();
+        assert_eq!(cluster.disks[2][0].lock().keys().filter(|life| **life == named).count(), count);
+    }
+}

@@ -37,15 +37,14 @@
 //! | 2, ... each | length and text: its IP address, its host name, the version of its program; empty if unknown |
 //! | 8 | the revision of the roster that it has applied, 0 for none |
 //! | 4 | number of groups that it leads; each: group (4), term (8), 1 if the members are as that revision wishes, else 0 (1) |
+//! | 8, 8 | bytes of its data, free bytes on its disk |
+//! | 2, ... | length and text: its availability zone |
 //!
 //! CLIENT passes a client's connection on to the leader. The connecting node sends it behind its HELLO: flags (1; bit 0: the client came by
 //! TLS), then the client's address and the local one, each as length (2) and text. The leader answers with a CLIENT of one byte: 1 accepts,
 //! 0 says that it does not lead. From then on both directions carry the bytes of the client's connection, without frames.
 //!
-//! REQUEST comes from a node, or from a server that is to become one, and concerns the whole cluster: [`RequestKind`] (1), then bytes that
-//! depend on it. The connecting node sends it behind its HELLO. The other one answers with REPLY: 0 done, 1 refused, 2 another node decides
-//! (1), then bytes. After a refusal they are a text for the operator, and with 2 the number of that node (8). The connection can carry
-//! further requests.
+//! REQUEST and REPLY have [a format of their own](super::request::format).
 //!
 //! NEWS is a message of a client for listeners of a channel, at any node: 0 (1), length of the channel (4), channel, message.
 //!
@@ -54,7 +53,7 @@
 //! | size | field |
 //! |---|---|
 //! | 8 | number of the question |
-//! | 1 | ASK: 5 mark a [moment](crate::cluster::moment), 7 release its replies. TOLD: 0 done |
+//! | 1 | ASK: 5 mark a [moment](crate::cluster::moment), 7 release its replies, 8 drop its snapshots. TOLD: 0 done |
 //! | ... | ASK: the number of the moment (16). TOLD: the groups (4 each, from 0) in which it is marked |
 //!
 //! The body of RAFT is a list of messages, back to back:
@@ -293,6 +292,12 @@ pub struct Status {
     pub roster: u64,
     /// The groups that it leads.
     pub leads: Vec<LedGroup>,
+    /// The bytes of its data.
+    pub used_bytes: u64,
+    /// The free bytes on its disk.
+    pub free_bytes: u64,
+    /// Its availability zone; empty for none.
+    pub zone: String,
 }
 
 /// A group that the sender of a [`Status`] leads.
@@ -321,6 +326,8 @@ impl Status {
             put_u64(&mut out, led.term);
             out.push(led.is_settled.into());
         }
+        [self.used_bytes, self.free_bytes].iter().for_each(|bytes| put_u64(&mut out, *bytes));
+        put_text(&mut out, &self.zone);
         out
     }
 
@@ -338,62 +345,9 @@ impl Status {
                 let (group, term, is_settled) = (GroupId(from.u32()?), from.u64()?, from.u8()? == 1);
                 status.leads.push(LedGroup { group, term, is_settled });
             }
+            (status.used_bytes, status.free_bytes, status.zone) = (from.u64()?, from.u64()?, take_text(&mut from)?);
         }
         Some(status)
-    }
-}
-
-/// The kinds of requests.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RequestKind {
-    /// Takes the sender into the cluster.
-    Join = 1,
-    /// Lets a node go.
-    Forget = 2,
-}
-
-/// The reply to a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
-    /// It is done; the bytes depend on the request.
-    Done(Bytes),
-    /// It is refused, for a reason that the operator can read.
-    Refused(String),
-    /// Another node decides.
-    Elsewhere(NodeId),
-}
-
-/// Returns the body of REQUEST.
-pub fn encode_request(kind: RequestKind, data: &[u8]) -> Vec<u8> {
-    [&[kind as u8], data].concat()
-}
-
-/// Reads REQUEST. Returns `None` for an unknown kind.
-pub fn decode_request(body: &[u8]) -> Option<(RequestKind, &[u8])> {
-    let (kind, data) = body.split_first()?;
-    let known = [RequestKind::Join, RequestKind::Forget].into_iter().find(|known| *known as u8 == *kind);
-    known.map(|kind| (kind, data))
-}
-
-impl Outcome {
-    /// Returns the body of REPLY.
-    pub fn encode(&self) -> Vec<u8> {
-        match self {
-            Outcome::Done(data) => [&[0], &data[..]].concat(),
-            Outcome::Refused(text) => [&[1], text.as_bytes()].concat(),
-            Outcome::Elsewhere(node) => [&[2], &node.0.to_le_bytes()[..]].concat(),
-        }
-    }
-
-    /// Reads the body. Returns `None` if it is malformed.
-    pub fn decode(body: &[u8]) -> Option<Outcome> {
-        let (outcome, data) = body.split_first()?;
-        match outcome {
-            0 => Some(Outcome::Done(Bytes::copy_from_slice(data))),
-            1 => Some(Outcome::Refused(std::str::from_utf8(data).ok()?.to_owned())),
-            2 => Some(Outcome::Elsewhere(NodeId(Decoder::new(data).u64()?))),
-            _ => None,
-        }
     }
 }
 
@@ -826,14 +780,14 @@ mod tests {
         let (ip, hostname, program) = ("10.0.0.1".to_owned(), "db1".to_owned(), "0.1.0".to_owned());
         let (port, link_port, node_port) = (6379, 16_379, 26_379);
         let leads = vec![LedGroup { group: GroupId(3), term: 5, is_settled: true }];
+        let earlier = Status { clock_ms: 7, port, link_port, node_port, ip, hostname, program, ..Status::default() };
         let status =
-            Status { clock_ms: 7, port, tls_port: 0, link_port, node_port, ip, hostname, program, roster: 8, leads };
+            Status { roster: 8, leads, used_bytes: 9, free_bytes: 10, zone: "a".to_owned(), ..earlier.clone() };
         let body = status.encode();
         assert_eq!(Status::decode(&[&body[..], b"later"].concat()), Some(status.clone()));
         assert_eq!(Status::decode(&body[..body.len() - 1]), None);
         // Earlier versions end with the texts.
-        let earlier = Status { roster: 0, leads: Vec::new(), ..status };
-        assert_eq!(Status::decode(&body[..body.len() - 25]), Some(earlier));
+        assert_eq!(Status::decode(&body[..body.len() - 44]), Some(earlier));
         let peer = "10.0.0.9:4711".to_owned();
         for (has_tls, may_detour) in [(true, false), (false, true)] {
             let client = PassedClient { has_tls, peer: peer.clone(), local: String::new(), may_detour };
@@ -843,20 +797,6 @@ mod tests {
         assert_eq!(PassedClient::decode(&forged.encode()), None, "it would forge lines of CLIENT LIST");
     }
 
-    #[test]
-    fn a_request_arrives_as_it_was_sent() {
-        assert_eq!(
-            decode_request(&encode_request(RequestKind::Forget, b"id")),
-            Some((RequestKind::Forget, &b"id"[..]))
-        );
-        assert_eq!((decode_request(b""), decode_request(b"\x09id")), (None, None));
-        let (done, refused) = (Outcome::Done(Bytes::from_static(b"4")), Outcome::Refused("too few".to_owned()));
-        for outcome in [done, refused, Outcome::Elsewhere(NodeId(3))] {
-            assert_eq!(Outcome::decode(&outcome.encode()), Some(outcome));
-        }
-        assert_eq!((Outcome::decode(b""), Outcome::decode(b"\x02\x01")), (None, None));
-    }
-
     proptest! {
         #[test]
         fn any_bytes_are_refused_or_read(mut bytes in proptest::collection::vec(any::<u8>(), 0..120), kind in 3u8..7) {
@@ -864,7 +804,7 @@ mod tests {
                 (bytes[4], bytes[5], bytes[7]) = (kind, 0, bytes[7] & 1);
             }
             let _ = decode_messages(&bytes);
-            let _ = (Status::decode(&bytes), PassedClient::decode(&bytes), Outcome::decode(&bytes));
+            let _ = (Status::decode(&bytes), PassedClient::decode(&bytes));
         }
     }
 }

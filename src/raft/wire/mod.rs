@@ -1,3 +1,4 @@
 //! Messages between nodes, and their format.
 
 pub mod format;
+pub mod request;

@@ -4,10 +4,11 @@
 
 use std::fmt::Write as _;
 
-use super::Report;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
-use crate::command::registry::{ADMIN, CLUSTER, FAST, Keys, LOADING, NO_ASYNC_LOADING, STALE, acl, help};
+use super::{Cluster, ListedNode, Report};
+use crate::command::registry::{ADMIN, CLUSTER, FAST, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE, acl, help};
 use crate::command::slot::{SLOTS, part_of, slot};
 use crate::server::Server;
 use crate::server::session::{Command, Flow, SessionState, integer};
@@ -27,6 +28,10 @@ pub(in crate::server) const COMMANDS: &[Command] = &[
 
 #[rustfmt::skip]
 const SUBCOMMANDS: &[Command] = &[
+    Command::new("cluster|addslots", add_slots, "(slot:integer)+", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect on a server that is in no cluster yet: the nodes share the slots by themselves."),
+    Command::new("cluster|addslotsrange", add_slots, "(start-slot:integer end-slot:integer)+", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+        .docs(CLUSTER, "7.0.0", "O(1)", "As CLUSTER ADDSLOTS."),
     Command::new("cluster|countkeysinslot", |server, state, args| keys_in_slot(server, state, args, false), "slot:integer", Keys::NONE, STALE)
         .docs(CLUSTER, "3.0.0", "O(keys in the slot)", "Counts the keys of a slot."),
     Command::new("cluster|failover", keeps_leaders, "[FORCE|TAKEOVER]", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
@@ -46,8 +51,8 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("cluster|links", links, "", Keys::NONE, STALE)
         .docs(CLUSTER, "7.0.0", "O(nodes)", "Tells the connections to other nodes.")
         .tips(&["nondeterministic_output"]),
-    Command::new("cluster|meet", keeps_nodes, "ip port:integer [cluster-bus-port:integer]", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Is refused: a new node joins by itself, see cluster-join."),
+    Command::new("cluster|meet", meet, "ip port:integer [cluster-bus-port:integer]", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Makes two servers nodes of one cluster. One of them must be in none yet."),
     Command::new("cluster|myid", myid, "", Keys::NONE, STALE)
         .docs(CLUSTER, "3.0.0", "O(1)", "Tells the name of this node."),
     Command::new("cluster|myshardid", myid, "", Keys::NONE, STALE)
@@ -59,6 +64,12 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("cluster|replicas", replicas, "node-id", Keys::NONE, ADMIN | STALE)
         .docs(CLUSTER, "5.0.0", "O(1)", "Lists the replicas of a node. There are none: each node leads slots.")
         .tips(&["nondeterministic_output"]),
+    Command::new("cluster|replicate", no_effect, "node-id", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: each node has copies of slots that others lead."),
+    Command::new("cluster|reset", reset, "[HARD|SOFT]", Keys::NONE, ADMIN | NOSCRIPT | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect on a node that the cluster lets go, and is refused on others.").arity(-2),
+    Command::new("cluster|set-config-epoch", no_effect, "config-epoch:integer", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: the nodes count their elections by themselves."),
     Command::new("cluster|setslot", keeps_slots, "slot:integer (IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE)", Keys::NONE,
         ADMIN | NO_ASYNC_LOADING | STALE)
         .docs(CLUSTER, "3.0.0", "O(1)", "Is refused: slots stay in their groups."),
@@ -72,8 +83,18 @@ const SUBCOMMANDS: &[Command] = &[
         .tips(&["nondeterministic_output"]),
 ];
 
+/// Returns the cluster of this server, or of the node that an idle server has become.
+fn cluster_of(server: &Server) -> Option<&Arc<Cluster>> {
+    server.cluster.as_ref().or_else(|| server.idle.get()?.node())
+}
+
 /// Returns the state of the cluster. With one group of slots, only the port of the node itself shows that there is a cluster.
 fn of(server: &Server, state: &mut SessionState) -> Option<Report> {
+    if let Some(idle) = server.idle.get() {
+        return Some(
+            idle.node().map_or_else(|| idle.report(&server.config(), &state.client.local), |node| node.report()),
+        );
+    }
     let cluster = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group() || state.client.is_at_node());
     if cluster.is_none() {
         state.out.error(DISABLED);
@@ -92,30 +113,64 @@ fn keeps_leaders(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow
     refuse(server, state, "ERR leaders change by themselves: SHUTDOWN hands over what a node leads")
 }
 
-fn keeps_nodes(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    refuse(
-        server,
-        state,
-        "ERR a new node joins by itself: start it with an empty --dir and --cluster-join HOST:PORT of any node here",
-    )
-}
-
-fn forget(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+/// Makes a change that may wait for other nodes, and replies.
+fn change(server: &Server, state: &mut SessionState, change: impl FnOnce() -> Result<(), String>) -> Flow {
     if of(server, state).is_none() {
         return Flow::Continue;
     }
     if state.messages.is_some() {
-        return state.refuse("ERR CLUSTER FORGET is not for transactions and scripts");
+        return state.refuse("ERR changes of the cluster are not for transactions and scripts");
     }
-    match server.cluster.as_ref().map_or(Ok(()), |cluster| cluster.forget(args[2])) {
-        Ok(()) => state.out.ok(),
-        Err(why) => state.out.error(format!("ERR {why}")),
+    match change() {
+        Ok(()) => state.ok(),
+        Err(why) => state.refuse(format!("ERR {why}")),
     }
-    Flow::Continue
+}
+
+fn meet(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    change(server, state, || {
+        let (host, port) = (String::from_utf8_lossy(args[2]), |at: usize| u64::try_from(integer(args.get(at)?)?).ok());
+        let ports = port(3).filter(|_| args.len() == 4 || args.len() == 5 && port(4).is_some());
+        let address = ports.and_then(|first| ListedNode::at(&host, first, port(4)).ok());
+        let invalid = || format!("Invalid node address specified: {host}:{}", String::from_utf8_lossy(args[3]));
+        let address = address.ok_or_else(invalid)?;
+        match (cluster_of(server), server.idle.get()) {
+            (Some(cluster), _) => cluster.invite(&address),
+            (None, idle) => idle.map_or(Ok(()), |idle| idle.meet(address)),
+        }
+    })
+}
+
+fn forget(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let unknown = || Err(format!("Unknown node {}", String::from_utf8_lossy(args[2])));
+    change(server, state, || cluster_of(server).map_or_else(unknown, |cluster| cluster.forget(args[2])))
+}
+
+fn reset(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    change(server, state, || match cluster_of(server).is_none_or(|cluster| cluster.is_leaving()) {
+        true => Ok(()),
+        false => {
+            Err("this node has copies of slots: CLUSTER FORGET with its ID moves them away, and ends it".to_owned())
+        }
+    })
+}
+
+fn add_slots(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    match server.idle.get().filter(|idle| idle.node().is_none()) {
+        Some(idle) => {
+            idle.give_slots();
+            state.ok()
+        }
+        None => keeps_slots(server, state, args),
+    }
 }
 
 fn keeps_slots(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    refuse(server, state, "ERR slots stay in their groups, which the nodes share evenly: see CLUSTER INFO")
+    refuse(
+        server,
+        state,
+        "ERR slots stay in their groups, which the nodes share evenly: see CLUSTER INFO; CLUSTER FORGET empties a node",
+    )
 }
 
 /// Refuses a change that this cluster does not know.
@@ -151,9 +206,13 @@ fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     field("cluster_size", &masters);
     field("cluster_current_epoch", &report.term);
     field("cluster_my_epoch", &report.term);
-    field("aidb_cluster_status", &report.status);
+    let status = cluster_of(server).map(|cluster| cluster.short_status());
+    field("aidb_cluster_status", &status.as_deref().unwrap_or("this server is in no cluster yet, see CLUSTER MEET"));
     field("aidb_cluster_nodes_connected", &connected);
     field("aidb_cluster_groups", &report.leaders.len());
+    field("aidb_cluster_copies", &report.copies);
+    field("aidb_cluster_copies_missing", &report.copies_missing);
+    field("aidb_cluster_groups_here", &report.groups_here);
     field("aidb_cluster_groups_led_here", &led(report.own));
     field("aidb_cluster_groups_without_leader", &report.leaders.iter().filter(|leader| leader.is_none()).count());
     field("aidb_cluster_log_entries", &report.entries);

@@ -14,6 +14,7 @@
 //! A node may have lost the connection to the leader alone. It then takes a detour: a third node passes its clients on.
 //!
 //! **Invariant:** a session belongs to one leadership. If it went on in a later one, it would have missed messages and invalidations.
+//! **Tripped by** `cluster_passed_on_late`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -133,7 +134,7 @@ async fn serve_under<IO>(
     tokio::select! {
         biased;
         () = &mut session => return,
-        () = cluster.lead_ends(lead) => client.drain(),
+        () = cluster.lead_ends(lead), if !StdEnv.planted("cluster_passed_on_late") => client.drain(),
         () = cluster.is_cut_off(from) => client.kill(),
     }
     session.await;

@@ -9,6 +9,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
 use super::transport::broken;
+use crate::env::{Env, StdEnv};
 use crate::raft::wire::format::{
     FRAME_HEAD_BYTES, FrameKind, Greeting, Hello, decode_frame_head, frame_head, is_intact,
 };
@@ -33,7 +34,7 @@ impl Outbox {
     /// Returns some news, if no Raft messages wait.
     pub(super) fn take_news(&mut self) -> Vec<Bytes> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
-        while self.messages.is_empty()
+        while (self.messages.is_empty() || StdEnv.planted("cluster_news_first"))
             && bytes < NEWS_BYTES
             && let Some(news) = self.news.pop_front()
         {
@@ -95,4 +96,22 @@ pub(super) async fn read_hello(
     let kind = read_frame(reader, &mut body, HELLO_BYTES_MAX).await?;
     let hello = Hello::decode(&body).filter(|_| kind == FrameKind::Hello);
     Ok(hello.map(|hello| (hello, Greeting::decode(&body))))
+}
+
+#[cfg(all(test, debug_assertions))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn news_wait_while_a_heartbeat_does() {
+        for (bug, ahead) in [("", 0), ("cluster_news_first", 64)] {
+            crate::env::plant(bug);
+            let news = std::iter::repeat_n(Bytes::from(vec![0; 1 << 10]), 100).collect();
+            let messages = [(FrameKind::Raft, Bytes::from_static(b"heartbeat"))].into();
+            let mut outbox = Outbox { messages, bytes: 9, news, news_bytes: 100 << 10 };
+            assert_eq!(outbox.take_news().len(), ahead);
+            outbox.messages.clear();
+            assert_eq!(outbox.take_news().len(), 64.min(100 - ahead), "Raft gets another turn after these");
+        }
+    }
 }

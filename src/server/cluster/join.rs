@@ -16,6 +16,8 @@
 //! | `list LIST` | the first nodes, by which nodes of a cluster know each other |
 //! | `node N ADDRESS` | each node at that time, including this one |
 //!
+//! A server that has founded a cluster of one at a [meeting](super::meeting) has the file `FOUNDER` instead, with its own address.
+//!
 //! Nothing is lost if the server stops before it has written the file: the next request gets another number, and the unused one is let go.
 
 use std::fmt::Write as _;
@@ -29,13 +31,15 @@ use tokio::time::{Instant, sleep};
 use super::super::blocking::run_blocking;
 use super::link::{clock_ms, connect};
 use super::members::{ListedNode, Members, PORT_OFFSET};
-use super::request::exchange;
+use super::request::Requester;
 use super::transport::{Guard, Network, Sockets, reason};
 use crate::env::{Disk, Env, NodeId, OpenMode, StdEnv, read_file, write_file_atomic};
-use crate::raft::wire::format::{Greeting, Hello, Outcome, Purpose, RequestKind, VERSION};
+use crate::raft::wire::format::{Greeting, Hello, Purpose, VERSION};
+use crate::raft::wire::request::format::{Outcome, RequestKind};
 use crate::server::config::Config;
 
 const FILE: &str = "MEMBER";
+const FOUNDER_FILE: &str = "FOUNDER";
 /// How long a server tries to join before it ends.
 const JOIN_TIME: Duration = Duration::from_secs(30);
 /// How long a server with a list of nodes looks for an existing cluster.
@@ -84,22 +88,72 @@ impl Admission {
     /// # Errors
     /// The file cannot be read, or is damaged.
     pub(super) fn read(dir: &Path) -> Result<Option<Admission>, String> {
-        let path = dir.join(FILE);
-        match read_file(StdEnv.disk(), &path) {
-            Ok(bytes) => {
-                let read = String::from_utf8(bytes).ok().and_then(|text| Admission::parse(&text));
-                read.map(Some).ok_or_else(|| format!("{} is damaged: it has the number of this node", path.display()))
-            }
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(format!("cannot read {}: {error}", path.display())),
-        }
+        read_in(dir, FILE, Admission::parse)
     }
 
-    fn write(&self, dir: &Path) -> Result<(), String> {
-        let path = dir.join(FILE);
-        let written = write_file_atomic(StdEnv.disk(), &path, self.text().as_bytes());
-        written.map_err(|error| format!("cannot write {}: {error}", path.display()))
+    /// Writes the file, and creates `dir` first.
+    pub(super) fn write(&self, dir: &Path) -> Result<(), String> {
+        write_in(dir, FILE, &self.text())?;
+        tracing::info!("this server joins a cluster as node {}", self.own);
+        Ok(())
     }
+}
+
+/// Reads a file in the directory of a node's data; none if it does not exist.
+fn read_in<T>(dir: &Path, name: &str, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, String> {
+    let path = dir.join(name);
+    match read_file(StdEnv.disk(), &path) {
+        Ok(bytes) => {
+            let read = String::from_utf8(bytes).ok().and_then(|text| parse(&text));
+            read.map(Some).ok_or_else(|| format!("{} is damaged: it has the number of this node", path.display()))
+        }
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(format!("cannot read {}: {error}", path.display())),
+    }
+}
+
+fn write_in(dir: &Path, name: &str, text: &str) -> Result<(), String> {
+    let (disk, path) = (StdEnv.disk(), dir.join(name));
+    let written = disk.create_dir_all(dir).and_then(|()| write_file_atomic(disk, &path, text.as_bytes()));
+    written.map_err(|error| format!("cannot write {}: {error}", path.display()))
+}
+
+/// Returns the list of the cluster of one that the server with this directory has founded at a meeting, if it has.
+pub(super) fn founder(dir: &Path) -> Result<Option<Members>, String> {
+    read_in(dir, FOUNDER_FILE, |text| Some(Members::founding(vec![ListedNode::parse(text.trim()).ok()?], NodeId(1))))
+}
+
+/// Records that the server at `own` founds a cluster of one.
+pub(super) fn found(dir: &Path, own: &ListedNode) -> Result<(), String> {
+    write_in(dir, FOUNDER_FILE, &format!("{own}\n"))?;
+    tracing::info!("this server founds a cluster, as {own}");
+    Ok(())
+}
+
+/// Returns whether `dir` has the data of a node, or knows its cluster.
+pub(super) fn has_cluster(dir: &Path) -> bool {
+    ["CURRENT", FILE, FOUNDER_FILE].iter().any(|name| StdEnv.disk().open(&dir.join(name), OpenMode::Read).is_ok())
+}
+
+/// Reads a request to join: the random number of the server, and its address.
+pub(super) fn read_application(request: &[u8]) -> Option<(u64, ListedNode)> {
+    let (token, address) = std::str::from_utf8(request).ok()?.split_once(' ')?;
+    Some((u64::from_str_radix(token, 16).ok()?, ListedNode::parse(address).ok()?))
+}
+
+/// Returns the address that others get of this server: the one that it announces or is bound to, or else `reached`, at which another
+/// machine reaches it.
+pub(super) fn own_address(config: &Config, reached: IpAddr) -> Result<ListedNode, String> {
+    let announced = ["cluster-announce-hostname", "cluster-announce-ip"].map(|name| config.text(name));
+    let bound = config.bind.iter().map(|name| name.trim_start_matches('-').to_owned());
+    let bound = bound.filter(|name| name.parse().is_ok_and(|ip: IpAddr| !ip.is_loopback() && !ip.is_unspecified()));
+    let host = announced.into_iter().chain(bound).find(|host| !host.is_empty());
+    let port = |names: [&str; 2], default: u64| {
+        names.into_iter().map(|name| config.number(name)).find(|port| *port != 0).unwrap_or(default)
+    };
+    let port_for_clients = port(["cluster-announce-port", "port"], 0);
+    let port_for_nodes = port(["cluster-announce-bus-port", "cluster-port"], port_for_clients + u64::from(PORT_OFFSET));
+    ListedNode::at(&host.unwrap_or(reached.to_canonical().to_string()), port_for_clients, Some(port_for_nodes))
 }
 
 /// A server that looks for a cluster.
@@ -112,7 +166,7 @@ pub(super) struct Applicant<'c> {
 
 impl Applicant<'_> {
     /// Returns the HELLO of a server that is no node yet.
-    fn hello(&self) -> Vec<u8> {
+    pub(super) fn hello(&self) -> Vec<u8> {
         let (node, identity) = (NodeId(0), self.token);
         let hello =
             Hello { version: VERSION, node, list: 0, identity, is_new: true, receiver: 0, clock_ms: clock_ms() };
@@ -126,9 +180,7 @@ impl Applicant<'_> {
         let seed = self.config.text("cluster-join");
         if !seed.is_empty() {
             let seed = ListedNode::parse(&seed).map_err(|why| format!("cluster-join: {why}"))?;
-            let own = self.own_address(&seed).await?;
-            Members::founding(vec![own.clone(), seed.clone()], NodeId(1)).check_reach(self.config)?;
-            return self.join(&own, &[seed]).await.map(Some).map_err(|why| format!("cluster-join: {why}"));
+            return self.join_at(seed).await.map(Some).map_err(|why| format!("cluster-join: {why}"));
         }
         let Some(members) = Members::of(self.config)? else { return Ok(None) };
         members.check_reach(self.config)?;
@@ -139,26 +191,11 @@ impl Applicant<'_> {
         self.join(members.node(members.own), &others).await.map(Some).map_err(|why| format!("cluster-nodes: {why}"))
     }
 
-    /// Returns the address that others get of this server: the one that it announces or is bound to, or else the one from which it reaches
-    /// the cluster.
-    async fn own_address(&self, seed: &ListedNode) -> Result<ListedNode, String> {
-        let config = self.config;
-        let announced = ["cluster-announce-hostname", "cluster-announce-ip"].map(|name| config.text(name));
-        let bound = config.bind.iter().map(|name| name.trim_start_matches('-').to_owned());
-        let bound = bound.filter(|name| name.parse().is_ok_and(|ip: IpAddr| !ip.is_loopback() && !ip.is_unspecified()));
-        let host = match announced.into_iter().chain(bound).find(|host| !host.is_empty()) {
-            Some(host) => host,
-            None => self.local_ip(seed).await?.to_string(),
-        };
-        let port = |names: [&str; 2], default: u64| {
-            names.into_iter().map(|name| config.number(name)).find(|port| *port != 0).unwrap_or(default)
-        };
-        let port_for_clients = port(["cluster-announce-port", "port"], 0);
-        let port_for_nodes =
-            port(["cluster-announce-bus-port", "cluster-port"], port_for_clients + u64::from(PORT_OFFSET));
-        let host = if host.contains(':') { format!("[{host}]") } else { host };
-        ListedNode::parse(&format!("{host}:{port_for_clients}@{port_for_nodes}"))
-            .map_err(|why| format!("cluster-join: {why}"))
+    /// Joins the cluster of the node at `seed`.
+    pub(super) async fn join_at(&self, seed: ListedNode) -> Result<Admission, String> {
+        let own = own_address(self.config, self.local_ip(&seed).await?)?;
+        Members::founding(vec![own.clone(), seed.clone()], NodeId(1)).check_reach(self.config)?;
+        self.join(&own, &[seed]).await
     }
 
     /// Returns the address of this machine on the way to another one.
@@ -174,7 +211,7 @@ impl Applicant<'_> {
             match reach().await {
                 Ok(address) => return Ok(address.ip()),
                 Err(error) if Instant::now() > until => {
-                    return Err(format!("cluster-join: cannot reach {seed}: {error}"));
+                    return Err(format!("cannot reach {seed}: {error}"));
                 }
                 Err(_) => sleep(PAUSE).await,
             }
@@ -188,8 +225,7 @@ impl Applicant<'_> {
         let network = Sockets::default();
         let ask = async |node: NodeId| {
             let wire = connect(&network, self.guard, members.node(node)).await.ok()?;
-            let (greeting, _) = exchange(wire, &self.hello(), None).await.ok()?;
-            Some(greeting.cluster != 0)
+            Some(Requester::greet(wire, &self.hello()).await.ok()?.greeting.cluster != 0)
         };
         for node in members.others() {
             if let Ok(Some(true)) = tokio::time::timeout(LOOK_TIME, ask(node)).await {
@@ -208,17 +244,16 @@ impl Applicant<'_> {
             for address in addresses {
                 let asked = async {
                     let wire = connect(&network, self.guard, address).await?;
-                    exchange(wire, &self.hello(), Some((RequestKind::Join, request.as_bytes()))).await
+                    Requester::greet(wire, &self.hello()).await?.ask(RequestKind::Join, request.as_bytes()).await
                 };
                 last = match asked.await {
-                    Ok((_, Some(Outcome::Done(text)))) => {
+                    Ok(Outcome::Done(text)) => {
                         let admission = std::str::from_utf8(&text).ok().and_then(Admission::parse);
                         return admission
                             .ok_or_else(|| format!("{address} has answered in a way that is not understood"));
                     }
-                    Ok((_, Some(Outcome::Refused(why)))) => return Err(why),
-                    Ok((_, Some(Outcome::Elsewhere(_)))) => format!("{address} waits for a majority of its cluster"),
-                    Ok((_, None)) => format!("{address} runs an older version, which takes no new nodes"),
+                    Ok(Outcome::Refused(why)) => return Err(why),
+                    Ok(Outcome::Elsewhere(_)) => format!("{address} waits for a majority of its cluster"),
                     Err(error) => format!("{address}: {}", reason(&error).unwrap_or(error.to_string())),
                 };
                 if last != told {
@@ -238,18 +273,12 @@ impl Applicant<'_> {
 /// # Errors
 /// The cluster refuses this server, or cannot be reached; the text says why.
 pub(super) fn admission(config: &Config, dir: &Path, guard: &Guard) -> Result<Option<Admission>, String> {
-    let known = Admission::read(dir)?;
-    if known.is_some() || StdEnv.disk().open(&dir.join("CURRENT"), OpenMode::Read).is_ok() {
-        return Ok(known);
+    if has_cluster(dir) {
+        return Admission::read(dir);
     }
     let applicant = Applicant { config, guard, token: StdEnv.rand_u64() };
     let admitted = run_blocking(|| Handle::current().block_on(applicant.apply()))?;
-    if let Some(admission) = &admitted {
-        let made = StdEnv.disk().create_dir_all(dir);
-        made.map_err(|error| format!("cannot create the directory {}: {error}", dir.display()))?;
-        admission.write(dir)?;
-        tracing::info!("this server joins a cluster as node {}", admission.own);
-    }
+    admitted.iter().try_for_each(|admission| admission.write(dir))?;
     Ok(admitted)
 }
 

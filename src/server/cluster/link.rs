@@ -41,10 +41,12 @@ use super::peer_ids::PeerIdentities;
 use super::request::{Answer, serve_requests};
 use super::transport::{Guard, Network, Wire, broken, reason};
 use crate::env::{Env, Mutex, Net, NodeId, RwLock, StdEnv};
+use crate::raft::GroupId;
 use crate::raft::wire::format::{
-    BODY_BYTES_MAX, FrameKind, Greeting, Hello, Outcome, PassedClient, Purpose, Status, VERSION, decode_news,
+    BODY_BYTES_MAX, FrameKind, Greeting, Hello, LedGroup, PassedClient, Purpose, Status, VERSION, decode_news,
     encode_news,
 };
+use crate::raft::wire::request::format::Outcome;
 
 /// The most bytes that wait for a node.
 const OUTBOX_BYTES_MAX: usize = 16 << 20;
@@ -100,10 +102,12 @@ pub struct Links {
     is_outdated: AtomicBool,
     news: OnceLock<Box<Hear>>,
     asked: OnceLock<Box<HearAsk>>,
-    guard: Guard,
+    pub(super) guard: Guard,
     pub(super) clocks: Clocks,
-    /// The addresses that this node tells others.
+    /// The state that this node tells others.
     own: Mutex<StdEnv, Status>,
+    /// Sends it at once, since other nodes wait for it.
+    own_changed: Notify,
     clients: OnceLock<Box<Admit>>,
 }
 
@@ -215,6 +219,7 @@ impl Links {
             guard,
             clocks: Clocks::default(),
             own: Mutex::<StdEnv, _>::default(),
+            own_changed: Notify::new(),
             clients: OnceLock::new(),
         })
     }
@@ -270,9 +275,21 @@ impl Links {
         assert!(self.clients.set(Box::new(admit)).is_ok(), "one serves them");
     }
 
-    /// Sets the addresses that other nodes learn from this one.
-    pub(super) fn announce(&self, own: Status) {
-        *self.own.lock() = own;
+    /// Sets the state that other nodes learn from this one. `now` is called under a lock, so that no older state replaces a newer one.
+    pub(super) fn announce(&self, now: impl FnOnce() -> Status) {
+        let mut own = self.own.lock();
+        let before = std::mem::replace(&mut *own, now());
+        if (before.roster, &before.leads) != (own.roster, &own.leads) {
+            self.own_changed.notify_waiters();
+        }
+    }
+
+    /// Returns the connected node that reports to lead `group`, in the latest term.
+    pub(super) fn reported_leader(&self, group: GroupId) -> Option<NodeId> {
+        let term = |peer: &Peer| Some(peer.status.lock().as_ref()?.leads.iter().find(|led| led.group == group)?.term);
+        let peers = self.peers.read();
+        let connected = peers.iter().filter(|(_, peer)| peer.connected.load(Ordering::Acquire));
+        connected.filter_map(|(node, peer)| Some((term(peer)?, *node))).max().map(|(_, node)| node)
     }
 
     /// Returns the last report of a node; `None` if it has sent none.
@@ -313,7 +330,8 @@ impl Links {
     }
 
     /// Connects to all other nodes, and again whenever a connection breaks. `known` has the identities of their logs. `receive` gets each
-    /// message, and returns whether it was valid. `changed` is called when a connection opens or closes. Call this in a tokio runtime; the
+    /// message, and returns whether it was valid. `changed` is called when a connection opens or closes, or a node reports other
+    /// leaderships. Call this in a tokio runtime; the
     /// links end with it.
     ///
     /// # Panics
@@ -459,6 +477,7 @@ impl Links {
             };
             if peer.connected.swap(false, Ordering::AcqRel) {
                 *peer.outbox.lock() = Outbox::default();
+                peer.status.lock().iter_mut().for_each(|status| status.leads.clear());
                 self.clocks.forget(node);
                 pause = PAUSE_MIN;
                 changed();
@@ -548,7 +567,12 @@ impl Links {
                     if let Some(warning) = self.clocks.note(node, status.clock_ms, clock_ms()) {
                         tracing::warn!("{warning}");
                     }
-                    *peer.status.lock() = Some(status);
+                    let terms = |leads: &[LedGroup]| leads.iter().map(|led| (led.group, led.term)).collect::<Vec<_>>();
+                    let now = terms(&status.leads);
+                    let before = peer.status.lock().replace(status);
+                    if before.map(|before| terms(&before.leads)).unwrap_or_default() != now {
+                        changed();
+                    }
                 }
                 FrameKind::Reply if let Some(Outcome::Refused(why)) = Outcome::decode(&body) => {
                     let _ = self.dismissal.set(why);
@@ -583,7 +607,9 @@ impl Links {
             if greeting.purpose == Purpose::Request
                 && let Some(answer) = self.answer.get()
             {
-                return serve_requests((hello.node, answer), &mut reader, &mut writer).await;
+                let members = self.members();
+                let from = if hello.list == members.hash() && members.has(hello.node) { hello.node } else { NodeId(0) };
+                return serve_requests((from, answer), &mut reader, &mut writer).await;
             }
         }
         let node = self.check(hello)?;
@@ -603,6 +629,7 @@ impl Links {
     /// Sends keep-alives, with the state of this node if the other one understands it. Ends when the cluster lets the other node go.
     async fn beat(&self, node: NodeId, writer: &mut WriteHalf<Wire>, speaks: u32) -> io::Result<()> {
         loop {
+            let changed = self.own_changed.notified();
             if let Some(why) = self.members().farewell(node) {
                 if speaks >= SPEAKS_REQUESTS {
                     write_frame(writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
@@ -616,7 +643,8 @@ impl Links {
                 write_frame(writer, FrameKind::Raft, &[]).await?;
             }
             writer.flush().await?;
-            sleep(BEAT).await;
+            // Ignore the result: either is a reason to send.
+            let _ = timeout(BEAT, changed).await;
         }
     }
 

@@ -19,13 +19,14 @@ use super::node::{Cluster, groups_in, note_groups};
 use super::{DIR, belongings};
 use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::Founding;
+use crate::command::db::format::function_keys;
 use crate::command::db::{Common, DatabaseSnapshot};
 use crate::command::dump::{self, Loaded, Source};
 use crate::command::slot::slots_of;
-use crate::command::store::StoppedEngine;
+use crate::command::store::{StoppedEngine, Store};
 use crate::command::{Context, Databases, MemoryStore, Replayer};
 use crate::env::{Disk, Env, OpenMode, StdDirLock, StdEnv};
-use crate::lsm::Engine;
+use crate::lsm::{Engine, WriteBatch};
 use crate::persistence::aof::{Files, LogPaths};
 use crate::raft::NodeConfig;
 use crate::server::backend::engine_options;
@@ -94,7 +95,7 @@ fn found(env: StdEnv, config: &Config, members: &Members, groups: usize, source:
     let explain = |error: Error| error.to_string();
     clear(env, &new).map_err(explain)?;
     note_groups(&new, groups)?;
-    let founding = Founding::begin(env, &new, engine_options(&env, config)?, groups).map_err(explain)?;
+    let founding = Founding::begin(env, &new, engine_options(&env, config)?, groups + 1).map_err(explain)?;
     let loaded = fill(env, config, &founding, groups, &source).map_err(explain)?;
     let log_bytes = config.number("cluster-log-bytes");
     let member = NodeConfig { number: members.own, nodes: members.len() as u64, lanes: 1, log_bytes };
@@ -142,7 +143,23 @@ fn fill(env: StdEnv, config: &Config, founding: &Founding<StdEnv>, groups: usize
         Found::File(path) => Source::File(path),
         Found::Databases { moment, .. } => Source::Databases(moment),
     };
-    dump::load_parts(&env, &databases, source, context, &mut progress)
+    let loaded = dump::load_parts(&env, &databases, source, context, &mut progress)?;
+    if groups == GROUPS {
+        move_libraries(&*founding.store(0), &*founding.store(groups))?;
+    }
+    Ok(loaded)
+}
+
+/// Moves the libraries of functions from the first group, where a load puts them, to the roster's group, which all nodes have.
+fn move_libraries(from: &dyn Store, to: &dyn Store) -> Result<()> {
+    let ((low, high), mut puts, mut deletes) = (function_keys(), WriteBatch::new(), WriteBatch::new());
+    let mut walk = from.walk(&low, &high, false)?;
+    while let Some(key) = walk.key().map(<[u8]>::to_vec) {
+        puts.put(&key, walk.value()?);
+        deletes.delete(key);
+        walk.next()?;
+    }
+    to.write(&mut puts).and_then(|_| from.write(&mut deletes)).map(drop)
 }
 
 /// Finds the data at `path`, and opens it for reading.

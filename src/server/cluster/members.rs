@@ -97,6 +97,12 @@ impl ListedNode {
         Ok(ListedNode { host, port, link_port })
     }
 
+    /// Returns the entry for a host and its ports; by default the one for nodes follows from that for clients.
+    pub(super) fn at(host: &str, port: u64, link_port: Option<u64>) -> Result<ListedNode, String> {
+        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+        ListedNode::parse(&format!("{host}:{port}{}", link_port.map(|port| format!("@{port}")).unwrap_or_default()))
+    }
+
     /// Returns what the entry says of the node's addresses.
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     pub(super) fn status(&self) -> Status {
@@ -293,7 +299,7 @@ impl Members {
     /// The list is invalid; the text gives the reason.
     pub(in crate::server) fn are_in(config: &Config) -> Result<bool, String> {
         let nodes = parse_list(config).map_err(|why| format!("cluster-nodes: {why}"))?;
-        Ok(!nodes.is_empty() || !config.text("cluster-join").is_empty())
+        Ok(!nodes.is_empty() || config.is_in_cluster())
     }
 
     /// Checks that other machines can reach this one and are let in, if there are any.

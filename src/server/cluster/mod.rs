@@ -6,10 +6,12 @@
 //! | `belongings` | checks whether a directory has the data of a node or of a single server |
 //! | `node` | [`Cluster`], between sessions and the node's replica |
 //! | `load` | founds a cluster with the data of a single server |
-//! | `moment` | one state of all slots, for backups |
+//! | `moment`, `remote_keys` | one state of all slots, for backups; the keys that other nodes send for them |
 //! | `report` | the state of the cluster for the log and for commands |
 //! | `link`, `frame`, `peer_ids`, `starts` | connections to the other nodes, and checks of their identity |
-//! | `keeper` | follows the roster of nodes, and changes it |
+//! | `keeper`, `changes` | follows the roster of nodes and its plan; changes it on request |
+//! | `shared` | settings and libraries of functions that hold for all nodes |
+//! | `idle`, `meeting` | a server that waits for `CLUSTER MEET`, and how it becomes a node |
 //! | `request`, `join` | requests of one node to another for the whole cluster, such as to join it |
 //! | `transport`, `tls` | sockets and names; the common secret that nodes prove to each other, and the encryption of their connections |
 //! | `clock` | the median of all nodes' clocks, by which keys expire |
@@ -19,12 +21,15 @@
 
 pub(super) mod belongings;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
+mod changes;
+#[cfg(all(feature = "cluster", target_os = "linux"))]
 mod clock;
 pub(super) mod command;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod forward;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod frame;
+mod idle;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod join;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
@@ -33,6 +38,8 @@ mod keeper;
 mod link;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod load;
+#[cfg(all(feature = "cluster", target_os = "linux"))]
+mod meeting;
 #[cfg_attr(
     not(all(feature = "cluster", target_os = "linux")),
     expect(dead_code, reason = "a list is only checked there")
@@ -45,12 +52,18 @@ mod node;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod peer_ids;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
+mod remote_keys;
+#[cfg(all(feature = "cluster", target_os = "linux"))]
 mod report;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod request;
 pub(super) mod sentinel;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
+mod shared;
+#[cfg(all(feature = "cluster", target_os = "linux"))]
 mod starts;
+#[cfg(all(test, debug_assertions, feature = "cluster", target_os = "linux"))]
+mod tests;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod tls;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
@@ -61,7 +74,10 @@ mod unsupported;
 use std::ops::RangeInclusive;
 
 use crate::command::slot::slots_of;
+use crate::env::{Env, StdEnv};
+use members::ListedNode;
 
+pub(super) use idle::Idle;
 #[cfg(not(all(feature = "cluster", target_os = "linux")))]
 pub(super) use unsupported::{Cluster, Copied, LeaderTerm, serve_client};
 #[cfg(all(feature = "cluster", target_os = "linux"))]
@@ -71,6 +87,11 @@ pub use {link::Links, members::Members, peer_ids::PeerIdentities, tls::ClusterSe
 
 /// The directory of a node's data, in that of the server.
 const DIR: &str = "cluster";
+
+/// Draws the name by which clients know a server: 40 hexadecimal digits.
+pub(super) fn random_name() -> String {
+    (0..3).map(|_| format!("{:016x}", StdEnv.rand_u64())).collect::<String>()[..40].to_owned()
+}
 
 /// The state of the cluster, as a node knows it.
 #[derive(Clone, Debug, Default)]
@@ -86,8 +107,11 @@ pub(super) struct Report {
     /// The last index of the log, summed over all groups, and the same for applied entries.
     entries: u64,
     applied: u64,
-    /// The state of the cluster in words.
-    status: String,
+    /// How many copies each group should have, and how many of all copies are missing or do not answer.
+    copies: usize,
+    copies_missing: usize,
+    /// The groups of which this node has a copy.
+    groups_here: usize,
     /// The milliseconds added to this node's clock, see `clock`.
     clock_correction_ms: i64,
 }
@@ -172,7 +196,7 @@ impl Peer {
 }
 
 #[cfg(test)]
-mod tests {
+mod report_tests {
     use super::*;
 
     #[test]

@@ -1,8 +1,8 @@
 //! Backups: asks all nodes for one moment of all slots, see [`cluster::moment`](crate::cluster::moment).
 //!
-//! The node that saves needs nothing else of the others, since it has a replica of each group.
+//! The node that saves reads the groups that it has itself. The leaders of the others keep a snapshot for it, see `remote_keys`.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,47 +10,54 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::node::Cluster;
-use crate::base::Error;
 use crate::base::coding::{Decoder, get_u64, put_u32, put_u64};
 use crate::cluster::moment::{MARK_TIME, MomentId};
 use crate::command::db::DatabaseSnapshot;
 use crate::env::{Env, Mutex, NodeId, StdEnv};
+use crate::persistence::rdb::SaveOptions;
 use crate::raft::LeaderTerm;
 use crate::raft::wire::format::{FrameKind, decode_ask, encode_ask};
+use crate::server::save::View;
 
 /// The kinds of questions.
 const MARK: u8 = 5;
 const RELEASE: u8 = 7;
+const FORGET: u8 = 8;
 /// The outcome of a question that was carried out.
 const DONE: u8 = 0;
 
 const ATTEMPTS: usize = 5;
 /// The pause before another attempt. An election may be under way.
 const PAUSE: Duration = Duration::from_millis(250);
-/// How long this node may take until it has applied the moment in each group.
-const CATCH_UP_TIME: Duration = Duration::from_secs(60);
+/// How long this node may take until it has applied the moment in its groups. It gets the others from their leaders.
+const CATCH_UP_TIME: Duration = Duration::from_secs(2);
 /// The pause between two checks of that.
 const LOOK: Duration = Duration::from_millis(5);
+
+/// The node that has marked a moment in each group, and keeps its snapshot.
+type Markers = BTreeMap<usize, NodeId>;
 
 /// The moment for which this node asks.
 #[derive(Default)]
 pub(super) struct Marks {
-    /// Its number, and the groups in which it is marked.
-    marked: Mutex<StdEnv, Option<(MomentId, BTreeSet<usize>)>>,
+    /// Its number, and the groups in which it is marked, each with the node that has marked it.
+    marked: Mutex<StdEnv, Option<(MomentId, Markers)>>,
     was_marked: Notify,
     was_released: Notify,
 }
 
 impl Marks {
-    fn note(&self, number: u64, groups: impl IntoIterator<Item = usize>) {
+    fn note(&self, number: u64, node: NodeId, groups: Vec<usize>) {
         if let Some((_, marked)) = self.marked.lock().as_mut().filter(|(id, _)| number_of(id) == number) {
-            marked.extend(groups);
+            marked.extend(groups.into_iter().map(|group| (group, node)));
             self.was_marked.notify_waiters();
         }
     }
 
-    fn has_all(&self, groups: usize) -> bool {
-        self.marked.lock().as_ref().is_some_and(|(_, marked)| (0..groups).all(|group| marked.contains(&group)))
+    /// Returns the markers of the first `groups` groups, once all are marked.
+    fn all(&self, groups: usize) -> Option<Markers> {
+        let marked = self.marked.lock();
+        (0..groups).map(|group| Some((group, *marked.as_ref()?.1.get(&group)?))).collect()
     }
 }
 
@@ -66,13 +73,13 @@ fn number_of(id: &MomentId) -> u64 {
     get_u64(id, 0).expect("16 bytes")
 }
 
-fn encode_groups(groups: &[usize]) -> Vec<u8> {
+pub(super) fn encode_groups(groups: &[usize]) -> Vec<u8> {
     let mut out = Vec::new();
     groups.iter().for_each(|group| put_u32(&mut out, *group as u32));
     out
 }
 
-fn decode_groups(data: &[u8]) -> Vec<usize> {
+pub(super) fn decode_groups(data: &[u8]) -> Vec<usize> {
     let mut from = Decoder::new(data);
     std::iter::from_fn(|| from.u32()).map(|group| group as usize).collect()
 }
@@ -84,12 +91,14 @@ impl Cluster {
         match (kind, what, MomentId::try_from(data)) {
             (FrameKind::Ask, MARK, Ok(id)) => {
                 let cluster = self.clone();
+                self.node.want_moment(id);
                 self.node.mark_moment(id, move |groups| {
                     cluster.links.ask(from, FrameKind::Told, encode_ask(number, DONE, &encode_groups(&groups)));
                 });
             }
             (FrameKind::Ask, RELEASE, Ok(id)) => self.release_replies(id),
-            (FrameKind::Told, DONE, _) => self.marks.note(number, decode_groups(data)),
+            (FrameKind::Ask, FORGET, Ok(id)) => self.node.forget_moment(id),
+            (FrameKind::Told, DONE, _) => self.marks.note(number, from, decode_groups(data)),
             _ => return false,
         }
         true
@@ -127,70 +136,83 @@ impl Cluster {
         })
     }
 
-    /// Takes a snapshot of the databases of each group, all at one moment.
+    /// Takes a view of all groups at one moment, for a file with these `options`.
     ///
     /// # Errors
-    /// The nodes do not agree on one, or this node lacks data. The text gives the reason.
-    pub(in crate::server) async fn moment(&self) -> Result<Vec<DatabaseSnapshot>, String> {
+    /// The nodes do not agree on one, or a leader cannot be reached. The text gives the reason.
+    pub(in crate::server) async fn moment(&self, options: SaveOptions) -> Result<View, String> {
         let groups: Vec<usize> = (0..self.groups()).collect();
         for _ in 0..ATTEMPTS {
             if !self.wait_for_leaders(&groups).await {
                 let count = self.leaderless().len();
                 return Err(format!("{count} of {} groups of slots have no leader", groups.len()));
             }
-            let id = draw();
-            let began = StdEnv.now();
+            let (id, began) = (draw(), StdEnv.now());
             self.node.want_moment(id);
-            let is_marked = self.mark(id).await;
-            let others = self.links.members().others();
-            others.for_each(|node| self.links.ask(node, FrameKind::Ask, encode_ask(number_of(&id), RELEASE, &id)));
+            let markers = self.mark(id).await;
+            self.ask_others(RELEASE, id);
             self.release_replies(id);
-            if is_marked {
+            let mut view = None;
+            if let Some(markers) = markers {
                 let held = StdEnv.now().since(began).as_secs_f64() * 1000.0;
                 tracing::info!("all groups of slots have a common moment: replies were held for {held:.1} ms");
-                return self.taken(id).await;
+                view = Some(self.view(id, markers, options).await);
             }
+            self.ask_others(FORGET, id);
             self.node.forget_moment(id);
-            sleep(PAUSE).await;
+            match view {
+                Some(view) => return view,
+                None => sleep(PAUSE).await,
+            }
         }
         Err(format!("the nodes did not agree on a moment within {} ms", MARK_TIME.as_millis()))
     }
 
-    /// Asks all leaders to mark a moment. Returns whether all groups were marked in time.
-    async fn mark(&self, id: MomentId) -> bool {
-        let (number, marks) = (number_of(&id), self.marks.clone());
-        *marks.marked.lock() = Some((id, BTreeSet::new()));
-        for node in self.links.members().others() {
-            self.links.ask(node, FrameKind::Ask, encode_ask(number, MARK, &id));
-        }
-        self.node.mark_moment(id, move |groups| marks.note(number, groups));
+    fn ask_others(&self, kind: u8, id: MomentId) {
+        let ask = |node| self.links.ask(node, FrameKind::Ask, encode_ask(number_of(&id), kind, &id));
+        self.links.members().others().for_each(ask);
+    }
+
+    /// Asks all leaders to mark a moment. Returns them, if all groups were marked in time.
+    async fn mark(&self, id: MomentId) -> Option<Markers> {
+        let (marks, own) = (self.marks.clone(), self.number);
+        *marks.marked.lock() = Some((id, Markers::new()));
+        self.ask_others(MARK, id);
+        self.node.mark_moment(id, move |groups| marks.note(number_of(&id), own, groups));
         let all = async {
             loop {
                 let marked = self.marks.was_marked.notified();
-                if self.marks.has_all(self.groups()) {
-                    return;
+                if let Some(markers) = self.marks.all(self.groups()) {
+                    return markers;
                 }
                 marked.await;
             }
         };
-        timeout(MARK_TIME, all).await.is_ok()
+        timeout(MARK_TIME, all).await.ok()
     }
 
-    /// Waits until this node has applied a moment in all groups.
-    async fn taken(&self, id: MomentId) -> Result<Vec<DatabaseSnapshot>, String> {
+    /// Collects the snapshots of a moment: from this node's replicas, and else from the nodes that have marked it.
+    async fn view(&self, id: MomentId, mut missing: Markers, options: SaveOptions) -> Result<View, String> {
+        // The roster's group has the libraries of functions.
+        let mut stores = vec![self.node.store(self.roster_group()).applied_data()];
         let until = StdEnv.now().after(CATCH_UP_TIME);
         loop {
-            if let Some(stores) = self.node.take_moment(id, self.groups()) {
-                let now_ms = self.correct_clock(StdEnv.wall().millis());
-                let read: Result<Vec<_>, Error> =
-                    stores.into_iter().map(|store| DatabaseSnapshot::of(store, now_ms)).collect();
-                return read.map_err(|error| error.to_string());
-            }
-            if until.since(StdEnv.now()).is_zero() || self.node.has_ended() {
-                self.node.forget_moment(id);
-                return Err("this node lacks data that it still gets from the others: save at another one".to_owned());
+            missing.retain(|group, _| self.node.take_moment(id, *group).map(|store| stores.push(store)).is_none());
+            if StdEnv.now() >= until || !missing.keys().any(|group| self.has_replica(*group)) {
+                break;
             }
             sleep(LOOK).await;
         }
+        let now_ms = self.correct_clock(StdEnv.wall().millis());
+        let moments = stores.into_iter().map(|store| DatabaseSnapshot::of(store, now_ms));
+        let moments = moments.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+        let mut view = View { moments, remote: Vec::new() };
+        for node in self.links.members().all() {
+            let groups: Vec<usize> = missing.extract_if(.., |_, marker| *marker == node).map(|(at, _)| at).collect();
+            if !groups.is_empty() {
+                view.remote.push(Box::new(self.ask_for_keys(node, id, &groups, options).await?));
+            }
+        }
+        if missing.is_empty() { Ok(view) } else { Err("a node has left the cluster meanwhile: save again".to_owned()) }
     }
 }

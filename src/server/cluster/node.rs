@@ -30,7 +30,7 @@ use crate::command::store::Store;
 use crate::env::{Disk, Env, Mutex, NodeId, OpenMode, StdEnv, write_file_atomic};
 use crate::lsm::Engine;
 use crate::raft::wire::format::Status;
-use crate::raft::{Confirmation, LeaderTerm, NodeConfig};
+use crate::raft::{Confirmation, GroupId, LeaderTerm, NodeConfig};
 use crate::server::Server;
 use crate::server::backend::engine_options;
 use crate::server::clients::{Client, Route, call};
@@ -67,7 +67,7 @@ pub(in crate::server) struct Cluster {
     node_listener: Mutex<StdEnv, Option<Sockets>>,
     /// Counts changes of leaders and connections.
     changes: watch::Sender<u64>,
-    pub(super) server: OnceLock<std::sync::Weak<Server>>,
+    server: OnceLock<std::sync::Weak<Server>>,
     /// For each group, the leadership and the term seen last.
     seen: Mutex<StdEnv, Vec<(Option<LeaderTerm>, u64)>>,
     /// The node that led all slots last, if there is one group.
@@ -100,7 +100,8 @@ pub(super) fn groups_in(dir: &Path, config: &Config) -> Result<usize, String> {
 fn founders_in(dir: &Path, config: &Config) -> Result<Members, String> {
     let lacks_list =
         || format!("{} has the data of one of the first nodes: start it with its --cluster-nodes", dir.display());
-    let mut members = Members::of(config)?.ok_or_else(lacks_list)?;
+    let listed = Members::of(config)?.map_or_else(|| join::founder(dir), |members| Ok(Some(members)))?;
+    let mut members = listed.ok_or_else(lacks_list)?;
     members.groups = groups_in(dir, config)?;
     Ok(members)
 }
@@ -136,8 +137,7 @@ impl Cluster {
             return Ok(None);
         }
         let dir = config.data_dir.join(DIR);
-        let secret_file = config.text("cluster-secret-file");
-        let guard = if secret_file.is_empty() { Guard::default() } else { Guard::open(Path::new(&secret_file))? };
+        let (secret_file, guard) = (config.text("cluster-secret-file"), Guard::of(config)?);
         let admission = join::admission(config, &dir, &guard)?;
         let members = match &admission {
             Some(admission) => Members::joined(admission)?,
@@ -202,6 +202,11 @@ impl Cluster {
         })))
     }
 
+    /// Returns the server, unless it has ended or not started yet.
+    pub(super) fn server(&self) -> Option<Arc<Server>> {
+        self.server.get()?.upgrade()
+    }
+
     /// Returns whether one node leads all slots, and clients see a single server.
     pub(in crate::server) fn has_one_group(&self) -> bool {
         self.groups == 1
@@ -242,13 +247,14 @@ impl Cluster {
             let serving = Arc::downgrade(server);
             self.links.on_client(move |from, client| forward::admit(&serving.upgrade()?, from, client));
         }
-        self.links.announce(self.announced(&server.config()));
+        self.announce_state();
         let cluster = self.clone();
         let started = self.node.start(databases, move || cluster.lead_changed());
         started.map_err(|error| format!("cannot start a thread: {error}"))?;
         let (node, cluster) = (self.node.clone(), self.clone());
         let listener = self.listener.lock().take().expect("a node starts once");
-        let changed = move || cluster.changes.send_modify(|count| *count += 1);
+        // A node without a replica of a group learns its leader from the reports of others.
+        let changed = move || cluster.lead_changed();
         let heard = Arc::downgrade(server);
         self.links.on_news(move |channel, text| {
             if let Some(server) = heard.upgrade() {
@@ -261,7 +267,7 @@ impl Cluster {
         let opened = node.clone();
         let known = PeerIdentities::open(&self.dir, node.identity(), move || opened.is_new())?;
         let cluster = self.clone();
-        self.links.on_request(Box::new(move |from, kind, data| Box::pin(cluster.clone().answer(from, kind, data))));
+        self.links.on_request(Box::new(move |from, kind, data, to| cluster.clone().answer(from, kind, data, to)));
         self.links.start(listener, known, move |message| node.receive(message), changed);
         tokio::spawn(self.clone().tell());
         tokio::spawn(self.clone().keep_roster());
@@ -318,17 +324,17 @@ impl Cluster {
 
     /// Returns the time of the cluster for a time of this node's clock, both in milliseconds since 1970.
     pub(in crate::server) fn correct_clock(&self, own_ms: u64) -> u64 {
-        own_ms.saturating_add_signed(self.links.clocks.correction_ms())
+        let corrects = !StdEnv.planted("cluster_own_clock");
+        own_ms.saturating_add_signed(if corrects { self.links.clocks.correction_ms() } else { 0 })
     }
 
-    /// Handles a change of leaders, on the thread that opens the databases.
+    /// Handles a change of leaders or connections.
     fn lead_changed(&self) {
         self.changes.send_modify(|count| *count += 1);
-        let Some(server) = self.server.get().and_then(std::sync::Weak::upgrade) else { return };
+        self.announce_state();
+        let Some(server) = self.server() else { return };
         let now: Vec<_> = (0..self.groups()).map(|group| (self.lead(group), self.node.term(group))).collect();
-        let changes = *self.seen.lock() != now;
-        if changes {
-            *self.seen.lock() = now;
+        if std::mem::replace(&mut *self.seen.lock(), now.clone()) != now {
             // Keys cached by clients may have changed without a notice to them.
             server.tracking.flushed();
             // Another node may lead the keys that blocked clients wait for, so each session checks that.
@@ -383,7 +389,7 @@ impl Cluster {
     async fn tell(self: Arc<Self>) {
         let (mut before, mut told) = (String::new(), String::new());
         while !self.node.has_ended() {
-            if let Some(server) = self.server.get().and_then(std::sync::Weak::upgrade) {
+            if let Some(server) = self.server() {
                 self.look_at_end(&server);
             }
             let members = self.links.members();
@@ -413,12 +419,18 @@ impl Cluster {
     }
 
     pub(super) fn leader(&self, group: usize) -> Option<NodeId> {
-        let own = self.number;
-        match self.node.leader(group) {
-            Some(leader) if leader == own => self.lead(group).map(|_| own),
-            None => self.reported_leader(group),
-            leader => leader.filter(|leader| self.links.is_up(*leader)),
+        match self.lead(group) {
+            Some(_) => Some(self.number),
+            None if self.has_replica(group) => self.node.leader(group).filter(|leader| self.links.is_up(*leader)),
+            None => self.links.reported_leader(GroupId::at(group)),
         }
+    }
+
+    /// Returns whether this node has the data of a group, and is to keep it. Its leader then sends it all entries.
+    pub(super) fn has_replica(&self, group: usize) -> bool {
+        let own = self.node.replica(group);
+        self.roster().is_none_or(|roster| roster.groups[group].replicas.contains(&own))
+            && self.node.members(group).contains(own)
     }
 
     /// Returns the redirect error for a slot. It may name this node, if that has just begun to lead. A client with TLS is sent to a TLS
@@ -454,8 +466,9 @@ impl Cluster {
     /// Returns how many other nodes have the writes so far. At least those of a majority have all committed writes; more count if they have
     /// everything in `written`.
     pub(in crate::server) fn copies(&self, written: &Copied) -> usize {
-        let copies = written.0.iter().map(|(group, last)| self.node.copies(*group, *last)).min();
-        copies.unwrap_or_default().max(self.links.members().len() / 2)
+        let majority = |group: usize| self.node.members(group).voters().count() / 2;
+        let copies = written.0.iter().map(|(group, last)| self.node.copies(*group, *last).max(majority(*group))).min();
+        copies.unwrap_or_else(|| self.roster().map_or(self.links.members().len(), |roster| roster.copies()) / 2)
     }
 
     /// Completes when `wanted` other nodes have everything in `written`.

@@ -3,9 +3,8 @@
 use super::members::Members;
 use super::node::Cluster;
 use super::{Peer, Report};
-use crate::cluster::roster::Standing;
+use crate::cluster::roster::{Roster, Standing};
 use crate::env::NodeId;
-use crate::raft::ReplicaId;
 use crate::raft::wire::format::Status;
 use crate::server::config::Config;
 
@@ -17,6 +16,7 @@ impl Cluster {
             .fold((0, 0), |sum, (applied, last)| (sum.0 + applied, sum.1 + last));
         let members = self.links.members();
         let leader = |group| self.leader(group).and_then(|leader| members.place(leader));
+        let (copies, copies_missing) = self.copy_counts(&members);
         Report {
             nodes: members.all().map(|node| self.peer(&members, node)).collect(),
             own: members.place(self.number).expect("this node stays on its own list"),
@@ -24,16 +24,32 @@ impl Cluster {
             term: (0..self.groups()).map(|group| self.node.term(group)).max().unwrap_or_default(),
             entries,
             applied,
-            // Clients split each line of `CLUSTER INFO` at its only colon.
-            status: self.status(&members, &|node| members.short_name(node)),
+            copies,
+            copies_missing,
+            groups_here: (0..self.groups()).filter(|group| self.has_replica(*group)).count(),
             clock_correction_ms: self.links.clocks.correction_ms(),
         }
+    }
+
+    /// Returns how many copies each group should have, and how many of them all groups lack or cannot reach.
+    fn copy_counts(&self, members: &Members) -> (usize, usize) {
+        let Some(roster) = self.roster() else {
+            return (members.len(), self.groups() * members.all().filter(|node| !self.answers(*node)).count());
+        };
+        let answering = |group: usize| roster.groups[group].nodes().filter(|node| self.answers(*node)).count();
+        (roster.copies(), (0..self.groups()).map(|group| roster.copies().saturating_sub(answering(group))).sum())
+    }
+
+    /// Describes the state of the cluster in words, for `CLUSTER INFO`. It names nodes without a colon, at which clients split lines.
+    pub(in crate::server) fn short_status(&self) -> String {
+        let members = self.links.members();
+        self.status(&members, &|node| members.short_name(node))
     }
 
     /// Returns a node as clients see it: with the addresses that it announces, or those of the list while they are not known.
     pub(super) fn peer(&self, members: &Members, node: NodeId) -> Peer {
         let (is_own, listed) = (node == self.number, members.node(node));
-        let config = self.server.get().and_then(std::sync::Weak::upgrade).map(|server| server.config());
+        let config = self.server().map(|server| server.config());
         let status = match &config {
             Some(config) if is_own => Some(self.announced(config)),
             _ => self.links.status(node),
@@ -83,88 +99,95 @@ impl Cluster {
             link_port: port("cluster-announce-bus-port", self.own.link_port),
             ip: text("cluster-announce-ip", &self.own.ip),
             hostname: text("cluster-announce-hostname", &self.own.hostname),
+            zone: config.text("availability-zone"),
             ..self.own.clone()
         }
     }
 
-    /// Tells the other nodes the addresses of this one, and what it leads.
+    /// Returns the report of this node to the others.
+    pub(super) fn own_state(&self) -> Option<Status> {
+        Some(self.with_state(self.announced(&self.server()?.config())))
+    }
+
+    /// Tells the other nodes the addresses of this one, and the groups that it leads.
     pub(super) fn announce_state(&self) {
-        if let Some(server) = self.server.get().and_then(std::sync::Weak::upgrade) {
-            let (roster, leads) = self.led_groups();
-            self.links.announce(Status { roster, leads, ..self.announced(&server.config()) });
+        self.links.announce(|| self.own_state().unwrap_or_default());
+    }
+
+    /// Describes the change of the nodes that is under way.
+    fn change_in_words(&self, roster: &Roster, members: &Members, name: &dyn Fn(NodeId) -> String) -> String {
+        let groups = &roster.groups[..self.groups()];
+        let leaving = roster.present().find(|(node, member)| member.standing == Standing::Leaves && members.has(*node));
+        if let Some((node, _)) = leaving {
+            let count = groups.iter().filter(|placement| placement.kept_by(node).is_some()).count();
+            return format!("{} leaves, {count} groups to go", name(node));
+        }
+        let unsettled = self.seen(roster).unsettled;
+        let copying = unsettled.iter().filter_map(|group| {
+            let newest = groups.get(group.place())?.replicas.last().filter(|replica| replica.count() > 0)?;
+            let is_copied = !self.node.members(group.place()).votes(*newest) && members.has(newest.node());
+            is_copied.then_some((group.0, newest.node()))
+        });
+        match (copying.collect::<Vec<_>>().split_first(), unsettled.first()) {
+            (Some(((group, node), others)), _) => {
+                let more = others.len() + roster.copies_to_come();
+                format!("copying group {group} to {}, {more} more to come", name(*node))
+            }
+            (None, Some(group)) => format!("finishing the change of group {}", group.0),
+            (None, None) => "spreading the groups over the nodes".to_owned(),
         }
     }
 
-    /// Describes the change of the nodes that is under way, if there is one.
-    fn change_in_words(&self, name: &dyn Fn(NodeId) -> String) -> Option<String> {
-        let roster = self.roster()?;
-        let (mut copying, mut left, mut leaves) = (None, 0_usize, Vec::new());
-        for (group, wish) in roster.groups.iter().enumerate() {
-            let has = self.node.members(group);
-            for (node, member) in roster.present() {
-                let votes = has.votes(ReplicaId::new(node, 0));
-                if member.standing == Standing::Leaves {
-                    leaves.extend(votes.then_some(node));
-                } else if !votes {
-                    left += 1;
-                    copying = copying.or(wish.nodes.contains(&node).then_some((group + 1, node)));
-                }
+    /// Names the nodes that do not answer, each with the time until its copies are made anew if another node can take them.
+    fn missing_in_words(&self, members: &Members, name: &dyn Fn(NodeId) -> String) -> Vec<String> {
+        let roster = self.roster();
+        let minutes = |node| {
+            let roster = roster.as_ref()?;
+            let has_target = roster.staying().filter(|node| self.answers(*node)).count() >= roster.copies();
+            let has_copies = roster.groups[..self.groups()].iter().any(|placement| placement.is_on(node));
+            let left = self.time_until_replaced(roster, node).filter(|_| has_target && has_copies)?;
+            Some(left.as_secs().div_ceil(60))
+        };
+        let words = |node| match minutes(node) {
+            Some(minutes) => {
+                format!("{} (its copies are made anew in {minutes} min, or after CLUSTER FORGET)", name(node))
             }
-        }
-        match (copying, left, leaves.first()) {
-            (Some((group, node)), ..) => {
-                Some(format!("copying group {group} to {}, {} more to come", name(node), left - 1))
-            }
-            (None, 1.., _) => Some(format!("{left} copies are to come")),
-            (None, 0, Some(node)) => Some(format!("{} leaves, {} groups to go", name(*node), leaves.len())),
-            (None, 0, None) => {
-                self.unfinished_group().map(|group| format!("finishing the change of group {}", group + 1))
-            }
-        }
+            None => name(node),
+        };
+        members.others().filter(|node| !self.links.is_up(*node)).map(words).collect()
     }
 
     /// Describes the state of the cluster in words; `name` formats the address of a node.
     pub(super) fn status(&self, members: &Members, name: &dyn Fn(NodeId) -> String) -> String {
         let leaders: Vec<Option<NodeId>> = (0..self.groups()).map(|group| self.leader(group)).collect();
         let led_by = |node: Option<NodeId>| leaders.iter().filter(|leader| **leader == node).count();
-        let missing = members.others().filter(|node| !self.links.is_up(*node));
-        let missing: Vec<String> = missing.map(name).collect();
-        if let Some(change) = self.change_in_words(name) {
-            return change;
-        }
-        if self.node.is_new() {
-            return match missing.is_empty() {
-                true => "this node is new, and gets the data of the others".to_owned(),
-                false => {
-                    format!("this node is new, and has to meet all others first: waiting for {}", missing.join(" and "))
-                }
-            };
-        }
-        let leaderless = led_by(None);
-        if let (true, Some(Some(leader))) = (self.has_one_group(), leaders.first()) {
-            let own = if *leader == self.number { " (this node)" } else { "" };
-            let missing = if missing.is_empty() {
-                "all nodes are there".into()
-            } else {
-                format!("missing: {}", missing.join(" and "))
-            };
-            return format!("{}{own} leads; {missing}", name(*leader));
-        }
-        if leaderless == 0 {
-            let tell = |node: NodeId| {
-                let own = if node == self.number { " (this node)" } else { "" };
-                format!("{}{own} leads {}", name(node), led_by(Some(node)))
-            };
-            let nodes = members.all().filter(|node| led_by(Some(*node)) > 0);
-            let nodes: Vec<String> = nodes.map(tell).collect();
-            let missing =
-                if missing.is_empty() { String::new() } else { format!("; missing: {}", missing.join(" and ")) };
-            return format!("all slots are served; of {} groups {}{missing}", leaders.len(), nodes.join(", "));
-        }
-        match missing.len() * 2 < members.len() {
-            true => format!("the nodes choose leaders for {leaderless} of {} groups of slots", leaders.len()),
-            false => {
-                format!("waiting for {}; a majority of {} nodes has to run", missing.join(" and "), members.len())
+        let absent = self.missing_in_words(members, name);
+        let (absent_names, leaderless) = (absent.join(" and "), led_by(None));
+        let missing = if absent.is_empty() { String::new() } else { format!("; missing: {absent_names}") };
+        let named = |node| format!("{}{}", name(node), if node == self.number { " (this node)" } else { "" });
+        match self.roster().filter(|roster| self.is_changing(roster)) {
+            _ if self.node.is_new() && absent.is_empty() => {
+                "this node is new, and gets the data of the others".to_owned()
+            }
+            _ if self.node.is_new() => {
+                format!("this node is new, and has to meet all others first: waiting for {absent_names}")
+            }
+            _ if leaderless > 0 && absent.len() * 2 >= members.len() => {
+                format!("waiting for {absent_names}; a majority of {} nodes has to run", members.len())
+            }
+            _ if leaderless > 0 => {
+                format!("the nodes choose leaders for {leaderless} of {} groups of slots{missing}", leaders.len())
+            }
+            Some(roster) => self.change_in_words(&roster, members, name) + &missing,
+            None if self.has_one_group() => {
+                let leader = members.all().find(|node| led_by(Some(*node)) > 0).map(named).unwrap_or_default();
+                format!("{leader} leads{}", if absent.is_empty() { "; all nodes are there" } else { &missing })
+            }
+            None => {
+                let nodes = members.all().filter(|node| led_by(Some(*node)) > 0);
+                let nodes: Vec<String> =
+                    nodes.map(|node| format!("{} leads {}", named(node), led_by(Some(node)))).collect();
+                format!("all slots are served; of {} groups {}{missing}", leaders.len(), nodes.join(", "))
             }
         }
     }

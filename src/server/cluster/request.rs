@@ -1,33 +1,43 @@
 //! Requests of one node to another for the whole cluster, such as to join it.
 //!
-//! A connection for requests begins as the others do, with the proof of the common secret and a HELLO. Then each REQUEST gets its REPLY. The
-//! sender need not belong to the cluster, since it may ask to join. Requests may wait for a majority of the nodes, so both ends send
+//! A connection for requests begins as the others do, with the proof of the common secret and a HELLO. Then each REQUEST gets its REPLY, or a
+//! stream of them. The sender need not belong to the cluster, since it may ask to join. Requests may wait for a majority of the nodes, so both ends send
 //! keep-alives meanwhile.
 
 use std::io;
-use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader, split};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::frame::{frame, read_frame, read_hello, write_frame};
-use super::link::{HELLO_TIME, Links, SPEAKS_REQUESTS};
-use super::transport::{Network, Wire, broken};
+use super::link::{HELLO_TIME, Links, SPEAKS_REQUESTS, connect};
+use super::members::ListedNode;
+use super::transport::{Sockets, Wire, broken};
 use crate::env::NodeId;
-use crate::raft::wire::format::{FrameKind, Greeting, Outcome, Purpose, RequestKind, decode_request, encode_request};
+use crate::raft::wire::format::{FrameKind, Greeting, Purpose};
+use crate::raft::wire::request::format::{Outcome, RequestKind, decode_request, encode_request};
 
 /// The longest request or reply.
-const REQUEST_BYTES_MAX: usize = 1 << 20;
+pub(super) const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// The interval of keep-alives while a request is answered.
 const BEAT: Duration = Duration::from_millis(500);
 /// The longest wait for a reply.
 const REPLY_TIME: Duration = Duration::from_secs(15);
 
-/// Answers a request of a node, which has the number 0 if it does not belong to the cluster.
-pub(super) type Answer =
-    dyn Fn(NodeId, RequestKind, Bytes) -> Pin<Box<dyn Future<Output = Outcome> + Send>> + Send + Sync;
+/// Answers a request of a node, which has the number 0 if it does not belong to the cluster. It sends its replies to the channel.
+pub(super) type Answer = dyn Fn(NodeId, RequestKind, Bytes, mpsc::Sender<Outcome>) + Send + Sync;
+
+/// Reads the next request of a connection.
+pub(super) async fn read_request(reader: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<(RequestKind, Bytes)> {
+    let mut body = Vec::new();
+    let kind = read_frame(reader, &mut body, REQUEST_BYTES_MAX).await?;
+    let request = decode_request(&body).filter(|_| kind == FrameKind::Request);
+    let (kind, data) = request.ok_or_else(|| broken("a request that is not understood"))?;
+    Ok((kind, Bytes::copy_from_slice(data)))
+}
 
 /// Answers the requests on a connection until it ends.
 pub(super) async fn serve_requests(
@@ -35,53 +45,68 @@ pub(super) async fn serve_requests(
     reader: &mut BufReader<impl AsyncRead + Unpin>,
     writer: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
-    let mut body = Vec::new();
     loop {
-        body.clear();
-        let kind = read_frame(reader, &mut body, REQUEST_BYTES_MAX).await?;
-        let request = decode_request(&body).filter(|_| kind == FrameKind::Request);
-        let (kind, data) = request.ok_or_else(|| broken("a request that is not understood"))?;
-        let mut answered = answer(from, kind, Bytes::copy_from_slice(data));
-        let outcome = loop {
+        let ((kind, data), (sender, mut replies)) = (read_request(reader).await?, mpsc::channel(1));
+        answer(from, kind, data, sender);
+        loop {
             tokio::select! {
                 biased;
-                outcome = &mut answered => break outcome,
-                () = sleep(BEAT) => {
-                    write_frame(writer, FrameKind::Raft, &[]).await?;
-                    writer.flush().await?;
-                }
+                outcome = replies.recv() => match outcome {
+                    Some(outcome) => write_frame(writer, FrameKind::Reply, &outcome.encode()).await?,
+                    None => break,
+                },
+                () = sleep(BEAT) => write_frame(writer, FrameKind::Raft, &[]).await?,
             }
-        };
-        write_frame(writer, FrameKind::Reply, &outcome.encode()).await?;
-        writer.flush().await?;
+            writer.flush().await?;
+        }
     }
 }
 
-/// Sends the HELLO `hello` and a request. Without a request, or to a node that understands none, only the greeting is exchanged.
-///
-/// # Errors
-/// The connection breaks, or the other end is no node.
-pub(super) async fn exchange(
-    wire: Wire,
-    hello: &[u8],
-    request: Option<(RequestKind, &[u8])>,
-) -> io::Result<(Greeting, Option<Outcome>)> {
-    let (reader, mut writer) = split(wire);
-    let mut reader = BufReader::new(reader);
-    writer.write_all(&frame(FrameKind::Hello, hello)).await?;
-    writer.flush().await?;
-    let answer = timeout(HELLO_TIME, read_hello(&mut reader)).await??;
-    let (_, greeting) = answer.ok_or_else(|| broken("it is no node"))?;
-    let Some((kind, data)) = request.filter(|_| greeting.speaks >= SPEAKS_REQUESTS) else {
-        return Ok((greeting, None));
-    };
-    write_frame(&mut writer, FrameKind::Request, &encode_request(kind, data)).await?;
-    writer.flush().await?;
-    let told = async {
-        let mut body = Vec::new();
+/// A connection to a node that answers requests.
+pub(super) struct Requester {
+    wire: BufReader<Wire>,
+    /// The greeting of that node.
+    pub(super) greeting: Greeting,
+}
+
+impl Requester {
+    /// Sends the HELLO `hello`, and reads that of the other end.
+    ///
+    /// # Errors
+    /// The connection breaks, or the other end is no node.
+    pub(super) async fn greet(wire: Wire, hello: &[u8]) -> io::Result<Requester> {
+        let mut wire = BufReader::with_capacity(64 << 10, wire);
+        wire.write_all(&frame(FrameKind::Hello, hello)).await?;
+        wire.flush().await?;
+        let answer = timeout(HELLO_TIME, read_hello(&mut wire)).await??;
+        let (_, greeting) = answer.ok_or_else(|| broken("it is no node"))?;
+        Ok(Requester { wire, greeting })
+    }
+
+    /// Sends a request, and returns its first reply.
+    ///
+    /// # Errors
+    /// The connection breaks, or the node understands no requests.
+    pub(super) async fn ask(&mut self, kind: RequestKind, data: &[u8]) -> io::Result<Outcome> {
+        if self.greeting.speaks < SPEAKS_REQUESTS {
+            return Err(broken("it runs an older version, which takes no requests: start a newer aikv there"));
+        }
+        let asked = async {
+            write_frame(&mut self.wire, FrameKind::Request, &encode_request(kind, data)).await?;
+            self.wire.flush().await?;
+            self.reply().await
+        };
+        timeout(REPLY_TIME, asked).await?
+    }
+
+    /// Returns the next reply. It may take any time, as long as keep-alives arrive.
+    ///
+    /// # Errors
+    /// The connection breaks.
+    pub(super) async fn reply(&mut self) -> io::Result<Outcome> {
         loop {
-            body.clear();
-            match read_frame(&mut reader, &mut body, REQUEST_BYTES_MAX).await? {
+            let mut body = Vec::new();
+            match read_frame(&mut self.wire, &mut body, REQUEST_BYTES_MAX).await? {
                 FrameKind::Raft if body.is_empty() => {}
                 FrameKind::Reply => {
                     return Outcome::decode(&body).ok_or_else(|| broken("a reply that is not understood"));
@@ -89,24 +114,22 @@ pub(super) async fn exchange(
                 _ => return Err(broken("a message that is not understood")),
             }
         }
-    };
-    Ok((greeting, Some(timeout(REPLY_TIME, told).await??)))
+    }
 }
 
 impl Links {
-    /// Asks another node of the cluster.
+    /// Connects to another node of the cluster, for requests.
     ///
     /// # Errors
-    /// The node cannot be reached, or understands no requests.
-    pub(super) async fn request<N: Network>(
-        &self,
-        network: &N,
-        node: NodeId,
-        kind: RequestKind,
-        data: &[u8],
-    ) -> io::Result<Outcome> {
-        let wire = self.connect(network, node).await?;
-        let (_, outcome) = exchange(wire, &self.greeting(node, Purpose::Request), Some((kind, data))).await?;
-        outcome.ok_or_else(|| broken("it understands no requests: start a newer aikv there"))
+    /// The node cannot be reached.
+    pub(super) async fn requester(&self, node: NodeId) -> io::Result<Requester> {
+        let wire = self.connect(&Sockets::default(), node).await?;
+        Requester::greet(wire, &self.greeting(node, Purpose::Request)).await
+    }
+
+    /// As [`requester`](Self::requester), to a server that is no node of the cluster.
+    pub(super) async fn requester_at(&self, address: &ListedNode) -> io::Result<Requester> {
+        let wire = connect(&Sockets::default(), &self.guard, address).await?;
+        Requester::greet(wire, &self.greeting(NodeId(0), Purpose::Request)).await
     }
 }

@@ -217,6 +217,15 @@ pub(super) struct Guard {
 }
 
 impl Guard {
+    /// Reads the secrets that the settings name, if they do.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub(super) fn of(config: &Config) -> Result<Guard, String> {
+        let file = config.text("cluster-secret-file");
+        if file.is_empty() { Ok(Guard::default()) } else { Guard::open(Path::new(&file)) }
+    }
+
     /// Reads the secrets from `file`.
     ///
     /// # Errors

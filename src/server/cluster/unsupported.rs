@@ -4,16 +4,18 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::Report;
+use super::idle::Introductions;
 use super::members::Members;
+use super::{ListedNode, Report};
 use crate::base::Result;
 use crate::command::Databases;
-use crate::command::db::DatabaseSnapshot;
 use crate::command::store::Store;
 use crate::env::StdEnv;
-use crate::lsm::Engine;
+use crate::lsm::{Engine, WriteBatch};
+use crate::persistence::rdb::SaveOptions;
 use crate::server::clients::Registration;
 use crate::server::config::Config;
+use crate::server::save::View;
 use crate::server::{Server, session};
 
 /// A leadership; none exists here.
@@ -22,6 +24,15 @@ pub(in crate::server) enum LeaderTerm {}
 
 /// Writes to count copies of; none exist here.
 pub(in crate::server) enum Copied {}
+
+/// A meeting of an idle server; none exists here.
+pub(in crate::server) enum Meeting {}
+
+impl Meeting {
+    pub(in crate::server) async fn hold(self, _: &Config, _: Introductions) -> Result<(), String> {
+        match self {}
+    }
+}
 
 /// Serves a new client.
 pub(in crate::server) async fn serve_client<IO>(server: Arc<Server>, registration: Registration, io: IO)
@@ -82,8 +93,35 @@ impl Cluster {
         match *self {}
     }
 
-    pub(in crate::server) fn forget(self: &Arc<Self>, _: &[u8]) -> Result<(), String> {
-        match **self {}
+    pub(in crate::server) fn meeting(_: &Config) -> Result<Option<Meeting>, String> {
+        Ok(None)
+    }
+
+    pub(in crate::server) fn forget(&self, _: &[u8]) -> Result<(), String> {
+        match *self {}
+    }
+
+    pub(super) fn invite(&self, _: &ListedNode) -> Result<(), String> {
+        match *self {}
+    }
+
+    pub(in crate::server) fn is_leaving(&self) -> bool {
+        match *self {}
+    }
+
+    pub(in crate::server) fn share_if_common(&self, _: &str, _: &str) -> Result<(), String> {
+        match *self {}
+    }
+
+    pub(in crate::server) fn share_libraries(
+        &self,
+        _: &dyn Fn() -> Result<WriteBatch, Vec<u8>>,
+    ) -> Result<(), Vec<u8>> {
+        match *self {}
+    }
+
+    pub(in crate::server) fn short_status(&self) -> String {
+        match *self {}
     }
 
     pub(in crate::server) fn report(&self) -> Report {
@@ -138,7 +176,7 @@ impl Cluster {
         match *self {}
     }
 
-    pub(in crate::server) async fn moment(&self) -> Result<Vec<DatabaseSnapshot>, String> {
+    pub(in crate::server) async fn moment(&self, _: SaveOptions) -> Result<View, String> {
         match *self {}
     }
 

@@ -42,7 +42,6 @@ pub(in crate::server) const OLD_NAMES: &[(&str, &str)] = &[
 /// Explains why this server lacks the feature of a setting, and names the alternative.
 pub(super) fn refusal(name: &str) -> &'static str {
     match name {
-        "cluster-enabled" => "a server is a node of a cluster if cluster-nodes lists it",
         "gopher-enabled" => "only the protocol of Redis is spoken",
         "import-mode" => "keys expire while data is imported; `aidb import` reads a whole RDB file",
         "rdma-port" => "there is no RDMA; clients connect by TCP to `port`",
@@ -55,7 +54,6 @@ pub(super) fn refusal(name: &str) -> &'static str {
 #[rustfmt::skip]
 pub(super) const KEPT: &[Parameter] = &[
     // Features that this server lacks.
-    fixed("cluster-enabled", SettingKind::Flag, "no"),
     fixed("gopher-enabled", SettingKind::Flag, "no"),
     fixed("import-mode", SettingKind::Flag, "no"),
     fixed("rdma-port", number(0, 65535), "0"),
@@ -125,7 +123,6 @@ pub(super) const KEPT: &[Parameter] = &[
     kept("hide-user-data-from-log", SettingKind::Flag, "no"),
     // Settings of Valkey, and of older and newer releases of Redis.
     kept("active-defrag-cycle-us", number(0, MAX), "500"),
-    kept("availability-zone", SettingKind::Text, ""),
     kept("cluster-announce-client-ipv4", SettingKind::Text, ""),
     kept("cluster-announce-client-ipv6", SettingKind::Text, ""),
     kept("cluster-announce-client-port", number(0, 65535), "0"),

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use super::body::Body;
-use super::library::{Libraries, Library};
+use super::library::{Edit, Library};
 use crate::command::glob;
 use crate::command::registry::{ALLOW_BUSY, DENYOOM, Keys, LOADING, NOSCRIPT, SCRIPTING, STALE, WRITE, help};
 use crate::env::{Env, StdEnv};
@@ -127,11 +127,10 @@ fn load_script(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
 }
 
 /// Changes the libraries and replies.
-fn change(
-    server: &Server,
-    state: &mut SessionState,
-    change: impl FnOnce(&mut Libraries) -> Result<(), Vec<u8>>,
-) -> Result<(), Flow> {
+fn change(server: &Server, state: &mut SessionState, change: &Edit<'_>) -> Result<(), Flow> {
+    if let Some(cluster) = server.cluster.as_ref().filter(|_| server.is_divided()) {
+        return server.scripts.change_shared(cluster, change).map_err(|text| state.refuse(text));
+    }
     let changed = server.scripts.change(server.backend.databases(), change);
     changed.map_err(|text| state.refuse(text))?;
     state.wrote = true;
@@ -147,18 +146,15 @@ fn load_library(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Fl
         Ok(library) => library,
         Err(text) => return state.refuse(text),
     };
-    let name = library.name.clone();
-    match change(server, state, |libraries| libraries.add(library, !options.is_empty())) {
-        Ok(()) => state.out.bulk(&name),
+    match change(server, state, &|libraries| libraries.add(&library, !options.is_empty())) {
+        Ok(()) => state.out.bulk(&library.name),
         Err(flow) => return flow,
     }
     Flow::Continue
 }
 
 fn delete(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let removed = change(server, state, |libraries| {
-        libraries.by_name.remove(args[2]).map(drop).ok_or_else(|| b"ERR Library not found".to_vec())
-    });
+    let removed = change(server, state, &|libraries| libraries.delete(args[2]));
     removed.map_or_else(|flow| flow, |()| state.ok())
 }
 
@@ -166,7 +162,7 @@ fn flush_functions(server: &Server, state: &mut SessionState, args: &[&[u8]]) ->
     if !is_flush(args) {
         return state.refuse("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
     }
-    let flushed = change(server, state, |libraries| {
+    let flushed = change(server, state, &|libraries| {
         libraries.by_name.clear();
         Ok(())
     });
@@ -200,17 +196,17 @@ fn restore(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         return state.refuse("ERR DUMP payload version or checksum are wrong");
     }
     let Ok(texts) = rdb::read_libraries(args[2]) else { return state.refuse("ERR given type is not a function") };
-    let read: Result<Vec<Library>, Vec<u8>> = texts.iter().map(|text| server.scripts.read_library(text)).collect();
+    let read: Result<Vec<Arc<Library>>, Vec<u8>> = texts.iter().map(|text| server.scripts.read_library(text)).collect();
     let added = match read {
         Err(text) => return state.refuse(text),
         Ok(added) => added,
     };
-    let restored = change(server, state, |libraries| {
+    let restored = change(server, state, &|libraries| {
         if flush {
             libraries.by_name.clear();
         }
-        added.into_iter().try_for_each(|library| {
-            if !replace && libraries.by_name.contains_key(&library.name) {
+        added.iter().try_for_each(|library| {
+            if !replace && libraries.has_namesake(library) {
                 return Err([b"ERR Library ", &library.name[..], b" already exists"].concat());
             }
             libraries.add(library, replace)

@@ -4,6 +4,9 @@
 //! The text of a library is stored as a record of its own, and survives a restart. Local variables of a library belong to one of several
 //! Lua states, and are lost with that state.
 //!
+//! **In a cluster** with several groups all nodes have the same libraries. Clients of Redis Cluster send each change to every node, so a
+//! node accepts a change that another one has just made.
+//!
 //! **Invariants:** a function name belongs to one library. The stored libraries are those that [`Libraries`] holds.
 
 use std::collections::BTreeMap;
@@ -17,12 +20,17 @@ use super::body::FLAGS;
 use super::vm::{Raised, Vm, define_with, text_of};
 use crate::command::Databases;
 use crate::command::db::format::{decode_library, encode_library, function_key, function_keys};
-use crate::env::{Mutex, StdEnv};
+use crate::command::store::Store;
+use crate::env::{Env, Mono, Mutex, StdEnv};
 use crate::lsm::WriteBatch;
+use crate::server::cluster::Cluster;
 use crate::server::file::words::split;
 
 /// The time limit for a library to register its functions.
 const LOAD_MAX: Duration = Duration::from_millis(500);
+
+/// How long a node of a cluster accepts the deletion of a library that is gone already.
+const REPEAT_TIME: Duration = Duration::from_secs(10);
 
 /// A function of a library.
 #[derive(Debug)]
@@ -47,7 +55,14 @@ pub(super) struct Library {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Libraries {
     pub(super) by_name: BTreeMap<Vec<u8>, Arc<Library>>,
+    /// Whether all nodes of a cluster have these libraries, so that a change may arrive at each of them.
+    is_shared: bool,
+    /// The libraries that were deleted lately, with the time.
+    deleted: BTreeMap<Vec<u8>, Mono>,
 }
+
+/// A change of the libraries. It may be tried several times.
+pub(super) type Edit<'e> = dyn Fn(&mut Libraries) -> Result<(), Vec<u8>> + 'e;
 
 /// The functions that a library registers, each with its code.
 type Registered = Vec<(Function, Callback)>;
@@ -59,9 +74,14 @@ impl Libraries {
         all.find(|(_, function)| function.name.eq_ignore_ascii_case(name))
     }
 
+    /// Returns whether another library has the name of `library`.
+    pub(super) fn has_namesake(&self, library: &Library) -> bool {
+        self.by_name.get(&library.name).is_some_and(|other| !self.is_shared || other.text != library.text)
+    }
+
     /// Adds a library. If `replaces` is set, it may replace one with the same name.
-    pub(super) fn add(&mut self, library: Library, replaces: bool) -> Result<(), Vec<u8>> {
-        if !replaces && self.by_name.contains_key(&library.name) {
+    pub(super) fn add(&mut self, library: &Arc<Library>, replaces: bool) -> Result<(), Vec<u8>> {
+        if !replaces && self.has_namesake(library) {
             return Err([b"ERR Library '", &library.name[..], b"' already exists"].concat());
         }
         for function in &library.functions {
@@ -69,9 +89,37 @@ impl Libraries {
                 return Err([b"ERR Function ", &function.name[..], b" already exists"].concat());
             }
         }
-        self.by_name.insert(library.name.clone(), Arc::new(library));
+        if !self.is_shared || self.by_name.get(&library.name).is_none_or(|other| other.text != library.text) {
+            self.by_name.insert(library.name.clone(), library.clone());
+        }
         Ok(())
     }
+
+    /// Removes a library.
+    pub(super) fn delete(&mut self, name: &[u8]) -> Result<(), Vec<u8>> {
+        let is_repeated = self.is_shared && self.deleted.get(name).is_some_and(|at| is_recent(*at));
+        if self.by_name.remove(name).is_some() || is_repeated { Ok(()) } else { Err(b"ERR Library not found".to_vec()) }
+    }
+
+    /// Returns the writes that lead from these libraries to `next`, and the same as commands.
+    fn changes_to<'l>(&'l self, next: &'l Libraries) -> (WriteBatch, Vec<Vec<&'l [u8]>>) {
+        let (mut writes, mut logged) = (WriteBatch::new(), Vec::new());
+        for name in self.by_name.keys().filter(|name| !next.by_name.contains_key(*name)) {
+            writes.delete(function_key(name));
+            logged.push(vec![&b"FUNCTION"[..], b"DELETE", name]);
+        }
+        for (name, library) in &next.by_name {
+            if !self.by_name.get(name).is_some_and(|other| Arc::ptr_eq(other, library)) {
+                writes.put(function_key(name), encode_library(&library.text));
+                logged.push(vec![b"FUNCTION", b"LOAD", b"REPLACE", &library.text]);
+            }
+        }
+        (writes, logged)
+    }
+}
+
+fn is_recent(time: Mono) -> bool {
+    StdEnv.now().since(time) < REPEAT_TIME
 }
 
 impl Scripts {
@@ -85,14 +133,19 @@ impl Scripts {
     /// # Errors
     /// The store fails.
     pub(in crate::server) fn open(&self, databases: &Databases<StdEnv>) -> crate::base::Result<()> {
+        self.read(databases.store())
+    }
+
+    /// As [`open`](Self::open), from any store.
+    pub(in crate::server) fn read(&self, store: &dyn Store) -> crate::base::Result<()> {
         let (low, high) = function_keys();
         let mut libraries = Libraries::default();
-        let mut walk = databases.store().walk(&low, &high, false)?;
+        let mut walk = store.walk(&low, &high, false)?;
         while let Some(key) = walk.key() {
             let name = String::from_utf8_lossy(&key[low.len()..]).into_owned();
             let text = decode_library(walk.value()?).map(<[u8]>::to_vec);
             let added = match text {
-                Some(text) => self.read_library(&text).and_then(|library| libraries.add(library, false)),
+                Some(text) => self.read_library(&text).and_then(|library| libraries.add(&library, false)),
                 None => Err(b"written by a newer version".to_vec()),
             };
             if let Err(why) = added {
@@ -100,30 +153,31 @@ impl Scripts {
             }
             walk.next()?;
         }
+        let before = self.libraries();
+        let deleted = before.by_name.keys().filter(|name| !libraries.by_name.contains_key(*name));
+        let deleted = before.deleted.clone().into_iter().chain(deleted.map(|name| (name.clone(), StdEnv.now())));
+        libraries.deleted = deleted.filter(|(_, at)| is_recent(*at)).collect();
         *self.libraries.lock() = Arc::new(libraries);
+        self.idle.lock().clear();
         Ok(())
     }
 
+    /// Changes the libraries of all nodes of a cluster.
+    pub(super) fn change_shared(&self, cluster: &Cluster, change: &Edit<'_>) -> Result<(), Vec<u8>> {
+        cluster.share_libraries(&|| {
+            let current = self.libraries();
+            let mut next = Libraries { is_shared: true, ..Libraries::clone(&current) };
+            change(&mut next)?;
+            Ok(current.changes_to(&next).0)
+        })
+    }
+
     /// Changes the libraries in memory and in the store, or neither.
-    pub(super) fn change(
-        &self,
-        databases: &Databases<StdEnv>,
-        change: impl FnOnce(&mut Libraries) -> Result<(), Vec<u8>>,
-    ) -> Result<(), Vec<u8>> {
+    pub(super) fn change(&self, databases: &Databases<StdEnv>, change: &Edit<'_>) -> Result<(), Vec<u8>> {
         let mut current = self.libraries.lock();
         let mut next = Libraries::clone(&current);
         change(&mut next)?;
-        let (mut writes, mut logged) = (WriteBatch::new(), Vec::new());
-        for name in current.by_name.keys().filter(|name| !next.by_name.contains_key(*name)) {
-            writes.delete(function_key(name));
-            logged.push(vec![&b"FUNCTION"[..], b"DELETE", name]);
-        }
-        for (name, library) in &next.by_name {
-            if !current.by_name.get(name).is_some_and(|other| Arc::ptr_eq(other, library)) {
-                writes.put(function_key(name), encode_library(&library.text));
-                logged.push(vec![b"FUNCTION", b"LOAD", b"REPLACE", &library.text]);
-            }
-        }
+        let (mut writes, logged) = current.changes_to(&next);
         if !writes.is_empty() {
             let written = databases.write_aside(&mut writes, &logged);
             written.map_err(|error| format!("MISCONF Errors writing to storage: {error}").into_bytes())?;
@@ -135,7 +189,7 @@ impl Scripts {
     }
 
     /// Parses a library, and runs it to collect its functions.
-    pub(super) fn read_library(&self, text: &[u8]) -> Result<Library, Vec<u8>> {
+    pub(super) fn read_library(&self, text: &[u8]) -> Result<Arc<Library>, Vec<u8>> {
         let (name, code) = parse(text)?;
         let vm = self.vm().map_err(|error| format!("ERR no Lua state for the library: {error}").into_bytes())?;
         vm.begin(0, Some(LOAD_MAX));
@@ -144,7 +198,7 @@ impl Scripts {
             return Err(b"ERR No functions registered".to_vec());
         }
         let functions = registered.into_iter().map(|(function, _)| function).collect();
-        Ok(Library { name, text: text.to_vec(), functions })
+        Ok(Arc::new(Library { name, text: text.to_vec(), functions }))
     }
 }
 

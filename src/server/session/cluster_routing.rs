@@ -24,6 +24,7 @@ use super::super::pubsub::{Message, Untold};
 use crate::command::Change;
 use crate::command::registry::{Spec, WHOLE, WRITE};
 use crate::command::slot::{SLOTS, part_of, slot, slots_of};
+use crate::env::{Env, StdEnv};
 use crate::resp::Encoder;
 use crate::server::Server;
 use crate::server::backend::BlockedRequest;
@@ -122,24 +123,15 @@ fn place_of_session(
     command: &Registered,
     args: &[&[u8]],
 ) -> Result<Option<SlotScope>, RouteError> {
-    let unknown = |name: &str| {
-        let name = name.replace('|', " ").to_uppercase();
-        refuse(format!("ERR {name} is not available in a cluster"))
-    };
-    if command.has(WRITE) {
-        return unknown(command.name);
-    }
     let watched = state.watching.slot().map_or(SlotScope::Anywhere, SlotScope::Slot);
     match (command.name, &state.queue) {
         ("exec", Some(queue)) => {
             let (mut place, mut has_data) = (watched, false);
             for (command, args) in queue.requests() {
                 let is_data = matches!(command.run, Dispatch::Data(_));
-                if !is_data && command.has(WRITE) {
-                    return unknown(command.name);
-                }
-                if command.has(WHOLE) {
-                    let name = command.name.to_uppercase();
+                // Libraries of functions belong to all nodes.
+                if command.has(WHOLE) || !is_data && command.has(WRITE) {
+                    let name = command.name.replace('|', " ").to_uppercase();
                     return refuse(format!("ERR in a cluster {name} is not for transactions: it concerns all slots"));
                 }
                 place = place_of(command, &args, place)?;
@@ -172,6 +164,19 @@ fn depends_on_data(state: &SessionState, command: &Registered, args: &[&[u8]]) -
     command.key_positions(args, &mut |_| has_keys = true);
     let executes = command.name == "exec" && state.queue.as_ref().is_some_and(|queue| queue.len() > 0);
     has_keys || executes || command.has(WRITE) || command.has(WHOLE)
+}
+
+/// Refuses the command `name` on a server that waits to become a node, unless it helps with that.
+fn refuse_while_idle(server: &Server, name: &str) -> Result<(), RouteError> {
+    match server.idle.get() {
+        Some(idle) if idle.serves(name) => Ok(()),
+        // The client connects again, and reaches the node.
+        Some(idle) if idle.node().is_some() => Err(RouteError::Ended),
+        Some(_) => {
+            refuse("CLUSTERDOWN this server is in no cluster yet: see `redis-cli --cluster create` and CLUSTER MEET")
+        }
+        None => Ok(()),
+    }
 }
 
 fn first_slot(cluster: &Cluster, group: usize) -> u16 {
@@ -225,6 +230,7 @@ impl PendingReplies {
         args: &[&[u8]],
     ) -> Result<RoutedRequests, RouteError> {
         let Some(cluster) = &server.cluster else {
+            refuse_while_idle(server, "")?;
             return Ok(RoutedRequests { requests: requests.len(), group: Some(0) });
         };
         if cluster.has_one_group() {
@@ -292,7 +298,7 @@ impl PendingReplies {
         command: &Registered,
         args: &[&[u8]],
     ) -> Result<bool, RouteError> {
-        let Some(cluster) = &server.cluster else { return Ok(false) };
+        let Some(cluster) = &server.cluster else { return refuse_while_idle(server, command.name).map(|()| false) };
         if cluster.has_one_group() {
             let depends = depends_on_data(state, command, args);
             if depends {
@@ -359,6 +365,9 @@ impl PendingReplies {
         waiting: &mut Option<BlockedRequest>,
     ) -> bool {
         let Some(cluster) = &server.cluster else { return true };
+        if StdEnv.planted("cluster_event_before_commit") {
+            self.untold.take(&[]).for_each(|(_, event)| server.tell_event(event.kind, &event.channel, &event.text));
+        }
         let lost = if self.replies.is_empty() { Vec::new() } else { cluster.confirm_writes(&self.leads).await };
         let is_unknown = self.replies.iter().any(|reply| reply.wrote && lost.contains(&reply.group));
         let ends = cluster.has_one_group();
@@ -368,9 +377,9 @@ impl PendingReplies {
         }
         for (is_event, Message { kind, channel, text }) in self.untold.take(&lost) {
             match is_event {
-                true => server.hub.publish(kind, &channel, &text),
-                false => server.publish(kind, &channel, &text),
-            };
+                true => server.tell_event(kind, &channel, &text),
+                false => _ = server.publish(kind, &channel, &text),
+            }
         }
         let has_tls = state.client.has_tls();
         let mut goes_on =
@@ -452,7 +461,7 @@ impl Unasked<'_> {
         let mut lost = tokio::runtime::Handle::current().block_on(cluster.confirm_writes(&self.leads));
         lost.extend(concerned.into_iter().filter(|group| self.leads.iter().all(|(led, _)| led != group)));
         self.untold.take(&lost).for_each(|(_, Message { kind, channel, text })| {
-            self.server.hub.publish(kind, &channel, &text);
+            self.server.tell_event(kind, &channel, &text);
         });
     }
 }

@@ -17,7 +17,7 @@ pub struct Op {
     pub calls: Vec<Call>,
 }
 
-/// A change of the members, which begins when the last one is complete.
+/// A change of the nodes. It may begin while groups still follow the last one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
     /// The pause before it.
@@ -35,6 +35,8 @@ pub enum ChangeKind {
     Forget(u8),
     /// A node dies for ever, and a new one takes its place.
     Die(u8),
+    /// The groups get this number of copies.
+    Copies(u8),
 }
 
 /// One line of a case.
@@ -73,7 +75,8 @@ pub struct Workload {
 impl Workload {
     /// Returns the number of nodes that the run may start, including those that join.
     pub(super) fn nodes_max(&self) -> u8 {
-        let joins = self.changes.iter().filter(|change| !matches!(change.kind, ChangeKind::Forget(_))).count();
+        let joins =
+            self.changes.iter().filter(|change| matches!(change.kind, ChangeKind::Join | ChangeKind::Die(_))).count();
         (usize::from(self.nodes) + joins).min(NODES_MAX) as u8
     }
 }

@@ -2,18 +2,16 @@
 
 use super::case::{Op, Workload};
 use super::client::Client;
-use super::operator::{Operator, insist_on_members};
+use super::operator::{Operator, insist_on_members, running};
 use super::process::{self, Asked, encode};
-use super::shared::{Shared, State};
+use super::shared::Shared;
 use crate::check::linear::Call;
 use crate::check::{errors, linear};
 use crate::net::SimNet;
 use crate::profile::Run;
 use crate::profile::steps::StepId;
 use crate::{SimEnv, SimJoin, Violation, WorldConfig, roll};
-use aidb::cluster::Node;
 use aidb::env::{Env, EnvJoin};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// The address of the fiber that starts the nodes; clients have higher ones.
@@ -144,26 +142,22 @@ fn insist_on_keys(env: &SimEnv, shared: &Shared) {
     }
 }
 
-/// Checks that all nodes soon have the same content.
+/// Checks that all members of each group soon have the same content.
 fn insist_on_same(env: &SimEnv, shared: &Shared) {
     let until = env.now().after(HEALED);
-    let members = shared.wish();
-    // For each member: the last applied index of each group, and the end of its log.
-    let progress = || -> Vec<Vec<(u64, u64)>> {
-        let all = |node: Arc<Node<SimEnv>>| (0..node.groups()).map(|group| node.progress(group)).collect();
-        let running = |state: &State| -> Vec<_> {
-            let is_member = |(node, _): &(&u8, &Weak<_>)| members.contains(node);
-            state.running.iter().filter(is_member).filter_map(|(_, node)| node.upgrade()).collect()
-        };
-        shared.with(|state| running(state)).into_iter().map(all).collect()
+    // For each member: its last applied index, and the end of its log.
+    let progress = |group| -> Vec<Option<(u64, u64)>> {
+        let running = running(shared);
+        let of = |member| running.iter().find(|(number, _)| *number == member).map(|(_, node)| node.progress(group));
+        shared.wished(group).into_iter().map(of).collect()
     };
-    let is_same = |all: &[Vec<(u64, u64)>]| {
-        let is_applied = |groups: &Vec<(u64, u64)>| groups.iter().all(|(applied, last)| applied == last);
-        all.len() == members.len() && all.iter().all(|groups| *groups == all[0] && is_applied(groups))
+    let is_same = |all: &Vec<Option<(u64, u64)>>| {
+        all.iter().all(|at| *at == all[0] && at.is_some_and(|(applied, last)| applied == last))
     };
-    while !is_same(&progress()) {
+    let all = || (0..shared.workload().groups.into()).map(progress).collect::<Vec<_>>();
+    while !all().iter().all(is_same) {
         if until.since(env.now()).is_zero() {
-            let what = format!("{HEALED:?} after the last fault the nodes stand at {:?} of their logs", progress());
+            let what = format!("{HEALED:?} after the last fault the groups stand at {:?} of their logs", all());
             env.violation("no-progress", what);
         }
         env.sleep(LOOK);

@@ -66,9 +66,10 @@ fn change(random: &mut Salted) -> Change {
     // Some come so soon that the last one is hardly known.
     let pause_ms_max = [1, 100, 2000][random.below(3) as usize];
     let (pause_ms, which) = (random.below(pause_ms_max) as u32, random.below(8) as u8);
-    let kind = match random.below(3) {
-        0 => ChangeKind::Join,
-        1 => ChangeKind::Forget(which),
+    let kind = match random.below(8) {
+        0..3 => ChangeKind::Join,
+        3 => ChangeKind::Forget(which),
+        4 | 5 => ChangeKind::Copies(3 + which % 2),
         _ => ChangeKind::Die(which),
     };
     Change { pause_ms, kind }

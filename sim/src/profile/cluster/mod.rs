@@ -6,7 +6,7 @@
 //! which must work without the others: each key must be readable and writable within ten simulated seconds. When all nodes are back, they
 //! must reach the same content as soon.
 //!
-//! In a third of the runs the members change meanwhile: nodes join, leave, and die for ever.
+//! In a third of the runs the nodes change meanwhile: they join, leave, and die for ever, and the copies of groups move between them.
 //!
 //! | file | holds |
 //! |---|---|
@@ -57,7 +57,7 @@ pub fn run(case: &Case) -> Run {
 /// These bugs need a failing device, a crash at one moment of a snapshot or a change of members, a late refusal, a lost replica that votes
 /// again, or a backup. Tests of `aidb` find them.
 #[cfg(target_os = "linux")]
-const BY_TESTS: [&str; 10] = [
+const BY_TESTS: [&str; 11] = [
     "cluster_load_not_flushed",
     "cluster_moment_in_batch",
     "cluster_moment_not_held",
@@ -68,6 +68,7 @@ const BY_TESTS: [&str; 10] = [
     "raft_members_apart_from_applied",
     "raft_snapshot_awaited_for_ever",
     "raft_sync_error_ignored",
+    "raft_tombstone_not_synced",
 ];
 
 /// Returns the declared coverage marks.

@@ -1,62 +1,86 @@
-//! The operator of a cluster: adds nodes, removes them, and replaces those that have died for ever.
+//! The operator of a cluster: adds nodes, removes them, replaces those that have died for ever, and changes the number of copies.
 //!
-//! One change begins when the last one is complete: a leader of each group says that its members are as wished. Clients and faults go on
-//! meanwhile. Nodes get the wish from the shared state, when they start and when the operator says that it is new.
+//! It also stands for the roster's group: it keeps the [`Roster`], and takes the steps of the production [`plan`]. Clients and faults go on
+//! meanwhile. Nodes read the roster from the shared state when the operator tells them to. A node that starts may follow an older one first.
 //!
-//! **Check `settled`.** [`SETTLED`] after the last fault the members of each group are as wished.
+//! **Check `settled`.** [`SETTLED`] after the last fault the plan has ended, the members of each group are as wished, and no other node has
+//! data of it.
 //!
-//! **Tripped by** `raft_learner_promoted_early`.
+//! **Check `copies`.** No node drops a replica before its group has removed that voter.
+//!
+//! **Tripped by** `raft_learner_promoted_early`, `cluster_copy_dropped_early`.
 
 use super::case::{Change, ChangeKind};
 use super::drive::{LOOK, keep_up};
 use super::process::{Asked, encode};
-use super::shared::Shared;
+use super::shared::{Shared, State};
 use crate::net::SimNet;
 use crate::{SimEnv, SimJoin};
-use aidb::env::{Env, EnvJoin};
-use aidb::raft::ReplicaId;
-use std::sync::Weak;
+use aidb::cluster::Node;
+use aidb::cluster::roster::{self, COPIES, Candidate, Member, NODES_MIN, NodeReport, Roster, Seen, Standing, plan};
+use aidb::env::{Env, EnvJoin, NodeId};
+use aidb::raft::GroupId;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// How long the last change may take once the faults have ended.
 const SETTLED: Duration = Duration::from_secs(30);
-/// The interval at which the operator looks whether a change is complete: shorter than that of heartbeats.
-const WATCH: Duration = Duration::from_millis(20);
-/// The fewest voters that a node is removed from.
-const VOTERS_MIN: usize = 3;
+/// The interval at which the operator looks at the groups: shorter than that of heartbeats.
+const WATCH: Duration = Duration::from_millis(40);
 
 /// The operator, on a thread outside the nodes.
 pub(super) struct Operator {
     env: SimEnv,
     shared: Shared,
     net: SimNet,
+    roster: Roster,
+    /// The revision with which the wish of each group changed last.
+    wished_at: BTreeMap<GroupId, u64>,
+    /// All groups have had three voters without a dead one since the last death, so they survive another one.
+    is_whole: bool,
     /// The threads that start the new nodes.
     keepers: Vec<SimJoin>,
 }
 
+fn address(node: u8) -> String {
+    format!("node{node}:6379")
+}
+
 impl Operator {
     pub(super) fn new(env: &SimEnv, shared: &Shared, net: SimNet) -> Operator {
-        Operator { env: env.clone(), shared: shared.clone(), net, keepers: Vec::new() }
+        let member = |node| Member {
+            token: 0,
+            standing: Standing::In,
+            since_ms: 0,
+            name: String::new(),
+            address: address(node),
+        };
+        let nodes = (1..=shared.workload().nodes).map(member).collect();
+        let roster = Roster::found(0, 1, nodes, shared.workload().groups.into());
+        let (env, shared) = (env.clone(), shared.clone());
+        Operator { env, shared, net, roster, wished_at: BTreeMap::new(), is_whole: false, keepers: Vec::new() }
     }
 
-    /// Makes all changes, until the faults end, and tells the nodes the wish until the run is over.
+    /// Makes all changes, until the faults end, and follows the plan until the run is over.
     pub(super) fn run(mut self) {
         let founders = usize::from(self.shared.workload().nodes);
         while self.shared.with(|state| state.sound.len() < founders && !state.is_healing) {
             self.env.sleep(LOOK);
         }
         for change in self.shared.workload().changes.clone() {
-            self.env.sleep(Duration::from_millis(change.pause_ms.into()));
-            while !is_settled(&self.shared) && self.goes_on() {
-                self.tell();
+            let until = self.env.now().after(Duration::from_millis(change.pause_ms.into()));
+            let is_death = matches!(change.kind, ChangeKind::Die(_));
+            while self.goes_on() && (self.env.now() < until || is_death && !self.is_whole) {
+                self.watch();
             }
-            if !self.goes_on() {
-                break;
+            if self.goes_on() {
+                self.change(change);
             }
-            self.change(change);
         }
         while !self.shared.with(|state| state.is_over) {
-            self.tell();
+            self.watch();
         }
         self.keepers.into_iter().for_each(|keeper| _ = keeper.join());
     }
@@ -65,95 +89,146 @@ impl Operator {
         !self.shared.with(|state| state.is_healing)
     }
 
-    /// Tells all nodes that there is a wish. Frames may be lost, so it is repeated.
-    fn tell(&self) {
-        let nodes: Vec<u8> = self.shared.with(|state| state.running.keys().copied().collect());
-        nodes.into_iter().for_each(|node| self.net.post(node, encode(&Asked::Wish)));
-        self.env.sleep(WATCH);
+    /// Checks the copies, takes the steps that the plan has, and tells the nodes that lag. Frames may be lost, so it tells them again.
+    fn watch(&mut self) {
+        let running = running(&self.shared);
+        self.check_copies(&running);
+        let mut seen = self.seen(&running);
+        let is_complete = |roster: &Roster, seen: &Seen| seen.unsettled.is_empty() && plan(roster, seen).is_none();
+        let is_living = |placement: &roster::Placement| {
+            placement.replicas.len() >= NODES_MIN && placement.nodes().all(|node| self.roster.has(node))
+        };
+        self.is_whole |= seen.unsettled.is_empty() && self.roster.groups.iter().all(is_living);
+        while let Some(change) = plan(&self.roster, &seen) {
+            self.env.tell(|| format!("the plan says {change:?}"));
+            self.roster.change(&change);
+            match change {
+                // The roster's own group is the operator.
+                roster::Change::Wish { group, .. } if group.place() != self.roster.own_group() => {
+                    self.wished_at.insert(group, self.roster.revision);
+                    seen.unsettled.insert(group);
+                }
+                roster::Change::LetGo { node, .. } => self.end(node),
+                _ => {}
+            }
+        }
+        let lagging: Vec<u8> = running.iter().filter(|(_, node)| !self.is_followed(node)).map(|(at, _)| *at).collect();
+        let is_complete = lagging.is_empty() && is_complete(&self.roster, &seen);
+        self.shared.with(|state| {
+            state.is_settled = is_complete && self.roster.staying().all(|node| seen.answering.contains_key(&node));
+            if state.rosters.last().is_none_or(|last| last.revision != self.roster.revision) {
+                state.rosters.push(Rc::new(self.roster.clone()));
+            }
+        });
+        drop(running);
+        lagging.into_iter().for_each(|node| self.net.post(node, encode(&Asked::Wish)));
+        self.env.sleep(if is_complete { LOOK } else { WATCH });
+    }
+
+    /// Returns whether a node knows the roster, and has the replicas that it names and no others.
+    fn is_followed(&self, node: &Node<SimEnv>) -> bool {
+        let number = node.replica(0).node();
+        let is_as_named = |group: usize| match self.roster.groups[group].kept_by(number) {
+            Some(kept) => node.replica(group) == kept,
+            None => node.members(group).is_empty(),
+        };
+        self.told(number) == self.roster.revision && (0..node.groups()).all(is_as_named)
+    }
+
+    fn told(&self, node: NodeId) -> u64 {
+        self.shared.with(|state| state.told.get(&(node.0 as u8)).copied().unwrap_or(0))
+    }
+
+    fn seen(&self, running: &[(u8, Arc<Node<SimEnv>>)]) -> Seen {
+        // A leader that was not told yet judges by an older wish.
+        let is_settled = |group: &GroupId| {
+            let is_told =
+                |number: u8| self.told(NodeId(number.into())) >= self.wished_at.get(group).map_or(1, |at| *at);
+            running.iter().any(|(number, node)| is_told(*number) && node.settled(group.place()))
+        };
+        let unsettled = (0..self.roster.own_group()).map(GroupId::at).filter(|group| !is_settled(group)).collect();
+        let answering = running.iter().map(|(number, _)| (NodeId((*number).into()), NodeReport::default())).collect();
+        Seen { answering, unsettled, ..Seen::default() }
+    }
+
+    fn check_copies(&self, running: &[(u8, Arc<Node<SimEnv>>)]) {
+        for group in 0..self.roster.own_group() {
+            let states: Vec<_> = running.iter().map(|(_, node)| (node.replica(group), node.members(group))).collect();
+            let checked = self.shared.with(|state| {
+                let replicas = state.replicas.entry(group).or_default();
+                states.iter().for_each(|(_, members)| replicas.has_members(members));
+                states.iter().try_for_each(|(replica, _)| replicas.runs(*replica))
+            });
+            if let Err(message) = checked {
+                self.env.violation("copy-dropped", format!("group {}: {message}", group + 1));
+            }
+        }
     }
 
     fn change(&mut self, change: Change) {
-        let mut wish = self.shared.wish();
-        let place = |which: u8, wish: &[u8]| usize::from(which) % wish.len();
-        let new = match change.kind {
+        let staying: Vec<NodeId> = self.roster.staying().collect();
+        let chosen = |which: u8| staying[usize::from(which) % staying.len()];
+        match change.kind {
             ChangeKind::Join => self.join(),
-            ChangeKind::Forget(which) if wish.len() >= VOTERS_MIN => {
-                let gone = wish.remove(place(which, &wish));
-                self.shared.with(|state| state.leaving.push(gone));
-                None
+            // The roster refuses if too few nodes would stay.
+            ChangeKind::Forget(which) => _ = self.roster.forget(chosen(which), 0, false),
+            ChangeKind::Die(which) => {
+                self.join();
+                if self.roster.forget(chosen(which), 0, true).is_ok() {
+                    self.is_whole = false;
+                    self.end(chosen(which));
+                }
             }
-            ChangeKind::Die(which) if wish.len() >= VOTERS_MIN => {
-                let dead = wish.remove(place(which, &wish));
-                self.end(dead);
-                self.join()
-            }
-            _ => return,
-        };
-        wish.extend(new);
-        self.env.tell(|| format!("{:?}: the wished members are {wish:?}", change.kind));
+            ChangeKind::Copies(copies) => self.roster.set(COPIES, Some(&copies.to_string())),
+        }
+        self.env.tell(|| format!("{:?}: the nodes are {:?}", change.kind, self.roster.staying().collect::<Vec<_>>()));
         self.shared.with(|state| {
             state.counts.operations += 1;
-            state.wish = (state.wish.0 + 1, wish);
+            state.is_settled = false;
         });
-        while !is_settled(&self.shared) && self.goes_on() {
-            self.tell();
-        }
-        if self.goes_on() {
-            // They are no members any more, and nobody relies on them.
-            let gone = self.shared.with(|state| std::mem::take(&mut state.leaving));
-            gone.into_iter().for_each(|node| self.end(node));
-        }
     }
 
-    /// Starts a new node, if the world has room for one. It may take its time, while the others are told of it.
-    fn join(&mut self) -> Option<u8> {
-        let node = self.shared.with(|state| {
-            state.joined += 1;
-            state.joined
-        }) + self.shared.workload().nodes;
+    /// Starts a new node, if the world has room for one. It may take its time.
+    fn join(&mut self) {
+        let node = self.roster.nodes.len() as u8 + 1;
         if node > self.shared.workload().nodes_max() {
-            return None;
+            return;
         }
+        let candidate = Candidate { token: node.into(), name: String::new(), address: address(node) };
+        assert_eq!(self.roster.join(candidate, 0, |_| false), Ok(NodeId(node.into())));
         let (env, shared) = (self.env.clone(), self.shared.clone());
         let keep = move || {
             env.sleep(shared.away(u64::from(node)));
             keep_up(&env, &shared, node);
         };
         self.keepers.push(self.env.spawn_local(format!("keeper of node {node}"), keep));
-        Some(node)
     }
 
     /// Ends a node for ever.
-    fn end(&self, node: u8) {
-        self.shared.with(|state| state.gone.insert(node));
-        self.env.crash_nodes(Some(node), Some(self.env.loss(node.into())));
+    fn end(&self, node: NodeId) {
+        self.shared.with(|state| state.gone.insert(node.0 as u8));
+        self.env.crash_nodes(Some(node.0 as u8), Some(self.env.loss(node.0)));
     }
 }
 
-/// Returns whether a leader of each group says that its members are as wished.
-fn is_settled(shared: &Shared) -> bool {
-    shared.with(|state| {
-        // A leader that was not told yet judges by an older wish.
-        let is_told = |(node, _): &(&u8, &Weak<_>)| state.told.get(node) == Some(&state.wish.0);
-        let running: Vec<_> = state.running.iter().filter(is_told).filter_map(|(_, node)| node.upgrade()).collect();
-        let groups = usize::from(shared.workload().groups);
-        state.wish.0 == 0 || (0..groups).all(|group| running.iter().any(|node| node.settled(group)))
-    })
+/// Lists the nodes that run, and are not gone.
+pub(super) fn running(shared: &Shared) -> Vec<(u8, Arc<Node<SimEnv>>)> {
+    let running = |state: &mut State| {
+        let present = state.running.iter().filter(|(number, _)| !state.gone.contains(number));
+        present.filter_map(|(number, node)| Some((*number, node.upgrade()?))).collect()
+    };
+    shared.with(running)
 }
 
 /// Checks that the members are soon as wished.
 pub(super) fn insist_on_members(env: &SimEnv, shared: &Shared) {
     let until = env.now().after(SETTLED);
-    while !is_settled(shared) {
+    shared.with(|state| state.is_settled = shared.workload().changes.is_empty());
+    while !shared.with(|state| state.is_settled) {
         if until.since(env.now()).is_zero() {
-            let wish = shared.wish();
-            env.violation("not-settled", format!("{SETTLED:?} after the last fault the members are not {wish:?}"));
+            let wishes = shared.with(|state| state.rosters.last().map(|roster| roster.groups.clone()));
+            env.violation("not-settled", format!("{SETTLED:?} after the last fault the groups are not {wishes:?}"));
         }
         env.sleep(LOOK);
     }
-}
-
-/// Returns the wished replicas.
-pub(super) fn replicas(wish: &[u8]) -> Vec<ReplicaId> {
-    wish.iter().map(|node| ReplicaId(u64::from(*node))).collect()
 }

@@ -2,7 +2,6 @@
 //!
 //! The main thread receives frames. It passes frames of other nodes to the node, and starts a thread for each client request.
 
-use super::operator::replicas;
 use super::shared::{Shared, disk};
 use crate::SimEnv;
 use crate::check::confirmed::{Acknowledged, LastWrite};
@@ -10,6 +9,7 @@ use crate::check::linear::Call;
 use crate::check::promise::{Durable, Lost};
 use crate::check::replicas::Replicas;
 use crate::net::SimNet;
+use aidb::cluster::roster::Roster;
 use aidb::cluster::{Node, format};
 use aidb::command::db::Executed;
 use aidb::command::registry::Registry;
@@ -23,6 +23,7 @@ use aidb::{Entry, Error, Result};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::{Arc, LazyLock, Weak};
 
 /// Every command by name.
@@ -37,7 +38,7 @@ pub(super) enum Asked {
     Close,
     /// Sent by the node to itself: check who leads.
     Look,
-    /// Read the wished members, which may be new.
+    /// Follow the roster, which may be new.
     Wish,
 }
 
@@ -77,6 +78,7 @@ pub(super) fn run(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) {
     };
     shared.with(|state| {
         state.counts.recoveries += 1;
+        state.told.remove(&number);
         state.running.insert(number, Arc::downgrade(&opened.node));
     });
     opened.compare_all();
@@ -135,7 +137,7 @@ fn open(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) -> Result<Opened>
 impl Opened {
     /// Receives frames until the node must end.
     fn serve(&self) {
-        let mut wished = self.wish(0);
+        self.follow(self.shared.roster_at_start());
         while let Some(frame) = self.net.receive(None) {
             if !self.node.is_new() {
                 self.shared.with(|state| state.sound.insert(self.number));
@@ -154,20 +156,17 @@ impl Opened {
                 }
                 Asked::Look if self.node.has_ended() => return,
                 Asked::Look => (0..self.node.groups()).for_each(|group| self.look(group)),
-                Asked::Wish => wished = self.wish(wished),
+                Asked::Wish => self.follow(self.shared.with(|state| state.rosters.last().cloned())),
                 Asked::Close => return self.compare_all(),
             }
         }
     }
 
-    /// Passes the wished members to the node if they have changed since `before`. Returns the number of the wish.
-    fn wish(&self, before: u64) -> u64 {
-        let (number, wish) = self.shared.with(|state| state.wish.clone());
-        if number > before {
-            (0..self.node.groups()).for_each(|group| self.node.wish(group, replicas(&wish)));
-            self.shared.with(|state| state.told.insert(self.number, number));
+    fn follow(&self, roster: Option<Rc<Roster>>) {
+        if let Some(roster) = roster {
+            self.node.follow_roster(&roster);
+            self.shared.with(|state| state.told.insert(self.number, roster.revision));
         }
-        number
     }
 
     /// Records that the node leads a group, and has the databases compare their derived state with the records.
@@ -347,6 +346,9 @@ struct Watched {
 impl Net for Watched {
     fn send(&self, to: NodeId, message: Bytes) {
         let durable = self.env.durable_log(&self.log, |files| Durable::read(files.iter().copied()));
+        if let Err(what) = durable.is_sound() {
+            self.env.violation("broken-promise", what);
+        }
         for (group, message) in decode_messages(&message).expect("a message of a node") {
             let allowed = || self.promises.allows(group, &message, &durable);
             if let Err(what) = durable.covers(group, &message).and_then(|()| allowed()) {

@@ -16,6 +16,7 @@ use crate::profile::steps::{Segment, segments};
 use crate::{SimEnv, roll};
 use aidb::Error;
 use aidb::cluster::Node;
+use aidb::cluster::roster::Roster;
 use aidb::env::NodeId;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -62,14 +63,12 @@ pub(super) struct State {
     pub(super) dead: Vec<u8>,
     /// Whether ended nodes stay down.
     pub(super) is_over: bool,
-    /// The wished members and the number of the wish; 0 while they are the founders.
-    pub(super) wish: (u64, Vec<u8>),
-    /// The number of the last wish that each node was told.
+    /// The rosters so far; none while the nodes do not change.
+    pub(super) rosters: Vec<Rc<Roster>>,
+    /// The revision of the roster that each node follows.
     pub(super) told: BTreeMap<u8, u64>,
-    /// How many nodes have joined.
-    pub(super) joined: u8,
-    /// Nodes that end once they are no members.
-    pub(super) leaving: Vec<u8>,
+    /// Whether all nodes and groups are as the last roster says.
+    pub(super) is_settled: bool,
     /// Nodes that have ended for ever.
     pub(super) gone: BTreeSet<u8>,
 }
@@ -105,20 +104,26 @@ impl Shared {
         body(&mut self.0.state.borrow_mut())
     }
 
-    /// Returns the nodes that should be members of each group.
-    pub(super) fn wish(&self) -> Vec<u8> {
-        let (number, wish) = self.with(|state| state.wish.clone());
-        if number == 0 { (1..=self.0.workload.nodes).collect() } else { wish }
+    /// Returns the nodes that should be members of a group.
+    pub(super) fn wished(&self, group: usize) -> Vec<u8> {
+        let roster = self.with(|state| state.rosters.last().cloned());
+        let wished = roster.map(|roster| roster.groups[group].nodes().map(|node| node.0 as u8).collect());
+        wished.unwrap_or_else(|| (1..=self.0.workload.nodes).collect())
     }
 
     /// Returns the node that a client asks after `node`.
     pub(super) fn next_node(&self, node: u8) -> u8 {
-        let wish = self.wish();
-        wish.iter()
-            .copied()
-            .filter(|next| *next > node)
-            .min()
-            .unwrap_or_else(|| wish.iter().copied().min().unwrap_or(1))
+        // The roster's own group is on all nodes.
+        let all = self.wished(self.0.workload.groups.into());
+        all.iter().copied().find(|next| *next > node).unwrap_or(all[0])
+    }
+
+    /// Returns the roster that a node follows when it starts: at times an older one, as after a crash.
+    pub(super) fn roster_at_start(&self) -> Option<Rc<Roster>> {
+        self.with(|state| {
+            let age = roll(self.0.seed, "roster", state.counts.recoveries) as usize % 4;
+            state.rosters.iter().rev().nth(age).or(state.rosters.first()).cloned()
+        })
     }
 
     /// Returns the next moment.

@@ -1,0 +1,36 @@
+//! Spreads the preferred leaders evenly over the nodes.
+//!
+//! A node can hand a group only to another node with a replica of it. So the busiest node may have no group to give to the idlest one. A
+//! breadth-first search then finds a chain of nodes between them, and the handovers run along it from its end.
+//!
+//! **Invariant:** the changes end. Each one evens out two nodes, or shortens the shortest chain.
+
+use super::Placement;
+use crate::env::NodeId;
+use crate::raft::GroupId;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// Returns a group and its next preferred leader; none if `nodes` are as even as the replicas allow.
+pub(super) fn next_home(groups: &[Placement], nodes: &BTreeSet<NodeId>) -> Option<(GroupId, NodeId)> {
+    let led_by = |node: &NodeId| (*node, groups.iter().filter(|placement| placement.home == *node).count());
+    let counts: BTreeMap<NodeId, usize> = nodes.iter().map(led_by).collect();
+    let levels: BTreeSet<usize> = counts.values().copied().collect();
+    levels.into_iter().rev().find_map(|level| end_of_chain(groups, &counts, level))
+}
+
+/// Returns the last handover of a shortest chain from a node with `level` groups to one with at least two fewer.
+fn end_of_chain(groups: &[Placement], counts: &BTreeMap<NodeId, usize>, level: usize) -> Option<(GroupId, NodeId)> {
+    let mut reached: BTreeSet<NodeId> = counts.keys().copied().filter(|node| counts[node] >= level).collect();
+    let mut queue: VecDeque<NodeId> = reached.iter().copied().collect();
+    while let Some(from) = queue.pop_front() {
+        let led = (0..).map(GroupId::at).zip(groups).filter(|(_, placement)| placement.home == from);
+        let handovers = led.flat_map(|(group, placement)| placement.nodes().map(move |to| (group, to)));
+        let handovers: Vec<_> = handovers.filter(|(_, to)| counts.contains_key(to)).collect();
+        let idlest = handovers.iter().copied().min_by_key(|(_, to)| counts[to]);
+        if idlest.is_some_and(|(_, to)| counts[&to] + 2 <= level) {
+            return idlest;
+        }
+        queue.extend(handovers.into_iter().map(|(_, to)| to).filter(|to| reached.insert(*to)));
+    }
+    None
+}

@@ -1,0 +1,149 @@
+//! Format of the frames REQUEST and REPLY. Numbers are little-endian.
+//!
+//! REQUEST comes from a node, or from a server that is to become one, and concerns the whole cluster: [`RequestKind`] (1), then bytes that
+//! depend on it. The connecting node sends it behind its HELLO. The other one answers with REPLY: 0 done, 1 refused, 2 another node decides
+//! (1), then bytes. After a refusal they are a text for the operator, and with 2 the number of that node (8). The connection can carry
+//! further requests.
+//!
+//! | kind | bytes | reply |
+//! |---|---|---|
+//! | 1 join | text: a random number in hexadecimal, a space, the sender's address | the lines of its file `MEMBER` |
+//! | 2 forget | the name of a node | the revision of the roster (8) |
+//! | 3 setting | text: a name, and a space and the value unless it is removed | the same |
+//! | 4 libraries | the revision (8) of the libraries that are changed, then an [entry](crate::cluster::format) | the same |
+//! | 5 keys | the number of a moment (16), 1 to compress (1), groups (4 each, from 0) | several: see [`KeysReply`] |
+//! | 6 invite | text: the sender's address | nothing |
+//!
+//! Example: the refusal `no` is `01 6e6f`.
+
+use crate::base::coding::{Decoder, put_u64};
+use crate::env::NodeId;
+use ::bytes::Bytes;
+
+/// The kinds of requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestKind {
+    /// Takes the sender into the cluster.
+    Join = 1,
+    /// Lets a node go.
+    Forget = 2,
+    /// Changes a setting of all nodes.
+    Setting = 3,
+    /// Changes the libraries of functions.
+    Libraries = 4,
+    /// Asks for the keys of some groups at a moment, for a backup.
+    Keys = 5,
+    /// Asks a server that is in no cluster yet to join that of the sender.
+    Invite = 6,
+}
+
+/// The reply to a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// It is done; the bytes depend on the request.
+    Done(Bytes),
+    /// It is refused, for a reason that the operator can read.
+    Refused(String),
+    /// Another node decides.
+    Elsewhere(NodeId),
+}
+
+/// Returns the body of REQUEST.
+pub fn encode_request(kind: RequestKind, data: &[u8]) -> Vec<u8> {
+    [&[kind as u8], data].concat()
+}
+
+/// Reads REQUEST. Returns `None` for an unknown kind.
+pub fn decode_request(body: &[u8]) -> Option<(RequestKind, &[u8])> {
+    use RequestKind::{Forget, Invite, Join, Keys, Libraries, Setting};
+    let (kind, data) = body.split_first()?;
+    let known = [Join, Forget, Setting, Libraries, Keys, Invite].into_iter().find(|known| *known as u8 == *kind);
+    known.map(|kind| (kind, data))
+}
+
+impl Outcome {
+    /// Returns the body of REPLY.
+    pub fn encode(&self) -> Vec<u8> {
+        match self {
+            Outcome::Done(data) => [&[0], &data[..]].concat(),
+            Outcome::Refused(text) => [&[1], text.as_bytes()].concat(),
+            Outcome::Elsewhere(node) => [&[2], &node.0.to_le_bytes()[..]].concat(),
+        }
+    }
+
+    /// Reads the body. Returns `None` if it is malformed.
+    pub fn decode(body: &[u8]) -> Option<Outcome> {
+        let (outcome, data) = body.split_first()?;
+        match outcome {
+            0 => Some(Outcome::Done(Bytes::copy_from_slice(data))),
+            1 => Some(Outcome::Refused(std::str::from_utf8(data).ok()?.to_owned())),
+            2 => Some(Outcome::Elsewhere(NodeId(Decoder::new(data).u64()?))),
+            _ => None,
+        }
+    }
+}
+
+/// One of the replies to [`RequestKind::Keys`], in the order in which they come. The first byte tells its kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeysReply<'b> {
+    /// 0: about how many keys there are (8), how many of them expire (8), and 1 if fields of hashes do, else 0 (1).
+    Summary(u64, u64, bool),
+    /// 1: the next bytes of the keys, as in an RDB file.
+    Part(&'b [u8]),
+    /// 2: the number of keys (8). No reply follows.
+    End(u64),
+}
+
+impl KeysReply<'_> {
+    /// Returns the bytes of [`Outcome::Done`].
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        match *self {
+            KeysReply::Summary(keys, expires, expires_fields) => {
+                out.push(0);
+                [keys, expires].iter().for_each(|number| put_u64(&mut out, *number));
+                out.push(expires_fields.into());
+            }
+            KeysReply::Part(bytes) => out = [&[1], bytes].concat(),
+            KeysReply::End(keys) => {
+                out.push(2);
+                put_u64(&mut out, keys);
+            }
+        }
+        out
+    }
+
+    /// Reads them. Returns `None` if they are malformed.
+    pub fn decode(bytes: &[u8]) -> Option<KeysReply<'_>> {
+        let mut from = Decoder::new(bytes);
+        match from.u8()? {
+            0 => Some(KeysReply::Summary(from.u64()?, from.u64()?, from.u8()? == 1)),
+            1 => Some(KeysReply::Part(from.rest())),
+            2 => Some(KeysReply::End(from.u64()?)),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_arrives_as_it_was_sent() {
+        assert_eq!(
+            decode_request(&encode_request(RequestKind::Forget, b"id")),
+            Some((RequestKind::Forget, &b"id"[..]))
+        );
+        assert_eq!((decode_request(b""), decode_request(b"\x09id")), (None, None));
+        let (done, refused) = (Outcome::Done(Bytes::from_static(b"4")), Outcome::Refused("too few".to_owned()));
+        for outcome in [done, refused, Outcome::Elsewhere(NodeId(3))] {
+            assert_eq!(Outcome::decode(&outcome.encode()), Some(outcome));
+        }
+        assert_eq!((Outcome::decode(b""), Outcome::decode(b"\x02\x01")), (None, None));
+        assert_eq!(Outcome::Refused("no".to_owned()).encode(), [0x01, 0x6e, 0x6f]);
+        for reply in [KeysReply::Summary(9, 2, true), KeysReply::Part(b"keys"), KeysReply::End(9)] {
+            assert_eq!(KeysReply::decode(&reply.encode()), Some(reply));
+        }
+    }
+}

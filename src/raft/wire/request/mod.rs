@@ -1,0 +1,3 @@
+//! Requests of one node to another that concern the whole cluster.
+
+pub mod format;

@@ -1,0 +1,100 @@
+//! [`Idle`]: a server with `cluster-enabled yes` that is in no cluster yet, as `redis-cli --cluster create` and `add-node` expect one.
+//!
+//! It has no data, and answers only the commands with which tools look at it and introduce it to another server. That begins a
+//! [meeting](super::meeting). Afterwards the process opens its node as a second [`Server`], which takes the ports over. The tools keep their
+//! connections to the idle one, so that goes on answering `CLUSTER` for the node.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use tokio::sync::mpsc;
+
+use super::{Cluster, ListedNode, Peer, Report, random_name};
+use crate::server::Server;
+use crate::server::config::Config;
+
+/// The commands that an idle server answers, and the containers whose subcommands it does.
+const SERVED: [&str; 12] =
+    ["auth", "client", "cluster", "command", "echo", "hello", "info", "ping", "quit", "reset", "role", "time"];
+/// The commands that it answers until it has become a node. Libraries are not kept: a node has those of its cluster.
+const SERVED_BEFORE: [&str; 5] = ["config|get", "function|dump", "function|list", "function|restore", "shutdown"];
+
+/// The state of an idle server; see the module.
+pub(in crate::server) struct Idle {
+    name: String,
+    /// Whether it was given slots. Tools wait until all servers report the same ones, which is then not yet the case.
+    has_slots: AtomicBool,
+    meet: mpsc::Sender<ListedNode>,
+    node: OnceLock<Arc<Server>>,
+}
+
+/// The addresses that `CLUSTER MEET` has named.
+pub(in crate::server) struct Introductions(pub(super) mpsc::Receiver<ListedNode>);
+
+impl Idle {
+    pub(in crate::server) fn new() -> (Idle, Introductions) {
+        let (meet, met) = mpsc::channel(1);
+        (
+            Idle { name: random_name(), has_slots: AtomicBool::new(false), meet, node: OnceLock::new() },
+            Introductions(met),
+        )
+    }
+
+    /// Returns the settings of the idle server, from those of the node. It keeps nothing in files.
+    pub(in crate::server) fn settings(config: &Config) -> Result<Config, String> {
+        let mut idle = config.clone();
+        let changes =
+            [("cluster-enabled", "no"), ("engine", "memory"), ("save", ""), ("appendonly", "no"), ("unixsocket", "")];
+        changes.into_iter().try_for_each(|(name, value)| idle.set(name, value))?;
+        Ok(idle)
+    }
+
+    /// Returns whether the command with this full name is answered.
+    pub(in crate::server) fn serves(&self, name: &str) -> bool {
+        let container = name.split('|').next().unwrap_or(name);
+        SERVED.contains(&container) || self.node().is_none() && SERVED_BEFORE.contains(&name)
+    }
+
+    /// Returns the cluster of the node that this process has become.
+    pub(in crate::server) fn node(&self) -> Option<&Arc<Cluster>> {
+        self.node.get()?.cluster.as_ref()
+    }
+
+    /// Records the node that this process has become.
+    pub(in crate::server) fn hand_over(&self, node: &Arc<Server>) {
+        let _ = self.node.set(node.clone());
+    }
+
+    pub(super) fn give_slots(&self) {
+        self.has_slots.store(true, Ordering::Relaxed);
+    }
+
+    /// Begins to join the cluster of the server at `address`.
+    pub(super) fn meet(&self, address: ListedNode) -> Result<(), String> {
+        self.meet.try_send(address).map_err(|_| "this server is about to join a cluster already".to_owned())
+    }
+
+    /// Returns the state of a cluster of this server alone, for a client that has connected to the address `local`.
+    pub(super) fn report(&self, config: &Config, local: &str) -> Report {
+        let ip = local.parse::<std::net::SocketAddr>().map(|local| local.ip().to_string()).unwrap_or_default();
+        let own = Peer {
+            name: self.name.clone(),
+            host: Some(ip.clone()),
+            ip,
+            port: config.port,
+            link_port: link_port(config),
+            connected: true,
+            ..Peer::default()
+        };
+        let leaders = vec![self.has_slots.load(Ordering::Relaxed).then_some(0)];
+        Report { nodes: vec![own], leaders, ..Report::default() }
+    }
+}
+
+/// Returns the port at which a server without a list of nodes listens for others; 0 if there is none.
+pub(super) fn link_port(config: &Config) -> u16 {
+    match u16::try_from(config.number("cluster-port")) {
+        Ok(0) | Err(_) => config.port.checked_add(super::members::PORT_OFFSET).unwrap_or_default(),
+        Ok(port) => port,
+    }
+}

@@ -1,0 +1,139 @@
+//! Settings and libraries of functions that hold for all nodes. They lie in the roster's group, and any node may change them.
+//!
+//! A node changes the libraries by compare-and-set: it names the revision that it has based its change on. So the leader of the roster's
+//! group runs no Lua, and two libraries never get a function of the same name. With one group of slots the libraries lie in that group.
+
+use super::changes::Unchanged;
+use super::node::Cluster;
+use super::request::REQUEST_BYTES_MAX;
+use crate::base::coding::{Decoder, put_u64};
+use crate::base::key::ValueKind;
+use crate::cluster::format::{Write, begin_entry, put_write, writes};
+use crate::cluster::roster::{COPIES, Roster};
+use crate::command::db::format::function_keys;
+use crate::command::store::Store;
+use crate::lsm::WriteBatch;
+use crate::raft::wire::request::format::RequestKind;
+
+/// The seconds of silence after which the copies of a node are made anew.
+pub(super) const REPLACE_AFTER: &str = "cluster-replace-after";
+/// The settings for which the roster's value counts, and `CONFIG SET` changes it.
+pub(super) const SETTINGS: [&str; 2] = [COPIES, REPLACE_AFTER];
+/// The refusal of a change that is based on older libraries.
+const CONFLICT: &str = "the libraries have changed meanwhile";
+/// How often a node bases a change of the libraries on newer ones.
+const ATTEMPTS: usize = 16;
+
+impl Cluster {
+    /// Returns a setting of all nodes, as this node's copy of the roster has it.
+    pub(in crate::server) fn shared_setting(&self, name: &str) -> Option<String> {
+        self.roster()?.settings.get(name).cloned()
+    }
+
+    /// Sets a setting of all nodes, or removes it. Blocks until that is committed.
+    ///
+    /// # Errors
+    /// The text tells the operator why it stays as it is.
+    pub(in crate::server) fn share_setting(&self, name: &str, value: Option<&str>) -> Result<(), String> {
+        let request = value.map_or(name.to_owned(), |value| format!("{name} {value}"));
+        self.ask_roster(RequestKind::Setting, request.as_bytes())
+    }
+
+    /// Passes a setting that `CONFIG SET` changes to all nodes, if it is one that they share.
+    ///
+    /// # Errors
+    /// As [`share_setting`](Self::share_setting).
+    pub(in crate::server) fn share_if_common(&self, name: &str, value: &str) -> Result<(), String> {
+        match SETTINGS.into_iter().find(|shared| shared.eq_ignore_ascii_case(name)) {
+            Some(name) if self.shared_setting(name).as_deref() != Some(value) => self.share_setting(name, Some(value)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Changes the libraries of all nodes. `change` returns the writes that lead from this node's libraries to the next ones. It is called
+    /// again if another node was faster. Blocks until the change is committed.
+    ///
+    /// # Errors
+    /// `change` fails, or the cluster takes no change. The error is the text of the reply.
+    pub(in crate::server) fn share_libraries(
+        &self,
+        change: &dyn Fn() -> Result<WriteBatch, Vec<u8>>,
+    ) -> Result<(), Vec<u8>> {
+        let ask = |request: &[u8]| self.ask_roster(RequestKind::Libraries, request);
+        let refusal = |why: &str| format!("ERR {why}").into_bytes();
+        for _ in 0..ATTEMPTS {
+            // A request without a change brings this node's libraries up to date.
+            ask(&[]).map_err(|why| refusal(&why))?;
+            let base = self.roster().map_or(0, |roster| roster.libraries);
+            let (batch, mut request) = (change()?, Vec::new());
+            if batch.is_empty() {
+                return Ok(());
+            }
+            put_u64(&mut request, base);
+            request.extend(begin_entry());
+            for write in batch.iter() {
+                let is_put = write.kind == ValueKind::Put;
+                put_write(
+                    &mut request,
+                    if is_put { Write::Put(write.key, write.value) } else { Write::Delete(write.key) },
+                );
+            }
+            if request.len() >= REQUEST_BYTES_MAX {
+                return Err(refusal(&format!("a cluster takes {} MiB of libraries at once", REQUEST_BYTES_MAX >> 20)));
+            }
+            match ask(&request) {
+                Err(why) if why == CONFLICT => {}
+                done => return done.map_err(|why| refusal(&why)),
+            }
+        }
+        Err(refusal("other nodes change the libraries all the time: try again"))
+    }
+
+    /// Takes over the settings and libraries of a new roster, which lies in `data`.
+    pub(super) fn adopt_shared(&self, before: Option<&Roster>, roster: &Roster, data: &dyn Store) -> crate::Result<()> {
+        let Some(server) = self.server() else { return Ok(()) };
+        let config = server.config();
+        for (name, value) in SETTINGS.into_iter().filter_map(|name| Some((name, roster.settings.get(name)?))) {
+            if before.is_none() && config.given(name).is_some_and(|given| given != value) {
+                tracing::warn!(
+                    "{name} is {value} in this cluster, whatever this node was started with: see CONFIG SET"
+                );
+            }
+            if config.text(name) != *value && config.changed(&[(name, value)]).is_ok() {
+                server.note_setting(name, value);
+            }
+        }
+        if !self.has_one_group() && before.is_none_or(|before| before.libraries != roster.libraries) {
+            server.scripts.read(data)?;
+        }
+        Ok(())
+    }
+}
+
+/// Carries out a request to change a setting.
+pub(super) fn set(roster: &mut Roster, request: &[u8]) -> Result<(), Unchanged> {
+    let text = std::str::from_utf8(request).map_err(|_| Unchanged::not_understood())?;
+    let (name, value) = text.split_once(' ').map_or((text, None), |(name, value)| (name, Some(value)));
+    roster.set(name, value);
+    Ok(())
+}
+
+/// Carries out a request to change the libraries. An empty one changes nothing.
+pub(super) fn store(roster: &mut Roster, batch: &mut WriteBatch, request: &[u8]) -> Result<(), Unchanged> {
+    let mut from = Decoder::new(request);
+    let Some(base) = from.u64() else { return Ok(()) };
+    if base != roster.libraries {
+        return Err(Unchanged::Refused(CONFLICT.to_owned()));
+    }
+    let (low, high) = function_keys();
+    let is_library = |key: &[u8]| (&low[..]..&high[..]).contains(&key);
+    for write in writes(from.rest()) {
+        match write {
+            Some(Write::Put(key, value)) if is_library(key) => batch.put(key, value),
+            Some(Write::Delete(key)) if is_library(key) => batch.delete(key),
+            _ => return Err(Unchanged::not_understood()),
+        }
+    }
+    roster.note_libraries();
+    Ok(())
+}
