@@ -38,7 +38,7 @@ pub use crate::log::{
     Append, Appended, Damage, Distribution, Find, FlushCause, FlushControllerMetrics, Frame, FrameKind, KeyRing, Log,
     LogError, LogOptions, LogStats, Lsn, RecoveryReport, SegmentInfo, VerifyReport, Visibility,
 };
-pub use crate::log::{FULL_PLANTED_BUGS, MARKS, PLANTED_BUGS, STORE_MARKS, STORE_PLANTED_BUGS};
+pub use crate::log::{DAMAGE_PLANTED_BUGS, FULL_PLANTED_BUGS, MARKS, PLANTED_BUGS, STORE_MARKS, STORE_PLANTED_BUGS};
 
 #[doc(hidden)]
 pub use former_names::*;

@@ -139,6 +139,13 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
 pub const FULL_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_refused_frame_whole", "an append is refused although all of it was written, and a crash brings it back (R7)"),
     ("aof_rewrite_unsaved", "a tail is written over itself, and nothing brings it back if that is cut off (R3)"),
+    ("aof_written_inside_frame", "the written end is inside a large frame that waits for space"),
+];
+
+/// As [`PLANTED_BUGS`], for scenarios in which a file is damaged or torn at one particular place.
+pub const DAMAGE_PLANTED_BUGS: &[(&str, &str)] = &[
+    ("aof_empty_gap_ignored", "lost entries of segments without records are not noticed, and cursors end there"),
+    ("aof_torn_byte_is_damage", "a check reports a write that lacks only its last byte as damage (R2)"),
 ];
 
 /// As [`PLANTED_BUGS`], in code that only users of [`crate::log::chain::SegmentChain`] and the store above it reach, or whose effect shows only there.

@@ -279,9 +279,9 @@ impl Env for TestEnv {
         self.disk.0.lock().reached.push(mark);
     }
     fn planted(&self, name: &'static str) -> bool {
-        let mut declared = [crate::log::PLANTED_BUGS, crate::log::FULL_PLANTED_BUGS, crate::log::STORE_PLANTED_BUGS]
-            .into_iter()
-            .flatten();
+        use crate::log::{DAMAGE_PLANTED_BUGS, FULL_PLANTED_BUGS, PLANTED_BUGS, STORE_PLANTED_BUGS};
+        let mut declared =
+            [PLANTED_BUGS, DAMAGE_PLANTED_BUGS, FULL_PLANTED_BUGS, STORE_PLANTED_BUGS].into_iter().flatten();
         let state = self.disk.0.lock();
         assert!(state.is_below || declared.any(|(bug, _)| *bug == name), "{name} is not declared");
         state.planted.contains(&name)

@@ -9,6 +9,7 @@
 //!
 //! **Not damage:** bytes after the end of a segment, which are zeros or old content of a recycled file; and, in the last segment,
 //! unfinished frames of a writer that died, unless a frame records them as durable (R2). Such frames are counted as torn bytes.
+//! A write that was cut off may lack a single byte. That byte is then zero, or it lies at the end of its frame.
 
 use super::format::{ALIGN, FRAME_BYTES, Fault as Bad, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader};
 use super::index::format::Footer;
@@ -440,8 +441,7 @@ impl<'a, E: Env> Check<'a, E> {
         Ok(None)
     }
 
-    /// Checks payload and padding. In the last segment, returns false for a payload that no single byte explains, because its write may
-    /// have been interrupted.
+    /// Checks payload and padding. In the last segment, returns false for a frame whose write may have been interrupted.
     fn payload(&mut self, lsn: u64, header: &FrameHeader, is_last: bool) -> Result<bool> {
         let at = lsn + FRAME_BYTES as u64;
         let stored = self.read(at, (header.frame_bytes() - FRAME_BYTES as u64) as usize)?;
@@ -451,6 +451,10 @@ impl<'a, E: Env> Check<'a, E> {
             let found = crc32c(&[], &[payload]);
             match locate_crc32c(header.payload_crc, found, payload.len())[..] {
                 [flip] => {
+                    let may_be_old = payload[flip.at] == 0 || flip.at + 1 == len;
+                    if is_last && may_be_old && self.may_be_unfinished(lsn, header)? {
+                        return Ok(false);
+                    }
                     let offset = self.offset(at) + flip.at as u64;
                     self.damage(offset, "frame fails its payload checksum; this byte was changed");
                 }
@@ -462,11 +466,23 @@ impl<'a, E: Env> Check<'a, E> {
                 }
             }
         }
+        if is_last && padding.iter().any(|byte| *byte != 0) && self.may_be_unfinished(lsn, header)? {
+            return Ok(true);
+        }
         for (skip, byte) in padding.iter().enumerate().filter(|(_, byte)| **byte != 0) {
             let offset = self.offset(at) + (len + skip) as u64;
             self.damage(offset, format_args!("byte {byte:#04x} in the padding of a frame, expected 0"));
         }
         Ok(true)
+    }
+
+    /// Returns true if no later frame records the one at `lsn` as durable, and the file was not cut to its end, as a close does.
+    fn may_be_unfinished(&self, lsn: u64, header: &FrameHeader) -> Result<bool> {
+        let (end, file_bytes) = (lsn + header.frame_bytes(), self.file.bytes());
+        if self.offset(end) >= file_bytes || self.env.planted("aof_torn_byte_is_damage") {
+            return Ok(false);
+        }
+        Ok(scan_behind(self.env, self.file, self.header, file_bytes, end)?.durable <= lsn)
     }
 
     fn count(&mut self, lsn: u64, header: &FrameHeader) {
@@ -549,6 +565,23 @@ mod tests {
         assert_eq!(report.faults, []);
         assert_eq!((report.records, report.torn_bytes), (20, 0));
         assert!(report.segments >= 2 && report.frames >= 11);
+    }
+
+    #[test]
+    fn a_write_that_was_cut_off_at_any_byte_is_no_damage() {
+        let env = TestEnv::default();
+        let options = LogOptions { segment_bytes: 8192, ..LogOptions::default() };
+        let (log, _) = Log::open(env.clone(), Path::new(DIR), options, &mut |_| Ok(())).unwrap();
+        let append = Append { kind: FrameKind::Data, count: 1, first_id: Some(0), tag: 0, parts: &[&[7; 21]] };
+        let end = log.append(&append).unwrap().end;
+        log.sync_to(end).unwrap();
+        let (path, end) = (Path::new(DIR).join(segment_name(1)), HEADER_BYTES + end.0 as usize);
+        // The file held zeros before, or it was recycled.
+        for (old, cut) in [0, 0xa5].into_iter().flat_map(|old| (HEADER_BYTES..end).map(move |cut| (old, cut))) {
+            let fork = env.fork_durable();
+            fork.damage(&path, |bytes| bytes[cut..end].fill(old));
+            assert_eq!(verify(&fork, Path::new(DIR), false).unwrap().faults, [], "{old} from {cut}");
+        }
     }
 
     /// Changes every byte of every segment: each is reported with its exact offset, or lies after the segment's end.
