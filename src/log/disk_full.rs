@@ -99,6 +99,7 @@ impl<E: Env> LogInner<E> {
         if io.batch.bytes.is_empty() {
             io.batch.start = io.written;
         }
+        io.partial = payload.lsn - FRAME_BYTES as u64..payload.end;
         let mut written = io.written.saturating_sub(payload.lsn) as usize;
         for part in payload.parts() {
             let skipped = written.min(part.len());
@@ -182,7 +183,7 @@ impl<E: Env> LogInner<E> {
         self.end.store(stage.end(), Ordering::Release);
         drop(stage);
         if io.next.is_none() {
-            self.advance_written(io.written);
+            self.advance_written(io);
         }
         Ok(Pushed::Done(appended))
     }

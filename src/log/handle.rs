@@ -33,6 +33,7 @@ use super::types::{Append, Appended, Find, Frame, LogOptions, LogStats, Lsn, Rec
 use crate::base::checksum::{Crc64, crc32c};
 use crate::base::{Error, ErrorKind, Result, report_panic};
 use crate::env::{Disk, Env, Mutex};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -94,6 +95,8 @@ pub(super) struct ActiveSegment<E: Env> {
     pub(super) crc: Option<Crc64>,
     /// Frames taken from the stage; their position is `written`.
     pub(super) batch: FrameBatch,
+    /// The last large frame that was written in part for lack of space. `written` may be inside it.
+    pub(super) partial: Range<u64>,
     /// Position in the active file where bytes of an undone append may remain.
     pub(super) refused: Option<u64>,
     /// The next segment, if the active one has ended.
@@ -147,6 +150,7 @@ impl<E: Env> Log<E> {
             records: 0,
             crc: options.index.then_some(active.crc),
             batch: FrameBatch::default(),
+            partial: 0..0,
             refused: None,
             next: None,
         };

@@ -196,7 +196,7 @@ impl<E: Env> LogInner<E> {
         let end = io.written + io.batch.bytes.len() as u64;
         assert_eq!(next.base_lsn, end, "a segment begins where the one before ends");
         assert_eq!(next.segment_no, io.active.header.segment_no + 1, "segments are numbered without a gap");
-        self.advance_written(io.written);
+        self.advance_written(io);
         let first_no = first_no.unwrap_or(next.segment_no);
         let next = Arc::new(blank.segment(SegmentHeader { first_no, ..next }));
         let mut crc = self.options.index.then(Crc64::new);
@@ -367,7 +367,7 @@ impl<E: Env> LogInner<E> {
         if waits {
             self.env.reached("aof.staged_over_roll");
         }
-        self.advance_written(io.written);
+        self.advance_written(&io);
         drop(io);
         Ok(segments)
     }

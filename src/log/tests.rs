@@ -550,6 +550,23 @@ fn frames_that_wait_survive_a_refusal() {
 }
 
 #[test]
+fn the_written_end_is_never_inside_a_large_frame_that_waits_for_space() {
+    rule("aof_written_inside_frame", |env| {
+        let (log, ..) = open_with(env, LogOptions { segment_bytes: 1 << 20, ..options() }).unwrap();
+        // The second large frame makes a stream, for which the whole segment is allocated.
+        append(&log, &[1; 300 << 10]).unwrap();
+        let before = append(&log, &[1; 300 << 10]).unwrap();
+        // The header is written, and the payload is refused.
+        env.fill_at(env.writes() + 1..u64::MAX);
+        let end = append(&log, &[2; 256 << 10]).unwrap();
+        let held = log.written() == before;
+        env.fill_at(0..0);
+        log.write_out().unwrap();
+        held && log.written() == end
+    });
+}
+
+#[test]
 fn a_log_that_is_full_closes_and_opens_clean() {
     let env = TestEnv::default();
     let (log, ..) = open(&env).unwrap();

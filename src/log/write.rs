@@ -150,7 +150,7 @@ impl<E: Env> LogInner<E> {
         let payload = Payload::new(append, &appended, len);
         self.write_direct(&mut io, &payload).or_else(|error| self.keep_payload(&mut io, &payload, error))?;
         io.records += u64::from(append.count);
-        self.advance_written(io.written);
+        self.advance_written(&io);
         self.begin_writeback(&mut io);
         Ok(appended)
     }
@@ -304,7 +304,10 @@ impl<E: Env> LogInner<E> {
         self.spare_at.store(base_lsn + self.options.segment_bytes / 4, Ordering::Relaxed);
     }
 
-    pub(super) fn advance_written(&self, written: u64) {
+    /// Publishes the end of the last frame that is written whole.
+    pub(super) fn advance_written(&self, io: &ActiveSegment<E>) {
+        let is_inside = io.partial.contains(&io.written) && !self.env.planted("aof_written_inside_frame");
+        let written = if is_inside { io.partial.start } else { io.written };
         if self.written.fetch_max(written, Ordering::AcqRel) < written {
             self.watch.notify();
         }
@@ -367,7 +370,7 @@ impl<E: Env> LogInner<E> {
             self.write_batch(io)?;
         }
         self.nothing_waits();
-        self.advance_written(io.written);
+        self.advance_written(io);
         Ok(())
     }
 
