@@ -596,6 +596,34 @@ fn an_object_whose_commit_was_lost_to_damage_is_adopted() {
     assert_eq!(store.ids().unwrap(), Vec::from_iter(1..=12));
 }
 
+#[test]
+fn a_lost_entry_of_a_segment_without_records_is_named() {
+    rule("aof_empty_gap_ignored", |env, storage| {
+        let mut store = open(env, storage).unwrap();
+        store.append(1).unwrap();
+        store.log.seal().unwrap();
+        // Segment 2 has no record, as after a crash that leaves only a MARK in it.
+        let note = Append { kind: FrameKind::Meta, count: 0, first_id: None, tag: 0, parts: &[&[0]] };
+        store.log.append(&note).unwrap();
+        store.log.seal().unwrap();
+        store.append(1).unwrap();
+        store.log.seal().unwrap();
+        store.settle().unwrap();
+        assert_eq!(store.local(), [3, 4]);
+        let mut state = (*store.manifest.state()).clone();
+        state.entries.retain(|number, _| *number == 1);
+        drop(store);
+        env.lose_power();
+        lose_manifest(env);
+        Manifest::open(env.clone(), Path::new(DIR)).unwrap().0.create(state).unwrap();
+        let Err(error) = open(env, storage) else { return false };
+        assert!(error.is_corruption() && error.to_string().contains(&segment_name(2)), "{error}");
+        // The remedy that the error names.
+        lose_manifest(env);
+        open(env, storage).unwrap().ids().unwrap() == [1, 2]
+    });
+}
+
 /// Runs `holds` without and with `bug`: it must hold, and must not.
 fn rule(bug: &'static str, holds: impl Fn(&TestEnv, &Arc<TestStorage>) -> bool) {
     let (env, storage) = new();

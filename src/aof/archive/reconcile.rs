@@ -25,12 +25,12 @@ use super::identity::KnownArchive;
 use super::object::ObjectReader;
 use super::upload::{log_prefix, segment_of_key, verify, with_status};
 use super::{ArchiveStorage, ObjectInfo};
-use crate::aof::manifest::{Edit, Manifest, ManifestState, SegmentEntry, SegmentStatus};
+use crate::aof::manifest::{Edit, Manifest, ManifestState, SegmentEntry, SegmentStatus, with_way_out};
 use crate::base::checksum::Crc64;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env};
 use crate::log::handle::Log;
-use crate::log::names::{Listing, segment_name, upload_name};
+use crate::log::names::{Listing, MANIFEST_DIR, segment_name, upload_name};
 use crate::log::{KeyRing, Lsn, SegmentInfo};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -153,7 +153,7 @@ impl<E: Env> Prepared<E> {
             self.check_log(oldest, log_id)?;
             self.adopt(oldest, source)?;
             self.note_missing(oldest, &mut report)?;
-            self.check_joined(oldest)?;
+            self.check_joined(log.env(), oldest)?;
         } else {
             if let Some(source) = source {
                 KnownArchive::new(&self.dir).check_alone(log.env(), &**source.storage)?;
@@ -224,18 +224,24 @@ impl<E: Env> Prepared<E> {
     }
 
     /// Refuses a gap between archived and local segments, or before the oldest segment.
-    fn check_joined(&self, oldest: &SegmentInfo) -> Result<()> {
+    fn check_joined(&self, env: &E, oldest: &SegmentInfo) -> Result<()> {
         let state = self.manifest.state();
-        let reaches = state.kept().rfind(|entry| entry.number < oldest.number).map_or(1, |entry| entry.next_id);
-        if oldest.base_id <= reaches.max(state.first_id) {
-            return Ok(());
+        let last = state.kept().rfind(|entry| entry.number < oldest.number);
+        let reaches = last.map_or(1, |entry| entry.next_id).max(state.first_id);
+        if oldest.base_id > reaches {
+            let what = format!(
+                "the segment is missing, and not in the archive: records {reaches}..{} are lost",
+                oldest.base_id
+            );
+            return Err(self.lost(oldest.number - 1, &what));
         }
-        let what = format!(
-            "the segment is missing, and not in the archive: records {}..{} are lost",
-            reaches.max(state.first_id),
-            oldest.base_id
-        );
-        Err(self.lost(oldest.number - 1, &what))
+        // Segments without records leave no gap in the ids, but a cursor needs them to reach the later ones.
+        let has_gap = oldest.base_id > state.first_id && last.is_some_and(|entry| entry.number + 1 < oldest.number);
+        if has_gap && !env.planted("aof_empty_gap_ignored") {
+            let error = self.lost(oldest.number - 1, "the segment is missing, and the manifest has no entry for it");
+            return Err(with_way_out(&self.dir.join(MANIFEST_DIR), error));
+        }
+        Ok(())
     }
 }
 

@@ -84,7 +84,7 @@ impl fmt::Display for Damaged {
 impl std::error::Error for Damaged {}
 
 /// Adds the remedy to an error of damage.
-fn with_way_out(dir: &Path, error: Error) -> Error {
+pub(super) fn with_way_out(dir: &Path, error: Error) -> Error {
     if !error.is_corruption() {
         return error;
     }
