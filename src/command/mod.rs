@@ -20,9 +20,12 @@
 //! | `zset` | the commands on sorted sets |
 //! | `stream` | the commands on streams |
 //! | [`eviction`] | the eviction policies |
+//! | [`replica`] | loads the snapshot of a master, and applies its stream |
+//! | [`append_only`] | loads, begins and rewrites the command log of databases in memory |
 //! | `replay`, `propagation` | loads a command log; rewrites requests for the log |
 //! | [`slot`], [`glob`], [`number`], [`long_double`] | pure helpers |
 
+pub mod append_only;
 pub mod db;
 pub mod format;
 pub mod glob;
@@ -32,6 +35,7 @@ pub mod long_double;
 pub mod member_table;
 pub mod number;
 pub mod registry;
+pub mod replica;
 pub mod slot;
 pub mod store;
 pub mod stream;

@@ -11,6 +11,7 @@ use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::persistence::aof::Replay;
+use crate::replication::RemarkedPlace;
 use crate::resp::{Encoder, Protocol};
 use std::path::Path;
 
@@ -26,6 +27,9 @@ pub struct Replayer<'d, E: Env> {
     replies: Encoder,
     db: usize,
     now_ms: u64,
+    place: RemarkedPlace,
+    /// Whether the current batch has other commands than `SELECT`.
+    has_data: bool,
 }
 
 impl<'d, E: Env> Replayer<'d, E> {
@@ -34,7 +38,13 @@ impl<'d, E: Env> Replayer<'d, E> {
         // Loaded keys count as used at this time.
         databases.begin_uses(now_ms);
         let (commands, replies) = (Registry::new(COMMANDS), Encoder::new(Protocol::Resp2));
-        Replayer { env, databases, commands, plan: Plan::new(), replies, db: 0, now_ms }
+        let place = RemarkedPlace::default();
+        Replayer { env, databases, commands, plan: Plan::new(), replies, db: 0, now_ms, place, has_data: false }
+    }
+
+    /// Returns the remarks of the loaded log about a replication stream.
+    pub(super) fn into_place(self) -> RemarkedPlace {
+        self.place
     }
 
     fn select(&mut self, args: &[&[u8]]) -> Result<(), String> {
@@ -73,10 +83,19 @@ impl<E: Env> Replay for Replayer<'_, E> {
         dump::load_front(&self.env, self.databases, path, NEVER)
     }
 
+    fn remark(&mut self, line: &[u8]) {
+        self.place.remark(line);
+    }
+
+    fn end_batch(&mut self) {
+        self.place.end_batch(std::mem::take(&mut self.has_data));
+    }
+
     fn command(&mut self, args: &[&[u8]]) -> Result<(), String> {
         if args[0].eq_ignore_ascii_case(b"select") {
             return self.select(args);
         }
+        self.has_data = true;
         if args[0].eq_ignore_ascii_case(b"function") {
             return self.function(args);
         }

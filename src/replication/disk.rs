@@ -5,6 +5,9 @@
 //! | `Data` | offset u64, bytes | the bytes of the stream behind `offset`: one or more whole commands |
 //! | `Meta` | offset u64 | all earlier frames belong to another stream; this one begins at `offset` |
 //!
+//! The tag of a `Data` frame is a checksum of the stream's id. A backlog whose last frame belongs to no id of the data is dropped: the data
+//! was restored from elsewhere, or a server has run without this backlog.
+//!
 //! Integers are little-endian. Frames follow each other without a gap. A frame that begins before the end of its predecessors takes back
 //! everything behind its offset: the store has refused that data, or a crash has lost it.
 //!
@@ -14,6 +17,7 @@
 //!
 //! **Limits:** `bytes_max` bytes, and more while a reader needs them; whole segments are dropped. An open reads all of it.
 
+use super::{History, ReplicationId};
 use crate::base::coding::{get_u64, put_u64};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env};
@@ -24,6 +28,8 @@ use std::path::Path;
 
 const HEADER_BYTES: usize = 8;
 const SEGMENT_BYTES: u64 = 16 << 20;
+/// The smallest segment that a log takes.
+const SEGMENT_BYTES_MIN: u64 = 8 << 10;
 /// The index has an entry for about this many bytes.
 const INDEX_STEP_BYTES: u64 = 256 << 10;
 
@@ -47,21 +53,29 @@ struct Frames {
     /// The offset before the first byte, and that of the last one.
     start: u64,
     end: u64,
+    /// The tag of the last frame with bytes.
+    tag: u32,
     index: VecDeque<Indexed>,
+    index_step_bytes: u64,
     /// Frames that begin at the offset or behind it, and lie before the position in the log, were taken back.
     undone: Vec<Indexed>,
 }
 
 impl Frames {
+    /// Forgets all frames. The next stream begins at `offset`.
+    fn begin_at(&mut self, offset: u64) {
+        *self = Frames { start: offset, end: offset, index_step_bytes: self.index_step_bytes, ..Frames::default() };
+    }
+
     /// Adds a frame that begins at `lsn`.
-    fn add(&mut self, offset: u64, bytes: u64, lsn: Lsn) {
+    fn add(&mut self, offset: u64, bytes: u64, lsn: Lsn, tag: u32) {
         if offset != self.end {
             self.take_back(offset, lsn);
         }
-        if self.index.back().is_none_or(|last| offset >= last.offset + INDEX_STEP_BYTES) {
+        if self.index.back().is_none_or(|last| offset >= last.offset + self.index_step_bytes) {
             self.index.push_back(Indexed { offset, lsn });
         }
-        self.end = offset + bytes;
+        (self.end, self.tag) = (offset + bytes, tag);
     }
 
     /// Takes back everything behind `offset` that lies before `lsn`.
@@ -81,7 +95,7 @@ impl Frames {
     fn replay(&mut self, frame: &Frame<'_>) -> Result<()> {
         let offset = get_u64(frame.payload, 0).ok_or_else(|| damaged("a frame without an offset"))?;
         if frame.kind == FrameKind::Meta {
-            *self = Frames { start: offset, end: offset, ..Frames::default() };
+            self.begin_at(offset);
             return Ok(());
         }
         if self.index.is_empty() && self.undone.is_empty() {
@@ -91,9 +105,14 @@ impl Frames {
         if offset > self.end {
             return Err(damaged("bytes of the stream are missing"));
         }
-        self.add(offset, (frame.payload.len() - HEADER_BYTES) as u64, frame.lsn);
+        self.add(offset, (frame.payload.len() - HEADER_BYTES) as u64, frame.lsn, frame.tag);
         Ok(())
     }
+}
+
+/// Returns the tag of the frames that are appended under `id`.
+fn tag_of(id: ReplicationId) -> u32 {
+    crc32fast::hash(&id.0)
 }
 
 fn damaged(what: &str) -> Error {
@@ -108,8 +127,12 @@ impl<E: Env> DiskBacklog<E> {
     /// The disk fails, or the backlog is damaged.
     pub fn open(env: E, dir: &Path, bytes_max: u64, options: LogOptions) -> Result<DiskBacklog<E>> {
         env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
-        let options = LogOptions { segment_bytes: env.limit("repl_segment_bytes", SEGMENT_BYTES), ..options };
-        let mut frames = Frames::default();
+        let options = LogOptions {
+            segment_bytes: env.limit("repl_segment_bytes", SEGMENT_BYTES).max(SEGMENT_BYTES_MIN),
+            ..options
+        };
+        let mut frames =
+            Frames { index_step_bytes: env.limit("repl_index_step_bytes", INDEX_STEP_BYTES), ..Frames::default() };
         let (log, _) = Log::open(env, dir, options, &mut |frame| frames.replay(&frame))?;
         Ok(DiskBacklog { log, frames, bytes_max })
     }
@@ -117,6 +140,12 @@ impl<E: Env> DiskBacklog<E> {
     /// Returns the offset before the first byte.
     pub(super) fn start(&self) -> u64 {
         self.frames.start
+    }
+
+    /// Returns whether the bytes before `offset` belong to the stream of `history`.
+    pub(super) fn belongs_to(&self, history: &History, offset: u64) -> bool {
+        let mut ids = std::iter::once(history.id).chain(history.former.iter().map(|former| former.id));
+        offset == self.frames.start || ids.any(|id| tag_of(id) == self.frames.tag && history.includes(id, offset))
     }
 
     /// Goes on behind `offset`, the position of the data. Later bytes are taken back. If earlier ones are missing, the backlog begins here.
@@ -143,29 +172,29 @@ impl<E: Env> DiskBacklog<E> {
     pub(super) fn clear(&mut self, offset: u64) -> Result<()> {
         let mut payload = Vec::with_capacity(HEADER_BYTES);
         put_u64(&mut payload, offset);
-        let appended = self.append_frame(FrameKind::Meta, &[&payload])?;
+        let appended = self.append_frame(FrameKind::Meta, 0, &[&payload])?;
         self.log.sync_to(self.log.end())?;
-        self.frames = Frames { start: offset, end: offset, ..Frames::default() };
+        self.frames.begin_at(offset);
         self.log.truncate_before(appended)
     }
 
-    /// Appends the bytes of the stream behind `offset`.
+    /// Appends the bytes of the stream `id` behind `offset`.
     ///
     /// # Durability
     /// They survive the end of the process.
     ///
     /// # Errors
     /// The disk is full or fails.
-    pub(super) fn append(&mut self, offset: u64, bytes: &[u8]) -> Result<()> {
+    pub(super) fn append(&mut self, id: ReplicationId, offset: u64, bytes: &[u8]) -> Result<()> {
         let mut header = Vec::with_capacity(HEADER_BYTES);
         put_u64(&mut header, offset);
-        let lsn = self.append_frame(FrameKind::Data, &[&header, bytes])?;
-        self.frames.add(offset, bytes.len() as u64, lsn);
+        let lsn = self.append_frame(FrameKind::Data, tag_of(id), &[&header, bytes])?;
+        self.frames.add(offset, bytes.len() as u64, lsn, tag_of(id));
         Ok(())
     }
 
-    fn append_frame(&self, kind: FrameKind, parts: &[&[u8]]) -> Result<Lsn> {
-        let appended = self.log.append_through(&Append { kind, count: 0, first_id: Some(0), tag: 0, parts })?;
+    fn append_frame(&self, kind: FrameKind, tag: u32, parts: &[&[u8]]) -> Result<Lsn> {
+        let appended = self.log.append_through(&Append { kind, count: 0, first_id: Some(0), tag, parts })?;
         Ok(appended.lsn)
     }
 
@@ -249,6 +278,8 @@ mod tests {
     use super::*;
     use crate::env::StdEnv;
 
+    const ID: ReplicationId = ReplicationId([1; 20]);
+
     fn open(dir: &Path) -> DiskBacklog<StdEnv> {
         DiskBacklog::open(StdEnv, dir, 1 << 30, LogOptions::default()).unwrap()
     }
@@ -265,16 +296,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut backlog = open(dir.path());
         backlog.resume_at(10).unwrap();
-        backlog.append(10, b"SET").unwrap();
-        backlog.append(13, b"refused").unwrap();
+        backlog.append(ID, 10, b"SET").unwrap();
+        backlog.append(ID, 13, b"refused").unwrap();
         backlog.resume_at(13).unwrap();
-        backlog.append(13, b"DEL").unwrap();
-        backlog.append(16, b"lost").unwrap();
+        backlog.append(ID, 13, b"DEL").unwrap();
+        backlog.append(ID, 16, b"lost").unwrap();
         assert_eq!(read(&backlog, 10).as_deref(), Some("SETDELlost"));
         drop(backlog);
         let mut backlog = open(dir.path());
         backlog.resume_at(16).unwrap();
-        backlog.append(16, b"INCR").unwrap();
+        backlog.append(ID, 16, b"INCR").unwrap();
         for backlog in [backlog, open(dir.path())] {
             assert_eq!(read(&backlog, 11).as_deref(), Some("ETDELINCR"));
             assert_eq!((read(&backlog, 9), read(&backlog, 21)), (None, None));
@@ -286,9 +317,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut backlog = open(dir.path());
         backlog.resume_at(1).unwrap();
-        backlog.append(1, b"old bytes").unwrap();
+        backlog.append(ID, 1, b"old bytes").unwrap();
         backlog.clear(5).unwrap();
-        backlog.append(5, b"new").unwrap();
+        backlog.append(ID, 5, b"new").unwrap();
         drop(backlog);
         let mut backlog = open(dir.path());
         assert_eq!((backlog.start(), read(&backlog, 5).as_deref()), (5, Some("new")));
@@ -298,11 +329,24 @@ mod tests {
     }
 
     #[test]
+    fn bytes_of_another_stream_are_recognised() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut backlog = open(dir.path());
+        backlog.resume_at(1).unwrap();
+        backlog.append(ID, 1, b"old bytes").unwrap();
+        drop(backlog);
+        let (backlog, mut history) = (open(dir.path()), History::new(ID));
+        assert!(backlog.belongs_to(&history, 10) && !backlog.belongs_to(&History::new(ReplicationId([2; 20])), 10));
+        history.succeed(ReplicationId([2; 20]), 5);
+        assert!(backlog.belongs_to(&history, 5) && !backlog.belongs_to(&history, 6));
+    }
+
+    #[test]
     fn frames_have_golden_bytes() {
         let dir = tempfile::tempdir().unwrap();
         let mut backlog = open(dir.path());
         backlog.clear(0x0102).unwrap();
-        backlog.append(0x0102, b"PING").unwrap();
+        backlog.append(ID, 0x0102, b"PING").unwrap();
         drop(backlog);
         let mut payloads = Vec::new();
         let opened = Log::open(StdEnv, dir.path(), LogOptions::default(), &mut |frame| {

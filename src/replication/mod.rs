@@ -3,6 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | [`place`] | the position in the stream that the data has, and the history of ids that tells which streams it belongs to |
+//! | [`remark`] | both as lines of an append-only file, for data in memory |
 //! | [`stream`] | the stream itself: one writer at a time, and replicas that read at their own pace |
 //! | [`framing`] | commands as bytes of the stream |
 //! | `backlog` | the last bytes of the stream, in memory |
@@ -15,11 +16,13 @@ mod backlog;
 pub mod disk;
 pub mod framing;
 pub mod place;
+pub mod remark;
 pub mod stream;
 
 pub use disk::DiskBacklog;
 pub use framing::StreamCommand;
 pub use place::{FormerId, History, ReplicationId, StreamPosition};
+pub use remark::{Remark, RemarkedPlace};
 pub use stream::{CutOff, Reader, Stream, StreamReport, Turn};
 
 /// Bugs of this floor that the simulator can switch on and must find, each with its effect.
@@ -27,6 +30,9 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("repl_copy_beside_place", "a copy for a replica is taken while others write, and names another position"),
     ("repl_cut_under_feed", "the backlog drops bytes that a replica has not read yet"),
     ("repl_id_kept", "a master that starts again goes on under its old id, although replicas may have more than it"),
+    ("repl_log_outlives_copy", "a command log names positions although it lacks the data of the last copy"),
+    ("repl_place_unlogged", "a command log lacks the positions behind bytes without data"),
     ("repl_reframed", "a replica passes on other bytes than those of its master"),
     ("repl_shown_early", "replicas see a command before its data is in the store"),
+    ("repl_stream_db_lost", "a replica forgets which database the stream has selected behind a copy"),
 ];

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `02 FFFFFFFF "p"` | version u8 = 1, offset u64, database u32 that the stream has selected there |
 //! | `02 FFFFFFFF "h"` | version u8 = 1, number of ids u8, for each from the newest: 20 bytes, end u64; then the master, as `host port`, or nothing |
+//! | `02 FFFFFFFF "o"` | version u8 = 1, number u64 of the last `REPLICAOF` that this group of a cluster has obeyed |
 //!
 //! Integers are little-endian. The newest id has no end yet, stored as 0; an end is at least 1. Other values are refused, and mean that the
 //! data belongs to no known stream.
@@ -23,6 +24,8 @@ pub const EPOCH: u32 = u32::MAX;
 pub const POSITION_KEY: &[u8] = b"\x02\xff\xff\xff\xffp";
 /// Store key of the [`History`].
 pub const HISTORY_KEY: &[u8] = b"\x02\xff\xff\xff\xffh";
+/// Store key of the number of an order; see [`encode_order`].
+pub const ORDER_KEY: &[u8] = b"\x02\xff\xff\xff\xffo";
 /// The former ids that a history keeps.
 pub const FORMER_IDS_MAX: usize = 8;
 
@@ -88,6 +91,20 @@ impl StreamPosition {
         let position = StreamPosition { offset: decoder.u64()?, database: decoder.u32()? };
         decoder.is_empty().then_some(position)
     }
+}
+
+/// Encodes the number of the last order that a group of a cluster has obeyed.
+pub fn encode_order(number: u64) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    put_u64(&mut out, number);
+    out
+}
+
+/// Decodes the number of an order; `None` if the bytes are malformed.
+pub fn decode_order(bytes: &[u8]) -> Option<u64> {
+    let mut decoder = Decoder::new(bytes);
+    decoder.u8().filter(|&version| version == VERSION)?;
+    decoder.u64().filter(|_| decoder.is_empty())
 }
 
 /// An id that the stream had before.
@@ -182,7 +199,7 @@ impl History {
     }
 }
 
-fn parse_master(name: &[u8]) -> Option<(String, u16)> {
+pub(super) fn parse_master(name: &[u8]) -> Option<(String, u16)> {
     let (host, digits) = std::str::from_utf8(name).ok()?.rsplit_once(' ')?;
     let port: u16 = digits.parse().ok()?;
     (!host.is_empty() && port.to_string() == digits).then(|| (host.to_owned(), port))
@@ -202,6 +219,8 @@ mod tests {
         let position = StreamPosition { offset: 0x0102, database: 3 };
         assert_eq!(position.encode(), b"\x01\x02\x01\0\0\0\0\0\0\x03\0\0\0");
         assert_eq!(StreamPosition::decode(&position.encode()), Some(position));
+        assert_eq!(encode_order(0x0102), b"\x01\x02\x01\0\0\0\0\0\0");
+        assert_eq!(decode_order(&encode_order(7)), Some(7));
         let history = History {
             id: id(b'a'),
             former: vec![FormerId { id: id(b'b'), end: 9 }],

@@ -53,6 +53,17 @@ pub struct Stream<E: Env> {
     disk: Mutex<E, OnDisk<E>>,
     /// The offset before the first byte on disk; the greatest number without a backlog there.
     disk_start: AtomicU64,
+    /// The state of the data as a group of a cluster.
+    pub(crate) group: GroupState,
+}
+
+/// The state of a group of a cluster, whose data may follow a master without a stream of its own.
+#[derive(Debug, Default)]
+pub(crate) struct GroupState {
+    /// Whether it follows a master.
+    pub(crate) follows: AtomicBool,
+    /// How often its leader has changed, and the content of its store with it. It changes under the exclusive lock of the databases.
+    pub(crate) openings: AtomicU64,
 }
 
 /// The backlog on disk. Only the thread that has the turn changes it.
@@ -130,6 +141,7 @@ impl<E: Env> Stream<E> {
             planted: Box::new(planted),
             disk: Mutex::<E, _>::new(OnDisk { open: None, backlog: None }),
             disk_start: AtomicU64::new(u64::MAX),
+            group: GroupState::default(),
         }
     }
 
@@ -138,16 +150,19 @@ impl<E: Env> Stream<E> {
         self.disk.lock().open = Some(Box::new(open));
     }
 
-    /// Prepares the backlog on disk before the data gets another position or stream. If the data `goes_on` with the same stream at `offset`,
-    /// the bytes before it stay.
-    pub fn prepare(&self, offset: u64, goes_on: bool) {
+    /// Prepares the backlog on disk before the data gets another position or stream. If the data is at `offset` of the stream of `history`, the
+    /// bytes of that stream before it stay.
+    pub fn prepare(&self, offset: u64, history: Option<&History>) {
         let mut disk = self.disk.lock();
         if disk.backlog.is_none()
             && let Some(open) = &disk.open
         {
             disk.backlog = open().inspect_err(tell_given_up).ok();
         }
-        self.change_disk(&mut disk, |backlog| if goes_on { backlog.resume_at(offset) } else { backlog.clear(offset) });
+        self.change_disk(&mut disk, |backlog| match history {
+            Some(history) if backlog.belongs_to(history, offset) => backlog.resume_at(offset),
+            _ => backlog.clear(offset),
+        });
     }
 
     /// Changes the backlog on disk, if there is one. After a failure there is none: replicas go on from memory.
@@ -389,8 +404,9 @@ impl<E: Env> Turn<'_, E> {
         let next = StreamPosition { offset: inner.backlog.end(), database: now.unwrap_or(position.database) };
         self.before = Some((selected, position, next));
         if !appended.is_empty() {
+            let id = inner.history.id;
             drop(inner);
-            let append = |backlog: &mut DiskBacklog<E>| backlog.append(position.offset, &appended);
+            let append = |backlog: &mut DiskBacklog<E>| backlog.append(id, position.offset, &appended);
             self.stream.change_disk(&mut self.stream.disk.lock(), append);
             inner = self.stream.inner.lock();
         }

@@ -11,16 +11,16 @@
 //! **Invariant:** the log either holds all data of the databases or does not exist. A log that begins while there is data gets its name
 //! once that data is in it.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::config::{Config, EngineKind};
 use crate::base::{Error, Result};
-use crate::command::db::DatabaseSnapshot;
-use crate::command::{Databases, Replayer, dump};
+use crate::command::Databases;
+use crate::command::append_only::{self, LoadedLog};
 use crate::env::{Disk, DiskFile, Env, Mono, Mutex, OpenMode, StdEnv};
-use crate::persistence::aof::{CommandLog, Files, LogPaths};
+use crate::persistence::aof::{Files, LogPaths};
 
 /// The interval of the checks whether another rewrite has ended.
 const TURN: Duration = Duration::from_millis(10);
@@ -163,20 +163,17 @@ impl AppendOnlyLog {
     fn load(&self, takes_torn: bool) -> Result<()> {
         self.check_names()?;
         let AppendOnlyLog { env, place, databases, .. } = self;
-        let files = Files::find(env, place)?;
-        if files.is_empty() {
+        let Some(LoadedLog { files, needs_rewrite }) = append_only::load(env, databases, place, takes_torn)? else {
             return Ok(());
-        }
-        let mut replayer = Replayer::new(*env, databases, env.wall().millis());
-        let loaded = files.load(env, place, takes_torn, &mut replayer)?;
-        if let Some((path, at)) = &loaded.torn {
+        };
+        if let Some((path, at)) = &files.torn {
             let path = path.display();
             tracing::warn!("{path} ends within a command or a transaction: what begins at offset {at} is cut off");
         }
-        let log = CommandLog::open(*env, place.clone(), files, &loaded)?;
-        tracing::info!("{} commands loaded from {}", loaded.commands, place.dir().display());
-        databases.change_log(|current| *current = Some(Arc::new(log)));
-        self.work.lock().bytes_then = loaded.bytes;
+        tracing::info!("{} commands loaded from {}", files.commands, place.dir().display());
+        let mut work = self.work.lock();
+        work.bytes_then = files.bytes;
+        work.asked |= needs_rewrite;
         Ok(())
     }
 
@@ -290,7 +287,7 @@ impl AppendOnlyLog {
             };
             let done = match job {
                 Job::Begin => self.begin(settings),
-                Job::Rewrite => self.write_anew(settings.has_snapshot),
+                Job::Rewrite => append_only::rewrite(&self.env, &self.databases, settings.has_snapshot),
                 Job::End => self.end(),
             };
             let now = self.env.now();
@@ -316,47 +313,13 @@ impl AppendOnlyLog {
     /// Creates a log for databases that may hold data; returns its size in bytes.
     fn begin(&self, Settings { has_snapshot, is_dated, .. }: Settings) -> Result<u64> {
         self.check_names()?;
-        let (log, switched) = CommandLog::begin(self.env, self.place.clone())?;
-        log.set_dated(is_dated);
-        let log = Arc::new(log);
-        let ((), moment) = self.databases.freeze_with_log(self.env.wall().millis(), |current| {
-            *current = Some(log.clone());
-            Ok(())
-        })?;
-        let written = self.write_base(&moment, &switched.base, has_snapshot);
-        let finished = written.and_then(|()| log.finish(switched, has_snapshot));
-        if finished.is_err() {
-            self.databases.change_log(|log| *log = None);
-        }
-        finished.map(|()| log.bytes())
-    }
-
-    /// Replaces the logged commands by the current data; returns the size of the log in bytes.
-    fn write_anew(&self, has_snapshot: bool) -> Result<u64> {
-        let Some(log) = self.databases.command_log() else { return Ok(0) };
-        let prepared = log.prepare()?;
-        let now_ms = self.env.wall().millis();
-        let (switched, moment) = self.databases.freeze_with_log(now_ms, |_| log.switch(prepared))?;
-        if let Err(error) = self.write_base(&moment, &switched.base, has_snapshot) {
-            log.give_up(&switched);
-            return Err(error);
-        }
-        log.finish(switched, has_snapshot)?;
-        Ok(log.bytes())
+        append_only::begin(&self.env, &self.databases, &self.place, has_snapshot, is_dated)
     }
 
     fn end(&self) -> Result<u64> {
         match self.databases.change_log(Option::take) {
             Some(log) => log.sync().map(|()| log.bytes()),
             None => Ok(0),
-        }
-    }
-
-    fn write_base(&self, moment: &DatabaseSnapshot, path: &Path, has_snapshot: bool) -> Result<()> {
-        if has_snapshot {
-            dump::save_front(&self.env, moment, path).map(drop)
-        } else {
-            dump::save_commands(&self.env, moment, path).map(drop)
         }
     }
 }

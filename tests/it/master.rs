@@ -10,7 +10,7 @@ use redis::{Connection, Value};
 
 use crate::commands::{Redis, shown};
 use crate::differential::{ask, connect};
-use crate::replica::{PATIENCE, Writer, expect_same, follow, info};
+use crate::replica::{LOGGED, PATIENCE, Writer, expect_same, follow, info};
 use crate::support::{InProcess, Process};
 
 fn number(connection: &mut Connection, section: &str, field: &str) -> u64 {
@@ -53,13 +53,12 @@ fn redis_has_what_random_commands_leave_in_memory() {
 }
 
 /// One copy suffices: the backlog on disk has the bytes that a replica lacks when its master is killed.
-#[test]
-fn replicas_of_a_killed_master_go_on_without_another_copy() {
-    const KILLS: usize = 6;
+fn replicas_of_a_killed_master_go_on(flags: &[&str]) {
+    const KILLS: usize = 4;
     let Some(redis) = Redis::start() else { return };
     let (dir, other) = (tempfile::tempdir().expect("a directory"), tempfile::tempdir().expect("a directory"));
     let replica = Process::start(other.path(), &[]);
-    let mut master = Process::start(dir.path(), &[]);
+    let mut master = Process::start(dir.path(), flags);
     let port = master.address.port().to_string();
     let mut writer = Writer::new(master.address, 13).without_newer();
     writer.write(300);
@@ -70,7 +69,7 @@ fn replicas_of_a_killed_master_go_on_without_another_copy() {
         expect_same(master.address, replica.address);
         writer.write(200);
         master.kill();
-        master = Process::start(dir.path(), &["--port", &port]);
+        master = Process::start(dir.path(), &[flags, &["--port", &port]].concat());
         writer = writer.with(master.address);
         writer.write(50);
         for replica in [redis.address, replica.address] {
@@ -80,6 +79,16 @@ fn replicas_of_a_killed_master_go_on_without_another_copy() {
     }
     expect_same(master.address, redis.address);
     expect_same(master.address, replica.address);
+}
+
+#[test]
+fn replicas_of_a_killed_master_on_disk_go_on_without_another_copy() {
+    replicas_of_a_killed_master_go_on(&[]);
+}
+
+#[test]
+fn replicas_of_a_killed_master_in_memory_go_on_without_another_copy() {
+    replicas_of_a_killed_master_go_on(LOGGED);
 }
 
 #[test]

@@ -19,6 +19,8 @@ use crate::support::{InProcess, Process};
 /// Only a failing test waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 const DATABASES: usize = 2;
+/// The flags of a server with its data in memory and an append-only file.
+pub(crate) const LOGGED: &[&str] = &["--engine", "memory", "--appendonly", "yes"];
 
 /// Commands that the master refuses in this test, or that need other servers.
 const LEFT_OUT: &[&str] = &["migrate", "swapdb", "flushall", "flushdb"];
@@ -185,27 +187,39 @@ fn replica_in_memory_has_what_random_commands_leave() {
 }
 
 /// One full copy must suffice: after a crash the replica goes on behind its data.
-#[test]
-fn killed_replica_goes_on_without_another_copy() {
+fn killed_replica_goes_on(flags: &[&str]) {
     const KILLS: usize = 8;
     let Some(master) = Redis::start() else { return };
     let dir = tempfile::tempdir().expect("a directory");
     let mut writer = Writer::new(master.address, 11);
     ask(&mut writer.connection, &["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).expect("a setting");
     ask(&mut writer.connection, &["CONFIG", "SET", "repl-backlog-size", "64mb"]).expect("a setting");
-    let mut replica = Process::start(dir.path(), &[]);
+    let mut replica = Process::start(dir.path(), flags);
     follow(replica.address, master.address);
     writer.write(300);
     expect_same(master.address, replica.address);
-    for _ in 0..KILLS {
+    for kill in 0..KILLS {
+        if kill == KILLS / 2 {
+            ask(&mut connect(replica.address, "resp3"), &["BGREWRITEAOF"]).expect("a rewrite");
+        }
         writer.write(200);
         replica.kill();
         writer.write(100);
-        replica = Process::start(dir.path(), &[]);
+        replica = Process::start(dir.path(), flags);
         writer.write(100);
     }
     expect_same(master.address, replica.address);
     assert_eq!(info(&mut writer.connection, "stats", "sync_full"), "1");
+}
+
+#[test]
+fn killed_replica_on_disk_goes_on_without_another_copy() {
+    killed_replica_goes_on(&[]);
+}
+
+#[test]
+fn killed_replica_in_memory_goes_on_from_its_append_only_file() {
+    killed_replica_goes_on(LOGGED);
 }
 
 #[test]

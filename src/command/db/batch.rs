@@ -125,7 +125,7 @@ impl<'d, E: Env> Batch<'d, E> {
         plan.work.reset();
         plan.work.reads.reset(plan.notes_reads);
         // Read this first: when databases stop to follow a master, their own stream is on already.
-        plan.work.refusal = databases.common.refusal();
+        plan.work.refusal = databases.refusal();
         plan.work.logged.on = databases.is_logged.load(Ordering::Relaxed) || databases.stream.is_on();
         plan.work.changes.all = databases.common.tells_all.load(Ordering::Relaxed);
         let KeyLocks { stripes, access, long } = held;
@@ -354,10 +354,10 @@ impl<'d, E: Env> Batch<'d, E> {
             return Ok(Commit::default());
         }
         self.put_position();
-        let written = self.log().and_then(|()| match self.plan.work.layout.take() {
+        let written = match self.plan.work.layout.take() {
             Some(layout) => self.write_layout(layout),
             None => self.write_counted(),
-        });
+        };
         match written {
             Ok(position) => {
                 // Elements may change while the record of their key stays the same.
@@ -399,17 +399,6 @@ impl<'d, E: Env> Batch<'d, E> {
             return;
         }
         self.plan.work.writes.put(POSITION_KEY, position.encode());
-    }
-
-    /// Appends the commands to the command log, if there is one. It runs under the locks, so that the log has the order of the changes. It
-    /// runs before the store write, since the log may refuse a write, and a store in memory never does.
-    fn log(&self) -> Result<(), Error> {
-        let work = &self.plan.work;
-        if !work.logged.on {
-            return Ok(());
-        }
-        work.writes.accepted()?;
-        self.databases.log.read().as_ref().map_or(Ok(()), |log| log.append(work.logged.entries()))
     }
 
     /// Notifies watchers of the changes, which are in the store by then.

@@ -11,14 +11,15 @@
 //!
 //! **Invariants**
 //! - The data has exactly the commands before its position, also after a crash: one write has both.
-//! - Each change of the master begins a new *term*. Batches and snapshots of an earlier term are dropped. The lock of the term is taken after
+//! - Each change of the master begins a new *term*, and so does each change of the leader of a group in a cluster. Batches and snapshots of an earlier term are dropped. The lock of the term is taken after
 //!   all others, and held during the write.
 
 use super::batch::Batch;
 use super::format::{encode_library, function_key, function_keys};
 use super::overlay::Refusal;
+use super::stream::put_records;
 use super::{Context, Databases, Executed, Plan};
-use crate::base::Result;
+use crate::base::{Error, Result};
 use crate::command::number::parse_integer;
 use crate::command::registry::{Registry, Spec};
 use crate::command::store::Store;
@@ -26,10 +27,11 @@ use crate::command::{COMMANDS, CommandFn, dump, propagation};
 use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::persistence::rdb;
-use crate::replication::place::{HISTORY_KEY, POSITION_KEY};
+use crate::replication::place::{HISTORY_KEY, ORDER_KEY, POSITION_KEY, decode_order, encode_order};
 use crate::replication::{History, ReplicationId, StreamPosition};
 use crate::resp::{Encoder, Protocol};
 use std::ops::Range;
+use std::path::Path;
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -83,8 +85,9 @@ pub struct Follower<'d, E: Env> {
     /// The arguments of all requests, and the end of each.
     bytes: Vec<u8>,
     ends: Vec<usize>,
-    /// Changes of the libraries of functions.
+    /// Changes of the libraries of functions, and their requests for the command log.
     functions: WriteBatch,
+    function_requests: Vec<Vec<Vec<u8>>>,
     /// The bytes of the stream since the last batch, for replicas of these databases.
     relayed: Vec<u8>,
 }
@@ -106,12 +109,16 @@ impl<'d, E: Env> Follower<'d, E> {
             bytes: Vec::new(),
             ends: Vec::new(),
             functions: WriteBatch::new(),
+            function_requests: Vec::new(),
             relayed: Vec::new(),
         }
     }
 
     /// Takes the bytes of the commands, which replicas of these databases get unchanged.
     pub fn relay(&mut self, bytes: &[u8]) {
+        if !self.databases.stream.is_on() {
+            return;
+        }
         match self.env.planted("repl_reframed") {
             true => self.relayed.extend(bytes.iter().map(u8::to_ascii_lowercase)),
             false => self.relayed.extend_from_slice(bytes),
@@ -133,9 +140,9 @@ impl<'d, E: Env> Follower<'d, E> {
         !self.functions.is_empty()
     }
 
-    /// Returns the changes and messages of the last batch.
-    pub fn plan(&self) -> &Plan {
-        &self.plan
+    /// Selects a database that need not exist here. Only the position names it: no command may be taken for it.
+    pub(in crate::command) fn select(&mut self, database: u32) {
+        self.db = database as usize;
     }
 
     /// Takes the next command of the stream. Returns false if it is not about data, so that the caller has to run it.
@@ -150,6 +157,7 @@ impl<'d, E: Env> Follower<'d, E> {
             self.db = self.selected(args)?;
         } else if is("function") {
             put_functions(&mut self.functions, args)?;
+            self.function_requests.push(args.iter().map(|arg| arg.to_vec()).collect());
         } else {
             return self.take_data(args);
         }
@@ -213,10 +221,10 @@ impl<'d, E: Env> Follower<'d, E> {
             };
             let mut batch = self.databases.begin_with(held, &mut self.plan, NEVER);
             batch.follow(position);
-            if let Some(diverged) = run_all(&mut batch, &self.requests, &args, &mut self.replies) {
-                batch.put_functions(&self.functions);
+            if let Some(diverged) = run_all(&mut batch, &self.requests, &args, &mut self.replies)? {
+                batch.put_functions(&self.functions, &self.function_requests);
                 let term = self.databases.term.lock();
-                if *term != self.term {
+                if *term + self.databases.openings() != self.term {
                     return Ok(None);
                 }
                 let (stream, databases) = (&self.databases.stream, self.databases);
@@ -224,7 +232,7 @@ impl<'d, E: Env> Follower<'d, E> {
                 let relayed = stream.is_on().then(|| turn.pass_on(&self.relayed, position.database));
                 assert!(relayed.is_none_or(|relayed| relayed == position), "replicas get the bytes of the master");
                 let committed = batch.commit_telling(|plan| tell(plan)).map_err(|failure| failure.error().clone())?;
-                if committed.position.is_none() && relayed.is_some() {
+                if committed.position.is_none() {
                     databases.write_position(position)?;
                 }
                 turn.commit();
@@ -238,6 +246,7 @@ impl<'d, E: Env> Follower<'d, E> {
         self.bytes.clear();
         self.bytes.shrink_to(BYTES_KEPT);
         self.functions.clear();
+        self.function_requests.clear();
         self.relayed.clear();
         self.relayed.shrink_to(BYTES_KEPT);
         Ok(Some(diverged))
@@ -245,27 +254,33 @@ impl<'d, E: Env> Follower<'d, E> {
 }
 
 /// Runs the commands of a batch. Returns those that have failed, or `None` if the batch lacks locks or time.
+///
+/// # Errors
+/// The store has failed under a command. The data does not differ for that, so the batch has to be repeated.
 fn run_all<E: Env>(
     batch: &mut Batch<'_, E>,
     requests: &[Request],
     args: &[&[u8]],
     replies: &mut Encoder,
-) -> Option<Vec<Diverged>> {
+) -> Result<Option<Vec<Diverged>>> {
     let mut diverged = Vec::new();
     for request in requests {
         replies.clear(BYTES_KEPT);
         let (changes, errors) = (batch.changes(), replies.errors());
         let args = &args[request.args.clone()];
         if batch.execute(request.db, request.run, request.spec, args, replies) == Executed::Unlocked {
-            return None;
+            return Ok(None);
         }
         if replies.errors() > errors {
             let error = String::from_utf8_lossy(replies.bytes()).trim_start_matches('-').trim_end().to_owned();
+            if let Some(cause) = error.strip_prefix("ERR storage: ") {
+                return Err(Error::io("read", Path::new("database"), std::io::Error::other(cause.to_owned())));
+            }
             diverged.push(Diverged { command: request.spec.name, error });
         }
         batch.serve(changes);
     }
-    Some(diverged)
+    Ok(Some(diverged))
 }
 
 fn stream_history(store: &dyn Store) -> Result<Option<History>> {
@@ -315,15 +330,16 @@ impl<E: Env> Batch<'_, E> {
     /// Makes this a batch of the stream that the databases follow, up to `position`.
     fn follow(&mut self, position: StreamPosition) {
         self.stream_position = Some(position);
-        self.plan.work.logged.is_relayed = true;
+        self.plan.work.logged.relayed = Some(position);
         self.plan.work.logged.on = self.databases.is_logged.load(Ordering::Relaxed);
         self.plan.work.refusal = Refusal::None;
         self.admit_all();
     }
 
     /// Adds changes of the libraries of functions.
-    fn put_functions(&mut self, functions: &WriteBatch) {
+    fn put_functions(&mut self, functions: &WriteBatch, requests: &[Vec<Vec<u8>>]) {
         if !functions.is_empty() {
+            requests.iter().for_each(|request| self.plan.work.logged.push(0, request, false));
             self.plan.work.writes.append(functions);
             self.plan.work.changed = true;
         }
@@ -341,29 +357,89 @@ impl<E: Env> Databases<E> {
     pub fn follow(&self, master: Option<(String, u16)>, id: ReplicationId) -> Result<u64> {
         let mut term = self.term.lock();
         let follows = master.is_some();
-        let mut writes = WriteBatch::new();
         match master {
             Some(_) => {
+                let turn = self.stream.turn();
                 let history = self.stream_history()?.unwrap_or_else(|| History::new(id));
-                writes.put(HISTORY_KEY, History { master, ..history }.encode());
-                self.store.write(&mut writes)?;
+                self.write_records(&turn, Some(&History { master, ..history }), None)?;
             }
             // Commands that write are still refused, so no write is under way.
             None if self.stream_state()?.is_some() => self.take_over_stream(id)?,
-            None => {
-                [HISTORY_KEY, POSITION_KEY].iter().for_each(|key| writes.delete(key));
-                self.store.write(&mut writes)?;
-            }
+            None => self.write_records(&self.stream.turn(), None, None)?,
         }
         self.common.follows.store(follows, Ordering::Release);
         *term += 1;
-        Ok(*term)
+        Ok(*term + self.openings())
+    }
+
+    /// As [`follow`](Self::follow) for a group of a cluster, which has no stream of its own. Orders have growing numbers, and the data keeps
+    /// the last one. So a later leader that has not learned of an order yet cannot take it back.
+    ///
+    /// Returns the term in which the group is under order `number` now; `None` if `term` is over, or the group has obeyed a later order. A new
+    /// term begins only if the master changes.
+    ///
+    /// # Errors
+    /// The store fails, and nothing has changed.
+    pub fn obey(&self, term: u64, number: u64, master: Option<&(String, u16)>) -> Result<Option<u64>> {
+        let (_opening, mut changes) = (self.state.read(), self.term.lock());
+        let is_current = *changes + self.openings() == term;
+        let obeyed = self.store.get(ORDER_KEY)?.and_then(|bytes| decode_order(&bytes)).unwrap_or(0);
+        if !is_current || obeyed >= number {
+            return Ok((is_current && obeyed == number).then_some(term));
+        }
+        let before = self.stream_history()?;
+        let is_other = before.as_ref().and_then(|history| history.master.as_ref()) != master;
+        // The id does not count until a copy gives the data a position.
+        let before = before.unwrap_or(History::new(ReplicationId([0; 20])));
+        let history = master.map(|master| History { master: Some(master.clone()), ..before });
+        let mut writes = WriteBatch::new();
+        writes.put(ORDER_KEY, encode_order(number));
+        put_records(&mut writes, history.as_ref(), None);
+        self.store.write(&mut writes)?;
+        self.stream.group.follows.store(master.is_some(), Ordering::Release);
+        *changes += u64::from(is_other);
+        Ok(Some(term + u64::from(is_other)))
+    }
+
+    /// Ends the term of a group whose leader changes. The caller holds the exclusive lock.
+    pub(super) fn end_following(&self) {
+        self.stream.group.openings.fetch_add(1, Ordering::AcqRel);
+        self.stream.group.follows.store(false, Ordering::Release);
+    }
+
+    /// Lets a group follow the master that its data names, if there is one. A new leader calls it before it serves clients.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn resume_following(&self) -> Result<()> {
+        let follows = self.stream_history()?.is_some_and(|history| history.master.is_some());
+        self.stream.group.follows.store(follows, Ordering::Release);
+        Ok(())
+    }
+
+    /// Returns how often the databases were reopened.
+    pub(super) fn openings(&self) -> u64 {
+        self.stream.group.openings.load(Ordering::Acquire)
+    }
+
+    /// Begins a new term with the same master, unless `term` is over. Batches and snapshots of earlier links are dropped from now on.
+    pub fn next_term(&self, term: u64) -> Option<u64> {
+        let mut changes = self.term.lock();
+        (*changes + self.openings() == term).then(|| {
+            *changes += 1;
+            term + 1
+        })
     }
 
     /// Returns whether the databases follow a master.
     #[inline]
     pub fn follows(&self) -> bool {
-        self.common.follows.load(Ordering::Acquire)
+        self.common.follows.load(Ordering::Acquire) || self.stream.group.follows.load(Ordering::Acquire)
+    }
+
+    /// Returns why commands that write are refused.
+    pub(super) fn refusal(&self) -> Refusal {
+        if self.follows() { Refusal::Follows } else { self.common.refusal() }
     }
 
     /// Waits until all batches have ended that began before this call.
@@ -387,9 +463,9 @@ impl<E: Env> Databases<E> {
         stream_history(&*self.store)
     }
 
-    /// Returns the current term, which is over once the databases follow another master.
+    /// Returns the current term, which is over once the databases follow another master, or are reopened.
     pub fn term(&self) -> u64 {
-        *self.term.lock()
+        *self.term.lock() + self.openings()
     }
 
     /// Changes the history of the stream, unless `term` is over.
@@ -397,12 +473,10 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails, and nothing has changed.
     pub fn set_stream_history(&self, term: u64, history: &History) -> Result<()> {
-        let current = self.term.lock();
-        if *current != term {
+        let (_opening, changes) = (self.state.read(), self.term.lock());
+        if *changes + self.openings() != term {
             return Ok(());
         }
-        let mut writes = WriteBatch::new();
-        writes.put(HISTORY_KEY, history.encode());
-        self.store.write(&mut writes).map(drop)
+        self.write_records(&self.stream.turn(), Some(history), None)
     }
 }

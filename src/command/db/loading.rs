@@ -6,16 +6,19 @@
 //!
 //! No other thread sees the loaded data, so there are no locks. Each step works as a batch does, except that the last one writes the
 //! counters.
+//!
+//! When a group of a cluster gets another leader, its databases are [reopened](Databases::reopen), and may issue the same epochs again. A
+//! load writes nothing from then on.
 
 use super::overlay::{BatchOverlay, Delta, Refusal};
 use super::snapshot::Alone;
+use super::stream::put_records;
 use super::{Context, Ctx, Databases, Db, LAYOUT_KEY, Layout, Plan, STRIPES, State, batch};
-use crate::base::{Error, Result};
+use crate::base::{Error, ErrorKind, Result};
 use crate::command::slot::SLOTS;
 use crate::env::Env;
 use crate::lsm::WriteBatch;
-use crate::replication::place::{HISTORY_KEY, POSITION_KEY};
-use crate::replication::{History, ReplicationId, StreamPosition};
+use crate::replication::{History, Remark, ReplicationId, StreamPosition};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -34,6 +37,8 @@ pub struct Loading<'d, E: Env> {
     due: u64,
     /// The stream that goes on behind the loaded data, if it comes from a master, and the term in which it does.
     stream: Option<(u64, StreamPosition, History)>,
+    /// The opening of the databases that the load belongs to.
+    opening: u64,
     finished: bool,
 }
 
@@ -53,6 +58,7 @@ impl<E: Env> Databases<E> {
         writes.put(LAYOUT_KEY, Layout { next_epoch, ..state.layout() }.encode());
         self.store.write(&mut writes)?;
         state.next_epoch = next_epoch;
+        let opening = self.openings();
         drop(state);
         let dbs = (first..next_epoch).map(|epoch| Arc::new(Db::new(epoch, (0, 0)))).collect();
         Ok(Loading {
@@ -66,6 +72,7 @@ impl<E: Env> Databases<E> {
             counts: Vec::new(),
             due: u64::MAX,
             stream: None,
+            opening,
             finished: false,
         })
     }
@@ -117,6 +124,16 @@ impl<E: Env> Loading<'_, E> {
         self.stream = Some((term, position, history));
     }
 
+    /// Returns whether a planted bug is switched on.
+    pub(in crate::command) fn planted(&self, name: &'static str) -> bool {
+        self.databases.store.planted(name)
+    }
+
+    /// Keeps keys and fields that have expired, from now on.
+    pub fn keep_expired(&mut self) {
+        self.context.now_ms = 0;
+    }
+
     /// Writes the data loaded since the last call, which is in memory until then.
     ///
     /// # Errors
@@ -124,7 +141,7 @@ impl<E: Env> Loading<'_, E> {
     pub fn write(&mut self) -> Result<()> {
         let collected = batch::collect(&*self.databases.store, &mut self.work);
         if !self.work.writes.is_empty() {
-            self.databases.store.write(&mut self.work.writes)?;
+            write_in_opening(self.databases, self.opening, &mut self.work.writes)?;
         }
         self.due = self.due.min(collected.due);
         for delta in &self.work.deltas {
@@ -160,7 +177,9 @@ impl<E: Env> Loading<'_, E> {
         plan.locks.exclusive = true;
         let mut batch = self.databases.begin(&mut plan, self.context);
         let term = self.databases.term.lock();
-        if !still() || self.stream.as_ref().is_some_and(|(own, ..)| *own != *term) {
+        let opening = self.databases.openings();
+        let is_over = self.stream.as_ref().is_some_and(|(own, ..)| *own != *term + opening);
+        if !still() || is_over || self.opening != opening {
             return Ok(false);
         }
         batch.plan.work.refusal = Refusal::None;
@@ -174,17 +193,18 @@ impl<E: Env> Loading<'_, E> {
         let loaded = self.stream.take().map(|(_, position, history)| (position, history));
         let leads = !self.databases.follows() && (loaded.is_some() || suspended.was_on());
         let stream = if leads { Some(self.databases.next_stream(loaded, self.new_stream_id())) } else { loaded };
-        let writes = &mut batch.plan.work.writes;
-        match &stream {
-            Some((position, history)) => {
-                writes.put(POSITION_KEY, position.encode());
-                writes.put(HISTORY_KEY, history.encode());
+        let (position, history) = stream.unzip();
+        put_records(&mut batch.plan.work.writes, history.as_ref(), position);
+        let is_remarked = history.is_some() || self.databases.follows();
+        let committed = batch.commit_telling(|_| {
+            if is_remarked && !self.databases.store.planted("repl_log_outlives_copy") {
+                self.databases.log_remarks([Remark::Replaced]);
             }
-            None => [POSITION_KEY, HISTORY_KEY].iter().for_each(|key| writes.delete(key)),
-        }
-        // Clients write as soon as the locks are free, and replicas have to get that.
-        let begin = |(position, history): (StreamPosition, History)| self.databases.begin_stream(position, history);
-        let committed = batch.commit_telling(|_| stream.filter(|_| leads).into_iter().for_each(begin));
+            // Clients write as soon as the locks are free, and replicas have to get that.
+            if let Some((position, history)) = position.zip(history).filter(|_| leads) {
+                self.databases.begin_stream(position, history);
+            }
+        });
         suspended.end(committed.is_ok());
         drop(term);
         committed.map_err(|failure| failure.error().clone())?;
@@ -194,6 +214,15 @@ impl<E: Env> Loading<'_, E> {
     }
 }
 
+/// Writes data of a load, unless the databases were reopened since it began.
+fn write_in_opening<E: Env>(databases: &Databases<E>, opening: u64, writes: &mut WriteBatch) -> Result<()> {
+    let _opening = databases.state.read();
+    if databases.openings() != opening {
+        return Err(Error::not_leader());
+    }
+    databases.store.write(writes).map(drop)
+}
+
 impl<E: Env> Drop for Loading<'_, E> {
     fn drop(&mut self) {
         if self.finished {
@@ -201,7 +230,9 @@ impl<E: Env> Drop for Loading<'_, E> {
         }
         let mut writes = WriteBatch::new();
         self.state.dbs.iter().for_each(|db| batch::delete_epoch(&mut writes, db.epoch));
-        if let Err(error) = self.databases.store.write(&mut writes) {
+        if let Err(error) = write_in_opening(self.databases, self.opening, &mut writes)
+            && *error.kind() != ErrorKind::NotLeader
+        {
             tracing::warn!("what a load has left is deleted by the next start: {error}");
         }
     }

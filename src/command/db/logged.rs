@@ -19,7 +19,7 @@ use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::persistence::aof::format::put_command;
 use crate::persistence::aof::{CommandLog, LoggedCommand};
-use crate::replication::StreamCommand;
+use crate::replication::{Remark, StreamCommand, StreamPosition};
 use crate::resp::Encoder;
 use std::ops::Range;
 use std::sync::Arc;
@@ -49,16 +49,28 @@ pub(super) struct Logged {
     /// The current group. The commands of a transaction form one.
     group: u32,
     is_transaction: bool,
-    /// The batch comes from a master, whose bytes are in the stream already.
-    pub(super) is_relayed: bool,
+    /// The position behind a batch that comes from a master, whose bytes are in the stream already.
+    pub(super) relayed: Option<StreamPosition>,
 }
 
 impl Logged {
+    /// Collects commands that are about no database.
+    pub(super) fn aside<'a>(commands: &[impl AsRef<[&'a [u8]]>]) -> Logged {
+        let mut logged = Logged::default();
+        commands.iter().for_each(|command| logged.push(0, command.as_ref(), false));
+        logged
+    }
+
+    /// Returns the bytes of all commands, if none was undone.
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     pub(super) fn clear(&mut self) {
         self.commands.clear();
         self.bytes.clear();
         (self.kept, self.group) = (0, 0);
-        (self.is_transaction, self.is_relayed) = (false, false);
+        (self.is_transaction, self.relayed) = (false, None);
     }
 
     pub(super) fn begin_command(&mut self) {
@@ -85,7 +97,7 @@ impl Logged {
         });
     }
 
-    fn push<A: AsRef<[u8]>>(&mut self, db: usize, args: &[A], lasts: bool) {
+    pub(super) fn push<A: AsRef<[u8]>>(&mut self, db: usize, args: &[A], lasts: bool) {
         let start = self.bytes.len();
         put_command(&mut self.bytes, args);
         self.commands.push(Command { db: db as u32, bytes: start..self.bytes.len(), lasts, group: self.group });
@@ -114,7 +126,7 @@ impl Logged {
     }
 
     /// Lists the commands for the log.
-    pub(super) fn entries(&self) -> impl Iterator<Item = LoggedCommand<'_>> {
+    fn entries(&self) -> impl Iterator<Item = LoggedCommand<'_>> {
         self.commands.iter().map(|command| (command.db, &self.bytes[command.bytes.clone()]))
     }
 }
@@ -206,10 +218,32 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The device failed or is full.
     pub fn log_aside(&self, args: &[&[u8]]) -> Result<()> {
-        let Some(log) = self.command_log() else { return Ok(()) };
-        let mut bytes = Vec::new();
-        put_command(&mut bytes, args);
-        log.append(std::iter::once((0, &bytes[..])))
+        self.log_batch(&Logged::aside(&[args]), None)
+    }
+
+    /// Appends the commands of a batch to the command log, if there is one. `position` is that of the stream behind them.
+    ///
+    /// The caller holds the locks of the batch and its turn in the stream, so that the log has the order of both. It writes to the store
+    /// afterwards, since the log may refuse a write, and a store in memory never does.
+    pub(super) fn log_batch(&self, logged: &Logged, position: Option<StreamPosition>) -> Result<()> {
+        if !self.is_logged.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let Some(log) = &*self.log.read() else { return Ok(()) };
+        match position {
+            None => log.append(logged.entries()),
+            Some(_) if logged.is_empty() && log.planted("repl_place_unlogged") => Ok(()),
+            Some(position) if logged.is_empty() => log.append_remarks(|out| Remark::Reached(position).put(out)),
+            Some(position) => log.append_behind(|out| Remark::Place(position).put(out), logged.entries()),
+        }
+    }
+
+    /// Adds remarks to the command log, if there is one. If the disk refuses them, they go in front of the next append.
+    pub(super) fn log_remarks(&self, remarks: impl IntoIterator<Item = Remark>) {
+        let Some(log) = self.command_log() else { return };
+        log.defer_remarks(|out| remarks.into_iter().for_each(|remark| remark.put(out)));
+        // Ignore the result: without the remarks the log has an earlier state of the stream, which fits its commands.
+        let _ = log.append_remarks(|_| ());
     }
 
     /// Makes commands that write fail, or allows them again.
@@ -255,7 +289,8 @@ impl<E: Env> Databases<E> {
         self.change_log_alone(change)
     }
 
-    /// As [`change_log`](Self::change_log), and takes a snapshot at the moment of the change.
+    /// As [`change_log`](Self::change_log), and takes a snapshot at the moment of the change. The commands behind it begin with the
+    /// position of the snapshot in a stream.
     ///
     /// # Errors
     /// The store or `change` fails.
@@ -265,8 +300,16 @@ impl<E: Env> Databases<E> {
         change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> Result<R>,
     ) -> Result<(R, DatabaseSnapshot)> {
         let state = self.lock_exclusive();
+        // Bytes without data move the position during a turn alone.
+        let _turn = self.stream.turn();
         let moment = self.moment(&state, now_ms)?;
-        Ok((self.change_log_alone(change)?, moment))
+        let (history, position) = (self.stream_history()?, self.stream_state()?.map(|(position, _)| position));
+        let changed = self.change_log_alone(change)?;
+        if let Some(log) = self.command_log().filter(|_| history.is_some()) {
+            let remarks = [Remark::History(history)].into_iter().chain(position.map(Remark::Reached));
+            log.defer_remarks(|out| remarks.for_each(|remark| remark.put(out)));
+        }
+        Ok((changed, moment))
     }
 
     fn change_log_alone<R>(&self, change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> R) -> R {

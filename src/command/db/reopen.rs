@@ -17,6 +17,7 @@ impl<E: Env> Databases<E> {
     /// The store fails, or has data that no version of this program wrote. Run no command before another call succeeds.
     pub fn reopen(&self, exchange: impl FnOnce()) -> Result<()> {
         let mut state = self.lock_exclusive();
+        self.end_following();
         exchange();
         let count = state.dbs.len();
         let Stored { state: fresh, counts } = Stored::read(&*self.store, count)?;

@@ -68,7 +68,8 @@ impl Reach for Alone {
 }
 
 impl<E: Env> Databases<E> {
-    /// Takes a snapshot, without the keys and fields that have expired at `now_ms`.
+    /// Takes a snapshot, without the keys and fields that have expired at `now_ms`. Data of a replication stream keeps them: master and
+    /// replicas have a key until the stream removes it.
     ///
     /// # Errors
     /// The store fails.
@@ -97,6 +98,7 @@ impl<E: Env> Databases<E> {
     }
 
     pub(super) fn moment(&self, state: &State, now_ms: u64) -> Result<DatabaseSnapshot> {
+        let now_ms = if self.stream.is_on() || self.follows() { 0 } else { now_ms };
         let store = self.store.freeze()?;
         let dbs = state.dbs.iter().map(|db| Arc::new(Db::new(db.epoch, db.counts()))).collect();
         Ok(DatabaseSnapshot { store, state: State { dbs, next_epoch: state.next_epoch }, now_ms })

@@ -6,6 +6,8 @@
 //! While the databases follow a master, their stream has the same bytes as the master's ([`Databases::relay`]).
 //!
 //! Bytes without data, such as `PING`, take a turn and write the position too. So the data always knows how far replicas may have read.
+//!
+//! The command log of data in memory gets each change of position and history as a [`Remark`], during the same turn.
 
 use super::logged::Logged;
 use super::{DatabaseSnapshot, Databases};
@@ -15,7 +17,7 @@ use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::persistence::aof::format::put_command;
 use crate::replication::place::{HISTORY_KEY, POSITION_KEY};
-use crate::replication::{History, Reader, ReplicationId, Stream, StreamPosition, Turn};
+use crate::replication::{History, Reader, Remark, ReplicationId, Stream, StreamPosition, Turn};
 use std::sync::Arc;
 
 /// The offset at which a new stream begins. 0 would mean that an id has no end.
@@ -52,10 +54,17 @@ impl<E: Env> SuspendedStream<'_, E> {
         if let Some((_turn, history, position)) = self.state
             && !is_replaced
         {
-            self.stream.prepare(position.offset, true);
+            self.stream.prepare(position.offset, Some(&history));
             self.stream.begin(history, position);
         }
     }
+}
+
+/// Adds the history, and the position if one is given. Without a history it deletes both.
+pub(super) fn put_records(writes: &mut WriteBatch, history: Option<&History>, position: Option<StreamPosition>) {
+    let Some(history) = history else { return [HISTORY_KEY, POSITION_KEY].iter().for_each(|key| writes.delete(key)) };
+    writes.put(HISTORY_KEY, history.encode());
+    position.iter().for_each(|position| writes.put(POSITION_KEY, position.encode()));
 }
 
 impl<E: Env> Databases<E> {
@@ -65,7 +74,7 @@ impl<E: Env> Databases<E> {
         let (is_on, (history, position)) = (self.stream.is_on(), turn.state());
         self.stream.end();
         if is_on || self.has_stream().unwrap_or(true) {
-            self.stream.prepare(0, false);
+            self.stream.prepare(0, None);
         }
         let state = is_on.then_some((turn, history, position));
         SuspendedStream { stream: &self.stream, state }
@@ -79,7 +88,7 @@ impl<E: Env> Databases<E> {
     pub fn relay(&self) -> Result<()> {
         let _turn = self.stream.turn();
         if let Some((position, history)) = self.stream_state()? {
-            self.stream.prepare(position.offset, true);
+            self.stream.prepare(position.offset, Some(&history));
             self.stream.begin(history, position);
         }
         Ok(())
@@ -87,9 +96,24 @@ impl<E: Env> Databases<E> {
 
     /// Writes only the position, for bytes of the stream that change no data.
     pub(super) fn write_position(&self, position: StreamPosition) -> Result<()> {
+        self.log_batch(&Logged::default(), Some(position))?;
         let mut writes = WriteBatch::new();
         writes.put(POSITION_KEY, position.encode());
         self.store.write(&mut writes).map(drop)
+    }
+
+    /// Writes the history, and the position if one is given. Without a history it deletes both.
+    pub(in crate::command) fn write_records(
+        &self,
+        _turn: &Turn<'_, E>,
+        history: Option<&History>,
+        position: Option<StreamPosition>,
+    ) -> Result<()> {
+        let mut writes = WriteBatch::new();
+        put_records(&mut writes, history, position);
+        self.store.write(&mut writes)?;
+        self.log_remarks([Remark::History(history.cloned())].into_iter().chain(position.map(Remark::Reached)));
+        Ok(())
     }
 
     /// Makes the stream that the data belongs to its own, under a new `id`. Replicas that have no more than this data may continue under
@@ -98,14 +122,12 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails, and nothing has changed.
     pub(super) fn take_over_stream(&self, id: ReplicationId) -> Result<()> {
-        let _turn = self.stream.turn();
+        let turn = self.stream.turn();
         let known = self.stream_state()?.filter(|(position, _)| position.offset > 0);
-        self.stream.prepare(known.as_ref().map_or(FIRST_OFFSET, |(position, _)| position.offset), known.is_some());
+        let offset = known.as_ref().map_or(FIRST_OFFSET, |(position, _)| position.offset);
+        self.stream.prepare(offset, known.as_ref().map(|(_, history)| history));
         let (position, history) = self.next_stream(known, id);
-        let mut writes = WriteBatch::new();
-        writes.put(HISTORY_KEY, history.encode());
-        writes.put(POSITION_KEY, position.encode());
-        self.store.write(&mut writes)?;
+        self.write_records(&turn, Some(&history), Some(position))?;
         self.stream.begin(history, position);
         Ok(())
     }
@@ -129,7 +151,7 @@ impl<E: Env> Databases<E> {
 
     /// Begins the stream of data that was just replaced.
     pub(super) fn begin_stream(&self, position: StreamPosition, history: History) {
-        self.stream.prepare(position.offset, true);
+        self.stream.prepare(position.offset, Some(&history));
         self.stream.begin(history, position);
     }
 
@@ -138,16 +160,21 @@ impl<E: Env> Databases<E> {
         &self.stream
     }
 
-    /// Writes a batch, and adds its commands to the stream, if there is one.
+    /// Writes a batch, and adds its commands to the stream and the command log, if there are any.
     ///
     /// # Errors
     /// The store refused the write, and replicas do not see its commands.
     pub(super) fn write(&self, writes: &mut WriteBatch, logged: &Logged) -> Result<Position> {
-        if !self.stream.is_on() || logged.is_empty() || logged.is_relayed {
+        if logged.on {
+            writes.accepted()?;
+        }
+        if !self.stream.is_on() || logged.is_empty() || logged.relayed.is_some() {
+            self.log_batch(logged, logged.relayed)?;
             return self.store.write(writes);
         }
         let mut turn = self.stream.turn();
         let position = turn.append(logged.stream_commands());
+        self.log_batch(logged, Some(position))?;
         writes.put(POSITION_KEY, position.encode());
         let written = self.store.write(writes)?;
         turn.commit();
@@ -157,18 +184,20 @@ impl<E: Env> Databases<E> {
     /// Writes data outside of the databases, and logs the commands that have the same effect. Repeating them must change nothing.
     ///
     /// # Errors
-    /// The storage failed or is full.
+    /// The storage failed or is full, or the databases follow a master.
     pub fn write_aside(&self, writes: &mut WriteBatch, commands: &[Vec<&[u8]>]) -> Result<()> {
         // Take a turn in any case: a stream that begins now copies data with this write, or has its commands.
         let mut turn = self.stream.turn();
-        if self.stream.is_on() {
-            let mut bytes = Vec::new();
-            commands.iter().for_each(|command| put_command(&mut bytes, command));
-            writes.put(POSITION_KEY, turn.append_bytes(&bytes).encode());
+        if self.follows() {
+            return Err(Error::read_only());
         }
+        let logged = Logged::aside(commands);
+        let position = self.stream.is_on().then(|| turn.append_bytes(logged.bytes()));
+        self.log_batch(&logged, position)?;
+        position.iter().for_each(|position| writes.put(POSITION_KEY, position.encode()));
         self.store.write(writes)?;
         turn.commit();
-        commands.iter().try_for_each(|command| self.log_aside(command))
+        Ok(())
     }
 
     /// Passes a command to replicas that changes no data, such as `PUBLISH`. Without a stream it does nothing.
@@ -176,7 +205,7 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The storage failed or is full, and replicas do not get the command.
     pub fn tell<A: AsRef<[u8]>>(&self, command: &[A]) -> Result<()> {
-        if !self.stream.is_on() {
+        if !self.stream.is_on() || self.follows() {
             return Ok(());
         }
         let mut bytes = Vec::new();
@@ -210,15 +239,13 @@ impl<E: Env> Databases<E> {
     /// The store fails, and the stream goes on.
     pub fn end_stream(&self) -> Result<()> {
         let _alone = self.lock_exclusive();
-        let _turn = self.stream.turn();
-        if !self.stream.is_on() {
+        let turn = self.stream.turn();
+        if !self.stream.is_on() || self.follows() {
             return Ok(());
         }
-        let mut writes = WriteBatch::new();
-        [HISTORY_KEY, POSITION_KEY].iter().for_each(|key| writes.delete(key));
-        self.store.write(&mut writes)?;
+        self.write_records(&turn, None, None)?;
         self.stream.end();
-        self.stream.prepare(0, false);
+        self.stream.prepare(0, None);
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use super::ValueBuilder;
 use super::payload::refusal;
 use super::seen::SeenKeys;
 use super::tell_all;
-use crate::base::{Error, Result};
+use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::{Context, DatabaseSnapshot, Databases, Loading};
 use crate::command::format::key_hash;
 use crate::command::number::parse_integer;
@@ -24,6 +24,10 @@ const BATCH_BYTES: usize = if cfg!(test) { 1 << 10 } else { 4 << 20 };
 /// The least length of a file that is read on a thread of its own.
 const PARALLEL_BYTES_MIN: u64 = 1 << 20;
 
+/// The reason why a cluster with several groups of slots cannot follow a master that has functions.
+pub(in crate::command) const DIVIDED_FUNCTIONS: &str =
+    "a cluster copies functions only with --cluster-groups 1; FUNCTION FLUSH at the master removes them";
+
 /// The result of a load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Loaded {
@@ -33,10 +37,24 @@ pub struct Loaded {
     pub expired: u64,
 }
 
+/// Tells how the data of a load relates to a replication stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    /// It will belong to none.
+    Detached,
+    /// It goes on with the stream that the file names, if there is one.
+    File,
+    /// It comes from a master.
+    Master,
+}
+
 /// The state of a load.
 struct Loader<'d, E: Env> {
-    /// One for each group of slots. There is one group outside a cluster.
-    parts: Vec<Loading<'d, E>>,
+    /// One for each group of slots, unless its keys are skipped. There is one group outside a cluster.
+    parts: Vec<Option<Loading<'d, E>>>,
+    /// The number of databases of each group.
+    count: usize,
+    origin: Origin,
     now_ms: u64,
     /// The current key, with its part and its database, unless it is skipped.
     key: Option<(usize, usize, Vec<u8>, ValueBuilder)>,
@@ -52,10 +70,13 @@ struct Loader<'d, E: Env> {
     seen: BTreeMap<u64, SeenKeys>,
     /// The number of keys that the file announces.
     announced: u64,
+    /// The number of keys of groups that are skipped.
+    skipped: u64,
 }
 
 /// Replaces all databases with the content of the RDB file at `path`. Calls `progress` with the bytes read so far, and the length of the
-/// file. The data gets the position in a stream that the file names. Clients must not write before that stream goes on.
+/// file. The data gets the position in a stream that the file names. Then it keeps expired keys, which the stream has
+/// to remove. Clients must not write before that stream goes on.
 ///
 /// # Errors
 /// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) with the offset of the error in the file; or the store or the device fails.
@@ -67,12 +88,13 @@ pub fn load<E: Env>(
     context: Context,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Loaded> {
-    let mut loader = Loader::begin([databases], context)?;
+    let mut loader = Loader { origin: Origin::File, ..Loader::begin([Some(databases)], context)? };
     read_whole(env, &mut loader, path, progress)?;
     if let Some(id) = loader.stream {
         let master = databases.stream_history()?.and_then(|history| history.master);
         let position = loader.position;
-        loader.only().set_stream(databases.term(), position, History { master, ..History::new(id) });
+        let loading = loader.parts[0].as_mut().expect("the only part stays");
+        loading.set_stream(databases.term(), position, History { master, ..History::new(id) });
     }
     let loaded = loader.loaded;
     assert!(loader.finish_if(&|| true)?, "nothing speaks against it");
@@ -99,7 +121,7 @@ pub fn load_parts<'d, E: Env>(
     context: Context,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Loaded> {
-    let mut loader = Loader::begin(groups, context)?;
+    let mut loader = Loader::begin(groups.into_iter().map(Some), context)?;
     match source {
         Source::File(path) => read_whole(env, &mut loader, path, progress)?,
         Source::Databases(moment) => tell_all(moment, &mut loader, progress)?,
@@ -122,7 +144,7 @@ pub fn load_if<E: Env>(
     progress: &mut dyn FnMut(u64, u64),
     still: &dyn Fn() -> bool,
 ) -> Result<Option<Loaded>> {
-    let mut loader = Loader::begin([databases], context)?;
+    let mut loader = Loader::begin([Some(databases)], context)?;
     read_whole(env, &mut loader, path, progress)?;
     let loaded = loader.loaded;
     Ok(loader.finish_if(still)?.then_some(loaded))
@@ -159,7 +181,7 @@ pub fn load_front<E: Env>(env: &E, databases: &Databases<E>, path: &Path, contex
     let (end, file) = opened.map_err(|error| Error::io("read", path, error))?;
     let read_at = |bytes: &mut [u8], at: u64| file.read_at(bytes, at);
     let mut input = Input::new(path, 0, end, &read_at);
-    let mut loader = Loader::begin([databases], context)?;
+    let mut loader = Loader::begin([Some(databases)], context)?;
     read_front(&mut input, &mut loader)?;
     loader.finish_if(&|| true)?;
     Ok(input.offset())
@@ -168,78 +190,98 @@ pub fn load_front<E: Env>(env: &E, databases: &Databases<E>, path: &Path, contex
 /// A snapshot from a master that was read completely, and has not replaced the databases yet.
 pub struct Received<'d, E: Env>(Loader<'d, E>);
 
-/// Reads a snapshot beside the current databases. `read` passes it on, on a thread of its own. Expired keys are kept, since the master removes
-/// them. Returns the result of `read` too.
+/// Reads a snapshot beside the current databases of each group of slots; the keys of groups without databases are skipped. `read` passes it on,
+/// on a thread of its own, and `tick` is called every few thousand keys. Expired keys are kept, since the master removes them. Returns the
+/// result of `read` too.
+///
+/// A group whose leader changes meanwhile is skipped from then on.
 ///
 /// # Errors
-/// As [`load`].
+/// As [`load`], or no group is left.
 pub fn receive<'d, E: Env, R: Send + 'static>(
     env: &E,
-    databases: &'d Databases<E>,
+    groups: impl IntoIterator<Item = Option<&'d Databases<E>>>,
     name: &Path,
     read: impl FnOnce(&mut dyn Content) -> Result<R> + Send + 'static,
+    tick: &mut dyn FnMut(),
 ) -> Result<(Received<'d, E>, R)> {
-    let mut loader = Loader::begin([databases], Context { now_ms: 0, seed: 0 })?;
-    let read = read_beside(env, name, read, &mut loader, &mut || ())?;
+    let mut loader = Loader { origin: Origin::Master, ..Loader::begin(groups, Context { now_ms: 0, seed: 0 })? };
+    let read = read_beside(env, name, read, &mut loader, tick)?;
     Ok((Received(loader), read))
 }
 
 impl<E: Env> Received<'_, E> {
-    /// Returns the number of keys that the master has announced.
-    pub fn announced_keys(&self) -> u64 {
-        self.0.announced
+    /// Returns the number of keys that were loaded, that the snapshot has, and that the master has announced.
+    pub fn keys(&self) -> [u64; 3] {
+        [self.0.loaded.keys, self.0.loaded.keys + self.0.skipped, self.0.announced]
     }
 
-    /// Replaces all databases, unless `term` is over. `offset` is the position of the data in the stream of `history`. Returns it with the
-    /// database that the stream has selected there.
+    /// Replaces the databases of a group, unless `term` is over. `offset` is the position of the data in the stream of `history`. Returns
+    /// whether it did.
     ///
     /// # Errors
     /// The store fails. The databases are then unchanged.
-    pub fn finish(mut self, term: u64, offset: u64, history: History) -> Result<Option<(Loaded, StreamPosition)>> {
-        let position = StreamPosition { offset, ..self.0.position };
-        self.0.only().set_stream(term, position, history);
-        let loaded = self.0.loaded;
-        Ok(self.0.finish_if(&|| true)?.then_some((loaded, position)))
+    pub fn finish(&mut self, group: usize, term: u64, offset: u64, history: History) -> Result<bool> {
+        let Some(mut loading) = self.0.parts[group].take() else { return Ok(false) };
+        loading.set_stream(term, StreamPosition { offset, ..self.0.position }, history);
+        match loading.finish_if(&|| true) {
+            Err(error) if *error.kind() == ErrorKind::NotLeader => Ok(false),
+            finished => finished,
+        }
     }
 }
 
 impl<'d, E: Env> Loader<'d, E> {
-    fn begin(groups: impl IntoIterator<Item = &'d Databases<E>>, context: Context) -> Result<Loader<'d, E>> {
-        let parts = groups.into_iter().map(|databases| databases.begin_loading(context)).collect::<Result<_>>()?;
-        let (now_ms, loaded) = (context.now_ms, Loaded::default());
-        let seen = BTreeMap::new();
+    fn begin(groups: impl IntoIterator<Item = Option<&'d Databases<E>>>, context: Context) -> Result<Loader<'d, E>> {
+        let begin = |databases: Option<&'d Databases<E>>| databases.map(|of| of.begin_loading(context)).transpose();
+        let parts: Vec<_> = groups.into_iter().map(begin).collect::<Result<_>>()?;
         Ok(Loader {
+            count: parts.iter().flatten().next().map_or(0, Loading::count),
             parts,
-            now_ms,
+            origin: Origin::Detached,
+            now_ms: context.now_ms,
             key: None,
             gathered: 0,
-            loaded,
+            loaded: Loaded::default(),
             position: StreamPosition::default(),
             stream: None,
             keys: 0,
-            seen,
+            seen: BTreeMap::new(),
             announced: 0,
+            skipped: 0,
         })
-    }
-
-    /// Returns the only part, of databases outside a cluster.
-    fn only(&mut self) -> &mut Loading<'d, E> {
-        assert_eq!(self.parts.len(), 1, "a stream has the keys of all slots");
-        &mut self.parts[0]
     }
 
     /// Replaces the databases, if `still` returns true. Returns whether it did.
     fn finish_if(self, still: &dyn Fn() -> bool) -> Result<bool> {
-        self.parts.into_iter().try_fold(true, |all, part| Ok(part.finish_if(still)? && all))
+        self.parts.into_iter().flatten().try_fold(true, |all, part| Ok(part.finish_if(still)? && all))
+    }
+
+    /// Works on a part, unless it is skipped. If another node leads its group now, the load goes on with the other parts.
+    fn with_part<R: Default>(
+        &mut self,
+        part: usize,
+        work: impl FnOnce(&mut Loading<'d, E>) -> Result<R, PieceError>,
+    ) -> Result<R, PieceError> {
+        let Some(loading) = &mut self.parts[part] else { return Ok(R::default()) };
+        match work(loading) {
+            Err(PieceError::Failed(error))
+                if *error.kind() == ErrorKind::NotLeader && self.parts.iter().flatten().count() > 1 =>
+            {
+                self.parts[part] = None;
+                Ok(R::default())
+            }
+            done => done,
+        }
     }
 
     /// Writes the collected data once it is large enough.
-    fn settle(&mut self) -> Result<()> {
+    fn settle(&mut self) -> PieceResult {
         if self.gathered < BATCH_BYTES {
             return Ok(());
         }
         self.gathered = 0;
-        self.parts.iter_mut().try_for_each(Loading::write)
+        (0..self.parts.len()).try_for_each(|part| self.with_part(part, |loading| Ok(loading.write()?)))
     }
 }
 
@@ -253,18 +295,27 @@ impl<E: Env> Content for Loader<'_, E> {
     fn about(&mut self, name: &[u8], value: &[u8]) -> PieceResult {
         let number = || parse_integer(value).and_then(|number| u64::try_from(number).ok());
         match name {
+            b"repl-stream-db" if self.parts.iter().flatten().any(|part| part.planted("repl_stream_db_lost")) => {}
             // It is -1 if the stream begins with a SELECT.
             b"repl-stream-db" => self.position.database = number().and_then(|db| u32::try_from(db).ok()).unwrap_or(0),
             b"repl-offset" => self.position.offset = number().unwrap_or(0),
             b"repl-id" => self.stream = ReplicationId::parse(value),
             _ => {}
         }
+        if self.origin == Origin::File && self.stream.is_some() {
+            self.now_ms = 0;
+            self.parts.iter_mut().flatten().for_each(Loading::keep_expired);
+        }
         Ok(())
     }
 
     fn library(&mut self, code: &[u8]) -> PieceResult {
         let name = library_name(code).ok_or_else(|| PieceError::Wrong("a library of functions has no name".into()))?;
-        if self.parts[0].add_library(name, code) {
+        if self.origin == Origin::Master && self.parts.len() > 1 {
+            let name = String::from_utf8_lossy(name);
+            return Err(PieceError::Wrong(format!("it has the library {name:?}: {DIVIDED_FUNCTIONS}")));
+        }
+        if self.with_part(0, |loading| Ok(loading.add_library(name, code)))? {
             return Ok(());
         }
         Err(PieceError::Wrong(format!("the library of functions {:?} is there twice", String::from_utf8_lossy(name))))
@@ -272,7 +323,7 @@ impl<E: Env> Content for Loader<'_, E> {
 
     fn database(&mut self, db: u64) -> PieceResult {
         self.keys = 0;
-        let count = self.parts[0].count();
+        let count = self.count;
         if db < count as u64 || self.parts.len() > 1 {
             return Ok(());
         }
@@ -292,7 +343,7 @@ impl<E: Env> Content for Loader<'_, E> {
         }
         let part = if self.parts.len() == 1 { 0 } else { part_of(slot(head.key), self.parts.len()) };
         let db = head.db as usize;
-        if db >= self.parts[part].count() {
+        if db >= self.count {
             let keys = match self.keys {
                 0 => "keys".to_owned(),
                 1 => "1 key".to_owned(),
@@ -302,8 +353,13 @@ impl<E: Env> Content for Loader<'_, E> {
                 "database {db} has {keys}, and a cluster has database 0 alone, unless it has --cluster-groups 1"
             )));
         }
+        if self.parts[part].is_none() {
+            self.skipped += 1;
+            return Ok(());
+        }
         let seen = self.seen.entry(head.db).or_insert_with(|| SeenKeys::expecting(0));
-        if seen.add(key_hash(head.key)) && self.parts[part].ctx(db).header(head.key).map_err(refusal)?.is_some() {
+        let exists = |loading: &mut Loading<'_, E>| Ok(loading.ctx(db).header(head.key).map_err(refusal)?.is_some());
+        if seen.add(key_hash(head.key)) && self.with_part(part, exists)? {
             return Err(PieceError::Wrong(format!("key {:?} is there twice", String::from_utf8_lossy(head.key))));
         }
         self.gathered += head.key.len() + 16;
@@ -312,20 +368,21 @@ impl<E: Env> Content for Loader<'_, E> {
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> PieceResult {
-        let Some((part, db, key, taker)) = &mut self.key else { return Ok(()) };
-        if taker.gather(piece) {
-            self.gathered += taker.gathered();
-            taker.put(&mut self.parts[*part].ctx(*db), key).map_err(refusal)?;
-            self.settle()?;
+        if !self.key.as_mut().is_some_and(|(.., taker)| taker.gather(piece)) {
+            return Ok(());
         }
-        Ok(())
+        let Some((part, db, key, mut taker)) = self.key.take() else { return Ok(()) };
+        self.gathered += taker.gathered();
+        self.with_part(part, |loading| taker.put(&mut loading.ctx(db), &key).map_err(refusal))?;
+        self.key = self.parts[part].is_some().then_some((part, db, key, taker));
+        self.settle()
     }
 
     fn end_key(&mut self) -> PieceResult {
         let Some((part, db, key, taker)) = self.key.take() else { return Ok(()) };
         self.gathered += taker.gathered();
-        let exists = taker.end(&mut self.parts[part].ctx(db), &key).map_err(refusal)?;
+        let exists = self.with_part(part, |loading| taker.end(&mut loading.ctx(db), &key).map_err(refusal))?;
         self.loaded.keys += u64::from(exists);
-        Ok(self.settle()?)
+        self.settle()
     }
 }

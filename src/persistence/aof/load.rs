@@ -58,6 +58,12 @@ pub trait Replay {
     /// # Errors
     /// There is no such command; the text says so.
     fn command(&mut self, args: &[&[u8]]) -> Result<(), String>;
+
+    /// Is called behind each transaction, and behind each command outside of one.
+    fn end_batch(&mut self) {}
+
+    /// Takes a remark: a line that begins with `#`, with its end.
+    fn remark(&mut self, _line: &[u8]) {}
 }
 
 /// The files of a log. All of them exist.
@@ -217,7 +223,7 @@ fn load_file<D: Disk>(
     let mut reader = Reader::open(disk, path, from)?;
     let mut open: Option<Transaction> = None;
     loop {
-        let step = reader.step()?;
+        let step = reader.step_with(&mut |line| replay.remark(line))?;
         let offset = reader.offset();
         if step != Step::Command {
             let torn = (step == Step::Torn).then_some(offset);
@@ -239,6 +245,9 @@ fn load_file<D: Disk>(
                 }
             }
             Some(open) => open.commands.push((offset, args.iter().map(|arg| arg.to_vec()).collect())),
+        }
+        if open.is_none() {
+            replay.end_batch();
         }
     }
 }

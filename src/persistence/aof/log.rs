@@ -66,6 +66,9 @@ struct Writing<E: Env> {
     /// Whether remarks tell when commands were written, and the second that the last one names.
     is_dated: bool,
     dated_seconds: u64,
+    /// Remarks that go in front of the next append, and whether there ever were any.
+    deferred: Vec<u8>,
+    has_deferred: bool,
     room: Vec<u8>,
 }
 
@@ -190,8 +193,17 @@ impl<E: Env> CommandLog<E> {
     ) -> CommandLog<E> {
         let number = manifest.increments.last().map_or(0, |part| part.number);
         let stopped = file.broken().map(|error| (number, error.clone()));
-        let writing =
-            Writing { file, number, stopped, selected: None, is_dated: false, dated_seconds: 0, room: Vec::new() };
+        let writing = Writing {
+            file,
+            number,
+            stopped,
+            selected: None,
+            is_dated: false,
+            dated_seconds: 0,
+            deferred: Vec::new(),
+            has_deferred: false,
+            room: Vec::new(),
+        };
         CommandLog {
             writing: Mutex::<E, _>::new(writing),
             manifest: Mutex::<E, _>::new(manifest),
@@ -215,6 +227,18 @@ impl<E: Env> CommandLog<E> {
     /// # Errors
     /// The device is full or failed, and nothing was appended. After a failed sync, every append fails until the log is rewritten.
     pub fn append<'a>(&self, entries: impl Iterator<Item = LoggedCommand<'a>>) -> Result<()> {
+        self.append_behind(|_| (), entries)
+    }
+
+    /// As [`append`](Self::append). `remark` adds lines that stand directly before the first command or `MULTI`.
+    ///
+    /// # Errors
+    /// As [`append`](Self::append).
+    pub fn append_behind<'a>(
+        &self,
+        remark: impl FnOnce(&mut Vec<u8>),
+        entries: impl Iterator<Item = LoggedCommand<'a>>,
+    ) -> Result<()> {
         let mut entries = entries.peekable();
         let Some(&(first, _)) = entries.peek() else { return Ok(()) };
         let writing = &mut *self.writing.lock();
@@ -235,6 +259,7 @@ impl<E: Env> CommandLog<E> {
             }
         }
         select(room, first);
+        remark(room);
         let begins = room.len();
         let (mut count, pieces) = (0, self.env.planted("cmdlog_batch_in_pieces"));
         while let Some((wanted, command)) = entries.next() {
@@ -250,6 +275,24 @@ impl<E: Env> CommandLog<E> {
             put_command(room, &["EXEC"]);
         }
         writing.write(db)
+    }
+
+    /// Appends the deferred remarks, and the lines that `remark` adds.
+    ///
+    /// # Errors
+    /// As [`append`](Self::append). The deferred remarks stay.
+    pub fn append_remarks(&self, remark: impl FnOnce(&mut Vec<u8>)) -> Result<()> {
+        let writing = &mut *self.writing.lock();
+        writing.check()?;
+        remark(&mut writing.room);
+        if writing.room.is_empty() && writing.deferred.is_empty() { Ok(()) } else { writing.write(writing.selected) }
+    }
+
+    /// Keeps the lines that `remark` adds for the next append that succeeds. They stand in front of it.
+    pub fn defer_remarks(&self, remark: impl FnOnce(&mut Vec<u8>)) {
+        let mut writing = self.writing.lock();
+        remark(&mut writing.deferred);
+        writing.has_deferred = true;
     }
 
     /// Tests whether appends succeed, with a command that changes nothing.
@@ -340,6 +383,10 @@ impl<E: Env> CommandLog<E> {
     /// The disk fails. The log is in its state before or after the call.
     pub fn finish(&self, switched: Switched, is_snapshot: bool) -> Result<()> {
         let (disk, dir) = (self.env.disk(), self.place.dir());
+        if self.writing.lock().has_deferred {
+            // The increment repeats the remarks of the files that are removed. Ignore the result: the data does not depend on them.
+            let _ = self.append_remarks(|_| ()).and_then(|()| self.sync());
+        }
         let mut manifest = self.manifest.lock();
         let number = Manifest { increments: Vec::new(), ..manifest.clone() }.next_number();
         let kind = if is_snapshot { "rdb" } else { "aof" };
@@ -394,8 +441,12 @@ impl<E: Env> Writing<E> {
 
     /// Appends the content of `room`, after which database `db` is selected.
     fn write(&mut self, db: Option<u32>) -> Result<()> {
+        if !self.deferred.is_empty() {
+            self.room.splice(..0, self.deferred.iter().copied());
+        }
         let appended = self.file.append(&self.room);
         if appended.is_ok() {
+            self.deferred.clear();
             self.selected = db;
         }
         if let Some(error) = self.file.broken() {

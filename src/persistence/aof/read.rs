@@ -62,6 +62,11 @@ impl<'p, F: DiskFile> Reader<'p, F> {
     /// # Errors
     /// [`Persistence`](crate::ErrorKind::Persistence): the log is damaged. Or the disk fails.
     pub fn step(&mut self) -> Result<Step> {
+        self.step_with(&mut |_| ())
+    }
+
+    /// As [`step`](Self::step), and passes the lines of the remarks before the command to `remark`.
+    pub(super) fn step_with(&mut self, remark: &mut dyn FnMut(&[u8])) -> Result<Step> {
         loop {
             self.last = self.next;
             match parse(&self.buffer[self.next..], &mut self.args) {
@@ -69,7 +74,10 @@ impl<'p, F: DiskFile> Reader<'p, F> {
                     self.next += bytes;
                     return Ok(Step::Command);
                 }
-                Ok(Found::Remark(bytes)) => self.next += bytes,
+                Ok(Found::Remark(bytes)) => {
+                    self.next += bytes;
+                    remark(&self.buffer[self.last..self.next]);
+                }
                 Ok(Found::Part(_)) if self.offset() >= self.file_bytes => return Ok(Step::End),
                 Ok(Found::Part(needs)) if needs > self.file_bytes - self.offset() => return self.torn(),
                 Ok(Found::Part(needs)) => self.fill(needs as usize)?,

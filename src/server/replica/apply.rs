@@ -1,73 +1,36 @@
 //! [`Applier`]: the thread that loads a master's snapshot and applies the commands behind it.
 
-use std::cell::RefCell;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::runtime::Handle;
 
 use super::spool::Spool;
-use super::state::LinkState;
+use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::base::Error;
-use crate::command::db::{Diverged, Follower};
+use crate::command;
+use crate::command::db::Diverged;
 use crate::command::registry::Spec;
-use crate::command::{self, dump};
+use crate::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target, load_copy};
 use crate::env::{Env, StdEnv};
-use crate::persistence::psync::{ID_BYTES, SnapshotEnd};
-use crate::persistence::rdb::{Input, read_front};
-use crate::persistence::value::Content;
-use crate::replication::{History, StreamPosition};
-use crate::resp::{Limits, Parser};
 use crate::server::Server;
 use crate::server::acl::Principal;
 use crate::server::clients::Client;
-use crate::server::pubsub::Untold;
+use crate::server::pubsub::{Message, Untold};
 use crate::server::session::{COMMANDS, Dispatch, SessionState};
 
-/// The most commands and bytes of a batch. A transaction may exceed them.
-const BATCH_COMMANDS_MAX: usize = 4096;
-const BATCH_BYTES_MAX: usize = 1 << 20;
-/// The longest command, and its longest argument.
-const COMMAND_BYTES_MAX: usize = 3 << 30;
-
-/// The data that arrives first.
-pub(super) enum Start {
-    /// A snapshot of the stream of `history` at `offset`, then the stream.
-    Snapshot { history: History, offset: u64, end: SnapshotEnd },
-    /// The stream from this position on.
-    Stream(StreamPosition),
-}
+/// In a cluster a load waits for a majority after so many parts of a snapshot, each of about 256 KiB. That bounds the pending writes.
+const PARTS_UNCONFIRMED_MAX: u64 = 32;
+/// The pause before writes are asked for again, while their leadership is being transferred.
+const CONFIRM_PAUSE: Duration = Duration::from_millis(5);
 
 /// Applies the bytes of a spool; see the module.
 pub(super) struct Applier {
     pub(super) server: Arc<Server>,
+    pub(super) status: Arc<LinkStatus>,
     pub(super) spool: Arc<Spool>,
-    pub(super) term: u64,
-}
-
-/// Bytes taken from the spool, of which a part was read.
-#[derive(Default)]
-struct Piece {
-    bytes: Vec<u8>,
-    start: usize,
-}
-
-impl Piece {
-    fn rest(&self) -> &[u8] {
-        &self.bytes[self.start..]
-    }
-
-    /// Copies the next bytes, and waits if there are none.
-    fn read(&mut self, spool: &Spool, to: &mut [u8]) -> std::io::Result<usize> {
-        if self.rest().is_empty() {
-            self.bytes.clear();
-            self.start = 0;
-            spool.take(&mut self.bytes)?;
-        }
-        let count = self.rest().len().min(to.len());
-        to[..count].copy_from_slice(&self.rest()[..count]);
-        self.start += count;
-        Ok(count)
-    }
+    pub(super) runtime: Handle,
 }
 
 /// Finds the function of a data command of the server, which includes scripts.
@@ -80,139 +43,145 @@ fn find_data(args: &[&[u8]]) -> Option<(command::CommandFn, &'static Spec)> {
 }
 
 impl Applier {
-    /// Works until the link ends.
+    /// Fills `members` until the link ends. If there is a `copy`, it arrives before the stream.
     ///
     /// # Errors
     /// The master has to send the data again, from the last position or all of it. The text gives the reason.
-    pub(super) fn run(&self, start: Start) -> Result<(), String> {
-        let (position, buffer) = match start {
-            Start::Stream(position) => (position, Vec::new()),
-            Start::Snapshot { history, offset, end } => match self.load(history, offset, end)? {
-                Some(loaded) => loaded,
-                None => return Ok(()),
-            },
-        };
-        let replication = &self.server.replication;
-        self.server.backend.databases().relay().map_err(|error| error.to_string())?;
-        replication.applied.store(position.offset, Ordering::Relaxed);
-        replication.set_link(self.term, LinkState::Up, self.server.env.now());
-        replication.acknowledge.notify_one();
-        self.apply(position, buffer)
+    pub(super) fn run(&self, members: &[LinkMember], copy: Option<AnnouncedCopy>) -> Result<(), String> {
+        let (server, status) = (&self.server, &self.status);
+        let mut targets: Vec<_> = members.iter().map(|member| member.target(server)).collect();
+        let rest = copy.map(|copy| self.load(&mut targets, copy)).transpose().map_err(|error| error.to_string())?;
+        if targets.is_empty() {
+            return Ok(());
+        }
+        if server.cluster.is_none() {
+            server.backend.databases().relay().map_err(|error| error.to_string())?;
+        }
+        let applier = StreamApplier::new(&server.env, server.backend.groups().len(), &targets, find_data);
+        let applier = applier.map_err(|error| error.to_string())?;
+        self.confirm(&targets);
+        self.note_applied(applier.offset());
+        status.set_state(LinkState::Up);
+        status.acknowledge.notify_one();
+        self.apply(&targets, applier, rest.unwrap_or_default())
     }
 
-    /// Loads a snapshot, and replaces the data with it. Returns its position, and bytes of the stream that were read already; `None` if the
-    /// server follows this master no longer.
-    fn load(
-        &self,
-        history: History,
-        offset: u64,
-        end: SnapshotEnd,
-    ) -> Result<Option<(StreamPosition, Vec<u8>)>, String> {
-        let (began, databases) = (self.server.env.now(), self.server.backend.databases());
-        let (name, spool) = (Path::new("the master's snapshot"), self.spool.clone());
-        let read = move |content: &mut dyn Content| {
-            let piece = RefCell::new(Piece::default());
-            let read_at = |bytes: &mut [u8], _: u64| piece.borrow_mut().read(&spool, bytes);
-            let mut input = Input::streamed(name, &read_at);
-            read_front(&mut input, content)?;
-            Ok((input.offset(), [input.read_ahead(), piece.borrow().rest()].concat()))
+    /// Loads a snapshot, and replaces the data of the targets with it. Returns the bytes of the stream that were read already.
+    fn load(&self, targets: &mut Vec<Target<'_, StdEnv>>, copy: AnnouncedCopy) -> Result<Vec<u8>, Error> {
+        let (server, spool, began, offset) = (&self.server, self.spool.clone(), self.server.env.now(), copy.offset);
+        let (all, mut parts) = (self.status.targets(server), 0_u64);
+        let mut tick = || {
+            parts += 1;
+            if parts.is_multiple_of(PARTS_UNCONFIRMED_MAX) {
+                self.confirm(&all);
+            }
         };
-        let received = dump::receive(&self.server.env, databases, name, read);
-        let (received, (bytes, mut rest)) = received.map_err(|error| error.to_string())?;
-        match end {
-            SnapshotEnd::After(expected) if bytes != expected => {
-                return Err(format!("its snapshot ends after {bytes} bytes, and not after {expected}"));
-            }
-            SnapshotEnd::After(_) => {}
-            SnapshotEnd::Before(mark) => {
-                while rest.len() < ID_BYTES {
-                    self.spool.take(&mut rest).map_err(|error| error.to_string())?;
-                }
-                if !rest.starts_with(&mark) {
-                    return Err(format!("its snapshot does not end after {bytes} bytes"));
-                }
-                rest.drain(..ID_BYTES);
-            }
+        let groups = server.backend.groups().len();
+        let more = move |to: &mut Vec<u8>| spool.take(to);
+        let LoadedCopy { keys, rest } = load_copy(&server.env, (groups, targets), copy, more, &mut tick)?;
+        if !targets.is_empty() {
+            self.replaced()?;
+            let seconds = server.env.now().since(began).as_secs_f64();
+            tracing::info!("copied {keys} keys in {seconds:.1} s, at offset {offset}");
         }
-        let announced = received.announced_keys();
-        let finished = received.finish(self.term, offset, history).map_err(|error| error.to_string())?;
-        let Some((loaded, position)) = finished else { return Ok(None) };
-        self.replaced().map_err(|error| error.to_string())?;
-        let seconds = self.server.env.now().since(began).as_secs_f64();
-        tracing::info!("copied {} keys in {seconds:.1} s, at offset {offset}", loaded.keys);
-        if loaded.keys != announced {
-            tracing::warn!("the snapshot of the master has {} keys, but it has announced {announced}", loaded.keys);
-        }
-        Ok(Some((position, rest)))
+        Ok(rest)
     }
 
     /// Updates everything that depends on the replaced data.
     fn replaced(&self) -> Result<(), Error> {
         let server = &self.server;
-        server.replication.wants_copy.store(false, Ordering::Relaxed);
-        server.scripts.open(server.backend.databases())?;
-        if server.backend.databases().command_log().is_some() {
-            // The log has commands on the old data.
-            server.backend.appending().rewrite();
-        }
+        self.status.wants_copy.store(false, Ordering::Relaxed);
         server.tracking.flushed();
+        if !server.is_divided() {
+            server.scripts.open(server.backend.databases())?;
+        }
+        if server.backend.databases().command_log().is_some() {
+            // The log has the old data, so the stream waits for a new one. Ignore the result: a failure is logged, and retried.
+            let _ = server.backend.appending().rewrite_now();
+        }
         Ok(())
     }
 
-    /// Applies the stream from `position` on. `buffer` has its first bytes.
-    fn apply(&self, position: StreamPosition, mut buffer: Vec<u8>) -> Result<(), String> {
-        let databases = self.server.backend.databases();
-        let mut follower = Follower::new(self.server.env, databases, self.term, position.database, find_data);
-        let mut parser = Parser::new(Limits { bulk_bytes_max: COMMAND_BYTES_MAX as i64, ..Limits::default() });
-        let (mut offset, mut others) = (position.offset, Others::default());
-        loop {
-            let parsed = parser.parse(&mut buffer, BATCH_COMMANDS_MAX, BATCH_BYTES_MAX);
-            for number in 0..parser.len() {
-                let args: Vec<&[u8]> = parser.request(number, &buffer).iter().collect();
-                let taken = follower.take(&args).and_then(|taken| if taken { Ok(()) } else { others.take(&args) });
-                taken.map_err(|why| format!("a command behind offset {offset} cannot be applied: {why}"))?;
-            }
-            let consumed = parser.consume();
-            follower.relay(&buffer[..consumed]);
-            buffer.drain(..consumed);
-            offset += consumed as u64;
-            if consumed > 0 && follower.may_commit() {
-                if !self.commit(&mut follower, offset)? {
-                    return Ok(());
+    /// Applies the stream. `buffer` has its first bytes.
+    fn apply(
+        &self,
+        targets: &[Target<'_, StdEnv>],
+        mut applier: StreamApplier<'_, StdEnv>,
+        mut buffer: Vec<u8>,
+    ) -> Result<(), String> {
+        let (mut others, mut is_first) = (Others::default(), true);
+        while !applier.is_over() {
+            if !applier.take(&mut buffer, &mut |args| others.take(args))? {
+                if self.spool.take(&mut buffer).is_err() {
+                    break;
                 }
-                others.run(&self.server);
+            } else if applier.may_commit() {
+                self.commit(targets, &mut applier)?;
+                if std::mem::take(&mut is_first) {
+                    self.status.phase.lock().error.clear();
+                }
+                others.run(&self.server, &self.status);
             }
-            parsed.map_err(|(_, error)| format!("behind offset {offset}: {error}"))?;
-            if buffer.len() > COMMAND_BYTES_MAX {
-                return Err(format!("the command behind offset {offset} is longer than {COMMAND_BYTES_MAX} bytes"));
+        }
+        Ok(())
+    }
+
+    /// Writes the collected commands.
+    fn commit(&self, targets: &[Target<'_, StdEnv>], applier: &mut StreamApplier<'_, StdEnv>) -> Result<(), String> {
+        let (server, mut untold) = (&self.server, Untold::default());
+        let applied = applier.commit(&mut |group, plan| {
+            server.announce(plan, 0);
+            server.committed(plan, (group, &mut untold));
+        });
+        let applied = applied.map_err(|error| {
+            if !server.stopping.load(Ordering::Acquire) {
+                server.write_failed(&error);
             }
-            if consumed == 0 && self.spool.take(&mut buffer).is_err() {
-                return Ok(());
-            }
+            format!("cannot store its data: {error}")
+        })?;
+        if applier.is_over() {
+            return Ok(());
+        }
+        for (is_event, Message { kind, channel, text }) in untold.take(&self.confirm(targets)) {
+            _ = if is_event {
+                server.hub.publish(kind, &channel, &text)
+            } else {
+                server.publish(kind, &channel, &text)
+            };
+        }
+        if applied.changes_functions {
+            server.scripts.open(server.backend.databases()).map_err(|error| error.to_string())?;
+        }
+        self.look_at(&applied.diverged, applier.offset())?;
+        self.note_applied(applier.offset());
+        Ok(())
+    }
+
+    fn note_applied(&self, offset: u64) {
+        self.status.applied.store(offset, Ordering::Relaxed);
+        if self.server.cluster.is_some() {
+            self.status.durable.store(offset, Ordering::Relaxed);
         }
     }
 
-    /// Writes the collected commands. Returns false if the server follows this master no longer.
-    fn commit(&self, follower: &mut Follower<'_, StdEnv>, offset: u64) -> Result<bool, String> {
-        let server = &self.server;
-        if !follower.is_empty() {
-            let changes_functions = follower.changes_functions();
-            let diverged =
-                follower.commit(offset, &mut |plan| server.tracking.committed(plan, 0)).map_err(|error| {
-                    if !server.stopping.load(Ordering::Acquire) {
-                        server.write_failed(&error);
-                    }
-                    format!("cannot store its data: {error}")
-                })?;
-            let Some(diverged) = diverged else { return Ok(false) };
-            server.committed(follower.plan(), (0, &mut Untold::default()));
-            if changes_functions {
-                server.scripts.open(server.backend.databases()).map_err(|error| error.to_string())?;
+    /// In a cluster, waits until a majority has the writes to `targets`. Returns the groups that this node has lost. They leave the link, since
+    /// its offsets do not hold for them.
+    fn confirm(&self, targets: &[Target<'_, StdEnv>]) -> Vec<usize> {
+        let Some(cluster) = &self.server.cluster else { return Vec::new() };
+        let mut unconfirmed: Vec<usize> = targets.iter().map(|target| target.group).collect();
+        loop {
+            let leads: Vec<_> = unconfirmed.iter().filter_map(|group| Some((*group, cluster.lead(*group)?))).collect();
+            // Look at the terms behind the leaderships: each leadership begins with a new term.
+            let is_filled = |group: usize| targets.iter().any(|of| of.group == group && of.databases.term() == of.term);
+            let leads: Vec<_> = leads.into_iter().filter(|(group, _)| is_filled(*group)).collect();
+            let lost = self.runtime.block_on(cluster.confirm_writes(&leads));
+            unconfirmed.retain(|group| lost.contains(group) || leads.iter().all(|(led, _)| led != group));
+            if !unconfirmed.iter().any(|group| is_filled(*group)) || self.server.stopping.load(Ordering::Acquire) {
+                self.status.members.lock().retain(|member| !unconfirmed.contains(&member.group));
+                return unconfirmed;
             }
-            self.look_at(&diverged, offset)?;
+            self.server.env.sleep(CONFIRM_PAUSE);
         }
-        server.replication.applied.store(offset, Ordering::Relaxed);
-        Ok(true)
     }
 
     /// Counts commands that have failed here, and has the data copied anew: it differs from the master's.
@@ -224,6 +193,7 @@ impl Applier {
         let what =
             format!("the data differs from the master's: '{command}' before offset {offset} has failed: {error}");
         if replication.begin_repair(self.server.env.now()) {
+            self.status.wants_copy.store(true, Ordering::Relaxed);
             return Err(format!("{what}; all of it is copied anew"));
         }
         tracing::error!("{what}");
@@ -255,7 +225,7 @@ impl Others {
         Ok(())
     }
 
-    fn run(&mut self, server: &Server) {
+    fn run(&mut self, server: &Server, status: &LinkStatus) {
         for request in self.requests.drain(..) {
             let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
             let command = COMMANDS.get(args[0]).and_then(|command| command.called(&args).ok());
@@ -265,7 +235,7 @@ impl Others {
             }
         }
         if std::mem::take(&mut self.acknowledges) {
-            server.replication.acknowledge.notify_one();
+            status.acknowledge.notify_one();
         }
     }
 }

@@ -1,6 +1,7 @@
 //! `REPLICAOF` and its older name `SLAVEOF`, and `ROLE`.
 
 use crate::command::registry::{ADMIN, FAST, Flags, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, SERVER, STALE, acl};
+use crate::replication::remark::HOST_BYTES_MAX;
 use crate::server::Server;
 use crate::server::session::{Command, Flow, SessionState, integer};
 
@@ -34,7 +35,7 @@ fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
         return state.refuse("ERR Invalid master port");
     };
     let host = String::from_utf8_lossy(args[1]).into_owned();
-    if host.is_empty() || host.contains(|c: char| c.is_whitespace() || c.is_control()) {
+    if !(1..=HOST_BYTES_MAX).contains(&host.len()) || host.contains(|c: char| c.is_whitespace() || c.is_control()) {
         return state.refuse("ERR Invalid master host");
     }
     match server.follow(Some((host, port))) {

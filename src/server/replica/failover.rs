@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use super::state::LinkState;
+use super::status::LinkState;
 use crate::command::registry::{ADMIN, Keys, NOSCRIPT, SERVER, STALE};
 use crate::env::{Env, Mono, Mutex, StdEnv};
 use crate::server::Server;

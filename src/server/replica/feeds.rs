@@ -252,8 +252,12 @@ impl Server {
     pub(in crate::server) fn prepare_stream(self: &Arc<Self>) -> Result<(), String> {
         let (databases, server, config) = (self.backend.databases(), Arc::downgrade(self), self.config());
         let bytes_max = config.number("repl-backlog-disk-size");
-        if config.engine == EngineKind::Aidb && self.cluster.is_none() && bytes_max > 0 {
-            let dir = config.data_dir.join("replication/backlog");
+        if config.logs_writes() && self.cluster.is_none() && bytes_max > 0 {
+            // Servers with their data in memory may share a directory, and each holds the lock of its append-only file.
+            let dir = config.data_dir.join(match config.engine {
+                EngineKind::Aidb => "replication/backlog".to_owned(),
+                EngineKind::Memory => format!("replication/backlog-{}", config.text("appenddirname")),
+            });
             let options = LogOptions { keys: keys(&self.env, &config.key_file)?, ..LogOptions::default() };
             databases.stream().keep_on_disk(move || DiskBacklog::open(StdEnv, &dir, bytes_max, options.clone()));
         }
@@ -340,7 +344,7 @@ impl Server {
         let stream = databases.stream();
         if !stream.is_on() {
             let followed = databases.stream_state().ok().flatten();
-            let offset = if followed.is_some() { self.replication.applied.load(Ordering::Relaxed) } else { 0 };
+            let offset = if followed.is_some() { self.replication.applied() } else { 0 };
             field("master_replid", followed.map_or(self.run_id().to_owned(), |(_, history)| history.id.to_string()));
             field("master_replid2", "0".repeat(40));
             field("master_repl_offset", offset.to_string());

@@ -1,4 +1,4 @@
-//! The connection to the master: one task that connects, reads, and acknowledges, for as long as the server runs.
+//! A link to the master: one task that connects, reads, and acknowledges.
 //!
 //! It reads into the spool, from which a thread applies ([`apply`](super::apply)). It tries again after a failure, at first soon and then
 //! every few seconds, and looks the name of the master up each time.
@@ -7,17 +7,21 @@
 //! acknowledgement of offset 0 shows that this server is alive. The latter also makes a master send the stream that it holds back behind a
 //! snapshot without a length.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-use super::apply::{Applier, Start};
+use super::apply::Applier;
 use super::spool::Spool;
-use super::state::{LinkState, Master};
+use super::state::Master;
+use super::status::{LinkMember, LinkState, LinkStatus};
+use crate::command::replica::{self, AnnouncedCopy};
 use crate::env::{Env, Mono};
 use crate::persistence::aof::format::put_command;
 use crate::persistence::psync::{Greeting, Handshake, ID_BYTES, Outcome, SnapshotEnd};
@@ -37,35 +41,40 @@ const READ_BYTES: usize = 256 << 10;
 pub(in crate::server) async fn run(server: Arc<Server>) {
     loop {
         let (term, master) = server.replication.current();
+        let follow = async {
+            let Some(master) = &master else { return std::future::pending().await };
+            keep_link(&server, &server.replication.only_link(term, server.env.now()), master).await
+        };
         tokio::select! {
             biased;
             () = server.stopping() => return,
             () = server.replication.term_over(term) => {}
-            () = keep_link(&server, term, master) => {}
+            never = follow => match never {},
         }
     }
 }
 
 /// Connects to a master again and again.
-async fn keep_link(server: &Arc<Server>, term: u64, master: Option<Master>) {
-    let Some(master) = master else { return std::future::pending().await };
-    let databases = server.backend.databases().clone();
+pub(super) async fn keep_link(server: &Arc<Server>, status: &Arc<LinkStatus>, master: &Master) -> Infallible {
+    let (waiting, members) = (server.clone(), status.clone());
     // A client's last write may still be under way.
-    let _ = tokio::task::spawn_blocking(move || databases.await_batches()).await;
-    let (mut pause, mut told) = (PAUSE_MIN, String::new());
+    let await_batches = move || members.targets(&waiting).iter().for_each(|target| target.databases.await_batches());
+    let _ = tokio::task::spawn_blocking(await_batches).await;
+    let mut pause = PAUSE_MIN;
     loop {
-        let Err(why) = Link { server, term, master: &master }.run().await;
-        let link = server.replication.role().map(|(_, link, _)| link);
-        server.replication.set_link(term, LinkState::Down, server.env.now());
-        match link {
-            Some(LinkState::Up) => (pause, told) = (PAUSE_MIN, String::new()),
+        let Err(why) = Link { server, status, master }.run().await;
+        let state = status.state();
+        status.set_state(LinkState::Down);
+        let before = std::mem::replace(&mut status.phase.lock().error, why.clone());
+        match state {
+            // A command that cannot be applied fails again, and its error stays.
+            LinkState::Up if before.is_empty() => pause = PAUSE_MIN,
             // Copies are expensive for the master.
-            Some(LinkState::Copying) => pause = PAUSE_AFTER_COPY,
+            LinkState::Copying => pause = PAUSE_AFTER_COPY,
             _ => {}
         }
-        if why != told {
+        if why != before {
             tracing::warn!("no link to the master {}:{}: {why}; it is tried again", master.0, master.1);
-            told = why;
         }
         sleep(pause).await;
         pause = (pause * 2).min(PAUSE_MAX);
@@ -75,7 +84,7 @@ async fn keep_link(server: &Arc<Server>, term: u64, master: Option<Master>) {
 /// One connection to a master.
 struct Link<'l> {
     server: &'l Arc<Server>,
-    term: u64,
+    status: &'l Arc<LinkStatus>,
     master: &'l Master,
 }
 
@@ -97,50 +106,43 @@ enum Phase {
 }
 
 impl Link<'_> {
-    fn set_link(&self, link: LinkState) {
-        self.server.replication.set_link(self.term, link, self.server.env.now());
-    }
-
     /// Returns how long the master may be silent.
     fn silence_max(&self) -> Duration {
         Duration::from_secs(self.server.config().number("repl-timeout"))
     }
 
     /// Connects, and copies the master until the connection breaks.
-    async fn run(&self) -> Result<std::convert::Infallible, String> {
-        self.set_link(LinkState::Connecting);
+    async fn run(&self) -> Result<Infallible, String> {
+        self.status.set_state(LinkState::Connecting);
+        let mut targets = self.status.targets(self.server);
+        let known = replica::common_state(&mut targets).map_err(|error| error.to_string())?;
+        self.status.keep(&targets);
+        let known = known.filter(|_| !self.status.wants_copy.load(Ordering::Relaxed));
+        known.iter().for_each(|(position, _)| self.status.set_offsets(position.offset, position.offset));
         let (host, port) = self.master;
         let connected = timeout(self.silence_max(), tls::connect(self.server, host, *port)).await;
-        let stream = connected.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())?;
-        self.set_link(LinkState::Handshake);
-        self.talk(stream).await
-    }
-
-    async fn talk(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> Result<std::convert::Infallible, String> {
-        let databases = self.server.backend.databases();
-        let wants_copy = self.server.replication.wants_copy.load(Ordering::Relaxed);
-        let known = databases.stream_state().map_err(|error| error.to_string())?.filter(|_| !wants_copy);
+        let mut stream = connected.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())?;
+        self.status.set_state(LinkState::Handshake);
         let mut input = Vec::with_capacity(READ_BYTES);
-        let outcome = self.shake_hands(&mut stream, &mut input, known.as_ref()).await?;
-        let mut phase = Phase::Stream;
-        let start = match outcome {
-            Outcome::Continue { id } => self.go_on(known.ok_or("it continues a stream that was not asked for")?, id)?,
+        let parse = |id: String| ReplicationId::parse(id.as_bytes()).ok_or("it names no stream");
+        let copy = match self.shake_hands(&mut stream, &mut input, known.as_ref()).await? {
+            Outcome::Continue { id } => {
+                let known = known.ok_or("it continues a stream that was not asked for")?;
+                tracing::info!("going on with the stream of {host}:{port} at offset {}", known.0.offset);
+                replica::go_on(&mut targets, known, id.map(parse).transpose()?).map_err(|error| error.to_string())?;
+                self.status.keep(&targets);
+                None
+            }
             Outcome::Copy { id, offset, end } => {
-                let bytes = if let SnapshotEnd::After(bytes) = end { Some(bytes) } else { None };
-                self.server.replication.begin_copy(self.term, bytes, self.server.env.now());
+                self.status.begin_copy(if let SnapshotEnd::After(bytes) = end { Some(bytes) } else { None });
                 // The master must not take the old data for its own.
-                self.server.replication.set_offsets(offset, 0);
-                tracing::info!("copying all data of the master {}:{}", self.master.0, self.master.1);
-                phase = Phase::Snapshot(end);
-                let id = ReplicationId::parse(id.as_bytes()).ok_or("it names no stream")?;
-                Start::Snapshot {
-                    history: History { master: Some(self.master.clone()), ..History::new(id) },
-                    offset,
-                    end,
-                }
+                self.status.set_offsets(offset, 0);
+                tracing::info!("copying all data of the master {host}:{port}");
+                let history = History { master: Some(self.master.clone()), ..History::new(parse(id)?) };
+                Some(AnnouncedCopy { history, offset, end })
             }
         };
-        self.apply(stream, input, phase, start).await
+        self.apply(stream, input, targets.iter().map(LinkMember::of).collect(), copy).await
     }
 
     /// Passes the stream to a thread that applies it. Returns once the connection has broken and the thread has ended, so that the next one
@@ -149,18 +151,27 @@ impl Link<'_> {
         &self,
         stream: impl AsyncRead + AsyncWrite,
         input: Vec<u8>,
-        phase: Phase,
-        start: Start,
-    ) -> Result<std::convert::Infallible, String> {
+        members: Vec<LinkMember>,
+        copy: Option<AnnouncedCopy>,
+    ) -> Result<Infallible, String> {
         let config = self.server.config();
         let is_plain = config.key_file.as_os_str().is_empty();
-        let spool = Arc::new(Spool::new(is_plain.then(|| config.data_dir.join("replication/spool"))));
+        let name = format!("replication/spool-{}", members.first().ok_or("it has no slots to fill")?.group);
+        let spool = Arc::new(Spool::new(is_plain.then(|| config.data_dir.join(name))));
+        let phase = copy.as_ref().map_or(Phase::Stream, |copy| Phase::Snapshot(copy.end));
         let closing = Closing(spool.clone());
         let (ended, mut end) = oneshot::channel();
-        let applier = Applier { server: self.server.clone(), spool: spool.clone(), term: self.term };
-        let run = move || drop(ended.send(applier.run(start)));
+        let (server, status, runtime) = (self.server.clone(), self.status.clone(), Handle::current());
+        let applier = Applier { server, status, spool: spool.clone(), runtime };
+        let run = move || drop(ended.send(applier.run(&members, copy)));
         self.server.env.spawn("aikv-replica", run).map_err(|error| format!("cannot start a thread: {error}"))?;
-        let mut transfer = Transfer { server: self.server, spool: &spool, phase, silence_max: self.silence_max() };
+        let mut transfer = Transfer {
+            server: self.server,
+            status: self.status,
+            spool: &spool,
+            phase,
+            silence_max: self.silence_max(),
+        };
         tokio::select! {
             broken = transfer.run(stream, input) => {
                 if transfer.phase != Phase::Stream {
@@ -193,9 +204,9 @@ impl Link<'_> {
             port: if announced > 0 { announced } else { self.server.port() },
             address: config.text("replica-announce-ip"),
             promotes,
-            known: known.map(|(position, history)| {
-                let id = if promotes { history.id } else { history.known_id(position.offset) };
-                (id.to_string(), position.offset + 1)
+            known: known.map(|known @ (position, history)| match promotes {
+                true => (history.id.to_string(), position.offset + 1),
+                false => replica::wanted(known),
             }),
         });
         loop {
@@ -204,7 +215,7 @@ impl Link<'_> {
             if read.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())? == 0 {
                 return Err("it closed the connection".to_owned());
             }
-            self.server.replication.heard.store(self.server.env.now().0, Ordering::Relaxed);
+            self.status.heard.store(self.server.env.now().0, Ordering::Relaxed);
             let (consumed, outcome) = handshake.receive(input)?;
             input.drain(..consumed);
             if let Some(outcome) = outcome {
@@ -212,47 +223,26 @@ impl Link<'_> {
             }
         }
     }
-
-    /// Goes on behind the data that this server has. The stream may have a new id from there on.
-    fn go_on(&self, (position, mut history): (StreamPosition, History), id: Option<String>) -> Result<Start, String> {
-        let id = id.map(|id| ReplicationId::parse(id.as_bytes()).ok_or("it names no stream")).transpose()?;
-        // An old master tells no id, and goes on with the one that it was asked for.
-        let id = id.unwrap_or(history.known_id(position.offset));
-        if id != history.id {
-            match position.offset {
-                0 => history.id = id,
-                offset => history.succeed(id, offset),
-            }
-            let databases = self.server.backend.databases();
-            databases.set_stream_history(self.term, &history).map_err(|error| error.to_string())?;
-        }
-        self.server.replication.set_offsets(position.offset, position.offset);
-        tracing::info!("going on with the stream of {}:{} at offset {}", self.master.0, self.master.1, position.offset);
-        Ok(Start::Stream(position))
-    }
 }
 
 /// Passes bytes to the spool, and acknowledges.
 struct Transfer<'t> {
     server: &'t Server,
+    status: &'t LinkStatus,
     spool: &'t Spool,
     phase: Phase,
     silence_max: Duration,
 }
 
 impl Transfer<'_> {
-    async fn run(
-        &mut self,
-        stream: impl AsyncRead + AsyncWrite,
-        mut input: Vec<u8>,
-    ) -> Result<std::convert::Infallible, String> {
+    async fn run(&mut self, stream: impl AsyncRead + AsyncWrite, mut input: Vec<u8>) -> Result<Infallible, String> {
         let (mut reader, mut writer) = tokio::io::split(stream);
-        let (server, spool) = (self.server, self.spool);
+        let (server, status, spool) = (self.server, self.status, self.spool);
         let mut beat = interval(BEAT);
         beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut tail = Vec::new();
         self.take(&input, &mut tail);
-        let syncing = keep_synced(server);
+        let syncing = keep_synced(server, status);
         tokio::pin!(syncing);
         loop {
             input.clear();
@@ -265,9 +255,9 @@ impl Transfer<'_> {
                     self.take(&input, &mut tail)
                 }
                 () = spool.space(), if !has_space => false,
-                () = server.replication.acknowledge.notified() => true,
+                () = status.acknowledge.notified() => true,
                 _ = beat.tick() => {
-                    let silence = server.env.now().since(Mono(server.replication.heard.load(Ordering::Relaxed)));
+                    let silence = server.env.now().since(Mono(status.heard.load(Ordering::Relaxed)));
                     if silence > self.silence_max && has_space {
                         return Err(format!("it has been silent for {} s", silence.as_secs()));
                     }
@@ -287,18 +277,18 @@ impl Transfer<'_> {
         if bytes.is_empty() {
             return false;
         }
-        let replication = &self.server.replication;
-        replication.heard.store(self.server.env.now().0, Ordering::Relaxed);
+        let status = self.status;
+        status.heard.store(self.server.env.now().0, Ordering::Relaxed);
         self.spool.push(bytes);
         let count = bytes.len() as u64;
         match &mut self.phase {
             Phase::Stream => {
-                replication.received.fetch_add(count, Ordering::Relaxed);
+                status.received.fetch_add(count, Ordering::Relaxed);
                 return false;
             }
             Phase::Snapshot(SnapshotEnd::After(left)) if count < *left => *left -= count,
             Phase::Snapshot(SnapshotEnd::After(left)) => {
-                replication.received.fetch_add(count - *left, Ordering::Relaxed);
+                status.received.fetch_add(count - *left, Ordering::Relaxed);
                 self.phase = Phase::Stream;
             }
             Phase::Snapshot(SnapshotEnd::Before(mark)) => {
@@ -310,7 +300,7 @@ impl Transfer<'_> {
                 }
             }
         }
-        replication.copied_bytes.fetch_add(count, Ordering::Relaxed);
+        status.copied_bytes.fetch_add(count, Ordering::Relaxed);
         self.phase == Phase::Stream
     }
 
@@ -319,8 +309,8 @@ impl Transfer<'_> {
             return b"\n".to_vec();
         }
         let read = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed).to_string();
-        let replication = &self.server.replication;
-        let (applied, durable) = (read(&replication.applied), read(&replication.durable));
+        let status = self.status;
+        let (applied, durable) = (read(&status.applied), read(&status.durable));
         let mut out = Vec::new();
         let words = ["REPLCONF", "ACK", &applied, "FACK", &durable];
         put_command(&mut out, if self.server.config().logs_writes() { &words } else { &words[..3] });
@@ -335,14 +325,13 @@ async fn send(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::
 }
 
 /// Syncs the applied data each second, so that the master learns how much survives a power loss.
-async fn keep_synced(server: &Server) {
+async fn keep_synced(server: &Server, status: &LinkStatus) {
     loop {
         sleep(BEAT).await;
-        let replication = &server.replication;
-        let applied = replication.applied.load(Ordering::Relaxed);
+        let applied = status.applied.load(Ordering::Relaxed);
         let syncs = server.syncs_every_second() || server.syncs_always();
-        if syncs && applied != replication.durable.load(Ordering::Relaxed) && server.syncer.synced().await.is_ok() {
-            replication.durable.store(applied, Ordering::Relaxed);
+        if syncs && applied != status.durable.load(Ordering::Relaxed) && server.syncer.synced().await.is_ok() {
+            status.durable.store(applied, Ordering::Relaxed);
         }
     }
 }

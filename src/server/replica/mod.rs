@@ -19,6 +19,7 @@
 //! | `shutdown` | the wait for replicas before the server ends |
 //! | `command` | REPLICAOF, SLAVEOF, ROLE |
 //! | `state` | the master and the state of the link, for commands and INFO |
+//! | `status` | the groups of slots that one link fills, and its progress |
 //! | `link` | the connection to the master |
 //! | `spool` | bytes that have arrived and are not applied yet |
 //! | `apply` | loads the snapshot, and applies the stream |
@@ -33,6 +34,7 @@ pub(super) mod replconf;
 mod shutdown;
 mod spool;
 mod state;
+mod status;
 
 pub(super) use failover::Failover;
 pub(super) use feeds::{Feeds, ReplicaOptions};

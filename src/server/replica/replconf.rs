@@ -1,7 +1,7 @@
 //! The commands of replicas: `REPLCONF`, `PSYNC` and `SYNC`.
 
 use super::feed::FeedRequest;
-use super::state::LinkState;
+use super::status::LinkState;
 use crate::command::dump::SnapshotParts;
 use crate::command::registry::{
     ADMIN, ALLOW_BUSY, Flags, Keys, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE,

@@ -1,10 +1,12 @@
-//! [`Replication`]: the master that this server follows, and the state of the link to it.
+//! [`Replication`]: the master that this server follows, and the links to it.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::status::{LinkMember, LinkPhase, LinkState, LinkStatus};
 use crate::command::Failure;
 use crate::command::registry::{STALE, WRITE};
 use crate::env::{Env, Mono, Mutex, StdEnv};
@@ -22,66 +24,37 @@ const MASTER_DOWN: &[u8] = b"MASTERDOWN Link with MASTER is down and replica-ser
 /// Host and port of a master.
 pub(super) type Master = (String, u16);
 
-/// The state of the link to a master.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum LinkState {
-    /// There is no connection.
-    #[default]
-    Down,
-    Connecting,
-    Handshake,
-    /// All data is being copied.
-    Copying,
-    /// The stream arrives.
-    Up,
+#[derive(Debug, Default)]
+struct Following {
+    /// Grows with each change of the master.
+    term: u64,
+    master: Option<Master>,
+    links: Vec<Arc<LinkStatus>>,
+    /// Since when some slots have no link; `None` while the links fill all that they should.
+    partial_since: Option<Mono>,
+    repaired: Option<Mono>,
 }
 
-impl LinkState {
-    /// Returns the word for it in the reply of `ROLE`.
-    pub(super) fn word(self) -> &'static str {
-        match self {
-            LinkState::Down => "connect",
-            LinkState::Connecting => "connecting",
-            LinkState::Handshake => "handshake",
-            LinkState::Copying => "sync",
-            LinkState::Up => "connected",
+impl Following {
+    /// Returns the link that is furthest behind, and its phase. That is down while some slots have no link.
+    fn slowest(&self) -> (Arc<LinkStatus>, LinkPhase) {
+        let link = self.links.iter().min_by_key(|link| (link.state(), link.applied.load(Ordering::Relaxed)));
+        let link = link.cloned().unwrap_or_default();
+        let phase = link.phase.lock().clone();
+        match self.partial_since {
+            Some(down_since) => (link, LinkPhase { state: LinkState::Down, down_since, ..phase }),
+            None => (link, phase),
         }
     }
 }
 
-#[derive(Debug, Default)]
-struct Following {
-    term: u64,
-    master: Option<Master>,
-    link: LinkState,
-    /// When the stream last stopped, or the master was chosen.
-    down_since: Mono,
-    /// The length of the snapshot that is being copied, if it is known.
-    copy_bytes: Option<u64>,
-    repaired: Option<Mono>,
-}
-
-/// The master and the link to it; see the module.
+/// The master and the links to it; see the module.
 #[derive(Default)]
 pub(in crate::server) struct Replication {
     following: Mutex<StdEnv, Following>,
     changed: Notify,
-    /// Whether a master is followed whose stream does not arrive.
-    is_down: AtomicBool,
-    /// When the master last sent something.
-    pub(super) heard: AtomicU64,
-    /// Bytes of the snapshot that have arrived.
-    pub(super) copied_bytes: AtomicU64,
-    /// The offset up to which the stream has arrived, has been applied, and survives a power loss.
-    pub(super) received: AtomicU64,
-    pub(super) applied: AtomicU64,
-    pub(super) durable: AtomicU64,
-    /// Signalled when the master asks for an acknowledgement, or when there is news to acknowledge.
-    pub(super) acknowledge: Notify,
     /// Commands that have failed here and not at the master.
     pub(super) unexpected: AtomicU64,
-    /// Whether the next handshake asks for a copy.
-    pub(super) wants_copy: AtomicBool,
     /// Whether clients may not read while the link is down (`replica-serve-stale-data`).
     hides_stale: AtomicBool,
 }
@@ -106,44 +79,33 @@ impl Replication {
         }
     }
 
-    /// Begins a term, unless a later one has begun meanwhile.
-    fn begin(&self, term: u64, master: Option<Master>, now: Mono) {
+    /// Begins a term without a link, unless it or a later one has begun. Returns whether it did.
+    pub(super) fn begin(&self, term: u64, master: Option<Master>, now: Mono) -> bool {
         let mut following = self.following.lock();
-        if term < following.term {
-            return;
+        if term <= following.term {
+            return false;
         }
-        self.is_down.store(master.is_some(), Ordering::Release);
-        *following = Following { term, master, down_since: now, repaired: following.repaired, ..Following::default() };
-        self.wants_copy.store(false, Ordering::Relaxed);
+        let repaired = following.repaired;
+        *following = Following { term, master, links: Vec::new(), partial_since: Some(now), repaired };
         drop(following);
         self.changed.notify_waiters();
+        true
     }
 
-    /// Records the state of the link, unless `term` is over.
-    pub(super) fn set_link(&self, term: u64, link: LinkState, now: Mono) {
+    /// Records the links of `term`, unless it is over, and whether they fill all slots that they should.
+    pub(super) fn set_links(&self, term: u64, links: Vec<Arc<LinkStatus>>, are_all: bool, now: Mono) {
         let mut following = self.following.lock();
-        if following.term != term {
-            return;
+        if following.term == term {
+            following.links = links;
+            following.partial_since = Some(following.partial_since.unwrap_or(now)).filter(|_| !are_all);
         }
-        if following.link == LinkState::Up && link != LinkState::Up {
-            following.down_since = now;
-        }
-        following.link = link;
-        self.is_down.store(link != LinkState::Up, Ordering::Release);
     }
 
-    /// Records the offset from which the stream arrives, and that of the data. An acknowledgement may follow at once.
-    pub(super) fn set_offsets(&self, received: u64, applied: u64) {
-        self.received.store(received, Ordering::Relaxed);
-        self.applied.store(applied, Ordering::Relaxed);
-        self.durable.store(0, Ordering::Relaxed);
-    }
-
-    /// Records that a copy begins, whose length may be known.
-    pub(super) fn begin_copy(&self, term: u64, bytes: Option<u64>, now: Mono) {
-        self.copied_bytes.store(0, Ordering::Relaxed);
-        self.set_link(term, LinkState::Copying, now);
-        self.following.lock().copy_bytes = bytes;
+    /// Records the only link of a single server, which fills its databases during `term`.
+    pub(super) fn only_link(&self, term: u64, now: Mono) -> Arc<LinkStatus> {
+        let link = Arc::new(LinkStatus::new(vec![LinkMember { group: 0, term }]));
+        self.set_links(term, vec![link.clone()], true, now);
+        link
     }
 
     /// Returns whether the data may be copied anew because it differs from the master's. That is rare, so a copy an hour is enough.
@@ -152,7 +114,6 @@ impl Replication {
         let is_due = following.repaired.is_none_or(|repaired| now.since(repaired) >= REPAIR_PAUSE);
         if is_due {
             following.repaired = Some(now);
-            self.wants_copy.store(true, Ordering::Relaxed);
         }
         is_due
     }
@@ -166,7 +127,7 @@ impl Replication {
     /// Returns whether clients may not read now, since the data may be old.
     #[inline]
     pub(in crate::server) fn hides_data(&self) -> bool {
-        self.hides_stale.load(Ordering::Relaxed) && self.is_down.load(Ordering::Acquire)
+        self.hides_stale.load(Ordering::Relaxed) && self.role().is_some_and(|(_, link, _)| link != LinkState::Up)
     }
 
     /// Returns how many commands have failed here and not at the master.
@@ -177,36 +138,41 @@ impl Replication {
     /// Returns the master, the state of the link, and the offset of the applied data; `None` for a master.
     pub(super) fn role(&self) -> Option<(Master, LinkState, i64)> {
         let following = self.following.lock();
-        let offset = match following.link {
-            LinkState::Up => self.applied.load(Ordering::Relaxed) as i64,
-            _ => -1,
-        };
-        following.master.clone().map(|master| (master, following.link, offset))
+        let master = following.master.clone()?;
+        let (link, phase) = following.slowest();
+        let offset = if phase.state == LinkState::Up { link.applied.load(Ordering::Relaxed) as i64 } else { -1 };
+        Some((master, phase.state, offset))
+    }
+
+    /// Returns the offset of the applied data.
+    pub(super) fn applied(&self) -> u64 {
+        self.following.lock().slowest().0.applied.load(Ordering::Relaxed)
     }
 
     /// Writes the fields of `INFO replication` that only a replica has. Returns false for a master.
     pub(in crate::server) fn tell(&self, server: &Server, field: &mut dyn FnMut(&str, String)) -> bool {
         let following = self.following.lock();
         let Some((host, port)) = &following.master else { return false };
+        let (link, phase) = following.slowest();
         let (now, config) = (server.env.now(), server.config());
-        let is_up = following.link == LinkState::Up;
+        let is_up = phase.state == LinkState::Up;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let heard = match following.link {
-            LinkState::Up | LinkState::Copying => now.since(Mono(read(&self.heard))).as_secs() as i64,
+        let heard = match phase.state {
+            LinkState::Up | LinkState::Copying => now.since(Mono(read(&link.heard))).as_secs() as i64,
             _ => -1,
         };
         let is_yes = |name| u8::from(config.text(name).eq_ignore_ascii_case("yes"));
-        let is_copying = following.link == LinkState::Copying;
+        let is_copying = phase.state == LinkState::Copying;
         field("role", "slave".to_owned());
         field("master_host", host.clone());
         field("master_port", port.to_string());
         field("master_link_status", if is_up { "up" } else { "down" }.to_owned());
         field("master_last_io_seconds_ago", heard.to_string());
         field("master_sync_in_progress", u8::from(is_copying).to_string());
-        field("slave_read_repl_offset", read(&self.received).to_string());
-        field("slave_repl_offset", read(&self.applied).to_string());
+        field("slave_read_repl_offset", read(&link.received).to_string());
+        field("slave_repl_offset", read(&link.applied).to_string());
         if is_copying {
-            let (all, copied) = (following.copy_bytes.unwrap_or(0), read(&self.copied_bytes));
+            let (all, copied) = (phase.copy_bytes.unwrap_or(0), read(&link.copied_bytes));
             field("master_sync_total_bytes", all.to_string());
             field("master_sync_read_bytes", copied.to_string());
             field("master_sync_left_bytes", all.saturating_sub(copied).to_string());
@@ -215,7 +181,10 @@ impl Replication {
             field("master_sync_last_io_seconds_ago", heard.to_string());
         }
         if !is_up {
-            field("master_link_down_since_seconds", now.since(following.down_since).as_secs().to_string());
+            field("master_link_down_since_seconds", now.since(phase.down_since).as_secs().to_string());
+        }
+        if !is_up && !phase.error.is_empty() {
+            field("master_link_error", phase.error.replace(char::is_control, " "));
         }
         field("slave_priority", config.text("replica-priority"));
         field("slave_read_only", "1".to_owned());
@@ -296,7 +265,7 @@ impl Server {
     }
 
     /// Ends the waiting of clients whose commands write: no client may write here any more.
-    fn unblock_writers(&self) {
+    pub(super) fn unblock_writers(&self) {
         for client in self.clients.all() {
             let waits = client.notes(|notes| notes.blocked.then_some(notes.command));
             if waits.and_then(|command| COMMANDS.find(command.as_bytes())).is_some_and(|command| command.has(WRITE)) {

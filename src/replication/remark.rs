@@ -1,0 +1,222 @@
+//! [`Remark`]: the position in a stream, as lines between the commands of an append-only file.
+//!
+//! Data in memory loses the records of [`place`](super::place) with its process. The command log repeats each change of them as a remark,
+//! and [`RemarkedPlace`] computes them again while the log is loaded. Redis and releases without replication skip remarks.
+//!
+//! | remark | meaning |
+//! |---|---|
+//! | `#PLACE:90:0` | with the next command or transaction the data is at offset 90, where the stream has selected database 0 |
+//! | `#REACHED:90:0` | the data is at this position; the last bytes of the stream have changed nothing |
+//! | `#HISTORY:<id>,<former id>=<end>,.. <host> <port>` | the history; a master has no host and port |
+//! | `#HISTORY:` | the data belongs to no stream |
+//! | `#REPLACED` | all data was replaced, and this log lacks the new data |
+//!
+//! **Invariant:** a log gives a position only if its commands lead to exactly the data of that position. A command without `#PLACE`, as other
+//! programs append it, makes the position unknown. Behind `#REPLACED` no remark counts, until a rewrite removes that file.
+
+use super::place::{FORMER_IDS_MAX, parse_master};
+use super::{FormerId, History, ReplicationId, StreamPosition};
+use crate::resp::decimal;
+
+/// The longest name of a master's host. A remark with it fits the line of 1,024 bytes that Redis reads.
+pub const HOST_BYTES_MAX: usize = 255;
+
+/// A line of a command log about the stream; see the module.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Remark {
+    /// The position behind the next batch.
+    Place(StreamPosition),
+    /// The position now.
+    Reached(StreamPosition),
+    /// The history; `None` if the data belongs to no stream.
+    History(Option<History>),
+    /// The log lacks the current data.
+    Replaced,
+}
+
+impl Remark {
+    /// Appends the line.
+    pub fn put(&self, out: &mut Vec<u8>) {
+        match self {
+            Remark::Place(position) => put_position(out, b"#PLACE", position),
+            Remark::Reached(position) => put_position(out, b"#REACHED", position),
+            Remark::History(history) => {
+                out.extend_from_slice(b"#HISTORY:");
+                history.iter().for_each(|history| put_history(out, history));
+            }
+            Remark::Replaced => out.extend_from_slice(b"#REPLACED"),
+        }
+        out.extend_from_slice(b"\r\n");
+    }
+
+    /// Reads a line with its end. Returns `None` for other remarks, and for malformed ones.
+    pub fn parse(line: &[u8]) -> Option<Remark> {
+        let line = std::str::from_utf8(line).ok()?.strip_suffix("\r\n")?;
+        match line.split_once(':') {
+            Some(("#PLACE", text)) => parse_position(text).map(Remark::Place),
+            Some(("#REACHED", text)) => parse_position(text).map(Remark::Reached),
+            // A history that cannot be read must not leave the earlier one in force.
+            Some(("#HISTORY", text)) => Some(Remark::History(parse_history(text))),
+            _ => (line == "#REPLACED").then_some(Remark::Replaced),
+        }
+    }
+}
+
+fn put_position(out: &mut Vec<u8>, name: &[u8], position: &StreamPosition) {
+    out.extend_from_slice(name);
+    for number in [i64::try_from(position.offset).unwrap_or(i64::MAX), position.database.into()] {
+        out.push(b':');
+        out.extend_from_slice(decimal(number, &mut [0; 20]));
+    }
+}
+
+fn parse_position(text: &str) -> Option<StreamPosition> {
+    let (offset, database) = text.split_once(':')?;
+    Some(StreamPosition { offset: offset.parse().ok()?, database: database.parse().ok()? })
+}
+
+fn put_history(out: &mut Vec<u8>, history: &History) {
+    out.extend_from_slice(history.id.to_string().as_bytes());
+    for FormerId { id, end } in &history.former {
+        out.extend_from_slice(format!(",{id}={end}").as_bytes());
+    }
+    let fits = |(host, _): &&(String, u16)| host.len() <= HOST_BYTES_MAX && !host.contains('\n');
+    if let Some((host, port)) = history.master.as_ref().filter(fits) {
+        out.extend_from_slice(format!(" {host} {port}").as_bytes());
+    }
+}
+
+fn parse_history(text: &str) -> Option<History> {
+    let (ids, master) = match text.split_once(' ') {
+        Some((ids, master)) => (ids, Some(parse_master(master.as_bytes())?)),
+        None => (text, None),
+    };
+    let mut ids = ids.split(',');
+    let id = ReplicationId::parse(ids.next()?.as_bytes())?;
+    let former = |text: &str| {
+        let (id, end) = text.split_once('=')?;
+        Some(FormerId { id: ReplicationId::parse(id.as_bytes())?, end: end.parse().ok().filter(|end| *end > 0)? })
+    };
+    let former = ids.map(former).collect::<Option<Vec<_>>>()?;
+    (former.len() <= FORMER_IDS_MAX).then_some(History { id, former, master })
+}
+
+/// Follows the remarks of a log that is being loaded.
+#[derive(Debug, Default)]
+pub struct RemarkedPlace {
+    history: Option<History>,
+    position: Option<StreamPosition>,
+    /// The position behind the next batch.
+    announced: Option<StreamPosition>,
+    is_replaced: bool,
+}
+
+impl RemarkedPlace {
+    /// Takes the next remark.
+    pub fn remark(&mut self, line: &[u8]) {
+        self.announced = None;
+        match Remark::parse(line) {
+            Some(Remark::Place(position)) => self.announced = Some(position),
+            Some(Remark::Reached(position)) => self.position = Some(position),
+            Some(Remark::History(None)) => (self.history, self.position) = (None, None),
+            Some(Remark::History(history)) => self.history = history,
+            Some(Remark::Replaced) => self.is_replaced = true,
+            None => {}
+        }
+    }
+
+    /// Records that a command or a transaction is loaded. A `SELECT` alone has no data.
+    pub fn end_batch(&mut self, has_data: bool) {
+        // A crash may cut a batch off and leave its remark. The next process begins with a `SELECT`, which voids that remark.
+        let announced = self.announced.take();
+        if has_data {
+            self.position = announced;
+        }
+    }
+
+    /// Returns whether the log has a `#REPLACED`.
+    pub fn is_replaced(&self) -> bool {
+        self.is_replaced
+    }
+
+    /// Returns the history of the loaded data, and its position if that is known.
+    pub fn finish(self) -> Option<(History, Option<StreamPosition>)> {
+        Some((self.history?, self.position.filter(|_| !self.is_replaced)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn line(remark: &Remark) -> String {
+        let mut out = Vec::new();
+        remark.put(&mut out);
+        String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn golden_lines() {
+        let position = StreamPosition { offset: 90, database: 3 };
+        let former = vec![FormerId { id: ReplicationId([0xbb; 20]), end: 9 }];
+        let history = History { id: ReplicationId([0xaa; 20]), former, master: Some(("::1".to_owned(), 6379)) };
+        for (remark, text) in [
+            (Remark::Place(position), "#PLACE:90:3".to_owned()),
+            (Remark::Reached(position), "#REACHED:90:3".to_owned()),
+            (Remark::History(Some(history)), format!("#HISTORY:{},{}=9 ::1 6379", "a".repeat(40), "b".repeat(40))),
+            (Remark::History(None), "#HISTORY:".to_owned()),
+            (Remark::Replaced, "#REPLACED".to_owned()),
+        ] {
+            assert_eq!(line(&remark), format!("{text}\r\n"));
+            assert_eq!(Remark::parse(line(&remark).as_bytes()), Some(remark));
+        }
+    }
+
+    #[test]
+    fn longest_history_fits_a_line_of_redis() {
+        let former = vec![FormerId { id: ReplicationId([1; 20]), end: u64::MAX }; FORMER_IDS_MAX];
+        let master = Some(("h".repeat(HOST_BYTES_MAX), u16::MAX));
+        let remark = Remark::History(Some(History { id: ReplicationId([2; 20]), former, master }));
+        assert!(line(&remark).len() < 1024);
+        assert_eq!(Remark::parse(line(&remark).as_bytes()), Some(remark));
+    }
+
+    /// Returns the offset behind a log that begins at offset 1. Its words are remarks, `SELECT` and other commands.
+    fn offset_behind(log: &str) -> Option<u64> {
+        let mut place = RemarkedPlace::default();
+        for word in format!("#HISTORY:{} #REACHED:1:0 {log}", "a".repeat(40)).split_whitespace() {
+            match word.starts_with('#') {
+                true => place.remark(format!("{word}\r\n").as_bytes()),
+                false => place.end_batch(word != "SELECT"),
+            }
+        }
+        Some(place.finish()?.1?.offset)
+    }
+
+    #[test]
+    fn position_holds_only_with_its_commands() {
+        for (log, offset) in [
+            ("", Some(1)),
+            ("#TS:5 SELECT #PLACE:9:0 SET #REACHED:20:0", Some(20)),
+            ("#PLACE:9:0 SET #PLACE:20:0", Some(9)),
+            ("#PLACE:9:0 SET #PLACE:20:0 SELECT", Some(9)),
+            ("#PLACE:9:0 SELECT SET", None),
+            ("#PLACE:9:0 SET SET", None),
+            ("#PLACE:x:0 SET", None),
+            ("#HISTORY: #REACHED:9:0", None),
+            ("#REPLACED #PLACE:9:0 SET #REACHED:20:0", None),
+        ] {
+            assert_eq!(offset_behind(log), offset, "{log}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn parser_survives_anything(name in "#(PLACE|REACHED|HISTORY):", text in "[0-9a-f:,= ]{0,100}") {
+            if let Some(remark) = Remark::parse(format!("{name}{text}\r\n").as_bytes()) {
+                prop_assert!(Remark::parse(line(&remark).as_bytes()).is_some());
+            }
+        }
+    }
+}
