@@ -52,7 +52,7 @@
 //! | liveness | `profile/cluster/drive.rs` | `no-progress` |
 //! | the databases' own | `profile/cluster/process.rs` | `databases-apart` |
 //!
-//! Quiescence, errors and asserts apply to all profiles.
+//! Profile `replica` has its table in `profile/replica/ledger.rs`. Quiescence, errors and asserts apply to all profiles.
 
 pub mod aof_history;
 pub mod aof_recovery;
@@ -102,6 +102,8 @@ pub fn checker(kind: &str) -> &'static str {
         "unproved-reply" | "unsaved-reply" => "replies",
         "broken-promise" => "promises",
         "two-leaders" | "replicas-apart" => "replicas",
+        "position-apart" | "position-lost" | "bytes-apart" | "half-transaction" | "unapplied" => "ledger of streams",
+        "shown-early" | "cut-off" | "needless-copy" => "feeds",
         "no-progress" => "liveness",
         "scrub" => "structure scrub",
         "secrets" | "old-key" => "encryption",

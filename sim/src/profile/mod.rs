@@ -20,6 +20,7 @@ mod drive;
 pub mod engine;
 mod focus;
 pub mod redis;
+pub mod replica;
 mod shared;
 pub mod steps;
 pub mod txn;
@@ -48,12 +49,14 @@ pub enum Profile {
     Redis,
     /// Several nodes that hold the same data: crashes, disk faults, and a network with faults.
     Cluster,
+    /// A master and its replicas: broken links, crashes, disk faults, new roles.
+    Replica,
 }
 
 impl Profile {
     /// Every profile.
     pub const ALL: &'static [Profile] =
-        &[Profile::Engine, Profile::Aof, Profile::Txn, Profile::Redis, Profile::Cluster];
+        &[Profile::Engine, Profile::Aof, Profile::Txn, Profile::Redis, Profile::Cluster, Profile::Replica];
 
     /// Returns the name used on the command line and in cases.
     pub fn name(self) -> &'static str {
@@ -63,6 +66,7 @@ impl Profile {
             Profile::Txn => "txn",
             Profile::Redis => "redis",
             Profile::Cluster => "cluster",
+            Profile::Replica => "replica",
         }
     }
 
@@ -74,6 +78,7 @@ impl Profile {
             Profile::Txn => txn::case(seed, planted),
             Profile::Redis => redis::case(seed, planted),
             Profile::Cluster => cluster::case(seed, planted),
+            Profile::Replica => replica::case(seed, planted),
         }
     }
 
@@ -85,6 +90,7 @@ impl Profile {
             Profile::Txn => txn::run(case),
             Profile::Redis => redis::run(case),
             Profile::Cluster => cluster::run(case),
+            Profile::Replica => replica::run(case),
         }
     }
 
@@ -96,6 +102,7 @@ impl Profile {
             Profile::Txn => aidb::lsm::TXN_PLANTED_BUGS.to_vec(),
             Profile::Redis => [aidb::command::PLANTED_BUGS, aidb::persistence::PLANTED_BUGS].concat(),
             Profile::Cluster => cluster::planted_bugs(),
+            Profile::Replica => [aidb::replication::PLANTED_BUGS, aidb::command::FOLLOW_PLANTED_BUGS].concat(),
         }
     }
 
@@ -105,7 +112,7 @@ impl Profile {
             Profile::Engine => [aidb::aof::MARKS, aidb::lsm::MARKS].concat(),
             Profile::Aof => [aidb::aof::MARKS, aidb::aof::STORE_MARKS].concat(),
             Profile::Txn => aidb::lsm::TXN_MARKS.to_vec(),
-            Profile::Redis => Vec::new(),
+            Profile::Redis | Profile::Replica => Vec::new(),
             Profile::Cluster => cluster::marks(),
         }
     }
@@ -148,6 +155,8 @@ pub enum Workload {
     Redis(redis::case::Workload),
     /// Of [`Profile::Cluster`].
     Cluster(cluster::case::Workload),
+    /// Of [`Profile::Replica`].
+    Replica(replica::case::Workload),
 }
 
 /// Evaluates an expression with the workload of any profile.
@@ -159,6 +168,7 @@ macro_rules! with {
             Workload::Txn($workload) => $body,
             Workload::Redis($workload) => $body,
             Workload::Cluster($workload) => $body,
+            Workload::Replica($workload) => $body,
         }
     };
 }
@@ -193,6 +203,12 @@ impl From<cluster::case::Workload> for Workload {
     }
 }
 
+impl From<replica::case::Workload> for Workload {
+    fn from(workload: replica::case::Workload) -> Workload {
+        Workload::Replica(workload)
+    }
+}
+
 impl Workload {
     /// Parses a workload of `profile` from a case.
     ///
@@ -205,6 +221,7 @@ impl Workload {
             Profile::Txn => serde_json::from_value(value).map(Workload::Txn),
             Profile::Redis => serde_json::from_value(value).map(Workload::Redis),
             Profile::Cluster => serde_json::from_value(value).map(Workload::Cluster),
+            Profile::Replica => serde_json::from_value(value).map(Workload::Replica),
         };
         read.map_err(|error| format!("not a workload of profile {profile}: {error}"))
     }
@@ -217,6 +234,7 @@ impl Workload {
             Workload::Txn(_) => Profile::Txn,
             Workload::Redis(_) => Profile::Redis,
             Workload::Cluster(_) => Profile::Cluster,
+            Workload::Replica(_) => Profile::Replica,
         }
     }
 
