@@ -27,7 +27,7 @@ use super::batch::format::{Operation, RECORD_HEADER_BYTES, record_header};
 use super::db::CommitInfo;
 use super::events::Event;
 use super::manifest::format::{TreeEdit, VersionEdit};
-use super::memtable::{AnyMemtable, SortedBatch};
+use super::memtable::{AnyMemtable, EXPECTED_TOGETHER_MAX, SortedBatch};
 use super::options::Durability;
 use super::state::{Core, State, slow_rate};
 use super::timings::Timed;
@@ -48,6 +48,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const GROUP_BYTES_MAX: usize = 1 << 20;
 /// Number of a group's keys that are announced to the memtables before the log is written.
 const EXPECTED_MAX: usize = 64;
+/// In a group with at least this many operations, the searches of the memtable are prefetched together.
+const EXPECTED_TOGETHER_MIN: u64 = 4;
 /// The name of the leader in errors.
 const LEADER: &str = "the writer that led the others";
 /// Bytes of log between two wake-ups of the log's thread.
@@ -493,12 +495,13 @@ impl<E: Env> Core<E> {
         leader: &mut Leader<E>,
         position: CommitPosition,
         count: u64,
-        operations: impl Iterator<Item = Operation<'a>>,
+        operations: impl Iterator<Item = Operation<'a>> + Clone,
     ) -> SeqNum {
         let Leader { trees, full, .. } = leader;
         let mut seq = position.seq;
         let mut current: Option<(u32, &LeaderMemtable<E>)> = None;
-        for operation in operations {
+        let mut ahead = operations.clone();
+        for (number, operation) in operations.enumerate() {
             seq.0 += 1;
             let writing = match current {
                 Some((keyspace, writing)) if keyspace == operation.keyspace => writing,
@@ -510,6 +513,11 @@ impl<E: Env> Core<E> {
                     writing
                 }
             };
+            if count >= EXPECTED_TOGETHER_MIN && number % EXPECTED_TOGETHER_MAX == 0 {
+                let next =
+                    ahead.by_ref().take(EXPECTED_TOGETHER_MAX).filter(|next| next.keyspace == operation.keyspace);
+                writing.memtable.entries.expect_all(next.map(|next| next.key));
+            }
             let tag = Tag::new(seq, operation.kind);
             writing.memtable.entries.insert(operation.key, tag, operation.value);
             if writing.tree.dead.is_watched() {

@@ -320,7 +320,7 @@ impl WriteBatch {
     }
 
     /// Returns the operations in the order they were added.
-    pub fn iter(&self) -> impl Iterator<Item = Operation<'_>> {
+    pub fn iter(&self) -> impl Iterator<Item = Operation<'_>> + Clone {
         Operations::new(&self.operations).map(|operation| operation.expect("a batch holds what it encoded"))
     }
 

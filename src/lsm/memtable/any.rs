@@ -88,6 +88,13 @@ impl AnyMemtable {
         }
     }
 
+    /// As [`expect`](Self::expect) for several keys, and for the nodes on their paths. Only the writer may call it.
+    pub(in crate::lsm) fn expect_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        if let Entries::Wide(table) = &self.entries {
+            table.expect_all(keys);
+        }
+    }
+
     /// Adds an entry, or a range tombstone from `key` to the key in `value`.
     ///
     /// # Panics

@@ -18,7 +18,10 @@ const WORDS_PER_BLOCK: usize = 8;
 const BYTES_PER_FILTER_BYTE: usize = 64;
 const SEED: u64 = 0x6d65_6d74_6162_6c65;
 
-type Block = [AtomicU64; WORDS_PER_BLOCK];
+/// One cache line.
+#[derive(Default)]
+#[repr(align(64))]
+struct Block([AtomicU64; WORDS_PER_BLOCK]);
 
 /// One writer, any number of readers.
 pub(super) struct MemtableFilter {
@@ -44,7 +47,7 @@ impl MemtableFilter {
         let hash = hash64(key, SEED);
         let block = self.block(hash);
         for (word, bit) in probes(hash) {
-            let word = &block[word];
+            let word = &block.0[word];
             word.store(word.load(Ordering::Relaxed) | bit, Ordering::Relaxed);
         }
     }
@@ -68,7 +71,7 @@ impl MemtableFilter {
     pub(super) fn may_contain(&self, key: &[u8]) -> bool {
         let hash = hash64(key, SEED);
         let block = self.block(hash);
-        probes(hash).all(|(word, bit)| block[word].load(Ordering::Relaxed) & bit != 0)
+        probes(hash).all(|(word, bit)| block.0[word].load(Ordering::Relaxed) & bit != 0)
     }
 }
 

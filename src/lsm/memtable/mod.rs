@@ -27,6 +27,9 @@ use super::internal_iterator::InternalIterator;
 use crate::base::key::{SeqNum, Tag};
 use std::sync::Arc;
 
+/// The most keys whose searches are prefetched together. A processor overlaps about as many cache misses.
+pub(super) const EXPECTED_TOGETHER_MAX: usize = 16;
+
 /// An ordered map of internal keys with one writer and any number of readers.
 pub trait Memtable: Send + Sync + 'static {
     /// The cursor over the map, which it keeps alive.

@@ -47,10 +47,10 @@ mod writer;
 
 pub use cursor::WideIterator;
 
-use super::Memtable;
 use super::any::Planted;
 use super::filter::MemtableFilter;
 use super::sync::{AtomicU64, Ordering};
+use super::{EXPECTED_TOGETHER_MAX, Memtable};
 use crate::base::key::{SeqNum, Tag};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use node::{Count, EntryRef, Inner, Keys, Leaf, Ref, Store, Target, head};
@@ -131,6 +131,27 @@ impl WideTable {
             height -= 1;
         }
         writer::leaf_at(place)
+    }
+
+    /// Prefetches the nodes for inserts of `keys` that follow soon. The searches descend together, so that their cache misses overlap.
+    /// Only the writer may call it: no node splits meanwhile.
+    pub(super) fn expect_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        let (root, height) = unpack(self.root.load(Ordering::Acquire));
+        let (mut searches, mut len) = ([(root, &[][..]); EXPECTED_TOGETHER_MAX], 0);
+        for (search, key) in searches.iter_mut().zip(keys) {
+            self.expect(key);
+            search.1 = key;
+            len += 1;
+        }
+        for _ in 0..height {
+            for (place, key) in &mut searches[..len] {
+                let inner = self.store.inner(writer::inner_at(*place));
+                let (order, target) = (inner.keys.order(), Target { key, tag: Tag::seek(SeqNum::MAX) });
+                let at = inner.keys.rank(&self.store, order, head(key, inner.skip), &target, Count::UpTo);
+                *place = inner.child(order, at);
+                self.store.prefetch_node(*place);
+            }
+        }
     }
 
     /// Finds the leaf whose range contains the target, or with [`Count::Before`] the position right before it.

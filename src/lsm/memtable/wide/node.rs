@@ -204,13 +204,15 @@ impl Keys {
             from += usize::from(other < head);
             to += usize::from(other <= head);
         }
-        // The heads in this range are equal, so compare the entries.
+        // The heads in this range are equal, so compare the entries, each at the cost of a cache miss. Begin with the first: they are often
+        // versions of one key, and most searches are for the newest.
+        let mut middle = from;
         while from < to {
-            let middle = from.midpoint(to);
             match (store.entry(self.entry(order, middle)).compare(target), count) {
                 (Order::Less, _) | (Order::Equal, Count::UpTo) => from = middle + 1,
                 _ => to = middle,
             }
+            middle = from.midpoint(to);
         }
         from
     }
