@@ -51,12 +51,16 @@ pub fn measure(system: System, run: &Run, dir: &Path) -> Result<()> {
     let work = Work { store: &*store, values: &values, run };
     if !run.workload.fills() {
         work.load()?;
-        store.settle()?;
-        process::wait_until_quiet()?;
-        work.warm()?;
     }
-    // Flush pending writes of the load, which do not belong to the workload.
-    rustix::fs::sync();
+    if run.workload != Workload::ReadRandomFresh {
+        if !run.workload.fills() {
+            store.settle()?;
+            process::wait_until_quiet()?;
+            work.warm()?;
+        }
+        // Flush pending writes of the load, which do not belong to the workload.
+        rustix::fs::sync();
+    }
     process::forget_peak()?;
     let before = process::written_bytes()?;
     let measured = work.measure()?;

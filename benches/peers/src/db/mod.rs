@@ -7,9 +7,9 @@
 //! `rocks`, `fjall`, `redb`, `lmdb`.
 //!
 //! [`workload`] describes the workloads. Except for the fills, a workload uses a database that its child has loaded in random order and
-//! settled. Before a read workload, the child reads an entry of each block. Only the workload is timed. Amplification is counted after the
-//! store has settled, and then the entries must be those that were written. Every answer is checked (presence, length, first and last byte,
-//! number of entries); a wrong one fails the cell.
+//! settled. Before a read workload, the child reads an entry of each block. `readrandom-fresh` begins without both. Only the workload is
+//! timed. Amplification is counted after the store has settled, and then the entries must be those that were written. Every answer is
+//! checked (presence, length, first and last byte, number of entries); a wrong one fails the cell.
 //!
 //! | figure | meaning |
 //! |---|---|
@@ -54,8 +54,8 @@ peers db [--quick] [--rounds N] [--num N] [--value BYTES] [--cache MIB] [--ms N]
          [--dir DIR]
     Compares engines. SYSTEM: aidb, rocksdb, fjall, redb, lmdb; all but aidb need a build with --features engines.
     W: fillseq, fillrandom, fillpaced, fillbatch, fillsync-x1, fillsync-x8, fillsync-x32, overwrite, readrandom,
-    readrandom-cold, readmissing, seekrandom, readseq, readreverse, readwhilewriting, deletes-then-scan, ycsb-a, -b, -c,
-    -e, -f.
+    readrandom-cold, readrandom-fresh, readmissing, seekrandom, readseq, readreverse, readwhilewriting,
+    deletes-then-scan, ycsb-a, -b, -c, -e, -f.
     --num entries [2000000] of 16 B keys and --value B values [100], a block cache of --cache MiB [256], --rounds [3];
     synced fills run for --ms each [2000]. --quick: 200000 entries, 1 round, 500 ms.";
 

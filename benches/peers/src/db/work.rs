@@ -124,7 +124,9 @@ impl Work<'_> {
                 let hot = self.run.hot_keys();
                 self.timed(1, None, |meter| self.reads((0..operations).map(|_| random.below(hot)), meter))
             }
-            Workload::ReadRandomCold => self.timed(1, None, |meter| self.reads((0..operations).map(any), meter)),
+            Workload::ReadRandomCold | Workload::ReadRandomFresh => {
+                self.timed(1, None, |meter| self.reads((0..operations).map(any), meter))
+            }
             Workload::ReadMissing => self.timed(1, None, |meter| self.read_missing((0..operations).map(any), meter)),
             Workload::SeekRandom => self.timed(1, None, |meter| {
                 let last = num - SEEK_ENTRIES + 1;

@@ -19,6 +19,8 @@ pub enum Workload {
     ReadRandom,
     /// Reads random keys of the whole database, with a cache for a quarter of them.
     ReadRandomCold,
+    /// Reads random keys of the whole database at once after its load, while the cache is empty and compactions run.
+    ReadRandomFresh,
     /// Reads absent keys that sort between existing ones.
     ReadMissing,
     /// Seeks random keys and reads 10 more entries from each.
@@ -47,8 +49,8 @@ impl Workload {
         use Workload::*;
         let mut all = vec![FillSeq, FillRandom, FillPaced, FillBatch];
         all.extend(SYNC_THREADS.map(FillSync));
-        all.extend([Overwrite, ReadRandom, ReadRandomCold, ReadMissing, SeekRandom, ReadSeq, ReadReverse]);
-        all.extend([ReadWhileWriting, DeletesThenScan]);
+        all.extend([Overwrite, ReadRandom, ReadRandomCold, ReadRandomFresh, ReadMissing, SeekRandom]);
+        all.extend([ReadSeq, ReadReverse, ReadWhileWriting, DeletesThenScan]);
         all.extend(['a', 'b', 'c', 'e', 'f'].map(Ycsb));
         all
     }
@@ -58,6 +60,7 @@ impl Workload {
         match self {
             Workload::FillSync(threads) => format!("fillsync-x{threads}"),
             Workload::ReadRandomCold => "readrandom-cold".into(),
+            Workload::ReadRandomFresh => "readrandom-fresh".into(),
             Workload::DeletesThenScan => "deletes-then-scan".into(),
             Workload::Ycsb(mix) => format!("ycsb-{mix}"),
             _ => format!("{self:?}").to_lowercase(),
@@ -99,7 +102,7 @@ impl Workload {
     /// Returns the number of its operations on `num` entries; a synced fill ends by time instead.
     pub fn operations(self, num: u64) -> u64 {
         let part = match self {
-            Workload::SeekRandom | Workload::ReadWhileWriting => 4,
+            Workload::ReadRandomFresh | Workload::SeekRandom | Workload::ReadWhileWriting => 4,
             Workload::Ycsb('e') => 20,
             Workload::Ycsb(_) => 2,
             _ => 1,
