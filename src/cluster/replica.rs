@@ -327,6 +327,10 @@ impl<E: Env> Store for ReplicaStore<E> {
         if self.pending.read().phase == phase { Ok(value) } else { Err(not_leader()) }
     }
 
+    fn prefetch(&self, key: &[u8]) -> bool {
+        self.engine.prefetch(format::engine_key(self.life(), key))
+    }
+
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
         let (changed, deleted, stored) = {
             let pending = self.pending.read();

@@ -199,6 +199,12 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Reads up to `bytes.len()` bytes at `offset`. Returns fewer at the end of the file or after a short read, and 0 only at the end.
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize>;
 
+    /// Asks the device to start reading `from..to`, without waiting. Returns false while a read of these bytes would wait for the device,
+    /// as far as that is known. Errors are left to that read.
+    fn prefetch(&self, _from: u64, _to: u64) -> bool {
+        true
+    }
+
     /// Asks the device to start writing `from..to`, without waiting. The next sync has less work, and reports the errors. Until that sync
     /// nothing is known to be durable. Consecutive ranges work best.
     fn begin_writeback(&self, _from: u64, _to: u64) {}

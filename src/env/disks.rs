@@ -120,6 +120,10 @@ impl DiskFile for StdFile {
         self.file().read_at(bytes, offset)
     }
 
+    fn prefetch(&self, from: u64, to: u64) -> bool {
+        self.file().prefetch(from, to)
+    }
+
     fn begin_writeback(&self, from: u64, to: u64) {
         self.file().begin_writeback(from, to);
     }

@@ -40,7 +40,7 @@ pub use net::{Net, NodeId};
 pub use pool::is_out_of_files;
 pub use sync::{Condvar, EnvCondvar, EnvJoin, Mutex, MutexGuard, RwLock};
 pub use time::{Mono, Wall};
-pub use wait_hook::{WaitHook, set_wait_hook};
+pub use wait_hook::{WaitHook, set_wait_hook, take_device_reads};
 
 use ::std::io;
 use ::std::time::Duration;

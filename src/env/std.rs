@@ -30,6 +30,8 @@ pub(super) mod marks {
     std::thread_local! {
         /// See [`set_wait_hook`](crate::env::set_wait_hook).
         pub(in crate::env) static ASIDE: std::cell::Cell<Option<crate::env::WaitHook>> = const { std::cell::Cell::new(None) };
+        /// See [`take_device_reads`](crate::env::take_device_reads).
+        pub(in crate::env) static DEVICE_READS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
         /// See [`Env::mark_thread`](super::Env::mark_thread).
         pub(super) static MARK: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
         /// See [`plant`](super::plant).
@@ -129,9 +131,10 @@ impl Env for StdEnv {
 
     #[inline]
     fn lane(&self) -> usize {
-        // The stacks of threads are adjacent, 2 MiB each by default.
+        // The stacks of threads are adjacent: 2 MiB each by default, 16 MiB in the server. Both give different low bits.
         let here = 0u8;
-        std::ptr::from_ref(&here).addr() >> 21
+        let stack = std::ptr::from_ref(&here).addr() >> 21;
+        stack ^ stack >> 3
     }
 }
 
@@ -490,8 +493,25 @@ impl DiskFile for SystemFile {
         }
         match self.file.with(|file| read_if_cached(file, bytes, offset))? {
             Some(read) => Ok(read),
-            None => wait_hook::wait(|| self.file.with(|file| file.read_at(bytes, offset))),
+            None => wait_hook::wait_for_read(|| self.file.with(|file| file.read_at(bytes, offset))),
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn prefetch(&self, from: u64, to: u64) -> bool {
+        use rustix::fs::{Advice, fadvise};
+        use rustix::io::{Errno, ReadWriteFlags, preadv2};
+        let Some(bytes) = std::num::NonZero::new(to.saturating_sub(from)) else { return true };
+        let is_cached = |file: &File| {
+            // The advice comes first: a read of missing pages may read far ahead, and under older kernels it starts nothing.
+            fadvise(file, from, Some(bytes), Advice::WillNeed)?;
+            let waits = |at| {
+                preadv2(file, &mut [io::IoSliceMut::new(&mut [0])], at, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN)
+            };
+            // The pages of one request arrive together, so the last one stands for all.
+            Ok(!waits(to - 1))
+        };
+        self.file.with(is_cached).unwrap_or(true)
     }
 
     #[cfg(target_os = "linux")]

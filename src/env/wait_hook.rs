@@ -4,7 +4,7 @@
 //! with [`set_wait_hook`], which lets another thread take over its work. [`StdEnv`](super::StdEnv) then waits inside the hook. Other
 //! threads wait in place.
 
-use super::std::marks::ASIDE;
+use super::std::marks::{ASIDE, DEVICE_READS};
 
 /// Calls its argument once, while another thread continues the calling thread's other work.
 pub type WaitHook = fn(&mut dyn FnMut());
@@ -26,6 +26,18 @@ pub(super) fn wait<R>(work: impl FnOnce() -> R) -> R {
     let (mut work, mut done) = (Some(work), None);
     aside(&mut || done = work.take().map(|work| work()));
     done.expect("what waits was done")
+}
+
+/// As [`wait`], for a read of a file.
+pub(super) fn wait_for_read<R>(read: impl FnOnce() -> R) -> R {
+    DEVICE_READS.set(DEVICE_READS.get().saturating_add(1));
+    wait(read)
+}
+
+/// Returns how many reads of the calling thread have waited inside its hook since the last call.
+#[inline]
+pub fn take_device_reads() -> u32 {
+    DEVICE_READS.take()
 }
 
 #[cfg(test)]

@@ -266,6 +266,15 @@ impl<E: Env> Engine<E> {
         core.get_many(&core.tree, &Vec::from_iter(keys), None)
     }
 
+    /// Starts to read the block of `key` from the device, without waiting. Returns false while [`get`](Self::get) would wait for it.
+    ///
+    /// One thread can keep many reads in flight this way. The result is an estimate: a get may need a further block, or a file of large
+    /// values, and the operating system may not tell. Errors are left to the get.
+    pub fn prefetch(&self, key: impl AsRef<[u8]>) -> bool {
+        let core = self.core();
+        core.check_open().is_err() || core.tree.load(&core.env).prefetch(key.as_ref())
+    }
+
     /// Returns true if `key` has a value.
     ///
     /// # Errors

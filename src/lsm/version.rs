@@ -160,15 +160,20 @@ impl<E: Env> Version<E> {
     /// Returns the newest entry of `key` at or below `seq`, or that of a range tombstone over it.
     pub(super) fn get(&self, key: &[u8], seq: SeqNum, counters: &Counters) -> Result<Option<(Tag, Value)>> {
         let hash = hash64(key, 0);
-        for sorted in &self.sorted {
-            let at = sorted.partition_point(|table| !table.info().reaches(key));
-            if let Some(table) = sorted.get(at).filter(|table| table.info().covers(key) && table.info().seq_min <= seq)
-                && let Some(found) = lookup(table, (key, hash), seq, counters)?
-            {
+        for table in self.covering(key).filter(|table| table.info().seq_min <= seq) {
+            if let Some(found) = lookup(table, (key, hash), seq, counters)? {
                 return Ok(Some(found));
             }
         }
         Ok(None)
+    }
+
+    /// Lists the tables whose range contains `key`, newest first.
+    #[inline]
+    fn covering(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Table<E>>> {
+        let reaching = |sorted: &[Arc<Table<E>>]| sorted.partition_point(|table| !table.info().reaches(key));
+        let tables = self.sorted.iter().filter_map(move |sorted| sorted.get(reaching(sorted)));
+        tables.filter(move |table| table.info().covers(key))
     }
 
     /// Counts the tables of each level.
@@ -397,6 +402,12 @@ impl<E: Env> SuperVersion<E> {
             }
         }
         self.version.get(key, seq, counters)
+    }
+
+    /// Starts to read the first block that a lookup of `key` needs. Returns false while the lookup would wait for it.
+    pub(super) fn prefetch(&self, key: &[u8]) -> bool {
+        let first = || self.version.covering(key).find_map(|table| Some((table, table.block_of(key)?)));
+        self.is_in_memory(key, &[]) || first().is_none_or(|(table, block)| table.prefetch(block))
     }
 
     /// Returns the memtables, newest first.

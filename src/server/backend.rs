@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 
 use super::acl::{Access, Principal};
 use super::append_only::AppendOnlyLog;
+use super::blocking::prefetch::Prefetcher;
 use super::blocking::run_blocking;
 use super::blocking::store::YieldingStore;
 use super::clients::{Client, call};
@@ -27,7 +28,7 @@ use crate::command::registry::{REACHES, Spec, WRITE};
 use crate::command::slot::{part_of, slot, slots_of};
 use crate::command::store::Store;
 use crate::command::{self, Batch, Change, Context, Databases, EngineStore, MemoryStore, Plan};
-use crate::env::{Disk, Env, Mutex, OpenMode, StdEnv, read_file};
+use crate::env::{Disk, Env, Mutex, OpenMode, StdEnv, read_file, take_device_reads};
 use crate::lsm::crypt::KeyRing;
 use crate::lsm::{Engine, Options};
 use crate::resp::{Encoder, Protocol};
@@ -41,6 +42,7 @@ pub(super) struct Backend {
     engine: Option<Arc<EngineStore<StdEnv>>>,
     appending: Arc<AppendOnlyLog>,
     pub(super) scripts: Arc<Scripts>,
+    pub(super) prefetcher: Arc<Prefetcher>,
 }
 
 /// The pause between two attempts to take locks that a script may hold.
@@ -267,7 +269,7 @@ impl Backend {
         let groups: Arc<[_]> = (0..count).map(open).collect::<Result<_>>().map_err(explain)?;
         let databases = &groups[0];
         let appending = AppendOnlyLog::new(env, config, databases.clone());
-        Ok(Backend { groups, engine, appending, scripts: Arc::new(Scripts::new()) })
+        Ok(Backend { groups, engine, appending, scripts: Arc::new(Scripts::new()), prefetcher: Arc::default() })
     }
 
     /// Loads the append-only file of data in memory, and the libraries of functions, which that file holds too.
@@ -334,7 +336,14 @@ impl Backend {
                 plan.guard(principal.clone());
             }
         }
-        retry_until_done(plan, |plan| self.attempt(plan, &mut run, out))
+        let ran = retry_until_done(plan, |plan| self.attempt(plan, &mut run, out));
+        self.prefetcher.note(take_device_reads(), 0);
+        ran
+    }
+
+    /// Prefetches the records of `keys` in database `db`, while other sessions run.
+    pub(super) async fn prefetch(&self, db: usize, keys: &[&[u8]]) {
+        self.prefetcher.fetch(keys, |key| self.groups[self.group_of(key)].prefetch(db, key)).await;
     }
 
     /// Executes a run. Returns `None`, with nothing changed, if its first request needs more locks or more time.

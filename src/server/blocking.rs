@@ -10,7 +10,8 @@
 //! a script                                             begins again with time: `retry_until_done`
 //! ```
 //!
-//! Reads that wait for the disk therefore run in parallel, one for each session, and no work is repeated for them.
+//! Reads that wait for the disk therefore run in parallel, one for each session, and no work is repeated for them. While they are frequent,
+//! sessions avoid most of these waits ([`prefetch`]).
 //!
 //! **Tried, and no better:** a runtime with one thread for each core, whose sessions stay there. It uses as much processor time, because
 //! each thread sleeps and wakes for fewer requests.
@@ -23,6 +24,7 @@ use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 
 use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv, set_wait_hook};
 
+pub(super) mod prefetch;
 pub(super) mod store;
 
 /// Name and stack size of each thread. Matching a script's patterns may need a deep stack; the system provides only the pages that are

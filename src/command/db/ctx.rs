@@ -141,6 +141,11 @@ impl<'c> Ctx<'c> {
         self.store.limit(name, usual)
     }
 
+    /// Returns whether the store is in memory, where a removed entry leaves no tombstone.
+    pub(in crate::command) fn is_in_memory(&self) -> bool {
+        self.store.in_memory().is_some()
+    }
+
     /// Returns whether a [planted bug](crate::command::PLANTED_BUGS) is switched on.
     pub fn planted(&self, name: &'static str) -> bool {
         self.store.planted(name)
@@ -614,7 +619,9 @@ impl<'c> Ctx<'c> {
         }
         self.work.raw.clear();
         format::put_record_key(&mut self.work.raw, self.epoch, key.position, key.bytes);
+        let ahead = self.work.ahead.take(&self.work.raw, || self.store.planted("cmd_read_ahead_misplaced"));
         let found = match self.uses.filter(|_| !self.looks) {
+            _ if let Some(found) = ahead => found,
             Some(uses) => {
                 let chance = self.seed ^ key.hash;
                 self.store.get_touched(&self.work.raw, &|touch| uses.again(touch, scatter(chance)))?

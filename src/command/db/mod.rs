@@ -48,6 +48,7 @@ mod maxmemory;
 mod nested;
 mod next_expiry;
 mod overlay;
+mod read_ahead;
 mod reads;
 mod reopen;
 mod rights;
@@ -69,6 +70,7 @@ pub use locking::KeyLocks;
 pub use maintain::Maintained;
 pub use maxmemory::{Eviction, bytes_of};
 pub use overlay::UndoPoint;
+pub(in crate::command) use read_ahead::READ_AHEAD_KEYS;
 pub use rights::Rights;
 pub use snapshot::{DatabaseSnapshot, VisitKeyOf};
 pub use stream::ReplicaCopy;
@@ -494,6 +496,14 @@ impl<E: Env> Databases<E> {
     /// Returns the number of keys in database `db`, and of keys with an expiry. Expired keys count until they are removed.
     pub fn size(&self, db: usize) -> (u64, u64) {
         self.sizes.lock().get(db).map_or((0, 0), |db| db.counts())
+    }
+
+    /// Starts to read the record of `key` in database `db`, as [`Store::prefetch`] does. It takes no lock of a key.
+    pub fn prefetch(&self, db: usize, key: &[u8]) -> bool {
+        let Some(epoch) = self.sizes.lock().get(db).map(|db| db.epoch) else { return true };
+        let mut raw = Vec::new();
+        records::put_record_key(&mut raw, epoch, records::position(key, records::key_hash(key)), key);
+        self.store.prefetch(&raw)
     }
 
     /// Waits until everything up to `position` is durable.

@@ -9,6 +9,9 @@ use crate::env::{Env, StdEnv};
 use crate::lsm::{CommitInfo, Cursor, Durability, Engine, ReadOnly, Snapshot, Value, WriteBatch, WriteOptions};
 use std::sync::Arc;
 
+/// The engine keeps the memory of a write. The caller gets new memory of the same size for its next one, up to this many bytes.
+const SPARE_BYTES_MAX: usize = 16 << 10;
+
 /// Stores databases in an engine.
 pub struct EngineStore<E: Env = StdEnv> {
     engine: Engine<E>,
@@ -31,13 +34,18 @@ impl<E: Env> Store for EngineStore<E> {
         self.engine.get(key)
     }
 
+    fn prefetch(&self, key: &[u8]) -> bool {
+        self.engine.prefetch(key)
+    }
+
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
         EngineWalk::begin(self.engine.scan(from, to).into_cursor()?, backward)
     }
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
         let options = WriteOptions { durability: Some(Durability::Os) };
-        Ok(Position(self.engine.write_opt(std::mem::take(writes), options)?.lsn.0))
+        let next = WriteBatch::with_capacity(writes.bytes().min(SPARE_BYTES_MAX).next_power_of_two());
+        Ok(Position(self.engine.write_opt(std::mem::replace(writes, next), options)?.lsn.0))
     }
 
     fn sync_to(&self, position: Position) -> Result<()> {

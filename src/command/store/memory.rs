@@ -21,7 +21,7 @@ use crate::env::{Env, RwLock, StdEnv};
 use crate::lsm::Value;
 use crate::lsm::WriteBatch;
 use crate::lsm::batch::format::Operation;
-use partition::{TREES, TreePartition};
+use partition::{TREES, TreePartition, TreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -88,26 +88,23 @@ impl<E: Env> MemoryStore<E> {
     /// Applies all operations under the locks of all their trees, or none.
     fn apply_together(&self, writes: &WriteBatch) -> Result<()> {
         writes.accepted()?;
-        // One bit for each tree.
-        let mut touched = 0u128;
+        let mut touched = TreeSet::default();
         for operation in writes.iter() {
-            trees_of(&operation)?.for_each(|tree| touched |= 1 << tree);
+            trees_of(&operation)?.for_each(|tree| touched.insert(tree));
         }
         // Deleted ranges are freed after the locks are released.
         let (mut removed, touch) = (Removed::default(), self.touch.load(Ordering::Relaxed));
-        if touched.is_power_of_two() {
-            let mut tree = self.trees[touched.trailing_zeros() as usize].write();
+        if let Some(only) = touched.only() {
+            let mut tree = self.trees[only].write();
             let before = tree.held_bytes();
             writes.iter().for_each(|operation| apply(&mut tree, &operation, touch, &mut removed));
             self.count(before, tree.held_bytes());
         } else {
-            let mut locked: Vec<_> =
-                (0..TREES).filter(|tree| touched >> tree & 1 == 1).map(|tree| self.trees[tree].write()).collect();
+            let mut locked: Vec<_> = touched.iter().map(|tree| self.trees[tree].write()).collect();
             let before = locked.iter().map(|tree| tree.held_bytes()).sum();
             for operation in writes.iter() {
                 for tree in trees_of(&operation)? {
-                    let at = (touched & ((1 << tree) - 1)).count_ones();
-                    apply(&mut locked[at as usize], &operation, touch, &mut removed);
+                    apply(&mut locked[touched.index_of(tree)], &operation, touch, &mut removed);
                 }
             }
             self.count(before, locked.iter().map(|tree| tree.held_bytes()).sum());
@@ -156,6 +153,14 @@ impl<E: Env> Store for MemoryStore<E> {
     #[inline]
     fn get_touched(&self, key: &[u8], touch: &dyn Fn(u32) -> u32) -> Result<Option<Value>> {
         Ok(self.trees[TreePartition::of(key).tree()].read().get_touched(key, touch))
+    }
+
+    fn get_many(&self, keys: &[&[u8]], touch: &dyn Fn(usize, u32) -> u32) -> Result<Vec<Option<Value>>> {
+        let tree_of = |key: &[u8]| TreePartition::of(key).tree();
+        let mut used = TreeSet::default();
+        keys.iter().for_each(|key| used.insert(tree_of(key)));
+        let locked: Vec<_> = used.iter().map(|tree| self.trees[tree].read()).collect();
+        Ok(Tree::get_together(keys.iter().map(|key| (&*locked[used.index_of(tree_of(key))], *key)), touch))
     }
 
     fn in_memory(&self) -> Option<&dyn InMemory> {

@@ -38,6 +38,20 @@ pub trait Store: Send + Sync {
         self.get(key)
     }
 
+    /// As [`get_touched`](Self::get_touched) for each of a few keys; in memory it takes less time. `touch` gets the index of the key too.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get), of any of the keys.
+    fn get_many(&self, keys: &[&[u8]], touch: &dyn Fn(usize, u32) -> u32) -> Result<Vec<Option<Value>>> {
+        keys.iter().enumerate().map(|(at, key)| self.get_touched(key, &|before| touch(at, before))).collect()
+    }
+
+    /// Starts to read the entry of `key` from the device, without waiting. Returns false while [`get`](Self::get) would wait for it, as
+    /// far as that is known.
+    fn prefetch(&self, _key: &[u8]) -> bool {
+        true
+    }
+
     /// Returns the operations that only storage in memory has; `None` on a disk.
     fn in_memory(&self) -> Option<&dyn InMemory> {
         None

@@ -1,7 +1,7 @@
 //! Commands on whole strings: set, get, and several keys at once.
 
 use super::pieces::Text;
-use crate::command::db::{Class, Ctx};
+use crate::command::db::{Class, Ctx, READ_AHEAD_KEYS};
 use crate::command::expire::{self, When};
 use crate::command::format::Encoding;
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, STRING, WRITE};
@@ -218,10 +218,13 @@ fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 fn mget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     out.array(args.len() - 1);
-    for key in &args[1..] {
-        match reply_value(ctx, key, out) {
-            Err(Failure::Text(_)) => out.null(),
-            replied => drop(replied?),
+    for keys in args[1..].chunks(READ_AHEAD_KEYS) {
+        ctx.read_ahead(keys.iter().copied())?;
+        for key in keys {
+            match reply_value(ctx, key, out) {
+                Err(Failure::Text(_)) => out.null(),
+                replied => drop(replied?),
+            }
         }
     }
     Ok(())
@@ -241,8 +244,9 @@ fn mset(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encoder)
             }
         }
     }
-    for pair in args[1..].chunks_exact(2) {
-        put(ctx, pair[0], pair[1], NewExpiry::None)?;
+    for pairs in args[1..].as_chunks::<2>().0.chunks(READ_AHEAD_KEYS) {
+        ctx.read_ahead(pairs.iter().map(|[key, _]| *key))?;
+        pairs.iter().try_for_each(|[key, value]| put(ctx, key, value, NewExpiry::None))?;
     }
     if only_absent {
         out.integer(1)

@@ -23,6 +23,38 @@ fn is_noticed(bug: &'static str, story: impl Fn(&mut Client, &Refusing) -> bool)
     }
 }
 
+/// As [`is_noticed`], over storage in memory.
+#[cfg(debug_assertions)]
+fn is_noticed_in_memory(bug: &'static str, story: impl Fn(&mut Client) -> bool) {
+    for planted in [bug, ""] {
+        crate::env::plant(planted);
+        let mut client = Client::new(Arc::new(MemoryStore::in_env(StdEnv)));
+        let is_right = story(&mut client);
+        let wrong = client.databases.check().expect("memory works");
+        assert_eq!(is_right && wrong.is_empty(), planted.is_empty(), "{planted}: {wrong:?}");
+    }
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn a_page_of_a_contiguous_set_begins_at_the_end_of_the_previous_one() {
+    is_noticed_in_memory("cmd_page_start_ignored", |client| {
+        client.batch(&[add("ZADD k", 100)]);
+        client.run(&["ZRANK", "k", "m50"]) == ":50\n"
+    });
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn a_record_that_was_read_ahead_serves_its_own_key_alone() {
+    is_noticed_in_memory("cmd_read_ahead_misplaced", |client| {
+        client.run(&["SET", "a", "0"]);
+        // The second `a` comes from the batch, so its record is left over.
+        client.run(&["MSET", "a", "1", "a", "2", "b", "3"]);
+        client.run(&["DBSIZE"]) == ":2\n"
+    });
+}
+
 #[test]
 fn ranges_are_deleted_before_what_the_batch_puts_there() {
     is_noticed("cmd_range_last", |client, _| {

@@ -139,15 +139,18 @@ proptest! {
 
     #[test]
     fn sorted_sets_match_a_model(batches in prop::collection::vec((prop::collection::vec(act(), 1..6), (-30i32..30, -30i32..30), 0u16..300), 1..25)) {
-        let (mut client, mut model) = (memory(), Model::default());
+        // Sets are contiguous in the first store, and as on disk in the second.
+        let (mut clients, mut model) = ([memory(), Client::new(Arc::new(Refusing::default()))], Model::default());
         for (acts, bounds, member) in batches {
             let (requests, expected): (Vec<Vec<String>>, Vec<String>) = acts.iter().map(|act| apply(&mut model, act)).unzip();
             let bytes = |args: &Vec<String>| args.iter().map(|arg| arg.clone().into_bytes()).collect();
-            let replies = client.batch(&requests.iter().map(bytes).collect::<Vec<_>>());
-            let found: Vec<String> = replies.iter().map(|reply| Reply::parse(reply).render(0)).collect();
-            prop_assert_eq!(found, expected);
-            client.check();
-            ask(&mut client, &model, bounds, member);
+            for client in &mut clients {
+                let replies = client.batch(&requests.iter().map(bytes).collect::<Vec<_>>());
+                let found: Vec<String> = replies.iter().map(|reply| Reply::parse(reply).render(0)).collect();
+                prop_assert_eq!(&found, &expected);
+                client.check();
+                ask(client, &model, bounds, member);
+            }
         }
     }
 }

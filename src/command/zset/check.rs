@@ -1,7 +1,7 @@
 //! Checks the invariants of a stored sorted set, independently of the code that writes it.
 
 use super::directory::Directory;
-use super::format::{self, LAST, Page, Part};
+use super::format::{self, LAST, Page, Part, SetLayout};
 use super::pages::{LIVE_MAX, WORN};
 use crate::base::Result;
 use crate::command::format::{Header, element_range};
@@ -24,7 +24,7 @@ pub(in crate::command) fn check(
         check_packed(payload, report);
         return Ok(());
     };
-    let Some(next_page) = format::parse_split_payload(payload) else {
+    let Some(SetLayout { next_page, is_contiguous }) = SetLayout::decode(payload) else {
         report("a record without its next page".to_owned());
         return Ok(());
     };
@@ -54,7 +54,8 @@ pub(in crate::command) fn check(
     }
     let mut from = Vec::new();
     for (end, page) in &fences {
-        let here: Vec<_> = entries.range((page.number, from.clone())..(page.number, end.clone())).collect();
+        let number = if is_contiguous { 0 } else { page.number };
+        let here: Vec<_> = entries.range((number, from.clone())..(number, end.clone())).collect();
         if idle.is_some_and(|idle| !agrees(idle, page.number, here.iter().map(|((_, place), _)| place))) {
             report(format!("{page:?} is not what is kept of it in memory"));
         }

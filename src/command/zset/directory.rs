@@ -5,7 +5,7 @@
 //!
 //! **Invariants:** the ends ascend; there is always a last page, whose end is [`LAST`]; the sums match the fences; no group is empty.
 
-use super::format::{LAST, Page};
+use super::format::{FIRST, LAST, Page};
 use super::open::{OpenPage, Placed};
 
 /// The most fences of a group. A larger one is split.
@@ -157,6 +157,11 @@ impl Directory {
     pub(super) fn get(&self, at: At) -> (&[u8], Page) {
         let fence = &self.groups[at.group].fences[at.fence];
         (&fence.end, fence.page)
+    }
+
+    /// Returns the first possible place of a page: the end of the previous one.
+    pub(super) fn start(&self, at: At) -> &[u8] {
+        self.previous(at).map_or(FIRST, |before| self.get(before).0)
     }
 
     /// Returns the next page.

@@ -16,6 +16,9 @@
 //! is any string of bytes. The end of the last page is `LAST`, above every place. Integers in keys are big-endian, in values little-endian.
 //! `member` describes the keys of long members; those with the same beginning are ordered by their digests.
 //!
+//! A **contiguous** set has a fifth byte, 1, in its payload, and page 0 in the keys of all its entries. Only storage in memory has such sets,
+//! so no file contains one.
+//!
 //! Example: score 1 is the code `bff0000000000000`, -1 is `400fffffffffffff`.
 
 use crate::base::coding::{Decoder, get_u32, put_u32, put_u64};
@@ -89,7 +92,10 @@ pub(super) fn end_between(below: &[u8], above: &[u8]) -> Vec<u8> {
 
 /// Builds the store keys of one set.
 #[derive(Debug)]
-pub struct Keys(Vec<u8>);
+pub struct Keys {
+    prefix: Vec<u8>,
+    is_contiguous: bool,
+}
 
 impl Keys {
     /// Takes the common prefix of all keys.
@@ -98,12 +104,17 @@ impl Keys {
     /// The prefix does not have the length of zone, epoch and id.
     pub fn new(prefix: Vec<u8>) -> Keys {
         assert_eq!(prefix.len(), ELEMENT_PREFIX_BYTES, "zone, epoch and id");
-        Keys(prefix)
+        Keys { prefix, is_contiguous: false }
+    }
+
+    /// As [`new`](Self::new), for a set with this layout.
+    pub(super) fn of(prefix: Vec<u8>, layout: SetLayout) -> Keys {
+        Keys { is_contiguous: layout.is_contiguous, ..Keys::new(prefix) }
     }
 
     fn key(&self, part: u8, first: &[u8], rest: usize) -> Vec<u8> {
-        let mut key = Vec::with_capacity(self.0.len() + 1 + first.len() + rest);
-        key.extend_from_slice(&self.0);
+        let mut key = Vec::with_capacity(self.prefix.len() + 1 + first.len() + rest);
+        key.extend_from_slice(&self.prefix);
         key.push(part);
         key.extend_from_slice(first);
         key
@@ -127,6 +138,7 @@ impl Keys {
 
     /// Returns the key of an entry, or the first possible key at or after a place in its page.
     pub fn entry(&self, page: u32, place: &[u8]) -> Vec<u8> {
+        let page = if self.is_contiguous { 0 } else { page };
         let mut key = self.key(ENTRIES, &page.to_be_bytes(), place.len());
         key.extend_from_slice(place);
         key
@@ -202,7 +214,7 @@ pub fn parse_fence<'k>(key: &'k [u8], value: &[u8]) -> Option<(&'k [u8], Page)> 
 
 /// Returns the payload of a split set's record.
 pub fn split_payload(next_page: u32) -> Vec<u8> {
-    let mut payload = Vec::with_capacity(4);
+    let mut payload = Vec::with_capacity(8);
     put_u32(&mut payload, next_page);
     payload
 }
@@ -210,6 +222,29 @@ pub fn split_payload(next_page: u32) -> Vec<u8> {
 /// Reads the payload of a split set's record.
 pub fn parse_split_payload(payload: &[u8]) -> Option<u32> {
     get_u32(payload, 0).filter(|_| payload.len() == 4)
+}
+
+/// The content of a split set's payload.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct SetLayout {
+    /// The number of the next new page.
+    pub(super) next_page: u32,
+    /// Whether the keys of entries omit the number of their page.
+    pub(super) is_contiguous: bool,
+}
+
+impl SetLayout {
+    pub(super) fn encode(self) -> Vec<u8> {
+        let mut payload = split_payload(self.next_page);
+        payload.extend(self.is_contiguous.then_some(1));
+        payload
+    }
+
+    pub(super) fn decode(payload: &[u8]) -> Option<SetLayout> {
+        let (number, flag) = payload.split_at_checked(4)?;
+        let layout = SetLayout { next_page: parse_split_payload(number)?, is_contiguous: flag == [1] };
+        (flag.is_empty() || layout.is_contiguous).then_some(layout)
+    }
 }
 
 /// The part of a set that an element belongs to.

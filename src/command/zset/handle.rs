@@ -5,7 +5,7 @@
 //!
 //! **Invariants:** an empty set is never stored. -0 is stored as 0, so that equal scores have equal bytes.
 
-use super::format;
+use super::format::{self, SetLayout};
 use super::long::is_in_run;
 use super::packed::Packed;
 use super::pages::Pages;
@@ -71,8 +71,8 @@ impl<'a, 'c> Zset<'a, 'c> {
         let body = match header.split {
             None => Body::Packed(Packed::new(payload)?),
             Some((id, size)) => {
-                let next = format::parse_split_payload(&payload).ok_or_else(|| damaged("unknown sorted set"))?;
-                Body::Pages(Pages::new(ctx, id, next), size)
+                let layout = SetLayout::decode(&payload).ok_or_else(|| damaged("unknown sorted set"))?;
+                Body::Pages(Pages::new(ctx, id, layout), size)
             }
         };
         Ok(Zset { ctx, key, header, body })
@@ -289,10 +289,10 @@ impl<'a, 'c> Zset<'a, 'c> {
             Body::Packed(packed) => self.ctx.put(self.key, self.header, &[packed.payload()]),
             Body::Pages(pages, size) => {
                 let header = Header { split: Some((pages.id, *size)), ..self.header };
-                if header.split == self.header.split && pages.next_page == pages.stored_next_page {
+                if header.split == self.header.split && pages.layout == pages.stored_layout {
                     return Ok(());
                 }
-                self.ctx.put(self.key, header, &[&format::split_payload(pages.next_page)])
+                self.ctx.put(self.key, header, &[&pages.layout.encode()])
             }
         }
     }

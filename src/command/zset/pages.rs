@@ -13,17 +13,24 @@
 //! - When a page has few entries left, they move to the next page if that has space. So a shrinking set has few pages.
 //! - A page is deleted as one range, whatever its content.
 //!
+//! **In memory** there are no tombstones to bound, so a set is contiguous: a page is only a range of places with a count. Splits and merges
+//! change fences and move no entry. One page for the whole set would save the fences too, but ranks would then have to count through the
+//! store and the changes of the batch.
+//!
+//! **Every change writes its fence.** Counting pages on demand instead would save a quarter of a `ZADD` on disk. But released programs, and
+//! cluster nodes that run them, trust the stored counts.
+//!
 //! **Limits:** 2^32 pages in the life of a set, which allows about a hundred changes for each page. After that the set must be rewritten.
 
 use super::directory::{At, Directory};
-use super::format::{self, FIRST, Keys, LAST, Page};
+use super::format::{self, FIRST, Keys, LAST, Page, SetLayout};
 use super::handle::{Scan, ScoredMember, Visit};
 use super::long::is_in_run;
 use super::open::{OpenPage, Placed};
 use super::span::Span;
 use crate::command::db::{Companion, damaged};
 use crate::command::{Ctx, Failure};
-use std::cmp::min;
+use std::cmp::{max, min};
 use std::ops::ControlFlow;
 
 /// The most entries of a page. Tests use many small pages.
@@ -43,9 +50,9 @@ const USED_UP: Failure = Failure::Text("ERR the sorted set has changed too often
 #[derive(Debug)]
 pub(super) struct Pages {
     pub(super) id: u64,
-    pub(super) next_page: u32,
+    pub(super) layout: SetLayout,
     /// The value in the stored record.
-    pub(super) stored_next_page: u32,
+    pub(super) stored_layout: SetLayout,
     keys: Keys,
     /// Taken from the batch on first use; [`release`](Self::release) returns it.
     directory: Option<Box<Directory>>,
@@ -53,9 +60,9 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    pub(super) fn new(ctx: &Ctx<'_>, id: u64, next_page: u32) -> Pages {
-        let keys = Keys::new(ctx.element_key(id));
-        Pages { id, next_page, stored_next_page: next_page, keys, directory: None, changed: false }
+    pub(super) fn new(ctx: &Ctx<'_>, id: u64, layout: SetLayout) -> Pages {
+        let keys = Keys::of(ctx.element_key(id), layout);
+        Pages { id, layout, stored_layout: layout, keys, directory: None, changed: false }
     }
 
     /// Writes a new set from its entries in order.
@@ -69,12 +76,12 @@ impl Pages {
         } else {
             entries
         };
-        let mut pages = Pages::new(ctx, id, 0);
+        let mut pages = Pages::new(ctx, id, SetLayout { next_page: 0, is_contiguous: ctx.is_in_memory() });
         let mut fences = Vec::with_capacity(entries.len() / FILLED + 1);
         let mut chunks = entries.chunks(FILLED).peekable();
         while let Some(chunk) = chunks.next() {
-            let page = Page { number: pages.next_page, live: chunk.len() as u32, dead: 0 };
-            pages.next_page += 1;
+            let page = Page { number: pages.layout.next_page, live: chunk.len() as u32, dead: 0 };
+            pages.layout.next_page += 1;
             for &(score, name) in chunk {
                 pages.put_member(ctx, score, name);
                 let entry = pages.keys.entry(page.number, &format::place(score, name));
@@ -138,8 +145,9 @@ impl Pages {
         if place >= end {
             return Ok(count + u64::from(page.live));
         }
-        let mut walk =
-            ctx.elements(&self.keys.entry(page.number, FIRST), &self.keys.entry(page.number, place), false)?;
+        let start = if ctx.planted("cmd_page_start_ignored") { FIRST } else { directory.start(at) }.to_vec();
+        let (from, to) = (self.keys.entry(page.number, &start), self.keys.entry(page.number, place));
+        let mut walk = ctx.elements(&from, &to, false)?;
         while walk.next()?.is_some() {
             count += 1;
         }
@@ -176,10 +184,11 @@ impl Pages {
         while left > 0 {
             let (end, page) = directory.get(at);
             // The number of entries to skip counts from the edge of the page, not of the span.
-            let low = if by_rank && is_first && !span.backward { FIRST } else { span.low };
+            let start = directory.start(at);
+            let low = if by_rank && is_first && !span.backward { start } else { max(start, span.low) };
             let high = if by_rank && is_first && span.backward { end } else { min(end, span.high) };
             is_first = false;
-            let (from, to) = (self.keys.entry(page.number, low), self.keys.entry(page.number, high));
+            let (from, to) = (self.keys.entry(page.number, low), self.keys.entry(page.number, max(low, high)));
             let mut walk = ctx.elements(&from, &to, span.backward)?;
             while left > 0
                 && let Some((key, value)) = walk.next()?
@@ -218,14 +227,14 @@ impl Pages {
         from_end: bool,
     ) -> Result<Vec<ScoredMember>, Failure> {
         let directory = self.load(ctx)?;
-        let (end, page) = directory.get(directory.outermost(from_end));
+        let at = directory.outermost(from_end);
+        let page = directory.get(at).1;
         if page.dead > 0 && count <= u64::from(page.live) {
-            let end = end.to_vec();
             let kept = directory.open().find(|open| open.number() == page.number);
             let entries = match kept.map(|open| open.outermost(count, from_end)) {
                 Some(entries) => entries,
                 None => {
-                    let open = OpenPage::new(page.number, self.read(ctx, &end, page)?);
+                    let open = OpenPage::new(page.number, self.read(ctx, at, page)?);
                     self.directory().keep_open(from_end, open).outermost(count, from_end)
                 }
             };
@@ -285,10 +294,9 @@ impl Pages {
 
     /// Changes a fence, in memory and in the batch.
     fn set(&mut self, ctx: &mut Ctx<'_>, at: At, page: Page) {
-        let directory = self.directory();
-        directory.set(at, page);
-        let end = directory.get(at).0.to_vec();
-        ctx.put_element(&self.keys.fence(&end), format::fence_value(page));
+        self.directory().set(at, page);
+        let directory = self.directory.as_ref().expect("changed above");
+        ctx.put_element(&self.keys.fence(directory.get(at).0), format::fence_value(page));
     }
 
     /// Inserts a fence before another, whose range contains the new end.
@@ -298,17 +306,23 @@ impl Pages {
     }
 
     fn new_page(&mut self) -> Result<u32, Failure> {
-        let number = self.next_page;
-        self.next_page = number.checked_add(1).ok_or(USED_UP)?;
+        let number = self.layout.next_page;
+        self.layout.next_page = number.checked_add(1).ok_or(USED_UP)?;
         Ok(number)
     }
 
+    /// Returns the first possible key of an entry of a page, and the exclusive end of these keys.
+    fn keys_of(&self, at: At, page: Page) -> (Vec<u8>, Vec<u8>) {
+        let directory = self.directory.as_ref().expect("the caller has loaded it");
+        (self.keys.entry(page.number, directory.start(at)), self.keys.entry(page.number, directory.get(at).0))
+    }
+
     /// Reads all entries of a page that is about to be replaced or cached, and checks their number against the fence.
-    fn read(&mut self, ctx: &Ctx<'_>, end: &[u8], page: Page) -> Result<Vec<Placed>, Failure> {
+    fn read(&mut self, ctx: &Ctx<'_>, at: At, page: Page) -> Result<Vec<Placed>, Failure> {
         if let Some(entries) = self.directory().close(page.number) {
             return Ok(entries);
         }
-        let (from, to) = (self.keys.entry(page.number, FIRST), self.keys.entry(page.number, end));
+        let (from, to) = self.keys_of(at, page);
         let mut found = Vec::with_capacity(page.live as usize);
         let mut walk = ctx.elements(&from, &to, false)?;
         while let Some((key, value)) = walk.next()? {
@@ -322,9 +336,8 @@ impl Pages {
 
     /// Makes space in a full page for an entry at `place`. Returns the page for the entry.
     fn split(&mut self, ctx: &mut Ctx<'_>, at: At, place: &[u8]) -> Result<At, Failure> {
-        let (end, page) = self.directory().get(at);
-        let end = end.to_vec();
-        let entries = self.read(ctx, &end, page)?;
+        let page = self.directory().get(at).1;
+        let entries = self.read(ctx, at, page)?;
         let (first, last) = (&entries[0].0, &entries[entries.len() - 1].0);
         let number = self.new_page()?;
         let new = Page { number, live: 0, dead: 0 };
@@ -336,7 +349,7 @@ impl Pages {
         } else {
             let half = entries.len() / 2;
             let middle = format::end_between(&entries[half - 1].0, &entries[half].0);
-            ctx.delete_elements(&self.keys.entry(page.number, &middle), &self.keys.entry(page.number, LAST));
+            self.vacate(ctx, page.number, &middle);
             let live = self.move_to(ctx, number, &entries[half..]);
             self.set(ctx, at, Page { live, ..new });
             let lost = u32::from(ctx.planted("cmd_fence_count_lost"));
@@ -348,8 +361,8 @@ impl Pages {
     /// Writes entries to another page. Returns their number.
     fn move_to(&mut self, ctx: &mut Ctx<'_>, page: u32, entries: &[Placed]) -> u32 {
         self.directory().close(page);
-        for (place, value) in entries {
-            ctx.put_element(&self.keys.entry(page, place), value.clone());
+        if !self.layout.is_contiguous {
+            entries.iter().for_each(|(place, value)| ctx.put_element(&self.keys.entry(page, place), value.clone()));
         }
         entries.len() as u32
     }
@@ -385,12 +398,20 @@ impl Pages {
         let gone = places.len() as u32;
         let live = page.live.checked_sub(gone).ok_or_else(|| damaged("a fence counts what its page has not"))?;
         if live == 0 {
-            self.drop_page(ctx, page.number);
+            if self.layout.is_contiguous {
+                let (from, to) = self.keys_of(at, page);
+                match places {
+                    [place] => ctx.delete_element(&self.keys.entry(page.number, place)),
+                    _ => ctx.delete_elements(&from, &to),
+                }
+            }
+            self.vacate(ctx, page.number, FIRST);
             return self.empty(ctx, at);
         }
         places.iter().for_each(|place| ctx.delete_element(&self.keys.entry(page.number, place)));
         self.directory().kept_of(page.number).for_each(|open| places.iter().for_each(|place| open.remove(place)));
-        let page = Page { live, dead: page.dead + gone, ..page };
+        // A contiguous set does not wear, and only records that entries were removed.
+        let page = Page { live, dead: if self.layout.is_contiguous { 1 } else { page.dead + gone }, ..page };
         if live <= SPARSE && self.join(ctx, at, page)? {
             return Ok(());
         }
@@ -398,9 +419,8 @@ impl Pages {
             self.set(ctx, at, page);
             return Ok(());
         }
-        let end = self.directory().get(at).0.to_vec();
-        let entries = self.read(ctx, &end, page)?;
-        self.drop_page(ctx, page.number);
+        let entries = self.read(ctx, at, page)?;
+        self.vacate(ctx, page.number, FIRST);
         let number = self.new_page()?;
         let short = usize::from(ctx.planted("cmd_page_copied_short"));
         let live = self.move_to(ctx, number, &entries[short..]);
@@ -416,8 +436,8 @@ impl Pages {
             return Ok(false);
         }
         let end = directory.get(at).0.to_vec();
-        let entries = self.read(ctx, &end, page)?;
-        self.drop_page(ctx, page.number);
+        let entries = self.read(ctx, at, page)?;
+        self.vacate(ctx, page.number, FIRST);
         self.move_to(ctx, next.number, &entries);
         self.empty(ctx, at)?;
         let at = self.directory().find(&end);
@@ -425,9 +445,12 @@ impl Pages {
         Ok(true)
     }
 
-    fn drop_page(&mut self, ctx: &mut Ctx<'_>, number: u32) {
+    /// Takes the entries from a place on out of a page. In a contiguous set their keys stay, since they name no page.
+    fn vacate(&mut self, ctx: &mut Ctx<'_>, number: u32, from: &[u8]) {
         self.directory().close(number);
-        ctx.delete_elements(&self.keys.entry(number, FIRST), &self.keys.entry(number, LAST));
+        if !self.layout.is_contiguous {
+            ctx.delete_elements(&self.keys.entry(number, from), &self.keys.entry(number, LAST));
+        }
     }
 
     /// Removes the fence of an empty page. The last fence stays, with a new page.

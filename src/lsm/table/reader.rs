@@ -196,6 +196,11 @@ impl<E: Env> Table<E> {
         at.map(|at| self.index().block(at))
     }
 
+    /// Starts to read a block from the device, unless it is cached. Returns false while a lookup in it would wait.
+    pub(in crate::lsm) fn prefetch(&self, block: BlockHandle) -> bool {
+        self.cached(block, false).is_some() || self.file.prefetch(block.offset, block.end())
+    }
+
     /// Returns the file's path.
     pub fn path(&self) -> &Path {
         &self.path

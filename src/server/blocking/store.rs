@@ -97,6 +97,14 @@ impl Store for YieldingStore {
         self.0.get_touched(key, touch).inspect(look_at)
     }
 
+    fn get_many(&self, keys: &[&[u8]], touch: &dyn Fn(usize, u32) -> u32) -> Result<Vec<Option<Value>>> {
+        self.0.get_many(keys, touch).inspect(|values| values.iter().for_each(look_at))
+    }
+
+    fn prefetch(&self, key: &[u8]) -> bool {
+        self.0.prefetch(key)
+    }
+
     fn in_memory(&self) -> Option<&dyn InMemory> {
         self.0.in_memory()
     }

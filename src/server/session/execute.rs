@@ -10,7 +10,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::super::blocking::{LONG, run_blocking};
+use super::super::blocking::{LONG, prefetch, run_blocking};
 use super::cluster_routing;
 use super::cluster_routing::{PendingReplies, RouteError, RoutedRequests};
 use super::{all_slots, observe, subscribe, transaction};
@@ -81,11 +81,7 @@ impl Executor {
         let mut args = recycle(std::mem::take(&mut self.spare));
         let mut requests = std::mem::take(&mut self.requests);
         for index in from..parser.len() {
-            let start = args.len();
-            args.extend(parser.request(index, input).iter());
-            let command = server.names.find(&mut args[start..]);
-            let command = command.and_then(|command| command.called(&args[start..]).ok());
-            requests.push(Request { command, args: start..args.len() });
+            requests.push(request(server, parser.request(index, input).iter(), &mut args));
         }
         self.writes.clear();
         self.calls.clear();
@@ -104,8 +100,10 @@ impl Executor {
         }
         server.stats.commands.add(done.next as u64);
         server.stats.batches.add(1);
-        server.stats.errors.add(state.out.errors() - errors);
-        server.stats.count(state.client.id, &self.calls, state.out.take_codes());
+        if state.out.errors() > errors {
+            server.stats.errors.add(state.out.errors() - errors);
+        }
+        server.stats.count(&self.calls, state.out.take_codes());
         done.next += from;
         requests.clear();
         self.requests = requests;
@@ -377,6 +375,38 @@ impl Executor {
         replace(&mut state.out, &self.writes, &refusal(error));
         self.writes.clear();
     }
+}
+
+/// Appends the arguments of a request to `args`, and finds its command.
+#[inline]
+fn request<'a>(server: &Server, own: impl Iterator<Item = &'a [u8]>, args: &mut Vec<&'a [u8]>) -> Request {
+    let start = args.len();
+    args.extend(own);
+    let command = server.names.find(&mut args[start..]);
+    let command = command.and_then(|command| command.called(&args[start..]).ok());
+    Request { command, args: start..args.len() }
+}
+
+/// Lists the first keys that the parsed data commands name, as far as the client may send these commands.
+pub(super) fn keys_to_prefetch<'a>(
+    server: &Server,
+    state: &SessionState,
+    parser: &'a Parser,
+    input: &'a [u8],
+) -> Vec<&'a [u8]> {
+    let (mut keys, mut args) = (Vec::new(), Vec::new());
+    for index in 0..parser.len() {
+        args.clear();
+        let request = request(server, parser.request(index, input).iter(), &mut args);
+        if let Some(command) = request.command.filter(|_| request.is_data() && is_permitted(state, &request, &args)) {
+            command.key_positions(&args, &mut |at| keys.push(args[at]));
+        }
+        if keys.len() >= prefetch::KEYS_MAX {
+            keys.truncate(prefetch::KEYS_MAX);
+            break;
+        }
+    }
+    keys
 }
 
 /// Replies to a refused request, or schedules a retry. Returns the number of requests that have their reply.

@@ -195,6 +195,10 @@ impl Session {
             self.broken =
                 self.parser.parse(&mut self.input, requests_max, BATCH_BYTES_MAX).err().map(|(_, error)| error);
             self.more = !self.parser.is_empty() || self.broken.is_some();
+            if self.more && self.server.backend.prefetcher.is_on() && !self.state.is_stranger() {
+                let keys = execute::keys_to_prefetch(&self.server, &self.state, &self.parser, &self.input);
+                self.server.backend.prefetch(self.state.db, &keys).await;
+            }
         }
         if self.next < self.parser.len() {
             let done = self.executor.execute(&self.server, &mut self.state, &self.parser, &self.input, self.next);

@@ -60,6 +60,17 @@ impl Talk {
 }
 
 #[tokio::test]
+async fn only_the_keys_of_permitted_data_commands_are_prefetched() {
+    let server = server();
+    let mut client = Talk::begin(&server);
+    assert_eq!(client.say("ACL SETUSER u on nopass ~a* +@all\nAUTH u any"), "+OK +OK ");
+    let mut input = b"GET a1\r\nGET b\r\nWATCH a2\r\nGET\r\nNOTHING a3\r\nMSET a4 v a5 v\r\n".to_vec();
+    let mut parser = Parser::new(Limits::default());
+    parser.parse(&mut input, 100, BATCH_BYTES_MAX).unwrap();
+    assert_eq!(execute::keys_to_prefetch(&server, &client.state, &parser, &input), [b"a1", b"a4", b"a5"]);
+}
+
+#[tokio::test]
 async fn nothing_comes_behind_the_reply_that_ends_a_mode() {
     let server = server();
     let mut other = Talk::begin(&server);

@@ -88,6 +88,40 @@ impl TreePartition {
     }
 }
 
+/// A set of trees, one bit for each.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct TreeSet(u128);
+
+impl TreeSet {
+    #[inline]
+    pub(super) fn insert(&mut self, tree: usize) {
+        self.0 |= 1 << tree;
+    }
+
+    /// Returns the tree of a set that has exactly one.
+    #[inline]
+    pub(super) fn only(self) -> Option<usize> {
+        self.0.is_power_of_two().then(|| self.0.trailing_zeros() as usize)
+    }
+
+    /// Lists the trees in ascending order, which is the order of their locks.
+    #[inline]
+    pub(super) fn iter(self) -> impl ExactSizeIterator<Item = usize> {
+        let mut left = self.0;
+        (0..left.count_ones()).map(move |_| {
+            let tree = left.trailing_zeros();
+            left &= left - 1;
+            tree as usize
+        })
+    }
+
+    /// Returns the index of a tree in [`iter`](Self::iter).
+    #[inline]
+    pub(super) fn index_of(self, tree: usize) -> usize {
+        (self.0 & ((1 << tree) - 1)).count_ones() as usize
+    }
+}
+
 /// Returns the trees that may hold keys from `from` to below `to`, or all from `from` on.
 pub(super) fn trees_between(from: &[u8], to: Option<&[u8]>) -> RangeInclusive<usize> {
     let first = TreePartition::of(from);

@@ -187,3 +187,24 @@ fn memory_is_given_back() {
     store.write(&mut writes).unwrap();
     assert!(store.held_bytes() <= empty, "{} of {empty} bytes are held by nothing", store.held_bytes());
 }
+
+#[test]
+fn keys_read_together_are_those_read_alone() {
+    let store = MemoryStore::<StdEnv>::new();
+    // Tree 0 gets three levels, tree 1 two, tree 2 one leaf, and tree 3 stays empty.
+    let key = |tree: u8, number: u32| [&[1, 0, 0, 0, 0, tree][..], &number.to_be_bytes()].concat();
+    let mut writes = WriteBatch::new();
+    for (tree, count) in [(0, 20_000), (1, 500), (2, 5)] {
+        (0..count).for_each(|number| writes.put(key(tree, 2 * number), number.to_be_bytes()));
+    }
+    store.write(&mut writes).unwrap();
+    for number in [0, 1, 8, 998, 39_998, 40_000] {
+        let keys = [key(2, number), key(0, number), vec![1], key(3, number), key(1, number), key(0, 4444), Vec::new()];
+        let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
+        let found = store.get_many(&keys, &|at, _| number + at as u32).unwrap();
+        for (at, (key, found)) in keys.iter().zip(found).enumerate() {
+            assert_eq!(store.touch_of(key), found.as_ref().map(|_| number + at as u32));
+            assert_eq!(found, store.get(key).unwrap());
+        }
+    }
+}
