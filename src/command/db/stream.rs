@@ -111,9 +111,9 @@ impl<E: Env> Databases<E> {
     ) -> Result<()> {
         let mut writes = WriteBatch::new();
         put_records(&mut writes, history, position);
-        self.store.write(&mut writes)?;
+        // The log comes first, as for a batch: a store in memory never refuses a write.
         self.log_remarks([Remark::History(history.cloned())].into_iter().chain(position.map(Remark::Reached)));
-        Ok(())
+        self.store.write(&mut writes).map(drop)
     }
 
     /// Makes the stream that the data belongs to its own, under a new `id`. Replicas that have no more than this data may continue under

@@ -367,8 +367,13 @@ impl<E: Env> CommandLog<E> {
     /// # Errors
     /// The disk fails, and the log is unchanged.
     pub fn switch(&self, prepared: Prepared<E>) -> Result<Switched> {
+        if self.writing.lock().has_deferred && !self.is_stopped() {
+            self.append_remarks(|_| ())?;
+        }
         self.sync_last()?;
         let mut writing = self.writing.lock();
+        // Remarks that are left belong to a file with an unknown end. Nothing is appended until that file is removed.
+        writing.deferred.clear();
         let before = std::mem::replace(&mut writing.file, prepared.file);
         writing.number = prepared.number;
         writing.selected = None;
@@ -383,10 +388,7 @@ impl<E: Env> CommandLog<E> {
     /// The disk fails. The log is in its state before or after the call.
     pub fn finish(&self, switched: Switched, is_snapshot: bool) -> Result<()> {
         let (disk, dir) = (self.env.disk(), self.place.dir());
-        if self.writing.lock().has_deferred {
-            // The increment repeats the remarks of the files that are removed. Ignore the result: the data does not depend on them.
-            let _ = self.append_remarks(|_| ()).and_then(|()| self.sync());
-        }
+        self.sync_remarks();
         let mut manifest = self.manifest.lock();
         let number = Manifest { increments: Vec::new(), ..manifest.clone() }.next_number();
         let kind = if is_snapshot { "rdb" } else { "aof" };
@@ -420,8 +422,18 @@ impl<E: Env> CommandLog<E> {
         *manifest = next;
         write_manifest(&self.env, &self.place, &manifest)?;
         // The increment with the unknown end was removed.
-        self.writing.lock().stopped.take_if(|(number, _)| *number < switched.number);
+        if self.writing.lock().stopped.take_if(|(number, _)| *number < switched.number).is_some() {
+            self.sync_remarks();
+        }
         Ok(())
+    }
+
+    /// Makes the remarks durable with which a new increment repeats those of the files before it.
+    fn sync_remarks(&self) {
+        if self.writing.lock().has_deferred {
+            // Ignore the result: the data does not depend on them.
+            let _ = self.append_remarks(|_| ()).and_then(|()| self.sync());
+        }
     }
 
     /// Cancels a rewrite. The log continues with all its files.

@@ -237,7 +237,11 @@ impl Process {
     /// Records a promise about the data, unless that may have been replaced since `before`.
     pub(super) fn owe(&self, before: &NodeState, promise: impl FnOnce(&mut NodeState)) {
         self.node(|node| {
-            if node.copies == before.copies && node.copies.is_multiple_of(2) && !before.is_log_stale {
+            if node.copies == before.copies
+                && node.copies.is_multiple_of(2)
+                && !before.is_log_stale
+                && !node.is_log_stale
+            {
                 promise(node);
             }
         });
@@ -323,6 +327,10 @@ impl Process {
     pub(super) fn rewrite(&self) -> Result<()> {
         let Storage::Log { snapshot } = self.settings.storage else { return Ok(()) };
         let (_alone, copies) = (self.rewriting.lock(), self.node(|node| node.copies));
+        if has_disk_failed(&self.env) {
+            // A log that takes no appends gets its position only behind the new base.
+            self.node(|node| (node.written, node.synced, node.is_log_stale) = (None, None, true));
+        }
         append_only::rewrite(&self.env, &self.databases, snapshot)?;
         self.node(|node| node.is_log_stale &= node.copies != copies || !copies.is_multiple_of(2));
         Ok(())

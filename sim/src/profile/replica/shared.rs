@@ -43,7 +43,7 @@ pub(super) struct NodeState {
     pub(super) power_cuts: usize,
     /// Counts the beginnings and ends of copies, so it is odd while its data may be replaced.
     pub(super) copies: u64,
-    /// Whether its append-only file lacks the last copy.
+    /// Whether its append-only file may lack the last copy, or its position.
     pub(super) is_log_stale: bool,
     /// The positions that it must reach again after a crash, and after a power loss.
     pub(super) written: Option<Reached>,
