@@ -524,7 +524,9 @@ impl Config {
             );
         }
         if in_cluster && !self.text("replicaof").is_empty() {
-            return Err("replicaof: a node of a cluster follows no other server; leave it out".to_owned());
+            return Err(
+                "replicaof: leave it out; the command REPLICAOF makes a running cluster follow a server".to_owned()
+            );
         }
         if in_cluster && !self.text("bind-source-addr").is_empty() {
             return Err("bind-source-addr: the system chooses the address from which a node of a cluster connects; \

@@ -51,7 +51,7 @@ impl Cluster {
         Cluster::start_with(&[])
     }
 
-    fn start_with(flags: &'static [&'static str]) -> Cluster {
+    pub(crate) fn start_with(flags: &'static [&'static str]) -> Cluster {
         Cluster::load(None, flags)
     }
 

@@ -14,6 +14,7 @@ mod kill9;
 mod machines;
 mod manual;
 mod master;
+mod moving_in;
 mod process;
 mod protocol;
 mod rdb;

@@ -18,7 +18,7 @@ use crate::support::{InProcess, Process};
 
 /// Only a failing test waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-const DATABASES: usize = 2;
+pub(crate) const DATABASES: usize = 2;
 /// The flags of a server with its data in memory and an append-only file.
 pub(crate) const LOGGED: &[&str] = &["--engine", "memory", "--appendonly", "yes"];
 
@@ -35,9 +35,9 @@ pub(crate) fn info(connection: &mut Connection, section: &str, field: &str) -> S
 }
 
 /// Lists the keys of all databases with values and expiry times.
-fn content(connection: &mut Connection) -> BTreeSet<String> {
+pub(crate) fn content(connection: &mut Connection, databases: usize) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
-    for db in 0..DATABASES {
+    for db in 0..databases {
         ask(connection, &["SELECT", &db.to_string()]).expect("a database");
         for key in items(&ask(connection, &["KEYS", "*"]).expect("keys")).iter().map(shown) {
             let kind = ask(connection, &["TYPE", &key]).map_or_else(|error| error, |kind| shown(&kind));
@@ -74,7 +74,7 @@ pub(crate) fn expect_same(master: SocketAddr, replica: SocketAddr) {
     while !offsets(&mut master, &mut replica).0 {
         assert!(began.elapsed() < PATIENCE, "the replica does not catch up");
     }
-    let (theirs, ours) = (content(&mut master), content(&mut replica));
+    let (theirs, ours) = (content(&mut master, DATABASES), content(&mut replica, DATABASES));
     let differing: Vec<&String> = theirs.symmetric_difference(&ours).take(6).collect();
     assert!(differing.is_empty(), "of {} facts differ: {differing:#?}", theirs.len());
     assert_eq!(info(&mut replica, "stats", "unexpected_error_replies"), "0");

@@ -24,10 +24,6 @@ const BATCH_BYTES: usize = if cfg!(test) { 1 << 10 } else { 4 << 20 };
 /// The least length of a file that is read on a thread of its own.
 const PARALLEL_BYTES_MIN: u64 = 1 << 20;
 
-/// The reason why a cluster with several groups of slots cannot follow a master that has functions.
-pub(in crate::command) const DIVIDED_FUNCTIONS: &str =
-    "a cluster copies functions only with --cluster-groups 1; FUNCTION FLUSH at the master removes them";
-
 /// The result of a load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Loaded {
@@ -72,6 +68,8 @@ struct Loader<'d, E: Env> {
     announced: u64,
     /// The number of keys of groups that are skipped.
     skipped: u64,
+    /// The libraries of a master, if there are several groups: they lie in none of them.
+    shared_libraries: Vec<Vec<u8>>,
 }
 
 /// Replaces all databases with the content of the RDB file at `path`. Calls `progress` with the bytes read so far, and the length of the
@@ -216,6 +214,11 @@ impl<E: Env> Received<'_, E> {
         [self.0.loaded.keys, self.0.loaded.keys + self.0.skipped, self.0.announced]
     }
 
+    /// Returns the libraries of functions, if there are several groups. Otherwise they are part of the databases.
+    pub fn shared_libraries(&self) -> Option<&[Vec<u8>]> {
+        (self.0.parts.len() > 1).then_some(&self.0.shared_libraries)
+    }
+
     /// Replaces the databases of a group, unless `term` is over. `offset` is the position of the data in the stream of `history`. Returns
     /// whether it did.
     ///
@@ -249,6 +252,7 @@ impl<'d, E: Env> Loader<'d, E> {
             seen: BTreeMap::new(),
             announced: 0,
             skipped: 0,
+            shared_libraries: Vec::new(),
         })
     }
 
@@ -312,8 +316,8 @@ impl<E: Env> Content for Loader<'_, E> {
     fn library(&mut self, code: &[u8]) -> PieceResult {
         let name = library_name(code).ok_or_else(|| PieceError::Wrong("a library of functions has no name".into()))?;
         if self.origin == Origin::Master && self.parts.len() > 1 {
-            let name = String::from_utf8_lossy(name);
-            return Err(PieceError::Wrong(format!("it has the library {name:?}: {DIVIDED_FUNCTIONS}")));
+            self.shared_libraries.push(code.to_vec());
+            return Ok(());
         }
         if self.with_part(0, |loading| Ok(loading.add_library(name, code)))? {
             return Ok(());

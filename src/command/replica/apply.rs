@@ -8,14 +8,14 @@
 //! |---|---|
 //! | `MSET`, `MSETNX`, `DEL`, `UNLINK` | each group, with its own keys |
 //! | `FLUSHALL`, `FLUSHDB` | each group |
-//! | `PUBLISH`, `SPUBLISH` | the caller that has group 0, or the group of the channel |
-//! | others with keys of several groups, data of other databases than 0, `MOVE`, `SWAPDB`, `FUNCTION` | none: the stream stops there |
+//! | `PUBLISH`, `FUNCTION` | the caller that has group 0 |
+//! | `SPUBLISH` | the caller that has the group of the channel |
+//! | others with keys of several groups, data of other databases than 0, `MOVE`, `SWAPDB` | none: the stream stops there |
 
-use super::Target;
+use super::{TakeOther, Target};
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::Plan;
 use crate::command::db::{Diverged, FindCommand, Follower};
-use crate::command::dump::DIVIDED_FUNCTIONS;
 use crate::command::number::parse_integer;
 use crate::command::registry::Spec;
 use crate::command::slot::{part_of, slot};
@@ -29,9 +29,6 @@ const BATCH_BYTES_MAX: usize = 1 << 20;
 const COMMAND_BYTES_MAX: usize = 3 << 30;
 
 const ONE_GROUP: &str = "--cluster-groups 1 makes a cluster that takes it";
-
-/// Takes a command of the stream that is not about data.
-type TakeOther<'o> = dyn FnMut(&[&[u8]]) -> Result<(), String> + 'o;
 
 /// Applies a stream to the targets of a connection; see the module.
 pub struct StreamApplier<'d, E: Env> {
@@ -186,9 +183,7 @@ impl<'d, E: Env> Router<'d, E> {
         } else if is("select") {
             let number = args.get(1).and_then(|number| u32::try_from(parse_integer(number)?).ok());
             self.database = number.ok_or("malformed command 'select'")?;
-        } else if is("function") {
-            return Err(format!("'function': {DIVIDED_FUNCTIONS}"));
-        } else if is("publish") || is("spublish") {
+        } else if is("publish") || is("spublish") || is("function") {
             let group = args.get(1).filter(|_| is("spublish")).map_or(0, |channel| self.group_of(channel));
             return if self.follower(group).is_some() { other(args) } else { Ok(()) };
         } else {

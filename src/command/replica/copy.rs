@@ -1,6 +1,6 @@
 //! [`load_copy`]: loads the snapshot of a master while it arrives.
 
-use super::Target;
+use super::{TakeOther, Target};
 use crate::base::{Error, Result};
 use crate::command::dump;
 use crate::env::Env;
@@ -66,6 +66,8 @@ impl Arrived {
 ///
 /// `more` waits for bytes and appends at least one, on a thread of its own. `tick` is called every few thousand keys.
 ///
+/// With several groups the libraries of functions lie outside of them. If group 0 is a target, `share` gets the commands that replace them.
+///
 /// # Errors
 /// The snapshot is damaged, ends early or has data that the targets cannot hold; or the store fails. Each target has its old data or the new.
 pub fn load_copy<E: Env>(
@@ -74,11 +76,19 @@ pub fn load_copy<E: Env>(
     AnnouncedCopy { history, offset, end }: AnnouncedCopy,
     more: impl Fn(&mut Vec<u8>) -> io::Result<()> + Send + 'static,
     tick: &mut dyn FnMut(),
+    share: &mut TakeOther<'_>,
 ) -> Result<LoadedCopy> {
     let databases = |group| targets.iter().find(|target| target.group == group).map(|target| target.databases);
     let read = move |content: &mut dyn Content| read_snapshot(&more, end, content);
     let (mut received, rest) = dump::receive(env, (0..groups).map(databases), Path::new(NAME), read, tick)?;
     let [keys, all, announced] = received.keys();
+    if let Some(libraries) = received.shared_libraries()
+        && targets.iter().any(|target| target.group == 0 && target.databases.term() == target.term)
+    {
+        let flushed = share(&[b"FUNCTION", b"FLUSH"]);
+        let shared = flushed.and_then(|()| libraries.iter().try_for_each(|code| share(&[b"FUNCTION", b"LOAD", code])));
+        shared.map_err(Error::invalid_argument)?;
+    }
     for target in std::mem::take(targets) {
         if received.finish(target.group, target.term, offset, history.clone())? {
             targets.push(target);

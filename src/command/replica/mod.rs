@@ -25,6 +25,9 @@ use crate::base::Result;
 use crate::env::Env;
 use crate::replication::{History, ReplicationId, StreamPosition};
 
+/// Takes a command of a master that is not about the data of a target. The error is the reason why it cannot be executed.
+pub type TakeOther<'o> = dyn FnMut(&[&[u8]]) -> Result<(), String> + 'o;
+
 /// Databases that a connection fills.
 pub struct Target<'d, E: Env> {
     /// Their group of slots; 0 outside a cluster.

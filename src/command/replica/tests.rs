@@ -91,7 +91,6 @@ fn commands_that_no_group_can_take_are_named() {
         ("RENAME a b", "'rename' has keys of several slots"),
         ("SELECT 1;SET a 1", "'set' uses another database"),
         ("MOVE a 1", "'move' uses another database"),
-        ("FUNCTION FLUSH", "functions only with --cluster-groups 1"),
     ] {
         let refusal = apply(&targets(&groups(), &[0, 1]), stream).unwrap_err();
         assert!(refusal.contains(reason), "{refusal}");

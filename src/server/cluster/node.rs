@@ -238,12 +238,13 @@ impl Cluster {
     ) -> Result<(), String> {
         let _ = self.server.set(Arc::downgrade(server));
         databases.push(self.roster_databases()?);
+        let (scripts, served) = (server.scripts.clone(), self.has_one_group().then(|| databases[0].clone()));
+        self.node.before_serving(move |databases| {
+            databases.resume_following()?;
+            let has_libraries = served.as_ref().is_some_and(|served| std::ptr::eq(databases, &**served));
+            if has_libraries { scripts.open(databases) } else { Ok(()) }
+        });
         if self.has_one_group() {
-            let (scripts, served) = (server.scripts.clone(), databases[0].clone());
-            self.node.before_serving(move |databases| match std::ptr::eq(databases, &*served) {
-                true => scripts.open(databases),
-                false => Ok(()),
-            });
             let serving = Arc::downgrade(server);
             self.links.on_client(move |from, client| forward::admit(&serving.upgrade()?, from, client));
         }

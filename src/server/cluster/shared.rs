@@ -92,6 +92,7 @@ impl Cluster {
     /// Takes over the settings and libraries of a new roster, which lies in `data`.
     pub(super) fn adopt_shared(&self, before: Option<&Roster>, roster: &Roster, data: &dyn Store) -> crate::Result<()> {
         let Some(server) = self.server() else { return Ok(()) };
+        server.adopt_order(self, |name| roster.settings.get(name).map(String::as_str));
         let config = server.config();
         for (name, value) in SETTINGS.into_iter().filter_map(|name| Some((name, roster.settings.get(name)?))) {
             if before.is_none() && config.given(name).is_some_and(|given| given != value) {

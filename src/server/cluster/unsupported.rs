@@ -109,6 +109,10 @@ impl Cluster {
         match *self {}
     }
 
+    pub(in crate::server) fn share_setting(&self, _: &str, _: Option<&str>) -> Result<(), String> {
+        match *self {}
+    }
+
     pub(in crate::server) fn share_if_common(&self, _: &str, _: &str) -> Result<(), String> {
         match *self {}
     }

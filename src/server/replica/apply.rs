@@ -42,6 +42,20 @@ fn find_data(args: &[&[u8]]) -> Option<(command::CommandFn, &'static Spec)> {
     }
 }
 
+/// Executes a command of sessions with all rights. The error is the text of the reply.
+fn execute(server: &Server, args: &[&[u8]]) -> Result<(), String> {
+    let command = COMMANDS.get(args[0]).and_then(|command| command.called(args).ok());
+    let Some(Dispatch::Session(run)) = command.map(|command| command.run) else {
+        return Err("it is unknown".to_owned());
+    };
+    let mut state = SessionState::new(Client::guest(), Principal::unlimited(&server.users, Client::guest()), 0);
+    run(server, &mut state, args);
+    match state.out.bytes().strip_prefix(b"-") {
+        Some(text) => Err(String::from_utf8_lossy(text).trim_end().to_owned()),
+        None => Ok(()),
+    }
+}
+
 impl Applier {
     /// Fills `members` until the link ends. If there is a `copy`, it arrives before the stream.
     ///
@@ -78,7 +92,8 @@ impl Applier {
         };
         let groups = server.backend.groups().len();
         let more = move |to: &mut Vec<u8>| spool.take(to);
-        let LoadedCopy { keys, rest } = load_copy(&server.env, (groups, targets), copy, more, &mut tick)?;
+        let LoadedCopy { keys, rest } =
+            load_copy(&server.env, (groups, targets), copy, more, &mut tick, &mut |args| self.change_libraries(args))?;
         if !targets.is_empty() {
             self.replaced()?;
             let seconds = server.env.now().since(began).as_secs_f64();
@@ -111,7 +126,11 @@ impl Applier {
     ) -> Result<(), String> {
         let (mut others, mut is_first) = (Others::default(), true);
         while !applier.is_over() {
-            if !applier.take(&mut buffer, &mut |args| others.take(args))? {
+            let mut other = |args: &[&[u8]]| match args[0].eq_ignore_ascii_case(b"function") {
+                true => self.change_libraries(args),
+                false => others.take(args),
+            };
+            if !applier.take(&mut buffer, &mut other)? {
                 if self.spool.take(&mut buffer).is_err() {
                     break;
                 }
@@ -155,6 +174,27 @@ impl Applier {
         self.look_at(&applied.diverged, applier.offset())?;
         self.note_applied(applier.offset());
         Ok(())
+    }
+
+    /// Executes a `FUNCTION` of the master for all nodes of a cluster with several groups. It runs before the position moves, so it may
+    /// come twice, and has the same effect then.
+    fn change_libraries(&self, args: &[&[u8]]) -> Result<(), String> {
+        if !self.status.targets(&self.server).iter().any(|of| of.group == 0 && of.databases.term() == of.term) {
+            return Ok(());
+        }
+        let is = |at: usize, word: &str| args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
+        let repeatable: &[&[u8]] = match args {
+            [name, load, .., code] if is(1, "load") => &[name, load, b"REPLACE", code],
+            [name, restore, payload, ..] if is(1, "restore") && !is(3, "flush") => {
+                &[name, restore, payload, b"REPLACE"]
+            }
+            _ => args,
+        };
+        let _runtime = self.runtime.enter();
+        match execute(&self.server, repeatable) {
+            Err(text) if text != "ERR Library not found" => Err(format!("'function' has failed: {text}")),
+            _ => Ok(()),
+        }
     }
 
     fn note_applied(&self, offset: u64) {
@@ -228,11 +268,8 @@ impl Others {
     fn run(&mut self, server: &Server, status: &LinkStatus) {
         for request in self.requests.drain(..) {
             let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
-            let command = COMMANDS.get(args[0]).and_then(|command| command.called(&args).ok());
-            if let Some(Dispatch::Session(run)) = command.map(|command| command.run) {
-                let principal = Principal::unlimited(&server.users, Client::guest());
-                run(server, &mut SessionState::new(Client::guest(), principal, 0), &args);
-            }
+            // Ignore the result: no data depends on a message or on the cache of scripts.
+            let _ = execute(server, &args);
         }
         if std::mem::take(&mut self.acknowledges) {
             status.acknowledge.notify_one();

@@ -1,5 +1,6 @@
 //! `REPLICAOF` and its older name `SLAVEOF`, and `ROLE`.
 
+use super::state::Master;
 use crate::command::registry::{ADMIN, FAST, Flags, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, SERVER, STALE, acl};
 use crate::replication::remark::HOST_BYTES_MAX;
 use crate::server::Server;
@@ -19,33 +20,38 @@ pub(in crate::server) const COMMANDS: &[Command] = &[
 ];
 
 fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    if server.cluster.is_some() {
-        return state.refuse("ERR REPLICAOF not allowed in cluster mode.");
-    }
     if server.failover.is_on() {
         return state.refuse("ERR REPLICAOF not allowed while failing over.");
     }
-    if args[1].eq_ignore_ascii_case(b"no") && args[2].eq_ignore_ascii_case(b"one") {
-        return match server.follow(None) {
-            Ok(_) => state.ok(),
-            Err(text) => state.refuse(text),
-        };
-    }
-    let Some(port) = integer(args[2]).and_then(|port| u16::try_from(port).ok()) else {
-        return state.refuse("ERR Invalid master port");
+    let master = match read_master(args[1], args[2]) {
+        Ok(master) => master,
+        Err(text) => return state.refuse(text),
     };
-    let host = String::from_utf8_lossy(args[1]).into_owned();
-    if !(1..=HOST_BYTES_MAX).contains(&host.len()) || host.contains(|c: char| c.is_whitespace() || c.is_control()) {
-        return state.refuse("ERR Invalid master host");
-    }
-    match server.follow(Some((host, port))) {
-        Ok(true) => state.ok(),
-        Ok(false) => {
+    let followed = match &server.cluster {
+        Some(cluster) => server.order(cluster, master.as_ref()).map(|()| true),
+        None => server.follow(master.clone()),
+    };
+    match followed {
+        Ok(false) if master.is_some() => {
             state.out.simple("OK Already connected to specified master");
             Flow::Continue
         }
+        Ok(_) => state.ok(),
         Err(text) => state.refuse(text),
     }
+}
+
+/// Reads the arguments of `REPLICAOF`. The error is the text of the reply.
+fn read_master(host: &[u8], port: &[u8]) -> Result<Option<Master>, &'static str> {
+    if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
+        return Ok(None);
+    }
+    let port = integer(port).and_then(|port| u16::try_from(port).ok()).ok_or("ERR Invalid master port")?;
+    let host = String::from_utf8_lossy(host).into_owned();
+    if !(1..=HOST_BYTES_MAX).contains(&host.len()) || host.contains(|c: char| c.is_whitespace() || c.is_control()) {
+        return Err("ERR Invalid master host");
+    }
+    Ok(Some((host, port)))
 }
 
 fn role(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {

@@ -36,9 +36,13 @@ const PAUSE_AFTER_COPY: Duration = Duration::from_secs(10);
 /// The interval of acknowledgements.
 const BEAT: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 256 << 10;
+const NO_SLOTS: &str = "other nodes lead the slots of this link now";
 
 /// Follows the masters that `REPLICAOF` chooses, until the server stops.
 pub(in crate::server) async fn run(server: Arc<Server>) {
+    if let Some(cluster) = server.cluster.clone() {
+        return super::cluster::run(server, cluster).await;
+    }
     loop {
         let (term, master) = server.replication.current();
         let follow = async {
@@ -115,6 +119,9 @@ impl Link<'_> {
     async fn run(&self) -> Result<Infallible, String> {
         self.status.set_state(LinkState::Connecting);
         let mut targets = self.status.targets(self.server);
+        if targets.is_empty() {
+            return Err(NO_SLOTS.to_owned());
+        }
         let known = replica::common_state(&mut targets).map_err(|error| error.to_string())?;
         self.status.keep(&targets);
         let known = known.filter(|_| !self.status.wants_copy.load(Ordering::Relaxed));
@@ -156,7 +163,7 @@ impl Link<'_> {
     ) -> Result<Infallible, String> {
         let config = self.server.config();
         let is_plain = config.key_file.as_os_str().is_empty();
-        let name = format!("replication/spool-{}", members.first().ok_or("it has no slots to fill")?.group);
+        let name = format!("replication/spool-{}", members.first().ok_or(NO_SLOTS)?.group);
         let spool = Arc::new(Spool::new(is_plain.then(|| config.data_dir.join(name))));
         let phase = copy.as_ref().map_or(Phase::Stream, |copy| Phase::Snapshot(copy.end));
         let closing = Closing(spool.clone());

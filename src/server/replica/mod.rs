@@ -19,12 +19,14 @@
 //! | `shutdown` | the wait for replicas before the server ends |
 //! | `command` | REPLICAOF, SLAVEOF, ROLE |
 //! | `state` | the master and the state of the link, for commands and INFO |
+//! | `cluster` | the links of a node of a cluster, for the groups of slots that it leads |
 //! | `status` | the groups of slots that one link fills, and its progress |
 //! | `link` | the connection to the master |
 //! | `spool` | bytes that have arrived and are not applied yet |
 //! | `apply` | loads the snapshot, and applies the stream |
 
 mod apply;
+mod cluster;
 pub(super) mod command;
 pub(super) mod failover;
 pub(super) mod feed;

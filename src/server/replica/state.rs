@@ -53,6 +53,8 @@ impl Following {
 pub(in crate::server) struct Replication {
     following: Mutex<StdEnv, Following>,
     changed: Notify,
+    /// Whether there is a master, for each command.
+    has_master: AtomicBool,
     /// Commands that have failed here and not at the master.
     pub(super) unexpected: AtomicU64,
     /// Whether clients may not read while the link is down (`replica-serve-stale-data`).
@@ -85,6 +87,7 @@ impl Replication {
         if term <= following.term {
             return false;
         }
+        self.has_master.store(master.is_some(), Ordering::Relaxed);
         let repaired = following.repaired;
         *following = Following { term, master, links: Vec::new(), partial_since: Some(now), repaired };
         drop(following);
@@ -194,6 +197,12 @@ impl Replication {
 }
 
 impl Server {
+    /// Returns whether this server follows a master, or its cluster does.
+    #[inline]
+    pub(in crate::server) fn follows(&self) -> bool {
+        self.replication.has_master.load(Ordering::Relaxed) || self.backend.databases().follows()
+    }
+
     /// Returns the command if a replica may execute it now.
     ///
     /// # Errors
@@ -202,7 +211,7 @@ impl Server {
         &self,
         command: &'static Registered,
     ) -> Result<&'static Registered, Vec<u8>> {
-        if command.has(WRITE) && self.backend.databases().follows() {
+        if command.has(WRITE) && self.follows() {
             return Err(Failure::READ_ONLY.text().as_bytes().to_vec());
         }
         if command.has(WRITE) && self.backend.databases().lacks_replicas() {
@@ -226,10 +235,7 @@ impl Server {
         let id = ReplicationId::random(|| self.env.rand_u64());
         let term = databases.follow(master.clone(), id).map_err(|error| format!("ERR storage: {error}"))?;
         let setting = master.as_ref().map(|(host, port)| format!("{host} {port}")).unwrap_or_default();
-        match &master {
-            Some((host, port)) => tracing::info!("following the master {host}:{port}"),
-            None => tracing::info!("following no master any more: clients may write"),
-        }
+        tell_master(master.as_ref());
         self.note_setting("replicaof", &setting);
         self.replication.begin(term, master, self.env.now());
         if !setting.is_empty() {
@@ -272,6 +278,14 @@ impl Server {
                 client.call(call::UNBLOCK_ERROR);
             }
         }
+    }
+}
+
+/// Logs that the master has changed.
+pub(super) fn tell_master(master: Option<&Master>) {
+    match master {
+        Some((host, port)) => tracing::info!("following the master {host}:{port}"),
+        None => tracing::info!("following no master any more: clients may write"),
     }
 }
 

@@ -189,7 +189,7 @@ fn greet(server: &Server, state: &mut SessionState) {
     out.integer(if out.protocol == Protocol::Resp3 { 3 } else { 2 });
     out.bulk(b"id");
     out.integer(i64::try_from(state.client.id).unwrap_or(i64::MAX));
-    let role = if server.backend.databases().follows() { "replica" } else { "master" };
+    let role = if server.follows() { "replica" } else { "master" };
     for (key, value) in [("mode", server.mode()), ("role", role)] {
         out.bulk(key.as_bytes());
         out.bulk(value.as_bytes());

@@ -490,7 +490,7 @@ impl Session {
             self.state.client.notes(|notes| notes.blocked = false);
             let text =
                 moved.unwrap_or_else(|| {
-                    match self.server.backend.databases().follows() {
+                    match self.server.follows() {
                 true => "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
                 false => "UNBLOCKED client unblocked via CLIENT UNBLOCK",
             }.to_owned()

@@ -108,7 +108,7 @@ fn copy(
         node.copies += 1;
         (node.written, node.synced, node.backlog_from) = (None, None, None);
     });
-    let loaded = replica::load_copy(&process.env, (1, targets), announced, more, &mut || ());
+    let loaded = replica::load_copy(&process.env, (1, targets), announced, more, &mut || (), &mut other);
     process.node(|node| {
         node.copies += 1;
         node.is_log_stale |= process.settings.storage != Storage::Engine && loaded.is_ok();
@@ -123,12 +123,16 @@ fn copy(
     Ok(Some(loaded?.rest))
 }
 
-/// Applies the stream. `input` has its first bytes.
-fn apply(process: &Process, mut applier: StreamApplier<'_, SimEnv>, mut input: Vec<u8>) -> Result<()> {
-    let mut other = |args: &[&[u8]]| match args[0].to_ascii_uppercase().as_slice() {
+/// Takes a command that is not about data.
+fn other(args: &[&[u8]]) -> Result<(), String> {
+    match args[0].to_ascii_uppercase().as_slice() {
         b"PING" | b"PUBLISH" => Ok(()),
         name => Err(format!("no master sends {}", name.escape_ascii())),
-    };
+    }
+}
+
+/// Applies the stream. `input` has its first bytes.
+fn apply(process: &Process, mut applier: StreamApplier<'_, SimEnv>, mut input: Vec<u8>) -> Result<()> {
     while !applier.is_over() {
         if !applier.take(&mut input, &mut other).unwrap_or_else(|why| process.violation("unapplied", why)) {
             if process.inbox.take(&process.env, &mut input).is_err() {
