@@ -53,8 +53,11 @@ impl<E: Env> Databases<E> {
             return Ok(done);
         }
         let Some(from) = self.due.begin_look(context.now_ms) else { return Ok(done) };
+        // The epochs are read once, because a swap may move one to a database that was searched already.
+        let is_stable = !self.store.planted("cmd_due_swapped_away");
+        let epochs = is_stable.then(|| self.state.read().layout().epochs);
         for (db, zone) in (0..self.count()).flat_map(|db| [(db, Zone::Expiry), (db, Zone::Fields)]) {
-            let epoch = self.state.read().dbs[db].epoch;
+            let epoch = epochs.as_ref().map_or_else(|| self.state.read().dbs[db].epoch, |epochs| epochs[db]);
             match self.remove_due(plan, context, DueScan { zone, db, epoch, from, limit }) {
                 Ok(removed) => {
                     plan.changes().for_each(|change| tell(&change));
