@@ -43,7 +43,7 @@ pub struct Batch<'d, E: Env> {
     pub(super) served: Vec<(Arc<BlockedClient<E>>, Vec<u8>)>,
     /// The options for blocking the client of the last command.
     pub(super) terms: BlockOptions,
-    /// Databases that the commit has flushed or swapped.
+    /// Databases that the batch has flushed or swapped, even if a later command has swapped them back.
     exchanged: Vec<usize>,
     /// Whether the memory limit applies to commands, and the bytes of arguments executed so far.
     pub(super) is_limited: bool,
@@ -290,8 +290,22 @@ impl<'d, E: Env> Batch<'d, E> {
 
     /// Starts a command: later undos keep all earlier changes.
     pub(super) fn begin_command(&mut self) {
+        if self.plan.work.layout.is_some() && !self.databases.store.planted("cmd_swap_back_unwatched") {
+            self.note_exchanged();
+        }
         self.plan.work.begin_command();
         self.context = self.context.next();
+    }
+
+    /// Records the databases whose epochs differ from the committed ones.
+    #[cold]
+    fn note_exchanged(&mut self) {
+        let epochs = self.plan.work.layout.iter().flat_map(|layout| &layout.epochs);
+        for (db, (epoch, committed)) in epochs.zip(&self.access.state().dbs).enumerate() {
+            if *epoch != committed.epoch && !self.exchanged.contains(&db) {
+                self.exchanged.push(db);
+            }
+        }
     }
 
     /// Deletes a store key that belongs to no record.
@@ -354,6 +368,9 @@ impl<'d, E: Env> Batch<'d, E> {
             return Ok(Commit::default());
         }
         self.put_position();
+        if self.plan.work.layout.is_some() {
+            self.note_exchanged();
+        }
         let written = match self.plan.work.layout.take() {
             Some(layout) => self.write_layout(layout),
             None => self.write_counted(),
@@ -498,9 +515,7 @@ impl<'d, E: Env> Batch<'d, E> {
             work.deltas.iter().filter(|delta| delta.epoch == epoch).for_each(|delta| db.add(*delta));
             dbs.push(Arc::new(db));
         }
-        let differs = |db: &usize| state.dbs[*db].epoch != dbs[*db].epoch;
-        self.exchanged = (0..dbs.len()).filter(differs).collect();
-        work.exchanged = !self.exchanged.is_empty();
+        work.exchanged = state.dbs.iter().zip(&dbs).any(|(old, new)| old.epoch != new.epoch);
         *self.databases.sizes.lock() = dbs.clone();
         **state = State { dbs, next_epoch: layout.next_epoch };
         Ok(position)
