@@ -145,6 +145,7 @@ pub const FULL_PLANTED_BUGS: &[(&str, &str)] = &[
 /// As [`PLANTED_BUGS`], for scenarios in which a file is damaged or torn at one particular place.
 pub const DAMAGE_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_empty_gap_ignored", "lost entries of segments without records are not noticed, and cursors end there"),
+    ("aof_entry_end_unchecked", "a segment that was cut back is archived although the manifest has another end for it"),
     ("aof_torn_byte_is_damage", "a check reports a write that lacks only its last byte as damage (R2)"),
 ];
 

@@ -10,6 +10,7 @@
 //! | of a log | empty | refused: the directory was lost, and a new log would take its name |
 //! | of a log | newest segments missing | refused, with the name of the file |
 //! | of a log | older ones missing | read from the archive if they are there, else refused, with the name of the file |
+//! | of a log | a segment ends elsewhere than its entry says | refused, with the name of the next file |
 //! | damaged | any | refused by the manifest, with the remedy |
 //!
 //! **Rebuilding** goes backwards from the oldest local segment. The object of the segment before it must end where that begins, in position
@@ -151,6 +152,7 @@ impl<E: Env> Prepared<E> {
         let mut report = ReconcileReport { missing_local: self.missing_local, ..ReconcileReport::default() };
         if self.existed {
             self.check_log(oldest, log_id)?;
+            self.check_ends(log.env(), &segments)?;
             self.adopt(oldest, source)?;
             self.note_missing(oldest, &mut report)?;
             self.check_joined(log.env(), oldest)?;
@@ -180,6 +182,22 @@ impl<E: Env> Prepared<E> {
         if self.manifest.state().log_id != log_id {
             let what = "the segment belongs to another log than the manifest beside it";
             return Err(Error::corruption(&oldest.path, 0, what));
+        }
+        Ok(())
+    }
+
+    /// Refuses local segments that end elsewhere than their entries say. A lost write can bring back an earlier header of the successor.
+    fn check_ends(&self, env: &E, segments: &[SegmentInfo]) -> Result<()> {
+        let state = self.manifest.state();
+        for next in segments.iter().skip(1).filter(|_| !env.planted("aof_entry_end_unchecked")) {
+            let Some(entry) = state.entries.get(&(next.number - 1)) else { continue };
+            if (entry.end_lsn, entry.next_id) != (next.base_lsn, next.base_id) {
+                let what = format!(
+                    "the segment begins at position {} with id {}, and the manifest expects {} with id {}",
+                    next.base_lsn, next.base_id, entry.end_lsn, entry.next_id
+                );
+                return Err(self.lost(next.number, &what));
+            }
         }
         Ok(())
     }
