@@ -113,7 +113,13 @@ impl Content {
             let filled = |key: &Vec<u8>| waiter.keys.contains(key) && named.is_none_or(|named| named == key);
             // A batch that held the lock of the key after this one, but before the client was served, filled the key.
             let later = |other: &Batch| {
-                (batch.begun + 1..*at).contains(&other.begun) && other.calls.iter().flatten().any(filled)
+                // The commands of the other clients that it served may have filled the key too.
+                let is_served = |served: &&Waiter| {
+                    let inside = |(at, _): &(Time, _)| (other.begun..other.over()).contains(at);
+                    !std::ptr::eq(*served, waiter) && served.mailbox.get().is_some_and(inside)
+                };
+                let served = history.waiters.iter().filter(is_served).map(|served| &served.call);
+                (batch.begun + 1..*at).contains(&other.begun) && other.calls.iter().chain(served).flatten().any(filled)
             };
             (batch.begun..batch.over()).contains(at)
                 && touched.iter().any(|word| filled(word))

@@ -343,6 +343,28 @@ mod tests {
     }
 
     #[test]
+    fn a_served_client_fills_the_key_of_another_one() {
+        let words = |text: &str| text.split(' ').map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>();
+        let mut history = History::default();
+        history.restart(vec![Default::default()]);
+        // The second batch names the key of the first client, and has its answer only after that client was served.
+        for (number, command) in ["blmove m n left left 0", "blmove l m left left 0"].into_iter().enumerate() {
+            let (begun, ended) = [(1, 2), (3, 8)][number];
+            let waits = Batch { replies: vec![Reply::Null], waits: Some(number), ..batch(begun, command, 0, None) };
+            history.batches.push(Batch { ended, ..waits });
+            let (call, mailbox) = (words(command), Arc::new(Mailbox::default()));
+            mailbox.hand(6 - number as Time, Ok(Reply::Bulk(b"e1".to_vec())));
+            let keys = vec![call[1].clone()];
+            history.waiters.push(Waiter { step: 0, db: 0, call, keys, mailbox, leaves: None, left: false });
+        }
+        history.batches.push(Batch { ended: 7, ..batch(4, "rpush l e1", 1, Some(10)) });
+        assert_eq!(replies(&history), Ok(()));
+        let mut content = vec![Default::default()];
+        model::run(&mut content, 0, model::Call { args: &words("rpush n e1"), now_ms: 0, given: &Reply::Integer(1) });
+        assert_eq!(recovered(&history, &content, Stop::Process, 0), Ok(()));
+    }
+
+    #[test]
     fn who_goes_away_while_a_key_is_filled_may_get_nothing() {
         let words = |text: &str| text.split(' ').map(|word| word.as_bytes().to_vec()).collect::<Vec<_>>();
         let mut history = History::default();
