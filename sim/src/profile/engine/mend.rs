@@ -12,10 +12,10 @@
 use super::case::Op;
 use super::shared::Shared;
 use super::value::StepId;
-use crate::SimEnv;
 use crate::check::durability::Content;
 use crate::profile::shared::ATTEMPTS;
 use crate::profile::steps::Step;
+use crate::{Fault, SimEnv};
 use aidb::base::hash::hash64;
 use aidb::env::{Disk, Env, read_file, write_file_atomic};
 use aidb::lsm::ops::repair::{RepairOptions, RepairReport, repair_in};
@@ -97,6 +97,11 @@ fn is_struck() -> bool {
     crate::env::is_damaged() || crate::env::has_bad_sectors()
 }
 
+/// Returns the number of reads that faults have failed so far.
+fn failed_reads(env: &SimEnv) -> usize {
+    env.fired().iter().filter(|event| matches!(event.fault, Fault::ReadError { .. })).count()
+}
+
 /// Returns whether values expire or are filtered, so that two reads differ.
 fn fades(shared: &Shared) -> bool {
     let workload = &shared.plan().workload;
@@ -138,11 +143,14 @@ fn go_on(env: &SimEnv, shared: &Shared, step: StepId, dir: &Path) -> aidb::Resul
         }
     };
     let report = repair(false)?;
-    let mut again = repair(true)?;
-    if again.needed {
-        // Unreadable data counts as damage, and reads may fail for a moment, however often they are repeated.
-        again = repair(true)?;
-    }
+    let again = loop {
+        // Unreadable data counts as damage, so only a run without a failed read is judged.
+        let failed = failed_reads(env);
+        let again = repair(true)?;
+        if !again.needed || failed_reads(env) == failed || is_struck() {
+            break again;
+        }
+    };
     if again.needed && !is_struck() {
         shared.fail("repair", format!("step {step}: {report}; a second one finds: {again}"));
     }
