@@ -689,17 +689,17 @@ async fn serve(config: Config) -> Result<(), String> {
     config.remarks().iter().for_each(|remark| tracing::warn!("{remark}"));
     let (mut idle, mut service) = (None, None);
     if let Some(meeting) = Cluster::meeting(&config)? {
-        let (server, (state, introductions)) = (Server::open(Idle::settings(&config)?)?, Idle::new());
+        let (server, (state, mut introductions)) = (Server::open(Idle::settings(&config)?)?, Idle::new());
         let _ = server.idle.set(state);
         let server = server.loaded()?;
         print_addresses(&server, "none yet: this server waits for CLUSTER MEET, as from `redis-cli --cluster create`");
         service = Some(Service::begin(&config));
         tokio::select! {
-            met = meeting.hold(&config, introductions) => met?,
+            met = meeting.hold(&config, &mut introductions) => met?,
             () = signals.ending(&server) => return Ok(()),
         }
         server.endpoints.close();
-        idle = Some(server);
+        idle = Some((server, introductions));
     }
     let server = Server::open(config)?;
     let loading = server.clone();
@@ -711,8 +711,8 @@ async fn serve(config: Config) -> Result<(), String> {
             return Ok(());
         }
     }
-    if let Some(idle) = idle {
-        tokio::spawn(retire(idle, server.clone()));
+    if let Some((idle, introductions)) = idle {
+        tokio::spawn(cluster::retire(idle, server.clone(), introductions));
     }
     print_addresses(&server, &place);
     let service = service.unwrap_or_else(|| Service::begin(&server.config()));
@@ -723,16 +723,6 @@ async fn serve(config: Config) -> Result<(), String> {
     service.stopping();
     server.stopped().await;
     server.cluster.as_ref().and_then(|cluster| cluster.failure()).map_or(Ok(()), Err)
-}
-
-/// Lets an idle server answer for the `node` that has replaced it, and stops it when its last client is gone.
-async fn retire(idle: Arc<Server>, node: Arc<Server>) {
-    idle.idle.get().into_iter().for_each(|state| state.hand_over(&node));
-    drop(node);
-    while !idle.clients.is_empty() {
-        let _ = tokio::time::timeout(Duration::from_secs(1), idle.clients.left()).await;
-    }
-    idle.stop();
 }
 
 /// Prints where the server listens, where its data is, and how to connect.

@@ -128,7 +128,7 @@ fn roster_records() -> Vec<Line> {
     let mut tombstone = Vec::new();
     put_state(&mut tombstone, GroupId(1), &State::tombstone(ReplicaId::new(NodeId(3), 2), Life(40)));
     let (ip, hostname, program, zone) = ("10.0.0.1".into(), "db1".into(), "0.1.0".into(), "east".into());
-    let leads = vec![LedGroup { group: GroupId(3), term: 5, is_settled: true }];
+    let leads = vec![LedGroup { group: GroupId(3), term: 5, is_settled: true, copies: 3 }];
     let addresses =
         Status { port: 6379, tls_port: 6380, link_port: 16_379, ip, hostname, program, ..Status::default() };
     let status = Status { clock_ms: 7, roster: 8, leads, used_bytes: 9, free_bytes: 10, zone, ..addresses };

@@ -36,7 +36,7 @@
 //! | 2, 2, 2, 2 | its ports: for clients, for clients with TLS, for nodes, for the node itself; 0 for none |
 //! | 2, ... each | length and text: its IP address, its host name, the version of its program; empty if unknown |
 //! | 8 | the revision of the roster that it has applied, 0 for none |
-//! | 4 | number of groups that it leads; each: group (4), term (8), 1 if the members are as that revision wishes, else 0 (1) |
+//! | 4 | number of groups that it leads; each: group (4), term (8), 1 if the members are as that revision wishes, else 0 (1), copies (1) |
 //! | 8, 8 | bytes of its data, free bytes on its disk |
 //! | 2, ... | length and text: its availability zone |
 //!
@@ -309,6 +309,8 @@ pub struct LedGroup {
     pub term: u64,
     /// Whether the members are as the sender's roster wishes.
     pub is_settled: bool,
+    /// The voters that the sender reaches, itself included.
+    pub copies: u8,
 }
 
 impl Status {
@@ -324,7 +326,7 @@ impl Status {
         for led in &self.leads {
             put_u32(&mut out, led.group.0);
             put_u64(&mut out, led.term);
-            out.push(led.is_settled.into());
+            out.extend_from_slice(&[led.is_settled.into(), led.copies]);
         }
         [self.used_bytes, self.free_bytes].iter().for_each(|bytes| put_u64(&mut out, *bytes));
         put_text(&mut out, &self.zone);
@@ -343,7 +345,7 @@ impl Status {
             status.roster = from.u64()?;
             for _ in 0..from.u32()? {
                 let (group, term, is_settled) = (GroupId(from.u32()?), from.u64()?, from.u8()? == 1);
-                status.leads.push(LedGroup { group, term, is_settled });
+                status.leads.push(LedGroup { group, term, is_settled, copies: from.u8()? });
             }
             (status.used_bytes, status.free_bytes, status.zone) = (from.u64()?, from.u64()?, take_text(&mut from)?);
         }
@@ -779,7 +781,7 @@ mod tests {
     fn a_status_arrives_as_it_was_sent() {
         let (ip, hostname, program) = ("10.0.0.1".to_owned(), "db1".to_owned(), "0.1.0".to_owned());
         let (port, link_port, node_port) = (6379, 16_379, 26_379);
-        let leads = vec![LedGroup { group: GroupId(3), term: 5, is_settled: true }];
+        let leads = vec![LedGroup { group: GroupId(3), term: 5, is_settled: true, copies: 3 }];
         let earlier = Status { clock_ms: 7, port, link_port, node_port, ip, hostname, program, ..Status::default() };
         let status =
             Status { roster: 8, leads, used_bytes: 9, free_bytes: 10, zone: "a".to_owned(), ..earlier.clone() };
@@ -787,7 +789,7 @@ mod tests {
         assert_eq!(Status::decode(&[&body[..], b"later"].concat()), Some(status.clone()));
         assert_eq!(Status::decode(&body[..body.len() - 1]), None);
         // Earlier versions end with the texts.
-        assert_eq!(Status::decode(&body[..body.len() - 44]), Some(earlier));
+        assert_eq!(Status::decode(&body[..body.len() - 45]), Some(earlier));
         let peer = "10.0.0.9:4711".to_owned();
         for (has_tls, may_detour) in [(true, false), (false, true)] {
             let client = PassedClient { has_tls, peer: peer.clone(), local: String::new(), may_detour };

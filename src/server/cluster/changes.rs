@@ -100,7 +100,8 @@ impl Cluster {
             roster.join(candidate, clock_ms(), |node| !self.answers(node)).map_err(Unchanged::Refused)
         });
         let (own, roster) = joined.await?;
-        let nodes = roster.present().map(|(node, member)| (node, member.address.clone())).collect();
+        let nodes =
+            roster.present().map(|(node, member)| (node, member.address.clone(), member.name.clone())).collect();
         let (cluster, groups, list) = (roster.cluster, self.groups(), self.links.members().founders());
         Ok(Admission { own, cluster, groups, list, nodes }.text().into())
     }

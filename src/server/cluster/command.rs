@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::{Cluster, ListedNode, Report};
+use super::{Cluster, Health, ListedNode, Report};
 use crate::command::registry::{ADMIN, CLUSTER, FAST, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE, acl, help};
 use crate::command::slot::{SLOTS, part_of, slot};
 use crate::server::Server;
@@ -91,9 +91,7 @@ fn cluster_of(server: &Server) -> Option<&Arc<Cluster>> {
 /// Returns the state of the cluster. With one group of slots, only the port of the node itself shows that there is a cluster.
 fn of(server: &Server, state: &mut SessionState) -> Option<Report> {
     if let Some(idle) = server.idle.get() {
-        return Some(
-            idle.node().map_or_else(|| idle.report(&server.config(), &state.client.local), |node| node.report()),
-        );
+        return Some(idle.report(&server.config(), &state.client.local));
     }
     let cluster = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group() || state.client.is_at_node());
     if cluster.is_none() {
@@ -206,13 +204,15 @@ fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     field("cluster_size", &masters);
     field("cluster_current_epoch", &report.term);
     field("cluster_my_epoch", &report.term);
-    let status = cluster_of(server).map(|cluster| cluster.short_status());
-    field("aidb_cluster_status", &status.as_deref().unwrap_or("this server is in no cluster yet, see CLUSTER MEET"));
+    let idle =
+        || Health { status: "this server is in no cluster yet, see CLUSTER MEET".to_owned(), ..Health::default() };
+    let health = cluster_of(server).map_or_else(idle, |cluster| cluster.health());
+    field("aidb_cluster_status", &health.status);
     field("aidb_cluster_nodes_connected", &connected);
     field("aidb_cluster_groups", &report.leaders.len());
-    field("aidb_cluster_copies", &report.copies);
-    field("aidb_cluster_copies_missing", &report.copies_missing);
-    field("aidb_cluster_groups_here", &report.groups_here);
+    field("aidb_cluster_copies", &health.copies);
+    field("aidb_cluster_copies_missing", &health.copies_missing);
+    field("aidb_cluster_groups_here", &health.groups_here);
     field("aidb_cluster_groups_led_here", &led(report.own));
     field("aidb_cluster_groups_without_leader", &report.leaders.iter().filter(|leader| leader.is_none()).count());
     field("aidb_cluster_log_entries", &report.entries);

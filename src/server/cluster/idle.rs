@@ -3,9 +3,13 @@
 //! It has no data, and answers only the commands with which tools look at it and introduce it to another server. That begins a
 //! [meeting](super::meeting). Afterwards the process opens its node as a second [`Server`], which takes the ports over. The tools keep their
 //! connections to the idle one, so that goes on answering `CLUSTER` for the node.
+//!
+//! **Invariant:** it reports the new cluster only once all groups have their copies. So `redis-cli --cluster create` returns no earlier, and no
+//! script writes to a cluster that has a single copy.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use tokio::sync::mpsc;
 
@@ -18,6 +22,9 @@ const SERVED: [&str; 12] =
     ["auth", "client", "cluster", "command", "echo", "hello", "info", "ping", "quit", "reset", "role", "time"];
 /// The commands that it answers until it has become a node. Libraries are not kept: a node has those of its cluster.
 const SERVED_BEFORE: [&str; 5] = ["config|get", "function|dump", "function|list", "function|restore", "shutdown"];
+
+/// The most addresses of `CLUSTER MEET` that wait. The first one is joined, and the others are invited afterwards.
+const INTRODUCTIONS_MAX: usize = 16;
 
 /// The state of an idle server; see the module.
 pub(in crate::server) struct Idle {
@@ -33,7 +40,7 @@ pub(in crate::server) struct Introductions(pub(super) mpsc::Receiver<ListedNode>
 
 impl Idle {
     pub(in crate::server) fn new() -> (Idle, Introductions) {
-        let (meet, met) = mpsc::channel(1);
+        let (meet, met) = mpsc::channel(INTRODUCTIONS_MAX);
         (
             Idle { name: random_name(), has_slots: AtomicBool::new(false), meet, node: OnceLock::new() },
             Introductions(met),
@@ -60,22 +67,20 @@ impl Idle {
         self.node.get()?.cluster.as_ref()
     }
 
-    /// Records the node that this process has become.
-    pub(in crate::server) fn hand_over(&self, node: &Arc<Server>) {
-        let _ = self.node.set(node.clone());
-    }
-
     pub(super) fn give_slots(&self) {
         self.has_slots.store(true, Ordering::Relaxed);
     }
 
     /// Begins to join the cluster of the server at `address`.
     pub(super) fn meet(&self, address: ListedNode) -> Result<(), String> {
-        self.meet.try_send(address).map_err(|_| "this server is about to join a cluster already".to_owned())
+        self.meet.try_send(address).map_err(|_| "this server has too many others to meet: try again".to_owned())
     }
 
-    /// Returns the state of a cluster of this server alone, for a client that has connected to the address `local`.
+    /// Returns the state of the complete cluster, and until then that of this server alone. The client has connected to the address `local`.
     pub(super) fn report(&self, config: &Config, local: &str) -> Report {
+        if let Some(cluster) = self.node().filter(|cluster| cluster.is_complete()) {
+            return cluster.report();
+        }
         let ip = local.parse::<std::net::SocketAddr>().map(|local| local.ip().to_string()).unwrap_or_default();
         let own = Peer {
             name: self.name.clone(),
@@ -89,6 +94,22 @@ impl Idle {
         let leaders = vec![self.has_slots.load(Ordering::Relaxed).then_some(0)];
         Report { nodes: vec![own], leaders, ..Report::default() }
     }
+}
+
+/// Lets an idle `server` answer for the `node` that has replaced it, and stops it when its last client is gone.
+pub(in crate::server) async fn retire(server: Arc<Server>, node: Arc<Server>, mut left: Introductions) {
+    let Some(idle) = server.idle.get() else { return };
+    let _ = idle.node.set(node);
+    left.0.close();
+    while let Some(address) = left.0.recv().await {
+        if let Some(Err(why)) = idle.node().map(|cluster| cluster.invite(&address)) {
+            tracing::error!("CLUSTER MEET: {why}");
+        }
+    }
+    while !server.clients.is_empty() {
+        let _ = tokio::time::timeout(Duration::from_secs(1), server.clients.left()).await;
+    }
+    server.stop();
 }
 
 /// Returns the port at which a server without a list of nodes listens for others; 0 if there is none.

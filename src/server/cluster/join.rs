@@ -14,7 +14,7 @@
 //! | `cluster HEX` | number of the cluster |
 //! | `groups N` | number of groups of slots |
 //! | `list LIST` | the first nodes, by which nodes of a cluster know each other |
-//! | `node N ADDRESS` | each node at that time, including this one |
+//! | `node N ADDRESS NAME` | each node at that time, including this one |
 //!
 //! A server that has founded a cluster of one at a [meeting](super::meeting) has the file `FOUNDER` instead, with its own address.
 //!
@@ -53,7 +53,8 @@ pub(super) struct Admission {
     pub(super) cluster: u64,
     pub(super) groups: usize,
     pub(super) list: String,
-    pub(super) nodes: Vec<(NodeId, String)>,
+    /// Each with its address and its name.
+    pub(super) nodes: Vec<(NodeId, String, String)>,
 }
 
 impl Admission {
@@ -61,8 +62,8 @@ impl Admission {
     pub(super) fn text(&self) -> String {
         let Admission { own, cluster, groups, list, nodes } = self;
         let mut text = format!("own {own}\ncluster {cluster:016x}\ngroups {groups}\nlist {list}\n");
-        for (node, address) in nodes {
-            let _ = writeln!(text, "node {node} {address}");
+        for (node, address, name) in nodes {
+            let _ = writeln!(text, "node {node} {address} {name}");
         }
         text
     }
@@ -70,8 +71,8 @@ impl Admission {
     fn parse(text: &str) -> Option<Admission> {
         let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         let node = |line: &str| {
-            let (node, address) = line.strip_prefix("node ")?.split_once(' ')?;
-            Some((NodeId(node.parse().ok()?), address.to_owned()))
+            let mut words = line.split(' ').skip(1).map(str::to_owned);
+            Some((NodeId(words.next()?.parse().ok()?), words.next()?, words.next()?))
         };
         let nodes = text.lines().filter(|line| line.starts_with("node ")).map(node).collect::<Option<_>>()?;
         Some(Admission {
@@ -290,7 +291,8 @@ mod tests {
     fn the_place_of_a_node_is_kept() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(Admission::read(dir.path()), Ok(None));
-        let nodes = vec![(NodeId(1), "db1:6379".to_owned()), (NodeId(4), "[::1]:6379@7000".to_owned())];
+        let node = |node: u64, address: &str| (NodeId(node), address.to_owned(), format!("{node:040}"));
+        let nodes = vec![node(1, "db1:6379"), node(4, "[::1]:6379@7000")];
         let admission =
             Admission { own: NodeId(4), cluster: 255, groups: 32, list: "db1:6379,db2:6379".to_owned(), nodes };
         admission.write(dir.path()).unwrap();

@@ -70,6 +70,11 @@ impl Cluster {
         self.keeper.revision.load(Ordering::Acquire)
     }
 
+    /// Returns whether the cluster has a roster, and all groups are as it should be.
+    pub(super) fn is_complete(&self) -> bool {
+        self.roster().is_some_and(|roster| !self.is_changing(&roster))
+    }
+
     /// Returns whether the plan still has steps to take, or a group to wait for.
     pub(super) fn is_changing(&self, roster: &Roster) -> bool {
         self.keeper.complete_at.load(Ordering::Acquire) != roster.revision
@@ -88,7 +93,8 @@ impl Cluster {
         let roster = self.revision();
         let led = |group| {
             let term = self.node.lead(group)?.0;
-            Some(LedGroup { group: GroupId::at(group), term, is_settled: self.node.settled(group) })
+            let copies = self.node.members(group).voters().filter(|voter| self.answers(voter.node())).count() as u8;
+            Some(LedGroup { group: GroupId::at(group), term, is_settled: self.node.settled(group), copies })
         };
         let (used_bytes, free_bytes) = *self.keeper.disk.lock();
         Status { roster, leads: (0..=self.roster_group()).filter_map(led).collect(), used_bytes, free_bytes, ..status }
@@ -168,14 +174,18 @@ impl Cluster {
         Ok(())
     }
 
-    /// Returns the latest reports of the nodes.
-    pub(super) fn seen(&self, roster: &Roster) -> Seen {
+    /// Returns the reports of this node and of the connected ones.
+    pub(super) fn reports(&self) -> BTreeMap<NodeId, Status> {
         let status = |node| match node == self.number {
             true => self.own_state(),
             false => self.links.status(node).filter(|_| self.links.is_up(node)),
         };
-        let reports: BTreeMap<NodeId, Status> =
-            roster.present().filter_map(|(node, _)| Some((node, status(node)?))).collect();
+        self.links.members().all().filter_map(|node| Some((node, status(node)?))).collect()
+    }
+
+    /// Sums up the latest reports of the nodes, for the plan.
+    pub(super) fn seen(&self, roster: &Roster) -> Seen {
+        let reports = self.reports();
         let settled = settled_groups(reports.values(), &self.keeper.wished_at.lock());
         let unsettled = (0..roster.groups.len()).map(GroupId::at).filter(|group| !settled.contains(group)).collect();
         let report =
@@ -254,7 +264,7 @@ fn settled_groups<'s>(
 ) -> BTreeSet<GroupId> {
     let mut latest: BTreeMap<GroupId, (u64, bool)> = BTreeMap::new();
     for Status { roster, leads, .. } in reports {
-        for LedGroup { group, term, is_settled } in leads {
+        for LedGroup { group, term, is_settled, .. } in leads {
             let is_settled = *is_settled && wished_at.get(group).is_some_and(|wished_at| roster >= wished_at);
             let known = latest.entry(*group).or_default();
             *known = (*known).max((*term, is_settled));

@@ -74,7 +74,7 @@ impl Meeting {
     ///
     /// # Errors
     /// The directory cannot be written.
-    pub(in crate::server) async fn hold(self, config: &Config, mut named: Introductions) -> Result<(), String> {
+    pub(in crate::server) async fn hold(self, config: &Config, named: &mut Introductions) -> Result<(), String> {
         let (dir, applicant) =
             (config.data_dir.join(DIR), Applicant { config, guard: &self.guard, token: StdEnv.rand_u64() });
         let mut joining: Option<(ListedNode, Attempt<'_>)> = None;

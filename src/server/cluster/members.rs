@@ -261,8 +261,8 @@ impl Members {
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     pub(super) fn joined(admission: &Admission) -> Result<Members, String> {
         let Admission { own, groups, list, nodes, .. } = admission;
-        let known = |(node, address): &(NodeId, String)| {
-            ListedNode::parse(address).map(|listed| (*node, KnownNode { listed, name: None }))
+        let known = |(node, address, name): &(NodeId, String, String)| {
+            ListedNode::parse(address).map(|listed| (*node, KnownNode { listed, name: Some(name.clone()) }))
         };
         let nodes = nodes.iter().map(known).collect::<Result<_, _>>()?;
         Ok(Members { founders: parse_nodes(list)?, nodes, gone: BTreeMap::new(), own: *own, groups: *groups })

@@ -77,7 +77,7 @@ use crate::command::slot::slots_of;
 use crate::env::{Env, StdEnv};
 use members::ListedNode;
 
-pub(super) use idle::Idle;
+pub(super) use idle::{Idle, retire};
 #[cfg(not(all(feature = "cluster", target_os = "linux")))]
 pub(super) use unsupported::{Cluster, Copied, LeaderTerm, serve_client};
 #[cfg(all(feature = "cluster", target_os = "linux"))]
@@ -107,13 +107,19 @@ pub(super) struct Report {
     /// The last index of the log, summed over all groups, and the same for applied entries.
     entries: u64,
     applied: u64,
-    /// How many copies each group should have, and how many of all copies are missing or do not answer.
+    /// The milliseconds added to this node's clock, see `clock`.
+    clock_correction_ms: i64,
+}
+
+/// The state of the copies, and of the whole cluster in words.
+#[derive(Debug, Default)]
+struct Health {
+    status: String,
+    /// How many copies each group should have, and how many of all copies are incomplete or do not answer.
     copies: usize,
     copies_missing: usize,
     /// The groups of which this node has a copy.
     groups_here: usize,
-    /// The milliseconds added to this node's clock, see `clock`.
-    clock_correction_ms: i64,
 }
 
 impl Report {

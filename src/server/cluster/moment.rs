@@ -13,7 +13,7 @@ use super::node::Cluster;
 use crate::base::coding::{Decoder, get_u64, put_u32, put_u64};
 use crate::cluster::moment::{MARK_TIME, MomentId};
 use crate::command::db::DatabaseSnapshot;
-use crate::env::{Env, Mutex, NodeId, StdEnv};
+use crate::env::{Env, Mono, Mutex, NodeId, StdEnv};
 use crate::persistence::rdb::SaveOptions;
 use crate::raft::LeaderTerm;
 use crate::raft::wire::format::{FrameKind, decode_ask, encode_ask};
@@ -26,7 +26,7 @@ const FORGET: u8 = 8;
 /// The outcome of a question that was carried out.
 const DONE: u8 = 0;
 
-const ATTEMPTS: usize = 5;
+const ATTEMPTS: usize = 10;
 /// The pause before another attempt. An election may be under way.
 const PAUSE: Duration = Duration::from_millis(250);
 /// How long this node may take until it has applied the moment in its groups. It gets the others from their leaders.
@@ -40,15 +40,17 @@ type Markers = BTreeMap<usize, NodeId>;
 /// The moment for which this node asks.
 #[derive(Default)]
 pub(super) struct Marks {
-    /// Its number, and the groups in which it is marked, each with the node that has marked it.
-    marked: Mutex<StdEnv, Option<(MomentId, Markers)>>,
+    /// Its number, the time until which marks count, and the marks so far.
+    marked: Mutex<StdEnv, Option<(MomentId, Mono, Markers)>>,
     was_marked: Notify,
     was_released: Notify,
 }
 
 impl Marks {
     fn note(&self, number: u64, node: NodeId, groups: Vec<usize>) {
-        if let Some((_, marked)) = self.marked.lock().as_mut().filter(|(id, _)| number_of(id) == number) {
+        // After that time, another group may have let its replies go (D15).
+        let counts = |(id, until, _): &&mut (MomentId, Mono, Markers)| number_of(id) == number && StdEnv.now() < *until;
+        if let Some((.., marked)) = self.marked.lock().as_mut().filter(counts) {
             marked.extend(groups.into_iter().map(|group| (group, node)));
             self.was_marked.notify_waiters();
         }
@@ -57,7 +59,7 @@ impl Marks {
     /// Returns the markers of the first `groups` groups, once all are marked.
     fn all(&self, groups: usize) -> Option<Markers> {
         let marked = self.marked.lock();
-        (0..groups).map(|group| Some((group, *marked.as_ref()?.1.get(&group)?))).collect()
+        (0..groups).map(|group| Some((group, *marked.as_ref()?.2.get(&group)?))).collect()
     }
 }
 
@@ -176,7 +178,7 @@ impl Cluster {
     /// Asks all leaders to mark a moment. Returns them, if all groups were marked in time.
     async fn mark(&self, id: MomentId) -> Option<Markers> {
         let (marks, own) = (self.marks.clone(), self.number);
-        *marks.marked.lock() = Some((id, Markers::new()));
+        *marks.marked.lock() = Some((id, StdEnv.now().after(MARK_TIME), Markers::new()));
         self.ask_others(MARK, id);
         self.node.mark_moment(id, move |groups| marks.note(number_of(&id), own, groups));
         let all = async {

@@ -2,7 +2,7 @@
 
 use super::members::Members;
 use super::node::Cluster;
-use super::{Peer, Report};
+use super::{Health, Peer, Report};
 use crate::cluster::roster::{Roster, Standing};
 use crate::env::NodeId;
 use crate::raft::wire::format::Status;
@@ -16,7 +16,6 @@ impl Cluster {
             .fold((0, 0), |sum, (applied, last)| (sum.0 + applied, sum.1 + last));
         let members = self.links.members();
         let leader = |group| self.leader(group).and_then(|leader| members.place(leader));
-        let (copies, copies_missing) = self.copy_counts(&members);
         Report {
             nodes: members.all().map(|node| self.peer(&members, node)).collect(),
             own: members.place(self.number).expect("this node stays on its own list"),
@@ -24,26 +23,30 @@ impl Cluster {
             term: (0..self.groups()).map(|group| self.node.term(group)).max().unwrap_or_default(),
             entries,
             applied,
-            copies,
-            copies_missing,
-            groups_here: (0..self.groups()).filter(|group| self.has_replica(*group)).count(),
             clock_correction_ms: self.links.clocks.correction_ms(),
         }
     }
 
-    /// Returns how many copies each group should have, and how many of them all groups lack or cannot reach.
-    fn copy_counts(&self, members: &Members) -> (usize, usize) {
-        let Some(roster) = self.roster() else {
-            return (members.len(), self.groups() * members.all().filter(|node| !self.answers(*node)).count());
+    /// Returns the figures and words that only `CLUSTER INFO` shows.
+    pub(super) fn health(&self) -> Health {
+        let (members, roster, reports) = (self.links.members(), self.roster(), self.reports());
+        let copies = roster.as_ref().map_or(members.len(), |roster| roster.copies());
+        let answering = |group: usize| match &roster {
+            Some(roster) => roster.groups[group].nodes().filter(|node| self.answers(*node)).count(),
+            None => members.all().filter(|node| self.answers(*node)).count(),
         };
-        let answering = |group: usize| roster.groups[group].nodes().filter(|node| self.answers(*node)).count();
-        (roster.copies(), (0..self.groups()).map(|group| roster.copies().saturating_sub(answering(group))).sum())
-    }
-
-    /// Describes the state of the cluster in words, for `CLUSTER INFO`. It names nodes without a colon, at which clients split lines.
-    pub(in crate::server) fn short_status(&self) -> String {
-        let members = self.links.members();
-        self.status(&members, &|node| members.short_name(node))
+        // The leader of a group knows which of the wished copies are complete.
+        let reached = |group: usize| {
+            let led = reports.values().flat_map(|status| &status.leads).filter(|led| led.group.place() == group);
+            led.max_by_key(|led| led.term).map_or_else(|| answering(group), |led| led.copies.into())
+        };
+        Health {
+            // Clients split each line of `CLUSTER INFO` at its only colon.
+            status: self.status(&members, &|node| members.short_name(node)),
+            copies,
+            copies_missing: (0..self.groups()).map(|group| copies.saturating_sub(reached(group))).sum(),
+            groups_here: (0..self.groups()).filter(|group| self.has_replica(*group)).count(),
+        }
     }
 
     /// Returns a node as clients see it: with the addresses that it announces, or those of the list while they are not known.
@@ -166,7 +169,7 @@ impl Cluster {
         let missing = if absent.is_empty() { String::new() } else { format!("; missing: {absent_names}") };
         let named = |node| format!("{}{}", name(node), if node == self.number { " (this node)" } else { "" });
         match self.roster().filter(|roster| self.is_changing(roster)) {
-            _ if self.node.is_new() && absent.is_empty() => {
+            _ if self.node.is_new() && (absent.is_empty() || self.links.cluster() != 0) => {
                 "this node is new, and gets the data of the others".to_owned()
             }
             _ if self.node.is_new() => {

@@ -6,7 +6,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::idle::Introductions;
 use super::members::Members;
-use super::{ListedNode, Report};
+use super::{Health, ListedNode, Report};
 use crate::base::Result;
 use crate::command::Databases;
 use crate::command::store::Store;
@@ -29,7 +29,7 @@ pub(in crate::server) enum Copied {}
 pub(in crate::server) enum Meeting {}
 
 impl Meeting {
-    pub(in crate::server) async fn hold(self, _: &Config, _: Introductions) -> Result<(), String> {
+    pub(in crate::server) async fn hold(self, _: &Config, _: &mut Introductions) -> Result<(), String> {
         match self {}
     }
 }
@@ -124,7 +124,11 @@ impl Cluster {
         match *self {}
     }
 
-    pub(in crate::server) fn short_status(&self) -> String {
+    pub(super) fn health(&self) -> Health {
+        match *self {}
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
         match *self {}
     }
 
