@@ -16,6 +16,16 @@ use std::sync::atomic::{AtomicU32, Ordering};
 /// Bytes of keys and values in a part of a snapshot. A longer value is a part by itself.
 const PART_BYTES: u64 = 1 << 20;
 
+/// The parts that become one table. Each ingest costs several syncs, and waits for running compactions.
+const PARTS_AT_ONCE: u64 = 8;
+
+/// Parts of a snapshot that are not in the engine yet.
+#[derive(Default)]
+pub(super) struct Received {
+    entries: Vec<(Vec<u8>, Vec<u8>)>,
+    parts: u64,
+}
+
 /// The highest number that a life of any group has had on this node.
 pub(super) struct Numbers(AtomicU32);
 
@@ -109,6 +119,7 @@ impl<E: Env> ReplicaStore<E> {
 
     /// Drops a life that is not current.
     pub(super) fn forget_life(&self, life: Life) -> Result<()> {
+        self.received.lock().remove(&life);
         drop_keys(&self.engine, format::engine_key(life, b""), Some(format::engine_end(life)))
     }
 
@@ -120,18 +131,25 @@ impl<E: Env> ReplicaStore<E> {
         HeldLife { data: self.engine.snapshot(), life: self.life(), part_bytes, loses_joints }
     }
 
-    /// Adds a part of a snapshot to `life`, durably. Returns where the next part begins.
+    /// Adds a part of a snapshot to `life`. Returns where the next part begins. After the last, empty one all parts are durable.
     pub(super) fn restore_part(&self, life: Life, part: &[u8]) -> Result<Option<Bytes>> {
         let mut entries = Vec::new();
         for write in format::writes(part) {
             match write {
-                Some(Write::Put(key, value)) => entries.push((format::engine_key(life, key), value)),
+                Some(Write::Put(key, value)) => entries.push((format::engine_key(life, key), value.to_vec())),
                 _ => return Err(self.damaged("a part of a snapshot that a later version has written")),
             }
         }
         // The smallest key after the last one.
-        let next = entries.last().map(|(key, _)| [&key[LIFE_BYTES..], &[0]].concat().into());
-        self.engine.ingest(entries)?;
+        let next: Option<Bytes> = entries.last().map(|(key, _)| [&key[LIFE_BYTES..], &[0]].concat().into());
+        let mut received = self.received.lock().remove(&life).unwrap_or_default();
+        received.entries.append(&mut entries);
+        received.parts += 1;
+        if next.is_some() && received.parts < PARTS_AT_ONCE {
+            self.received.lock().insert(life, received);
+        } else {
+            self.engine.ingest(received.entries)?;
+        }
         Ok(next)
     }
 

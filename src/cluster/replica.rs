@@ -19,7 +19,7 @@
 use super::apply::FlushedIndex;
 use super::format::{self, LIFE_BYTES, Write};
 use super::frozen::Frozen;
-use super::lives::Numbers;
+use super::lives::{Numbers, Received};
 use super::moment::{MomentId, Moments};
 use super::walk::{Changed, Deleted, MergedWalk};
 use crate::base::key::ValueKind;
@@ -47,6 +47,7 @@ pub struct ReplicaStore<E: Env> {
     pub(super) nodes: u64,
     pub(super) life: AtomicU32,
     pub(super) numbers: Arc<Numbers>,
+    pub(super) received: Mutex<E, BTreeMap<Life, Received>>,
     pub(super) tabled: Mutex<E, FlushedIndex>,
     /// The index of the group.
     pub(super) group: usize,
@@ -203,6 +204,7 @@ impl<E: Env> ReplicaStore<E> {
             // Another group may have the data with the number of a later one.
             life: if place < groups - later { Life::first_of(GroupId::at(place)).0 } else { 0 }.into(),
             numbers: numbers.clone(),
+            received: Mutex::<E, _>::default(),
             tabled: Mutex::<E, _>::default(),
             group: place,
             moments: moments.clone(),

@@ -58,8 +58,8 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Returns a life that was never used. The background thread calls it.
     fn new_life(&self) -> Life;
 
-    /// Adds a part returned by [`SnapshotReader::read`] to `life`, durably. Returns where the next part begins, or none at the end. The background
-    /// thread calls it.
+    /// Adds a part returned by [`SnapshotReader::read`] to `life`. Returns where the next part begins, or none at the end. By then all parts
+    /// must be durable. The background thread calls it.
     ///
     /// # Errors
     /// The part is malformed, or the device fails or is full.

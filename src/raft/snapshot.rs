@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! leader    has compacted the entries: sends OFFER (index, term), and holds a snapshot of its current data
-//! follower  sends PULL from the first key on -> stores each CHUNK durably in a new life -> PULL from its end on -> .. -> an empty CHUNK
+//! follower  sends PULL from the first key on -> stores each CHUNK in a new life -> PULL from its end on -> .. -> an empty CHUNK: all is durable
 //!           -> the next state in the log names that life, and its sync is the switch (D6) -> the old life is dropped
 //! ```
 //!
@@ -226,7 +226,7 @@ impl<E: Env> Snapshots<E> {
         Ok(())
     }
 
-    /// Makes a part durable. Returns where the next one begins, or none at the end.
+    /// Stores a part. Returns where the next one begins, or none at the end.
     fn take_part(&self, taken: &IncomingSnapshot, part: &[u8]) -> Result<Option<Bytes>> {
         if let Some(next) = self.machine.restore(taken.life, part)? {
             return Ok(Some(next).filter(|_| !self.env.planted("raft_life_named_early")));

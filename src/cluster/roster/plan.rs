@@ -4,7 +4,8 @@
 //!
 //! 1. a group whose members are as wished releases its former replicas, and a leaving node without replicas is let go;
 //! 2. a new node gets a copy of the roster. A leaving node gives that copy up last, since it needs it to follow the wishes;
-//! 3. a copy on a node that is gone, or was silent for too long, is made on another node;
+//! 3. a copy on a node that is gone, or was silent for too long, is made on another node. A node that has just joined is waited for, since it
+//!    may be the replacement;
 //! 4. a group with too few copies gets one more, a leaving node gives one away, and a group with too many drops one;
 //! 5. a copy that shares its zone with another one moves to a zone without one;
 //! 6. while a node has two copies more than another one, one of them moves;
@@ -25,6 +26,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The groups that change at the same time.
 const AT_ONCE: usize = 8;
+
+/// How long a node may take from joining until it answers, in milliseconds.
+const START_MS: u64 = 30_000;
 
 /// The latest reports of the nodes.
 #[derive(Clone, Debug, Default)]
@@ -188,6 +192,10 @@ impl<'p> Planner<'p> {
 
     /// Replaces a copy that is lost. A change under way does not have to end first: it may wait for that very copy.
     fn replace_lost(&self, has_turn: bool) -> Option<Change> {
+        let starts = |node: &NodeId| self.seen.now_ms < self.roster.nodes[node].since_ms.saturating_add(START_MS);
+        if self.staying.difference(&self.ready).any(|node| self.counts[node] == 0 && starts(node)) {
+            return None;
+        }
         let mut groups = self.groups().filter(|(group, _)| has_turn || !self.is_settled(*group));
         groups.find_map(|(group, placement)| {
             let is_lost = |node: &NodeId| !self.roster.has(*node) || self.seen.lost.contains(node);

@@ -148,7 +148,8 @@ impl Operator {
         };
         let unsettled = (0..self.roster.own_group()).map(GroupId::at).filter(|group| !is_settled(group)).collect();
         let answering = running.iter().map(|(number, _)| (NodeId((*number).into()), NodeReport::default())).collect();
-        Seen { answering, unsettled, ..Seen::default() }
+        // The plan waits for no node that starts late.
+        Seen { now_ms: u64::MAX, answering, unsettled, ..Seen::default() }
     }
 
     fn check_copies(&self, running: &[(u8, Arc<Node<SimEnv>>)]) {

@@ -196,6 +196,20 @@ fn a_dead_node_gives_way_to_its_successor_in_one_step() {
 }
 
 #[test]
+fn a_replacement_is_waited_for_and_no_copy_is_made_twice() {
+    let mut world = World::new(3, 0);
+    world.play(Event::Join);
+    world.finish();
+    [Event::Die(2), Event::Replace(2), Event::Die(5)].into_iter().for_each(|event| world.play(event));
+    world.finish();
+    assert_eq!(world.copies_at(2), 24, "its replacement is about to start");
+    world.play(Event::Revive(5));
+    world.finish();
+    world.check();
+    assert_eq!(world.roster.count_max, 24 + 24);
+}
+
+#[test]
 fn the_copies_of_a_silent_node_are_made_anew_after_a_while() {
     let mut world = World::new(3, 0);
     world.play(Event::Join);
