@@ -456,9 +456,11 @@ impl<E: Env> Core<E> {
             self.visible.store(before.0 + operations, Ordering::Release);
         }
         let position = CommitPosition { lsn: begin, seq: before };
+        // Without a log and without space, a large batch joins the memtable that could not be switched.
+        let is_empty = |keyspace| leader.trees.get(&keyspace).is_some_and(|of| of.memtable.entries.is_empty());
         let seq = match &own.batch {
-            Batch::Small(_) => self.insert_all(leader, position, operations, batches().flat_map(WriteBatch::iter)),
-            Batch::Large(sorted) => self.take_in(leader, position, sorted),
+            Batch::Large(sorted) if is_empty(sorted.keyspace()) => self.take_in(leader, position, sorted),
+            _ => self.insert_all(leader, position, operations, batches().flat_map(WriteBatch::iter)),
         };
         assert_eq!(seq.0, before.0 + operations, "every operation of the group has its number");
         leader.last_seq = seq;

@@ -5,7 +5,7 @@ use crate::ErrorKind;
 use crate::env::StdEnv;
 use crate::log::test_env::TestEnv;
 use crate::lsm::ops::backup;
-use crate::lsm::{DB, Durability, Engine, KeyspaceOptions, Options, WriteOptions};
+use crate::lsm::{DB, Durability, Engine, KeyspaceOptions, Options, WriteBatch, WriteOptions};
 use std::path::Path;
 use tempfile::TempDir;
 
@@ -104,6 +104,19 @@ fn what_is_ingested_is_durable_and_its_numbers_are_not_given_out_again() {
         db.close().unwrap();
         assert_eq!(open(&crashed, without_log()).get(key(7)).unwrap().unwrap(), b"newer");
     }
+}
+
+#[test]
+fn a_large_batch_on_a_full_disk_joins_the_memtable() {
+    let env = TestEnv::below();
+    let db = open(&env, without_log());
+    env.set_room(Some(0));
+    (0..1000).for_each(|number| db.put(key(number), value(number)).unwrap());
+    let mut large = WriteBatch::new();
+    (1000..2000).for_each(|number| large.put(key(number), value(number)));
+    assert!(large.bytes() > without_log().memtable_bytes);
+    db.write(large).unwrap();
+    assert_eq!(prefix(&db), 2000);
 }
 
 #[test]
