@@ -233,7 +233,10 @@ impl<E: Env> RaftCore<E> {
             leads_early,
         };
         let bug = if joins { "raft_empty_replica_votes" } else { "raft_wiped_node_votes" };
-        if is_alone || core.log().planted(bug) {
+        // A crash may have come between the first snapshot and the state that ends the recovery. The replica may be a voter by now.
+        let has_snapshot =
+            nodes == 0 && core.members().contains(own) && !core.log().planted("raft_restored_replica_abstains");
+        if is_alone || has_snapshot || core.log().planted(bug) {
             core.join();
         }
         core.set_timeout();

@@ -109,6 +109,10 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("raft_replica_number_reused", "an empty replica has the number of one that has voted (D7)"),
     ("raft_reply_before_commit", "a write is confirmed before a majority has it"),
     ("raft_reply_with_earlier_entry", "a write is confirmed once the entry before it has committed"),
+    (
+        "raft_restored_replica_abstains",
+        "a replica that crashed right after its first snapshot votes only once it has a leader (D13)",
+    ),
     ("raft_rewrite_not_synced", "what the log begins with is not durable when older files go"),
     (
         "raft_snapshot_awaited_for_ever",

@@ -470,7 +470,8 @@ fn three_nodes_agree_whatever_happens() {
 
 /// Bugs that the tests of a single file find. Those of the log need a power loss at one exact moment. Those of the core need a snapshot of
 /// entries that the follower has, a replica that lost its data, and a death at one exact moment. Two need a replica that is dropped.
-const BY_UNITS: [&str; 7] = [
+const BY_UNITS: [&str; 8] = [
+    "raft_restored_replica_abstains",
     "raft_replica_number_reused",
     "raft_tombstone_not_synced",
     "raft_rewrite_not_synced",

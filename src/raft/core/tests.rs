@@ -316,6 +316,29 @@ fn a_joining_replica_takes_a_snapshot_that_names_it() {
 }
 
 #[test]
+fn a_replica_that_crashed_behind_its_first_snapshot_votes() {
+    for (bug, votes) in [(None, true), (Some("raft_restored_replica_abstains"), false)] {
+        let (env, replica) = (TestEnv::below(), ReplicaId(4));
+        bug.into_iter().for_each(|bug| env.plant(bug));
+        let shape = LogConfig { replica, joins: true, groups: 1, later: 0, lanes: 1, bytes_max: 0 };
+        let (log, mut groups) = NodeLog::open(&env, Path::new("raft"), shape).unwrap();
+        let (mut group, mut frame, base) = (groups.remove(0), Vec::new(), EntryId { index: 9, term: 2 });
+        group.stage_restored(&mut frame, HardState { term: 2, vote: 0, commit: 9 }, (Life(5), base), Vec::new());
+        group.written(log.write(&frame).unwrap());
+        assert!(group.is_new(), "the next frame would have ended the recovery");
+        let members = Members::founders(3).after(&MemberChange::learner(replica), 8);
+        let config = ReplicaConfig { replica, nodes: 0, members, preferred: NodeId(1) };
+        let mut node = Alone { log, core: RaftCore::new(group, config, 9, 7).unwrap() };
+        // The leader has made it a voter and died. The others need its vote.
+        node.step(Message { to: NodeId(4), index: 11, log_term: 2, ..message(MessageKind::PreVote, 3) }).unwrap();
+        assert_eq!(
+            settle(&mut node).0.iter().any(|reply| reply.kind == MessageKind::PreVoteReply && !reply.refuses),
+            votes
+        );
+    }
+}
+
+#[test]
 fn a_leader_steps_down_when_another_one_has_removed_it() {
     let mut node = elected();
     confirm(&mut node);

@@ -2,7 +2,7 @@
 
 use super::case::{Op, Workload};
 use super::client::Client;
-use super::operator::{Operator, insist_on_members, running};
+use super::operator::{Operator, described, insist_on_members, running};
 use super::process::{self, Asked, encode};
 use super::shared::Shared;
 use crate::check::linear::Call;
@@ -88,9 +88,12 @@ pub(super) fn keep_up(env: &SimEnv, shared: &Shared, node: u8) {
         while shared.with(|state| state.dead.contains(&node)) {
             env.sleep(LOOK);
         }
+        if shared.with(|state| state.gone.contains(&node)) {
+            return;
+        }
         let (mine, dir) = (shared.clone(), shared.dir(node, starts << 8 | u64::from(node)));
         env.run_node(node, move |env| process::run(&env, &mine, node, &dir));
-        if shared.with(|state| state.is_over || state.gone.contains(&node)) {
+        if shared.with(|state| state.is_over) {
             return;
         }
         env.sleep(shared.away(starts << 8 | u64::from(node)));
@@ -135,7 +138,7 @@ fn insist_on_keys(env: &SimEnv, shared: &Shared) {
             if left().is_zero() {
                 env.violation(
                     "no-progress",
-                    format!("{call:?} of key {key} is not done {HEALED:?} after the last fault"),
+                    format!("{call:?} of key {key} is not done {HEALED:?} after the last fault{}", described(shared)),
                 );
             }
         }

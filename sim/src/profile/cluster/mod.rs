@@ -57,7 +57,7 @@ pub fn run(case: &Case) -> Run {
 /// These bugs need a failing device, a crash at one moment of a snapshot or a change of members, a late refusal, a lost replica that votes
 /// again, or a backup. Tests of `aidb` find them.
 #[cfg(target_os = "linux")]
-const BY_TESTS: [&str; 11] = [
+const BY_TESTS: [&str; 12] = [
     "cluster_load_not_flushed",
     "cluster_moment_in_batch",
     "cluster_moment_not_held",
@@ -66,6 +66,7 @@ const BY_TESTS: [&str; 11] = [
     "raft_life_named_early",
     "raft_member_commit_not_synced",
     "raft_members_apart_from_applied",
+    "raft_restored_replica_abstains",
     "raft_snapshot_awaited_for_ever",
     "raft_sync_error_ignored",
     "raft_tombstone_not_synced",

@@ -221,14 +221,27 @@ pub(super) fn running(shared: &Shared) -> Vec<(u8, Arc<Node<SimEnv>>)> {
     shared.with(running)
 }
 
+/// Describes the replicas of all running nodes, each on a line of its own.
+pub(super) fn described(shared: &Shared) -> String {
+    let line = |group: usize, node: &Node<SimEnv>| {
+        let (replica, term, (applied, last)) = (node.replica(group), node.term(group), node.progress(group));
+        let roles: Vec<String> = node.members(group).roles().map(|(member, role)| format!("{member}:{role}")).collect();
+        let (leader, wished) = (node.leader(group).map(|leader| leader.0), shared.wished(group));
+        let state = format!("term {term}, leader {leader:?}, entry {applied} of {last}, roles {}", roles.join(" "));
+        format!("\n  group {} wished on {wished:?}, replica {replica}: {state}", group + 1)
+    };
+    let (running, groups) = (running(shared), 0..usize::from(shared.workload().groups));
+    groups.flat_map(|group| running.iter().map(move |(_, node)| line(group, node))).collect()
+}
+
 /// Checks that the members are soon as wished.
 pub(super) fn insist_on_members(env: &SimEnv, shared: &Shared) {
     let until = env.now().after(SETTLED);
     shared.with(|state| state.is_settled = shared.workload().changes.is_empty());
     while !shared.with(|state| state.is_settled) {
         if until.since(env.now()).is_zero() {
-            let wishes = shared.with(|state| state.rosters.last().map(|roster| roster.groups.clone()));
-            env.violation("not-settled", format!("{SETTLED:?} after the last fault the groups are not {wishes:?}"));
+            let what = format!("{SETTLED:?} after the last fault the members are not as wished{}", described(shared));
+            env.violation("not-settled", what);
         }
         env.sleep(LOOK);
     }
