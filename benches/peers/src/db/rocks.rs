@@ -1,4 +1,4 @@
-//! RocksDB 10.4, by the crate `rocksdb` 0.24, built for the processor it runs on.
+//! RocksDB 10.4, by the crate `rocksdb` 0.24, built for the processor it runs on; or the library in `ROCKSDB_LIB_DIR`.
 //!
 //! Set for the comparison: block cache (LRU), full Bloom filters of 10 bits, LZ4 on every level, memtables of 64 MiB, blocks of 4 KiB; the
 //! WAL is on, with `sync` in the synced fills only. As its tuning guide advises: newest table format, dynamic level sizes, files synced
