@@ -210,7 +210,8 @@ impl<'p> Planner<'p> {
         let staying = placement.nodes().filter(|node| self.staying.contains(node)).count();
         let leaves = |node: &NodeId| !self.staying.contains(node) && self.is_whole_without(placement, *node);
         let from = placement.nodes().find(leaves);
-        let to = self.target(placement, from).filter(|_| staying < self.roster.copies());
+        let has_lost = placement.nodes().any(|node| !self.roster.has(node));
+        let to = self.target(placement, from).filter(|_| staying < self.roster.copies() && !has_lost);
         to.map(|_| Move { from, to })
     }
 

@@ -1,7 +1,7 @@
 //! The operator of a cluster: adds nodes, removes them, replaces those that have died for ever, and changes the number of copies.
 //!
 //! It also stands for the roster's group: it keeps the [`Roster`], and takes the steps of the production [`plan`]. Clients and faults go on
-//! meanwhile. Nodes read the roster from the shared state when the operator tells them to. A node that starts may follow an older one first.
+//! meanwhile. Nodes read the roster from the shared state when the operator tells them to, and leave a [`Report`] there. A node that starts may follow an older one first.
 //!
 //! **Check `settled`.** [`SETTLED`] after the last fault the plan has ended, the members of each group are as wished, and no other node has
 //! data of it.
@@ -19,7 +19,7 @@ use crate::{SimEnv, SimJoin};
 use aidb::cluster::Node;
 use aidb::cluster::roster::{self, COPIES, Candidate, Member, NODES_MIN, NodeReport, Roster, Seen, Standing, plan};
 use aidb::env::{Env, EnvJoin, NodeId};
-use aidb::raft::GroupId;
+use aidb::raft::{GroupId, ReplicaId};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,6 +29,15 @@ use std::time::Duration;
 const SETTLED: Duration = Duration::from_secs(30);
 /// The interval at which the operator looks at the groups: shorter than that of heartbeats.
 const WATCH: Duration = Duration::from_millis(40);
+
+/// The state of a node when it last read the roster.
+#[derive(Clone, Debug)]
+pub(super) struct Report {
+    /// The revision that it follows.
+    pub(super) revision: u64,
+    /// For each group: its replica, whether that has data, and whether it leads members that are as wished.
+    pub(super) groups: Vec<(ReplicaId, bool, bool)>,
+}
 
 /// The operator, on a thread outside the nodes.
 pub(super) struct Operator {
@@ -89,12 +98,13 @@ impl Operator {
         !self.shared.with(|state| state.is_healing)
     }
 
-    /// Checks the copies, takes the steps that the plan has, and tells the nodes that lag. Frames may be lost, so it tells them again.
+    /// Takes the steps that the plan has, and tells the nodes while any of them lags. Frames may be lost, so it tells them again.
     fn watch(&mut self) {
-        let running = running(&self.shared);
-        self.check_copies(&running);
-        let mut seen = self.seen(&running);
-        let is_complete = |roster: &Roster, seen: &Seen| seen.unsettled.is_empty() && plan(roster, seen).is_none();
+        let reports: BTreeMap<u8, Report> = self.shared.with(|state| {
+            let runs = |node: &u8| !state.gone.contains(node) && state.running[node].strong_count() > 0;
+            state.reports.clone().into_iter().filter(|(node, _)| runs(node)).collect()
+        });
+        let mut seen = self.seen(&reports);
         let is_living = |placement: &roster::Placement| {
             placement.replicas.len() >= NODES_MIN && placement.nodes().all(|node| self.roster.has(node))
         };
@@ -112,58 +122,37 @@ impl Operator {
                 _ => {}
             }
         }
-        let lagging: Vec<u8> = running.iter().filter(|(_, node)| !self.is_followed(node)).map(|(at, _)| *at).collect();
-        let is_complete = lagging.is_empty() && is_complete(&self.roster, &seen);
+        let is_complete = seen.unsettled.is_empty() && reports.iter().all(|(node, report)| self.follows(*node, report));
         self.shared.with(|state| {
             state.is_settled = is_complete && self.roster.staying().all(|node| seen.answering.contains_key(&node));
             if state.rosters.last().is_none_or(|last| last.revision != self.roster.revision) {
                 state.rosters.push(Rc::new(self.roster.clone()));
             }
         });
-        drop(running);
-        lagging.into_iter().for_each(|node| self.net.post(node, encode(&Asked::Wish)));
+        if !is_complete {
+            reports.into_keys().for_each(|node| self.net.post(node, encode(&Asked::Wish)));
+        }
         self.env.sleep(if is_complete { LOOK } else { WATCH });
     }
 
     /// Returns whether a node knows the roster, and has the replicas that it names and no others.
-    fn is_followed(&self, node: &Node<SimEnv>) -> bool {
-        let number = node.replica(0).node();
-        let is_as_named = |group: usize| match self.roster.groups[group].kept_by(number) {
-            Some(kept) => node.replica(group) == kept,
-            None => node.members(group).is_empty(),
+    fn follows(&self, node: u8, report: &Report) -> bool {
+        let is_as_named = |((replica, has_data, _), placement): (&(ReplicaId, bool, bool), &roster::Placement)| {
+            placement.kept_by(NodeId(node.into())).map_or(!has_data, |kept| kept == *replica)
         };
-        self.told(number) == self.roster.revision && (0..node.groups()).all(is_as_named)
+        report.revision == self.roster.revision && report.groups.iter().zip(&self.roster.groups).all(is_as_named)
     }
 
-    fn told(&self, node: NodeId) -> u64 {
-        self.shared.with(|state| state.told.get(&(node.0 as u8)).copied().unwrap_or(0))
-    }
-
-    fn seen(&self, running: &[(u8, Arc<Node<SimEnv>>)]) -> Seen {
+    fn seen(&self, reports: &BTreeMap<u8, Report>) -> Seen {
         // A leader that was not told yet judges by an older wish.
         let is_settled = |group: &GroupId| {
-            let is_told =
-                |number: u8| self.told(NodeId(number.into())) >= self.wished_at.get(group).map_or(1, |at| *at);
-            running.iter().any(|(number, node)| is_told(*number) && node.settled(group.place()))
+            let wished_at = self.wished_at.get(group).copied().unwrap_or(1);
+            reports.values().any(|report| report.revision >= wished_at && report.groups[group.place()].2)
         };
         let unsettled = (0..self.roster.own_group()).map(GroupId::at).filter(|group| !is_settled(group)).collect();
-        let answering = running.iter().map(|(number, _)| (NodeId((*number).into()), NodeReport::default())).collect();
+        let answering = reports.keys().map(|node| (NodeId((*node).into()), NodeReport::default())).collect();
         // The plan waits for no node that starts late.
         Seen { now_ms: u64::MAX, answering, unsettled, ..Seen::default() }
-    }
-
-    fn check_copies(&self, running: &[(u8, Arc<Node<SimEnv>>)]) {
-        for group in 0..self.roster.own_group() {
-            let states: Vec<_> = running.iter().map(|(_, node)| (node.replica(group), node.members(group))).collect();
-            let checked = self.shared.with(|state| {
-                let replicas = state.replicas.entry(group).or_default();
-                states.iter().for_each(|(_, members)| replicas.has_members(members));
-                states.iter().try_for_each(|(replica, _)| replicas.runs(*replica))
-            });
-            if let Err(message) = checked {
-                self.env.violation("copy-dropped", format!("group {}: {message}", group + 1));
-            }
-        }
     }
 
     fn change(&mut self, change: Change) {
@@ -212,7 +201,7 @@ impl Operator {
     }
 }
 
-/// Lists the nodes that run, and are not gone.
+/// Lists the nodes that run, and are not gone. Call it only once the faults have ended: the last owner of a crashed node waits for ever.
 pub(super) fn running(shared: &Shared) -> Vec<(u8, Arc<Node<SimEnv>>)> {
     let running = |state: &mut State| {
         let present = state.running.iter().filter(|(number, _)| !state.gone.contains(number));

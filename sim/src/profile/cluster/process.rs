@@ -2,6 +2,7 @@
 //!
 //! The main thread receives frames. It passes frames of other nodes to the node, and starts a thread for each client request.
 
+use super::operator::Report;
 use super::shared::{Shared, disk};
 use crate::SimEnv;
 use crate::check::confirmed::{Acknowledged, LastWrite};
@@ -78,7 +79,7 @@ pub(super) fn run(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) {
     };
     shared.with(|state| {
         state.counts.recoveries += 1;
-        state.told.remove(&number);
+        state.reports.remove(&number);
         state.running.insert(number, Arc::downgrade(&opened.node));
     });
     opened.compare_all();
@@ -162,11 +163,22 @@ impl Opened {
         }
     }
 
+    /// Follows a roster, checks that no replica was dropped early, and reports to the operator.
     fn follow(&self, roster: Option<Rc<Roster>>) {
-        if let Some(roster) = roster {
-            self.node.follow_roster(&roster);
-            self.shared.with(|state| state.told.insert(self.number, roster.revision));
+        if self.shared.workload().changes.is_empty() {
+            return;
         }
+        roster.iter().for_each(|roster| self.node.follow_roster(roster));
+        let report = |group| {
+            let (is_settled, replica) = (self.node.settled(group), self.node.replica(group));
+            let members = self.node.members(group);
+            self.replicas(group, |replicas| replicas.has_members(&members));
+            self.insist("copy-dropped", self.replicas(group, |replicas| replicas.runs(replica)));
+            (replica, !members.is_empty(), is_settled)
+        };
+        let groups = (0..self.node.groups()).map(report).collect();
+        let revision = roster.map_or(0, |roster| roster.revision);
+        self.shared.with(|state| state.reports.insert(self.number, Report { revision, groups }));
     }
 
     /// Records that the node leads a group, and has the databases compare their derived state with the records.

@@ -3,6 +3,7 @@
 //! It belongs to the one OS thread of the world, and is never borrowed across an operation of the environment.
 
 use super::case::{Op, Workload};
+use super::operator::Report;
 use crate::check::confirmed::Acknowledged;
 use crate::check::errors::Complaint;
 use crate::check::evidence::Time;
@@ -65,8 +66,8 @@ pub(super) struct State {
     pub(super) is_over: bool,
     /// The rosters so far; none while the nodes do not change.
     pub(super) rosters: Vec<Rc<Roster>>,
-    /// The revision of the roster that each node follows.
-    pub(super) told: BTreeMap<u8, u64>,
+    /// The last report of each node.
+    pub(super) reports: BTreeMap<u8, Report>,
     /// Whether all nodes and groups are as the last roster says.
     pub(super) is_settled: bool,
     /// Nodes that have ended for ever.
