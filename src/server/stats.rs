@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use super::latency::Histogram;
-use crate::env::{Env, Mutex, StdEnv};
+use crate::env::{Mutex, StdEnv};
 
 /// A counter for statistics only.
 #[derive(Debug, Default)]
@@ -29,32 +29,6 @@ impl Counter {
     }
 }
 
-/// A [`Counter`] that every request adds to. Each [lane](Env::lane) has its own cache line, so threads do not contend.
-#[derive(Debug, Default)]
-pub struct LaneCounter([Lane<Counter>; LANES]);
-
-/// The part of a value for one lane.
-#[derive(Debug, Default)]
-#[repr(align(64))]
-struct Lane<T>(T);
-
-impl LaneCounter {
-    /// Adds `n`.
-    #[inline]
-    pub fn add(&self, n: u64) {
-        self.0[StdEnv.lane() % LANES].0.add(n);
-    }
-
-    /// Returns the value.
-    pub fn get(&self) -> u64 {
-        self.0.iter().map(|lane| lane.0.get()).sum()
-    }
-
-    fn reset(&self) {
-        self.0.iter().for_each(|lane| lane.0.set(0));
-    }
-}
-
 /// The counters of the server.
 #[derive(Debug, Default)]
 pub struct Stats {
@@ -63,15 +37,15 @@ pub struct Stats {
     /// Connections refused, because of `maxclients` or protected mode.
     pub rejected: Counter,
     /// Commands executed.
-    pub commands: LaneCounter,
+    pub commands: Counter,
     /// Batches of requests executed.
-    pub batches: LaneCounter,
+    pub batches: Counter,
     /// Error replies sent.
     pub errors: Counter,
     /// Bytes received.
-    pub input_bytes: LaneCounter,
+    pub input_bytes: Counter,
     /// Bytes sent.
-    pub output_bytes: LaneCounter,
+    pub output_bytes: Counter,
     /// Commands in the last full second.
     pub commands_per_second: Counter,
     /// Commits that the storage refused.
@@ -81,9 +55,9 @@ pub struct Stats {
     /// Bytes sent in the last full second.
     pub output_bytes_per_second: Counter,
     /// Reads from connections that returned data.
-    pub reads: LaneCounter,
+    pub reads: Counter,
     /// Writes to connections.
-    pub writes: LaneCounter,
+    pub writes: Counter,
     /// Connections closed because their input exceeded `client-query-buffer-limit`.
     pub input_overflows: Counter,
     /// Time that writes had waited for the storage a second ago, in nanoseconds.
@@ -92,12 +66,12 @@ pub struct Stats {
     pub expire_nanos: Counter,
     /// Peak of memory in use, in bytes.
     pub memory_peak: Counter,
-    by_name: [Lane<Mutex<StdEnv, ByName>>; LANES],
+    by_name: [Mutex<StdEnv, ByName>; SHARDS],
     histograms: AtomicBool,
 }
 
-/// The number of parts of the counters that every request adds to.
-const LANES: usize = 16;
+/// Tables of counts by name. Each session uses one of them, which reduces contention.
+const SHARDS: usize = 16;
 
 #[derive(Debug, Default)]
 struct ByName {
@@ -154,9 +128,9 @@ impl Stats {
         self.histograms.load(Ordering::Relaxed)
     }
 
-    /// Adds the calls of a batch, and the codes of its error replies.
-    pub fn count(&self, calls: &[(&'static str, Calls)], errors: Vec<(String, u64)>) {
-        let mut by_name = self.by_name[StdEnv.lane() % LANES].0.lock();
+    /// Adds the calls of a batch of client `id`, and the codes of its error replies.
+    pub fn count(&self, id: u64, calls: &[(&'static str, Calls)], errors: Vec<(String, u64)>) {
+        let mut by_name = self.by_name[id as usize % SHARDS].lock();
         calls.iter().for_each(|(name, calls)| by_name.calls.entry(name).or_default().add(*calls));
         errors.into_iter().for_each(|(code, count)| *by_name.errors.entry(code).or_default() += count);
     }
@@ -164,7 +138,7 @@ impl Stats {
     /// Returns the calls since the last reset, by command.
     pub fn calls(&self) -> BTreeMap<&'static str, Calls> {
         let mut sum: BTreeMap<&'static str, Calls> = BTreeMap::new();
-        for Lane(by_name) in &self.by_name {
+        for by_name in &self.by_name {
             by_name.lock().calls.iter().for_each(|(name, calls)| sum.entry(name).or_default().add(*calls));
         }
         sum
@@ -173,7 +147,7 @@ impl Stats {
     /// Returns the number of error replies since the last reset, by error code.
     pub fn error_codes(&self) -> BTreeMap<String, u64> {
         let mut sum = BTreeMap::new();
-        for Lane(by_name) in &self.by_name {
+        for by_name in &self.by_name {
             by_name.lock().errors.iter().for_each(|(code, count)| *sum.entry(code.clone()).or_default() += count);
         }
         sum
@@ -184,9 +158,15 @@ impl Stats {
         let all = [
             &self.connections,
             &self.rejected,
+            &self.commands,
+            &self.batches,
             &self.errors,
+            &self.input_bytes,
+            &self.output_bytes,
             &self.commands_per_second,
             &self.write_failures,
+            &self.reads,
+            &self.writes,
             &self.input_overflows,
             &self.expire_nanos,
             &self.memory_peak,
@@ -194,9 +174,6 @@ impl Stats {
         for counter in all {
             counter.set(0);
         }
-        let of_requests =
-            [&self.commands, &self.batches, &self.input_bytes, &self.output_bytes, &self.reads, &self.writes];
-        of_requests.into_iter().for_each(LaneCounter::reset);
-        self.by_name.iter().for_each(|Lane(by_name)| *by_name.lock() = ByName::default());
+        self.by_name.iter().for_each(|by_name| *by_name.lock() = ByName::default());
     }
 }

@@ -103,7 +103,7 @@ impl Executor {
         if state.out.errors() > errors {
             server.stats.errors.add(state.out.errors() - errors);
         }
-        server.stats.count(&self.calls, state.out.take_codes());
+        server.stats.count(state.client.id, &self.calls, state.out.take_codes());
         done.next += from;
         requests.clear();
         self.requests = requests;

@@ -328,7 +328,7 @@ fn note(
     for ((&(command, ref args), (_, calls)), called) in requests.iter().zip(calls).zip(called) {
         observe::executed(server, state, &Execution { command, args, took: calls.time, called, waits: false });
     }
-    server.stats.count(calls, Vec::new());
+    server.stats.count(state.client.id, calls, Vec::new());
 }
 
 /// Publishes the messages of a transaction, in a cluster once it is committed.
