@@ -103,8 +103,17 @@ impl Content {
         course.fault
     }
 
-    /// Applies a batch that changed nothing. A client served meanwhile may have been served by another concurrent batch.
+    /// Applies a batch that changed nothing. If it replies as recorded in this content, the model tells which clients it served.
     pub(super) fn pass(&mut self, history: &History, batch: &Batch) {
+        let outcomes = if self.waiting.is_empty() { Vec::new() } else { self.outcomes(history, batch) };
+        match outcomes.into_iter().find(|(after, fault)| fault.is_none() && after.model == self.model) {
+            Some((after, _)) => *self = after,
+            None => self.pass_by_times(history, batch),
+        }
+    }
+
+    /// Applies a batch that changed nothing on another content. A client served meanwhile may have been served by a concurrent batch.
+    fn pass_by_times(&mut self, history: &History, batch: &Batch) {
         let mut touched: BTreeSet<&Vec<u8>> = batch.calls.iter().flatten().collect();
         while let Some(at) = self.waiting.iter().position(|waits| {
             let waiter = &history.waiters[waits.number];
@@ -113,13 +122,7 @@ impl Content {
             let filled = |key: &Vec<u8>| waiter.keys.contains(key) && named.is_none_or(|named| named == key);
             // A batch that held the lock of the key after this one, but before the client was served, filled the key.
             let later = |other: &Batch| {
-                // The commands of the other clients that it served may have filled the key too.
-                let is_served = |served: &&Waiter| {
-                    let inside = |(at, _): &(Time, _)| (other.begun..other.over()).contains(at);
-                    !std::ptr::eq(*served, waiter) && served.mailbox.get().is_some_and(inside)
-                };
-                let served = history.waiters.iter().filter(is_served).map(|served| &served.call);
-                (batch.begun + 1..*at).contains(&other.begun) && other.calls.iter().chain(served).flatten().any(filled)
+                (batch.begun + 1..*at).contains(&other.begun) && other.calls.iter().flatten().any(filled)
             };
             (batch.begun..batch.over()).contains(at)
                 && touched.iter().any(|word| filled(word))
