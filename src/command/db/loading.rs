@@ -124,6 +124,11 @@ impl<E: Env> Loading<'_, E> {
         self.stream = Some((term, position, history));
     }
 
+    /// Returns whether the databases are a group of a running cluster. No others are ever reopened.
+    pub(in crate::command) fn is_replicated(&self) -> bool {
+        self.opening > 0
+    }
+
     /// Returns whether a planted bug is switched on.
     pub(in crate::command) fn planted(&self, name: &'static str) -> bool {
         self.databases.store.planted(name)

@@ -20,6 +20,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The size at which collected data is written to the store.
 const BATCH_BYTES: usize = if cfg!(test) { 1 << 10 } else { 4 << 20 };
+/// The same in a running cluster. A node applies a batch at once, and sends no heartbeats meanwhile.
+const REPLICATED_BATCH_BYTES: usize = 128 << 10;
 
 /// The least length of a file that is read on a thread of its own.
 const PARALLEL_BYTES_MIN: u64 = 1 << 20;
@@ -54,8 +56,9 @@ struct Loader<'d, E: Env> {
     now_ms: u64,
     /// The current key, with its part and its database, unless it is skipped.
     key: Option<(usize, usize, Vec<u8>, ValueBuilder)>,
-    /// Bytes since the last write.
+    /// Bytes since the last write, and the number at which the next one is due.
     gathered: usize,
+    batch_bytes: usize,
     loaded: Loaded,
     /// The position in a replication stream that the file names, and the id of that stream.
     position: StreamPosition,
@@ -238,7 +241,9 @@ impl<'d, E: Env> Loader<'d, E> {
     fn begin(groups: impl IntoIterator<Item = Option<&'d Databases<E>>>, context: Context) -> Result<Loader<'d, E>> {
         let begin = |databases: Option<&'d Databases<E>>| databases.map(|of| of.begin_loading(context)).transpose();
         let parts: Vec<_> = groups.into_iter().map(begin).collect::<Result<_>>()?;
+        let is_replicated = parts.iter().flatten().any(Loading::is_replicated);
         Ok(Loader {
+            batch_bytes: if is_replicated { REPLICATED_BATCH_BYTES } else { BATCH_BYTES },
             count: parts.iter().flatten().next().map_or(0, Loading::count),
             parts,
             origin: Origin::Detached,
@@ -281,7 +286,7 @@ impl<'d, E: Env> Loader<'d, E> {
 
     /// Writes the collected data once it is large enough.
     fn settle(&mut self) -> PieceResult {
-        if self.gathered < BATCH_BYTES {
+        if self.gathered < self.batch_bytes {
             return Ok(());
         }
         self.gathered = 0;

@@ -20,8 +20,9 @@ use crate::server::clients::Client;
 use crate::server::pubsub::{Message, Untold};
 use crate::server::session::{COMMANDS, Dispatch, SessionState};
 
-/// In a cluster a load waits for a majority after so many parts of a snapshot, each of about 256 KiB. That bounds the pending writes.
-const PARTS_UNCONFIRMED_MAX: u64 = 32;
+/// In a cluster a load waits for a majority after so many parts of a snapshot, each of 256 KiB at most. Pending writes become one entry, and
+/// a node that applies a large one loses its leaderships.
+const PARTS_UNCONFIRMED_MAX: u64 = 2;
 /// The pause before writes are asked for again, while their leadership is being transferred.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(5);
 

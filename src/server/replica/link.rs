@@ -190,8 +190,8 @@ impl Link<'_> {
                 broken
             }
             ended = &mut end => {
-                let why = ended.unwrap_or(Ok(())).err();
-                Err(why.unwrap_or_else(|| "the thread that applies has ended".to_owned()))
+                ended.map_err(|_| "the thread that applies has died")??;
+                Err(NO_SLOTS.to_owned())
             }
         }
     }
