@@ -53,17 +53,6 @@ pub struct Stream<E: Env> {
     disk: Mutex<E, OnDisk<E>>,
     /// The offset before the first byte on disk; the greatest number without a backlog there.
     disk_start: AtomicU64,
-    /// The state of the data as a group of a cluster.
-    pub(crate) group: GroupState,
-}
-
-/// The state of a group of a cluster, whose data may follow a master without a stream of its own.
-#[derive(Debug, Default)]
-pub(crate) struct GroupState {
-    /// Whether it follows a master.
-    pub(crate) follows: AtomicBool,
-    /// How often its leader has changed, and the content of its store with it. It changes under the exclusive lock of the databases.
-    pub(crate) openings: AtomicU64,
 }
 
 /// The backlog on disk. Only the thread that has the turn changes it.
@@ -141,7 +130,6 @@ impl<E: Env> Stream<E> {
             planted: Box::new(planted),
             disk: Mutex::<E, _>::new(OnDisk { open: None, backlog: None }),
             disk_start: AtomicU64::new(u64::MAX),
-            group: GroupState::default(),
         }
     }
 

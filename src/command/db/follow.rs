@@ -367,7 +367,7 @@ impl<E: Env> Databases<E> {
             None if self.stream_state()?.is_some() => self.take_over_stream(id)?,
             None => self.write_records(&self.stream.turn(), None, None)?,
         }
-        self.common.follows.store(follows, Ordering::Release);
+        self.follows.store(follows, Ordering::Release);
         *term += 1;
         Ok(*term + self.openings())
     }
@@ -396,15 +396,15 @@ impl<E: Env> Databases<E> {
         writes.put(ORDER_KEY, encode_order(number));
         put_records(&mut writes, history.as_ref(), None);
         self.store.write(&mut writes)?;
-        self.stream.group.follows.store(master.is_some(), Ordering::Release);
+        self.follows.store(master.is_some(), Ordering::Release);
         *changes += u64::from(is_other);
         Ok(Some(term + u64::from(is_other)))
     }
 
     /// Ends the term of a group whose leader changes. The caller holds the exclusive lock.
     pub(super) fn end_following(&self) {
-        self.stream.group.openings.fetch_add(1, Ordering::AcqRel);
-        self.stream.group.follows.store(false, Ordering::Release);
+        self.openings.fetch_add(1, Ordering::AcqRel);
+        self.follows.store(false, Ordering::Release);
     }
 
     /// Lets a group follow the master that its data names, if there is one. A new leader calls it before it serves clients.
@@ -413,13 +413,13 @@ impl<E: Env> Databases<E> {
     /// The store fails.
     pub fn resume_following(&self) -> Result<()> {
         let follows = self.stream_history()?.is_some_and(|history| history.master.is_some());
-        self.stream.group.follows.store(follows, Ordering::Release);
+        self.follows.store(follows, Ordering::Release);
         Ok(())
     }
 
     /// Returns how often the databases were reopened.
     pub(super) fn openings(&self) -> u64 {
-        self.stream.group.openings.load(Ordering::Acquire)
+        self.openings.load(Ordering::Acquire)
     }
 
     /// Begins a new term with the same master, unless `term` is over. Batches and snapshots of earlier links are dropped from now on.
@@ -434,7 +434,7 @@ impl<E: Env> Databases<E> {
     /// Returns whether the databases follow a master.
     #[inline]
     pub fn follows(&self) -> bool {
-        self.common.follows.load(Ordering::Acquire) || self.stream.group.follows.load(Ordering::Acquire)
+        self.follows.load(Ordering::Acquire)
     }
 
     /// Returns why commands that write are refused.

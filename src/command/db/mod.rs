@@ -184,6 +184,10 @@ pub struct Databases<E: Env> {
     slots: Range<u16>,
     /// Counts the changes of the master that the databases follow; see [`Follower`].
     term: Mutex<E, u64>,
+    /// How often the databases were reopened. It changes under the exclusive lock, and counts towards the term.
+    openings: AtomicU64,
+    /// Whether the data follows a master.
+    follows: AtomicBool,
     /// The commands for replicas. It begins and ends only while no batch runs.
     stream: Arc<Stream<E>>,
 }
@@ -194,8 +198,6 @@ pub struct Common {
     stats: Stats,
     limits: Limits,
     refuses_writes: AtomicBool,
-    /// Whether the data follows a master.
-    follows: AtomicBool,
     /// Whether too few replicas follow closely.
     lacks_replicas: AtomicBool,
     /// Whether to record events for new and missed keys.
@@ -208,9 +210,7 @@ pub struct Common {
 impl Common {
     /// Returns why commands that write are refused.
     fn refusal(&self) -> Refusal {
-        if self.follows.load(Ordering::Acquire) {
-            Refusal::Follows
-        } else if self.refuses_writes.load(Ordering::Relaxed) {
+        if self.refuses_writes.load(Ordering::Relaxed) {
             Refusal::Unsaved
         } else if self.lacks_replicas.load(Ordering::Relaxed) {
             Refusal::LacksReplicas
@@ -429,6 +429,8 @@ impl<E: Env> Databases<E> {
             common,
             slots,
             term: Mutex::<E, _>::new(0),
+            openings: AtomicU64::new(0),
+            follows: AtomicBool::new(false),
             stream: Arc::new(Stream::new(move |name| planted.planted(name))),
         })
     }
