@@ -26,7 +26,7 @@ const ATTEMPTS: usize = 16;
 
 impl Cluster {
     /// Returns a setting of all nodes, as this node's copy of the roster has it.
-    pub(in crate::server) fn shared_setting(&self, name: &str) -> Option<String> {
+    fn shared_setting(&self, name: &str) -> Option<String> {
         self.roster()?.settings.get(name).cloned()
     }
 
