@@ -168,8 +168,9 @@ impl Lost {
             let what = format!("it has lost promises of term {lost}, and its log ends in term {last}");
             return Err(format!("node {from} sends {kind:?} of term {term} to {to}, but {what}"));
         }
-        // The node's own candidacy binds no other node.
-        if matches!(kind, MessageKind::RequestVoteReply | MessageKind::AppendEntriesReply) && !refuses {
+        // The node's own candidacy binds no other node. Nor does a reply without an index: it only tells a stale leader the term.
+        let acknowledges = *kind == MessageKind::AppendEntriesReply && message.index > 0;
+        if (acknowledges || *kind == MessageKind::RequestVoteReply) && !refuses {
             given.fetch_max(*term, Ordering::Relaxed);
         }
         Ok(())
@@ -192,6 +193,18 @@ mod tests {
         assert!(lost.allows(group, &votes(5), &kept(4)).is_err());
         assert_eq!(lost.allows(group, &Message { refuses: true, ..votes(5) }, &kept(4)), Ok(()));
         assert_eq!(lost.allows(group, &votes(6), &kept(5)), Ok(()));
+    }
+
+    #[test]
+    fn a_reply_without_an_index_promises_nothing() {
+        for (index, may_vote) in [(0, true), (9, false)] {
+            let (lost, group, node) = (Lost::new(3, 1), GroupId(1), NodeId(1));
+            let kept = Durable([(group, Kept { last: EntryId { index: 9, term: 7 }, ..Kept::default() })].into());
+            let says = |kind, term| Message { index, ..Message::new(kind, node, NodeId(2), term) };
+            assert_eq!(lost.allows(group, &says(MessageKind::AppendEntriesReply, 7), &kept), Ok(()));
+            lost.lose(node);
+            assert_eq!(lost.allows(group, &says(MessageKind::RequestVote, 8), &kept).is_ok(), may_vote);
+        }
     }
 
     #[test]
