@@ -94,6 +94,10 @@ impl User {
                 let mut selector = Selector::new(all_channels);
                 // No pattern has a blank, so quotes have no meaning here.
                 for rule in inner.split(u8::is_ascii_whitespace) {
+                    // In a saved file, this rule would end the selector early.
+                    if rule.ends_with(b")") {
+                        return Err(RuleError::Syntax);
+                    }
                     selector.apply(rule)?;
                 }
                 self.selectors.push(selector);

@@ -61,6 +61,7 @@ fn a_refused_rule_is_named() {
         ("%R", "'%R': Syntax error"),
         ("hello", "'hello': Syntax error"),
         ("(+get on)", "'(+get on)': Syntax error"),
+        ("(+get ~a))", "'(+get ~a))': Syntax error"),
         ("<x", "'<x': The password you are trying to remove from the user does not exist"),
         (
             "#AB",
