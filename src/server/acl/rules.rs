@@ -27,6 +27,7 @@ pub(in crate::server) enum RuleError {
     AfterAllKeys,
     AfterAllChannels,
     FirstArgumentOfSubcommand,
+    EndsSelector,
 }
 
 impl RuleError {
@@ -48,6 +49,7 @@ impl RuleError {
                  Try 'resetchannels' to start with an empty list of channels"
             }
             RuleError::FirstArgumentOfSubcommand => "Allowing first-arg of a subcommand is not supported",
+            RuleError::EndsSelector => "A rule in a selector cannot end with ')'. In a pattern, write '[)]' instead",
         }
     }
 }
@@ -96,7 +98,7 @@ impl User {
                 for rule in inner.split(u8::is_ascii_whitespace) {
                     // In a saved file, this rule would end the selector early.
                     if rule.ends_with(b")") {
-                        return Err(RuleError::Syntax);
+                        return Err(RuleError::EndsSelector);
                     }
                     selector.apply(rule)?;
                 }

@@ -127,7 +127,10 @@ impl Selector {
 
     /// Returns the rules for keys, separated by blanks.
     pub(super) fn describe_keys(&self) -> Vec<u8> {
-        let Some(patterns) = &self.keys else { return b"~*".to_vec() };
+        // `%RW~*` is shown as `~*`, which replaces the patterns before it and permits none behind it.
+        let is_all = |(uses, pattern): &(Uses, Pattern)| *uses == READS | WRITES && pattern.text() == b"*";
+        let patterns = self.keys.as_ref().filter(|patterns| !patterns.iter().any(is_all));
+        let Some(patterns) = patterns else { return b"~*".to_vec() };
         let rule = |(uses, pattern): &(Uses, Pattern)| {
             let prefix: &[u8] = match *uses {
                 READS => b"%R~",

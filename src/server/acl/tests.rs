@@ -28,6 +28,9 @@ fn rules_add_up_in_order() {
         (">abc >abc nopass >abc", &format!("off sanitize-payload #{abc} resetchannels -@all")),
         (">abc <abc", "off sanitize-payload resetchannels -@all"),
         ("~a %R~b %W~b %W~c &x &x", "off sanitize-payload ~a ~b %W~c resetchannels &x -@all"),
+        ("~a %RW~* ~b", "off sanitize-payload ~* resetchannels -@all"),
+        ("%R~* ~a %W~*", "off sanitize-payload ~* resetchannels -@all"),
+        ("(~a[)])", "off sanitize-payload resetchannels -@all (~a[)] resetchannels -@all)"),
         ("+GET +@read -get -@read +@read", "off sanitize-payload resetchannels -@all -get +@read"),
         (
             "+config|get +config +select|0 +select|1",
@@ -61,7 +64,7 @@ fn a_refused_rule_is_named() {
         ("%R", "'%R': Syntax error"),
         ("hello", "'hello': Syntax error"),
         ("(+get on)", "'(+get on)': Syntax error"),
-        ("(+get ~a))", "'(+get ~a))': Syntax error"),
+        ("(+get ~a))", "'(+get ~a))': A rule in a selector cannot end with ')'. In a pattern, write '[)]' instead"),
         ("<x", "'<x': The password you are trying to remove from the user does not exist"),
         (
             "#AB",
