@@ -576,8 +576,13 @@ impl<E: Env> Log<E> {
     }
 
     /// Returns once no roll is under way.
+    ///
+    /// # Errors
+    /// The roll has failed, in this thread or in another one. Readers never see the frames that were written during it.
     pub(super) fn finish_roll(&self) -> Result<()> {
-        self.0.end_roll()
+        self.0.end_roll()?;
+        let is_unfinished = || self.0.io.lock().next.is_some() && !self.0.env.planted("aof_tail_after_failed_roll");
+        self.poisoned().filter(|_| is_unfinished()).map_or(Ok(()), Err)
     }
 
     /// Returns the environment.

@@ -29,7 +29,7 @@ impl<E: Env> Log<E> {
     /// Returns the frames from `from` on that the operating system has; see [`write_out`](Log::write_out).
     ///
     /// # Errors
-    /// [`NotFound`](crate::ErrorKind::NotFound) if some of them were dropped; errors of reading a segment's header.
+    /// [`NotFound`](crate::ErrorKind::NotFound) if some of them were dropped; errors of a roll, or of reading a segment's header.
     pub fn tail(&self, from: Lsn) -> Result<LogTail<E>> {
         // Frames written during a roll must be visible as well.
         self.finish_roll()?;
