@@ -316,6 +316,11 @@ impl<E: Env> Cursor<E> {
             return true;
         }
         let Some(LogError::Truncated { id, .. }) = truncated else { return false };
+        // The lost segment may be one before the wanted position. A new seek tells whether the position itself is gone.
+        if self.wanted.lsn > 0 {
+            self.seek(CursorStart::Lsn(Lsn(self.wanted.lsn)));
+            return true;
+        }
         let Some(next) = self.next_id.or(self.wanted.exact.then_some(self.wanted.id)) else { return false };
         let is_kept = || {
             self.chain.visible(self.visibility)?;

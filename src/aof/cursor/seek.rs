@@ -11,7 +11,7 @@ use crate::log::format::{Fault, FrameHeader, position_in};
 pub(super) struct SeekTarget {
     pub(super) id: u64,
     ts: u64,
-    lsn: u64,
+    pub(super) lsn: u64,
     /// Whether the first result must be `id`.
     pub(super) exact: bool,
 }
