@@ -200,10 +200,10 @@ fn promises(history: &History, recovered: &Recovered, rules: Rules) -> Result<()
     }
     if rules.damaged {
         let end = history.known.values().map(|known| known.lsn).max().unwrap_or(0);
-        // Damage costs the whole frame that it touches. The records of a frame share one time.
+        // Damage costs the whole frame that it touches, also at its last byte. The records of a frame share one time.
         let first = history.known.get(&next).map(|known| known.ts);
-        let frame = history.known.range(next..).take_while(|(_, known)| Some(known.ts) == first);
-        let lost = frame.last().map_or(0, |(_, known)| end.saturating_sub(known.lsn));
+        let behind = history.known.range(next..).find(|(_, known)| Some(known.ts) != first);
+        let lost = behind.map_or(0, |(_, known)| end.saturating_sub(known.lsn));
         if rules.stop != Stop::Close || lost <= rules.rot_bytes {
             return Ok(());
         }

@@ -11,7 +11,10 @@ const STEPS_MAX: u64 = 3_000_000;
 
 /// Builds the world of `seed`: a swarm of faults, with these planted bugs.
 pub(super) fn world(seed: u64, planted: &BTreeSet<String>) -> WorldConfig {
-    WorldConfig { planted: planted.clone(), steps_max: STEPS_MAX, ..WorldConfig::swarm(seed) }
+    let world = WorldConfig::swarm(seed);
+    // Timers go on while a disk stalls, and minutes of stalls cost millions of steps.
+    let steps_max = if world.faults.stall == Rate(0) { STEPS_MAX } else { 4 * STEPS_MAX };
+    WorldConfig { planted: planted.clone(), steps_max, ..world }
 }
 
 /// Focuses the world and the workload of `seed` on one thing in four seeds of ten.

@@ -16,6 +16,7 @@ use super::value::StepId;
 use crate::SimEnv;
 use crate::check::durability::Content;
 use crate::check::history::{Sight, Time, View};
+use crate::env::is_damaged;
 use crate::profile::shared::{ATTEMPTS, lasting};
 use aidb::backup::{list_in, purge_in, restore_in, verify_in};
 use aidb::env::{Disk, Env};
@@ -210,6 +211,10 @@ fn saw(shared: &Shared, copy: &Copy, content: Content, seq: u64) {
         // A damaged end of its log looks like a torn write.
         let what = format!("it opens at sequence {seq}, told was {told}");
         return shared.complain_beside(|| copy.name(), &Error::corruption(&checkpoint_dir(copy.step), 0, what));
+    }
+    // Without an acknowledgement, nothing tells whether damage has cost the end of its log.
+    if copy.made.is_none() && is_damaged() {
+        return;
     }
     let end = shared.keys().count();
     shared.with(|state| {
