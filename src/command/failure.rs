@@ -4,6 +4,9 @@ use super::db::{EmptyReply, damaged};
 use crate::base::Error;
 use std::borrow::Cow;
 
+/// Begins the error reply of a command whose store has failed.
+const STORE_PREFIX: &str = "ERR storage: ";
+
 /// A command's error reply.
 #[derive(Clone, Debug)]
 pub enum Failure {
@@ -60,12 +63,17 @@ impl Failure {
         }
     }
 
+    /// Returns the cause in the text of an error reply, if the store has failed. Scripts pass such a text on.
+    pub(in crate::command) fn store_cause(text: &str) -> Option<&str> {
+        text.strip_prefix(STORE_PREFIX)
+    }
+
     /// Returns the text of the error reply.
     pub fn text(&self) -> Cow<'_, str> {
         match self {
             Failure::Text(text) => Cow::Borrowed(text),
             Failure::Message(text) => Cow::Borrowed(text),
-            Failure::Store(error) => Cow::Owned(format!("ERR storage: {error}")),
+            Failure::Store(error) => Cow::Owned(format!("{STORE_PREFIX}{error}")),
             Failure::Unlocked => Cow::Borrowed("ERR a key is in use"),
             Failure::Empty(_) => Cow::Borrowed("ERR there is nothing to wait for here"),
         }

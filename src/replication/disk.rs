@@ -188,8 +188,9 @@ impl<E: Env> DiskBacklog<E> {
     pub(super) fn append(&mut self, id: ReplicationId, offset: u64, bytes: &[u8]) -> Result<()> {
         let mut header = Vec::with_capacity(HEADER_BYTES);
         put_u64(&mut header, offset);
-        let lsn = self.append_frame(FrameKind::Data, tag_of(id), &[&header, bytes])?;
-        self.frames.add(offset, bytes.len() as u64, lsn, tag_of(id));
+        let tag = tag_of(id);
+        let lsn = self.append_frame(FrameKind::Data, tag, &[&header, bytes])?;
+        self.frames.add(offset, bytes.len() as u64, lsn, tag);
         Ok(())
     }
 

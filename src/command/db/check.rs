@@ -8,6 +8,7 @@ use crate::base::Result;
 use crate::command::format::{Header, Kind, Zone};
 use crate::env::Env;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 /// Receives the description of an error.
 type Report<'r> = dyn FnMut(String) + 'r;
@@ -27,8 +28,9 @@ impl<E: Env> Databases<E> {
         if layout.as_ref() != Some(&state.layout()) {
             wrong.push(format!("stored layout {layout:?} is not {:?}", state.layout()));
         }
-        for epoch in super::strange_epochs(&*self.store, &state.layout())? {
-            wrong.push(format!("epoch {epoch} has keys and no database"));
+        if !self.has_leftovers.load(Ordering::Acquire) {
+            let strange = super::strange_epochs(&*self.store, &state.layout())?;
+            wrong.extend(strange.iter().map(|epoch| format!("epoch {epoch} has keys and no database")));
         }
         for (number, db) in state.dbs.iter().enumerate() {
             self.check_db(db, &mut |what| wrong.push(format!("database {number}: {what}")))?;

@@ -11,8 +11,8 @@
 //!
 //! **Invariants**
 //! - The data has exactly the commands before its position, also after a crash: one write has both.
-//! - Each change of the master begins a new *term*, and so does each change of the leader of a group in a cluster. Batches and snapshots of an earlier term are dropped. The lock of the term is taken after
-//!   all others, and held during the write.
+//! - Each change of the master begins a new *term*, and so does each change of the leader of a group in a cluster. Batches and snapshots of
+//!   an earlier term are dropped. The lock of the term is taken after all others, and held during the write.
 
 use super::batch::Batch;
 use super::format::{encode_library, function_key, function_keys};
@@ -23,7 +23,7 @@ use crate::base::{Error, Result};
 use crate::command::number::parse_integer;
 use crate::command::registry::{Registry, Spec};
 use crate::command::store::Store;
-use crate::command::{COMMANDS, CommandFn, dump, propagation};
+use crate::command::{COMMANDS, CommandFn, Failure, dump, propagation};
 use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::persistence::rdb;
@@ -223,8 +223,8 @@ impl<'d, E: Env> Follower<'d, E> {
             batch.follow(position);
             if let Some(diverged) = run_all(&mut batch, &self.requests, &args, &mut self.replies)? {
                 batch.put_functions(&self.functions, &self.function_requests);
-                let term = self.databases.term.lock();
-                if *term + self.databases.openings() != self.term {
+                let changes = self.databases.term.lock();
+                if self.databases.term_after(*changes) != self.term {
                     return Ok(None);
                 }
                 let (stream, databases) = (&self.databases.stream, self.databases);
@@ -273,7 +273,7 @@ fn run_all<E: Env>(
         }
         if replies.errors() > errors {
             let error = String::from_utf8_lossy(replies.bytes()).trim_start_matches('-').trim_end().to_owned();
-            if let Some(cause) = error.strip_prefix("ERR storage: ") {
+            if let Some(cause) = Failure::store_cause(&error) {
                 return Err(Error::io("read", Path::new("database"), std::io::Error::other(cause.to_owned())));
             }
             diverged.push(Diverged { command: request.spec.name, error });
@@ -355,7 +355,7 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails, and nothing has changed.
     pub fn follow(&self, master: Option<(String, u16)>, id: ReplicationId) -> Result<u64> {
-        let mut term = self.term.lock();
+        let mut changes = self.term.lock();
         let follows = master.is_some();
         match master {
             Some(_) => {
@@ -368,8 +368,8 @@ impl<E: Env> Databases<E> {
             None => self.write_records(&self.stream.turn(), None, None)?,
         }
         self.follows.store(follows, Ordering::Release);
-        *term += 1;
-        Ok(*term + self.openings())
+        *changes += 1;
+        Ok(self.term_after(*changes))
     }
 
     /// As [`follow`](Self::follow) for a group of a cluster, which has no stream of its own. Orders have growing numbers, and the data keeps
@@ -382,7 +382,7 @@ impl<E: Env> Databases<E> {
     /// The store fails, and nothing has changed.
     pub fn obey(&self, term: u64, number: u64, master: Option<&(String, u16)>) -> Result<Option<u64>> {
         let (_opening, mut changes) = (self.state.read(), self.term.lock());
-        let is_current = *changes + self.openings() == term;
+        let is_current = self.term_after(*changes) == term;
         let obeyed = self.store.get(ORDER_KEY)?.and_then(|bytes| decode_order(&bytes)).unwrap_or(0);
         if !is_current || obeyed >= number {
             return Ok((is_current && obeyed == number).then_some(term));
@@ -422,10 +422,15 @@ impl<E: Env> Databases<E> {
         self.openings.load(Ordering::Acquire)
     }
 
+    /// Returns the term after this many changes of the master. The caller holds their lock.
+    pub(super) fn term_after(&self, changes: u64) -> u64 {
+        changes + self.openings()
+    }
+
     /// Begins a new term with the same master, unless `term` is over. Batches and snapshots of earlier links are dropped from now on.
     pub fn next_term(&self, term: u64) -> Option<u64> {
         let mut changes = self.term.lock();
-        (*changes + self.openings() == term).then(|| {
+        (self.term_after(*changes) == term).then(|| {
             *changes += 1;
             term + 1
         })
@@ -465,7 +470,7 @@ impl<E: Env> Databases<E> {
 
     /// Returns the current term, which is over once the databases follow another master, or are reopened.
     pub fn term(&self) -> u64 {
-        *self.term.lock() + self.openings()
+        self.term_after(*self.term.lock())
     }
 
     /// Changes the history of the stream, unless `term` is over.
@@ -474,7 +479,7 @@ impl<E: Env> Databases<E> {
     /// The store fails, and nothing has changed.
     pub fn set_stream_history(&self, term: u64, history: &History) -> Result<()> {
         let (_opening, changes) = (self.state.read(), self.term.lock());
-        if *changes + self.openings() != term {
+        if self.term_after(*changes) != term {
             return Ok(());
         }
         self.write_records(&self.stream.turn(), Some(history), None)

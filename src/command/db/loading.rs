@@ -21,6 +21,7 @@ use crate::lsm::WriteBatch;
 use crate::replication::{History, Remark, ReplicationId, StreamPosition};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// Databases that are being loaded; see the module.
 pub struct Loading<'d, E: Env> {
@@ -181,10 +182,9 @@ impl<E: Env> Loading<'_, E> {
         let mut plan = Plan::new();
         plan.locks.exclusive = true;
         let mut batch = self.databases.begin(&mut plan, self.context);
-        let term = self.databases.term.lock();
-        let opening = self.databases.openings();
-        let is_over = self.stream.as_ref().is_some_and(|(own, ..)| *own != *term + opening);
-        if !still() || is_over || self.opening != opening {
+        let changes = self.databases.term.lock();
+        let is_over = self.stream.as_ref().is_some_and(|(term, ..)| *term != self.databases.term_after(*changes));
+        if !still() || is_over || self.opening != self.databases.openings() {
             return Ok(false);
         }
         batch.plan.work.refusal = Refusal::None;
@@ -211,7 +211,7 @@ impl<E: Env> Loading<'_, E> {
             }
         });
         suspended.end(committed.is_ok());
-        drop(term);
+        drop(changes);
         committed.map_err(|failure| failure.error().clone())?;
         self.finished = true;
         self.databases.due.sooner(self.due);
@@ -238,7 +238,8 @@ impl<E: Env> Drop for Loading<'_, E> {
         if let Err(error) = write_in_opening(self.databases, self.opening, &mut writes)
             && *error.kind() != ErrorKind::NotLeader
         {
-            tracing::warn!("what a load has left is deleted by the next start: {error}");
+            self.databases.has_leftovers.store(true, Ordering::Release);
+            tracing::warn!("the next start deletes the data of an unfinished load: {error}");
         }
     }
 }

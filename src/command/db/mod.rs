@@ -186,6 +186,8 @@ pub struct Databases<E: Env> {
     term: Mutex<E, u64>,
     /// How often the databases were reopened. It changes under the exclusive lock, and counts towards the term.
     openings: AtomicU64,
+    /// Whether the store has refused to delete the data of an unfinished load. The next opening deletes it.
+    has_leftovers: AtomicBool,
     /// Whether the data follows a master.
     follows: AtomicBool,
     /// The commands for replicas. It begins and ends only while no batch runs.
@@ -430,6 +432,7 @@ impl<E: Env> Databases<E> {
             slots,
             term: Mutex::<E, _>::new(0),
             openings: AtomicU64::new(0),
+            has_leftovers: AtomicBool::new(false),
             follows: AtomicBool::new(false),
             stream: Arc::new(Stream::new(move |name| planted.planted(name))),
         })

@@ -105,7 +105,7 @@ impl Opened {
         let unchanged = || self.databases.stats().changes.load(Ordering::Relaxed) == changes;
         let loaded = dump::load_if(env, &self.databases, &kept::snapshot(env)?, context, &mut |_, _| (), &unchanged)?;
         if loaded.is_none() {
-            // The load deletes its data. If the store refuses that, the next opening does it, and this call fails.
+            // The load has deleted its data. If that write has poisoned the store, this call fails.
             self.databases.sync()?;
         }
         shared.with(|state| {
