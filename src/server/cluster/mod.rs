@@ -191,6 +191,7 @@ impl Peer {
     }
 
     /// Returns where to send a client, as Redis writes it. Clients take everything before the last colon as the host, also for IPv6.
+    #[cfg(any(test, all(feature = "cluster", target_os = "linux")))]
     fn endpoint(&self, has_tls: bool) -> String {
         format!("{}:{}", self.host.as_deref().unwrap_or_default(), self.port_for(has_tls))
     }

@@ -142,6 +142,7 @@ impl Server {
     }
 
     /// Obeys the order among the settings of a new roster, in the groups that this node leads.
+    #[cfg_attr(not(all(feature = "cluster", target_os = "linux")), expect(dead_code, reason = "there are no clusters"))]
     pub(in crate::server) fn adopt_order<'s>(&self, cluster: &Cluster, setting: impl Fn(&str) -> Option<&'s str>) {
         let Some(order) = setting(SETTING) else { return };
         let (number, master) = order.split_once(' ').unwrap_or((order, ""));

@@ -104,6 +104,10 @@ fn count_copies(server: &Server, state: &mut SessionState, wanted: Wanted) -> Fl
     let (databases, may_wait) = (server.backend.databases(), state.messages.is_none());
     let copies = match &server.cluster {
         Some(_) if may_wait => return Flow::Copy(wanted),
+        #[cfg_attr(
+            not(all(feature = "cluster", target_os = "linux")),
+            expect(unreachable_code, reason = "there are no clusters")
+        )]
         Some(cluster) => cluster.copies(&cluster.written()),
         None => wanted.replicas(server),
     };
