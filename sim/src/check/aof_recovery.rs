@@ -97,14 +97,15 @@ pub fn check(history: &History, recovered: &Recovered, rules: Rules) -> Result<B
 
 fn front(history: &History, recovered: &Recovered, rules: Rules) -> Result<(), Fault> {
     let first = recovered.first_id;
-    if rules.manifest_kept && !rules.damaged && first < history.first_min {
+    // A damaged manifest may have lost its end: its pins, or its only frame.
+    let is_manifest_whole = rules.manifest_kept && !rules.damaged;
+    if is_manifest_whole && first < history.first_min {
         return Err(Fault::Front(format!("the log begins with id {first}; up to {} was truncated", history.first_min)));
     }
-    if !rules.manifest_kept && rules.archive_lost {
+    if !is_manifest_whole && rules.archive_lost {
         return Ok(());
     }
-    // A damaged manifest may have lost its pins with its end.
-    let pinned = if rules.manifest_kept && !rules.damaged { history.pinned() } else { u64::MAX };
+    let pinned = if is_manifest_whole { history.pinned() } else { u64::MAX };
     let most = history.first_max.max(rules.first_retained).min(pinned);
     if first > most {
         return Err(Fault::Front(format!(
