@@ -48,14 +48,16 @@ impl Client {
                 self.env.sleep(PAUSE);
                 continue;
             }
-            let answer = match told {
-                // After an error of the disk the result is unknown.
-                Some(Told::Done(replies)) if !replies.contains("-ERR storage") => Some((self.shared.tick(), replies)),
-                _ => None,
+            let (executed, answer) = match told {
+                Some(Told::Done(replies)) => {
+                    let (executed, replies) = without_failed(calls, &replies);
+                    (executed, Some((self.shared.tick(), replies)))
+                }
+                _ => (calls.to_vec(), None),
             };
-            let is_done = answer.is_some();
-            self.env.tell(|| format!("step {step}: {calls:?} on key {key}: {answer:?}"));
-            let operation = Operation { step, calls: calls.to_vec(), called, answer };
+            let is_done = answer.is_some() && executed == calls;
+            self.env.tell(|| format!("step {step}: {executed:?} on key {key}: {answer:?}"));
+            let operation = Operation { step, calls: executed, called, answer };
             self.shared.with(|state| {
                 state.counts.operations += 1;
                 state.histories.entry(key).or_default().push(operation);
@@ -82,5 +84,36 @@ impl Client {
                 return Some(told);
             }
         }
+    }
+}
+
+/// Leaves out the commands whose read of the disk has failed, and their replies. They write nothing, and the rest of their batch counts.
+fn without_failed(calls: &[Call], replies: &str) -> (Vec<Call>, String) {
+    let mut lines = replies.split_inclusive("\r\n");
+    let (mut executed, mut kept) = (Vec::new(), String::new());
+    for call in calls {
+        let line = lines.next().expect("each command has a reply");
+        if line.starts_with("-ERR storage") {
+            continue;
+        }
+        executed.push(*call);
+        kept.push_str(line);
+        if line.starts_with('$') && line != "$-1\r\n" {
+            kept.extend(lines.next());
+        }
+    }
+    (executed, kept)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_read_costs_its_own_command_alone() {
+        let calls = [Call::Get, Call::Append(4), Call::Append(4), Call::Get];
+        let (executed, replies) = without_failed(&calls, "$-1\r\n-ERR storage: cannot read\r\n:2\r\n$2\r\n,4\r\n");
+        assert_eq!(executed, [Call::Get, Call::Append(4), Call::Get]);
+        assert_eq!(replies, "$-1\r\n:2\r\n$2\r\n,4\r\n");
     }
 }
