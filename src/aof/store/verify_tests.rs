@@ -119,8 +119,8 @@ fn each_changed_byte_is_named_exactly() {
             assert_eq!(named, [(file, at)], "way {number}, {what}: {faults:?}");
         };
         for segment in aof.shared.log.segments() {
-            // No frame records the last mark as durable, so a change in its payload may count as a torn write.
-            let end = segment.end_lsn.unwrap_or(Lsn(aof.shared.log.written().0 - size_of::<u64>() as u64));
+            // No frame records the last mark as durable, so a change of its last byte counts as a torn write.
+            let end = segment.end_lsn.unwrap_or(Lsn(aof.shared.log.written().0 - 1));
             for at in sample(HEADER_BYTES as u64 + end.0 - segment.base_lsn.0) {
                 env.damage(&segment.path, |bytes| bytes[at as usize] ^= 0x41);
                 looks("segment", at, &segment.path);

@@ -5,6 +5,7 @@ use super::process::{Asked, Told, encode};
 use super::shared::Shared;
 use crate::SimEnv;
 use crate::check::linear::{Call, Operation};
+use crate::check::redis::reply::Reply;
 use crate::net::SimNet;
 use crate::profile::steps::StepId;
 use aidb::env::Env;
@@ -89,17 +90,13 @@ impl Client {
 
 /// Leaves out the commands whose read of the disk has failed, and their replies. They write nothing, and the rest of their batch counts.
 fn without_failed(calls: &[Call], replies: &str) -> (Vec<Call>, String) {
-    let mut lines = replies.split_inclusive("\r\n");
+    let mut rest = replies.as_bytes();
     let (mut executed, mut kept) = (Vec::new(), String::new());
     for call in calls {
-        let line = lines.next().expect("each command has a reply");
-        if line.starts_with("-ERR storage") {
-            continue;
-        }
-        executed.push(*call);
-        kept.push_str(line);
-        if line.starts_with('$') && line != "$-1\r\n" {
-            kept.extend(lines.next());
+        let start = replies.len() - rest.len();
+        if !Reply::read(&mut rest).expect("each command has a reply").is_storage_error() {
+            executed.push(*call);
+            kept.push_str(&replies[start..replies.len() - rest.len()]);
         }
     }
     (executed, kept)
