@@ -11,7 +11,7 @@ use redis::{Connection, Value};
 use crate::commands::{Redis, shown};
 use crate::differential::{ask, connect};
 use crate::replica::{LOGGED, PATIENCE, Writer, expect_same, follow, info};
-use crate::support::{InProcess, Process};
+use crate::support::{InProcess, Process, Raw, request, until_blocked};
 
 fn number(connection: &mut Connection, section: &str, field: &str) -> u64 {
     info(connection, section, field).parse().unwrap_or_default()
@@ -122,6 +122,85 @@ fn wait_counts_replicas_that_have_the_write() {
     assert!(ask(client, &["SET", "a", "2"]).expect_err("one replica").contains("Not enough good replicas to write"));
     ask(client, &["CONFIG", "SET", "min-replicas-to-write", "1"]).expect("a setting");
     ask(client, &["SET", "a", "3"]).expect("a write");
+}
+
+/// A replica that has received its copy, and acknowledges only on command.
+struct MockReplica {
+    link: Raw,
+    observer: Connection,
+}
+
+impl MockReplica {
+    fn copy(master: &InProcess) -> MockReplica {
+        let (mut link, mut observer) = (master.connect(), connect(master.address(), "resp3"));
+        assert!(link.line_after("PSYNC ? -1").starts_with("+FULLRESYNC"));
+        let began = Instant::now();
+        while !info(&mut observer, "replication", "slave0").contains("state=online") {
+            assert!(began.elapsed() < PATIENCE, "the copy does not end");
+        }
+        MockReplica { link, observer }
+    }
+
+    /// Acknowledges the whole stream, on disk too.
+    fn acknowledge(&mut self) {
+        let offset = info(&mut self.observer, "replication", "master_repl_offset");
+        self.link.send(format!("REPLCONF ACK {offset} FACK {offset}\r\n"));
+    }
+}
+
+/// Expects that `client` has a write which counts only after the next acknowledgement.
+#[track_caller]
+fn expect_counted_once_acknowledged(client: &mut Raw, replica: &mut MockReplica) {
+    client.ask("WAIT 1 1", ":0\r\n");
+    client.ask("WAITAOF 0 1 1", "*2\r\n:0\r\n:0\r\n");
+    replica.acknowledge();
+    client.ask("WAIT 1 0", ":1\r\n");
+    replica.acknowledge();
+    client.ask("WAITAOF 0 1 0", "*2\r\n:0\r\n:1\r\n");
+}
+
+#[test]
+fn wait_does_not_count_a_replica_that_still_loads_its_copy() {
+    let master = InProcess::start(&[]);
+    let client = &mut master.connect();
+    // The first write comes before the stream begins, and the second one is part of it.
+    for _ in 0..2 {
+        client.ask("SET a 1", "+OK\r\n");
+        let mut replica = MockReplica::copy(&master);
+        replica.link.send("REPLCONF ACK 0 FACK 0\r\n");
+        expect_counted_once_acknowledged(client, &mut replica);
+        drop(replica.link);
+        until(&mut replica.observer, "replication", "connected_slaves", "0");
+    }
+}
+
+#[test]
+fn wait_covers_served_pops_and_functions() {
+    let master = InProcess::start(&[]);
+    let (client, producer, replica) = (&mut master.connect(), &mut master.connect(), &mut MockReplica::copy(&master));
+    replica.acknowledge();
+    client.ask("WAIT 1 0", ":1\r\n");
+
+    client.send("BLMOVE jobs taken LEFT LEFT 0\r\n");
+    until_blocked(producer, 1);
+    producer.ask("RPUSH jobs a", ":1\r\n");
+    client.expect("$1\r\na\r\n");
+    expect_counted_once_acknowledged(client, replica);
+
+    client.send(request(&["FUNCTION", "LOAD", "#!lua name=l\nredis.register_function('f', function() end)"]));
+    client.expect("$1\r\nl\r\n");
+    expect_counted_once_acknowledged(client, replica);
+}
+
+#[test]
+fn wait_counts_a_write_of_a_stream_that_has_ended() {
+    let master = InProcess::start(&[]);
+    let (client, mut first) = (&mut master.connect(), MockReplica::copy(&master));
+    client.ask(&format!("SET a {}", "1".repeat(10_000)), "+OK\r\n");
+    drop(first.link);
+    client.ask("CONFIG SET repl-backlog-ttl 1", "+OK\r\n");
+    until(&mut first.observer, "replication", "repl_backlog_active", "0");
+    expect_counted_once_acknowledged(client, &mut MockReplica::copy(&master));
 }
 
 #[test]

@@ -124,7 +124,7 @@ impl Server {
         if databases.follows() {
             return Err("ERR FAILOVER is not valid when server is a replica.");
         }
-        if self.feeds.lagging(0) == 0 {
+        if self.feeds.is_empty() {
             return Err("ERR FAILOVER requires connected replicas.");
         }
         if plan.forces && (plan.until.is_none() || plan.target.is_none()) {

@@ -139,6 +139,8 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
                 let id = if self.options.knows_ids { format!(" {id}") } else { String::new() };
                 self.send(format!("+CONTINUE{id}\r\n").as_bytes()).await?;
                 tracing::info!("replica {} goes on at offset {}", self.feed.name(), reader.offset());
+                // Its request has named this offset. A copy, by contrast, counts only once the replica has loaded it and says so.
+                feeds.note_acked(self.feed, reader.offset(), None);
                 reader
             }
             None => {
@@ -147,8 +149,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
                 reader
             }
         };
-        self.feed.acked.fetch_max(reader.offset(), Ordering::Relaxed);
-        self.feed.set_phase(FeedPhase::Online);
+        feeds.note_online(self.feed);
         self.follow(reader).await
     }
 

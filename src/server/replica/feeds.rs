@@ -66,13 +66,13 @@ pub(super) struct Feed {
     port: u16,
     address: String,
     phase: AtomicU8,
-    /// The offset that it has acknowledged, and the one that survives a power loss there.
-    pub(super) acked: AtomicU64,
-    pub(super) synced: AtomicU64,
+    /// The offset that it has acknowledged, and the one that survives a power loss there. Both are 0 until it has loaded its copy.
+    acked: AtomicU64,
+    synced: AtomicU64,
     /// When it last sent something.
     pub(super) heard: AtomicU64,
     /// Whether it has acknowledged anything.
-    pub(super) has_acked: AtomicBool,
+    has_acked: AtomicBool,
 }
 
 /// The replicas of a server; see the module.
@@ -158,14 +158,25 @@ impl Feeds {
 
     /// Returns since when there has been no replica, as far as earlier calls have seen. Must be called once a second.
     fn idle_since(&self, now: Mono) -> Option<Mono> {
-        let is_idle = self.all.lock().is_empty();
+        let is_idle = self.is_empty();
         let mut since = self.idle_since.lock();
         *since = is_idle.then(|| since.unwrap_or(now));
         *since
     }
 
+    /// Returns whether no replica is connected, not even one that copies.
+    pub(in crate::server) fn is_empty(&self) -> bool {
+        self.all.lock().is_empty()
+    }
+
     fn online(&self) -> Vec<Arc<Feed>> {
         self.all.lock().values().filter(|feed| feed.phase() == FeedPhase::Online).cloned().collect()
+    }
+
+    /// Records that a replica follows the stream. Its acknowledgements count from now on, the earlier ones too.
+    pub(super) fn note_online(&self, feed: &Feed) {
+        feed.set_phase(FeedPhase::Online);
+        self.acked.notify_waiters();
     }
 
     /// Records an acknowledgement.
@@ -189,11 +200,12 @@ impl Feeds {
         }
     }
 
-    /// Counts the replicas that have acknowledged `offset`, or have it on disk if `synced` is set.
+    /// Counts the replicas that have acknowledged `offset`, or have it on disk if `synced` is set. Offset 0 stands for the data from before
+    /// the stream, which a replica has once it has loaded its copy.
     pub(in crate::server) fn count(&self, offset: u64, synced: bool) -> usize {
         let reached = |feed: &&Arc<Feed>| {
             let counter = if synced { &feed.synced } else { &feed.acked };
-            counter.load(Ordering::Relaxed) >= offset
+            counter.load(Ordering::Relaxed) >= offset.max(1)
         };
         self.online().iter().filter(reached).count()
     }
@@ -217,10 +229,9 @@ impl Feeds {
         self.online().iter().map(position).collect()
     }
 
-    /// Counts the replicas, copying ones included, that have not acknowledged `offset` yet; with offset 0 all of them.
-    pub(in crate::server) fn lagging(&self, offset: u64) -> usize {
-        let lags = |feed: &&Arc<Feed>| offset == 0 || feed.acked.load(Ordering::Relaxed) < offset;
-        self.all.lock().values().filter(lags).count()
+    /// Counts the replicas, copying ones included, that have not acknowledged `offset` yet.
+    pub(super) fn lagging(&self, offset: u64) -> usize {
+        self.all.lock().values().filter(|feed| feed.acked.load(Ordering::Relaxed) < offset).count()
     }
 
     /// Returns how many replicas have sent an acknowledgement within the last `lag_seconds_max`.

@@ -30,7 +30,7 @@ impl Server {
     /// Returns whether a shutdown has to wait for a replica.
     pub(in crate::server) fn has_lagging_replicas(&self) -> bool {
         let databases = self.backend.databases();
-        databases.stream().is_on() && !databases.follows() && self.feeds.lagging(0) > 0
+        databases.stream().is_on() && !databases.follows() && !self.feeds.is_empty()
     }
 
     /// Waits until every replica has all data. Blocks.

@@ -233,7 +233,7 @@ impl Server {
         }
         let databases = self.backend.databases();
         let id = ReplicationId::random(|| self.env.rand_u64());
-        let term = databases.follow(master.clone(), id).map_err(|error| format!("ERR storage: {error}"))?;
+        let term = databases.follow(master.clone(), id).map_err(|error| Failure::Store(error).text().into_owned())?;
         let setting = master.as_ref().map(|(host, port)| format!("{host} {port}")).unwrap_or_default();
         tell_master(master.as_ref());
         self.note_setting("replicaof", &setting);

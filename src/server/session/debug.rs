@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::super::blocking::run_blocking;
 use crate::base::Error;
 use crate::command::registry::{ADMIN, Keys, LOADING, NOSCRIPT, SERVER, STALE, SYSCMD, help_lines};
-use crate::command::{dump, glob};
+use crate::command::{Failure, dump, glob};
 use crate::env::Env;
 use crate::resp::{Encoder, Protocol};
 use crate::server::Server;
@@ -150,7 +150,7 @@ fn reload(state: &mut SessionState, options: &[&[u8]]) -> Flow {
 fn tell_digest(state: &mut SessionState, digest: Result<dump::Digest, Error>) {
     match digest {
         Ok(digest) => state.out.simple(&digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>()),
-        Err(error) => state.out.error(format!("ERR storage: {error}")),
+        Err(error) => state.out.error(Failure::Store(error).text().as_bytes()),
     }
 }
 

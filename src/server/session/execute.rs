@@ -236,6 +236,9 @@ impl Executor {
                 };
                 let flow = run(server, state, own);
                 let (start, wrote) = (state.reply_at, std::mem::take(&mut state.wrote));
+                if wrote {
+                    state.note_write(server);
+                }
                 self.owed.untold.append(&mut state.untold);
                 if owes {
                     let admitted = RoutedRequests { requests: 1, group: Some(state.group) };
@@ -312,7 +315,7 @@ impl Executor {
             }
         }
         if ran.wrote {
-            state.written_offset = server.backend.databases().stream().written();
+            state.note_write(server);
             server.write_succeeded();
             server.evict_after(context, room);
         }

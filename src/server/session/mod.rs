@@ -457,6 +457,7 @@ impl Session {
                     self.server.write_failed(&error);
                     return self.state.out.error(format!("MISCONF Errors writing to storage: {error}"));
                 }
+                self.state.note_write(&self.server);
                 self.state.out.raw(&reply);
             }
         }

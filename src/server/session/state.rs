@@ -175,6 +175,12 @@ impl SessionState {
         Context { now_ms: server.now_ms(), seed: self.seed }
     }
 
+    /// Records that a write of this session is stored, for `WAIT`.
+    #[inline]
+    pub(in crate::server) fn note_write(&mut self, server: &Server) {
+        self.written_offset = server.backend.databases().stream().written();
+    }
+
     /// Replies `OK`.
     pub(in crate::server) fn ok(&mut self) -> Flow {
         self.out.ok();

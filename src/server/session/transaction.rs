@@ -156,7 +156,7 @@ fn watch(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
                 let count = watching.keys.len();
                 state.client.notes(|notes| notes.watched = count);
             }
-            Err(error) => return state.refuse(format!("ERR storage: {error}")),
+            Err(error) => return state.refuse(Failure::Store(error).text().as_bytes()),
         }
     }
     state.ok()
@@ -277,7 +277,6 @@ fn attempt(
         Ok(commit) => {
             if commit.position.is_some() {
                 state.wrote = true;
-                state.written_offset = server.backend.databases().stream().written();
                 server.write_succeeded();
             }
             server.committed(plan, (state.group, &mut state.untold));

@@ -99,6 +99,13 @@ impl Copies {
     }
 }
 
+/// Returns the offset that a replica must reach to have the last write of a session. The write may belong to an earlier stream with
+/// greater offsets; the copy of each replica has it then.
+fn last_write(server: &Server, state: &SessionState) -> u64 {
+    let stream = server.backend.databases().stream();
+    if stream.is_on() { state.written_offset.min(stream.written()) } else { 0 }
+}
+
 /// Replies with the number of copies once there are enough. Within transactions and scripts it replies at once.
 fn count_copies(server: &Server, state: &mut SessionState, wanted: Wanted) -> Flow {
     let (databases, may_wait) = (server.backend.databases(), state.messages.is_none());
@@ -112,7 +119,7 @@ fn count_copies(server: &Server, state: &mut SessionState, wanted: Wanted) -> Fl
         None => wanted.replicas(server),
     };
     // The first replica may have connected a moment ago, before the stream begins.
-    let has_replicas = databases.stream().is_on() || server.feeds.lagging(0) > 0;
+    let has_replicas = databases.stream().is_on() || !server.feeds.is_empty();
     if copies < wanted.copies && may_wait && has_replicas {
         if let Err(error) = databases.tell(&["REPLCONF", "GETACK", "*"]) {
             server.write_failed(&error);
@@ -143,7 +150,7 @@ fn wait(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         Err(text) => state.refuse(text),
         Ok(timeout) => {
             let copies = usize::try_from(copies).unwrap_or_default();
-            count_copies(server, state, Wanted { copies, timeout, own: None, offset: state.written_offset })
+            count_copies(server, state, Wanted { copies, timeout, own: None, offset: last_write(server, state) })
         }
     }
 }
@@ -175,5 +182,5 @@ fn waitaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         return state.refuse("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.");
     }
     state.syncs = is_stored;
-    count_copies(server, state, Wanted { copies, timeout, own: Some(is_stored), offset: state.written_offset })
+    count_copies(server, state, Wanted { copies, timeout, own: Some(is_stored), offset: last_write(server, state) })
 }
