@@ -235,7 +235,9 @@ impl Server {
         let syncer = Syncer::start(&env, sync).map_err(|error| format!("cannot start a thread: {error}"))?;
         let run_id = cluster::random_name();
         let clients = Arc::new(Clients::default());
-        let users = Arc::new(Users::new(acl::file::at_start(&env, &config)?));
+        let own_users = acl::file::at_start(&env, &config)?;
+        let kept_users = cluster.as_ref().map_or(Ok(None), |cluster| cluster.kept_users(&config))?;
+        let users = Arc::new(Users::new(kept_users.unwrap_or(own_users)));
         let server = Arc::new(Server {
             env,
             scripts: backend.scripts.clone(),
@@ -364,6 +366,10 @@ impl Server {
                 self.cluster.as_ref().map_or(Ok(()), |cluster| cluster.share_if_common(name, &next.text(name)));
             shared.map_err(|why| ((*name).to_owned(), Some(why)))?;
         }
+        let has_shared_password = match changes.iter().find(|(name, _)| name.eq_ignore_ascii_case("requirepass")) {
+            Some((name, password)) => self.share_password(password).map_err(|why| ((*name).to_owned(), Some(why)))?,
+            None => false,
+        };
         let moves = |name: &str| ["port", "bind", "tls-port"].iter().any(|known| known.eq_ignore_ascii_case(name));
         self.endpoints.change(&before, &next).map_err(|why| {
             let name = changes.iter().map(|(name, _)| *name).find(|name| moves(name));
@@ -374,7 +380,7 @@ impl Server {
         }
         let known = before.remarks();
         next.remarks().iter().filter(|remark| !known.contains(remark)).for_each(|remark| tracing::warn!("{remark}"));
-        if next.requirepass != before.requirepass {
+        if next.requirepass != before.requirepass && !has_shared_password {
             self.users.set_default_password(next.requirepass.reveal());
         }
         let has_other_memory = next.engine_bytes(None) != before.engine_bytes(None);
@@ -388,12 +394,19 @@ impl Server {
         Ok(())
     }
 
-    /// Records a setting that a command has changed, for `CONFIG GET` and `CONFIG REWRITE`.
+    /// Records a setting that a command or another node has changed, for `CONFIG GET` and `CONFIG REWRITE`.
     fn note_setting(&self, name: &str, value: &str) {
         let mut config = self.config.lock();
         let mut next = Config::clone(&config);
         next.set(name, value).expect("a command changes it to a valid value");
+        self.adopt_events(&next);
         *config = Arc::new(next);
+    }
+
+    /// Applies `notify-keyspace-events`.
+    fn adopt_events(&self, config: &Config) {
+        self.fast.notify.store(config.notify, Ordering::Relaxed);
+        self.backend.databases().tell_all(notify::wants_all(config.notify));
     }
 
     /// Reads the files of TLS again, if one of its settings is given.
@@ -415,10 +428,9 @@ impl Server {
         fast.appendfsync.store(config.appendfsync as u8, Ordering::Relaxed);
         fast.bulk_bytes_max.store(config.proto_max_bulk_len, Ordering::Relaxed);
         fast.query_buffer_bytes_max.store(config.query_buffer_bytes_max, Ordering::Relaxed);
-        fast.notify.store(config.notify, Ordering::Relaxed);
         fast.spreads_events
             .store(config.text("cluster-keyspace-events").eq_ignore_ascii_case("all"), Ordering::Relaxed);
-        self.backend.databases().tell_all(notify::wants_all(config.notify));
+        self.adopt_events(&config);
         self.scripts.set_threshold(config.busy_threshold());
         let log_entries_max = usize::try_from(config.number("acllog-max-len")).unwrap_or(usize::MAX);
         self.users.configure(config.gives_all_channels(), log_entries_max);

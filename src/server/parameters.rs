@@ -348,6 +348,13 @@ const OWN: &[Parameter] = &[
         "own: clients of this node get the events of the slots that it leads; all: those of all nodes get them [own]",
     ),
     cluster(
+        "cluster-ignore-users",
+        SettingKind::Flag,
+        Effect::AtStart,
+        "no",
+        "let in the users of this node's settings, not those of the cluster: the way back after a lost password [no]",
+    ),
+    cluster(
         "cluster-log-bytes",
         bytes(1 << 20, 1 << 40),
         Effect::AtStart,

@@ -119,6 +119,7 @@ fn roster_entry() -> Vec<u8> {
     roster.forget(NodeId(3), 7, false).unwrap();
     roster.change(&Change::Wish { group: GroupId(1), home: NodeId(2), nodes: [1, 2, 4].map(NodeId).into() });
     roster.note_libraries();
+    roster.set_users(b"user default on nopass ~* &* +@all\n".to_vec());
     let mut entry = begin_entry();
     roster::format::encode(&roster).iter().for_each(|(key, value)| put_write(&mut entry, Write::Put(key, value)));
     entry
@@ -131,7 +132,8 @@ fn roster_records() -> Vec<Line> {
     let leads = vec![LedGroup { group: GroupId(3), term: 5, is_settled: true, copies: 3 }];
     let addresses =
         Status { port: 6379, tls_port: 6380, link_port: 16_379, ip, hostname, program, ..Status::default() };
-    let status = Status { clock_ms: 7, roster: 8, leads, used_bytes: 9, free_bytes: 10, zone, ..addresses };
+    let settings = [("databases".to_owned(), 11)].into();
+    let status = Status { clock_ms: 7, roster: 8, leads, used_bytes: 9, free_bytes: 10, zone, settings, ..addresses };
     vec![
         ("raft_log", "tombstone", tombstone),
         ("cluster_entry", "roster", roster_entry()),

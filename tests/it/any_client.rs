@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use crate::cluster::until;
 use crate::support::{Process, Raw};
 
 const NODES: usize = 3;
@@ -115,6 +116,14 @@ fn clients_find_the_next_leader_at_the_same_address() {
     raw.ask("SET kept 1", "+OK\r\n");
     let library = "#!lua name=lib\\nredis.register_function('answer', function() return 42 end)";
     raw.ask(&format!("FUNCTION LOAD \"{library}\""), "$3\r\nlib\r\n");
+    raw.ask("ACL SETUSER app on >secret ~* &* +@all", "+OK\r\n");
+    raw.ask("CONFIG SET notify-keyspace-events K$", "+OK\r\n");
+    for mut node in (0..NODES).map(|at| nodes.connect_to_node(at)) {
+        until(|| {
+            node.ask("CONFIG GET notify-keyspace-events", "*2\r\n$22\r\nnotify-keyspace-events\r\n");
+            node.bulk().filter(|classes| classes == b"$K").map(drop)
+        });
+    }
     let mut blocked = nodes.connect(survivor);
     blocked.send("BLPOP queue 0\r\n");
     let mut listener = nodes.connect(survivor);
@@ -127,6 +136,11 @@ fn clients_find_the_next_leader_at_the_same_address() {
     raw.ask("GET kept", "$1\r\n1\r\n");
     raw.ask("FCALL answer 0", ":42\r\n");
     assert_ne!(nodes.leader(), leader);
+    let mut listener = nodes.connect(survivor);
+    listener.ask("AUTH app secret", "+OK\r\n");
+    listener.ask("SUBSCRIBE __keyspace@0__:a", "*3\r\n$9\r\nsubscribe\r\n$16\r\n__keyspace@0__:a\r\n:1\r\n");
+    raw.ask("SET a 1", "+OK\r\n");
+    listener.expect("*3\r\n$7\r\nmessage\r\n$16\r\n__keyspace@0__:a\r\n$3\r\nset\r\n");
 
     // The lead stays where it is when the node returns.
     nodes.revive(leader);

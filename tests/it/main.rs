@@ -6,6 +6,7 @@ mod any_client;
 mod aof_tool;
 mod capacity;
 mod cluster;
+mod cluster_users;
 mod commands;
 mod db_tool;
 mod differential;

@@ -54,7 +54,7 @@ fn nodes_join_leave_and_are_replaced_under_load() {
         let first = name(cluster.node(0));
         raw.ask(&format!("CLUSTER FORGET {first}"), "+OK\r\n");
         let gone = cluster.nodes[0].take().expect("it runs").wait();
-        assert_eq!(gone, Some(1), "it ends by itself");
+        assert_eq!(gone, Some(0), "it ends by itself, and a supervisor does not start it again");
         until(|| leads(&mut raw, fourth));
         let refused = raw.line_after(&format!("CLUSTER FORGET {}", name(&joined)));
         assert_eq!(refused, "-ERR two nodes would be left, which stop when one does: add one first\r\n");
@@ -72,8 +72,9 @@ fn nodes_join_leave_and_are_replaced_under_load() {
         let list = cluster.list();
         let port = addresses[2].port().to_string();
         let output = command(&cluster.dir.path().join("old"), &["--port", &port, "--cluster-nodes", &list]).output();
-        let refused = String::from_utf8(output.expect("aikv starts").stderr).expect("text");
-        assert!(refused.contains("the cluster has let this node go on"), "{refused}");
+        let output = output.expect("aikv starts");
+        let refused = String::from_utf8(output.stderr).expect("text");
+        assert!(!output.status.success() && refused.contains("the cluster has let this node go on"), "{refused}");
         cluster.revive(2);
         more();
         drop(load);

@@ -6,14 +6,15 @@
 //! | `00 "rosternode"`, node (2) | token (8), standing (1: 1 in, 2 leaves, 3 gone), since in ms (8), texts: name, address |
 //! | `00 "rostergroup"`, group (4) | preferred leader (2), number of wished replicas (1), each (8), number of former ones (1), each (8) |
 //! | `00 "rostersetting"`, name | its value, as text without a length |
+//! | `00 "rosterusers"`, if the nodes share their users | revision of their last change (8), then the lines of an ACL file |
 //!
 //! **Validity.** Groups have the numbers from 1 on, without a gap. Each has a wished replica on its preferred leader, and replicas on known
 //! nodes only. Any other value was written by a later version, or is damage that a
-//! checksum has missed. Later versions may append fields to each value.
+//! checksum has missed. Later versions may append fields to the first three kinds of values.
 //!
 //! Example: group 1 with the preferred leader 2 and replicas of the nodes 1 and 2 is `0200 02 0100000000000000 0200000000000000 00`.
 
-use super::{Member, Placement, Roster, Standing};
+use super::{Member, Placement, Roster, SharedUsers, Standing};
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::env::NodeId;
 use crate::raft::ReplicaId;
@@ -23,6 +24,7 @@ const HEAD: &[u8] = b"\x00roster";
 const NODE: &[u8] = b"\x00rosternode";
 const GROUP: &[u8] = b"\x00rostergroup";
 const SETTING: &[u8] = b"\x00rostersetting";
+const USERS: &[u8] = b"\x00rosterusers";
 /// The range of all keys.
 pub const KEYS: (&[u8], &[u8]) = (HEAD, b"\x00roster\xff");
 
@@ -76,12 +78,25 @@ pub fn encode(roster: &Roster) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let (nodes, groups) = (roster.nodes.iter().map(node), (1..).zip(&roster.groups).map(group));
     let settings =
         roster.settings.iter().map(|(name, value)| ([SETTING, name.as_bytes()].concat(), value.clone().into()));
-    std::iter::once((HEAD.to_vec(), head)).chain(nodes).chain(groups).chain(settings).collect()
+    let users = roster.users.as_ref().map(|users| (USERS.to_vec(), encode_users(users)));
+    std::iter::once((HEAD.to_vec(), head)).chain(nodes).chain(groups).chain(settings).chain(users).collect()
+}
+
+/// Returns the value that stores the users.
+pub fn encode_users(users: &SharedUsers) -> Vec<u8> {
+    [&users.revision.to_le_bytes()[..], &users.lines].concat()
+}
+
+/// Reads that value. Returns `None` if it is too short.
+pub fn decode_users(value: &[u8]) -> Option<SharedUsers> {
+    let mut from = Decoder::new(value);
+    Some(SharedUsers { revision: from.u64()?, lines: from.rest().to_vec() })
 }
 
 /// Reads a roster from its keys and values. Returns `None` if one of them is malformed or missing.
 pub fn decode<'e>(entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> Option<Roster> {
     let (mut head, mut nodes, mut groups, mut settings) = (None, BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+    let mut users = None;
     for (key, value) in entries {
         let mut from = Decoder::new(value);
         if let Some(node) = key.strip_prefix(NODE) {
@@ -90,6 +105,8 @@ pub fn decode<'e>(entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> Option
             groups.insert(u32::from_le_bytes(group.try_into().ok()?), take_wish(&mut from)?);
         } else if let Some(name) = key.strip_prefix(SETTING) {
             settings.insert(String::from_utf8(name.to_vec()).ok()?, String::from_utf8(value.to_vec()).ok()?);
+        } else if key == USERS {
+            users = Some(decode_users(value)?);
         } else if key == HEAD {
             head = Some((from.u32()?, from.u64()?, from.u16()?, from.u64()?, from.u64()?, from.u64()?));
         } else {
@@ -101,7 +118,18 @@ pub fn decode<'e>(entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> Option
     let groups: Vec<Placement> = groups.into_values().collect();
     let is_valid = |wish: &Placement| wish.is_on(wish.home) && wish.nodes().all(|node| nodes.contains_key(&node));
     let is_valid = has_all && groups.iter().all(is_valid);
-    is_valid.then_some(Roster { version, cluster, revision, nodes, groups, settings, libraries, next_node, count_max })
+    is_valid.then_some(Roster {
+        version,
+        cluster,
+        revision,
+        nodes,
+        groups,
+        settings,
+        libraries,
+        users,
+        next_node,
+        count_max,
+    })
 }
 
 fn take_member(from: &mut Decoder<'_>) -> Option<Member> {
@@ -138,6 +166,7 @@ mod tests {
         let mut roster = Roster::found(4, 9, members(3), 32);
         roster.change(&Change::Wish { group: GroupId(7), home: NodeId(3), nodes: [NodeId(2), NodeId(3)].into() });
         roster.note_libraries();
+        roster.set_users(b"user default on nopass\n".to_vec());
         roster.nodes.get_mut(&NodeId(2)).unwrap().standing = Standing::Gone;
         let mut entries = encode(&roster);
         assert_eq!(read(&entries), Some(roster));
@@ -158,8 +187,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_refused_or_read(bytes in proptest::collection::vec(any::<u8>(), 0..60), kind in 0usize..3) {
-            let keys = [HEAD.to_vec(), [NODE, &[1, 0]].concat(), [GROUP, &[1, 0, 0, 0]].concat()];
+        fn any_bytes_are_refused_or_read(bytes in proptest::collection::vec(any::<u8>(), 0..60), kind in 0usize..4) {
+            let keys = [HEAD.to_vec(), [NODE, &[1, 0]].concat(), [GROUP, &[1, 0, 0, 0]].concat(), USERS.to_vec()];
             let _ = decode([(&keys[kind][..], &bytes[..])].into_iter());
         }
     }

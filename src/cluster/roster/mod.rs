@@ -100,6 +100,15 @@ pub struct Candidate {
     pub address: String,
 }
 
+/// The users that all nodes of a cluster let in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SharedUsers {
+    /// The [revision](Roster::revision) with which they changed last.
+    pub revision: u64,
+    /// The users, as the lines of an ACL file.
+    pub lines: Vec<u8>,
+}
+
 /// The nodes and the wishes of a cluster, see the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Roster {
@@ -117,6 +126,8 @@ pub struct Roster {
     pub settings: BTreeMap<String, String>,
     /// The revision with which the libraries of functions changed last. They lie beside the roster.
     pub libraries: u64,
+    /// The users of all nodes; `None` while each node has those of its own settings.
+    pub users: Option<SharedUsers>,
     next_node: u16,
     /// The highest [count](ReplicaId::count) of any replica so far.
     count_max: u64,
@@ -144,6 +155,7 @@ impl Roster {
             nodes: (1..).map(NodeId).zip(nodes).collect(),
             settings: [(COPIES.to_owned(), count.max(NODES_MIN).to_string())].into(),
             libraries: 0,
+            users: None,
             next_node: count as u16 + 1,
             count_max: 0,
         }
@@ -176,6 +188,12 @@ impl Roster {
     pub fn note_libraries(&mut self) {
         self.revision += 1;
         self.libraries = self.revision;
+    }
+
+    /// Replaces the users of all nodes.
+    pub fn set_users(&mut self, lines: Vec<u8>) {
+        self.revision += 1;
+        self.users = Some(SharedUsers { revision: self.revision, lines });
     }
 
     /// Returns the wish for the group at `place`, the preferred leader first.

@@ -39,6 +39,7 @@
 //! | 4 | number of groups that it leads; each: group (4), term (8), 1 if the members are as that revision wishes, else 0 (1), copies (1) |
 //! | 8, 8 | bytes of its data, free bytes on its disk |
 //! | 2, ... | length and text: its availability zone |
+//! | 1 | number of settings that have to agree; each: length (2) and name, CRC-32 of the value (4) |
 //!
 //! CLIENT passes a client's connection on to the leader. The connecting node sends it behind its HELLO: flags (1; bit 0: the client came by
 //! TLS), then the client's address and the local one, each as length (2) and text. The leader answers with a CLIENT of one byte: 1 accepts,
@@ -85,6 +86,7 @@ use crate::env::NodeId;
 use crate::raft::format::{copy, put_entry, take_entry};
 use crate::raft::types::{Entry, EntryId, GroupId, ReplicaId};
 use ::bytes::Bytes;
+use std::collections::BTreeMap;
 
 /// Length of a frame's head.
 pub const FRAME_HEAD_BYTES: usize = 16;
@@ -298,6 +300,8 @@ pub struct Status {
     pub free_bytes: u64,
     /// Its availability zone; empty for none.
     pub zone: String,
+    /// Checksums of the settings that all nodes should have alike, by name. The first 255 are sent.
+    pub settings: BTreeMap<String, u32>,
 }
 
 /// A group that the sender of a [`Status`] leads.
@@ -330,6 +334,12 @@ impl Status {
         }
         [self.used_bytes, self.free_bytes].iter().for_each(|bytes| put_u64(&mut out, *bytes));
         put_text(&mut out, &self.zone);
+        let count = u8::try_from(self.settings.len()).unwrap_or(u8::MAX);
+        out.push(count);
+        for (name, checksum) in self.settings.iter().take(count.into()) {
+            put_text(&mut out, name);
+            put_u32(&mut out, *checksum);
+        }
         out
     }
 
@@ -348,6 +358,9 @@ impl Status {
                 status.leads.push(LedGroup { group, term, is_settled, copies: from.u8()? });
             }
             (status.used_bytes, status.free_bytes, status.zone) = (from.u64()?, from.u64()?, take_text(&mut from)?);
+        }
+        for _ in 0..from.u8().unwrap_or(0) {
+            status.settings.insert(take_text(&mut from)?, from.u32()?);
         }
         Some(status)
     }
@@ -783,13 +796,13 @@ mod tests {
         let (port, link_port, node_port) = (6379, 16_379, 26_379);
         let leads = vec![LedGroup { group: GroupId(3), term: 5, is_settled: true, copies: 3 }];
         let earlier = Status { clock_ms: 7, port, link_port, node_port, ip, hostname, program, ..Status::default() };
-        let status =
-            Status { roster: 8, leads, used_bytes: 9, free_bytes: 10, zone: "a".to_owned(), ..earlier.clone() };
+        let (zone, settings) = ("a".to_owned(), [("b".to_owned(), 11)].into());
+        let status = Status { roster: 8, leads, used_bytes: 9, free_bytes: 10, zone, settings, ..earlier.clone() };
         let body = status.encode();
         assert_eq!(Status::decode(&[&body[..], b"later"].concat()), Some(status.clone()));
         assert_eq!(Status::decode(&body[..body.len() - 1]), None);
         // Earlier versions end with the texts.
-        assert_eq!(Status::decode(&body[..body.len() - 45]), Some(earlier));
+        assert_eq!(Status::decode(&body[..body.len() - 53]), Some(earlier));
         let peer = "10.0.0.9:4711".to_owned();
         for (has_tls, may_detour) in [(true, false), (false, true)] {
             let client = PassedClient { has_tls, peer: peer.clone(), local: String::new(), may_detour };

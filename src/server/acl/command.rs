@@ -83,19 +83,24 @@ fn set_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     if !is_name(args[2]) {
         return state.refuse("ERR Usernames can't contain spaces or null characters");
     }
-    if let Err(refusal) = server.users.set(args[2], &args[3..]) {
-        return state.refuse(refusal.reply());
+    match server.change_users(&args[2..], |users| users.set(args[2], &args[3..]).map_err(|refusal| refusal.reply())) {
+        Ok(()) => state.ok(),
+        Err(text) => state.refuse(text),
     }
-    server.rights_changed();
-    state.ok()
 }
 
 fn delete_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     if args[2..].contains(&DEFAULT) {
         return state.refuse("ERR The 'default' user cannot be removed");
     }
-    let deleted = server.users.delete(&args[2..]);
-    server.rights_changed();
+    let mut deleted = 0;
+    let changed = server.change_users(&[], |users| {
+        deleted = users.delete(&args[2..]);
+        Ok(())
+    });
+    if let Err(text) = changed {
+        return state.refuse(text);
+    }
     state.out.integer(deleted as i64);
     // The client may have deleted its own user. It still gets the reply.
     if state.principal.renewed().is_none() { Flow::Close } else { Flow::Continue }

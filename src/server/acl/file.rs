@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::user::User;
+use super::user::{DEFAULT, User};
 use super::users::{UserSet, default_alone};
 use crate::env::{Env, read_file};
 use crate::server::Server;
@@ -50,6 +50,20 @@ pub(in crate::server) fn add(
 
 /// Parses the content of the ACL file `name`.
 fn parse(text: &[u8], name: &str, config: &Config) -> Result<UserSet, String> {
+    parse_lines(text, name, config.gives_all_channels()).map(|users| with_default(users, config))
+}
+
+/// Parses the users of a cluster. No setting of this node has a part in them.
+///
+/// # Errors
+/// A line is wrong, or the user `default` is missing.
+pub(in crate::server) fn parse_shared(text: &[u8]) -> Result<UserSet, String> {
+    const NAME: &str = "the users of the cluster";
+    let users = parse_lines(text, NAME, false)?;
+    if users.contains_key(DEFAULT) { Ok(users) } else { Err(format!("{NAME} lack the user default")) }
+}
+
+fn parse_lines(text: &[u8], name: &str, all_channels: bool) -> Result<UserSet, String> {
     let mut users = UserSet::new();
     for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
         let here = |why: String| format!("{name}: line {}: {why}", number + 1);
@@ -58,7 +72,7 @@ fn parse(text: &[u8], name: &str, config: &Config) -> Result<UserSet, String> {
             [] => {}
             [first, ..] if first.starts_with(b"#") => {}
             [first, user, rules @ ..] if first.eq_ignore_ascii_case(b"user") => {
-                add(&mut users, user, rules, config.gives_all_channels()).map_err(here)?;
+                add(&mut users, user, rules, all_channels).map_err(here)?;
             }
             _ => {
                 return Err(here(
@@ -67,7 +81,7 @@ fn parse(text: &[u8], name: &str, config: &Config) -> Result<UserSet, String> {
             }
         }
     }
-    Ok(with_default(users, config))
+    Ok(users)
 }
 
 /// Adds the user `default` with the password of `requirepass`, unless there are rules for it.
@@ -127,7 +141,7 @@ pub(in crate::server) fn put_word(line: &mut String, word: &[u8]) {
 }
 
 /// Formats users as the lines of an ACL file.
-fn format_lines(users: &UserSet) -> Vec<u8> {
+pub(in crate::server) fn format_lines(users: &UserSet) -> Vec<u8> {
     let line = |user: &Arc<User>| [b"user ", &user.name[..], b" ", &user.describe(), b"\n"].concat();
     users.values().flat_map(line).collect()
 }
@@ -137,10 +151,12 @@ impl Server {
     pub(in crate::server) fn load_users(&self) -> Result<(), String> {
         let config = self.config();
         let path = path_of(&config).ok_or(NO_FILE)?;
-        let users = read(&self.env, &path, &config).map_err(|why| format!("ERR {why}. {UNCHANGED}"))?;
-        self.users.replace(users);
-        self.rights_changed();
-        Ok(())
+        let read = read(&self.env, &path, &config).map_err(|why| format!("ERR {why}. {UNCHANGED}"))?;
+        let changed = self.change_users(&[], |users| {
+            users.replace(read.clone());
+            Ok(())
+        });
+        changed.map_err(|why| String::from_utf8_lossy(&why).into_owned())
     }
 
     /// Writes the users to the ACL file. Blocks on the disk.
@@ -169,7 +185,6 @@ impl Server {
 
 #[cfg(test)]
 mod tests {
-    use super::super::DEFAULT;
     use super::*;
 
     #[test]

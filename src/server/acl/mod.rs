@@ -10,7 +10,7 @@
 //! | `rules` | the grammar of `ACL SETUSER` |
 //! | `user`, `selector` | a user; permitted commands, keys and channels |
 //! | `commands`, `pattern` | sets of commands; patterns of names |
-//! | `users` | all users, and their changes |
+//! | `users`, `change` | all users; their changes, also for all nodes of a cluster |
 //! | `principal` | the user of a session, and its checks |
 //! | `file` | users in ACL files and settings |
 //! | `log` | `ACL LOG` |
@@ -18,13 +18,15 @@
 //!
 //! **Invariants**, each with the planted bugs that break it:
 //! - A1: once a change of users is confirmed, no command begins with the rights before it. A batch compares the generation when it has its
-//!   locks. A blocked client is checked again before it is served (`acl_old_rights`, `acl_waits_on`).
+//!   locks. A blocked client is checked again before it is served (`acl_old_rights`, `acl_waits_on`). In a cluster the reply waits a
+//!   second at most for the other nodes.
 //! - A2: the commands of `EXEC` and scripts, and the keys that `SORT` reads for `BY` and `GET`, are checked like requests of the client
 //!   (`acl_exec_free`, `acl_script_free`, `acl_sort_free`).
 //! - A3: a refused `ACL SETUSER` or `ACL LOAD` changes nothing, and no password is in a log (`acl_half_set`).
 //!
 //! Source: `acl.c` of Redis 7.4.
 
+mod change;
 pub(super) mod command;
 mod commands;
 pub(super) mod file;

@@ -144,11 +144,22 @@ impl Users {
     /// # Panics
     /// There is no user `default`.
     pub(in crate::server) fn replace(&self, users: UserSet) {
+        self.replace_keeping(users, |_, _| true);
+    }
+
+    /// As [`replace`](Self::replace), but the clients of a user whose rules or passwords differ lose their connections.
+    #[cfg_attr(not(all(feature = "cluster", target_os = "linux")), expect(dead_code, reason = "there are no clusters"))]
+    pub(in crate::server) fn replace_and_log_out(&self, users: UserSet) {
+        self.replace_keeping(users, |known, user| known.describe() == user.describe());
+    }
+
+    /// Replaces all users. A user keeps the identity of its namesake if `is_same` says so.
+    fn replace_keeping(&self, users: UserSet, is_same: impl Fn(&User, &User) -> bool) {
         assert!(users.contains_key(DEFAULT), "there is always a user default");
         let Ok(()) = self.change::<_, Infallible>(|current| {
-            let same = |name: &[u8]| current.get(name).map_or_else(|| self.new_id(), |known| known.id);
             let next = users.into_iter().map(|(name, user)| {
-                let id = same(&name);
+                let same = current.get(&name).filter(|known| is_same(known, &user));
+                let id = same.map_or_else(|| self.new_id(), |known| known.id);
                 (name, Arc::new(User { id, ..User::clone(&user) }))
             });
             *current = next.collect();

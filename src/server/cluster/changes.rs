@@ -1,4 +1,4 @@
-//! Changes of the roster that operators and other servers ask for: nodes join and are forgotten, settings and libraries change.
+//! Changes of the roster that operators and other servers ask for: nodes join and are forgotten, settings, libraries and users change.
 //!
 //! ```text
 //! any node -> leader of the roster's group -> one change at a time -> reply once it is committed, and the connected nodes follow it
@@ -21,7 +21,7 @@ use super::join::{Admission, read_application};
 use super::link::clock_ms;
 use super::node::Cluster;
 use super::transport::reason;
-use super::{ListedNode, random_name, shared};
+use super::{ListedNode, random_name, shared, users};
 use crate::base::coding::{get_u64, put_u64};
 use crate::cluster::roster::{Candidate, Roster, Standing, stored};
 use crate::env::NodeId;
@@ -121,6 +121,7 @@ impl Cluster {
             RequestKind::Forget => self.change_roster(|roster, _| self.let_go(roster, data)).await?,
             RequestKind::Setting => self.change_roster(|roster, _| shared::set(roster, data)).await?,
             RequestKind::Libraries => self.change_roster(|roster, writes| shared::store(roster, writes, data)).await?,
+            RequestKind::Users => self.change_roster(|roster, _| users::store(roster, data)).await?,
             RequestKind::Keys | RequestKind::Invite => return Err(Unchanged::not_understood()),
         };
         let mut reply = Vec::new();

@@ -207,6 +207,10 @@ fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let idle =
         || Health { status: "this server is in no cluster yet, see CLUSTER MEET".to_owned(), ..Health::default() };
     let health = cluster_of(server).map_or_else(idle, |cluster| cluster.health());
+    field("cluster_stats_messages_sent", &health.sent.messages);
+    field("cluster_stats_messages_received", &health.received.messages);
+    field("cluster_stats_bytes_sent", &health.sent.bytes);
+    field("cluster_stats_bytes_received", &health.received.bytes);
     field("aidb_cluster_status", &health.status);
     field("aidb_cluster_nodes_connected", &connected);
     field("aidb_cluster_groups", &report.leaders.len());
@@ -218,6 +222,8 @@ fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     field("aidb_cluster_log_entries", &report.entries);
     field("aidb_cluster_log_applied", &report.applied);
     field("aidb_cluster_clock_correction_ms", &report.clock_correction_ms);
+    field("aidb_cluster_settings_differing", &health.differing.len());
+    field("aidb_cluster_settings_differing_names", &health.differing.join(","));
     state.out.verbatim("txt", text.as_bytes());
     Flow::Continue
 }

@@ -1,13 +1,15 @@
-//! Frames of a connection between nodes, and the [`Outbox`] of those that wait for it.
+//! Frames of a connection between nodes, the [`Outbox`] of those that wait for it, and the [`Meter`] that counts them.
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
+use super::Traffic;
 use super::transport::broken;
 use crate::env::{Env, StdEnv};
 use crate::raft::wire::format::{
@@ -43,6 +45,24 @@ impl Outbox {
         }
         self.news_bytes -= bytes;
         taken
+    }
+}
+
+/// Counts frames and their bytes, before encryption.
+#[derive(Default)]
+pub(super) struct Meter {
+    messages: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl Meter {
+    pub(super) fn count(&self, body: &[u8]) {
+        self.messages.fetch_add(1, Ordering::Relaxed);
+        self.bytes.fetch_add((FRAME_HEAD_BYTES + body.len()) as u64, Ordering::Relaxed);
+    }
+
+    pub(super) fn read(&self) -> Traffic {
+        Traffic { messages: self.messages.load(Ordering::Relaxed), bytes: self.bytes.load(Ordering::Relaxed) }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Keeps the roster: follows this node's copy, and takes the steps of the plan.
 //!
 //! The roster lies in a group of its own behind those of the slots, see [`roster`](crate::cluster::roster). Every node follows its copy: it
-//! connects to the nodes there, tells its groups their wishes, and takes over settings and libraries. The leader of the roster's group writes
+//! connects to the nodes there, tells its groups their wishes, and takes over settings, users and libraries. The leader of the roster's group writes
 //! the first roster, and then each step of the plan. Requests change it too, see `changes`.
 //!
 //! **Invariant:** a node never acts on an older roster than before a crash. Its groups get no wish until it has applied the roster's whole log.
@@ -30,7 +30,7 @@ use crate::raft::wire::format::{Greeting, LedGroup, Status};
 
 /// The pause while there is nothing to do.
 const STEP: Duration = Duration::from_millis(100);
-/// The interval at which a node measures its disk, and consults the plan although nothing has changed.
+/// The interval at which a node measures its disk, sums up its settings, and consults the plan although nothing has changed.
 const LOOK: Duration = Duration::from_secs(1);
 
 /// The state of a node that follows the roster.
@@ -44,6 +44,8 @@ pub(super) struct Keeper {
     read_at: AtomicU64,
     /// The revision whose wishes the groups know; 0 before the first.
     revision: AtomicU64,
+    /// The revision of the users in force; 0 for those of the settings.
+    pub(super) users: AtomicU64,
     /// The revision at which the plan had nothing left to do, or else 0.
     complete_at: AtomicU64,
     /// A revision since which the replicas of each group are wished.
@@ -52,6 +54,8 @@ pub(super) struct Keeper {
     silent: Mutex<StdEnv, BTreeMap<NodeId, Mono>>,
     /// The bytes of this node's data, and the free bytes on its disk.
     disk: Mutex<StdEnv, (u64, u64)>,
+    /// The checksums of its settings at the last look.
+    settings: Mutex<StdEnv, BTreeMap<String, u32>>,
 }
 
 impl Cluster {
@@ -87,7 +91,7 @@ impl Cluster {
         opened.map(Arc::new).map_err(|error| format!("cannot open the roster: {error}"))
     }
 
-    /// Adds to `status` the revision that this node follows, the groups that it leads, and the state of its disk.
+    /// Adds to `status` the revision that this node follows, the groups that it leads, the state of its disk, and its settings.
     pub(super) fn with_state(&self, status: Status) -> Status {
         // The groups know the wishes before this shows their revision.
         let roster = self.revision();
@@ -97,7 +101,9 @@ impl Cluster {
             Some(LedGroup { group: GroupId::at(group), term, is_settled: self.node.settled(group), copies })
         };
         let (used_bytes, free_bytes) = *self.keeper.disk.lock();
-        Status { roster, leads: (0..=self.roster_group()).filter_map(led).collect(), used_bytes, free_bytes, ..status }
+        let (leads, settings) =
+            ((0..=self.roster_group()).filter_map(led).collect(), self.keeper.settings.lock().clone());
+        Status { roster, leads, used_bytes, free_bytes, settings, ..status }
     }
 
     /// Follows and keeps the roster until the node ends.
@@ -108,6 +114,9 @@ impl Cluster {
             if looks {
                 look_at = StdEnv.now().after(LOOK);
                 run_blocking(|| self.measure_disk());
+                if let Some(server) = self.server() {
+                    *self.keeper.settings.lock() = self.setting_checksums(&server);
+                }
                 self.node.forget_old_moments();
             }
             self.begin_roster();

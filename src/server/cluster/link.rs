@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::super::blocking::run_blocking;
 use super::clock::Clocks;
-use super::frame::{Outbox, frame, read_frame, read_hello, write_frame};
+use super::frame::{Meter, Outbox, frame, read_frame, read_hello, write_frame};
 use super::members::{ListedNode, Members};
 use super::peer_ids::PeerIdentities;
 use super::request::{Answer, serve_requests};
@@ -86,8 +86,7 @@ pub struct Links {
     members_changed: Notify,
     /// The number of the cluster, 0 without a roster.
     cluster: AtomicU64,
-    /// Why the cluster has let this node go, if it has.
-    dismissal: OnceLock<String>,
+    dismissal: OnceLock<Dismissal>,
     answer: OnceLock<Box<Answer>>,
     /// Set once the node's own log is open.
     known: OnceLock<PeerIdentities>,
@@ -109,6 +108,17 @@ pub struct Links {
     /// Sends it at once, since other nodes wait for it.
     own_changed: Notify,
     clients: OnceLock<Box<Admit>>,
+    /// Count Raft messages, questions and news, without keep-alives.
+    pub(super) sent: Meter,
+    pub(super) received: Meter,
+}
+
+/// The word that this node does not belong to the cluster any more.
+pub(super) struct Dismissal {
+    /// The text for the operator.
+    pub(super) why: String,
+    /// Whether the node was let go while it ran. Otherwise it was started with a directory that is out of date.
+    pub(super) is_orderly: bool,
 }
 
 /// Receives the channel and the message of news.
@@ -135,7 +145,7 @@ struct Peer {
 
 impl Peer {
     /// Sends the messages in the outbox, and keep-alives while it is empty, until the connection breaks.
-    async fn write_to(&self, writer: &mut (impl AsyncWriteExt + Unpin)) -> io::Result<()> {
+    async fn write_to(&self, writer: &mut (impl AsyncWriteExt + Unpin), sent: &Meter) -> io::Result<()> {
         loop {
             let (news, messages) = {
                 let mut outbox = self.outbox.lock();
@@ -144,9 +154,11 @@ impl Peer {
             let is_idle = messages.is_empty() && news.is_empty();
             for news in news {
                 write_frame(writer, FrameKind::News, &news).await?;
+                sent.count(&news);
             }
             for (kind, message) in messages {
                 write_frame(writer, kind, &message).await?;
+                sent.count(&message);
                 self.outbox.lock().bytes -= message.len();
             }
             writer.flush().await?;
@@ -221,6 +233,8 @@ impl Links {
             own: Mutex::<StdEnv, _>::default(),
             own_changed: Notify::new(),
             clients: OnceLock::new(),
+            sent: Meter::default(),
+            received: Meter::default(),
         })
     }
 
@@ -230,8 +244,8 @@ impl Links {
     }
 
     /// Returns why the cluster has let this node go, if it has.
-    pub(super) fn dismissal(&self) -> Option<&str> {
-        self.dismissal.get().map(String::as_str)
+    pub(super) fn dismissal(&self) -> Option<&Dismissal> {
+        self.dismissal.get()
     }
 
     /// Returns the nodes of the cluster.
@@ -545,7 +559,7 @@ impl Links {
         tokio::select! {
             biased;
             end = self.hear_status(node, peer, &mut reader, changed) => end,
-            end = peer.write_to(&mut writer) => end,
+            end = peer.write_to(&mut writer, &self.sent) => end,
         }
     }
 
@@ -557,13 +571,14 @@ impl Links {
         reader: &mut BufReader<ReadHalf<Wire>>,
         changed: &impl Fn(),
     ) -> io::Result<()> {
-        let mut body = Vec::new();
+        let (mut body, mut has_reported) = (Vec::new(), false);
         loop {
             body.clear();
             match read_frame(reader, &mut body, STATUS_BYTES_MAX).await? {
                 FrameKind::Raft if body.is_empty() => {}
                 FrameKind::Status => {
                     let status = Status::decode(&body).ok_or_else(|| broken("a report that is not understood"))?;
+                    has_reported = true;
                     if let Some(warning) = self.clocks.note(node, status.clock_ms, clock_ms()) {
                         tracing::warn!("{warning}");
                     }
@@ -575,7 +590,7 @@ impl Links {
                     }
                 }
                 FrameKind::Reply if let Some(Outcome::Refused(why)) = Outcome::decode(&body) => {
-                    let _ = self.dismissal.set(why);
+                    let _ = self.dismissal.set(Dismissal { why, is_orderly: has_reported });
                     changed();
                 }
                 _ => return Err(broken("a message that is not understood")),
@@ -731,6 +746,9 @@ impl Links {
             };
             if !is_understood {
                 return Err(broken("a message that is not understood"));
+            }
+            if !body.is_empty() {
+                self.received.count(&body);
             }
             body.clear();
             body.shrink_to(1 << 20);

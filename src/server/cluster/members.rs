@@ -327,8 +327,9 @@ impl Members {
             let bind = config.bind.join(" ");
             return Err(format!("clients are sent to {own}, and this server listens on {bind} alone: add --bind"));
         }
-        // A file of users may have passwords too.
-        if config.protected_mode && config.requirepass.is_empty() && config.text("aclfile").is_empty() {
+        // Users may have passwords too.
+        let has_users = !config.users.is_empty() || !config.text("aclfile").is_empty();
+        if config.protected_mode && config.requirepass.is_empty() && !has_users {
             return Err("other machines are refused without a password: set --requirepass, the same on all nodes, or \
                         --protected-mode no"
                 .to_owned());

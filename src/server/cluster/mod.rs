@@ -10,7 +10,8 @@
 //! | `report` | the state of the cluster for the log and for commands |
 //! | `link`, `frame`, `peer_ids`, `starts` | connections to the other nodes, and checks of their identity |
 //! | `keeper`, `changes` | follows the roster of nodes and its plan; changes it on request |
-//! | `shared` | settings and libraries of functions that hold for all nodes |
+//! | `shared`, `users` | settings, libraries of functions and users that hold for all nodes |
+//! | `agreement` | finds settings in which the nodes differ |
 //! | `idle`, `meeting` | a server that waits for `CLUSTER MEET`, and how it becomes a node |
 //! | `request`, `join` | requests of one node to another for the whole cluster, such as to join it |
 //! | `transport`, `tls` | sockets and names; the common secret that nodes prove to each other, and the encryption of their connections |
@@ -19,6 +20,8 @@
 //! | `command`, `sentinel` | `CLUSTER`, `READONLY` and `READWRITE`; `SENTINEL` |
 //! | `unsupported` | replaces all this in builds without clusters: other systems than Linux have no library for Raft |
 
+#[cfg(all(feature = "cluster", target_os = "linux"))]
+mod agreement;
 pub(super) mod belongings;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod changes;
@@ -70,6 +73,8 @@ mod tls;
 mod transport;
 #[cfg(not(all(feature = "cluster", target_os = "linux")))]
 mod unsupported;
+#[cfg(all(feature = "cluster", target_os = "linux"))]
+mod users;
 
 use std::ops::RangeInclusive;
 
@@ -120,6 +125,17 @@ struct Health {
     copies_missing: usize,
     /// The groups of which this node has a copy.
     groups_here: usize,
+    /// The settings in which another node differs from this one.
+    differing: Vec<String>,
+    sent: Traffic,
+    received: Traffic,
+}
+
+/// The messages on the links to other nodes in one direction, since the start.
+#[derive(Clone, Copy, Debug, Default)]
+struct Traffic {
+    messages: u64,
+    bytes: u64,
 }
 
 impl Report {

@@ -59,7 +59,7 @@ pub(in crate::server) struct Cluster {
     /// The number of this node.
     pub(super) number: NodeId,
     groups: usize,
-    dir: PathBuf,
+    pub(super) dir: PathBuf,
     /// The addresses of this node as the list has them, for clients that the settings do not send elsewhere.
     pub(super) own: Status,
     listener: Mutex<StdEnv, Option<Sockets>>,
@@ -80,6 +80,24 @@ pub(in crate::server) struct Cluster {
 
 /// Writes whose copies are counted: the last entry of each group that this node leads.
 pub(in crate::server) struct Copied(Vec<(usize, u64)>);
+
+/// A state in words that is logged once it is stable for a moment, since nodes and groups change one after the other.
+#[derive(Default)]
+struct Steady {
+    before: String,
+    told: String,
+}
+
+impl Steady {
+    /// Returns the state if it is the same as at the last call, and was not returned last.
+    fn news(&mut self, now: String) -> Option<&str> {
+        let is_stable = std::mem::replace(&mut self.before, now) == self.before;
+        (is_stable && self.before != self.told).then(|| {
+            self.told.clone_from(&self.before);
+            &*self.told
+        })
+    }
+}
 
 /// Returns the number of groups of slots: that of the data in `dir`, or else the configured one.
 pub(super) fn groups_in(dir: &Path, config: &Config) -> Result<usize, String> {
@@ -360,17 +378,20 @@ impl Cluster {
         self.look_at_end(&server);
     }
 
-    /// Stops the server if the node has failed.
+    /// Stops the server if the node has failed, or was let go.
     fn look_at_end(&self, server: &Server) {
-        if let Some(failure) = self.failure()
-            && !self.has_told_end.swap(true, Ordering::Relaxed)
-        {
-            tracing::error!("{failure}");
-            server.stop();
+        let (dismissal, failure) = (self.links.dismissal(), self.failure());
+        if dismissal.is_none() && failure.is_none() || self.has_told_end.swap(true, Ordering::Relaxed) {
+            return;
         }
+        match failure {
+            Some(failure) => tracing::error!("{failure}"),
+            None => dismissal.iter().for_each(|dismissal| tracing::info!("{}", dismissal.why)),
+        }
+        server.stop();
     }
 
-    /// Returns why the node had to stop, if it had to.
+    /// Returns why the node had to stop, if it had to. A node that was let go while it ran has not failed.
     pub(in crate::server) fn failure(&self) -> Option<String> {
         if self.links.is_outdated() {
             let dir = self.dir.display();
@@ -379,27 +400,30 @@ impl Cluster {
                  acknowledged since. Start it with an empty --dir: it gets all data from the others"
             ));
         }
-        if let Some(why) = self.links.dismissal() {
-            return Some(why.to_owned());
+        if let Some(dismissal) = self.links.dismissal() {
+            return (!dismissal.is_orderly).then(|| dismissal.why.clone());
         }
         self.node.failure().map(|error| format!("this node ends, the others go on without it: {error}"))
     }
 
-    /// Logs the leaders, or the nodes that this one waits for. It waits until the state is stable for a moment, since groups change their
-    /// leaders one after the other.
+    /// Logs the leaders, or the nodes that this one waits for, and settings that differ.
     async fn tell(self: Arc<Self>) {
-        let (mut before, mut told) = (String::new(), String::new());
+        let (mut status, mut disagreement) = (Steady::default(), Steady::default());
         while !self.node.has_ended() {
             if let Some(server) = self.server() {
                 self.look_at_end(&server);
             }
             let members = self.links.members();
-            let status = self.status(&members, &|node| members.node(node).to_string());
-            if status == before && status != told {
+            if let Some(status) = status.news(self.status(&members, &|node| members.node(node).to_string())) {
                 tracing::info!("{status}");
-                told.clone_from(&status);
             }
-            before = status;
+            match disagreement.news(self.disagreement()) {
+                Some("") => tracing::info!("the settings of the connected nodes agree"),
+                Some(settings) => {
+                    tracing::warn!("settings differ from this node's: {settings}; give all nodes the same")
+                }
+                None => {}
+            }
             tokio::time::sleep(LOOK).await;
         }
     }

@@ -46,6 +46,9 @@ impl Cluster {
             copies,
             copies_missing: (0..self.groups()).map(|group| copies.saturating_sub(reached(group))).sum(),
             groups_here: (0..self.groups()).filter(|group| self.has_replica(*group)).count(),
+            differing: self.differing_settings().into_keys().collect(),
+            sent: self.links.sent.read(),
+            received: self.links.received.read(),
         }
     }
 

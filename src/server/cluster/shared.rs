@@ -19,12 +19,19 @@ use crate::raft::wire::request::format::RequestKind;
 pub(super) const REPLACE_AFTER: &str = "cluster-replace-after";
 /// The settings for which the roster's value counts, and `CONFIG SET` changes it.
 pub(super) const SETTINGS: [&str; 2] = [COPIES, REPLACE_AFTER];
-/// The refusal of a change that is based on older libraries.
-const CONFLICT: &str = "the libraries have changed meanwhile";
-/// How often a node bases a change of the libraries on newer ones.
+/// With one group of slots, `CONFIG SET` changes this one for all nodes too: applications set it, and expect it after a failover.
+const EVENTS: &str = "notify-keyspace-events";
+/// The refusal of a change that is based on an older state.
+pub(super) const CONFLICT: &str = "another node has made a change meanwhile";
+/// How often a node bases a change on a newer state.
 const ATTEMPTS: usize = 16;
 
 impl Cluster {
+    /// Lists the settings that `CONFIG SET` changes for all nodes.
+    fn common_settings(&self) -> impl Iterator<Item = &'static str> {
+        SETTINGS.into_iter().chain(self.has_one_group().then_some(EVENTS))
+    }
+
     /// Returns a setting of all nodes, as this node's copy of the roster has it.
     fn shared_setting(&self, name: &str) -> Option<String> {
         self.roster()?.settings.get(name).cloned()
@@ -44,32 +51,50 @@ impl Cluster {
     /// # Errors
     /// As [`share_setting`](Self::share_setting).
     pub(in crate::server) fn share_if_common(&self, name: &str, value: &str) -> Result<(), String> {
-        match SETTINGS.into_iter().find(|shared| shared.eq_ignore_ascii_case(name)) {
+        match self.common_settings().find(|shared| shared.eq_ignore_ascii_case(name)) {
             Some(name) if self.shared_setting(name).as_deref() != Some(value) => self.share_setting(name, Some(value)),
             _ => Ok(()),
         }
     }
 
-    /// Changes the libraries of all nodes. `change` returns the writes that lead from this node's libraries to the next ones. It is called
-    /// again if another node was faster. Blocks until the change is committed.
+    /// Changes the roster by compare-and-set. `request` returns the request that leads from this node's copy to the next state, or `None`
+    /// if nothing is to change. It is called again if another node was faster. Blocks until the change is committed.
     ///
     /// # Errors
-    /// `change` fails, or the cluster takes no change. The error is the text of the reply.
+    /// `request` fails, or the cluster takes no change. The error is the text of the reply.
+    pub(super) fn compare_and_set(
+        &self,
+        kind: RequestKind,
+        mut request: impl FnMut(&Roster) -> Result<Option<Vec<u8>>, Vec<u8>>,
+    ) -> Result<(), Vec<u8>> {
+        let refusal = |why: &str| format!("ERR {why}").into_bytes();
+        for _ in 0..ATTEMPTS {
+            // An empty request changes nothing, and brings this node's copy up to date.
+            self.ask_roster(kind, &[]).map_err(|why| refusal(&why))?;
+            let roster = self.roster().ok_or_else(|| refusal("this node has no copy of the roster yet: try again"))?;
+            let Some(request) = request(&roster)? else { return Ok(()) };
+            if request.len() >= REQUEST_BYTES_MAX {
+                return Err(refusal(&format!("a cluster takes changes of {} MiB at most", REQUEST_BYTES_MAX >> 20)));
+            }
+            match self.ask_roster(kind, &request) {
+                Err(why) if why == CONFLICT => {}
+                done => return done.map_err(|why| refusal(&why)),
+            }
+        }
+        Err(refusal("other nodes make such changes all the time: try again"))
+    }
+
+    /// Changes the libraries of all nodes. `change` returns the writes that lead from this node's libraries to the next ones.
+    ///
+    /// # Errors
+    /// As [`compare_and_set`](Self::compare_and_set).
     pub(in crate::server) fn share_libraries(
         &self,
         change: &dyn Fn() -> Result<WriteBatch, Vec<u8>>,
     ) -> Result<(), Vec<u8>> {
-        let ask = |request: &[u8]| self.ask_roster(RequestKind::Libraries, request);
-        let refusal = |why: &str| format!("ERR {why}").into_bytes();
-        for _ in 0..ATTEMPTS {
-            // A request without a change brings this node's libraries up to date.
-            ask(&[]).map_err(|why| refusal(&why))?;
-            let base = self.roster().map_or(0, |roster| roster.libraries);
+        self.compare_and_set(RequestKind::Libraries, |roster| {
             let (batch, mut request) = (change()?, Vec::new());
-            if batch.is_empty() {
-                return Ok(());
-            }
-            put_u64(&mut request, base);
+            put_u64(&mut request, roster.libraries);
             request.extend(begin_entry());
             for write in batch.iter() {
                 let is_put = write.kind == ValueKind::Put;
@@ -78,23 +103,17 @@ impl Cluster {
                     if is_put { Write::Put(write.key, write.value) } else { Write::Delete(write.key) },
                 );
             }
-            if request.len() >= REQUEST_BYTES_MAX {
-                return Err(refusal(&format!("a cluster takes {} MiB of libraries at once", REQUEST_BYTES_MAX >> 20)));
-            }
-            match ask(&request) {
-                Err(why) if why == CONFLICT => {}
-                done => return done.map_err(|why| refusal(&why)),
-            }
-        }
-        Err(refusal("other nodes change the libraries all the time: try again"))
+            Ok((!batch.is_empty()).then_some(request))
+        })
     }
 
-    /// Takes over the settings and libraries of a new roster, which lies in `data`.
+    /// Takes over the settings, users and libraries of a new roster, which lies in `data`.
     pub(super) fn adopt_shared(&self, before: Option<&Roster>, roster: &Roster, data: &dyn Store) -> crate::Result<()> {
         let Some(server) = self.server() else { return Ok(()) };
         server.adopt_order(self, |name| roster.settings.get(name).map(String::as_str));
+        roster.users.iter().for_each(|users| self.adopt_users(&server, users));
         let config = server.config();
-        for (name, value) in SETTINGS.into_iter().filter_map(|name| Some((name, roster.settings.get(name)?))) {
+        for (name, value) in self.common_settings().filter_map(|name| Some((name, roster.settings.get(name)?))) {
             if before.is_none() && config.given(name).is_some_and(|given| given != value) {
                 tracing::warn!(
                     "{name} is {value} in this cluster, whatever this node was started with: see CONFIG SET"

@@ -13,6 +13,7 @@ use crate::command::store::Store;
 use crate::env::StdEnv;
 use crate::lsm::{Engine, WriteBatch};
 use crate::persistence::rdb::SaveOptions;
+use crate::server::acl::UserSet;
 use crate::server::clients::Registration;
 use crate::server::config::Config;
 use crate::server::save::View;
@@ -120,6 +121,21 @@ impl Cluster {
     pub(in crate::server) fn share_libraries(
         &self,
         _: &dyn Fn() -> Result<WriteBatch, Vec<u8>>,
+    ) -> Result<(), Vec<u8>> {
+        match *self {}
+    }
+
+    pub(in crate::server) fn kept_users(&self, _: &Config) -> Result<Option<UserSet>, String> {
+        match *self {}
+    }
+
+    pub(in crate::server) fn has_shared_users(&self) -> bool {
+        match *self {}
+    }
+
+    pub(in crate::server) fn share_users(
+        &self,
+        _: impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, Vec<u8>>,
     ) -> Result<(), Vec<u8>> {
         match *self {}
     }

@@ -13,6 +13,7 @@
 //! | 4 libraries | the revision (8) of the libraries that are changed, then an [entry](crate::cluster::format) | the same |
 //! | 5 keys | the number of a moment (16), 1 to compress (1), groups (4 each, from 0) | several: see [`KeysReply`] |
 //! | 6 invite | text: the sender's address | nothing |
+//! | 7 users | the revision (8) of the users that are changed, 0 if none are shared yet, then the lines of an ACL file | the revision of the roster (8) |
 //!
 //! Example: the refusal `no` is `01 6e6f`.
 
@@ -35,6 +36,8 @@ pub enum RequestKind {
     Keys = 5,
     /// Asks a server that is in no cluster yet to join that of the sender.
     Invite = 6,
+    /// Replaces the users of all nodes.
+    Users = 7,
 }
 
 /// The reply to a request.
@@ -55,9 +58,9 @@ pub fn encode_request(kind: RequestKind, data: &[u8]) -> Vec<u8> {
 
 /// Reads REQUEST. Returns `None` for an unknown kind.
 pub fn decode_request(body: &[u8]) -> Option<(RequestKind, &[u8])> {
-    use RequestKind::{Forget, Invite, Join, Keys, Libraries, Setting};
+    use RequestKind::{Forget, Invite, Join, Keys, Libraries, Setting, Users};
     let (kind, data) = body.split_first()?;
-    let known = [Join, Forget, Setting, Libraries, Keys, Invite].into_iter().find(|known| *known as u8 == *kind);
+    let known = [Join, Forget, Setting, Libraries, Keys, Invite, Users].into_iter().find(|known| *known as u8 == *kind);
     known.map(|kind| (kind, data))
 }
 

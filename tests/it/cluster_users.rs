@@ -1,0 +1,137 @@
+//! Users in a cluster: a change at one node holds for all, also for nodes that restart or join. Settings that differ are named.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+
+use std::thread;
+
+use crate::cluster::{Cluster, free_addresses, text, until};
+use crate::support::{Process, Raw, command};
+
+const OK: &str = "+OK\r\n";
+
+fn lets_in(node: &Process, user: &str, password: &str) -> bool {
+    let reply = node.connect().line_after(&format!("AUTH {user} {password}"));
+    assert!(reply == OK || reply.starts_with("-WRONGPASS"), "{reply}");
+    reply == OK
+}
+
+fn log_in(node: &Process, password: &str) -> Raw {
+    let mut raw = node.connect();
+    raw.ask(&format!("AUTH {password}"), OK);
+    raw
+}
+
+/// Repeats a change until the nodes have a majority that takes it.
+fn change(admin: &mut Raw, line: &str) {
+    until(|| (admin.line_after(line) == OK).then_some(()));
+}
+
+/// Waits until all running nodes let a user in with a password, or none does. A reply waits a second at most for slow nodes.
+fn until_all(cluster: &Cluster, (user, password): (&str, &str), are_let_in: bool) {
+    until(|| cluster.nodes.iter().flatten().all(|node| lets_in(node, user, password) == are_let_in).then_some(()));
+}
+
+#[test]
+fn a_change_at_one_node_holds_for_all() {
+    let cluster = Cluster::start();
+    cluster.settle();
+    let mut admins: Vec<Raw> = cluster.nodes.iter().flatten().map(Process::connect).collect();
+    change(&mut admins[0], "ACL SETUSER app on >first ~app:* +@read +ping");
+    assert!(lets_in(cluster.node(0), "app", "first"));
+    until_all(&cluster, ("app", "first"), true);
+    let mut app = cluster.node(2).connect();
+    app.ask("AUTH app first", OK);
+    app.ask("GET other", "-NOPERM No permissions to access a key\r\n");
+
+    // A cluster client sends the same request to every node.
+    admins.iter_mut().for_each(|admin| admin.ask("ACL SETUSER app >second <first", OK));
+    until_all(&cluster, ("app", "first"), false);
+    app.ask("PING", "+PONG\r\n");
+    assert!(admins[1].line_after("ACL SETUSER app >third +nothing").starts_with("-ERR Error in ACL SETUSER"));
+    assert!(admins[1].line_after("ACL SETUSER \"\" on").contains("must be one word each"));
+    assert!(!lets_in(cluster.node(1), "app", "third"));
+
+    // Changes at the same time do not undo each other.
+    thread::scope(|scope| {
+        for (number, admin) in admins.iter_mut().enumerate() {
+            scope.spawn(move || admin.ask(&format!("ACL SETUSER user{number} on >secret"), OK));
+        }
+    });
+    (0..admins.len()).for_each(|number| until_all(&cluster, (&format!("user{number}"), "secret"), true));
+
+    admins[1].ask("ACL DELUSER app nobody", ":1\r\n");
+    until_all(&cluster, ("app", "second"), false);
+    assert_eq!(app.line_after("PING"), "", "its client at another node is disconnected");
+    admins[2].ask("CONFIG SET requirepass new", OK);
+    until_all(&cluster, ("default", "wrong"), false);
+    until_all(&cluster, ("default", "new"), true);
+}
+
+#[test]
+fn no_start_brings_back_a_password() {
+    let mut cluster = Cluster::start_with(&["--requirepass", "leaked"]);
+    change(&mut log_in(cluster.node(0), "leaked"), "ACL SETUSER default resetpass >new");
+    until_all(&cluster, ("default", "new"), true);
+
+    // Without a majority the file of the node is all that it has.
+    cluster.nodes.iter_mut().for_each(|node| node.take().expect("it runs").kill());
+    cluster.revive(1);
+    assert!(!lets_in(cluster.node(1), "default", "leaked") && lets_in(cluster.node(1), "default", "new"));
+    cluster.revive(0);
+
+    // A node that was away learns of a change.
+    change(&mut log_in(cluster.node(0), "new"), "ACL SETUSER late on >secret");
+    cluster.revive(2);
+    until_all(&cluster, ("late", "secret"), true);
+
+    // A new node disconnects the clients that its own settings have let in.
+    let (port, first) = (free_addresses()[0].port().to_string(), cluster.addresses[0].to_string());
+    let flags = ["--port", &port, "--cluster-join", &first, "--requirepass", "leaked"];
+    let joined = Process::start(&cluster.dir.path().join("fourth"), &flags);
+    let mut early = joined.connect();
+    early.line_after("AUTH leaked");
+    until(|| lets_in(&joined, "late", "secret").then_some(()));
+    assert!(!lets_in(&joined, "default", "leaked"));
+    assert_ne!(early.line_after("PING"), "+PONG\r\n");
+}
+
+#[test]
+fn a_lost_password_is_set_anew() {
+    let mut cluster = Cluster::start();
+    change(&mut cluster.node(0).connect(), "ACL SETUSER default >lost");
+    until_all(&cluster, ("default", "wrong"), false);
+    assert_eq!(cluster.nodes[0].take().expect("it runs").terminate(), Some(0));
+    let (dir, port, list) = (cluster.dir.path().join("0"), cluster.addresses[0].port().to_string(), cluster.list());
+    let flags = ["--port", &port, "--cluster-nodes", &list];
+
+    std::fs::write(dir.join("cluster/USERS"), "damaged!damaged").expect("a file");
+    let refusal = String::from_utf8(command(&dir, &flags).output().expect("aikv starts").stderr).expect("text");
+    assert!(refusal.contains("USERS") && refusal.contains("remove it"), "{refusal}");
+
+    let file = cluster.dir.path().join("users.acl");
+    std::fs::write(&file, "user default on >found ~* &* +@all\n").expect("a file");
+    let rescue = ["--cluster-ignore-users", "yes", "--aclfile", file.to_str().expect("text")];
+    cluster.nodes[0] = Some(Process::start(&dir, &[&flags[..], &rescue].concat()));
+    change(&mut log_in(cluster.node(0), "found"), "ACL LOAD");
+    until_all(&cluster, ("default", "found"), true);
+    until_all(&cluster, ("default", "lost"), false);
+}
+
+#[test]
+fn cluster_info_names_settings_that_differ() {
+    let cluster = Cluster::start();
+    cluster.settle();
+    let (mut changed, mut other) = (cluster.node(0).connect(), cluster.node(1).connect());
+    let mut until_differing = |names: &str| {
+        let line = format!("aidb_cluster_settings_differing_names:{names}\r\n");
+        until(|| Some(text(&mut other, "CLUSTER INFO")).filter(|info| info.contains(&line)))
+    };
+    changed.ask("CONFIG SET requirepass secret hash-max-listpack-entries 7", OK);
+    let info = until_differing("hash-max-listpack-entries,users-or-requirepass");
+    assert!(info.contains("aidb_cluster_settings_differing:2\r\n"), "{info}");
+    for counter in ["messages_sent", "messages_received", "bytes_sent", "bytes_received"] {
+        let name = format!("cluster_stats_{counter}:");
+        assert!(info.contains(&name) && !info.contains(&format!("{name}0")), "{info}");
+    }
+    changed.ask("CONFIG SET requirepass \"\" hash-max-listpack-entries 512", OK);
+    until_differing("");
+}
