@@ -316,9 +316,9 @@ impl<E: Env> Cursor<E> {
             return true;
         }
         let Some(LogError::Truncated { id, .. }) = truncated else { return false };
-        // The lost segment may be one before the wanted position. A new seek tells whether the position itself is gone.
-        if self.wanted.lsn > 0 {
-            self.seek(CursorStart::Lsn(Lsn(self.wanted.lsn)));
+        // The lost segment may be one before the wanted position or time. A new seek tells whether a position itself is gone.
+        if let Some(start) = self.wanted.unreached() {
+            self.seek(start);
             return true;
         }
         let Some(next) = self.next_id.or(self.wanted.exact.then_some(self.wanted.id)) else { return false };

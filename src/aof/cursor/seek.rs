@@ -11,9 +11,17 @@ use crate::log::format::{Fault, FrameHeader, position_in};
 pub(super) struct SeekTarget {
     pub(super) id: u64,
     ts: u64,
-    pub(super) lsn: u64,
+    lsn: u64,
     /// Whether the first result must be `id`.
     pub(super) exact: bool,
+}
+
+impl SeekTarget {
+    /// Returns the position or time up to which the cursor still skips records, if there is one.
+    pub(super) fn unreached(&self) -> Option<CursorStart> {
+        let position = (self.lsn > 0).then_some(CursorStart::Lsn(Lsn(self.lsn)));
+        position.or((self.ts > 0).then_some(CursorStart::Time(self.ts)))
+    }
 }
 
 /// How many times in a row a seek is repeated if the target is dropped meanwhile.

@@ -409,6 +409,23 @@ fn segments_without_records_may_be_dropped_at_any_moment_of_a_read() {
 }
 
 #[test]
+fn a_cursor_that_waits_for_a_time_ignores_the_truncation_of_earlier_records() {
+    let mut model = Model::new();
+    model.env.set_wall(1000);
+    model.append(0, &[b"first".to_vec()]);
+    model.sync();
+    let mut cursor = model.cursor(CursorStart::Time(2000));
+    assert!(cursor.next_ref().is_none());
+    (0..30).for_each(|round| model.append(0, &[vec![round; 1000]]));
+    model.sync();
+    model.log.truncate_before(model.log.durable()).unwrap();
+    model.env.set_wall(2000);
+    model.append(0, &[b"wanted".to_vec()]);
+    model.sync();
+    assert_eq!(cursor.next_ref().unwrap().unwrap().bytes, b"wanted");
+}
+
+#[test]
 fn what_is_durable_was_written_though_the_next_segment_did_not_come() {
     for operations in 0.. {
         let mut model = Model::new();
