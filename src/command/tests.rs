@@ -3,6 +3,7 @@
 
 use super::CommandFn;
 use super::db::{Context, Databases, Executed, Plan};
+use super::format::{Encoding, Zone};
 use super::registry::{Registered, Registry};
 use super::store::{EngineStore, MemoryStore, Position, Store, Walk};
 use crate::base::test_scale::scaled;
@@ -715,6 +716,23 @@ impl Store for Refusing {
 
     fn planted(&self, name: &'static str) -> bool {
         self.bug == name
+    }
+}
+
+#[test]
+fn maintenance_deletes_an_unfinished_load_once_the_store_takes_writes() {
+    let store = Arc::new(Refusing::default());
+    let mut client = Client::new(store.clone());
+    let records = || store.walk(&[Zone::Record as u8], &[Zone::Record as u8 + 1], false).unwrap().key().is_some();
+    let mut loading = client.databases.begin_loading(client.context).unwrap();
+    loading.ctx(0).put_string(b"key", Encoding::Raw, None, &[b"value"]).unwrap();
+    loading.write().unwrap();
+    store.refuses.store(true, Ordering::Relaxed);
+    drop(loading);
+    for refuses in [true, false] {
+        store.refuses.store(refuses, Ordering::Relaxed);
+        client.databases.maintain(&mut client.plan, client.context, 100, &mut |_| {}).unwrap();
+        assert_eq!((records(), client.databases.check().unwrap()), (refuses, Vec::new()));
     }
 }
 

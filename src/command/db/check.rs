@@ -8,7 +8,6 @@ use crate::base::Result;
 use crate::command::format::{Header, Kind, Zone};
 use crate::env::Env;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 
 /// Receives the description of an error.
 type Report<'r> = dyn FnMut(String) + 'r;
@@ -28,10 +27,9 @@ impl<E: Env> Databases<E> {
         if layout.as_ref() != Some(&state.layout()) {
             wrong.push(format!("stored layout {layout:?} is not {:?}", state.layout()));
         }
-        if !self.has_leftovers.load(Ordering::Acquire) {
-            let strange = super::strange_epochs(&*self.store, &state.layout())?;
-            wrong.extend(strange.iter().map(|epoch| format!("epoch {epoch} has keys and no database")));
-        }
+        let mut strange = super::strange_epochs(&*self.store, &state.layout())?;
+        strange.retain(|epoch| !self.leftovers.lock().contains(&(self.openings(), *epoch)));
+        wrong.extend(strange.iter().map(|epoch| format!("epoch {epoch} has keys and no database")));
         for (number, db) in state.dbs.iter().enumerate() {
             self.check_db(db, &mut |what| wrong.push(format!("database {number}: {what}")))?;
         }

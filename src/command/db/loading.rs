@@ -1,8 +1,8 @@
 //! [`Loading`]: loads new databases beside the current ones, and replaces those in one write.
 //!
 //! The new databases have epochs of their own. The store records these epochs as taken before the first key is written. So if a load ends
-//! early, the current databases are unchanged. Data in epochs of no database is then deleted, at once or when the databases are next
-//! opened.
+//! early, the current databases are unchanged. Data in epochs of no database is then deleted: at once, by maintenance if the store
+//! refuses that, or when the databases are next opened.
 //!
 //! No other thread sees the loaded data, so there are no locks. Each step works as a batch does, except that the last one writes the
 //! counters.
@@ -228,18 +228,41 @@ fn write_in_opening<E: Env>(databases: &Databases<E>, opening: u64, writes: &mut
     databases.store.write(writes).map(drop)
 }
 
-impl<E: Env> Drop for Loading<'_, E> {
-    fn drop(&mut self) {
-        if self.finished {
+/// Deletes the data of an unfinished load. A later opening has done so already.
+fn delete_epochs<E: Env>(databases: &Databases<E>, opening: u64, epochs: impl Iterator<Item = u32>) -> Result<()> {
+    let mut writes = WriteBatch::new();
+    epochs.for_each(|epoch| batch::delete_epoch(&mut writes, epoch));
+    match write_in_opening(databases, opening, &mut writes) {
+        Err(error) if *error.kind() == ErrorKind::NotLeader => Ok(()),
+        written => written,
+    }
+}
+
+impl<E: Env> Databases<E> {
+    /// Tries again to delete the data of unfinished loads. A failure was logged when the load ended.
+    pub(super) fn delete_leftovers(&self) {
+        if !self.has_leftovers.swap(false, Ordering::AcqRel) {
             return;
         }
-        let mut writes = WriteBatch::new();
-        self.state.dbs.iter().for_each(|db| batch::delete_epoch(&mut writes, db.epoch));
-        if let Err(error) = write_in_opening(self.databases, self.opening, &mut writes)
-            && *error.kind() != ErrorKind::NotLeader
+        let leftovers = self.leftovers.lock().clone();
+        for leftover @ (opening, epoch) in leftovers {
+            if delete_epochs(self, opening, std::iter::once(epoch)).is_err() {
+                return self.has_leftovers.store(true, Ordering::Release);
+            }
+            self.leftovers.lock().retain(|other| *other != leftover);
+        }
+    }
+}
+
+impl<E: Env> Drop for Loading<'_, E> {
+    fn drop(&mut self) {
+        let epochs = || self.state.dbs.iter().map(|db| db.epoch);
+        if !self.finished
+            && let Err(error) = delete_epochs(self.databases, self.opening, epochs())
         {
+            self.databases.leftovers.lock().extend(epochs().map(|epoch| (self.opening, epoch)));
             self.databases.has_leftovers.store(true, Ordering::Release);
-            tracing::warn!("the next start deletes the data of an unfinished load: {error}");
+            tracing::warn!("the data of an unfinished load is deleted later: {error}");
         }
     }
 }

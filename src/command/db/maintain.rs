@@ -33,6 +33,7 @@ struct DueScan {
 
 impl<E: Env> Databases<E> {
     /// Removes up to `limit` expired keys of each database, and up to `limit` expired fields from each of as many hashes. Reports each key.
+    /// It also deletes the data of an unfinished load, if the store has refused that before.
     ///
     /// # Errors
     /// The store fails. Earlier removals are kept.
@@ -44,6 +45,7 @@ impl<E: Env> Databases<E> {
         tell: &mut dyn FnMut(&Change<'_>),
     ) -> Result<Maintained> {
         let mut done = Maintained::default();
+        self.delete_leftovers();
         if self.follows() && !self.store.planted("repl_maintains") {
             // The master removes expired keys, and its stream says so.
             return Ok(done);

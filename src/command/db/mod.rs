@@ -186,7 +186,8 @@ pub struct Databases<E: Env> {
     term: Mutex<E, u64>,
     /// How often the databases were reopened. It changes under the exclusive lock, and counts towards the term.
     openings: AtomicU64,
-    /// Whether the store has refused to delete the data of an unfinished load. The next opening deletes it.
+    /// The epochs of unfinished loads that the store has refused to delete, each with its opening. The flag spares the lock.
+    leftovers: Mutex<E, Vec<(u64, u32)>>,
     has_leftovers: AtomicBool,
     /// Whether the data follows a master.
     follows: AtomicBool,
@@ -432,6 +433,7 @@ impl<E: Env> Databases<E> {
             slots,
             term: Mutex::<E, _>::new(0),
             openings: AtomicU64::new(0),
+            leftovers: Mutex::<E, _>::default(),
             has_leftovers: AtomicBool::new(false),
             follows: AtomicBool::new(false),
             stream: Arc::new(Stream::new(move |name| planted.planted(name))),
