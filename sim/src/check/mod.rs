@@ -49,6 +49,7 @@
 //! | promises | `promise.rs` | `broken-promise` |
 //! | replies | `confirmed.rs` | `unproved-reply`, `unsaved-reply` |
 //! | replicas | `replicas.rs` | `two-leaders`, `replicas-apart` |
+//! | cut of a backup | `cut.rs`, `profile/cluster/backup.rs` | `backup-gap`, `snapshots-apart` |
 //! | liveness | `profile/cluster/drive.rs` | `no-progress` |
 //! | the databases' own | `profile/cluster/process.rs` | `databases-apart` |
 //!
@@ -59,6 +60,7 @@ pub mod aof_recovery;
 pub mod bank;
 #[cfg(target_os = "linux")]
 pub mod confirmed;
+pub mod cut;
 pub mod cycles;
 pub mod durability;
 pub mod errors;
@@ -100,6 +102,7 @@ pub fn checker(kind: &str) -> &'static str {
         "databases-apart" => "databases' own check",
         "not-linearizable" => "linearizability",
         "unproved-reply" | "unsaved-reply" => "replies",
+        "backup-gap" | "snapshots-apart" => "cut of a backup",
         "broken-promise" => "promises",
         "two-leaders" | "replicas-apart" => "replicas",
         "position-apart" | "position-lost" | "bytes-apart" | "half-transaction" | "unapplied" => "ledger of streams",

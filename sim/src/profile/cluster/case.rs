@@ -39,6 +39,15 @@ pub enum ChangeKind {
     Copies(u8),
 }
 
+/// A backup of all groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Save {
+    /// The pause before it.
+    pub pause_ms: u32,
+    /// The time between the questions to two nodes.
+    pub skew_ms: u32,
+}
+
 /// One line of a case.
 pub type Step = steps::Step<Op, End>;
 
@@ -70,6 +79,9 @@ pub struct Workload {
     /// The changes of the members, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<Change>,
+    /// The backups, in order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub saves: Vec<Save>,
 }
 
 impl Workload {
@@ -116,6 +128,7 @@ impl Work for Workload {
             self.with(|of| of.new_disk_percent = 0),
             self.with(|of| of.changes.truncate(of.changes.len() / 2)),
             self.with(|of| _ = of.changes.pop()),
+            self.with(|of| _ = of.saves.pop()),
         ]
     }
 

@@ -1,5 +1,6 @@
 //! The course of a run of a cluster: nodes start and restart, clients send commands, the faults end, and all nodes are compared.
 
+use super::backup;
 use super::case::{Op, Workload};
 use super::client::Client;
 use super::operator::{Operator, described, insist_on_members, running};
@@ -41,6 +42,10 @@ pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
         if outcome.violation.is_none() {
             outcome.violation = judged().map(|message| Violation { kind: "not-linearizable".into(), message });
         }
+        if outcome.violation.is_none() {
+            let gap = backup::check(state, workload.groups.into()).err();
+            outcome.violation = gap.map(|message| Violation { kind: "backup-gap".into(), message });
+        }
         Run { outcome, counts: state.counts, unavailable: false }
     })
 }
@@ -58,6 +63,9 @@ fn outside(env: &SimEnv, shared: &Shared, seed: u64) {
         let operator = Operator::new(env, shared, net);
         keepers.push(env.spawn_local("operator", move || operator.run()));
     }
+    let (mine, state) = (env.clone(), shared.clone());
+    let saves = !shared.workload().saves.is_empty();
+    let saver = saves.then(|| env.spawn_local("backups", move || backup::run(&mine, &state)));
     for (index, segment) in shared.segments().iter().enumerate() {
         let client = |(address, steps): (u8, &Vec<(StepId, Op)>)| {
             let (mut client, steps) = (Client::new(env, shared, address), steps.clone());
@@ -76,6 +84,7 @@ fn outside(env: &SimEnv, shared: &Shared, seed: u64) {
             env.crash_nodes(None, Some(loss).filter(|_| segment.end.power_loss));
         }
     }
+    _ = saver.map(EnvJoin::join);
     heal(env, shared);
     shared.with(|state| state.is_over = true);
     close(&net, shared);

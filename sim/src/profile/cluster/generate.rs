@@ -1,6 +1,6 @@
 //! Builds a cluster from a seed: few keys, so that clients conflict, and a network with a random subset of faults.
 
-use super::case::{Change, ChangeKind, Op, Step, Workload};
+use super::case::{Change, ChangeKind, Op, Save, Step, Workload};
 use crate::check::linear::Call;
 use crate::chooser::Salted;
 use crate::profile::engine::case::End;
@@ -53,11 +53,17 @@ pub(super) fn workload(seed: u64) -> Workload {
         new_disk_percent: [0, 10, 50][random.below(3) as usize],
         steps,
         changes: Vec::new(),
+        saves: Vec::new(),
     };
     if random.below(3) == 0 {
         // A node without data needs all the founders, which may be gone.
         workload.new_disk_percent = 0;
         workload.changes = (0..1 + random.below(6)).map(|_| change(&mut random)).collect();
+    }
+    if random.below(4) == 0 {
+        let count = 1 + random.below(4);
+        let save = |_| Save { pause_ms: random.below(3000) as u32, skew_ms: random.below(40) as u32 };
+        workload.saves = (0..count).map(save).collect();
     }
     workload
 }

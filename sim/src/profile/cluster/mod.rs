@@ -7,6 +7,7 @@
 //! must reach the same content as soon.
 //!
 //! In a third of the runs the nodes change meanwhile: they join, leave, and die for ever, and the copies of groups move between them.
+//! In a quarter, backups are taken.
 //!
 //! | file | holds |
 //! |---|---|
@@ -16,10 +17,13 @@
 //! | `process.rs` | one process of a node |
 //! | `client.rs` | one client |
 //! | `operator.rs` | changes of the members |
+//! | `backup.rs` | backups of one moment |
 //! | `drive.rs` | the run |
 //!
 //! **Limits:** data at rest is never damaged. It runs on Linux only, like the cluster itself.
 
+#[cfg(target_os = "linux")]
+mod backup;
 pub mod case;
 #[cfg(target_os = "linux")]
 mod client;
@@ -54,13 +58,11 @@ pub fn run(case: &Case) -> Run {
     panic!("{} nodes cannot run here: clusters are for Linux", workload.nodes);
 }
 
-/// These bugs need a failing device, a crash at one moment of a snapshot or a change of members, a late refusal, a lost replica that votes
-/// again, or a backup. Tests of `aidb` find them.
+/// These bugs need a failing device, a crash at one moment of a snapshot or a change of members, a late refusal, or a lost replica that
+/// votes again. Tests of `aidb` find them.
 #[cfg(target_os = "linux")]
-const BY_TESTS: [&str; 12] = [
+const BY_TESTS: [&str; 10] = [
     "cluster_load_not_flushed",
-    "cluster_moment_in_batch",
-    "cluster_moment_not_held",
     "raft_change_before_known",
     "raft_empty_replica_votes",
     "raft_life_named_early",

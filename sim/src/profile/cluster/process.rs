@@ -2,6 +2,7 @@
 //!
 //! The main thread receives frames. It passes frames of other nodes to the node, and starts a thread for each client request.
 
+use super::backup::{self, Question};
 use super::operator::Report;
 use super::shared::{Shared, disk};
 use crate::SimEnv;
@@ -26,6 +27,7 @@ use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock, Weak};
+use std::time::Duration;
 
 /// Every command by name.
 static COMMANDS: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(command::COMMANDS));
@@ -41,6 +43,8 @@ pub(super) enum Asked {
     Look,
     /// Follow the roster, which may be new.
     Wish,
+    /// Take part in the backup with this number.
+    Backup { number: u8, question: Question },
 }
 
 /// The answer to a batch.
@@ -100,6 +104,8 @@ pub(super) fn run(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) {
 
 /// The number of threads that process rounds.
 const LANES: usize = 2;
+/// The pause between two checks whether a held reply may leave.
+const HELD_LOOK: Duration = Duration::from_millis(2);
 
 fn open(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) -> Result<Opened> {
     let (nodes, groups) = (shared.workload().nodes, usize::from(shared.workload().groups));
@@ -158,6 +164,9 @@ impl Opened {
                 Asked::Look if self.node.has_ended() => return,
                 Asked::Look => (0..self.node.groups()).for_each(|group| self.look(group)),
                 Asked::Wish => self.follow(self.shared.with(|state| state.rosters.last().cloned())),
+                Asked::Backup { number, question } => {
+                    backup::answer(&self.node, &self.shared, self.net, number, question);
+                }
                 Asked::Close => return self.compare_all(),
             }
         }
@@ -245,7 +254,7 @@ impl Opened {
         let answer = move |fate| match fate {
             Confirmation::Reached => {
                 reply.judge();
-                tell(Told::Done(replies))
+                reply.when_released(move || tell(Told::Done(replies)));
             }
             Confirmation::Lost => tell(Told::Unknown),
         };
@@ -318,6 +327,22 @@ impl Reply {
             has_changes: !opened.shared.workload().changes.is_empty(),
             acknowledged,
         }
+    }
+
+    /// Sends the reply once no moment holds it back.
+    fn when_released(self, send: impl FnOnce() + 'static) {
+        let Reply { env, node, group, .. } = self;
+        let is_held = move || node.upgrade().is_some_and(|node| node.holds_replies(group).is_some());
+        if !is_held() {
+            return send();
+        }
+        let mine = env.clone();
+        env.spawn_local("held reply", move || {
+            while is_held() {
+                mine.sleep(HELD_LOOK);
+            }
+            send();
+        });
     }
 
     /// Checks that a majority stands behind the reply.

@@ -5,6 +5,7 @@
 use super::case::{Op, Workload};
 use super::operator::Report;
 use crate::check::confirmed::Acknowledged;
+use crate::check::cut::Backup;
 use crate::check::errors::Complaint;
 use crate::check::evidence::Time;
 use crate::check::linear::Operation;
@@ -50,6 +51,8 @@ pub(super) struct State {
     clock: Time,
     /// The operations on each key.
     pub(super) histories: BTreeMap<u8, Vec<Operation>>,
+    /// The backups that have succeeded.
+    pub(super) backups: Vec<Backup>,
     /// The observed replicas of each group.
     pub(super) replicas: BTreeMap<usize, Replicas>,
     pub(super) complaints: Vec<Complaint>,

@@ -1,0 +1,70 @@
+//! Checker of profile `cluster`: a backup is one moment of all groups.
+//!
+//! Clients increment one counter in each group. A backup has an increment if its counter is at least the reply to that increment.
+//!
+//! **Invariant (D15).** A backup has every write that was answered before the backup began, or before the call of a write that it has.
+//!
+//! **Tripped by** `cluster_moment_not_held`.
+
+use super::evidence::Time;
+use std::collections::BTreeMap;
+
+/// An increment that was answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Increment {
+    /// The group of the counter.
+    pub group: usize,
+    /// The counter behind this increment.
+    pub value: u64,
+    /// The time of the call.
+    pub called: Time,
+    /// The time of the reply.
+    pub answered: Time,
+}
+
+/// A backup whose groups were all marked in time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Backup {
+    /// The time of its first question.
+    pub began: Time,
+    /// The counter of each group whose snapshot was read.
+    pub counters: BTreeMap<usize, u64>,
+}
+
+/// Checks a backup against all increments of a run.
+///
+/// # Errors
+/// The backup has a gap. The text names the write that it lacks.
+pub fn check(backup: &Backup, increments: &[Increment]) -> Result<(), String> {
+    let known = increments.iter().filter(|write| backup.counters.contains_key(&write.group));
+    let (held, lacking): (Vec<&Increment>, Vec<_>) =
+        known.partition(|write| backup.counters[&write.group] >= write.value);
+    let Some(first) = lacking.into_iter().min_by_key(|write| write.answered) else { return Ok(()) };
+    let gap = format!("a backup lacks increment {} of group {}, which was answered before", first.value, first.group);
+    match held.into_iter().find(|write| first.answered < write.called) {
+        _ if first.answered < backup.began => Err(format!("{gap} it began")),
+        Some(later) => {
+            Err(format!("{gap} increment {} of group {} was sent; it has that one", later.value, later.group))
+        }
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backup_has_a_prefix_of_writes_that_follow_each_other() {
+        let write = |group, value, called| Increment { group, value, called, answered: called + 2 };
+        let increments = [write(0, 1, 10), write(1, 1, 20), write(0, 2, 30), write(1, 2, 31)];
+        let judge = |began, counters: &[(usize, u64)]| {
+            check(&Backup { began, counters: counters.iter().copied().collect() }, &increments)
+        };
+        assert_eq!(judge(15, &[(0, 1), (1, 0)]), Ok(()));
+        assert_eq!(judge(15, &[(0, 1), (1, 2)]), Ok(()), "the last two writes overlap");
+        assert_eq!(judge(15, &[(0, 2)]), Ok(()), "the other group was not read");
+        assert!(judge(15, &[(0, 2), (1, 0)]).unwrap_err().contains("before increment 2 of group 0 was sent"));
+        assert!(judge(25, &[(0, 1), (1, 0)]).unwrap_err().ends_with("before it began"));
+    }
+}
