@@ -13,6 +13,9 @@
 //! within [`MARK_TIME`]. Replies are held for [`HOLD_TIME`], which is longer, or until they are released. Another leader of the group has
 //! applied the entry before it leads, and holds replies from then on.
 //!
+//! **A moment divides a log once.** The question may reach a later leader after the replies have left, and a second entry would be a later
+//! state. So a leader does not mark the moment that its group has last, and a replica keeps the first snapshot.
+//!
 //! Several nodes may save at the same time, each with a moment of its own. A snapshot that nobody takes is dropped after [`KEEP_TIME`].
 //!
 //! **The entry** puts the moment's number at one key, which every released program applies as any other.
@@ -92,7 +95,7 @@ impl<E: Env> Moments<E> {
     /// Records that this replica has applied the entry of a moment, and nothing behind it. `leads` tells whether it had marked it.
     pub(super) fn reached(&self, group: usize, id: MomentId, leads: bool, freeze: impl FnOnce() -> Arc<dyn Store>) {
         if let Some((_, taken)) = self.state.lock().wanted.get_mut(&id) {
-            taken.insert(group, freeze());
+            taken.entry(group).or_insert_with(freeze);
         }
         if !leads {
             self.hold(group, id);
@@ -155,7 +158,7 @@ impl<E: Env> Node<E> {
             // A write behind the entry finds its replies held, since this comes first.
             self.moments().hold(group, id);
             if !self.store(group).stage_moment(lead, &id) {
-                self.moments().release(|held, _| held == (group, id));
+                // The replies stay held: an earlier leader may have marked the group.
                 marking.lock().end_one(None);
                 continue;
             }

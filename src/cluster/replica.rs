@@ -267,8 +267,12 @@ impl<E: Env> ReplicaStore<E> {
         self.pending.read().bytes
     }
 
-    /// Stages the entry of a moment. Returns false if the node does not lead any more, or has no space.
+    /// Stages the entry of a moment. Returns false if the group may have that moment already, or the node does not lead any more or has
+    /// no space.
     pub(super) fn stage_moment(&self, lead: LeaderTerm, id: &MomentId) -> bool {
+        if !self.get(format::MOMENT).is_ok_and(|last| last.as_deref() != Some(id)) {
+            return false;
+        }
         let mut pending = self.pending.write();
         if pending.phase != Phase::Leading(lead) || pending.full.is_some() {
             return false;

@@ -326,7 +326,7 @@ fn only_one_node_brings_data() {
     nodes.iter().for_each(|(node, _)| node.close().unwrap());
 }
 
-/// Returns whether the snapshot of a moment has the entries before it, and none behind.
+/// Returns whether the snapshot of a moment has the entries before it, and none behind. A second entry of that moment does not count.
 fn divides_a_batch(bug: &'static str) -> bool {
     const ID: MomentId = [7; 16];
     let dir = tempfile::tempdir().unwrap();
@@ -338,7 +338,7 @@ fn divides_a_batch(bug: &'static str) -> bool {
         format::put_write(&mut data, format::Write::Put(key, b"v"));
         data
     };
-    let entries = [put(b"before"), format::encode_moment(&ID), put(b"behind")];
+    let entries = [put(b"before"), format::encode_moment(&ID), put(b"behind"), format::encode_moment(&ID)];
     let entry = |(index, data): (u64, Vec<u8>)| Entry { mark: EntryId { index, term: 2 }, data: data.into() };
     let entries: Vec<Entry> = (2..).zip(entries).map(entry).collect();
     plant(bug);
@@ -346,7 +346,7 @@ fn divides_a_batch(bug: &'static str) -> bool {
     plant("");
     // After a full disk, the caller repeats entries.
     store.apply(&entries).unwrap();
-    assert_eq!(store.applied(Life::FIRST).unwrap().index, 4);
+    assert_eq!(store.applied(Life::FIRST).unwrap().index, 5);
     let taken = store.moments.take(ID, 0).unwrap();
     taken.get(b"before").unwrap().is_some() && taken.get(b"behind").unwrap().is_none()
 }
@@ -403,6 +403,7 @@ fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: MomentId, bug: &'static str) -> O
     if !is_in_time || [vec![0], vec![1], vec![2]] != [&[first][..], &others].concat()[..] {
         return None;
     }
+    assert!(nodes.iter().all(|node| mark(node).is_empty()), "a late question marks no group again");
     let has = |group: usize| loop {
         match nodes[2].take_moment(id, group) {
             Some(taken) => break taken.get(format!("{id:?}").as_bytes()).unwrap().is_some(),
