@@ -715,12 +715,13 @@ async fn serve(config: Config) -> Result<(), String> {
     }
     let server = Server::open(config)?;
     let loading = server.clone();
+    let outcome = || server.cluster.as_ref().and_then(|cluster| cluster.failure()).map_or(Ok(()), Err);
     tokio::select! {
         biased;
         loaded = tokio::task::spawn_blocking(move || loading.load()) => loaded.map_err(|error| error.to_string())??,
         () = signals.ending(&server) => {
-            tracing::info!("told to stop while loading: the files stay as they are");
-            return Ok(());
+            // Other nodes may have refused this one already.
+            return outcome().inspect(|()| tracing::info!("told to stop while loading: the files stay as they are"));
         }
     }
     if let Some((idle, introductions)) = idle {
@@ -734,7 +735,7 @@ async fn serve(config: Config) -> Result<(), String> {
     }
     service.stopping();
     server.stopped().await;
-    server.cluster.as_ref().and_then(|cluster| cluster.failure()).map_or(Ok(()), Err)
+    outcome()
 }
 
 /// Prints where the server listens, where its data is, and how to connect.
