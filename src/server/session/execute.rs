@@ -235,10 +235,7 @@ impl Executor {
                     }
                 };
                 let flow = run(server, state, own);
-                let (start, wrote) = (state.reply_at, std::mem::take(&mut state.wrote));
-                if wrote {
-                    state.note_write(server);
-                }
+                let (start, wrote) = (state.reply_at, state.take_wrote(server));
                 self.owed.untold.append(&mut state.untold);
                 if owes {
                     let admitted = RoutedRequests { requests: 1, group: Some(state.group) };

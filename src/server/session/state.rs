@@ -181,6 +181,14 @@ impl SessionState {
         self.written_offset = server.backend.databases().stream().written();
     }
 
+    /// Returns whether the session command that has just run wrote data, and records that write.
+    pub(in crate::server) fn take_wrote(&mut self, server: &Server) -> bool {
+        if self.wrote {
+            self.note_write(server);
+        }
+        std::mem::take(&mut self.wrote)
+    }
+
     /// Replies `OK`.
     pub(in crate::server) fn ok(&mut self) -> Flow {
         self.out.ok();
