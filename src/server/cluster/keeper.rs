@@ -115,6 +115,7 @@ impl Cluster {
                 look_at = StdEnv.now().after(LOOK);
                 run_blocking(|| self.measure_disk());
                 if let Some(server) = self.server() {
+                    self.roster().iter().for_each(|roster| self.adopt_settings(&server, roster));
                     *self.keeper.settings.lock() = self.setting_checksums(&server);
                 }
                 self.node.forget_old_moments();

@@ -14,6 +14,7 @@ use crate::command::db::format::function_keys;
 use crate::command::store::Store;
 use crate::lsm::WriteBatch;
 use crate::raft::wire::request::format::RequestKind;
+use crate::server::Server;
 
 /// The seconds of silence after which the copies of a node are made anew.
 pub(super) const REPLACE_AFTER: &str = "cluster-replace-after";
@@ -113,20 +114,33 @@ impl Cluster {
         server.adopt_order(self, |name| roster.settings.get(name).map(String::as_str));
         roster.users.iter().for_each(|users| self.adopt_users(&server, users));
         let config = server.config();
-        for (name, value) in self.common_settings().filter_map(|name| Some((name, roster.settings.get(name)?))) {
+        for (name, value) in self.settings_in(roster) {
             if before.is_none() && config.given(name).is_some_and(|given| given != value) {
                 tracing::warn!(
                     "{name} is {value} in this cluster, whatever this node was started with: see CONFIG SET"
                 );
             }
-            if config.text(name) != *value && config.changed(&[(name, value)]).is_ok() {
-                server.note_setting(name, value);
-            }
         }
+        self.adopt_settings(&server, roster);
         if !self.has_one_group() && before.is_none_or(|before| before.libraries != roster.libraries) {
             server.scripts.read(data)?;
         }
         Ok(())
+    }
+
+    /// Lists the common settings that have a value in a roster.
+    fn settings_in<'r>(&self, roster: &'r Roster) -> impl Iterator<Item = (&'static str, &'r str)> {
+        self.common_settings().filter_map(|name| Some((name, roster.settings.get(name)?.as_str())))
+    }
+
+    /// Gives this node the common settings of a roster. Call it regularly: a change of another setting at the same time may undo it.
+    pub(super) fn adopt_settings(&self, server: &Server, roster: &Roster) {
+        let config = server.config();
+        for (name, value) in self.settings_in(roster) {
+            if config.text(name) != value && config.changed(&[(name, value)]).is_ok() {
+                server.note_setting(name, value);
+            }
+        }
     }
 }
 

@@ -82,15 +82,18 @@ impl Cluster {
         if shared.revision <= self.keeper.users.load(Ordering::Relaxed) || ignores_users(&server.config()) {
             return;
         }
+        let users = match acl::file::parse_shared(&shared.lines) {
+            Ok(users) => users,
+            Err(why) => return tracing::error!("this node keeps its users: {why}; start a newer aikv"),
+        };
         let path = self.dir.join(FILE);
         if let Err(error) = write_file_atomic(StdEnv.disk(), &path, &encode_users(shared)) {
             tracing::error!("cannot write {}: {error}; a restart begins with older users", path.display());
         }
-        match acl::file::parse_shared(&shared.lines) {
+        match self.revision() {
             // Before its first roster a node has let clients in by users that were out of date.
-            Ok(users) if self.revision() == 0 => server.users.replace_and_log_out(users),
-            Ok(users) => server.users.replace(users),
-            Err(why) => tracing::error!("this node keeps its users: {why}; start a newer aikv"),
+            0 => server.users.replace_and_log_out(users),
+            _ => server.users.replace(users),
         }
         self.keeper.users.store(shared.revision, Ordering::Relaxed);
         server.rights_changed();
