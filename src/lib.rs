@@ -61,6 +61,9 @@ pub mod replication;
 #[cfg(feature = "command")]
 pub mod resp;
 #[cfg(feature = "server")]
+#[doc(hidden)]
+pub mod runtime;
+#[cfg(feature = "server")]
 pub mod server;
 #[cfg(feature = "async")]
 pub mod storage_engine;
@@ -76,6 +79,10 @@ pub use lsm::{
 };
 #[cfg(feature = "async")]
 pub use storage_engine::{CompactionConfig, LSMStorageEngine};
+
+// The server of this crate runs on the operating system; see `runtime`.
+#[cfg(feature = "server")]
+use {env::StdEnv as HostEnv, runtime::Tokio as Host};
 
 /// Compiles the examples of README.
 #[cfg(doctest)]

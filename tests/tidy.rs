@@ -183,6 +183,25 @@ fn thread_locals(source: &Source) -> Vec<String> {
     found.map(|(number, _)| format!("{}:{}: thread-local outside of StdEnv", source.path, number + 1)).collect()
 }
 
+/// The server reaches its host through `host.rs`, so that the simulator can replay it. Unix sockets are of the system alone.
+fn around_the_host(source: &Source) -> Vec<String> {
+    if source.path.ends_with("tests.rs") || source.path.contains("/tests/") {
+        return Vec::new();
+    }
+    let of_tokio = ["time", "net", "task", "spawn", "runtime", "signal"].map(|part| format!("tokio::{part}"));
+    let others = ["StdEnv", "socket2", "watch::", "to_socket_addrs", "blocking_send", "blocking_recv", "blocking_lock"];
+    let lines: Vec<&str> = source.text.split("\nmod tests {").next().unwrap().lines().collect();
+    let code = || lines.iter().enumerate().filter(|(_, line)| !is_comment(line));
+    let offence = |(number, line): (usize, &&str)| {
+        let is_unbiased = line.ends_with("select! {") && code().find(|next| next.0 > number)?.1.trim() != "biased;";
+        let mut names = of_tokio.iter().map(String::as_str).chain(others);
+        let named = names.find(|name| line.contains(name) && !line.contains("tokio::net::Unix"));
+        let what = named.or(is_unbiased.then_some("a select! without `biased;`"))?;
+        Some(format!("{}:{}: {what} breaks replay; see src/server/host.rs", source.path, number + 1))
+    };
+    code().filter_map(offence).collect()
+}
+
 /// No leftovers of work in progress.
 fn leftovers(source: &Source) -> Vec<String> {
     let marks = [concat!("FIX", "ME"), concat!("TO", "DO"), concat!("dbg", "!("), concat!("todo", "!(")];
@@ -324,6 +343,11 @@ fn thread_locals_have_one_place() {
 }
 
 #[test]
+fn the_server_keeps_to_its_host() {
+    hold(&["src/server"], around_the_host);
+}
+
+#[test]
 fn raw_codecs_live_in_formats() {
     hold(&["src"], raw_codecs);
 }
@@ -442,6 +466,8 @@ fn rules_bite() {
     assert_eq!(namesakes(&["a", "b", "c", "d", "e"].map(place)), ["5 types are named Place: a, b, c, d, e"]);
     assert_eq!(namesakes(&["a", "b", "c", "d"].map(place)).len(), 0);
     assert_eq!(thread_locals(&planted("src/lsm/x.rs", concat!("thread_local", "! {}"))).len(), 1);
+    let around = "use tokio::time::sleep;\nselect! {\n// First.\nbiased;\n}\nselect! {\n() = end => {}\n}";
+    assert_eq!(around_the_host(&planted("src/server/x.rs", around)).len(), 2);
     assert_eq!(leftovers(&planted("src/x.rs", concat!("// FIX", "ME later"))).len(), 1);
     let rules = "//! - **R1** First.\n//! - **R2** Second.\n    (\"aof_first\", \"a first thing (R1)\"),";
     assert_eq!(rules_without_bugs(rules), ["no planted bug breaks R2"]);

@@ -270,7 +270,7 @@ pub fn write_file_atomic<D: Disk>(disk: &D, path: &Path, bytes: &[u8]) -> io::Re
 }
 
 /// As [`write_file_atomic`]. `prepare` gets the path of the new file while it is empty, to set owner and permissions.
-pub(crate) fn write_file_atomic_as<D: Disk>(
+pub fn write_file_atomic_as<D: Disk>(
     disk: &D,
     path: &Path,
     bytes: &[u8],

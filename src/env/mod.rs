@@ -30,8 +30,8 @@ pub use self::std::plant;
 #[cfg(all(test, target_os = "linux"))]
 pub(crate) use self::std::tests::{fork_off, in_child, is_alone};
 pub use self::std::{StdCondvar, StdEnv, StdJoin};
-#[cfg(feature = "server")]
-pub(crate) use disk::write_file_atomic_as;
+#[doc(hidden)]
+pub use disk::write_file_atomic_as;
 pub use disk::{DirEntry, Disk, DiskFile, OpenMode, SyncKind, read_file, write_file_atomic, write_zeros};
 pub(crate) use disk::{insist, settle_full, write_beside};
 pub use disks::{StdDirLock, StdDisk, StdFile};

@@ -8,7 +8,9 @@
 use std::io;
 
 use listenfd::ListenFd;
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::UnixListener;
+
+use super::host::{Host, Runtime, TcpListener};
 
 /// The sockets; see the module.
 #[derive(Default)]
@@ -37,8 +39,7 @@ impl Passed {
             socket.set_nonblocking(true)?;
             self.unix.push(UnixListener::from_std(socket)?);
         } else if let Some(socket) = sockets.take_tcp_listener(index)? {
-            socket.set_nonblocking(true)?;
-            self.tcp.push(TcpListener::from_std(socket)?);
+            self.tcp.push(Host::inherit(socket.into())?);
         }
         Ok(())
     }

@@ -16,10 +16,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::config::{Config, EngineKind};
+use super::host::{HostEnv, Mutex};
 use crate::base::{Error, Result};
 use crate::command::Databases;
 use crate::command::append_only::{self, LoadedLog};
-use crate::env::{Disk, DiskFile, Env, Mono, Mutex, OpenMode, StdEnv};
+use crate::env::{Disk, DiskFile, Env, Mono, OpenMode};
 use crate::persistence::aof::{Files, LogPaths};
 
 /// The interval of the checks whether another rewrite has ended.
@@ -74,10 +75,10 @@ pub(super) struct Report {
 
 /// Maintains the append-only file of databases in memory; see the module.
 pub(super) struct AppendOnlyLog {
-    env: StdEnv,
+    env: HostEnv,
     place: LogPaths,
-    databases: Arc<Databases<StdEnv>>,
-    work: Mutex<StdEnv, Work>,
+    databases: Arc<Databases<HostEnv>>,
+    work: Mutex<Work>,
 }
 
 /// A job of the background thread.
@@ -106,12 +107,12 @@ impl Settings {
 
 impl AppendOnlyLog {
     /// Prepares the log for the empty `databases`. Nothing is written before [`begin_if_missing`](Self::begin_if_missing).
-    pub(super) fn new(env: StdEnv, config: &Config, databases: Arc<Databases<StdEnv>>) -> Arc<AppendOnlyLog> {
+    pub(super) fn new(env: HostEnv, config: &Config, databases: Arc<Databases<HostEnv>>) -> Arc<AppendOnlyLog> {
         let data_dir = env.disk().absolute(&config.data_dir);
         let place =
             LogPaths { data_dir, dir_name: config.text("appenddirname"), file_name: config.text("appendfilename") };
         let work = Work { settings: Settings::of(config), busy: true, ..Work::default() };
-        Arc::new(AppendOnlyLog { env, place, databases, work: Mutex::<StdEnv, _>::new(work) })
+        Arc::new(AppendOnlyLog { env, place, databases, work: Mutex::new(work) })
     }
 
     /// Loads the log into the databases, if `appendonly` is on, and attaches it for further commands.

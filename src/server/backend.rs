@@ -18,6 +18,7 @@ use super::blocking::store::YieldingStore;
 use super::clients::{Client, call};
 use super::cluster::Cluster;
 use super::config::{Config, EngineKind};
+use super::host::{HostEnv, Mutex};
 use super::request::{BATCH_BYTES_MAX, Dispatch, LeaderBinding, Request};
 use super::script::Scripts;
 use super::system_memory;
@@ -28,7 +29,7 @@ use crate::command::registry::{REACHES, Spec, WRITE};
 use crate::command::slot::{part_of, slot, slots_of};
 use crate::command::store::Store;
 use crate::command::{self, Batch, Change, Context, Databases, EngineStore, MemoryStore, Plan};
-use crate::env::{Disk, Env, Mutex, OpenMode, StdEnv, read_file, take_device_reads};
+use crate::env::{Disk, Env, OpenMode, read_file, take_device_reads};
 use crate::lsm::crypt::KeyRing;
 use crate::lsm::{Engine, Options};
 use crate::resp::{Encoder, Protocol};
@@ -37,9 +38,9 @@ use crate::resp::{Encoder, Protocol};
 #[derive(Clone)]
 pub(super) struct Backend {
     /// The databases of each group of slots. Outside a cluster there is one group.
-    groups: Arc<[Arc<Databases<StdEnv>>]>,
+    groups: Arc<[Arc<Databases<HostEnv>>]>,
     /// The engine, unless the data is in memory.
-    engine: Option<Arc<EngineStore<StdEnv>>>,
+    engine: Option<Arc<EngineStore<HostEnv>>>,
     appending: Arc<AppendOnlyLog>,
     pub(super) scripts: Arc<Scripts>,
     pub(super) prefetcher: Arc<Prefetcher>,
@@ -129,7 +130,7 @@ pub(super) struct Ran {
 
 /// A client that is blocked on a key.
 pub(super) struct BlockedRequest {
-    waiter: Arc<BlockedClient<StdEnv>>,
+    waiter: Arc<BlockedClient<HostEnv>>,
     /// The group that serves the key.
     group: usize,
     /// The leadership under which the client is blocked, in a cluster.
@@ -141,7 +142,7 @@ pub(super) struct BlockedRequest {
 }
 
 /// Reads the encryption keys, if a key file is configured.
-pub(super) fn keys(env: &StdEnv, file: &Path) -> Result<Option<KeyRing>, String> {
+pub(super) fn keys(env: &HostEnv, file: &Path) -> Result<Option<KeyRing>, String> {
     if file.as_os_str().is_empty() {
         return Ok(None);
     }
@@ -152,13 +153,13 @@ pub(super) fn keys(env: &StdEnv, file: &Path) -> Result<Option<KeyRing>, String>
 }
 
 /// Returns the options to open the engine with.
-pub(super) fn engine_options(env: &StdEnv, config: &Config) -> Result<Options, String> {
+pub(super) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, String> {
     let (memtable_bytes, block_cache_bytes) = config.engine_bytes(system_memory::allowed_bytes(env));
     let encryption = keys(env, &config.key_file)?;
     Ok(Options { memtable_bytes, block_cache_bytes, encryption, ..Options::default() })
 }
 
-fn open_engine(env: StdEnv, config: &Config) -> Result<Engine<StdEnv>, String> {
+fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEnv>, String> {
     let dir = &config.data_dir;
     let options = engine_options(&env, config)?;
     let created = env.disk().create_dir_all(dir);
@@ -184,7 +185,7 @@ type Reply = Result<Vec<u8>, String>;
 /// reads.
 fn mailbox(run: &CommandRun<'_>, reads: Vec<Vec<u8>>) -> (db::ReplyCallback, oneshot::Receiver<Reply>) {
     let (sender, reply) = oneshot::channel();
-    let sender = Mutex::<StdEnv, _>::new(Some((sender, reads)));
+    let sender = Mutex::new(Some((sender, reads)));
     let (tracking, id, client) = (run.tracking.clone(), run.client, run.tracking.client(run.client));
     let deliver = move |reply| {
         let Some((sender, reads)) = sender.lock().take() else { return };
@@ -201,7 +202,7 @@ fn mailbox(run: &CommandRun<'_>, reads: Vec<Vec<u8>>) -> (db::ReplyCallback, one
 /// Blocks the client of a request that found nothing.
 fn block(
     run: &CommandRun<'_>,
-    batch: &mut Batch<'_, StdEnv>,
+    batch: &mut Batch<'_, HostEnv>,
     request: &Request,
     protocol: Protocol,
     empty: EmptyReply,
@@ -231,11 +232,11 @@ fn data_command(request: &Request) -> (command::CommandFn, &'static Spec) {
 }
 
 /// Takes the locks of a plan if they are free or become free within [`TRIES_AT_ONCE`] attempts.
-fn hold_soon<'d>(databases: &'d Databases<StdEnv>, plan: &mut Plan) -> Option<KeyLocks<'d, StdEnv>> {
+fn hold_soon<'d>(databases: &'d Databases<HostEnv>, plan: &mut Plan) -> Option<KeyLocks<'d, HostEnv>> {
     (0..TRIES_AT_ONCE).find_map(|_| {
         let held = databases.try_hold(plan);
         if held.is_none() {
-            StdEnv.relax();
+            HostEnv.relax();
         }
         held
     })
@@ -243,7 +244,7 @@ fn hold_soon<'d>(databases: &'d Databases<StdEnv>, plan: &mut Plan) -> Option<Ke
 
 impl Backend {
     /// Opens the data that `config` names, or the data of a node of a `cluster`. The caller must then call [`load`](Self::load).
-    pub(super) fn open(env: StdEnv, config: &Config, cluster: Option<&Cluster>) -> Result<Backend, String> {
+    pub(super) fn open(env: HostEnv, config: &Config, cluster: Option<&Cluster>) -> Result<Backend, String> {
         let explain = |error: Error| unopened(config, &error);
         let engine = match config.engine {
             _ if let Some(cluster) = cluster => Some(Arc::new(EngineStore::new(cluster.engine().clone()))),
@@ -254,7 +255,7 @@ impl Backend {
             match (cluster, &engine) {
                 (Some(cluster), _) => cluster.store(group),
                 (None, Some(store)) => store.clone(),
-                (None, None) => Arc::new(MemoryStore::<StdEnv>::new()),
+                (None, None) => Arc::new(MemoryStore::<HostEnv>::new()),
             }
         };
         if engine.is_none() && env.disk().open(&config.data_dir.join("CURRENT"), OpenMode::Read).is_ok() {
@@ -289,10 +290,10 @@ impl Backend {
     ///
     /// # Errors
     /// The locks cannot be taken. The error is the text of the reply.
-    pub(super) fn hold(&self, group: usize, plan: &mut Plan) -> Result<KeyLocks<'_, StdEnv>, &'static str> {
+    pub(super) fn hold(&self, group: usize, plan: &mut Plan) -> Result<KeyLocks<'_, HostEnv>, &'static str> {
         let (databases, mut tries, mut busy) = (&self.groups[group], 0, None);
         let mut again = || {
-            StdEnv.sleep(PAUSE);
+            HostEnv.sleep(PAUSE);
             tries += 1;
             busy = self.scripts.busy().filter(|_| tries >= TRIES_MIN);
             busy.is_none()
@@ -317,7 +318,7 @@ impl Backend {
     }
 
     /// Runs `work`, which takes locks of a group. If a script may hold them for long, other sessions continue meanwhile.
-    pub(super) fn patiently<R>(&self, group: usize, work: impl FnOnce(&Databases<StdEnv>) -> R) -> R {
+    pub(super) fn patiently<R>(&self, group: usize, work: impl FnOnce(&Databases<HostEnv>) -> R) -> R {
         let databases = &self.groups[group];
         if databases.is_busy() { run_blocking(|| work(databases)) } else { work(databases) }
     }
@@ -367,7 +368,7 @@ impl Backend {
         if run.admits_all {
             batch.admit_all();
         }
-        let mut before = StdEnv.now();
+        let mut before = HostEnv.now();
         for request in run.requests {
             let (start, changes, errors) = (out.len(), batch.changes(), out.errors());
             let (command, spec) = data_command(request);
@@ -385,7 +386,7 @@ impl Backend {
             }
             ran.called.extend(batch.take_called().into_iter().map(|called| (ran.requests, called)));
             batch.serve(changes);
-            let now = StdEnv.now();
+            let now = HostEnv.now();
             run.times.push(now.since(before));
             before = now;
             if out.errors() > errors {
@@ -442,12 +443,12 @@ impl Backend {
 
     /// Returns the databases of a server outside a cluster. In a cluster it returns those of the first group, which shares limits and
     /// counters with the others.
-    pub(super) fn databases(&self) -> &Arc<Databases<StdEnv>> {
+    pub(super) fn databases(&self) -> &Arc<Databases<HostEnv>> {
         &self.groups[0]
     }
 
     /// Returns the databases of each group of slots.
-    pub(super) fn groups(&self) -> &[Arc<Databases<StdEnv>>] {
+    pub(super) fn groups(&self) -> &[Arc<Databases<HostEnv>>] {
         &self.groups
     }
 
@@ -495,7 +496,7 @@ impl Backend {
     }
 
     /// Applies the memory limits of `config` to the engine, if the data is on disk.
-    pub(super) fn resize(&self, env: &StdEnv, config: &Config) -> Result<()> {
+    pub(super) fn resize(&self, env: &HostEnv, config: &Config) -> Result<()> {
         let Some(store) = &self.engine else { return Ok(()) };
         let (memtable_bytes, block_cache_bytes) = config.engine_bytes(system_memory::allowed_bytes(env));
         store.engine().set_memory(memtable_bytes, block_cache_bytes)

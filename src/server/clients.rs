@@ -16,8 +16,9 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use super::host::{HostEnv, Mutex};
 use super::output_limits::OutputLimit;
-use crate::env::{Env, Mono, Mutex, StdEnv};
+use crate::env::{Env, Mono};
 use crate::resp::Protocol;
 
 /// Names of the first release.
@@ -107,8 +108,8 @@ pub struct Client {
     pub local: String,
     /// When it connected.
     pub since: Mono,
-    notes: Mutex<StdEnv, ClientInfo>,
-    outbox: Mutex<StdEnv, Outbox>,
+    notes: Mutex<ClientInfo>,
+    outbox: Mutex<Outbox>,
     outbox_limit: Arc<OutboxLimit>,
     calls: AtomicU8,
     wake: Notify,
@@ -167,8 +168,8 @@ impl Client {
             peer,
             local,
             since: now,
-            notes: Mutex::<StdEnv, _>::new(ClientInfo { active: now, ..ClientInfo::default() }),
-            outbox: Mutex::<StdEnv, _>::new(Outbox::default()),
+            notes: Mutex::new(ClientInfo { active: now, ..ClientInfo::default() }),
+            outbox: Mutex::new(Outbox::default()),
             outbox_limit,
             calls: AtomicU8::new(0),
             wake: Notify::new(),
@@ -237,7 +238,7 @@ impl Client {
         let mut outbox = self.outbox.lock();
         outbox.bytes += frame.len() as u64;
         let bytes_max = self.outbox_limit.bytes_max.load(Ordering::Relaxed);
-        if bytes_max != 0 && outbox.bytes > bytes_max && !StdEnv.planted("srv_outbox_unbounded") {
+        if bytes_max != 0 && outbox.bytes > bytes_max && !HostEnv.planted("srv_outbox_unbounded") {
             *outbox = Outbox::default();
             drop(outbox);
             return self.give_up();
@@ -387,7 +388,7 @@ impl Client {
 /// All connections.
 #[derive(Debug, Default)]
 pub struct Clients {
-    all: Mutex<StdEnv, BTreeMap<u64, Arc<Client>>>,
+    all: Mutex<BTreeMap<u64, Arc<Client>>>,
     count: AtomicUsize,
     next_id: AtomicU64,
     outbox_limit: Arc<OutboxLimit>,

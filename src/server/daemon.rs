@@ -20,8 +20,9 @@ use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use super::config::Config;
+use super::host::{HostEnv, Mutex};
 use super::syslog::Syslog;
-use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, StdEnv, write_file_atomic};
+use crate::env::{Disk, DiskFile, Env, OpenMode, write_file_atomic};
 
 /// The environment variable that marks the background process.
 const MARK: &str = "AIKV_IN_BACKGROUND";
@@ -34,13 +35,13 @@ static SET_LEVEL: OnceLock<Box<dyn Fn(LevelFilter) + Send + Sync>> = OnceLock::n
 /// A log file that is reopened for each line. After the file was moved away, the next line creates a new one.
 struct LogFile {
     path: PathBuf,
-    writing: Mutex<StdEnv, ()>,
+    writing: Mutex<()>,
 }
 
 impl LogFile {
     fn append(&self, line: &[u8]) -> std::io::Result<()> {
         let _alone = self.writing.lock();
-        let disk = StdEnv.disk();
+        let disk = HostEnv.disk();
         let file = match disk.open(&self.path, OpenMode::ReadWrite) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => disk.open(&self.path, OpenMode::CreateNew)?,
             opened => opened?,
@@ -114,7 +115,7 @@ pub fn begin_log(config: &Config) -> Result<(), String> {
         begin_on_stderr(&config.loglevel, syslog);
         return Ok(());
     }
-    let file = LogFile { path: StdEnv.disk().absolute(Path::new(&name)), writing: Mutex::<StdEnv, _>::new(()) };
+    let file = LogFile { path: HostEnv.disk().absolute(Path::new(&name)), writing: Mutex::new(()) };
     file.append(b"").map_err(|error| format!("cannot write the log to {name}: {error}; see logfile"))?;
     begin(&config.loglevel, BoxMakeWriter::new(file), false, syslog);
     Ok(())
@@ -164,9 +165,9 @@ impl Service {
     /// Must be called when the server accepts clients and has printed its addresses.
     pub(super) fn begin(config: &Config) -> Service {
         let name = config.text("pidfile");
-        let path = (!name.is_empty()).then(|| StdEnv.disk().absolute(Path::new(&name)));
+        let path = (!name.is_empty()).then(|| HostEnv.disk().absolute(Path::new(&name)));
         let pid_file = path.filter(|path| {
-            let written = write_file_atomic(StdEnv.disk(), path, format!("{}\n", std::process::id()).as_bytes());
+            let written = write_file_atomic(HostEnv.disk(), path, format!("{}\n", std::process::id()).as_bytes());
             written.inspect_err(|error| tracing::warn!("cannot write the pidfile {name}: {error}")).is_ok()
         });
         let supervised = ["systemd", "auto"].contains(&config.text("supervised").to_ascii_lowercase().as_str());
@@ -195,7 +196,7 @@ impl Drop for Service {
     fn drop(&mut self) {
         if let Some(path) = &self.pid_file {
             // Ignore the result: the file may be gone already.
-            let _ = StdEnv.disk().remove(path);
+            let _ = HostEnv.disk().remove(path);
         }
     }
 }

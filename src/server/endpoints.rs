@@ -12,13 +12,12 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::net::{TcpListener, TcpSocket};
-use tokio::task::AbortHandle;
-
 use super::blocking::run_blocking;
 use super::config::Config;
+use super::host::{Host, HostEnv, Mutex, Runtime, Task, TcpListener};
 use super::{Server, listener, tls};
-use crate::env::{Env, Mutex, StdEnv};
+use crate::env::Env;
+use crate::runtime::{ListenOptions, Listener};
 
 /// The most pauses of a millisecond until the sockets of ended tasks are closed.
 const PAUSES_MAX: usize = 1000;
@@ -42,7 +41,7 @@ pub(super) struct Bound {
 
 impl Bound {
     pub(super) fn address(&self) -> Option<SocketAddr> {
-        self.listener.local_addr().ok()
+        Listener::local_addr(&self.listener).ok()
     }
 }
 
@@ -92,7 +91,7 @@ fn endpoints(config: &Config) -> Result<Vec<Endpoint>, String> {
 /// An address cannot be bound; the text names it and the way out.
 pub(super) fn bind(config: &Config, passed: Vec<TcpListener>) -> Result<Vec<Bound>, String> {
     let is_tls = |address: SocketAddr| u64::from(address.port()) == config.number("tls-port");
-    let addressed = passed.into_iter().filter_map(|listener| Some((listener.local_addr().ok()?, listener)));
+    let addressed = passed.into_iter().filter_map(|listener| Some((Listener::local_addr(&listener).ok()?, listener)));
     let of_passed = |(address, listener)| {
         let endpoint = Endpoint { address, is_tls: is_tls(address), only_v6: false, is_optional: false };
         Bound { endpoint, listener }
@@ -122,17 +121,9 @@ fn bind_all(wanted: &[Endpoint], config: &Config, tells_overlap: bool) -> Result
 
 fn bind_one(endpoint: Endpoint, config: &Config) -> Result<TcpListener, Refusal> {
     let address = endpoint.address;
-    let attempt = || {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        socket.set_reuseaddr(true)?;
-        if endpoint.only_v6 {
-            socket2::SockRef::from(&socket).set_only_v6(true)?;
-        }
-        socket.bind(address)?;
-        socket.listen(config.tcp_backlog)
-    };
     let setting = if endpoint.is_tls { "tls-port" } else { "port" };
-    let listener = attempt().map_err(|error: io::Error| Refusal {
+    let options = ListenOptions { backlog: config.tcp_backlog, only_v6: endpoint.only_v6 };
+    let listener = Host::listen(address, options).map_err(|error| Refusal {
         text: match error.kind() {
             io::ErrorKind::AddrInUse => {
                 format!(
@@ -155,16 +146,13 @@ fn set_mark(listener: &TcpListener, mark: u64) -> Result<(), String> {
     if mark == 0 {
         return Ok(());
     }
-    #[cfg(target_os = "linux")]
-    let marked = socket2::SockRef::from(listener).set_mark(u32::try_from(mark).unwrap_or_default());
-    #[cfg(not(target_os = "linux"))]
-    let marked: io::Result<()> = Err(io::Error::from(io::ErrorKind::Unsupported)).inspect_err(|_| drop(listener));
+    let marked = Host::set_mark(listener, u32::try_from(mark).unwrap_or_default());
     marked.map_err(|error| format!("socket-mark-id {mark}: {error}; this takes Linux and the capability CAP_NET_ADMIN"))
 }
 
 /// The endpoints of a running server.
 #[derive(Default)]
-pub(super) struct Endpoints(Mutex<StdEnv, Option<Open>>);
+pub(super) struct Endpoints(Mutex<Option<Open>>);
 
 struct Open {
     server: Weak<Server>,
@@ -175,19 +163,19 @@ struct Open {
 struct Serving {
     endpoint: Endpoint,
     address: SocketAddr,
-    accepting: AbortHandle,
+    accepting: Task,
 }
 
 impl Serving {
     fn start(server: &Arc<Server>, bound: Bound) -> Option<Serving> {
         let Bound { endpoint, listener } = bound;
-        let address = listener.local_addr().ok()?;
+        let address = Listener::local_addr(&listener).ok()?;
         let accepting = if endpoint.is_tls {
-            tokio::spawn(listener::accept(server.clone(), listener, tls::welcome))
+            Task::spawn("accept", listener::accept(server.clone(), listener, tls::welcome))
         } else {
-            tokio::spawn(listener::accept(server.clone(), listener, listener::welcome))
+            Task::spawn("accept", listener::accept(server.clone(), listener, listener::welcome))
         };
-        Some(Serving { endpoint, address, accepting: accepting.abort_handle() })
+        Some(Serving { endpoint, address, accepting })
     }
 
     /// Returns whether this is the socket of `wanted`. The system may have chosen its port.
@@ -275,6 +263,6 @@ fn close(old: &mut Vec<Serving>) {
     const PAUSE: Duration = Duration::from_millis(1);
     old.iter().for_each(|known| known.accepting.abort());
     let is_open = || old.iter().any(|known| !known.accepting.is_finished());
-    run_blocking(|| (0..PAUSES_MAX).take_while(|_| is_open()).for_each(|_| StdEnv.sleep(PAUSE)));
+    run_blocking(|| (0..PAUSES_MAX).take_while(|_| is_open()).for_each(|_| HostEnv.sleep(PAUSE)));
     old.clear();
 }

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tokio::time::MissedTickBehavior;
-
 use super::Server;
 use super::config::EngineKind;
+use super::host::{Host, Interval, Runtime};
 use super::session::Unasked;
 use crate::base::ErrorKind;
 use crate::command::Context;
@@ -25,18 +24,17 @@ const STEPS_MAX: usize = 20;
 /// Runs until the server stops.
 pub(super) async fn run(server: Arc<Server>) {
     let maintaining = Arc::new(AtomicBool::new(false));
-    let mut timer = tokio::time::interval(TICK);
-    timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut timer = Interval::new(TICK);
     let mut before = [0; 3];
     for tick in 0_u64.. {
         tokio::select! {
             biased;
             () = server.stopping() => return,
-            _ = timer.tick() => {}
+            () = timer.tick() => {}
         }
         if !maintaining.swap(true, Ordering::AcqRel) {
             let (server, maintaining) = (server.clone(), maintaining.clone());
-            tokio::task::spawn_blocking(move || {
+            Host::spawn_blocking("maintain", move || {
                 if tick % TICKS_PER_SECOND == 0 {
                     server.look_at_replicas(tick / TICKS_PER_SECOND);
                     server.probe_writes();

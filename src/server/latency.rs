@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::env::{Env, Mutex, StdEnv};
+use super::host::{HostEnv, Mutex};
+use crate::env::Env;
 
 /// Samples kept of each event, one for a second.
 const SAMPLES_MAX: usize = 160;
@@ -37,12 +38,12 @@ pub(super) struct Event {
 pub(super) struct LatencyLog {
     /// Shortest duration to record, in milliseconds; 0 disables the log.
     threshold: AtomicU64,
-    events: Mutex<StdEnv, BTreeMap<&'static str, Event>>,
+    events: Mutex<BTreeMap<&'static str, Event>>,
 }
 
 impl Default for LatencyLog {
     fn default() -> LatencyLog {
-        LatencyLog { threshold: AtomicU64::new(0), events: Mutex::<StdEnv, _>::new(BTreeMap::new()) }
+        LatencyLog { threshold: AtomicU64::new(0), events: Mutex::new(BTreeMap::new()) }
     }
 }
 
@@ -61,7 +62,7 @@ impl LatencyLog {
     pub(super) fn note(&self, event: &'static str, took: Duration) {
         let threshold = self.threshold();
         if threshold != 0 && took >= Duration::from_millis(threshold) {
-            self.add(event, Sample { at: StdEnv.wall().0 / 1_000_000, millis: took.as_millis() as u64 });
+            self.add(event, Sample { at: HostEnv.wall().0 / 1_000_000, millis: took.as_millis() as u64 });
         }
     }
 

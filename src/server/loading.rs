@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::host::{HostEnv, sleep};
 use super::session::Registered;
 use crate::command::registry::LOADING;
-use crate::env::{Env, StdEnv};
+use crate::env::Env;
 
 /// How long connections wait for the data before the server answers without it.
 const UNTOLD: Duration = Duration::from_millis(100);
@@ -32,7 +33,7 @@ pub(super) struct Loading {
 
 impl Loading {
     /// Begins a load. `answers` tells whether the server answers clients meanwhile.
-    pub(super) fn begin(env: &StdEnv, answers: bool) -> Loading {
+    pub(super) fn begin(env: &HostEnv, answers: bool) -> Loading {
         Loading {
             answers,
             began_seconds: env.wall().0 / 1_000_000,
@@ -74,8 +75,9 @@ impl Loading {
             return;
         }
         tokio::select! {
+            biased;
             () = over => {}
-            () = tokio::time::sleep(UNTOLD), if self.answers => {}
+            () = sleep(UNTOLD), if self.answers => {}
         }
     }
 
@@ -93,6 +95,7 @@ impl Loading {
 #[cfg(test)]
 mod tests {
     use crate::env::{Disk, Env, StdEnv};
+    use crate::runtime::Runtime;
     use crate::server::Server;
     use crate::server::config::Config;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -113,8 +116,7 @@ mod tests {
         for (name, value) in [("port", "0"), ("engine", "memory"), ("save", "900 1"), ("dir", place)] {
             config.set(name, value).unwrap();
         }
-        let runtime = super::super::blocking::start(2).unwrap();
-        runtime.block_on(async {
+        let ran = crate::Host::run(2, async {
             let server = Server::open(config).unwrap();
             let client = &mut TcpStream::connect(server.addresses()[0]).await.unwrap();
             for line in ["PING", "GET a", "SAVE", "EVAL 'return 1' 0", "DEBUG RELOAD"] {
@@ -133,5 +135,6 @@ mod tests {
             server.stop();
             server.stopped().await;
         });
+        ran.unwrap();
     }
 }

@@ -9,10 +9,10 @@
 //! housekeeping (a task): expire cycle, everysec sync, idle clients, rates
 //! ```
 //!
-//! **Invariants:** session threads never wait for a device. A write has reached the operating system before its reply, and under
+//! **Invariants:** a session that waits for a device blocks no other session ([`blocking`]). A write has reached the operating system before its reply, and under
 //! `always` the device. [`Server::stop`] lets sessions send their pending replies, then syncs and closes the data.
 //!
-//! **API boundary:** no module below this floor uses tokio.
+//! **API boundary:** the server reaches tasks, timers and sockets only through [`host`].
 
 pub mod acl;
 mod activation;
@@ -27,6 +27,7 @@ mod daemon;
 mod endpoints;
 mod file;
 pub mod flags;
+mod host;
 mod housekeeping;
 mod latency;
 mod listener;
@@ -39,6 +40,7 @@ pub mod parameters;
 mod pause;
 mod pubsub;
 mod renamed_commands;
+mod replayed;
 mod replica;
 mod request;
 mod save;
@@ -56,30 +58,31 @@ mod unix_socket;
 pub use daemon::{begin_log, log_to_stderr, start_in_background, starts_in_background};
 
 use std::fmt;
-use std::io::Write as _;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc};
 
 use crate::base::{Error, ErrorKind};
 use crate::command::eviction::MaxMemory;
 use crate::command::{Change, Plan};
-use crate::env::{Env, Mono, Mutex, StdEnv};
+use crate::env::{Env, Mono, MutexGuard};
+use crate::runtime::Signal;
+pub use crate::runtime::{Listener, Network};
 use acl::Users;
 use activation::Passed;
 use backend::Backend;
 use clients::Clients;
 use cluster::{Cluster, Idle};
 #[cfg(all(feature = "cluster", target_os = "linux"))]
-pub use cluster::{ClusterSecrets, Links, Members, Network, PeerIdentities};
+pub use cluster::{ClusterSecrets, Links, Members, PeerIdentities};
 use config::{AppendFsync, Config, EngineKind};
 use daemon::Service;
 use endpoints::{Bound, Endpoints};
+use host::{Host, HostEnv, Mutex, Runtime, timeout, unblock};
 use latency::LatencyLog;
-pub use listener::Listener;
 use loading::Loading;
 use monitors::Monitors;
 use pause::Pause;
@@ -104,13 +107,13 @@ pub use cluster::PeerIdentities as Known;
 const REDIS_VERSION: &str = "7.4.0";
 /// How long the shutdown waits for peers that do not read their replies.
 const DRAIN_SECONDS_MAX: u64 = 5;
-/// How long the process waits at exit for the remaining tasks, on which nothing depends.
-const LAST_TASKS_TIME: Duration = Duration::from_millis(200);
 
 /// A running server.
 pub struct Server {
-    env: StdEnv,
-    config: Mutex<StdEnv, Arc<Config>>,
+    env: HostEnv,
+    config: Mutex<Arc<Config>>,
+    /// Held from reading the settings until their next state is applied. It is never held while the cluster is asked.
+    config_writer: Mutex<()>,
     backend: Backend,
     scripts: Arc<Scripts>,
     saves: Arc<Saves>,
@@ -183,7 +186,7 @@ impl Server {
 
     /// Binds the addresses and opens the data. The caller must then call [`load`](Self::load).
     fn open(config: Config) -> Result<Arc<Server>, String> {
-        listener::raise_file_limit(config.maxclients);
+        Host::allow_connections(config.maxclients);
         let tls = tls::Context::load(&config)?;
         let passed = Passed::take()?;
         let bound = endpoints::bind(&config, passed.tcp)?;
@@ -195,7 +198,7 @@ impl Server {
         server.tls.adopt(tls);
         server.endpoints.open(&server, bound);
         for local in locals {
-            tokio::spawn(unix_socket::accept(server.clone(), local));
+            Host::spawn("accept", unix_socket::accept(server.clone(), local));
         }
         Ok(server)
     }
@@ -211,14 +214,14 @@ impl Server {
         let addresses = listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect();
         let server = Server::open_at(config, addresses)?;
         for listener in listeners {
-            tokio::spawn(listener::accept(server.clone(), listener, listener::welcome));
+            Host::spawn("accept", listener::accept(server.clone(), listener, listener::welcome));
         }
         server.loaded()
     }
 
     /// Opens the data of a server that will listen on `addresses`.
     fn open_at(mut config: Config, addresses: Vec<SocketAddr>) -> Result<Arc<Server>, String> {
-        let env = StdEnv;
+        let env = HostEnv;
         let names = Arc::new(CommandNames::new(&config.renamed)?);
         cluster::belongings::check(&config)?;
         let cluster = Cluster::open(env, &mut config)?;
@@ -272,7 +275,8 @@ impl Server {
             stop: Notify::new(),
             stopped: Notify::new(),
             is_stopped: AtomicBool::new(false),
-            config: Mutex::<StdEnv, _>::new(Arc::new(Config::default())),
+            config: Mutex::new(Arc::new(Config::default())),
+            config_writer: Mutex::new(()),
         });
         server.fast.active_expire.store(true, Ordering::Relaxed);
         server.scripts.serve(&server);
@@ -295,10 +299,12 @@ impl Server {
         self.lead_at_start()?;
         self.loading.end();
         // Some settings take effect only on loaded data.
+        let writer = self.lock_config();
         self.adopt(Config::clone(&self.config()));
-        tokio::spawn(housekeeping::run(self.clone()));
-        tokio::spawn(replica::run(self.clone()));
-        tokio::spawn(end_orderly(self.clone()));
+        drop(writer);
+        Host::spawn("housekeeping", housekeeping::run(self.clone()));
+        Host::spawn("replica", replica::run(self.clone()));
+        Host::spawn("shutdown", end_orderly(self.clone()));
         Ok(())
     }
 
@@ -356,11 +362,15 @@ impl Server {
         self.config.lock().clone()
     }
 
+    /// Makes the caller the only writer of the settings. Another writer may be waiting for a socket or the disk.
+    fn lock_config(&self) -> MutexGuard<'_, HostEnv, ()> {
+        self.config_writer.try_lock().unwrap_or_else(|| Host::block_in_place(|| self.config_writer.lock()))
+    }
+
     /// Changes all of the given settings, or none; see [`Config::changed`].
     fn change_config(&self, changes: &[(&str, &str)]) -> Result<(), (String, Option<String>)> {
-        let before = self.config();
-        let next = before.changed(changes)?;
-        let tls = self.changed_tls(changes, &next)?;
+        let next = self.config().changed(changes)?;
+        self.changed_tls(changes, &next)?;
         for (name, _) in changes {
             let shared =
                 self.cluster.as_ref().map_or(Ok(()), |cluster| cluster.share_if_common(name, &next.text(name)));
@@ -370,6 +380,13 @@ impl Server {
             Some((name, password)) => self.share_password(password).map_err(|why| ((*name).to_owned(), Some(why)))?,
             None => false,
         };
+        let writer = self.lock_config();
+        if self.env.planted("server_settings_unlocked") {
+            drop(writer);
+        }
+        let before = self.config();
+        let next = before.changed(changes)?;
+        let tls = self.changed_tls(changes, &next)?;
         let moves = |name: &str| ["port", "bind", "tls-port"].iter().any(|known| known.eq_ignore_ascii_case(name));
         self.endpoints.change(&before, &next).map_err(|why| {
             let name = changes.iter().map(|(name, _)| *name).find(|name| moves(name));
@@ -396,11 +413,11 @@ impl Server {
 
     /// Records a setting that a command or another node has changed, for `CONFIG GET` and `CONFIG REWRITE`.
     fn note_setting(&self, name: &str, value: &str) {
-        let mut config = self.config.lock();
-        let mut next = Config::clone(&config);
+        let _writer = self.lock_config();
+        let mut next = Config::clone(&self.config());
         next.set(name, value).expect("a command changes it to a valid value");
         self.adopt_events(&next);
-        *config = Arc::new(next);
+        *self.config.lock() = Arc::new(next);
     }
 
     /// Applies `notify-keyspace-events`.
@@ -633,23 +650,23 @@ async fn end_orderly(server: Arc<Server>) {
         while !server.clients.is_empty() {
             // Include connections that were accepted meanwhile.
             server.clients.all().iter().for_each(|client| client.drain());
-            let _ = tokio::time::timeout(Duration::from_millis(50), server.clients.left()).await;
+            let _ = timeout(Duration::from_millis(50), server.clients.left()).await;
         }
     };
-    if tokio::time::timeout(Duration::from_secs(DRAIN_SECONDS_MAX), drained).await.is_err() {
+    if timeout(Duration::from_secs(DRAIN_SECONDS_MAX), drained).await.is_err() {
         tracing::warn!("{} clients did not take their replies in time", server.clients.len());
         let ended = async {
             while !server.clients.is_empty() {
                 // An endless script would keep its session forever, and another one may follow it.
                 server.scripts.end_all();
                 server.clients.all().iter().for_each(|client| client.kill());
-                let _ = tokio::time::timeout(Duration::from_millis(50), server.clients.left()).await;
+                let _ = timeout(Duration::from_millis(50), server.clients.left()).await;
             }
         };
-        let _ = tokio::time::timeout(Duration::from_secs(DRAIN_SECONDS_MAX), ended).await;
+        let _ = timeout(Duration::from_secs(DRAIN_SECONDS_MAX), ended).await;
     }
     let closing = server.clone();
-    let closed = tokio::task::spawn_blocking(move || {
+    let closed = unblock("close", move || {
         closing.save_finally();
         closing.syncer.stop();
         closing.cluster.as_ref().map_or(Ok(()), |cluster| cluster.close())?;
@@ -670,12 +687,8 @@ async fn end_orderly(server: Arc<Server>) {
 /// # Errors
 /// The server could not start. The message names the reason and the solution.
 pub fn run(config: Config) -> Result<(), String> {
-    Cluster::load_at_start(StdEnv, &config)?;
-    let runtime = blocking::start(config.threads).map_err(|error| format!("cannot start: {error}"))?;
-    let ended = runtime.block_on(serve(config));
-    // A thread may still be loading data. It ends with the process.
-    runtime.shutdown_timeout(LAST_TASKS_TIME);
-    ended
+    Cluster::load_at_start(HostEnv, &config)?;
+    Host::run(config.threads, serve(config)).map_err(|error| format!("cannot start: {error}"))?
 }
 
 async fn serve(config: Config) -> Result<(), String> {
@@ -707,8 +720,9 @@ async fn serve(config: Config) -> Result<(), String> {
         print_addresses(&server, "none yet: this server waits for CLUSTER MEET, as from `redis-cli --cluster create`");
         service = Some(Service::begin(&config));
         tokio::select! {
-            met = meeting.hold(&config, &mut introductions) => met?,
+            biased;
             () = signals.ending(&server) => return Ok(()),
+            met = meeting.hold(&config, &mut introductions) => met?,
         }
         server.endpoints.close();
         idle = Some((server, introductions));
@@ -718,20 +732,21 @@ async fn serve(config: Config) -> Result<(), String> {
     let outcome = || server.cluster.as_ref().and_then(|cluster| cluster.failure()).map_or(Ok(()), Err);
     tokio::select! {
         biased;
-        loaded = tokio::task::spawn_blocking(move || loading.load()) => loaded.map_err(|error| error.to_string())??,
+        loaded = unblock("load", move || loading.load()) => loaded.map_err(|error| error.to_string())??,
         () = signals.ending(&server) => {
             // Other nodes may have refused this one already.
             return outcome().inspect(|()| tracing::info!("told to stop while loading: the files stay as they are"));
         }
     }
     if let Some((idle, introductions)) = idle {
-        tokio::spawn(cluster::retire(idle, server.clone(), introductions));
+        Host::spawn("retire", cluster::retire(idle, server.clone(), introductions));
     }
     print_addresses(&server, &place);
     let service = service.unwrap_or_else(|| Service::begin(&server.config()));
     tokio::select! {
-        () = signals.obeyed(&server) => {}
+        biased;
         () = server.stopping() => {}
+        () = signals.obeyed(&server) => {}
     }
     service.stopping();
     server.stopped().await;
@@ -744,8 +759,7 @@ fn print_addresses(server: &Server, place: &str) {
     addresses.extend((!socket.is_empty()).then_some(socket));
     let (version, addresses) = (env!("CARGO_PKG_VERSION"), addresses.join(" and "));
     let connect = connect_line(server);
-    // The reader may have closed the pipe (`aikv | head -1`). That must not stop the server.
-    let _ = writeln!(std::io::stdout(), "aikv {version} listens on {addresses}\ndata {place}\nconnect with: {connect}");
+    Host::print(&format!("aikv {version} listens on {addresses}\ndata {place}\nconnect with: {connect}"));
 }
 
 fn connect_line(server: &Server) -> String {
@@ -762,29 +776,20 @@ fn connect_line(server: &Server) -> String {
 }
 
 /// The signals that start an orderly shutdown, and SIGHUP, which does not.
-struct Signals {
-    terminate: tokio::signal::unix::Signal,
-    interrupt: tokio::signal::unix::Signal,
-    /// Sent when the terminal closes, and by `systemctl reload`. The server continues.
-    hangup: tokio::signal::unix::Signal,
-}
+struct Signals(mpsc::UnboundedReceiver<Signal>);
 
 impl Signals {
     fn listen() -> Result<Signals, String> {
-        use tokio::signal::unix::{SignalKind, signal};
-        let listen = |kind| signal(kind).map_err(|error| format!("cannot listen for signals: {error}"));
-        let [terminate, interrupt, hangup] =
-            [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].map(listen);
-        Ok(Signals { terminate: terminate?, interrupt: interrupt?, hangup: hangup? })
+        Host::signals().map(Signals).map_err(|error| format!("cannot listen for signals: {error}"))
     }
 
     /// Waits for a signal, and returns the name of the setting for it.
     async fn received(&mut self) -> &'static str {
         loop {
-            tokio::select! {
-                _ = self.terminate.recv() => return "shutdown-on-sigterm",
-                _ = self.interrupt.recv() => return "shutdown-on-sigint",
-                _ = self.hangup.recv() => tracing::info!("SIGHUP ignored: settings change by CONFIG SET or a new start"),
+            match self.0.recv().await {
+                Some(Signal::Terminate) | None => return "shutdown-on-sigterm",
+                Some(Signal::Interrupt) => return "shutdown-on-sigint",
+                Some(Signal::Hangup) => tracing::info!("SIGHUP ignored: settings change by CONFIG SET or a new start"),
             }
         }
     }
@@ -792,8 +797,9 @@ impl Signals {
     /// Completes when a signal or a client has requested the shutdown.
     async fn ending(&mut self, server: &Server) {
         tokio::select! {
-            _ = self.received() => {}
+            biased;
             () = server.stopping() => {}
+            _ = self.received() => {}
         }
     }
 
@@ -803,7 +809,7 @@ impl Signals {
             let setting = self.received().await;
             tracing::info!("told to stop");
             let ending = server.clone();
-            if let Ok(Ok(())) = tokio::task::spawn_blocking(move || ending.end_as(setting)).await {
+            if let Ok(Ok(())) = unblock("shutdown", move || ending.end_as(setting)).await {
                 return;
             }
         }

@@ -9,12 +9,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use super::clients::Client;
-use crate::env::{Mutex, StdEnv, Wall};
+use super::host::Mutex;
+use crate::env::Wall;
 
 /// The monitoring clients.
 #[derive(Debug, Default)]
 pub(super) struct Monitors {
-    clients: Mutex<StdEnv, Vec<Arc<Client>>>,
+    clients: Mutex<Vec<Arc<Client>>>,
     count: AtomicUsize,
 }
 

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::host::{HostEnv, Mutex, timeout};
 use crate::command::registry::WRITE;
-use crate::env::{Env, Mono, Mutex, StdEnv};
+use crate::env::{Env, Mono};
 use crate::server::script::Scripts;
 use crate::server::session::Registered;
 
@@ -28,20 +29,20 @@ pub(super) enum Whom {
 pub(super) struct Pause {
     /// A copy of the suspended clients, for a quick check.
     whom: AtomicU8,
-    state: Mutex<StdEnv, (Whom, Mono)>,
+    state: Mutex<(Whom, Mono)>,
     over: Notify,
 }
 
 impl Default for Pause {
     fn default() -> Pause {
-        let state = Mutex::<StdEnv, _>::new((Whom::Nobody, Mono(0)));
+        let state = Mutex::new((Whom::Nobody, Mono(0)));
         Pause { whom: AtomicU8::new(Whom::Nobody as u8), state, over: Notify::new() }
     }
 }
 
 impl Pause {
     /// Suspends clients until a moment. Overlapping pauses combine: the later end and the wider choice of clients apply.
-    pub(super) fn begin(&self, env: &StdEnv, whom: Whom, until: Mono) {
+    pub(super) fn begin(&self, env: &HostEnv, whom: Whom, until: Mono) {
         let mut state = self.state.lock();
         let before = if state.1 > env.now() { *state } else { (Whom::Nobody, Mono(0)) };
         *state = (before.0.max(whom), before.1.max(until));
@@ -64,12 +65,12 @@ impl Pause {
     }
 
     /// Returns true if data must not change by itself, such as by expiry.
-    pub(super) fn holds_data(&self, env: &StdEnv) -> bool {
+    pub(super) fn holds_data(&self, env: &HostEnv) -> bool {
         self.is_on() && self.whom_at(env.now()) != Whom::Nobody
     }
 
     /// Returns true if a request has to wait. `writes` tells whether it changes data.
-    pub(super) fn holds(&self, env: &StdEnv, writes: impl FnOnce() -> bool) -> bool {
+    pub(super) fn holds(&self, env: &HostEnv, writes: impl FnOnce() -> bool) -> bool {
         match self.whom_at(env.now()) {
             Whom::Nobody => false,
             Whom::Writers => writes(),
@@ -78,7 +79,7 @@ impl Pause {
     }
 
     /// Returns the remaining time of the pause.
-    pub(super) fn rest(&self, env: &StdEnv) -> Duration {
+    pub(super) fn rest(&self, env: &HostEnv) -> Duration {
         self.state.lock().1.since(env.now())
     }
 
@@ -92,7 +93,7 @@ impl Pause {
     }
 
     /// Completes when the pause is over.
-    pub(super) async fn over(&self, env: &StdEnv) {
+    pub(super) async fn over(&self, env: &HostEnv) {
         loop {
             let ended = self.over.notified();
             tokio::pin!(ended);
@@ -103,7 +104,7 @@ impl Pause {
                 return;
             }
             // The pause may have been extended meanwhile, so check again.
-            let _ = tokio::time::timeout(until.since(now), ended).await;
+            let _ = timeout(until.since(now), ended).await;
         }
     }
 }
@@ -127,7 +128,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_later_end_and_the_larger_circle_hold() {
-        let (env, pause) = (StdEnv, Pause::default());
+        let (env, pause) = (HostEnv, Pause::default());
         let in_secs = |secs: u64| Mono(env.now().0 + secs * 1_000_000_000);
         assert!(!pause.is_on() && !pause.holds(&env, || true));
         pause.begin(&env, Whom::All, in_secs(1000));

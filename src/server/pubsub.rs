@@ -11,8 +11,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::clients::Client;
+use super::host::Mutex;
 use crate::command::{self, glob};
-use crate::env::{Mutex, StdEnv};
 use crate::resp::{Encoder, Protocol};
 
 /// The kinds of subscriptions.
@@ -85,7 +85,7 @@ type Listeners = BTreeMap<Vec<u8>, Vec<Arc<Client>>>;
 /// Subscriptions of all clients; see the module.
 #[derive(Debug, Default)]
 pub(super) struct PubSub {
-    by_kind: Mutex<StdEnv, [Listeners; 3]>,
+    by_kind: Mutex<[Listeners; 3]>,
 }
 
 /// One message, encoded for each protocol when it is first needed.

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use super::backend::Backend;
 use super::config::{Config, EngineKind};
+use super::host::{Host, HostEnv, Mutex, Runtime};
 use super::pause::Whom;
 use super::{Server, file};
 use crate::base::{Error, Result};
@@ -21,7 +22,7 @@ use crate::command::db::DatabaseSnapshot;
 use crate::command::dump::RemoteKeys;
 use crate::command::dump::{self, Loaded, Saved};
 use crate::command::{Context, Plan};
-use crate::env::{Condvar, Disk, Env, EnvCondvar, Mono, Mutex, StdEnv};
+use crate::env::{Condvar, Disk, Env, EnvCondvar, Mono};
 use crate::persistence::rdb::SaveOptions;
 
 /// How long save points wait after a failed snapshot.
@@ -90,8 +91,8 @@ pub(super) struct Progress {
 
 /// The snapshots of a server; see the module.
 pub(super) struct Saves {
-    progress: Mutex<StdEnv, Progress>,
-    ended: Condvar<StdEnv>,
+    progress: Mutex<Progress>,
+    ended: Condvar<HostEnv>,
     stopping: AtomicBool,
     /// Whether writes are refused after a failed snapshot.
     stops_writes: AtomicBool,
@@ -101,7 +102,7 @@ pub(super) struct Saves {
     /// The number of keys that the running snapshot has written, and that it will write.
     keys: [AtomicU64; 2],
     /// Whether the last request to shut down asked for a snapshot, or for none.
-    at_end: Mutex<StdEnv, Option<bool>>,
+    at_end: Mutex<Option<bool>>,
 }
 
 impl Saves {
@@ -109,14 +110,14 @@ impl Saves {
     pub(super) fn new(started_seconds: u64) -> Arc<Saves> {
         let progress = Progress { last_seconds: started_seconds, ..Progress::default() };
         Arc::new(Saves {
-            progress: Mutex::<StdEnv, _>::new(progress),
-            ended: Condvar::<StdEnv>::default(),
+            progress: Mutex::new(progress),
+            ended: Condvar::<HostEnv>::default(),
             stopping: AtomicBool::new(false),
             stops_writes: AtomicBool::new(false),
             compresses: AtomicBool::new(true),
             has_checksum: AtomicBool::new(true),
             keys: Default::default(),
-            at_end: Mutex::<StdEnv, _>::new(None),
+            at_end: Mutex::new(None),
         })
     }
 
@@ -153,7 +154,7 @@ impl Saves {
     /// Writes the snapshot that [`begin`](Self::begin) has marked, of the data that `view` returns.
     fn write(
         &self,
-        env: &StdEnv,
+        env: &HostEnv,
         backend: &Backend,
         path: &Path,
         view: impl FnOnce() -> Result<Moment>,
@@ -232,7 +233,7 @@ impl Saves {
 }
 
 /// Freezes a view of the data.
-fn freeze(env: &StdEnv, backend: &Backend) -> Result<Moment> {
+fn freeze(env: &HostEnv, backend: &Backend) -> Result<Moment> {
     let changes = backend.stats().changes.load(Ordering::Relaxed);
     Ok((changes, View { moments: vec![backend.databases().freeze(env.wall().millis())?], remote: Vec::new() }))
 }
@@ -260,7 +261,7 @@ impl Server {
     fn view(&self, early: Option<Moment>) -> impl FnOnce() -> Result<Moment> + Send + 'static {
         let (env, backend, options) = (self.env, self.backend.clone(), self.saves.options());
         let led = self.cluster.as_ref().map(|cluster| {
-            let runtime = tokio::runtime::Handle::current();
+            let runtime = Host::current();
             (cluster.clone(), cluster.lead(0), runtime)
         });
         move || {
@@ -474,7 +475,7 @@ impl Server {
 /// # Errors
 /// The snapshot cannot be loaded. The message has the reason and the solution.
 pub(super) fn load_at_start(
-    env: &StdEnv,
+    env: &HostEnv,
     config: &Config,
     backend: &Backend,
     progress: &mut dyn FnMut(u64, u64),
@@ -517,7 +518,7 @@ pub(super) fn load_at_start(
     Ok(loaded)
 }
 
-fn exists(env: &StdEnv, path: &Path) -> bool {
+fn exists(env: &HostEnv, path: &Path) -> bool {
     let opened = env.disk().open(path, crate::env::OpenMode::Read);
     !matches!(opened, Err(error) if error.kind() == std::io::ErrorKind::NotFound)
 }

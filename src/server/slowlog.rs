@@ -7,7 +7,8 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::env::{Mutex, StdEnv, Wall};
+use super::host::Mutex;
+use crate::env::Wall;
 
 /// Arguments kept of a command. If there are more, the last one gives their number.
 const ARGS_MAX: usize = 32;
@@ -39,7 +40,7 @@ pub(super) struct SlowLog {
     /// Commands that take at least this time are slow, in microseconds. A negative value disables the log.
     slower_than: AtomicI64,
     entries_max: AtomicUsize,
-    kept: Mutex<StdEnv, Kept>,
+    kept: Mutex<Kept>,
 }
 
 #[derive(Debug, Default)]
@@ -50,11 +51,7 @@ struct Kept {
 
 impl Default for SlowLog {
     fn default() -> SlowLog {
-        SlowLog {
-            slower_than: AtomicI64::new(-1),
-            entries_max: AtomicUsize::new(0),
-            kept: Mutex::<StdEnv, _>::new(Kept::default()),
-        }
+        SlowLog { slower_than: AtomicI64::new(-1), entries_max: AtomicUsize::new(0), kept: Mutex::new(Kept::default()) }
     }
 }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use super::host::Mutex;
 use super::latency::Histogram;
-use crate::env::{Mutex, StdEnv};
 
 /// A counter for statistics only.
 #[derive(Debug, Default)]
@@ -66,7 +66,7 @@ pub struct Stats {
     pub expire_nanos: Counter,
     /// Peak of memory in use, in bytes.
     pub memory_peak: Counter,
-    by_name: [Mutex<StdEnv, ByName>; SHARDS],
+    by_name: [Mutex<ByName>; SHARDS],
     histograms: AtomicBool,
 }
 

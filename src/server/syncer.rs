@@ -12,14 +12,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tokio::sync::oneshot;
 
+use super::host::{HostEnv, Mutex};
 use crate::base::{Error, Result};
-use crate::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex, StdEnv};
+use crate::env::{Condvar, Env, EnvCondvar, EnvJoin};
 
 /// Syncs writes for sessions; see the module.
 pub(super) struct Syncer {
-    state: Mutex<StdEnv, State>,
-    changed: Condvar<StdEnv>,
-    thread: Mutex<StdEnv, Option<<StdEnv as Env>::Join>>,
+    state: Mutex<State>,
+    changed: Condvar<HostEnv>,
+    thread: Mutex<Option<<HostEnv as Env>::Join>>,
     syncs: AtomicU64,
     failures: AtomicU64,
     /// Whether the last sync failed.
@@ -38,11 +39,11 @@ impl Syncer {
     ///
     /// # Errors
     /// The system cannot create the thread.
-    pub(super) fn start(env: &StdEnv, sync: impl Fn() -> Result<()> + Send + 'static) -> std::io::Result<Arc<Syncer>> {
+    pub(super) fn start(env: &HostEnv, sync: impl Fn() -> Result<()> + Send + 'static) -> std::io::Result<Arc<Syncer>> {
         let syncer = Arc::new(Syncer {
-            state: Mutex::<StdEnv, _>::new(State::default()),
-            changed: Condvar::<StdEnv>::default(),
-            thread: Mutex::<StdEnv, _>::new(None),
+            state: Mutex::new(State::default()),
+            changed: Condvar::<HostEnv>::default(),
+            thread: Mutex::new(None),
             syncs: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             is_failing: AtomicBool::new(false),
@@ -143,7 +144,7 @@ mod tests {
     fn one_sync_serves_a_group_and_failures_reach_everybody() {
         let failing = Arc::new(AtomicU64::new(0));
         let seen = failing.clone();
-        let syncer = Syncer::start(&StdEnv, move || match seen.load(Ordering::SeqCst) {
+        let syncer = Syncer::start(&HostEnv, move || match seen.load(Ordering::SeqCst) {
             0 => Ok(()),
             _ => Err(Error::closed()),
         })

@@ -6,13 +6,14 @@
 
 use std::path::Path;
 
-use crate::env::{Disk, DiskFile, Env, OpenMode, StdEnv};
+use super::host::HostEnv;
+use crate::env::{Disk, DiskFile, Env, OpenMode};
 
 /// Bytes to read from such a file, whose length the system does not report.
 const READ_BYTES: usize = 4096;
 
 /// Reads the beginning of a file.
-pub(super) fn text(env: &StdEnv, path: &Path) -> Option<String> {
+pub(super) fn text(env: &HostEnv, path: &Path) -> Option<String> {
     let file = env.disk().open(path, OpenMode::Read).ok()?;
     let mut bytes = [0; READ_BYTES];
     let read = file.read_at(&mut bytes, 0).ok()?;
@@ -20,20 +21,20 @@ pub(super) fn text(env: &StdEnv, path: &Path) -> Option<String> {
 }
 
 /// Returns the memory of the machine in bytes.
-pub(super) fn memory_bytes(env: &StdEnv) -> Option<u64> {
+pub(super) fn memory_bytes(env: &HostEnv) -> Option<u64> {
     let text = text(env, Path::new("/proc/meminfo"))?;
     let kilobytes: u64 = text.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse().ok()?;
     Some(kilobytes * 1024)
 }
 
 /// Returns the memory that this process may use in bytes: the machine's memory, or the lowest limit of its groups.
-pub(super) fn allowed_bytes(env: &StdEnv) -> Option<u64> {
+pub(super) fn allowed_bytes(env: &HostEnv) -> Option<u64> {
     let groups = text(env, Path::new("/proc/self/cgroup")).unwrap_or_default();
     groups.lines().filter_map(|group| limit_of(env, group)).chain(memory_bytes(env)).min()
 }
 
 /// Returns the lowest memory limit of a group and those above it. `group` is a line with a number, the controllers and the name.
-fn limit_of(env: &StdEnv, group: &str) -> Option<u64> {
+fn limit_of(env: &HostEnv, group: &str) -> Option<u64> {
     let mut parts = group.splitn(3, ':').skip(1);
     let (about, name) = (parts.next()?, parts.next()?);
     let (root, file) = match about {

@@ -36,7 +36,8 @@ use tokio::sync::Semaphore;
 
 use super::Server;
 use super::config::Config;
-use crate::env::{Env, Mono, Mutex, StdEnv};
+use super::host::{HostEnv, Mutex};
+use crate::env::{Env, Mono};
 use files::{Authorities, Identity, Summary};
 pub(super) use link::connect;
 pub(super) use port::welcome;
@@ -49,9 +50,9 @@ const SESSIONS_MAX: usize = 1 << 17;
 
 /// The TLS state of a server.
 pub(super) struct Tls {
-    context: Mutex<StdEnv, Arc<Context>>,
+    context: Mutex<Arc<Context>>,
     handshakes: Semaphore,
-    renewal: Mutex<StdEnv, Renewal>,
+    renewal: Mutex<Renewal>,
 }
 
 /// The last attempt to take renewed files.
@@ -80,11 +81,7 @@ struct Certificates {
 
 impl Default for Tls {
     fn default() -> Tls {
-        Tls {
-            context: Mutex::<StdEnv, _>::default(),
-            handshakes: Semaphore::new(HANDSHAKES_MAX),
-            renewal: Mutex::<StdEnv, _>::default(),
-        }
+        Tls { context: Mutex::default(), handshakes: Semaphore::new(HANDSHAKES_MAX), renewal: Mutex::default() }
     }
 }
 
@@ -139,7 +136,7 @@ impl Tls {
     pub(super) fn renew(&self, server: &Server) {
         // The context comes first, so that the settings are no older than it.
         let (context, config) = (self.context(), server.config());
-        let (now, interval) = (StdEnv.now(), Duration::from_secs(config.number("tls-auto-reload-interval")));
+        let (now, interval) = (HostEnv.now(), Duration::from_secs(config.number("tls-auto-reload-interval")));
         let is_off = context.server.is_none() && context.client.is_none();
         let mut renewal = self.renewal.lock();
         if is_off || interval.is_zero() || now.since(renewal.at) < interval {

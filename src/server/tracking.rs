@@ -18,8 +18,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use super::clients::{Client, Clients};
+use super::host::Mutex;
 use crate::command::Plan;
-use crate::env::{Mutex, StdEnv};
 use crate::resp::{Encoder, Protocol};
 
 /// The tracking options of a client.
@@ -60,7 +60,7 @@ pub(super) struct Tracking {
     /// The number of tracking clients. While it is 0, changes skip the table.
     count: AtomicUsize,
     keys_max: AtomicUsize,
-    table: Mutex<StdEnv, Table>,
+    table: Mutex<Table>,
     clients: Arc<Clients>,
 }
 
@@ -76,7 +76,7 @@ pub(super) struct Sizes {
 
 impl Tracking {
     pub(super) fn new(clients: Arc<Clients>) -> Tracking {
-        let table = Mutex::<StdEnv, _>::new(Table::default());
+        let table = Mutex::new(Table::default());
         Tracking { count: AtomicUsize::new(0), keys_max: AtomicUsize::new(0), table, clients }
     }
 

@@ -9,8 +9,10 @@ use rustix::fs::{FileType, Mode};
 use tokio::net::UnixListener;
 
 use super::config::Config;
+use super::host::{HostEnv, sleep};
 use super::{Server, listener};
-use crate::env::{Disk, Env, StdEnv};
+use crate::env::{Disk, Env};
+use crate::runtime::takes_reserved;
 
 /// A Unix socket in use.
 pub(super) struct Local {
@@ -24,7 +26,7 @@ impl Drop for Local {
     fn drop(&mut self) {
         if self.is_own {
             // Ignore the result: the file may be gone already.
-            let _ = StdEnv.disk().remove(&self.path);
+            let _ = HostEnv.disk().remove(&self.path);
         }
     }
 }
@@ -47,7 +49,7 @@ pub(super) fn bind(config: &Config) -> Result<Option<Local>, String> {
     if name.is_empty() {
         return Ok(None);
     }
-    let path = StdEnv.disk().absolute(Path::new(&name));
+    let path = HostEnv.disk().absolute(Path::new(&name));
     make_way(&path)?;
     let failed = |error: std::io::Error| format!("cannot listen on {name}: {error}; see unixsocket");
     let listener = UnixListener::bind(&path).map_err(failed)?;
@@ -71,7 +73,7 @@ fn make_way(path: &Path) -> Result<(), String> {
             "{name} is already in use: another server listens there; stop it or choose another unixsocket"
         ));
     }
-    StdEnv.disk().remove(path).map_err(|error| format!("cannot remove the socket {name}: {error}"))
+    HostEnv.disk().remove(path).map_err(|error| format!("cannot remove the socket {name}: {error}"))
 }
 
 /// Accepts connections until the server stops.
@@ -87,7 +89,7 @@ pub(super) async fn accept(server: Arc<Server>, local: Local) {
         match accepted {
             Ok((stream, _)) => {
                 server.stats.connections.add(1);
-                if listener::takes_reserved(&stream) {
+                if takes_reserved(&stream) {
                     server.stats.rejected.add(1);
                     let _ = stream.try_write(listener::TOO_MANY);
                     continue;
@@ -100,7 +102,7 @@ pub(super) async fn accept(server: Arc<Server>, local: Local) {
             Err(error) => {
                 // File descriptors may have run out. Keep serving the connected clients, and retry.
                 tracing::warn!("cannot accept a connection: {error}");
-                tokio::time::sleep(Duration::from_millis(20)).await;
+                sleep(Duration::from_millis(20)).await;
             }
         }
     }

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use crate::env::{Mutex, StdEnv};
+use crate::server::host::Mutex;
 
 /// Events within this time join the entry of an equal one.
 const JOIN_MS: u64 = 60_000;
@@ -55,7 +55,7 @@ pub(super) struct Entry {
 /// The log; see the module.
 #[derive(Debug)]
 pub(in crate::server) struct AclLog {
-    entries: Mutex<StdEnv, (u64, VecDeque<Entry>)>,
+    entries: Mutex<(u64, VecDeque<Entry>)>,
     /// `acllog-max-len`.
     entries_max: AtomicUsize,
     /// The number of refusals for each [`Reason`], for `INFO`.
@@ -65,7 +65,7 @@ pub(in crate::server) struct AclLog {
 impl Default for AclLog {
     fn default() -> AclLog {
         AclLog {
-            entries: Mutex::<StdEnv, _>::new((0, VecDeque::new())),
+            entries: Mutex::new((0, VecDeque::new())),
             entries_max: AtomicUsize::new(128),
             counts: Default::default(),
         }

@@ -11,8 +11,9 @@ use super::user::User;
 use super::users::Users;
 use crate::command::db::Rights;
 use crate::command::registry::{NO_AUTH, Spec};
-use crate::env::{Env, StdEnv};
+use crate::env::Env;
 use crate::server::clients::Client;
+use crate::server::host::HostEnv;
 use crate::server::session::COMMANDS;
 
 /// The extent of a client's rights.
@@ -66,7 +67,7 @@ impl Principal {
     /// Returns true unless the users have changed since.
     #[inline]
     pub(in crate::server) fn is_current(&self) -> bool {
-        self.generation == self.users.generation() || StdEnv.planted("acl_old_rights")
+        self.generation == self.users.generation() || HostEnv.planted("acl_old_rights")
     }
 
     /// Returns the principal with the rights that its user has now; `None` if the user was deleted.
@@ -125,8 +126,8 @@ impl Principal {
     }
 
     fn note_event(&self, reason: Reason, context: Context, object: &[u8], user: &[u8]) {
-        let (object, user, client) = (object.to_vec(), user.to_vec(), self.client.describe(StdEnv.now()));
-        self.users.log.note(Event { reason, context, object, user, client }, StdEnv.wall().millis());
+        let (object, user, client) = (object.to_vec(), user.to_vec(), self.client.describe(HostEnv.now()));
+        self.users.log.note(Event { reason, context, object, user, client }, HostEnv.wall().millis());
     }
 }
 
@@ -165,13 +166,13 @@ impl Rights for Principal {
     }
 
     fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
-        self.check_now(command, args).is_ok() || StdEnv.planted("acl_waits_on")
+        self.check_now(command, args).is_ok() || HostEnv.planted("acl_waits_on")
     }
 
     fn reads_all_keys(&self, args: &[&[u8]]) -> bool {
         let command = COMMANDS.get(args[0]);
         self.access == Access::Full
             || command.is_some_and(|command| self.user.reads_all_keys(command, args))
-            || StdEnv.planted("acl_sort_free")
+            || HostEnv.planted("acl_sort_free")
     }
 }

@@ -11,7 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use super::log::AclLog;
 use super::rules::Refusal;
 use super::user::{DEFAULT, User};
-use crate::env::{Env, Mutex, StdEnv};
+use crate::env::Env;
+use crate::server::host::{HostEnv, Mutex};
 
 /// All users by name. There is always a user `default`.
 pub(in crate::server) type UserSet = BTreeMap<Vec<u8>, Arc<User>>;
@@ -19,7 +20,7 @@ pub(in crate::server) type UserSet = BTreeMap<Vec<u8>, Arc<User>>;
 /// The users of a server; see the module.
 #[derive(Debug)]
 pub(in crate::server) struct Users {
-    current: Mutex<StdEnv, Arc<UserSet>>,
+    current: Mutex<Arc<UserSet>>,
     generation: AtomicU64,
     /// Whether new clients need no password.
     is_open: AtomicBool,
@@ -33,7 +34,7 @@ impl Users {
     /// Begins with `first`, which has a user `default`.
     pub(in crate::server) fn new(first: UserSet) -> Users {
         let users = Users {
-            current: Mutex::<StdEnv, _>::new(Arc::default()),
+            current: Mutex::new(Arc::default()),
             generation: AtomicU64::new(0),
             is_open: AtomicBool::new(true),
             all_channels: AtomicBool::new(false),
@@ -102,7 +103,7 @@ impl Users {
     /// A rule is refused. No rule has an effect then.
     pub(super) fn set(&self, name: &[u8], rules: &[&[u8]]) -> Result<(), Refusal> {
         let all_channels = self.has_all_channels();
-        if StdEnv.planted("acl_half_set") {
+        if HostEnv.planted("acl_half_set") {
             let applied =
                 (1..=rules.len()).take_while(|count| self.try_set(name, &rules[..*count], all_channels).is_ok());
             _ = applied.count();

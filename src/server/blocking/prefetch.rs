@@ -16,7 +16,8 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::env::{Env, StdEnv};
+use crate::env::Env;
+use crate::server::host::{Host, HostEnv, Runtime};
 
 /// The most turns that a session gives to others while it waits for its records.
 const TURNS_MAX: usize = 8;
@@ -55,7 +56,7 @@ impl Prefetcher {
         let mut missing = Vec::new();
         for (turn, keys) in keys.chunks(KEYS_OF_TURN).enumerate() {
             if turn > 0 {
-                tokio::task::yield_now().await;
+                Host::yield_now().await;
             }
             missing.extend(keys.iter().filter(|key| !prefetch(key)));
         }
@@ -64,8 +65,8 @@ impl Prefetcher {
             if missing.is_empty() {
                 break;
             }
-            if !StdEnv.planted("srv_prefetch_keeps_turn") {
-                tokio::task::yield_now().await;
+            if !HostEnv.planted("srv_prefetch_keeps_turn") {
+                Host::yield_now().await;
             }
             // The device answers about in order, so stop at the first record that is still missing.
             let arrived = missing.iter().take_while(|key| prefetch(key)).count();

@@ -6,12 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{LONG, run_blocking, yield_thread};
+use super::{LONG, run_blocking};
 use crate::base::Result;
 use crate::base::key::ValueKind;
 use crate::command::store::{InMemory, Position, Store, Walk};
-use crate::env::{Env, Mono, StdEnv};
+use crate::env::{Env, Mono};
 use crate::lsm::{Value, WriteBatch};
+use crate::server::host::{Host, HostEnv, Runtime};
 
 /// Entries between two checks of the clock.
 const STEPS: u32 = 256;
@@ -43,9 +44,9 @@ impl GivingWalk<'_> {
 
     #[cold]
     fn look(&mut self) {
-        let now = StdEnv.now();
+        let now = HostEnv.now();
         if now.since(*self.since.get_or_insert(now)) >= self.pause {
-            yield_thread();
+            Host::yield_thread();
             self.pause *= 2;
             self.since = None;
         }
@@ -76,7 +77,7 @@ impl Walk for GivingWalk<'_> {
 #[inline]
 fn look_at(value: &Option<Value>) {
     if value.as_ref().is_some_and(|value| value.len() >= VALUE_BYTES) {
-        yield_thread();
+        Host::yield_thread();
     }
 }
 

@@ -9,13 +9,14 @@ use std::path::{Path, PathBuf};
 use super::DIR;
 use crate::command::db::format::function_keys;
 use crate::command::format::Zone;
-use crate::env::{Disk, Env, OpenMode, StdEnv};
+use crate::env::{Disk, Env, OpenMode};
 use crate::lsm::Engine;
 use crate::server::backend::engine_options;
 use crate::server::config::{Config, EngineKind};
+use crate::server::host::HostEnv;
 
 fn exists(path: &Path) -> bool {
-    let opened = StdEnv.disk().open(path, OpenMode::Read);
+    let opened = HostEnv.disk().open(path, OpenMode::Read);
     !matches!(opened, Err(error) if error.kind() == std::io::ErrorKind::NotFound)
 }
 
@@ -24,8 +25,8 @@ fn has_keys(config: &Config) -> bool {
     if !exists(&config.data_dir.join("CURRENT")) {
         return false;
     }
-    let Ok(options) = engine_options(&StdEnv, config) else { return true };
-    let Ok(engine) = Engine::open_read_only_in(StdEnv, &config.data_dir, options) else { return true };
+    let Ok(options) = engine_options(&HostEnv, config) else { return true };
+    let Ok(engine) = Engine::open_read_only_in(HostEnv, &config.data_dir, options) else { return true };
     let (first, end) = function_keys();
     engine.range([Zone::Record as u8]..).next().is_some() || engine.scan(first, end).next().is_some()
 }
@@ -41,7 +42,7 @@ fn files(config: &Config) -> Option<PathBuf> {
 
 /// Returns whether `dir` directly contains a node's data: an engine, and the log of the cluster.
 fn is_node(dir: &Path) -> bool {
-    exists(&dir.join("CURRENT")) && StdEnv.disk().list(&dir.join(LOG_DIR)).is_ok_and(|files| !files.is_empty())
+    exists(&dir.join("CURRENT")) && HostEnv.disk().list(&dir.join(LOG_DIR)).is_ok_and(|files| !files.is_empty())
 }
 
 /// Refuses to start a node on the data of a single server, or the other way round.
@@ -108,8 +109,8 @@ mod tests {
 
     /// Creates the data of a single server, with or without a key.
     fn serve(dir: &Path, has_key: bool) {
-        let engine = Engine::open_in(StdEnv, dir, Options::default()).unwrap();
-        Databases::<StdEnv>::open(Arc::new(EngineStore::new(engine.clone())), 1).unwrap();
+        let engine = Engine::open_in(HostEnv, dir, Options::default()).unwrap();
+        Databases::<HostEnv>::open(Arc::new(EngineStore::new(engine.clone())), 1).unwrap();
         let mut writes = WriteBatch::new();
         writes.put(if has_key { b"\x01key" } else { b"\x00own" }, "value");
         engine.write(writes).unwrap();
@@ -132,8 +133,8 @@ mod tests {
         let refused = super::check(&config(node.path(), false)).unwrap_err();
         assert!(refused.contains("a node of a cluster") && refused.contains("--cluster-nodes"), "{refused}");
         assert_eq!(super::check(&config(node.path(), true)), Ok(()));
-        StdEnv.disk().create_dir_all(&node.path().join(DIR).join(LOG_DIR)).unwrap();
-        crate::env::write_file_atomic(StdEnv.disk(), &node.path().join(DIR).join(LOG_DIR).join("1"), b"log").unwrap();
+        HostEnv.disk().create_dir_all(&node.path().join(DIR).join(LOG_DIR)).unwrap();
+        crate::env::write_file_atomic(HostEnv.disk(), &node.path().join(DIR).join(LOG_DIR).join("1"), b"log").unwrap();
         for is_node in [false, true] {
             let refused = super::check(&config(&node.path().join(DIR), is_node)).unwrap_err();
             assert!(refused.contains("the one above it"), "{refused}");
@@ -146,7 +147,7 @@ mod tests {
     #[test]
     fn files_of_a_server_in_memory_are_its_data() {
         let dir = tempfile::tempdir().unwrap();
-        crate::env::write_file_atomic(StdEnv.disk(), &dir.path().join("dump.rdb"), b"REDIS0011").unwrap();
+        crate::env::write_file_atomic(HostEnv.disk(), &dir.path().join("dump.rdb"), b"REDIS0011").unwrap();
         let refused = check(&config(dir.path(), true)).unwrap_err();
         assert!(refused.contains("dump.rdb"), "{refused}");
     }

@@ -12,9 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
 
 use super::super::blocking::run_blocking;
 use super::join::{Admission, read_application};
@@ -27,6 +25,7 @@ use crate::cluster::roster::{Candidate, Roster, Standing, stored};
 use crate::env::NodeId;
 use crate::lsm::WriteBatch;
 use crate::raft::wire::request::format::{Outcome, RequestKind};
+use crate::server::host::{Host, Instant, Runtime, sleep};
 
 /// How long a request waits for elections.
 const ELECTIONS_TIME: Duration = Duration::from_secs(6);
@@ -158,7 +157,7 @@ impl Cluster {
 
     /// Answers a request of another node, or of a server outside the cluster, which may only ask to join.
     pub(super) fn answer(self: Arc<Self>, from: NodeId, kind: RequestKind, data: Bytes, to: mpsc::Sender<Outcome>) {
-        tokio::spawn(async move {
+        Host::spawn("request", async move {
             let outcome = match (kind, from) {
                 (RequestKind::Join, NodeId(0)) => self.decide(kind, &data, true).await,
                 (RequestKind::Invite, NodeId(0)) => Outcome::Refused("it belongs to another cluster".to_owned()),
@@ -197,7 +196,7 @@ impl Cluster {
             }
             Ok(())
         };
-        run_blocking(|| Handle::current().block_on(asked))
+        run_blocking(|| Host::current().block_on(asked))
     }
 
     /// Lets a node go, for an operator. Blocks until that is decided.
@@ -221,7 +220,7 @@ impl Cluster {
     pub(super) fn invite(&self, address: &ListedNode) -> Result<(), String> {
         let own = self.links.members().node(self.number).to_string();
         let invited = async { self.links.requester_at(address).await?.ask(RequestKind::Invite, own.as_bytes()).await };
-        match run_blocking(|| Handle::current().block_on(invited)) {
+        match run_blocking(|| Host::current().block_on(invited)) {
             Ok(Outcome::Done(_)) => Ok(()),
             Ok(Outcome::Refused(why)) => Err(format!("{address} does not join: {why}")),
             Ok(Outcome::Elsewhere(_)) => Err(format!("{address} is about to join a cluster already")),

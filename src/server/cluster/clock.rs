@@ -10,7 +10,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use crate::env::{Mutex, NodeId, StdEnv};
+use crate::env::NodeId;
+use crate::server::host::Mutex;
 
 /// The reports of each node to keep.
 const KEPT: usize = 10;
@@ -23,9 +24,9 @@ const WARNED_FROM: i64 = 1000;
 #[derive(Default)]
 pub(super) struct Clocks {
     /// The differences of each node's last reports to this node's clock, in milliseconds.
-    reports: Mutex<StdEnv, BTreeMap<NodeId, VecDeque<i64>>>,
+    reports: Mutex<BTreeMap<NodeId, VecDeque<i64>>>,
     correction: AtomicI64,
-    has_warned: Mutex<StdEnv, bool>,
+    has_warned: Mutex<bool>,
 }
 
 impl Clocks {

@@ -20,14 +20,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
-use tokio::time::{Instant, sleep, timeout_at};
 
 use super::node::Cluster;
-use super::transport::{Replayed, Sockets, Wire};
-use crate::env::{Env, NodeId, StdEnv};
+use super::transport::{Sockets, Wire};
+use crate::env::{Env, NodeId};
 use crate::raft::LeaderTerm;
 use crate::raft::wire::format::PassedClient;
 use crate::server::clients::{Client, Registration, Route, call};
+use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout_at};
+use crate::server::replayed::Replayed;
 use crate::server::{Server, session};
 
 /// The size of the first read.
@@ -134,7 +135,7 @@ async fn serve_under<IO>(
     tokio::select! {
         biased;
         () = &mut session => return,
-        () = cluster.lead_ends(lead), if !StdEnv.planted("cluster_passed_on_late") => client.drain(),
+        () = cluster.lead_ends(lead), if !HostEnv.planted("cluster_passed_on_late") => client.drain(),
         () = cluster.is_cut_off(from) => client.kill(),
     }
     session.await;
@@ -156,15 +157,17 @@ pub(super) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
         server.stats.connections.add(1);
         let Some(registration) = registered else {
             server.stats.rejected.add(1);
-            tokio::spawn(async move { wire.write_all(crate::server::listener::TOO_MANY).await });
+            Host::spawn("refuse", async move { _ = wire.write_all(crate::server::listener::TOO_MANY).await });
             return;
         };
         registration.client.set_route(Route { has_tls, is_passed_on: true, is_at_node: false });
         match (lead, leader) {
-            (Some(lead), _) => drop(tokio::spawn(serve_under(server, cluster, lead, registration, wire, Some(from)))),
+            (Some(lead), _) => {
+                Host::spawn("session", serve_under(server, cluster, lead, registration, wire, Some(from)))
+            }
             (None, Some(leader)) => {
                 let client = PassedClient { may_detour: false, ..client };
-                tokio::spawn(pass_further(cluster, registration, client, (from, wire), leader));
+                Host::spawn("forward", pass_further(cluster, registration, client, (from, wire), leader));
             }
             (None, None) => {}
         }
@@ -202,7 +205,7 @@ where
             biased;
             // This node stops: the leader executes the requests that it has, and then ends the connection.
             () = client.calls(call::DRAIN) => {}
-            copied = copy(&mut from_client, &mut to_leader, || client.notes(|notes| notes.active = StdEnv.now())) => copied?,
+            copied = copy(&mut from_client, &mut to_leader, || client.notes(|notes| notes.active = HostEnv.now())) => copied?,
         }
         to_leader.shutdown().await
     };

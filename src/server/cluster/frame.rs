@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
-use tokio::time::timeout;
 
 use super::Traffic;
 use super::transport::broken;
-use crate::env::{Env, StdEnv};
+use crate::env::Env;
 use crate::raft::wire::format::{
     FRAME_HEAD_BYTES, FrameKind, Greeting, Hello, decode_frame_head, frame_head, is_intact,
 };
+use crate::server::host::{HostEnv, timeout};
 
 /// The most bytes of news that are sent before Raft messages get another turn.
 const NEWS_BYTES: usize = 64 << 10;
@@ -36,7 +36,7 @@ impl Outbox {
     /// Returns some news, if no Raft messages wait.
     pub(super) fn take_news(&mut self) -> Vec<Bytes> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
-        while (self.messages.is_empty() || StdEnv.planted("cluster_news_first"))
+        while (self.messages.is_empty() || HostEnv.planted("cluster_news_first"))
             && bytes < NEWS_BYTES
             && let Some(news) = self.news.pop_front()
         {

@@ -16,6 +16,7 @@ use tokio::sync::mpsc;
 use super::{Cluster, ListedNode, Peer, Report, random_name};
 use crate::server::Server;
 use crate::server::config::Config;
+use crate::server::host::timeout;
 
 /// The commands that an idle server answers, and the containers whose subcommands it does.
 const SERVED: [&str; 12] =
@@ -107,7 +108,7 @@ pub(in crate::server) async fn retire(server: Arc<Server>, node: Arc<Server>, mu
         }
     }
     while !server.clients.is_empty() {
-        let _ = tokio::time::timeout(Duration::from_secs(1), server.clients.left()).await;
+        let _ = timeout(Duration::from_secs(1), server.clients.left()).await;
     }
     server.stop();
 }

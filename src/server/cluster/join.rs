@@ -25,18 +25,17 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep};
-
 use super::super::blocking::run_blocking;
 use super::link::{clock_ms, connect};
 use super::members::{ListedNode, Members, PORT_OFFSET};
 use super::request::Requester;
-use super::transport::{Guard, Network, Sockets, reason};
-use crate::env::{Disk, Env, NodeId, OpenMode, StdEnv, read_file, write_file_atomic};
+use super::transport::{Guard, Sockets, reason};
+use crate::env::{Disk, Env, NodeId, OpenMode, read_file, write_file_atomic};
 use crate::raft::wire::format::{Greeting, Hello, Purpose, VERSION};
 use crate::raft::wire::request::format::{Outcome, RequestKind};
+use crate::runtime::Network;
 use crate::server::config::Config;
+use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout};
 
 const FILE: &str = "MEMBER";
 const FOUNDER_FILE: &str = "FOUNDER";
@@ -103,7 +102,7 @@ impl Admission {
 /// Reads a file in the directory of a node's data; none if it does not exist.
 fn read_in<T>(dir: &Path, name: &str, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, String> {
     let path = dir.join(name);
-    match read_file(StdEnv.disk(), &path) {
+    match read_file(HostEnv.disk(), &path) {
         Ok(bytes) => {
             let read = String::from_utf8(bytes).ok().and_then(|text| parse(&text));
             read.map(Some).ok_or_else(|| format!("{} is damaged: it has the number of this node", path.display()))
@@ -114,7 +113,7 @@ fn read_in<T>(dir: &Path, name: &str, parse: impl FnOnce(&str) -> Option<T>) -> 
 }
 
 fn write_in(dir: &Path, name: &str, text: &str) -> Result<(), String> {
-    let (disk, path) = (StdEnv.disk(), dir.join(name));
+    let (disk, path) = (HostEnv.disk(), dir.join(name));
     let written = disk.create_dir_all(dir).and_then(|()| write_file_atomic(disk, &path, text.as_bytes()));
     written.map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
@@ -133,7 +132,7 @@ pub(super) fn found(dir: &Path, own: &ListedNode) -> Result<(), String> {
 
 /// Returns whether `dir` has the data of a node, or knows its cluster.
 pub(super) fn has_cluster(dir: &Path) -> bool {
-    ["CURRENT", FILE, FOUNDER_FILE].iter().any(|name| StdEnv.disk().open(&dir.join(name), OpenMode::Read).is_ok())
+    ["CURRENT", FILE, FOUNDER_FILE].iter().any(|name| HostEnv.disk().open(&dir.join(name), OpenMode::Read).is_ok())
 }
 
 /// Reads a request to join: the random number of the server, and its address.
@@ -229,7 +228,7 @@ impl Applicant<'_> {
             Some(Requester::greet(wire, &self.hello()).await.ok()?.greeting.cluster != 0)
         };
         for node in members.others() {
-            if let Ok(Some(true)) = tokio::time::timeout(LOOK_TIME, ask(node)).await {
+            if let Ok(Some(true)) = timeout(LOOK_TIME, ask(node)).await {
                 return true;
             }
         }
@@ -277,8 +276,8 @@ pub(super) fn admission(config: &Config, dir: &Path, guard: &Guard) -> Result<Op
     if has_cluster(dir) {
         return Admission::read(dir);
     }
-    let applicant = Applicant { config, guard, token: StdEnv.rand_u64() };
-    let admitted = run_blocking(|| Handle::current().block_on(applicant.apply()))?;
+    let applicant = Applicant { config, guard, token: HostEnv.rand_u64() };
+    let admitted = run_blocking(|| Host::current().block_on(applicant.apply()))?;
     admitted.iter().try_for_each(|admission| admission.write(dir))?;
     Ok(admitted)
 }
@@ -297,7 +296,7 @@ mod tests {
             Admission { own: NodeId(4), cluster: 255, groups: 32, list: "db1:6379,db2:6379".to_owned(), nodes };
         admission.write(dir.path()).unwrap();
         assert_eq!(Admission::read(dir.path()), Ok(Some(admission)));
-        write_file_atomic(StdEnv.disk(), &dir.path().join(FILE), b"own 4\nnode x\n").unwrap();
+        write_file_atomic(HostEnv.disk(), &dir.path().join(FILE), b"own 4\nnode x\n").unwrap();
         assert!(Admission::read(dir.path()).unwrap_err().contains("damaged"));
     }
 }

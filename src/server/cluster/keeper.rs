@@ -14,8 +14,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::time::sleep;
-
 use super::super::blocking::run_blocking;
 use super::changes::Unchanged;
 use super::link::{SPEAKS_REQUESTS, clock_ms};
@@ -23,10 +21,11 @@ use super::node::Cluster;
 use super::shared::{REPLACE_AFTER, SETTINGS};
 use crate::cluster::roster::{Change, Member, NodeReport, Roster, Seen, Standing, plan, stored};
 use crate::command::Databases;
-use crate::env::{Disk, Env, Mono, Mutex, NodeId, StdEnv};
+use crate::env::{Disk, Env, Mono, NodeId};
 use crate::lsm::WriteBatch;
 use crate::raft::GroupId;
 use crate::raft::wire::format::{Greeting, LedGroup, Status};
+use crate::server::host::{HostEnv, Mutex, sleep};
 
 /// The pause while there is nothing to do.
 const STEP: Duration = Duration::from_millis(100);
@@ -39,7 +38,7 @@ pub(super) struct Keeper {
     /// Held during a change.
     pub(super) changing: tokio::sync::Mutex<()>,
     /// This node's copy.
-    roster: Mutex<StdEnv, Option<Arc<Roster>>>,
+    roster: Mutex<Option<Arc<Roster>>>,
     /// The applied index of the group when the copy was read.
     read_at: AtomicU64,
     /// The revision whose wishes the groups know; 0 before the first.
@@ -49,13 +48,13 @@ pub(super) struct Keeper {
     /// The revision at which the plan had nothing left to do, or else 0.
     complete_at: AtomicU64,
     /// A revision since which the replicas of each group are wished.
-    wished_at: Mutex<StdEnv, BTreeMap<GroupId, u64>>,
+    wished_at: Mutex<BTreeMap<GroupId, u64>>,
     /// The nodes that do not answer, each with the time since when.
-    silent: Mutex<StdEnv, BTreeMap<NodeId, Mono>>,
+    silent: Mutex<BTreeMap<NodeId, Mono>>,
     /// The bytes of this node's data, and the free bytes on its disk.
-    disk: Mutex<StdEnv, (u64, u64)>,
+    disk: Mutex<(u64, u64)>,
     /// The checksums of its settings at the last look.
-    settings: Mutex<StdEnv, BTreeMap<String, u32>>,
+    settings: Mutex<BTreeMap<String, u32>>,
 }
 
 impl Cluster {
@@ -85,7 +84,7 @@ impl Cluster {
     }
 
     /// Opens the databases of the roster's group. They have no keys: the roster lies beside them.
-    pub(super) fn roster_databases(&self) -> Result<Arc<Databases<StdEnv>>, String> {
+    pub(super) fn roster_databases(&self) -> Result<Arc<Databases<HostEnv>>, String> {
         let store = self.node.store(self.roster_group()).clone();
         let opened = Databases::open_part(store, 1, Arc::default(), 0..0);
         opened.map(Arc::new).map_err(|error| format!("cannot open the roster: {error}"))
@@ -108,14 +107,13 @@ impl Cluster {
 
     /// Follows and keeps the roster until the node ends.
     pub(super) async fn keep_roster(self: Arc<Self>) {
-        let mut look_at = StdEnv.now();
+        let mut look_at = HostEnv.now();
         while !self.node.has_ended() {
-            let looks = StdEnv.now() >= look_at;
+            let looks = HostEnv.now() >= look_at;
             if looks {
-                look_at = StdEnv.now().after(LOOK);
+                look_at = HostEnv.now().after(LOOK);
                 run_blocking(|| self.measure_disk());
                 if let Some(server) = self.server() {
-                    self.roster().iter().for_each(|roster| self.adopt_settings(&server, roster));
                     *self.keeper.settings.lock() = self.setting_checksums(&server);
                 }
                 self.node.forget_old_moments();
@@ -137,7 +135,7 @@ impl Cluster {
 
     fn measure_disk(&self) {
         let (engine, before) = (self.engine(), *self.keeper.disk.lock());
-        let free_bytes = StdEnv.disk().free_space(engine.path()).unwrap_or(before.1);
+        let free_bytes = HostEnv.disk().free_space(engine.path()).unwrap_or(before.1);
         *self.keeper.disk.lock() = (engine.statistics().total_size, free_bytes);
     }
 
@@ -201,7 +199,7 @@ impl Cluster {
         let report =
             |(node, Status { zone, used_bytes, free_bytes, .. })| (node, NodeReport { zone, used_bytes, free_bytes });
         let answering: BTreeMap<NodeId, NodeReport> = reports.into_iter().map(report).collect();
-        let (now, mut silent) = (StdEnv.now(), self.keeper.silent.lock());
+        let (now, mut silent) = (HostEnv.now(), self.keeper.silent.lock());
         let silent_now = roster.present().filter(|(node, _)| !answering.contains_key(node));
         *silent = silent_now.map(|(node, _)| (node, silent.get(&node).copied().unwrap_or(now))).collect();
         let is_lost = |since: Mono| replace_after(roster).is_some_and(|time| now.since(since) >= time);
@@ -212,7 +210,7 @@ impl Cluster {
     /// Returns the time until the copies of a silent node are made anew; none if they never are.
     pub(super) fn time_until_replaced(&self, roster: &Roster, node: NodeId) -> Option<Duration> {
         let since = *self.keeper.silent.lock().get(&node)?;
-        Some(replace_after(roster)?.saturating_sub(StdEnv.now().since(since)))
+        Some(replace_after(roster)?.saturating_sub(HostEnv.now().since(since)))
     }
 
     /// Returns whether a node is this one, or connected to it.
@@ -247,7 +245,7 @@ impl Cluster {
             address: members.node(node).to_string(),
         };
         let nodes = members.all().map(member).collect();
-        let mut roster = Roster::found(Greeting::SPEAKS, StdEnv.rand_u64().max(1), nodes, self.groups());
+        let mut roster = Roster::found(Greeting::SPEAKS, HostEnv.rand_u64().max(1), nodes, self.groups());
         let config = server.config();
         for name in SETTINGS {
             if config.given(name).is_some() || !roster.settings.contains_key(name) {

@@ -31,7 +31,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf, join, split};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::super::blocking::run_blocking;
 use super::clock::Clocks;
@@ -39,14 +38,16 @@ use super::frame::{Meter, Outbox, frame, read_frame, read_hello, write_frame};
 use super::members::{ListedNode, Members};
 use super::peer_ids::PeerIdentities;
 use super::request::{Answer, serve_requests};
-use super::transport::{Guard, Network, Wire, broken, reason};
-use crate::env::{Env, Mutex, Net, NodeId, RwLock, StdEnv};
+use super::transport::{Guard, Wire, broken, reason};
+use crate::env::{Env, Net, NodeId, RwLock};
 use crate::raft::GroupId;
 use crate::raft::wire::format::{
     BODY_BYTES_MAX, FrameKind, Greeting, Hello, LedGroup, PassedClient, Purpose, Status, VERSION, decode_news,
     encode_news,
 };
 use crate::raft::wire::request::format::Outcome;
+use crate::runtime::Network;
+use crate::server::host::{Host, HostEnv, Instant, Mutex, Runtime, sleep, timeout, timeout_at};
 
 /// The most bytes that wait for a node.
 const OUTBOX_BYTES_MAX: usize = 16 << 20;
@@ -80,8 +81,8 @@ const STATUS_BYTES_MAX: usize = 4 << 10;
 /// whole and in the order of its connection. It comes from the node that it names, and that node still has its data. A peer that is silent
 /// for two seconds counts as gone, and the links connect to it again.
 pub struct Links {
-    members: RwLock<StdEnv, Arc<Members>>,
-    peers: RwLock<StdEnv, BTreeMap<NodeId, Arc<Peer>>>,
+    members: RwLock<HostEnv, Arc<Members>>,
+    peers: RwLock<HostEnv, BTreeMap<NodeId, Arc<Peer>>>,
     /// Wakes the task that connects to new nodes.
     members_changed: Notify,
     /// The number of the cluster, 0 without a roster.
@@ -91,9 +92,9 @@ pub struct Links {
     /// Set once the node's own log is open.
     known: OnceLock<PeerIdentities>,
     /// The warnings logged so far.
-    told: Mutex<StdEnv, BTreeSet<String>>,
+    told: Mutex<BTreeSet<String>>,
     /// The nodes that have sent their hello since the start, and the time until which this one waits for the others.
-    greeted: Mutex<StdEnv, BTreeSet<NodeId>>,
+    greeted: Mutex<BTreeSet<NodeId>>,
     /// Wakes its waiters in order, so that a simulated run repeats.
     was_greeted: Notify,
     greeting_ends: OnceLock<Instant>,
@@ -104,7 +105,7 @@ pub struct Links {
     pub(super) guard: Guard,
     pub(super) clocks: Clocks,
     /// The state that this node tells others.
-    own: Mutex<StdEnv, Status>,
+    own: Mutex<Status>,
     /// Sends it at once, since other nodes wait for it.
     own_changed: Notify,
     clients: OnceLock<Box<Admit>>,
@@ -131,14 +132,14 @@ type Admit = dyn Fn(NodeId, PassedClient) -> Option<Box<dyn FnOnce(Wire) + Send>
 /// The connection to another node.
 #[derive(Default)]
 struct Peer {
-    outbox: Mutex<StdEnv, Outbox>,
+    outbox: Mutex<Outbox>,
     filled: Notify,
     connected: AtomicBool,
     /// The version of the messages that the node understands.
     speaks: AtomicU32,
     since_ms: AtomicU64,
     /// Its last report.
-    status: Mutex<StdEnv, Option<Status>>,
+    status: Mutex<Option<Status>>,
     /// Ends the connection, since the node is gone.
     is_gone: Notify,
 }
@@ -214,15 +215,15 @@ impl Links {
     pub(super) fn guarded(members: Members, guard: Guard) -> Arc<Links> {
         let peers = members.others().map(|node| (node, Arc::default())).collect();
         Arc::new(Links {
-            members: RwLock::<StdEnv, _>::new(Arc::new(members)),
-            peers: RwLock::<StdEnv, _>::new(peers),
+            members: RwLock::<HostEnv, _>::new(Arc::new(members)),
+            peers: RwLock::<HostEnv, _>::new(peers),
             members_changed: Notify::new(),
             cluster: AtomicU64::new(0),
             dismissal: OnceLock::new(),
             answer: OnceLock::new(),
             known: OnceLock::new(),
-            told: Mutex::<StdEnv, _>::default(),
-            greeted: Mutex::<StdEnv, _>::default(),
+            told: Mutex::default(),
+            greeted: Mutex::default(),
             was_greeted: Notify::new(),
             greeting_ends: OnceLock::new(),
             is_outdated: AtomicBool::new(false),
@@ -230,7 +231,7 @@ impl Links {
             asked: OnceLock::new(),
             guard,
             clocks: Clocks::default(),
-            own: Mutex::<StdEnv, _>::default(),
+            own: Mutex::default(),
             own_changed: Notify::new(),
             clients: OnceLock::new(),
             sent: Meter::default(),
@@ -360,14 +361,14 @@ impl Links {
         assert!(self.known.set(known).is_ok(), "links start once");
         let _ = self.greeting_ends.set(Instant::now() + GREETING_TIME);
         let network = Arc::new(network);
-        tokio::spawn(self.clone().connect_to_all(network.clone(), changed));
+        Host::spawn("connect", self.clone().connect_to_all(network.clone(), changed));
         let links = self.clone();
-        tokio::spawn(async move {
+        Host::spawn("accept", async move {
             loop {
                 match network.accept().await {
                     Ok((stream, peer)) => {
                         network.prepare(&stream, Duration::ZERO);
-                        drop(tokio::spawn(links.clone().listen_to(Box::new(stream), peer, receive.clone())));
+                        Host::spawn("link", links.clone().listen_to(Box::new(stream), peer, receive.clone()));
                     }
                     Err(_) => sleep(PAUSE_MIN).await,
                 }
@@ -389,7 +390,7 @@ impl Links {
         loop {
             let nodes = self.members().others().filter(|node| known.insert(*node));
             nodes.for_each(|node| {
-                drop(tokio::spawn(self.clone().keep_connected(network.clone(), node, changed.clone())))
+                Host::spawn("link", self.clone().keep_connected(network.clone(), node, changed.clone()))
             });
             self.members_changed.notified().await;
         }
@@ -774,7 +775,7 @@ pub(super) async fn connect<N: Network>(network: &N, guard: &Guard, listed: &Lis
 }
 
 pub(super) fn clock_ms() -> u64 {
-    StdEnv.wall().0 / 1000
+    HostEnv.wall().0 / 1000
 }
 
 /// Returns how far another node's clock is ahead of this one's or behind it, if the difference is more than half a minute.

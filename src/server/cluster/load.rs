@@ -25,12 +25,13 @@ use crate::command::dump::{self, Loaded, Source};
 use crate::command::slot::slots_of;
 use crate::command::store::{StoppedEngine, Store};
 use crate::command::{Context, Databases, MemoryStore, Replayer};
-use crate::env::{Disk, Env, OpenMode, StdDirLock, StdEnv};
+use crate::env::{Disk, Env, OpenMode};
 use crate::lsm::{Engine, WriteBatch};
 use crate::persistence::aof::{Files, LogPaths};
 use crate::raft::NodeConfig;
 use crate::server::backend::engine_options;
 use crate::server::config::Config;
+use crate::server::host::HostEnv;
 use crate::server::parameters;
 
 /// The directory that is being filled, in that of the server.
@@ -46,12 +47,12 @@ enum Found {
     Databases {
         moment: DatabaseSnapshot,
         /// Keeps a server from starting on the directory that is read.
-        _lock: Option<StdDirLock>,
+        _lock: Option<<<HostEnv as Env>::Disk as Disk>::DirLock>,
     },
 }
 
 fn exists(path: &Path) -> bool {
-    StdEnv.disk().open(path, OpenMode::Read).is_ok()
+    HostEnv.disk().open(path, OpenMode::Read).is_ok()
 }
 
 impl Cluster {
@@ -60,7 +61,7 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub(in crate::server) fn load_at_start(env: StdEnv, config: &Config) -> Result<(), String> {
+    pub(in crate::server) fn load_at_start(env: HostEnv, config: &Config) -> Result<(), String> {
         if config.text("cluster-load").is_empty() {
             return Ok(());
         }
@@ -75,7 +76,7 @@ impl Cluster {
 ///
 /// # Errors
 /// The data cannot be loaded. Nothing has changed, and the text says what to do.
-pub(super) fn load(env: StdEnv, config: &Config, members: &Members) -> Result<(), String> {
+pub(super) fn load(env: HostEnv, config: &Config, members: &Members) -> Result<(), String> {
     let (source, dir) = (config.text("cluster-load"), config.data_dir.join(DIR));
     if source.is_empty() || exists(&dir.join("CURRENT")) {
         return Ok(());
@@ -89,7 +90,7 @@ pub(super) fn load(env: StdEnv, config: &Config, members: &Members) -> Result<()
 }
 
 /// Creates the data of this node.
-fn found(env: StdEnv, config: &Config, members: &Members, groups: usize, source: &Path) -> Result<Loaded, String> {
+fn found(env: HostEnv, config: &Config, members: &Members, groups: usize, source: &Path) -> Result<Loaded, String> {
     let source = open(env, config, source)?;
     let (new, dir) = (config.data_dir.join(NEW_DIR), config.data_dir.join(DIR));
     let explain = |error: Error| error.to_string();
@@ -106,7 +107,7 @@ fn found(env: StdEnv, config: &Config, members: &Members, groups: usize, source:
 }
 
 /// Deletes the files of a load that ended early.
-fn clear(env: StdEnv, dir: &Path) -> Result<()> {
+fn clear(env: HostEnv, dir: &Path) -> Result<()> {
     let disk = env.disk();
     disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
     let lock = disk.lock_dir(dir).map_err(|error| Error::io("lock", dir, error))?;
@@ -126,10 +127,10 @@ fn clear(env: StdEnv, dir: &Path) -> Result<()> {
 }
 
 /// Loads the data into the databases of all groups.
-fn fill(env: StdEnv, config: &Config, founding: &Founding<StdEnv>, groups: usize, source: &Found) -> Result<Loaded> {
+fn fill(env: HostEnv, config: &Config, founding: &Founding<HostEnv>, groups: usize, source: &Found) -> Result<Loaded> {
     let (common, count) = (Arc::<Common>::default(), if groups == GROUPS { 1 } else { config.databases });
     let open = |group| Databases::open_part(founding.store(group), count, common.clone(), slots_of(group, groups));
-    let databases: Vec<Databases<StdEnv>> = (0..groups).map(open).collect::<Result<_>>()?;
+    let databases: Vec<Databases<HostEnv>> = (0..groups).map(open).collect::<Result<_>>()?;
     let limits = databases[0].limits();
     parameters::LIMITS.iter().for_each(|(name, limit)| limits.set(*limit, config.number(name)));
     let (mut told_at, context) = (env.now(), Context { now_ms: env.wall().millis(), seed: env.rand_u64() });
@@ -163,7 +164,7 @@ fn move_libraries(from: &dyn Store, to: &dyn Store) -> Result<()> {
 }
 
 /// Finds the data at `path`, and opens it for reading.
-fn open(env: StdEnv, config: &Config, path: &Path) -> Result<Found, String> {
+fn open(env: HostEnv, config: &Config, path: &Path) -> Result<Found, String> {
     let name = path.display();
     let Ok(entries) = env.disk().list(path) else {
         return match exists(path) {
@@ -200,7 +201,7 @@ fn manifest(entries: &[crate::env::DirEntry]) -> Option<&str> {
 }
 
 /// Opens the data of a stopped server on disk, without a change to it.
-fn open_engine(env: StdEnv, config: &Config, dir: &Path) -> Result<Found, String> {
+fn open_engine(env: HostEnv, config: &Config, dir: &Path) -> Result<Found, String> {
     let name = dir.display();
     let lock = match env.disk().lock_dir(dir) {
         Ok(lock) => Some(lock),
@@ -220,7 +221,7 @@ fn open_engine(env: StdEnv, config: &Config, dir: &Path) -> Result<Found, String
 }
 
 /// Executes the commands of an append-only directory in memory.
-fn open_log(env: StdEnv, dir: &Path) -> Result<Found, String> {
+fn open_log(env: HostEnv, dir: &Path) -> Result<Found, String> {
     let dir = env.disk().absolute(dir);
     let files = env.disk().list(&dir).map_err(|error| format!("cannot list {}: {error}", dir.display()))?;
     let place = LogPaths {
@@ -229,7 +230,7 @@ fn open_log(env: StdEnv, dir: &Path) -> Result<Found, String> {
         file_name: manifest(&files).unwrap_or_default().to_owned(),
     };
     let loaded = (|| {
-        let databases = Databases::open(Arc::new(MemoryStore::<StdEnv>::new()), DATABASES)?;
+        let databases = Databases::open(Arc::new(MemoryStore::<HostEnv>::new()), DATABASES)?;
         let now_ms = env.wall().millis();
         let mut replayer = Replayer::new(env, &databases, now_ms);
         let loaded = Files::find(&env, &place)?.load(&env, &place, true, &mut replayer)?;

@@ -15,8 +15,6 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use tokio::io::{AsyncWriteExt, BufReader};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 use super::DIR;
 use super::frame::{read_hello, write_frame};
@@ -27,11 +25,12 @@ use super::members::{ListedNode, Members};
 use super::node::Cluster;
 use super::request::read_request;
 use super::transport::{Guard, Sockets, broken, reason};
-use crate::env::{Env, NodeId, StdEnv};
+use crate::env::{Env, NodeId};
 use crate::raft::wire::format::FrameKind;
 use crate::raft::wire::request::format::{Outcome, RequestKind};
+use crate::runtime::Listener;
 use crate::server::config::Config;
-use crate::server::listener::Listener;
+use crate::server::host::{HostEnv, TcpStream, timeout};
 
 /// The next step of an idle server, after another one has connected to it.
 enum Next {
@@ -76,7 +75,7 @@ impl Meeting {
     /// The directory cannot be written.
     pub(in crate::server) async fn hold(self, config: &Config, named: &mut Introductions) -> Result<(), String> {
         let (dir, applicant) =
-            (config.data_dir.join(DIR), Applicant { config, guard: &self.guard, token: StdEnv.rand_u64() });
+            (config.data_dir.join(DIR), Applicant { config, guard: &self.guard, token: HostEnv.rand_u64() });
         let mut joining: Option<(ListedNode, Attempt<'_>)> = None;
         loop {
             let seed = joining.as_ref().map(|(seed, _)| seed.clone());
@@ -93,7 +92,7 @@ impl Meeting {
                 Some(address) = named.0.recv(), if seed.is_none() => Next::Join(address),
                 Ok(accepted) = self.listener.accept() => {
                     let from = accepted.1.ip();
-                    hear(&applicant, seed.as_ref(), accepted).await.unwrap_or_else(|error| {
+                    hear(&applicant, seed.as_ref(), &self.listener, accepted).await.unwrap_or_else(|error| {
                         reason(&error).into_iter().for_each(|why| tracing::warn!("refused a connection from {from}: {why}"));
                         Next::Stay
                     })
@@ -112,9 +111,10 @@ impl Meeting {
 async fn hear(
     applicant: &Applicant<'_>,
     seed: Option<&ListedNode>,
+    listener: &Sockets,
     (stream, from): (TcpStream, SocketAddr),
 ) -> io::Result<Next> {
-    let reached = stream.local_addr()?.ip();
+    let reached = listener.address_of(&stream)?.ip();
     let mut wire = BufReader::new(applicant.guard.accept(Box::new(stream), from.ip()).await?);
     timeout(HELLO_TIME, read_hello(&mut wire)).await??.ok_or_else(|| broken("it is no node"))?;
     write_frame(&mut wire, FrameKind::Hello, &applicant.hello()).await?;

@@ -12,9 +12,7 @@
 //! 4. the only one of these with an address of this machine.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-
-use tokio::net::TcpSocket;
+use std::net::{IpAddr, SocketAddr};
 
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 use super::join::Admission;
@@ -25,6 +23,7 @@ use crate::env::NodeId;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 use crate::raft::wire::format::Status;
 use crate::server::config::Config;
+use crate::server::host::{Host, Runtime};
 
 /// The difference between the port for clients and that for other nodes, unless an entry has both.
 pub(super) const PORT_OFFSET: u16 = 10_000;
@@ -188,13 +187,7 @@ fn day_of(ms: u64) -> String {
 
 /// Looks up a name. The caller may block.
 fn look_up(host: &str) -> Vec<IpAddr> {
-    (host, 0).to_socket_addrs().map(|found| found.map(|address| address.ip()).collect()).unwrap_or_default()
-}
-
-/// Returns whether this machine has an address. Only then can a socket be bound to it.
-fn is_here(ip: IpAddr) -> bool {
-    let socket = if ip.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
-    !ip.is_unspecified() && socket.is_ok_and(|socket| socket.bind(SocketAddr::new(ip, 0)).is_ok())
+    Host::look_up(host).unwrap_or_default()
 }
 
 /// Finds this node in the list.
@@ -242,7 +235,7 @@ impl Members {
         let read = parse_list(config).and_then(|nodes| match nodes.is_empty() {
             true => Ok(None),
             false => {
-                let own = own_of(&nodes, config, &Machine { addresses_of: &look_up, has: &is_here })?;
+                let own = own_of(&nodes, config, &Machine { addresses_of: &look_up, has: &Host::has_address })?;
                 Ok(Some(Members::founding(nodes, own)))
             }
         });

@@ -79,7 +79,8 @@ mod users;
 use std::ops::RangeInclusive;
 
 use crate::command::slot::slots_of;
-use crate::env::{Env, StdEnv};
+use crate::env::Env;
+use crate::server::host::HostEnv;
 use members::ListedNode;
 
 pub(super) use idle::{Idle, retire};
@@ -88,14 +89,14 @@ pub(super) use unsupported::{Cluster, Copied, LeaderTerm, serve_client};
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 pub(super) use {crate::raft::LeaderTerm, forward::serve_client, node::Cluster, node::Copied};
 #[cfg(all(feature = "cluster", target_os = "linux"))]
-pub use {link::Links, members::Members, peer_ids::PeerIdentities, tls::ClusterSecrets, transport::Network};
+pub use {link::Links, members::Members, peer_ids::PeerIdentities, tls::ClusterSecrets};
 
 /// The directory of a node's data, in that of the server.
 const DIR: &str = "cluster";
 
 /// Draws the name by which clients know a server: 40 hexadecimal digits.
 pub(super) fn random_name() -> String {
-    (0..3).map(|_| format!("{:016x}", StdEnv.rand_u64())).collect::<String>()[..40].to_owned()
+    (0..3).map(|_| format!("{:016x}", HostEnv.rand_u64())).collect::<String>()[..40].to_owned()
 }
 
 /// The state of the cluster, as a node knows it.

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
 
 use super::node::Cluster;
 use crate::base::coding::{Decoder, get_u64, put_u32, put_u64};
 use crate::cluster::moment::{MARK_TIME, MomentId};
 use crate::command::db::DatabaseSnapshot;
-use crate::env::{Env, Mono, Mutex, NodeId, StdEnv};
+use crate::env::{Env, Mono, NodeId};
 use crate::persistence::rdb::SaveOptions;
 use crate::raft::LeaderTerm;
 use crate::raft::wire::format::{FrameKind, decode_ask, encode_ask};
+use crate::server::host::{HostEnv, Mutex, sleep, timeout};
 use crate::server::save::View;
 
 /// The kinds of questions.
@@ -41,7 +41,7 @@ type Markers = BTreeMap<usize, NodeId>;
 #[derive(Default)]
 pub(super) struct Marks {
     /// Its number, the time until which marks count, and the marks so far.
-    marked: Mutex<StdEnv, Option<(MomentId, Mono, Markers)>>,
+    marked: Mutex<Option<(MomentId, Mono, Markers)>>,
     was_marked: Notify,
     was_released: Notify,
 }
@@ -49,7 +49,8 @@ pub(super) struct Marks {
 impl Marks {
     fn note(&self, number: u64, node: NodeId, groups: Vec<usize>) {
         // After that time, another group may have let its replies go (D15).
-        let counts = |(id, until, _): &&mut (MomentId, Mono, Markers)| number_of(id) == number && StdEnv.now() < *until;
+        let counts =
+            |(id, until, _): &&mut (MomentId, Mono, Markers)| number_of(id) == number && HostEnv.now() < *until;
         if let Some((.., marked)) = self.marked.lock().as_mut().filter(counts) {
             marked.extend(groups.into_iter().map(|group| (group, node)));
             self.was_marked.notify_waiters();
@@ -66,7 +67,7 @@ impl Marks {
 /// Draws the number of a moment.
 fn draw() -> MomentId {
     let mut id = Vec::new();
-    (0..2).for_each(|_| put_u64(&mut id, StdEnv.rand_u64()));
+    (0..2).for_each(|_| put_u64(&mut id, HostEnv.rand_u64()));
     id.try_into().expect("16 bytes")
 }
 
@@ -120,7 +121,7 @@ impl Cluster {
             released.as_mut().enable();
             if let Some(until) = held() {
                 // Ignore the result: the loop looks again.
-                let _ = timeout(until.since(StdEnv.now()), released).await;
+                let _ = timeout(until.since(HostEnv.now()), released).await;
             }
         }
     }
@@ -149,14 +150,14 @@ impl Cluster {
                 let count = self.leaderless().len();
                 return Err(format!("{count} of {} groups of slots have no leader", groups.len()));
             }
-            let (id, began) = (draw(), StdEnv.now());
+            let (id, began) = (draw(), HostEnv.now());
             self.node.want_moment(id);
             let markers = self.mark(id).await;
             self.ask_others(RELEASE, id);
             self.release_replies(id);
             let mut view = None;
             if let Some(markers) = markers {
-                let held = StdEnv.now().since(began).as_secs_f64() * 1000.0;
+                let held = HostEnv.now().since(began).as_secs_f64() * 1000.0;
                 tracing::info!("all groups of slots have a common moment: replies were held for {held:.1} ms");
                 view = Some(self.view(id, markers, options).await);
             }
@@ -178,7 +179,7 @@ impl Cluster {
     /// Asks all leaders to mark a moment. Returns them, if all groups were marked in time.
     async fn mark(&self, id: MomentId) -> Option<Markers> {
         let (marks, own) = (self.marks.clone(), self.number);
-        *marks.marked.lock() = Some((id, StdEnv.now().after(MARK_TIME), Markers::new()));
+        *marks.marked.lock() = Some((id, HostEnv.now().after(MARK_TIME), Markers::new()));
         self.ask_others(MARK, id);
         self.node.mark_moment(id, move |groups| marks.note(number_of(&id), own, groups));
         let all = async {
@@ -197,15 +198,15 @@ impl Cluster {
     async fn view(&self, id: MomentId, mut missing: Markers, options: SaveOptions) -> Result<View, String> {
         // The roster's group has the libraries of functions.
         let mut stores = vec![self.node.store(self.roster_group()).applied_data()];
-        let until = StdEnv.now().after(CATCH_UP_TIME);
+        let until = HostEnv.now().after(CATCH_UP_TIME);
         loop {
             missing.retain(|group, _| self.node.take_moment(id, *group).map(|store| stores.push(store)).is_none());
-            if StdEnv.now() >= until || !missing.keys().any(|group| self.has_replica(*group)) {
+            if HostEnv.now() >= until || !missing.keys().any(|group| self.has_replica(*group)) {
                 break;
             }
             sleep(LOOK).await;
         }
-        let now_ms = self.correct_clock(StdEnv.wall().millis());
+        let now_ms = self.correct_clock(HostEnv.wall().millis());
         let moments = stores.into_iter().map(|store| DatabaseSnapshot::of(store, now_ms));
         let moments = moments.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
         let mut view = View { moments, remote: Vec::new() };

@@ -1,7 +1,7 @@
 //! [`Cluster`]: connects the sessions of this server to [`cluster::Node`](crate::cluster::Node).
 //!
 //! Before a session executes a request, it asks `Cluster` which node leads the slot. Afterwards it asks whether the replies may leave: see
-//! `session::lead`. Nodes talk over [`Links`].
+//! `session::cluster_routing`. Nodes talk over [`Links`].
 //!
 //! **The log** names the nodes that this one waits for, the leaders, and the reason for a shutdown. Each message is logged again only after
 //! a change.
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 
 use super::super::pubsub::ChannelKind;
 use super::keeper::Keeper;
@@ -27,15 +27,17 @@ use crate::cluster::Node;
 use crate::command::Databases;
 use crate::command::slot::part_of;
 use crate::command::store::Store;
-use crate::env::{Disk, Env, Mutex, NodeId, OpenMode, StdEnv, write_file_atomic};
+use crate::env::{Disk, Env, NodeId, OpenMode, write_file_atomic};
 use crate::lsm::Engine;
 use crate::raft::wire::format::Status;
 use crate::raft::{Confirmation, GroupId, LeaderTerm, NodeConfig};
+use crate::runtime::Listener;
 use crate::server::Server;
 use crate::server::backend::engine_options;
 use crate::server::clients::{Client, Route, call};
 use crate::server::config::{AppendFsync, Config};
-use crate::server::listener::{self, Listener};
+use crate::server::host::{Changes, Host, HostEnv, Instant, Mutex, Runtime, sleep, timeout, timeout_at, unblock};
+use crate::server::listener;
 
 /// How long a request waits for an election.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
@@ -54,7 +56,7 @@ const NODE_PORT_OFFSET: u16 = 20_000;
 
 /// This server's part in a cluster, see the module.
 pub(in crate::server) struct Cluster {
-    pub(super) node: Arc<Node<StdEnv>>,
+    pub(super) node: Arc<Node<HostEnv>>,
     pub(super) links: Arc<Links>,
     /// The number of this node.
     pub(super) number: NodeId,
@@ -62,16 +64,16 @@ pub(in crate::server) struct Cluster {
     pub(super) dir: PathBuf,
     /// The addresses of this node as the list has them, for clients that the settings do not send elsewhere.
     pub(super) own: Status,
-    listener: Mutex<StdEnv, Option<Sockets>>,
+    listener: Mutex<Option<Sockets>>,
     /// Listens at the port of the node itself, if there is one group of slots.
-    node_listener: Mutex<StdEnv, Option<Sockets>>,
-    /// Counts changes of leaders and connections.
-    changes: watch::Sender<u64>,
+    node_listener: Mutex<Option<Sockets>>,
+    /// Announces changes of leaders and connections.
+    changes: Changes,
     server: OnceLock<std::sync::Weak<Server>>,
     /// For each group, the leadership and the term seen last.
-    seen: Mutex<StdEnv, Vec<(Option<LeaderTerm>, u64)>>,
+    seen: Mutex<Vec<(Option<LeaderTerm>, u64)>>,
     /// The node that led all slots last, if there is one group.
-    last_leader: Mutex<StdEnv, Option<NodeId>>,
+    last_leader: Mutex<Option<NodeId>>,
     /// The reason for the shutdown is logged.
     has_told_end: AtomicBool,
     pub(super) marks: Arc<Marks>,
@@ -102,7 +104,7 @@ impl Steady {
 /// Returns the number of groups of slots: that of the data in `dir`, or else the configured one.
 pub(super) fn groups_in(dir: &Path, config: &Config) -> Result<usize, String> {
     let set = if config.text("cluster-groups") == "1" { 1 } else { GROUPS };
-    let exists = |name| StdEnv.disk().open(&dir.join(name), OpenMode::Read).is_ok();
+    let exists = |name| HostEnv.disk().open(&dir.join(name), OpenMode::Read).is_ok();
     if !exists("CURRENT") {
         return Ok(set);
     }
@@ -126,11 +128,11 @@ fn founders_in(dir: &Path, config: &Config) -> Result<Members, String> {
 
 /// Records the number of groups in a new directory.
 pub(super) fn note_groups(dir: &Path, groups: usize) -> Result<(), String> {
-    if groups == GROUPS || StdEnv.disk().open(&dir.join("CURRENT"), OpenMode::Read).is_ok() {
+    if groups == GROUPS || HostEnv.disk().open(&dir.join("CURRENT"), OpenMode::Read).is_ok() {
         return Ok(());
     }
     let path = dir.join(GROUPS_FILE);
-    let written = write_file_atomic(StdEnv.disk(), &path, format!("{groups}\n").as_bytes());
+    let written = write_file_atomic(HostEnv.disk(), &path, format!("{groups}\n").as_bytes());
     written.map_err(|error| format!("cannot write {}: {error}", path.display()))
 }
 
@@ -150,7 +152,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The list is wrong, the address for other nodes is taken, or the data cannot be opened. The text says which, and the way out.
-    pub(in crate::server) fn open(env: StdEnv, config: &mut Config) -> Result<Option<Arc<Cluster>>, String> {
+    pub(in crate::server) fn open(env: HostEnv, config: &mut Config) -> Result<Option<Arc<Cluster>>, String> {
         if !Members::are_in(config)? {
             return Ok(None);
         }
@@ -208,12 +210,12 @@ impl Cluster {
             groups: members.groups,
             dir,
             own,
-            listener: Mutex::<StdEnv, _>::new(Some(listener)),
-            node_listener: Mutex::<StdEnv, _>::new(node_listener),
-            last_leader: Mutex::<StdEnv, _>::new(None),
-            changes: watch::Sender::new(0),
+            listener: Mutex::new(Some(listener)),
+            node_listener: Mutex::new(node_listener),
+            last_leader: Mutex::new(None),
+            changes: Changes::default(),
             server: OnceLock::new(),
-            seen: Mutex::<StdEnv, _>::default(),
+            seen: Mutex::default(),
             has_told_end: AtomicBool::new(false),
             marks: Arc::default(),
             keeper: Keeper::default(),
@@ -241,7 +243,7 @@ impl Cluster {
     }
 
     /// Returns the engine below the stores, for its statistics.
-    pub(in crate::server) fn engine(&self) -> &Engine<StdEnv> {
+    pub(in crate::server) fn engine(&self) -> &Engine<HostEnv> {
         self.node.engine()
     }
 
@@ -252,7 +254,7 @@ impl Cluster {
     pub(in crate::server) fn start(
         self: &Arc<Self>,
         server: &Arc<Server>,
-        mut databases: Vec<Arc<Databases<StdEnv>>>,
+        mut databases: Vec<Arc<Databases<HostEnv>>>,
     ) -> Result<(), String> {
         let _ = self.server.set(Arc::downgrade(server));
         databases.push(self.roster_databases()?);
@@ -288,10 +290,10 @@ impl Cluster {
         let cluster = self.clone();
         self.links.on_request(Box::new(move |from, kind, data, to| cluster.clone().answer(from, kind, data, to)));
         self.links.start(listener, known, move |message| node.receive(message), changed);
-        tokio::spawn(self.clone().tell());
-        tokio::spawn(self.clone().keep_roster());
+        Host::spawn("status", self.clone().tell());
+        Host::spawn("roster", self.clone().keep_roster());
         if let Some(listener) = self.node_listener.lock().take() {
-            tokio::spawn(serve_node_port(server.clone(), listener));
+            Host::spawn("accept", serve_node_port(server.clone(), listener));
         }
         Ok(())
     }
@@ -315,19 +317,13 @@ impl Cluster {
 
     /// Completes when a leadership of the only group ends.
     pub(super) async fn lead_ends(&self, lead: LeaderTerm) {
-        let mut changes = self.changes.subscribe();
-        while self.holds(0, lead) {
-            let _ = changes.changed().await;
-        }
+        self.changes.until(|| !self.holds(0, lead)).await;
     }
 
     /// Completes when there is no connection to `node` any more; never without a node.
     pub(super) async fn is_cut_off(&self, node: Option<NodeId>) {
         let Some(node) = node else { return std::future::pending().await };
-        let mut changes = self.changes.subscribe();
-        while self.links.is_up(node) {
-            let _ = changes.changed().await;
-        }
+        self.changes.until(|| !self.links.is_up(node)).await;
     }
 
     /// Returns whether this node still has a leadership, even while it transfers it.
@@ -338,18 +334,18 @@ impl Cluster {
     /// Transfers all leaderships to other nodes, which then serve the clients of this one.
     pub(in crate::server) async fn leave(self: &Arc<Self>) {
         let node = self.node.clone();
-        let _ = tokio::task::spawn_blocking(move || node.leave()).await;
+        let _ = unblock("leave", move || node.leave()).await;
     }
 
     /// Returns the time of the cluster for a time of this node's clock, both in milliseconds since 1970.
     pub(in crate::server) fn correct_clock(&self, own_ms: u64) -> u64 {
-        let corrects = !StdEnv.planted("cluster_own_clock");
+        let corrects = !HostEnv.planted("cluster_own_clock");
         own_ms.saturating_add_signed(if corrects { self.links.clocks.correction_ms() } else { 0 })
     }
 
     /// Handles a change of leaders or connections.
     fn lead_changed(&self) {
-        self.changes.send_modify(|count| *count += 1);
+        self.changes.notify();
         self.announce_state();
         let Some(server) = self.server() else { return };
         let now: Vec<_> = (0..self.groups()).map(|group| (self.lead(group), self.node.term(group))).collect();
@@ -424,7 +420,7 @@ impl Cluster {
                 }
                 None => {}
             }
-            tokio::time::sleep(LOOK).await;
+            sleep(LOOK).await;
         }
     }
 
@@ -499,19 +495,14 @@ impl Cluster {
     /// Completes when `wanted` other nodes have everything in `written`.
     pub(in crate::server) async fn copied(&self, written: &Copied, wanted: usize) {
         while self.copies(written) < wanted {
-            tokio::time::sleep(COPY_PAUSE).await;
+            sleep(COPY_PAUSE).await;
         }
     }
 
     /// Waits until each of `groups` has a leader. Returns false after a timeout.
     pub(in crate::server) async fn wait_for_leaders(&self, groups: &[usize]) -> bool {
-        let mut changes = self.changes.subscribe();
-        let elected = async {
-            while !groups.iter().all(|group| self.is_led(*group)) {
-                let _ = changes.changed().await;
-            }
-        };
-        tokio::time::timeout(ELECTION_TIME, elected).await.is_ok()
+        let elected = self.changes.until(|| groups.iter().all(|group| self.is_led(*group)));
+        timeout(ELECTION_TIME, elected).await.is_ok()
     }
 
     /// Waits until all earlier writes under these leaderships commit, and the reads before them are confirmed. Returns the groups for which
@@ -526,9 +517,9 @@ impl Cluster {
         let asked: Vec<_> = leads.iter().map(ask).collect();
         let waiting = leads.iter().map(|(group, _)| self.node.store(*group).undecided_bytes() as u64).sum::<u64>();
         let time = FATE_TIME + Duration::from_secs(waiting / FATE_BYTES);
-        let (until, mut lost) = (tokio::time::Instant::now() + time, Vec::new());
+        let (until, mut lost) = (Instant::now() + time, Vec::new());
         for (group, fate) in asked {
-            if !matches!(tokio::time::timeout_at(until, fate).await, Ok(Ok(Confirmation::Reached))) {
+            if !matches!(timeout_at(until, fate).await, Ok(Ok(Confirmation::Reached))) {
                 lost.push(group);
             }
         }
@@ -559,7 +550,7 @@ async fn serve_node_port(server: Arc<Server>, listener: Sockets) {
                 listener::welcome(&server, &listener, stream, peer);
             }
             // File descriptors may have run out.
-            Err(_) => tokio::time::sleep(COPY_PAUSE).await,
+            Err(_) => sleep(COPY_PAUSE).await,
         }
     }
 }

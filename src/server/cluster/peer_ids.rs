@@ -11,8 +11,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::starts::Starts;
-use crate::env::{Env, Mutex, NodeId, StdEnv, read_file, write_file_atomic};
+use crate::env::{Env, NodeId, read_file, write_file_atomic};
 use crate::raft::wire::format::Greeting;
+use crate::server::host::{HostEnv, Mutex};
 
 const FILE: &str = "NODES";
 
@@ -22,8 +23,8 @@ pub struct PeerIdentities {
     /// The identity of this node's log.
     pub(super) own: u64,
     is_new: Box<dyn Fn() -> bool + Send + Sync>,
-    others: Mutex<StdEnv, BTreeMap<u64, u64>>,
-    starts: Mutex<StdEnv, Starts>,
+    others: Mutex<BTreeMap<u64, u64>>,
+    starts: Mutex<Starts>,
 }
 
 fn parse(text: &str) -> Option<BTreeMap<u64, u64>> {
@@ -46,7 +47,7 @@ impl PeerIdentities {
         is_new: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<PeerIdentities, String> {
         let path = dir.join(FILE);
-        let others = match read_file(StdEnv.disk(), &path) {
+        let others = match read_file(HostEnv.disk(), &path) {
             Ok(bytes) => String::from_utf8(bytes).ok().and_then(|text| parse(&text)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Some(BTreeMap::new()),
             Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
@@ -54,7 +55,7 @@ impl PeerIdentities {
         let others =
             others.ok_or_else(|| format!("{} is damaged: it has the other nodes' identities", path.display()))?;
         let starts = Starts::open(dir)?;
-        let (others, starts) = (Mutex::<StdEnv, _>::new(others), Mutex::<StdEnv, _>::new(starts));
+        let (others, starts) = (Mutex::new(others), Mutex::new(starts));
         Ok(PeerIdentities { path, own, is_new: Box::new(is_new), others, starts })
     }
 
@@ -108,7 +109,7 @@ impl PeerIdentities {
         let mut next = others.clone();
         next.insert(node.0, identity);
         let text: String = next.iter().map(|(node, identity)| format!("{node} {identity:016x}\n")).collect();
-        write_file_atomic(StdEnv.disk(), &self.path, text.as_bytes())
+        write_file_atomic(HostEnv.disk(), &self.path, text.as_bytes())
             .map_err(|error| format!("cannot write {}: {error}", self.path.display()))?;
         *others = next;
         self.starts.lock().forget(node);
@@ -132,7 +133,7 @@ mod tests {
         assert!(known.check(NodeId(3), 31, false).unwrap_err().contains("other data"));
         known.check(NodeId(3), 31, true).unwrap();
         assert!(known.check(NodeId(3), 30, false).is_err(), "what was replaced is out of date");
-        write_file_atomic(StdEnv.disk(), &dir.path().join(FILE), b"2 nonsense\n").unwrap();
+        write_file_atomic(HostEnv.disk(), &dir.path().join(FILE), b"2 nonsense\n").unwrap();
         assert!(open().is_err());
     }
 }

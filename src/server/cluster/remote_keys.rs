@@ -9,7 +9,6 @@
 
 use std::sync::Arc;
 
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
 use super::moment::{decode_groups, encode_groups};
@@ -20,9 +19,10 @@ use crate::cluster::moment::MomentId;
 use crate::command::db::DatabaseSnapshot;
 use crate::command::dump::{KeySummary, RemoteKeys, encode_keys};
 use crate::command::store::Store;
-use crate::env::{Env, NodeId, StdEnv};
+use crate::env::{Env, NodeId};
 use crate::persistence::rdb::SaveOptions;
 use crate::raft::wire::request::format::{KeysReply, Outcome, RequestKind};
+use crate::server::host::{Host, HostEnv, Runtime};
 
 /// The most bytes of keys in one reply.
 const PART_BYTES: usize = 1 << 20;
@@ -32,7 +32,7 @@ pub(super) struct NodeKeys {
     address: String,
     summary: KeySummary,
     requester: Requester,
-    runtime: Handle,
+    runtime: Host,
 }
 
 /// Returns the bytes of a reply of the node at `address`, or the reason why there are none.
@@ -80,7 +80,7 @@ impl Cluster {
             return Err(format!("{address} sends unknown replies"));
         };
         let summary = KeySummary { keys, expires, expires_fields };
-        Ok(NodeKeys { address, summary, requester, runtime: Handle::current() })
+        Ok(NodeKeys { address, summary, requester, runtime: Host::current() })
     }
 
     /// Answers a request for keys.
@@ -90,16 +90,17 @@ impl Cluster {
             let stores = decode_groups(groups).into_iter().map(|group| self.node.take_moment(*id, group));
             Some((stores.collect::<Option<Vec<_>>>()?, *compresses == 1))
         });
-        let (now_ms, replies) = (self.correct_clock(StdEnv.wall().millis()), to.clone());
+        let (now_ms, replies, runtime) = (self.correct_clock(HostEnv.wall().millis()), to.clone(), Host::current());
+        let reply = move |outcome| runtime.block_on(replies.send(outcome)).map_err(|_| Error::closed());
         let started = taken.ok_or("it no longer has the moment".to_owned()).and_then(|(stores, compresses)| {
             let send = move || {
                 let options = SaveOptions { compresses, ..SaveOptions::default() };
-                if let Err(error) = encode(stores, now_ms, options, replies.clone()) {
+                if let Err(error) = encode(stores, now_ms, options, reply.clone()) {
                     // Ignore the result: the other node may be gone.
-                    let _ = replies.blocking_send(Outcome::Refused(error.to_string()));
+                    let _ = reply(Outcome::Refused(error.to_string()));
                 }
             };
-            StdEnv.spawn("aikv-save-keys", send).map_err(|error| format!("it cannot start a thread: {error}"))
+            HostEnv.spawn("aikv-save-keys", send).map_err(|error| format!("it cannot start a thread: {error}"))
         });
         if let Some(why) = started.err() {
             let _ = to.send(Outcome::Refused(why)).await;
@@ -108,15 +109,19 @@ impl Cluster {
 }
 
 /// Sends the summary and the keys of `stores`. Blocks while the other node does not read.
-fn encode(stores: Vec<Arc<dyn Store>>, now_ms: u64, options: SaveOptions, to: mpsc::Sender<Outcome>) -> Result<()> {
-    let send =
-        move |reply: KeysReply<'_>| to.blocking_send(Outcome::Done(reply.encode().into())).map_err(|_| Error::closed());
+fn encode(
+    stores: Vec<Arc<dyn Store>>,
+    now_ms: u64,
+    options: SaveOptions,
+    reply: impl Fn(Outcome) -> Result<()> + Clone + Send + 'static,
+) -> Result<()> {
+    let send = move |keys: KeysReply<'_>| reply(Outcome::Done(keys.encode().into()));
     let moments = stores.into_iter().map(|store| DatabaseSnapshot::of(store, now_ms)).collect::<Result<Vec<_>>>()?;
     let KeySummary { keys, expires, expires_fields } = KeySummary::of(&moments)?;
     send(KeysReply::Summary(keys, expires, expires_fields))?;
     let send_part = send.clone();
     let send_bytes = move |bytes: &[u8]| bytes.chunks(PART_BYTES).try_for_each(|part| send_part(KeysReply::Part(part)));
-    let (last, keys) = encode_keys::<StdEnv>(&moments, options, Box::new(send_bytes.clone()))?;
+    let (last, keys) = encode_keys::<HostEnv>(&moments, options, Box::new(send_bytes.clone()))?;
     send_bytes(&last)?;
     send(KeysReply::End(keys))
 }

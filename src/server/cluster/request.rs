@@ -10,7 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
 
 use super::frame::{frame, read_frame, read_hello, write_frame};
 use super::link::{HELLO_TIME, Links, SPEAKS_REQUESTS, connect};
@@ -19,6 +18,7 @@ use super::transport::{Sockets, Wire, broken};
 use crate::env::NodeId;
 use crate::raft::wire::format::{FrameKind, Greeting, Purpose};
 use crate::raft::wire::request::format::{Outcome, RequestKind, decode_request, encode_request};
+use crate::server::host::{sleep, timeout};
 
 /// The longest request or reply.
 pub(super) const REQUEST_BYTES_MAX: usize = 16 << 20;

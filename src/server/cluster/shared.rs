@@ -133,8 +133,8 @@ impl Cluster {
         self.common_settings().filter_map(|name| Some((name, roster.settings.get(name)?.as_str())))
     }
 
-    /// Gives this node the common settings of a roster. Call it regularly: a change of another setting at the same time may undo it.
-    pub(super) fn adopt_settings(&self, server: &Server, roster: &Roster) {
+    /// Gives this node the common settings of a roster.
+    fn adopt_settings(&self, server: &Server, roster: &Roster) {
         let config = server.config();
         for (name, value) in self.settings_in(roster) {
             if config.text(name) != value && config.changed(&[(name, value)]).is_ok() {

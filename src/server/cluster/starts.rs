@@ -12,8 +12,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::env::{Env, NodeId, StdEnv, read_file, write_file_atomic};
+use crate::env::{Env, NodeId, read_file, write_file_atomic};
 use crate::raft::wire::format::Start;
+use crate::server::host::HostEnv;
 
 const FILE: &str = "STARTS";
 const KEPT: usize = 100;
@@ -42,7 +43,7 @@ impl Starts {
     /// The file cannot be read, or is damaged.
     pub(super) fn open(dir: &Path) -> Result<Starts, String> {
         let path = dir.join(FILE);
-        let lines = match read_file(StdEnv.disk(), &path) {
+        let lines = match read_file(HostEnv.disk(), &path) {
             Ok(bytes) => String::from_utf8(bytes).ok().and_then(|text| parse(&text)),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Some(Vec::new()),
             Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
@@ -51,7 +52,7 @@ impl Starts {
         let (own, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|(node, _)| *node == OWN);
         let own = own.into_iter().map(|(_, start)| start).collect();
         let mut starts = Starts { path, own, met: others.into_iter().collect() };
-        starts.own.push(starts.last().next(StdEnv.rand_u64()));
+        starts.own.push(starts.last().next(HostEnv.rand_u64()));
         if !starts.write() {
             // Announce no start that is not on disk.
             starts.own.pop();
@@ -101,7 +102,7 @@ impl Starts {
         let own = self.own.iter().map(|start| (OWN, *start));
         let all = own.chain(self.met.iter().map(|(node, start)| (*node, *start)));
         let text: String = all.map(|(node, start)| format!("{node} {:016x}\n", start.0)).collect();
-        let written = write_file_atomic(StdEnv.disk(), &self.path, text.as_bytes());
+        let written = write_file_atomic(HostEnv.disk(), &self.path, text.as_bytes());
         written.inspect_err(|error| tracing::warn!("cannot write {}: {error}", self.path.display())).is_ok()
     }
 }

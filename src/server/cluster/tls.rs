@@ -37,7 +37,8 @@ use rustls::{
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-use crate::env::{Env, StdEnv, read_file};
+use crate::env::{Env, read_file};
+use crate::server::host::HostEnv;
 
 /// The fewest characters of a secret: 24 random bytes in Base64.
 const SECRET_CHARS_MIN: usize = 32;
@@ -65,7 +66,7 @@ impl ClusterSecrets {
     /// The file cannot be read, or as [`parse`](Self::parse). The text names the file.
     pub fn read(path: &Path) -> Result<ClusterSecrets, String> {
         let name = path.display();
-        let text = read_file(StdEnv.disk(), path).map_err(|error| format!("cannot read {name}: {error}"))?;
+        let text = read_file(HostEnv.disk(), path).map_err(|error| format!("cannot read {name}: {error}"))?;
         let text = Zeroizing::new(text);
         let text = std::str::from_utf8(&text).map_err(|_| format!("{name} is not text"))?;
         ClusterSecrets::parse(text).map_err(|why| format!("{name}: {why}"))

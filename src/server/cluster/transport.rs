@@ -10,21 +10,19 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::Poll;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::time::timeout;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::super::blocking::run_blocking;
 use super::members::Members;
 use super::tls::ClusterSecrets;
-use crate::env::{Mutex, StdEnv};
+use crate::runtime::{ListenOptions, Listener, Network};
 use crate::server::config::Config;
-use crate::server::listener::{self, Listener};
+use crate::server::host::{Host, Mutex, Runtime, TcpListener, TcpStream, resolve, timeout};
+use crate::server::replayed::Replayed;
 
 /// How long a handshake may take.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
@@ -32,35 +30,6 @@ const HANDSHAKE_TIME: Duration = Duration::from_secs(2);
 const BACKLOG: u32 = 64;
 /// The first bytes of a TLS connection: the head of a handshake record.
 const TLS_HEAD: [u8; 3] = [0x16, 3, 1];
-
-/// A network that connects nodes: that of the system, or a simulated one. It is the listener of a node at the same time.
-pub trait Network: Listener {
-    /// Looks up the addresses of another node. Names are looked up for each attempt to connect.
-    ///
-    /// # Errors
-    /// The name is not known.
-    fn look_up(&self, host: &str, port: u16) -> impl Future<Output = io::Result<Vec<SocketAddr>>> + Send {
-        let ip = host.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, port));
-        async move {
-            match ip {
-                Ok(address) => Ok(vec![address]),
-                Err(_) => tokio::net::lookup_host((host, port)).await.map(Iterator::collect),
-            }
-        }
-    }
-
-    /// Connects to the node that listens at `address`. The caller may drop the future earlier; then nothing is left of the connection.
-    ///
-    /// # Errors
-    /// No node listens there, or it cannot be reached.
-    fn connect(&self, address: SocketAddr) -> impl Future<Output = io::Result<Self::Stream>> + Send;
-}
-
-impl Network for TcpListener {
-    fn connect(&self, address: SocketAddr) -> impl Future<Output = io::Result<TcpStream>> + Send {
-        TcpStream::connect(address)
-    }
-}
 
 /// Sockets that listen on one port at several addresses. Without any, it only connects.
 #[derive(Default)]
@@ -99,7 +68,8 @@ impl Sockets {
                 host => host.parse::<IpAddr>(),
             };
             let address = SocketAddr::new(ip.map_err(|_| format!("--bind {name}: not an IP address"))?, port);
-            match listen(address) {
+            // The IPv4 addresses have sockets of their own.
+            match Host::listen(address, ListenOptions { backlog: BACKLOG, only_v6: address.is_ipv6() }) {
                 Ok(socket) => sockets.push(socket),
                 Err(_) if is_optional => {}
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
@@ -112,49 +82,43 @@ impl Sockets {
     }
 }
 
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.set_reuseaddr(true)?;
-    if address.is_ipv6() {
-        // The IPv4 addresses have sockets of their own.
-        socket2::SockRef::from(&socket).set_only_v6(true)?;
-    }
-    socket.bind(address)?;
-    socket.listen(BACKLOG)
-}
-
 impl Listener for Sockets {
     type Stream = TcpStream;
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.first().map_or(Err(io::ErrorKind::AddrNotAvailable.into()), TcpListener::local_addr)
+        self.0.first().map_or(Err(io::ErrorKind::AddrNotAvailable.into()), Listener::local_addr)
     }
 
     async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
+        let mut accepting: Vec<_> = self.0.iter().map(|listener| Box::pin(Listener::accept(listener))).collect();
         std::future::poll_fn(|cx| {
-            let accepted = self.0.iter().map(|listener| listener.poll_accept(cx)).find(Poll::is_ready);
+            let accepted = accepting.iter_mut().map(|accept| accept.as_mut().poll(cx)).find(Poll::is_ready);
             accepted.unwrap_or(Poll::Pending)
         })
         .await
     }
 
     fn address_of(&self, stream: &TcpStream) -> io::Result<SocketAddr> {
-        stream.local_addr()
+        self.0.first().ok_or(io::ErrorKind::AddrNotAvailable)?.address_of(stream)
     }
 
     fn is_one_too_many(&self, stream: &TcpStream) -> bool {
-        listener::takes_reserved(stream)
+        self.0.first().is_some_and(|listener| listener.is_one_too_many(stream))
     }
 
     fn prepare(&self, stream: &TcpStream, _: Duration) {
         // Nodes send keep-alives of their own.
-        let _ = stream.set_nodelay(true);
+        self.0.first().inspect(|listener| listener.prepare(stream, Duration::ZERO));
     }
 }
 
 impl Network for Sockets {
+    fn look_up(&self, host: &str, port: u16) -> impl Future<Output = io::Result<Vec<SocketAddr>>> + Send {
+        resolve(host, port)
+    }
+
     fn connect(&self, address: SocketAddr) -> impl Future<Output = io::Result<TcpStream>> + Send {
-        TcpStream::connect(address)
+        Host::connect(address, None)
     }
 }
 
@@ -162,48 +126,6 @@ impl Network for Sockets {
 pub(super) trait Bytestream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Bytestream for S {}
 pub(super) type Wire = Box<dyn Bytestream>;
-
-/// A connection of which some bytes were read already. They come first again.
-pub(super) struct Replayed<IO> {
-    first: Vec<u8>,
-    at: usize,
-    io: IO,
-}
-
-impl<IO> Replayed<IO> {
-    pub(super) fn new(first: Vec<u8>, io: IO) -> Replayed<IO> {
-        Replayed { first, at: 0, io }
-    }
-}
-
-impl<IO: AsyncRead + Unpin> AsyncRead for Replayed<IO> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        if self.at == self.first.len() {
-            return Pin::new(&mut self.io).poll_read(cx, buf);
-        }
-        let count = buf.remaining().min(self.first.len() - self.at);
-        buf.put_slice(&self.first[self.at..self.at + count]);
-        self.at += count;
-        if self.at == self.first.len() {
-            (self.first, self.at) = (Vec::new(), 0);
-        }
-        Poll::Ready(Ok(()))
-    }
-}
-
-impl<IO: AsyncWrite + Unpin> AsyncWrite for Replayed<IO> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(cx, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
-    }
-}
 
 pub(super) fn broken(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
@@ -213,7 +135,7 @@ pub(super) fn broken(what: impl Into<String>) -> io::Error {
 #[derive(Default)]
 pub(super) struct Guard {
     file: Option<PathBuf>,
-    last: Mutex<StdEnv, Option<ClusterSecrets>>,
+    last: Mutex<Option<ClusterSecrets>>,
 }
 
 impl Guard {
@@ -232,7 +154,7 @@ impl Guard {
     /// The file cannot be read, or has no valid secret.
     pub(super) fn open(file: &Path) -> Result<Guard, String> {
         let secrets = ClusterSecrets::read(file).map_err(|why| format!("cluster-secret-file: {why}"))?;
-        Ok(Guard { file: Some(file.to_owned()), last: Mutex::<StdEnv, _>::new(Some(secrets)) })
+        Ok(Guard { file: Some(file.to_owned()), last: Mutex::new(Some(secrets)) })
     }
 
     /// Returns whether this node proves no secret when it connects.
@@ -291,6 +213,7 @@ pub(super) fn reason(error: &io::Error) -> Option<String> {
 mod tests {
     use super::*;
     use crate::env::{Env, write_file_atomic};
+    use crate::server::host::HostEnv;
     use tokio::io::{AsyncWriteExt, duplex};
 
     const OLD: &str = "3q2+7wABAgMEBQYHCAkKCwwNDg8QERIT";
@@ -305,12 +228,12 @@ mod tests {
     impl Node {
         fn new(secrets: &str) -> Node {
             let file = tempfile::NamedTempFile::new().unwrap();
-            write_file_atomic(StdEnv.disk(), file.path(), secrets.as_bytes()).unwrap();
+            write_file_atomic(HostEnv.disk(), file.path(), secrets.as_bytes()).unwrap();
             Node { guard: Guard::open(file.path()).unwrap(), file }
         }
 
         fn change(&self, secrets: &str) {
-            write_file_atomic(StdEnv.disk(), self.file.path(), secrets.as_bytes()).unwrap();
+            write_file_atomic(HostEnv.disk(), self.file.path(), secrets.as_bytes()).unwrap();
         }
 
         /// Sends a message to another node, which sends it back. Returns whether it came.

@@ -10,12 +10,12 @@ use super::{Health, ListedNode, Report};
 use crate::base::Result;
 use crate::command::Databases;
 use crate::command::store::Store;
-use crate::env::StdEnv;
 use crate::lsm::{Engine, WriteBatch};
 use crate::persistence::rdb::SaveOptions;
 use crate::server::acl::UserSet;
 use crate::server::clients::Registration;
 use crate::server::config::Config;
+use crate::server::host::HostEnv;
 use crate::server::save::View;
 use crate::server::{Server, session};
 
@@ -47,14 +47,14 @@ where
 pub(in crate::server) enum Cluster {}
 
 impl Cluster {
-    pub(in crate::server) fn open(_: StdEnv, config: &mut Config) -> Result<Option<Arc<Cluster>>, String> {
+    pub(in crate::server) fn open(_: HostEnv, config: &mut Config) -> Result<Option<Arc<Cluster>>, String> {
         match Members::are_in(config)? {
             true => Err("cluster-nodes: this build has no clusters, which need Linux".to_owned()),
             false => Ok(None),
         }
     }
 
-    pub(in crate::server) fn load_at_start(_: StdEnv, _: &Config) -> Result<(), String> {
+    pub(in crate::server) fn load_at_start(_: HostEnv, _: &Config) -> Result<(), String> {
         Ok(())
     }
 
@@ -82,11 +82,11 @@ impl Cluster {
         match *self {}
     }
 
-    pub(in crate::server) fn engine(&self) -> &Engine<StdEnv> {
+    pub(in crate::server) fn engine(&self) -> &Engine<HostEnv> {
         match *self {}
     }
 
-    pub(in crate::server) fn start(&self, _: &Arc<Server>, _: Vec<Arc<Databases<StdEnv>>>) -> Result<(), String> {
+    pub(in crate::server) fn start(&self, _: &Arc<Server>, _: Vec<Arc<Databases<HostEnv>>>) -> Result<(), String> {
         match *self {}
     }
 

@@ -16,11 +16,12 @@ use super::node::Cluster;
 use super::shared::CONFLICT;
 use crate::cluster::roster::format::{decode_users, encode_users};
 use crate::cluster::roster::{Roster, SharedUsers};
-use crate::env::{Env, StdEnv, read_file, write_file_atomic};
+use crate::env::{Env, read_file, write_file_atomic};
 use crate::raft::wire::request::format::RequestKind;
 use crate::server::Server;
 use crate::server::acl::{self, UserSet};
 use crate::server::config::Config;
+use crate::server::host::HostEnv;
 
 /// The file with the users, in the directory of a node.
 const FILE: &str = "USERS";
@@ -46,7 +47,7 @@ impl Cluster {
         let refusal = |why: String| {
             format!("cannot read {}: {why}; remove it, and this node gets the users from the others", path.display())
         };
-        let bytes = match read_file(StdEnv.disk(), &path) {
+        let bytes = match read_file(HostEnv.disk(), &path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.map_err(|error| refusal(error.to_string()))?,
         };
@@ -87,7 +88,7 @@ impl Cluster {
             Err(why) => return tracing::error!("this node keeps its users: {why}; start a newer aikv"),
         };
         let path = self.dir.join(FILE);
-        if let Err(error) = write_file_atomic(StdEnv.disk(), &path, &encode_users(shared)) {
+        if let Err(error) = write_file_atomic(HostEnv.disk(), &path, &encode_users(shared)) {
             tracing::error!("cannot write {}: {error}; a restart begins with older users", path.display());
         }
         match self.revision() {

@@ -4,8 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::runtime::Handle;
-
 use super::spool::Spool;
 use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::base::Error;
@@ -13,10 +11,11 @@ use crate::command;
 use crate::command::db::Diverged;
 use crate::command::registry::Spec;
 use crate::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target, load_copy};
-use crate::env::{Env, StdEnv};
+use crate::env::Env;
 use crate::server::Server;
 use crate::server::acl::Principal;
 use crate::server::clients::Client;
+use crate::server::host::{Host, HostEnv, Runtime};
 use crate::server::pubsub::{Message, Untold};
 use crate::server::session::{COMMANDS, Dispatch, SessionState};
 
@@ -31,7 +30,7 @@ pub(super) struct Applier {
     pub(super) server: Arc<Server>,
     pub(super) status: Arc<LinkStatus>,
     pub(super) spool: Arc<Spool>,
-    pub(super) runtime: Handle,
+    pub(super) runtime: Host,
 }
 
 /// Finds the function of a data command of the server, which includes scripts.
@@ -82,7 +81,7 @@ impl Applier {
     }
 
     /// Loads a snapshot, and replaces the data of the targets with it. Returns the bytes of the stream that were read already.
-    fn load(&self, targets: &mut Vec<Target<'_, StdEnv>>, copy: AnnouncedCopy) -> Result<Vec<u8>, Error> {
+    fn load(&self, targets: &mut Vec<Target<'_, HostEnv>>, copy: AnnouncedCopy) -> Result<Vec<u8>, Error> {
         let (server, spool, began, offset) = (&self.server, self.spool.clone(), self.server.env.now(), copy.offset);
         let (all, mut parts) = (self.status.targets(server), 0_u64);
         let mut tick = || {
@@ -121,8 +120,8 @@ impl Applier {
     /// Applies the stream. `buffer` has its first bytes.
     fn apply(
         &self,
-        targets: &[Target<'_, StdEnv>],
-        mut applier: StreamApplier<'_, StdEnv>,
+        targets: &[Target<'_, HostEnv>],
+        mut applier: StreamApplier<'_, HostEnv>,
         mut buffer: Vec<u8>,
     ) -> Result<(), String> {
         let (mut others, mut is_first) = (Others::default(), true);
@@ -147,7 +146,7 @@ impl Applier {
     }
 
     /// Writes the collected commands.
-    fn commit(&self, targets: &[Target<'_, StdEnv>], applier: &mut StreamApplier<'_, StdEnv>) -> Result<(), String> {
+    fn commit(&self, targets: &[Target<'_, HostEnv>], applier: &mut StreamApplier<'_, HostEnv>) -> Result<(), String> {
         let (server, mut untold) = (&self.server, Untold::default());
         let applied = applier.commit(&mut |group, plan| {
             server.announce(plan, 0);
@@ -191,8 +190,7 @@ impl Applier {
             }
             _ => args,
         };
-        let _runtime = self.runtime.enter();
-        match execute(&self.server, repeatable) {
+        match self.runtime.enter(|| execute(&self.server, repeatable)) {
             Err(text) if text != "ERR Library not found" => Err(format!("'function' has failed: {text}")),
             _ => Ok(()),
         }
@@ -207,7 +205,7 @@ impl Applier {
 
     /// In a cluster, waits until a majority has the writes to `targets`. Returns the groups that this node has lost. They leave the link, since
     /// its offsets do not hold for them.
-    fn confirm(&self, targets: &[Target<'_, StdEnv>]) -> Vec<usize> {
+    fn confirm(&self, targets: &[Target<'_, HostEnv>]) -> Vec<usize> {
         let Some(cluster) = &self.server.cluster else { return Vec::new() };
         let mut unconfirmed: Vec<usize> = targets.iter().map(|target| target.group).collect();
         loop {

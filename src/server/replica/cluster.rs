@@ -18,8 +18,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::task::AbortHandle;
-
 use super::link::keep_link;
 use super::state::{Master, parse_master, tell_master};
 use super::status::{LinkMember, LinkState, LinkStatus};
@@ -27,6 +25,7 @@ use crate::base::ErrorKind;
 use crate::env::{Env, Mono};
 use crate::server::Server;
 use crate::server::cluster::Cluster;
+use crate::server::host::{Task, sleep, unblock};
 
 /// The name of the order among the settings of the roster. Its value is the number, then host and port if there is a master.
 const SETTING: &str = "replicaof";
@@ -41,7 +40,7 @@ const MERGE_BYTES_MAX: u64 = 64 << 10;
 /// A link of this node, which ends when it is dropped.
 struct RunningLink {
     status: Arc<LinkStatus>,
-    task: AbortHandle,
+    task: Task,
 }
 
 impl Drop for RunningLink {
@@ -70,14 +69,14 @@ pub(super) async fn run(server: Arc<Server>, cluster: Arc<Cluster>) {
                 links.look(&server, &cluster, number, master);
                 links
             };
-            let Ok(looked) = tokio::task::spawn_blocking(look).await else { return };
+            let Ok(looked) = unblock("follow", look).await else { return };
             links = looked;
         }
         tokio::select! {
             biased;
             () = server.stopping() => return,
             () = server.replication.term_over(number) => {}
-            () = tokio::time::sleep(pause) => {}
+            () = sleep(pause) => {}
         }
     }
 }
@@ -126,8 +125,8 @@ fn open(server: &Arc<Server>, groups: Vec<LinkMember>, master: Master) -> Runnin
         |LinkMember { group, term }| Some(LinkMember { group, term: server.backend.groups()[group].next_term(term)? });
     let status = Arc::new(LinkStatus::new(groups.into_iter().filter_map(begin).collect()));
     let (server, kept) = (server.clone(), status.clone());
-    let task = tokio::spawn(async move { keep_link(&server, &kept, &master).await });
-    RunningLink { status, task: task.abort_handle() }
+    let task = Task::spawn("link", async move { keep_link(&server, &kept, &master).await });
+    RunningLink { status, task }
 }
 
 impl Server {

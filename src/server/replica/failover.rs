@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use super::status::LinkState;
 use crate::command::registry::{ADMIN, Keys, NOSCRIPT, SERVER, STALE};
-use crate::env::{Env, Mono, Mutex, StdEnv};
+use crate::env::{Env, Mono};
 use crate::server::Server;
+use crate::server::host::Mutex;
 use crate::server::pause::Whom;
 use crate::server::session::{Command, Flow, SYNTAX, SessionState, integer};
 
@@ -46,7 +47,7 @@ struct Plan {
 
 /// The failover under way, if any; see the module.
 #[derive(Debug, Default)]
-pub(in crate::server) struct Failover(Mutex<StdEnv, Step>);
+pub(in crate::server) struct Failover(Mutex<Step>);
 
 impl Failover {
     /// Returns the word for `INFO`.

@@ -18,18 +18,18 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
 
 use super::feeds::{Feed, FeedPhase, ReplicaOptions};
 use crate::base::{Error, Result};
 use crate::command::db::ReplicaCopy;
 use crate::command::dump;
 use crate::command::number::parse_integer;
-use crate::env::{Env, Mono, StdEnv};
+use crate::env::{Env, Mono};
 use crate::replication::{Reader, ReplicationId};
 use crate::resp::{Limits, Parser};
 use crate::server::Server;
 use crate::server::clients::{Client, call};
+use crate::server::host::{Host, HostEnv, Runtime, sleep, timeout, unblock};
 
 /// The most bytes of the stream in one write.
 const WRITE_BYTES_MAX: usize = 256 << 10;
@@ -113,7 +113,7 @@ fn acknowledge(server: &Server, feed: &Feed, options: &[&[u8]]) {
 
 /// Runs work that waits for the storage.
 async fn on_thread<R: Send + 'static>(work: impl FnOnce() -> Result<R> + Send + 'static) -> Result<R, String> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = unblock("feed", work).await;
     done.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
@@ -168,7 +168,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
     }
 
     /// Sends a snapshot. Returns the reader of the stream behind it, if the replica wants that.
-    async fn copy(&mut self, request: FeedRequest) -> Result<Option<Reader<StdEnv>>, String> {
+    async fn copy(&mut self, request: FeedRequest) -> Result<Option<Reader<HostEnv>>, String> {
         let (server, began) = (self.server.clone(), self.server.env.now());
         server.feeds.full.add(1);
         let databases = server.backend.databases().clone();
@@ -178,7 +178,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             self.send(format!("+FULLRESYNC {id} {}\r\n", position.offset).as_bytes()).await?;
         }
         let (moment, parts, created) = (Arc::new(moment), self.options.parts, server.env.wall().millis() / 1000);
-        let write = move |sink| dump::save_for_replica::<StdEnv>(&moment, parts, (id, position), created, sink);
+        let write = move |sink| dump::save_for_replica::<HostEnv>(&moment, parts, (id, position), created, sink);
         let mark = server.new_stream_id().to_string();
         if self.options.takes_eof {
             self.send(format!("$EOF:{mark}\r\n").as_bytes()).await?;
@@ -190,8 +190,9 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         }
         self.feed.set_phase(FeedPhase::Copies);
         let (pieces, mut received) = mpsc::channel::<Vec<u8>>(PIECES_MAX);
-        let sink = move |bytes: &[u8]| pieces.blocking_send(bytes.to_vec()).map_err(|_| Error::closed());
-        let written = tokio::task::spawn_blocking(move || write(Box::new(sink)));
+        let runtime = Host::current();
+        let sink = move |bytes: &[u8]| runtime.block_on(pieces.send(bytes.to_vec())).map_err(|_| Error::closed());
+        let written = unblock("snapshot", move || write(Box::new(sink)));
         while let Some(piece) = received.recv().await {
             self.send(&piece).await?;
         }
@@ -222,6 +223,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         tokio::pin!(work);
         loop {
             tokio::select! {
+                biased;
                 done = &mut work => return done,
                 () = sleep(BEAT) => {}
             }
@@ -230,7 +232,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
     }
 
     /// Sends the stream as it grows.
-    async fn follow(&mut self, mut reader: Reader<StdEnv>) -> Result<(), String> {
+    async fn follow(&mut self, mut reader: Reader<HostEnv>) -> Result<(), String> {
         let server = self.server.clone();
         let mut bytes = Vec::new();
         loop {
@@ -245,6 +247,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
                 continue;
             }
             tokio::select! {
+                biased;
                 () = news => {}
                 () = sleep(BEAT) => {}
             }

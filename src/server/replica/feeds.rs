@@ -10,13 +10,14 @@ use tokio::sync::Notify;
 
 use super::super::pubsub::ChannelKind;
 use crate::command::dump::SnapshotParts;
-use crate::env::{Env, Mono, Mutex, StdEnv};
+use crate::env::{Env, Mono};
 use crate::log::LogOptions;
 use crate::replication::{DiskBacklog, ReplicationId};
 use crate::server::Server;
 use crate::server::backend::keys;
 use crate::server::clients::Client;
 use crate::server::config::{Config, EngineKind};
+use crate::server::host::{HostEnv, Mutex};
 use crate::server::stats::Counter;
 
 /// The properties that a replica has told with `REPLCONF`.
@@ -78,13 +79,13 @@ pub(super) struct Feed {
 /// The replicas of a server; see the module.
 #[derive(Default)]
 pub(in crate::server) struct Feeds {
-    all: Mutex<StdEnv, BTreeMap<u64, Arc<Feed>>>,
+    all: Mutex<BTreeMap<u64, Arc<Feed>>>,
     /// Signalled when the stream has new bytes.
     pub(super) news: Notify,
     /// Signalled when a replica has acknowledged something.
     acked: Notify,
     /// When the last replica left; `None` while there is one.
-    idle_since: Mutex<StdEnv, Option<Mono>>,
+    idle_since: Mutex<Option<Mono>>,
     /// Snapshots sent, and replicas that went on without one, or could not.
     pub(in crate::server) full: Counter,
     pub(in crate::server) partial: Counter,
@@ -146,7 +147,7 @@ impl Feeds {
             phase: AtomicU8::new(FeedPhase::Waits as u8),
             acked: AtomicU64::new(0),
             synced: AtomicU64::new(0),
-            heard: AtomicU64::new(StdEnv.now().0),
+            heard: AtomicU64::new(HostEnv.now().0),
             has_acked: AtomicBool::new(false),
             client,
         });
@@ -270,7 +271,7 @@ impl Server {
                 EngineKind::Memory => format!("replication/backlog-{}", config.text("appenddirname")),
             });
             let options = LogOptions { keys: keys(&self.env, &config.key_file)?, ..LogOptions::default() };
-            databases.stream().keep_on_disk(move || DiskBacklog::open(StdEnv, &dir, bytes_max, options.clone()));
+            databases.stream().keep_on_disk(move || DiskBacklog::open(HostEnv, &dir, bytes_max, options.clone()));
         }
         databases.stream().on_news(move || {
             if let Some(server) = server.upgrade() {

@@ -13,9 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::apply::Applier;
 use super::spool::Spool;
@@ -26,6 +24,7 @@ use crate::env::{Env, Mono};
 use crate::persistence::aof::format::put_command;
 use crate::persistence::psync::{Greeting, Handshake, ID_BYTES, Outcome, SnapshotEnd};
 use crate::replication::{History, ReplicationId, StreamPosition};
+use crate::server::host::{Host, Interval, Runtime, sleep, timeout, unblock};
 use crate::server::{Server, tls};
 
 /// The pause between two attempts, at first and at most.
@@ -63,7 +62,7 @@ pub(super) async fn keep_link(server: &Arc<Server>, status: &Arc<LinkStatus>, ma
     let (waiting, members) = (server.clone(), status.clone());
     // A client's last write may still be under way.
     let await_batches = move || members.targets(&waiting).iter().for_each(|target| target.databases.await_batches());
-    let _ = tokio::task::spawn_blocking(await_batches).await;
+    let _ = unblock("link", await_batches).await;
     let mut pause = PAUSE_MIN;
     loop {
         let Err(why) = Link { server, status, master }.run().await;
@@ -168,7 +167,7 @@ impl Link<'_> {
         let phase = copy.as_ref().map_or(Phase::Stream, |copy| Phase::Snapshot(copy.end));
         let closing = Closing(spool.clone());
         let (ended, mut end) = oneshot::channel();
-        let (server, status, runtime) = (self.server.clone(), self.status.clone(), Handle::current());
+        let (server, status, runtime) = (self.server.clone(), self.status.clone(), Host::current());
         let applier = Applier { server, status, spool: spool.clone(), runtime };
         let run = move || drop(ended.send(applier.run(&members, copy)));
         self.server.env.spawn("aikv-replica", run).map_err(|error| format!("cannot start a thread: {error}"))?;
@@ -180,6 +179,11 @@ impl Link<'_> {
             silence_max: self.silence_max(),
         };
         tokio::select! {
+            biased;
+            ended = &mut end => {
+                ended.map_err(|_| "the thread that applies has died")??;
+                Err(NO_SLOTS.to_owned())
+            }
             broken = transfer.run(stream, input) => {
                 if transfer.phase != Phase::Stream {
                     // The rest of the snapshot will never arrive.
@@ -188,10 +192,6 @@ impl Link<'_> {
                 drop(closing);
                 let _ = end.await;
                 broken
-            }
-            ended = &mut end => {
-                ended.map_err(|_| "the thread that applies has died")??;
-                Err(NO_SLOTS.to_owned())
             }
         }
     }
@@ -245,8 +245,7 @@ impl Transfer<'_> {
     async fn run(&mut self, stream: impl AsyncRead + AsyncWrite, mut input: Vec<u8>) -> Result<Infallible, String> {
         let (mut reader, mut writer) = tokio::io::split(stream);
         let (server, status, spool) = (self.server, self.status, self.spool);
-        let mut beat = interval(BEAT);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut beat = Interval::new(BEAT);
         let mut tail = Vec::new();
         self.take(&input, &mut tail);
         let syncing = keep_synced(server, status);
@@ -255,15 +254,11 @@ impl Transfer<'_> {
             input.clear();
             let has_space = spool.has_space();
             let acknowledges = tokio::select! {
-                read = reader.read_buf(&mut input), if has_space => {
-                    if read.map_err(|error| error.to_string())? == 0 {
-                        return Err("it closed the connection".to_owned());
-                    }
-                    self.take(&input, &mut tail)
-                }
+                // Reading comes last, since a busy master always has more to read.
+                biased;
                 () = spool.space(), if !has_space => false,
                 () = status.acknowledge.notified() => true,
-                _ = beat.tick() => {
+                () = beat.tick() => {
                     let silence = server.env.now().since(Mono(status.heard.load(Ordering::Relaxed)));
                     if silence > self.silence_max && has_space {
                         return Err(format!("it has been silent for {} s", silence.as_secs()));
@@ -271,6 +266,12 @@ impl Transfer<'_> {
                     true
                 }
                 () = &mut syncing => false,
+                read = reader.read_buf(&mut input), if has_space => {
+                    if read.map_err(|error| error.to_string())? == 0 {
+                        return Err("it closed the connection".to_owned());
+                    }
+                    self.take(&input, &mut tail)
+                }
             };
             if acknowledges {
                 let sent = timeout(self.silence_max, send(&mut writer, &self.acknowledgement())).await;

@@ -12,7 +12,8 @@ use std::path::PathBuf;
 
 use tokio::sync::Notify;
 
-use crate::env::{Condvar, Disk, DiskFile, Env, EnvCondvar, Mutex, MutexGuard, OpenMode, StdEnv};
+use crate::env::{Condvar, Disk, DiskFile, Env, EnvCondvar, MutexGuard, OpenMode};
+use crate::server::host::{HostEnv, Mutex};
 
 /// The most bytes that wait in memory.
 const MEMORY_BYTES_MAX: usize = 16 << 20;
@@ -20,8 +21,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 
 /// Bytes that wait; see the module.
 pub(super) struct Spool {
-    state: Mutex<StdEnv, State>,
-    filled: Condvar<StdEnv>,
+    state: Mutex<State>,
+    filled: Condvar<HostEnv>,
     /// Signalled when there is space again.
     taken: Notify,
 }
@@ -47,7 +48,7 @@ struct State {
 
 struct SpoolFile {
     path: PathBuf,
-    file: <<StdEnv as Env>::Disk as Disk>::File,
+    file: <<HostEnv as Env>::Disk as Disk>::File,
     end: u64,
     bytes_max: u64,
 }
@@ -56,20 +57,20 @@ impl SpoolFile {
     /// Creates the file, which replaces the one of an earlier process.
     fn create(path: PathBuf) -> io::Result<SpoolFile> {
         let dir = path.parent().expect("a file is in a directory");
-        StdEnv.disk().create_dir_all(dir)?;
-        let bytes_max = StdEnv.disk().free_space(dir)? / 2;
-        match StdEnv.disk().remove(&path) {
+        HostEnv.disk().create_dir_all(dir)?;
+        let bytes_max = HostEnv.disk().free_space(dir)? / 2;
+        match HostEnv.disk().remove(&path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
         }
-        let file = StdEnv.disk().open(&path, OpenMode::CreateNew)?;
+        let file = HostEnv.disk().open(&path, OpenMode::CreateNew)?;
         Ok(SpoolFile { path, file, end: 0, bytes_max })
     }
 }
 
 impl Drop for SpoolFile {
     fn drop(&mut self) {
-        let _ = StdEnv.disk().remove(&self.path);
+        let _ = HostEnv.disk().remove(&self.path);
     }
 }
 
@@ -77,7 +78,7 @@ impl Spool {
     /// Creates an empty spool. Without a path all bytes stay in memory.
     pub(super) fn new(path: Option<PathBuf>) -> Spool {
         let state = State { path, ..State::default() };
-        Spool { state: Mutex::<StdEnv, _>::new(state), filled: Condvar::<StdEnv>::default(), taken: Notify::new() }
+        Spool { state: Mutex::new(state), filled: Condvar::<HostEnv>::default(), taken: Notify::new() }
     }
 
     /// Appends bytes.
@@ -151,7 +152,7 @@ impl Spool {
     }
 
     /// Waits until there are bytes, or the link has ended.
-    fn filled(&self) -> MutexGuard<'_, StdEnv, State> {
+    fn filled(&self) -> MutexGuard<'_, HostEnv, State> {
         let mut state = self.state.lock();
         while state.chunks.is_empty() && !state.is_closed {
             self.filled.wait(&mut state);
@@ -223,6 +224,6 @@ mod tests {
             let expected: Vec<u8> = (0..2 * MEMORY_BYTES_MAX).map(|at| (at / CHUNK_BYTES) as u8).collect();
             assert!(has_stopped == stops && all == expected);
         }
-        assert!(StdEnv.disk().open(&path, OpenMode::Read).is_err(), "no file remains");
+        assert!(HostEnv.disk().open(&path, OpenMode::Read).is_err(), "no file remains");
     }
 }

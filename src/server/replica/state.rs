@@ -9,11 +9,12 @@ use tokio::sync::Notify;
 use super::status::{LinkMember, LinkPhase, LinkState, LinkStatus};
 use crate::command::Failure;
 use crate::command::registry::{STALE, WRITE};
-use crate::env::{Env, Mono, Mutex, StdEnv};
+use crate::env::{Env, Mono};
 use crate::replication::ReplicationId;
 use crate::server::Server;
 use crate::server::clients::call;
 use crate::server::config::Config;
+use crate::server::host::Mutex;
 use crate::server::session::{COMMANDS, Registered};
 
 /// A diverged replica copies all data anew, but not more often than this.
@@ -51,7 +52,7 @@ impl Following {
 /// The master and the links to it; see the module.
 #[derive(Default)]
 pub(in crate::server) struct Replication {
-    following: Mutex<StdEnv, Following>,
+    following: Mutex<Following>,
     changed: Notify,
     /// Whether there is a master, for each command.
     has_master: AtomicBool,

@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 use crate::command::replica::Target;
-use crate::env::{Env, Mono, Mutex, StdEnv};
+use crate::env::{Env, Mono};
 use crate::server::Server;
+use crate::server::host::{HostEnv, Mutex};
 
 /// The state of the link to a master, in the order in which it passes them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,11 +46,11 @@ pub(super) struct LinkMember {
 }
 
 impl LinkMember {
-    pub(super) fn target(self, server: &Server) -> Target<'_, StdEnv> {
+    pub(super) fn target(self, server: &Server) -> Target<'_, HostEnv> {
         Target { group: self.group, databases: &server.backend.groups()[self.group], term: self.term }
     }
 
-    pub(super) fn of(target: &Target<'_, StdEnv>) -> LinkMember {
+    pub(super) fn of(target: &Target<'_, HostEnv>) -> LinkMember {
         LinkMember { group: target.group, term: target.term }
     }
 }
@@ -69,8 +70,8 @@ pub(super) struct LinkPhase {
 /// One link to a master; see the module.
 #[derive(Debug, Default)]
 pub(super) struct LinkStatus {
-    pub(super) members: Mutex<StdEnv, Vec<LinkMember>>,
-    pub(super) phase: Mutex<StdEnv, LinkPhase>,
+    pub(super) members: Mutex<Vec<LinkMember>>,
+    pub(super) phase: Mutex<LinkPhase>,
     /// When the master last sent something.
     pub(super) heard: AtomicU64,
     /// Bytes of the snapshot that have arrived.
@@ -88,8 +89,8 @@ pub(super) struct LinkStatus {
 impl LinkStatus {
     /// Creates the status of a link that begins now.
     pub(super) fn new(members: Vec<LinkMember>) -> LinkStatus {
-        let phase = Mutex::<StdEnv, _>::new(LinkPhase { down_since: StdEnv.now(), ..LinkPhase::default() });
-        LinkStatus { members: Mutex::<StdEnv, _>::new(members), phase, ..LinkStatus::default() }
+        let phase = Mutex::new(LinkPhase { down_since: HostEnv.now(), ..LinkPhase::default() });
+        LinkStatus { members: Mutex::new(members), phase, ..LinkStatus::default() }
     }
 
     pub(super) fn state(&self) -> LinkState {
@@ -99,7 +100,7 @@ impl LinkStatus {
     pub(super) fn set_state(&self, state: LinkState) {
         let mut phase = self.phase.lock();
         if phase.state == LinkState::Up && state != LinkState::Up {
-            phase.down_since = StdEnv.now();
+            phase.down_since = HostEnv.now();
         }
         phase.state = state;
     }
@@ -119,12 +120,12 @@ impl LinkStatus {
     }
 
     /// Lists the databases of the members.
-    pub(super) fn targets<'s>(&self, server: &'s Server) -> Vec<Target<'s, StdEnv>> {
+    pub(super) fn targets<'s>(&self, server: &'s Server) -> Vec<Target<'s, HostEnv>> {
         self.members.lock().iter().map(|member| member.target(server)).collect()
     }
 
     /// Removes the members that are not among `targets`. Another link has to fill them.
-    pub(super) fn keep(&self, targets: &[Target<'_, StdEnv>]) {
+    pub(super) fn keep(&self, targets: &[Target<'_, HostEnv>]) {
         self.members.lock().retain(|member| targets.iter().any(|target| LinkMember::of(target) == *member));
     }
 }

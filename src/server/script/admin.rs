@@ -8,9 +8,10 @@ use super::body::Body;
 use super::library::{Edit, Library};
 use crate::command::glob;
 use crate::command::registry::{ALLOW_BUSY, DENYOOM, Keys, LOADING, NOSCRIPT, SCRIPTING, STALE, WRITE, help};
-use crate::env::{Env, StdEnv};
+use crate::env::Env;
 use crate::persistence::rdb;
 use crate::server::Server;
+use crate::server::host::HostEnv;
 use crate::server::session::{Command, Flow, SessionState};
 
 #[rustfmt::skip]
@@ -282,7 +283,7 @@ fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
             out.array(run.request.len());
             run.request.iter().for_each(|arg| out.bulk(arg));
             out.bulk(b"duration_ms");
-            out.integer(StdEnv.now().since(run.since).as_millis() as i64);
+            out.integer(HostEnv.now().since(run.since).as_millis() as i64);
         }
     }
     let libraries = server.scripts.libraries();

@@ -7,12 +7,12 @@ use std::sync::atomic::Ordering;
 
 use mlua::{Lua, Table, Value, Variadic};
 
-use super::super::blocking::stack_bytes;
 use super::host::HostSlot;
 use super::sha1;
 use super::vm::{Control, Raised, define, number_at, script_place, text_of};
-use crate::env::{Env, StdEnv};
+use crate::env::Env;
 use crate::server::REDIS_VERSION;
+use crate::server::host::{Host, HostEnv, Runtime};
 
 type Args = Variadic<Value>;
 
@@ -35,7 +35,7 @@ pub(super) fn define_host(lua: &Lua, host: &Table, control: &Arc<Control>, slot:
     })?;
     define(lua, host, "locate", locate)?;
     define(lua, host, "fits", |_, pattern: mlua::LuaString| Ok(fits_stack(&pattern.as_bytes())))?;
-    define(lua, host, "clock", |_, ()| Ok(StdEnv.now().0 as f64 / 1e9))?;
+    define(lua, host, "clock", |_, ()| Ok(HostEnv.now().0 as f64 / 1e9))?;
     let chances = control.clone();
     define(lua, host, "random", move |_, args: Args| random(&chances, &args))?;
     let seeds = control.clone();
@@ -55,7 +55,7 @@ pub(super) fn define_host(lua: &Lua, host: &Table, control: &Arc<Control>, slot:
 /// functions take up to [`FRAMES_BYTES`].
 fn fits_stack(pattern: &[u8]) -> bool {
     let repetitions = pattern.iter().filter(|byte| b"*+-?".contains(byte)).count();
-    repetitions <= stack_bytes() / 4 * 3 / FRAMES_BYTES
+    repetitions <= Host::stack_bytes() / 4 * 3 / FRAMES_BYTES
 }
 
 /// Creates the Lua table for an error reply.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use mlua::{Function, Lua, Table, Value, Variadic};
 
 use super::vm::{Raised, define, number_at, text_at, type_name};
-use crate::env::{Mutex, StdEnv};
+use crate::server::host::Mutex;
 use write::Writer;
 
 type Args = Variadic<Value>;
@@ -65,7 +65,7 @@ impl Default for Settings {
 
 /// The settings of one Lua state.
 #[derive(Clone)]
-pub(super) struct Shared(Arc<Mutex<StdEnv, Settings>>);
+pub(super) struct Shared(Arc<Mutex<Settings>>);
 
 impl Shared {
     /// Restores the default settings.
@@ -80,7 +80,7 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<(Table, Shared)> {
     cjson.raw_set("_NAME", "cjson")?;
     cjson.raw_set("_VERSION", "2.1.0")?;
     cjson.raw_set("null", Value::NULL)?;
-    let settings = Shared(Arc::new(Mutex::<StdEnv, _>::new(Settings::default())));
+    let settings = Shared(Arc::new(Mutex::new(Settings::default())));
     let (shared, next) = (settings.clone(), lua.globals().raw_get::<Function>("next")?);
     define(lua, &cjson, "encode", move |lua, args: Args| {
         let [value] = &args[..] else { return Err(Raised::argument(1, "encode", "expected 1 argument")) };

@@ -21,10 +21,11 @@ use super::vm::{Raised, Vm, define_with, text_of};
 use crate::command::Databases;
 use crate::command::db::format::{decode_library, encode_library, function_key, function_keys};
 use crate::command::store::Store;
-use crate::env::{Env, Mono, Mutex, StdEnv};
+use crate::env::{Env, Mono};
 use crate::lsm::WriteBatch;
 use crate::server::cluster::Cluster;
 use crate::server::file::words::split;
+use crate::server::host::{HostEnv, Mutex};
 
 /// The time limit for a library to register its functions.
 const LOAD_MAX: Duration = Duration::from_millis(500);
@@ -119,7 +120,7 @@ impl Libraries {
 }
 
 fn is_recent(time: Mono) -> bool {
-    StdEnv.now().since(time) < REPEAT_TIME
+    HostEnv.now().since(time) < REPEAT_TIME
 }
 
 impl Scripts {
@@ -132,7 +133,7 @@ impl Scripts {
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::server) fn open(&self, databases: &Databases<StdEnv>) -> crate::base::Result<()> {
+    pub(in crate::server) fn open(&self, databases: &Databases<HostEnv>) -> crate::base::Result<()> {
         self.read(databases.store())
     }
 
@@ -155,7 +156,7 @@ impl Scripts {
         }
         let before = self.libraries();
         let deleted = before.by_name.keys().filter(|name| !libraries.by_name.contains_key(*name));
-        let deleted = before.deleted.clone().into_iter().chain(deleted.map(|name| (name.clone(), StdEnv.now())));
+        let deleted = before.deleted.clone().into_iter().chain(deleted.map(|name| (name.clone(), HostEnv.now())));
         libraries.deleted = deleted.filter(|(_, at)| is_recent(*at)).collect();
         *self.libraries.lock() = Arc::new(libraries);
         self.idle.lock().clear();
@@ -173,7 +174,7 @@ impl Scripts {
     }
 
     /// Changes the libraries in memory and in the store, or neither.
-    pub(super) fn change(&self, databases: &Databases<StdEnv>, change: &Edit<'_>) -> Result<(), Vec<u8>> {
+    pub(super) fn change(&self, databases: &Databases<HostEnv>, change: &Edit<'_>) -> Result<(), Vec<u8>> {
         let mut current = self.libraries.lock();
         let mut next = Libraries::clone(&current);
         change(&mut next)?;
@@ -258,7 +259,7 @@ fn register(vm: &Vm, code: &[u8]) -> Result<Registered, Vec<u8>> {
     let chunk = vm.compile("@user_function", code);
     let chunk = chunk.map_err(|why| format!("ERR Error compiling function: {why}").into_bytes())?;
     // Set to `None` after the run, so that later registrations fail.
-    let registered = Arc::new(Mutex::<StdEnv, Option<Registered>>::new(Some(Vec::new())));
+    let registered = Arc::new(Mutex::<Option<Registered>>::new(Some(Vec::new())));
     let noted = registered.clone();
     let register = define_with(&vm.lua, move |_, args: Variadic<Value>| {
         let mut registered = noted.lock();

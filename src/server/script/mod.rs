@@ -41,7 +41,8 @@ use std::time::Duration;
 use super::Server;
 use super::clients::Client;
 use super::renamed_commands::CommandNames;
-use crate::env::{Env, Mono, Mutex, StdEnv};
+use crate::env::{Env, Mono};
+use crate::server::host::{HostEnv, Mutex};
 use body::{Bodies, Body};
 use library::Libraries;
 use vm::{Control, End, Vm};
@@ -56,10 +57,10 @@ pub(super) struct Scripts {
     names: OnceLock<Arc<CommandNames>>,
     /// The client under which scripts call session commands.
     client: Arc<Client>,
-    bodies: Mutex<StdEnv, Bodies>,
-    libraries: Mutex<StdEnv, Arc<Libraries>>,
-    idle: Mutex<StdEnv, Vec<Vm>>,
-    running: Mutex<StdEnv, Vec<Arc<Running>>>,
+    bodies: Mutex<Bodies>,
+    libraries: Mutex<Arc<Libraries>>,
+    idle: Mutex<Vec<Vm>>,
+    running: Mutex<Vec<Arc<Running>>>,
     /// `busy-reply-threshold` in milliseconds.
     threshold_ms: AtomicU64,
 }
@@ -98,10 +99,10 @@ impl Scripts {
             server: OnceLock::new(),
             names: OnceLock::new(),
             client: Client::guest(),
-            bodies: Mutex::<StdEnv, _>::new(Bodies::default()),
-            libraries: Mutex::<StdEnv, _>::new(Arc::default()),
-            idle: Mutex::<StdEnv, _>::new(Vec::new()),
-            running: Mutex::<StdEnv, _>::new(Vec::new()),
+            bodies: Mutex::new(Bodies::default()),
+            libraries: Mutex::new(Arc::default()),
+            idle: Mutex::new(Vec::new()),
+            running: Mutex::new(Vec::new()),
             threshold_ms: AtomicU64::new(5000),
         }
     }
@@ -119,7 +120,7 @@ impl Scripts {
     /// Returns the BUSY error if a script has run for longer than `busy-reply-threshold`.
     pub(super) fn busy(&self) -> Option<&'static str> {
         let threshold = Duration::from_millis(self.threshold_ms.load(Ordering::Relaxed).max(1));
-        let now = StdEnv.now();
+        let now = HostEnv.now();
         let running = self.running.lock();
         running.iter().find(|run| now.since(run.since) >= threshold).map(|run| run.busy_text())
     }

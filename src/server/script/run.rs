@@ -20,9 +20,10 @@ use crate::command::registry::{
     self, BLOCKING, Keys, NO_MANDATORY_KEYS, NOSCRIPT, REACHES, READONLY, SCRIPTING, SKIP_MONITOR, STALE, WRITE,
 };
 use crate::command::{self, Failure, Outcome};
-use crate::env::{Env, StdEnv};
+use crate::env::Env;
 use crate::resp::{Encoder, Protocol, spell};
 use crate::server::acl::Principal;
+use crate::server::host::HostEnv;
 use crate::server::pause::tells_others;
 use crate::server::session::{COMMANDS as ALL, Dispatch, Handler, Registered, SessionState, observe};
 
@@ -178,7 +179,7 @@ impl<'s> Listed<'s> {
             name: task.name.to_owned(),
             request: task.args.iter().map(|arg| arg.to_vec()).collect(),
             is_function: task.named,
-            since: StdEnv.now(),
+            since: HostEnv.now(),
             control: vm.control.clone(),
         });
         scripts.running.lock().push(run.clone());
@@ -331,15 +332,15 @@ impl Calls<'_, '_, '_> {
         if command.has(NOSCRIPT) && !command.has(BLOCKING) {
             return Err(b"ERR This Redis command is not allowed from script".to_vec());
         }
-        if let Some(rights) = self.ctx.rights().filter(|_| !StdEnv.planted("acl_script_free")) {
+        if let Some(rights) = self.ctx.rights().filter(|_| !HostEnv.planted("acl_script_free")) {
             rights.check_call(command, &args)?;
         }
         if self.reads && (command.has(WRITE) || tells_others(command.name)) {
             return Err(WRITES.into());
         }
-        let (db, began) = (self.ctx.db(), StdEnv.now());
+        let (db, began) = (self.ctx.db(), HostEnv.now());
         let result = self.carry_out(command, &args);
-        self.look_at(command, &args, (db, StdEnv.now().since(began)));
+        self.look_at(command, &args, (db, HostEnv.now().since(began)));
         result
     }
 

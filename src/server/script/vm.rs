@@ -22,7 +22,8 @@ use super::host::HostSlot;
 use super::library::Library;
 use super::{api, bits, json, msgpack, pack};
 use crate::base::hash::{Map, scatter};
-use crate::env::{Env, Mono, Mutex, StdEnv};
+use crate::env::{Env, Mono};
+use crate::server::host::{HostEnv, Mutex};
 
 const MEMORY_BYTES_MAX: usize = 256 << 20;
 /// A state that holds more bytes than this after a script is discarded.
@@ -49,7 +50,7 @@ pub(super) enum End {
 pub(in crate::server) struct Control {
     end: AtomicU8,
     /// The script's position when it was ended.
-    place: Mutex<StdEnv, Option<ScriptLine>>,
+    place: Mutex<Option<ScriptLine>>,
     /// When it began, and its time limit, both in nanoseconds.
     began: AtomicU64,
     time: AtomicU64,
@@ -67,7 +68,7 @@ impl Control {
     fn new() -> Control {
         Control {
             end: AtomicU8::new(End::No as u8),
-            place: Mutex::<StdEnv, _>::new(None),
+            place: Mutex::new(None),
             began: AtomicU64::new(0),
             time: AtomicU64::new(u64::MAX),
             resp3: AtomicBool::new(false),
@@ -89,7 +90,7 @@ impl Control {
     fn begin(&self, seed: u64, time: Option<Duration>) {
         self.end.store(End::No as u8, Ordering::Relaxed);
         self.time.store(time.map_or(u64::MAX, |time| time.as_nanos() as u64), Ordering::Relaxed);
-        self.began.store(StdEnv.now().0, Ordering::Relaxed);
+        self.began.store(HostEnv.now().0, Ordering::Relaxed);
         self.resp3.store(false, Ordering::Relaxed);
         self.random.store(seed, Ordering::Relaxed);
     }
@@ -112,7 +113,7 @@ impl Control {
         let time = self.time.load(Ordering::Relaxed);
         if self.why() == End::No && time < u64::MAX {
             let began = Mono(self.began.load(Ordering::Relaxed));
-            if StdEnv.now().since(began) > Duration::from_nanos(time) {
+            if HostEnv.now().since(began) > Duration::from_nanos(time) {
                 self.end(End::Again);
             }
         }

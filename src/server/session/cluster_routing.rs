@@ -24,11 +24,12 @@ use super::super::pubsub::{Message, Untold};
 use crate::command::Change;
 use crate::command::registry::{Spec, WHOLE, WRITE};
 use crate::command::slot::{SLOTS, part_of, slot, slots_of};
-use crate::env::{Env, StdEnv};
+use crate::env::Env;
 use crate::resp::Encoder;
 use crate::server::Server;
 use crate::server::backend::BlockedRequest;
 use crate::server::cluster::{Cluster, LeaderTerm};
+use crate::server::host::{Host, HostEnv, Runtime};
 use crate::server::request::{Dispatch, LeaderBinding, Registered, Request};
 use crate::server::session::state::{SessionState, integer};
 use crate::server::session::transaction;
@@ -365,7 +366,7 @@ impl PendingReplies {
         waiting: &mut Option<BlockedRequest>,
     ) -> bool {
         let Some(cluster) = &server.cluster else { return true };
-        if StdEnv.planted("cluster_event_before_commit") {
+        if HostEnv.planted("cluster_event_before_commit") {
             self.untold.take(&[]).for_each(|(_, event)| server.tell_event(event.kind, &event.channel, &event.text));
         }
         let lost = if self.replies.is_empty() { Vec::new() } else { cluster.confirm_writes(&self.leads).await };
@@ -458,7 +459,7 @@ impl Unasked<'_> {
         };
         let concerned: BTreeSet<usize> = self.untold.groups().collect();
         self.leads.retain(|(group, _)| concerned.contains(group));
-        let mut lost = tokio::runtime::Handle::current().block_on(cluster.confirm_writes(&self.leads));
+        let mut lost = Host::current().block_on(cluster.confirm_writes(&self.leads));
         lost.extend(concerned.into_iter().filter(|group| self.leads.iter().all(|(led, _)| led != group)));
         self.untold.take(&lost).for_each(|(_, Message { kind, channel, text })| {
             self.server.tell_event(kind, &channel, &text);

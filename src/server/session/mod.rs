@@ -52,7 +52,6 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::time::{Instant, timeout};
 
 use super::Server;
 use super::acl::Principal;
@@ -61,8 +60,9 @@ use super::clients::{Registration, call};
 use super::replica::feed::{self, FeedRequest};
 use super::request::BATCH_BYTES_MAX;
 use super::save::Task;
-use crate::env::{Env, StdEnv};
+use crate::env::Env;
 use crate::resp::{Limits, Parser, ProtocolError};
+use crate::server::host::{HostEnv, Instant, sleep_until, timeout, unblock};
 use execute::{Done, Executor};
 use wait::Copies;
 
@@ -241,7 +241,7 @@ impl Session {
         }
         if let Some(waiting) = done.waiting {
             let timeout = Duration::from_millis(waiting.empty.timeout_ms);
-            let deadline = if timeout.is_zero() { None } else { Instant::now().checked_add(timeout) };
+            let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
             self.state.client.withdraw(call::UNBLOCK | call::UNBLOCK_ERROR);
             if waiting.bond.is_some() {
                 // The leadership may have ended already.
@@ -268,7 +268,7 @@ impl Session {
     /// Runs a task that waits for a device on another thread, then replies.
     async fn carry_out(&mut self, task: Task) {
         let server = self.server.clone();
-        let done = tokio::task::spawn_blocking(move || server.carry_out(task)).await;
+        let done = unblock("command", move || server.carry_out(task)).await;
         match done {
             Ok(Ok(())) if matches!(task, Task::Shutdown { .. }) => self.ending = true,
             _ if task == Task::Emptied => {}
@@ -313,7 +313,7 @@ impl Session {
             }
         }
         let waits = matches!(self.hold, BlockedOn::Key(..));
-        let planted = |bug| waits && StdEnv.planted(bug);
+        let planted = |bug| waits && HostEnv.planted(bug);
         let deaf = planted("srv_waits_deaf");
         let calls = call::KILL
             | call::ACCESS
@@ -429,7 +429,7 @@ impl Session {
     async fn answer(&mut self, mut waiting: BlockedRequest, reply: Option<Result<Vec<u8>, String>>) {
         let now = self.server.env.now();
         self.state.client.notes(|notes| (notes.blocked, notes.active) = (false, now));
-        let late = reply.is_none() && StdEnv.planted("srv_served_taken_for_late");
+        let late = reply.is_none() && HostEnv.planted("srv_served_taken_for_late");
         let served = reply.is_some() || !self.server.backend.leave(&waiting) && !late;
         let reply = match reply {
             Some(reply) => Some(reply),
@@ -575,7 +575,7 @@ fn poll_send<IO: AsyncWrite>(
     if written == 0 && !bytes.is_empty() {
         return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
     }
-    let flushes = written == bytes.len() && !StdEnv.planted("tls_unflushed");
+    let flushes = written == bytes.len() && !HostEnv.planted("tls_unflushed");
     *unflushed = flushes && Pin::new(&mut *writer).poll_flush(cx)?.is_pending();
     if *unflushed && bytes.is_empty() { Poll::Pending } else { Poll::Ready(Ok(written)) }
 }
@@ -585,14 +585,14 @@ impl BlockedOn {
     async fn over(&mut self, server: &Server) -> Option<Result<Vec<u8>, String>> {
         match self {
             BlockedOn::No => std::future::pending().await,
-            BlockedOn::Pause(until) => tokio::time::sleep_until(*until).await,
+            BlockedOn::Pause(until) => sleep_until(*until).await,
             BlockedOn::Paused => server.pause.over(&server.env).await,
             BlockedOn::Copies(copies) => copies.over(server).await,
             BlockedOn::Key(waiting, None) => return (&mut waiting.reply).await.ok(),
             BlockedOn::Key(waiting, Some(until)) => tokio::select! {
                 biased;
                 reply = &mut waiting.reply => return reply.ok(),
-                () = tokio::time::sleep_until(*until) => {}
+                () = sleep_until(*until) => {}
             },
         }
         None

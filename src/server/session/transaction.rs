@@ -15,10 +15,11 @@ use crate::command::registry::{
 };
 use crate::command::slot::slot;
 use crate::command::{Context, Databases, Failure, Plan};
-use crate::env::{Env, StdEnv};
+use crate::env::Env;
 use crate::server::Server;
 use crate::server::acl::Denial;
 use crate::server::backend::retry_until_done;
+use crate::server::host::HostEnv;
 use crate::server::pause::changes_data;
 use crate::server::save::Task;
 use crate::server::script::Scripts;
@@ -149,7 +150,7 @@ fn watch(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         }
         watching.group = state.group;
         let watch =
-            |databases: &Databases<StdEnv>| databases.watch(&mut Plan::new(), context, state.db, key, &watching.watch);
+            |databases: &Databases<HostEnv>| databases.watch(&mut Plan::new(), context, state.db, key, &watching.watch);
         match server.backend.patiently(state.group, watch) {
             Ok(watched) => {
                 watching.keys.push(watched);
@@ -294,7 +295,7 @@ fn attempt(
 /// Checks the rights to a queued command again. Returns true if the client has lost them, with the error as the reply.
 fn is_refused(state: &mut SessionState, command: &Registered, args: &[&[u8]]) -> bool {
     let Err(denial) = state.principal.check_now(command, args) else { return false };
-    if StdEnv.planted("acl_exec_free") {
+    if HostEnv.planted("acl_exec_free") {
         return false;
     }
     state.principal.begin_command("exec");

@@ -9,12 +9,11 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use crate::command::registry::{BLOCKING, GENERIC, Keys, acl};
 use crate::resp::Encoder;
 use crate::server::Server;
 use crate::server::cluster::Copied;
+use crate::server::host::{Instant, timeout_at};
 use crate::server::session::commands::Command;
 use crate::server::session::state::{Flow, SessionState, integer};
 
@@ -54,7 +53,7 @@ pub(super) struct Copies {
 impl Wanted {
     /// Begins to wait for copies of the writes committed so far.
     pub(super) fn begin(self, server: &Server) -> Copies {
-        let until = if self.timeout.is_zero() { None } else { Instant::now().checked_add(self.timeout) };
+        let until = (!self.timeout.is_zero()).then(|| Instant::now() + self.timeout);
         Copies { wanted: self, written: server.cluster.as_ref().map(|cluster| cluster.written()), until }
     }
 
@@ -84,7 +83,7 @@ impl Copies {
         };
         match self.until {
             // On timeout the reply still has the number of copies.
-            Some(until) => _ = tokio::time::timeout_at(until, copied).await,
+            Some(until) => _ = timeout_at(until, copied).await,
             None => copied.await,
         }
     }

@@ -17,8 +17,9 @@ use x509_cert::der::Decode;
 use zeroize::Zeroizing;
 
 use crate::base::hash::hash64;
-use crate::env::{Disk, Env, StdEnv, read_file};
+use crate::env::{Disk, Env, read_file};
 use crate::server::config::Config;
+use crate::server::host::HostEnv;
 
 /// What marks a private key that is protected by a password, in both of its PEM formats.
 const ENCRYPTED: &[u8] = b"ENCRYPTED";
@@ -69,7 +70,7 @@ impl Source {
     }
 
     fn read(&self) -> Result<Zeroizing<Vec<u8>>, String> {
-        let read = read_file(StdEnv.disk(), &self.path);
+        let read = read_file(HostEnv.disk(), &self.path);
         read.map(Zeroizing::new).map_err(|error| self.wrong(&format!("cannot be read: {error}")))
     }
 
@@ -139,7 +140,7 @@ fn certificates(source: &Source) -> Result<Vec<CertificateDer<'static>>, String>
 }
 
 pub(super) fn now_seconds() -> u64 {
-    StdEnv.wall().0 / 1_000_000
+    HostEnv.wall().0 / 1_000_000
 }
 
 /// Reads the certificates of `tls-ca-cert-file` and of all files in `tls-ca-cert-dir`. Without both settings there are none.
@@ -171,6 +172,6 @@ pub(super) fn authorities(config: &Config) -> Result<Option<Authorities>, String
 }
 
 fn files_in(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
-    let entries = StdEnv.disk().list(dir)?;
+    let entries = HostEnv.disk().list(dir)?;
     Ok(entries.into_iter().filter(|entry| !entry.is_dir).map(|entry| dir.join(entry.name)).collect())
 }

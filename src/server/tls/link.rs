@@ -16,12 +16,12 @@ use rustls::server::ParsedCertificate;
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, SupportedProtocolVersion};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
 use tokio_rustls::TlsConnector;
 
 use super::files::{Authorities, Identity};
 use super::{OneCertificate, reason};
 use crate::server::Server;
+use crate::server::host::{Host, Runtime, TcpStream, resolve};
 
 /// The bytes of a connection, encrypted or not.
 pub(in crate::server) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -35,27 +35,20 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// The server cannot be reached, or the handshake failed; the text gives the reason.
 pub(in crate::server) async fn connect(server: &Server, host: &str, port: u16) -> io::Result<Box<dyn Stream>> {
     let source = server.config().text("bind-source-addr");
-    let stream = connect_from(&source, host, port).await?;
-    stream.set_nodelay(true)?;
+    let (stream, address) = connect_from(&source, host, port).await?;
     let Some(config) = server.tls.context().client.clone() else { return Ok(Box::new(stream)) };
-    let name = ServerName::try_from(host.to_owned()).unwrap_or(ServerName::IpAddress(stream.peer_addr()?.ip().into()));
+    let name = ServerName::try_from(host.to_owned()).unwrap_or(ServerName::IpAddress(address.ip().into()));
     let connected = TlsConnector::from(config).connect(name, stream).await;
     let stream = connected.map_err(|error| io::Error::new(error.kind(), format!("TLS: {}", reason(&error))))?;
     Ok(Box::new(stream))
 }
 
-async fn connect_from(source: &str, host: &str, port: u16) -> io::Result<TcpStream> {
+async fn connect_from(source: &str, host: &str, port: u16) -> io::Result<(TcpStream, SocketAddr)> {
     let source: Option<IpAddr> = source.parse().ok();
     let mut failure = io::Error::new(io::ErrorKind::NotFound, format!("{host} has no address"));
-    for address in lookup_host((host, port)).await? {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        let bound = source.map_or(Ok(()), |source| socket.bind(SocketAddr::new(source, 0)));
-        let connected = match bound {
-            Ok(()) => socket.connect(address).await,
-            Err(error) => Err(error),
-        };
-        match connected {
-            Ok(stream) => return Ok(stream),
+    for address in resolve(host, port).await? {
+        match Host::connect(address, source).await {
+            Ok(stream) => return Ok((stream, address)),
             Err(error) => failure = error,
         }
     }

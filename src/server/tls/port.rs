@@ -8,19 +8,21 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::timeout;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::reason;
+use crate::server::host::{Host, Runtime, TcpListener, TcpStream, timeout};
+use crate::server::replayed::Replayed;
 use crate::server::{Server, listener};
 
 /// How long a client may be silent before its handshake, and how long that may take.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
 /// The first byte of a TLS connection: a record of the handshake.
 const HANDSHAKE: u8 = 0x16;
+/// The first read takes a whole plain request, since unread input would make the system drop the reply to it.
+const FIRST_BYTES_MAX: usize = 4096;
 const PLAIN: &[u8] = b"-ERR this port speaks TLS\r\n";
 
 /// Begins the handshake of a new connection in a task of its own.
@@ -31,7 +33,7 @@ pub(in crate::server) fn welcome(server: &Arc<Server>, listener: &TcpListener, s
         return server.stats.rejected.add(1);
     }
     let server = server.clone();
-    tokio::spawn(async move {
+    Host::spawn("handshake", async move {
         let handshaken = tokio::select! {
             biased;
             () = server.stopping() => return,
@@ -54,9 +56,9 @@ pub(in crate::server) fn welcome(server: &Arc<Server>, listener: &TcpListener, s
     });
 }
 
-async fn handshake(server: &Server, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-    let mut first = [0];
-    if timeout(HANDSHAKE_TIME, stream.peek(&mut first)).await?? == 0 {
+async fn handshake(server: &Server, mut stream: TcpStream) -> io::Result<TlsStream<Replayed<TcpStream>>> {
+    let mut first = Vec::with_capacity(FIRST_BYTES_MAX);
+    if timeout(HANDSHAKE_TIME, stream.read_buf(&mut first)).await?? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
     if first[0] != HANDSHAKE {
@@ -64,13 +66,11 @@ async fn handshake(server: &Server, stream: TcpStream) -> io::Result<TlsStream<T
     }
     let _permit = server.tls.handshakes.acquire().await.map_err(io::Error::other)?;
     let config = server.tls.context().server.clone().ok_or_else(|| io::Error::other("tls-port was closed"))?;
-    timeout(HANDSHAKE_TIME, TlsAcceptor::from(config).accept(stream)).await?
+    timeout(HANDSHAKE_TIME, TlsAcceptor::from(config).accept(Replayed::new(first, stream))).await?
 }
 
 /// Tells a client without TLS about its mistake.
 async fn answer_plainly(mut stream: TcpStream) -> io::Error {
-    // Input that nobody reads would make the system drop the reply.
-    let _ = stream.try_read(&mut [0; 4096]);
     let _ = stream.write_all(PLAIN).await;
     let _ = stream.shutdown().await;
     io::Error::new(io::ErrorKind::InvalidData, "it does not speak TLS")

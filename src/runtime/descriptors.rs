@@ -1,0 +1,48 @@
+//! Divides the file descriptors of the process between connections and the storage.
+
+/// File descriptors reserved for files, if the system grants enough.
+const FILES_RESERVED: u64 = 512;
+/// Otherwise, this fraction of all descriptors is reserved.
+const FILES_RESERVED_PART: u64 = 4;
+
+/// Returns true if a new connection uses one of the last file descriptors, which are reserved for the storage. The system assigns the
+/// lowest free descriptor, so all lower ones are in use.
+pub fn takes_reserved(connection: &impl std::os::fd::AsRawFd) -> bool {
+    use rustix::process::{Resource, getrlimit};
+    let number = u64::try_from(connection.as_raw_fd()).unwrap_or_default();
+    getrlimit(Resource::Nofile).current.is_some_and(|limit| is_reserved(number, limit))
+}
+
+fn is_reserved(number: u64, limit: u64) -> bool {
+    number >= limit - FILES_RESERVED.min(limit / FILES_RESERVED_PART)
+}
+
+/// Raises the limit for open files to the number that the clients need, as far as the system permits.
+pub(super) fn raise_file_limit(clients_max: usize) {
+    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+    let wanted = clients_max as u64 + FILES_RESERVED;
+    let limit = getrlimit(Resource::Nofile);
+    if limit.current.is_none_or(|current| current >= wanted + FILES_RESERVED) {
+        return;
+    }
+    // Leave room for all clients, the open files, and the descriptors reserved for the storage.
+    let roomy = wanted + FILES_RESERVED;
+    let granted = limit.maximum.map_or(roomy, |maximum| maximum.min(roomy));
+    if setrlimit(Resource::Nofile, Rlimit { current: Some(granted), maximum: limit.maximum }).is_err()
+        || granted < wanted
+    {
+        tracing::warn!("the system grants {granted} open files, less than maxclients needs ({wanted}); see ulimit -n");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_descriptors_are_for_the_storage() {
+        assert_eq!([149, 150, 199].map(|number| is_reserved(number, 200)), [false, true, true]);
+        assert_eq!([10_000, 10_511].map(|number| is_reserved(number, 10_512)), [true, true]);
+        assert!(!is_reserved(9_999, 10_512), "as many clients as ever");
+    }
+}

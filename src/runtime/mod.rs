@@ -1,0 +1,189 @@
+//! Floor 2: the server's interface to the world beyond [`Env`](crate::env::Env): tasks, timers, sockets and signals.
+//!
+//! The server has no type parameter for it. The crate that compiles the server names one [`Runtime`] as `Host`, and one environment as
+//! `HostEnv`. This crate names [`Tokio`]. The simulator compiles the server a second time, and names its fibers.
+//!
+//! **For implementors:** a waker must not switch threads, because the channels of tokio call it under locks of their own.
+
+mod descriptors;
+mod system;
+
+pub use descriptors::takes_reserved;
+pub use system::Tokio;
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::ops::{Add, Sub};
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc;
+
+/// Runs the tasks of a server. A value is the handle by which plain threads reach them.
+pub trait Runtime: Clone + Send + Sync + 'static {
+    /// A reading of the clock of timers.
+    type Instant: Copy + Ord + Send + Sync + Add<Duration, Output = Self::Instant> + Sub<Output = Duration>;
+    /// A TCP connection.
+    type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
+    /// A TCP socket that listens.
+    type Listener: Listener<Stream = Self::Stream>;
+
+    /// Runs `main` and its tasks on `threads` threads, or on one for each core if that is 0. Tasks that outlive `main` are dropped.
+    ///
+    /// # Errors
+    /// The system cannot create the threads.
+    fn run<F: Future>(threads: usize, main: F) -> io::Result<F::Output>;
+
+    /// Returns the runtime of the calling task.
+    fn current() -> Self;
+
+    /// Runs `work` on a plain thread as if a task had called it.
+    fn enter<T>(&self, work: impl FnOnce() -> T) -> T;
+
+    /// Blocks the calling thread until `future` completes. A task calls this inside [`block_in_place`](Self::block_in_place).
+    fn block_on<F: Future>(&self, future: F) -> F::Output;
+
+    /// Starts a task. The name appears in the traces of the simulator.
+    fn spawn(name: &'static str, task: impl Future<Output = ()> + Send + 'static);
+
+    /// Runs `work` on a thread that may block.
+    fn spawn_blocking(name: &'static str, work: impl FnOnce() + Send + 'static);
+
+    /// Runs long or blocking work while the other tasks of this thread continue elsewhere.
+    fn block_in_place<T>(work: impl FnOnce() -> T) -> T;
+
+    /// Moves the other tasks of this thread to another one. Long work calls this repeatedly, since that thread may become busy too.
+    fn yield_thread();
+
+    /// Lets other tasks run first.
+    fn yield_now() -> impl Future<Output = ()> + Send;
+
+    /// Returns the stack size of the calling task.
+    fn stack_bytes() -> usize;
+
+    /// Reads the clock of timers.
+    fn now() -> Self::Instant;
+
+    /// Completes at `deadline`.
+    fn sleep_until(deadline: Self::Instant) -> impl Future<Output = ()> + Send;
+
+    /// Listens at `address`.
+    ///
+    /// # Errors
+    /// The address is in use, or belongs to another machine.
+    fn listen(address: SocketAddr, options: ListenOptions) -> io::Result<Self::Listener>;
+
+    /// Takes a listening socket that the supervisor has opened.
+    ///
+    /// # Errors
+    /// The runtime cannot poll the socket.
+    fn inherit(socket: OwnedFd) -> io::Result<Self::Listener>;
+
+    /// Marks the packets of a socket and of its connections for the firewall and the routing rules.
+    ///
+    /// # Errors
+    /// The system has no marks, or the process lacks the right.
+    fn set_mark(listener: &Self::Listener, mark: u32) -> io::Result<()>;
+
+    /// Connects to `address`, from `source` if one is given. Small writes leave without delay.
+    ///
+    /// # Errors
+    /// No process listens there, or the address cannot be reached.
+    fn connect(address: SocketAddr, source: Option<IpAddr>) -> impl Future<Output = io::Result<Self::Stream>> + Send;
+
+    /// Looks up the addresses of a name. Blocks.
+    ///
+    /// # Errors
+    /// The name is not known.
+    fn look_up(host: &str) -> io::Result<Vec<IpAddr>>;
+
+    /// Returns whether this machine has an address.
+    fn has_address(ip: IpAddr) -> bool;
+
+    /// Raises the limits of the process so that it can hold `count` connections, as far as the system permits.
+    fn allow_connections(count: usize);
+
+    /// Receives the signals of the process from now on.
+    ///
+    /// # Errors
+    /// The system refuses a handler.
+    fn signals() -> io::Result<mpsc::UnboundedReceiver<Signal>>;
+
+    /// Writes a line to the standard output. A closed output is no error.
+    fn print(line: &str);
+}
+
+/// How a socket listens.
+#[derive(Clone, Copy, Debug)]
+pub struct ListenOptions {
+    /// The most connections that wait to be accepted.
+    pub backlog: u32,
+    /// Whether an IPv6 socket leaves the IPv4 addresses to other sockets.
+    pub only_v6: bool,
+}
+
+/// A signal that a server handles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Signal {
+    /// SIGTERM.
+    Terminate,
+    /// SIGINT.
+    Interrupt,
+    /// SIGHUP: the terminal has closed, or `systemctl reload` was called.
+    Hangup,
+}
+
+/// A listening socket, of the system or of a simulated network.
+pub trait Listener: Send + Sync + 'static {
+    /// Carries the bytes of one connection; dropped when it ends.
+    type Stream: AsyncRead + AsyncWrite + Send + Unpin + 'static;
+
+    /// Returns the address that clients connect to.
+    ///
+    /// # Errors
+    /// The system cannot determine the address.
+    fn local_addr(&self) -> io::Result<SocketAddr>;
+
+    /// Completes with the next connection and its peer's address. If the future is dropped before that, no connection is lost.
+    ///
+    /// # Errors
+    /// This connection failed. Others may still arrive.
+    fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, SocketAddr)>> + Send;
+
+    /// Returns the local address of a connection, which may be more specific than the address of the listener.
+    fn address_of(&self, _stream: &Self::Stream) -> io::Result<SocketAddr> {
+        self.local_addr()
+    }
+
+    /// Returns true if a connection uses a file descriptor that is reserved for the storage. Such a connection is refused.
+    fn is_one_too_many(&self, _stream: &Self::Stream) -> bool {
+        false
+    }
+
+    /// Configures a connection. A peer that disappears silently is detected after about `keepalive`; zero disables this.
+    fn prepare(&self, _stream: &Self::Stream, _keepalive: Duration) {}
+}
+
+/// A network that connects nodes: that of the system, or a simulated one. It is the listener of a node at the same time.
+pub trait Network: Listener {
+    /// Looks up the addresses of another node. Names are looked up for each attempt to connect.
+    ///
+    /// # Errors
+    /// The name is not known.
+    fn look_up(&self, host: &str, port: u16) -> impl Future<Output = io::Result<Vec<SocketAddr>>> + Send {
+        let ip = host.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, port));
+        async move {
+            match ip {
+                Ok(address) => Ok(vec![address]),
+                Err(_) => tokio::net::lookup_host((host, port)).await.map(Iterator::collect),
+            }
+        }
+    }
+
+    /// Connects to the node that listens at `address`. The caller may drop the future earlier; then nothing is left of the connection.
+    ///
+    /// # Errors
+    /// No node listens there, or it cannot be reached.
+    fn connect(&self, address: SocketAddr) -> impl Future<Output = io::Result<Self::Stream>> + Send;
+}

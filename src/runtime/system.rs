@@ -1,0 +1,216 @@
+//! [`Tokio`]: the tasks and timers of tokio, and the sockets and signals of the operating system.
+
+use std::io::{self, Write as _};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::runtime::{Builder, Handle, RuntimeFlavor};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+
+use super::descriptors::{raise_file_limit, takes_reserved};
+use super::{ListenOptions, Listener, Network, Runtime, Signal};
+use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv, set_wait_hook};
+
+/// Name and stack size of each thread. Matching a script's patterns may need a deep stack; the system provides only the pages that are
+/// used.
+const THREAD: &str = "aikv";
+const STACK_BYTES: usize = 16 << 20;
+/// Stack size of threads in runtimes that an embedder started, unless it chose a larger one.
+const STACK_BYTES_DEFAULT: usize = 2 << 20;
+/// How long a task waits for another thread to take over. The runtime may have no thread left.
+const PATIENCE: Duration = Duration::from_millis(10);
+/// How long the process waits at exit for the remaining tasks, on which nothing depends.
+const LAST_TASKS_TIME: Duration = Duration::from_millis(200);
+
+/// The runtime of production.
+#[derive(Clone, Debug)]
+pub struct Tokio(Handle);
+
+/// Returns the runtime of this thread, if another thread can take over its tasks.
+fn shared_runtime() -> Option<Handle> {
+    Handle::try_current().ok().filter(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread)
+}
+
+fn socket_for(ip: IpAddr) -> io::Result<TcpSocket> {
+    if ip.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
+}
+
+impl Runtime for Tokio {
+    type Instant = tokio::time::Instant;
+    type Stream = TcpStream;
+    type Listener = TcpListener;
+
+    fn run<F: Future>(threads: usize, main: F) -> io::Result<F::Output> {
+        let mut builder = Builder::new_multi_thread();
+        if threads > 0 {
+            builder.worker_threads(threads);
+        }
+        builder.enable_all().thread_name(THREAD).thread_stack_size(STACK_BYTES);
+        let runtime = builder.on_thread_start(|| set_wait_hook(|work| Tokio::block_in_place(work))).build()?;
+        let output = runtime.block_on(main);
+        // A thread may still be loading data. It ends with the process.
+        runtime.shutdown_timeout(LAST_TASKS_TIME);
+        Ok(output)
+    }
+
+    fn current() -> Tokio {
+        Tokio(Handle::current())
+    }
+
+    fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
+        let _entered = self.0.enter();
+        work()
+    }
+
+    fn block_on<F: Future>(&self, future: F) -> F::Output {
+        self.0.block_on(future)
+    }
+
+    fn spawn(_: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(task);
+    }
+
+    fn spawn_blocking(_: &'static str, work: impl FnOnce() + Send + 'static) {
+        tokio::task::spawn_blocking(work);
+    }
+
+    fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
+        if shared_runtime().is_some() { tokio::task::block_in_place(work) } else { work() }
+    }
+
+    fn yield_thread() {
+        let Some(runtime) = shared_runtime() else { return };
+        let going = Arc::new((Mutex::<StdEnv, _>::new(false), Condvar::<StdEnv>::default()));
+        let others = going.clone();
+        // If no other thread has taken over by the end of the closure, this thread continues with its tasks.
+        tokio::task::block_in_place(|| {
+            runtime.spawn(async move {
+                *others.0.lock() = true;
+                others.1.notify_one();
+            });
+            let mut is_going = going.0.lock();
+            while !*is_going && !going.1.wait_for(&mut is_going, PATIENCE) {}
+        });
+    }
+
+    fn yield_now() -> impl Future<Output = ()> + Send {
+        tokio::task::yield_now()
+    }
+
+    fn stack_bytes() -> usize {
+        if std::thread::current().name() == Some(THREAD) { STACK_BYTES } else { STACK_BYTES_DEFAULT }
+    }
+
+    fn now() -> tokio::time::Instant {
+        tokio::time::Instant::now()
+    }
+
+    fn sleep_until(deadline: tokio::time::Instant) -> impl Future<Output = ()> + Send {
+        tokio::time::sleep_until(deadline)
+    }
+
+    fn listen(address: SocketAddr, options: ListenOptions) -> io::Result<TcpListener> {
+        let socket = socket_for(address.ip())?;
+        socket.set_reuseaddr(true)?;
+        if options.only_v6 {
+            socket2::SockRef::from(&socket).set_only_v6(true)?;
+        }
+        socket.bind(address)?;
+        socket.listen(options.backlog)
+    }
+
+    fn inherit(socket: OwnedFd) -> io::Result<TcpListener> {
+        socket2::SockRef::from(&socket).set_nonblocking(true)?;
+        TcpListener::from_std(socket.into())
+    }
+
+    #[cfg(target_os = "linux")]
+    fn set_mark(listener: &TcpListener, mark: u32) -> io::Result<()> {
+        socket2::SockRef::from(listener).set_mark(mark)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn set_mark(_: &TcpListener, _: u32) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    async fn connect(address: SocketAddr, source: Option<IpAddr>) -> io::Result<TcpStream> {
+        let socket = socket_for(address.ip())?;
+        if let Some(source) = source {
+            socket.bind(SocketAddr::new(source, 0))?;
+        }
+        let stream = socket.connect(address).await?;
+        stream.set_nodelay(true)?;
+        Ok(stream)
+    }
+
+    fn look_up(host: &str) -> io::Result<Vec<IpAddr>> {
+        Ok((host, 0).to_socket_addrs()?.map(|address| address.ip()).collect())
+    }
+
+    fn has_address(ip: IpAddr) -> bool {
+        // A socket can only be bound to an address of this machine.
+        !ip.is_unspecified() && socket_for(ip).is_ok_and(|socket| socket.bind(SocketAddr::new(ip, 0)).is_ok())
+    }
+
+    fn allow_connections(count: usize) {
+        raise_file_limit(count);
+    }
+
+    fn signals() -> io::Result<mpsc::UnboundedReceiver<Signal>> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        for (kind, name) in [
+            (SignalKind::terminate(), Signal::Terminate),
+            (SignalKind::interrupt(), Signal::Interrupt),
+            (SignalKind::hangup(), Signal::Hangup),
+        ] {
+            let (mut signals, sender) = (signal(kind)?, sender.clone());
+            tokio::spawn(async move { while signals.recv().await.is_some() && sender.send(name).is_ok() {} });
+        }
+        Ok(receiver)
+    }
+
+    fn print(line: &str) {
+        // The reader may have closed the pipe (`aikv | head -1`). That must not stop the server.
+        let _ = writeln!(io::stdout(), "{line}");
+    }
+}
+
+impl Listener for TcpListener {
+    type Stream = TcpStream;
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        TcpListener::local_addr(self)
+    }
+
+    fn accept(&self) -> impl Future<Output = io::Result<(TcpStream, SocketAddr)>> + Send {
+        TcpListener::accept(self)
+    }
+
+    fn address_of(&self, stream: &TcpStream) -> io::Result<SocketAddr> {
+        stream.local_addr()
+    }
+
+    fn is_one_too_many(&self, stream: &TcpStream) -> bool {
+        takes_reserved(stream)
+    }
+
+    fn prepare(&self, stream: &TcpStream, keepalive: Duration) {
+        let _ = stream.set_nodelay(true);
+        if !keepalive.is_zero() {
+            let interval = (keepalive / 3).max(Duration::from_secs(1));
+            let keepalive = socket2::TcpKeepalive::new().with_time(keepalive).with_interval(interval);
+            let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive);
+        }
+    }
+}
+
+impl Network for TcpListener {
+    fn connect(&self, address: SocketAddr) -> impl Future<Output = io::Result<TcpStream>> + Send {
+        Tokio::connect(address, None)
+    }
+}
