@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::members::{GROUPS, Members};
+use super::members::Members;
 use super::node::{Cluster, groups_in, note_groups};
 use super::{DIR, belongings};
 use crate::base::{Error, ErrorKind, Result};
@@ -128,7 +128,7 @@ fn clear(env: HostEnv, dir: &Path) -> Result<()> {
 
 /// Loads the data into the databases of all groups.
 fn fill(env: HostEnv, config: &Config, founding: &Founding<HostEnv>, groups: usize, source: &Found) -> Result<Loaded> {
-    let (common, count) = (Arc::<Common>::default(), if groups == GROUPS { 1 } else { config.databases });
+    let (common, count) = (Arc::<Common>::default(), if groups > 1 { 1 } else { config.databases });
     let open = |group| Databases::open_part(founding.store(group), count, common.clone(), slots_of(group, groups));
     let databases: Vec<Databases<HostEnv>> = (0..groups).map(open).collect::<Result<_>>()?;
     let limits = databases[0].limits();
@@ -145,7 +145,7 @@ fn fill(env: HostEnv, config: &Config, founding: &Founding<HostEnv>, groups: usi
         Found::Databases { moment, .. } => Source::Databases(moment),
     };
     let loaded = dump::load_parts(&env, &databases, source, context, &mut progress)?;
-    if groups == GROUPS {
+    if groups > 1 {
         move_libraries(&*founding.store(0), &*founding.store(groups))?;
     }
     Ok(loaded)

@@ -19,16 +19,19 @@ use super::join::Admission;
 use crate::base::hash::hash64;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 use crate::cluster::roster::{Member, Roster, Standing};
-use crate::env::NodeId;
+use crate::env::{Env, NodeId};
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 use crate::raft::wire::format::Status;
 use crate::server::config::Config;
-use crate::server::host::{Host, Runtime};
+use crate::server::host::{Host, HostEnv, Runtime};
 
 /// The difference between the port for clients and that for other nodes, unless an entry has both.
 pub(super) const PORT_OFFSET: u16 = 10_000;
-/// The number of groups that the slots are divided into by default.
-pub(super) const GROUPS: usize = 32;
+
+/// Returns the number of groups that the slots are divided into, unless they are all in one.
+pub(super) fn many_groups() -> usize {
+    HostEnv.limit("cluster_groups", 32) as usize
+}
 
 /// An entry of the list: `HOST:PORT`, or `HOST:PORT@LINK_PORT`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -244,7 +247,13 @@ impl Members {
 
     pub(super) fn founding(founders: Vec<ListedNode>, own: NodeId) -> Members {
         let nodes = founders.iter().map(|listed| KnownNode { listed: listed.clone(), name: None });
-        Members { nodes: (1..).map(NodeId).zip(nodes).collect(), gone: BTreeMap::new(), founders, own, groups: GROUPS }
+        Members {
+            nodes: (1..).map(NodeId).zip(nodes).collect(),
+            gone: BTreeMap::new(),
+            founders,
+            own,
+            groups: many_groups(),
+        }
     }
 
     /// Returns the nodes of a cluster that this server has joined.
@@ -399,7 +408,7 @@ impl Members {
 
     /// Returns a hash of the list of the first nodes. Nodes with different hashes refuse each other.
     pub(super) fn hash(&self) -> u64 {
-        hash64(self.founders().as_bytes(), if self.groups == GROUPS { 0 } else { self.groups as u64 })
+        hash64(self.founders().as_bytes(), u64::from(self.groups == 1))
     }
 
     /// Returns the name of a node for clients: 40 digits, of which those of the first nodes follow from their list.

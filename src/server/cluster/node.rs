@@ -17,7 +17,7 @@ use super::super::pubsub::ChannelKind;
 use super::keeper::Keeper;
 use super::link::Links;
 use super::load::load;
-use super::members::{GROUPS, Members};
+use super::members::{Members, many_groups};
 use super::moment::Marks;
 use super::peer_ids::PeerIdentities;
 use super::transport::{Guard, Sockets};
@@ -49,7 +49,7 @@ const FATE_BYTES: u64 = 4 << 20;
 const COPY_PAUSE: Duration = Duration::from_millis(5);
 /// The pause between two checks of the cluster's state.
 const LOOK: Duration = Duration::from_secs(1);
-/// The file in a node's directory with the number of groups, if that is not [`GROUPS`]. It never changes, since each entry belongs to a group.
+/// The file in a node's directory with the number of groups, if that is 1. It never changes, since each entry belongs to a group.
 const GROUPS_FILE: &str = "GROUPS";
 /// The difference between the port for clients and the default port of the node itself.
 const NODE_PORT_OFFSET: u16 = 20_000;
@@ -103,12 +103,12 @@ impl Steady {
 
 /// Returns the number of groups of slots: that of the data in `dir`, or else the configured one.
 pub(super) fn groups_in(dir: &Path, config: &Config) -> Result<usize, String> {
-    let set = if config.text("cluster-groups") == "1" { 1 } else { GROUPS };
+    let set = if config.text("cluster-groups") == "1" { 1 } else { many_groups() };
     let exists = |name| HostEnv.disk().open(&dir.join(name), OpenMode::Read).is_ok();
     if !exists("CURRENT") {
         return Ok(set);
     }
-    let groups = if exists(GROUPS_FILE) { 1 } else { GROUPS };
+    let groups = if exists(GROUPS_FILE) { 1 } else { many_groups() };
     if groups != set && config.given("cluster-groups").is_some() {
         let dir = dir.display();
         return Err(format!("cluster-groups: {dir} has a cluster with {groups}, which cannot change: leave it out"));
@@ -128,7 +128,7 @@ fn founders_in(dir: &Path, config: &Config) -> Result<Members, String> {
 
 /// Records the number of groups in a new directory.
 pub(super) fn note_groups(dir: &Path, groups: usize) -> Result<(), String> {
-    if groups == GROUPS || HostEnv.disk().open(&dir.join("CURRENT"), OpenMode::Read).is_ok() {
+    if groups > 1 || HostEnv.disk().open(&dir.join("CURRENT"), OpenMode::Read).is_ok() {
         return Ok(());
     }
     let path = dir.join(GROUPS_FILE);
