@@ -25,7 +25,8 @@ pub struct CommandFile<E: Env> {
     out: Vec<u8>,
     key: Vec<u8>,
     expiry: Option<u64>,
-    kind: Kind,
+    /// The type of the key that has begun, if there is one.
+    kind: Option<Kind>,
     /// The command for the next pieces: its arguments after the key, their number, and the number of pieces.
     arguments: Vec<u8>,
     count: usize,
@@ -64,7 +65,7 @@ impl<E: Env> CommandFile<E> {
             out: Vec::new(),
             key: Vec::new(),
             expiry: None,
-            kind: Kind::String,
+            kind: None,
             arguments: Vec::new(),
             count: 0,
             pieces: 0,
@@ -89,7 +90,7 @@ impl<E: Env> CommandFile<E> {
     pub fn begin_key(&mut self, key: &[u8], expiry: Option<u64>, shape: Shape) {
         self.key.clear();
         self.key.extend_from_slice(key);
-        (self.expiry, self.kind, self.is_begun) = (expiry, shape.kind, false);
+        (self.expiry, self.kind, self.is_begun) = (expiry, Some(shape.kind), false);
     }
 
     /// Adds the next piece of its value.
@@ -139,15 +140,16 @@ impl<E: Env> CommandFile<E> {
         }
     }
 
-    /// Ends the key.
+    /// Ends the key, if one has begun. A hash whose fields have all expired never begins.
     ///
     /// # Errors
     /// As [`create`](Self::create).
     pub fn end_key(&mut self) -> Result<()> {
-        if self.kind == Kind::String && (!self.is_begun || !self.text.is_empty()) {
+        if self.kind == Some(Kind::String) && (!self.is_begun || !self.text.is_empty()) {
             self.end_text()?;
         }
         self.end_elements()?;
+        self.kind = None;
         if let Some(expiry) = self.expiry.take() {
             put(&mut self.out, &[b"PEXPIREAT", &self.key, expiry.to_string().as_bytes()]);
         }
@@ -198,7 +200,7 @@ impl<E: Env> CommandFile<E> {
         if self.count == 0 {
             return Ok(());
         }
-        let name: &[u8] = match self.kind {
+        let name: &[u8] = match self.kind.expect("elements belong to a key") {
             Kind::List => b"RPUSH",
             Kind::Set => b"SADD",
             Kind::Zset => b"ZADD",
