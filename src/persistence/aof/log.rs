@@ -317,19 +317,21 @@ impl<E: Env> CommandLog<E> {
         self.writing.lock().stopped.is_some()
     }
 
-    /// Makes everything appended before the call durable.
+    /// Makes everything appended or deferred before the call durable.
     ///
     /// # Errors
-    /// The device failed. From then on, appends fail until the log is rewritten.
+    /// The device refused the deferred remarks, or the sync failed. After a failed sync, appends fail until the log is rewritten.
     pub fn sync(&self) -> Result<()> {
-        let (sync, number) = {
-            let writing = self.writing.lock();
+        let (remarked, sync, number) = {
+            let writing = &mut *self.writing.lock();
             writing.check()?;
-            (writing.file.sync(), writing.number)
+            let remarked = if writing.deferred.is_empty() { Ok(()) } else { writing.write(writing.selected) };
+            (remarked, writing.file.sync(), writing.number)
         };
-        sync().inspect_err(|error| {
+        let synced = sync().inspect_err(|error| {
             self.writing.lock().stopped.get_or_insert_with(|| (number, error.clone()));
-        })
+        });
+        synced.and(remarked)
     }
 
     /// Syncs an increment before the next one follows, unless its end is unknown and it will be removed.
@@ -367,9 +369,6 @@ impl<E: Env> CommandLog<E> {
     /// # Errors
     /// The disk fails, and the log is unchanged.
     pub fn switch(&self, prepared: Prepared<E>) -> Result<Switched> {
-        if self.writing.lock().has_deferred && !self.is_stopped() {
-            self.append_remarks(|_| ())?;
-        }
         self.sync_last()?;
         let mut writing = self.writing.lock();
         // Remarks that are left belong to a file with an unknown end. Nothing is appended until that file is removed.
@@ -388,7 +387,10 @@ impl<E: Env> CommandLog<E> {
     /// The disk fails. The log is in its state before or after the call.
     pub fn finish(&self, switched: Switched, is_snapshot: bool) -> Result<()> {
         let (disk, dir) = (self.env.disk(), self.place.dir());
-        self.sync_remarks();
+        // The new increment repeats the remarks of the earlier files, which must stay until it has them durably.
+        if self.writing.lock().has_deferred {
+            self.sync_last().inspect_err(|_| self.give_up(&switched))?;
+        }
         let mut manifest = self.manifest.lock();
         let number = Manifest { increments: Vec::new(), ..manifest.clone() }.next_number();
         let kind = if is_snapshot { "rdb" } else { "aof" };
@@ -422,18 +424,12 @@ impl<E: Env> CommandLog<E> {
         *manifest = next;
         write_manifest(&self.env, &self.place, &manifest)?;
         // The increment with the unknown end was removed.
-        if self.writing.lock().stopped.take_if(|(number, _)| *number < switched.number).is_some() {
-            self.sync_remarks();
+        let resumes = self.writing.lock().stopped.take_if(|(number, _)| *number < switched.number).is_some();
+        if resumes && self.writing.lock().has_deferred {
+            // Ignore the result: the rewrite is done, and the next append or sync repeats the remarks.
+            let _ = self.sync();
         }
         Ok(())
-    }
-
-    /// Makes the remarks durable with which a new increment repeats those of the files before it.
-    fn sync_remarks(&self) {
-        if self.writing.lock().has_deferred {
-            // Ignore the result: the data does not depend on them.
-            let _ = self.append_remarks(|_| ()).and_then(|()| self.sync());
-        }
     }
 
     /// Cancels a rewrite. The log continues with all its files.

@@ -378,3 +378,32 @@ fn a_writer_goes_on_behind_whole_commands() {
     assert_eq!(load_aof(&path).unwrap(), [words("SET key value"), words("SET key value"), words("SET key value")]);
     assert_eq!(load_aof(dir.path().join("none")).unwrap_err().kind(), &ErrorKind::NotFound);
 }
+
+/// The only key of a snapshot was a hash whose fields had expired. The base got an empty string under an empty key instead.
+#[test]
+fn a_key_that_never_begins_is_not_in_the_base() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut file = CommandFile::create(&StdEnv, &dir.path().join("base")).unwrap();
+    file.end_key().unwrap();
+    assert_eq!(file.finish().unwrap(), 0);
+}
+
+/// The disk refused the position of a replica during a rewrite. The old files went all the same, and no later sync wrote the position.
+#[test]
+fn remarks_survive_a_rewrite_on_a_failing_disk() {
+    let (dir, env) = (dir_of(&["SET a 1"], 0), Faulty::default());
+    let (_, files, loaded) = load(dir.path(), false).unwrap();
+    let log = CommandLog::open(env.clone(), place(dir.path()), files, &loaded).unwrap();
+    let switched = log.switch(log.prepare().unwrap()).unwrap();
+    log.defer_remarks(|out| out.extend_from_slice(b"#REACHED:9:0\r\n"));
+    fs::write(&switched.base, bytes_of("SET a 1")).unwrap();
+    env.faults().writes.store(true, Ordering::Relaxed);
+    let refused = log.finish(switched, false).unwrap_err().to_string();
+    assert!(refused.contains("2.incr.aof"), "the rewrite stops at the remarks: {refused}");
+    assert_eq!(*log.sync().unwrap_err().kind(), ErrorKind::NoSpace);
+    env.faults().writes.store(false, Ordering::Relaxed);
+    log.sync().unwrap();
+    let read = |name: &str| fs::read(place(dir.path()).dir().join(name)).unwrap();
+    assert_eq!(read("appendonly.aof.1.incr.aof"), bytes_of("SET a 1"));
+    assert_eq!(read("appendonly.aof.2.incr.aof"), b"#REACHED:9:0\r\n");
+}
