@@ -2,7 +2,7 @@
 //!
 //! | frame | payload | meaning |
 //! |---|---|---|
-//! | `Data` | offset u64, bytes | the bytes of the stream behind `offset`: one or more whole commands |
+//! | `Data` | offset u64, bytes | the bytes of the stream behind `offset`: whole commands, or none in a frame that only takes back |
 //! | `Meta` | offset u64 | all earlier frames belong to another stream; this one begins at `offset` |
 //!
 //! The tag of a `Data` frame is a checksum of the stream's id. A backlog whose last frame belongs to no id of the data is dropped: the data
@@ -15,6 +15,10 @@
 //! `resume_at` takes back a frame without data. After a power loss the data may be ahead of the log. Then the
 //! backlog begins anew at the data.
 //!
+//! **Invariant:** no frame has other commands than the data has at the same offsets. A write that has failed in the store may still be there
+//! after a restart, or another write may take its offsets. So its frame is taken back durably, and the next frame is appended only after
+//! the store has its data. A backlog that fails is removed, because it may have missed such a step.
+//!
 //! **Limits:** `bytes_max` bytes, and more while a reader needs them; whole segments are dropped. An open reads all of it.
 
 use super::{History, ReplicationId};
@@ -24,7 +28,7 @@ use crate::env::{Disk, Env};
 use crate::log::format::FrameKind;
 use crate::log::{Append, Frame, Log, LogOptions, Lsn};
 use std::collections::VecDeque;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 const HEADER_BYTES: usize = 8;
 const SEGMENT_BYTES: u64 = 16 << 20;
@@ -36,6 +40,7 @@ const INDEX_STEP_BYTES: u64 = 256 << 10;
 /// Keeps the older bytes of a stream; see the module.
 pub struct DiskBacklog<E: Env> {
     log: Log<E>,
+    dir: PathBuf,
     frames: Frames,
     bytes_max: u64,
 }
@@ -134,7 +139,7 @@ impl<E: Env> DiskBacklog<E> {
         let mut frames =
             Frames { index_step_bytes: env.limit("repl_index_step_bytes", INDEX_STEP_BYTES), ..Frames::default() };
         let (log, _) = Log::open(env, dir, options, &mut |frame| frames.replay(&frame))?;
-        Ok(DiskBacklog { log, frames, bytes_max })
+        Ok(DiskBacklog { log, dir: dir.to_path_buf(), frames, bytes_max })
     }
 
     /// Returns the offset before the first byte.
@@ -162,6 +167,30 @@ impl<E: Env> DiskBacklog<E> {
         Ok(())
     }
 
+    /// Takes back the bytes behind `offset`, whose write has failed in the store.
+    ///
+    /// # Durability
+    /// They do not return after a power loss.
+    ///
+    /// # Errors
+    /// The disk is full or fails.
+    pub(super) fn take_back(&mut self, offset: u64) -> Result<()> {
+        self.append_tagged(self.frames.tag, offset, &[])?;
+        self.log.sync_to(self.log.end())
+    }
+
+    /// Removes the files, newest first, so that the next open finds no bytes that the data may contradict.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub(super) fn remove(self) -> Result<()> {
+        self.log.abandon();
+        let disk = self.log.env().disk();
+        let remove = |path: &Path| disk.remove(path).and_then(|()| disk.sync_dir(&self.dir));
+        let removed = self.log.segments().iter().rev().try_for_each(|segment| remove(&segment.path));
+        removed.map_err(|error| Error::io("remove the files of", &self.dir, error))
+    }
+
     /// Begins another stream at `offset`.
     ///
     /// # Durability
@@ -186,9 +215,12 @@ impl<E: Env> DiskBacklog<E> {
     /// # Errors
     /// The disk is full or fails.
     pub(super) fn append(&mut self, id: ReplicationId, offset: u64, bytes: &[u8]) -> Result<()> {
+        self.append_tagged(tag_of(id), offset, bytes)
+    }
+
+    fn append_tagged(&mut self, tag: u32, offset: u64, bytes: &[u8]) -> Result<()> {
         let mut header = Vec::with_capacity(HEADER_BYTES);
         put_u64(&mut header, offset);
-        let tag = tag_of(id);
         let lsn = self.append_frame(FrameKind::Data, tag, &[&header, bytes])?;
         self.frames.add(offset, bytes.len() as u64, lsn, tag);
         Ok(())

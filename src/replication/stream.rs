@@ -53,6 +53,8 @@ pub struct Stream<E: Env> {
     disk: Mutex<E, OnDisk<E>>,
     /// The offset before the first byte on disk; the greatest number without a backlog there.
     disk_start: AtomicU64,
+    /// The last write has failed in the store, so the next one goes to the backlog on disk only at its commit.
+    has_failed_write: AtomicBool,
 }
 
 /// The backlog on disk. Only the thread that has the turn changes it.
@@ -130,6 +132,7 @@ impl<E: Env> Stream<E> {
             planted: Box::new(planted),
             disk: Mutex::<E, _>::new(OnDisk { open: None, backlog: None }),
             disk_start: AtomicU64::new(u64::MAX),
+            has_failed_write: AtomicBool::new(false),
         }
     }
 
@@ -160,7 +163,10 @@ impl<E: Env> Stream<E> {
             Ok(()) => backlog.start(),
             Err(error) => {
                 tell_given_up(&error);
-                (disk.backlog, disk.open) = (None, None);
+                disk.open = None;
+                if let Some(Err(error)) = disk.backlog.take().map(DiskBacklog::remove) {
+                    tracing::warn!("{error}");
+                }
                 u64::MAX
             }
         };
@@ -281,7 +287,7 @@ impl<E: Env> Stream<E> {
             self.turn_ended.wait(&mut inner);
         }
         inner.is_taken = true;
-        Turn { stream: self, before: None }
+        Turn { stream: self, before: None, held_back: Vec::new() }
     }
 
     /// Goes on for a replica whose data is at `offset` of the stream `id`. Returns the current id; `None` if it has to copy all data.
@@ -345,6 +351,8 @@ pub struct Turn<'s, E: Env> {
     stream: &'s Stream<E>,
     /// The selected database and the position before the append, and the position behind it.
     before: Option<(Option<u32>, StreamPosition, StreamPosition)>,
+    /// The appended bytes, if the backlog on disk gets them at the commit.
+    held_back: Vec<u8>,
 }
 
 impl<E: Env> Turn<'_, E> {
@@ -391,11 +399,12 @@ impl<E: Env> Turn<'_, E> {
         inner.selected = now;
         let next = StreamPosition { offset: inner.backlog.end(), database: now.unwrap_or(position.database) };
         self.before = Some((selected, position, next));
-        if !appended.is_empty() {
+        if self.stream.has_failed_write.load(Ordering::Relaxed) {
+            self.held_back = appended;
+        } else if !appended.is_empty() {
             let id = inner.history.id;
             drop(inner);
-            let append = |backlog: &mut DiskBacklog<E>| backlog.append(id, position.offset, &appended);
-            self.stream.change_disk(&mut self.stream.disk.lock(), append);
+            self.append_to_disk(id, position.offset, &appended);
             inner = self.stream.inner.lock();
         }
         if (self.stream.planted)("repl_shown_early") {
@@ -404,6 +413,10 @@ impl<E: Env> Turn<'_, E> {
             self.stream.tell();
         }
         next
+    }
+
+    fn append_to_disk(&self, id: ReplicationId, offset: u64, bytes: &[u8]) {
+        self.stream.change_disk(&mut self.stream.disk.lock(), |backlog| backlog.append(id, offset, bytes));
     }
 
     /// Returns the history and the position of the data.
@@ -425,7 +438,11 @@ impl<E: Env> Turn<'_, E> {
 
     /// Shows the append to readers. Its data is in the store.
     pub fn commit(mut self) {
-        let Some((_, _, next)) = self.before.take() else { return };
+        let Some((_, position, next)) = self.before.take() else { return };
+        if !self.held_back.is_empty() {
+            self.append_to_disk(self.state().0.id, position.offset, &self.held_back);
+            self.stream.has_failed_write.store(false, Ordering::Relaxed);
+        }
         let mut inner = self.stream.inner.lock();
         inner.position = next;
         inner.trim(self.stream.has_disk(), (self.stream.planted)("repl_cut_under_feed"));
@@ -442,7 +459,9 @@ impl<E: Env> Drop for Turn<'_, E> {
             inner.backlog.take_back(position.offset);
             (inner.selected, inner.position) = (selected, position);
             drop(inner);
-            self.stream.change_disk(&mut self.stream.disk.lock(), |backlog| backlog.resume_at(position.offset));
+            if !self.stream.has_failed_write.swap(true, Ordering::Relaxed) {
+                self.stream.change_disk(&mut self.stream.disk.lock(), |backlog| backlog.take_back(position.offset));
+            }
             inner = self.stream.inner.lock();
         }
         inner.is_taken = false;
@@ -509,6 +528,8 @@ impl<E: Env> Drop for Reader<E> {
 mod tests {
     use super::*;
     use crate::env::StdEnv;
+    use crate::log::LogOptions;
+    use crate::log::test_env::TestEnv;
 
     fn begun() -> Arc<Stream<StdEnv>> {
         let stream = Arc::new(Stream::new(|_| false));
@@ -516,7 +537,7 @@ mod tests {
         stream
     }
 
-    fn write(stream: &Stream<StdEnv>, bytes: &[u8]) {
+    fn write<E: Env>(stream: &Stream<E>, bytes: &[u8]) {
         let mut turn = stream.turn();
         turn.append_bytes(bytes);
         turn.commit();
@@ -584,5 +605,62 @@ mod tests {
         );
         stream.begin(history, StreamPosition { offset: 20, ..position });
         assert!(stream.resume(other, 13).is_none(), "other data has another backlog");
+    }
+
+    const ID: ReplicationId = ReplicationId([1; 20]);
+
+    /// Starts a process whose data is at `offset`, with a backlog on the disk of `env`.
+    fn started(env: &TestEnv, offset: u64) -> Arc<Stream<TestEnv>> {
+        let (stream, env) = (Arc::new(Stream::new(|_| false)), env.clone());
+        stream.keep_on_disk(move || DiskBacklog::open(env.clone(), "backlog".as_ref(), 1 << 20, LogOptions::default()));
+        stream.prepare(offset, Some(&History::new(ID)));
+        stream.begin(History::new(ID), StreamPosition { offset, database: 0 });
+        stream
+    }
+
+    /// Returns the bytes that a replica at offset 10 gets, or `None` if it needs a copy.
+    fn sent(stream: &Arc<Stream<TestEnv>>) -> Option<String> {
+        let (mut reader, mut bytes) = (stream.resume(ID, 10)?.1, Vec::new());
+        while reader.read(&mut bytes, 99).unwrap() {}
+        Some(String::from_utf8(bytes).unwrap())
+    }
+
+    /// A write failed in the store, and was there after the restart. Replicas got the bytes of the next one, which the store had refused.
+    #[test]
+    fn replicas_never_get_the_bytes_of_a_refused_write() {
+        let env = TestEnv::below();
+        let stream = started(&env, 10);
+        write(&stream, b"SET");
+        stream.turn().append_bytes(b"unknown");
+        stream.turn().append_bytes(b"refused");
+        assert_eq!(sent(&started(&env.fork_durable(), 13)).as_deref(), Some("SET"));
+        assert_eq!(sent(&started(&env, 20)), None);
+    }
+
+    #[test]
+    fn a_write_takes_the_offsets_of_a_refused_one() {
+        let env = TestEnv::below();
+        let stream = started(&env, 10);
+        let mut turn = stream.turn();
+        turn.append_bytes(b"refused");
+        stream.sync_disk();
+        drop(turn);
+        write(&stream, b"SET");
+        write(&stream, b"DEL");
+        assert_eq!(sent(&started(&env.fork_durable(), 16)), None, "the data has survived a power loss alone");
+        assert_eq!(sent(&started(&env, 16)).as_deref(), Some("SETDEL"));
+    }
+
+    #[test]
+    fn a_backlog_that_cannot_take_back_is_removed() {
+        let env = TestEnv::below();
+        let stream = started(&env, 10);
+        let mut turn = stream.turn();
+        turn.append_bytes(b"refused");
+        env.fill_at(env.writes()..u64::MAX);
+        drop(turn);
+        env.fill_at(0..0);
+        write(&stream, b"SET");
+        assert_eq!(sent(&started(&env, 13)), None);
     }
 }
