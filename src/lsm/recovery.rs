@@ -75,7 +75,7 @@ pub(super) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Result<Core<
     if env.planted("file_number_reused") {
         manifest_no = durable.next_file;
     }
-    let live: BTreeSet<u64> = durable.trees.values().flat_map(ReplayedTree::files).collect();
+    let live: BTreeSet<_> = durable.trees.values().flat_map(ReplayedTree::files).collect();
     let (log, mut replayed) = replay_log(&env, dir, &options, &durable)?;
     let trees = replayed.join(&env, durable.trees, versions, &options);
     if !options.wal && trees.len() > 1 {
@@ -375,13 +375,16 @@ impl<'a> Found<'a> {
     }
 
     /// Removes tables, value files and MANIFESTs that the new MANIFEST does not name. If a removal fails, the next open repeats it.
-    pub(super) fn remove_orphans<E: Env>(&self, env: &E, live: &BTreeSet<u64>, manifest_no: u64) {
-        let cold = self.cold.iter().map(|(dir, listed)| (&**dir, listed));
-        let all = cold.chain([(self.dir, &self.here)]);
-        for (dir, kind) in all.flat_map(|(dir, listed)| listed.kinds.iter().map(move |kind| (dir, *kind))) {
+    ///
+    /// A power loss may bring back a removed table of one directory after its number was given to a table of the other.
+    pub(super) fn remove_orphans<E: Env>(&self, env: &E, live: &BTreeSet<(u64, bool)>, manifest_no: u64) {
+        let cold = self.cold.iter().map(|(dir, listed)| (&**dir, listed, true));
+        let all = cold.chain([(self.dir, &self.here, false)]);
+        let all = all.flat_map(|(dir, listed, is_cold)| listed.kinds.iter().map(move |kind| (dir, *kind, is_cold)));
+        for (dir, kind, is_cold) in all {
             let path = match kind {
-                FileType::Table(number) if !live.contains(&number) => table_path(dir, number),
-                FileType::Values(number) if !live.contains(&number) => value_path(dir, number),
+                FileType::Table(number) if !live.contains(&(number, is_cold)) => table_path(dir, number),
+                FileType::Values(number) if !live.contains(&(number, is_cold)) => value_path(dir, number),
                 FileType::Manifest(number) if number != manifest_no => {
                     dir.join(super::file_names::manifest_name(number))
                 }

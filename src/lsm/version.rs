@@ -366,9 +366,10 @@ impl Edits {
 }
 
 impl ReplayedTree {
-    /// Returns the numbers of its files.
-    pub(super) fn files(&self) -> impl Iterator<Item = u64> {
-        self.tables.keys().chain(self.values.keys()).copied()
+    /// Returns the number of each of its files, and whether that is in the cold directory.
+    pub(super) fn files(&self) -> impl Iterator<Item = (u64, bool)> {
+        let tables = self.tables.iter().map(|(number, (_, info))| (*number, info.is_cold));
+        tables.chain(self.values.keys().map(|number| (*number, false)))
     }
 
     /// Removes the value files that no table refers to.

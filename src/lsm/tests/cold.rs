@@ -297,3 +297,15 @@ fn bad_places_are_refused() {
     refused(&place.hot, with(&place.hot, 1));
     assert!(!place.cold.exists());
 }
+
+/// A failed compaction removed its cold table, and the next process gave the number to a flush. Then a power loss brought the table back.
+#[test]
+fn an_orphan_goes_although_the_other_directory_has_its_number() {
+    let place = Place::new();
+    place.fill();
+    let (hot, cold) = (tables(&place.hot), tables(&place.cold));
+    let orphans = [place.cold.join(hot[0].file_name().unwrap()), place.hot.join(cold[0].file_name().unwrap())];
+    orphans.iter().for_each(|orphan| fs::write(orphan, "unfinished").unwrap());
+    check(&place.open(1));
+    assert!(orphans.iter().all(|orphan| !orphan.exists()), "{orphans:?}");
+}

@@ -300,7 +300,7 @@ fn check_state(manifest_no: u64, state: &VersionEdit) -> Result<(), &'static str
     }
     let edits = Edits::replay(std::slice::from_ref(state))?;
     let mut files = edits.trees.values().flat_map(|tree| tree.files());
-    match files.all(|file_no| file_no < manifest_no) {
+    match files.all(|(file_no, _)| file_no < manifest_no) {
         true => Ok(()),
         false => Err("backup manifest with a table of a number that is yet to be given"),
     }
