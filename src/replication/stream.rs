@@ -212,6 +212,13 @@ impl<E: Env> Stream<E> {
         self.inner.lock().shows_synced = shows_synced;
     }
 
+    /// Returns whether there are bytes that replicas see only after a sync.
+    #[doc(hidden)]
+    pub fn awaits_sync(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.visible() < inner.position.offset
+    }
+
     /// Begins the stream at the position of the data, or goes on with it there under another history. The caller makes sure that no write is
     /// under way. If the id changes, readers are cut off, so that replicas ask again and learn of it.
     pub fn begin(&self, history: History, position: StreamPosition) {

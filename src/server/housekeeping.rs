@@ -49,6 +49,7 @@ pub(super) async fn run(server: Arc<Server>) {
                 let took = server.env.now().since(began);
                 server.stats.expire_nanos.add(took.as_nanos() as u64);
                 server.latency.note("expire-cycle", took);
+                server.sync_for_replicas();
                 maintaining.store(false, Ordering::Release);
             });
         }

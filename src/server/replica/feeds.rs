@@ -329,6 +329,18 @@ impl Server {
         if let Err(error) = self.backend.databases().tell(&[command, channel, text]) {
             self.write_failed(&error);
         }
+        self.sync_for_replicas();
+    }
+
+    /// Requests a sync if replicas wait for one. Under `appendfsync always` only the writes of clients sync by themselves, and `PING`,
+    /// messages and expiries would stay behind.
+    pub(in crate::server) fn sync_for_replicas(&self) {
+        if self.env.planted("server_stream_unsynced") {
+            return;
+        }
+        if self.syncs_always() && self.backend.databases().stream().awaits_sync() {
+            self.syncer.tick();
+        }
     }
 
     /// Writes the fields of `INFO replication` about replicas.
