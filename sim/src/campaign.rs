@@ -251,7 +251,7 @@ pub fn check(profile: Profile, seeds: Range<u64>) -> Totals {
 /// Returns the command that runs a case's seed again.
 pub fn replay_line(case: &Case) -> String {
     let mut line =
-        format!("cargo run --release -p aidb-sim -- run --seed {} --profile {}", case.world.seed, case.profile);
+        format!("{} run --seed {} --profile {}", case.workload.profile().command(), case.world.seed, case.profile);
     for planted in &case.world.planted {
         line.push_str(" --planted ");
         line.push_str(planted);

@@ -279,6 +279,9 @@ impl Env for SimEnv {
 
     fn limit(&self, name: &'static str, usual: u64) -> u64 {
         let (Place::Fiber(world, _) | Place::Body(world)) = place() else { return usual };
+        if let Some(limit) = world.machines.borrow_mut().get(self.process.node).limits.get(name) {
+            return *limit;
+        }
         if !world.core.borrow().faults.config.low_limits {
             return usual;
         }

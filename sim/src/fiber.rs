@@ -1,6 +1,6 @@
 //! Stackful fibers, on which simulated threads run.
 //!
-//! A fiber is a coroutine of `corosensei` on a 256 KiB stack; each OS thread pools stacks. The world resumes a fiber, and the fiber
+//! A fiber is a coroutine of `corosensei` on a stack of 2 MiB; each OS thread pools stacks. The world resumes a fiber, and the fiber
 //! suspends itself inside an operation of the environment. A killed fiber is resumed one last time and unwinds with the payload [`Killed`],
 //! so that destructors run.
 
@@ -10,10 +10,10 @@ use corosensei::{Coroutine, CoroutineResult, Yielder};
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// The size of a stack. Debug builds of the engine use about a tenth.
-const STACK_BYTES: usize = 256 * 1024;
+/// The size of a stack, as for a thread of Rust. The system provides only the pages that are used.
+pub const STACK_BYTES: usize = 2 << 20;
 /// The number of stacks that an OS thread keeps for later worlds.
-const STACKS_POOLED_MAX: usize = 64;
+const STACKS_POOLED_MAX: usize = 256;
 
 mod pool {
     use super::{Cell, DefaultStack, RefCell, YielderPointer};

@@ -84,6 +84,9 @@ pub mod case;
 #[cfg(feature = "profiles")]
 pub mod check;
 mod chooser;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub mod cli;
 mod config;
 mod disk;
 pub mod test_scale;
@@ -98,6 +101,8 @@ mod fault;
 mod fault_words;
 mod fiber;
 mod harness;
+#[doc(hidden)]
+pub mod host;
 mod net;
 mod nodes;
 mod page;

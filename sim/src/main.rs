@@ -1,7 +1,5 @@
 //! `sim`: runs AiDb under simulated crashes and disk faults; see `sim --help`.
 
-mod cli;
-
 fn main() -> std::process::ExitCode {
-    cli::main()
+    aidb_sim::cli::main()
 }

@@ -24,6 +24,7 @@ impl World {
             process
         };
         self.disks[usize::from(node)].borrow_mut().begin_incarnation(process.incarnation);
+        self.boot(node);
         SimEnv::new(process)
     }
 
@@ -46,6 +47,7 @@ impl World {
             if let Some(loss) = crash.loss {
                 self.lose_power(node, loss);
             }
+            self.close_sockets(node, crash.loss.is_some());
             let mut core = self.core.borrow_mut();
             core.crashed[usize::from(node)] = Some(crash.loss.is_some());
             // A joining thread checks again whether its target has ended.

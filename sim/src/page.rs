@@ -3,6 +3,9 @@
 //! The page is self-contained and loads nothing. Events are stored as JSON in columns, each text once, so that a run of 100,000 events
 //! stays within a few megabytes. Texts of the program are inserted as text only, so no key can become markup.
 
+#[cfg(feature = "cli")]
+pub(crate) mod nodes;
+
 use crate::{Event, Outcome, TraceEvent};
 use aidb::base::hash::Map;
 use serde::Serialize;

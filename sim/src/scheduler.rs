@@ -44,6 +44,8 @@ pub(crate) enum Reason {
     Pause,
     /// It waits for a frame of the network.
     Frame,
+    /// It waits until its future can go on.
+    Task,
     /// It waits for the end of the process on a node.
     Node {
         node: u8,
@@ -84,6 +86,8 @@ pub(crate) struct Thread {
     /// The condition variable that the fiber waits for, set before it unlocks, and its place in the queue.
     pub(crate) queued: Option<(u32, u64)>,
     pub(crate) timed_out: bool,
+    /// The earliest deadline that its future has noted while it was polled.
+    pub(crate) polls_at_ns: Option<u64>,
     priority: u64,
 }
 
@@ -110,6 +114,8 @@ pub(crate) struct Core {
     pub(crate) chooser: Chooser,
     pub(crate) faults: Faults,
     pub(crate) threads: Vec<Thread>,
+    /// The threads that have not ended, in the order of their start. A server starts thousands of short ones.
+    pub(crate) live: Vec<u32>,
     runnable: Vec<u32>,
     /// For each paused node, the fibers that can run when it resumes.
     held: [Option<Vec<u32>>; NODES_MAX + 1],
@@ -171,6 +177,7 @@ impl Core {
             chooser: Chooser::new(seed, &config.chooser),
             faults: Faults::new(config),
             threads: Vec::new(),
+            live: Vec::new(),
             runnable: Vec::new(),
             held: Default::default(),
             current: None,
@@ -242,10 +249,22 @@ impl Core {
             wait: 0,
             queued: None,
             timed_out: false,
+            polls_at_ns: None,
             priority,
         });
+        self.live.push(id);
         self.runnable.push(id);
         id
+    }
+
+    /// Records that a thread has ended.
+    pub(crate) fn end(&mut self, fiber: u32) {
+        self.threads[fiber as usize].state = State::Ended;
+        self.live.retain(|other| *other != fiber);
+    }
+
+    fn live_threads(&self) -> impl Iterator<Item = (u32, &Thread)> {
+        self.live.iter().map(|fiber| (*fiber, &self.threads[*fiber as usize]))
     }
 
     /// Advances time at a switch point of the running fiber `me`; returns another fiber if that one should run instead.
@@ -446,11 +465,12 @@ impl Core {
 
     /// Wakes every fiber with a blocking reason that `is_it` accepts.
     pub(crate) fn wake_all(&mut self, is_it: impl Fn(Reason) -> bool) {
-        for fiber in 0..self.threads.len() {
-            if let State::Blocked(reason) = self.threads[fiber].state
+        for at in 0..self.live.len() {
+            let fiber = self.live[at];
+            if let State::Blocked(reason) = self.threads[fiber as usize].state
                 && is_it(reason)
             {
-                self.wake(fiber as u32);
+                self.wake(fiber);
             }
         }
     }
@@ -465,12 +485,11 @@ impl Core {
     /// Removes one fiber, or all, from the queue of `condvar`; returns the last one removed.
     pub(crate) fn notify(&mut self, condvar: u32, all: bool) -> Option<u32> {
         let mut waiting: Vec<(u64, u32)> = Vec::new();
-        for (fiber, thread) in self.threads.iter().enumerate() {
+        for (fiber, thread) in self.live_threads() {
             if let Some((queue, ticket)) = thread.queued
                 && queue == condvar
-                && thread.state != State::Ended
             {
-                waiting.push((ticket, fiber as u32));
+                waiting.push((ticket, fiber));
             }
         }
         if waiting.is_empty() {
@@ -530,7 +549,7 @@ impl Core {
     /// Returns whether any fiber waits for `lock` to write.
     pub(crate) fn writer_waits(&self, lock: u32) -> bool {
         self.waiting_on_locks > 0
-            && self.threads.iter().any(|thread| thread.state == State::Blocked(Reason::Write { lock }))
+            && self.live_threads().any(|(_, thread)| thread.state == State::Blocked(Reason::Write { lock }))
     }
 
     /// Lists each fiber that has not ended, with the reason why it blocks.
@@ -555,6 +574,7 @@ impl Core {
                 State::Blocked(Reason::Pause) => "stands still with its node".to_owned(),
                 State::Blocked(Reason::Archive) => "waits for the archive".to_owned(),
                 State::Blocked(Reason::Frame) => "waits for a frame".to_owned(),
+                State::Blocked(Reason::Task) => "waits for its future".to_owned(),
                 State::Blocked(Reason::Node { node }) => format!("waits for the end of node {node}"),
             };
             text.push(format!("{id} '{}' {what}", thread.name));
@@ -563,12 +583,12 @@ impl Core {
     }
 
     pub(crate) fn alive(&self) -> usize {
-        self.threads.iter().filter(|thread| thread.state != State::Ended).count()
+        self.live.len()
     }
 
     /// Returns whether a fiber of `node` has not ended.
     pub(crate) fn is_alive(&self, node: u8) -> bool {
-        self.threads.iter().any(|thread| thread.node == node && thread.state != State::Ended)
+        self.live_threads().any(|(_, thread)| thread.node == node)
     }
 
     /// Lists the nodes that were ever started.
@@ -592,6 +612,7 @@ impl Core {
     pub(crate) fn forget(&mut self, is_dead: impl Fn(u8) -> bool) {
         let threads = &mut self.threads;
         self.runnable.retain(|fiber| !is_dead(threads[*fiber as usize].node));
+        self.live.retain(|fiber| !is_dead(threads[*fiber as usize].node));
         for thread in threads.iter_mut().filter(|thread| is_dead(thread.node)) {
             self.waiting_on_locks -= u32::from(matches!(thread.state, State::Blocked(reason) if reason.is_lock()));
             thread.state = State::Ended;

@@ -15,6 +15,7 @@ use crate::disk::DiskState;
 use crate::fault::{At, Fault, Loss};
 use crate::fiber::{self, Came, Fiber};
 use crate::harness::Exit;
+use crate::host::{Machines, Tcp};
 use crate::net::Network;
 use crate::scheduler::{Core, NODES_MAX, Process, Reason, State, Stop};
 use crate::trace::Event;
@@ -43,6 +44,8 @@ pub(crate) struct World {
     /// One for each node; a program on a single node uses the first.
     pub(crate) disks: Vec<RefCell<DiskState>>,
     pub(crate) network: RefCell<Network>,
+    pub(crate) machines: RefCell<Machines>,
+    pub(crate) tcp: RefCell<Tcp>,
     pub(crate) archive: RefCell<ArchiveState>,
     pub(crate) violation: RefCell<Option<Violation>>,
     killing: Cell<bool>,
@@ -170,6 +173,8 @@ impl World {
             core: RefCell::new(Core::new(config)),
             disks: (0..=NODES_MAX).map(|_| RefCell::new(DiskState::new(config.faults.grows_in_order))).collect(),
             network: RefCell::default(),
+            machines: RefCell::default(),
+            tcp: RefCell::default(),
             archive: RefCell::new(ArchiveState::default()),
             violation: RefCell::new(None),
             killing: Cell::new(false),
@@ -191,6 +196,11 @@ impl World {
 
     pub(crate) fn seed(&self) -> u64 {
         self.seed
+    }
+
+    /// Returns the fiber that runs, also while it is being killed.
+    pub(crate) fn running(&self) -> Option<u32> {
+        self.running.get()
     }
 
     pub(crate) fn killing(&self) -> bool {
@@ -426,7 +436,7 @@ impl World {
         let mut core = self.core.borrow_mut();
         let panicked = came != Came::Returned;
         core.event(Event::Exit, u64::from(panicked), 0);
-        core.threads[id as usize].state = State::Ended;
+        core.end(id);
         core.threads[id as usize].panicked = panicked;
         if panicked {
             core.stop = Some(Stop::Violation);
@@ -441,8 +451,8 @@ impl World {
     /// Kills the fibers of the nodes that `dies` accepts. Their destructors run, but operations in them have no effect.
     pub(crate) fn kill_fibers(&self, dies: impl Fn(u8) -> bool) {
         self.killing.set(true);
-        let threads = self.core.borrow().threads.len();
-        for id in 0..threads {
+        let live = self.core.borrow().live.clone();
+        for id in live.into_iter().map(|id| id as usize) {
             let (fiber, name) = {
                 let mut core = self.core.borrow_mut();
                 let thread = &mut core.threads[id];

@@ -92,6 +92,12 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// No process listens there, or the address cannot be reached.
     fn connect(address: SocketAddr, source: Option<IpAddr>) -> impl Future<Output = io::Result<Self::Stream>> + Send;
 
+    /// Returns the address of this machine's end of a connection.
+    ///
+    /// # Errors
+    /// The system cannot determine it.
+    fn local_address(stream: &Self::Stream) -> io::Result<SocketAddr>;
+
     /// Looks up the addresses of a name. Blocks.
     ///
     /// # Errors

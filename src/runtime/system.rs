@@ -148,6 +148,10 @@ impl Runtime for Tokio {
         Ok(stream)
     }
 
+    fn local_address(stream: &TcpStream) -> io::Result<SocketAddr> {
+        stream.local_addr()
+    }
+
     fn look_up(host: &str) -> io::Result<Vec<IpAddr>> {
         Ok((host, 0).to_socket_addrs()?.map(|address| address.ip()).collect())
     }

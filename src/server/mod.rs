@@ -103,6 +103,20 @@ use unix_socket::Local;
 #[doc(hidden)]
 pub use cluster::PeerIdentities as Known;
 
+/// The planted bugs that the simulator finds by running the whole server: the name and the effect of each.
+#[doc(hidden)]
+pub const PLANTED_BUGS: &[(&str, &str)] = &[
+    ("cluster_event_before_commit", "subscribers get the event of a write that is not committed"),
+    ("cluster_own_clock", "keys expire by the leader's own clock"),
+    ("cluster_passed_on_late", "a client that was passed on is served by a node that has lost the lead"),
+    ("server_settings_unlocked", "two changes of settings at the same time undo each other"),
+    ("server_stream_unsynced", "under appendfsync always, replicas get nothing until a client writes"),
+];
+
+/// The recovery paths of the server that simulated runs have to reach.
+#[doc(hidden)]
+pub const MARKS: &[&str] = &[];
+
 /// The version of Redis that the server reports to clients.
 const REDIS_VERSION: &str = "7.4.0";
 /// How long the shutdown waits for peers that do not read their replies.

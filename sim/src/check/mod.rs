@@ -67,13 +67,16 @@ pub mod errors;
 pub mod events;
 pub mod evidence;
 pub mod history;
+pub(crate) mod lineage;
 pub mod linear;
 pub mod locks;
 pub mod model;
 #[cfg(target_os = "linux")]
 pub mod promise;
+pub(crate) mod queue;
 pub mod quiescence;
 pub mod redis;
+pub(crate) mod register;
 pub mod replicas;
 pub mod scrub;
 pub mod secrets;
@@ -107,6 +110,11 @@ pub fn checker(kind: &str) -> &'static str {
         "two-leaders" | "replicas-apart" => "replicas",
         "position-apart" | "position-lost" | "bytes-apart" | "half-transaction" | "unapplied" => "ledger of streams",
         "shown-early" | "cut-off" | "needless-copy" => "feeds",
+        "copy-apart" | "wait-broken" => "lineage",
+        "lost-job" => "queue",
+        "lost-lease" | "late-lease" => "leases",
+        "stale-metadata" | "lost-setting" => "registers",
+        "false-refusal" => "members",
         "no-progress" => "liveness",
         "scrub" => "structure scrub",
         "secrets" | "old-key" => "encryption",

@@ -1,7 +1,7 @@
 //! `sim check`: is the simulation itself deterministic?
 
 use super::{Common, Seeds};
-use aidb_sim::campaign::{Fingerprint, fingerprint};
+use crate::campaign::{Fingerprint, fingerprint};
 use clap::Args;
 
 /// Run each seed twice in this process and once in another, and compare

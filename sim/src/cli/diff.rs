@@ -1,7 +1,7 @@
 //! `sim diff`: the first difference between two runs.
 
 use super::{Common, case_of};
-use aidb_sim::TraceEvent;
+use crate::TraceEvent;
 use clap::Args;
 
 /// Show the first event at which two runs differ

@@ -2,7 +2,7 @@
 
 use super::swarm::summary;
 use super::{Common, Effort, clear_progress, progress, report};
-use aidb_sim::campaign::enumerate;
+use crate::campaign::enumerate;
 use clap::Args;
 
 /// Crash a workload before and after each of its disk writes, in every way, and again during recovery

@@ -1,8 +1,8 @@
 //! `sim meta`: does one operation log give the same answers under every set of options?
 
 use super::{Common, Seeds};
-use aidb_sim::profile::Profile;
-use aidb_sim::profile::engine::meta;
+use crate::profile::Profile;
+use crate::profile::engine::meta;
 use clap::Args;
 
 /// Run one operation log under many sets of options and compare every answer

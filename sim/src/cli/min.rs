@@ -1,9 +1,9 @@
 //! `sim min`: the same violation in fewer steps.
 
 use super::{Common, case_of, report};
-use aidb_sim::FaultPlan;
-use aidb_sim::case::Case;
-use aidb_sim::shrink::{Size, shrink};
+use crate::FaultPlan;
+use crate::case::Case;
+use crate::shrink::{Size, shrink};
 use clap::Args;
 use std::path::PathBuf;
 

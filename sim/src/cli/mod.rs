@@ -5,6 +5,7 @@
 mod check;
 mod diff;
 mod enumerate;
+mod hand_over;
 mod meta;
 mod min;
 mod mutants;
@@ -14,10 +15,10 @@ mod swarm;
 mod sweep;
 mod trace;
 
-use aidb_sim::campaign::{Campaign, Progress, replay_line};
-use aidb_sim::case::Case;
-use aidb_sim::check::checker;
-use aidb_sim::profile::Profile;
+use crate::campaign::{Campaign, Progress, replay_line};
+use crate::case::Case;
+use crate::check::checker;
+use crate::profile::Profile;
 use clap::{Args, Parser, Subcommand};
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
@@ -144,9 +145,10 @@ fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// Runs the command line.
-pub(crate) fn main() -> ExitCode {
+pub fn main() -> ExitCode {
     end_quietly_with_the_reader();
-    let result = match Cli::parse().command {
+    let command = Cli::parse().command;
+    let result = hand_over::if_needed().and_then(|()| match command {
         Command::Run(command) => command.run(),
         Command::Swarm(command) => command.run(),
         Command::Sweep(command) => command.run(),
@@ -159,7 +161,7 @@ pub(crate) fn main() -> ExitCode {
         Command::Trace(command) => command.run(),
         Command::Mutants(command) => command.run(),
         Command::Marks(command) => command.run(),
-    };
+    });
     match result {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
@@ -190,7 +192,7 @@ fn report(case: &Case) {
     match case.write_failure() {
         Ok(path) => {
             println!("  case:    {}", path.display());
-            println!("  shrink:  cargo run --release -p aidb-sim -- min {}", path.display());
+            println!("  shrink:  {} min {}", case.workload.profile().command(), path.display());
         }
         Err(message) => println!("  no case was written: {message}"),
     }

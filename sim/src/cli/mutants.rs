@@ -1,9 +1,9 @@
 //! `sim mutants`: does the simulation find known bugs?
 
 use super::{Common, Effort};
-use aidb_sim::campaign::{Mutant, mutants};
-use aidb_sim::check::checker;
-use aidb_sim::profile::Profile;
+use crate::campaign::{Mutant, mutants};
+use crate::check::checker;
+use crate::profile::Profile;
 use clap::Args;
 
 /// A profile, and the planted bugs that only it can reach.

@@ -1,7 +1,7 @@
 //! `sim replay`: runs a stored case again.
 
-use aidb_sim::case::Case;
-use aidb_sim::check::checker;
+use crate::case::Case;
+use crate::check::checker;
 use clap::Args;
 use std::path::PathBuf;
 

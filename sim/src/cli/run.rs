@@ -1,7 +1,7 @@
 //! `sim run`: runs one seed and prints every detail.
 
 use super::{Common, report};
-use aidb_sim::shrink::{Size, finished};
+use crate::shrink::{Size, finished};
 use clap::Args;
 
 /// Run one seed and say what happened

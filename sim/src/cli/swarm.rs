@@ -1,8 +1,8 @@
 //! `sim swarm` and `sim marks`: many seeds, each with other faults, options and operations.
 
 use super::{Common, Effort, Seeds, clear_progress, progress, report};
-use aidb_sim::campaign::{Totals, swarm};
-use aidb_sim::profile::Profile;
+use crate::campaign::{Totals, swarm};
+use crate::profile::Profile;
 use clap::Args;
 
 /// Run many seeds, each with its own faults, options and operations

@@ -1,7 +1,7 @@
 //! `sim trace`: every event of a run, for people or programs.
 
 use super::{Common, case_of};
-use aidb_sim::page;
+use crate::{Event, page};
 use clap::{Args, ValueEnum};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
@@ -28,6 +28,8 @@ pub(crate) struct Command {
 enum Format {
     /// One line for each event
     Text,
+    /// Only requests, replies, log lines and faults
+    Story,
     /// One JSON object for each event; `sim diff` reads it
     Jsonl,
     /// A page for a browser, as --html writes it
@@ -40,6 +42,7 @@ impl Command {
         let mut case = case_of(&text, &self.common)?;
         case.world.record_trace = true;
         let outcome = case.profile()?.run(&case).outcome;
+        let page = if case.profile()?.runs_server() { page::nodes::page } else { page };
         let page = || page(&format!("{} {text}", case.profile), &outcome);
         let mut out = String::new();
         match self.format {
@@ -47,6 +50,11 @@ impl Command {
             Format::Text => {
                 for event in &outcome.trace {
                     let _ = writeln!(out, "{event}");
+                }
+            }
+            Format::Story => {
+                for event in outcome.trace.iter().filter(|event| matches!(event.event, Event::Told | Event::Fault)) {
+                    let _ = writeln!(out, "{:10.4} {}", event.ns as f64 / 1e9, event.note);
                 }
             }
             Format::Jsonl => {

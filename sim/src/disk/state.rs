@@ -94,6 +94,14 @@ impl DiskState {
         }
     }
 
+    /// Returns the content that a process reads at `path`, if there is a file.
+    pub(crate) fn content(&self, path: &Path) -> Option<Vec<u8>> {
+        match &self.nodes[self.find(path).ok()? as usize] {
+            Node::File(file) => Some(file.seen.clone()),
+            _ => None,
+        }
+    }
+
     /// Returns whether a process has run on it.
     pub(crate) fn is_used(&self) -> bool {
         self.incarnation > 0

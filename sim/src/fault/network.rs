@@ -85,7 +85,17 @@ impl Faults {
     ///
     /// Any fault may affect a frame between `nodes`. Other addresses are connected by streams, which break instead: a frame arrives there
     /// at most once.
-    pub(crate) fn frame(&mut self, (from, to): (u8, u8), now_ns: u64, nodes: u8) -> Vec<u64> {
+    pub(crate) fn frame(&mut self, link: (u8, u8), now_ns: u64, nodes: u8) -> Vec<u64> {
+        self.send(link, now_ns, nodes, |_| None)
+    }
+
+    /// As [`frame`](Self::frame), for a segment of TCP: returns its delay, or `None` if it is lost. A cut holds it until the cut ends.
+    pub(crate) fn segment(&mut self, link: (u8, u8), now_ns: u64, nodes: u8) -> Option<u64> {
+        self.send(link, now_ns, nodes, Some).first().copied()
+    }
+
+    /// Returns the delays of the copies that arrive. `held` gets the time until a cut in the way ends, and returns the delay of the frame.
+    fn send(&mut self, (from, to): (u8, u8), now_ns: u64, nodes: u8, held: fn(u64) -> Option<u64>) -> Vec<u64> {
         let second = now_ns / 1_000_000_000;
         let sent = self.links.sent.entry((from, to)).or_default();
         let n = *sent;
@@ -105,9 +115,10 @@ impl Faults {
         {
             ns += more;
         }
-        let cut = self.links.cut.filter(|(end, _)| second < *end);
-        if between_nodes && cut.is_some_and(|(_, cut)| cut.parts(from, to, nodes)) {
-            return Vec::new();
+        if let Some((end, _)) =
+            self.links.cut.filter(|(end, cut)| between_nodes && second < *end && cut.parts(from, to, nodes))
+        {
+            return held(end * 1_000_000_000 - now_ns + ns).into_iter().collect();
         }
         let at = At::Frame { from, to, n };
         let is_one = |fault: &Fault| match fault {

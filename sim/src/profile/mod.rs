@@ -19,6 +19,7 @@ mod database;
 mod drive;
 pub mod engine;
 mod focus;
+pub mod node;
 pub mod redis;
 pub mod replica;
 mod shared;
@@ -51,12 +52,21 @@ pub enum Profile {
     Cluster,
     /// A master and its replicas: broken links, crashes, disk faults, new roles.
     Replica,
+    /// The whole server with clients and operators: alone, with replicas, or as a cluster.
+    Node,
 }
 
 impl Profile {
     /// Every profile.
-    pub const ALL: &'static [Profile] =
-        &[Profile::Engine, Profile::Aof, Profile::Txn, Profile::Redis, Profile::Cluster, Profile::Replica];
+    pub const ALL: &'static [Profile] = &[
+        Profile::Engine,
+        Profile::Aof,
+        Profile::Txn,
+        Profile::Redis,
+        Profile::Cluster,
+        Profile::Replica,
+        Profile::Node,
+    ];
 
     /// Returns the name used on the command line and in cases.
     pub fn name(self) -> &'static str {
@@ -67,6 +77,25 @@ impl Profile {
             Profile::Redis => "redis",
             Profile::Cluster => "cluster",
             Profile::Replica => "replica",
+            Profile::Node => "node",
+        }
+    }
+
+    pub(crate) fn runs_server(self) -> bool {
+        matches!(self, Profile::Replica | Profile::Node)
+    }
+
+    /// Returns whether this program can run the profile. The server is compiled into `sim-node` alone.
+    pub fn can_run(self) -> bool {
+        !self.runs_server() || node::Program::installed().is_some()
+    }
+
+    /// Returns the command that starts a program for the profile.
+    pub(crate) fn command(self) -> &'static str {
+        if self.runs_server() {
+            "cargo run --release -p aidb-sim-node --"
+        } else {
+            "cargo run --release -p aidb-sim --"
         }
     }
 
@@ -79,6 +108,7 @@ impl Profile {
             Profile::Redis => redis::case(seed, planted),
             Profile::Cluster => cluster::case(seed, planted),
             Profile::Replica => replica::case(seed, planted),
+            Profile::Node => node::case(seed, planted),
         }
     }
 
@@ -91,6 +121,7 @@ impl Profile {
             Profile::Redis => redis::run(case),
             Profile::Cluster => cluster::run(case),
             Profile::Replica => replica::run(case),
+            Profile::Node => node::run(case),
         }
     }
 
@@ -103,6 +134,7 @@ impl Profile {
             Profile::Redis => [aidb::command::PLANTED_BUGS, aidb::persistence::PLANTED_BUGS].concat(),
             Profile::Cluster => cluster::planted_bugs(),
             Profile::Replica => [aidb::replication::PLANTED_BUGS, aidb::command::FOLLOW_PLANTED_BUGS].concat(),
+            Profile::Node => node::planted_bugs(),
         }
     }
 
@@ -114,6 +146,7 @@ impl Profile {
             Profile::Txn => aidb::lsm::TXN_MARKS.to_vec(),
             Profile::Redis | Profile::Replica => Vec::new(),
             Profile::Cluster => cluster::marks(),
+            Profile::Node => node::marks(),
         }
     }
 }
@@ -157,6 +190,8 @@ pub enum Workload {
     Cluster(cluster::case::Workload),
     /// Of [`Profile::Replica`].
     Replica(replica::case::Workload),
+    /// Of [`Profile::Node`].
+    Node(node::case::Workload),
 }
 
 /// Evaluates an expression with the workload of any profile.
@@ -169,6 +204,7 @@ macro_rules! with {
             Workload::Redis($workload) => $body,
             Workload::Cluster($workload) => $body,
             Workload::Replica($workload) => $body,
+            Workload::Node($workload) => $body,
         }
     };
 }
@@ -209,6 +245,12 @@ impl From<replica::case::Workload> for Workload {
     }
 }
 
+impl From<node::case::Workload> for Workload {
+    fn from(workload: node::case::Workload) -> Workload {
+        Workload::Node(workload)
+    }
+}
+
 impl Workload {
     /// Parses a workload of `profile` from a case.
     ///
@@ -222,6 +264,7 @@ impl Workload {
             Profile::Redis => serde_json::from_value(value).map(Workload::Redis),
             Profile::Cluster => serde_json::from_value(value).map(Workload::Cluster),
             Profile::Replica => serde_json::from_value(value).map(Workload::Replica),
+            Profile::Node => serde_json::from_value(value).map(Workload::Node),
         };
         read.map_err(|error| format!("not a workload of profile {profile}: {error}"))
     }
@@ -235,6 +278,7 @@ impl Workload {
             Workload::Redis(_) => Profile::Redis,
             Workload::Cluster(_) => Profile::Cluster,
             Workload::Replica(_) => Profile::Replica,
+            Workload::Node(_) => Profile::Node,
         }
     }
 

@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 fn cases() -> Vec<PathBuf> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../corpus/sim");
     let mut cases: Vec<PathBuf> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
+    // The cases of whole nodes have a directory, and a test in `sim/node`.
+    cases.retain(|path| path.is_file());
     cases.sort();
     cases
 }

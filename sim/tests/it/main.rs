@@ -24,7 +24,6 @@ mod page;
 mod programs;
 mod redis;
 mod repair_scenarios;
-mod replica;
 mod scenarios;
 mod space;
 mod support;

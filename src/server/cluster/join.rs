@@ -204,7 +204,7 @@ impl Applicant<'_> {
         let reach = async || {
             let found = network.look_up(&seed.host, seed.link_port).await?;
             let address = found.into_iter().next().ok_or(std::io::ErrorKind::NotFound)?;
-            network.connect(address).await?.local_addr()
+            Host::local_address(&network.connect(address).await?)
         };
         let until = Instant::now() + JOIN_TIME;
         loop {

@@ -10,12 +10,12 @@ mod plan;
 mod worker;
 
 use super::{Seeds, clear_progress, duration, min, planted};
-use aidb_sim::Violation;
-use aidb_sim::campaign::replay_line;
-use aidb_sim::case::Case;
-use aidb_sim::check::checker;
-use aidb_sim::profile::Profile;
-use aidb_sim::shrink::Size;
+use crate::Violation;
+use crate::campaign::replay_line;
+use crate::case::Case;
+use crate::check::checker;
+use crate::profile::Profile;
+use crate::shrink::Size;
 use clap::Args;
 use plan::{Finding, Job, Place, Plan, Small};
 use std::collections::BTreeSet;
@@ -95,7 +95,10 @@ impl Command {
             return worker::serve().map(|()| true);
         }
         let turns: Vec<(Profile, Range<u64>)> = match &self.profile[..] {
-            [] => Profile::ALL.iter().map(|profile| (*profile, self.seeds.clone())).collect(),
+            [] => {
+                let runnable = Profile::ALL.iter().filter(|profile| profile.can_run());
+                runnable.map(|profile| (*profile, self.seeds.clone())).collect()
+            }
             turns => {
                 turns.iter().map(|turn| (turn.profile, turn.seeds.clone().unwrap_or(self.seeds.clone()))).collect()
             }
@@ -221,7 +224,8 @@ impl Command {
 
     /// Returns the command that runs `rest`.
     fn next_command(&self, rest: &[(Profile, Range<u64>)], planted: &BTreeSet<String>) -> String {
-        let mut line = format!("cargo run --release -p aidb-sim -- sweep --profile {}", names(rest));
+        let last = rest.iter().map(|(profile, _)| *profile).max().unwrap_or_default();
+        let mut line = format!("{} sweep --profile {}", last.command(), names(rest));
         self.time.iter().for_each(|time| line.push_str(&format!(" --time {}s", time.as_secs())));
         self.jobs.iter().for_each(|jobs| line.push_str(&format!(" --jobs {jobs}")));
         planted.iter().for_each(|bug| line.push_str(&format!(" --planted {bug}")));

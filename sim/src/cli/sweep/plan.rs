@@ -3,9 +3,9 @@
 //! **Invariants:** each seed is assigned once, in order. The profiles get equal shares of the time, however long their runs take. Shrinking
 //! takes at most half of the time while there are seeds to run. One case of each signature is shrunk.
 
-use aidb_sim::Violation;
-use aidb_sim::case::Case;
-use aidb_sim::profile::Profile;
+use crate::Violation;
+use crate::case::Case;
+use crate::profile::Profile;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;

@@ -4,9 +4,9 @@
 //! takes too long, and when the sweep has ended.
 
 use super::plan::{Job, Place};
-use aidb_sim::Violation;
-use aidb_sim::case::Case;
-use aidb_sim::shrink::shrink_for;
+use crate::Violation;
+use crate::case::Case;
+use crate::shrink::shrink_for;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -60,7 +60,7 @@ impl Question {
     }
 
     fn answer(&self) -> Result<Answer, String> {
-        let profile: aidb_sim::profile::Profile = self.profile.parse()?;
+        let profile: crate::profile::Profile = self.profile.parse()?;
         let case = profile.case(self.seed, &self.planted);
         Ok(match self.shrink_ms {
             None => Answer::Ran(profile.run(&case).outcome.violation),
@@ -173,7 +173,7 @@ fn panicked(text: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use aidb_sim::profile::Profile;
+    use crate::profile::Profile;
 
     /// Asks a worker that is a shell script.
     fn ask(script: &str) -> Result<Answer, Violation> {

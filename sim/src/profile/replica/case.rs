@@ -58,14 +58,6 @@ pub struct Roles {
     pub is_chain: bool,
 }
 
-impl Roles {
-    /// Returns the node that `node` follows.
-    pub(super) fn master_of(self, node: u8) -> Option<u8> {
-        let at = self.order.iter().position(|of| *of == node)?.checked_sub(1)?;
-        Some(self.order[if self.is_chain { at } else { 0 }])
-    }
-}
-
 /// How a process is killed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct End {

@@ -113,8 +113,8 @@ pub(super) fn world(seed: u64, planted: &BTreeSet<String>) -> WorldConfig {
     faults.grows_in_order = true;
     if faults.crash != Rate(0) {
         let mut some = |rates: &[u32]| Rate::one_in(one_of(random, rates));
-        faults.crash = some(&[0, 60, 200, 800]);
-        (faults.frame_lost, faults.frame_twice) = (some(&[0, 0, 30, 200]), some(&[0, 20]));
+        faults.crash = some(&[0, 150, 400, 1500]);
+        faults.frame_lost = some(&[0, 0, 30, 200]);
         (faults.frame_late, faults.cut, faults.slow) = (some(&[0, 20]), some(&[0, 0, 4]), some(&[0, 0, 4]));
         (faults.pause, faults.clock) = (some(&[0, 3]), some(&[0, 1, 3]));
         (faults.frame_late_ns_max, faults.pause_ns_max, faults.cut_seconds_max) = (100_000_000, 1_000_000_000, 1);

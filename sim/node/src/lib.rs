@@ -1,0 +1,33 @@
+//! The shipped server, compiled a second time: on fibers, with the clock, disk and network of a simulated world.
+//!
+//! `src/server` names its runtime `Host` and its environment `HostEnv`, and takes both from the crate that compiles it. The workloads and
+//! checkers are in `aidb_sim::profile::node`; [`install`] gives them this server.
+
+// The server finds the floors below it at the root of its crate.
+use aidb::*;
+use {fibers::Fibers as Host, running::RunningEnv as HostEnv};
+
+mod fibers;
+mod logs;
+#[doc(hidden)]
+pub mod running;
+#[doc(hidden)]
+#[path = "../../../src/server/mod.rs"]
+pub mod server;
+
+use aidb_sim::profile::node::Program;
+use server::flags::{Invocation, parse};
+
+/// Lets the profiles `node` and `replica` run in this process. Later calls do nothing.
+pub fn install() {
+    logs::install();
+    Program { main, planted_bugs: server::PLANTED_BUGS, marks: server::MARKS }.install();
+}
+
+/// Runs `aikv` with these arguments until it ends.
+fn main(arguments: &[String]) -> std::result::Result<(), String> {
+    match parse(&HostEnv, arguments)? {
+        Invocation::Run(config) => server::run(*config),
+        Invocation::Print(text) => Err(text),
+    }
+}

@@ -1,0 +1,25 @@
+//! Passes the server's log to the trace of the running world.
+//!
+//! Every line is enabled in every run, recorded or not. The arguments of a line may take locks, and a run must not depend on its trace.
+
+use std::fmt::{Debug, Write as _};
+use tracing::field::Field;
+use tracing::{Event, Subscriber};
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+
+struct ToTrace;
+
+impl<S: Subscriber> Layer<S> for ToTrace {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        aidb_sim::host::log(|| {
+            let mut line = event.metadata().level().to_string();
+            event.record(&mut |_: &Field, value: &dyn Debug| _ = write!(line, " {value:?}"));
+            line
+        });
+    }
+}
+
+pub(crate) fn install() {
+    // Ignore the result: an earlier call has installed it.
+    let _ = tracing::subscriber::set_global_default(tracing_subscriber::registry().with(ToTrace));
+}

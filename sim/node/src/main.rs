@@ -1,0 +1,6 @@
+//! `sim-node`: the program `sim`, with the profiles that run the server.
+
+fn main() -> std::process::ExitCode {
+    aidb_sim_node::install();
+    aidb_sim::cli::main()
+}

@@ -1,0 +1,66 @@
+//! Checker of profile `node`: once a change of a library, a user or a setting is acknowledged, no node acts on an older state.
+//!
+//! **Invariant.** A read returns the value of a write that began before the read ended, unless another write began after that one's
+//! acknowledgement and was acknowledged before the read began. A write without an acknowledgement may show at any later time.
+//!
+//! This is weaker than linearizability: while a change is under way, one node may have it and another one not yet.
+//!
+//! Source: Lamport: On Interprocess Communication (1986), regular registers.
+
+use super::evidence::Time;
+
+/// The writes to one name. Each has a value of its own.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Register {
+    writes: Vec<Write>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Write {
+    value: u32,
+    called: Time,
+    acknowledged: Option<Time>,
+}
+
+impl Register {
+    pub(crate) fn begin(&mut self, value: u32, called: Time) {
+        self.writes.push(Write { value, called, acknowledged: None });
+    }
+
+    pub(crate) fn acknowledge(&mut self, value: u32, now: Time) {
+        self.writes.iter_mut().filter(|write| write.value == value).for_each(|write| write.acknowledged = Some(now));
+    }
+
+    /// Lists all values in the order of their writes.
+    pub(crate) fn values(&self) -> Vec<u32> {
+        self.writes.iter().map(|write| write.value).collect()
+    }
+
+    /// Lists the results that a read may have which began at `called` and ends now. `None` is the state before all writes.
+    pub(crate) fn allowed(&self, called: Time) -> Vec<Option<u32>> {
+        let done = self.writes.iter().filter(|write| write.acknowledged.is_some_and(|at| at < called));
+        let newest = done.map(|write| write.called).max();
+        let is_replaced = |write: &&Write| write.acknowledged.zip(newest).is_some_and(|(at, newest)| at < newest);
+        let values = self.writes.iter().filter(|write| !is_replaced(write)).map(|write| Some(write.value));
+        values.chain(newest.is_none().then_some(None)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_acknowledged_write_replaces_those_acknowledged_before_it() {
+        let mut register = Register::default();
+        register.begin(1, 10);
+        assert_eq!(register.allowed(11), [Some(1), None]);
+        register.acknowledge(1, 12);
+        register.begin(2, 13);
+        register.begin(3, 14);
+        assert_eq!(register.allowed(15), [Some(1), Some(2), Some(3)]);
+        register.acknowledge(3, 16);
+        assert_eq!(register.allowed(15), [Some(1), Some(2), Some(3)], "the read began earlier");
+        assert_eq!(register.allowed(17), [Some(2), Some(3)], "the open write may still come");
+    }
+}

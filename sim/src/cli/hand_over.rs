@@ -1,0 +1,43 @@
+//! Passes a command that needs the server on to `sim-node`, which is this program with the server compiled in.
+
+use crate::case::Case;
+use crate::profile::Profile;
+use std::ffi::OsString;
+use std::os::unix::process::CommandExt;
+use std::process::Command;
+
+/// Returns whether an argument names a profile or a case that this program cannot run.
+fn needs_server(argument: &str) -> bool {
+    if argument.ends_with(".simcase") {
+        return Case::read(argument.as_ref()).is_ok_and(|case| !case.workload.profile().can_run());
+    }
+    argument.split(['=', ',', ':']).any(|word| word.parse().is_ok_and(|profile: Profile| !profile.can_run()))
+}
+
+/// Replaces this process by `sim-node` if its arguments ask for that.
+///
+/// # Errors
+/// That program cannot be started.
+pub(super) fn if_needed() -> Result<(), String> {
+    let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+    if !arguments.iter().filter_map(|argument| argument.to_str()).any(needs_server) {
+        return Ok(());
+    }
+    let own = std::env::current_exe().map_err(|error| format!("cannot find this program: {error}"))?;
+    let is_run_by_cargo = std::env::var_os("CARGO_BIN_EXE_sim").is_none()
+        && std::env::var_os("CARGO_MANIFEST_DIR").is_some_and(|dir| dir == env!("CARGO_MANIFEST_DIR"));
+    let mut command = match std::env::var_os("CARGO").filter(|_| is_run_by_cargo) {
+        // The caller of `cargo run` expects the current source.
+        Some(cargo) => {
+            let mut command = Command::new(cargo);
+            command.args(["run", "--manifest-path", concat!(env!("CARGO_MANIFEST_DIR"), "/node/Cargo.toml")]);
+            command.args((!cfg!(debug_assertions)).then_some("--release")).arg("--");
+            command
+        }
+        None => Command::new(own.with_file_name("sim-node")),
+    };
+    let error = command.args(arguments).exec();
+    Err(format!(
+        "this profile runs in sim-node, which cannot be started ({error}): use `cargo run --release -p aidb-sim-node`"
+    ))
+}

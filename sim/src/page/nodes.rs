@@ -1,0 +1,82 @@
+//! A run of whole nodes as one page: a column for each node, and time from top to bottom.
+//!
+//! A column has the node's starts and exits, its log, the requests and replies of clients, and the operator's commands. Faults of the world
+//! span all columns. The page has no script, and every text of the run is escaped.
+
+use crate::{Event, Outcome, TraceEvent};
+use std::fmt::Write;
+
+const PAGE: &str = include_str!("nodes.html");
+/// The most rows. Of a longer run the page shows the beginning and the end.
+const ROWS_MAX: usize = 20_000;
+
+/// Returns the node that a line is about, and the rest of the line.
+fn split(event: &TraceEvent) -> Option<(usize, &str)> {
+    let (node, text) = event.note.strip_prefix("node ").filter(|_| event.event == Event::Told)?.split_once(": ")?;
+    Some((node.parse().ok().filter(|node| *node > 0)?, text))
+}
+
+/// Returns the class of a line in a node's column.
+fn class(text: &str) -> &'static str {
+    match text.split(' ').next().unwrap_or_default() {
+        "client" => "client",
+        "operator" => "operator",
+        "WARN" | "ERROR" => "log warning",
+        "INFO" if text.contains("(this node) leads") => "log leader",
+        "INFO" | "DEBUG" | "aikv" => "log",
+        _ => "process",
+    }
+}
+
+fn escape(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
+
+/// Returns the page of a run whose trace was recorded.
+pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
+    let mut events: Vec<&TraceEvent> =
+        outcome.trace.iter().filter(|event| matches!(event.event, Event::Told | Event::Fault)).collect();
+    let nodes = events.iter().filter_map(|event| split(event)).map(|(node, _)| node).max().unwrap_or(1);
+    let left_out = events.len().saturating_sub(ROWS_MAX);
+    events.drain(events.len().min(ROWS_MAX / 2)..events.len().min(ROWS_MAX / 2) + left_out);
+    let (title, mut page) = (escape(title), PAGE.to_owned());
+    let verdict = outcome.violation.as_ref().map_or("<p class=good>no violation</p>".to_owned(), |violation| {
+        format!("<p class=bad role=alert>{}</p>", escape(&violation.to_string()))
+    });
+    let _ = write!(page, "<title>{title}</title><h1>{title}</h1>{verdict}\n<p>Show");
+    for (class, name) in [("client", "requests and replies"), ("log", "logs"), ("fault", "faults")] {
+        let _ = write!(page, " <label><input type=checkbox id={class} checked> {name}</label>");
+    }
+    page.push_str("</p>\n<table><thead><tr><th>seconds");
+    (1..=nodes).for_each(|node| _ = write!(page, "<th>node {node}"));
+    page.push_str("<tbody>\n");
+    for (at, event) in events.into_iter().enumerate() {
+        if at == ROWS_MAX / 2 && left_out > 0 {
+            let _ = writeln!(page, "<tr><td><td colspan={nodes}>{left_out} rows are left out");
+        }
+        let seconds = event.ns as f64 / 1e9;
+        let _ = match split(event) {
+            Some((node, text)) => {
+                let (before, after) = ("<td>".repeat(node - 1), "<td>".repeat(nodes - node));
+                writeln!(page, "<tr class='{}'><td>{seconds:.4}{before}<td>{}{after}", class(text), escape(text))
+            }
+            None => writeln!(page, "<tr class=fault><td>{seconds:.4}<td colspan={nodes}>{}", escape(&event.note)),
+        };
+    }
+    page + "</table>\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_stands_in_the_column_of_its_node_as_text() {
+        let told =
+            |note: &str| TraceEvent { index: 0, ns: 0, fiber: None, event: Event::Told, a: 0, b: 0, note: note.into() };
+        let trace = vec![told("node 2: client 1 sends GET <b>"), told("node 3: is killed"), told("the faults end")];
+        let page = page("a <run>", &Outcome { trace, ..Outcome::default() });
+        assert!(page.contains("<tr class='client'><td>0.0000<td><td>client 1 sends GET &lt;b&gt;<td>\n"), "{page}");
+        assert!(page.contains("<td colspan=3>the faults end") && page.contains("<h1>a &lt;run&gt;</h1>"), "{page}");
+    }
+}

@@ -1,0 +1,235 @@
+//! The workload of whole nodes. It is plain data, so all of it can shrink.
+
+use crate::check::linear::Call;
+use crate::profile::engine::case::End;
+use crate::profile::steps::{self, Work};
+use serde::{Deserialize, Serialize};
+
+/// Where a step names a node, stands for the master, or for a node that led when the operator last looked.
+pub const MASTER: u8 = 0;
+/// Stands for a running node that had a copy then, and led nothing.
+pub const FOLLOWER: u8 = u8::MAX;
+
+/// The servers of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Topology {
+    /// One server.
+    Single,
+    /// So many servers. The first one begins as the master of the others.
+    Replicas(u8),
+    /// A cluster. More nodes may join.
+    Cluster {
+        /// The number of its founders.
+        nodes: u8,
+        /// The number of its groups of slots.
+        groups: u8,
+    },
+}
+
+impl Topology {
+    /// Returns the number of nodes at the start.
+    pub fn nodes(self) -> u8 {
+        match self {
+            Topology::Single => 1,
+            Topology::Replicas(nodes) | Topology::Cluster { nodes, .. } => nodes,
+        }
+    }
+
+    pub(super) fn is_cluster(self) -> bool {
+        matches!(self, Topology::Cluster { .. })
+    }
+
+    pub(super) fn has_replicas(self) -> bool {
+        matches!(self, Topology::Replicas(_))
+    }
+
+    pub(super) fn has_one_group(self) -> bool {
+        matches!(self, Topology::Cluster { groups: 1, .. })
+    }
+}
+
+/// One operation of a client or an operator: it pauses, and then acts.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Op {
+    /// The length of the pause. A client's pause also ends when an operator acts, so that requests are under way then.
+    pub pause_ms: u32,
+    /// The node that it concerns, counted round over the nodes so far; or [`MASTER`], or [`FOLLOWER`].
+    pub node: u8,
+    /// The action.
+    pub action: Action,
+}
+
+/// How commands are sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Form {
+    /// Together, as separate requests.
+    Pipeline,
+    /// Between `MULTI` and `EXEC`.
+    Transaction,
+    /// As the calls of a Lua script.
+    Script,
+}
+
+/// State that all nodes of a cluster share beside the keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Metadata {
+    /// A library of functions.
+    Library,
+    /// The password of a user.
+    User,
+    /// A setting.
+    Setting,
+}
+
+/// How a process is ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stop {
+    /// SIGTERM.
+    Terminate,
+    /// The command `SHUTDOWN`.
+    Shutdown,
+    /// SIGKILL.
+    Kill,
+    /// Its machine loses power.
+    PowerLoss,
+}
+
+/// The actions of clients, and then those of operators.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action {
+    /// Sends commands on one key, and the number of that key.
+    Calls(u8, Vec<Call>, Form),
+    /// Increments these counters, one after the other. They lie in different groups.
+    Count(Vec<u8>),
+    /// Appends to the text whose lineage is checked; if true, waits for the replicas and reads them.
+    Extend(bool),
+    /// Reads that text.
+    Trace,
+    /// Pushes so many jobs to the queue at once.
+    Push(u8),
+    /// Takes a job, and waits for one so many milliseconds; if true, moves it to a second list.
+    Pop(u32, bool),
+    /// Sets a key that lives for an hour, or for a moment if true.
+    Lease(bool),
+    /// Listens to keyspace events for so many milliseconds.
+    Listen(u32),
+    /// Writes so many bytes, so that memtables are flushed and logs truncated.
+    Ballast(u32),
+    /// Sends requests on a connection of their own. Blanks separate their words, and replies are not judged.
+    Send(Vec<String>),
+    /// Gives metadata a new value.
+    Change(Metadata),
+    /// Uses metadata.
+    Probe(Metadata),
+    /// Changes a setting of the node so many times, and reads it back. Each client has a setting of its own.
+    Tune(u8),
+
+    /// Waits until all nodes are well, as the manual asks between two steps of an upgrade.
+    AwaitHealth,
+    /// Ends the node's process. It starts again after so many milliseconds, or when the faults end.
+    Stop(Stop, Option<u32>),
+    /// Holds the bytes from the node to these others, for so many milliseconds; if true, also those in the other direction.
+    Cut(Vec<u8>, u32, bool),
+    /// Starts a new node, which joins by its flag, or by `CLUSTER MEET` if true.
+    Join(bool),
+    /// Asks the node to forget another one; if true, one that is down, if there is any.
+    Forget(u8, bool),
+    /// Replaces the node's directory by an empty one; if true, all nodes lose power at that moment.
+    Wipe(bool),
+    /// Replaces the node's directory by the copy from before its last start.
+    Restore,
+    /// Restarts the node under another address. Its name follows after so many milliseconds.
+    Move(u32),
+    /// Sets the node's wall clock ahead by so many seconds.
+    StepClock(i32),
+    /// `SAVE`, or `BGSAVE` if true.
+    Save(bool),
+    /// Asks the master for a `FAILOVER`.
+    Failover,
+    /// Makes the first of these nodes the master. The others follow it, or each other in a chain if true.
+    Arrange(Vec<u8>, bool),
+}
+
+impl Action {
+    pub(super) fn is_of_operator(&self) -> bool {
+        use Action::{Arrange, AwaitHealth, Cut, Failover, Forget, Join, Move, Restore, Save, StepClock, Stop, Wipe};
+        matches!(self, AwaitHealth | Stop(..) | Cut(..) | Join(_) | Forget(..) | Wipe(_) | Restore | Move(_))
+            || matches!(self, StepClock(_) | Save(_) | Failover | Arrange(..))
+    }
+}
+
+/// A setting on the command line.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Flag {
+    /// The node that gets it; `None` for all.
+    pub node: Option<u8>,
+    /// Its name, a blank, and its value.
+    pub text: String,
+}
+
+/// One line of a case. At a barrier all nodes restart.
+pub type Step = steps::Step<Op, End>;
+
+/// The complete workload.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Workload {
+    /// The servers.
+    pub topology: Topology,
+    /// Whether nodes are on machines of their own, and know each other by name. A cluster has a secret then.
+    pub has_names: bool,
+    /// Settings beside those of the topology.
+    pub flags: Vec<Flag>,
+    /// Whether the clients begin before the nodes are ready.
+    pub is_hasty: bool,
+    /// How long clients wait for a reply.
+    pub patience_ms: u32,
+    /// The longest time until a crashed node starts again.
+    pub away_ms_max: u32,
+    /// The node that loses power when all is healed; a cluster must do without it. Outside a cluster all nodes are killed.
+    pub last_blow: Option<u8>,
+    /// The steps.
+    pub steps: Vec<Step>,
+}
+
+impl Work for Workload {
+    type Op = Op;
+    type End = End;
+
+    fn steps(&self) -> &[Step] {
+        &self.steps
+    }
+
+    fn steps_mut(&mut self) -> &mut Vec<Step> {
+        &mut self.steps
+    }
+
+    fn smaller(&self, at: usize) -> Vec<Workload> {
+        let change = |change: fn(&mut Op)| self.with_op(at, change);
+        let shorter = |op: &mut Op| match &mut op.action {
+            Action::Calls(_, calls, _) => calls.truncate(1),
+            Action::Send(requests) => requests.truncate(requests.len().div_ceil(2)),
+            Action::Push(count) | Action::Tune(count) => *count = count.div_ceil(2),
+            _ => {}
+        };
+        vec![change(shorter), change(|op| op.pause_ms = 0), change(|op| op.pause_ms /= 2)]
+    }
+
+    fn plainer(&self) -> Vec<Workload> {
+        let without_flag = (0..self.flags.len()).map(|at| self.with(|of| drop(of.flags.remove(at))));
+        let others = [
+            self.with(|of| of.has_names = false),
+            self.with(|of| of.is_hasty = false),
+            self.with(|of| of.away_ms_max = 0),
+            self.with(|of| of.last_blow = None),
+        ];
+        others.into_iter().chain(without_flag).collect()
+    }
+
+    fn subject(&self) -> String {
+        match self.topology {
+            Topology::Single => "one server".to_owned(),
+            Topology::Replicas(nodes) => format!("a master and {} replicas", nodes - 1),
+            Topology::Cluster { nodes, groups } => format!("a cluster of {nodes} nodes, {groups} groups"),
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! A client's connections to the nodes, and the [`Outcome`] of a request.
+//!
+//! **Invariant:** a request counts as refused only if the server has said so, or never got it. While nothing abrupt has happened, a
+//! connection that ends without a reply counts as a refusal too: no orderly stop may cost the reply to a committed command.
+
+use super::shared::{Shared, has_disk_failed, world};
+use super::supervisor::PORT;
+use crate::SimEnv;
+use crate::check::redis::reply::Reply;
+use crate::host::{self, Stream, name_of};
+use crate::scheduler::NODES_MAX;
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+
+/// The port where a node of a cluster with one group answers for itself.
+const NODE_PORT: u16 = PORT + 20_000;
+/// The most redirects that a request follows.
+const REDIRECTS_MAX: usize = 5;
+/// The beginnings of errors that say that a command was not executed.
+const REFUSALS: [&str; 10] = [
+    "MOVED",
+    "CLUSTERDOWN",
+    "TRYAGAIN",
+    "LOADING",
+    "READONLY",
+    "NOREPLICAS",
+    "EXECABORT",
+    "MASTERDOWN",
+    "UNBLOCKED",
+    "MISCONF a restart would lose",
+];
+/// Errors that are results of commands.
+const RESULTS: [&str; 3] = ["ERR value is not an integer", "ERR Function not found", "WRONGPASS"];
+
+/// The words of one command.
+pub(super) type Command = Vec<String>;
+
+/// Splits a line at its blanks.
+pub(super) fn command(line: impl AsRef<str>) -> Command {
+    line.as_ref().split(' ').map(str::to_owned).collect()
+}
+
+/// Puts commands between `MULTI` and `EXEC`.
+pub(super) fn transaction(commands: impl IntoIterator<Item = Command>) -> Vec<Command> {
+    [command("MULTI")].into_iter().chain(commands).chain([command("EXEC")]).collect()
+}
+
+/// The client's knowledge of a request's effect.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) enum Outcome {
+    /// It was executed.
+    Done(Reply),
+    /// It had no effect, and never will.
+    Refused(String),
+    /// It failed with another error, and may have had an effect.
+    Failed(String),
+    /// It has no reply, and may take effect at any time.
+    Open,
+}
+
+impl Outcome {
+    fn of(reply: Reply) -> Outcome {
+        let is_refusal = |text: &str| REFUSALS.iter().any(|code| text.starts_with(code));
+        let error = |reply: &Reply| match reply {
+            Reply::Error(text) if !RESULTS.iter().any(|result| text.starts_with(result)) => Some(text.clone()),
+            _ => None,
+        };
+        match (error(&reply), reply.elements().iter().find_map(error)) {
+            (Some(text), _) if is_refusal(&text) => Outcome::Refused(text),
+            // Other commands of its transaction or script may have been executed.
+            (_, Some(text)) if is_refusal(&text) => Outcome::Open,
+            (Some(text), _) | (_, Some(text)) => Outcome::Failed(text),
+            (None, None) => Outcome::Done(reply),
+        }
+    }
+
+    pub(super) fn reply(self) -> Option<Reply> {
+        if let Outcome::Done(reply) = self { Some(reply) } else { None }
+    }
+
+    /// Returns the text of a reply that is a string.
+    pub(super) fn text(self) -> Option<String> {
+        Some(String::from_utf8_lossy(self.reply()?.bytes()?).into_owned())
+    }
+}
+
+/// Blocks until `future` completes, or the client's clock shows `deadline_ns`.
+fn until<T>(deadline_ns: u64, future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let (mut future, mut timer) = (pin!(future), pin!(host::sleep_until(deadline_ns)));
+    host::block_on(poll_fn(|context| match future.as_mut().poll(context) {
+        Poll::Pending => timer.as_mut().poll(context).map(|()| Err(io::ErrorKind::TimedOut.into())),
+        ready => ready,
+    }))
+}
+
+/// Returns the reading of the client's clock after so many milliseconds.
+pub(super) fn deadline(ms: u32) -> u64 {
+    host::now_ns() + u64::from(ms) * 1_000_000
+}
+
+/// One connection, with the bytes that are not parsed yet.
+pub(super) struct Connection {
+    stream: Stream,
+    input: Vec<u8>,
+}
+
+impl Connection {
+    pub(super) fn open((node, port): (u8, u16), deadline_ns: u64) -> io::Result<Connection> {
+        let address = SocketAddr::new(world().machines.borrow().address(node), port);
+        Ok(Connection { stream: until(deadline_ns, Stream::connect(address))?, input: Vec::new() })
+    }
+
+    pub(super) fn write(&self, commands: &[Command], deadline_ns: u64) -> io::Result<()> {
+        let bulk = |word: &String| format!("${}\r\n{word}\r\n", word.len());
+        let array = |words: &Command| format!("*{}\r\n{}", words.len(), words.iter().map(bulk).collect::<String>());
+        let text: String = commands.iter().map(array).collect();
+        let mut rest = text.as_bytes();
+        while !rest.is_empty() {
+            rest = &rest[until(deadline_ns, poll_fn(|context| self.stream.poll_write(context, rest)))?..];
+        }
+        Ok(())
+    }
+
+    /// Waits for more bytes, and returns all that are not parsed yet.
+    pub(super) fn fill(&mut self, deadline_ns: u64) -> io::Result<&[u8]> {
+        let mut buffer = [0; 4096];
+        match until(deadline_ns, poll_fn(|context| self.stream.poll_read(context, &mut buffer)))? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            count => self.input.extend_from_slice(&buffer[..count]),
+        }
+        Ok(&self.input)
+    }
+
+    pub(super) fn read(&mut self, deadline_ns: u64) -> io::Result<Reply> {
+        loop {
+            let mut rest = &self.input[..];
+            if let Some(reply) = Reply::read(&mut rest) {
+                self.input.drain(..self.input.len() - rest.len());
+                return Ok(reply);
+            }
+            self.fill(deadline_ns)?;
+        }
+    }
+
+    /// Returns whether the server has neither closed the connection nor sent anything since its last reply.
+    fn is_idle(&self) -> bool {
+        self.input.is_empty() && self.stream.poll_read(&mut Context::from_waker(Waker::noop()), &mut [0]).is_pending()
+    }
+}
+
+/// An application, or an operator.
+pub(super) struct Client {
+    pub(super) env: SimEnv,
+    pub(super) shared: Shared,
+    /// Its number in the case.
+    pub(super) number: u8,
+    /// How long it waits for the replies to its next requests.
+    pub(super) patience_ms: u32,
+    /// The node that got its last request.
+    pub(super) last_node: u8,
+    /// Whether its requests stay out of the trace.
+    pub(super) is_quiet: bool,
+    pub(super) connections_opened: u64,
+    connections: BTreeMap<(u8, u16), Connection>,
+}
+
+impl Client {
+    pub(super) fn new(env: &SimEnv, shared: &Shared, number: u8) -> Client {
+        let (env, patience_ms, connections) = (env.clone(), shared.workload().patience_ms, BTreeMap::new());
+        Client {
+            env,
+            shared: shared.clone(),
+            number,
+            patience_ms,
+            last_node: 1,
+            is_quiet: false,
+            connections_opened: 0,
+            connections,
+        }
+    }
+
+    /// Returns the port where a node answers for itself.
+    pub(super) fn own_port(&self, node: u8) -> (u8, u16) {
+        (node, if self.shared.topology().has_one_group() { NODE_PORT } else { PORT })
+    }
+
+    pub(super) fn tell(&self, node: u8, text: impl FnOnce() -> String) {
+        if !self.is_quiet {
+            self.env.tell(|| format!("node {node}: client {} {:.300}", self.number, text().replace('\n', " ")));
+        }
+    }
+
+    /// Sends commands together, and returns the outcome of each.
+    pub(super) fn send(&mut self, to: (u8, u16), commands: &[Command]) -> Vec<Outcome> {
+        let deadline_ns = deadline(self.patience_ms);
+        let kept = self.connections.remove(&to).filter(Connection::is_idle);
+        self.connections_opened += u64::from(kept.is_none());
+        let mut connection = match kept.map_or_else(|| Connection::open(to, deadline_ns), Ok) {
+            Ok(connection) => connection,
+            Err(error) => return vec![Outcome::Refused(format!("no connection: {error}")); commands.len()],
+        };
+        self.last_node = to.0;
+        self.shared.with(|state| state.counts.operations += 1);
+        self.tell(to.0, || {
+            format!("sends {}", commands.iter().map(|words| words.join(" ")).collect::<Vec<_>>().join("; "))
+        });
+        let mut replies = Vec::new();
+        let exchanged = connection.write(commands, deadline_ns).and_then(|()| {
+            commands.iter().try_for_each(|_| connection.read(deadline_ns).map(|reply| replies.push(reply)))
+        });
+        self.tell(to.0, || {
+            let error = exchanged.as_ref().err().map(ToString::to_string);
+            format!("gets {}", replies.iter().map(ToString::to_string).chain(error).collect::<Vec<_>>().join("; "))
+        });
+        let mut outcomes: Vec<Outcome> = replies.into_iter().map(Outcome::of).collect();
+        match exchanged {
+            Ok(()) => drop(self.connections.insert(to, connection)),
+            Err(error) if error.kind() == io::ErrorKind::TimedOut || self.shared.is_rough() => {}
+            Err(error) => outcomes.resize(commands.len(), Outcome::Refused(error.to_string())),
+        }
+        outcomes.resize(commands.len(), Outcome::Open);
+        outcomes
+    }
+
+    /// Sends one command to the node itself.
+    pub(super) fn ask_node(&mut self, node: u8, line: impl AsRef<str>) -> Outcome {
+        self.send(self.own_port(node), &[command(line)]).remove(0)
+    }
+
+    /// Sends commands on keys of one slot, and follows redirects. A replica's refusal leads to the next node.
+    pub(super) fn route(&mut self, mut node: u8, commands: &[Command]) -> Vec<Outcome> {
+        let mut outcomes = Vec::new();
+        for _ in 0..REDIRECTS_MAX {
+            outcomes = self.send((node, PORT), commands);
+            let is_atomic = commands[0][0] == "MULTI";
+            let judged = if is_atomic { &outcomes[outcomes.len() - 1..] } else { &outcomes };
+            let is_refused = judged.iter().all(|outcome| matches!(outcome, Outcome::Refused(_)));
+            match outcomes.iter().find_map(|outcome| self.redirect(node, outcome)).filter(|_| is_refused) {
+                Some(next) => node = next,
+                None => break,
+            }
+        }
+        outcomes
+    }
+
+    /// As [`route`](Self::route), for requests that only a failed disk may fail.
+    pub(super) fn execute(&mut self, node: u8, commands: &[Command]) -> Vec<Outcome> {
+        let outcomes = self.route(node, commands);
+        for (words, outcome) in commands.iter().zip(&outcomes) {
+            if let Outcome::Failed(text) = outcome
+                && !has_disk_failed()
+            {
+                let message = format!("{} failed, and no fault explains it: {text}", words[0]);
+                self.env.violation("error-without-cause", message);
+            }
+        }
+        outcomes
+    }
+
+    /// As [`execute`](Self::execute); returns the outcome of the last command.
+    pub(super) fn ask(&mut self, node: u8, commands: &[Command]) -> Outcome {
+        self.execute(node, commands).pop().expect("a request has a command")
+    }
+
+    fn redirect(&self, from: u8, outcome: &Outcome) -> Option<u8> {
+        let Outcome::Refused(text) = outcome else { return None };
+        if text.starts_with("READONLY") {
+            return Some(from % self.shared.topology().nodes() + 1);
+        }
+        let (host, _) = text.strip_prefix("MOVED ")?.rsplit(' ').next()?.rsplit_once(':')?;
+        let is_it = |node: &u8| name_of(*node) == host || world().machines.borrow().address(*node).to_string() == host;
+        (1..=NODES_MAX as u8).find(is_it)
+    }
+}
+
+/// Returns a field of `INFO` or `CLUSTER INFO`; an empty text if there is none.
+pub(super) fn field<'i>(info: &'i str, name: &str) -> &'i str {
+    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or_default()
+}

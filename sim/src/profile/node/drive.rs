@@ -1,0 +1,161 @@
+//! The course of a run: nodes start, clients and operators act, the faults end, and the evidence is judged.
+
+use super::case::{Action, Op, Workload};
+use super::client::Client;
+use super::data::{COUNTERS, counter_key};
+use super::operator::saved_file;
+use super::shared::{Origin, Shared, ns_after, world};
+use super::supervisor::{add_node, prepare_disk};
+use crate::check::cut::{self, Backup};
+use crate::check::linear;
+use crate::host::OUTSIDE;
+use crate::profile::Run;
+use crate::profile::steps::{StepId, segments};
+use crate::{Harness, SimEnv, SimJoin, WorldConfig, roll};
+use aidb::command::db::find_command;
+use aidb::command::{Context, Databases, MemoryStore, Plan, dump};
+use aidb::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex, write_file_atomic};
+use aidb::resp::{Encoder, Protocol};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Clients are ahead of an operator that has woken them by at most so many latencies of the network.
+const LEAD_TRIPS_MAX: u64 = 4;
+
+/// Ends the pauses of clients when an operator is about to act.
+#[derive(Default)]
+struct Alarm {
+    lock: Mutex<SimEnv, ()>,
+    rings: Condvar<SimEnv>,
+}
+
+/// Runs `workload` in `world`.
+pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run {
+    let shared = Shared::new(workload);
+    let outcome = crate::run(config, |harness| {
+        prepare_disk(&shared);
+        let mine = shared.clone();
+        harness.run_process(move |env| outside(&env, &mine));
+        if !harness.violated() && !shared.may_have_lost() {
+            judge(harness, &shared);
+        }
+    });
+    Run { outcome, counts: shared.with(|state| state.counts), unavailable: false }
+}
+
+/// Runs outside the nodes, from the first start to the last end.
+fn outside(env: &SimEnv, shared: &Shared) {
+    let workload = shared.workload();
+    world().machines.borrow_mut().are_apart = workload.has_names;
+    world().machines.borrow_mut().get(OUTSIDE).is_on = true;
+    (0..workload.topology.nodes()).for_each(|_| add_node(env, shared, Origin::Founder));
+    let (mut operator, alarm) = (Client::new(env, shared, u8::MAX), Rc::new(Alarm::default()));
+    if !workload.is_hasty {
+        operator.await_health();
+    }
+    let segments = segments(workload);
+    for (index, segment) in segments.iter().enumerate() {
+        let client = |(number, steps): (u8, &Vec<(StepId, Op)>)| {
+            let (mut client, steps, alarm) = (Client::new(env, shared, number), steps.clone(), alarm.clone());
+            let work = move || steps.iter().for_each(|(id, op)| step(&mut client, &alarm, *id, op));
+            env.spawn_local(format!("client {number}"), work)
+        };
+        let clients: Vec<SimJoin> = (0..).zip(&segment.clients).map(client).collect();
+        clients.into_iter().for_each(|client| _ = client.join());
+        if index + 1 == segments.len() {
+            operator.heal();
+        } else if segment.end.close {
+            operator.terminate_all();
+        } else {
+            operator.kill(None, segment.end.power_loss);
+        }
+    }
+    shared.with(|state| {
+        state.backups.extend((1..=state.nodes.len() as u8).filter_map(saved_file).map(|file| (0, file)));
+        state.is_over = true;
+    });
+    env.crash_nodes(None, None);
+}
+
+fn step(client: &mut Client, alarm: &Alarm, id: StepId, op: &Op) {
+    let pause = Duration::from_millis(op.pause_ms.into());
+    if op.action.is_of_operator() {
+        client.env.sleep(pause);
+        alarm.rings.notify_all();
+        let latency_ns = world().core.borrow().faults.config.frame_latency_ns_max + 100_000;
+        client.env.sleep(Duration::from_nanos(roll(world().seed(), "lead", id.into()) % (LEAD_TRIPS_MAX * latency_ns)));
+    } else if !pause.is_zero() {
+        alarm.rings.wait_for(&mut alarm.lock.lock(), pause);
+    }
+    let node = client.shared.pick(op.node);
+    let at = (id, node);
+    match &op.action {
+        Action::Calls(key, calls, form) => _ = client.calls(at, *key, calls, *form),
+        Action::Count(counters) => counters.iter().for_each(|counter| client.count(node, *counter)),
+        Action::Extend(waits) => client.extend(at, *waits),
+        Action::Trace => _ = client.trace(node),
+        Action::Push(count) => client.push(at, *count),
+        Action::Pop(wait_ms, moves) => client.pop(node, *wait_ms, *moves),
+        Action::Lease(is_short) => client.lease(at, *is_short),
+        Action::Listen(ms) => client.listen(node, *ms),
+        Action::Ballast(bytes) => client.ballast(at, *bytes),
+        Action::Send(requests) => client.send_unjudged(node, requests),
+        Action::Change(what) => client.change(at, *what),
+        Action::Probe(what) => client.probe(at, *what),
+        Action::Tune(count) => client.tune(at, *count),
+        Action::AwaitHealth => _ = client.await_health(),
+        Action::Stop(how, away_ms) => client.stop(node, *how, away_ms.map_or(u64::MAX, ns_after)),
+        Action::Cut(others, ms, is_mutual) => client.cut(node, others, *ms, *is_mutual),
+        Action::Join(is_met) => client.join(*is_met),
+        Action::Forget(target, prefers_down) => client.forget(node, *target, *prefers_down),
+        Action::Wipe(with_outage) => client.replace_disk(node, false, *with_outage),
+        Action::Restore => client.replace_disk(node, true, false),
+        Action::Move(name_delay_ms) => client.relocate(node, *name_delay_ms),
+        Action::StepClock(seconds) => client.step_clock(node, *seconds),
+        Action::Save(in_background) => client.save(node, *in_background),
+        Action::Failover => client.fail_over(),
+        Action::Arrange(order, is_chain) => client.arrange(order, *is_chain),
+    }
+}
+
+/// Judges the histories of the keys, and the saved files.
+fn judge(harness: &mut Harness, shared: &Shared) {
+    shared.with(|state| {
+        for (key, history) in &state.histories {
+            if let Err(why) = linear::check(history) {
+                harness.violation("not-linearizable", format!("key {key}: {why}"));
+            }
+        }
+        for (began, file) in &state.backups {
+            let counters =
+                counters_in(&harness.env(), file).map_err(|error| format!("a backup cannot be loaded: {error}"));
+            if let Err(why) =
+                counters.and_then(|counters| cut::check(&Backup { began: *began, counters }, &state.increments))
+            {
+                harness.violation("backup-gap", why);
+            }
+        }
+    });
+}
+
+/// Loads a saved file, and returns its counters.
+fn counters_in(env: &SimEnv, file: &[u8]) -> aidb::Result<BTreeMap<usize, u64>> {
+    let (path, context) = (Path::new("/backup.rdb"), Context { now_ms: 0, seed: 0 });
+    write_file_atomic(env.disk(), path, file).expect("the body of a run meets no faults");
+    let databases: Databases<SimEnv> = Databases::open(Arc::new(MemoryStore::in_env(env.clone())), 16)?;
+    dump::load(env, &databases, path, context, &mut |_, _| {})?;
+    let read = |counter: u8| {
+        let key = counter_key(counter);
+        let words = [b"INCRBY", key.as_bytes(), b"0"];
+        let ((run, spec), mut plan, mut out) =
+            (find_command(&words).expect("a command"), Plan::new(), Encoder::new(Protocol::Resp2));
+        plan.add(spec, &words);
+        let _ = databases.begin(&mut plan, context).execute(0, run, spec, &words, &mut out);
+        let value = String::from_utf8_lossy(out.bytes()).trim_matches([':', '\r', '\n']).parse();
+        (usize::from(counter), value.expect("a counter is a number"))
+    };
+    Ok((0..COUNTERS).map(read).collect())
+}

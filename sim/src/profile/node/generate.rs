@@ -1,0 +1,287 @@
+//! Builds a run from a seed: a topology, settings, and a random subset of the steps of applications, of operators' steps, and of faults.
+//!
+//! A quarter of the runs are gentle. They have no faults, and one operator who stops nodes in an orderly way and waits in between.
+
+use super::case::{Action, FOLLOWER, Flag, Form, MASTER, Metadata, Op, Step, Stop, Topology, Workload};
+use super::commands::{ANYWHERE, IN_CLUSTER, OUTSIDE_CLUSTER};
+use super::data::COUNTERS;
+use crate::check::linear::Call;
+use crate::chooser::Salted;
+use crate::profile::engine::case::End;
+use crate::{FaultConfig, Rate, Schedule, WorldConfig};
+use std::collections::BTreeSet;
+
+/// A run with more steps counts as a livelock.
+const STEPS_MAX: u64 = 100_000_000;
+/// The longest stall of a disk: longer than an election.
+const STALL_NS_MAX: u64 = 3_000_000_000;
+
+/// The kinds of requests of single applications, as the arms of [`Generator::request`] number them: keys, backups, replicated text, a
+/// full queue, an empty one, leases, metadata, settings.
+const APPLICATIONS: [&[usize]; 8] =
+    [&[0], &[1], &[2, 2, 3, 8, 9], &[4, 5], &[4, 5, 5, 5], &[6, 6, 6, 7], &[10, 11, 11], &[10, 12]];
+
+/// The choices of a seed.
+struct Generator {
+    random: Salted,
+    topology: Topology,
+    is_gentle: bool,
+}
+
+/// Builds the world and the workload of `seed`, with these planted bugs.
+pub(super) fn case(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, Workload) {
+    let mut random = Salted::new(seed ^ 0x6e6f_6465);
+    let (kind, is_gentle) = (random.weighted(&[2, 3, 5, 5]), random.below(4) == 0);
+    let mut generator = Generator { random, topology: Topology::Single, is_gentle };
+    generator.topology = match kind {
+        1 => Topology::Replicas(generator.one_of(&[2, 3])),
+        2 | 3 if cfg!(target_os = "linux") => {
+            let groups = if kind == 2 { 1 } else { generator.one_of(&[2, 3, 3, 4]) };
+            Topology::Cluster { nodes: generator.one_of(&[3, 3, 3, 4, 5]), groups }
+        }
+        _ => Topology::Single,
+    };
+    let workload = generator.workload();
+    let (faults, schedule) = (generator.faults(seed), generator.one_of(&[0, 0, 2, 10, 100]));
+    let world = WorldConfig { seed, faults, planted: planted.clone(), steps_max: STEPS_MAX, ..WorldConfig::default() };
+    let schedule = if schedule == 0 { Schedule::BySeed } else { Schedule::Random { one_in: schedule } };
+    (WorldConfig { schedule, ..world }, workload)
+}
+
+impl Generator {
+    fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.random.below(choices.len() as u64) as usize]
+    }
+
+    fn one_in(&mut self, count: u64) -> bool {
+        self.random.below(count) == 0
+    }
+
+    fn below(&mut self, count: u32) -> u32 {
+        self.random.below(count.max(1).into()) as u32
+    }
+
+    fn node(&mut self) -> u8 {
+        1 + self.below(60) as u8
+    }
+
+    /// Switches about half of the weights off, but not all.
+    fn subset<const N: usize>(&mut self, weights: [u64; N]) -> [u64; N] {
+        let kept = self.random.weighted(&weights);
+        std::array::from_fn(|at| if at == kept || self.one_in(2) { weights[at] } else { 0 })
+    }
+
+    fn workload(&mut self) -> Workload {
+        let (length_ms, clients) = (self.one_of(&[500, 2000, 5000]), self.one_of(&[2, 3, 4, 6]));
+        let mut ops = self.requests(length_ms, clients);
+        let (count, operations) = (ops.len(), self.operations(length_ms, clients));
+        let parts = operations.len() + 1;
+        for (at, operation) in operations.into_iter().enumerate().rev() {
+            ops.insert(count * (at + 1) / parts, operation);
+        }
+        let mut steps: Vec<Step> = (0..).zip(ops).map(|(id, (client, op))| Step::Client { id, client, op }).collect();
+        if !self.is_gentle && self.one_in(4) {
+            let end = End { close: self.one_in(3), power_loss: self.one_in(2) };
+            steps.insert(self.below(steps.len() as u32) as usize, Step::Reopen(end));
+        }
+        Workload {
+            topology: self.topology,
+            has_names: self.one_in(5),
+            flags: self.flags(),
+            is_hasty: !self.is_gentle && self.one_in(5),
+            patience_ms: self.one_of(&[300, 1500, 5000]),
+            away_ms_max: self.one_of(&[20, 500, 4000]),
+            last_blow: self.one_in(3).then(|| self.node()),
+            steps,
+        }
+    }
+
+    /// Returns the steps of the applications, each with its client.
+    fn requests(&mut self, length_ms: u32, clients: u32) -> Vec<(u8, Op)> {
+        let mut kinds = self.subset([10, 4, 6, 4, 5, 6, 4, 1, 3, 6, 4, 6, 2]);
+        if self.one_in(2) {
+            // One application alone meets its rare states more often.
+            let own = self.one_of(&APPLICATIONS);
+            kinds = std::array::from_fn(|kind| own.iter().filter(|of| **of == kind).count() as u64);
+        }
+        let (keys, count) = (self.one_of(&[1, 2, 4]), 20 + self.below(100));
+        let request = |id| {
+            // Half of the requests follow the one before at once.
+            let pause_ms = if self.one_in(2) { 0 } else { self.below(4 * length_ms * clients / count) };
+            (self.below(clients) as u8, Op { pause_ms, node: self.node(), action: self.request(&kinds, keys, id) })
+        };
+        (0..count).map(request).collect()
+    }
+
+    /// Returns the steps of the operators, whose numbers follow those of the `clients`.
+    fn operations(&mut self, length_ms: u32, clients: u32) -> Vec<(u8, Op)> {
+        let (kinds, operators) = (self.operator_kinds(), if self.is_gentle { 1 } else { self.one_of(&[1, 1, 2]) });
+        let (count, mut ops) = (u32::from(self.topology.is_cluster()) + self.below(6), Vec::new());
+        for _ in 0..count {
+            let operator = (clients + self.below(operators)) as u8;
+            if self.is_gentle || self.one_in(5) {
+                ops.push((operator, Op { pause_ms: 0, node: 1, action: Action::AwaitHealth }));
+            }
+            let mut longest_ms = self.one_of(&[1, 100, 3 * length_ms / count, 3 * length_ms / count]);
+            let role = self.one_of(&[None, None, Some(MASTER), Some(FOLLOWER)]);
+            for action in self.procedure(&kinds) {
+                let node = role.unwrap_or(self.node());
+                ops.push((operator, Op { pause_ms: self.below(longest_ms), node, action }));
+                longest_ms = self.one_of(&[1, 1, 200, 2000]);
+            }
+        }
+        ops
+    }
+
+    /// Returns one operation, or the steps by which an operator replaces machines: new ones join, and old ones are stopped and forgotten.
+    fn procedure(&mut self, kinds: &[u64]) -> Vec<Action> {
+        let operation = self.operation(kinds);
+        if matches!(operation, Action::Stop(Stop::Terminate, Some(0))) {
+            // An upgrade restarts one node after the other.
+            return [0; 3]
+                .iter()
+                .flat_map(|_| [operation.clone(), Action::AwaitHealth])
+                .take(self.one_of(&[1, 5]))
+                .collect();
+        }
+        if !matches!(operation, Action::Forget(_, true)) || self.is_gentle {
+            return vec![operation];
+        }
+        let joins = vec![Action::Join(false); self.one_of(&[0, 1, 2])];
+        let stop = Action::Stop(self.one_of(&[Stop::Terminate, Stop::Kill, Stop::PowerLoss]), None);
+        let (stops, forgets) = (vec![stop; self.one_of(&[1, 2, 2])], vec![operation; self.one_of(&[1, 2])]);
+        let waits = vec![Action::AwaitHealth; self.one_of(&[0, 1, 1])];
+        if self.one_in(2) { [joins, waits, stops, forgets].concat() } else { [stops, joins, forgets].concat() }
+    }
+
+    fn request(&mut self, kinds: &[u64], keys: u32, id: u32) -> Action {
+        let metadata = [Metadata::Library, Metadata::Library, Metadata::User, Metadata::User, Metadata::Setting];
+        match self.random.weighted(kinds) {
+            0 => {
+                let all = [Call::Get, Call::Get, Call::Incr, Call::Incr, Call::Set(id), Call::Append(id), Call::Del];
+                let calls = (0..self.one_of(&[1, 1, 1, 2, 3])).map(|_| self.one_of(&all)).collect();
+                let form = self.one_of(&[Form::Pipeline, Form::Pipeline, Form::Transaction, Form::Script]);
+                Action::Calls(self.below(keys) as u8, calls, form)
+            }
+            1 => Action::Count((0..1 + self.below(8)).map(|_| self.below(COUNTERS.into()) as u8).collect()),
+            2 => Action::Extend(self.one_in(3)),
+            3 => Action::Trace,
+            4 => Action::Push(self.one_of(&[1, 1, 4])),
+            5 => Action::Pop(self.one_of(&[10, 300, 1000]), self.one_in(3)),
+            6 => Action::Lease(self.one_in(3)),
+            7 => Action::Listen(self.one_of(&[300, 2000])),
+            8 => Action::Ballast(self.one_of(&[2_000, 40_000])),
+            9 => {
+                let own = if self.topology.is_cluster() { IN_CLUSTER } else { OUTSIDE_CLUSTER };
+                let row = self.one_of(&[ANYWHERE, own].concat()).replace('#', &id.to_string());
+                Action::Send(row.split(';').map(str::to_owned).collect())
+            }
+            10 => Action::Change(self.one_of(&metadata)),
+            11 => Action::Probe(self.one_of(&metadata)),
+            _ => Action::Tune(self.one_of(&[1, 8])),
+        }
+    }
+
+    /// Returns the weights of the arms of [`operation`](Self::operation).
+    fn operator_kinds(&mut self) -> [u64; 12] {
+        let mut weights = match self.topology {
+            Topology::Single => [4, 2, 0, 0, 4, 0, 0, 0, 0, 0, 0, 1],
+            Topology::Replicas(_) => [4, 2, 0, 0, 6, 4, 1, 0, 1, 4, 3, 1],
+            Topology::Cluster { .. } => [4, 3, 4, 4, 6, 4, 2, 1, 2, 0, 0, 1],
+        };
+        if self.is_gentle {
+            weights[4..9].fill(0);
+            weights[10] = 0;
+        }
+        self.subset(weights)
+    }
+
+    fn operation(&mut self, kinds: &[u64]) -> Action {
+        let away_ms = self.one_of(&[Some(0), Some(1000), Some(4000), None]);
+        match self.random.weighted(kinds) {
+            0 => Action::Stop(
+                self.one_of(&[Stop::Terminate, Stop::Terminate, Stop::Shutdown]),
+                if self.is_gentle { Some(0) } else { away_ms },
+            ),
+            1 => Action::Save(self.one_in(3)),
+            2 => Action::Join(self.one_in(4)),
+            3 => Action::Forget(self.node(), !self.one_in(3)),
+            4 => Action::Stop(self.one_of(&[Stop::Kill, Stop::PowerLoss]), away_ms),
+            5 => {
+                let others = (0..self.one_of(&[1, 2, 8])).map(|_| self.node()).collect();
+                Action::Cut(others, self.one_of(&[300, 2000, 6000]), !self.one_in(3))
+            }
+            6 => Action::Wipe(self.one_in(2)),
+            7 => Action::Restore,
+            8 => Action::Move(self.one_of(&[0, 0, 2000])),
+            9 => Action::Failover,
+            10 => {
+                let mut order: Vec<u8> = (1..=self.topology.nodes()).collect();
+                order.rotate_left(self.below(self.topology.nodes().into()) as usize);
+                Action::Arrange(order, self.one_in(2))
+            }
+            _ => Action::StepClock(self.one_of(&[7200, 7200, -7200])),
+        }
+    }
+
+    fn flags(&mut self) -> Vec<Flag> {
+        let mut flags = Vec::new();
+        let mut add = |node, text: &str| {
+            flags.extend(text.split(';').filter(|text| !text.is_empty()).map(|text| Flag { node, text: text.into() }))
+        };
+        add(None, self.one_of(&["memtable-bytes 65536", "memtable-bytes 1048576"]));
+        add(None, self.one_of(&["", "notify-keyspace-events EA"]));
+        if let Topology::Cluster { nodes, .. } = self.topology {
+            add(None, self.one_of(&["", "cluster-log-bytes 1048576"]));
+            add(None, self.one_of(&["", "", "cluster-keyspace-events all"]));
+            add(None, if nodes > 3 { self.one_of(&["", "cluster-copies 3", "cluster-copies 3"]) } else { "" });
+            return flags;
+        }
+        add(None, self.one_of(&["", "appendfsync always", "appendfsync always"]));
+        add(None, self.one_of(&["repl-timeout 5;repl-ping-replica-period 1", "repl-timeout 15"]));
+        for node in (1..=self.topology.nodes()).map(Some) {
+            let in_memory = "engine memory;appendonly yes;save ";
+            add(
+                node,
+                self.one_of(&["", "", in_memory, "engine memory;appendonly yes;save 1 5;aof-use-rdb-preamble no"]),
+            );
+            add(node, self.one_of(&["", "", "repl-backlog-size 16384;repl-backlog-disk-size 0"]));
+        }
+        flags
+    }
+
+    fn faults(&mut self, seed: u64) -> FaultConfig {
+        let frame_latency_ns_max = self.one_of(&[100_000, 2_000_000, 10_000_000]);
+        // An append-only file has no checksums, so its disk keeps a prefix of the appended bytes.
+        let grows_in_order = !self.topology.is_cluster();
+        if self.is_gentle || self.one_in(4) {
+            let latency_ns_max = self.one_of(&[0, 50_000, 2_000_000]);
+            return FaultConfig { frame_latency_ns_max, latency_ns_max, grows_in_order, ..FaultConfig::default() };
+        }
+        let faults = FaultConfig::survivable(seed);
+        let mut some = |rates: &[u32]| Rate::one_in(self.one_of(rates));
+        FaultConfig {
+            // A start alone has hundreds of operations.
+            crash: some(&[0, 0, 200, 1000, 3000]),
+            frame_lost: some(&[0, 0, 300, 3000]),
+            frame_late: some(&[0, 0, 300]),
+            cut: some(&[0, 0, 4, 10]),
+            slow: some(&[0, 0, 10]),
+            pause: some(&[0, 0, 4, 15]),
+            clock: some(&[0, 0, 3]),
+            behind: some(&[0, 0, 20_000, 1000]),
+            // Larger steps are those of operators, whose effect on leases is known.
+            wall_step: Rate(0),
+            wall_step_us_max: faults.wall_step_us_max.min(10_000_000),
+            wall_drift_ppm: faults.wall_drift_ppm.clamp(-200, 200),
+            stall_ns_max: faults.stall_ns_max.min(STALL_NS_MAX),
+            frame_late_ns_max: self.one_of(&[5_000_000, 300_000_000, 2_000_000_000]),
+            pause_ns_max: self.one_of(&[100_000_000, 3_000_000_000]),
+            cut_seconds_max: 1 + self.random.below(5),
+            outage_percent: self.one_of(&[0, 10, 100]),
+            frame_latency_ns_max,
+            grows_in_order,
+            ..faults
+        }
+    }
+}

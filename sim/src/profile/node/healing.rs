@@ -1,0 +1,261 @@
+//! The end of a run: the faults stop, the nodes must become well, and all that was acknowledged must be there.
+
+use super::case::{Form, Metadata, Stop, Topology};
+use super::client::{Client, Outcome, command, field};
+use super::data::{QUEUE, SHORT_LEASE_MS, number};
+use super::operator::LOOK;
+use super::shared::{State, has_disk_failed, has_fired, insist, now_ns, ns_after, world};
+use crate::Fault;
+use crate::check::linear::Call;
+use crate::profile::steps::StepId;
+use aidb::env::Env;
+use std::time::Duration;
+
+/// The milliseconds after the last fault in which the nodes must serve, have all their copies, and agree.
+pub(super) const HEALED: u32 = 30_000;
+/// How long the checks wait for one reply.
+const PATIENCE_MS: u32 = 3_000;
+/// Words of `aidb_cluster_status` while copies move.
+const CHANGING: [&str; 5] = ["copying", "leaves", "spreading", "finishing", "is new"];
+
+impl Client {
+    /// Asks all nodes whether they serve, are connected, and have their copies.
+    ///
+    /// # Errors
+    /// The text names a node that is not well, and its state.
+    pub(super) fn health(&mut self) -> Result<(), String> {
+        let changes = |client: &Client| {
+            client.shared.with(|state| (state.removals, state.nodes.iter().map(|of| of.starts).sum::<u64>()))
+        };
+        let (members, before) = (self.shared.with(|state| state.members()), changes(self));
+        let was_quiet = std::mem::replace(&mut self.is_quiet, true);
+        let judged = members.iter().try_for_each(|node| self.health_of(*node, members.len()));
+        self.is_quiet = was_quiet;
+        judged?;
+        let is_up =
+            |node: &u8| self.shared.node(*node, |of| of.is_running && !of.is_stopping && of.next_disk.is_none());
+        if changes(self) != before || !members.iter().all(is_up) {
+            return Err("a node has restarted meanwhile".to_owned());
+        }
+        self.shared.with(|state| (state.is_well, state.is_replacing) = (true, false));
+        Ok(())
+    }
+
+    fn health_of(&mut self, node: u8, members: usize) -> Result<(), String> {
+        let is_cluster = self.shared.topology().is_cluster();
+        let outcome = self.ask_node(node, if is_cluster { "CLUSTER INFO" } else { "INFO replication persistence" });
+        let Some(info) = outcome.clone().text() else {
+            if matches!(outcome, Outcome::Refused(_)) && self.shared.topology().has_one_group() {
+                self.introduce(node);
+            }
+            let error = self.shared.node(node, |of| of.last_error.clone()).unwrap_or_default();
+            return Err(format!("a node does not answer: {error}; node {node}, {outcome:?}"));
+        };
+        let (count, status) = (members.to_string(), field(&info, "aidb_cluster_status"));
+        let has = |name| !["", "0"].contains(&field(&info, name));
+        let is_replica = self.shared.node(node, |of| {
+            (of.leads, of.has_copies) = (has("aidb_cluster_groups_led_here"), has("aidb_cluster_groups_here"));
+            of.master.is_some()
+        });
+        let wanted = match is_cluster {
+            true => vec![
+                ("cluster_known_nodes", &*count),
+                ("aidb_cluster_nodes_connected", &count),
+                ("cluster_state", "ok"),
+                ("aidb_cluster_copies_missing", "0"),
+            ],
+            false if is_replica => vec![("loading", "0"), ("master_link_status", "up")],
+            false => vec![("loading", "0"), ("role", "master")],
+        };
+        if field(&info, "cluster_known_nodes") == "1" {
+            self.introduce(node);
+        }
+        if let Some((name, wanted)) = wanted.into_iter().find(|(name, wanted)| field(&info, name) != *wanted) {
+            let why = field(&info, "master_link_error");
+            return Err(format!("{name} stays {}, not {wanted}; node {node} says: {status}{why}", field(&info, name)));
+        }
+        match CHANGING.iter().find(|word| status.contains(*word)) {
+            Some(word) => Err(format!("the status stays at '{word}'; node {node} says: {status}")),
+            None => Ok(()),
+        }
+    }
+
+    /// Repeats `attempt` until it succeeds; a violation if that takes longer than [`HEALED`].
+    fn persist<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, String>) -> T {
+        let until_ns = ns_after(HEALED);
+        loop {
+            match attempt(self) {
+                Ok(done) => return done,
+                Err(why) if now_ns() > until_ns => self.env.violation("no-progress", why),
+                Err(_) => self.env.sleep(LOOK),
+            }
+        }
+    }
+
+    /// Repeats a request at one running node after the other, until it has an answer.
+    fn insist<T>(&mut self, what: &str, mut request: impl FnMut(&mut Client, u8) -> Option<T>) -> T {
+        let mut attempts = 0;
+        self.persist(|client| {
+            let nodes = client.shared.with(|state| state.nodes_where(|of| of.is_running && !of.is_forgotten));
+            attempts += 1;
+            let answer = nodes.get(attempts % nodes.len().max(1)).and_then(|node| request(client, *node));
+            answer.ok_or_else(|| format!("{what} is not served"))
+        })
+    }
+
+    /// Ends all faults, and checks the nodes. Then it deals the last blow, and checks them again.
+    pub(super) fn heal(&mut self) {
+        self.env.tell(|| "the faults end".to_owned());
+        self.env.end_faults(1);
+        self.patience_ms = PATIENCE_MS;
+        world().tcp.borrow_mut().cuts.clear();
+        self.shared.with(|state| state.nodes.iter_mut().for_each(|of| of.down_until_ns = 0));
+        if has_disk_failed() && !self.shared.topology().is_cluster() {
+            // After a failed sync the storage takes writes only when it is opened again.
+            self.kill(None, false);
+        }
+        self.settle();
+        self.check_data();
+        self.check_metadata();
+        let Some(node) = self.shared.workload().last_blow else { return };
+        if self.shared.topology().is_cluster() {
+            let members = self.shared.with(|state| state.members());
+            self.stop(members[usize::from(node) % members.len()], Stop::PowerLoss, u64::MAX);
+        } else {
+            self.kill(None, self.shared.syncs_always());
+            self.settle();
+        }
+        self.check_data();
+    }
+
+    /// Waits until all nodes are well, forgotten ones have ended, and replicas have the data of their master.
+    fn settle(&mut self) {
+        self.persist(|client| {
+            if client.shared.topology().has_replicas() && client.shared.may_have_lost() {
+                client.shared.with(|state| state.members()).into_iter().for_each(|node| client.assign_role(node));
+            }
+            client.health()?;
+            match client.shared.with(|state| state.nodes_where(|of| of.is_forgotten && !of.is_retired)).first() {
+                Some(node) => Err(format!("a forgotten node goes on; node {node}")),
+                None => Ok(()),
+            }
+        });
+        if let Topology::Replicas(nodes) = self.shared.topology() {
+            self.persist(|client| {
+                let states: Vec<_> = (1..=nodes).map(|node| client.replicated_state(node)).collect();
+                let differs = states.iter().any(|state| state.is_none() || *state != states[0]);
+                if differs {
+                    Err(format!("replicas differ from their master; offsets, digests and libraries: {states:?}"))
+                } else {
+                    Ok(())
+                }
+            });
+        }
+    }
+
+    fn replicated_state(&mut self, node: u8) -> Option<(String, String, Option<u32>)> {
+        let offset = field(&self.ask_node(node, "INFO replication").text()?, "master_repl_offset").to_owned();
+        Some((offset, self.ask_node(node, "DEBUG DIGEST").reply()?.to_string(), self.library(node, 0)?))
+    }
+
+    fn check_data(&mut self) {
+        let keys: Vec<u8> = self.shared.with(|state| state.histories.keys().copied().collect());
+        // Some keys without a history reach the other groups.
+        for key in keys.into_iter().chain(u8::MAX - 5..=u8::MAX) {
+            let calls = if key > u8::MAX - 6 { Call::Incr } else { Call::Get };
+            self.insist("a key", |client, node| {
+                client.calls((StepId::MAX, node), key, &[calls], Form::Pipeline).then_some(())
+            });
+        }
+        let numbers = self.insist("the text", Client::trace);
+        let lists = QUEUE.map(|list| command(format!("LRANGE {list} 0 -1")));
+        let lists = self.insist("the queue", |client, node| client.at_master(node, lists.clone()).reply());
+        if self.shared.may_have_lost() {
+            return;
+        }
+        if let Some(step) =
+            self.shared.with(|state| state.extensions.iter().copied().find(|step| !numbers.contains(step)))
+        {
+            self.env.violation("lost-write", format!("the text lacks the acknowledged step {step}"));
+        }
+        let jobs: Vec<u32> =
+            lists.elements().iter().flat_map(|list| list.elements().iter().filter_map(number)).collect();
+        insist(&self.env, "lost-job", self.shared.with(|state| state.queue.check(&jobs)));
+        self.check_leases();
+    }
+
+    fn check_leases(&mut self) {
+        let (long, short) = self.shared.with(|state| (state.leases.clone(), state.short_leases.clone()));
+        let is_cluster = self.shared.topology().is_cluster();
+        // A cluster outvotes one wrong clock, unless its node has restarted with it.
+        let is_outvoted = |state: &mut State| {
+            let stepped = state.stepped.clone();
+            stepped.len() <= usize::from(is_cluster)
+                && stepped.iter().all(|(node, starts)| state.node(*node).starts == *starts)
+        };
+        if !self.shared.with(is_outvoted) {
+            return;
+        }
+        for step in long {
+            if !self.exists(format!("lease{step}")) {
+                self.env.violation("lost-lease", format!("the key of step {step} is gone long before its time"));
+            }
+        }
+        if !short.is_empty() && !has_fired(|fault| matches!(fault, Fault::Clock { .. } | Fault::WallStep { .. })) {
+            // The nodes of a cluster agree on the time only roughly.
+            self.env.sleep(Duration::from_millis(u64::from(SHORT_LEASE_MS) + if is_cluster { 1000 } else { 10 }));
+            if let Some(step) = short.into_iter().find(|step| self.exists(format!("short{step}"))) {
+                self.env.violation("late-lease", format!("the key of step {step} is there long after its time"));
+            }
+        }
+    }
+
+    fn exists(&mut self, key: String) -> bool {
+        let reply =
+            self.insist("a lease", |client, node| client.at_master(node, [command(format!("EXISTS {key}"))]).reply());
+        reply.elements().first().and_then(number) == Some(1)
+    }
+
+    /// Checks that all nodes have the same library, and in a cluster the same users and settings.
+    fn check_metadata(&mut self) {
+        let (members, is_cluster) = (self.shared.with(|state| state.members()), self.shared.topology().is_cluster());
+        let called = self.shared.with(|state| state.tick());
+        let (library, _, setting) = self.persist(|client| {
+            let mut state_of = |node: &u8| {
+                let (library, user) = (client.library(*node, (*node).into())?, client.password(*node)?);
+                Some((
+                    library,
+                    user.filter(|_| is_cluster),
+                    if is_cluster { client.common_setting(*node)? } else { None },
+                ))
+            };
+            let states: Vec<_> = members.iter().map(&mut state_of).collect();
+            let same = states[0].filter(|_| states.iter().all(|state| *state == states[0]));
+            same.ok_or_else(|| format!("the nodes do not agree on library, user and setting; they have {states:?}"))
+        });
+        self.judge(Metadata::Library, (members[0], called), library);
+        self.judge(Metadata::Setting, (members[0], called), setting);
+    }
+
+    /// Sends SIGTERM to all nodes, and waits until they have ended. They start again then.
+    pub(super) fn terminate_all(&mut self) {
+        let running = self.shared.with(|state| state.nodes_where(|of| of.is_running));
+        let starts: Vec<u64> = running.iter().map(|node| self.shared.node(*node, |of| of.starts)).collect();
+        running.iter().for_each(|node| self.stop(*node, Stop::Terminate, 0));
+        let until_ns = ns_after(HEALED);
+        let goes_on = |client: &Client, (node, starts): (&u8, &u64)| {
+            client.shared.node(*node, |of| of.is_running && of.starts == *starts)
+        };
+        while running.iter().zip(&starts).any(|node| goes_on(self, node)) {
+            if now_ns() > until_ns
+                && !has_disk_failed()
+                && !has_fired(|fault| matches!(fault, Fault::Stall { .. } | Fault::Pause { .. }))
+            {
+                self.env.violation("no-progress", "a node does not end after SIGTERM");
+            } else if now_ns() > until_ns {
+                return self.kill(None, false);
+            }
+            self.env.sleep(LOOK);
+        }
+    }
+}

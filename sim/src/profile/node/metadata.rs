@@ -1,0 +1,152 @@
+//! The steps of applications on libraries, users and settings.
+//!
+//! Each has one value at a time: the number of the step that changed it last. A cluster shares all three. Otherwise each server has users
+//! of its own, which it saves in a file.
+
+use super::case::Metadata;
+use super::client::{Client, Connection, Outcome, command, deadline};
+use super::data::number;
+use super::supervisor::PORT;
+use crate::check::evidence::Time;
+use crate::check::redis::reply::Reply;
+use crate::profile::steps::StepId;
+
+/// The setting that all nodes of a cluster share, and the offset of its values: no copies are made anew within a run.
+const COMMON: &str = "cluster-replace-after";
+const COMMON_OFFSET: u32 = 10_000;
+/// Settings of a node, one for each client.
+const TUNED: [&str; 8] = [
+    "slowlog-max-len",
+    "maxclients",
+    "acllog-max-len",
+    "tracking-table-max-keys",
+    "lfu-decay-time",
+    "repl-backlog-ttl",
+    "tcp-keepalive",
+    "stream-node-max-entries",
+];
+
+impl Client {
+    fn register(&self, what: Metadata, node: u8) -> (Metadata, u8) {
+        (what, if what == Metadata::Library || self.shared.topology().is_cluster() { 0 } else { node })
+    }
+
+    pub(super) fn change(&mut self, (step, node): (StepId, u8), what: Metadata) {
+        let (register, is_cluster) = (self.register(what, node), self.shared.topology().is_cluster());
+        if what == Metadata::Setting && !is_cluster {
+            return;
+        }
+        self.shared.with(|state| {
+            let now = state.tick();
+            state.registers.entry(register).or_default().begin(step, now);
+        });
+        let outcomes = match what {
+            Metadata::Library => {
+                let function = format!(
+                    "function_name = 'version', callback = function() return {step} end, flags = {{'no-writes'}}"
+                );
+                let code = format!("#!lua name=app\nredis.register_function{{{function}}}");
+                self.route(node, &[["FUNCTION", "LOAD", "REPLACE", &code].map(str::to_owned).to_vec()])
+            }
+            Metadata::User => {
+                let set = command(format!("ACL SETUSER app on resetpass >password{step} ~* +@all"));
+                let commands: Vec<_> = [set].into_iter().chain((!is_cluster).then(|| command("ACL SAVE"))).collect();
+                self.send((node, PORT), &commands)
+            }
+            Metadata::Setting => vec![self.ask_node(node, format!("CONFIG SET {COMMON} {}", COMMON_OFFSET + step))],
+        };
+        if outcomes.iter().all(|outcome| matches!(outcome, Outcome::Done(_))) {
+            self.shared.with(|state| {
+                let now = state.tick();
+                state.registers.entry(register).or_default().acknowledge(step, now);
+            });
+        }
+    }
+
+    /// Uses metadata at a node, and judges the state that the node acts on.
+    pub(super) fn probe(&mut self, (step, node): (StepId, u8), what: Metadata) {
+        let called = self.shared.with(|state| state.tick());
+        match what {
+            Metadata::Library => {
+                let version = self.library(node, step);
+                if let Some(version) = version.filter(|_| !self.shared.topology().has_replicas()) {
+                    self.judge(what, (node, called), version);
+                }
+            }
+            Metadata::User => _ = self.password(node),
+            // A node may show its settings while it is cut off, so they are judged only at the end.
+            Metadata::Setting => _ = self.common_setting(node),
+        }
+    }
+
+    /// Fails unless a read that began at `called` may find `value`.
+    pub(super) fn judge(&self, what: Metadata, (node, called): (u8, Time), value: Option<u32>) {
+        let allowed = self.allowed(what, node, called);
+        if !allowed.contains(&value) && !(what == Metadata::Library && self.shared.may_have_lost()) {
+            let message = format!(
+                "a node acts on an old {what:?}; node {node} has that of step {value:?}, and not one of {allowed:?}"
+            );
+            self.env.violation("stale-metadata", message);
+        }
+    }
+
+    fn allowed(&self, what: Metadata, node: u8, called: Time) -> Vec<Option<u32>> {
+        let register = self.register(what, node);
+        self.shared.with(|state| state.registers.entry(register).or_default().allowed(called))
+    }
+
+    /// Calls the function with a key that `salt` chooses. Returns its version, if the node answers.
+    pub(super) fn library(&mut self, node: u8, salt: u32) -> Option<Option<u32>> {
+        let reply = self.route(node, &[command(format!("FCALL version 1 key{salt}"))]).remove(0).reply()?;
+        Some(number(&reply))
+    }
+
+    /// Returns the common setting, if the node answers.
+    pub(super) fn common_setting(&mut self, node: u8) -> Option<Option<u32>> {
+        let reply = self.ask_node(node, format!("CONFIG GET {COMMON}")).reply()?;
+        Some(number(reply.elements().get(1)?)?.checked_sub(COMMON_OFFSET))
+    }
+
+    /// Logs in with every password that the user ever had, and judges the result. Returns the one that works, if the node answers.
+    pub(super) fn password(&mut self, node: u8) -> Option<Option<u32>> {
+        let (register, until) = (self.register(Metadata::User, node), deadline(self.patience_ms));
+        let (called, values) =
+            self.shared.with(|state| (state.tick(), state.registers.entry(register).or_default().values()));
+        let mut connection = Connection::open((node, PORT), until).ok()?;
+        let attempts: Vec<_> = values.iter().map(|value| command(format!("AUTH app password{value}"))).collect();
+        connection.write(&attempts, until).ok()?;
+        let mut working = None;
+        for value in values {
+            match connection.read(until).ok()? {
+                Reply::Error(text) if text.starts_with("WRONGPASS") => continue,
+                Reply::Error(_) => return None,
+                _ => working = Some(value),
+            }
+            self.tell(node, || format!("logs in with the password of step {value}"));
+            self.judge(Metadata::User, (node, called), working);
+        }
+        // While a change is under way, each attempt may meet the other password.
+        if working.is_none() && self.allowed(Metadata::User, node, called).len() == 1 {
+            self.judge(Metadata::User, (node, called), None);
+        }
+        Some(working)
+    }
+
+    /// Changes this client's own setting of a node, and reads it back on the same connection.
+    pub(super) fn tune(&mut self, (step, node): (StepId, u8), count: u8) {
+        let Some(name) = TUNED.get(usize::from(self.number)) else { return };
+        let values: Vec<u32> = (0..u32::from(count)).map(|at| 1000 + step * 20 + at).collect();
+        let pair = |value: &u32| [format!("CONFIG SET {name} {value}"), format!("CONFIG GET {name}")].map(command);
+        let outcomes = self.send(self.own_port(node), &values.iter().flat_map(pair).collect::<Vec<_>>());
+        for (value, outcomes) in values.iter().zip(outcomes.chunks(2)) {
+            if let [Outcome::Done(_), Outcome::Done(reply)] = outcomes
+                && reply.elements().get(1).and_then(number) != Some(*value)
+            {
+                self.env.violation(
+                    "lost-setting",
+                    format!("a setting is undone; {name} was set to {value}, and then is {reply}"),
+                );
+            }
+        }
+    }
+}

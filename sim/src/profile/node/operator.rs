@@ -1,0 +1,261 @@
+//! The steps of operators. They come at any moment, and overlap.
+//!
+//! An operator keeps one rule, without which no cluster could keep its data: it destroys a directory only while all copies are complete,
+//! and removes no other node until they are complete again.
+
+use super::case::{Metadata, Stop, Topology};
+use super::client::{Client, Outcome, command, field};
+use super::shared::{Origin, now_ns, ns_after, world};
+use super::supervisor::{DUMP, PORT, add_node, host_of};
+use crate::scheduler::NODES_MAX;
+use crate::{Loss, roll};
+use aidb::env::Env;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// How long an operator waits for the cluster to be well, or for a failover.
+const PATIENCE_MS: u32 = 10_000;
+/// The interval of its checks.
+pub(super) const LOOK: Duration = Duration::from_millis(250);
+/// Words of an error which say that the command may have been carried out.
+const OPEN_OUTCOME: &str = "may ";
+
+impl Client {
+    fn note(&self, node: u8, text: impl FnOnce() -> String) {
+        self.env.tell(|| format!("node {node}: operator {}", text()));
+    }
+
+    fn roughen(&self) {
+        self.shared.with(|state| state.is_rough = true);
+    }
+
+    /// Waits until all is well. Returns false if it is not in time.
+    pub(super) fn await_health(&mut self) -> bool {
+        let until_ns = ns_after(PATIENCE_MS);
+        while self.health().is_err() {
+            if now_ns() > until_ns {
+                return false;
+            }
+            self.env.sleep(LOOK);
+        }
+        true
+    }
+
+    /// Kills one node or all; with `power_loss` they lose power.
+    pub(super) fn kill(&self, node: Option<u8>, power_loss: bool) {
+        self.roughen();
+        let loss: Option<Loss> = power_loss.then(|| self.env.loss(roll(world().seed(), "loss", now_ns())));
+        let loses = power_loss && !self.shared.syncs_always();
+        self.shared.with(|state| state.may_have_lost |= loses);
+        self.env.crash_nodes(node, loss);
+    }
+
+    /// Ends a node's process, which stays down until `until_ns`.
+    pub(super) fn stop(&mut self, node: u8, how: Stop, until_ns: u64) {
+        self.note(node, || format!("stops it: {how:?}"));
+        self.shared.with(|state| {
+            // A second node that is missing may be the majority.
+            state.is_rough |= !state.is_well;
+            state.is_well = false;
+            let node = state.node(node);
+            (node.down_until_ns, node.is_stopping) = (until_ns, true);
+        });
+        let handler = world().machines.borrow_mut().get(node).terminate.clone();
+        match (how, handler) {
+            (Stop::Terminate, Some(handler)) => handler(),
+            (Stop::Shutdown, _) => {
+                // The request may reach a later process of the node.
+                self.shared.node(node, |of| of.shutdowns += 1);
+                self.ask_node(node, "SHUTDOWN");
+            }
+            (Stop::Kill | Stop::Terminate, _) => self.kill(Some(node), false),
+            (Stop::PowerLoss, _) => self.kill(Some(node), true),
+        }
+    }
+
+    pub(super) fn cut(&self, node: u8, others: &[u8], ms: u32, is_mutual: bool) {
+        self.roughen();
+        let others: BTreeSet<u8> = others.iter().map(|other| self.shared.pick(*other)).collect();
+        for other in others.into_iter().filter(|other| *other != node) {
+            self.note(node, || {
+                format!("cuts the link to node {other} for {ms} ms{}", if is_mutual { ", both ways" } else { "" })
+            });
+            let links = [(node, other)].into_iter().chain(is_mutual.then_some((other, node)));
+            world().tcp.borrow_mut().cuts.extend(links.map(|link| (link, ns_after(ms))));
+        }
+    }
+
+    pub(super) fn join(&mut self, is_met: bool) {
+        let count = self.shared.with(|state| state.nodes.len());
+        if self.shared.topology().is_cluster() && count < NODES_MAX {
+            self.note(count as u8 + 1, || "adds it".to_owned());
+            add_node(&self.env, &self.shared, if is_met { Origin::Met } else { Origin::JoinedByFlag });
+            self.env.sleep(LOOK);
+            self.introduce(count as u8 + 1);
+        }
+    }
+
+    /// Introduces a server that waits for `CLUSTER MEET` to the cluster.
+    pub(super) fn introduce(&mut self, node: u8) {
+        if self.shared.node(node, |of| of.origin == Origin::Met) {
+            let others: Vec<u8> =
+                self.shared.with(|state| state.members()).into_iter().filter(|other| *other != node).collect();
+            let host = host_of(&self.shared, others[(now_ns() / 1_000_000) as usize % others.len()]);
+            self.send((node, PORT), &[command(format!("CLUSTER MEET {host} {PORT}"))]);
+        }
+    }
+
+    /// Asks `node` to forget another one.
+    pub(super) fn forget(&mut self, node: u8, target: u8, prefers_down: bool) {
+        let down =
+            self.shared.with(|state| state.nodes_where(|of| !of.is_running && !of.is_retired && !of.is_forgotten));
+        let down = down.get(usize::from(target) % down.len().max(1)).filter(|_| prefers_down);
+        let target = down.copied().unwrap_or_else(|| self.shared.pick(target));
+        let running = self.shared.with(|state| state.nodes_where(|of| of.is_running));
+        let node = running.iter().copied().find(|other| *other >= node).or(running.first().copied()).unwrap_or(node);
+        let Some(nodes) = self.ask_node(node, "CLUSTER NODES").text() else { return };
+        let host = host_of(&self.shared, target);
+        let is_target = |line: &&str| line.split([' ', ':', ',']).any(|word| word == host);
+        let Some(name) = nodes.lines().find(is_target).and_then(|line| line.split(' ').next()) else { return };
+        if self.shared.with(|state| state.is_replacing) {
+            return;
+        }
+        self.shared.with(|state| {
+            (state.is_well, state.removals) = (false, state.removals + 1);
+            state.node(target).open_forgets += 1;
+        });
+        self.note(target, || format!("asks node {node} to forget it"));
+        self.patience_ms += PATIENCE_MS;
+        let outcome = self.ask_node(node, format!("CLUSTER FORGET {name}"));
+        self.patience_ms -= PATIENCE_MS;
+        match outcome {
+            Outcome::Done(_) => self.shared.node(target, |of| of.is_forgotten = true),
+            Outcome::Failed(text) if !text.contains(OPEN_OUTCOME) => self.take_back_forget(target, &text),
+            Outcome::Refused(text) if text.starts_with("no connection") => self.take_back_forget(target, &text),
+            _ => {}
+        }
+    }
+
+    fn take_back_forget(&self, target: u8, why: &str) {
+        let (open, is_retired) = self.shared.node(target, |of| {
+            of.open_forgets -= 1;
+            (of.open_forgets, of.is_retired)
+        });
+        if open == 0 && is_retired {
+            self.env.violation(
+                "false-refusal",
+                format!("node {target} has left, although CLUSTER FORGET was refused; {why}"),
+            );
+        }
+    }
+
+    /// Replaces a node's directory by an empty one, or by its `older` copy.
+    pub(super) fn replace_disk(&mut self, node: u8, is_older: bool, with_outage: bool) {
+        let is_cluster = self.shared.topology().is_cluster();
+        if !self.await_health() || self.shared.topology() == Topology::Single {
+            return;
+        }
+        let is_replaced = self.shared.with(|state| {
+            // A request to forget a node may still arrive.
+            let is_forgetting =
+                !state.nodes_where(|of| of.open_forgets > 0 && !of.is_forgotten && !of.is_retired).is_empty();
+            let (blank, is_member) = (state.blank_disk.clone(), state.members().contains(&node));
+            let disk = if is_older { state.node(node).older_disk.clone() } else { blank };
+            if disk.is_none() || state.is_replacing || !state.is_well || is_forgetting || !is_member {
+                return false;
+            }
+            (state.is_replacing, state.is_well, state.removals) = (true, false, state.removals + 1);
+            state.may_have_lost |= !is_cluster;
+            state.registers.remove(&(Metadata::User, node));
+            let node = state.node(node);
+            (node.next_disk, node.is_replaced, node.is_restored) = (disk, true, is_older);
+            true
+        });
+        if is_replaced {
+            self.note(node, || format!("gives it {} directory", if is_older { "an older" } else { "an empty" }));
+            self.kill(Some(node).filter(|_| !with_outage), true);
+        }
+    }
+
+    /// Restarts a node under another address.
+    pub(super) fn relocate(&mut self, node: u8, name_delay_ms: u32) {
+        if self.shared.workload().has_names {
+            self.note(node, || format!("moves it; its name follows after {name_delay_ms} ms"));
+            let (world, named_from_ns) = (world(), ns_after(name_delay_ms));
+            {
+                let mut machines = world.machines.borrow_mut();
+                let machine = machines.get(node);
+                (machine.moves, machine.named_from_ns) = (machine.moves + 1, named_from_ns);
+            }
+            self.kill(Some(node), true);
+        }
+    }
+
+    pub(super) fn step_clock(&self, node: u8, seconds: i32) {
+        self.note(node, || format!("sets its clock ahead by {seconds} s"));
+        self.shared.with(|state| {
+            // Only a node that has compared its clock with the others can tell that it is wrong.
+            let starts = if state.is_well { state.node(node).starts } else { 0 };
+            state.stepped.entry(node).or_insert(starts);
+        });
+        world().core.borrow_mut().faults.clocks[usize::from(node)].ahead_us += i64::from(seconds) * 1_000_000;
+    }
+
+    pub(super) fn save(&mut self, node: u8, in_background: bool) {
+        let (began, before) = (self.shared.with(|state| state.tick()), saved_file(node));
+        let outcome = self.send((node, PORT), &[command(if in_background { "BGSAVE" } else { "SAVE" })]).remove(0);
+        // A replica may lag, and with one group another node may have written the file.
+        let topology = self.shared.topology();
+        let is_current = !in_background && !topology.has_replicas() && !topology.has_one_group();
+        if let Some(file) = saved_file(node).filter(|file| Some(file) != before.as_ref()) {
+            let began = if is_current && outcome.reply().is_some() { began } else { 0 };
+            self.shared.with(|state| state.backups.push((began, file)));
+        }
+    }
+
+    /// Asks the master to hand over to a replica, and notes the new roles for later starts.
+    pub(super) fn fail_over(&mut self) {
+        let masters = self.shared.with(|state| state.nodes_where(|of| of.master.is_none()));
+        let Some(master) = masters.first().copied().filter(|_| self.shared.topology().has_replicas()) else { return };
+        self.shared.with(|state| {
+            state.is_rough |= !state.is_well;
+            (state.has_failed_over, state.is_well) = (true, false);
+        });
+        self.ask_node(master, "FAILOVER TIMEOUT 2000");
+        let until_ns = ns_after(PATIENCE_MS);
+        while let Some(info) = self.ask_node(master, "INFO replication").text().filter(|_| now_ns() < until_ns) {
+            if field(&info, "master_failover_state") == "no-failover" {
+                let ip = field(&info, "master_host").parse().ok();
+                if let Some(next) = ip.and_then(|ip| world().machines.borrow().owner(ip, master)) {
+                    self.shared.with(|state| (state.node(master).master, state.node(next).master) = (Some(next), None));
+                }
+                return;
+            }
+            self.env.sleep(LOOK);
+        }
+        self.roughen();
+    }
+
+    /// Makes the first node of `order` the master. The others follow it, or each other in a chain.
+    pub(super) fn arrange(&mut self, order: &[u8], is_chain: bool) {
+        self.shared.with(|state| {
+            (state.may_have_lost, state.is_rough) = (true, true);
+            for (at, node) in order.iter().enumerate() {
+                state.node(*node).master = at.checked_sub(1).map(|before| order[if is_chain { before } else { 0 }]);
+            }
+        });
+        order.iter().for_each(|node| self.assign_role(*node));
+    }
+
+    /// Tells a server whom it is to follow.
+    pub(super) fn assign_role(&mut self, node: u8) {
+        let master =
+            self.shared.node(node, |of| of.master).map(|master| format!("{} {PORT}", host_of(&self.shared, master)));
+        self.ask_node(node, format!("REPLICAOF {}", master.as_deref().unwrap_or("NO ONE")));
+    }
+}
+
+/// Returns the content of the file that `SAVE` writes at a node.
+pub(super) fn saved_file(node: u8) -> Option<Vec<u8>> {
+    world().disks[usize::from(node)].borrow().content(DUMP.as_ref())
+}

@@ -1,0 +1,222 @@
+//! The state that survives the nodes of a run: the operator's knowledge of each node, and the evidence for the checkers.
+//!
+//! It belongs to the one OS thread of the world, and is never borrowed across an operation of the environment.
+
+use super::case::{FOLLOWER, Flag, MASTER, Metadata, Topology, Workload};
+use crate::check::cut::Increment;
+use crate::check::evidence::Time;
+use crate::check::lineage::Lineage;
+use crate::check::linear::Operation;
+use crate::check::queue::Queue;
+use crate::check::register::Register;
+use crate::disk::DiskState;
+use crate::profile::Counts;
+use crate::world::World;
+use crate::{Fault, FaultEvent, SimEnv};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+/// The plan and the state of a run.
+#[derive(Clone)]
+pub(super) struct Shared(Rc<(Workload, RefCell<State>)>);
+
+/// How a node came to its cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Origin {
+    #[default]
+    Founder,
+    JoinedByFlag,
+    Met,
+}
+
+/// The operator's knowledge of a node.
+#[derive(Default)]
+pub(super) struct NodeState {
+    pub(super) origin: Origin,
+    /// The number of its starts.
+    pub(super) starts: u64,
+    pub(super) is_running: bool,
+    /// Whether its process was asked to end.
+    pub(super) is_stopping: bool,
+    /// The time of the world before which it stays down.
+    pub(super) down_until_ns: u64,
+    /// The number of its `SHUTDOWN` requests that no exit has followed yet.
+    pub(super) shutdowns: u32,
+    /// The number of `CLUSTER FORGET` requests for it that were not refused, and whether one was acknowledged.
+    pub(super) open_forgets: u32,
+    pub(super) is_forgotten: bool,
+    /// Whether it has ended for good, because the cluster has removed it.
+    pub(super) is_retired: bool,
+    /// The disk for its next start, if that is another one.
+    pub(super) next_disk: Option<DiskState>,
+    /// Its disk before its last start.
+    pub(super) older_disk: Option<DiskState>,
+    /// Whether its directory was ever replaced, and whether by an older copy.
+    pub(super) is_replaced: bool,
+    pub(super) is_restored: bool,
+    /// Whether it led a group when it was last asked, and whether it had a copy of one.
+    pub(super) leads: bool,
+    pub(super) has_copies: bool,
+    /// The node that it is to follow.
+    pub(super) master: Option<u8>,
+    /// The error of its last start, for the report.
+    pub(super) last_error: Option<String>,
+}
+
+/// The mutable state of a run.
+#[derive(Default)]
+pub(super) struct State {
+    /// Node 1 is the first.
+    pub(super) nodes: Vec<NodeState>,
+    /// A disk with the operator's files, and without data.
+    pub(super) blank_disk: Option<DiskState>,
+    /// Counts calls and replies.
+    clock: Time,
+    /// Whether an operator has done more than orderly stops of one node at a time, and changes of members.
+    pub(super) is_rough: bool,
+    /// Whether the settings and events so far allow acknowledged writes to be lost.
+    pub(super) may_have_lost: bool,
+    /// Whether a master has been asked for a failover.
+    pub(super) has_failed_over: bool,
+    /// Whether all nodes were seen to be well since an operator last stopped, forgot or replaced one.
+    pub(super) is_well: bool,
+    /// Whether a replaced directory may still lack data.
+    pub(super) is_replacing: bool,
+    /// Counts the nodes that were forgotten or replaced.
+    pub(super) removals: u64,
+    /// The nodes whose wall clocks were set, each with the number of its starts at that time.
+    pub(super) stepped: BTreeMap<u8, u64>,
+    pub(super) is_over: bool,
+    pub(super) counts: Counts,
+
+    /// By key.
+    pub(super) histories: BTreeMap<u8, Vec<Operation>>,
+    pub(super) increments: Vec<Increment>,
+    /// Saved files, each with the time of its request.
+    pub(super) backups: Vec<(Time, Vec<u8>)>,
+    pub(super) lineage: Lineage,
+    /// The acknowledged numbers of that text.
+    pub(super) extensions: BTreeSet<u32>,
+    pub(super) queue: Queue,
+    /// The leases that were acknowledged or announced: the long ones, and the short ones.
+    pub(super) leases: BTreeSet<u32>,
+    pub(super) short_leases: BTreeSet<u32>,
+    /// By kind and node; node 0 if all nodes share it.
+    pub(super) registers: BTreeMap<(Metadata, u8), Register>,
+}
+
+impl State {
+    /// Returns the next moment in the order of calls and replies.
+    pub(super) fn tick(&mut self) -> Time {
+        self.clock += 1;
+        self.clock
+    }
+
+    pub(super) fn node(&mut self, node: u8) -> &mut NodeState {
+        &mut self.nodes[usize::from(node) - 1]
+    }
+
+    /// Lists the nodes for which `holds` is true.
+    pub(super) fn nodes_where(&self, holds: impl Fn(&NodeState) -> bool) -> Vec<u8> {
+        (1..).zip(&self.nodes).filter(|(_, state)| holds(state)).map(|(node, _)| node).collect()
+    }
+
+    /// Lists the nodes that the operator counts on.
+    pub(super) fn members(&self) -> Vec<u8> {
+        self.nodes_where(|node| !node.is_retired && !node.is_forgotten)
+    }
+}
+
+impl Shared {
+    pub(super) fn new(workload: &Workload) -> Shared {
+        Shared(Rc::new((workload.clone(), RefCell::default())))
+    }
+
+    pub(super) fn workload(&self) -> &Workload {
+        &self.0.0
+    }
+
+    pub(super) fn topology(&self) -> Topology {
+        self.workload().topology
+    }
+
+    /// Runs `body` on the state.
+    pub(super) fn with<R>(&self, body: impl FnOnce(&mut State) -> R) -> R {
+        body(&mut self.0.1.borrow_mut())
+    }
+
+    /// Runs `body` on the knowledge of a node.
+    pub(super) fn node<R>(&self, node: u8, body: impl FnOnce(&mut NodeState) -> R) -> R {
+        self.with(|state| body(state.node(node)))
+    }
+
+    /// Returns the node that a step means by `number`.
+    pub(super) fn pick(&self, number: u8) -> u8 {
+        let has_role = |node: &NodeState| match number {
+            MASTER => node.master.is_none() && (node.leads || !self.topology().is_cluster()),
+            FOLLOWER => node.has_copies && !node.leads && node.down_until_ns <= now_ns(),
+            _ => true,
+        };
+        let mut nodes = self.with(|state| state.nodes_where(|node| !node.is_retired && has_role(node)));
+        if nodes.is_empty() {
+            nodes = self.with(|state| state.nodes_where(|node| !node.is_retired));
+        }
+        nodes[usize::from(number.saturating_sub(1)) % nodes.len()]
+    }
+
+    /// Returns whether anything abrupt has happened, so that a reply may be lost.
+    pub(super) fn is_rough(&self) -> bool {
+        self.with(|state| state.is_rough) || has_fired(|fault| !matches!(fault, Fault::ReadShort { .. }))
+    }
+
+    /// Returns whether acknowledged writes may be gone without a fault of the server.
+    pub(super) fn may_have_lost(&self) -> bool {
+        let is_power_loss = |fault: &Fault| matches!(fault, Fault::Crash { power: true, .. } | Fault::Outage { .. });
+        // A failover that is interrupted may leave two masters.
+        self.with(|state| state.may_have_lost)
+            || self.with(|state| state.has_failed_over) && self.is_rough()
+            || !self.syncs_always() && (has_fired(is_power_loss) || has_disk_failed())
+    }
+
+    /// Returns whether every node syncs a write before its reply.
+    pub(super) fn syncs_always(&self) -> bool {
+        let is_for_all = |flag: &Flag| flag.node.is_none() && flag.text == "appendfsync always";
+        self.topology().is_cluster() || self.workload().flags.iter().any(is_for_all)
+    }
+}
+
+pub(super) fn world() -> Rc<World> {
+    crate::world::current().expect("a run has a world")
+}
+
+/// Returns the time of the world.
+pub(super) fn now_ns() -> u64 {
+    world().core.borrow().now_ns
+}
+
+/// Returns the time of the world after so many milliseconds.
+pub(super) fn ns_after(ms: u32) -> u64 {
+    now_ns() + u64::from(ms) * 1_000_000
+}
+
+pub(super) fn has_fired(is_it: impl Fn(&Fault) -> bool) -> bool {
+    world().core.borrow().faults.fired.iter().any(|FaultEvent { fault, .. }| is_it(fault))
+}
+
+/// Returns whether an operation of any disk has failed so far.
+pub(super) fn has_disk_failed() -> bool {
+    has_fired(|fault| {
+        matches!(
+            fault,
+            Fault::SyncFail { .. } | Fault::WriteFail { .. } | Fault::NoSpace { .. } | Fault::ReadError { .. }
+        )
+    })
+}
+
+/// Reports a checker's error as a violation of `kind`.
+pub(super) fn insist(env: &SimEnv, kind: &str, judged: Result<(), String>) {
+    if let Err(message) = judged {
+        env.violation(kind, message);
+    }
+}
