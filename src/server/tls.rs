@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `files` | certificates and keys, read from the files of the settings |
 //! | `ciphers` | TLS versions and cipher suites |
+//! | `clients` | the check of a client's certificate |
 //! | `port` | handshakes of clients |
 //! | `link` | connections to a master |
 //!
@@ -17,6 +18,7 @@
 //! certificate and key can be replaced one after the other.
 
 mod ciphers;
+mod clients;
 mod files;
 mod link;
 mod port;
@@ -38,6 +40,7 @@ use super::Server;
 use super::config::Config;
 use super::host::{HostEnv, Mutex};
 use crate::env::{Env, Mono};
+use clients::ClientCheck;
 use files::{Authorities, Identity, Summary};
 pub(super) use link::connect;
 pub(super) use port::welcome;
@@ -97,9 +100,9 @@ impl Context {
         }
         let provider = Arc::new(ciphers::provider(config)?);
         let versions = ciphers::versions(config)?;
-        let server = files::identity(config, "tls-cert-file", "tls-key-file")?;
-        let client = files::identity(config, "tls-client-cert-file", "tls-client-key-file")?;
         let authorities = files::authorities(config)?;
+        let server = files::identity(config, "tls-cert-file", "tls-key-file", authorities.as_ref())?;
+        let client = files::identity(config, "tls-client-cert-file", "tls-client-key-file", authorities.as_ref())?;
         let mut context = Context {
             certificates: Certificates {
                 server: server.as_ref().map(|identity| identity.summary.clone()),
@@ -175,10 +178,15 @@ impl Tls {
 /// Explains why a handshake failed.
 fn reason(error: &io::Error) -> String {
     let text = error.to_string();
-    if text.contains("UnsupportedCertVersion") {
-        return "its certificate has version 1: make it anew with `openssl x509 -req -extfile`".to_owned();
-    }
-    text
+    let known = [
+        ("UnsupportedCertVersion", "its certificate has version 1: make it anew with `openssl x509 -req -extfile`"),
+        ("CaUsedAsEndEntity", "its certificate is marked as a CA: if it is trusted, add it to tls-ca-cert-file"),
+        (
+            "UnsupportedSignatureAlgorithm",
+            "its chain has an unsupported key or signature: use RSA, P-256, P-384 or Ed25519, and no SHA-1",
+        ),
+    ];
+    known.iter().find(|(name, _)| text.contains(name)).map_or(text, |(_, reason)| (*reason).to_owned())
 }
 
 fn is_yes(config: &Config, name: &str) -> bool {
@@ -247,5 +255,6 @@ fn client_verifier(
     })?;
     let verifier = WebPkiClientVerifier::builder_with_provider(authorities.roots.clone(), provider.clone());
     let verifier = if checks == "optional" { verifier.allow_unauthenticated() } else { verifier };
-    verifier.build().map_err(|error| format!("tls-ca-cert-file: {error}"))
+    let by_chain = verifier.build().map_err(|error| format!("tls-ca-cert-file: {error}"))?;
+    Ok(Arc::new(ClientCheck { by_chain, listed: authorities.certificates.clone() }))
 }

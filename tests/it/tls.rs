@@ -128,6 +128,38 @@ fn certificates_of_version_1_are_served() {
 }
 
 #[test]
+fn the_file_of_the_cas_completes_the_chain() {
+    let Some(files) = Files::new() else { return };
+    std::fs::write(files.path("is-ca"), "basicConstraints=critical,CA:TRUE\n").expect("written");
+    files.certificate("upper", "ca", &["-days", "2", "-extfile", "is-ca"]);
+    files.certificate("lower", "upper", &["-days", "2", "-extfile", "is-ca"]);
+    files.certificate("server", "lower", &["-days", "2", "-extfile", "names"]);
+    let all = ["ca.crt", "upper.crt", "lower.crt"].map(|name| std::fs::read(files.path(name)).expect("a file"));
+    std::fs::write(files.path("all.crt"), all.concat()).expect("written");
+    let (_server, tls) = files.serve(&[("tls-ca-cert-file", &files.text("all.crt"))]);
+    assert_eq!(files.ask(tls, Some("client"), &["PING"]), "PONG", "the client knows the root alone");
+}
+
+#[test]
+fn one_self_signed_certificate_serves_clients_and_replicas() {
+    let Some(files) = Files::new() else { return };
+    std::fs::rename(files.path("ca.crt"), files.path("first.crt")).expect("renamed");
+    std::fs::rename(files.path("ca.key"), files.path("first.key")).expect("renamed");
+    // It has the same name as the first one, and another key.
+    files.own_ca("ca");
+    let (certificate, key) = (files.text("ca.crt"), files.text("ca.key"));
+    let settings = [("tls-cert-file", &*certificate), ("tls-key-file", &key), ("tls-replication", "yes")];
+    let [(_master, tls), (replica, _)] = [files.serve(&settings), files.serve(&settings)];
+    assert_eq!(files.ask(tls, Some("ca"), &["SET", "key", "1"]), "OK");
+    assert_ne!(files.ask(tls, Some("first"), &["PING"]), "PONG");
+    replica.connect().ask(&format!("REPLICAOF 127.0.0.1 {}", tls.port()), "+OK\r\n");
+    let began = std::time::Instant::now();
+    while replica.connect().line_after("EXISTS key") != ":1\r\n" {
+        assert!(began.elapsed() < crate::replica::PATIENCE, "the replica gets no copy");
+    }
+}
+
+#[test]
 fn a_client_without_tls_is_told() {
     let Some(files) = Files::new() else { return };
     let (_server, tls) = files.serve(&[]);

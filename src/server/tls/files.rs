@@ -1,6 +1,7 @@
 //! Reads certificates and private keys, and refuses files that could not serve a single connection.
 //!
 //! The files have the PEM format, as for Redis. A certificate file may continue with the chain up to its CA, and may have the key as well.
+//! The files of the CAs complete a chain that ends early.
 //!
 //! **Invariant:** an [`Identity`] has a key that belongs to its certificate, and a certificate that has not expired.
 
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use rustls::RootCertStore;
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::sign::CertifiedKey;
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
@@ -53,7 +54,39 @@ pub(super) struct Identity {
 /// The certificates of the CAs that sign those of clients and masters.
 pub(super) struct Authorities {
     pub(super) roots: Arc<RootCertStore>,
+    pub(super) certificates: Listed,
     pub(super) summary: Summary,
+}
+
+/// The certificates in the files of the CAs that have not expired.
+#[derive(Clone, Debug)]
+pub(super) struct Listed(Arc<[(CertificateDer<'static>, Certificate)]>);
+
+impl Listed {
+    /// Returns whether a peer shows one of these certificates itself, within its validity. Small sites use one self-signed certificate for
+    /// everything. It is marked as a CA, so the check of a chain would refuse it. The handshake still proves that the peer has its key.
+    pub(super) fn has(&self, shown: &CertificateDer<'_>, now: UnixTime) -> bool {
+        self.0.iter().filter(|(bytes, _)| bytes == shown).any(|(_, certificate)| {
+            let validity = certificate.tbs_certificate().validity();
+            let [from, to] = [validity.not_before, validity.not_after].map(|time| time.to_unix_duration().as_secs());
+            (from..=to).contains(&now.as_secs())
+        })
+    }
+
+    /// Appends the intermediate CAs between the end of `chain` and its root.
+    fn complete(&self, chain: &mut Vec<CertificateDer<'static>>) {
+        let mut at = chain.len() - 1;
+        while let Some(last) = chain.get(at).and_then(|bytes| Certificate::from_der(bytes).ok()) {
+            for (bytes, certificate) in self.0.iter() {
+                let (subject, issuer) =
+                    (certificate.tbs_certificate().subject(), certificate.tbs_certificate().issuer());
+                if subject == last.tbs_certificate().issuer() && subject != issuer && !chain.contains(bytes) {
+                    chain.push(bytes.clone());
+                }
+            }
+            at += 1;
+        }
+    }
 }
 
 /// A setting that names a file.
@@ -87,6 +120,7 @@ pub(super) fn identity(
     config: &Config,
     certificate: &'static str,
     key: &'static str,
+    authorities: Option<&Authorities>,
 ) -> Result<Option<Identity>, String> {
     let (certificate, key) = match (Source::of(config, certificate), Source::of(config, key)) {
         (None, None) => return Ok(None),
@@ -94,7 +128,7 @@ pub(super) fn identity(
         (Some(_), None) => return Err(format!("{certificate} needs {key}, the private key of the certificate")),
         (None, Some(_)) => return Err(format!("{key} needs {certificate}, the certificate of the key")),
     };
-    let chain = certificates(&certificate)?;
+    let mut chain = certificates(&certificate)?;
     let first = Certificate::from_der(&chain[0]).map_err(|error| certificate.wrong(&format!("is damaged: {error}")))?;
     let summary = Summary::of(&first, &chain);
     if summary.ends <= now_seconds() {
@@ -105,6 +139,9 @@ pub(super) fn identity(
     let public = first.tbs_certificate().subject_public_key_info().subject_public_key.raw_bytes();
     if !signing.public_key().is_some_and(|known| known.ends_with(public)) {
         return Err(key.wrong(&format!("is not the key of the certificate in {}", certificate.path.display())));
+    }
+    if let Some(authorities) = authorities {
+        authorities.certificates.complete(&mut chain);
     }
     Ok(Some(Identity { key: Arc::new(CertifiedKey::new(chain, signing)), summary }))
 }
@@ -159,16 +196,20 @@ pub(super) fn authorities(config: &Config) -> Result<Option<Authorities>, String
         }
     }
     let (mut roots, mut summary, now) = (RootCertStore::empty(), None::<Summary>, now_seconds());
+    let mut valid = Vec::new();
     for certificate in &found {
         let Ok(parsed) = Certificate::from_der(certificate) else { continue };
         let of_this = Summary::of(&parsed, &found);
         let is_first = summary.as_ref().is_none_or(|first| of_this.ends < first.ends);
-        if of_this.ends > now && roots.add(certificate.clone()).is_ok() && is_first {
-            summary = Some(of_this);
+        if of_this.ends > now && roots.add(certificate.clone()).is_ok() {
+            valid.push((certificate.clone(), parsed));
+            if is_first {
+                summary = Some(of_this);
+            }
         }
     }
     let summary = summary.ok_or_else(|| named.wrong("has no certificate that is still valid: renew it"))?;
-    Ok(Some(Authorities { roots: Arc::new(roots), summary }))
+    Ok(Some(Authorities { roots: Arc::new(roots), certificates: Listed(valid.into()), summary }))
 }
 
 fn files_in(dir: &Path) -> std::io::Result<Vec<PathBuf>> {

@@ -18,7 +18,7 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, Signatur
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
-use super::files::{Authorities, Identity};
+use super::files::{Authorities, Identity, Listed};
 use super::{OneCertificate, reason};
 use crate::server::Server;
 use crate::server::host::{Host, Runtime, TcpStream, resolve};
@@ -68,7 +68,11 @@ pub(super) fn config(
     let authorities = authorities.ok_or(
         "tls-replication needs tls-ca-cert-file or tls-ca-cert-dir, the CA that signs the master's certificate",
     )?;
-    let verifier = ByChain { roots: authorities.roots.clone(), provider: provider.clone() };
+    let verifier = ByChain {
+        roots: authorities.roots.clone(),
+        listed: authorities.certificates.clone(),
+        provider: provider.clone(),
+    };
     let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
     let builder = builder.map_err(|error| format!("tls-protocols and the ciphers do not fit: {error}"))?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
@@ -89,9 +93,10 @@ impl ResolvesClientCert for OneCertificate {
     }
 }
 
-/// Accepts a certificate that a known CA has signed, whatever its name.
+/// Accepts a certificate that a known CA has signed, or that of such a CA, whatever its name.
 struct ByChain {
     roots: Arc<RootCertStore>,
+    listed: Listed,
     provider: Arc<CryptoProvider>,
 }
 
@@ -110,6 +115,9 @@ impl ServerCertVerifier for ByChain {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        if self.listed.has(shown, now) {
+            return Ok(ServerCertVerified::assertion());
+        }
         let shown = ParsedCertificate::try_from(shown)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&shown, &self.roots, intermediates, now, algorithms)?;

@@ -1,0 +1,61 @@
+//! [`ClientCheck`]: checks the certificate of a client by its chain, or finds it in the files of the CAs.
+
+use std::sync::Arc;
+
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+
+use super::files::Listed;
+
+/// Accepts the certificates that `by_chain` accepts, and the `listed` ones.
+#[derive(Debug)]
+pub(super) struct ClientCheck {
+    pub(super) by_chain: Arc<dyn ClientCertVerifier>,
+    pub(super) listed: Listed,
+}
+
+impl ClientCertVerifier for ClientCheck {
+    fn verify_client_cert(
+        &self,
+        shown: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        if self.listed.has(shown, now) {
+            return Ok(ClientCertVerified::assertion());
+        }
+        self.by_chain.verify_client_cert(shown, intermediates, now)
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.by_chain.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.by_chain.root_hint_subjects()
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.by_chain.verify_tls12_signature(message, shown, signed)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.by_chain.verify_tls13_signature(message, shown, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.by_chain.supported_verify_schemes()
+    }
+}
