@@ -424,7 +424,9 @@ impl Config {
         });
         let empty = self.origin.as_ref().filter(|origin| origin.was_empty);
         let empty = empty.map(|origin| format!("{}: there are no settings in it", origin.path.display()));
-        replaced.chain(empty).collect()
+        let silent = Some(notify::silent(self.notify)).filter(|letters| !letters.is_empty());
+        let silent = silent.map(|letters| format!("notify-keyspace-events: the classes {letters} have no events here"));
+        replaced.chain(empty).chain(silent).collect()
     }
 
     /// Returns the limit for the buffers of all clients together, in bytes; 0 disables it.

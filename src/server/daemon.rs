@@ -6,6 +6,7 @@
 //! process serves clients or has reported an error. The new process then moves to a session of its own. The caller therefore knows whether
 //! the server runs.
 
+use std::ffi::{OsStr, OsString};
 use std::io::{IsTerminal as _, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -128,9 +129,16 @@ pub(super) fn set_log_level(level: &str) {
     }
 }
 
-/// Returns true if this process must start another one in the background and then exit.
+/// Returns true if this process must start another one in the background and then exit. A supervisor watches the process that it has
+/// started, so that one stays in the foreground.
 pub fn starts_in_background(config: &Config) -> bool {
-    config.text("daemonize").eq_ignore_ascii_case("yes") && !is_in_background()
+    config.text("daemonize").eq_ignore_ascii_case("yes") && !is_in_background() && supervisor(config).is_none()
+}
+
+/// Returns the socket of the supervisor, if there is one and the settings ask to notify it.
+fn supervisor(config: &Config) -> Option<OsString> {
+    let is_supervised = ["systemd", "auto"].contains(&config.text("supervised").to_ascii_lowercase().as_str());
+    std::env::var_os(SUPERVISOR).filter(|_| is_supervised)
 }
 
 fn is_in_background() -> bool {
@@ -158,7 +166,7 @@ pub fn start_in_background(arguments: &[String]) -> Result<bool, String> {
 /// Informs the system that the server runs: writes the pid file, which is removed on drop, and notifies the supervisor.
 pub(super) struct Service {
     pid_file: Option<PathBuf>,
-    supervised: bool,
+    supervisor: Option<OsString>,
 }
 
 impl Service {
@@ -170,8 +178,7 @@ impl Service {
             let written = write_file_atomic(HostEnv.disk(), path, format!("{}\n", std::process::id()).as_bytes());
             written.inspect_err(|error| tracing::warn!("cannot write the pidfile {name}: {error}")).is_ok()
         });
-        let supervised = ["systemd", "auto"].contains(&config.text("supervised").to_ascii_lowercase().as_str());
-        let service = Service { pid_file, supervised };
+        let service = Service { pid_file, supervisor: supervisor(config) };
         service.tell("READY=1\nSTATUS=Ready to accept connections\n");
         if is_in_background() {
             leave_terminal();
@@ -185,8 +192,8 @@ impl Service {
     }
 
     fn tell(&self, text: &str) {
-        let Some(name) = std::env::var_os(SUPERVISOR).filter(|_| self.supervised) else { return };
-        if let Err(error) = send(&name, text) {
+        let Some(name) = &self.supervisor else { return };
+        if let Err(error) = send(name, text) {
             tracing::warn!("cannot tell the supervisor at {}: {error}", name.display());
         }
     }
@@ -202,7 +209,7 @@ impl Drop for Service {
 }
 
 /// Sends a message to the socket `name`. A leading `@` marks an abstract socket, which has no file.
-fn send(name: &std::ffi::OsStr, text: &str) -> std::io::Result<usize> {
+fn send(name: &OsStr, text: &str) -> std::io::Result<usize> {
     use std::os::unix::net::{SocketAddr, UnixDatagram};
     let address = match name.as_encoded_bytes().strip_prefix(b"@") {
         #[cfg(target_os = "linux")]

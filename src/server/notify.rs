@@ -9,7 +9,9 @@ use super::pubsub::{ChannelKind, PubSub};
 use crate::command::Change;
 
 /// Letters in the order of `CONFIG GET`. The position of a letter is its bit. `A` stands for the first ten, `g` to `d`.
-const LETTERS: &[u8] = b"g$lshzxetdKEmn";
+const LETTERS: &[u8] = b"g$lshzxetdKEmnocaSTIV";
+/// The bit of the first class of Redis 8. These classes are accepted, and have no events.
+const FIRST_SILENT: u32 = 14;
 /// All letters, as the error message lists them.
 pub(super) const LETTERS_KNOWN: &str = "Ag$lshzxeKEtmdn";
 /// The bits of `A`: all event classes except missed and new keys.
@@ -20,6 +22,11 @@ const KEYEVENT: u32 = 1 << 11;
 /// Returns true if events of missed or new keys are wanted, which most servers do not use.
 pub(super) fn wants_all(wanted: u32) -> bool {
     wanted >> 12 & 3 != 0
+}
+
+/// Returns the letters of the wanted classes that have no events here.
+pub(super) fn silent(wanted: u32) -> String {
+    format(wanted >> FIRST_SILENT << FIRST_SILENT)
 }
 
 /// Parses the letters of the setting; `None` if one is unknown.

@@ -291,6 +291,7 @@ const OWN: &[Parameter] = &[
         "0",
         "its permissions, such as 770; 0 = as they come [0]",
     ),
+    compat("unixsocketgroup", SettingKind::Text, Effect::AtStart, "", "its group, by name or number []"),
     cluster(
         "cluster-nodes",
         SettingKind::Text,
@@ -517,7 +518,7 @@ const OWN: &[Parameter] = &[
         SettingKind::Text,
         Effect::Live,
         "default",
-        "how SIGTERM ends: default, save, nosave, force",
+        "how SIGTERM ends: default, or some of save, nosave, now, force",
     ),
     compat("shutdown-on-sigint", SettingKind::Text, Effect::Live, "default", "the same for SIGINT"),
     Parameter {

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::fs::{FileType, Mode};
+use rustix::fs::{FileType, Gid, Mode};
 use tokio::net::UnixListener;
 
 use super::config::Config;
 use super::host::{HostEnv, sleep};
 use super::{Server, listener};
-use crate::env::{Disk, Env};
+use crate::env::{Disk, Env, read_file};
 use crate::runtime::takes_reserved;
 
 /// A Unix socket in use.
@@ -54,11 +54,27 @@ pub(super) fn bind(config: &Config) -> Result<Option<Local>, String> {
     let failed = |error: std::io::Error| format!("cannot listen on {name}: {error}; see unixsocket");
     let listener = UnixListener::bind(&path).map_err(failed)?;
     let local = Local { listener, path, is_own: true };
+    let group = config.text("unixsocketgroup");
+    if !group.is_empty() {
+        let refused = |error| format!("cannot give {name} to the group {group}: {error}; see unixsocketgroup");
+        rustix::fs::chown(&local.path, None, Some(group_id(&group)?)).map_err(refused)?;
+    }
     let mode = u32::from_str_radix(&config.text("unixsocketperm"), 8).unwrap_or_default();
     if mode != 0 {
         rustix::fs::chmod(&local.path, Mode::from_raw_mode(mode)).map_err(|error| failed(error.into()))?;
     }
     Ok(Some(local))
+}
+
+/// Finds a group of the system by its name, or takes its number.
+fn group_id(group: &str) -> Result<Gid, String> {
+    const GROUPS: &str = "/etc/group";
+    let groups = read_file(HostEnv.disk(), Path::new(GROUPS)).unwrap_or_default();
+    let groups = String::from_utf8_lossy(&groups);
+    // A line has name, password, number and members.
+    let listed = groups.lines().find_map(|line| line.strip_prefix(group)?.strip_prefix(':')?.split(':').nth(1));
+    let id = listed.unwrap_or(group).parse().ok().filter(|id| *id != u32::MAX);
+    id.map(Gid::from_raw).ok_or_else(|| format!("unixsocketgroup: {GROUPS} has no group {group}; give its number"))
 }
 
 /// Removes a socket that a killed server has left behind.

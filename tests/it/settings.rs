@@ -85,7 +85,7 @@ fn a_server_in_the_background_is_there_when_its_start_returns() {
 
 #[test]
 fn a_supervisor_is_told_when_it_serves_and_when_it_ends() {
-    let place = Place::new("supervised systemd\n");
+    let place = Place::new("supervised systemd\ndaemonize yes\n");
     let supervisor = UnixDatagram::bind(place.path("notify")).expect("a socket");
     supervisor.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout");
     let hears = || {
@@ -95,9 +95,26 @@ fn a_supervisor_is_told_when_it_serves_and_when_it_ends() {
     };
     let mut server = place.command().env("NOTIFY_SOCKET", place.path("notify")).spawn().expect("aikv starts");
     assert!(hears().starts_with("READY=1\n"));
+    assert_eq!(place.text("pid").trim(), server.id().to_string(), "it stays in the foreground");
     place.ask("SHUTDOWN");
     assert!(hears().starts_with("STOPPING=1\n"));
     assert!(server.wait().expect("it ends").success());
+}
+
+#[test]
+fn the_socket_gets_its_group() {
+    use std::os::unix::fs::MetadataExt;
+    let place = Place::new("daemonize yes\n");
+    let own = std::fs::metadata(place.path("redis.conf")).expect("a file");
+    // Only root may choose a group that is not its own.
+    let group = if own.uid() == 0 { 4321 } else { own.gid() };
+    let start = |group: &str| place.command().args(["--unixsocketgroup", group]).output().expect("aikv runs");
+    assert!(String::from_utf8_lossy(&start("no-such-group").stderr).contains("has no group no-such-group"));
+    assert!(start(&group.to_string()).status.success());
+    let found = std::fs::metadata(place.path("sock")).expect("a socket").gid();
+    place.ask("SHUTDOWN NOSAVE");
+    place.wait_until_gone("pid");
+    assert_eq!(found, group);
 }
 
 #[test]

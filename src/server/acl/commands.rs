@@ -3,35 +3,10 @@
 //! A bit for each command and subcommand answers a request. The rules are kept as well, because `ACL LIST` shows them and a later version of
 //! the server applies them to its own commands.
 
+use super::absent;
 use super::rules::RuleError;
 use crate::command::registry::{Categories, Spec, category_names};
 use crate::server::session::{COMMANDS, Registered};
-
-/// Commands of Redis 7.4 that this server lacks. Rules may name them, so that files of Redis load.
-const ABSENT: &[&str] = &[
-    "asking",
-    "cluster|addslots",
-    "cluster|addslotsrange",
-    "cluster|bumpepoch",
-    "cluster|count-failure-reports",
-    "cluster|delslots",
-    "cluster|delslotsrange",
-    "cluster|failover",
-    "cluster|flushslots",
-    "cluster|forget",
-    "cluster|meet",
-    "cluster|replicate",
-    "cluster|reset",
-    "cluster|saveconfig",
-    "cluster|set-config-epoch",
-    "cluster|setslot",
-    "migrate",
-    "module|load",
-    "module|loadex",
-    "module|unload",
-    "restore-asking",
-    "script|debug",
-];
 
 /// The permitted commands of a selector.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,11 +58,12 @@ impl CommandSet {
                 self.set_all(permit);
                 return Ok(());
             }
-            let category = category_of(category).ok_or(RuleError::Unknown)?;
+            let category = category_of(category).or(absent::is_category(category).then_some(0));
+            let category = category.ok_or(RuleError::Unknown)?;
             COMMANDS.all().iter().for_each(|command| self.set_category(command, category, permit));
         } else if let Some(command) = COMMANDS.find(rule.as_bytes()) {
             self.set(command, permit);
-        } else if !ABSENT.contains(&&*rule) {
+        } else if !absent::is_command(&rule) {
             self.permit_first_argument(&rule, permit)?;
         }
         self.note(&rule, permit);

@@ -10,6 +10,7 @@
 //! | `rules` | the grammar of `ACL SETUSER` |
 //! | `user`, `selector` | a user; permitted commands, keys and channels |
 //! | `commands`, `pattern` | sets of commands; patterns of names |
+//! | `absent` | names of other servers that rules may have |
 //! | `users`, `change` | all users; their changes, also for all nodes of a cluster |
 //! | `principal` | the user of a session, and its checks |
 //! | `file` | users in ACL files and settings |
@@ -26,6 +27,7 @@
 //!
 //! Source: `acl.c` of Redis 7.4.
 
+mod absent;
 mod change;
 pub(super) mod command;
 mod commands;

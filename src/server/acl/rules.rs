@@ -9,6 +9,7 @@
 //! ~app:* %R~app:* %W~app:* allkeys resetkeys   keys; for reading or writing alone
 //! &news:* allchannels resetchannels        channels
 //! (+get ~app:*) clearselectors             further selectors
+//! alldbs                                   Valkey's rule for all databases, which every user has
 //! reset                                    as a new user
 //! ```
 //!
@@ -28,6 +29,7 @@ pub(in crate::server) enum RuleError {
     AfterAllChannels,
     FirstArgumentOfSubcommand,
     EndsSelector,
+    OfDatabases,
 }
 
 impl RuleError {
@@ -50,6 +52,9 @@ impl RuleError {
             }
             RuleError::FirstArgumentOfSubcommand => "Allowing first-arg of a subcommand is not supported",
             RuleError::EndsSelector => "A rule in a selector cannot end with ')'. In a pattern, write '[)]' instead",
+            RuleError::OfDatabases => {
+                "Rights for single databases are not supported. Write 'alldbs', and separate the users by patterns of keys"
+            }
         }
     }
 }

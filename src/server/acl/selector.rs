@@ -97,6 +97,9 @@ impl Selector {
             (_, b"resetchannels") => self.channels = Some(Vec::new()),
             (_, b"allcommands") => self.commands.set_all(true),
             (_, b"nocommands") => self.commands.set_all(false),
+            (_, b"alldbs") => {}
+            // Ignoring these would give the user more rights than intended.
+            (_, b"resetdbs" | [b'd', b'b', b'=', ..]) => return Err(RuleError::OfDatabases),
             ([b'~', pattern @ ..], _) => self.add_key(pattern, READS | WRITES)?,
             ([b'%', rest @ ..], _) => {
                 let (uses, pattern) = parse_uses(rest).ok_or(RuleError::Syntax)?;

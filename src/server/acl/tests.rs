@@ -42,6 +42,10 @@ fn rules_add_up_in_order() {
             "off sanitize-payload resetchannels -@all +get (~a:* resetchannels -@all +set) (%R~b resetchannels -@all)",
         ),
         ("(+set) clearselectors +get nocommands", "off sanitize-payload resetchannels -@all"),
+        (
+            "alldbs +@json +json.set -hotkeys (alldbs)",
+            "off sanitize-payload resetchannels -@all +@json +json.set -hotkeys (resetchannels -@all)",
+        ),
         ("on >abc ~a +get (~b) reset", "off sanitize-payload resetchannels -@all"),
     ] {
         assert_eq!(described(rules), expected, "{rules}");
@@ -80,6 +84,9 @@ fn a_refused_rule_is_named() {
         ),
     ] {
         assert_eq!(described(rules), format!("ERR Error in ACL SETUSER modifier {expected}"));
+    }
+    for rule in ["db=0,1", "resetdbs", "(db=0)"] {
+        assert!(described(rule).contains(&format!("'{rule}': Rights for single databases")), "{rule}");
     }
     assert_eq!(described("+get (+set ~a"), "ERR Unmatched parenthesis in acl selector starting at '(+set'.");
 }

@@ -21,7 +21,7 @@ use crate::server::parameters::{PARAMETERS, Parameter, unknown};
 /// The deepest nesting of includes. More is taken for a cycle.
 const DEPTH_MAX: usize = 16;
 /// Directives whose value consists of all words after the name.
-const OF_MANY_WORDS: [&str; 7] = [
+const OF_MANY_WORDS: [&str; 9] = [
     "bind",
     "client-output-buffer-limit",
     "latency-tracking-info-percentiles",
@@ -29,6 +29,8 @@ const OF_MANY_WORDS: [&str; 7] = [
     "oom-score-adj-values",
     "replicaof",
     "save",
+    "shutdown-on-sigint",
+    "shutdown-on-sigterm",
 ];
 /// The comment before the directives that a rewrite appends.
 const ADDED: &[u8] = b"# Written by CONFIG REWRITE\n";
@@ -167,6 +169,8 @@ pub(super) fn rewritten<E: Env>(env: &E, old: &[u8], name: &str, config: &Config
         }
         match words.first().and_then(|name| Parameter::find(name)).filter(|parameter| differs(&before, parameter)) {
             None => new.extend_from_slice(line),
+            // A master needs no such line, and old releases of Redis would refuse it.
+            Some(parameter) if parameter.name == "replicaof" && config.get(parameter).is_empty() => {}
             Some(parameter) if written.insert(parameter.name) => put(&mut new, parameter, &config.get(parameter)),
             // The first occurrence already has the new value, so drop this line.
             Some(_) => {}
@@ -203,6 +207,7 @@ fn put_users(file: &mut Vec<u8>, config: &Config) {
 fn put(file: &mut Vec<u8>, parameter: &Parameter, value: &str) {
     let words: Vec<&str> = value.split_whitespace().collect();
     let lines = match parameter.name {
+        "replicaof" if words.is_empty() => vec![vec!["no", "one"]],
         _ if words.is_empty() => vec![vec![value]],
         "save" => words.chunks(2).map(<[&str]>::to_vec).collect(),
         "client-output-buffer-limit" => words.chunks(4).map(<[&str]>::to_vec).collect(),

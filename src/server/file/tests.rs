@@ -126,6 +126,30 @@ fn the_file_of_a_package_is_taken_whole() {
 }
 
 #[test]
+fn names_of_redis_8_and_valkey_are_taken() {
+    let text = "primaryauth secret\narray-slice-size 4096\nshutdown-on-sigterm nosave now\nnotify-keyspace-events KEAo";
+    let config = File::new(text).read().unwrap();
+    assert_eq!((config.text("masterauth"), config.text("shutdown-on-sigterm")), ("secret".into(), "nosave now".into()));
+    assert_eq!(config.remarks(), ["notify-keyspace-events: the classes o have no events here"]);
+}
+
+#[test]
+fn the_file_of_a_promoted_replica_names_no_master() {
+    let promoted = |file: &File| {
+        let mut config = file.read().unwrap();
+        config.set("replicaof", "").unwrap();
+        rewrite(&StdEnv, &config).unwrap();
+        fs::read_to_string(file.path()).unwrap()
+    };
+    let file = File::new("slaveof 127.0.0.1 7000\nport 7001\n");
+    assert_eq!(promoted(&file), "port 7001\n");
+    let included = file.0.path().join("other.conf");
+    fs::write(&included, "replicaof 127.0.0.1 7000").unwrap();
+    fs::write(file.path(), format!("include {}\n", included.display())).unwrap();
+    assert!(promoted(&file).ends_with("\nreplicaof no one\n"));
+}
+
+#[test]
 fn lines_add_up_and_files_include_others() {
     let file = File::new("\u{feff}SAVE 900 1\r\nsave 60 100\r\nrequirepass \"a b\\x21\"\r\ninclude ");
     fs::write(file.0.path().join("one.conf"), "port 7001\nmaxclients 5").unwrap();

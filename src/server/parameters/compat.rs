@@ -8,7 +8,7 @@ use super::{ANY, Parameter, SettingKind, bytes, fixed, kept, number};
 const MIN: i64 = i32::MIN as i64;
 const MAX: i64 = i32::MAX as i64;
 
-/// Older names of settings, each with the current one.
+/// Older names of settings and those of Valkey, each with the current one.
 pub(in crate::server) const OLD_NAMES: &[(&str, &str)] = &[
     ("aof_rewrite_cpulist", "aof-rewrite-cpulist"),
     ("bgsave_cpulist", "bgsave-cpulist"),
@@ -25,6 +25,8 @@ pub(in crate::server) const OLD_NAMES: &[(&str, &str)] = &[
     ("lua-time-limit", "busy-reply-threshold"),
     ("min-slaves-max-lag", "min-replicas-max-lag"),
     ("min-slaves-to-write", "min-replicas-to-write"),
+    ("primaryauth", "masterauth"),
+    ("primaryuser", "masteruser"),
     ("repl-ping-slave-period", "repl-ping-replica-period"),
     ("server_cpulist", "server-cpulist"),
     ("slave-announce-ip", "replica-announce-ip"),
@@ -66,7 +68,7 @@ pub(super) const KEPT: &[Parameter] = &[
     kept("repl-diskless-sync", SettingKind::Flag, "yes"),
     kept("repl-diskless-sync-delay", number(0, MAX), "5"),
     kept("repl-diskless-sync-max-replicas", number(0, MAX), "0"),
-    kept("repl-diskless-load", SettingKind::Word(&["disabled", "on-empty-db", "swapdb", "flush-before-load"]), "disabled"),
+    kept("repl-diskless-load", SettingKind::Word(&["disabled", "on-empty-db", "swapdb", "flush-before-load", "flushdb"]), "disabled"),
     kept("repl-disable-tcp-nodelay", SettingKind::Flag, "no"),
     kept("rdb-del-sync-files", SettingKind::Flag, "no"),
     // A cluster.
@@ -144,7 +146,7 @@ pub(super) const KEPT: &[Parameter] = &[
     kept("hash-seed", SettingKind::Text, ""),
     kept("list-max-ziplist-entries", number(MIN, MAX), "512"),
     kept("list-max-ziplist-value", bytes(0, ANY), "64"),
-    kept("log-format", SettingKind::Word(&["legacy", "logfmt"]), "legacy"),
+    kept("log-format", SettingKind::Word(&["legacy", "logfmt", "json"]), "legacy"),
     kept("log-timestamp-format", SettingKind::Word(&["legacy", "iso8601", "milliseconds"]), "legacy"),
     kept("lookahead", number(1, MAX), "16"),
     kept("lua-enable-insecure-api", SettingKind::Flag, "no"),
@@ -165,6 +167,21 @@ pub(super) const KEPT: &[Parameter] = &[
     kept("vm-page-size", bytes(0, ANY), "32"),
     kept("vm-pages", bytes(0, ANY), "134217728"),
     kept("vm-swap-file", SettingKind::Text, "/tmp/redis.swap"),
+    // Settings of Redis 8.8 and Valkey 9.1.
+    kept("aof-load-corrupt-tail-max-size", bytes(0, ANY), "0"),
+    kept("array-slice-size", number(256, 65536), "4096"),
+    kept("array-sparse-kmax", number(0, 256), "10"),
+    kept("array-sparse-kmin", number(0, 256), "5"),
+    kept("cluster-compatibility-sample-ratio", number(0, 100), "0"),
+    kept("cluster-config-save-behavior", SettingKind::Word(&["sync", "best-effort"]), "sync"),
+    kept("cluster-slot-migration-handoff-max-lag-bytes", bytes(0, ANY), "1048576"),
+    kept("cluster-slot-migration-write-pause-timeout", number(0, ANY), "10000"),
+    kept("key-memory-histograms", SettingKind::Flag, "no"),
+    kept("slowlog-entry-max-argc", number(2, MAX), "32"),
+    kept("slowlog-entry-max-string-len", bytes(1, ANY), "128"),
+    kept("stream-idmp-duration", number(1, 86400), "100"),
+    kept("stream-idmp-maxsize", number(1, 10000), "100"),
+    kept("vset-force-single-threaded-execution", SettingKind::Flag, "no"),
     // The process and its connections.
     kept("always-show-logo", SettingKind::Flag, "no"),
     kept("aof-rewrite-cpulist", SettingKind::Text, ""),

@@ -180,7 +180,7 @@ fn without_secrets<'a>(command: &str, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
 
 fn is_password(setting: &[u8]) -> bool {
     let setting = setting.to_ascii_lowercase();
-    setting.ends_with(b"pass") || setting == b"masterauth"
+    setting.ends_with(b"pass") || setting == b"masterauth" || setting == b"primaryauth"
 }
 
 #[cfg(test)]

@@ -1,0 +1,38 @@
+//! Commands and categories of Redis and Valkey that this server lacks. Rules may name them, so that the files of those servers load.
+//!
+//! Such a rule is kept and shown, and permits nothing.
+
+#[rustfmt::skip]
+const COMMANDS: &[&str] = &[
+    // Redis 7.4.
+    "asking", "cluster|bumpepoch", "cluster|count-failure-reports", "cluster|delslots", "cluster|delslotsrange", "cluster|flushslots",
+    "cluster|addslots", "cluster|addslotsrange", "cluster|failover", "cluster|forget", "cluster|meet", "cluster|replicate",
+    "cluster|reset", "cluster|saveconfig", "cluster|set-config-epoch", "cluster|setslot", "migrate", "module|load", "module|loadex",
+    "module|unload", "restore-asking", "script|debug",
+    // Redis 8.8.
+    "arcount", "ardel", "ardelrange", "arget", "argetrange", "argrep", "arinfo", "arinsert", "arlastitems", "arlen", "armget", "armset",
+    "arnext", "arop", "arring", "arscan", "arseek", "arset", "cluster|migration", "cluster|slot-stats", "cluster|syncslots", "hotkeys",
+    "hotkeys|get", "hotkeys|help", "hotkeys|reset", "hotkeys|start", "hotkeys|stop", "trimslots", "vadd", "vcard", "vdim", "vemb",
+    "vgetattr", "vinfo", "vismember", "vlinks", "vrandmember", "vrange", "vrem", "vsetattr", "vsim",
+    // Valkey 9.1.
+    "client|import-source", "cluster|cancelslotmigrations", "cluster|flushslot", "cluster|getslotmigrations", "cluster|migrateslots",
+    "clusterscan", "commandlog", "commandlog|get", "commandlog|help", "commandlog|len", "commandlog|reset", "script|show",
+];
+
+/// The prefixes of the commands of modules that come with Redis 8, each before a dot.
+const MODULES: &[&str] = &["bf", "cf", "cms", "ft", "json", "tdigest", "topk", "ts"];
+
+const CATEGORIES: &[&str] = &["array", "bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
+
+/// Returns whether `name`, in lower case, is such a command.
+pub(super) fn is_command(name: &str) -> bool {
+    let is_word =
+        |word: &str| !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_|".contains(&byte));
+    COMMANDS.contains(&name)
+        || name.split_once('.').is_some_and(|(module, rest)| MODULES.contains(&module) && is_word(rest))
+}
+
+/// Returns whether `name`, in lower case and without its `@`, is such a category.
+pub(super) fn is_category(name: &str) -> bool {
+    CATEGORIES.contains(&name)
+}
