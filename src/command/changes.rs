@@ -19,9 +19,12 @@ pub(super) fn changes(name: &str, args: &[&[u8]], reply: &[u8]) -> u64 {
         "zadd" => (words - 2 - options(&args[2..])) / 2,
         "geoadd" => (words - 2 - options(&args[2..])) / 3,
         "mset" | "msetnx" => (words - 1) / 2,
+        "msetex" => (words - 2) / 2,
+        "hsetex" => (words - 4) / 2,
         "sadd" | "srem" | "spop" | "hdel" | "zrem" | "zremrangebyscore" | "zremrangebyrank" | "zremrangebylex"
         | "lrem" | "lpop" | "rpop" | "xdel" | "xtrim" | "xack" | "del" | "unlink" | "sort" => number(reply),
         "hexpire" | "hpexpire" | "hexpireat" | "hpexpireat" | "hpersist" => number(reply),
+        "hgetex" | "hgetdel" | "xdelex" | "xackdel" | "xnack" => number(reply),
         "zpopmin" | "zpopmax" => number(reply).div_ceil(2),
         _ => 1,
     };

@@ -100,8 +100,9 @@ pub(super) fn expire_at(ctx: &mut Ctx<'_>, key: &[u8], at: i64) -> Outcome {
     Ok(())
 }
 
+/// The options `NX`, `XX`, `GT` and `LT`.
 #[derive(Default)]
-struct Conditions {
+pub(super) struct Conditions {
     none_yet: bool,
     some_already: bool,
     later: bool,
@@ -109,7 +110,7 @@ struct Conditions {
 }
 
 impl Conditions {
-    fn parse(args: &[&[u8]]) -> Result<Conditions, Failure> {
+    pub(super) fn parse(args: &[&[u8]]) -> Result<Conditions, Failure> {
         let mut conditions = Conditions::default();
         for name in args {
             let flag = match name.to_ascii_lowercase().as_slice() {
@@ -134,8 +135,8 @@ impl Conditions {
         Ok(conditions)
     }
 
-    /// Returns whether a key that expires at `current` may get the expiry `at`.
-    fn allow(&self, current: Option<u64>, at: i64) -> bool {
+    /// Returns whether a key or field that expires at `current` may get the expiry `at`.
+    pub(super) fn allow(&self, current: Option<u64>, at: i64) -> bool {
         let current = current.map(|current| i64::try_from(current).unwrap_or(i64::MAX));
         !(self.none_yet && current.is_some()
             || self.some_already && current.is_none()

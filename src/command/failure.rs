@@ -7,6 +7,28 @@ use std::borrow::Cow;
 /// Begins the error reply of a command whose store has failed.
 const STORE_PREFIX: &str = "ERR storage: ";
 
+/// Parts of the error replies that depend on the stored data, and not on the request alone.
+const OF_DATA: &[&str] = &[
+    "WRONGTYPE",
+    "BUSYKEY",
+    "BUSYGROUP",
+    "NOGROUP",
+    "INVALIDOBJ",
+    "no such key",
+    "key does not exist",
+    "requires the key to exist",
+    "ERR index out of range",
+    "value is not",
+    "would overflow",
+    "would produce NaN",
+    "resulting score",
+    "could not decode requested",
+    "can't be converted",
+    "exceeds maximum allowed size",
+    "smaller than",
+    "exhausted the last possible ID",
+];
+
 /// A command's error reply.
 #[derive(Clone, Debug)]
 pub enum Failure {
@@ -66,6 +88,11 @@ impl Failure {
     /// Returns the cause in the text of an error reply, if the store has failed. Scripts pass such a text on.
     pub(in crate::command) fn store_cause(text: &str) -> Option<&str> {
         text.strip_prefix(STORE_PREFIX)
+    }
+
+    /// Returns whether the request that got this error reply would succeed on other data.
+    pub(in crate::command) fn depends_on_data(text: &str) -> bool {
+        OF_DATA.iter().any(|part| text.contains(part))
     }
 
     /// Returns the text of the error reply.

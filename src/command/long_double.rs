@@ -119,6 +119,29 @@ impl LongDouble {
         (!sum.infinite).then_some(sum)
     }
 
+    /// Returns the number with the opposite sign.
+    pub(super) fn negated(self) -> LongDouble {
+        LongDouble { negative: !self.negative, ..self }
+    }
+
+    /// Returns whether the number is less than `other`.
+    pub(super) fn is_below(self, other: LongDouble) -> bool {
+        let order = |number: LongDouble| {
+            let size = match (number.infinite, number.significand) {
+                (true, _) => i128::MAX,
+                (_, 0) => 0,
+                (_, significand) => i128::from(number.exponent - EXPONENT_MIN) << 64 | i128::from(significand),
+            };
+            if number.negative { -size } else { size }
+        };
+        order(self) < order(other)
+    }
+
+    /// Returns the greatest finite number.
+    pub(super) fn greatest() -> LongDouble {
+        LongDouble::finite(false, u64::MAX, EXPONENT_MAX)
+    }
+
     /// Returns the exponent of the highest bit of the significand, as if it were normalised.
     fn exponent_top(self) -> i64 {
         if self.significand == 0 { i64::MIN } else { self.exponent + 64 - i64::from(self.significand.leading_zeros()) }

@@ -88,6 +88,8 @@ pub const COMMANDS: &[&[Command]] = &[
     string::WHOLE,
     string::PARTS,
     string::NUMBERS,
+    string::BOUNDED,
+    string::COMPARE,
     lcs::COMMANDS,
     bit::COMMANDS,
     geo::COMMANDS,
@@ -117,6 +119,8 @@ pub const COMMANDS: &[&[Command]] = &[
     stream::PENDING,
     stream::CLAIM,
     stream::INFO,
+    stream::REFERENCES,
+    stream::IDEMPOTENT,
 ];
 
 /// Bugs of this floor that the simulator can switch on and must find, each with its effect. Others are in `tests/planted.rs`

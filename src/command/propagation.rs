@@ -2,23 +2,26 @@
 //!
 //! | request | logged as |
 //! |---|---|
-//! | `SET` and `GETEX` with `EX` or `PX` | the same with `PXAT` |
+//! | `SET`, `GETEX` and others with the option `EX` or `PX` | the same with `PXAT` |
 //! | `SETEX`, `PSETEX` | `SET` with `PXAT` |
 //! | `EXPIRE`, `PEXPIRE` | `PEXPIREAT`, with the same conditions |
 //! | `HEXPIRE`, `HPEXPIRE` | `HPEXPIREAT` |
 //! | `RESTORE` with a time to live | the same with `ABSTTL` |
-//! | `XADD` and `XTRIM` with `=` and `LIMIT`, as Redis sends them | the same without `LIMIT` |
 //! | `BLPOP`, `BRPOP`, `BZPOPMIN`, `BZPOPMAX` | `LMPOP` and `ZMPOP` on the same keys |
 //! | `BLMPOP`, `BZMPOP`, `BLMOVE`, `BRPOPLPUSH` | the same without a B and a timeout |
 //!
 //! A pop from the first of several keys is logged by the command itself, as a pop from that key. The forms above serve requests that arrive in
 //! a log or from a master.
 //!
+//! Commands and options that Redis 7.4 lacks log their effect as commands of that version, so that every replica can follow. `XNACK` alone
+//! has no such form.
+//!
 //! Malformed requests stay unchanged, since they fail in any case.
 
 use super::expire::When;
 use super::number::parse_integer;
 use std::borrow::Cow;
+use std::ops::Range;
 
 type Words<'a> = Vec<Cow<'a, [u8]>>;
 
@@ -75,9 +78,10 @@ fn with_times<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a
         Some(Cow::Owned(at.to_string().into_bytes()))
     };
     let (when, becomes) = match name {
-        "set" | "getex" => {
-            let first = if name == "set" { 3 } else { 2 };
-            let (at, when) = (first..args.len()).find_map(|at| Some((at, When::from_option(args[at])?)))?;
+        "set" | "getex" | "increx" | "msetex" | "hsetex" | "hgetex" => {
+            let data = data_positions(name, args)?;
+            let mut options = (2..args.len()).filter(|at| !data.contains(at));
+            let (at, when) = options.find_map(|at| Some((at, When::from_option(args[at])?)))?;
             let mut words = same(args);
             words[at + 1] = time(when, args.get(at + 1)?)?;
             words[at] = word("PXAT");
@@ -99,7 +103,6 @@ fn with_times<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a
             words.push(word("ABSTTL"));
             return Some(words);
         }
-        "xadd" | "xtrim" => return without_limit(args),
         "expire" => (When::InSeconds, "PEXPIREAT"),
         "pexpire" => (When::InMillis, "PEXPIREAT"),
         "hexpire" => (When::InSeconds, "HPEXPIREAT"),
@@ -112,13 +115,20 @@ fn with_times<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a
     Some(words)
 }
 
-/// Removes `LIMIT` from an exact trim. Redis sends `MAXLEN = 9 LIMIT 3` for `MAXLEN ~ 9 LIMIT 3`, with the length that the trim has left.
-fn without_limit<'a>(args: &[&'a [u8]]) -> Option<Words<'a>> {
-    let is = |at: usize, word: &str| args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
-    let at = if is(2, "nomkstream") { 3 } else { 2 };
-    let is_exact = (is(at, "maxlen") || is(at, "minid")) && is(at + 1, "=") && is(at + 3, "limit");
-    let (before, rest) = args.split_at_checked(at + 3).filter(|_| is_exact)?;
-    Some(same(&[before, rest.get(2..)?].concat()))
+/// Returns the positions of the values, further keys and fields of a request. They may look like options.
+fn data_positions(name: &str, args: &[&[u8]]) -> Option<Range<usize>> {
+    let counted = |at: usize, step: usize| {
+        let count = usize::try_from(parse_integer(args.get(at)?)?).ok()?;
+        Some(at..count.checked_mul(step)?.checked_add(at + 1)?)
+    };
+    let fields = || (2..args.len()).find(|at| args[*at].eq_ignore_ascii_case(b"fields"));
+    match name {
+        "set" => Some(2..3),
+        "msetex" => counted(1, 2),
+        "hsetex" => counted(fields()? + 1, 2),
+        "hgetex" => counted(fields()? + 1, 1),
+        _ => Some(0..0),
+    }
 }
 
 #[cfg(test)]
@@ -148,11 +158,10 @@ mod tests {
             ("blmove a b LEFT RIGHT 0", "LMOVE a b LEFT RIGHT"),
             ("brpoplpush a b 0", "RPOPLPUSH a b"),
             ("incr k", ""),
-            ("xadd x maxlen = 9 LIMIT 3 5-1 a b", "xadd x maxlen = 9 5-1 a b"),
-            ("xadd x NOMKSTREAM MINID = 9 limit 3 5-1 a b", "xadd x NOMKSTREAM MINID = 9 5-1 a b"),
-            ("xadd x 5-1 maxlen = limit limit", ""),
-            ("xadd x maxlen ~ 9 LIMIT 3 5-1 a b", ""),
-            ("xtrim x maxlen = 9 limit 3", "xtrim x maxlen = 9"),
+            ("msetex 2 ex 1 px 2 NX EX 3", "msetex 2 ex 1 px 2 NX PXAT 4000"),
+            ("hsetex h FIELDS 1 ex 1 PX 5", "hsetex h FIELDS 1 ex 1 PXAT 1005"),
+            ("hsetex h FIELDS 1 ex 1", ""),
+            ("hgetex h EX 1 FIELDS 1 f", "hgetex h PXAT 2000 FIELDS 1 f"),
         ] {
             let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
             let name = request.split(' ').next().unwrap();

@@ -2,11 +2,13 @@
 //!
 //! One thread calls it at startup, before the first client connects. Nothing expires during a load, since the log itself removes expired
 //! keys. Keys that have expired since are removed at their next access. So each command finds the same data as when it was logged.
+//!
+//! A command that this server does not know, or cannot parse, ends the load.
 
 use super::db::{Context, Databases, Executed, Plan, put_functions};
 use super::number::parse_integer;
 use super::registry::{Registered, Registry};
-use super::{COMMANDS, CommandFn, dump, propagation};
+use super::{COMMANDS, CommandFn, Failure, dump, propagation};
 use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::WriteBatch;
@@ -68,14 +70,25 @@ impl<E: Env> Replayer<'_, E> {
     }
 }
 
-/// Finds the command of a request. Returns `None` if the number of arguments is wrong, since that request was refused when it arrived.
-fn find<'c>(commands: &'c Registry<CommandFn>, args: &[&[u8]]) -> Result<Option<&'c Registered<CommandFn>>, String> {
+/// Finds the command of a request.
+fn find<'c>(commands: &'c Registry<CommandFn>, args: &[&[u8]]) -> Result<&'c Registered<CommandFn>, String> {
     let command = commands.get(args[0]).filter(|command| {
         command.subcommands.is_empty() || args.get(1).is_none_or(|name| command.subcommand(name).is_some())
     });
     let name = args.iter().take(2).map(|word| String::from_utf8_lossy(word));
     let command = command.ok_or_else(|| format!("unknown command '{}'", name.collect::<Vec<_>>().join(" ")))?;
-    Ok(command.called(args).ok())
+    command.called(args).map_err(|error| String::from_utf8_lossy(&error).into_owned())
+}
+
+/// Judges the error `reply` of a logged command. Redis loads a log in which a command does not fit the data, so that is only a warning.
+fn failed(name: &str, reply: &[u8]) -> Result<(), String> {
+    let reply = String::from_utf8_lossy(reply);
+    let error = reply.trim_start_matches('-').trim_end();
+    if !Failure::depends_on_data(error) {
+        return Err(format!("'{name}' cannot be applied: {error}"));
+    }
+    tracing::warn!("'{name}' in the command log does not fit the data, and has no effect: {error}");
+    Ok(())
 }
 
 impl<E: Env> Replay for Replayer<'_, E> {
@@ -99,18 +112,21 @@ impl<E: Env> Replay for Replayer<'_, E> {
         if args[0].eq_ignore_ascii_case(b"function") {
             return self.function(args);
         }
-        let Some(named) = find(&self.commands, args)? else { return Ok(()) };
+        let named = find(&self.commands, args)?;
         let lasting = propagation::request(named.name, args, self.now_ms);
         let lasting: Option<Vec<&[u8]>> = lasting.as_ref().map(|args| args.iter().map(|arg| &arg[..]).collect());
         let args = lasting.as_deref().unwrap_or(args);
-        let Some(command) = find(&self.commands, args)? else { return Ok(()) };
+        let command = find(&self.commands, args)?;
         self.plan.clear();
         self.plan.add(command, args);
         loop {
             self.replies.clear(0);
             let mut batch = self.databases.begin(&mut self.plan, NEVER);
-            // An error reply is the same as when the command was logged.
+            batch.admit_all();
             let came = batch.execute(self.db, command.run, command, args, &mut self.replies);
+            if self.replies.bytes().starts_with(b"-") {
+                return failed(command.name, self.replies.bytes());
+            }
             if came != Executed::Unlocked {
                 return batch.commit().map(drop).map_err(|failure| failure.error().to_string());
             }

@@ -5,8 +5,9 @@
 //! PING                                       +PONG, or an error that asks for a password
 //! AUTH [user] password                       +OK                                           only with a password
 //! REPLCONF listening-port 6380               +OK, or an error, which has no effect
-//! REPLCONF ip-address 10.0.0.7               the same                                      only with an announced address
 //! REPLCONF capa eof capa psync2              the same
+//! REPLCONF version 9.0.0                     the same
+//! REPLCONF ip-address 10.0.0.7               the same                                      only with an announced address
 //! PSYNC <id> <next offset> [FAILOVER] | PSYNC ? -1
 //!                                            +CONTINUE [<id>]               the stream goes on
 //!                                            +FULLRESYNC <id> <offset>      then empty lines until the snapshot is ready, then one of
@@ -25,6 +26,8 @@ use super::aof::format::put_command;
 
 /// The longest line of a master. Errors are the longest ones.
 const LINE_BYTES_MAX: usize = 4 << 10;
+/// The version of Valkey whose snapshots can be read. Valkey breaks off a snapshot with expiring fields for a replica that names none.
+const VALKEY_VERSION: &str = "9.0.0";
 /// The length of an id, and of the mark behind a snapshot.
 pub const ID_BYTES: usize = 40;
 
@@ -184,11 +187,12 @@ impl Handshake {
         let Greeting { port, address, .. } = &self.greeting;
         put_command(&mut self.output, &["REPLCONF", "listening-port", &port.to_string()]);
         put_command(&mut self.output, &["REPLCONF", "capa", "eof", "capa", "psync2"]);
+        put_command(&mut self.output, &["REPLCONF", "version", VALKEY_VERSION]);
         if address.is_empty() {
-            return 2;
+            return 3;
         }
         put_command(&mut self.output, &["REPLCONF", "ip-address", address]);
-        3
+        4
     }
 
     fn ask(&mut self) {
@@ -282,8 +286,9 @@ mod tests {
         let answer = format!("+FULLRESYNC {ID} 14\r\n");
         let mark = format!("$EOF:{ID}\r\n");
         let (sent, outcome) =
-            talk(greeting, &["+PONG\r\n", "+OK\r\n-ERR no such option\r\n", "\n\n", &answer, "\n", &mark]);
-        let asked = "; PING ; REPLCONF listening-port 7 ; REPLCONF capa eof capa psync2 ; PSYNC ? -1";
+            talk(greeting, &["+PONG\r\n", "+OK\r\n+OK\r\n-ERR no such option\r\n", "\n\n", &answer, "\n", &mark]);
+        let asked =
+            "; PING ; REPLCONF listening-port 7 ; REPLCONF capa eof capa psync2 ; REPLCONF version 9.0.0 ; PSYNC ? -1";
         assert_eq!(sent, asked);
         let end = SnapshotEnd::Before(ID.as_bytes().try_into().unwrap());
         assert_eq!(outcome, Ok(Some(Outcome::Copy { id: ID.to_owned(), offset: 14, end })));
@@ -299,7 +304,8 @@ mod tests {
             known: Some((ID.to_owned(), 91)),
             promotes: false,
         };
-        let lines = ["-NOAUTH Authentication required.\r\n", "+OK\r\n", "+OK\r\n+OK\r\n+OK\r\n", "+CONTINUE\r\n"];
+        let lines =
+            ["-NOAUTH Authentication required.\r\n", "+OK\r\n", "+OK\r\n+OK\r\n+OK\r\n+OK\r\n", "+CONTINUE\r\n"];
         let (sent, outcome) = talk(greeting, &lines);
         assert!(sent.starts_with("; PING ; AUTH copier secret ; REPLCONF listening-port 7"), "{sent}");
         assert!(sent.ends_with(&format!("; REPLCONF ip-address 10.0.0.7 ; PSYNC {ID} 91")), "{sent}");
@@ -314,7 +320,7 @@ mod tests {
         assert!(refused(with("x"), &["+PONG\r\n", "-WRONGPASS no\r\n"]).contains("WRONGPASS no; masteruser"));
         assert!(refused(with(""), &["-LOADING soon\r\n"]).contains("it refuses: LOADING soon"));
         assert!(refused(with(""), &["HTTP/1.1 400 Bad Request\r\n"]).contains("no master"));
-        let options = "+OK\r\n+OK\r\n";
+        let options = "+OK\r\n+OK\r\n+OK\r\n";
         assert!(refused(with(""), &["+PONG\r\n", options, "-NOMASTERLINK no\r\n"]).contains("NOMASTERLINK"));
         assert!(
             refused(with(""), &["+PONG\r\n", options, "+CONTINUE\r\n"]).contains("no master"),
@@ -326,7 +332,7 @@ mod tests {
     #[test]
     fn bytes_behind_the_handshake_stay() {
         let mut handshake = Handshake::new(Greeting::default());
-        let answer = format!("+PONG\r\n+OK\r\n+OK\r\n+FULLRESYNC {ID} 0\r\n$3\r\nREDIS");
+        let answer = format!("+PONG\r\n+OK\r\n+OK\r\n+OK\r\n+FULLRESYNC {ID} 0\r\n$3\r\nREDIS");
         let (consumed, outcome) = handshake.receive(answer.as_bytes()).unwrap();
         assert_eq!(&answer[consumed..], "REDIS");
         assert!(matches!(outcome, Some(Outcome::Copy { end: SnapshotEnd::After(3), .. })));

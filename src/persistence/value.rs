@@ -9,7 +9,7 @@
 //! | list, set | `Item` for each element or member |
 //! | sorted set | `Scored` for each member |
 //! | hash | `Field` for each field |
-//! | stream | `Entry` for each entry, `Stream`, then for each group `Group` and its `Consumer`s, each followed by its `Pending` |
+//! | stream | `Entry` for each entry, `Stream`, then for each group `Group`, the `Pending` of no consumer, and its `Consumer`s, each followed by its `Pending` |
 
 use crate::base::Error;
 
@@ -100,7 +100,7 @@ pub enum Piece<'p> {
         /// The time when it last received an entry.
         active_ms: Option<u64>,
     },
-    /// An entry that the last consumer has received and not acknowledged.
+    /// An entry that the last consumer has received and not acknowledged. Before the first consumer of a group, it has no owner.
     Pending {
         /// Its id.
         id: StreamId,

@@ -141,6 +141,13 @@ pub(super) struct BlockedRequest {
     pub(super) empty: EmptyReply,
 }
 
+impl BlockedRequest {
+    /// Returns the time after which the request has to be repeated, if time alone may give it data.
+    pub(super) fn retry_after(&self) -> Option<Duration> {
+        self.waiter.retry_after()
+    }
+}
+
 /// Reads the encryption keys, if a key file is configured.
 pub(super) fn keys(env: &HostEnv, file: &Path) -> Result<Option<KeyRing>, String> {
     if file.as_os_str().is_empty() {
@@ -385,8 +392,8 @@ impl Backend {
                 return None;
             }
             ran.called.extend(batch.take_called().into_iter().map(|called| (ran.requests, called)));
-            batch.serve(changes);
             let now = HostEnv.now();
+            batch.serve_after(changes, now.since(before));
             run.times.push(now.since(before));
             before = now;
             if out.errors() > errors {

@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::collections::BTreeMap;
+use std::ffi::OsStr;
 use std::io::{BufRead, BufReader};
 use std::net::{SocketAddr, TcpListener};
 use std::process::{Child, Command, Stdio};
@@ -12,19 +13,33 @@ use crate::support::InProcess;
 
 /// Commands that Redis 7.0 does not have, with the version that added them.
 pub(crate) const NEWER: &[(&str, &str)] = &[
+    ("client|capa", "Valkey 8.0"),
     ("client|no-touch", "7.2"),
     ("client|setinfo", "7.2"),
     ("cluster|myshardid", "7.2"),
+    ("delex", "8.4"),
+    ("delifeq", "Valkey 9.0"),
+    ("digest", "8.4"),
     ("hexpire", "7.4"),
     ("hexpireat", "7.4"),
     ("hexpiretime", "7.4"),
+    ("hgetdel", "8.0"),
+    ("hgetex", "8.0"),
     ("hpersist", "7.4"),
     ("hpexpire", "7.4"),
     ("hpexpireat", "7.4"),
     ("hpexpiretime", "7.4"),
     ("hpttl", "7.4"),
+    ("hsetex", "8.0"),
     ("httl", "7.4"),
+    ("increx", "8.8"),
+    ("msetex", "8.4"),
     ("waitaof", "7.2"),
+    ("xackdel", "8.2"),
+    ("xcfgset", "8.6"),
+    ("xdelex", "8.2"),
+    ("xidmprecord", "8.6"),
+    ("xnack", "8.8"),
 ];
 
 /// Known only to a Redis that runs as a Sentinel.
@@ -33,6 +48,15 @@ const OF_SENTINELS: &str = "sentinel";
 /// Intended differences.
 const DIFFERENCES: &[(&str, &str)] = &[
     ("hscan arguments", "7.4 has NOVALUES"),
+    ("set arguments", "8.4 has conditions on the value"),
+    ("xadd arguments", "8.2 has options about pending entries"),
+    ("xtrim arguments", "8.2 has options about pending entries"),
+    ("xreadgroup arguments", "8.4 has CLAIM"),
+    ("zinter arguments", "8.8 has AGGREGATE COUNT"),
+    ("zinterstore arguments", "8.8 has AGGREGATE COUNT"),
+    ("zunion arguments", "8.8 has AGGREGATE COUNT"),
+    ("zunionstore arguments", "8.8 has AGGREGATE COUNT"),
+    ("zscan arguments", "Valkey 8.0 has NOSCORES"),
     ("zrank arguments", "7.2 has WITHSCORE"),
     ("zrank arity", "7.2 has WITHSCORE"),
     ("zrevrank arguments", "7.2 has WITHSCORE"),
@@ -63,17 +87,22 @@ const DIFFERENCES: &[(&str, &str)] = &[
 pub(crate) struct Redis {
     child: Child,
     /// A replica writes a snapshot here.
-    _dir: tempfile::TempDir,
+    pub(crate) dir: tempfile::TempDir,
     pub(crate) address: SocketAddr,
 }
 
 impl Redis {
     /// Starts it, unless it is not installed.
     pub(crate) fn start() -> Option<Redis> {
+        Redis::start_program("redis-server".as_ref())
+    }
+
+    /// Starts a server of the Redis family, unless there is no such program.
+    pub(crate) fn start_program(program: &OsStr) -> Option<Redis> {
         let address = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("a free port");
         let port = address.port().to_string();
         let dir = tempfile::tempdir().expect("a directory");
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(program);
         command.arg("--dir").arg(dir.path());
         command.args(["--port", &port, "--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]);
         let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().ok()?;
@@ -82,7 +111,7 @@ impl Redis {
         assert!(ready, "redis-server ends at once");
         // Keep the pipe open: the process must not fail to print.
         std::thread::spawn(move || lines.for_each(drop));
-        Some(Redis { child, _dir: dir, address })
+        Some(Redis { child, dir, address })
     }
 }
 

@@ -34,18 +34,43 @@ const DOUBLES: &[&str] = &["0", "1", "2", "3", "-1", "1.5", "2.25", "10", "100"]
 const ODD: &[&str] =
     &["", "x", "nan", "inf", "-inf", "9223372036854775807", "-9223372036854775808", "1e400", "(1", "*"];
 
+/// Options that Redis 7.4 lacks. `AGGREGATE COUNT` is one too.
+const LATER_OPTIONS: &[&str] = &[
+    "IFEQ", "IFNE", "IFDEQ", "IFDNE", "DIFF", "DIFF1", "ANDOR", "ONE", "KEEPREF", "DELREF", "ACKED", "CLAIM",
+    "NOSCORES",
+];
+
+/// Removes the options that Redis 7.4 lacks.
+fn remove_later_options(arguments: &mut Vec<Argument>) {
+    arguments.retain_mut(|argument| {
+        remove_later_options(&mut argument.arguments);
+        let is_later =
+            LATER_OPTIONS.contains(&argument.token) || (argument.kind, argument.token) == (Kind::PureToken, "COUNT");
+        !is_later && (argument.kind != Kind::OneOf || !argument.arguments.is_empty())
+    });
+}
+
 /// The random generator; the same seed draws the same requests.
-pub(crate) struct Draw(u64);
+pub(crate) struct Draw {
+    state: u64,
+    /// Whether requests have options of later servers, and options in any order.
+    is_free: bool,
+}
 
 impl Draw {
     pub(crate) fn new(seed: u64) -> Draw {
-        Draw(seed)
+        Draw { state: seed, is_free: false }
+    }
+
+    /// As [`new`](Self::new), with the options of Redis 8 and Valkey 9, and with options in any order.
+    pub(crate) fn free(seed: u64) -> Draw {
+        Draw { state: seed, is_free: true }
     }
 
     /// Returns a number below `end`.
     pub(crate) fn below(&mut self, end: usize) -> usize {
-        self.0 = self.0.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
-        (self.0 >> 33) as usize % end
+        self.state = self.state.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(0x1405_7b7e_f767_814f);
+        (self.state >> 33) as usize % end
     }
 
     fn one_in(&mut self, number: usize) -> bool {
@@ -98,7 +123,17 @@ impl Draw {
     pub(crate) fn request(&mut self, spec: &Spec) -> Vec<String> {
         let mut words: Vec<String> = spec.name.split('|').map(str::to_owned).collect();
         let named = words.len();
-        self.sequence(spec, &parse(spec.syntax).expect("a registered syntax"), &mut words);
+        let mut arguments = parse(spec.syntax).expect("a registered syntax");
+        if !self.is_free {
+            remove_later_options(&mut arguments);
+        } else if !arguments.is_empty() && self.one_in(2) {
+            let from = self.below(arguments.len());
+            if from > 0 && arguments[from].optional {
+                let option = arguments.remove(from);
+                arguments.insert(1 + self.below(arguments.len()), option);
+            }
+        }
+        self.sequence(spec, &arguments, &mut words);
         // A blocking command must keep its timeout.
         if words.len() > named && !spec.has(BLOCKING) && self.one_in(15) {
             let at = named + self.below(words.len() - named);
@@ -184,6 +219,9 @@ impl Draw {
             ("unix-time-seconds", _) => self.of(&["33000000000", "34000000000", "1"]),
             ("unix-time-milliseconds", _) => self.of(&["33000000000000", "34000000000000", "1"]),
             ("timeout", _) => "0.001",
+            // The digests of `a` and `1`.
+            ("digest", _) => self.of(&["e6c632b61e964e1f", "65cd25028f98f158"]),
+            ("bound", _) => self.of(INTEGERS),
             ("encoding", _) => self.of(&["u1", "u8", "i8", "u13", "i64", "u63", "i5"]),
             ("db" | "destination-db" | "index1" | "index2", _) => self.of(&["0", "1"]),
             ("bit", _) => self.of(&["0", "1"]),

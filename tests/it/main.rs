@@ -16,6 +16,7 @@ mod machines;
 mod manual;
 mod master;
 mod moving_in;
+mod peers;
 mod process;
 mod protocol;
 mod rdb;

@@ -124,6 +124,21 @@ fn wait_counts_replicas_that_have_the_write() {
     ask(client, &["SET", "a", "3"]).expect("a write");
 }
 
+#[test]
+fn too_few_replicas_refuse_transactions_and_scripts_that_may_write() {
+    const REFUSAL: &str = "NOREPLICAS Not enough good replicas to write.\r\n";
+    let server = InProcess::start(&[]);
+    let (mut client, mut admin) = (server.connect(), server.connect());
+    client.ask("MULTI\r\nGET a\r\nSET a 1", "+OK\r\n+QUEUED\r\n+QUEUED\r\n");
+    admin.ask("CONFIG SET min-replicas-to-write 1", "+OK\r\n");
+    client.ask("EXEC", &format!("-EXECABORT Transaction discarded because of: {REFUSAL}"));
+    client.ask("MULTI\r\nGET a\r\nEXEC", "+OK\r\n+QUEUED\r\n*1\r\n$-1\r\n");
+    client.ask("EVAL \"return 1\" 0", ":1\r\n");
+    client.ask("EVAL \"#!lua flags=no-writes\\nreturn 1\" 0", ":1\r\n");
+    client.ask("EVAL \"#!lua\\nreturn 1\" 0", &format!("-{REFUSAL}"));
+    client.ask("MULTI\r\nEVAL \"#!lua\\nreturn 1\" 0\r\nDISCARD", &format!("+OK\r\n-{REFUSAL}+OK\r\n"));
+}
+
 /// A replica that has received its copy, and acknowledges only on command.
 struct MockReplica {
     link: Raw,

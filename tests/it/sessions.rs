@@ -387,6 +387,62 @@ fn consumers_that_wait_are_served_in_turn_and_told_when_their_group_is_gone() {
     }
 }
 
+fn figure(client: &mut Raw, name: &str) -> String {
+    client.send("INFO\r\n");
+    let text = String::from_utf8(client.bulk().expect("text")).expect("text");
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).expect("a figure").to_owned()
+}
+
+#[test]
+fn awaited_keys_and_served_pops_are_counted() {
+    let server = InProcess::start(&[]);
+    let [mut client, mut first, mut second, mut consumer] = [(); 4].map(|()| server.connect());
+    client.ask("XGROUP CREATE s g 0 MKSTREAM", "+OK\r\n");
+    first.send("BLPOP a b c 0\r\n");
+    until_blocked(&mut client, 1);
+    second.send("BLPOP a 0\r\n");
+    consumer.send("XREADGROUP GROUP g c BLOCK 0 STREAMS s >\r\n");
+    until_blocked(&mut client, 3);
+    let keys =
+        |client: &mut Raw| ["total_blocking_keys", "total_blocking_keys_on_nokey"].map(|name| figure(client, name));
+    let changes = |client: &mut Raw| figure(client, "rdb_changes_since_last_save").parse::<u64>().expect("a number");
+    assert_eq!(keys(&mut client), ["4", "1"]);
+    let before = changes(&mut client);
+    client.ask("RPUSH b x", ":1\r\n");
+    first.expect(array(&["b", "x"]));
+    assert_eq!((keys(&mut client), changes(&mut client) - before), (["2", "1"].map(String::from), 2));
+}
+
+#[test]
+fn a_key_that_expires_within_a_transaction_serves_nobody() {
+    let server = InProcess::start(&[("enable-debug-command", "yes")]);
+    let (mut client, mut waiter) = (server.connect(), server.connect());
+    waiter.send("BLPOP l 0\r\n");
+    until_blocked(&mut client, 1);
+    client.ask("MULTI\r\nRPUSH l old\r\nPEXPIRE l 1\r\nDEBUG SLEEP 0.005", "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n");
+    client.ask("EXEC\r\nRPUSH l new", "*3\r\n:1\r\n:1\r\n+OK\r\n:1\r\n");
+    waiter.expect(array(&["l", "new"]));
+}
+
+#[test]
+fn a_blocked_consumer_claims_entries_that_become_idle_or_are_returned() {
+    let server = InProcess::start(&[]);
+    let (mut client, mut waiter) = (server.connect(), server.connect());
+    client.ask("XADD s 1 a 1\r\nXGROUP CREATE s g $", "$3\r\n1-0\r\n+OK\r\n");
+    for (min_idle, request, deliveries) in
+        [(200, "XCLAIM s g c 0 1 FORCE JUSTID", 1), (1_000_000, "XNACK s g FAIL IDS 1 1", 2)]
+    {
+        waiter.send(format!("XREADGROUP GROUP g d BLOCK 0 CLAIM {min_idle} STREAMS s >\r\nPING\r\n"));
+        until_blocked(&mut client, 1);
+        server.connect().line_after(request);
+        waiter.expect("*1\r\n*2\r\n$1\r\ns\r\n*1\r\n*4\r\n$3\r\n1-0\r\n*2\r\n$1\r\na\r\n$1\r\n1\r\n");
+        assert!(waiter.line().starts_with(':'));
+        waiter.expect(format!(":{deliveries}\r\n+PONG\r\n"));
+    }
+    // The timeout holds although the request is repeated.
+    waiter.ask("XACK s g 1\r\nXREADGROUP GROUP g d BLOCK 250 CLAIM 1 STREAMS s >", ":1\r\n*-1\r\n");
+}
+
 #[test]
 fn who_waits_to_be_told_something_is_not_idle() {
     let server = InProcess::start(&[("timeout", "1")]);

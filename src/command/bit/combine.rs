@@ -22,33 +22,89 @@ fn combine(ctx: &Ctx<'_>, found: &mut [u8], next: &Body<'_>, combine: Combine) -
     Ok(())
 }
 
+/// The meaning of an operation.
+#[derive(Clone, Copy)]
+enum BitOperation {
+    /// Combines all strings in turn.
+    All(Combine),
+    Not,
+    /// Combines the union of the later strings with the first one.
+    First(Combine),
+    /// Finds the bits that exactly one string has.
+    One,
+}
+
+impl BitOperation {
+    fn parse(name: &[u8], sources: usize) -> Result<BitOperation, Failure> {
+        let name = name.to_ascii_uppercase();
+        let operation = match name.as_slice() {
+            b"AND" => BitOperation::All(|a, b| a & b),
+            b"OR" => BitOperation::All(|a, b| a | b),
+            b"XOR" => BitOperation::All(|a, b| a ^ b),
+            b"NOT" => BitOperation::Not,
+            b"DIFF" => BitOperation::First(|later, first| first & !later),
+            b"DIFF1" => BitOperation::First(|later, first| later & !first),
+            b"ANDOR" => BitOperation::First(|later, first| later & first),
+            b"ONE" => BitOperation::One,
+            _ => return Err(Failure::SYNTAX),
+        };
+        let wanted = match operation {
+            BitOperation::Not if sources > 1 => "a single source key",
+            BitOperation::First(_) if sources < 2 => "at least two source keys",
+            _ => return Ok(operation),
+        };
+        Err(Failure::Message(format!("ERR BITOP {} must be called with {wanted}.", String::from_utf8_lossy(&name))))
+    }
+
+    /// Computes the result into `found`, which has zeros.
+    fn run(self, ctx: &Ctx<'_>, found: &mut [u8], first: &Body<'_>, later: &[Body<'_>]) -> Outcome {
+        let copied: Combine = |_, b| b;
+        match self {
+            BitOperation::All(operation) => {
+                combine(ctx, found, first, copied)?;
+                later.iter().try_for_each(|source| combine(ctx, found, source, operation))
+            }
+            BitOperation::Not => combine(ctx, found, first, |_, b| !b),
+            BitOperation::First(operation) => {
+                later.iter().try_for_each(|source| combine(ctx, found, source, |a, b| a | b))?;
+                combine(ctx, found, first, operation)
+            }
+            BitOperation::One => {
+                let mut seen = vec![0; found.len()];
+                std::iter::once(first).chain(later).try_for_each(|source| {
+                    let mut bytes = found.iter_mut().zip(&mut seen);
+                    source.visit(ctx, 0, source.len(), &mut |part| {
+                        for (next, (once, seen)) in part.iter().zip(&mut bytes) {
+                            (*once, *seen) = (*once & !next | next & !*seen, *seen | next);
+                        }
+                        ControlFlow::Continue(())
+                    })
+                })
+            }
+        }
+    }
+}
+
 pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (key, sources) = (args[2], &args[3..]);
-    // The first string is copied, and each further one is combined with the result.
-    let copied: Combine = |_, b| b;
-    let (first, operation): (Combine, Combine) = match args[1].to_ascii_lowercase().as_slice() {
-        b"and" => (copied, |a, b| a & b),
-        b"or" => (copied, |a, b| a | b),
-        b"xor" => (copied, |a, b| a ^ b),
-        b"not" if sources.len() > 1 => {
-            return Err(Failure::Text("ERR BITOP NOT must be called with a single source key."));
-        }
-        b"not" => (|_, b| !b, copied),
-        _ => return Err(Failure::SYNTAX),
-    };
+    let operation = BitOperation::parse(args[1], sources.len())?;
     ctx.reads(true);
     let sources = sources.iter().map(|source| Body::open_or_new(ctx, source)).collect::<Result<Vec<_>, _>>()?;
     ctx.reads(false);
-    let len = sources.iter().map(Body::len).max().unwrap_or(0);
-    if len > 0 {
-        let mut found = vec![0; len as usize];
-        combine(ctx, &mut found, &sources[0], first)?;
-        sources[1..].iter().try_for_each(|source| combine(ctx, &mut found, source, operation))?;
+    let mut found = vec![0; sources.iter().map(Body::len).max().unwrap_or(0) as usize];
+    if !found.is_empty() {
+        operation.run(ctx, &mut found, &sources[0], &sources[1..])?;
         ctx.put_string(key, Encoding::Raw, None, &[&found])?;
         ctx.note(key, Class::String, "set");
     } else if ctx.remove(key)? {
         ctx.note(key, Class::Generic, "del");
     }
-    out.integer(len as i64);
+    // Redis 7.4 lacks these operations.
+    match operation {
+        BitOperation::First(_) | BitOperation::One if found.is_empty() => ctx.instead(&[b"DEL", key]),
+        BitOperation::First(_) | BitOperation::One => ctx.instead(&[b"SET", key, &found]),
+        BitOperation::All(_) | BitOperation::Not => {}
+    }
+    out.integer(found.len() as i64);
     Ok(())
 }

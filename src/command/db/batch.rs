@@ -43,6 +43,7 @@ pub struct Batch<'d, E: Env> {
     pub(super) served: Vec<(Arc<BlockedClient<E>>, Vec<u8>)>,
     /// The options for blocking the client of the last command.
     pub(super) terms: BlockOptions,
+    pub(super) retry_ms: Option<u64>,
     /// Databases that the batch has flushed or swapped, even if a later command has swapped them back.
     exchanged: Vec<usize>,
     /// Whether the memory limit applies to commands, and the bytes of arguments executed so far.
@@ -141,6 +142,7 @@ impl<'d, E: Env> Batch<'d, E> {
             context,
             served,
             terms,
+            retry_ms: None,
             exchanged,
             is_limited,
             taken: 0,
@@ -201,7 +203,7 @@ impl<'d, E: Env> Batch<'d, E> {
         }
         let mut came = Executed::Done;
         if let Err(failure) = result {
-            self.terms = std::mem::take(&mut self.plan.work.terms);
+            (self.terms, self.retry_ms) = (std::mem::take(&mut self.plan.work.terms), self.plan.work.retry_ms);
             if !(self.terms.keeps && matches!(failure, Failure::Empty(_))) {
                 self.undo();
             }
@@ -364,6 +366,7 @@ impl<'d, E: Env> Batch<'d, E> {
         let collected = collect(&*self.databases.store, &mut self.plan.work);
         if self.plan.work.writes.is_empty() && self.plan.work.layout.is_none() {
             // A later command, or a served client, has removed the new data again.
+            stats.changes.fetch_add(tally.changed, Ordering::Relaxed);
             self.tell();
             return Ok(Commit::default());
         }

@@ -22,6 +22,7 @@ use crate::env::{Env, Mutex, MutexGuard};
 use crate::resp::{Encoder, Protocol};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// The options of a blocking command that found nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +58,11 @@ impl Ctx<'_> {
     pub fn while_waiting(&mut self, terms: BlockOptions) {
         self.work.terms = terms;
     }
+
+    /// Asks that a blocked client repeats the running command after `millis`, even if none of its keys changes.
+    pub(in crate::command) fn retry_after(&mut self, millis: u64) {
+        self.work.retry_ms = Some(millis);
+    }
 }
 
 /// Receives the reply for a blocked client, or the error.
@@ -90,13 +96,20 @@ pub struct BlockedClient<E: Env> {
     targets: Vec<u16>,
     protocol: Protocol,
     /// Whether an error ends the wait.
-    fails: bool,
+    pub(super) fails: bool,
+    retry_ms: Option<u64>,
     rights: Option<Arc<dyn Rights>>,
     deliver: ReplyCallback,
     waits: Mutex<E, bool>,
 }
 
 impl<E: Env> BlockedClient<E> {
+    /// Returns the time after which the client has to leave and repeat its request, if time alone may give it data.
+    #[doc(hidden)]
+    pub fn retry_after(&self) -> Option<Duration> {
+        self.retry_ms.map(Duration::from_millis)
+    }
+
     /// Returns the further locks that are needed to serve this client.
     pub(super) fn targets(&self) -> &[u16] {
         &self.targets
@@ -141,6 +154,12 @@ impl<E: Env> Databases<E> {
         }
         let targets = held.iter().flat_map(|stripe| stripe.interests.targets());
         targets.filter(|target| numbers.binary_search(target).is_err()).collect()
+    }
+
+    /// Returns the number of keys in this process that clients are blocked on, and of those whose removal would end a wait.
+    #[doc(hidden)]
+    pub fn awaited_keys(&self) -> [u64; 2] {
+        self.common.awaited_keys.each_ref().map(|count| count.load(Ordering::Relaxed))
     }
 
     /// Removes a waiter from its queues. Returns false if it has been served: its reply has arrived, or will soon.
@@ -189,6 +208,7 @@ impl<E: Env> Batch<'_, E> {
             targets,
             protocol: request.protocol,
             fails: terms.fails,
+            retry_ms: self.retry_ms.take(),
             rights,
             deliver: request.deliver,
             waits: Mutex::<E, _>::new(true),
@@ -211,6 +231,15 @@ impl<E: Env> Batch<'_, E> {
             });
         }
         waiter
+    }
+
+    /// As [`serve`](Self::serve), after commands that `took` some time. Keys that have expired meanwhile serve nobody.
+    #[doc(hidden)]
+    pub fn serve_after(&mut self, from: usize, took: Duration) {
+        if self.databases.interesting.load(Ordering::Acquire) > 0 {
+            self.context.now_ms += took.as_millis() as u64;
+            self.serve(from);
+        }
     }
 
     /// Serves the clients blocked on keys that changed from change number `from` on.

@@ -177,6 +177,11 @@ impl<'c> Ctx<'c> {
         self.is_served
     }
 
+    /// Returns whether the running command comes from a master or a log. Such commands run at a time before every expiry.
+    pub(in crate::command) fn is_replayed(&self) -> bool {
+        self.now_ms == 0
+    }
+
     /// Returns the rights that commands of the client have to observe.
     pub fn rights(&self) -> Option<&'c dyn Rights> {
         self.rights

@@ -11,6 +11,7 @@
 //!
 //! **Invariants**
 //! - The data has exactly the commands before its position, also after a crash: one write has both.
+//! - The position never passes a command that has failed: such a batch is dropped whole.
 //! - Each change of the master begins a new *term*, and so does each change of the leader of a group in a cluster. Batches and snapshots of
 //!   an earlier term are dropped. The lock of the term is taken after all others, and held during the write.
 
@@ -60,6 +61,14 @@ pub struct Diverged {
     pub command: &'static str,
     /// The error.
     pub error: String,
+}
+
+impl Diverged {
+    /// Returns whether the data differs from the master's. Otherwise this server cannot apply the command to any data.
+    #[doc(hidden)]
+    pub fn is_of_data(&self) -> bool {
+        Failure::depends_on_data(&self.error)
+    }
 }
 
 struct Request {
@@ -197,7 +206,7 @@ impl<'d, E: Env> Follower<'d, E> {
     }
 
     /// Writes the collected commands in one batch, with their end in the stream, `offset`. Calls `tell` with the changes before any blocked
-    /// client gets its reply. Returns the commands that have failed, or `None` if the term is over and nothing was applied.
+    /// client gets its reply. Returns `None` if the term is over, and a command if that has failed. In both cases nothing was applied.
     ///
     /// # Errors
     /// The store fails, and nothing was applied.
@@ -209,7 +218,7 @@ impl<'d, E: Env> Follower<'d, E> {
         self.databases.begin_uses(self.env.wall().millis());
         self.plan.clear();
         self.requests.iter().for_each(|request| self.plan.add(request.spec, &args[request.args.clone()]));
-        let diverged = loop {
+        loop {
             let env = &self.env;
             let again = || {
                 env.sleep(PAUSE);
@@ -222,6 +231,9 @@ impl<'d, E: Env> Follower<'d, E> {
             let mut batch = self.databases.begin_with(held, &mut self.plan, NEVER);
             batch.follow(position);
             if let Some(diverged) = run_all(&mut batch, &self.requests, &args, &mut self.replies)? {
+                if !diverged.is_empty() {
+                    return Ok((self.databases.term() == self.term).then_some(diverged));
+                }
                 batch.put_functions(&self.functions, &self.function_requests);
                 let changes = self.databases.term.lock();
                 if self.databases.term_after(*changes) != self.term {
@@ -236,11 +248,11 @@ impl<'d, E: Env> Follower<'d, E> {
                     databases.write_position(position)?;
                 }
                 turn.commit();
-                break diverged;
+                break;
             }
             drop(batch);
             self.plan.widen();
-        };
+        }
         self.requests.clear();
         self.ends.clear();
         self.bytes.clear();
@@ -249,11 +261,11 @@ impl<'d, E: Env> Follower<'d, E> {
         self.function_requests.clear();
         self.relayed.clear();
         self.relayed.shrink_to(BYTES_KEPT);
-        Ok(Some(diverged))
+        Ok(Some(Vec::new()))
     }
 }
 
-/// Runs the commands of a batch. Returns those that have failed, or `None` if the batch lacks locks or time.
+/// Runs the commands of a batch, up to one that fails. Returns that one, or `None` if the batch lacks locks or time.
 ///
 /// # Errors
 /// The store has failed under a command. The data does not differ for that, so the batch has to be repeated.
@@ -263,7 +275,6 @@ fn run_all<E: Env>(
     args: &[&[u8]],
     replies: &mut Encoder,
 ) -> Result<Option<Vec<Diverged>>> {
-    let mut diverged = Vec::new();
     for request in requests {
         replies.clear(BYTES_KEPT);
         let (changes, errors) = (batch.changes(), replies.errors());
@@ -276,11 +287,11 @@ fn run_all<E: Env>(
             if let Some(cause) = Failure::store_cause(&error) {
                 return Err(Error::io("read", Path::new("database"), std::io::Error::other(cause.to_owned())));
             }
-            diverged.push(Diverged { command: request.spec.name, error });
+            return Ok(Some(vec![Diverged { command: request.spec.name, error }]));
         }
         batch.serve(changes);
     }
-    Ok(Some(diverged))
+    Ok(Some(Vec::new()))
 }
 
 fn stream_history(store: &dyn Store) -> Result<Option<History>> {

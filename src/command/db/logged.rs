@@ -8,7 +8,7 @@
 //!
 //! Without a log and a stream, nothing is recorded here, and each command only checks a flag.
 
-use super::super::{CommandFn, Outcome, propagation};
+use super::super::{CommandFn, Failure, Outcome, propagation};
 use super::format::LAYOUT_KEY;
 use super::overlay::Refusal;
 use super::{Batch, Ctx, DatabaseSnapshot, Databases};
@@ -138,6 +138,12 @@ impl Ctx<'_> {
         self.work.logged.on
     }
 
+    /// Returns whether commands that write fail because of too few replicas.
+    #[doc(hidden)]
+    pub fn lacks_replicas(&self) -> bool {
+        self.work.refusal == Refusal::LacksReplicas
+    }
+
     /// Sets the command that is logged for the running one. It must have the same effect on the same data at any time. Several calls log
     /// several commands, in order.
     pub fn instead(&mut self, args: &[&[u8]]) {
@@ -259,6 +265,12 @@ impl<E: Env> Databases<E> {
     /// Returns whether commands that write fail because of too few replicas.
     pub fn lacks_replicas(&self) -> bool {
         self.common.lacks_replicas.load(Ordering::Relaxed)
+    }
+
+    /// Returns the error that a command gets now if it writes.
+    #[doc(hidden)]
+    pub fn write_refusal(&self) -> Option<Failure> {
+        self.refusal().failure()
     }
 
     /// Syncs the command log.

@@ -203,6 +203,8 @@ pub struct Common {
     refuses_writes: AtomicBool,
     /// Whether too few replicas follow closely.
     lacks_replicas: AtomicBool,
+    /// The keys that clients are blocked on, and those among them whose removal ends a wait.
+    awaited_keys: [AtomicU64; 2],
     /// Whether to record events for new and missed keys.
     tells_all: AtomicBool,
     /// The time until which expired keys stay, in milliseconds since 1970.

@@ -168,6 +168,8 @@ pub(super) struct BatchOverlay {
     pub(super) changed: bool,
     /// The options for blocking the client of the running command.
     pub(super) terms: BlockOptions,
+    /// The milliseconds after which the running command may find data, although no key changes.
+    pub(super) retry_ms: Option<u64>,
     /// Locks that a command needed and the batch did not hold.
     pub(super) wanted: Vec<u16>,
     /// A command needed the exclusive lock.
@@ -241,7 +243,7 @@ impl BatchOverlay {
     pub(super) fn begin_command(&mut self) {
         self.memo = Memo::default();
         self.ahead.clear();
-        self.terms = BlockOptions::default();
+        (self.terms, self.retry_ms) = (BlockOptions::default(), None);
         self.elements.begin_command();
         self.changes.begin_command();
         self.companions.begin_command();

@@ -49,6 +49,13 @@ pub(super) struct Interested<E: Env> {
     pub(super) waiters: VecDeque<Arc<BlockedClient<E>>>,
 }
 
+impl<E: Env> Interested<E> {
+    /// Returns whether a client is blocked on the key, and whether its removal would end a wait.
+    fn awaited(&self) -> [bool; 2] {
+        [!self.waiters.is_empty(), self.waiters.iter().any(|waiter| waiter.fails)]
+    }
+}
+
 /// The watched and awaited keys of one lock; see the module.
 pub(super) struct KeyWatchers<E: Env>(BTreeMap<Name, Interested<E>>);
 
@@ -78,7 +85,15 @@ impl<E: Env> KeyWatchers<E> {
         let name = (db, key.to_vec());
         let interested =
             self.0.entry(name.clone()).or_insert_with(|| Interested { watches: Vec::new(), waiters: VecDeque::new() });
+        let awaited = interested.awaited();
         change(interested);
+        for ((count, was), is) in databases.common.awaited_keys.iter().zip(awaited).zip(interested.awaited()) {
+            match (was, is) {
+                (false, true) => _ = count.fetch_add(1, Ordering::Relaxed),
+                (true, false) => _ = count.fetch_sub(1, Ordering::Relaxed),
+                _ => {}
+            }
+        }
         if interested.watches.is_empty() && interested.waiters.is_empty() {
             self.0.remove(&name);
         }

@@ -31,7 +31,9 @@ pub(super) use load::library_name;
 pub use load::{Loaded, Received, Source, load, load_front, load_if, load_parts, receive};
 pub(super) use payload::COMMANDS;
 pub use save::{KeySummary, RemoteKeys, encode_keys, save_with_remote};
-pub use save::{Saved, SnapshotParts, save, save_for_replica, save_front, save_parts, save_parts_as};
+pub use save::{
+    Saved, SnapshotParts, save, save_for_replica, save_for_replica_as, save_front, save_parts, save_parts_as,
+};
 pub(super) use value_builder::{Parts, ValueBuilder};
 
 use super::format::Kind;

@@ -7,8 +7,8 @@ use crate::base::{ErrorKind, Result};
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::number::parse_integer;
 use crate::command::registry::{DENYOOM, GENERIC, Keys, READONLY, WRITE, acl};
-use crate::command::{Command, Failure, Outcome};
-use crate::persistence::rdb;
+use crate::command::{Command, Failure, Outcome, hash};
+use crate::persistence::rdb::{self, format::VERSION_CHECKED};
 use crate::persistence::value::{Piece, PieceError, Shape};
 use crate::resp::Encoder;
 
@@ -40,23 +40,25 @@ impl Receiver for Payload {
     }
 }
 
-fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let Some(header) = ctx.header(args[1])? else {
-        out.null();
-        return Ok(());
-    };
+/// Returns the payload of a key; `None` if there is no such key.
+fn payload_of(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
+    let Some(header) = ctx.header(key)? else { return Ok(None) };
     let mut payload = Payload::default();
-    tell(ctx, args[1], header.kind, &mut payload)?;
-    let Some(body) = payload.body else {
-        // The last fields of the hash have just expired.
-        out.null();
-        return Ok(());
-    };
+    tell(ctx, key, header.kind, &mut payload)?;
+    // Without a body, the last fields of the hash have just expired.
+    let Some(body) = payload.body else { return Ok(None) };
     if !body.end(&mut payload.out) {
         return Err(damaged("a value has other elements than it counts").into());
     }
     rdb::end_payload(&mut payload.out);
-    out.bulk(&payload.out);
+    Ok(Some(payload.out))
+}
+
+fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    match payload_of(ctx, args[1])? {
+        Some(payload) => out.bulk(&payload),
+        None => out.null(),
+    }
     Ok(())
 }
 
@@ -126,11 +128,33 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         if exists {
             ctx.note(key, Class::Generic, "del");
         }
+        ctx.instead(&[b"DEL", key]);
     } else {
+        if ctx.is_logged() && rdb::payload_version(payload) != Some(VERSION_CHECKED) {
+            log_restored(ctx, key, expiry)?;
+        }
         ctx.set_use(key, options.idle_seconds, options.frequency)?;
         ctx.note(key, Class::Generic, "restore");
     }
     out.ok();
+    Ok(())
+}
+
+/// Logs a restored key in a form that every replica reads. Each server refuses the payloads of some others.
+fn log_restored(ctx: &mut Ctx<'_>, key: &[u8], expiry: Option<u64>) -> Outcome {
+    let at = expiry.unwrap_or(0).to_string();
+    if ctx.header(key)?.is_none_or(|header| header.fields.is_none()) {
+        if let Some(payload) = payload_of(ctx, key)? {
+            ctx.instead(&[b"RESTORE", key, at.as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
+        }
+        return Ok(());
+    }
+    // No payload with expiring fields suits both Redis and Valkey.
+    ctx.instead(&[b"DEL", key]);
+    hash::log_fields(ctx, key)?;
+    if expiry.is_some() {
+        ctx.instead(&[b"PEXPIREAT", key, at.as_bytes()]);
+    }
     Ok(())
 }
 

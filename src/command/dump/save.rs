@@ -5,7 +5,7 @@ use crate::base::Result;
 use crate::command::Failure;
 use crate::command::db::{DatabaseSnapshot, damaged};
 use crate::env::Env;
-use crate::persistence::rdb::format::{VERSION, VERSION_CHECKED, VERSION_TIMED};
+use crate::persistence::rdb::format::{VALKEY_VERSION, VERSION, VERSION_CHECKED, VERSION_TIMED};
 use crate::persistence::rdb::{Body, SaveOptions, Saver, Sink, put_about, put_database, put_library};
 use crate::persistence::value::{Piece, Shape};
 use crate::replication::{ReplicationId, StreamPosition};
@@ -30,8 +30,7 @@ struct Writer<'s, E: Env> {
 
 impl<E: Env> Receiver for Writer<'_, E> {
     fn begin(&mut self, shape: Shape) {
-        let compresses = self.saver.options().compresses;
-        self.body = Some(Body::of_key_as(&mut self.saver.out, self.key, self.expiry, shape, compresses));
+        self.body = Some(self.saver.begin_key(self.key, self.expiry, shape));
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> Result<()> {
@@ -207,11 +206,30 @@ pub struct SnapshotParts {
 pub fn save_for_replica<E: Env>(
     moment: &DatabaseSnapshot,
     parts: SnapshotParts,
+    position: (ReplicationId, StreamPosition),
+    created_seconds: u64,
+    sink: Sink,
+) -> Result<u64> {
+    save_for_replica_as::<E>(moment, parts, false, position, created_seconds, sink)
+}
+
+/// As [`save_for_replica`]. If the replica `is_valkey`, from version 9 on, expiring fields have the form that it reads.
+///
+/// # Errors
+/// As [`save_for_replica`].
+#[doc(hidden)]
+pub fn save_for_replica_as<E: Env>(
+    moment: &DatabaseSnapshot,
+    parts: SnapshotParts,
+    is_valkey: bool,
     (id, position): (ReplicationId, StreamPosition),
     created_seconds: u64,
     sink: Sink,
 ) -> Result<u64> {
-    let version = version(std::slice::from_ref(moment), VERSION_CHECKED)?;
+    let version = match version(std::slice::from_ref(moment), VERSION_CHECKED)? {
+        VERSION_TIMED if is_valkey => VALKEY_VERSION,
+        version => version,
+    };
     let mut saver = Saver::<E>::to_sink(sink, version, created_seconds);
     put_about(&mut saver.out, "repl-stream-db", &position.database.to_string());
     put_about(&mut saver.out, "repl-id", &id.to_string());

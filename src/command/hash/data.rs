@@ -35,7 +35,12 @@ impl<'k> Hash<'k> {
     /// # Errors
     /// As [`open`](Self::open).
     pub(super) fn open_or_new(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Hash<'k>, Failure> {
-        Ok(Hash::open(ctx, key)?.unwrap_or_else(|| Hash(Table::new(key, Kind::Hash))))
+        Ok(Hash::open(ctx, key)?.unwrap_or_else(|| Hash::new(key)))
+    }
+
+    /// Creates an empty hash for a new key.
+    pub(super) fn new(key: &'k [u8]) -> Hash<'k> {
+        Hash(Table::new(key, Kind::Hash))
     }
 
     /// Calls `decide` with the cell of a field, and applies the change that it returns.

@@ -8,6 +8,7 @@
 //! | `numbers` | add to a value |
 //! | `random` | random fields |
 //! | `transfer` | hashes in dumps and files |
+//! | `with_expiry` | set or read fields, and change their expiry in the same step |
 
 mod data;
 mod expire;
@@ -15,9 +16,10 @@ mod fields;
 mod numbers;
 mod random;
 mod transfer;
+mod with_expiry;
 
 pub(super) use data::{encoding, remove_due_fields, value_of};
-pub(super) use transfer::{take, tell};
+pub(super) use transfer::{log_fields, take, tell};
 
 use super::expire::When;
 use super::registry::{DENYOOM, FAST, HASH, Keys, READONLY, WRITE};
@@ -39,6 +41,11 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(HASH, "2.0.0", "O(1)", "Tells the value of a field."),
     Command::new("hgetall", |ctx, args, out| fields::tell_all(ctx, args, (true, true), out), "key", Keys::FIRST, READONLY)
         .docs(HASH, "2.0.0", "O(fields of the hash)", "Tells all fields with their values.").tips(&["nondeterministic_output_order"]),
+    Command::new("hgetdel", with_expiry::hgetdel, "key (FIELDS numfields:integer (field)+)", Keys::FIRST, WRITE | FAST)
+        .docs(HASH, "8.0.0", "O(fields)", "Tells the values of fields and removes them.").key_flags(&["RW access delete"]),
+    Command::new("hgetex", with_expiry::hgetex, "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] \
+        (FIELDS numfields:integer (field)+)", Keys::FIRST, WRITE | FAST)
+        .docs(HASH, "8.0.0", "O(fields)", "Tells the values of fields and changes when they expire.").key_flags(&["RW access update"]),
     Command::new("hincrby", numbers::hincrby, "key field increment", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(HASH, "2.0.0", "O(1)", "Adds to the number in a field.").key_flags(&["RW access update"]),
     Command::new("hincrbyfloat", numbers::hincrbyfloat, "key field increment:double", Keys::FIRST, WRITE | DENYOOM | FAST)
@@ -67,6 +74,9 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(HASH, "2.8.0", "O(1) a call", "Lists fields with their values, some with each call.").tips(&["nondeterministic_output"]),
     Command::new("hset", |ctx, args, out| { out.integer(fields::set_all(ctx, args)?); Ok(()) }, "key (field value)+", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(HASH, "2.0.0", "O(fields)", "Sets fields."),
+    Command::new("hsetex", with_expiry::hsetex, "key [NX|XX] [FNX|FXX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | \
+        KEEPTTL] (FIELDS numfields:integer (field value)+)", Keys::FIRST, WRITE | DENYOOM | FAST)
+        .docs(HASH, "8.0.0", "O(fields)", "Sets fields; options say when, and for how long."),
     Command::new("hsetnx", fields::hsetnx, "key field value", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(HASH, "2.0.0", "O(1)", "Sets a field unless it exists.").key_flags(&["RW insert"]),
     Command::new("hstrlen", fields::hstrlen, "key field", Keys::FIRST, READONLY | FAST)

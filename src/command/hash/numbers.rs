@@ -5,6 +5,7 @@
 use super::super::member_table::MemberChange;
 use super::super::member_table::format::Cell;
 use super::data::Hash;
+use super::expire::log_expiry;
 use crate::command::db::{Class, Ctx};
 use crate::command::long_double::LongDouble;
 use crate::command::number::{integer, parse_integer};
@@ -44,8 +45,8 @@ pub(super) fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder)
     })?;
     ctx.note(key, Class::Hash, "hincrbyfloat");
     ctx.instead(&[b"HSET", key, args[2], text.as_bytes()]);
-    if let Some(expiry) = expiry {
-        ctx.instead(&[b"HPEXPIREAT", key, expiry.to_string().as_bytes(), b"FIELDS", b"1", args[2]]);
+    if expiry.is_some() {
+        log_expiry(ctx, key, expiry, &[args[2]]);
     }
     hash.save(ctx)?;
     out.bulk(text.as_bytes());

@@ -3,6 +3,7 @@
 use super::super::member_table::MemberChange;
 use super::super::member_table::format::Cell;
 use super::data::Hash;
+use super::expire::log_expiry;
 use crate::command::dump::{Parts, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
@@ -18,6 +19,23 @@ pub(in crate::command) fn tell(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Recei
         if told.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
     Ok(told?)
+}
+
+/// Logs the commands that create the hash of a key, instead of the running command.
+pub(in crate::command) fn log_fields(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+    let Some(hash) = Hash::open(ctx, key)? else { return Ok(()) };
+    let mut fields = Vec::new();
+    hash.walk(ctx, 0, &mut |_, name, Cell { value, expiry }| {
+        fields.push((name.to_vec(), value.to_vec(), expiry));
+        ControlFlow::Continue(())
+    })?;
+    for (name, value, expiry) in &fields {
+        ctx.instead(&[b"HSET", key, name, value]);
+        if expiry.is_some() {
+            log_expiry(ctx, key, *expiry, &[name]);
+        }
+    }
+    Ok(())
 }
 
 /// Adds fields to the hash of a key, which must not have them yet. Expired ones are skipped.

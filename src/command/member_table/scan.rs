@@ -44,7 +44,8 @@ pub(in crate::command) struct Options<'a> {
     pub(in crate::command) count: i64,
     /// The pattern for members.
     pub(in crate::command) pattern: Option<&'a [u8]>,
-    values: bool,
+    /// Whether each member comes with its value or score.
+    pub(in crate::command) values: bool,
 }
 
 impl<'a> Options<'a> {
@@ -53,7 +54,7 @@ impl<'a> Options<'a> {
     /// # Errors
     /// The options are invalid.
     pub(in crate::command) fn parse(mut args: &[&'a [u8]], kind: Kind) -> Result<Options<'a>, Failure> {
-        let mut options = Options { count: 10, pattern: None, values: kind == Kind::Hash };
+        let mut options = Options { count: 10, pattern: None, values: kind != Kind::Set };
         while let [name, rest @ ..] = args {
             args = match (&name.to_ascii_lowercase()[..], rest) {
                 (b"count", [count, rest @ ..]) => {
@@ -67,11 +68,16 @@ impl<'a> Options<'a> {
                     options.pattern = Some(*pattern).filter(|&pattern| pattern != b"*");
                     rest
                 }
-                (b"novalues", rest) if kind == Kind::Hash => {
+                (b"novalues", _) if kind != Kind::Hash => {
+                    return Err(Failure::Text("ERR NOVALUES option can only be used in HSCAN"));
+                }
+                (b"noscores", _) if kind != Kind::Zset => {
+                    return Err(Failure::Text("ERR NOSCORES option can only be used in ZSCAN"));
+                }
+                (b"novalues" | b"noscores", rest) => {
                     options.values = false;
                     rest
                 }
-                (b"novalues", _) => return Err(Failure::Text("ERR NOVALUES option can only be used in HSCAN")),
                 _ => return Err(Failure::SYNTAX),
             };
         }

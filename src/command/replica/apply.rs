@@ -6,7 +6,7 @@
 //!
 //! | command | goes to |
 //! |---|---|
-//! | `MSET`, `MSETNX`, `DEL`, `UNLINK` | each group, with its own keys |
+//! | `MSET`, `MSETNX`, `MSETEX`, `DEL`, `UNLINK` | each group, with its own keys |
 //! | `FLUSHALL`, `FLUSHDB` | each group |
 //! | `PUBLISH`, `FUNCTION` | the caller that has group 0 |
 //! | `SPUBLISH` | the caller that has the group of the channel |
@@ -14,11 +14,11 @@
 
 use super::{TakeOther, Target};
 use crate::base::{Error, ErrorKind, Result};
-use crate::command::Plan;
 use crate::command::db::{Diverged, FindCommand, Follower};
 use crate::command::number::parse_integer;
 use crate::command::registry::Spec;
 use crate::command::slot::{part_of, slot};
+use crate::command::{Plan, string};
 use crate::env::Env;
 use crate::resp::{Limits, Parser};
 
@@ -52,7 +52,7 @@ struct Router<'d, E: Env> {
 /// The result of a batch.
 #[derive(Debug, Default)]
 pub struct Applied {
-    /// The commands that have failed.
+    /// For each target, the command that has failed. Such a target has nothing of the batch, so the connection has to end.
     pub diverged: Vec<Diverged>,
     /// Whether libraries of functions have changed.
     pub changes_functions: bool,
@@ -209,6 +209,7 @@ impl<'d, E: Env> Router<'d, E> {
             }
             (_, _, [group]) => self.give(*group, args),
             ("mset" | "msetnx", ..) => groups.iter().try_for_each(|to| self.give_own(*to, b"MSET", &args[1..], 2)),
+            ("msetex", _, [_, ..]) => groups.iter().try_for_each(|to| self.give_own_expiring(*to, args)),
             ("del" | "unlink", ..) => groups.iter().try_for_each(|to| self.give_own(*to, args[0], &args[1..], 1)),
             (_, _, []) => Err(format!("'{name}' names no key, so no slot can take it; {ONE_GROUP}")),
             _ if groups.iter().all(|group| self.follower(*group).is_none()) => Ok(()),
@@ -227,5 +228,16 @@ impl<'d, E: Env> Router<'d, E> {
         let own = items.chunks(step).filter(|item| self.group_of(item[0]) == group).flatten().copied();
         let args: Vec<&[u8]> = std::iter::once(name).chain(own).collect();
         self.give(group, &args)
+    }
+
+    /// Passes `MSETEX` to a group with its own keys. The master has checked the condition, on all keys.
+    fn give_own_expiring(&mut self, group: usize, args: &[&[u8]]) -> Result<(), String> {
+        let (pairs, options) = string::counted_pairs(args).map_err(|failure| failure.text().into_owned())?;
+        let own: Vec<_> = pairs.iter().filter(|[key, _]| self.group_of(key) == group).copied().collect();
+        let is_condition = |word: &[u8]| word.eq_ignore_ascii_case(b"nx") || word.eq_ignore_ascii_case(b"xx");
+        let count = own.len().to_string();
+        let mut request = [&[args[0], count.as_bytes()], own.as_flattened()].concat();
+        request.extend(options.iter().filter(|word| !is_condition(word)));
+        self.give(group, &request)
     }
 }

@@ -45,7 +45,9 @@ fn apply(targets: &[Target<'_, StdEnv>], requests: &str) -> Result<Vec<String>, 
     };
     while applier.take(&mut stream, &mut other)? {
         if applier.may_commit() {
-            assert_eq!(applier.commit(&mut |_, _| ()).unwrap().diverged, []);
+            if let Some(failed) = applier.commit(&mut |_, _| ()).unwrap().diverged.first() {
+                return Err(format!("{}, of data: {}", failed.command, failed.is_of_data()));
+            }
         }
     }
     Ok(others)
@@ -72,6 +74,24 @@ fn each_group_gets_its_keys() {
     let stream = "MSET a 1 b 2 {a}x 3;FLUSHALL;MSETNX a 5 b 6 {b}x 7;DEL {a}x {b}x;SELECT 3;FLUSHDB;SELECT 0;INCR a";
     assert_eq!(apply(&targets(&groups, &[0, 1]), stream), Ok(Vec::new()));
     assert_eq!((values(&groups), groups[0].size(0).0, groups[1].size(0).0), (["6", "6"].map(String::from), 1, 1));
+}
+
+#[test]
+fn each_group_gets_its_expiring_keys() {
+    let groups = groups();
+    assert_eq!(apply(&targets(&groups, &[0, 1]), "MSETEX 3 a 1 b 2 {b}x 3 NX PXAT 77"), Ok(Vec::new()));
+    assert_eq!((values(&groups), groups[0].size(0), groups[1].size(0)), (["2", "1"].map(String::from), (2, 2), (1, 1)));
+}
+
+#[test]
+fn position_stays_before_a_command_that_fails() {
+    for (stream, failure) in
+        [("INCR b;SET b 5 LATER;INCR b", "set, of data: false"), ("INCR b;LPUSH b 1", "lpush, of data: true")]
+    {
+        let groups = groups();
+        assert_eq!(apply(&targets(&groups, &[0]), stream).unwrap_err(), failure);
+        assert_eq!((groups[0].stream_state().unwrap().unwrap().0.offset, groups[0].size(0).0), (0, 0));
+    }
 }
 
 #[test]

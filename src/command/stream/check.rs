@@ -112,15 +112,16 @@ impl Inside {
         }
         let (mut owned, mut counts) = (BTreeSet::new(), BTreeMap::<u64, u64>::new());
         for (&(round, id), pending) in &self.pending {
-            let Some(consumer) = self.consumers.get(&pending.consumer) else {
-                report(format!("{id} is pending for nobody: {pending:?}"));
+            if round != group.round || id > group.top {
+                report(format!("{id} is pending in round {round} of {group:?}"));
+            }
+            let Some(owner) = pending.owner() else { continue };
+            let Some(consumer) = self.consumers.get(owner) else {
+                report(format!("{id} is pending for a missing consumer: {pending:?}"));
                 continue;
             };
             owned.insert((round, consumer.number, id));
             *counts.entry(consumer.number).or_default() += 1;
-            if round != group.round || id > group.top {
-                report(format!("{id} is pending in round {round} of {group:?}"));
-            }
         }
         if owned != self.owned {
             report(format!("consumers have {:?}, pending are {owned:?}", self.owned));

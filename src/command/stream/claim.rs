@@ -76,13 +76,13 @@ impl Claim<'_> {
             return Ok(Claimed::Deleted);
         };
         let count = match &old {
-            Some(old) if ctx.now_ms.saturating_sub(old.time) < self.min_idle => return Ok(Claimed::No),
-            Some(old) => old.count,
-            None if self.force => 1,
+            Some(old) if !old.is_idle_for(self.min_idle, ctx.now_ms) => return Ok(Claimed::No),
+            Some(old) if self.just_ids => old.count,
+            Some(old) => old.next_count(),
+            None if self.force => 1 + u64::from(!self.just_ids),
             None => return Ok(Claimed::No),
         };
-        let count = self.count.unwrap_or(count.saturating_add(u64::from(!self.just_ids)));
-        let new = Pending { time: self.time, count, consumer: self.consumer.to_vec() };
+        let new = Pending { time: self.time, count: self.count.unwrap_or(count), consumer: self.consumer.to_vec() };
         group.hand(ctx, id, old.as_ref(), &new)?;
         let now_ms = self.now_ms(ctx);
         if let Some(consumer) = group.consumer(ctx, self.consumer)? {

@@ -3,10 +3,12 @@
 use super::format::decode_entry;
 use super::handle::Stream;
 use super::id::Id;
+use super::idempotent;
 use super::trim::Trim;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::number::integer;
+use crate::command::propagation::words;
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, STREAM, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
@@ -14,7 +16,7 @@ use std::ops::ControlFlow;
 
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
-    Command::new("xadd", xadd, "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id (field value)+", Keys::FIRST, WRITE | DENYOOM | FAST)
+    Command::new("xadd", xadd, "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id (field value)+", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(STREAM, "5.0.0", "O(1), and O(entries removed) to trim", "Adds an entry behind all others; creates the stream unless told not to.")
         .tips(&["nondeterministic_output"]),
     Command::new("xdel", xdel, "key (id)+", Keys::FIRST, WRITE | FAST)
@@ -27,7 +29,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
         .docs(STREAM, "5.0.0", "O(entries told)", "Tells the entries of a range of ids, the last one first."),
     Command::new("xsetid", xsetid, "key last-id [ENTRIESADDED entries-added:integer] [MAXDELETEDID max-deleted-entry-id]", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(STREAM, "5.0.0", "O(1)", "Sets the id that the next entry has to be behind."),
-    Command::new("xtrim", xtrim, "key (MAXLEN|MINID [=|~] threshold [LIMIT count])", Keys::FIRST, WRITE)
+    Command::new("xtrim", xtrim, "key (MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED])", Keys::FIRST, WRITE)
         .docs(STREAM, "5.0.0", "O(entries removed)", "Removes the oldest entries.").key_flags(&["RW delete"])
         .tips(&["nondeterministic_output"]),
 ];
@@ -72,27 +74,31 @@ impl NewId {
 
 fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (key, mut rest) = (args[1], &args[2..]);
-    let (mut trim, mut creates, mut new_id) = (Trim::default(), true, None);
+    let (mut trim, mut creates, mut new_id, mut is_idempotent) = (Trim::default(), true, None, false);
     while let [word, tail @ ..] = rest {
         if word.eq_ignore_ascii_case(b"nomkstream") {
             (creates, rest) = (false, tail);
         } else if let Some(tail) = trim.option(rest)? {
             rest = tail;
+        } else if let Some(tail) = idempotent::option(ctx, rest)? {
+            (is_idempotent, rest) = (true, tail);
         } else {
             (new_id, rest) = (Some(NewId::parse(word)?), tail);
             break;
         }
     }
-    trim.validate(false)?;
+    trim.validate(ctx, false)?;
     let new_id = new_id.filter(|_| !rest.is_empty() && rest.len() % 2 == 0);
     let new_id = new_id.ok_or(Failure::Text("ERR wrong number of arguments for 'xadd' command"))?;
     if matches!(new_id, NewId::Given(Id::MIN)) {
         return Err(Failure::Text("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let mut stream = match Stream::open(ctx, key)? {
-        Some(stream) => stream,
+        // Redis passes a repeated request on without an id, and has added no entry for it.
+        Some(stream) if !is_idempotent || matches!(new_id, NewId::Given(_)) => stream,
         None if creates => Stream::new(ctx, key)?,
-        None => {
+        _ => {
+            ctx.instead_nothing();
             out.null();
             return Ok(());
         }
@@ -104,13 +110,17 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
     stream.add(ctx, id, rest);
     id.reply(out);
-    if ctx.is_logged() && !matches!(new_id, NewId::Given(_)) {
+    let logs_effect = is_idempotent || !trim.is_portable();
+    if ctx.is_logged() && logs_effect {
+        let text = id.to_string();
+        ctx.instead(&words(b"XADD", key, std::iter::once(text.as_bytes()).chain(rest.iter().copied())));
+    } else if ctx.is_logged() && !matches!(new_id, NewId::Given(_)) {
         let (text, mut logged) = (id.to_string(), args.to_vec());
         logged[args.len() - rest.len() - 1] = text.as_bytes();
         ctx.instead(&logged);
     }
     ctx.note(key, Class::Stream, "xadd");
-    if trim.run(ctx, &mut stream)? > 0 {
+    if trim.run(ctx, &mut stream, logs_effect)? > 0 {
         ctx.note(key, Class::Stream, "xtrim");
     }
     stream.store(ctx)
@@ -123,15 +133,20 @@ fn xlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 /// Replies with an entry: its id, then the names and values of its fields in turn.
 pub(super) fn reply_entry(out: &mut Encoder, id: Id, value: &[u8]) -> Outcome {
-    let (count, fields) = decode_entry(value).ok_or_else(|| damaged("an unknown kind of entry"))?;
     out.array(2);
+    reply_id_and_fields(out, id, value)
+}
+
+/// Replies with the two parts of an entry, without an array around them.
+pub(super) fn reply_id_and_fields(out: &mut Encoder, id: Id, value: &[u8]) -> Outcome {
+    let (count, fields) = decode_entry(value).ok_or_else(|| damaged("an unknown kind of entry"))?;
     id.reply(out);
     out.array(count * 2);
     let told = fields.take(count * 2).map(|field| out.bulk(field)).count();
     if told == count * 2 { Ok(()) } else { Err(damaged("an entry is cut short").into()) }
 }
 
-/// Replies with an array of at most `count` entries of a range. Calls `each` with their ids, and returns their number.
+/// Replies with an array of at most `count` entries of a range. Returns their number.
 pub(super) fn reply_range(
     ctx: &Ctx<'_>,
     stream: &Stream<'_>,
@@ -139,12 +154,10 @@ pub(super) fn reply_range(
     backward: bool,
     count: Option<u64>,
     out: &mut Encoder,
-    each: &mut dyn FnMut(Id),
 ) -> Result<usize, Failure> {
     let (start, mut told, mut outcome) = (out.len(), 0, Ok(()));
     stream.walk(ctx, range, backward, &mut |id, value| {
         outcome = reply_entry(out, id, value);
-        each(id);
         told += 1;
         if outcome.is_err() || count == Some(told) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     })?;
@@ -176,7 +189,7 @@ fn xrange(ctx: &mut Ctx<'_>, args: &[&[u8]], backward: bool, out: &mut Encoder) 
         out.null_array();
         return Ok(());
     }
-    reply_range(ctx, &stream, range, backward, count, out, &mut |_| {}).map(drop)
+    reply_range(ctx, &stream, range, backward, count, out).map(drop)
 }
 
 fn xdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
@@ -184,7 +197,7 @@ fn xdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         out.integer(0);
         return Ok(());
     };
-    let ids = args[2..].iter().map(|text| Id::parse(text, 0)).collect::<Result<Vec<_>, _>>()?;
+    let ids = Id::parse_all(&args[2..])?;
     let deleted = stream.delete(ctx, &ids)?;
     if deleted > 0 {
         ctx.note(args[1], Class::Stream, "xdel");
@@ -199,12 +212,15 @@ fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     while !rest.is_empty() {
         rest = trim.option(rest)?.ok_or(Failure::SYNTAX)?;
     }
-    trim.validate(true)?;
+    trim.validate(ctx, true)?;
+    if !trim.is_portable() {
+        ctx.instead_nothing();
+    }
     let Some(mut stream) = Stream::open(ctx, args[1])? else {
         out.integer(0);
         return Ok(());
     };
-    let removed = trim.run(ctx, &mut stream)?;
+    let removed = trim.run(ctx, &mut stream, !trim.is_portable())?;
     if removed > 0 {
         ctx.note(args[1], Class::Stream, "xtrim");
         stream.store(ctx)?;

@@ -16,7 +16,8 @@
 //! Values and the payload of the record are little-endian, their fields in the order of the structures below; an id is ms u64, seq u64.
 //! **Groups and consumers have numbers** that a stream and a group never reuse, so a recreated one begins empty. A **round** is one life of
 //! a group's pending entries. When most of them were acknowledged, the remaining ones are rewritten under the next round, so that scans
-//! pass no tombstones.
+//! pass no tombstones. A pending entry that `XNACK` has returned has **no owner**: its time is 2^64 - 1, its name is empty, and no
+//! consumer lists it.
 //!
 //! **Validity:** the size in the record is the number of elements in part 1; `first` is the id of the first of them, 0-0 if
 //! there are none; `last` is not below any of them.
@@ -179,6 +180,31 @@ impl Consumer {
 }
 
 impl Pending {
+    /// Returns the state of an entry that is pending for no consumer, after `count` deliveries.
+    pub(super) fn unowned(count: u64) -> Pending {
+        Pending { time: NONE, count, consumer: Vec::new() }
+    }
+
+    /// Returns the name of the consumer that owns the entry, if one does.
+    pub(super) fn owner(&self) -> Option<&[u8]> {
+        (self.time != NONE).then_some(&self.consumer)
+    }
+
+    /// Returns the time of the last delivery; 0 without an owner.
+    pub(super) fn delivered_ms(&self) -> u64 {
+        self.owner().map_or(0, |_| self.time)
+    }
+
+    /// Returns whether the entry has been pending for `min_idle` milliseconds. An entry without an owner always has.
+    pub(super) fn is_idle_for(&self, min_idle: u64, now_ms: u64) -> bool {
+        self.owner().is_none() || now_ms.saturating_sub(self.time) >= min_idle
+    }
+
+    /// Returns the number of deliveries after one more. Replies and requests have no greater numbers than those of an i64.
+    pub(super) fn next_count(&self) -> u64 {
+        self.count.saturating_add(1).min(i64::MAX as u64)
+    }
+
     /// Returns the value.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(16 + self.consumer.len());

@@ -106,8 +106,10 @@ impl<'g> Group<'g> {
         (self.head.round, self.head.removed) = (next, 0);
         let lost = usize::from(ctx.planted("cmd_group_rewritten_short"));
         for (id, pending) in left.into_iter().skip(lost) {
-            let number = self.consumer(ctx, &pending.consumer)?.ok_or_else(ownerless)?.number;
-            ctx.put_element(&self.keys.owned(&self.head, number, id), Vec::new());
+            if let Some(owner) = pending.owner() {
+                let number = self.consumer(ctx, owner)?.ok_or_else(ownerless)?.number;
+                ctx.put_element(&self.keys.owned(&self.head, number, id), Vec::new());
+            }
             ctx.put_element(&self.keys.pending(&self.head, id), pending.encode());
         }
         Ok(())
@@ -208,7 +210,7 @@ impl<'g> Group<'g> {
         value.map(|value| Pending::decode(&value).ok_or_else(unknown)).transpose()
     }
 
-    /// Sets the state of a pending entry to `new`, whose consumer must exist; `old` is its previous state.
+    /// Sets the state of a pending entry to `new`, whose owner must exist if it has one; `old` is its previous state.
     ///
     /// # Errors
     /// The store fails.
@@ -219,15 +221,17 @@ impl<'g> Group<'g> {
         old: Option<&Pending>,
         new: &Pending,
     ) -> Result<(), Failure> {
-        if old.is_none_or(|old| old.consumer != new.consumer) {
+        if old.is_none_or(|old| old.owner() != new.owner()) {
             match old {
-                Some(old) => self.disown(ctx, id, &old.consumer)?,
+                Some(old) => self.disown(ctx, id, old)?,
                 None => self.head.pending += 1,
             }
-            let consumer = self.consumer(ctx, &new.consumer)?.ok_or_else(ownerless)?;
-            consumer.pending += 1;
-            let number = consumer.number;
-            ctx.put_element(&self.keys.owned(&self.head, number, id), Vec::new());
+            if let Some(owner) = new.owner() {
+                let consumer = self.consumer(ctx, owner)?.ok_or_else(ownerless)?;
+                consumer.pending += 1;
+                let number = consumer.number;
+                ctx.put_element(&self.keys.owned(&self.head, number, id), Vec::new());
+            }
             self.head.top = self.head.top.max(id);
         }
         ctx.put_element(&self.keys.pending(&self.head, id), new.encode());
@@ -242,7 +246,7 @@ impl<'g> Group<'g> {
     /// # Errors
     /// The store fails.
     pub(super) fn release(&mut self, ctx: &mut Ctx<'_>, id: Id, old: &Pending) -> Result<(), Failure> {
-        self.disown(ctx, id, &old.consumer)?;
+        self.disown(ctx, id, old)?;
         ctx.delete_element(&self.keys.pending(&self.head, id));
         self.head.pending -= 1;
         if ctx.is_logged() {
@@ -251,11 +255,13 @@ impl<'g> Group<'g> {
         Ok(())
     }
 
-    fn disown(&mut self, ctx: &mut Ctx<'_>, id: Id, name: &[u8]) -> Result<(), Failure> {
-        let consumer = self.consumer(ctx, name)?.ok_or_else(ownerless)?;
-        consumer.pending -= 1;
-        let number = consumer.number;
-        ctx.delete_element(&self.keys.owned(&self.head, number, id));
+    fn disown(&mut self, ctx: &mut Ctx<'_>, id: Id, old: &Pending) -> Result<(), Failure> {
+        if let Some(owner) = old.owner() {
+            let consumer = self.consumer(ctx, owner)?.ok_or_else(ownerless)?;
+            consumer.pending -= 1;
+            let number = consumer.number;
+            ctx.delete_element(&self.keys.owned(&self.head, number, id));
+        }
         self.note_removed(1);
         Ok(())
     }
@@ -381,5 +387,5 @@ fn unknown() -> Failure {
 }
 
 fn ownerless() -> Failure {
-    damaged("an entry is pending for nobody").into()
+    damaged("an entry is pending for a missing consumer").into()
 }

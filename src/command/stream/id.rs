@@ -68,6 +68,14 @@ impl Id {
         }
     }
 
+    /// Parses several ids, whose second part is 0 by default.
+    ///
+    /// # Errors
+    /// A text is not an id.
+    pub(super) fn parse_all(texts: &[&[u8]]) -> Result<Vec<Id>, Failure> {
+        texts.iter().map(|text| Id::parse(text, 0)).collect()
+    }
+
     /// As [`parse`](Self::parse), and accepts `-` for the first id and `+` for the last one.
     ///
     /// # Errors

@@ -137,7 +137,7 @@ fn stream(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 /// Replies with up to `count` entries, and with as many pending ones for each group and consumer.
 fn tell_all(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut Encoder) -> Outcome {
     out.bulk(b"entries");
-    reply_range(ctx, stream, (Id::MIN, Id::MAX), false, count, out, &mut |_| {})?;
+    reply_range(ctx, stream, (Id::MIN, Id::MAX), false, count, out)?;
     out.bulk(b"groups");
     out.array(stream.head.groups as usize);
     walk_groups(ctx, stream, &mut |group| {
@@ -166,7 +166,7 @@ fn tell_all(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut En
 
 /// Replies with the time of an entry's last delivery, and the number of its deliveries.
 fn delivered(out: &mut Encoder, pending: &Pending) {
-    out.integer(pending.time as i64);
+    out.integer(pending.delivered_ms() as i64);
     out.integer(pending.count as i64);
 }
 

@@ -6,6 +6,8 @@
 //! | entries are delivered or claimed | `XCLAIM` with `TIME`, `RETRYCOUNT`, `FORCE`; one for consecutive entries with the same values |
 //! | deleted entries are no longer pending | `XACK` |
 //! | the group moves to another id | `XGROUP SETID` with `ENTRIESREAD` |
+//!
+//! `XNACK` is logged as it arrived.
 
 use super::format::{Consumer, Group, Pending};
 use super::id::Id;

@@ -9,6 +9,8 @@
 //! | `entries`, `trim` | commands on entries; trimming options |
 //! | `read` | commands that read new entries, alone and in a group, and may block |
 //! | `groups`, `pending`, `claim` | commands on groups and pending entries |
+//! | `references` | removes entries with regard to the groups that refer to them |
+//! | `idempotent` | ignores the idempotent producers of Redis 8 |
 //! | `info` | information about a stream |
 //! | `logged` | the command log of a group |
 //! | `transfer` | streams in dumps and files |
@@ -16,7 +18,7 @@
 //!
 //! A command opens the stream, and the group if it needs one. It validates, changes them, and saves them.
 //!
-//! Source: `t_stream.c` of Redis 7.4, for the order of checks and the error texts.
+//! Source: `t_stream.c` of Redis 7.4, for the order of checks and the error texts; the replies of Redis 8.8 for later commands.
 
 mod check;
 mod claim;
@@ -26,10 +28,12 @@ mod group;
 mod groups;
 mod handle;
 pub mod id;
+mod idempotent;
 mod info;
 mod logged;
 mod pending;
 mod read;
+mod references;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -39,7 +43,9 @@ pub(super) use check::check;
 pub(super) use claim::COMMANDS as CLAIM;
 pub(super) use entries::COMMANDS as ENTRIES;
 pub(super) use groups::COMMANDS as GROUPS;
+pub(super) use idempotent::COMMANDS as IDEMPOTENT;
 pub(super) use info::COMMANDS as INFO;
 pub(super) use pending::COMMANDS as PENDING;
 pub(super) use read::COMMANDS as READ;
+pub(super) use references::COMMANDS as REFERENCES;
 pub(super) use transfer::{Parts, tell};

@@ -1,11 +1,11 @@
-//! The commands on pending entries: XACK and XPENDING.
+//! The commands on pending entries: XACK, XNACK and XPENDING.
 
 use super::format::Pending;
 use super::group::{Group, open};
 use super::handle::Stream;
 use super::id::Id;
-use crate::command::db::Ctx;
-use crate::command::number::integer;
+use crate::command::db::{Class, Ctx};
+use crate::command::number::{integer, parse_integer};
 use crate::command::registry::{FAST, Keys, READONLY, STREAM, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
@@ -15,6 +15,8 @@ use std::ops::ControlFlow;
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("xack", xack, "key group (id)+", Keys::FIRST, WRITE | FAST)
         .docs(STREAM, "5.0.0", "O(ids)", "Tells a group that entries were dealt with."),
+    Command::new("xnack", xnack, "key group SILENT|FAIL|FATAL (IDS numids:integer (id)+) [RETRYCOUNT count] [FORCE]", Keys::FIRST, WRITE | FAST)
+        .docs(STREAM, "8.8.0", "O(ids)", "Returns pending entries to their group, so that any consumer may claim them at once."),
     Command::new("xpending", xpending, "key group [[IDLE min-idle-time:integer] start:string end:string count [consumer]]", Keys::FIRST, READONLY)
         .docs(STREAM, "5.0.0", "O(entries told)", "Tells which entries of a group were delivered and not acknowledged.")
         .tips(&["nondeterministic_output"]),
@@ -32,7 +34,7 @@ fn xack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         out.integer(0);
         return Ok(());
     };
-    let ids = args[3..].iter().map(|text| Id::parse(text, 0)).collect::<Result<Vec<_>, _>>()?;
+    let ids = Id::parse_all(&args[3..])?;
     let mut acknowledged = 0;
     for id in ids {
         if let Some(pending) = group.pending(ctx, id)? {
@@ -44,6 +46,78 @@ fn xack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         group.store(ctx)?;
     }
     out.integer(acknowledged);
+    Ok(())
+}
+
+/// A request for `XNACK`.
+struct Returned {
+    ids: Vec<Id>,
+    /// The new number of deliveries, from the old one.
+    deliveries: fn(u64) -> u64,
+    /// The number that `RETRYCOUNT` sets instead.
+    count: Option<u64>,
+    /// Whether entries that are not pending become so.
+    force: bool,
+}
+
+impl Returned {
+    fn parse(mode: &[u8], mut rest: &[&[u8]]) -> Result<Returned, Failure> {
+        let deliveries: fn(u64) -> u64 = match mode.to_ascii_lowercase().as_slice() {
+            b"silent" => |count| count.saturating_sub(1),
+            b"fail" => |count| count,
+            b"fatal" => |_| i64::MAX as u64,
+            _ => return Err(Failure::Text("ERR mode must be SILENT, FAIL, or FATAL")),
+        };
+        let (mut ids, mut count, mut force) = (None, None, false);
+        while let [name, tail @ ..] = rest {
+            rest = match (name.to_ascii_lowercase().as_slice(), tail) {
+                (b"force", tail) => {
+                    force = true;
+                    tail
+                }
+                (b"retrycount", [number, tail @ ..]) => {
+                    let number = u64::try_from(integer(number)?);
+                    count = Some(number.map_err(|_| Failure::Text("ERR Invalid RETRYCOUNT value, must be >= 0"))?);
+                    tail
+                }
+                (b"ids", [number, tail @ ..]) => {
+                    let number = parse_integer(number).and_then(|number| usize::try_from(number).ok());
+                    let number = number
+                        .filter(|number| *number > 0)
+                        .ok_or(Failure::Text("ERR numids must be a positive integer"))?;
+                    let (given, tail) =
+                        tail.split_at_checked(number).ok_or(Failure::Text("ERR number of IDs doesn't match numids"))?;
+                    ids = Some(given);
+                    tail
+                }
+                _ => {
+                    let name = String::from_utf8_lossy(name);
+                    return Err(Failure::Message(format!("ERR Unrecognized XNACK option '{name}'")));
+                }
+            };
+        }
+        let ids = Id::parse_all(ids.ok_or(Failure::Text("ERR syntax error, expected IDS keyword"))?)?;
+        Ok(Returned { ids, deliveries, count, force })
+    }
+}
+
+fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (stream, mut group) = open(ctx, args[1], args[2], "")?;
+    let (request, mut returned) = (Returned::parse(args[3], &args[4..])?, 0);
+    for id in request.ids {
+        let old = group.pending(ctx, id)?;
+        if old.is_some() || request.force && stream.get(ctx, id)?.is_some() {
+            let count = request.count.unwrap_or((request.deliveries)(old.as_ref().map_or(0, |old| old.count)));
+            group.hand(ctx, id, old.as_ref(), &Pending::unowned(count))?;
+            returned += 1;
+        }
+    }
+    if returned > 0 {
+        group.store(ctx)?;
+        // There is no event, but a blocked consumer may claim the entries now.
+        ctx.announce(args[1], Class::Stream, "");
+    }
+    out.integer(returned);
     Ok(())
 }
 
@@ -85,12 +159,11 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (_, mut group) = open(ctx, args[1], args[2], "")?;
     let (start, now_ms, mut told) = (out.len(), ctx.now_ms, 0);
     let mut tell = |id: Id, pending: &Pending| {
-        let idle = now_ms.saturating_sub(pending.time);
-        if idle >= asked.min_idle {
+        if pending.is_idle_for(asked.min_idle, now_ms) {
             out.array(4);
             id.reply(out);
             out.bulk(&pending.consumer);
-            out.integer(idle as i64);
+            out.integer(pending.owner().map_or(-1, |_| now_ms.saturating_sub(pending.time) as i64));
             out.integer(pending.count as i64);
             told += 1;
         }

@@ -3,9 +3,11 @@
 //! A blocked client keeps the ids from its request: `$` means the end of the stream at that time. Changes to a consumer are kept even if
 //! the client blocks. If its group or key is deleted, the client gets an error.
 //!
+//! With `CLAIM` a consumer first gets the entries that have been pending for long, the oldest first. That reads all pending entries.
+//!
 //! Source: `t_stream.c` of Redis 7.4, for the order of checks and the error texts.
 
-use super::entries::{reply_entry, reply_range};
+use super::entries::{reply_entry, reply_id_and_fields, reply_range};
 use super::format::Pending;
 use super::group::{Group, open};
 use super::handle::Stream;
@@ -23,7 +25,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("xread", xread, "[COUNT count] [BLOCK milliseconds] (STREAMS (key)+ (id)+)", Keys::Found(keys), READONLY | BLOCKING)
         .docs(STREAM, "5.0.0", "O(entries told)", "Tells the entries of streams behind an id; waits for some.")
         .key_specs(&[behind_streams(1)]),
-    Command::new("xreadgroup", xreadgroup, "(GROUP group consumer) [COUNT count] [BLOCK milliseconds] [NOACK] (STREAMS (key)+ (id)+)",
+    Command::new("xreadgroup", xreadgroup, "(GROUP group consumer) [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time:integer] [NOACK] (STREAMS (key)+ (id)+)",
         Keys::Found(keys), WRITE | BLOCKING)
         .docs(STREAM, "5.0.0", "O(entries told)", "Hands new entries to a consumer of a group, or tells it what it has; waits for some.")
         .key_specs(&[behind_streams(4)]),
@@ -39,7 +41,7 @@ fn keys(args: &[&[u8]], found: OnKey<'_>) {
     let mut at = 1;
     while let Some(word) = args.get(at) {
         at += match word.to_ascii_lowercase().as_slice() {
-            b"block" | b"count" => 2,
+            b"block" | b"claim" | b"count" => 2,
             b"group" => 3,
             b"noack" => 1,
             b"streams" => {
@@ -60,6 +62,8 @@ struct Asked<'a> {
     count: Option<u64>,
     timeout_ms: Option<u64>,
     no_ack: bool,
+    /// The idle time from which pending entries are claimed.
+    min_idle: Option<u64>,
     /// The position of the first id.
     ids_at: usize,
     keys: &'a [&'a [u8]],
@@ -82,19 +86,19 @@ impl<'a> Asked<'a> {
                     tail
                 }
                 (b"streams", [_, ..]) => break tail,
-                (b"group", [_, _, ..]) if !of_group => {
-                    return Err(Failure::Text(
-                        "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead.",
-                    ));
+                (b"group", [_, _, ..]) | (b"noack", _) | (b"claim", [_, ..]) if !of_group => {
+                    let name = String::from_utf8_lossy(word).to_uppercase();
+                    return Err(Failure::Message(format!(
+                        "ERR The {name} option is only supported by XREADGROUP. You called XREAD instead."
+                    )));
                 }
                 (b"group", [group, consumer, tail @ ..]) => {
                     asked.group = Some((group, consumer));
                     tail
                 }
-                (b"noack", _) if !of_group => {
-                    return Err(Failure::Text(
-                        "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
-                    ));
+                (b"claim", [millis, tail @ ..]) => {
+                    asked.min_idle = Some(min_idle(millis)?);
+                    tail
                 }
                 (b"noack", tail) => {
                     asked.no_ack = true;
@@ -132,6 +136,11 @@ impl<'a> Asked<'a> {
 fn timeout(text: &[u8]) -> Result<u64, Failure> {
     let millis = parse_integer(text).ok_or(Failure::Text("ERR timeout is not an integer or out of range"))?;
     u64::try_from(millis).map_err(|_| Failure::Text("ERR timeout is negative"))
+}
+
+fn min_idle(text: &[u8]) -> Result<u64, Failure> {
+    let millis = parse_integer(text).ok_or(Failure::Text("ERR min-idle-time is not an integer or out of range"))?;
+    u64::try_from(millis).map_err(|_| Failure::Text("ERR min-idle-time must be a positive integer"))
 }
 
 /// Collects the replies for the streams of a request.
@@ -200,12 +209,13 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
     let mut replies = Replies::new(out);
     for (stream, from) in &streams {
-        replies.add(stream.key, |out| {
-            Ok(reply_range(ctx, stream, (*from, Id::MAX), false, asked.count, out, &mut |_| {})? > 0)
-        })?;
+        replies.add(stream.key, |out| Ok(reply_range(ctx, stream, (*from, Id::MAX), false, asked.count, out)? > 0))?;
     }
     if replies.finish() { Ok(()) } else { asked.nothing(ctx, terms, out) }
 }
+
+/// The shortest pause before a blocked client looks for idle entries again.
+const RETRY_MS_MIN: u64 = 100;
 
 /// The end of the error text for a missing group.
 const WHERE: &str = " in XREADGROUP with GROUP option";
@@ -257,7 +267,30 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         group.store(ctx)?;
     }
     let terms = BlockOptions { fails: true, keeps: true, ..BlockOptions::default() };
-    if replies.finish() { Ok(()) } else { asked.nothing(ctx, terms, out) }
+    if replies.finish() {
+        return Ok(());
+    }
+    if let Some(min_idle) = asked.min_idle.filter(|_| asked.timeout_ms.is_some() && !ctx.is_served()) {
+        let millis = until_idle(ctx, asked.keys, group, min_idle)?;
+        ctx.retry_after(millis.max(RETRY_MS_MIN));
+    }
+    asked.nothing(ctx, terms, out)
+}
+
+/// Returns the milliseconds until an entry of these streams may have been pending for `min_idle` in the group `name`.
+fn until_idle(ctx: &mut Ctx<'_>, keys: &[&[u8]], name: &[u8], min_idle: u64) -> Result<u64, Failure> {
+    let (now_ms, mut longest) = (ctx.now_ms, 0);
+    for key in keys {
+        let (_, group) = open(ctx, key, name, WHERE)?;
+        group.walk(ctx, (Id::MIN, Id::MAX), &mut |_, pending| {
+            // Idle entries were deleted from the stream, or the client would have got them.
+            if !pending.is_idle_for(min_idle, now_ms) {
+                longest = now_ms.saturating_sub(pending.time).max(longest);
+            }
+            ControlFlow::Continue(())
+        })?;
+    }
+    Ok(min_idle - longest)
 }
 
 /// Delivers new entries to a consumer. Returns false if there are none.
@@ -269,9 +302,27 @@ fn deliver(
     asked: &Asked<'_>,
     out: &mut Encoder,
 ) -> Result<bool, Failure> {
-    let Some(from) = group.head.last.next() else { return Ok(false) };
-    let mut ids = Vec::new();
-    reply_range(ctx, stream, (from, Id::MAX), false, asked.count, out, &mut |id| ids.push(id))?;
+    let (start, count) = (out.len(), asked.count.unwrap_or(u64::MAX));
+    let claimed =
+        asked.min_idle.map_or(Ok(0), |min_idle| claim_idle(ctx, (stream, group), name, (min_idle, count), out))?;
+    let (mut ids, mut outcome) = (Vec::new(), Ok(()));
+    if let Some(from) = group.head.last.next().filter(|_| claimed < count) {
+        stream.walk(ctx, (from, Id::MAX), false, &mut |id, value| {
+            outcome = if asked.min_idle.is_some() {
+                reply_claimed(out, id, value, (0, 0))
+            } else {
+                reply_entry(out, id, value)
+            };
+            ids.push(id);
+            if outcome.is_err() || claimed + ids.len() as u64 == count {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        })?;
+    }
+    outcome?;
+    out.before(start, |out| out.array(claimed as usize + ids.len()));
     let now_ms = ctx.now_ms;
     for &id in &ids {
         group.head.read = read_up_to(stream, group, id);
@@ -281,13 +332,47 @@ fn deliver(
             group.hand(ctx, id, old.as_ref(), &Pending { time: now_ms, count: 1, consumer: name.to_vec() })?;
         }
     }
-    if !ids.is_empty()
-        && !asked.no_ack
+    if (claimed > 0 || !ids.is_empty() && !asked.no_ack)
         && let Some(consumer) = group.consumer(ctx, name)?
     {
         consumer.active = Some(now_ms);
     }
-    Ok(!ids.is_empty())
+    Ok(claimed > 0 || !ids.is_empty())
+}
+
+/// Gives a consumer up to `count` entries that have been pending for `min_idle` milliseconds, and replies with each. Returns their number.
+fn claim_idle(
+    ctx: &mut Ctx<'_>,
+    (stream, group): (&Stream<'_>, &mut Group<'_>),
+    name: &[u8],
+    (min_idle, count): (u64, u64),
+    out: &mut Encoder,
+) -> Result<u64, Failure> {
+    let (now_ms, mut idle, mut claimed) = (ctx.now_ms, Vec::new(), 0);
+    group.walk(ctx, (Id::MIN, Id::MAX), &mut |id, pending| {
+        idle.extend(pending.is_idle_for(min_idle, now_ms).then_some((pending.delivered_ms(), id)));
+        ControlFlow::Continue(())
+    })?;
+    idle.sort_unstable();
+    for (delivered_ms, id) in idle {
+        let (Some(entry), Some(old)) = (stream.get(ctx, id)?, group.pending(ctx, id)?) else { continue };
+        reply_claimed(out, id, &entry, (now_ms.saturating_sub(delivered_ms), old.count))?;
+        group.hand(ctx, id, Some(&old), &Pending { time: now_ms, count: old.next_count(), consumer: name.to_vec() })?;
+        claimed += 1;
+        if claimed == count {
+            break;
+        }
+    }
+    Ok(claimed)
+}
+
+/// Replies with an entry, its idle time and the number of its earlier deliveries.
+fn reply_claimed(out: &mut Encoder, id: Id, value: &[u8], (idle_ms, deliveries): (u64, u64)) -> Outcome {
+    out.array(4);
+    reply_id_and_fields(out, id, value)?;
+    out.integer(idle_ms as i64);
+    out.integer(deliveries as i64);
+    Ok(())
 }
 
 /// Returns the number of entries that a group has read once it reaches `id`, if that is known.
@@ -327,7 +412,7 @@ fn tell_own(
         };
         reply_entry(out, id, &entry)?;
         if let Some(old) = group.pending(ctx, id)? {
-            let new = Pending { time: ctx.now_ms, count: old.count.saturating_add(1), consumer: old.consumer.clone() };
+            let new = Pending { time: ctx.now_ms, count: old.next_count(), consumer: old.consumer.clone() };
             group.hand(ctx, id, Some(&old), &new)?;
         }
     }

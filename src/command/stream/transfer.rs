@@ -52,6 +52,19 @@ pub(in crate::command) fn tell(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Recei
 
 fn tell_group(ctx: &Ctx<'_>, group: &Group<'_>, to: &mut dyn Receiver) -> Outcome {
     to.piece(Piece::Group { name: group.name, last: group.head.last.into(), read: group.head.read })?;
+    let mut owned = 0;
+    group.walk_consumers(ctx, &mut |_, consumer| {
+        owned += consumer.pending;
+        Ok(())
+    })?;
+    if owned < group.head.pending {
+        each_step(|step| {
+            group.walk(ctx, (Id::MIN, Id::MAX), &mut |id, pending| {
+                let piece = Piece::Pending { id: id.into(), delivered_ms: 0, count: pending.count };
+                step(if pending.owner().is_none() { to.piece(piece).map_err(Failure::from) } else { Ok(()) })
+            })
+        })?;
+    }
     group.walk_consumers(ctx, &mut |name, consumer| {
         to.piece(Piece::Consumer { name, seen_ms: consumer.seen, active_ms: consumer.active })?;
         each_step(|step| {
@@ -83,8 +96,8 @@ pub(in crate::command) struct Parts {
     parts: Vec<Part>,
     bytes: usize,
     /// The group and the consumer of the next pieces.
-    group: Vec<u8>,
-    consumer: Vec<u8>,
+    group: Option<Vec<u8>>,
+    consumer: Option<Vec<u8>>,
 }
 
 impl Parts {
@@ -117,7 +130,7 @@ impl Parts {
             Some(stream) => stream,
             None => Stream::new(ctx, key)?,
         };
-        let mut group = if before.is_empty() { None } else { Group::open(ctx, &stream, &before)? };
+        let mut group = before.as_ref().map_or(Ok(None), |name| Group::open(ctx, &stream, name))?;
         for part in &parts {
             match part {
                 Part::Entry(id, value) => {
@@ -139,12 +152,13 @@ impl Parts {
                         return Err(Failure::Text("ERR a stream has a group twice"));
                     }
                     group = Some(Group::new(&mut stream, name, *last, *read));
+                    self.consumer = None;
                 }
                 part => self.put_pending(ctx, group.as_mut().ok_or(GROUPLESS)?, part)?,
             }
         }
         if let Some(group) = group {
-            self.group = group.name.to_vec();
+            self.group = Some(group.name.to_vec());
             group.store(ctx)?;
         }
         stream.store(ctx)
@@ -161,11 +175,14 @@ impl Parts {
                 if let Some(consumer) = group.consumer(ctx, name)? {
                     consumer.active = *active;
                 }
-                self.consumer = name.clone();
+                self.consumer = Some(name.clone());
                 Ok(())
             }
             Part::Pending { id, time, count } => {
-                let pending = Pending { time: *time, count: *count, consumer: self.consumer.clone() };
+                let pending = match self.consumer.clone() {
+                    Some(consumer) => Pending { time: (*time).min(i64::MAX as u64), count: *count, consumer },
+                    None => Pending::unowned(*count),
+                };
                 group.hand(ctx, *id, None, &pending)
             }
             _ => Err(GROUPLESS),

@@ -3,8 +3,10 @@
 //! | module | content |
 //! |---|---|
 //! | `whole` | set and get strings, also several at once |
+//! | `compare` | conditions on the value of a string; digests |
 //! | `part` | lengths, ranges, appending |
 //! | `number` | strings that are numbers |
+//! | `bounded` | `INCREX`: a number with bounds and an expiry |
 //! | `body` | access to parts of a string |
 //! | `pieces` | long strings, stored in pieces |
 //! | `transfer` | strings in dumps and files |
@@ -16,6 +18,8 @@
 //! Source: `t_string.c` of Redis 7.0, for the order of checks and the error texts.
 
 mod body;
+mod bounded;
+mod compare;
 pub mod format;
 mod number;
 mod part;
@@ -26,11 +30,13 @@ mod transfer;
 mod whole;
 
 pub(super) use body::Body;
+pub(super) use bounded::COMMANDS as BOUNDED;
+pub(super) use compare::COMMANDS as COMPARE;
 pub(super) use number::COMMANDS as NUMBERS;
 pub(super) use part::COMMANDS as PARTS;
 pub(super) use pieces::{Text, forget, put};
 pub(super) use transfer::tell;
-pub(super) use whole::COMMANDS as WHOLE;
+pub(super) use whole::{COMMANDS as WHOLE, counted_pairs};
 
 use super::db::Object;
 use super::format::Encoding;

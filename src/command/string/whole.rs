@@ -1,9 +1,12 @@
 //! Commands on whole strings: set, get, and several keys at once.
 
+use super::compare::Comparison;
 use super::pieces::Text;
 use crate::command::db::{Class, Ctx, READ_AHEAD_KEYS};
 use crate::command::expire::{self, When};
 use crate::command::format::Encoding;
+use crate::command::number::parse_integer;
+use crate::command::registry::keys::{Begin, Find, KeySpec, OnKey};
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, STRING, WRITE};
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
@@ -25,13 +28,18 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("mset", |ctx, args, out| mset(ctx, false, args, out), "(key value)+", Keys::Range { first: 1, last: -1, step: 2 }, WRITE | DENYOOM)
         .docs(STRING, "1.0.1", "O(keys)", "Sets several strings at once.").key_flags(&["OW update"])
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"]),
+    Command::new("msetex", msetex, "numkeys (key value)+ [NX|XX] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT \
+        unix-time-milliseconds | KEEPTTL]", Keys::Found(counted_keys), WRITE | DENYOOM)
+        .docs(STRING, "8.4.0", "O(keys)", "Sets several strings with one expiry; options say when.")
+        .key_specs(&[KeySpec { uses: "OW update", begin: Begin::Index(1), find: Find::Counted { count: 0, first: 1, step: 2 } }])
+        .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"]),
     Command::new("msetnx", |ctx, args, out| mset(ctx, true, args, out), "(key value)+", Keys::Range { first: 1, last: -1, step: 2 }, WRITE | DENYOOM)
         .docs(STRING, "1.0.1", "O(keys)", "Sets several strings, or none if one of the keys exists.")
         .key_flags(&["OW insert"]).tips(&["request_policy:multi_shard", "response_policy:agg_min"]),
     Command::new("psetex", |ctx, args, out| setex(ctx, When::InMillis, args, out), "key milliseconds value", Keys::FIRST, WRITE | DENYOOM)
         .docs(STRING, "2.6.0", "O(1)", "Sets a string that expires, in milliseconds.").key_flags(&["OW update"]).deprecated("2.6.12", "SET with PX"),
-    Command::new("set", set, "key value [NX|XX] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | PXAT \
-        unix-time-milliseconds | KEEPTTL]", Keys::FIRST, WRITE | DENYOOM)
+    Command::new("set", set, "key value [NX | XX | IFEQ value | IFNE value | IFDEQ digest | IFDNE digest] [GET] [EX seconds | PX \
+        milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]", Keys::FIRST, WRITE | DENYOOM)
         .docs(STRING, "1.0.0", "O(1)", "Sets a string; options say when, and for how long.")
         .key_flags(&["RW access update variable_flags"]).key_flags_by(set_uses),
     Command::new("setex", |ctx, args, out| setex(ctx, When::InSeconds, args, out), "key seconds value", Keys::FIRST, WRITE | DENYOOM)
@@ -42,23 +50,51 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
 
 /// Returns how `SET` uses its key.
 fn set_uses(args: &[&[u8]]) -> &'static str {
-    let tells = args.iter().skip(3).any(|option| option.eq_ignore_ascii_case(b"get"));
-    if tells { "RW access update" } else { "OW update" }
+    let has = |is_wanted: fn(&[u8]) -> bool| args.iter().skip(3).any(|option| is_wanted(option));
+    if has(|option| option.eq_ignore_ascii_case(b"get")) {
+        "RW access update"
+    } else if has(|option| Comparison::parse(option, b"").is_some()) {
+        "RW update"
+    } else {
+        "OW update"
+    }
+}
+
+/// Keys with their values, and the options after them.
+type PairsAndOptions<'r, 'a> = (&'r [[&'a [u8]; 2]], &'r [&'a [u8]]);
+
+/// Divides a request for `MSETEX` into its pairs and its options.
+///
+/// # Errors
+/// The number of keys is invalid.
+pub(in crate::command) fn counted_pairs<'r, 'a>(args: &'r [&'a [u8]]) -> Result<PairsAndOptions<'r, 'a>, Failure> {
+    let count =
+        args.get(1).and_then(|count| parse_integer(count)).filter(|count| (1..=i32::MAX.into()).contains(count));
+    let count = count.ok_or(Failure::Text("ERR invalid numkeys value"))? as usize;
+    let (pairs, options) =
+        args[2..].split_at_checked(2 * count).ok_or(Failure::Text("ERR wrong number of key-value pairs"))?;
+    Ok((pairs.as_chunks().0, options))
+}
+
+fn counted_keys(args: &[&[u8]], found: OnKey<'_>) {
+    let count = counted_pairs(args).map_or(0, |(pairs, _)| pairs.len());
+    (0..count).for_each(|number| found(2 + 2 * number, "OW update"));
 }
 
 /// The effect of a write on the key's expiry.
 #[derive(Clone, Copy)]
-enum NewExpiry {
+pub(super) enum NewExpiry {
     None,
     Keep,
     At(u64),
 }
 
-/// Options of `SET` and `GETEX`.
+/// Options of `SET`, `MSETEX` and `GETEX`.
 #[derive(Default)]
 struct Options<'a> {
     only_absent: bool,
     only_present: bool,
+    comparison: Option<Comparison<'a>>,
     get: bool,
     keep_ttl: bool,
     persist: bool,
@@ -83,6 +119,15 @@ impl<'a> Options<'a> {
                 options.keep_ttl = true;
             } else if !set && is("persist") && options.expiry.is_none() {
                 options.persist = true;
+            } else if let [operand, tail @ ..] = rest
+                && let Some(comparison) = Comparison::parse(name, operand).filter(|_| set)
+            {
+                let other = options.comparison.is_some_and(|earlier| !earlier.is_like(comparison));
+                if options.only_absent || options.only_present || other {
+                    return Err(Failure::SYNTAX);
+                }
+                options.comparison = Some(comparison);
+                rest = tail;
             } else {
                 let when = When::from_option(name).ok_or(Failure::SYNTAX)?;
                 let [value, tail @ ..] = rest else { return Err(Failure::SYNTAX) };
@@ -95,6 +140,32 @@ impl<'a> Options<'a> {
             }
         }
         Ok(options)
+    }
+
+    /// Returns the expiry that `SET` or `MSETEX` gives a key.
+    fn new_expiry(&self, ctx: &Ctx<'_>) -> Result<NewExpiry, Failure> {
+        Ok(match self.expiry {
+            Some((when, text)) => NewExpiry::At(expire::parse_option(when, text, ctx.now_ms, ctx.command)?),
+            None if self.keep_ttl => NewExpiry::Keep,
+            None => NewExpiry::None,
+        })
+    }
+
+    /// Returns whether `key` meets the conditions.
+    fn allow(&self, ctx: &mut Ctx<'_>, key: &[u8]) -> Result<bool, Failure> {
+        if (self.only_absent || self.only_present) && ctx.header(key)?.is_some() != self.only_present {
+            return Ok(false);
+        }
+        self.comparison.map_or(Ok(true), |comparison| comparison.holds(ctx, key))
+    }
+}
+
+/// Logs a `SET` without conditions instead of the running command.
+pub(super) fn log_set(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: NewExpiry) {
+    match expiry {
+        NewExpiry::None => ctx.instead(&[b"SET", key, value]),
+        NewExpiry::Keep => ctx.instead(&[b"SET", key, value, b"KEEPTTL"]),
+        NewExpiry::At(at) => ctx.instead(&[b"SET", key, value, b"PXAT", at.to_string().as_bytes()]),
     }
 }
 
@@ -146,24 +217,21 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         return Ok(());
     }
     let options = Options::parse(&args[3..], true)?;
-    let expiry = match options.expiry {
-        Some((when, text)) => NewExpiry::At(expire::parse_option(when, text, ctx.now_ms, "set")?),
-        None if options.keep_ttl => NewExpiry::Keep,
-        None => NewExpiry::None,
-    };
+    let expiry = options.new_expiry(ctx)?;
     if options.get {
         reply_value(ctx, key, out)?;
     }
-    if options.only_absent || options.only_present {
-        let found = ctx.header(key)?.is_some();
-        if found && options.only_absent || !found && options.only_present {
-            if !options.get {
-                out.null();
-            }
-            return Ok(());
+    if !options.allow(ctx, key)? {
+        ctx.instead_nothing();
+        if !options.get {
+            out.null();
         }
+        return Ok(());
     }
     put(ctx, key, value, expiry)?;
+    if options.comparison.is_some() {
+        log_set(ctx, key, value, expiry);
+    }
     if !options.get {
         out.ok();
     }
@@ -253,5 +321,30 @@ fn mset(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encoder)
     } else {
         out.ok()
     }
+    Ok(())
+}
+
+fn msetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (pairs, options) = counted_pairs(args)?;
+    let options = Options::parse(options, true)?;
+    if options.get || options.comparison.is_some() {
+        return Err(Failure::SYNTAX);
+    }
+    let expiry = options.new_expiry(ctx)?;
+    ctx.instead_nothing();
+    for [key, _] in pairs {
+        if !options.allow(ctx, key)? {
+            out.integer(0);
+            return Ok(());
+        }
+    }
+    for pairs in pairs.chunks(READ_AHEAD_KEYS) {
+        ctx.read_ahead(pairs.iter().map(|[key, _]| *key))?;
+        for [key, value] in pairs {
+            put(ctx, key, value, expiry)?;
+            log_set(ctx, key, value, expiry);
+        }
+    }
+    out.integer(1);
     Ok(())
 }

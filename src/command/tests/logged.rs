@@ -15,7 +15,7 @@ fn place(dir: &tempfile::TempDir) -> LogPaths {
 }
 
 /// Loads the log in `dir` into databases in memory, which then continue it.
-fn logged(dir: &tempfile::TempDir, now_ms: u64) -> Client {
+pub(super) fn logged(dir: &tempfile::TempDir, now_ms: u64) -> Client {
     let (mut client, place) = (memory(), place(dir));
     client.context.now_ms = now_ms;
     let files = Files::find(&StdEnv, &place).expect("a manifest");

@@ -13,9 +13,10 @@ use super::range::{entries_len, reply_entry, store};
 use super::span::Span;
 use crate::command::format::Kind;
 use crate::command::number::integer;
+use crate::command::propagation::words;
 use crate::command::registry::{DENYOOM, Keys, READONLY, SORTED_SET, WRITE};
 use crate::command::{Command, Ctx, Failure, Outcome};
-use crate::resp::Encoder;
+use crate::resp::{Encoder, spell};
 use std::ops::ControlFlow;
 
 const STORING: &[&str] = &["OW update", "RO access"];
@@ -29,19 +30,19 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
         .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))", "Stores the members of the first set that no other has.")
         .key_flags(STORING),
     Command::new("zinter", |ctx, args, out| tell(ctx, ZsetOperation::Intersection, args, out),
-        "numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]", Keys::Counted(1), READONLY)
+        "numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "6.2.0", "O(members of the smallest set * sets)", "Tells the members that all sets have."),
     Command::new("zintercard", zintercard, "numkeys (key)+ [LIMIT limit]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "7.0.0", "O(members of the smallest set * sets)", "Counts the members that all sets have."),
     Command::new("zinterstore", |ctx, args, out| keep(ctx, ZsetOperation::Intersection, args, "zinterstore", out),
-        "destination numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX]", Keys::FirstAndCounted(2), WRITE | DENYOOM)
+        "destination numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT]", Keys::FirstAndCounted(2), WRITE | DENYOOM)
         .docs(SORTED_SET, "2.0.0", "O(members of the smallest set * sets)", "Stores the members that all sets have.")
         .key_flags(STORING),
     Command::new("zunion", |ctx, args, out| tell(ctx, ZsetOperation::Union, args, out),
-        "numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]", Keys::Counted(1), READONLY)
+        "numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))", "Tells the members that any set has."),
     Command::new("zunionstore", |ctx, args, out| keep(ctx, ZsetOperation::Union, args, "zunionstore", out),
-        "destination numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX]", Keys::FirstAndCounted(2), WRITE | DENYOOM)
+        "destination numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT]", Keys::FirstAndCounted(2), WRITE | DENYOOM)
         .docs(SORTED_SET, "2.0.0", "O(members of all sets * log(N))", "Stores the members that any set has.")
         .key_flags(STORING),
 ];
@@ -55,9 +56,11 @@ enum ZsetOperation {
 }
 
 /// The function that combines a member's scores in several sets.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Aggregate {
     Sum,
+    /// The sum of the weights alone.
+    Count,
     Min,
     Max,
 }
@@ -68,7 +71,7 @@ type Find<'f> = dyn Fn(&[u8]) -> Result<Option<f64>, Failure> + 'f;
 impl Aggregate {
     fn join(self, score: f64, other: f64) -> f64 {
         match self {
-            Aggregate::Sum => number_or_zero(score + other),
+            Aggregate::Sum | Aggregate::Count => number_or_zero(score + other),
             Aggregate::Min if other < score => other,
             Aggregate::Max if other > score => other,
             _ => score,
@@ -88,6 +91,8 @@ struct Input<'a> {
     kind: Option<Kind>,
     len: u64,
     weight: f64,
+    /// Whether each member has the score 1.
+    is_counted: bool,
 }
 
 impl<'a> Input<'a> {
@@ -101,7 +106,11 @@ impl<'a> Input<'a> {
             Some(Kind::Set) => Table::open(ctx, key, Kind::Set)?.map_or(Ok(0), |table| table.len())?,
             Some(_) => return Err(Failure::WRONG_TYPE),
         };
-        Ok(Input { key, kind, len, weight: 1.0 })
+        Ok(Input { key, kind, len, weight: 1.0, is_counted: false })
+    }
+
+    fn weighted(&self, score: f64) -> f64 {
+        if self.is_counted { self.weight } else { score * self.weight }
     }
 
     /// Returns its members with their weighted scores.
@@ -116,7 +125,7 @@ impl<'a> Input<'a> {
             }
         } else if let Some(mut zset) = Zset::open(ctx, self.key)? {
             zset.walk(Span::ALL, &mut |score, name| {
-                found.push((number_or_zero(score * self.weight), name.to_vec()));
+                found.push((number_or_zero(self.weighted(score)), name.to_vec()));
             })?;
         }
         Ok(found)
@@ -132,7 +141,7 @@ impl<'a> Input<'a> {
         let mut failure = None;
         let mut retain = |find: &Find<'_>| {
             entries.retain_mut(|(score, name)| match find(name) {
-                Ok(other) => decide(*score, other.map(|other| other * self.weight)).map(|new| *score = new).is_some(),
+                Ok(other) => decide(*score, other.map(|other| self.weighted(other))).map(|new| *score = new).is_some(),
                 Err(why) => {
                     failure = Some(why);
                     false
@@ -190,6 +199,7 @@ fn parse<'a>(ctx: &mut Ctx<'_>, args: &[&'a [u8]], allowed: Allowed) -> Result<R
             (b"aggregate", [how, more @ ..]) if allowed.weights => {
                 request.aggregate = match &how.to_ascii_lowercase()[..] {
                     b"sum" => Aggregate::Sum,
+                    b"count" => Aggregate::Count,
                     b"min" => Aggregate::Min,
                     b"max" => Aggregate::Max,
                     _ => return Err(Failure::SYNTAX),
@@ -214,6 +224,7 @@ fn parse<'a>(ctx: &mut Ctx<'_>, args: &[&'a [u8]], allowed: Allowed) -> Result<R
 /// Computes the result, in order.
 fn combine(ctx: &mut Ctx<'_>, how: ZsetOperation, mut request: Request<'_>) -> Result<Vec<ScoredMember>, Failure> {
     let aggregate = request.aggregate;
+    request.inputs.iter_mut().for_each(|input| input.is_counted = aggregate == Aggregate::Count);
     if how != ZsetOperation::Difference {
         // Add up the scores in the order of Redis, since sums are rounded.
         request.inputs.sort_by_key(|input| input.len);
@@ -262,7 +273,26 @@ fn keep(ctx: &mut Ctx<'_>, how: ZsetOperation, args: &[&[u8]], event: &'static s
     let request =
         parse(ctx, &args[2..], Allowed { weights: how != ZsetOperation::Difference, scores: false, limit: false })?;
     let found = combine(ctx, how, request)?;
+    // Redis 7.4 lacks `COUNT`, also where a later option overrides it.
+    if ctx.is_logged() && args.windows(2).any(|pair| is_count(pair[0], pair[1])) {
+        log_result(ctx, args[1], &found);
+    }
     store(ctx, args[1], &found, event, out)
+}
+
+fn is_count(option: &[u8], value: &[u8]) -> bool {
+    option.eq_ignore_ascii_case(b"aggregate") && value.eq_ignore_ascii_case(b"count")
+}
+
+/// Logs the commands that replace `key` by these entries, instead of the running command.
+fn log_result(ctx: &mut Ctx<'_>, key: &[u8], entries: &[ScoredMember]) {
+    const ENTRIES_MAX: usize = 1024;
+    ctx.instead(&[b"DEL", key]);
+    for entries in entries.chunks(ENTRIES_MAX) {
+        let scores: Vec<String> = entries.iter().map(|(score, _)| spell(*score)).collect();
+        let pairs = scores.iter().zip(entries).flat_map(|(score, (_, name))| [score.as_bytes(), name]);
+        ctx.instead(&words(b"ZADD", key, pairs));
+    }
 }
 
 fn zintercard(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {

@@ -22,7 +22,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("zrandmember", zrandmember, "key [count [WITHSCORES]]", Keys::FIRST, READONLY)
         .docs(SORTED_SET, "6.2.0", "O(log(N)) a member", "Tells members picked by chance.")
         .tips(&["nondeterministic_output"]),
-    Command::new("zscan", zscan, "key cursor [MATCH pattern] [COUNT count]", Keys::FIRST, READONLY)
+    Command::new("zscan", zscan, "key cursor [MATCH pattern] [COUNT count] [NOSCORES]", Keys::FIRST, READONLY)
         .docs(SORTED_SET, "2.8.0", "O(1) a call", "Lists the members, some with each call.")
         .tips(&["nondeterministic_output"]),
 ];
@@ -117,9 +117,11 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             examined += 1;
             last = hash;
             if options.pattern.is_none_or(|pattern| glob::matches(pattern, name)) {
-                count += 2;
+                count += 1 + usize::from(options.values);
                 found.bulk(name);
-                found.double(score);
+                if options.values {
+                    found.double(score);
+                }
             }
             ControlFlow::Continue(())
         };

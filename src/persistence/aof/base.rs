@@ -37,7 +37,7 @@ pub struct CommandFile<E: Env> {
     /// The expiry of fields in that command.
     times: Vec<(u64, Vec<u8>)>,
     group: Vec<u8>,
-    consumer: Vec<u8>,
+    consumer: Option<Vec<u8>>,
 }
 
 impl<E: Env> std::fmt::Debug for CommandFile<E> {
@@ -73,7 +73,7 @@ impl<E: Env> CommandFile<E> {
             is_begun: false,
             times: Vec::new(),
             group: Vec::new(),
-            consumer: Vec::new(),
+            consumer: None,
         })
     }
 
@@ -118,23 +118,26 @@ impl<E: Env> CommandFile<E> {
             }
             Piece::Stream(state) => self.stream(state),
             Piece::Group { name, last, read } => {
-                self.group = name.to_vec();
+                (self.group, self.consumer) = (name.to_vec(), None);
                 let (last, read) = (id(last), read.map_or("-1".to_owned(), |read| read.to_string()));
                 let key = &self.key;
                 put(&mut self.out, &[b"XGROUP", b"CREATE", key, name, &last, b"ENTRIESREAD", read.as_bytes()]);
                 self.spill(CHUNK_BYTES)
             }
             Piece::Consumer { name, .. } => {
-                self.consumer = name.to_vec();
+                self.consumer = Some(name.to_vec());
                 put(&mut self.out, &[b"XGROUP", b"CREATECONSUMER", &self.key, &self.group, name]);
                 self.spill(CHUNK_BYTES)
             }
             Piece::Pending { id: at, delivered_ms, count } => {
                 let (time, count) = (delivered_ms.to_string(), count.to_string());
                 let (time, count) = (time.as_bytes(), count.as_bytes());
-                let owner: [&[u8]; 6] = [b"XCLAIM", &self.key, &self.group, &self.consumer, b"0", &id(at)];
-                let state: [&[u8]; 6] = [b"TIME", time, b"RETRYCOUNT", count, b"JUSTID", b"FORCE"];
-                put(&mut self.out, &[owner, state].concat());
+                let (key, group, at) = (&self.key, &self.group, id(at));
+                let front: &[&[u8]] = match &self.consumer {
+                    Some(consumer) => &[b"XCLAIM", key, group, consumer, b"0", &at, b"TIME", time, b"JUSTID"],
+                    None => &[b"XNACK", key, group, b"FAIL", b"IDS", b"1", &at],
+                };
+                put(&mut self.out, &[front, &[b"RETRYCOUNT", count, b"FORCE"]].concat());
                 self.spill(CHUNK_BYTES)
             }
         }

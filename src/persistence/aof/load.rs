@@ -6,7 +6,7 @@
 //! | `appendonly.aof` beside the directory, and no manifest | that file, from a server before Redis 7 |
 //! | neither | empty |
 //!
-//! **Refused** are damage, an unknown command, a bad manifest, and a missing file. The error names file and offset, and no file is changed.
+//! **Refused** are damage, a command that cannot be applied, a bad manifest, and a missing file. The error names file and offset, and no file is changed.
 //! **Accepted** is a torn tail of the last non-empty file, in a command or in a transaction. It is skipped, and
 //! [`CommandLog`](super::CommandLog) cuts it off. A transaction runs only once its end was read.
 //!
@@ -16,6 +16,7 @@ use super::manifest::{Manifest, Part};
 use super::read::{Reader, Step};
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, read_file};
+use crate::persistence::rdb::format::{MAGIC, VALKEY};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -53,10 +54,10 @@ pub trait Replay {
     /// It cannot be loaded.
     fn snapshot(&mut self, path: &Path) -> Result<u64>;
 
-    /// Runs a command. An error of the command itself does not end the load. `MULTI` and `EXEC` are never passed.
+    /// Runs a command. `MULTI` and `EXEC` are never passed.
     ///
     /// # Errors
-    /// There is no such command; the text says so.
+    /// The command cannot be applied, which ends the load. The text names it.
     fn command(&mut self, args: &[&[u8]]) -> Result<(), String>;
 
     /// Is called behind each transaction, and behind each command outside of one.
@@ -150,7 +151,7 @@ impl Files {
     /// Passes the whole content of the log to `replay`, in order.
     ///
     /// # Errors
-    /// [`Persistence`](crate::ErrorKind::Persistence) with file and offset: damage, or a command that `replay` does not know. Unless
+    /// [`Persistence`](crate::ErrorKind::Persistence) with file and offset: damage, or a command that `replay` refuses. Unless
     /// `takes_torn`, a torn tail is also an error. Errors of the disk are returned too. `replay` keeps the content before the error.
     pub fn load<E: Env>(&self, env: &E, place: &LogPaths, takes_torn: bool, replay: &mut dyn Replay) -> Result<Loaded> {
         let paths = self.paths(place);
@@ -253,12 +254,11 @@ fn load_file<D: Disk>(
 }
 
 pub(super) fn begins_with_snapshot<D: Disk>(disk: &D, path: &Path, bytes: u64) -> Result<bool> {
-    const MAGIC: &[u8] = b"REDIS";
-    if bytes < MAGIC.len() as u64 {
+    let head = &mut [0; VALKEY.len()][..bytes.min(VALKEY.len() as u64) as usize];
+    if head.len() < MAGIC.len() {
         return Ok(false);
     }
-    let mut head = [0; MAGIC.len()];
-    let read = disk.open(path, OpenMode::Read).and_then(|file| file.read_exact_at(&mut head, 0));
+    let read = disk.open(path, OpenMode::Read).and_then(|file| file.read_exact_at(head, 0));
     read.map_err(|error| Error::io("read", path, error))?;
-    Ok(head == MAGIC)
+    Ok(head.starts_with(MAGIC) || head == VALKEY)
 }

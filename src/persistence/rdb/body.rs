@@ -25,7 +25,7 @@ pub(super) fn kind(form: u8) -> Option<Kind> {
         | types::HASH_LISTPACK_TIMED_DRAFT
         | types::HASH_TIMED
         | types::HASH_LISTPACK_TIMED => Kind::Hash,
-        types::STREAM_5 | types::STREAM | types::STREAM_72 => Kind::Stream,
+        types::STREAM_5 | types::STREAM | types::STREAM_72 | types::STREAM_86 | types::STREAM_88 => Kind::Stream,
         _ => return None,
     })
 }
@@ -62,7 +62,9 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Resu
             Ok(())
         }
         types::LIST_LISTPACKS => listpacks(input, give),
-        types::STREAM_5 | types::STREAM | types::STREAM_72 => stream::read(input, form, give),
+        types::STREAM_5 | types::STREAM | types::STREAM_72 | types::STREAM_86 | types::STREAM_88 => {
+            stream::read(input, form, give)
+        }
         _ => packed(input, form, give),
     }
 }

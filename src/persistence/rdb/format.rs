@@ -6,7 +6,8 @@
 //!
 //! | section | what follows the byte |
 //! |---|---|
-//! | 0 to 25: a key | the byte is the type of the value; then the key as a string, and the value |
+//! | 0 to 27: a key | the byte is the type of the value; then the key as a string, and the value |
+//! | F3 | data of modules about the next key: a count; for each four bytes, then values as in F7. Valkey means something else by it |
 //! | F4 | sizes of a cluster slot: three lengths |
 //! | F5 | a library of functions: a string |
 //! | F7 | data of a module: see `module` |
@@ -22,11 +23,12 @@
 //! digits of an i8, i16, i32; `C3` compressed: two lengths (stored, real), then LZF. All else is little-endian.
 //!
 //! **Version.** Servers do not use it to interpret the file. They only check that it is not above their own, and whether a checksum must
-//! follow the end: from 5 on. So [`VERSION`] is 1, which all accept, and there is a checksum nevertheless. Readers accept 1 to
-//! [`VERSION_MAX`]. If other data follows the snapshot, as in a command log, the version is [`VERSION_CHECKED`].
+//! follow the end: from 5 on. So [`VERSION`] is 1, which all accept, and there is a checksum nevertheless. This reader accepts every
+//! version, also above [`VERSION_MAX`], and refuses a key of an unknown type. If other data follows the snapshot, as in a command log, the version is [`VERSION_CHECKED`].
 //!
 //! **Valkey** since 9.0 begins with `VALKEY` and three digits, 080, and in `DUMP` says version 80. Its files differ in one type: 22 is a
-//! hash whose fields expire there, and none above it is known.
+//! hash whose fields expire there, and none above it is known. It refuses the versions from 12 on, so its replicas get such hashes in its
+//! own form.
 //!
 //! **Validity:** a checksum that is there and not 0 is right. A file that ends early is refused, whatever it held.
 
@@ -39,14 +41,16 @@ pub const VERSION_CHECKED: u16 = 9;
 /// The version for files with expiring fields of hashes. Older servers refuse it, so they never meet a type that they do not know or
 /// interpret differently.
 pub const VERSION_TIMED: u16 = 12;
-/// The newest version that can be read: Redis 7.4.
-pub const VERSION_MAX: u16 = 12;
-/// The first bytes and the version of Valkey 9.
-pub(super) const VALKEY: &[u8] = b"VALKEY";
-pub(super) const VALKEY_VERSION: u16 = 80;
+/// The newest version whose sections are known: Redis 8.8.
+pub const VERSION_MAX: u16 = 14;
+/// The first bytes of a file of Valkey 9.
+pub(crate) const VALKEY: &[u8] = b"VALKEY";
+/// The first version of Valkey 9.
+pub(crate) const VALKEY_VERSION: u16 = 80;
 /// From this version on, an eight-byte checksum follows the end.
 pub const VERSION_WITH_CHECKSUM: u16 = 5;
 
+pub(super) const KEY_DATA: u8 = 0xf3;
 pub(super) const SLOT: u8 = 0xf4;
 pub(super) const LIBRARY: u8 = 0xf5;
 pub(super) const LIBRARY_DRAFT: u8 = 0xf6;
@@ -89,6 +93,9 @@ pub(super) mod types {
     pub(in super::super) const HASH_TIMED_DRAFT: u8 = 22;
     pub(in super::super) const HASH_LISTPACK_TIMED_DRAFT: u8 = 23;
     pub(in super::super) const HASH_LISTPACK_TIMED: u8 = 25;
+    pub(in super::super) const STREAM_86: u8 = 26;
+    pub(in super::super) const STREAM_88: u8 = 27;
+    pub(in super::super) const ARRAY: u8 = 28;
 }
 
 /// Special encodings of strings.

@@ -30,6 +30,7 @@ mod write;
 pub use body::Give;
 pub use input::{Input, ReadAt};
 pub use parallel::read_beside;
+pub(crate) use read::payload_version;
 pub use read::{is_whole, open, payload_kind, read_file, read_front, read_libraries, read_opened, read_payload};
 pub use save::{SaveOptions, Saver, Sink};
 pub use strings::{DatabaseData, load_rdb, save_rdb};

@@ -1,7 +1,7 @@
 //! Reads a whole snapshot, section by section. [`format`](mod@super::format) describes the sections.
 
 use super::body::{self, Give};
-use super::format::{self, VERSION_MAX, VERSION_WITH_CHECKSUM};
+use super::format::{self, VALKEY_VERSION, VERSION_WITH_CHECKSUM};
 use super::input::Input;
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
@@ -124,6 +124,10 @@ fn read_content(input: &mut Input<'_>, content: &mut dyn Content, progress: &mut
                 return Err(input.wrong(offset, "a function as release candidates of Redis 7.0 wrote them"));
             }
             format::MODULE_DATA => skip_module_data(input)?,
+            format::KEY_DATA if input.is_valkey => {
+                return Err(input.wrong(offset, "Valkey was importing slots: make the snapshot after that has ended"));
+            }
+            format::KEY_DATA => skip_key_data(input)?,
             form => {
                 read_key(input, form, &mut next, content)?;
                 keys += 1;
@@ -157,15 +161,10 @@ fn read_version(input: &mut Input<'_>) -> Result<u16> {
     let digits = digits
         .ok_or_else(|| input.wrong(offset, "an RDB file begins with REDIS and four digits, or VALKEY and three"))?;
     let version = digits.iter().fold(0, |number, digit| number * 10 + u16::from(digit - b'0'));
-    if !is_known(version, input.is_valkey) {
-        let what = "of the RDB format; versions 1 to 12 can be read, which Redis up to 7.4 and Valkey 8 write, and 80 of Valkey 9";
-        return Err(input.wrong(offset, format_args!("version {version} {what}")));
+    if version < if input.is_valkey { VALKEY_VERSION } else { format::VERSION } {
+        return Err(input.wrong(offset, format_args!("there is no version {version} of the RDB format")));
     }
     Ok(version)
-}
-
-fn is_known(version: u16, is_valkey: bool) -> bool {
-    if is_valkey { version == format::VALKEY_VERSION } else { (1..=VERSION_MAX).contains(&version) }
 }
 
 fn read_checksum(input: &mut Input<'_>) -> Result<()> {
@@ -179,7 +178,7 @@ fn read_checksum(input: &mut Input<'_>) -> Result<()> {
 
 fn read_key(input: &mut Input<'_>, form: u8, next: &mut Next, content: &mut dyn Content) -> Result<()> {
     let offset = input.offset() - 1;
-    let kind = known_kind(input, form, offset)?;
+    let Some(kind) = known_kind(input, form) else { return Err(unknown_type(input, form, offset)) };
     let key = input.string()?;
     content.offset(offset);
     let head = Head { db: next.db, key: &key, expiry: next.expiry.take(), kind };
@@ -188,20 +187,27 @@ fn read_key(input: &mut Input<'_>, form: u8, next: &mut Next, content: &mut dyn 
     input.explain(offset, content.end_key())
 }
 
-/// Returns the type of the value with encoding `form`, or the error for an unknown one.
-fn known_kind(input: &mut Input<'_>, form: u8, offset: u64) -> Result<Kind> {
-    let is_other = input.is_valkey && form > format::types::HASH_TIMED_DRAFT;
-    if let Some(kind) = body::kind(form).filter(|_| !is_other) {
-        return Ok(kind);
-    }
-    if ![format::types::MODULE, format::types::MODULE_OLD].contains(&form) {
-        return Err(input.wrong(offset, format_args!("a key of the unknown type {form}")));
-    }
-    let key = input.string()?;
-    let module = module_name(input.len()?);
-    let key = String::from_utf8_lossy(&key).into_owned();
-    let way_out = "remove such keys before the dump is made";
-    Err(input.wrong(offset, format_args!("key {key:?} has a value of the module type {module}: {way_out}")))
+/// Returns the type of the value with encoding `form`, if it is known.
+fn known_kind(input: &Input<'_>, form: u8) -> Option<Kind> {
+    body::kind(form).filter(|_| !input.is_valkey || form <= format::types::HASH_TIMED_DRAFT)
+}
+
+/// Returns the error for the key that follows, whose value has the unknown encoding `form`.
+fn unknown_type(input: &mut Input<'_>, form: u8, offset: u64) -> Error {
+    const SHOWN_BYTES_MAX: usize = 256;
+    let Ok(key) = input.string() else {
+        return input.wrong(offset, format_args!("a section of the unknown type {form}"));
+    };
+    let key = String::from_utf8_lossy(&key[..key.len().min(SHOWN_BYTES_MAX)]);
+    let what = match form {
+        format::types::MODULE | format::types::MODULE_OLD => match input.len() {
+            Ok(id) => format!("a value of the module type {}", module_name(id)),
+            Err(error) => return error,
+        },
+        format::types::ARRAY if !input.is_valkey => "an array of Redis 8".to_owned(),
+        _ => format!("a value of the unknown type {form}"),
+    };
+    input.wrong(offset, format_args!("key {key:?} has {what}: remove such keys before the dump is made"))
 }
 
 /// Returns the name in a module's id: nine letters of six bits each, before a version of ten bits.
@@ -213,33 +219,53 @@ fn module_name(id: u64) -> String {
 /// Skips data that a module has stored outside of the keys: its id, two lengths that state whether it loads before or after the keys, and
 /// values up to a 0.
 fn skip_module_data(input: &mut Input<'_>) -> Result<()> {
+    let module = module_name(input.len()?);
+    skip_lens(input, 2)?;
+    skip_module_values(input)?;
+    tracing::warn!("the RDB file has data of the module {module}, which is left out");
+    Ok(())
+}
+
+/// Skips the data that modules have attached to the next key.
+fn skip_key_data(input: &mut Input<'_>) -> Result<()> {
+    (0..input.count()?).try_for_each(|_| skip_bytes(input, 4).and_then(|()| skip_module_values(input)))
+}
+
+/// Skips tagged values up to a 0.
+fn skip_module_values(input: &mut Input<'_>) -> Result<()> {
     const SIGNED: u64 = 1;
     const UNSIGNED: u64 = 2;
     const FLOAT: u64 = 3;
     const DOUBLE: u64 = 4;
     const STRING: u64 = 5;
-    let module = module_name(input.len()?);
-    skip_lens(input, 2)?;
     loop {
         let offset = input.offset();
         match input.len()? {
-            0 => break,
+            0 => return Ok(()),
             SIGNED | UNSIGNED => skip_lens(input, 1)?,
             FLOAT => skip_bytes(input, 4)?,
             DOUBLE => skip_bytes(input, 8)?,
             STRING => drop(input.string()?),
-            other => {
-                return Err(input.wrong(offset, format_args!("data of module {module} of the unknown form {other}")));
-            }
+            other => return Err(input.wrong(offset, format_args!("data of a module of the unknown form {other}"))),
         }
     }
-    tracing::warn!("the RDB file has data of the module {module}, which is left out");
-    Ok(())
 }
 
 /// Returns the type of the value in a payload, if it is known.
 pub fn payload_kind(payload: &[u8]) -> Option<Kind> {
-    payload.first().and_then(|form| body::kind(*form))
+    read_within(payload, read_form).ok().map(|(_, kind)| kind)
+}
+
+/// Reads a payload up to its value. Returns the encoding and the type.
+fn read_form(input: &mut Input<'_>) -> Result<(u8, Kind)> {
+    let mut form = input.byte()?;
+    if form == format::KEY_DATA && !input.is_valkey {
+        skip_key_data(input)?;
+        form = input.byte()?;
+    }
+    let kind =
+        known_kind(input, form).ok_or_else(|| input.wrong(0, format_args!("a value of the unknown type {form}")))?;
+    Ok((form, kind))
 }
 
 /// Reads a payload of `DUMP` with a value of a known type: encoding, value, version, checksum. [`is_whole`] checks the last two.
@@ -248,8 +274,7 @@ pub fn payload_kind(payload: &[u8]) -> Option<Kind> {
 /// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) if the payload is damaged, or a piece is refused.
 pub fn read_payload(payload: &[u8], give: &mut Give<'_>) -> Result<()> {
     read_within(payload, |input| {
-        let form = input.byte()?;
-        known_kind(input, form, 0)?;
+        let (form, _) = read_form(input)?;
         body::read(input, form, give)?;
         if input.left() == 0 { Ok(()) } else { Err(input.wrong(input.offset(), "something follows the value")) }
     })
@@ -283,24 +308,23 @@ fn read_within<R>(payload: &[u8], read: impl FnOnce(&mut Input<'_>) -> Result<R>
     };
     let end = payload.len().saturating_sub(FOOTER_BYTES) as u64;
     let mut input = Input::new(Path::new("payload"), 0, end, &read_at);
-    input.is_valkey = payload_version(payload) == Some(format::VALKEY_VERSION);
+    input.is_valkey = payload_version(payload) >= Some(VALKEY_VERSION);
     read(&mut input)
 }
 
 /// Bytes after the value in a payload: version u16, checksum u64.
 const FOOTER_BYTES: usize = 10;
 
-fn payload_version(payload: &[u8]) -> Option<u16> {
+/// Returns the version of a payload, unless it is too short for one.
+pub(crate) fn payload_version(payload: &[u8]) -> Option<u16> {
     crate::base::coding::Decoder::new(payload.last_chunk::<FOOTER_BYTES>()?).u16()
 }
 
-/// Returns whether version and checksum of a payload are valid.
+/// Returns whether a payload has a version and a valid checksum.
 pub fn is_whole(payload: &[u8]) -> bool {
     let Some((value, footer)) = payload.split_last_chunk::<FOOTER_BYTES>() else { return false };
-    let mut footer = crate::base::coding::Decoder::new(footer);
-    let (version, stored) = (footer.u16(), footer.u64());
-    let is_known = |version| version <= VERSION_MAX || version == format::VALKEY_VERSION;
+    let stored = crate::base::coding::get_u64(footer, 2);
     let mut sum = crate::base::checksum::Crc64::redis();
     sum.update(&payload[..value.len() + 2]);
-    version.is_some_and(is_known) && (stored == Some(0) || stored == Some(sum.value()))
+    stored == Some(0) || stored == Some(sum.value())
 }

@@ -1,11 +1,12 @@
 //! [`Saver`]: writes a snapshot to disk, or passes it on as it grows. A file gets its name only once it is complete and durable.
 
 use super::format::{self, VERSION};
-use super::write::{put_about, put_front, temporary};
+use super::write::{Body, put_about, put_front, temporary};
 use crate::base::checksum::Crc64;
 use crate::base::coding::put_u64;
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
+use crate::persistence::value::Shape;
 use std::path::{Path, PathBuf};
 
 /// The size of a write.
@@ -32,6 +33,7 @@ impl Default for SaveOptions {
 /// Writes a snapshot; see the module. If it is dropped before its end, no file remains.
 pub struct Saver<E: Env> {
     target: Target<E>,
+    version: u16,
     written: u64,
     sum: Crc64,
     options: SaveOptions,
@@ -86,7 +88,7 @@ impl<E: Env> Saver<E> {
         put_about(&mut out, "aidb-ver", env!("CARGO_PKG_VERSION"));
         put_about(&mut out, "redis-bits", "64");
         put_about(&mut out, "ctime", &created_seconds.to_string());
-        Saver { target, written: 0, sum: Crc64::redis(), options: SaveOptions::default(), out }
+        Saver { target, version, written: 0, sum: Crc64::redis(), options: SaveOptions::default(), out }
     }
 
     /// Sets how the snapshot is written. Call it before the first key.
@@ -99,6 +101,11 @@ impl<E: Env> Saver<E> {
     /// Returns how the snapshot is written.
     pub fn options(&self) -> SaveOptions {
         self.options
+    }
+
+    /// Starts a key, in the form that the version and the options of this snapshot ask for.
+    pub(crate) fn begin_key(&mut self, key: &[u8], expiry: Option<u64>, shape: Shape) -> Body {
+        Body::of_key_in(&mut self.out, self.version, key, expiry, shape, self.options.compresses)
     }
 
     /// Writes the collected bytes once they are large enough. Call it after every few pieces.

@@ -10,10 +10,15 @@
 //! groups: count; each: name, last id, [entries read]
 //!     pending: count; each: id (16 bytes), delivered u64, times
 //!     consumers: count; each: name, seen u64, [active u64], pending: count; each: id (16 bytes)
+//!     [pending for no consumer: count; each: id (16 bytes)]          from type 27 on
+//! [seconds, most ids, producers: count; each: name, count, each: request, id; two counters]    from type 26 on; skipped
 //! ```
 //!
 //! Numbers are encoded as lengths, unless noted otherwise. Pending entries are stored twice. Here each is returned once, with its consumer,
 //! so the pending entries of a group are held in memory during the read.
+//!
+//! The written type has no entries without an owner. They go to the consumer with the empty name, as delivered at time 0, so that any claim
+//! takes them. The reader takes such entries for unowned again.
 
 use super::body::Give;
 use super::format::{big_endian, put_id, put_len, types};
@@ -72,7 +77,25 @@ pub(super) fn read(input: &mut Input<'_>, form: u8, give: &mut Give<'_>) -> Resu
     for _ in 0..input.count()? {
         group(input, form, &count_to, give)?;
     }
-    Ok(())
+    if form >= types::STREAM_86 { skip_producers(input) } else { Ok(()) }
+}
+
+/// Skips the latest requests of idempotent producers, by which Redis recognises repeated ones.
+fn skip_producers(input: &mut Input<'_>) -> Result<()> {
+    let (_seconds, _ids_max, producers) = (input.len()?, input.len()?, input.count()?);
+    for _ in 0..producers {
+        input.string()?;
+        for _ in 0..input.count()? {
+            input.string()?;
+            id(input)?;
+        }
+    }
+    if producers > 0 {
+        tracing::warn!(
+            "a stream has {producers} idempotent producers: its entries are loaded, but this server refuses IDMP from clients"
+        );
+    }
+    (0..2).try_for_each(|_| input.len().map(drop))
 }
 
 const DAMAGED: &str = "entries of a stream are damaged";
@@ -109,23 +132,47 @@ fn group(
             return Err(input.wrong(offset, "an entry is pending twice"));
         }
     }
+    let (mut consumers, mut unowned) = (Vec::new(), Vec::new());
     for _ in 0..input.count()? {
-        let offset = input.offset();
         let (name, seen_ms) = (input.string()?, input.u64()?);
         // Before Redis 7.2, there is only one time.
-        let active = if form == types::STREAM_72 { input.u64()? } else { seen_ms };
-        let active_ms = Some(active).filter(|time| *time != u64::MAX);
-        input.explain(offset, give(Piece::Consumer { name: &name, seen_ms, active_ms }))?;
-        for _ in 0..input.count()? {
-            let offset = input.offset();
-            let id = parse_id(&input.array::<16>()?).expect("16 bytes");
-            let delivery = pending.remove(&id);
-            let (delivered_ms, count) =
-                delivery.ok_or_else(|| input.wrong(offset, "a consumer has an entry that its group has not"))?;
-            input.explain(offset, give(Piece::Pending { id, delivered_ms, count }))?;
+        let active = if form >= types::STREAM_72 { input.u64()? } else { seen_ms };
+        let mut owned = take_pending(input, &mut pending)?;
+        if name.is_empty() {
+            unowned.extend(owned.extract_if(.., |(_, (delivered_ms, _))| *delivered_ms == 0));
+            // The writer has added this consumer.
+            if seen_ms == 0 && owned.is_empty() && !unowned.is_empty() {
+                continue;
+            }
         }
+        consumers.push((name, seen_ms, Some(active).filter(|time| *time != u64::MAX), owned));
     }
-    if pending.is_empty() { Ok(()) } else { Err(input.wrong(offset, "a pending entry has no consumer")) }
+    if form >= types::STREAM_88 {
+        unowned.extend(take_pending(input, &mut pending)?);
+    }
+    if !pending.is_empty() {
+        return Err(input.wrong(offset, "a pending entry has no consumer"));
+    }
+    let piece = |&(id, (delivered_ms, count)): &Delivery| Piece::Pending { id, delivered_ms, count };
+    let owned = consumers.iter().flat_map(|(name, seen_ms, active_ms, owned)| {
+        std::iter::once(Piece::Consumer { name, seen_ms: *seen_ms, active_ms: *active_ms })
+            .chain(owned.iter().map(piece))
+    });
+    input.explain(offset, unowned.iter().map(piece).chain(owned).try_for_each(give))
+}
+
+/// A pending entry, with the time of its last delivery and the number of all.
+type Delivery = (StreamId, (u64, u64));
+
+/// Reads a list of ids, and takes these entries from the `pending` ones of their group.
+fn take_pending(input: &mut Input<'_>, pending: &mut BTreeMap<StreamId, (u64, u64)>) -> Result<Vec<Delivery>> {
+    let mut taken = Vec::new();
+    for _ in 0..input.count()? {
+        let offset = input.offset();
+        let entry = pending.remove_entry(&parse_id(&input.array::<16>()?).expect("16 bytes"));
+        taken.push(entry.ok_or_else(|| input.wrong(offset, "a consumer has an entry that its group has not"))?);
+    }
+    Ok(taken)
 }
 
 /// The entries of one listpack.
@@ -235,17 +282,19 @@ impl Packer {
                 self.groups.push(Group { name, last, read, pending, consumers: Vec::new() });
             }
             Piece::Consumer { name, seen_ms, .. } => {
-                if let Some(group) = self.groups.last_mut() {
-                    group.consumers.push((name.to_vec(), seen_ms, Vec::new()));
-                }
+                let Some(group) = self.groups.last_mut() else { return };
+                // An entry without an owner has created the first consumer already, which has the empty name.
+                let is_there = name.is_empty() && group.consumers.first().is_some_and(|first| first.0.is_empty());
+                let pending = if is_there { group.consumers.remove(0).2 } else { Vec::new() };
+                group.consumers.push((name.to_vec(), seen_ms, pending));
             }
             Piece::Pending { id, delivered_ms, count } => {
-                if let Some(group) = self.groups.last_mut()
-                    && let Some((_, _, pending)) = group.consumers.last_mut()
-                {
-                    pending.push(id);
-                    group.pending.insert(id, (delivered_ms, count));
+                let Some(group) = self.groups.last_mut() else { return };
+                match group.consumers.last_mut() {
+                    Some((_, _, pending)) => pending.push(id),
+                    None => group.consumers.push((Vec::new(), 0, vec![id])),
                 }
+                group.pending.insert(id, (delivered_ms, count));
             }
             other => unreachable!("{other:?} is no piece of a stream"),
         }

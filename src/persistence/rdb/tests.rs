@@ -122,7 +122,8 @@ fn files_of_valkey_9() {
     assert_eq!(read(&file).unwrap(), ["String k None", "v", "Hash h None", "a=b", "c=d@9"]);
     let unknown = [&b"VALKEY080\x18\x01h\x01"[..], &[0; 20]].concat();
     assert!(read(&unknown).unwrap_err().to_string().contains("unknown type 24"), "a hash of Redis, but not here");
-    assert!(read(b"VALKEY083\xff").unwrap_err().to_string().contains("version 83"));
+    assert!(read(b"VALKEY083\xff\0\0\0\0\0\0\0\0").unwrap().is_empty());
+    assert!(read(b"VALKEY080\xf3\x01").unwrap_err().to_string().contains("importing slots"));
 
     let mut payload = [&hash[..1], &hash[3..], &80u16.to_le_bytes()].concat();
     let mut sum = Crc64::redis();
@@ -169,8 +170,9 @@ fn packed_values() {
 fn what_is_wrong_is_named_with_its_place() {
     let refusal = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
     assert!(refusal(b"").contains("offset 0: an RDB file begins with REDIS"));
-    assert!(refusal(b"REDIS0013\xff").contains("version 13"));
-    assert!(refusal(&file(b"\x08\x01k")).contains("offset 9: a key of the unknown type 8"));
+    assert!(refusal(b"REDIS0000\xff").contains("version 0"));
+    assert!(refusal(&file(b"\x08\x01k")).contains("offset 9: key \"k\" has a value of the unknown type 8"));
+    assert!(refusal(b"REDIS0014\x1c\x01k").contains("key \"k\" has an array"));
     assert!(refusal(&file(b"\0\x01k\x3f")).contains("offset 13: 63 bytes should follow"));
     assert!(refusal(&file(b"\x01\x01k\x81\xff\0\0\0\0\0\0\0")).contains("bytes should follow"));
     assert!(refusal(&file(b"\x05\x01k\x01\x01a\0\0\0\0\0\0\xf8\x7f")).contains("not a number"));
@@ -277,9 +279,61 @@ fn every_kind_comes_back_from_a_payload() {
     }
 }
 
+/// Redis 8.8 has dumped this stream. Of its two pending entries `XNACK` has returned one, and it has an idempotent producer.
+const STREAM_OF_REDIS_88: &str = "\
+    1b01100000000000000001000000000000000139390000001400030100010101816102000102010001000101010401020101010001020104010201f4bd2666b1a201\
+    000009dfff0203010401ff0381000001a2b16626be000101000003010167000081ffffffffffffffff02000000000000000100000000000000010500000000000000\
+    0200000000000000020000000000000001000000000000000002010163be2666b1a2010000be2666b1a2010000010000000000000001000000000000000101000000\
+    000000000200000000000000014064406401017001016981000001a2b16626be0001000e005e66e99d760cfa93";
+
+#[test]
+fn a_stream_of_redis_8_keeps_its_pending_entries() {
+    let byte = |at| u8::from_str_radix(&STREAM_OF_REDIS_88[2 * at..][..2], 16).unwrap();
+    let payload: Vec<u8> = (0..STREAM_OF_REDIS_88.len() / 2).map(byte).collect();
+    assert!(is_whole(&payload));
+    let notes = value(27, &payload[1..payload.len() - 10]).unwrap();
+    let pending = |ms, delivered_ms| note_of(Piece::Pending { id: StreamId { ms, seq: 1 }, delivered_ms, count: 2 });
+    assert_eq!(notes[..3], ["1-1 a 1", "2-1 a 2", "1798272591550-0 a 3"]);
+    assert_eq!((notes.len(), &notes[5], &notes[7]), (8, &pending(2, 0), &pending(1, 5)));
+    assert!(notes[4].starts_with("Group") && notes[6].starts_with("Consumer"), "{notes:?}");
+}
+
+#[test]
+fn entries_without_an_owner_come_back_from_a_payload() {
+    let pending = |ms, delivered_ms| Piece::Pending { id: StreamId { ms, seq: 0 }, delivered_ms, count: 1 };
+    let consumer = |name| Piece::Consumer { name, seen_ms: 5, active_ms: Some(5) };
+    let group = |name| Piece::Group { name, last: StreamId::default(), read: None };
+    let without_namesake = [group(b"g"), pending(1, 0), pending(3, 0), consumer(b"c"), pending(2, 5)];
+    let with_namesake = [group(b"h"), pending(2, 0), consumer(b""), pending(1, 5)];
+    let pieces = [&[Piece::Stream(StreamState::default())][..], &without_namesake, &with_namesake].concat();
+    let notes = through_a_payload(Shape { kind: Kind::Stream, len: 0, first_expiry: None }, &pieces);
+    assert_eq!(notes, pieces.into_iter().map(note_of).collect::<Vec<_>>());
+}
+
+#[test]
+fn later_versions_and_data_about_keys_are_accepted() {
+    let about_key = b"\xf3\x01abcd\x02\x07\x05\x01x\0";
+    let bytes = [b"REDIS0099", &about_key[..], b"\0\x01k\x01v\xff\0\0\0\0\0\0\0\0"].concat();
+    assert_eq!(read(&bytes).unwrap(), ["String k None", "v"]);
+    let payload = [&about_key[..], b"\0\x01v\x0f\0\0\0\0\0\0\0\0\0"].concat();
+    assert!(is_whole(&payload) && payload_kind(&payload) == Some(Kind::String));
+}
+
+#[test]
+fn valkey_gets_expiring_fields_in_its_form() {
+    let mut bytes = Vec::new();
+    write::put_front(&mut bytes, format::VALKEY_VERSION);
+    let shape = Shape { kind: Kind::Hash, len: 2, first_expiry: Some(9) };
+    let mut body = Body::of_key_in(&mut bytes, format::VALKEY_VERSION, b"h", None, shape, true);
+    body.piece(&mut bytes, Piece::Field { name: b"a", value: b"b", expiry: None });
+    body.piece(&mut bytes, Piece::Field { name: b"c", value: b"d", expiry: Some(9) });
+    assert!(body.end(&mut bytes));
+    assert_eq!(bytes, [&b"VALKEY080\x16\x01h\x02\x01a\x01b"[..], &[0xff; 8], b"\x01c\x01d\x09", &[0; 7]].concat());
+}
+
 proptest! {
     #[test]
-    fn anything_is_survived(form in 0u8..26, body: Vec<u8>) {
+    fn anything_is_survived(form in 0u8..28, body: Vec<u8>) {
         let payload = [&[form][..], &body, &[0; 10]].concat();
         let _ = read_payload(&payload, &mut |_| Ok(()));
         let _ = read(&file(&[&[form, 1, b'k'], &body[..]].concat()));

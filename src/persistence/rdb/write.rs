@@ -44,8 +44,9 @@ fn put_string_as(out: &mut Vec<u8>, text: &[u8], compresses: bool) {
 
 /// Appends the beginning of a file.
 pub(super) fn put_front(out: &mut Vec<u8>, version: u16) {
-    out.extend_from_slice(format::MAGIC);
-    out.extend_from_slice(format!("{version:04}").as_bytes());
+    let (magic, digits) = if version == format::VALKEY_VERSION { (format::VALKEY, 3) } else { (format::MAGIC, 4) };
+    out.extend_from_slice(magic);
+    out.extend_from_slice(format!("{version:0digits$}").as_bytes());
 }
 
 /// Appends metadata of the file, such as the program that wrote it.
@@ -75,6 +76,8 @@ pub fn put_database(out: &mut Vec<u8>, db: u64, keys: u64, expires: u64) {
 pub struct Body {
     shape: Shape,
     compresses: bool,
+    /// Whether expiring fields have the form of Valkey.
+    is_valkey: bool,
     given: u64,
     stream: stream::Packer,
 }
@@ -87,23 +90,36 @@ impl Body {
 
     /// Starts a key of a file. Long strings are compressed if `compresses` is set.
     pub fn of_key_as(out: &mut Vec<u8>, key: &[u8], expiry: Option<u64>, shape: Shape, compresses: bool) -> Body {
+        Body::of_key_in(out, format::VERSION_TIMED, key, expiry, shape, compresses)
+    }
+
+    /// As [`of_key_as`](Self::of_key_as), in a file of this `version`.
+    pub(super) fn of_key_in(
+        out: &mut Vec<u8>,
+        version: u16,
+        key: &[u8],
+        expiry: Option<u64>,
+        shape: Shape,
+        compresses: bool,
+    ) -> Body {
+        let is_valkey = version == format::VALKEY_VERSION;
         if let Some(expiry) = expiry {
             out.push(format::EXPIRY_MILLIS);
             put_u64(out, expiry);
         }
-        out.push(form(&shape));
+        out.push(form(&shape, is_valkey));
         put_string_as(out, key, compresses);
-        Body::begin(out, shape, compresses)
+        Body::begin(out, shape, compresses, is_valkey)
     }
 
     /// Starts a payload of `DUMP`.
     pub fn of_payload(out: &mut Vec<u8>, shape: Shape) -> Body {
-        out.push(form(&shape));
-        Body::begin(out, shape, true)
+        out.push(form(&shape, false));
+        Body::begin(out, shape, true, false)
     }
 
-    fn begin(out: &mut Vec<u8>, shape: Shape, compresses: bool) -> Body {
-        if let Some(first) = shape.first_expiry {
+    fn begin(out: &mut Vec<u8>, shape: Shape, compresses: bool, is_valkey: bool) -> Body {
+        if let Some(first) = shape.first_expiry.filter(|_| !is_valkey) {
             put_u64(out, first);
         }
         match shape.kind {
@@ -111,7 +127,7 @@ impl Body {
             Kind::Stream => format::put_len(out, stream::packs(shape.len)),
             _ => format::put_len(out, shape.len),
         }
-        Body { shape, compresses, given: 0, stream: stream::Packer::default() }
+        Body { shape, compresses, is_valkey, given: 0, stream: stream::Packer::default() }
     }
 
     /// Adds the next piece, which must match the value's type.
@@ -135,12 +151,16 @@ impl Body {
                 put_u64(out, score.to_bits());
             }
             Piece::Field { name, value, expiry } => {
-                if let Some(first) = self.shape.first_expiry {
+                if let Some(first) = self.shape.first_expiry.filter(|_| !self.is_valkey) {
                     // The distance plus 1, since 0 means no expiry.
                     format::put_len(out, expiry.map_or(0, |expiry| expiry.saturating_sub(first) + 1));
                 }
                 put_string(out, name);
                 put_string(out, value);
+                if self.is_valkey && self.shape.first_expiry.is_some() {
+                    // -1 means no expiry.
+                    put_u64(out, expiry.unwrap_or(u64::MAX));
+                }
             }
             _ => self.stream.put(out, piece),
         }
@@ -157,12 +177,13 @@ impl Body {
     }
 }
 
-fn form(shape: &Shape) -> u8 {
+fn form(shape: &Shape, is_valkey: bool) -> u8 {
     match shape.kind {
         Kind::String => types::STRING,
         Kind::List => types::LIST,
         Kind::Set => types::SET,
         Kind::Zset => types::ZSET,
+        Kind::Hash if shape.first_expiry.is_some() && is_valkey => types::HASH_TIMED_DRAFT,
         Kind::Hash if shape.first_expiry.is_some() => types::HASH_TIMED,
         Kind::Hash => types::HASH,
         Kind::Stream => types::STREAM,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::spool::Spool;
 use super::status::{LinkMember, LinkState, LinkStatus};
-use crate::base::Error;
+use crate::base::{Error, ErrorKind};
 use crate::command;
 use crate::command::db::Diverged;
 use crate::command::registry::Spec;
@@ -64,7 +64,11 @@ impl Applier {
     pub(super) fn run(&self, members: &[LinkMember], copy: Option<AnnouncedCopy>) -> Result<(), String> {
         let (server, status) = (&self.server, &self.status);
         let mut targets: Vec<_> = members.iter().map(|member| member.target(server)).collect();
-        let rest = copy.map(|copy| self.load(&mut targets, copy)).transpose().map_err(|error| error.to_string())?;
+        let rest = copy.map(|copy| self.load(&mut targets, copy)).transpose().map_err(|error| {
+            let is_refused = matches!(error.kind(), ErrorKind::Persistence { .. } | ErrorKind::InvalidArgument);
+            status.has_refused_copy.store(is_refused, Ordering::Relaxed);
+            error.to_string()
+        })?;
         if targets.is_empty() {
             return Ok(());
         }
@@ -75,9 +79,14 @@ impl Applier {
         let applier = applier.map_err(|error| error.to_string())?;
         self.confirm(&targets);
         self.note_applied(applier.offset());
-        status.set_state(LinkState::Up);
+        // A stream that has stopped at a command goes on with that command, so the link is up only once it was applied.
+        if !status.has_stopped.swap(false, Ordering::Relaxed) || rest.is_some() {
+            status.set_state(LinkState::Up);
+        }
         status.acknowledge.notify_one();
-        self.apply(&targets, applier, rest.unwrap_or_default())
+        let applied = self.apply(&targets, applier, rest.unwrap_or_default());
+        status.has_stopped.store(applied.is_err() || status.state() != LinkState::Up, Ordering::Relaxed);
+        applied
     }
 
     /// Loads a snapshot, and replaces the data of the targets with it. Returns the bytes of the stream that were read already.
@@ -138,6 +147,7 @@ impl Applier {
                 self.commit(targets, &mut applier)?;
                 if std::mem::take(&mut is_first) {
                     self.status.phase.lock().error.clear();
+                    self.status.set_state(LinkState::Up);
                 }
                 others.run(&self.server, &self.status);
             }
@@ -171,7 +181,9 @@ impl Applier {
         if applied.changes_functions {
             server.scripts.open(server.backend.databases()).map_err(|error| error.to_string())?;
         }
-        self.look_at(&applied.diverged, applier.offset())?;
+        if let Some(failed) = applied.diverged.first() {
+            return Err(self.stop_at(failed, applier.offset()));
+        }
         self.note_applied(applier.offset());
         Ok(())
     }
@@ -223,20 +235,20 @@ impl Applier {
         }
     }
 
-    /// Counts commands that have failed here, and has the data copied anew: it differs from the master's.
-    fn look_at(&self, diverged: &[Diverged], offset: u64) -> Result<(), String> {
-        let Some(first) = diverged.first() else { return Ok(()) };
-        let replication = &self.server.replication;
-        replication.unexpected.fetch_add(diverged.len() as u64, Ordering::Relaxed);
-        let Diverged { command, error } = first;
+    /// Ends the link at a command that has failed here. If the data differs from the master's, it is copied anew.
+    fn stop_at(&self, failed: &Diverged, offset: u64) -> String {
+        let (Diverged { command, error }, replication) = (failed, &self.server.replication);
+        if !failed.is_of_data() {
+            return format!("'{command}' before offset {offset} cannot be applied: {error}");
+        }
+        replication.unexpected.fetch_add(1, Ordering::Relaxed);
         let what =
             format!("the data differs from the master's: '{command}' before offset {offset} has failed: {error}");
-        if replication.begin_repair(self.server.env.now()) {
-            self.status.wants_copy.store(true, Ordering::Relaxed);
-            return Err(format!("{what}; all of it is copied anew"));
+        if !replication.begin_repair(self.server.env.now()) {
+            return format!("{what}; all of it is copied anew an hour after the last time");
         }
-        tracing::error!("{what}");
-        Ok(())
+        self.status.wants_copy.store(true, Ordering::Relaxed);
+        format!("{what}; all of it is copied anew")
     }
 }
 

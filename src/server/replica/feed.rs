@@ -178,7 +178,9 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             self.send(format!("+FULLRESYNC {id} {}\r\n", position.offset).as_bytes()).await?;
         }
         let (moment, parts, created) = (Arc::new(moment), self.options.parts, server.env.wall().millis() / 1000);
-        let write = move |sink| dump::save_for_replica::<HostEnv>(&moment, parts, (id, position), created, sink);
+        let is_valkey = self.options.is_valkey;
+        let write =
+            move |sink| dump::save_for_replica_as::<HostEnv>(&moment, parts, is_valkey, (id, position), created, sink);
         let mark = server.new_stream_id().to_string();
         if self.options.takes_eof {
             self.send(format!("$EOF:{mark}\r\n").as_bytes()).await?;

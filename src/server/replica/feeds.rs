@@ -31,6 +31,8 @@ pub(in crate::server) struct ReplicaOptions {
     pub(super) takes_eof: bool,
     /// Whether it knows that the id of a stream may change.
     pub(super) knows_ids: bool,
+    /// Whether it has named a version of Valkey from 9 on, and so reads the snapshots of that server.
+    pub(super) is_valkey: bool,
     /// Whether it wants a snapshot without the stream behind it.
     pub(super) wants_snapshot_only: bool,
     pub(super) parts: SnapshotParts,
@@ -43,6 +45,7 @@ impl Default for ReplicaOptions {
             address: String::new(),
             takes_eof: false,
             knows_ids: false,
+            is_valkey: false,
             wants_snapshot_only: false,
             parts: SnapshotParts { keys: true, functions: true },
         }

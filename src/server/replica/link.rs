@@ -32,6 +32,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// The pause after a copy that has failed.
 const PAUSE_AFTER_COPY: Duration = Duration::from_secs(10);
+/// The pause after a snapshot that cannot be loaded. The next one is no better, unless somebody has changed the master's data.
+const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(180);
 /// The interval of acknowledgements.
 const BEAT: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 256 << 10;
@@ -73,11 +75,12 @@ pub(super) async fn keep_link(server: &Arc<Server>, status: &Arc<LinkStatus>, ma
             // A command that cannot be applied fails again, and its error stays.
             LinkState::Up if before.is_empty() => pause = PAUSE_MIN,
             // Copies are expensive for the master.
+            _ if status.has_refused_copy.swap(false, Ordering::Relaxed) => pause = PAUSE_AFTER_REFUSAL,
             LinkState::Copying => pause = PAUSE_AFTER_COPY,
             _ => {}
         }
         if why != before {
-            tracing::warn!("no link to the master {}:{}: {why}; it is tried again", master.0, master.1);
+            tracing::warn!("no link to the master {}:{}: {why}; it is tried again in {pause:?}", master.0, master.1);
         }
         sleep(pause).await;
         pause = (pause * 2).min(PAUSE_MAX);

@@ -97,7 +97,7 @@ fn replconf(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
                 replica.takes_eof |= value.eq_ignore_ascii_case(b"eof");
                 replica.knows_ids |= value.eq_ignore_ascii_case(b"psync2");
             }
-            b"version" => {}
+            b"version" => replica.is_valkey = value.split(|byte| *byte == b'.').next().and_then(integer) >= Some(9),
             // A replica acknowledges without a reply. Before PSYNC that has no meaning.
             b"ack" | b"fack" | b"getack" => return Flow::Continue,
             b"rdb-only" => match integer(value) {

@@ -84,6 +84,10 @@ pub(super) struct LinkStatus {
     pub(super) acknowledge: Notify,
     /// Whether the next handshake asks for a copy.
     pub(super) wants_copy: AtomicBool,
+    /// Whether the last snapshot had data that cannot be loaded.
+    pub(super) has_refused_copy: AtomicBool,
+    /// Whether the next command of the stream could not be applied.
+    pub(super) has_stopped: AtomicBool,
 }
 
 impl LinkStatus {

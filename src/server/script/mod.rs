@@ -153,6 +153,17 @@ impl Scripts {
         }
     }
 
+    /// Returns whether a request calls a script or function whose flags say that it writes. A script without a first line of flags says
+    /// nothing.
+    pub(super) fn declares_writes(&self, command: &str, args: &[&[u8]]) -> bool {
+        match command {
+            "eval" => Body::parse(args[1]).is_ok_and(|body| body.writes == Some(true)),
+            "evalsha" => self.bodies.lock().get(args[1]).is_some_and(|body| body.writes == Some(true)),
+            "fcall" => self.libraries().function(args[1]).is_some_and(|(_, function)| function.writes),
+            _ => false,
+        }
+    }
+
     /// Returns an idle state, or a new one.
     fn vm(&self) -> mlua::Result<Vm> {
         let idle = self.idle.lock().pop();

@@ -104,6 +104,8 @@ local libraries = {
 for name, library in next, libraries do
     known[name] = guard(library)
 end
+-- Valkey's name of the same library.
+known.server = known.redis
 local globals = guard(known)
 known._G = globals
 rawset(getmetatable(''), '__metatable', shield)
@@ -218,7 +220,8 @@ end
 strict(known)
 
 -- The globals while a library of functions is loaded.
-local at_load = strict({ redis = guard(strict(host.loading)) })
+local loading = guard(strict(host.loading))
+local at_load = strict({ redis = loading, server = loading })
 
 local function clean()
     if is_changed then

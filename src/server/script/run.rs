@@ -88,6 +88,7 @@ fn run_body(
         return Err(MAY_WRITE);
     }
     if let Some(writes) = body.writes {
+        check_replicas(ctx, writes)?;
         check_memory(ctx, body.allows_oom || !writes)?;
     }
     let mut vm = scripts.vm().map_err(broken)?;
@@ -112,11 +113,17 @@ fn fcall(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder, reads: bool) -> O
     if reads && found.writes {
         return Err(MAY_WRITE);
     }
+    check_replicas(ctx, found.writes)?;
     check_memory(ctx, !found.writes || found.flags.contains(&"allow-oom"))?;
     let mut vm = scripts.vm().map_err(broken)?;
     let function = library.load_into(&mut vm, &found.name).map_err(message)?;
     let name = String::from_utf8_lossy(&found.name);
     run(ctx, scripts, vm, &Task { function, name: &name, args, given, reads: !found.writes, named: true }, out)
+}
+
+/// Refuses a script whose flags say that it `writes`, while too few replicas would get its data.
+fn check_replicas(ctx: &Ctx<'_>, writes: bool) -> Result<(), Failure> {
+    if writes && ctx.lacks_replicas() { Err(Failure::LACKS_REPLICAS) } else { Ok(()) }
 }
 
 /// Refuses a script when memory is used up, unless its flags allow it to run then.

@@ -24,6 +24,8 @@ pub(super) const COMMANDS: &[Command] = &[
 const SUBCOMMANDS: &[Command] = &[
     Command::new("client|caching", tracking::caching, "YES|NO", Keys::NONE, FLAGS)
         .docs(CONNECTION, "6.0.0", "O(1)", "Says whether changes of what the next command reads are told."),
+    Command::new("client|capa", |_, state, _| state.ok(), "(capability)+", Keys::NONE, FLAGS)
+        .docs(CONNECTION, "8.0.0", "O(1)", "Names abilities of the client; none of them has an effect."),
     Command::new("client|getname", get_name, "", Keys::NONE, FLAGS)
         .docs(CONNECTION, "2.6.9", "O(1)", "Tells the name of this connection."),
     Command::new("client|getredir", tracking::redirect, "", Keys::NONE, FLAGS)
@@ -219,7 +221,7 @@ fn type_of(word: &[u8]) -> Result<fn(&Client) -> bool, Vec<u8>> {
         b"normal" => Ok(|client| !client.notes(|notes| notes.listens() || notes.is_replica)),
         b"pubsub" => Ok(|client| client.notes(|notes| notes.listens())),
         b"replica" | b"slave" => Ok(|client| client.notes(|notes| notes.is_replica)),
-        b"master" => Ok(|_| false),
+        b"master" | b"primary" => Ok(|_| false),
         _ => Err(unknown_type(word)),
     }
 }

@@ -120,8 +120,9 @@ fn clients_section(server: &Server, text: &mut String) {
     field(text, "watching_clients", notes(|notes| usize::from(notes.watched > 0)).sum::<usize>());
     field(text, "clients_in_timeout_table", 0);
     field(text, "total_watched_keys", notes(|notes| notes.watched).sum::<usize>());
-    field(text, "total_blocking_keys", notes(|notes| usize::from(notes.blocked)).sum::<usize>());
-    field(text, "total_blocking_keys_on_nokey", 0);
+    let [awaited, awaited_until_removed] = server.backend.databases().awaited_keys();
+    field(text, "total_blocking_keys", awaited);
+    field(text, "total_blocking_keys_on_nokey", awaited_until_removed);
 }
 
 fn persistence_section(server: &Server, text: &mut String) {

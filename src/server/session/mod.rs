@@ -98,6 +98,7 @@ where
         sent: 0,
         unflushed: false,
         hold: BlockedOn::No,
+        retry: None,
         unanswered: false,
         silent: false,
         ending: false,
@@ -129,6 +130,11 @@ enum BlockedOn {
     Copies(Copies),
 }
 
+/// The timeout of a blocked request that is repeated, such as a claim of entries that become idle.
+struct Retry {
+    deadline: Option<Instant>,
+}
+
 struct Session {
     server: Arc<Server>,
     state: SessionState,
@@ -148,6 +154,8 @@ struct Session {
     /// The stream holds back some of the bytes that it has taken, as TLS does while the peer does not read.
     unflushed: bool,
     hold: BlockedOn,
+    /// Set if the blocked request is to be repeated before its timeout.
+    retry: Option<Retry>,
     /// The blocked request gets no reply (`CLIENT REPLY`).
     unanswered: bool,
     /// The peer has closed its side. The session ends once it has executed the remaining requests and sent their replies.
@@ -202,13 +210,14 @@ impl Session {
         }
         if self.next < self.parser.len() {
             let done = self.executor.execute(&self.server, &mut self.state, &self.parser, &self.input, self.next);
-            self.next = done.next;
-            self.finish(done).await;
+            let is_alone = std::mem::replace(&mut self.next, done.next) + 1 == done.next;
+            self.finish(done, is_alone).await;
         }
     }
 
-    /// Completes a batch: waits for its confirmations and syncs, and applies its result to the session.
-    async fn finish(&mut self, mut done: Done) {
+    /// Completes a batch: waits for its confirmations and syncs, and applies its result to the session. `is_alone` tells whether it had one
+    /// request.
+    async fn finish(&mut self, mut done: Done, is_alone: bool) {
         self.unanswered = done.silent;
         if self.server.cluster.is_some() {
             let settled = self.executor.owed.confirm(&self.server, &mut self.state, &mut done.waiting);
@@ -239,15 +248,20 @@ impl Session {
         if done.paused && matches!(self.hold, BlockedOn::No) {
             self.hold = BlockedOn::Paused;
         }
+        let repeated = if done.paused { None } else { self.retry.take().filter(|_| is_alone) };
         if let Some(waiting) = done.waiting {
             let timeout = Duration::from_millis(waiting.empty.timeout_ms);
-            let deadline = (!timeout.is_zero()).then(|| Instant::now() + timeout);
+            let deadline =
+                repeated.map_or((!timeout.is_zero()).then(|| Instant::now() + timeout), |retry| retry.deadline);
+            let again = waiting.retry_after().map(|pause| Instant::now() + pause);
+            let again = again.filter(|again| deadline.is_none_or(|deadline| *again < deadline));
+            self.retry = again.map(|_| Retry { deadline });
             self.state.client.withdraw(call::UNBLOCK | call::UNBLOCK_ERROR);
             if waiting.bond.is_some() {
                 // The leadership may have ended already.
                 self.state.client.call(call::LEAD);
             }
-            self.hold = BlockedOn::Key(waiting, deadline);
+            self.hold = BlockedOn::Key(waiting, again.or(deadline));
         }
         let (now, input_bytes) = (self.server.env.now(), self.input.len());
         let (state, command, blocked) =
@@ -334,7 +348,9 @@ impl Session {
             () = client.calls(calls) => {}
             reply = self.hold.over(&self.server) => held = Some(reply),
         }
-        if let Some(reply) = held {
+        if let Some(reply) = held
+            && (reply.is_some() || !self.repeat())
+        {
             self.release(reply).await;
         }
         if client.called(call::UNBLOCK | call::UNBLOCK_ERROR | call::LEAD) != 0 {
@@ -408,6 +424,18 @@ impl Session {
         }
     }
 
+    /// Unblocks the client to execute its request again, if that is due. Returns false if the request has its reply.
+    fn repeat(&mut self) -> bool {
+        let BlockedOn::Key(waiting, _) = &self.hold else { return false };
+        let is_unblocked = self.state.client.called(call::UNBLOCK | call::UNBLOCK_ERROR) != 0;
+        if self.retry.is_none() || is_unblocked || !self.server.backend.leave(waiting) {
+            return false;
+        }
+        // The input still has the request.
+        (self.hold, self.next, self.more) = (BlockedOn::No, self.next - 1, true);
+        true
+    }
+
     /// Continues after a blocked request. `reply` is the reply that a key delivered, if there is one.
     async fn release(&mut self, reply: Option<Result<Vec<u8>, String>>) {
         let waiting = match std::mem::replace(&mut self.hold, BlockedOn::No) {
@@ -416,6 +444,7 @@ impl Session {
             BlockedOn::Copies(copies) => return copies.reply(&self.server, &mut self.state.out),
             _ => return,
         };
+        self.retry = None;
         self.state.begin_reply();
         self.answer(waiting, reply).await;
         if self.unanswered {
@@ -487,7 +516,7 @@ impl Session {
             return;
         }
         if (with_error || moved.is_some()) && self.server.backend.leave(waiting) {
-            self.hold = BlockedOn::No;
+            (self.hold, self.retry) = (BlockedOn::No, None);
             self.state.client.notes(|notes| notes.blocked = false);
             let text =
                 moved.unwrap_or_else(|| {
@@ -521,7 +550,7 @@ impl Session {
         {
             principal.note(denial, "toplevel", command, &args);
             let text = denial.reply(&principal.user, command);
-            self.hold = BlockedOn::No;
+            (self.hold, self.retry) = (BlockedOn::No, None);
             self.state.client.notes(|notes| notes.blocked = false);
             if !self.unanswered {
                 self.state.out.error(text);

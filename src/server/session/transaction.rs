@@ -11,7 +11,7 @@ use std::sync::Arc;
 use super::super::pubsub::Message;
 use crate::command::db::{Called, Eviction, Executed, WatchFlag, WatchedKey};
 use crate::command::registry::{
-    ALLOW_BUSY, DENYOOM, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, REACHES, SKIP_SLOWLOG, STALE, TRANSACTIONS,
+    ALLOW_BUSY, DENYOOM, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, REACHES, SKIP_SLOWLOG, STALE, TRANSACTIONS, WRITE,
 };
 use crate::command::slot::slot;
 use crate::command::{Context, Databases, Failure, Plan};
@@ -105,6 +105,12 @@ pub(super) fn queue(
         Ok(command) if command.has(NO_MULTI) => {
             queue.broken = true;
             state.out.error("ERR Command not allowed inside a transaction");
+        }
+        Ok(command)
+            if server.backend.databases().lacks_replicas() && server.scripts.declares_writes(command.name, args) =>
+        {
+            queue.broken = true;
+            state.out.error(Failure::LACKS_REPLICAS.text().as_bytes());
         }
         Ok(command) if server.is_full_for(context, command, args) => {
             queue.broken = true;
@@ -210,6 +216,13 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
             }
         }
     }
+    if let Some(refusal) = server.backend.groups()[state.group].write_refusal()
+        && requests
+            .iter()
+            .any(|(command, args)| command.has(WRITE) || server.scripts.declares_writes(command.name, args))
+    {
+        return state.refuse(format!("EXECABORT Transaction discarded because of: {}", refusal.text()));
+    }
     let context = state.context(server);
     let room = server.evict_before(context, requests.iter().map(|(command, args)| (&***command, &args[..])));
     if room.made == Eviction::Nothing && requests.iter().any(|(command, _)| command.has(DENYOOM)) {
@@ -262,6 +275,7 @@ fn attempt(
             }
             Dispatch::Session(run) => match run(server, state, args) {
                 Flow::Continue => {}
+                Flow::Sleep(pause) => server.env.sleep(pause),
                 other => flow = other,
             },
         }
@@ -271,7 +285,7 @@ fn attempt(
         called.push(batch.take_called());
     }
     note(server, state, requests, &calls, &called);
-    batch.serve(0);
+    batch.serve_after(0, calls.iter().map(|(_, calls)| calls.time).sum());
     let messages = state.messages.take().unwrap_or_default();
     server.tracking.read(state.client.id, batch.take_reads());
     match batch.commit_telling(|plan| server.announce(plan, state.client.id)) {

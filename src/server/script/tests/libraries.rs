@@ -191,3 +191,8 @@ async fn cjson_works_as_in_redis() {
     ])
     .await;
 }
+
+#[tokio::test]
+async fn server_is_a_second_name_of_redis() {
+    agree(&[("return server == redis and server.call('ping')", "+PONG")]).await;
+}

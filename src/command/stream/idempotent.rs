@@ -1,0 +1,52 @@
+//! Ignores the idempotent producers of Redis 8 in the commands of a master or a log, and refuses them from clients.
+//!
+//! Redis remembers the latest requests of each producer, and adds no entry for a repeated one. The entries arrive here in any case; only
+//! that memory is lost. A client would rely on it, so it gets an error.
+
+use crate::command::db::Ctx;
+use crate::command::registry::{DENYOOM, FAST, Keys, STREAM, SYSCMD, WRITE};
+use crate::command::{Command, Failure, Outcome};
+use crate::resp::Encoder;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("xcfgset", ignored, "key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]", Keys::FIRST, WRITE | FAST | SYSCMD)
+        .docs(STREAM, "8.6.0", "O(1)", "Has no effect; only a master may send it."),
+    Command::new("xidmprecord", ignored, "key producer request id", Keys::FIRST, WRITE | DENYOOM | FAST | SYSCMD)
+        .docs(STREAM, "8.6.2", "O(1)", "Has no effect; only a master may send it."),
+];
+
+fn ignored(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
+    admit(ctx)?;
+    out.ok();
+    Ok(())
+}
+
+/// Parses `IDMP producer id` or `IDMPAUTO producer` of `XADD`. Returns the remaining arguments, or `None` for another word.
+///
+/// # Errors
+/// A client has sent the option.
+pub(super) fn option<'r, 'a>(ctx: &Ctx<'_>, args: &'r [&'a [u8]]) -> Result<Option<&'r [&'a [u8]]>, Failure> {
+    let rest = match args {
+        [name, _, _, rest @ ..] if name.eq_ignore_ascii_case(b"idmp") => rest,
+        [name, _, rest @ ..] if name.eq_ignore_ascii_case(b"idmpauto") => rest,
+        _ => return Ok(None),
+    };
+    admit(ctx).map(|()| Some(rest))
+}
+
+fn admit(ctx: &Ctx<'_>) -> Outcome {
+    static HAS_WARNED: AtomicBool = AtomicBool::new(false);
+    if !ctx.is_replayed() {
+        return Err(Failure::Text(
+            "ERR idempotent producers (IDMP, IDMPAUTO, XCFGSET) are not supported; with an explicit id XADD adds an entry only once",
+        ));
+    }
+    if !HAS_WARNED.swap(true, Ordering::Relaxed) {
+        tracing::warn!(
+            "a stream has idempotent producers: its entries are copied, but this server refuses IDMP from clients"
+        );
+    }
+    Ok(())
+}

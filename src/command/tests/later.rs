@@ -1,0 +1,111 @@
+//! Tests the commands of Redis 8 and Valkey 9 where scripts of replies cannot: their logged forms, and the forms that only masters send.
+
+use super::logged::logged;
+use super::*;
+use crate::command::Replayer;
+use crate::persistence::aof::{Replay, load_aof};
+
+fn run_all(client: &mut Client, requests: &str) -> String {
+    requests.split(';').map(|request| client.run(&request.split(' ').collect::<Vec<_>>())).last().unwrap()
+}
+
+/// Returns the logged commands of the last request, without those of a transaction.
+fn logged_as(before: &str, request: &[&[u8]]) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let mut client = logged(&dir, 5000);
+    run_all(&mut client, &format!("{before};SET mark 1"));
+    client.batch(&[request.iter().map(|word| word.to_vec()).collect()]);
+    drop(client);
+    let log = load_aof(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
+    let log = log.iter().map(|command| command.join(" ")).skip_while(|command| command != "SET mark 1").skip(1);
+    log.filter(|command| command != "MULTI" && command != "EXEC").collect::<Vec<_>>().join(";")
+}
+
+const STREAM: &str =
+    "XADD x 1 a 1;XADD x 2 a 1;XADD x 3 a 1;XGROUP CREATE x g 0;XREADGROUP GROUP g c STREAMS x >;XACK x g 1 3";
+
+#[test]
+fn the_log_has_only_commands_of_redis_7() {
+    let hash = "HSET h a 1 b 2;HPEXPIRE h 7 FIELDS 1 a";
+    for (before, request, expected) in [
+        (hash, "HSETEX h FXX PX 1 FIELDS 1 b 3", "HSET h b 3;HPEXPIREAT h 5001 FIELDS 1 b"),
+        (hash, "HSETEX h KEEPTTL FIELDS 2 a 3 b 4", "HSET h a 3 b 4;HPEXPIREAT h 5007 FIELDS 1 a"),
+        (hash, "HSETEX h PXAT 1 FIELDS 1 a 3", "HDEL h a"),
+        (hash, "HGETEX h PERSIST FIELDS 2 a b", "HPERSIST h FIELDS 1 a"),
+        (hash, "HGETDEL h FIELDS 2 a c", "HDEL h a"),
+        (hash, "HPEXPIRE h 9 FIELDS 2 a b NX", "HPEXPIREAT h 5009 FIELDS 1 b"),
+        ("SET k ex", "SET k 5 IFEQ ex PX 1 GET", "SET k 5 PXAT 5001"),
+        ("SET k 1", "DELEX k IFNE 2", "DEL k"),
+        ("SET k 1", "MSETEX 2 a 1 b 2 NX KEEPTTL", "SET a 1 KEEPTTL;SET b 2 KEEPTTL"),
+        ("SET k 1", "INCREX k BYINT 9 UBOUND 5 SATURATE PX 1", "SET k 5 PXAT 5001"),
+        ("SET k c;SET l a", "BITOP ANDOR d k l", "SET d a"),
+        ("SADD s a", "ZUNIONSTORE z 2 s s AGGREGATE COUNT", "DEL z;ZADD z 2 a"),
+        (STREAM, "XDELEX x DELREF IDS 2 2 9", "XACK x g 2-0;XDEL x 2-0"),
+        (STREAM, "XTRIM x ACKED MAXLEN 0", "XTRIM x MAXLEN 2;XDEL x 3-0"),
+        (STREAM, "XADD x MAXLEN ~ 0 * a 1", "XADD x 5000-0 a 1;XTRIM x MAXLEN 0"),
+        (STREAM, "XREADGROUP GROUP g c CLAIM 0 STREAMS x >", "XCLAIM x g c 0 2-0 TIME 5000 RETRYCOUNT 2 FORCE JUSTID"),
+    ] {
+        assert_eq!(logged_as(before, &request.split(' ').map(str::as_bytes).collect::<Vec<_>>()), expected);
+    }
+}
+
+#[test]
+fn restored_keys_are_logged_for_every_replica() {
+    let payload = |value: &[u8], version: u8| [value, &[version], &[0; 9]].concat();
+    let fields = payload(b"\x18\x70\x17\0\0\0\0\0\0\x02\x01\x01a\x01b\0\x01c\x01d", 12);
+    let expected = "DEL h;HSET h a b;HPEXPIREAT h 6000 FIELDS 1 a;HSET h c d;PEXPIREAT h 5001";
+    assert_eq!(logged_as("DEL h", &[b"RESTORE", b"h", b"1", &fields]), expected);
+    assert_eq!(
+        logged_as("SET k 1", &[b"RESTORE", b"k", b"1", &payload(b"\0\x01v", 9), b"REPLACE", b"ABSTTL"]),
+        "DEL k"
+    );
+}
+
+#[test]
+fn idle_entries_are_claimed_before_new_ones() {
+    let mut client = memory();
+    run_all(&mut client, "XADD x 1 a 1;XADD x 2 a 2;XADD x 3 a 3;XGROUP CREATE x g 0;XREADGROUP GROUP g c STREAMS x >");
+    client.context.now_ms += 10;
+    run_all(&mut client, "XCLAIM x g c 0 1;XNACK x g FATAL IDS 1 3;XADD x 4 a 4;XADD x 5 a 5");
+    client.context.now_ms += 5;
+    let reply = run_all(&mut client, "XREADGROUP GROUP g d CLAIM 15 COUNT 3 STREAMS x >");
+    let facts: Vec<&str> = reply.lines().map(str::trim).filter(|line| line.contains([':', '-'])).collect();
+    let (unowned, most) = (format!(":{}", client.context.now_ms), format!(":{}", i64::MAX));
+    assert_eq!(facts, ["\"3-0\"", &unowned, &most, "\"2-0\"", ":15", ":1", "\"4-0\"", ":0", ":0"]);
+    client.check();
+}
+
+/// Replays requests as a log, up to the first that is refused.
+fn replay_log(client: &Client, requests: &str) -> Result<(), String> {
+    let mut replayer = Replayer::new(StdEnv, &client.databases, START_MS);
+    requests
+        .split(';')
+        .try_for_each(|request| replayer.command(&request.split(' ').map(str::as_bytes).collect::<Vec<_>>()))
+}
+
+#[test]
+fn forms_of_masters_are_applied_and_refused_from_clients() {
+    let mut client = memory();
+    for request in [
+        "XADD x LIMIT 1 MAXLEN = 9 1-1 a 1",
+        "XADD x IDMP p 1 2-1 a 1",
+        "XADD x IDMP p 1 * a 1",
+        "XADD x IDMPAUTO p 3-1 a 1",
+        "XCFGSET x IDMP-MAXSIZE 5",
+        "XTRIM x LIMIT 1 MINID = 3",
+        "HSETEX h EX 1 PXAT 9223372036854775807 FIELDS 1 a 1",
+    ] {
+        assert!(run_all(&mut client, request).starts_with("-ERR"), "{request}");
+        assert_eq!(replay_log(&client, request), Ok(()));
+    }
+    assert_eq!(run_all(&mut client, "XRANGE x - +"), "*1\n  *2\n    \"3-1\"\n    *2\n      \"a\"\n      \"1\"\n");
+    assert_eq!(run_all(&mut client, "HPEXPIRETIME h FIELDS 1 a"), format!("*1\n  :{}\n", i64::MAX));
+}
+
+#[test]
+fn a_log_ends_at_a_command_that_cannot_be_parsed() {
+    let client = memory();
+    assert_eq!(replay_log(&client, "SET k v LATER 1"), Err("'set' cannot be applied: ERR syntax error".to_owned()));
+    assert!(replay_log(&client, "INCR k 1").unwrap_err().contains("wrong number of arguments for 'incr'"));
+    assert_eq!(replay_log(&client, "SET k v;LPUSH k a"), Ok(()), "Redis loads such a log");
+}
