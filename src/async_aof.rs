@@ -4,13 +4,13 @@
 //! may wait for a device run on tokio's threads for blocking work. All other functions (tickets, cursors, batches, retention) are available
 //! through [`log`](Aof::log).
 //!
-//! If the future of a call is dropped, the call is still completed. Calls that are futures need a tokio runtime and panic without one.
+//! If the future of a flush or close is dropped after its first poll, the call is still completed. Calls that are futures need a tokio runtime and panic without one.
 
 use crate::aof;
 use crate::aof::ArchiveConfig;
 use crate::aof::archive::{self, ArchiveStorage};
 use crate::base::{Error, ErrorKind, Result};
-use crate::blocking::blocking;
+use crate::blocking::{Offloaded, blocking};
 use crate::env::{Disk, Env, StdEnv};
 use crate::log::FlushControllerMetrics;
 use std::path::{Path, PathBuf};
@@ -209,7 +209,7 @@ impl From<FlushControllerMetrics> for FlushMetrics {
 /// ```
 #[derive(Clone, Debug)]
 pub struct Aof {
-    log: aof::Aof,
+    log: Arc<Offloaded<aof::Aof>>,
 }
 
 impl Aof {
@@ -224,13 +224,13 @@ impl Aof {
         config: AofConfig,
     ) -> Result<Aof> {
         let config = config.over(archive.storage.clone());
-        let (log, _report) = blocking(move || aof::Aof::open(StdEnv, fs.dir, config)).await?;
-        Ok(Aof { log })
+        let log = Offloaded::open(&fs.dir.clone(), move || Ok(aof::Aof::open(StdEnv, fs.dir, config)?.0)).await?;
+        Ok(Aof { log: Arc::new(log) })
     }
 
     /// Returns the underlying log, for all other functions. Its calls block.
     pub fn log(&self) -> &aof::Aof {
-        &self.log
+        self.log.target_now()
     }
 
     /// Appends a record and returns its id.
@@ -244,7 +244,7 @@ impl Aof {
     /// # Durability
     /// The record survives a power loss after the next [`flush`](Self::flush), or after a sync by the flush strategy.
     pub fn append(&self, record: &[u8]) -> Result<u64> {
-        self.log.append(record).map(|ticket| ticket.ids().start)
+        self.log().append(record).map(|ticket| ticket.ids().start)
     }
 
     /// Makes everything appended before the call durable.
@@ -252,7 +252,7 @@ impl Aof {
     /// # Errors
     /// As [`aof::Aof::flush`].
     pub async fn flush(&self) -> Result<()> {
-        self.call(aof::Aof::flush).await
+        self.log.in_order(aof::Aof::flush).await
     }
 
     /// Returns record `id`, on the calling thread; `None` if it is not durable yet, or was truncated.
@@ -260,7 +260,7 @@ impl Aof {
     /// # Errors
     /// As [`aof::Aof::read`].
     pub fn read(&self, id: u64) -> Result<Option<Vec<u8>>> {
-        match self.log.read(id) {
+        match self.log().read(id) {
             Ok(record) => Ok(Some(record.bytes.to_vec())),
             Err(error) if error.kind() == &ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -269,7 +269,7 @@ impl Aof {
 
     /// Returns the counters of flushes so far.
     pub fn flush_metrics(&self) -> FlushMetrics {
-        self.log.flush_metrics().into()
+        self.log().flush_metrics().into()
     }
 
     /// Makes everything durable and closes the log for all clones.
@@ -277,12 +277,7 @@ impl Aof {
     /// # Errors
     /// As [`aof::Aof::close`].
     pub async fn close(&self) -> Result<()> {
-        self.call(aof::Aof::close).await
-    }
-
-    async fn call<T: Send + 'static>(&self, call: impl FnOnce(&aof::Aof) -> Result<T> + Send + 'static) -> Result<T> {
-        let log = self.log.clone();
-        blocking(move || call(&log)).await
+        self.log.in_order(aof::Aof::close).await
     }
 }
 

@@ -3,12 +3,14 @@
 //! A thin layer: each call runs on tokio's threads for blocking work. So a sync or a read of the disk never blocks the tasks of a runtime
 //! thread. All other functions (snapshots, transactions, cursors) are available through [`db`](LSMStorageEngine::db).
 //!
-//! If the future of a call is dropped, the call is still completed. Calls need a tokio runtime and panic without one.
+//! Writes take effect in the order in which their futures were first polled. A write whose future is dropped after that is still
+//! completed, before every later one. Calls need a tokio runtime and panic without one.
 
 use crate::base::Result;
-use crate::blocking::blocking;
-use crate::lsm::{DB, IntegrityReport, Options, Statistics};
+use crate::blocking::Offloaded;
+use crate::lsm::{DB, IntegrityReport, Options, Statistics, WriteBatch};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 /// The thresholds for compaction, for programs that need no other [`Options`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +44,7 @@ impl Default for CompactionConfig {
 /// ```
 #[derive(Clone, Debug)]
 pub struct LSMStorageEngine {
-    db: DB,
+    db: Arc<Offloaded<DB>>,
 }
 
 impl LSMStorageEngine {
@@ -86,13 +88,13 @@ impl LSMStorageEngine {
     /// As [`DB::open`].
     pub async fn open_with(path: impl Into<PathBuf>, options: Options) -> Result<LSMStorageEngine> {
         let path = path.into();
-        let db = blocking(move || DB::open(path, options)).await?;
-        Ok(LSMStorageEngine { db })
+        let db = Offloaded::open(&path.clone(), move || DB::open(path, options)).await?;
+        Ok(LSMStorageEngine { db: Arc::new(db) })
     }
 
-    /// Returns the underlying database, for all other functions. Its calls block.
+    /// Returns the underlying database, for all other functions. Its calls block, and this one waits for writes whose futures were dropped.
     pub fn db(&self) -> &DB {
-        &self.db
+        self.db.target()
     }
 
     /// Sets `key` to `value`.
@@ -104,7 +106,7 @@ impl LSMStorageEngine {
     /// Determined by [`Options::durability`]; by default the write is on disk once the future is ready.
     pub async fn put(&self, key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> Result<()> {
         let (key, value) = (key.into(), value.into());
-        self.call(move |db| db.put(key, value)).await
+        self.write(move |batch| batch.put(key, value)).await
     }
 
     /// Returns the value of `key`.
@@ -113,7 +115,7 @@ impl LSMStorageEngine {
     /// As [`DB::get`].
     pub async fn get(&self, key: impl Into<Vec<u8>>) -> Result<Option<Vec<u8>>> {
         let key = key.into();
-        self.call(move |db| Ok(db.get(key)?.map(|value| value.to_vec()))).await
+        self.db.call(move |db| Ok(db.get(key)?.map(|value| value.to_vec()))).await
     }
 
     /// Removes `key`, whether it exists or not.
@@ -125,7 +127,7 @@ impl LSMStorageEngine {
     /// As [`put`](Self::put).
     pub async fn delete(&self, key: impl Into<Vec<u8>>) -> Result<()> {
         let key = key.into();
-        self.call(move |db| db.delete(key)).await
+        self.write(move |batch| batch.delete(key)).await
     }
 
     /// Returns every entry whose key begins with `prefix`, in key order, as of one point in time. All of them are in memory at once.
@@ -134,10 +136,11 @@ impl LSMStorageEngine {
     /// As [`DB::get`].
     pub async fn scan(&self, prefix: impl Into<Vec<u8>>) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let prefix = prefix.into();
-        self.call(move |db| {
-            db.prefix(prefix).map(|entry| entry.map(|entry| (entry.key, entry.value.to_vec()))).collect()
-        })
-        .await
+        self.db
+            .call(move |db| {
+                db.prefix(prefix).map(|entry| entry.map(|entry| (entry.key, entry.value.to_vec()))).collect()
+            })
+            .await
     }
 
     /// Returns the counters and sizes of the engine.
@@ -145,7 +148,7 @@ impl LSMStorageEngine {
     /// # Errors
     /// Never fails at present; future errors would come from the disk.
     pub async fn get_stats(&self) -> Result<Statistics> {
-        self.call(|db| Ok(db.statistics())).await
+        self.db.call(|db| Ok(db.statistics())).await
     }
 
     /// Flushes, then compacts every table down to the last level in use.
@@ -153,7 +156,7 @@ impl LSMStorageEngine {
     /// # Errors
     /// As [`DB::force_compaction`].
     pub async fn force_compaction(&self) -> Result<()> {
-        self.call(DB::force_compaction).await
+        self.after_writes(DB::force_compaction).await
     }
 
     /// Frees the log's space; see [`DB::cleanup_wal`].
@@ -161,7 +164,7 @@ impl LSMStorageEngine {
     /// # Errors
     /// As [`DB::flush`].
     pub async fn cleanup_wal(&self) -> Result<u64> {
-        self.call(DB::cleanup_wal).await
+        self.after_writes(DB::cleanup_wal).await
     }
 
     /// Reads every table and compares it with the expected content.
@@ -169,7 +172,7 @@ impl LSMStorageEngine {
     /// # Errors
     /// As [`DB::validate_integrity`].
     pub async fn validate_integrity(&self) -> Result<IntegrityReport> {
-        self.call(DB::validate_integrity).await
+        self.db.call(DB::validate_integrity).await
     }
 
     /// Closes the database for all clones.
@@ -177,12 +180,22 @@ impl LSMStorageEngine {
     /// # Errors
     /// As [`DB::close`].
     pub async fn close(&self) -> Result<()> {
-        self.call(DB::close).await
+        self.db.in_order(DB::close).await
     }
 
-    async fn call<T: Send + 'static>(&self, call: impl FnOnce(&DB) -> Result<T> + Send + 'static) -> Result<T> {
-        let db = self.db.clone();
-        blocking(move || call(&db)).await
+    async fn write(&self, fill: impl FnOnce(&mut WriteBatch) + Send + 'static) -> Result<()> {
+        let apply = move |db: &DB| {
+            let mut batch = WriteBatch::new();
+            fill(&mut batch);
+            db.begin_write(batch)
+        };
+        self.db.write(apply, DB::finish_write).await
+    }
+
+    /// Runs a long call after all earlier writes. Later writes do not wait for it.
+    async fn after_writes<T: Send + 'static>(&self, call: fn(&DB) -> Result<T>) -> Result<T> {
+        self.db.in_order(|_| Ok(())).await?;
+        self.db.call(call).await
     }
 }
 
@@ -190,6 +203,7 @@ impl LSMStorageEngine {
 mod tests {
     use super::*;
     use crate::base::ErrorKind;
+    use crate::blocking::tests::abandon;
 
     #[tokio::test]
     async fn calls_do_what_the_database_does() {
@@ -222,5 +236,31 @@ mod tests {
         let config = CompactionConfig { max_sstables: 2, ..CompactionConfig::default() };
         let error = LSMStorageEngine::with_compaction(dir.path(), config).await.unwrap_err();
         assert!(error.to_string().contains("l0_stall_files is 2"), "{error}");
+    }
+
+    #[tokio::test]
+    async fn an_abandoned_write_never_overtakes_a_later_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = LSMStorageEngine::open(dir.path()).await.unwrap();
+        for key in 0..10u8 {
+            abandon(engine.put([key], vec![key; 1 << 20]));
+            match key % 2 {
+                0 => engine.put([key], "newer").await.unwrap(),
+                _ => engine.db().put([key], "newer").unwrap(),
+            }
+        }
+        abandon(engine.put("last", "newer"));
+        drop(engine);
+        let all = LSMStorageEngine::open(dir.path()).await.unwrap().scan("").await.unwrap();
+        assert_eq!(all.iter().filter(|(_, value)| value == b"newer").count(), 11);
+    }
+
+    #[tokio::test]
+    async fn an_abandoned_open_does_not_keep_the_next_one_out() {
+        let dir = tempfile::tempdir().unwrap();
+        for _ in 0..5 {
+            abandon(LSMStorageEngine::open(dir.path()));
+            LSMStorageEngine::open(dir.path()).await.unwrap();
+        }
     }
 }
