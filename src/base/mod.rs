@@ -16,4 +16,4 @@ pub(crate) mod test_scale;
 pub(crate) mod zstandard;
 
 pub use error::{Error, ErrorKind, Result};
-pub(crate) use panics::report_panic;
+pub(crate) use panics::{report_panic, while_dropping};

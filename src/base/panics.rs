@@ -15,6 +15,11 @@ pub(crate) fn report_panic<T>(body: impl FnOnce() -> T, died: impl FnOnce(&str))
     })
 }
 
+/// Runs `body` in a destructor. If the thread unwinds already, a second panic ends only `body`, instead of the process.
+pub(crate) fn while_dropping(body: impl FnOnce()) {
+    if std::thread::panicking() { drop(catch_unwind(AssertUnwindSafe(body))) } else { body() }
+}
+
 fn message(payload: &(dyn Any + Send)) -> &str {
     let text = payload.downcast_ref::<&str>().copied();
     text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")

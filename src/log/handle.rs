@@ -69,6 +69,8 @@ pub(super) struct LogInner<E: Env> {
     /// The reason why appended frames wait to be written.
     pub(super) full: Mutex<E, Option<Error>>,
     pub(super) is_full: AtomicBool,
+    /// The open has found no space for the whole reserve (R9), and none was found since.
+    pub(super) lacks_reserve: AtomicBool,
     pub(super) is_closed: AtomicBool,
     pub(super) end: AtomicU64,
     pub(super) written: AtomicU64,
@@ -162,6 +164,7 @@ impl<E: Env> Log<E> {
             stage: Mutex::<E, _>::new(stage),
             io: Mutex::<E, _>::new(io),
             syncing: Mutex::<E, _>::new(SyncTarget { lsn: position.end, records: 0 }),
+            lacks_reserve: AtomicBool::new(segments.is_short_of_reserve()),
             segments: Mutex::<E, _>::new(segments),
             group: SyncGroup::default(),
             poison: Mutex::<E, _>::new(None),

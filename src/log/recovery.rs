@@ -24,6 +24,9 @@
 //! appended to: an empty one, and one with a MARK of step 5 at its very end. Such a segment is copied whole, and the copy replaces it under
 //! a new directory entry.
 //!
+//! **A log that is opened again and again** would get a file for each run. So from the open [`OPENS_APART`] on, a short last segment is
+//! copied whole too.
+//!
 //! **On a full disk** both copies use the reserve (R9), and the last segment is copied whole if it fits there. Only a tail that does not
 //! fit is rewritten in place, as `rewrite` describes.
 
@@ -37,13 +40,20 @@ use super::names::{Listing, segment_name, spare_name};
 use super::read::BorrowedFile;
 use super::rewrite::{restore, rewrite};
 use super::scan::{FrameReader, Step, scan_behind};
-use super::segment::{PreparedSegment, SealedSegment, SegmentFile, Segments, TailWriter, frame_place, random_bytes};
+use super::segment::{
+    MARK_BYTES, PreparedSegment, SealedSegment, SegmentFile, Segments, TailWriter, frame_place, random_bytes,
+};
 use super::types::{Frame, LogOptions, Lsn, RecoveryReport};
 use crate::base::checksum::{Crc64, crc32c};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
 use std::path::Path;
 use std::sync::Arc;
+
+/// Number of opens that each begin a segment, however short the last one is.
+const OPENS_APART: u64 = 8;
+/// A segment is short below this many bytes of frames, and below an eighth of its full length.
+const SHORT_BYTES: u64 = 256 << 10;
 
 /// Number and bytes of a file that can be reused.
 type Spare = (u64, u64);
@@ -112,7 +122,7 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
     let opening = Opening { env, dir, options };
     let (mut chain, stale) = opening.read_headers(&listing)?;
     opening.check_chain(&chain)?;
-    let (mut segments, dropped) = opening.segments(&listing, &chain)?;
+    let (mut segments, mut dropped) = opening.segments(&listing, &chain)?;
     let mut report = RecoveryReport { segments: chain.len() as u64, unknown: listing.unknown, ..Default::default() };
     let last = chain.pop();
     let mut seen = Seen::default();
@@ -131,20 +141,24 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
         segments.closed.push_back(found.closed(end));
     }
     segments.ensure_reserve()?;
-    let (active, position) = match &last {
+    let (mut active, position) = match &last {
         None => opening.begin(&mut segments)?,
         Some(last) => {
             let from = seen;
             let end = opening.examine(last, &mut seen, &mut report)?;
             report.tail_bytes = end - seen.durable;
-            if seen.copied {
-                opening.env.reached("aof.name_renewed");
-                seen.durable = last.segment.header.base_lsn;
-            } else if segments.is_short_of_reserve(end - last.segment.header.base_lsn) {
-                // Replace this segment, which frees its space. If it were kept, the next open would lack the reserve.
+            if opening.replaces(last, end, &seen, &segments) {
                 seen.durable = last.segment.header.base_lsn;
             }
+            let is_kept = seen.durable == last.segment.header.base_lsn && segments.is_short_of_reserve();
+            let spare = is_kept.then(|| segments.link_as_spare(&last.segment.path)).flatten();
             let begun = opening.continue_after(last, end, &seen, &mut segments)?;
+            let stays = segments.closed.back().is_some_and(|closed| closed.header == last.segment.header);
+            match spare {
+                // The copy has found no space, and the file is still a segment.
+                Some(number) if stays => segments.remove_spare(number)?,
+                spare => dropped.extend(spare.map(|number| (number, last.file_bytes))),
+            }
             seen = Seen { durable: seen.durable, ..from };
             opening.replay_last(last, end, &mut seen, replay)?;
             begun
@@ -159,6 +173,10 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
     segments.remove_stale(&stale)?;
     segments.drop_spares()?;
     segments.ensure_reserve()?;
+    if segments.is_short_of_reserve() {
+        let room = (active.file_bytes - MARK_BYTES).min(segments.copy_bytes_max());
+        active.file_bytes = room.max(active.segment.offset(position.end));
+    }
     report.end = Lsn(position.end);
     report.frames = seen.frames;
     Ok(Recovered { segments, active, position, index, report })
@@ -369,6 +387,21 @@ impl<E: Env> Opening<'_, E> {
             self.env.reached("aof.torn_tail");
         }
         Ok(end)
+    }
+
+    /// Returns true if `last`, which ends at `end`, is copied whole and replaced.
+    fn replaces(&self, last: &Found<E>, end: u64, seen: &Seen, segments: &Segments<E>) -> bool {
+        let header = &last.segment.header;
+        if seen.copied {
+            self.env.reached("aof.name_renewed");
+            return true;
+        }
+        if segments.is_short_of_reserve() {
+            // If the segment were kept, the next open would lack a spare.
+            return last.segment.offset(end) <= segments.copy_bytes_max();
+        }
+        let is_short = end - header.base_lsn < SHORT_BYTES.min(self.options.segment_bytes / 8);
+        is_short && header.epoch >= self.env.limit("aof.opens_apart", OPENS_APART)
     }
 
     /// Begins an empty log.

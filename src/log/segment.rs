@@ -10,7 +10,10 @@
 //! **Choice of the file:** first a dropped segment, whose blocks are allocated: a sync of overwritten bytes costs a third of one that grows
 //! the file. Otherwise a new file, filled with zeros some way ahead of the writes. If the device is full, the reserve: two short spares,
 //! kept only for this case, so that a full disk still opens (rule R9). The first open on a full disk takes one of them. Each later open
-//! takes the other, and replaces the first, whose space holds the next reserve.
+//! copies the last segment to the other one, and keeps the file that it replaces as the next spare.
+//!
+//! **Invariant:** while the reserve is incomplete, the frames of the last segment and a MARK fit both its own file and a spare. So any
+//! number of opens need no space.
 
 use super::buffer::MARK_PAYLOAD;
 use super::crypt::KeyRing;
@@ -38,9 +41,11 @@ const NEXT_BYTES_FULL: u64 = 8 << 10;
 /// Bytes allocated ahead of a stream of large writes.
 const AHEAD_BYTES_STREAM: u64 = 64 << 20;
 /// Files grow by multiples of this.
-const BLOCK_BYTES: u64 = 4096;
+pub(super) const BLOCK_BYTES: u64 = 4096;
 /// Spares kept for a full disk.
 const RESERVES: usize = 2;
+/// The MARK that an open may add to the frames that it copies.
+pub(super) const MARK_BYTES: u64 = frame_bytes(MARK_PAYLOAD.len() as u64);
 /// Buffer of a copy.
 const COPY_BYTES: usize = 256 << 10;
 
@@ -315,7 +320,7 @@ impl<E: Env> Segments<E> {
         let blank = self.blank(use_reserve)?;
         let header = SegmentHeader { first_no: self.first_no().unwrap_or(header.segment_no), ..*header };
         let mut segment = blank.segment(header);
-        let (file_bytes, end_lsn, crc) = match self.fill(&segment, blank.file_bytes, fill) {
+        let (file_bytes, end_lsn, crc) = match self.fill(&segment, (blank.file_bytes, use_reserve), fill) {
             Ok(filled) => filled,
             Err(error) => {
                 self.put_back(blank);
@@ -437,8 +442,13 @@ impl<E: Env> Segments<E> {
     }
 
     /// Writes header and tail to a file of `file_bytes`, and syncs them. Returns the file's new length, the end of its frames, and the
-    /// checksum of the written bytes.
-    fn fill(&self, segment: &SegmentFile<E>, file_bytes: u64, fill: Fill<'_, E>) -> Result<(u64, u64, Crc64)> {
+    /// checksum of the written bytes. The file gets space for further frames, unless the device `is_full`.
+    fn fill(
+        &self,
+        segment: &SegmentFile<E>,
+        (file_bytes, is_full): (u64, bool),
+        fill: Fill<'_, E>,
+    ) -> Result<(u64, u64, Crc64)> {
         let at = |error| Error::io("write", &segment.path, error);
         let header = segment.header.encode();
         segment.file.write_at(&header, 0).map_err(at)?;
@@ -449,7 +459,8 @@ impl<E: Env> Segments<E> {
         writer.flush()?;
         let TailWriter { lsn: end_lsn, crc, .. } = writer;
         let end = segment.offset(end_lsn);
-        let ahead = (end + 1).next_multiple_of(AHEAD_BYTES_MIN).min(self.segment_bytes).max(end).max(file_bytes);
+        let ahead = if is_full { end } else { (end + 1).next_multiple_of(AHEAD_BYTES_MIN).min(self.segment_bytes) };
+        let ahead = ahead.max(end).max(file_bytes);
         zero(&*segment.file, &segment.path, end.max(file_bytes), ahead)?;
         segment.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &segment.path, error))?;
         assert!(end_lsn.is_multiple_of(ALIGN), "a tail is whole frames");
@@ -483,15 +494,58 @@ impl<E: Env> Segments<E> {
         }
     }
 
-    /// Returns true if the disk lacks space for the whole reserve, but the existing part can hold a copy of `bytes` of frames.
-    pub(super) fn is_short_of_reserve(&self, bytes: u64) -> bool {
-        let room = self.spares.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0);
-        let beside = HEADER_BYTES as u64 + frame_bytes(MARK_PAYLOAD.len() as u64);
-        self.spares.len() < RESERVES && bytes + beside <= room
+    /// Returns the length of each file of the reserve.
+    fn reserve_bytes(&self) -> u64 {
+        AHEAD_BYTES_MIN.min(self.segment_bytes)
     }
 
-    /// Makes the missing files of the reserve; a full disk is not an error.
+    /// Returns true if the reserve is incomplete, but not gone.
+    pub(super) fn is_short_of_reserve(&self) -> bool {
+        let whole = self.spares.iter().filter(|(_, bytes)| *bytes >= self.reserve_bytes());
+        !self.spares.is_empty() && whole.count() < RESERVES
+    }
+
+    /// Returns the length up to which a segment's file can be copied to a spare.
+    pub(super) fn copy_bytes_max(&self) -> u64 {
+        self.spares.iter().map(|(_, bytes)| *bytes).max().unwrap_or(0).saturating_sub(MARK_BYTES)
+    }
+
+    /// Gives the longest spare at least `bytes`.
+    ///
+    /// # Errors
+    /// Errors of the disk; the spare stays usable.
+    pub(super) fn lengthen_longest(&mut self, bytes: u64) -> Result<()> {
+        let longest = (0..self.spares.len()).max_by_key(|at| self.spares[*at].1);
+        longest.map_or(Ok(()), |at| self.lengthen(at, bytes))
+    }
+
+    fn lengthen(&mut self, at: usize, bytes: u64) -> Result<()> {
+        let (number, before) = self.spares[at];
+        if before < bytes {
+            let path = self.path(&spare_name(number));
+            let opened = self.env.disk().open(&path, OpenMode::ReadWrite);
+            zero(&opened.map_err(|error| Error::io("open", &path, error))?, &path, before, bytes)?;
+            self.spares[at].1 = bytes;
+        }
+        Ok(())
+    }
+
+    /// Gives the segment at `path` the name of a spare too, and returns its number. When a copy replaces the segment, its space then stays
+    /// with the log. Returns `None` if the file system has no links; the space is freed then.
+    pub(super) fn link_as_spare(&mut self, path: &Path) -> Option<u64> {
+        let number = self.spare_next;
+        self.spare_next += 1;
+        self.env.disk().link(path, &self.path(&spare_name(number))).ok().map(|()| number)
+    }
+
+    /// Makes the missing files of the reserve, and lengthens spares that were short segments. A full disk is not an error.
     pub(super) fn ensure_reserve(&mut self) -> Result<()> {
+        for at in 0..self.spares.len() {
+            match self.lengthen(at, self.reserve_bytes()) {
+                Err(error) if *error.kind() == ErrorKind::NoSpace => return Ok(()),
+                lengthened => lengthened?,
+            }
+        }
         while self.spares.len() < RESERVES && !self.env.planted("aof_no_reserve") {
             if !self.add_reserve()? {
                 break;
@@ -501,7 +555,7 @@ impl<E: Env> Segments<E> {
     }
 
     fn add_reserve(&mut self) -> Result<bool> {
-        let (number, bytes) = (self.spare_next, AHEAD_BYTES_MIN.min(self.segment_bytes));
+        let (number, bytes) = (self.spare_next, self.reserve_bytes());
         let path = self.path(&spare_name(number));
         match make_spare(&self.env, &path, bytes, false) {
             Ok(()) => {

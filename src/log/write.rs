@@ -15,7 +15,7 @@ use super::buffer::{LogBuffer, SpaceNeeded};
 use super::format::{ALIGN, FRAME_BYTES};
 use super::handle::{ActiveSegment, LogInner, SyncTarget, count};
 use super::metrics::{FlushCause, FlushSample};
-use super::segment::{SegmentFile, ahead_bytes_min};
+use super::segment::{BLOCK_BYTES, MARK_BYTES, SegmentFile, ahead_bytes_min};
 use super::types::{Append, Appended};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{DiskFile, Env, SyncKind};
@@ -255,18 +255,38 @@ impl<E: Env> LogInner<E> {
             Some(next) => (&next.segment, &mut next.file_bytes),
             None => (&io.active, &mut io.file_bytes),
         };
-        let grown = segment.grow(*file_bytes, segment.offset(lsn), segment.offset(limit), self.is_stream());
+        let grown = if self.restore_reserve() {
+            segment.grow(*file_bytes, segment.offset(lsn), segment.offset(limit), self.is_stream())
+        } else {
+            // The next open has to copy this segment, so a spare grows with it.
+            let bytes = (segment.offset(lsn) + MARK_BYTES).next_multiple_of(BLOCK_BYTES);
+            self.segments.lock().lengthen_longest(bytes)?;
+            segment.grow(*file_bytes, bytes, bytes, false).map(|bytes| bytes - MARK_BYTES)
+        };
         *file_bytes =
             grown.map_err(|error| if *error.kind() == ErrorKind::NoSpace { error } else { self.fail(error) })?;
         self.stage.lock().set_room(*file_bytes);
         Ok(())
     }
 
+    /// Completes the reserve if the open has used it and there is space now. Returns false while it is incomplete.
+    pub(super) fn restore_reserve(&self) -> bool {
+        if !self.lacks_reserve.load(Ordering::Relaxed) {
+            return true;
+        }
+        let mut segments = self.segments.lock();
+        // Ignore the result: after a failure the reserve is incomplete, as on a full disk.
+        let _ = segments.ensure_reserve();
+        self.lacks_reserve.store(segments.is_short_of_reserve(), Ordering::Relaxed);
+        !segments.is_short_of_reserve()
+    }
+
     /// Frees the space that was allocated ahead: all but a small part of the active segment, or all of it if the log is closed, and the
     /// spares except the reserve. A failure costs only space.
     pub(super) fn trim(&self) {
         let mut rolling = self.rolling.lock();
-        if self.settle(&mut rolling).is_err() {
+        // Without a whole reserve the active segment's file is a part of it.
+        if self.settle(&mut rolling).is_err() || !self.restore_reserve() {
             return;
         }
         let mut io = self.io.lock();

@@ -25,6 +25,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// After this time without writes, the log gets a mark at its end, files that iterators held are removed if possible, and optional
 /// compactions run.
 const IDLE: Duration = Duration::from_secs(1);
+/// After this many idle rounds in a row the flush thread has done all that it can. It then sleeps for [`DORMANT`], or until the next write.
+const IDLE_ROUNDS: u32 = 8;
+const DORMANT: Duration = Duration::from_secs(3600);
 /// Longest wait for values to expire, because their clock also advances while the machine is suspended, and the wait does not.
 const EXPIRY_WAIT_MAX: Duration = Duration::from_secs(3600);
 /// Unsynced bytes of log at which the log's thread syncs, so that a later roll has little to wait for.
@@ -84,20 +87,39 @@ impl<E: Env> Core<E> {
     /// Waits for full memtables to flush; `None` ends the thread.
     fn next_flush(&self) -> Option<NextFlush<E>> {
         let mut state = self.state.lock();
+        let (mut seen, mut rounds) = (self.visible(), 0);
         loop {
             if self.stopping() {
                 return None;
             }
-            let oldest = state.trees.values().filter_map(|of| of.immutables.front().map(|full| (of, full.end)));
-            if let Some((of, _)) = oldest.min_by_key(|(_, end)| *end) {
+            if let Some((_, id)) = state.index.next_flush() {
+                let of = &state.trees[&id];
                 let together = of.immutables.iter().take(self.space.count_together(of));
                 return Some((Arc::clone(&of.tree), together.cloned().collect()));
             }
-            if self.work.wait_for(&mut state, IDLE) {
+            // The flag is set one round before the long sleep. So a commit sees the flag, or this thread sees the commit.
+            let is_stirred = rounds >= IDLE_ROUNDS && !self.is_dormant.load(Ordering::Relaxed);
+            let has_work = self.space.is_full() || !state.obsolete.is_empty() || !state.obsolete_values.is_empty();
+            let has_commits = std::mem::replace(&mut seen, self.visible()) != seen;
+            rounds = if is_stirred || has_work || has_commits { 0 } else { rounds + 1 };
+            self.is_dormant.store(rounds >= IDLE_ROUNDS, Ordering::Relaxed);
+            if self.work.wait_for(&mut state, if rounds > IDLE_ROUNDS { DORMANT } else { IDLE }) {
                 drop(state);
                 self.when_idle();
                 state = self.state.lock();
+            } else {
+                rounds = 0;
             }
+        }
+    }
+
+    /// Ends the long sleep of the flush thread. Called after each commit is visible, and for each requested sync.
+    #[inline]
+    pub(super) fn stir(&self) {
+        if self.is_dormant.load(Ordering::Relaxed) {
+            let _state = self.state.lock();
+            self.is_dormant.store(false, Ordering::Relaxed);
+            self.work.notify_all();
         }
     }
 
@@ -186,11 +208,11 @@ impl<E: Env> Core<E> {
             let (mut due, mut wait) = (None, None);
             if !damaged && !state.manual && (!state.ingesting || state.stopped > 0) {
                 wait = Some(IDLE);
-                let oldest = self.snapshots.oldest(|| self.at());
+                let oldest = self.oldest_reader();
                 let of = |of: &'_ TreeState<E>| (Arc::clone(&of.tree), Arc::clone(&of.version));
                 let looked_at: Vec<_> = match idle {
                     true => state.trees.values().map(of).collect(),
-                    false => self.trees_to_compact(&state).map(of).collect(),
+                    false => state.index.to_compact.iter().map(|id| of(&state.trees[id])).collect(),
                 };
                 let trees: Vec<_> = looked_at
                     .iter()
@@ -204,7 +226,7 @@ impl<E: Env> Core<E> {
                     if due.is_some() {
                         self.env.reached("lsm.compaction_idle");
                     }
-                    let now = self.clock.now(&self.env);
+                    let now = self.clock.now(&self.env).saturating_sub(self.clock.leap());
                     let next = self.clock.is_used().then(|| picker::next_expiry(&trees, now)).flatten();
                     wait = next.map(|next| Duration::from_micros(next - now).clamp(IDLE, EXPIRY_WAIT_MAX));
                 }

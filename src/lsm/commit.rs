@@ -37,7 +37,7 @@ use super::write_throttle::WriteThrottle;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, ErrorKind, Result, report_panic};
-use crate::env::{Condvar, Env, EnvCondvar, Mutex, MutexGuard};
+use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex, MutexGuard};
 use crate::log::{Append, FrameKind, Lsn};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Deref;
@@ -91,6 +91,13 @@ pub(super) struct PendingCommit<E: Env> {
     pub(super) durability: Durability,
     /// The condition for the commit.
     pub(super) check: Option<Box<Validation<E>>>,
+}
+
+/// A commit that readers see, and whose writer has not waited for its sync yet.
+pub(crate) struct VisibleCommit {
+    info: CommitInfo,
+    durability: Durability,
+    begun: Option<Mono>,
 }
 
 /// One writer in the queue.
@@ -206,11 +213,22 @@ impl<E: Env> Core<E> {
             self.persist(durability)?;
             return Ok(CommitInfo { seq: self.visible(), lsn: self.log.end() });
         }
-        let begun = self.timings.begin_commit(&self.env);
-        let info = self.make_visible(commit)?;
-        self.make_durable(info, durability)?;
-        self.timings.end(&self.env, Timed::Commit, begun);
-        Ok(info)
+        self.finish_commit(self.begin_commit(commit)?)
+    }
+
+    /// Commits a batch that is not empty, without waiting for its sync.
+    #[inline]
+    pub(super) fn begin_commit(&self, commit: PendingCommit<E>) -> Result<VisibleCommit> {
+        let (durability, begun) = (commit.durability, self.timings.begin_commit(&self.env));
+        Ok(VisibleCommit { info: self.make_visible(commit)?, durability, begun })
+    }
+
+    /// Waits until `commit` is as durable as requested.
+    #[inline]
+    pub(super) fn finish_commit(&self, commit: VisibleCommit) -> Result<CommitInfo> {
+        self.make_durable(commit.info, commit.durability)?;
+        self.timings.end(&self.env, Timed::Commit, commit.begun);
+        Ok(commit.info)
     }
 
     /// Commits a batch that is not empty, and returns once every reader sees it.
@@ -224,6 +242,11 @@ impl<E: Env> Core<E> {
                 let edit = VersionEdit { clock, wall, ..VersionEdit::default() };
                 self.commit_edit(&mut self.manifest.lock(), &edit, |_| {})
             })?;
+        }
+        if self.clock.leap() > 0 && (commit.batch.expires() || !commit.batch.merged().is_empty()) {
+            let (clock, wall) = self.clock.with_leap(&self.env);
+            let edit = VersionEdit { clock, wall, ..VersionEdit::default() };
+            self.commit_edit(&mut self.manifest.lock(), &edit, |_| self.clock.trust())?;
         }
         let is_timed = self.clock.is_used();
         if let Batch::Small(batch) = &mut commit.batch {
@@ -271,6 +294,7 @@ impl<E: Env> Core<E> {
     pub(super) fn persist(&self, durability: Durability) -> Result<()> {
         self.options.check_durability(durability)?;
         self.check_running()?;
+        self.stir();
         match durability {
             Durability::Buffered => Ok(()),
             Durability::Os => self.check_log_result(self.log.write_out()),
@@ -465,6 +489,7 @@ impl<E: Env> Core<E> {
         assert_eq!(seq.0, before.0 + operations, "every operation of the group has its number");
         leader.last_seq = seq;
         self.visible.store(seq.0, Ordering::Release);
+        self.stir();
         if self.checking.load(Ordering::Acquire) == 0 {
             leader.recent.forget(seq);
         } else {
@@ -549,7 +574,7 @@ impl<E: Env> Core<E> {
         assert!(changed.memtable.entries.is_empty(), "a batch takes the place of a memtable with entries");
         changed.memtable = memtable.clone();
         writing.memtable = memtable;
-        self.publish(&state, keyspace);
+        self.publish(&mut state, keyspace);
         leader.full.push(keyspace);
         seq
     }
@@ -675,7 +700,7 @@ impl<E: Env> Core<E> {
         changed.immutables.push_back(Arc::new(full));
         changed.tree.dead.forget_unused();
         changed.memtable = memtable;
-        self.publish(&state, keyspace);
+        self.publish(&mut state, keyspace);
         self.work.notify_all();
     }
 

@@ -24,7 +24,7 @@ use crate::base::Result;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::env::{Env, EnvCondvar, EnvJoin, StdEnv};
 use crate::log::Lsn;
-use std::ops::RangeBounds;
+use std::ops::{RangeBounds, RangeInclusive};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -157,7 +157,8 @@ impl<E: Env> Engine<E> {
     /// Sets `key` to `value` until `ttl` after the commit. Then the key has no value, as after a delete.
     ///
     /// The time to live counts in microseconds. No step of the wall clock changes it while the engine is open. While the engine is closed, it
-    /// counts by the wall clock, unless that goes back or leaps ahead by more than a year. Iterators and snapshots keep seeing values that
+    /// counts by the wall clock, unless that goes back. A leap ahead by more than a year may be an error: it hides values without removing
+    /// them, until the next write with a time to live, or the next merge. Iterators and snapshots keep seeing values that
     /// had not expired when they were made. Compactions free the space. Operands [merged](Engine::merge) onto such a value expire with
     /// it, and the next merge starts from an absent value. The expiry of a value is not a conflict for a transaction.
     ///
@@ -335,6 +336,7 @@ impl<E: Env> Engine<E> {
         let core = self.core();
         core.options.check_durability(Durability::Sync)?;
         core.check_running()?;
+        core.stir();
         core.check_log_result(core.log.sync_to(lsn))
     }
 
@@ -480,6 +482,25 @@ impl<E: Env> Engine<E> {
     }
 }
 
+/// A write in two steps, so that one thread can apply many writes before it waits for one sync.
+#[cfg(feature = "async")]
+impl<E: Env> Engine<E> {
+    /// Makes `batch`, which must not be empty unless it is invalid, visible to readers.
+    pub(crate) fn begin_write(&self, batch: WriteBatch) -> Result<super::commit::VisibleCommit> {
+        let core = self.core();
+        core.begin_commit(PendingCommit {
+            batch: Batch::Small(batch),
+            durability: core.options.durability,
+            check: None,
+        })
+    }
+
+    /// Waits until the write is as durable as the options demand.
+    pub(crate) fn finish_write(&self, commit: super::commit::VisibleCommit) -> Result<()> {
+        self.core().finish_commit(commit).map(drop)
+    }
+}
+
 impl<E: Env> Core<E> {
     /// Returns the value of `key` as `held` sees it, or the current one.
     pub(super) fn get_at(&self, tree: &Tree<E>, key: &[u8], held: Option<&Snapshot<E>>) -> Result<Option<Value>> {
@@ -574,9 +595,9 @@ impl<E: Env> Core<E> {
     pub(super) fn flush_and_wait(&self, keyspace: Option<u32>) -> Result<()> {
         self.check_caller()?;
         self.check_running()?;
-        let meant = |of: &u32| keyspace.is_none_or(|keyspace| keyspace == *of);
         self.run_as_leader(|leader| {
-            let filled = leader.trees.iter().filter(|(of, writing)| meant(of) && !writing.memtable.entries.is_empty());
+            let filled =
+                leader.trees.range(meant(keyspace)).filter(|(_, writing)| !writing.memtable.entries.is_empty());
             let filled: Vec<u32> = filled.map(|(of, _)| *of).collect();
             filled.into_iter().try_for_each(|of| self.switch_memtable(leader, of))
         })?;
@@ -585,17 +606,17 @@ impl<E: Env> Core<E> {
 
     /// Waits until every current full memtable, of `keyspace` or of all keyspaces, is a table.
     pub(super) fn wait_for_flushes(&self, keyspace: Option<u32>) -> Result<()> {
-        let meant = |of: &u32| keyspace.is_none_or(|keyspace| keyspace == *of);
         let mut state = self.state.lock();
-        let full = |state: &State<E>| {
-            let of = state.trees.iter().filter(|(of, _)| meant(of));
-            of.flat_map(|(_, of)| of.immutables.iter().map(|full| full.end)).collect::<Vec<_>>()
+        let newest = state.trees.range(meant(keyspace)).filter_map(|(_, of)| of.immutables.back());
+        let Some(target) = newest.map(|full| full.end).max() else { return Ok(()) };
+        let oldest = |state: &State<E>| match keyspace {
+            Some(keyspace) => Some(state.trees.get(&keyspace)?.immutables.front()?.end),
+            None => state.index.next_flush().map(|(end, _)| end),
         };
-        let Some(target) = full(&state).into_iter().max() else { return Ok(()) };
         // The cause of an earlier failure may be gone, so clear it and try again.
         state.flush_error = None;
         self.work.notify_all();
-        while full(&state).into_iter().any(|end| end <= target) {
+        while oldest(&state).is_some_and(|end| end <= target) {
             if let Some(error) = state.poisoned.as_ref().or(state.flush_error.as_ref()) {
                 return Err(error.clone());
             }
@@ -657,4 +678,9 @@ impl<E: Env> Core<E> {
         let edit = VersionEdit { clock, wall, ..VersionEdit::default() };
         self.commit_edit(&mut self.manifest.lock(), &edit, |_| {})
     }
+}
+
+/// Returns the number of `keyspace` as a range, or all numbers.
+fn meant(keyspace: Option<u32>) -> RangeInclusive<u32> {
+    keyspace.map_or(0..=u32::MAX, |keyspace| keyspace..=keyspace)
 }

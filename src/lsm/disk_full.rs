@@ -21,7 +21,7 @@ use super::commit::Leader;
 use super::compaction::{hidden_by, hidden_bytes};
 use super::manifest::Manifest;
 use super::memtable::AnyMemtable;
-use super::reserve::Reserve;
+use super::reserve::{LOAN_BYTES, Reserve};
 use super::state::{Core, State};
 use super::tree::{ImmutableMemtable, TreeState};
 use super::version::Version;
@@ -75,9 +75,10 @@ impl<E: Env> SpaceMonitor<E> {
 
     /// Calls `write`, and repeats it with space from the reserve if the device is full.
     pub(super) fn with_reserve<T>(&self, mut write: impl FnMut() -> Result<T>) -> Result<T> {
+        let mut loan_bytes = LOAN_BYTES;
         loop {
             match write() {
-                Err(error) if *error.kind() == ErrorKind::NoSpace && self.reserve.lend() => {}
+                Err(error) if *error.kind() == ErrorKind::NoSpace && self.reserve.lend(loan_bytes) => loan_bytes *= 2,
                 done => return done,
             }
         }

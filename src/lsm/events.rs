@@ -39,6 +39,8 @@ pub enum CompactionReason {
     Idle,
     /// The user requested it, by [`force_compaction`](super::Engine::force_compaction) or [`compact_range`](super::Engine::compact_range).
     Asked,
+    /// Many small tables are neighbours in a level.
+    Small,
 }
 
 /// An event of an engine; see [`Listener`]. Sizes are those of files.
@@ -294,10 +296,7 @@ impl<E: Env> Events<E> {
 
 impl<E: Env> Drop for Events<E> {
     fn drop(&mut self) {
-        // During a panic a lock may still be held, so do nothing, as in the engine's handle.
-        if !std::thread::panicking() {
-            self.end(None);
-        }
+        self.end(None);
     }
 }
 

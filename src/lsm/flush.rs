@@ -62,7 +62,7 @@ impl<E: Env> Core<E> {
             if let Some(changed) = state.trees.get_mut(&tree.id) {
                 changed.immutables.retain(|queued| !full.iter().any(|full| Arc::ptr_eq(queued, full)));
             }
-            self.publish(&state, tree.id);
+            self.publish(&mut state, tree.id);
         }
         let number = self.new_file_number();
         tracing::Span::current().record("table", number);
@@ -98,8 +98,7 @@ impl<E: Env> Core<E> {
             return Ok(0);
         }
         self.env.reached("lsm.flush");
-        let needed = self.manifest.lock().position().1;
-        self.check_log_result(self.log.truncate_before(needed))?;
+        self.truncate_log()?;
         self.space.flushed(&self.log);
         Ok(bytes)
     }
@@ -127,7 +126,7 @@ impl<E: Env> Core<E> {
         values: &mut Separator<'_, E>,
     ) -> Result<TableInfo> {
         let options = table_options(&tree.options(), 0);
-        let readers = self.snapshots.readers(|| self.at());
+        let readers = self.readers();
         let seqs: Vec<_> = readers.iter().map(|at| at.seq).collect();
         let sets: Vec<_> = full.iter().flat_map(|full| full.memtable.ranges()).collect();
         let ranges = RangeTombstones::joined(sets.iter().map(|set| &**set));

@@ -1,4 +1,5 @@
-//! [`EngineHandle`]: shared by all clones of an engine. Dropping the last clone closes the engine. The background threads own only the core.
+//! [`EngineHandle`]: shared by all clones of an engine. Dropping the last clone closes the engine, also during a panic. The background
+//! threads own only the core.
 //!
 //! **After a fork** the child lacks the engine's threads, and a lock that one of them held stays locked. So the child uses nothing of the
 //! old core except its options. A service can still open its engine and then become a daemon: its parent ends right after the fork, and the
@@ -8,7 +9,7 @@
 use super::db::Engine;
 use super::options::Options;
 use super::state::Core;
-use crate::base::ErrorKind;
+use crate::base::{ErrorKind, while_dropping};
 use crate::env::{Disk, Env};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -57,10 +58,7 @@ impl<E: Env> EngineHandle<E> {
 
 impl<E: Env> Drop for EngineHandle<E> {
     fn drop(&mut self) {
-        // During a panic locks may still be held, so do nothing here; the next open recovers the log.
-        if std::thread::panicking() {
-            return;
-        }
+        // A panic changes nothing here: every call that holds a lock of the engine borrows a handle, or runs on a background thread.
         if self.core.check_process().is_err() {
             return;
         }
@@ -69,7 +67,7 @@ impl<E: Env> Drop for EngineHandle<E> {
         if self.core.env.disk().free_space(&self.core.dir).is_err() || self.core.check_caller().is_err() {
             self.core.abandon();
         } else {
-            let _ = self.core.close();
+            while_dropping(|| drop(self.core.close()));
         }
     }
 }

@@ -129,6 +129,7 @@ impl<E: Env> Core<E> {
             paths.extend(entries.iter().map(|entry| dir.join(&entry.name)));
         }
         known.append(&mut self.known_files());
+        paths.retain(|path| !manifest.orphans().unwrap_or_default().contains(path));
         let mut listed = BTreeSet::new();
         for path in paths {
             let problem = match FileType::parse(path.file_name().unwrap_or_default()) {

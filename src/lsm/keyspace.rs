@@ -300,8 +300,7 @@ impl<E: Env> Engine<E> {
 }
 
 fn find<E: Env>(state: &State<E>, name: &str) -> Option<Arc<Tree<E>>> {
-    let mut named = state.trees.values().filter(|state| state.tree.id != DEFAULT_KEYSPACE);
-    named.find(|state| state.tree.name == name).map(|state| Arc::clone(&state.tree))
+    state.index.names.get(name).map(|id| Arc::clone(&state.trees[id].tree))
 }
 
 impl<E: Env> Core<E> {
@@ -355,6 +354,7 @@ impl<E: Env> Core<E> {
         let edit = VersionEdit { next_keyspace: Some(next), trees: vec![created], ..VersionEdit::default() };
         self.commit_edit(&mut manifest, &edit, |all| {
             all.next_keyspace = next;
+            all.index.add(&state, &self.options);
             all.trees.insert(id, state);
         })?;
         self.env.reached("lsm.keyspace_created");
@@ -373,6 +373,7 @@ impl<E: Env> Core<E> {
             let edit = VersionEdit { trees: vec![dropped], ..VersionEdit::default() };
             self.commit_edit(&mut manifest, &edit, |state| {
                 tree.set_dropped();
+                state.index.names.remove(name);
                 if let Some(TreeState { version, .. }) = state.trees.remove(&tree.id) {
                     state.obsolete.extend(version.tables().map(|(_, table)| Arc::clone(table)));
                     state.obsolete_values.extend(version.values().files().map(Arc::clone));

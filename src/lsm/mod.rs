@@ -21,12 +21,12 @@
 //! | [`crypt`] | encryption of all these files |
 //! | [`ttl`] | values that expire, and their clock |
 //! | [`values`] | large values in files of their own |
-//! | `tree`, `swap_cell`, `state`, `background`, `recovery`, `wal_trim` | shared state, the threads, opening, trimming the log |
+//! | `tree`, `tree_index`, `swap_cell`, `state`, `background`, `recovery`, `wal_trim` | shared state, the threads, opening, trimming the log |
 //!
 //! **Invariants:** six rules protect the data.
 //!
 //! 1. A failed write or sync of the log or MANIFEST poisons the engine (`state`).
-//! 2. Opening writes a new MANIFEST before it deletes any file (`recovery`).
+//! 2. An engine writes a new MANIFEST before it deletes any file or logs any commit (`recovery`).
 //! 3. File numbers are never reused (`recovery`).
 //! 4. The log keeps its own rules of order (`aof`).
 //! 5. The recovered state is a prefix in commit order (`flush`, `recovery`).
@@ -70,6 +70,7 @@ mod swap_cell;
 pub mod table;
 mod timings;
 mod tree;
+mod tree_index;
 pub mod ttl;
 pub mod txn;
 pub mod value;

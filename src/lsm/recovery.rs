@@ -12,7 +12,8 @@
 //! 5. Then remove the files that the MANIFEST does not name. After a crash at any point, the old or the new MANIFEST is in force, and both
 //!    agree.
 //!
-//! **Limit:** step 4 needs space for a small MANIFEST. If the disk lacks it even with the reserve, opening fails, and nothing is lost.
+//! If the disk lacks space for step 4 even with the reserve, the engine opens under the old MANIFEST and serves reads. The first write does
+//! steps 4 and 5, and is refused while there is no space.
 //!
 //! File numbers continue after the highest one in the MANIFEST and in both directories, so none is reused.
 
@@ -37,13 +38,14 @@ use super::timings::Timings;
 use super::tree::{
     ActiveMemtable, CommitPosition, DEFAULT_KEYSPACE, ImmutableMemtable, RecoveredTree as FoundTree, Tree, TreeState,
 };
+use super::tree_index::TreeIndex;
 use super::ttl::{Clock, Reading};
 use super::txn::{LockTable, RECENT_BYTES_MAX, RecentCommits};
 use super::values::ValueFile;
 use super::version::{Edits, ReplayedTree, TableMap, Version};
 use super::write_throttle::WriteThrottle;
 use crate::base::key::{SeqNum, Tag, ValueKind};
-use crate::base::{Error, Result};
+use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Condvar, Disk, Env, Mutex};
 use crate::log::types::JOINED_BYTES;
 use crate::log::{Frame, Log, LogOptions, Lsn, RecoveryReport};
@@ -99,9 +101,15 @@ pub(super) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Result<Core<
     }
     pair.as_ref().map_or(Ok(()), |pair| pair.settle(&env))?;
     let space = SpaceMonitor::open(&env, dir);
-    let manifest =
-        space.with_reserve(|| Manifest::create(&env, dir, manifest_no, &edit, options.encryption.as_ref()))?;
-    found.remove_orphans(&env, &live, manifest_no);
+    let keys = options.encryption.as_ref();
+    let manifest = match space.with_reserve(|| Manifest::prepare(&env, dir, manifest_no, &edit, keys)) {
+        Err(error) if *error.kind() == ErrorKind::NoSpace && found.here.kinds.contains(&FileType::Current) => {
+            let last = ((durable.position.seq, durable.position.lsn), durable.settled);
+            Manifest::inherit(&env, dir, read_current(&env, dir)?, last, found.orphans(&live, manifest_no))?
+        }
+        prepared => prepared?.put_in_force().inspect(|_| found.remove_orphans(&env, &live, manifest_no))?,
+    };
+    space.reserve.cover(manifest.bytes());
     space.reserve.fill();
     let mut last_seq = replayed.last_seq;
     if env.planted("seq_reused_after_recovery") {
@@ -374,23 +382,28 @@ impl<'a> Found<'a> {
         }
     }
 
-    /// Removes tables, value files and MANIFESTs that the new MANIFEST does not name. If a removal fails, the next open repeats it.
+    /// Returns the tables, value files and MANIFESTs that the new MANIFEST does not name.
     ///
     /// A power loss may bring back a removed table of one directory after its number was given to a table of the other.
-    pub(super) fn remove_orphans<E: Env>(&self, env: &E, live: &BTreeSet<(u64, bool)>, manifest_no: u64) {
+    fn orphans(&self, live: &BTreeSet<(u64, bool)>, manifest_no: u64) -> Vec<PathBuf> {
         let cold = self.cold.iter().map(|(dir, listed)| (&**dir, listed, true));
         let all = cold.chain([(self.dir, &self.here, false)]);
         let all = all.flat_map(|(dir, listed, is_cold)| listed.kinds.iter().map(move |kind| (dir, *kind, is_cold)));
-        for (dir, kind, is_cold) in all {
-            let path = match kind {
-                FileType::Table(number) if !live.contains(&(number, is_cold)) => table_path(dir, number),
-                FileType::Values(number) if !live.contains(&(number, is_cold)) => value_path(dir, number),
-                FileType::Manifest(number) if number != manifest_no => {
-                    dir.join(super::file_names::manifest_name(number))
-                }
-                FileType::ColdTemporary => dir.join(COLD_TEMPORARY),
-                _ => continue,
-            };
+        let orphan = |(dir, kind, is_cold): (&Path, FileType, bool)| match kind {
+            FileType::Table(number) if !live.contains(&(number, is_cold)) => Some(table_path(dir, number)),
+            FileType::Values(number) if !live.contains(&(number, is_cold)) => Some(value_path(dir, number)),
+            FileType::Manifest(number) if number != manifest_no => {
+                Some(dir.join(super::file_names::manifest_name(number)))
+            }
+            FileType::ColdTemporary => Some(dir.join(COLD_TEMPORARY)),
+            _ => None,
+        };
+        all.filter_map(orphan).collect()
+    }
+
+    /// Removes the [`orphans`](Self::orphans). If a removal fails, the next open repeats it.
+    pub(super) fn remove_orphans<E: Env>(&self, env: &E, live: &BTreeSet<(u64, bool)>, manifest_no: u64) {
+        for path in self.orphans(live, manifest_no) {
             env.reached("lsm.orphan_removed");
             if let Err(error) = env.disk().remove(&path) {
                 tracing::warn!(path = %path.display(), %error, "cannot remove an orphan");
@@ -645,11 +658,15 @@ impl<E: Env> Parts<'_, E> {
         let writing = self.trees.iter().map(|(keyspace, state)| (*keyspace, LeaderMemtable::new(state))).collect();
         let recent = RecentCommits::new(last_seq, self.env.limit("lsm.recent", RECENT_BYTES_MAX));
         let told = self.log.end();
-        let (full, pace, is_settled) = (Vec::new(), WriteThrottle::default(), true);
+        // The edit that settles ingests replaces an inherited MANIFEST before the log goes on.
+        let (full, pace, is_settled) = (Vec::new(), WriteThrottle::default(), self.manifest.orphans().is_none());
         let leader = Leader { trees: writing, full, last_seq, recent, pace, told, is_settled };
         let tree = Arc::clone(&self.trees.get(&DEFAULT_KEYSPACE).expect("it is always there").tree);
+        let mut index = TreeIndex::default();
+        self.trees.values().for_each(|of| index.add(of, &self.options));
         let state = State {
             trees: self.trees,
+            index,
             next_keyspace,
             busy: RunningCompactions::default(),
             compacting: 0,
@@ -689,6 +706,7 @@ impl<E: Env> Parts<'_, E> {
             limiter,
             closing: AtomicBool::new(false),
             halted: AtomicBool::new(false),
+            is_dormant: AtomicBool::new(false),
             identity: Arc::default(),
             tree,
             queue: Mutex::<E, _>::new(CommitQueue::default()),

@@ -8,6 +8,8 @@
 //!   table is written. This part is never lent.
 //! - [`fill`](Reserve::fill) restores its length, once the engine is open and after each flush that lacked space.
 //!
+//! Each open writes a new MANIFEST before it removes the old one. So the reserve [grows](Reserve::cover) with a large MANIFEST.
+//!
 //! **Limits:** another program that fills the device may take the lent space first, and the write is then refused. On a file system that
 //! never writes in place, a table that overwrites the reserve may also lack space. Failures here only cost the reserve.
 
@@ -15,19 +17,24 @@ use super::file_names::RESERVE;
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, write_zeros};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Full length of the file.
+/// Full length of the file beside a small MANIFEST.
 const BYTES_MAX: u64 = 64 << 10;
 /// The part of it for a table.
 const TABLE_BYTES: u64 = 32 << 10;
-/// Bytes lent at a time.
-const LOAN_BYTES: u64 = 8 << 10;
+/// Bytes of a small loan.
+pub(super) const LOAN_BYTES: u64 = 8 << 10;
+/// The longest MANIFEST for which small loans are enough.
+const SMALL_MANIFEST_BYTES: u64 = 16 << 10;
 
 /// The file, and its length.
 pub(super) struct Reserve<E: Env> {
     env: E,
     path: PathBuf,
     bytes: Mutex<E, u64>,
+    /// The full length.
+    bytes_max: AtomicU64,
 }
 
 impl<E: Env> Reserve<E> {
@@ -35,18 +42,25 @@ impl<E: Env> Reserve<E> {
     pub(super) fn open(env: &E, dir: &Path) -> Reserve<E> {
         let path = dir.join(RESERVE);
         let bytes = env.disk().open(&path, OpenMode::Read).and_then(|file| file.len()).unwrap_or(0);
-        Reserve { env: env.clone(), path, bytes: Mutex::<E, _>::new(bytes) }
+        Reserve { env: env.clone(), path, bytes: Mutex::<E, _>::new(bytes), bytes_max: AtomicU64::new(BYTES_MAX) }
+    }
+
+    /// Sets the full length so that a MANIFEST of `manifest_bytes` can be replaced. Returns true unless it was and stays a small one.
+    pub(super) fn cover(&self, manifest_bytes: u64) -> bool {
+        let more = if manifest_bytes > SMALL_MANIFEST_BYTES { manifest_bytes.next_power_of_two() } else { 0 };
+        self.bytes_max.swap(BYTES_MAX + more, Ordering::Relaxed) > BYTES_MAX || more > 0
     }
 
     /// Restores the full length, or as much as there is space for.
     pub(super) fn fill(&self) {
         let mut bytes = self.bytes.lock();
-        if *bytes < BYTES_MAX {
-            *bytes = self.try_fill().unwrap_or(0);
+        let bytes_max = self.bytes_max.load(Ordering::Relaxed);
+        if *bytes != bytes_max {
+            *bytes = self.try_fill(bytes_max).unwrap_or(0);
         }
     }
 
-    fn try_fill(&self) -> io::Result<u64> {
+    fn try_fill(&self, bytes_max: u64) -> io::Result<u64> {
         let file = match self.env.disk().open(&self.path, OpenMode::ReadWrite) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 self.env.disk().open(&self.path, OpenMode::CreateNew)?
@@ -54,14 +68,17 @@ impl<E: Env> Reserve<E> {
             opened => opened?,
         };
         // After a failure a part of the zeros may exist.
-        let _ = write_zeros(&file, file.len()?.min(BYTES_MAX), BYTES_MAX);
+        let _ = match file.len()? {
+            bytes if bytes > bytes_max => file.truncate(bytes_max),
+            bytes => write_zeros(&file, bytes, bytes_max),
+        };
         file.len()
     }
 
-    /// Frees some space on the device; returns false if no more can be lent.
-    pub(super) fn lend(&self) -> bool {
+    /// Frees some space on the device; returns false if no more can be lent. Up to `wanted` bytes come from the part for a large MANIFEST.
+    pub(super) fn lend(&self, wanted: u64) -> bool {
         let mut bytes = self.bytes.lock();
-        let left = bytes.saturating_sub(LOAN_BYTES);
+        let left = bytes.saturating_sub(wanted.min(bytes.saturating_sub(BYTES_MAX)).max(LOAN_BYTES));
         if left < TABLE_BYTES {
             return false;
         }
@@ -97,14 +114,14 @@ mod tests {
         let dir = TempDir::new().unwrap();
         let bytes = |name: &str| std::fs::metadata(dir.path().join(name)).map_or(0, |file| file.len());
         let reserve = Reserve::open(&StdEnv, dir.path());
-        assert!(!reserve.lend());
+        assert!(!reserve.lend(LOAN_BYTES));
         reserve.fill();
         assert_eq!(bytes(RESERVE), BYTES_MAX);
-        let lent = (0..100).take_while(|_| reserve.lend()).count() as u64;
+        let lent = (0..100).take_while(|_| reserve.lend(LOAN_BYTES)).count() as u64;
         assert_eq!((lent, bytes(RESERVE)), ((BYTES_MAX - TABLE_BYTES) / LOAN_BYTES, TABLE_BYTES));
         assert!(reserve.give(&dir.path().join("table")));
         assert_eq!((bytes("table"), bytes(RESERVE)), (TABLE_BYTES, 0));
-        assert!(!reserve.lend() && !reserve.give(&dir.path().join("other")));
+        assert!(!reserve.lend(LOAN_BYTES) && !reserve.give(&dir.path().join("other")));
         reserve.fill();
         assert_eq!(bytes(RESERVE), BYTES_MAX);
         assert_eq!(*Reserve::open(&StdEnv, dir.path()).bytes.lock(), BYTES_MAX);

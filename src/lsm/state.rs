@@ -8,7 +8,7 @@
 
 use super::cache::BlockCache;
 use super::commit::{CommitQueue, Leader};
-use super::compaction::{RateLimiter, RunningCompactions, picker};
+use super::compaction::{RateLimiter, RunningCompactions};
 use super::disk_full::SpaceMonitor;
 use super::events::{Event, Events};
 use super::file_names::{table_path, value_path};
@@ -19,7 +19,8 @@ use super::snapshot::SnapshotRegistry;
 use super::stats::Counters;
 use super::table::{Table, TableInfo};
 use super::timings::Timings;
-use super::tree::{CommitPosition, DEFAULT_KEYSPACE, ImmutableMemtable, Needs, Tree, TreeState};
+use super::tree::{CommitPosition, DEFAULT_KEYSPACE, ImmutableMemtable, Tree, TreeState};
+use super::tree_index::TreeIndex;
 use super::ttl::{Clock, ReadPoint};
 use super::txn::LockTable;
 use super::values::ValueFile;
@@ -62,6 +63,8 @@ pub(super) struct Core<E: Env> {
     pub(super) closing: AtomicBool,
     /// Set once `State::poisoned` is.
     pub(super) halted: AtomicBool,
+    /// The flush thread sleeps, or is about to, until it is [stirred](Self::stir). Changed under the state lock.
+    pub(super) is_dormant: AtomicBool,
     /// Distinguishes handles of this engine from those of another.
     pub(super) identity: Arc<()>,
     /// The default keyspace.
@@ -83,6 +86,7 @@ pub(super) struct Core<E: Env> {
 /// The state protected by the state lock.
 pub(super) struct State<E: Env> {
     pub(super) trees: BTreeMap<u32, TreeState<E>>,
+    pub(super) index: TreeIndex,
     /// The next unused keyspace number.
     pub(super) next_keyspace: u32,
     /// The inputs and outputs of running compactions.
@@ -129,8 +133,8 @@ const WAITS_FOR_ITSELF: &str = "a compaction filter or merge operator, called by
 /// Fastest and slowest rate limit for writes.
 const SLOW_BYTES_PER_SECOND_MAX: u64 = 256 << 20;
 const SLOW_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
-/// Compaction debt, in sizes of level 1, at which writes are slowed down the most.
-const DEBT_SIZES_MAX: u64 = 64;
+/// A flush looks at about this many trees on average to find the position from which the log is needed, while others wait.
+const TREES_PER_FLUSH: u64 = 256;
 
 /// Returns the rate limit for writes; `fraction` is 0 where slowing down begins and 1 where writes stop.
 pub(super) fn slow_rate(fraction: f64) -> u64 {
@@ -139,25 +143,6 @@ pub(super) fn slow_rate(fraction: f64) -> u64 {
     }
     let left = (1.0 - fraction).clamp(0.0, 1.0);
     ((SLOW_BYTES_PER_SECOND_MAX as f64 * left * left) as u64).max(SLOW_BYTES_PER_SECOND_MIN)
-}
-
-/// Returns the compaction needs of `tree`.
-fn needs<E: Env>(tree: &TreeState<E>, options: &Options) -> Needs {
-    let look = || Needs { pressure: pressure(tree, options), is_settled: picker::is_settled(&tree.version, options) };
-    let needs = tree.needs.get().unwrap_or_else(look);
-    tree.needs.set(Some(needs));
-    needs
-}
-
-/// Returns [`Needs::pressure`] of `tree`.
-fn pressure<E: Env>(tree: &TreeState<E>, options: &Options) -> f64 {
-    let runs = tree.version.runs().len();
-    let slow_from = options.l0_compaction_files.midpoint(options.l0_stall_files);
-    let steps = (options.l0_stall_files - slow_from).max(1) as f64;
-    let by_runs = (runs as f64 + 1.0 - slow_from as f64) / steps;
-    let debt = picker::debt_bytes(&tree.version, options) as f64;
-    let by_debt = debt / options.level_bytes_base.saturating_mul(DEBT_SIZES_MAX) as f64 - 0.25;
-    by_runs.max(by_debt)
 }
 
 /// Returns an edit for each tree that creates it from nothing.
@@ -222,6 +207,18 @@ impl<E: Env> Core<E> {
     pub(super) fn at(&self) -> ReadPoint {
         let seq = self.visible();
         ReadPoint { seq, moment: self.clock.now(&self.env) }
+    }
+
+    /// Returns the read points of all present and future readers, oldest first, as a flush or compaction has to assume them.
+    pub(super) fn readers(&self) -> Vec<ReadPoint> {
+        let (readers, leap) = (self.snapshots.readers(|| self.at()), self.clock.leap());
+        readers.into_iter().map(|at| ReadPoint { moment: at.moment.saturating_sub(leap), ..at }).collect()
+    }
+
+    /// Returns the read point that all of these [`readers`](Self::readers) have reached.
+    pub(super) fn oldest_reader(&self) -> ReadPoint {
+        let oldest = self.snapshots.oldest(|| self.at());
+        ReadPoint { moment: oldest.moment.saturating_sub(self.clock.leap()), ..oldest }
     }
 
     /// Fails if this process is a fork of the one that opened the engine, because the engine's threads do not run here.
@@ -326,23 +323,15 @@ impl<E: Env> Core<E> {
     }
 
     /// Publishes the memtables and tables of keyspace `id` to readers, and updates the limits for writers.
-    pub(super) fn publish(&self, state: &State<E>, id: u32) {
-        if let Some(tree) = state.trees.get(&id) {
+    pub(super) fn publish(&self, state: &mut State<E>, id: u32) {
+        let State { trees, index, .. } = state;
+        if let Some(tree) = trees.get(&id) {
             tree.publish();
+            index.replaced.insert(id);
         }
-        self.update_pressure(state);
-    }
-
-    /// Returns the trees that may need a compaction; optional ones for an idle engine do not count.
-    pub(super) fn trees_to_compact<'s>(&'s self, state: &'s State<E>) -> impl Iterator<Item = &'s TreeState<E>> {
-        state.trees.values().filter(|tree| !needs(tree, &self.options).is_settled)
-    }
-
-    fn update_pressure(&self, state: &State<E>) {
-        let worst = state.trees.values().map(|tree| needs(tree, &self.options).pressure).fold(0.0, f64::max);
-        self.pressure.bytes_per_second.store(slow_rate(worst), Ordering::Relaxed);
-        let last = state.trees.values().any(|tree| tree.immutables.len() >= self.options.immutable_memtables_max);
-        self.pressure.last_memtable.store(last, Ordering::Relaxed);
+        index.update(id, trees.get(&id), &self.options);
+        self.pressure.bytes_per_second.store(slow_rate(index.pressure()), Ordering::Relaxed);
+        self.pressure.last_memtable.store(!index.crowded.is_empty(), Ordering::Relaxed);
     }
 
     /// Returns an unused file number, and protects its file from removal as an orphan.
@@ -362,7 +351,7 @@ impl<E: Env> Core<E> {
     /// Releases numbers whose files are gone.
     fn release_numbers(&self, numbers: &[u64]) {
         let mut state = self.state.lock();
-        state.pending.retain(|number| !numbers.contains(number));
+        numbers.iter().for_each(|number| _ = state.pending.remove(number));
     }
 
     /// Removes tables and value files that were never in a version. If a removal fails, the next open repeats it.
@@ -490,7 +479,7 @@ impl<E: Env> Core<E> {
     /// Returns the position from which the log is needed after `change`, or `None` if it does not move. `before` is the current one.
     fn log_needed_after(&self, change: &Change<E>, before: (SeqNum, Lsn)) -> Option<CommitPosition> {
         let flushed = change.flushed.last();
-        let needed = flushed.map(|full| self.log_needed_without(full));
+        let needed = flushed.and_then(|full| self.log_needed_without(change.tree.id, full));
         let Some(unlogged) = self.unlogged else { return needed };
         let before = CommitPosition { lsn: before.1, seq: before.0 };
         let needed = needed.unwrap_or(before);
@@ -502,20 +491,24 @@ impl<E: Env> Core<E> {
         Some(CommitPosition { lsn: needed.lsn, seq: before.seq.max(newest.unwrap_or_default()) })
     }
 
-    /// Returns the position from which the log is needed once `full` and all older memtables of its keyspace are in a table.
+    /// Returns the position from which the log is needed once `full` and all older memtables of keyspace `id` are in a table. Returns `None`
+    /// if a later flush of a long series will tell.
     ///
     /// Commits in progress are after the end of every full memtable.
-    fn log_needed_without(&self, full: &Arc<ImmutableMemtable>) -> CommitPosition {
+    fn log_needed_without(&self, id: u32, full: &Arc<ImmutableMemtable>) -> Option<CommitPosition> {
         let state = self.state.lock();
-        let begin = |tree: &TreeState<E>| match tree.immutables.iter().position(|one| Arc::ptr_eq(one, full)) {
-            Some(at) => tree.immutables.get(at + 1).map(|next| next.begin).or_else(|| tree.memtable.begin()),
-            None => tree.begin(),
+        let stride = (state.trees.len() as u64).div_ceil(TREES_PER_FLUSH);
+        if state.index.flushes() > 1 && !self.counters.flushes.get().is_multiple_of(stride) {
+            return None;
+        }
+        let begin = |tree: &TreeState<E>| match tree.tree.id == id {
+            true => tree.begin_after(full),
+            false => tree.begin(),
         };
         if self.env.planted("keyspace_log_given_back_early") {
-            return full.end;
+            return Some(full.end);
         }
-        let begins = state.trees.values().filter_map(begin);
-        begins.chain([full.end]).min().expect("the end of the memtable is there")
+        state.trees.values().filter_map(begin).chain([full.end]).min()
     }
 
     /// Appends `edit` to the MANIFEST, durably, and then calls `apply` to change the state accordingly.
@@ -540,13 +533,25 @@ impl<E: Env> Core<E> {
             self.work.notify_all();
             self.progress.notify_all();
         }
-        if manifest.bytes() > self.options.manifest_bytes_max {
-            let rolled = self.roll_manifest(manifest);
-            // If a new MANIFEST cannot be made for lack of space or descriptors, the old one continues to grow, and the next edit tries
-            // again.
-            return rolled.or_else(|error| if self.halted.load(Ordering::Acquire) { Err(error) } else { Ok(()) });
+        // If a new MANIFEST cannot be made for lack of space or descriptors, the old one continues to grow, and the next edit tries again.
+        if manifest.is_too_long(self.options.manifest_bytes_max)
+            && let Err(error) = self.roll_manifest(manifest)
+            && self.halted.load(Ordering::Acquire)
+        {
+            return Err(error);
+        }
+        if self.space.reserve.cover(manifest.bytes()) && !self.space.is_full() {
+            self.space.reserve.fill();
         }
         Ok(())
+    }
+
+    /// Drops the log before the position in the MANIFEST, unless that is inherited.
+    pub(super) fn truncate_log(&self) -> Result<()> {
+        let manifest = self.manifest.lock();
+        let needed = manifest.orphans().is_none().then(|| manifest.position().1);
+        drop(manifest);
+        needed.map_or(Ok(()), |needed| self.check_log_result(self.log.truncate_before(needed)))
     }
 
     /// Appends `edit`, to a new MANIFEST if the current one is full. If the device is full, uses space from the reserve.
@@ -591,7 +596,7 @@ impl<E: Env> Core<E> {
                 trees: whole(&state.trees),
             }
         };
-        let old = manifest.path().to_path_buf();
+        let old = [manifest.orphans().unwrap_or_default(), &[manifest.path().to_path_buf()]].concat();
         let next = Manifest::prepare(&self.env, &self.dir, file_no, &edit, self.options.encryption.as_ref());
         let next = next.inspect_err(|error| {
             if !error.is_transient() {
@@ -600,8 +605,8 @@ impl<E: Env> Core<E> {
         })?;
         **manifest = self.or_poison(next.put_in_force())?;
         self.env.reached("lsm.manifest_roll");
-        // If this fails, the next open removes it.
-        let _ = self.env.disk().remove(&old);
+        // If this fails, the next open removes them.
+        old.iter().for_each(|path| drop(self.env.disk().remove(path)));
         Ok(())
     }
 
@@ -610,9 +615,8 @@ impl<E: Env> Core<E> {
         self.snapshots.forget();
         let (tables, unused) = {
             let mut state = self.state.lock();
-            for of in state.trees.values().filter(|of| of.is_replaced.get()) {
-                of.is_replaced.set(!of.tree.release_old());
-            }
+            let State { trees, index, .. } = &mut *state;
+            index.replaced.retain(|id| trees.get(id).is_some_and(|of| !of.tree.release_old()));
             let tables = take_unused(&mut state.obsolete);
             let values = take_unused(&mut state.obsolete_values);
             let mut numbers: Vec<u64> = tables.iter().map(|table| table.info().file_no).collect();
@@ -621,7 +625,7 @@ impl<E: Env> Core<E> {
             (tables, numbers)
         };
         tables.iter().for_each(|table| table.forget_blocks());
-        let tables: Vec<u64> = tables.into_iter().map(|table| table.info().file_no).collect();
+        let tables: BTreeSet<u64> = tables.into_iter().map(|table| table.info().file_no).collect();
         let mut removed = self.remove_files(&unused);
         removed.retain(|number| tables.contains(number));
         removed.into_iter().for_each(|number| self.events.tell(|| Event::TableDeleted { number }));

@@ -20,7 +20,6 @@ use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::env::{Env, RwLock};
 use crate::log::Lsn;
-use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -71,15 +70,7 @@ impl<E: Env> Tree<E> {
             dead: Arc::new(SkipRanges::new()),
             merged_by: merge_operator.map_or_else(OnceLock::new, |name| OnceLock::from(Arc::from(name))),
         });
-        TreeState {
-            tree,
-            memtable,
-            immutables,
-            version,
-            flushed,
-            needs: Cell::new(None),
-            is_replaced: Cell::new(false),
-        }
+        TreeState { tree, memtable, immutables, version, flushed }
     }
 
     /// Returns the current super-version, for longer use.
@@ -243,26 +234,11 @@ pub(super) struct TreeState<E: Env> {
     pub(super) version: Arc<Version<E>>,
     /// The tables hold every entry of the tree up to this one.
     pub(super) flushed: SeqNum,
-    /// The compaction needs of its tables; `None` until they are computed.
-    pub(super) needs: Cell<Option<Needs>>,
-    /// Readers' slots may still hold earlier super-versions.
-    pub(super) is_replaced: Cell<bool>,
-}
-
-/// The compaction needs of a tree, valid as long as its tables are the same.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Needs {
-    /// The write pressure: 0 where writes begin to slow down, 1 where they stop.
-    pub(super) pressure: f64,
-    /// No compaction is needed for any readers and at any later time, except optional ones in an idle engine.
-    pub(super) is_settled: bool,
 }
 
 impl<E: Env> TreeState<E> {
     /// Publishes the current memtables and tables to readers.
     pub(super) fn publish(&self) {
-        self.needs.set(None);
-        self.is_replaced.set(true);
         self.tree.super_version.store(SuperVersion {
             memtable: self.memtable.entries.clone(),
             immutables: self.immutables.iter().rev().map(Arc::clone).collect(),
@@ -273,6 +249,12 @@ impl<E: Env> TreeState<E> {
     /// Returns the start of the oldest memtable; `None` if all are empty.
     pub(super) fn begin(&self) -> Option<CommitPosition> {
         self.immutables.front().map(|full| full.begin).or_else(|| self.memtable.begin())
+    }
+
+    /// As [`begin`](Self::begin), once `full` and all older memtables are in tables.
+    pub(super) fn begin_after(&self, full: &Arc<ImmutableMemtable>) -> Option<CommitPosition> {
+        let flushed = self.immutables.iter().position(|one| Arc::ptr_eq(one, full)).map_or(0, |at| at + 1);
+        self.immutables.get(flushed).map(|next| next.begin).or_else(|| self.memtable.begin())
     }
 }
 

@@ -305,6 +305,7 @@ impl Edits {
     pub(super) fn replay(edits: &[VersionEdit]) -> Result<Edits, &'static str> {
         let mut replayed = Edits::default();
         replayed.trees.insert(DEFAULT_KEYSPACE, ReplayedTree::default());
+        let mut names = BTreeSet::from([String::new()]);
         for edit in edits {
             let scalars = &mut replayed.scalars;
             scalars.next_file = edit.next_file.or(scalars.next_file);
@@ -315,7 +316,7 @@ impl Edits {
                 (scalars.clock, scalars.wall) = (edit.clock, edit.wall);
             }
             scalars.settled = edit.settled.or(scalars.settled);
-            edit.trees.iter().try_for_each(|tree| replayed.apply(tree))?;
+            edit.trees.iter().try_for_each(|tree| replayed.apply(tree, &mut names))?;
         }
         replayed.trees.values_mut().try_for_each(ReplayedTree::keep_used)?;
         let next = replayed.scalars.next_keyspace.unwrap_or(DEFAULT_KEYSPACE + 1);
@@ -325,10 +326,11 @@ impl Edits {
         Ok(replayed)
     }
 
-    fn apply(&mut self, edit: &TreeEdit) -> Result<(), &'static str> {
+    /// Applies one edit. `names` are those of the existing keyspaces.
+    fn apply(&mut self, edit: &TreeEdit, names: &mut BTreeSet<String>) -> Result<(), &'static str> {
         if let Some(name) = &edit.created {
             let tree = ReplayedTree { name: name.clone(), ..ReplayedTree::default() };
-            if self.trees.values().any(|tree| tree.name == *name) || self.trees.insert(edit.keyspace, tree).is_some() {
+            if !names.insert(name.clone()) || self.trees.insert(edit.keyspace, tree).is_some() {
                 return Err("version edit creates a keyspace twice");
             }
         }
@@ -359,6 +361,7 @@ impl Edits {
             if edit.keyspace == DEFAULT_KEYSPACE {
                 return Err("version edit drops the default keyspace");
             }
+            names.remove(&tree.name);
             self.trees.remove(&edit.keyspace);
         }
         Ok(())

@@ -90,8 +90,7 @@ impl<E: Env> Core<E> {
             self.commit_edit(&mut manifest, &edit, |_| {})
         });
         noted.transpose()?;
-        let needed = self.manifest.lock().position().1;
-        self.check_log_result(self.log.truncate_before(needed))?;
+        self.truncate_log()?;
         // Free the segments that were just dropped. The new segment may have used a spare made meanwhile.
         self.log.release_space();
         self.env.reached("lsm.log_rested");

@@ -302,8 +302,9 @@ fn acknowledged_frames_survive_anything_that_is_promised() {
         assert_eq!(outcome.violation, None, "seed {seed}");
         marks.extend(outcome.marks);
     }
-    // Unit tests cover the cases that need a disk of a certain fullness, or frames of 256 KiB.
-    let elsewhere = ["aof.direct", "aof.no_reserve"];
+    // Unit tests cover the cases that need a disk of a certain fullness, or frames of 256 KiB. Rot below a mark takes hundreds of
+    // seeds, and has a scenario of its own.
+    let elsewhere = ["aof.direct", "aof.no_reserve", "aof.damage_below_mark"];
     for mark in MARKS.iter().filter(|mark| !elsewhere.contains(mark)) {
         assert!(marks.contains(*mark), "{mark} was never reached");
     }

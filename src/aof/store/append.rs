@@ -162,9 +162,10 @@ impl<E: Env> Shared<E> {
         self.tell_spare(appended);
     }
 
-    /// Wakes the background thread if the next segment's file should be made.
+    /// Wakes the background thread if the next segment's file should be made, or if the log was idle.
     #[inline]
     fn tell_spare(&self, appended: &Appended) {
+        self.background.stir();
         if self.log.tell_spare(appended.end) {
             self.background.kick();
         }

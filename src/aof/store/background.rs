@@ -1,7 +1,8 @@
 //! The background thread of a store: spare segments, retention, the archive, the idle mark.
 //!
 //! One thread a store, started by open and ended by close. It checks for work every
-//! [`background_interval`](super::AofConfig::background_interval), and at once when another thread announces some.
+//! [`background_interval`](super::AofConfig::background_interval), and at once when another thread announces some. An idle log without
+//! an archive or a limit of age has no such work, and its thread sleeps until the next append.
 //!
 //! **After a failure** the error goes to the next caller and to the list of errors. The thread pauses, longer each time up to
 //! [`PAUSE_MAX`], and continues. Acknowledged records survive without any of its work.
@@ -10,6 +11,7 @@ use super::Shared;
 use super::errors::Errors;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// First and longest pause after a failure.
@@ -17,6 +19,9 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// After this time without appends, the log gets a mark at its end.
 const IDLE: Duration = Duration::from_secs(1);
+/// After this time without appends the thread has done all that it can. It then sleeps for [`DORMANT`], or until the next append.
+const SETTLED: Duration = Duration::from_secs(8);
+const DORMANT: Duration = Duration::from_secs(3600);
 /// How long no spare is made after a failure, usually for lack of space. Appends then make the space themselves.
 const FULL_PAUSE: Duration = Duration::from_secs(10);
 
@@ -24,6 +29,8 @@ const FULL_PAUSE: Duration = Duration::from_secs(10);
 pub(super) struct Background<E: Env> {
     signal: Mutex<E, Signal>,
     work: Condvar<E>,
+    /// The thread sleeps, or is about to, until the next append.
+    is_dormant: AtomicBool,
 }
 
 #[derive(Default)]
@@ -34,7 +41,11 @@ struct Signal {
 
 impl<E: Env> Default for Background<E> {
     fn default() -> Background<E> {
-        Background { signal: Mutex::<E, _>::new(Signal::default()), work: Condvar::<E>::default() }
+        Background {
+            signal: Mutex::<E, _>::new(Signal::default()),
+            work: Condvar::<E>::default(),
+            is_dormant: AtomicBool::new(false),
+        }
     }
 }
 
@@ -43,6 +54,14 @@ impl<E: Env> Background<E> {
     pub(super) fn kick(&self) {
         self.signal.lock().called = true;
         self.work.notify_one();
+    }
+
+    /// Ends the long sleep of an idle log. Called after each append.
+    #[inline]
+    pub(super) fn stir(&self) {
+        if self.is_dormant.load(Ordering::Relaxed) && self.is_dormant.swap(false, Ordering::Relaxed) {
+            self.kick();
+        }
     }
 
     /// Tells the thread to end.
@@ -80,6 +99,8 @@ struct Rounds {
     marked: bool,
     /// Time when a spare could not be made.
     full: Option<Mono>,
+    /// The log was idle for [`SETTLED`] in the last round, with a mark at its end.
+    is_settled: bool,
 }
 
 impl<E: Env> Shared<E> {
@@ -92,7 +113,7 @@ impl<E: Env> Shared<E> {
             let (time, deaf) = match self.round(&mut rounds) {
                 Ok(()) => {
                     pause = PAUSE_MIN;
-                    (interval, false)
+                    (if self.may_sleep_long(&rounds) { DORMANT } else { interval }, false)
                 }
                 Err(error) => {
                     if error.is_out_of_descriptors() {
@@ -110,6 +131,13 @@ impl<E: Env> Shared<E> {
                 return;
             }
         }
+    }
+
+    /// Returns true if only an append can make work. The flag is set one round before, so an append sees it, or that round sees the append.
+    fn may_sleep_long(&self, rounds: &Rounds) -> bool {
+        let is_done = rounds.is_settled && rounds.full.is_none() && self.config.archive.is_none();
+        let is_done = is_done && self.keeping.lock().retention.age.is_none();
+        self.background.is_dormant.swap(is_done, Ordering::Relaxed) && is_done
     }
 
     /// Does each kind of work once, and returns the first failure.
@@ -146,6 +174,8 @@ impl<E: Env> Shared<E> {
 
     fn mark_if_idle(&self, rounds: &mut Rounds) -> Result<()> {
         let (end, now) = (self.log.end().0, self.env.now());
+        rounds.is_settled =
+            rounds.marked && rounds.idle.is_some_and(|(at, since)| at == end && now.since(since) >= SETTLED);
         match rounds.idle {
             Some((at, since)) if at == end => {
                 if !rounds.marked && now.since(since) >= IDLE && self.log.durable().0 >= end {

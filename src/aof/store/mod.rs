@@ -63,7 +63,7 @@ use super::archive::reconcile;
 use super::archive::reconcile::ReconcileReport;
 use super::manifest::{Edit, Manifest, SegmentEntry};
 use super::reader_pool::ReaderPool;
-use crate::base::{Error, Result, report_panic};
+use crate::base::{Error, Result, report_panic, while_dropping};
 use crate::env::{Disk, Env, EnvJoin, Mono, Mutex, StdEnv};
 use crate::log::handle::Log;
 use crate::log::metrics::FlushCause;
@@ -159,11 +159,7 @@ struct Owner<E: Env>(Arc<Shared<E>>);
 
 impl<E: Env> Drop for Owner<E> {
     fn drop(&mut self) {
-        // During a panic locks may still be held, so do nothing here; the next open recovers the log.
-        if std::thread::panicking() {
-            return;
-        }
-        self.0.close_unasked();
+        while_dropping(|| self.0.close_unasked());
     }
 }
 

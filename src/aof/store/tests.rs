@@ -376,3 +376,16 @@ fn who_waits_for_the_flusher_is_told_that_it_has_panicked() {
     assert!(text.contains("has panicked") && text.contains("told to"), "{text}");
     assert!(aof.append(b"y").is_err());
 }
+
+#[test]
+fn a_panic_of_the_program_closes_its_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || Aof::open(crate::env::StdEnv, dir.path(), AofConfig::default()).unwrap().0;
+    let worker = || {
+        let aof = open();
+        let _ticket = aof.append(b"half done").unwrap();
+        panic!("a bug of the program");
+    };
+    assert!(std::panic::catch_unwind(std::panic::AssertUnwindSafe(worker)).is_err());
+    assert_eq!(open().next_id(), 2);
+}

@@ -132,3 +132,43 @@ fn a_forked_child_is_told_to_open_and_the_parent_goes_on() {
     env.lose_power();
     assert_eq!(recover(&env), [b"before".to_vec(), b"after".to_vec()]);
 }
+
+/// Another program takes every byte that becomes free. Each run appends until it is refused.
+#[test]
+fn a_disk_that_stays_full_opens_any_number_of_times() {
+    for (free_bytes, closes) in [(0, true), (0, false), (9000, true), (20_000, false)] {
+        let (env, options) = (TestEnv::default(), LogOptions { segment_bytes: 1 << 20, ..options() });
+        let (log, ..) = open_with(&env, options.clone()).unwrap();
+        let mut taken = payloads(3, 40_000);
+        append_synced(&log, &taken);
+        log.close().unwrap();
+        for run in 0..12 {
+            env.set_room(Some(0));
+            let (log, found, _) = open_with(&env, options.clone()).unwrap_or_else(|error| panic!("run {run}: {error}"));
+            assert!(found == taken, "run {run} finds {} of {} records", found.len(), taken.len());
+            env.set_room(Some(free_bytes));
+            while let Ok(end) = append(&log, &[run; 8]) {
+                log.sync_to(end).unwrap();
+                taken.push(vec![run; 8]);
+            }
+            if closes {
+                log.close().unwrap();
+            }
+        }
+        env.set_room(None);
+        append_synced(&open_with(&env, options).unwrap().0, &payloads(3, 400_000));
+    }
+}
+
+#[test]
+fn short_runs_share_their_segments() {
+    let (env, options) = (TestEnv::default(), LogOptions { segment_bytes: 1 << 20, ..options() });
+    let all = payloads(100, 100);
+    for payload in &all {
+        let (log, ..) = open_with(&env, options.clone()).unwrap();
+        append(&log, payload).unwrap();
+        log.close().unwrap();
+    }
+    let (log, found, _) = open_with(&env, options).unwrap();
+    assert_eq!((found, log.segments().len()), (all, 8));
+}

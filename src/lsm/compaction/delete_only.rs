@@ -83,7 +83,7 @@ pub(super) fn pick_mostly<E: Env>(
     oldest: ReadPoint,
 ) -> Option<Compaction<E>> {
     let (level, tables) = under_ranges(of, busy, |above, under| is_mostly_covered(above, under, oldest))?;
-    Some(in_place(of, level, tables.first()?, busy)?.because(CompactionReason::Dirty))
+    Some(in_place(of, level, tables.get(..1)?, busy)?.because(CompactionReason::Dirty))
 }
 
 /// Returns the `wanted` tables of one run or level that lie under range tombstones of a newer one.

@@ -222,7 +222,7 @@ impl<'a, E: Env> Outputs<'a, E> {
 
     fn write_all(&mut self) -> Result<Option<SeqNum>> {
         let (core, compaction) = (self.core, self.compaction);
-        let mut readers = core.snapshots.readers(|| core.at());
+        let mut readers = core.readers();
         if core.env.planted("compaction_ignores_snapshots") {
             readers.drain(..readers.len() - 1);
         }

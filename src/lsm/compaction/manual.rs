@@ -89,7 +89,7 @@ impl<E: Env> Core<E> {
                 picker::in_place(
                     &PickerInput::new(&self.env, tree, version),
                     last,
-                    table,
+                    std::slice::from_ref(table),
                     &RunningCompactions::default(),
                 )
             })?;
@@ -139,8 +139,7 @@ impl<E: Env> Core<E> {
             let (last_seq, wal_lsn) = (Some(needed.seq), Some(needed.lsn));
             self.commit_edit(&mut manifest, &VersionEdit { last_seq, wal_lsn, ..VersionEdit::default() }, |_| {})
         })?;
-        let needed = self.manifest.lock().position().1;
-        self.check_log_result(self.log.truncate_before(needed))?;
+        self.truncate_log()?;
         self.env.reached("lsm.key_rotated");
         Ok(())
     }
@@ -186,7 +185,7 @@ impl<E: Env> Core<E> {
         for table in dirty {
             self.compact_claimed(tree, |of, busy| {
                 match of.version.levels()[last].iter().any(|there| Arc::ptr_eq(there, table)) {
-                    true => picker::in_place(of, last, table, busy).into(),
+                    true => picker::in_place(of, last, std::slice::from_ref(table), busy).into(),
                     false => Claim::Nothing,
                 }
             })?;

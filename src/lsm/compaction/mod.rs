@@ -17,6 +17,7 @@ pub(super) mod plan;
 mod rate_limiter;
 mod rewrite;
 mod running;
+mod small_tables;
 mod tiered;
 
 pub use filter::{CompactionFilter, Verdict};

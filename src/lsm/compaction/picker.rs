@@ -7,6 +7,7 @@
 //!    [`Options::l0_compaction_files`]. The score of other levels is their bytes relative to their size in the tree's [`LevelSizes`].
 //! 3. Tables that mostly consist of tombstones or expired values.
 //! 4. Tables that refer to files of values which are mostly garbage.
+//! 5. Many small neighbours ([`small_tables`]).
 //!
 //! In an idle engine, level 0 and tables with fewer tombstones, or with range tombstones, are compacted too. This frees space without
 //! further writes, and later scans read one run instead of several.
@@ -26,7 +27,7 @@
 use super::RunningCompactions;
 use super::level_sizes::{LevelSizes, bytes};
 use super::plan::{Compaction, Inputs, Work};
-use super::{delete_only, tiered};
+use super::{delete_only, small_tables, tiered};
 use crate::env::Env;
 use crate::lsm::events::CompactionReason;
 use crate::lsm::options::{CompactionStyle, Options};
@@ -63,6 +64,7 @@ pub(in crate::lsm) fn is_settled<E: Env>(version: &Version<E>, options: &Options
         && (0..version.levels().len() - 1).all(|level| shape.score(level) < 1.0)
         && version.tables().all(stays)
         && version.values().wanted(Urgency::Due).is_empty()
+        && small_tables::find(version, options, |_, _| Some(())).is_none()
 }
 
 /// Picks the most urgent compaction of any tree whose inputs are all free. `oldest` is the read point that every reader has reached.
@@ -92,6 +94,7 @@ pub(in crate::lsm) fn pick<E: Env>(
     });
     full.or_else(|| trees.iter().find_map(|of| with_tombstones(of, busy, oldest, DENSE_PERCENT)))
         .or_else(|| trees.iter().find_map(|of| with_garbage(of, busy, Urgency::Due)))
+        .or_else(|| trees.iter().find_map(|of| small_tables::pick(of, busy)))
 }
 
 /// Picks an optional compaction, for an engine that has been idle for a while.
@@ -125,7 +128,9 @@ pub(in crate::lsm) fn with_garbage<E: Env>(
     }
     let refers = |table: &Arc<Table<E>>| table.info().values.iter().any(|used| wanted.contains(&used.file_no));
     let mut tables = of.version.tables().filter(|(level, table)| *level > 0 && refers(table));
-    tables.find_map(|(level, table)| Some(in_place(of, level, table, busy)?.because(CompactionReason::Dirty)))
+    tables.find_map(|(level, table)| {
+        Some(in_place(of, level, std::slice::from_ref(table), busy)?.because(CompactionReason::Dirty))
+    })
 }
 
 /// Returns the next moment after `now` at which more values of a table have expired.
@@ -153,8 +158,11 @@ fn with_tombstones<E: Env>(
             return None;
         }
         let last = level + 1 == of.version.levels().len();
-        let picked =
-            if last { in_place(of, level, table, busy)? } else { build(of, level, vec![table.clone()], busy)? };
+        let picked = if last {
+            in_place(of, level, std::slice::from_ref(table), busy)?
+        } else {
+            build(of, level, vec![table.clone()], busy)?
+        };
         Some(picked.rewriting().because(CompactionReason::Dirty))
     })
 }
@@ -169,18 +177,18 @@ fn hides_much<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Table<E>, p
     hidden.saturating_mul(50) >= (info.file_bytes + below).saturating_mul(percent)
 }
 
-/// Rewrites a table within its level.
+/// Rewrites neighbouring tables within their level.
 pub(in crate::lsm) fn in_place<E: Env>(
     of: &PickerInput<'_, E>,
     level: usize,
-    table: &Arc<Table<E>>,
+    tables: &[Arc<Table<E>>],
     busy: &RunningCompactions<E>,
 ) -> Option<Compaction<E>> {
-    if busy.has(table.info().file_no) || busy.writes(of.tree.id, level, std::iter::once(table)) {
+    if tables.iter().any(|table| busy.has(table.info().file_no)) || busy.writes(of.tree.id, level, tables.iter()) {
         return None;
     }
     let (tree, version) = (Arc::clone(of.tree), Arc::clone(of.version));
-    let inputs = vec![(level, vec![Arc::clone(table)])];
+    let inputs = vec![(level, tables.to_vec())];
     Some(Compaction { tree, inputs, output_level: level, version, work: Work::Rewrite, reason: CompactionReason::Full })
 }
 

@@ -8,6 +8,7 @@
 //!   file system that never writes in place may still refuse the record and leave a part of it, but never all of it. No other record
 //!   overwrites this part, because it could use the same nonce. The next edit begins a new MANIFEST instead.
 //! - A MANIFEST and its directory entry are durable before `CURRENT` names it. The older one is removed afterwards.
+//! - An open without space for a new MANIFEST [inherits](Manifest::inherit) the old one. The first edit then begins a new one.
 
 pub mod format;
 
@@ -20,6 +21,9 @@ use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file, settle_full
 use crate::log::Lsn;
 use std::io;
 use std::path::{Path, PathBuf};
+
+/// The rewrite of a shorter state costs no more than its syncs.
+const REWRITE_BYTES_CHEAP: u64 = 16 << 10;
 
 /// The MANIFEST to which edits are appended.
 pub(super) struct Manifest<E: Env> {
@@ -35,8 +39,12 @@ pub(super) struct Manifest<E: Env> {
     position: (SeqNum, Lsn),
     /// The last written sequence number up to which the outcome of ingests is known.
     settled: Option<SeqNum>,
-    /// True if the file may contain a part of a refused record.
+    /// Length of the content when the file was created.
+    first_end: u64,
+    /// True if the file may contain a part of a refused record, or is inherited.
     is_spoilt: bool,
+    /// If the file is inherited: the files that it does not name, which may go once another MANIFEST is in force.
+    orphans: Option<Vec<PathBuf>>,
     failed: Option<Error>,
 }
 
@@ -92,9 +100,69 @@ impl<E: Env> Manifest<E> {
         let position = (state.last_seq.unwrap_or_default(), state.wal_lsn.unwrap_or_default());
         let (end, settled, is_spoilt, failed) = (bytes.len() as u64, state.settled, false, None);
         let env = env.clone();
-        let manifest =
-            Manifest { env, path, file_no, file, key, end, file_bytes: end, position, settled, is_spoilt, failed };
+        let (file_bytes, first_end, orphans) = (end, end, None);
+        let manifest = Manifest {
+            env,
+            path,
+            file_no,
+            file,
+            key,
+            end,
+            file_bytes,
+            position,
+            settled,
+            first_end,
+            is_spoilt,
+            orphans,
+            failed,
+        };
         Ok(Prepared { manifest, dir: dir.to_path_buf(), current })
+    }
+
+    /// Keeps MANIFEST `file_no` of an earlier process in force, for an engine that only reads until there is space for a new one. `position`
+    /// and `settled` are its last values.
+    ///
+    /// A sync of that process may have failed, so its last edit need not be durable. No file may be removed and no commit logged on its word.
+    pub(super) fn inherit(
+        env: &E,
+        dir: &Path,
+        file_no: u64,
+        (position, settled): ((SeqNum, Lsn), Option<SeqNum>),
+        mut orphans: Vec<PathBuf>,
+    ) -> Result<Manifest<E>> {
+        let path = dir.join(manifest_name(file_no));
+        let file = env.disk().open(&path, OpenMode::ReadWrite).map_err(|error| Error::io("open", &path, error))?;
+        // The process may have died before its sync. Readers must not see an edit that the next power loss takes back.
+        let synced = file.sync(SyncKind::All).and_then(|()| env.disk().sync_dir(dir)).and_then(|()| file.len());
+        let end = synced.map_err(|error| Error::io("sync", &path, error))?;
+        orphans.retain(|orphan| *orphan != path);
+        let (env, key, is_spoilt, orphans, failed) = (env.clone(), None, true, Some(orphans), None);
+        let (file_bytes, first_end) = (end, end);
+        Ok(Manifest {
+            env,
+            path,
+            file_no,
+            file,
+            key,
+            end,
+            file_bytes,
+            position,
+            settled,
+            first_end,
+            is_spoilt,
+            orphans,
+            failed,
+        })
+    }
+
+    /// Returns the files that wait for the replacement of an inherited MANIFEST; `None` if this process has written it.
+    pub(super) fn orphans(&self) -> Option<&[PathBuf]> {
+        self.orphans.as_deref()
+    }
+
+    /// Returns true if the file exceeds `bytes_max`, and edits are at least half of it. A state beyond the limit is not rewritten at each edit.
+    pub(super) fn is_too_long(&self, bytes_max: u64) -> bool {
+        self.end > bytes_max && (self.first_end < REWRITE_BYTES_CHEAP || self.end >= 2 * self.first_end)
     }
 
     /// Appends `edit` and syncs it.

@@ -60,9 +60,10 @@ impl AnyMemtable {
             covered_shown_backward: env.planted("range_covered_shown_backward"),
             chooses_once: false,
         };
+        let filter = Some(MemtableFilter::deferred(bytes));
         let entries = match kind {
-            MemtableKind::Wide => Entries::Wide(Arc::new(WideTable::build(Some(MemtableFilter::new(bytes)), planted))),
-            MemtableKind::SkipList => Entries::SkipList(Arc::new(SkipList::with_filter(bytes))),
+            MemtableKind::Wide => Entries::Wide(Arc::new(WideTable::build(filter, planted))),
+            MemtableKind::SkipList => Entries::SkipList(Arc::new(SkipList::build(filter))),
         };
         AnyMemtable { entries, ranges: Arc::new(MemoryRanges::new::<E>()), planted }
     }
@@ -106,8 +107,8 @@ impl AnyMemtable {
         }
         self.ranges.before_entry(key);
         match &self.entries {
-            Entries::Wide(table) => table.insert(key, tag, value),
-            Entries::SkipList(list) => list.insert(key, tag, value),
+            Entries::Wide(table) => insert(table, &table.filter, (key, tag, value)),
+            Entries::SkipList(list) => insert(list, &list.filter, (key, tag, value)),
             Entries::Sorted(_) => unreachable!("a batch is full: the leader puts another memtable in its place first"),
         }
     }
@@ -186,5 +187,14 @@ impl AnyMemtable {
     /// Returns true if both are handles of the same memtable.
     pub fn is(&self, other: &AnyMemtable) -> bool {
         Arc::ptr_eq(&self.ranges, &other.ranges)
+    }
+}
+
+/// Adds an entry to `memtable`, whose filter is `filter`.
+#[inline]
+fn insert<M: Memtable>(memtable: &Arc<M>, filter: &Option<MemtableFilter>, (key, tag, value): (&[u8], Tag, &[u8])) {
+    memtable.insert(key, tag, value);
+    if let Some(filter) = filter {
+        filter.fill_if_due(memtable.bytes(), || memtable.iter());
     }
 }

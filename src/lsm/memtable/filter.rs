@@ -4,11 +4,16 @@
 //! publishes the entry's sequence number, and readers check them after they load that number. Relaxed accesses therefore suffice, and a
 //! reader misses no visible entry.
 //!
+//! The filter of an engine's memtable gets its memory only when the entries take as much, so that a small keyspace stays small. Until then
+//! it passes every key. The writer adds all earlier keys before it publishes the blocks.
+//!
 //! A filter of the usual size drops out of the nearest caches while the log is written. The leader therefore
 //! [prefetches](MemtableFilter::fetch) the block of a key before, which hides some 100 ns of a put.
-#![expect(unsafe_code, reason = "asks the processor for a cache line")]
+#![cfg_attr(target_arch = "x86_64", expect(unsafe_code, reason = "asks the processor for a cache line"))]
 
 use crate::base::hash::hash64;
+use crate::lsm::internal_iterator::InternalIterator;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Bits set for a key.
@@ -25,30 +30,53 @@ struct Block([AtomicU64; WORDS_PER_BLOCK]);
 
 /// One writer, any number of readers.
 pub(super) struct MemtableFilter {
-    blocks: Vec<Block>,
+    blocks: OnceLock<Box<[Block]>>,
+    /// The number of blocks, once there are any.
+    len: usize,
 }
 
 impl MemtableFilter {
     /// Creates an empty filter for a memtable of `memtable_bytes`.
     pub(super) fn new(memtable_bytes: usize) -> MemtableFilter {
-        let blocks = memtable_bytes / BYTES_PER_FILTER_BYTE / size_of::<Block>();
-        MemtableFilter { blocks: (0..blocks.max(1)).map(|_| Block::default()).collect() }
+        let filter = MemtableFilter::deferred(memtable_bytes);
+        filter.blocks.get_or_init(|| filter.empty_blocks());
+        filter
     }
 
+    /// As [`new`](Self::new), without memory until it is [filled](Self::fill_if_due).
+    pub(super) fn deferred(memtable_bytes: usize) -> MemtableFilter {
+        let len = memtable_bytes / BYTES_PER_FILTER_BYTE / size_of::<Block>();
+        MemtableFilter { blocks: OnceLock::new(), len: len.max(1) }
+    }
+
+    fn empty_blocks(&self) -> Box<[Block]> {
+        (0..self.len).map(|_| Block::default()).collect()
+    }
+
+    /// Fills a deferred filter with the keys of `entries`, if their `bytes` have reached its own. Only the writer calls it.
     #[inline]
-    fn block(&self, hash: u64) -> &Block {
-        // The high half of the hash selects the block; the low half selects the bits.
-        &self.blocks[(((hash >> 32) * self.blocks.len() as u64) >> 32) as usize]
+    pub(super) fn fill_if_due<I: InternalIterator>(&self, bytes: usize, entries: impl FnOnce() -> I) {
+        if self.blocks.get().is_none() && bytes >= self.len * size_of::<Block>() {
+            self.fill(&mut entries());
+        }
+    }
+
+    #[cold]
+    fn fill(&self, entries: &mut dyn InternalIterator) {
+        let blocks = self.empty_blocks();
+        entries.seek_to_first().expect("a memtable is read without errors");
+        while entries.valid() {
+            set(&blocks, entries.key());
+            entries.next().expect("a memtable is read without errors");
+        }
+        self.blocks.get_or_init(|| blocks);
     }
 
     /// Adds `key`; one writer at a time.
     #[inline]
     pub(super) fn insert(&self, key: &[u8]) {
-        let hash = hash64(key, SEED);
-        let block = self.block(hash);
-        for (word, bit) in probes(hash) {
-            let word = &block.0[word];
-            word.store(word.load(Ordering::Relaxed) | bit, Ordering::Relaxed);
+        if let Some(blocks) = self.blocks.get() {
+            set(blocks, key);
         }
     }
 
@@ -56,9 +84,9 @@ impl MemtableFilter {
     #[inline]
     pub(super) fn fetch(&self, key: &[u8]) {
         #[cfg(target_arch = "x86_64")]
-        {
+        if let Some(blocks) = self.blocks.get() {
             use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-            let block: *const Block = self.block(hash64(key, SEED));
+            let block: *const Block = block(blocks, hash64(key, SEED));
             // SAFETY: a prefetch reads and writes nothing, whatever the address.
             unsafe { _mm_prefetch::<_MM_HINT_T0>(block.cast()) };
         }
@@ -69,9 +97,27 @@ impl MemtableFilter {
     /// Returns false only if `key` was never added.
     #[inline]
     pub(super) fn may_contain(&self, key: &[u8]) -> bool {
+        let Some(blocks) = self.blocks.get() else { return true };
         let hash = hash64(key, SEED);
-        let block = self.block(hash);
+        let block = block(blocks, hash);
         probes(hash).all(|(word, bit)| block.0[word].load(Ordering::Relaxed) & bit != 0)
+    }
+}
+
+#[inline]
+fn block(blocks: &[Block], hash: u64) -> &Block {
+    // The high half of the hash selects the block; the low half selects the bits.
+    &blocks[(((hash >> 32) * blocks.len() as u64) >> 32) as usize]
+}
+
+/// Sets the bits of `key`.
+#[inline]
+fn set(blocks: &[Block], key: &[u8]) {
+    let hash = hash64(key, SEED);
+    let block = block(blocks, hash);
+    for (word, bit) in probes(hash) {
+        let word = &block.0[word];
+        word.store(word.load(Ordering::Relaxed) | bit, Ordering::Relaxed);
     }
 }
 

@@ -69,7 +69,7 @@ impl<'t> Target<'t> {
 pub struct SkipList {
     arena: Arena,
     /// Rules out most absent keys; `None` in a list without a filter.
-    filter: Option<MemtableFilter>,
+    pub(super) filter: Option<MemtableFilter>,
     /// The links of the list's start.
     first: [Link; HEIGHT_MAX],
     height: AtomicUsize,
@@ -108,7 +108,7 @@ impl SkipList {
         SkipList::build(Some(MemtableFilter::new(memtable_bytes)))
     }
 
-    fn build(filter: Option<MemtableFilter>) -> SkipList {
+    pub(super) fn build(filter: Option<MemtableFilter>) -> SkipList {
         SkipList {
             arena: Arena::new(),
             filter,

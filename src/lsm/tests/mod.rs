@@ -8,6 +8,7 @@ mod compact_range;
 mod compaction;
 mod encryption;
 mod ends;
+mod full_disk;
 mod in_memory;
 mod ingest;
 mod keyspaces;

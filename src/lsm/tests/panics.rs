@@ -102,3 +102,16 @@ fn a_writer_that_panics_while_it_leads_holds_up_nobody() {
     assert!(text.contains("has panicked") && text.contains("it has no name"), "{text}");
     assert_eq!(db.get("a").unwrap().unwrap(), b"1");
 }
+
+#[test]
+fn a_panic_of_the_program_closes_its_engine() {
+    let dir = TempDir::new().unwrap();
+    let worker = || {
+        let db = DB::open(dir.path(), tiny()).unwrap();
+        db.put("job", "half done").unwrap();
+        let _unfinished = (db.iter(), db.snapshot(), db.transaction(crate::TransactionOptions::default()));
+        panic!("a bug of the program");
+    };
+    assert!(catch_unwind(AssertUnwindSafe(worker)).is_err());
+    assert_eq!(DB::open(dir.path(), tiny()).unwrap().get("job").unwrap().unwrap(), b"half done");
+}

@@ -138,13 +138,36 @@ fn a_wrong_wall_clock_neither_drops_nor_keeps_values() {
     // Closed for half an hour, and then with a wrong clock.
     env.advance(LATER.as_micros() as u64 / 2);
     assert_eq!(open().ttl("later").unwrap(), Some(LATER / 2 - SOON));
-    for wall in [7, 66 * YEAR] {
-        env.set_wall(wall);
-        assert_eq!(open().ttl("later").unwrap(), Some(LATER / 2 - SOON), "the wall clock shows {wall}");
-    }
+    env.set_wall(7);
+    assert_eq!(open().ttl("later").unwrap(), Some(LATER / 2 - SOON));
     let db = open();
     env.advance(LATER.as_micros() as u64 / 2);
     assert_eq!(has(&db), [false, false]);
+}
+
+/// Sessions in an old backup have expired. After an error of the wall clock they have not.
+#[test]
+fn a_leap_of_years_hides_values_and_removes_them_once_it_is_trusted() {
+    const YEAR: u64 = 365 * 86_400_000_000;
+    let (dir, env) = (TempDir::new().unwrap(), ByHand::new());
+    let open_in_year = |year: u64| {
+        env.set_wall(year * YEAR);
+        Engine::open_in(env.clone(), dir.path(), tiny()).unwrap()
+    };
+    open_in_year(56).put_with_ttl("session", "ada", LATER).unwrap();
+    for _ in 0..2 {
+        let db = open_in_year(58);
+        let view = Engine::open_read_only_in(env.clone(), dir.path(), tiny()).unwrap();
+        assert_eq!((db.get("session").unwrap(), view.get("session").unwrap(), db.iter().count()), (None, None, 0));
+        db.force_compaction().unwrap();
+    }
+    assert_eq!(open_in_year(56).ttl("session").unwrap(), Some(LATER));
+    let db = open_in_year(58);
+    db.put_with_ttl("next", "grace", LATER).unwrap();
+    db.force_compaction().unwrap();
+    assert_eq!(db.statistics().levels.iter().map(|level| level.entries).sum::<u64>(), 1);
+    drop(db);
+    assert_eq!(open_in_year(56).ttl("next").unwrap(), Some(LATER));
 }
 
 /// One counter expires long after its merges, another never.

@@ -3,9 +3,13 @@
 //! The clock begins with the wall clock, and then counts how long the engine has been open. The wall clock may be wrong: a board without a
 //! battery begins in 1970, and an operator may set another year for a moment. So it only tells how long the engine was closed.
 //!
+//! **A leap** is an absence of over a year. It is real for an old backup, and an error otherwise. So readers follow it, while flushes,
+//! compactions and the MANIFEST go on without it: the values are hidden, and return if the next opening finds the wall clock corrected. The
+//! first commit that stores a time [trusts](Clock::trust) the leap for good.
+//!
 //! **Invariants**
 //! - While the engine is open, no step of the wall clock makes a value expire earlier or later.
-//! - The clock never goes back. After a crash it continues from its last reading in the MANIFEST. That is an earlier time if the wall clock
+//! - The clock never goes back, except over a leap that was not trusted. After a crash it continues from its last reading in the MANIFEST. That is an earlier time if the wall clock
 //!   was set back meanwhile.
 //! - A value expires at the latest when the engine has been open for its time to live.
 //!
@@ -15,7 +19,7 @@ use crate::base::Result;
 use crate::env::Env;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// If the wall clock has advanced further since the last reading, it was wrong then or is wrong now.
+/// If the wall clock has advanced further since the last reading, it may have been wrong then, or be wrong now.
 const AWAY_MAX: u64 = 365 * 86_400_000_000;
 /// A smaller difference between the two clocks is not recorded.
 const APART_MIN: u64 = 1_000_000;
@@ -44,13 +48,17 @@ impl Reading {
         (Some(self.time), (self.time.abs_diff(self.wall) >= APART_MIN).then_some(self.wall))
     }
 
-    /// Returns the time at the next opening, when the wall clock shows `wall`.
-    fn later(self, wall: u64) -> u64 {
+    /// Returns the time at the next opening, when the wall clock shows `wall`, and the part of it that is a leap.
+    fn later(self, wall: u64) -> (u64, u64) {
         let away = wall.saturating_sub(self.wall);
         match self.time {
-            0 => wall,
-            time if away > AWAY_MAX => time,
-            time => time + away,
+            0 => (wall, 0),
+            // A wall clock that was behind at the last reading, and is right now, has leapt no further than to its own time.
+            time if away > AWAY_MAX => {
+                let leap = away.min(wall.saturating_sub(time));
+                (time + leap, leap)
+            }
+            time => (time + away, 0),
         }
     }
 }
@@ -62,16 +70,30 @@ pub(in crate::lsm) struct Clock {
     origin: AtomicU64,
     /// True if there may be expiring values. Without them the clock is not read, and shows 0.
     used: AtomicBool,
+    /// The length of the leap at the opening, until it is trusted.
+    leap: AtomicU64,
+    /// The wall clock minus the time, at the reading before the leap. It wraps around.
+    wall_ahead: u64,
 }
 
 impl Clock {
     /// Creates a clock that continues from the last reading. There is none if no value ever had a time to live.
     pub(in crate::lsm) fn new<E: Env>(env: &E, last: Option<Reading>) -> Clock {
-        let clock = Clock::default();
-        if let Some(last) = last {
-            clock.set(env, last.later(env.wall().0));
-        }
+        let Some(last) = last else { return Clock::default() };
+        let (time, leap) = last.later(env.wall().0);
+        let clock = Clock { leap: leap.into(), wall_ahead: last.wall.wrapping_sub(last.time), ..Clock::default() };
+        clock.set(env, time);
         clock
+    }
+
+    /// Returns the part of the current time that may be an error of the wall clock. Values that expire within it must not be removed.
+    pub(in crate::lsm) fn leap(&self) -> u64 {
+        self.leap.load(Ordering::Acquire)
+    }
+
+    /// Takes the leap for real, once the MANIFEST has [`with_leap`](Self::with_leap).
+    pub(in crate::lsm) fn trust(&self) {
+        self.leap.store(0, Ordering::Release);
     }
 
     /// Enables the clock, once `record` has stored the reading from which it begins. Called before the first expiring value is written.
@@ -111,7 +133,19 @@ impl Clock {
 
     /// Returns the fields `clock` and `wall` for the MANIFEST.
     pub(in crate::lsm) fn to_record<E: Env>(&self, env: &E) -> (Option<u64>, Option<u64>) {
-        if self.is_used() { Reading { time: self.read(env), wall: env.wall().0 }.fields() } else { (None, None) }
+        match self.leap() {
+            _ if !self.is_used() => (None, None),
+            0 => self.with_leap(env),
+            leap => {
+                let time = self.read(env) - leap;
+                Reading { time, wall: time.wrapping_add(self.wall_ahead) }.fields()
+            }
+        }
+    }
+
+    /// As [`to_record`](Self::to_record), for the time that readers have.
+    pub(in crate::lsm) fn with_leap<E: Env>(&self, env: &E) -> (Option<u64>, Option<u64>) {
+        Reading { time: self.read(env), wall: env.wall().0 }.fields()
     }
 
     #[cold]
@@ -172,7 +206,8 @@ mod tests {
         let closed = Reading::begin(NOW);
         assert_eq!(opened(closed, NOW + 60 * SECOND), NOW + 60 * SECOND);
         assert_eq!(opened(closed, 7 * SECOND), NOW, "a board begins in 1970");
-        assert_eq!(opened(closed, NOW + 10 * YEAR), NOW, "a leap");
+        assert_eq!(opened(closed, NOW + 10 * YEAR), NOW + 10 * YEAR, "a leap");
+        assert_eq!(opened(Reading { time: NOW, wall: 7 }, NOW + SECOND), NOW + SECOND, "the board has its time again");
         let behind = Reading { time: 17 * SECOND, wall: NOW };
         assert_eq!(opened(behind, NOW + 60 * SECOND), 77 * SECOND, "the clock was set while the engine was open");
         assert_eq!(opened(Reading::begin(0), NOW), NOW, "unknown");

@@ -67,7 +67,7 @@ const _: () = assert!(VALUE_BYTES_MAX <= u32::MAX as usize);
 pub struct WideTable {
     store: Store,
     /// Rules out most absent keys; `None` in a table without a filter.
-    filter: Option<MemtableFilter>,
+    pub(super) filter: Option<MemtableFilter>,
     planted: Planted,
     /// Low half: the root's place. High half: the number of levels of inner nodes.
     root: AtomicU64,

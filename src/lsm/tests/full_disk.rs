@@ -1,0 +1,72 @@
+//! A disk that another program keeps full: the engine opens, serves reads, and lets its owner delete.
+
+use super::{key, value};
+use crate::ErrorKind;
+use crate::env::{Disk, Env, OpenMode};
+use crate::log::test_env::TestEnv;
+use crate::lsm::{Engine, KeyspaceOptions, Options};
+use std::path::Path;
+
+const KEYSPACES: u64 = 150;
+
+fn open(env: &TestEnv) -> Engine<TestEnv> {
+    Engine::open_in(env.clone(), "/db", Options::default()).unwrap()
+}
+
+fn name(number: u64) -> String {
+    format!("{number:0200}")
+}
+
+/// Returns a full disk with a closed engine, whose MANIFEST is longer than the usual reserve.
+fn filled() -> TestEnv {
+    let env = TestEnv::below();
+    let db = open(&env);
+    for number in 0..KEYSPACES {
+        db.keyspace(&name(number), KeyspaceOptions::default()).unwrap().put(key(number), value(number)).unwrap();
+    }
+    db.flush().unwrap();
+    db.close().unwrap();
+    env.set_room(Some(0));
+    env
+}
+
+fn read(db: &Engine<TestEnv>, number: u64) {
+    let keyspace = db.keyspace(&name(number), KeyspaceOptions::default()).unwrap();
+    assert_eq!(keyspace.get(key(number)).unwrap().unwrap(), value(number));
+}
+
+#[test]
+fn every_start_reads_and_deletes() {
+    let env = filled();
+    for start in 0..10 {
+        env.set_room(Some(0));
+        let db = open(&env);
+        env.set_room(Some(0));
+        read(&db, start);
+        assert!(db.drop_keyspace(&name(start)).unwrap());
+        db.delete_range(key(0)..key(9)).unwrap();
+        db.close().unwrap();
+    }
+    assert_eq!(open(&env).keyspaces().len() as u64, KEYSPACES - 10);
+}
+
+#[test]
+fn without_space_for_a_manifest_the_engine_reads_and_removes_nothing() {
+    let env = filled();
+    let has = |name: &str| env.files().contains(&Path::new("/db").join(name));
+    env.forget(Path::new("/db/RESERVE"));
+    env.disk().open("/db/999999.sst".as_ref(), OpenMode::CreateNew).unwrap();
+    for _ in 0..3 {
+        let db = open(&env);
+        read(&db, 7);
+        assert_eq!(*db.put("new", "").unwrap_err().kind(), ErrorKind::NoSpace);
+        assert!(db.validate_integrity().unwrap().is_sound() && has("999999.sst"));
+    }
+    let db = open(&env);
+    env.set_room(None);
+    db.put("new", "").unwrap();
+    assert!(db.validate_integrity().unwrap().is_sound() && !has("999999.sst"));
+    let db = open(&env.fork_durable());
+    read(&db, 7);
+    assert!(db.contains_key("new").unwrap());
+}
