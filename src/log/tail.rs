@@ -106,7 +106,28 @@ impl<E: Env> ReadOnlyChain<E> {
     /// [`Corruption`](crate::ErrorKind::Corruption) with the file and offset of a bad frame before the last segment; errors of the disk or
     /// of `replay`.
     pub fn replay(&self, from: Lsn, replay: &mut dyn FnMut(Frame<'_>) -> Result<()>) -> Result<Lsn> {
-        let spans = self.spans()?;
+        self.replay_spans(&self.spans()?, (from, Lsn(0)), replay)
+    }
+
+    /// Continues a [`replay`](Self::replay) of this chain that has ended at `end`, without reading earlier frames again.
+    ///
+    /// # Errors
+    /// As [`replay`](Self::replay). [`NotFound`](crate::ErrorKind::NotFound) also if the log was opened again, which may have cut off frames.
+    pub(crate) fn replay_after(&self, end: Lsn, replay: &mut dyn FnMut(Frame<'_>) -> Result<()>) -> Result<Lsn> {
+        let (before, spans) = (self.opening(), self.spans()?);
+        if self.opening() != before {
+            return Err(Error::not_found(format_args!("the log in {} was opened again", self.dir().display())));
+        }
+        self.replay_spans(&spans, (end, end), replay)
+    }
+
+    /// Replays the frames that end after `from`. It reads nothing before `first`, where a frame begins.
+    fn replay_spans(
+        &self,
+        spans: &[SegmentMeta],
+        (from, first): (Lsn, Lsn),
+        replay: &mut dyn FnMut(Frame<'_>) -> Result<()>,
+    ) -> Result<Lsn> {
         if let Some(first) = spans.first().filter(|first| first.base_lsn > from) {
             let (dir, first) = (self.dir().display(), first.base_lsn);
             return Err(Error::not_found(format_args!("the log in {dir} begins at {first}, it is needed from {from}")));
@@ -114,7 +135,7 @@ impl<E: Env> ReadOnlyChain<E> {
         let written = self.seen_to(Visibility::Written);
         let mut end = Lsn(0);
         for span in spans.iter().filter(|span| span.end_lsn.is_none_or(|end| end > from)) {
-            end = self.replay_segment(span, from, replay)?;
+            end = self.replay_segment(span, (from, first), replay)?;
         }
         if end < written {
             let dir = self.dir().display();
@@ -126,12 +147,15 @@ impl<E: Env> ReadOnlyChain<E> {
     fn replay_segment(
         &self,
         span: &SegmentMeta,
-        from: Lsn,
+        (from, first): (Lsn, Lsn),
         replay: &mut dyn FnMut(Frame<'_>) -> Result<()>,
     ) -> Result<Lsn> {
         let reader = self.open(span)?;
         let gone = || Error::not_found(format_args!("{} was replaced", reader.name().display()));
-        let mut frames = reader.frames(span.base_lsn.0, span.end_lsn.map_or(u64::MAX / 2, |end| end.0));
+        let mut frames = reader.frames(span.base_lsn.max(first).0, span.end_lsn.map_or(u64::MAX / 2, |end| end.0));
+        if first > span.base_lsn {
+            frames = frames.probing();
+        }
         loop {
             let lsn = frames.lsn();
             let header = match frames.advance()? {

@@ -126,6 +126,11 @@ impl<E: Env> ReadOnlyChain<E> {
         &self.dir
     }
 
+    /// Returns the log's id and the number of its last opening, at the last listing.
+    pub(super) fn opening(&self) -> Option<([u8; 16], u64)> {
+        self.seen.lock().headers.last().map(|last| (last.log_id, last.epoch))
+    }
+
     /// Lists the directory again and returns the segments, oldest first.
     pub(super) fn spans(&self) -> Result<Vec<SegmentMeta>> {
         self.look()?;

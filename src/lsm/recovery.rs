@@ -103,9 +103,10 @@ pub(super) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Result<Core<
     let space = SpaceMonitor::open(&env, dir);
     let keys = options.encryption.as_ref();
     let manifest = match space.with_reserve(|| Manifest::prepare(&env, dir, manifest_no, &edit, keys)) {
-        Err(error) if *error.kind() == ErrorKind::NoSpace && found.here.kinds.contains(&FileType::Current) => {
+        Err(error) if *error.kind() == ErrorKind::NoSpace => {
+            let (file_no, _) = durable.file.ok_or(error)?;
             let last = ((durable.position.seq, durable.position.lsn), durable.settled);
-            Manifest::inherit(&env, dir, read_current(&env, dir)?, last, found.orphans(&live, manifest_no))?
+            Manifest::inherit(&env, dir, file_no, last, found.orphans(&live, manifest_no))?
         }
         prepared => prepared?.put_in_force().inspect(|_| found.remove_orphans(&env, &live, manifest_no))?,
     };
@@ -144,6 +145,8 @@ pub(super) struct ManifestContents {
     /// Ingests up to this commit are resolved; `None` if the MANIFEST has a version that does not record it.
     pub(super) settled: Option<SeqNum>,
     pub(super) position: CommitPosition,
+    /// The number of the MANIFEST and the end of its edits, if it was read as the one in force.
+    pub(super) file: Option<(u64, u64)>,
 }
 
 impl ManifestContents {
@@ -156,6 +159,7 @@ impl ManifestContents {
             clock: Reading::of(scalars.clock, scalars.wall),
             settled: scalars.settled,
             position: CommitPosition { lsn: scalars.wal_lsn?, seq: scalars.last_seq? },
+            file: None,
             trees,
         })
     }
@@ -266,11 +270,12 @@ impl<'a> Found<'a> {
             return Err(Error::invalid_argument(format_args!("{dir} holds an engine and error_if_exists is set")));
         }
         let file_no = read_current(env, self.dir)?;
-        let edits = read_manifest(env, self.dir, file_no, options.encryption.as_ref())?;
+        let (edits, end) = read_manifest(env, self.dir, file_no, options.encryption.as_ref())?;
         let path = self.dir.join(super::file_names::manifest_name(file_no));
         let corruption = |what: &str| Error::corruption(&path, 0, what);
         let missing = || corruption("manifest without file number, sequence number or log position");
-        ManifestContents::of(Edits::replay(&edits).map_err(corruption)?, file_no).ok_or_else(missing)
+        let contents = ManifestContents::of(Edits::replay(&edits).map_err(corruption)?, file_no).ok_or_else(missing)?;
+        Ok(ManifestContents { file: Some((file_no, end)), ..contents })
     }
 
     fn without_current(&self, table: &Path) -> Error {
@@ -296,7 +301,7 @@ impl<'a> Found<'a> {
         }
         let trees = BTreeMap::from([(DEFAULT_KEYSPACE, ReplayedTree::default())]);
         let (next_keyspace, position) = (DEFAULT_KEYSPACE + 1, CommitPosition::default());
-        Ok(ManifestContents { trees, next_file: 1, next_keyspace, clock: None, settled: None, position })
+        Ok(ManifestContents { trees, next_file: 1, next_keyspace, clock: None, settled: None, position, file: None })
     }
 
     /// Opens tables and value files of `tree`, except those already open in `known`.
@@ -429,6 +434,8 @@ pub(super) struct Replayed {
     settled: Option<SeqNum>,
     /// The log continues after an unresolved ingest.
     pub(super) lacks_ingest: bool,
+    /// Number of memtables that have become full.
+    pub(super) switches: usize,
 }
 
 /// The data that the log adds to one keyspace.
@@ -513,6 +520,7 @@ impl Replayed {
             before_ingest: SeqNum(0),
             settled: durable.settled,
             lacks_ingest: false,
+            switches: 0,
         }
     }
 
@@ -571,14 +579,17 @@ impl Replayed {
             }
             let forgotten = operation.kind == ValueKind::RangeDelete && env.planted("range_delete_not_replayed");
             if self.last_seq > tree.flushed && !forgotten {
+                let full = tree.full.len();
                 let memtable = tree.memtable(env, begin, options);
                 memtable.entries.insert(operation.key, Tag::new(self.last_seq, operation.kind), operation.value);
+                self.switches += tree.full.len() - full;
             }
         }
         Ok(())
     }
 
-    fn is_unsettled(&self) -> bool {
+    /// Returns true if the log ends with an ingest whose outcome the MANIFEST does not have.
+    pub(super) fn is_unsettled(&self) -> bool {
         self.settled.is_some() && self.ingested > self.settled
     }
 
@@ -599,7 +610,7 @@ impl Replayed {
         Ok(())
     }
 
-    /// Combines memtables and tables.
+    /// Combines memtables and tables. Frames that are applied later go to the same memtables, until one of them is full.
     pub(super) fn join<E: Env>(
         &mut self,
         env: &E,
@@ -609,11 +620,11 @@ impl Replayed {
     ) -> BTreeMap<u32, TreeState<E>> {
         let join = |(keyspace, tree): (u32, ReplayedTree)| {
             let version = versions.remove(&keyspace).expect("each tree's tables were opened");
-            let memtables = self.trees.remove(&keyspace).expect("each tree was replayed");
-            let memtable =
-                memtables.growing.unwrap_or_else(|| ActiveMemtable::new(env, options.memtable, options.memtable_bytes));
+            let memtables = self.trees.get_mut(&keyspace).expect("each tree was replayed");
+            let empty = || ActiveMemtable::new(env, options.memtable, options.memtable_bytes);
+            let memtable = memtables.growing.get_or_insert_with(empty).clone();
             let ReplayedTree { name, flushed, merge_operator, .. } = tree;
-            let found = FoundTree { version, flushed, merge_operator, memtable, immutables: memtables.full };
+            let found = FoundTree { version, flushed, merge_operator, memtable, immutables: memtables.full.clone() };
             (keyspace, Tree::open(keyspace, name, options.clone(), found))
         };
         durable.into_iter().map(join).collect()

@@ -23,6 +23,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const BYTES_MAX: u64 = 64 << 10;
 /// The part of it for a table.
 const TABLE_BYTES: u64 = 32 << 10;
+/// The usual block of a file system.
+const BLOCK_BYTES: u64 = 4 << 10;
 /// Bytes of a small loan.
 pub(super) const LOAN_BYTES: u64 = 8 << 10;
 /// The longest MANIFEST for which small loans are enough.
@@ -70,7 +72,11 @@ impl<E: Env> Reserve<E> {
         // After a failure a part of the zeros may exist.
         let _ = match file.len()? {
             bytes if bytes > bytes_max => file.truncate(bytes_max),
-            bytes => write_zeros(&file, bytes, bytes_max),
+            // A file system may refuse a long write altogether, although a part of it would fit.
+            bytes => write_zeros(&file, bytes, bytes_max).or_else(|_| {
+                let mut blocks = (file.len()?..bytes_max).step_by(BLOCK_BYTES as usize);
+                blocks.try_for_each(|from| write_zeros(&file, from, bytes_max.min(from + BLOCK_BYTES)))
+            }),
         };
         file.len()
     }

@@ -12,21 +12,27 @@
 //!   stretch is watched. A scan first marks a stretch as watched, then reads the announced number. So one of them always sees the other.
 //! - Expired values are dead only for later points in time. So a stretch is known for readers from a certain sequence number and time on.
 //!
-//! A keyspace has at most [`STRETCHES_MAX`] stretches. A stretch is removed if no reader used it while a whole memtable was written.
+//! The stretches of a keyspace have no fixed limit, because each queue in it needs one. Their number follows the work of scans: a stretch
+//! takes [`NOTE_AFTER`] steps to record, and pays for [`SPLITS_PER_NOTE`] splits by writes. A stretch is removed if no reader used it while a
+//! whole memtable was written.
 
 use super::ranges::ends_behind;
 use super::ttl::ReadPoint;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::env::{Env, RwLock};
+use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Number of stretches kept for a keyspace.
-const STRETCHES_MAX: usize = 8;
 /// Number of dead keys in a row after which a cursor looks for a known stretch, repeatedly.
 const ASK_AFTER: usize = 4;
 /// Minimum number of dead keys in a row for a stretch.
 const NOTE_AFTER: usize = 32;
+/// Number of stretches in one row from which a cursor records them as one.
+const JOIN_AFTER: usize = 4;
+/// Each recorded stretch allows this many splits. Without one, a write keeps only the part before its key.
+const SPLITS_PER_NOTE: usize = 16;
 
 /// A key range: from `low` up to, but not including, `high`, or to the end if `high` is empty.
 pub(super) type KeySpan = (Vec<u8>, Vec<u8>);
@@ -35,42 +41,84 @@ pub(super) type KeySpan = (Vec<u8>, Vec<u8>);
 pub(super) struct SkipRanges<E: Env> {
     /// Highest sequence number of values that were written, or are being written.
     written: AtomicU64,
-    count: AtomicUsize,
-    all: RwLock<E, Vec<Stretch>>,
+    is_watched: AtomicBool,
+    all: RwLock<E, Watched>,
 }
 
-struct Stretch {
-    span: KeySpan,
-    /// No value with a higher sequence number was written to the stretch.
-    watched_from: SeqNum,
-    /// The first reader that saw no value in the stretch, and saw everything from before the watch.
-    known: Option<ReadPoint>,
+#[derive(Default)]
+struct Watched {
+    /// Each with the first reader that saw no value in it, and saw everything from before the watch.
+    known: Stretches<ReadPoint>,
+    /// Each with the sequence number after which no value was written to it.
+    awaited: Stretches<SeqNum>,
+    splits_left: usize,
+}
+
+/// Stretches that share no key, by their first key.
+struct Stretches<T>(BTreeMap<Vec<u8>, Stretch<T>>);
+
+struct Stretch<T> {
+    high: Vec<u8>,
+    since: T,
     is_used: AtomicBool,
 }
 
-impl Stretch {
-    fn is_within(&self, (low, high): &KeySpan) -> bool {
-        *low <= self.span.0 && (high.is_empty() || (!self.span.1.is_empty() && self.span.1 <= *high))
+impl<T> Default for Stretches<T> {
+    fn default() -> Stretches<T> {
+        Stretches(BTreeMap::new())
+    }
+}
+
+impl<T: Copy> Stretches<T> {
+    /// Returns the stretch that holds `key`, with its first key.
+    fn around(&self, key: &[u8]) -> Option<(&Vec<u8>, &Stretch<T>)> {
+        let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
+        before.filter(|(_, one)| ends_behind(&one.high, key))
     }
 
-    fn holds(&self, key: &[u8]) -> bool {
-        self.span.0.as_slice() <= key && ends_behind(&self.span.1, key)
+    /// Lists the stretches that begin in `span`.
+    fn beginning_in<'a>(&'a self, (low, high): &'a KeySpan) -> impl Iterator<Item = (&'a Vec<u8>, &'a Stretch<T>)> {
+        let from = self.0.range::<[u8], _>((Bound::Included(&low[..]), Bound::Unbounded));
+        from.take_while(|(first, _)| ends_behind(high, first))
     }
 
-    /// Returns the parts before and after `key`.
-    fn without(self, key: &[u8]) -> impl Iterator<Item = Stretch> {
-        let Stretch { span: (low, high), watched_from, known, is_used } = self;
-        let is_used = is_used.into_inner();
-        let parts = [(low, key.to_vec()), ([key, b"\0"].concat(), high)];
-        let parts = parts.into_iter().filter(|(low, high)| ends_behind(high, low));
-        parts.map(move |span| Stretch { span, watched_from, known, is_used: AtomicBool::new(is_used) })
+    /// Removes the keys of `span`. Returns true if that has split a stretch; unless it `may_split`, the later part is dropped.
+    fn remove(&mut self, span: &KeySpan, may_split: bool) -> bool {
+        let (low, high) = span;
+        let before = self.around(low).filter(|(first, _)| *first < low);
+        let met: Vec<_> = before.into_iter().chain(self.beginning_in(span)).map(|(first, _)| first.clone()).collect();
+        let mut has_split = false;
+        for first in met {
+            let one = self.0.remove(&first).expect("it was just found");
+            let is_used = one.is_used.into_inner();
+            let part = |high| Stretch { high, since: one.since, is_used: AtomicBool::new(is_used) };
+            let has_front = first < *low;
+            if !high.is_empty() && ends_behind(&one.high, high) && (may_split || !has_front) {
+                self.0.insert(high.clone(), part(one.high));
+                has_split = has_front;
+            }
+            if has_front {
+                self.0.insert(first, part(low.clone()));
+            }
+        }
+        has_split
+    }
+
+    /// Adds a stretch in place of the parts of others in `span`.
+    fn insert(&mut self, span: KeySpan, since: T) {
+        self.remove(&span, true);
+        self.0.insert(span.0, Stretch { high: span.1, since, is_used: AtomicBool::new(true) });
+    }
+
+    fn forget_unused(&mut self) {
+        self.0.retain(|_, one| one.is_used.swap(false, Ordering::Relaxed));
     }
 }
 
 impl<E: Env> SkipRanges<E> {
     pub(super) fn new() -> SkipRanges<E> {
-        let all = RwLock::<E, _>::new(Vec::new());
-        SkipRanges { written: AtomicU64::new(0), count: AtomicUsize::new(0), all }
+        let all = RwLock::<E, _>::new(Watched::default());
+        SkipRanges { written: AtomicU64::new(0), is_watched: AtomicBool::new(false), all }
     }
 
     /// Announces that values with sequence numbers up to `seq` will be written. The leader calls it before
@@ -82,43 +130,41 @@ impl<E: Env> SkipRanges<E> {
     /// Returns true if the leader must call [`remove_key`](Self::remove_key) for written values.
     #[inline]
     pub(super) fn is_watched(&self) -> bool {
-        self.count.load(Ordering::SeqCst) > 0
+        self.is_watched.load(Ordering::SeqCst)
     }
 
     /// Removes `key` from its stretch if it gets a value. The leader calls it before any reader sees the write.
     #[cold]
     pub(super) fn remove_key(&self, key: &[u8], kind: ValueKind) {
-        if matches!(kind, ValueKind::Delete | ValueKind::RangeDelete)
-            || !self.all.read().iter().any(|one| one.holds(key))
-        {
+        let holds = |all: &Watched| all.known.around(key).is_some() || all.awaited.around(key).is_some();
+        if matches!(kind, ValueKind::Delete | ValueKind::RangeDelete) || !holds(&self.all.read()) {
             return;
         }
-        let mut all = self.all.write();
-        let cut = |one: Stretch| if one.holds(key) { one.without(key).collect() } else { vec![one] };
-        *all = std::mem::take(&mut *all).into_iter().flat_map(cut).collect();
-        self.keep_latest(&mut all);
+        let (all, span) = (&mut *self.all.write(), (key.to_vec(), [key, b"\0"].concat()));
+        let may_split = all.splits_left > 0;
+        all.splits_left -= usize::from(all.known.remove(&span, may_split) | all.awaited.remove(&span, may_split));
     }
 
     /// Removes all stretches, because values are written in another way, or are too many to check each.
     pub(super) fn forget(&self) {
-        if self.is_watched() {
-            self.all.write().clear();
-            self.count.store(0, Ordering::SeqCst);
-        }
+        self.change(|all| *all = Watched::default());
     }
 
     /// Removes the stretches that no reader has used since the last call.
     pub(super) fn forget_unused(&self) {
-        if self.is_watched() {
-            let mut all = self.all.write();
-            all.retain(|one| one.is_used.swap(false, Ordering::Relaxed));
-            self.count.store(all.len(), Ordering::SeqCst);
-        }
+        self.change(|all| {
+            all.known.forget_unused();
+            all.awaited.forget_unused();
+            all.splits_left /= 2;
+        });
     }
 
-    fn keep_latest(&self, all: &mut Vec<Stretch>) {
-        all.drain(..all.len().saturating_sub(STRETCHES_MAX));
-        self.count.store(all.len(), Ordering::SeqCst);
+    fn change(&self, change: impl FnOnce(&mut Watched)) {
+        if self.is_watched() {
+            let mut all = self.all.write();
+            change(&mut all);
+            self.is_watched.store(!all.known.0.is_empty() || !all.awaited.0.is_empty(), Ordering::SeqCst);
+        }
     }
 }
 
@@ -136,32 +182,34 @@ impl<E: Env> SkipHints for SkipRanges<E> {
             return None;
         }
         let all = self.all.read();
-        let is_for = |known: ReadPoint| known.seq <= sees && known.moment <= at.moment;
-        let found = all.iter().rev().find(|one| one.known.is_some_and(is_for) && one.holds(key))?;
+        let (low, found) =
+            all.known.around(key).filter(|(_, one)| one.since.seq <= sees && one.since.moment <= at.moment)?;
         found.is_used.store(true, Ordering::Relaxed);
-        Some(found.span.clone())
+        Some((low.clone(), found.high.clone()))
     }
 
     fn passed(&self, span: KeySpan, at: ReadPoint, sees: SeqNum) {
-        let mut all = self.all.write();
-        let mut is_awaited = false;
-        for one in all.iter_mut().filter(|one| one.known.is_none() && one.is_within(&span)) {
-            if one.watched_from <= sees {
-                one.known = Some(at);
-            }
-            is_awaited |= one.known.is_none();
+        if !ends_behind(&span.1, &span.0) {
+            return;
+        }
+        let all = &mut *self.all.write();
+        let is_within = |high: &Vec<u8>| span.1.is_empty() || (!high.is_empty() && *high <= span.1);
+        let awaited = all.awaited.beginning_in(&span).filter(|(_, one)| is_within(&one.high));
+        let awaited: Vec<_> = awaited.map(|(low, one)| ((low.clone(), one.high.clone()), one.since)).collect();
+        let is_awaited = awaited.iter().any(|(_, watched_from)| *watched_from > sees);
+        for (seen, _) in awaited.into_iter().filter(|(_, watched_from)| *watched_from <= sees) {
+            all.awaited.0.remove(&seen.0);
+            all.known.insert(seen, at);
         }
         if is_awaited {
             return;
         }
-        self.count.store(all.len() + 1, Ordering::SeqCst);
-        let watched_from = SeqNum(self.written.load(Ordering::SeqCst));
-        let known = (watched_from <= sees).then_some(at);
-        if known.is_some() {
-            all.retain(|one| !one.is_within(&span));
+        self.is_watched.store(true, Ordering::SeqCst);
+        all.splits_left = all.splits_left.saturating_add(SPLITS_PER_NOTE);
+        match SeqNum(self.written.load(Ordering::SeqCst)) {
+            watched_from if watched_from <= sees => all.known.insert(span, at),
+            watched_from => all.awaited.insert(span, watched_from),
         }
-        all.push(Stretch { span, watched_from, known, is_used: AtomicBool::new(true) });
-        self.keep_latest(&mut all);
     }
 }
 
@@ -181,12 +229,14 @@ pub(super) struct TombstoneRun {
     is_row: bool,
     /// Number of keys passed one by one since the last stretch.
     count: usize,
+    /// Number of stretches that were skipped.
+    leaps: usize,
 }
 
 impl TombstoneRun {
     /// Begins a row at `key`, where the cursor starts to look for the next entry.
     pub(super) fn begin(&mut self, key: &[u8]) {
-        (self.is_row, self.count) = (true, 0);
+        (self.is_row, self.count, self.leaps) = (true, 0, 0);
         self.first.clear();
         self.first.extend_from_slice(key);
     }
@@ -231,13 +281,15 @@ impl TombstoneRun {
         if is_further {
             self.first.clone_from(end);
         }
+        // The keys before the stretch count too, or a row that grows at its start would never be recorded again.
+        self.leaps += if self.count >= NOTE_AFTER { JOIN_AFTER } else { 1 };
         self.count = 0;
     }
 
     /// Ends the row, and returns its start if it is long enough for a stretch.
     #[inline]
     pub(super) fn end(&mut self) -> Option<Vec<u8>> {
-        let is_long = std::mem::take(&mut self.count) >= NOTE_AFTER;
+        let is_long = (std::mem::take(&mut self.count) >= NOTE_AFTER) | (std::mem::take(&mut self.leaps) >= JOIN_AFTER);
         (std::mem::take(&mut self.is_row) && is_long).then(|| std::mem::take(&mut self.first))
     }
 }
@@ -316,10 +368,25 @@ mod tests {
         assert!(dead.is_watched());
         dead.forget_unused();
         assert!(!dead.is_watched() && around(&dead, "c", 5).is_none());
-        for number in 0..100u64 {
-            let low = format!("{number:03}");
-            dead.passed((low.clone().into(), format!("{low}x").into()), at(5 + number, 0), SeqNum(5 + number));
+    }
+
+    #[test]
+    fn stretches_follow_scans_and_not_writes() {
+        let dead = SkipRanges::<StdEnv>::new();
+        let lows: Vec<String> = (0..100).map(|number| format!("{number:03}")).collect();
+        lows.iter().for_each(|low| dead.passed(span(low, &format!("{low}x")), at(5, 0), SeqNum(5)));
+        assert!(lows.iter().all(|low| around(&dead, low, 5).is_some()));
+        (0..10_000).for_each(|number| write(&dead, &format!("007/{number:05}"), 6, ValueKind::Put));
+        assert_eq!(dead.all.read().known.0.len(), 100 + 100 * SPLITS_PER_NOTE);
+    }
+
+    #[test]
+    fn a_new_stretch_replaces_the_parts_that_it_overlaps() {
+        let dead = SkipRanges::<StdEnv>::new();
+        for (seq, (low, high)) in (5..).zip([("a", "c"), ("d", "e"), ("f", ""), ("b", "g")]) {
+            dead.passed(span(low, high), at(seq, 0), SeqNum(seq));
         }
-        assert_eq!(dead.all.read().len(), STRETCHES_MAX);
+        let found = ["a", "d", "z"].map(|key| around(&dead, key, 9).unwrap());
+        assert_eq!(found, [span("a", "b"), span("b", "g"), span("g", "")]);
     }
 }

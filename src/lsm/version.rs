@@ -15,7 +15,7 @@ use super::db_iter::{Bounds, Cursor, ReadView, Source};
 use super::internal_iterator::{InternalIterator, MergingIterator};
 use super::manifest::format::{TreeEdit, VersionEdit};
 use super::memtable::AnyMemtable;
-use super::ranges::{Covering, Edge, Layer, Limits, RangeTombstones, uncovered};
+use super::ranges::{Covering, Edge, Layer, Limits, RangeTombstones, ends_behind, uncovered};
 use super::stats::{Counters, LevelStatistics};
 use super::table::{Table, TableInfo, TableIterator};
 use super::tree::{DEFAULT_KEYSPACE, ImmutableMemtable};
@@ -516,7 +516,7 @@ impl<E: Env> SuperVersion<E> {
     /// The sources `first` come before them, each with its own range tombstones.
     fn cursors(&self, seq: SeqNum, first: Vec<Covering>, limits: Limits) -> Vec<Box<dyn InternalIterator>> {
         let SuperVersion { memtable, immutables, version } = self;
-        let mut sources = first;
+        let (mut sources, limits) = (first, Arc::new(limits));
         // An empty memtable can be omitted, because later entries have sequence numbers that the reader does not see.
         let memtables = std::iter::once(memtable).chain(immutables.iter().map(|full| &full.memtable));
         for memtable in memtables.filter(|memtable| !memtable.is_empty()) {
@@ -532,8 +532,11 @@ impl<E: Env> SuperVersion<E> {
         };
         for sorted in &version.sorted {
             let cursor: Box<dyn InternalIterator> = match &sorted[..] {
-                [table] => Box::new(table.iter(true)),
-                _ => Box::new(LevelIterator::new(Arc::clone(sorted), true)),
+                [table] => Box::new(table.iter(true).within(Some(Arc::clone(&limits)))),
+                _ => Box::new(LevelIterator {
+                    limits: Some(Arc::clone(&limits)),
+                    ..LevelIterator::new(Arc::clone(sorted), true)
+                }),
             };
             sources.push((cursor, layer(sorted), None));
         }
@@ -545,19 +548,21 @@ impl<E: Env> SuperVersion<E> {
 pub(super) struct LevelIterator<E: Env> {
     tables: Sorted<E>,
     fill_cache: bool,
+    /// The cursor may omit entries outside of them.
+    limits: Option<Arc<Limits>>,
     at: usize,
     current: Option<TableIterator<E>>,
 }
 
 impl<E: Env> LevelIterator<E> {
     pub(super) fn new(tables: impl Into<Sorted<E>>, fill_cache: bool) -> LevelIterator<E> {
-        LevelIterator { tables: tables.into(), fill_cache, at: 0, current: None }
+        LevelIterator { tables: tables.into(), fill_cache, limits: None, at: 0, current: None }
     }
 
     /// Opens a cursor on table `at` without a position, or none past either end.
     fn enter(&mut self, at: usize) -> Option<&mut TableIterator<E>> {
         if self.current.is_none() || self.at != at {
-            self.current = self.tables.get(at).map(|table| table.iter(self.fill_cache));
+            self.current = self.tables.get(at).map(|table| table.iter(self.fill_cache).within(self.limits.clone()));
         }
         self.at = at;
         self.current.as_mut()
@@ -565,7 +570,10 @@ impl<E: Env> LevelIterator<E> {
 
     fn skip_forward(&mut self) -> Result<()> {
         while self.current.as_ref().is_some_and(|current| !current.valid()) {
-            if let Some(next) = self.enter(self.at + 1) {
+            let last = &self.tables[self.at].info().largest.0;
+            if self.limits.as_ref().is_some_and(|limits| !ends_behind(&limits.high, last)) {
+                self.current = None;
+            } else if let Some(next) = self.enter(self.at + 1) {
                 next.seek_to_first()?;
             }
         }
@@ -574,7 +582,8 @@ impl<E: Env> LevelIterator<E> {
 
     fn skip_backward(&mut self) -> Result<()> {
         while self.current.as_ref().is_some_and(|current| !current.valid()) {
-            match self.at.checked_sub(1) {
+            let first = &self.tables[self.at].info().smallest.0;
+            match self.at.checked_sub(1).filter(|_| self.limits.as_ref().is_none_or(|limits| limits.low < *first)) {
                 Some(at) => self.enter(at).expect("there is a table before").seek_to_last()?,
                 None => self.current = None,
             }

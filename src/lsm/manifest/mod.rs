@@ -289,13 +289,24 @@ pub(super) fn read_current<E: Env>(env: &E, dir: &Path) -> Result<u64> {
     decode_current(&bytes).map_err(|what| Error::corruption(&path, 0, what))
 }
 
-/// Reads the edits of MANIFEST `file_no`. `keys` must contain the key of an encrypted file.
+/// Returns true if MANIFEST `file_no` is still in force, and no edit has begun at `end`.
+pub(super) fn is_unchanged<E: Env>(env: &E, dir: &Path, (file_no, end): (u64, u64)) -> bool {
+    let mut next = [0; 16];
+    let mut read = || {
+        let file = env.disk().open(&dir.join(manifest_name(file_no)), OpenMode::Read)?;
+        let len = file.len()?.saturating_sub(end).min(next.len() as u64);
+        file.read_exact_at(&mut next[..len as usize], end)
+    };
+    read().is_ok() && next == [0; 16] && read_current(env, dir).is_ok_and(|current| current == file_no)
+}
+
+/// Reads the edits of MANIFEST `file_no`, and the offset where they end. `keys` must contain the key of an encrypted file.
 pub(super) fn read_manifest<E: Env>(
     env: &E,
     dir: &Path,
     file_no: u64,
     keys: Option<&KeyRing>,
-) -> Result<Vec<VersionEdit>> {
+) -> Result<(Vec<VersionEdit>, u64)> {
     let path = dir.join(manifest_name(file_no));
     let bytes = read_file(env.disk(), &path).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => Error::corruption(&path, 0, "the manifest that CURRENT names is missing"),
@@ -305,7 +316,7 @@ pub(super) fn read_manifest<E: Env>(
     if end < bytes.len() as u64 {
         env.reached("lsm.manifest_torn_tail");
     }
-    Ok(edits)
+    Ok((edits, end))
 }
 
 /// Decodes the bytes of MANIFEST `file_no`, whose path is `path`; see [`decode_file`].

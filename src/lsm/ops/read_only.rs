@@ -2,7 +2,8 @@
 //!
 //! Opening reads `CURRENT`, the MANIFEST, its tables and the log, in this order. It changes nothing: it takes no lock, writes no MANIFEST,
 //! removes no file, and neither repairs nor continues the log. The scanned state stays the same whatever the writer does, because its
-//! tables are open and its log records are in memory. [`ReadOnly::refresh`] scans again.
+//! tables are open and its log records are in memory. [`ReadOnly::refresh`] reads the new end of the log into the same memtables, where
+//! earlier readers do not see it. It scans everything again after the MANIFEST has changed.
 //!
 //! **Invariant:** a view is a prefix of the commit order: whole batches, with all keyspaces at one sequence number. It contains every
 //! commit that had reached the operating system when the scan began, that is, commits acknowledged at
@@ -25,7 +26,7 @@ use crate::lsm::cache::BlockCache;
 use crate::lsm::cold;
 use crate::lsm::db::{CommitInfo, Engine};
 use crate::lsm::integrity::IntegrityReport;
-use crate::lsm::manifest::read_current;
+use crate::lsm::manifest::{is_unchanged, read_current};
 use crate::lsm::options::Options;
 use crate::lsm::recovery::{Found, Known, ManifestContents, Replayed};
 use crate::lsm::stats::{Counters, KeyStatistics, Statistics, pinned_bytes, sum_levels, sum_values};
@@ -75,13 +76,27 @@ struct Inner<E: Env> {
     cache: BlockCache,
     counters: Counters,
     seen: RwLock<E, Arc<Seen<E>>>,
-    /// Allows one scan at a time, so that an older result never replaces a newer one.
-    looking: Mutex<E, ()>,
+    /// Allows one scan at a time, so that an older result never replaces a newer one. Has the end of the last one, if that can be continued.
+    looking: Mutex<E, Option<ScanEnd<E>>>,
 }
+
+/// The state of a scan at the end of the log.
+struct ScanEnd<E: Env> {
+    /// The number of the MANIFEST, and the end of its edits.
+    manifest: (u64, u64),
+    replayed: Replayed,
+    chain: ReadOnlyChain<E>,
+    end: Lsn,
+}
+
+/// The result of a scan, and its end if it can be continued.
+type Scan<E> = (Seen<E>, Option<ScanEnd<E>>);
 
 /// The result of one scan.
 struct Seen<E: Env> {
-    trees: BTreeMap<u32, Arc<Tree<E>>>,
+    trees: Arc<BTreeMap<u32, Arc<Tree<E>>>>,
+    /// The numbers of all keyspaces but the default one.
+    names: Arc<BTreeMap<String, u32>>,
     at: ReadPoint,
     clock: Arc<Clock>,
     /// The encryption key id of each log segment.
@@ -94,19 +109,22 @@ impl<E: Env> Seen<E> {
         self.trees.values().map(|tree| tree.current())
     }
 
-    /// Returns table `number` if it is open.
-    fn table(&self, number: u64) -> Option<Arc<Table<E>>> {
-        self.all().find_map(|current| {
-            let mut tables = current.version.tables();
-            tables.find(|(_, table)| table.info().file_no == number).map(|(_, table)| Arc::clone(table))
-        })
+    /// Returns the open tables by number.
+    fn tables(&self) -> BTreeMap<u64, Arc<Table<E>>> {
+        let mut tables = BTreeMap::new();
+        for current in self.all() {
+            tables.extend(current.version.tables().map(|(_, table)| (table.info().file_no, Arc::clone(table))));
+        }
+        tables
     }
-}
 
-impl<E: Env> Seen<E> {
-    /// Returns the file of values `number` if it is open.
-    fn values(&self, number: u64) -> Option<Arc<ValueFile<E>>> {
-        self.all().find_map(|current| current.version.values().file(number).cloned())
+    /// Returns the open files of values by number.
+    fn values(&self) -> BTreeMap<u64, Arc<ValueFile<E>>> {
+        let mut files = BTreeMap::new();
+        for current in self.all() {
+            files.extend(current.version.values().files().map(|file| (file.info().file_no, Arc::clone(file))));
+        }
+        files
     }
 }
 
@@ -148,14 +166,14 @@ impl<E: Env> Engine<E> {
         let cache = BlockCache::new(options.block_cache_bytes as u64);
         let dir = env.disk().absolute(path.as_ref());
         let look = ScanContext { env: &env, dir: &dir, options: &options, cache: &cache, known: None };
-        let seen = look.settled()?;
+        let (seen, end) = look.settled()?;
         let inner = Inner {
             dir,
             options,
             cache,
             counters: Counters::default(),
             seen: RwLock::<E, _>::new(Arc::new(seen)),
-            looking: Mutex::<E, _>::new(()),
+            looking: Mutex::<E, _>::new(end),
             env,
         };
         inner.env.reached("lsm.read_only");
@@ -173,9 +191,12 @@ impl<E: Env> ReadOnly<E> {
     /// As [`Engine::open_read_only`]. The view then keeps its previous state.
     pub fn refresh(&self) -> Result<SeqNum> {
         let Inner { env, dir, options, cache, .. } = &*self.inner;
-        let _looking = self.inner.looking.lock();
+        let mut last_end = self.inner.looking.lock();
         let known = self.seen();
-        let seen = ScanContext { env, dir, options, cache, known: Some(&known) }.settled()?;
+        let look = ScanContext { env, dir, options, cache, known: Some(&known) };
+        let (seen, end) =
+            last_end.take().and_then(|end| look.continued(&known, end)).map_or_else(|| look.settled(), Ok)?;
+        *last_end = end;
         let seq = seen.at.seq;
         let before = std::mem::replace(&mut *self.inner.seen.write(), Arc::new(seen));
         drop(before);
@@ -200,10 +221,8 @@ impl<E: Env> ReadOnly<E> {
     /// # Errors
     /// [`NotFound`](ErrorKind::NotFound) if the keyspace did not exist at the last scan.
     pub fn keyspace(&self, name: &str) -> Result<ReadOnly<E>> {
-        let seen = self.seen();
-        let mut named = seen.trees.values().filter(|tree| tree.id != DEFAULT_KEYSPACE);
-        match named.find(|tree| tree.name == name) {
-            Some(tree) => Ok(ReadOnly { inner: Arc::clone(&self.inner), keyspace: tree.id }),
+        match self.seen().names.get(name) {
+            Some(id) => Ok(ReadOnly { inner: Arc::clone(&self.inner), keyspace: *id }),
             None => {
                 let dir = self.path().display();
                 Err(Error::not_found(format_args!("there is no keyspace {name:?} in {dir}")))
@@ -368,8 +387,23 @@ struct ScanContext<'a, E: Env> {
 }
 
 impl<E: Env> ScanContext<'_, E> {
+    /// Continues the scan that has found `known`, if only the log has grown. Returns `None` if a whole scan has to decide.
+    fn continued(&self, known: &Seen<E>, last: ScanEnd<E>) -> Option<Scan<E>> {
+        let (ScanEnd { manifest, mut replayed, chain, end }, wal_dir) = (last, self.dir.join(WAL_DIR));
+        if !is_unchanged(self.env, self.dir, manifest) {
+            return None;
+        }
+        let beside_entries = |replayed: &Replayed| (replayed.ingested, replayed.switches, replayed.clock);
+        let before = beside_entries(&replayed);
+        let end = chain.replay_after(end, &mut |frame| replayed.apply(self.env, frame, self.options, &wal_dir)).ok()?;
+        let at = ReadPoint { seq: replayed.seen(), moment: known.clock.now(self.env) };
+        let (trees, names, clock) = (Arc::clone(&known.trees), Arc::clone(&known.names), Arc::clone(&known.clock));
+        let seen = Seen { trees, names, at, clock, log_keys: chain.key_ids() };
+        (beside_entries(&replayed) == before).then(|| (seen, Some(ScanEnd { manifest, replayed, chain, end })))
+    }
+
     /// Scans until the directory did not change during a scan.
-    fn settled(&self) -> Result<Seen<E>> {
+    fn settled(&self) -> Result<Scan<E>> {
         let mut pause = PAUSE_MIN;
         // The MANIFEST in force before the scan. It is read only after a scan whose failure a change would explain.
         let mut before = None;
@@ -415,14 +449,14 @@ impl<E: Env> ScanContext<'_, E> {
     }
 
     /// Scans once. Also returns whether the log contains an ingest.
-    fn once(&self) -> Result<(Seen<E>, bool)> {
+    fn once(&self) -> Result<(Scan<E>, bool)> {
         let mut found = Found::list(self.env, self.dir)?;
         let mut durable = found.read_manifest(self.env, self.options)?;
         if let Some(cold) = cold::find(self.env, self.dir, self.options.cold.as_ref(), durable.cold_tables())? {
             found.list_cold(self.env, cold)?;
         }
-        let table = |number| self.known.and_then(|known| known.table(number));
-        let values = |number| self.known.and_then(|known| known.values(number));
+        let (tables, files) = self.known.map(|known| (known.tables(), known.values())).unwrap_or_default();
+        let (table, values) = (|number| tables.get(&number).cloned(), |number| files.get(&number).cloned());
         let known = Known { table: &table, values: &values };
         let mut versions = BTreeMap::new();
         for (keyspace, tree) in &durable.trees {
@@ -434,33 +468,39 @@ impl<E: Env> ScanContext<'_, E> {
             found.remove_orphans(self.env, &live, read_current(self.env, self.dir)?);
         }
         let mut replayed = Replayed::new(self.env, &durable);
-        let mut log_keys = Vec::new();
+        let mut log = None;
         if !self.env.planted("read_only_without_log") {
-            log_keys = replay(self.env, self.dir, self.options, &durable, &mut replayed)?;
+            log = replay(self.env, self.dir, self.options, &durable, &mut replayed)?;
         }
         let trees = replayed.join(self.env, std::mem::take(&mut durable.trees), versions, self.options);
-        let trees = trees.into_iter().map(|(keyspace, state)| (keyspace, state.tree)).collect();
+        let trees: BTreeMap<_, _> = trees.into_iter().map(|(keyspace, state)| (keyspace, state.tree)).collect();
+        let named = trees.values().filter(|tree| tree.id != DEFAULT_KEYSPACE);
+        let names = Arc::new(named.map(|tree| (tree.name.clone(), tree.id)).collect());
         // Time never goes backward between two scans.
         let before = self.known.map(|known| &known.clock).filter(|clock| clock.is_used());
         let clock = before.map_or_else(|| Arc::new(Clock::new(self.env, replayed.clock)), Arc::clone);
         let at = ReadPoint { seq: replayed.seen(), moment: clock.now(self.env) };
-        Ok((Seen { trees, at, clock, log_keys }, replayed.ingested.is_some()))
+        let log_keys = log.as_ref().map(|(chain, _)| chain.key_ids()).unwrap_or_default();
+        let (seen, has_ingest) =
+            (Seen { trees: Arc::new(trees), names, at, clock, log_keys }, replayed.ingested.is_some());
+        let end = log.zip(durable.file).filter(|_| !replayed.is_unsettled());
+        Ok(((seen, end.map(|((chain, end), manifest)| ScanEnd { manifest, replayed, chain, end })), has_ingest))
     }
 }
 
-/// Replays the log of `dir` read-only, and returns the encryption key id of each segment.
+/// Replays the log of `dir` read-only, and returns it with its end; `None` if there is no log yet.
 pub(super) fn replay<E: Env>(
     env: &E,
     dir: &Path,
     options: &Options,
     durable: &ManifestContents,
     replayed: &mut Replayed,
-) -> Result<Vec<u32>> {
+) -> Result<Option<(ReadOnlyChain<E>, Lsn)>> {
     let wal_dir = dir.join(WAL_DIR);
     let listed = env.disk().list(&wal_dir);
     // A checkpoint that was never opened for writing has no log.
     if durable.position.lsn == Lsn(0) && listed.is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
-        return Ok(Vec::new());
+        return Ok(None);
     }
     let chain = ReadOnlyChain::open(env.clone(), &wal_dir, options.encryption.clone())?;
     let end = chain.replay(durable.position.lsn, &mut |frame| replayed.apply(env, frame, options, &wal_dir))?;
@@ -469,7 +509,7 @@ pub(super) fn replay<E: Env>(
         return Err(Error::corruption(&wal_dir, end.0, what));
     }
     replayed.check_complete(&wal_dir, end)?;
-    Ok(chain.key_ids())
+    Ok(Some((chain, end)))
 }
 
 /// Returns true if the error is a missing file.

@@ -141,7 +141,7 @@ pub(in crate::lsm) type Covering = (Box<dyn InternalIterator>, Vec<Layer>, Optio
 /// `shown_backward` a planted bug returns covered entries in backward iteration.
 pub(in crate::lsm) fn uncovered(
     sources: Vec<Covering>,
-    limits: Limits,
+    limits: Arc<Limits>,
     shown_backward: bool,
 ) -> Vec<Box<dyn InternalIterator>> {
     if sources.iter().all(|(_, own, _)| own.is_empty()) {
@@ -154,7 +154,7 @@ pub(in crate::lsm) fn uncovered(
         layers.extend(own);
         cursors.push((inner, above..layers.len(), rewritten));
     }
-    let (layers, limits, all): (Arc<[Layer]>, _, _) = (layers.into(), Arc::new(limits), Arc::new(AtomicUsize::new(0)));
+    let (layers, all): (Arc<[Layer]>, _) = (layers.into(), Arc::new(AtomicUsize::new(0)));
     let wrap = |(inner, own, rewritten): (Box<dyn InternalIterator>, Range<usize>, Option<Arc<Rewritten>>)| {
         if own.end == 0 {
             return inner;
@@ -369,7 +369,7 @@ mod tests {
         let moves = Arc::new(AtomicUsize::new(0));
         let layers = memtable.ranges().into_iter().map(|set| Layer { sets: vec![set], seq: SeqNum(seq) }).collect();
         let cursor = Box::new(Counting(memtable.iter(), Arc::clone(&moves)));
-        (uncovered(vec![(cursor, layers, memtable.rewritten())], limits, false).remove(0), moves)
+        (uncovered(vec![(cursor, layers, memtable.rewritten())], limits.into(), false).remove(0), moves)
     }
 
     /// Returns the entries of `memtable` that are visible at `seq`, and the number of moves needed.

@@ -16,7 +16,7 @@ use super::block::{BlockBuilder, entry_bytes_max};
 use super::compress::Compression;
 use super::filter::FilterBuilder;
 use super::format::{BlockHandle, FOOTER_BYTES, Footer, Properties, Seal};
-use super::index::{IndexBuilder, separator};
+use super::index::{IndexBuilder, separator, sole_tag};
 use super::{TableInfo, TableOptions};
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
@@ -57,6 +57,8 @@ pub struct TableBuilder<E: Env> {
     filter: FilterBuilder,
     /// End of the last cut block, which waits for its separator.
     unindexed_end: Option<u64>,
+    /// That block has one jumbo entry.
+    is_jumbo: bool,
     smallest: Option<(Vec<u8>, Tag)>,
     last_key: Vec<u8>,
     last_tag: Tag,
@@ -115,6 +117,7 @@ impl<E: Env> TableBuilder<E> {
             index: IndexBuilder::default(),
             filter: FilterBuilder::default(),
             unindexed_end: None,
+            is_jumbo: false,
             smallest: None,
             last_key: Vec::new(),
             last_tag: Tag::seek(SeqNum::MAX),
@@ -195,6 +198,7 @@ impl<E: Env> TableBuilder<E> {
         self.seq_max = self.seq_max.max(tag.seq());
         self.values.count(tag, value).map_err(|damage| Error::corruption(&self.path, self.offset(), damage))?;
         if jumbo {
+            self.is_jumbo = true;
             self.payload.clear();
             BlockBuilder::single(key, hash, tag, value, &mut self.payload);
             return self.seal_block();
@@ -357,7 +361,8 @@ impl<E: Env> TableBuilder<E> {
     fn index_block(&mut self, next: Option<(&[u8], Tag)>) {
         let Some(end) = self.unindexed_end.take() else { return };
         let last = (&self.last_key[..], self.last_tag);
-        let (key, tag) = next.map_or(last, |next| separator(last, next));
+        let is_sole = take(&mut self.is_jumbo) && last.1 >= sole_tag() && next.is_none_or(|next| next.0 != last.0);
+        let (key, tag) = if is_sole { (last.0, sole_tag()) } else { next.map_or(last, |next| separator(last, next)) };
         self.index.add(key, tag, end);
     }
 

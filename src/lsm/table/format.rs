@@ -27,6 +27,7 @@
 //!      [8*n]  u64 tag of each separator
 //!      [4*n]  u32 end of each separator's suffix, then the suffixes
 //!   Separator i is at or after the last internal key of block i and before the first of block i+1.
+//!   One with the tag of a put at sequence number 0 has the key of the only entry of its block, unless that is the last of an ingested table.
 //!
 //! filter (never compressed): u32 number of 256-byte blocks | u8 probes a key, 1 to 30 | [u8;3] zero | the blocks
 //!   h = hash64(user key, 0); block = (h >> 32) * blocks >> 32; bits from ten 11-bit fields a multiplication: see Filter

@@ -11,7 +11,7 @@
 
 use super::format::{BlockHandle, Damage, SEAL_BYTES, head_of, put_u16};
 use crate::base::coding::{Decoder, put_u32, put_u64};
-use crate::base::key::{Tag, compare};
+use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::limits::KEY_BYTES_MAX;
 use bytes::Bytes;
 use std::cmp::Ordering;
@@ -19,6 +19,11 @@ use std::cmp::Ordering;
 const HEADER_BYTES: usize = 8;
 const ENTRY_BYTES: usize = 8 + 8 + 4;
 const HEAD_BYTES: usize = 8;
+
+/// The tag of a separator that has the key of the only entry in its block. A scan then knows the key without reading a large value.
+pub(super) fn sole_tag() -> Tag {
+    Tag::new(SeqNum(0), ValueKind::Put)
+}
 
 /// Returns the shortest internal key at or after `last` and before `next`.
 pub(super) fn separator<'k>(last: (&'k [u8], Tag), next: (&'k [u8], Tag)) -> (&'k [u8], Tag) {
@@ -176,6 +181,20 @@ impl Index {
         }
     }
 
+    /// Compares the user key of separator `at` with `key`.
+    #[inline]
+    pub(super) fn compare_key(&self, at: usize, key: &[u8]) -> Ordering {
+        match key.strip_prefix(&*self.prefix) {
+            Some(suffix) => self.suffix_and_tag(at).0.cmp(suffix),
+            None => (*self.prefix).cmp(key),
+        }
+    }
+
+    /// Returns true if separator `at` has the [`sole_tag`].
+    pub(super) fn has_sole_tag(&self, at: usize) -> bool {
+        self.tags[at] == sole_tag()
+    }
+
     #[inline]
     fn suffix_and_tag(&self, at: usize) -> (&[u8], Tag) {
         let start = at.checked_sub(1).map_or(0, |before| self.suffix_ends[before] as usize);
@@ -210,7 +229,6 @@ impl Index {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::key::{SeqNum, ValueKind};
     use proptest::prelude::*;
     use std::cmp::Reverse;
     use std::collections::BTreeSet;

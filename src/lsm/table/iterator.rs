@@ -7,6 +7,9 @@
 //! following ones. Read-ahead starts at 16 KiB and doubles up to 256 KiB. Without `fill_cache` (compaction), forward reads use the maximum
 //! at once. The blocks are checked and offered to the cache one by one, as the cursor reaches them. A scan therefore does not evict
 //! frequently read blocks for blocks that it reads once.
+//!
+//! **Limits.** A cursor [within](TableIterator::within) limits omits the blocks that the index shows to lie outside them, in every movement.
+//! So a scan does not read a large value beside its range.
 
 use super::super::internal_iterator::InternalIterator;
 use super::Table;
@@ -15,6 +18,7 @@ use super::format::BlockHandle;
 use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::{Error, Result};
 use crate::env::Env;
+use crate::lsm::ranges::Limits;
 use crate::lsm::value::Value;
 use bytes::Bytes;
 use std::ops::Range;
@@ -29,6 +33,7 @@ const AHEAD_AFTER_MOVES: u32 = 2;
 pub struct TableIterator<E: Env> {
     table: Arc<Table<E>>,
     fill_cache: bool,
+    limits: Option<Arc<Limits>>,
     error: Option<Error>,
     valid: bool,
     /// The current block: its number, its bytes (empty before the first move) and the current entry.
@@ -54,6 +59,7 @@ impl<E: Env> TableIterator<E> {
         TableIterator {
             table,
             fill_cache,
+            limits: None,
             error: None,
             valid: false,
             block_at: 0,
@@ -69,6 +75,37 @@ impl<E: Env> TableIterator<E> {
             backward: false,
             moves: if fill_cache { 0 } else { AHEAD_AFTER_MOVES },
         }
+    }
+
+    /// Lets the cursor omit entries outside `limits`.
+    pub(in crate::lsm) fn within(self, limits: Option<Arc<Limits>>) -> TableIterator<E> {
+        TableIterator { limits, ..self }
+    }
+
+    /// Returns the lower limit if all keys of block `at` are known to be below it.
+    #[inline]
+    fn limit_after(&self, at: usize) -> Option<&[u8]> {
+        let low = &self.limits.as_ref()?.low;
+        self.table.index().compare_key(at, low).is_lt().then_some(low)
+    }
+
+    /// Returns the upper limit if all keys of block `at` are known to be at or above it.
+    #[inline]
+    fn limit_before(&self, at: usize) -> Option<&[u8]> {
+        let (high, index) = (&self.limits.as_ref().filter(|limits| !limits.high.is_empty())?.high, self.table.index());
+        let is_outside = match at.checked_sub(1) {
+            None => self.table.info().smallest.0 >= *high,
+            Some(_) if index.has_sole_tag(at) && (at + 1 < index.len() || self.table.given().is_none()) => {
+                index.compare_key(at, high).is_ge()
+            }
+            Some(before) => index.compare_key(before, high).is_ge(),
+        };
+        is_outside.then_some(high)
+    }
+
+    #[inline]
+    fn is_omitted(&self, at: usize) -> bool {
+        self.limit_after(at).is_some() || self.limit_before(at).is_some()
     }
 
     /// Runs `step` unless an earlier step failed. `step` returns true if the cursor is on an entry.
@@ -190,15 +227,24 @@ impl<E: Env> TableIterator<E> {
     }
 
     fn first_of(&mut self, block_at: usize) -> Result<bool> {
-        if block_at == self.table.index().len() {
+        let index = self.table.index();
+        if block_at == index.len() {
             return Ok(false);
         }
+        let first = self.limit_after(block_at).map_or(Some(block_at), |low| index.find(low, Tag::seek(SeqNum::MAX)));
+        let Some(block_at) = first.filter(|at| self.limit_before(*at).is_none()) else { return Ok(false) };
         self.enter_block(block_at)?;
         self.stand_on(0)
     }
 
     fn last_of(&mut self, block_at: Option<usize>) -> Result<bool> {
-        let Some(block_at) = block_at else { return Ok(false) };
+        let mut last = block_at;
+        // The second round passes the block in which the limit would lie.
+        while let Some((at, high)) = last.and_then(|at| Some((at, self.limit_before(at)?))) {
+            let found = self.table.index().find(high, Tag::seek(SeqNum::MAX));
+            last = found.filter(|found| *found < at).or(at.checked_sub(1));
+        }
+        let Some(block_at) = last.filter(|at| self.limit_after(*at).is_none()) else { return Ok(false) };
         self.enter_block(block_at)?;
         self.stand_on(self.view().len() - 1)
     }
@@ -237,6 +283,9 @@ impl<E: Env> InternalIterator for TableIterator<E> {
         let tag = self.stored(tag, Tag::ge);
         self.run(|this| {
             let Some(block_at) = this.table.index().find(key, tag) else { return Ok(false) };
+            if this.is_omitted(block_at) {
+                return this.first_of(block_at);
+            }
             let at = this.lower_bound(block_at, key, tag)?;
             if at < this.view().len() { this.stand_on(at) } else { this.first_of(block_at + 1) }
         })
@@ -248,6 +297,9 @@ impl<E: Env> InternalIterator for TableIterator<E> {
             let Some(block_at) = this.table.index().find(key, tag) else {
                 return this.last_of(this.table.index().len().checked_sub(1));
             };
+            if this.is_omitted(block_at) {
+                return this.last_of(Some(block_at));
+            }
             let at = this.lower_bound(block_at, key, tag)?;
             if at < this.view().len() && this.stand_on(at)? && compare((&this.key, this.tag), (key, tag)).is_eq() {
                 return Ok(true);

@@ -5,7 +5,8 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `write_set` | own writes by key, savepoints, and the cursor over them |
+//! | `write_set` | own writes by key, savepoints |
+//! | `write_view`, `own_hints` | own writes as iterators see them; the dead keys that these skip |
 //! | `read_set` | the keys and ranges that were read |
 //! | `validation`, `recent_commits` | conflict detection; the newest commits |
 //! | `locks`, `held_locks` | the locks of an engine; those of a transaction |
@@ -27,11 +28,13 @@
 
 mod held_locks;
 mod locks;
+mod own_hints;
 mod read_set;
 mod recent_commits;
 mod retry;
 mod validation;
 mod write_set;
+mod write_view;
 
 pub(super) use locks::LockTable;
 pub(super) use recent_commits::{RECENT_BYTES_MAX, RecentCommits};
@@ -45,7 +48,8 @@ use super::db_iter::{Bounds, DbIterator, OWN, ReadView, Source};
 use super::internal_iterator::MergingIterator;
 use super::keyspace::Keyspace;
 use super::options::Durability;
-use super::ranges::{Covering, Edge, Layer, span_of};
+use super::ranges::{Covering, Edge, Layer, RangeTombstones, span_of};
+use super::skip_ranges::{SkipRangeReader, SkipRanges};
 use super::snapshot::Snapshot;
 use super::tree::{DEFAULT_KEYSPACE, Tree};
 use super::ttl;
@@ -55,13 +59,16 @@ use crate::base::key::{SeqNum, ValueKind};
 use crate::base::{Error, Result};
 use crate::env::{Env, Mutex, StdEnv};
 use held_locks::{HeldLocks, LOCK_BYTES};
+use own_hints::OwnHints;
 use read_set::{ReadSet, Recorded};
 use recent_commits::Checking;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::time::Duration;
-use write_set::{OwnWrites, WriteSet};
+use write_set::WriteSet;
+use write_view::{OwnWrites, WriteView};
 
 /// Coverage marks of transactions, for simulations that run some.
 pub const TXN_MARKS: &[&str] = &[
@@ -110,7 +117,7 @@ pub struct TransactionOptions {
     /// Longest wait for one lock. Default 1 s; with zero, a busy lock fails at once.
     pub lock_timeout: Duration,
     /// Approximate memory limit for writes, locks and the record of reads. Default 256 MiB. In any case, one commit takes less than 2 GiB
-    /// of writes.
+    /// of writes. Iterators read a second copy of the writes to their keyspace, which does not count.
     pub bytes_max: usize,
 }
 
@@ -152,7 +159,11 @@ pub struct Savepoint {
 pub struct Transaction<E: Env = StdEnv> {
     engine: Engine<E>,
     snapshot: Snapshot<E>,
-    writes: Arc<WriteSet>,
+    writes: WriteSet,
+    /// The dead stretches that its iterators have found, in each keyspace that it has written.
+    dead: BTreeMap<u32, Arc<SkipRanges<E>>>,
+    /// Number of its writes, which serves these stretches as sequence number.
+    changes: SeqNum,
     reads: Arc<Mutex<E, ReadSet<E>>>,
     /// Numbers of the savepoints that are still valid, in the order of their creation.
     savepoints: Vec<u64>,
@@ -182,8 +193,8 @@ impl<E: Env> Engine<E> {
         let snapshot = engine.snapshot();
         let reads = Arc::new(Mutex::<E, _>::new(ReadSet::new(bytes_max)));
         let holdings = pessimistic.then(|| HeldLocks::new(&engine.own().locks, lock_timeout));
-        let (writes, savepoints) = (Arc::default(), Vec::new());
-        Transaction { engine, snapshot, writes, reads, savepoints, holdings }
+        let (writes, dead, savepoints) = (WriteSet::default(), BTreeMap::new(), Vec::new());
+        Transaction { engine, snapshot, writes, dead, changes: SeqNum(0), reads, savepoints, holdings }
     }
 }
 
@@ -472,7 +483,9 @@ impl<E: Env> Transaction<E> {
         };
         self.savepoints.truncate(at + 1);
         if self.writes.len() > savepoint.operations {
-            Arc::make_mut(&mut self.writes).truncate(savepoint.operations);
+            self.writes.truncate(savepoint.operations);
+            // Keys return that its deletes had hidden. Living iterators go on with the old stretches.
+            self.dead.values_mut().for_each(|dead| *dead = Arc::new(SkipRanges::new()));
         }
         if let Some(holdings) = &mut self.holdings {
             holdings.truncate(savepoint.locks);
@@ -511,7 +524,6 @@ impl<E: Env> Transaction<E> {
     pub fn commit_with(self, durability: Durability) -> Result<CommitInfo> {
         let Transaction { engine, snapshot, writes, reads, mut holdings, .. } = self;
         let core = engine.own();
-        let writes = Arc::try_unwrap(writes).unwrap_or_else(|shared| (*shared).clone());
         let has_locked = holdings.as_ref().is_some_and(|holdings| holdings.reads().next().is_some());
         if writes.len() == 0 && !has_locked {
             core.check_open()?;
@@ -705,12 +717,18 @@ impl<E: Env> Transaction<E> {
         let forgets_end = core.env.planted("txn_range_end_unrecorded");
         let recorder = Arc::new(Recorded { reads: Arc::clone(&self.reads), tree: Arc::clone(tree), forgets_end });
         let merger = if self.writes.merges(tree.id) { tree.given_merger() } else { tree.merger() };
-        let (at, own) = (self.snapshot.at(), self.writes.touch(tree.id));
-        // Do not share hints about deleted ranges if the transaction has own writes, because other readers do not see these.
-        let notes = if own { None } else { tree.notes(at.seq) };
-        let view = ReadView { own, recorder: Some(recorder), notes, ..ReadView::at(at, merger) };
+        let (at, writes) = (self.snapshot.at(), self.writes.view(tree.id));
+        let mut notes = tree.notes(at.seq);
+        if let Some(writes) = writes.clone() {
+            let (shared, own) = (notes.map(|notes| notes.stretches), Arc::clone(&self.dead[&tree.id]));
+            let hints =
+                OwnHints { writes, has_ranges: self.writes.has_ranges(tree.id), shared, own, changes: self.changes };
+            notes = Some(SkipRangeReader { stretches: Arc::new(hints), sees: at.seq });
+        }
+        let view = ReadView { own: writes.is_some(), recorder: Some(recorder), notes, ..ReadView::at(at, merger) };
+        let tombstones = self.writes.tombstones(tree.id, &bounds).map(Arc::new);
         let source =
-            MergedSource { current: self.snapshot.current(tree), writes: Arc::clone(&self.writes), keyspace: tree.id };
+            MergedSource { current: self.snapshot.current(tree), writes: writes.unwrap_or_default(), tombstones };
         DbIterator::new(Box::new(source), view, bounds)
     }
 
@@ -727,7 +745,13 @@ impl<E: Env> Transaction<E> {
 
     fn add(&mut self, operation: Operation<'_>) -> Result<()> {
         self.check_room(WriteSet::cost(&operation))?;
-        Arc::make_mut(&mut self.writes).push(&self.engine.own().identity, operation)?;
+        self.writes.push(&self.engine.own().identity, operation)?;
+        let dead = self.dead.entry(operation.keyspace).or_insert_with(|| Arc::new(SkipRanges::new()));
+        self.changes.0 += 1;
+        dead.announce(self.changes);
+        if dead.is_watched() {
+            dead.remove_key(operation.key, operation.kind);
+        }
         self.note_bytes();
         Ok(())
     }
@@ -754,17 +778,18 @@ impl<E: Env> fmt::Debug for Transaction<E> {
 /// The data source of a transaction's iterator: its own writes, then memtables and tables.
 struct MergedSource<E: Env> {
     current: Arc<SuperVersion<E>>,
-    writes: Arc<WriteSet>,
-    keyspace: u32,
+    writes: WriteView,
+    /// The transaction's range deletes.
+    tombstones: Option<Arc<RangeTombstones>>,
 }
 
 impl<E: Env> Source for MergedSource<E> {
     fn open(&self, seq: SeqNum, bounds: &Bounds) -> Result<MergingIterator> {
-        let own = OwnWrites::new(Arc::clone(&self.writes), self.keyspace);
+        let own = OwnWrites::new(self.writes.clone());
         let mut first: Vec<Covering> = vec![(Box::new(own), Vec::new(), None)];
-        if let Some(tombstones) = self.writes.tombstones(self.keyspace) {
+        if let Some(tombstones) = &self.tombstones {
             // Place the range deletes below the indexed writes, which are all newer.
-            let layer = Layer { sets: vec![Arc::new(tombstones)], seq: OWN };
+            let layer = Layer { sets: vec![Arc::clone(tombstones)], seq: OWN };
             first.push((Box::new(MergingIterator::new(Vec::new())), vec![layer], None));
         }
         Ok(self.current.merged(seq, first, bounds))

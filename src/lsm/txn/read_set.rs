@@ -183,6 +183,13 @@ impl Ranges {
         next.map(|(next, _)| next.as_slice()).filter(|next| edge.holds(next))
     }
 
+    /// As [`iter`](Self::iter), for the ranges that may meet the one from `low` to `edge`.
+    pub(super) fn meeting<'a>(&'a self, low: &'a [u8], edge: Edge<'a>) -> impl Iterator<Item = (&'a [u8], Edge<'a>)> {
+        let first = self.before(low).map_or(low, |(first, _)| first);
+        let ranges = self.ranges.range::<[u8], _>((Bound::Included(first), Bound::Unbounded));
+        ranges.take_while(move |(low, _)| edge.holds(low)).map(|(low, upper)| (low.as_slice(), upper.edge(low)))
+    }
+
     /// Returns each range with its first key and its end, in order.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], Edge<'_>)> {
         self.ranges.iter().map(|(low, upper)| (low.as_slice(), upper.edge(low)))

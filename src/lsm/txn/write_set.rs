@@ -1,7 +1,7 @@
 //! [`WriteSet`]: the writes of a transaction, in call order and indexed by key.
 //!
-//! One transaction owns it. An iterator shares the state at its creation; a later write copies the state if such an iterator is still
-//! alive.
+//! One transaction owns it. An iterator gets a [`WriteView`] of the state at its creation. From the first iterator of a keyspace on, each
+//! change of its index is repeated in that view.
 //!
 //! - The operations are in a batch, in the format of the log. The index maps each key to its last operation.
 //! - A range delete removes the keys that it covers from the index. An indexed operation is therefore newer than every range delete of the
@@ -9,27 +9,29 @@
 //! - The history records the position of each operation and the ones that it replaced. Undoing operations from the end restores each
 //!   earlier state.
 
-use super::super::db_iter::OWN;
-use super::super::internal_iterator::InternalIterator;
+use super::super::db_iter::{Bounds, OWN};
 use super::read_set::{Joined, Ranges};
+use super::write_view::WriteView;
 use crate::base::Result;
-use crate::base::key::{Tag, ValueKind};
+use crate::base::key::ValueKind;
 use crate::lsm::batch::WriteBatch;
 use crate::lsm::batch::format::Operation;
 use crate::lsm::ranges::{Edge, RangeTombstones, Tombstone};
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// Approximate memory of an entry of index and history besides its key.
 const ENTRY_BYTES: usize = 96;
 
 /// The operations of a transaction, indexed by key.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct WriteSet {
     batch: WriteBatch,
     /// By keyspace and key, the offset of the last operation in the batch.
     index: BTreeMap<u32, BTreeMap<Vec<u8>, usize>>,
+    /// The keyspaces of the index, each with its view once an iterator has needed it.
+    views: BTreeMap<u32, OnceLock<WriteView>>,
     deleted: BTreeMap<u32, Deleted>,
     history: Vec<Step>,
     bytes: usize,
@@ -80,6 +82,11 @@ impl WriteSet {
                 None => keys.insert(operation.key.to_vec(), at),
             })
         };
+        match (self.views.entry(operation.keyspace).or_default().get_mut(), &replaced) {
+            (Some(view), Replaced::Key(_)) => view.insert(operation),
+            (Some(view), Replaced::Range(covered, _)) => covered.iter().for_each(|(key, _)| view.remove(key)),
+            (None, _) => {}
+        }
         self.untidy |= !matches!(&replaced, Replaced::Key(None))
             && !matches!(&replaced, Replaced::Range(none, _) if none.is_empty());
         self.bytes += WriteSet::cost(&operation);
@@ -92,9 +99,24 @@ impl WriteSet {
         self.deleted.get(&keyspace).is_some_and(|deleted| deleted.ranges.contains(key))
     }
 
-    /// Returns the range deletes of a keyspace as tombstones that are newer than all committed data.
-    pub(super) fn tombstones(&self, keyspace: u32) -> Option<RangeTombstones> {
-        let ranges = self.deleted.get(&keyspace)?.ranges.iter();
+    /// Returns the last operation on each key of `keyspace`, which later changes leave as it is; `None` if the keyspace never had a write.
+    pub(super) fn view(&self, keyspace: u32) -> Option<WriteView> {
+        let build = || {
+            let mut view = WriteView::default();
+            self.index[&keyspace].values().for_each(|at| view.insert(self.batch.operation_at(*at)));
+            view
+        };
+        Some(self.views.get(&keyspace)?.get_or_init(build).clone())
+    }
+
+    /// Returns true if `keyspace` has range deletes.
+    pub(super) fn has_ranges(&self, keyspace: u32) -> bool {
+        self.deleted.get(&keyspace).is_some_and(|deleted| !deleted.at.is_empty())
+    }
+
+    /// Returns the range deletes of a keyspace that may meet `bounds`, as tombstones that are newer than all committed data.
+    pub(super) fn tombstones(&self, keyspace: u32, bounds: &Bounds) -> Option<RangeTombstones> {
+        let ranges = self.deleted.get(&keyspace)?.ranges.meeting(bounds.low(), bounds.edge());
         let tombstone = |(low, edge): (&[u8], Edge<'_>)| {
             let end = match edge {
                 Edge::Below(end) => end,
@@ -122,11 +144,6 @@ impl WriteSet {
         self.batch.merged().contains(&keyspace)
     }
 
-    /// Returns true if `keyspace` may have writes.
-    pub(super) fn touch(&self, keyspace: u32) -> bool {
-        self.index.contains_key(&keyspace) || self.deleted.contains_key(&keyspace)
-    }
-
     /// Returns the number of operations, including replaced ones.
     pub(super) fn len(&self) -> usize {
         self.history.len()
@@ -140,6 +157,14 @@ impl WriteSet {
             let operation = self.batch.operation_at(at);
             self.bytes -= WriteSet::cost(&operation);
             let keys = self.index.get_mut(&operation.keyspace).expect("the operation was indexed");
+            match (self.views.get_mut(&operation.keyspace).and_then(OnceLock::get_mut), &replaced) {
+                (Some(view), Replaced::Key(Some(before))) => view.insert(self.batch.operation_at(*before)),
+                (Some(view), Replaced::Key(None)) => view.remove(operation.key),
+                (Some(view), Replaced::Range(covered, _)) => {
+                    covered.iter().for_each(|(_, at)| view.insert(self.batch.operation_at(*at)));
+                }
+                (None, _) => {}
+            }
             match replaced {
                 Replaced::Key(Some(before)) => {
                     *keys.get_mut(operation.key).expect("the operation was indexed") = before;
@@ -183,105 +208,12 @@ fn above(end: &[u8]) -> Bound<Vec<u8>> {
     if end.is_empty() { Bound::Unbounded } else { Bound::Excluded(end.to_vec()) }
 }
 
-/// A cursor over the last operation on each key of a keyspace, as entries at [`OWN`].
-pub(super) struct OwnWrites {
-    writes: Arc<WriteSet>,
-    keyspace: u32,
-    key: Vec<u8>,
-    /// The offset of the operation in the batch; `None` if the cursor is not valid.
-    at: Option<usize>,
-}
-
-impl OwnWrites {
-    pub(super) fn new(writes: Arc<WriteSet>, keyspace: u32) -> OwnWrites {
-        OwnWrites { writes, keyspace, key: Vec::new(), at: None }
-    }
-
-    /// Moves to the entry that `find` selects among the keys.
-    fn place<'a>(
-        &'a mut self,
-        find: impl FnOnce(&'a BTreeMap<Vec<u8>, usize>, &[u8]) -> Option<(&'a Vec<u8>, &'a usize)>,
-    ) {
-        let OwnWrites { writes, keyspace, key, at } = self;
-        let found = writes.index.get(keyspace).and_then(|keys| find(keys, key));
-        *at = found.map(|(_, at)| *at);
-        if let Some((found, _)) = found {
-            key.clear();
-            key.extend_from_slice(found);
-        }
-    }
-
-    fn operation(&self) -> Operation<'_> {
-        self.writes.batch.operation_at(self.at.expect("the cursor stands on an entry"))
-    }
-
-    fn own_tag(&self, key: &[u8]) -> Option<Tag> {
-        self.writes.get(self.keyspace, key).map(|operation| Tag::new(OWN, operation.kind))
-    }
-}
-
-impl InternalIterator for OwnWrites {
-    fn valid(&self) -> bool {
-        self.at.is_some()
-    }
-
-    fn seek_to_first(&mut self) -> Result<()> {
-        self.place(|keys, _| keys.first_key_value());
-        Ok(())
-    }
-
-    fn seek_to_last(&mut self) -> Result<()> {
-        self.place(|keys, _| keys.last_key_value());
-        Ok(())
-    }
-
-    fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-        // Tags descend: the entry of `key` itself sorts before the target if its tag is larger.
-        let before = self.own_tag(key).is_some_and(|own| own > tag);
-        let low = if before { Bound::Excluded(key) } else { Bound::Included(key) };
-        self.place(|keys, _| keys.range::<[u8], _>((low, Bound::Unbounded)).next());
-        Ok(())
-    }
-
-    fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
-        let behind = self.own_tag(key).is_some_and(|own| own < tag);
-        let high = if behind { Bound::Excluded(key) } else { Bound::Included(key) };
-        self.place(|keys, _| keys.range::<[u8], _>((Bound::Unbounded, high)).next_back());
-        Ok(())
-    }
-
-    fn next(&mut self) -> Result<()> {
-        if self.at.is_some() {
-            self.place(|keys, key| keys.range::<[u8], _>((Bound::Excluded(key), Bound::Unbounded)).next());
-        }
-        Ok(())
-    }
-
-    fn prev(&mut self) -> Result<()> {
-        if self.at.is_some() {
-            self.place(|keys, key| keys.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(key))).next_back());
-        }
-        Ok(())
-    }
-
-    fn key(&self) -> &[u8] {
-        assert!(self.at.is_some(), "the cursor stands on no entry");
-        &self.key
-    }
-
-    fn tag(&self) -> Tag {
-        Tag::new(OWN, self.operation().kind)
-    }
-
-    fn value(&self) -> &[u8] {
-        self.operation().value
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::key::Tag;
     use crate::lsm::internal_iterator::testing::{VecIterator, steps, walk};
+    use crate::lsm::txn::write_view::OwnWrites;
     use proptest::prelude::*;
 
     fn operation<'a>(key: &'a [u8], value: Option<&'a [u8]>) -> Operation<'a> {
@@ -335,7 +267,7 @@ mod tests {
             assert!(steps <= 3 * COUNT, "{steps} steps for {COUNT} range deletes");
             writes.truncate(1);
             assert!(writes.is_deleted(0, format!("{:06}", shape(0).0).as_bytes()));
-            assert_eq!((writes.tombstones(0).unwrap().all().len(), writes.len()), (1, 1));
+            assert_eq!((writes.tombstones(0, &Bounds::default()).unwrap().all().len(), writes.len()), (1, 1));
             assert!(!writes.is_deleted(0, format!("{:06}", shape(COUNT - 1).1 - 1).as_bytes()));
         }
     }
@@ -361,13 +293,26 @@ mod tests {
         }
 
         #[test]
-        fn cursor_matches_a_sorted_vec(raw in raw(), steps in steps()) {
-            let entries = model(&raw).into_iter().map(|(key, value)| {
-                let kind = if value.is_some() { ValueKind::Put } else { ValueKind::Delete };
-                (key, Tag::new(OWN, kind), value.unwrap_or_default())
-            });
-            let mut model = VecIterator::new(entries.collect());
-            walk(&mut OwnWrites::new(Arc::new(written(&raw)), 0), &mut model, &steps);
+        fn a_view_shows_the_writes_of_its_moment(raw in raw(), keep in 0usize..30, steps in steps()) {
+            let (mut writes, engine, mut views) = (WriteSet::default(), Arc::default(), Vec::new());
+            let mut look = |writes: &WriteSet, len: usize| views.push((writes.view(0).unwrap_or_default(), len));
+            for (at, (key, value)) in raw.iter().enumerate() {
+                writes.push(&engine, operation(key, value.as_deref())).unwrap();
+                if at % 7 == 3 {
+                    look(&writes, at + 1);
+                }
+            }
+            writes.push(&engine, Operation { keyspace: 0, kind: ValueKind::RangeDelete, key: &[], value: &[] }).unwrap();
+            look(&writes, 0);
+            writes.truncate(keep.min(raw.len()));
+            look(&writes, writes.len());
+            for (view, len) in views {
+                let entries = model(&raw[..len].to_vec()).into_iter().map(|(key, value)| {
+                    let kind = if value.is_some() { ValueKind::Put } else { ValueKind::Delete };
+                    (key, Tag::new(OWN, kind), value.unwrap_or_default())
+                });
+                walk(&mut OwnWrites::new(view), &mut VecIterator::new(entries.collect()), &steps);
+            }
         }
     }
 }

@@ -45,13 +45,47 @@ impl Counted {
         let view = ReadView { notes, ..ReadView::at(ReadPoint { seq: SeqNum(seq), moment: 0 }, merger) };
         let layer = |set| Layer { sets: vec![set], seq: SeqNum(seq) };
         let layers = self.memtable.ranges().into_iter().map(layer).collect();
-        let sources = uncovered(vec![(Box::new(iter), layers, self.memtable.rewritten())], bounds.limits(), false);
+        let sources =
+            uncovered(vec![(Box::new(iter), layers, self.memtable.rewritten())], bounds.limits().into(), false);
         Cursor::new(MergingIterator::new(sources), view, bounds)
     }
 
     fn moves(&self) -> usize {
         self.moves.swap(0, Ordering::Relaxed)
     }
+}
+
+/// Each round adds a job to one of many queues, and takes the first one of that queue.
+#[test]
+fn any_number_of_queues_skip_their_tombstones() {
+    const QUEUES: u32 = 40;
+    let mut queues = Counted::new();
+    for job in 0..300 * QUEUES {
+        let (queue, key) = (job % QUEUES, (job % QUEUES) << 16 | job);
+        queues.write(key, ValueKind::Put);
+        let mut cursor = queues.cursor_within(queues.seq, Bounds::from_prefix(&(queue as u16).to_be_bytes()));
+        cursor.seek_to_first().unwrap();
+        assert_eq!(cursor.key(), key.to_be_bytes());
+        let moves = queues.moves();
+        assert!(moves < 100, "{moves} moves for job {job}");
+        queues.write(key, ValueKind::Delete);
+    }
+}
+
+/// Urgent jobs come in among the tombstones, and cut their stretch into ever more pieces.
+#[test]
+fn pieces_of_a_stretch_are_joined_again() {
+    let mut queue = Counted::new();
+    (0..2000).for_each(|job| queue.write(2 * job, ValueKind::Delete));
+    queue.write(5000, ValueKind::Put);
+    for job in 0..1000 {
+        let key = job * 7919 % 2000 * 2 + 1;
+        queue.write(key, ValueKind::Put);
+        queue.write(key, ValueKind::Delete);
+        queue.cursor(queue.seq).seek_to_first().unwrap();
+    }
+    let moves = queue.moves();
+    assert!(moves < 2000 + 1000 * 50, "{moves} moves");
 }
 
 #[test]

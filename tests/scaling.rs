@@ -1,0 +1,219 @@
+//! Each public operation at one size and at ten times that size: its cost must grow in proportion, or not at all.
+//!
+//! The cost is a count of events: allocations of the calling thread and their bytes, lookups of blocks, and bytes read from tables. Blocks
+//! are small and tombstones lie in tables, so that the steps of a cursor show as lookups.
+#![allow(clippy::disallowed_methods, reason = "tests of the real world")]
+
+use aidb::lsm::merge::Append;
+use aidb::{DB, Durability, KeyspaceOptions, Options, Transaction, TransactionOptions, WriteBatch};
+use allocation_counter::measure;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Bytes of memory, or of a table, that count as one event.
+const EVENT_BYTES: u64 = 256;
+/// Ten times the size may cost this many times as much. A quadratic cost would be a hundred times.
+const GROWTH_MAX: u64 = 20;
+
+fn options() -> Options {
+    let merge_operator = Some(Arc::new(Append::new("")) as _);
+    Options { durability: Durability::Os, block_bytes: 128, merge_operator, ..Options::default() }
+}
+
+fn key(number: u64) -> [u8; 8] {
+    number.to_be_bytes()
+}
+
+fn job(queue: u64, number: u64) -> Vec<u8> {
+    [key(queue), key(number)].concat()
+}
+
+/// Returns the events of `work`.
+fn events(db: &DB, work: impl FnOnce()) -> u64 {
+    let reads = || {
+        let all = db.statistics();
+        all.cache_hits + all.cache_misses + all.table_read_bytes / EVENT_BYTES
+    };
+    let (before, allocated) = (reads(), measure(work));
+    reads() - before + allocated.count_total + allocated.bytes_total / EVENT_BYTES
+}
+
+/// Returns the results of `cost` at `size` and at ten times that size, each in a new database.
+fn at_both_sizes(size: u64, cost: impl Fn(&DB, u64) -> u64) -> [u64; 2] {
+    [size, 10 * size].map(|size| cost(&DB::open_in_memory(options()).unwrap(), size))
+}
+
+/// Asserts that `work` on a table of `size` jobs in queue 0 costs in proportion to that size.
+#[track_caller]
+fn is_linear(work: impl Fn(&DB, u64)) {
+    is_linear_from(200, work);
+}
+
+#[track_caller]
+fn is_linear_from(size: u64, work: impl Fn(&DB, u64)) {
+    let [small, large] = at_both_sizes(size, |db, size| {
+        db.ingest((0..size).map(|number| (job(0, number), [7; 50]))).unwrap();
+        events(db, || work(db, size))
+    });
+    assert!(large <= GROWTH_MAX * small.max(1), "{small} events, and {large} at ten times the size");
+}
+
+/// Asserts that `cost` does not depend on the size.
+#[track_caller]
+fn is_constant(size: u64, cost: impl Fn(&DB, u64) -> u64) {
+    let [small, large] = at_both_sizes(size, cost);
+    assert!(large <= 2 * small, "{small} events, and {large} beside ten times as much");
+}
+
+/// Asserts that one transaction with a `step` for each job costs in proportion to their number.
+#[track_caller]
+fn steps_are_linear(step: impl Fn(&mut Transaction, u64)) {
+    for pessimistic in [false, true] {
+        is_linear(|db, size| {
+            let mut transaction = db.transaction(TransactionOptions { pessimistic, ..TransactionOptions::default() });
+            (0..size).for_each(|number| step(&mut transaction, number));
+            transaction.commit().unwrap();
+        });
+    }
+}
+
+#[test]
+fn writes_and_reads() {
+    let each = |call: fn(&DB, Vec<u8>)| move |db: &DB, size: u64| (0..size).for_each(|number| call(db, job(0, number)));
+    is_linear(each(|db, key| db.put(key, "new").unwrap()));
+    is_linear(each(|db, key| db.put_with_ttl(key, "new", Duration::from_secs(3600)).unwrap()));
+    is_linear(each(|db, key| db.merge(key, "more").unwrap()));
+    is_linear(each(|db, key| db.delete(key).unwrap()));
+    is_linear(each(|db, key| db.delete_range(&key..=&key).unwrap()));
+    is_linear(each(|db, key| assert!(db.get(key).unwrap().is_some())));
+    is_linear(each(|db, key| assert!(db.range(key..).next().is_some())));
+    is_linear(each(|db, key| assert!(db.range(..=key).next_back().is_some())));
+    is_linear(|db, size| assert_eq!(db.iter().rev().count() as u64, size));
+    is_linear(|db, size| drop(db.multi_get((0..size).map(|number| job(0, number))).unwrap()));
+    is_linear(|db, size| {
+        let mut batch = WriteBatch::new();
+        (0..size).for_each(|number| batch.put(job(1, number), "new"));
+        db.write(batch).unwrap();
+    });
+    is_linear(|db, size| {
+        let snapshots: Vec<_> = (0..size).map(|number| (db.put("hot", key(number)), db.snapshot()).1).collect();
+        snapshots.iter().for_each(|snapshot| assert!(snapshot.get("hot").unwrap().is_some()));
+    });
+}
+
+#[test]
+fn queues() {
+    // A smaller table would end the read-ahead early, and so make the small size too cheap.
+    for is_range in [false, true] {
+        is_linear_from(600, |db, _| {
+            while let Some(first) = db.prefix(key(0)).next() {
+                let first = first.unwrap().key;
+                if is_range { db.delete_range(..=first) } else { db.delete(first) }.unwrap();
+            }
+        });
+    }
+    // Each worker writes a key of its own before it looks for a job.
+    is_linear_from(600, |db, size| {
+        for _ in 0..size {
+            let mut transaction = db.transaction(TransactionOptions::default());
+            transaction.put("worker", "busy").unwrap();
+            transaction.delete(transaction.prefix(key(0)).next().unwrap().unwrap().key).unwrap();
+            transaction.commit().unwrap();
+        }
+    });
+}
+
+#[test]
+fn transactions_with_living_iterators() {
+    steps_are_linear(|transaction, number| {
+        let mut all = transaction.iter();
+        all.next().unwrap().unwrap();
+        transaction.put(job(1, number), [7; 100]).unwrap();
+    });
+    steps_are_linear(|transaction, number| {
+        let mut jobs = transaction.prefix(key(0));
+        assert_eq!(jobs.next().unwrap().unwrap().key, job(0, number));
+        transaction.delete(job(0, number)).unwrap();
+    });
+    steps_are_linear(|transaction, number| {
+        let _own = transaction.prefix(job(1, number));
+        transaction.put(job(2, number), "kept").unwrap();
+        transaction.delete_range(job(1, number)..=job(1, number)).unwrap();
+        let savepoint = transaction.savepoint();
+        transaction.put(job(3, number), "undone").unwrap();
+        transaction.rollback_to(savepoint).unwrap();
+    });
+}
+
+#[test]
+fn keyspaces() {
+    let open = |db: &DB, number: u64| db.keyspace(&format!("customer {number}"), KeyspaceOptions::default()).unwrap();
+    is_constant(30, |db, size| {
+        (0..size).for_each(|number| open(db, number).put("plan", "free").unwrap());
+        let memory = measure(|| open(db, size).put("plan", [7; 100]).unwrap()).bytes_max;
+        assert!(memory < 32 << 10, "a keyspace with one entry takes {memory} bytes");
+        events(db, || {
+            open(db, size).flush().unwrap();
+            db.drop_keyspace("customer 0").unwrap();
+        })
+    });
+}
+
+#[test]
+fn a_refresh_reads_only_new_commits() {
+    is_constant(1000, |db, size| {
+        (0..size).for_each(|number| db.put(key(number), [7; 100]).unwrap());
+        let reader = DB::open_read_only(db.path(), options()).unwrap();
+        let before = reader.iter();
+        let events = events(db, || {
+            for round in 0..10 {
+                db.put("newest", [round]).unwrap();
+                reader.refresh().unwrap();
+                assert_eq!(reader.get("newest").unwrap().unwrap(), [round]);
+            }
+        });
+        assert_eq!(before.count() as u64, size, "an earlier iterator sees nothing of it");
+        events
+    });
+}
+
+/// The bounds of the scans are the keys of the large values themselves.
+#[test]
+fn a_scan_reads_no_large_value_beside_its_range() {
+    for is_ingested in [false, true] {
+        is_constant(100_000, |db, size| {
+            let value = |part| vec![7; if part % 2 == 0 { size as usize } else { 1 }];
+            let entries = (0..7u8).map(|part| ([part], value(part))).chain([([7], value(1))]);
+            match is_ingested {
+                true => drop(db.ingest(entries).unwrap()),
+                false => entries.into_iter().for_each(|(key, value)| db.put(key, value).unwrap()),
+            }
+            db.flush().unwrap();
+            let scan =
+                |part: u8| (db.prefix([part]).count(), db.prefix([part]).rev().count(), db.prefix([part, 0]).count());
+            let events = events(db, || [1, 3, 5].into_iter().for_each(|part| assert_eq!(scan(part), (1, 1, 0))));
+            assert_eq!((db.iter().count(), db.range([2]..[5]).rev().count()), (8, 3));
+            events
+        });
+    }
+}
+
+/// The engine compacts while the flushes go on, so this test waits for its result.
+#[test]
+fn tables_follow_the_data_and_not_the_flushes() {
+    for compaction_style in [aidb::CompactionStyle::Leveled, aidb::CompactionStyle::Tiered] {
+        let db = DB::open_in_memory(Options { compaction_style, ..options() }).unwrap();
+        for minute in 0..300 {
+            db.put(key(minute), [7; 100]).unwrap();
+            db.flush().unwrap();
+        }
+        let are_few = (0..6000).any(|_| {
+            std::thread::sleep(Duration::from_millis(10));
+            db.statistics().sstable_count < 50
+        });
+        let all = db.statistics();
+        assert!(are_few, "{} tables", all.sstable_count);
+        assert!(all.compaction_bytes_written < 10 * all.flush_bytes, "{all:?}");
+        assert_eq!(db.iter().count(), 300);
+    }
+}
