@@ -5,7 +5,8 @@
 //! | keep an ordered map of byte strings on disk | [`DB`], [`Options`], [`WriteBatch`], [`Snapshot`], [`Transaction`] |
 //! | keep a log of records on disk | [`aof::Aof`] |
 //! | call the engine, or the log, from tasks of tokio | `LSMStorageEngine`, `async_aof::Aof` |
-//! | run or test the engine in another environment than the operating system | [`Engine`], [`Env`](env::Env) |
+//! | test your program with simulated crashes, torn writes and full disks | the crate `aidb-sim`, beside this one in the repository |
+//! | run the engine in another environment than the operating system | [`Engine`], [`Env`](env::Env) |
 //! | run the server | the program `aikv`, module `server` |
 //!
 //! # Guarantees
@@ -15,9 +16,21 @@
 //! acknowledged until the directory is opened again.
 //!
 //! # Features
-//! The feature `server` (default) includes the module `server` and both programs. Its part `command` includes the modules `resp`,
-//! `persistence`, `replication` and `command`. Its part `async` includes `storage_engine` and `async_aof`; without `async` the crate does
-//! not depend on tokio.
+//! | feature | default | adds |
+//! |---|---|---|
+//! | `server` | yes | the module `server`, and the programs `aikv` and `aidb`; includes `async`, `command` and `cluster` |
+//! | `jemalloc` | yes | the allocator of `aikv`, on Linux; the library never chooses one |
+//! | `zstd` | yes | compression with the C library; without it such data is still read |
+//! | `async` | with `server` | `LSMStorageEngine` and `async_aof`, for programs on tokio |
+//! | `command` | with `server` | `persistence`, which reads and writes the files of Redis; the server's data commands |
+//! | `cluster` | with `server` | Raft and the nodes of the server's cluster, on Linux only |
+//! | `s3` | no | an archive of the log in S3, `aof::archive::s3` |
+//!
+//! With `default-features = false` the crate needs neither tokio nor a C compiler.
+//!
+//! # Stability
+//! Every public path of a release keeps compiling. Items that this documentation hides are public for the simulator and the fuzz targets;
+//! hidden items that are added from now on are no promise, and may change in any release.
 //!
 //! # Example
 //! ```
@@ -42,23 +55,30 @@
 pub mod aof;
 #[cfg(feature = "async")]
 pub mod async_aof;
+#[doc(hidden)]
 pub mod base;
 #[cfg(feature = "async")]
 mod blocking;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
+#[doc(hidden)]
 pub mod cluster;
 #[cfg(feature = "command")]
+#[doc(hidden)]
 pub mod command;
 pub mod env;
+#[doc(hidden)]
 pub mod log;
 pub mod lsm;
 #[cfg(feature = "command")]
 pub mod persistence;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
+#[doc(hidden)]
 pub mod raft;
 #[cfg(feature = "command")]
+#[doc(hidden)]
 pub mod replication;
 #[cfg(feature = "command")]
+#[doc(hidden)]
 pub mod resp;
 #[cfg(feature = "server")]
 #[doc(hidden)]
@@ -68,6 +88,7 @@ pub mod server;
 #[cfg(feature = "async")]
 pub mod storage_engine;
 
+pub use base::key::SeqNum;
 pub use base::{Error, ErrorKind, Result};
 pub use log::KeyRing;
 pub use lsm::ops::{backup, repair::repair};

@@ -15,6 +15,7 @@ use aidb::aof::watch::Watch as LogWatch;
 use aidb::aof::{crypt, index, metrics, names, read, salvage, tail, types, verify};
 use aidb::base::exposition::Kind as MetricKind;
 use aidb::env::{Aside, before_waiting};
+use aidb::lsm::table::format::Handle;
 use aidb::lsm::{iter, iterator};
 
 #[cfg(feature = "command")]

@@ -84,7 +84,7 @@ fn writes_and_reads() {
     is_linear(each(|db, key| db.put_with_ttl(key, "new", Duration::from_secs(3600)).unwrap()));
     is_linear(each(|db, key| db.merge(key, "more").unwrap()));
     is_linear(each(|db, key| db.delete(key).unwrap()));
-    is_linear(each(|db, key| db.delete_range(&key..=&key).unwrap()));
+    is_linear(each(|db, key| db.delete_range(key.clone()..=key).unwrap()));
     is_linear(each(|db, key| assert!(db.get(key).unwrap().is_some())));
     is_linear(each(|db, key| assert!(db.range(key..).next().is_some())));
     is_linear(each(|db, key| assert!(db.range(..=key).next_back().is_some())));

@@ -1,4 +1,4 @@
-//! Floor 3: [`Aof`], a store of records on the segmented log ([`crate::log`]).
+//! Floor 3: [`Aof`], a store of records on the segmented log.
 //!
 //! The store gives records their ids, syncs them by strategy, keeps them by age and size, and archives sealed segments.
 //!
@@ -17,12 +17,17 @@
 pub mod archive;
 #[cfg(test)]
 mod crypt_tests;
+#[doc(hidden)]
 pub mod cursor;
 mod former_names;
+#[doc(hidden)]
 pub mod manifest;
+#[doc(hidden)]
 pub mod reader_pool;
+#[doc(hidden)]
 pub mod record;
 pub mod store;
+#[doc(hidden)]
 pub mod tiered;
 #[cfg(test)]
 mod view_tests;
@@ -34,11 +39,14 @@ pub use store::{
     Retention, Ticket,
 };
 
-pub use crate::log::{
-    Append, Appended, Damage, Distribution, Find, FlushCause, FlushControllerMetrics, Frame, FrameKind, KeyRing, Log,
-    LogError, LogOptions, LogStats, Lsn, RecoveryReport, SegmentInfo, VerifyReport, Visibility,
-};
+#[doc(hidden)]
+pub use crate::log::{Append, Appended, Find, Frame, FrameKind, Log, LogOptions, SegmentInfo};
+#[doc(hidden)]
 pub use crate::log::{DAMAGE_PLANTED_BUGS, FULL_PLANTED_BUGS, MARKS, PLANTED_BUGS, STORE_MARKS, STORE_PLANTED_BUGS};
+pub use crate::log::{
+    Damage, Distribution, FlushCause, FlushControllerMetrics, KeyRing, LogError, LogStats, Lsn, RecoveryReport,
+    VerifyReport, Visibility,
+};
 
 #[doc(hidden)]
 pub use former_names::*;

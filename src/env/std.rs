@@ -424,15 +424,17 @@ impl std::fmt::Debug for SystemFile {
 }
 
 /// Reads bytes that the system has in memory; `None` if the read would wait for the device.
+#[cfg(target_os = "linux")]
 fn read_if_cached(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<Option<usize>> {
-    #[cfg(target_os = "linux")]
-    {
-        use rustix::io::{ReadWriteFlags, preadv2};
-        let read = preadv2(file, &mut [io::IoSliceMut::new(bytes)], offset, ReadWriteFlags::NOWAIT);
-        // Some file systems do not support this. A short read means the end of the file, or the end of the cached part.
-        Ok(read.ok().filter(|read| *read == bytes.len()))
-    }
-    #[cfg(not(target_os = "linux"))]
+    use rustix::io::{ReadWriteFlags, preadv2};
+    let read = preadv2(file, &mut [io::IoSliceMut::new(bytes)], offset, ReadWriteFlags::NOWAIT);
+    // Some file systems do not support this. A short read means the end of the file, or the end of the cached part.
+    Ok(read.ok().filter(|read| *read == bytes.len()))
+}
+
+/// Other systems cannot tell whether a read would wait.
+#[cfg(not(target_os = "linux"))]
+fn read_if_cached(_: &File, _: &mut [u8], _: u64) -> io::Result<Option<usize>> {
     Ok(None)
 }
 

@@ -1,26 +1,29 @@
 //! Floor 3: the LSM key-value engine, [`Engine`].
 //!
+//! The crate's first page has its main types. This one adds merge operators ([`merge`]), compaction filters, events and details of
+//! statistics. The source has these parts:
+//!
 //! | module | content |
 //! |---|---|
-//! | [`db`], [`keyspace`] | the handles, and most public calls |
+//! | `db`, `keyspace` | the handles, and most public calls |
 //! | `ends`, `lifetime`, `in_memory` | first and last entry of each view; remaining time of a value; databases in memory |
-//! | [`options`], [`stats`], `timings`, `events`, [`integrity`], [`snapshot`] | options, counters, reports and views |
-//! | [`batch`], `commit` | write batches, and how they become visible and durable |
-//! | [`txn`] | transactions: their own writes, the keys they read, and the validation of these reads |
-//! | [`memtable`], `flush` | entries in memory, and writing them to tables |
-//! | [`table`], [`cache`], [`value`] | immutable sorted files, their blocks in memory, values returned by reads |
-//! | [`ranges`] | range deletes: their tombstones in memory and in tables, and the entries they hide |
-//! | [`iter`], [`iterator`], `dead` | cursors over internal entries; over visible entries; key ranges without live keys |
+//! | `options`, `stats`, `timings`, `events`, `integrity`, `snapshot` | options, counters, reports and views |
+//! | `batch`, `commit` | write batches, and how they become visible and durable |
+//! | `txn` | transactions: their own writes, the keys they read, and the validation of these reads |
+//! | `memtable`, `flush` | entries in memory, and writing them to tables |
+//! | `table`, `cache`, `value` | immutable sorted files, their blocks in memory, values returned by reads |
+//! | `ranges` | range deletes: their tombstones in memory and in tables, and the entries they hide |
+//! | `internal_iterator`, `db_iter`, `skip_ranges` | cursors over internal entries; over visible entries; key ranges without live keys |
 //! | `multi_get` | gets of many keys at once |
 //! | [`merge`] | values computed from operands that were written without reading |
-//! | `version`, [`manifest`], `files` | the set of tables, in memory and on disk |
-//! | [`cold`] | tables of the last levels in a second directory |
+//! | `version`, `manifest`, `file_names` | the set of tables, in memory and on disk |
+//! | `cold` | tables of the last levels in a second directory |
 //! | `compaction` | choosing and running compactions, and the entries they keep |
 //! | `disk_full`, `reserve` | freeing space on a full device |
-//! | [`ops`] | operations on the whole directory: checkpoints, backups, reading beside the writer |
-//! | [`crypt`] | encryption of all these files |
-//! | [`ttl`] | values that expire, and their clock |
-//! | [`values`] | large values in files of their own |
+//! | `ops` | operations on the whole directory: checkpoints, backups, reading beside the writer |
+//! | `crypt` | encryption of all these files |
+//! | `ttl` | values that expire, and their clock |
+//! | `values` | large values in files of their own |
 //! | `tree`, `tree_index`, `swap_cell`, `state`, `background`, `recovery`, `wal_trim` | shared state, the threads, opening, trimming the log |
 //!
 //! **Invariants:** six rules protect the data.
@@ -33,13 +36,19 @@
 //! 6. A reader never sees half a batch (`commit`).
 
 mod background;
+#[doc(hidden)]
 pub mod batch;
+#[doc(hidden)]
 pub mod cache;
+#[doc(hidden)]
 pub mod cold;
 mod commit;
 mod compaction;
+#[doc(hidden)]
 pub mod crypt;
+#[doc(hidden)]
 pub mod db;
+#[doc(hidden)]
 pub mod db_iter;
 mod disk_full;
 mod ends;
@@ -49,31 +58,46 @@ mod file_writer;
 mod flush;
 mod handle;
 mod in_memory;
+#[doc(hidden)]
 pub mod integrity;
+#[doc(hidden)]
 pub mod internal_iterator;
+#[doc(hidden)]
 pub mod keyspace;
 mod lifetime;
+#[doc(hidden)]
 pub mod manifest;
+#[doc(hidden)]
 pub mod memtable;
 pub mod merge;
 mod multi_get;
+#[doc(hidden)]
 pub mod ops;
+#[doc(hidden)]
 pub mod options;
+#[doc(hidden)]
 pub mod ranges;
 mod recovery;
 mod reserve;
 mod skip_ranges;
+#[doc(hidden)]
 pub mod snapshot;
 mod state;
+#[doc(hidden)]
 pub mod stats;
 mod swap_cell;
+#[doc(hidden)]
 pub mod table;
 mod timings;
 mod tree;
 mod tree_index;
+#[doc(hidden)]
 pub mod ttl;
+#[doc(hidden)]
 pub mod txn;
+#[doc(hidden)]
 pub mod value;
+#[doc(hidden)]
 pub mod values;
 mod version;
 mod wal_trim;
@@ -94,13 +118,15 @@ pub use memtable::MemtableKind;
 pub use merge::MergeOperator;
 pub use ops::checkpoint::CheckpointReport;
 pub use ops::read_only::ReadOnly;
-pub use ops::repair::{RepairOptions, RepairReport};
+pub use ops::repair::{Lost, RepairOptions, RepairReport, repair_in};
 pub use options::{CompactionStyle, Durability, KeyspaceOptions, Options, WriteOptions};
 pub use snapshot::Snapshot;
 pub use stats::{KeyStatistics, LevelStatistics, Statistics};
 pub use table::Compression;
 pub use timings::Latencies;
-pub use txn::{Savepoint, TXN_MARKS, TXN_PLANTED_BUGS, Transaction, TransactionOptions};
+pub use txn::{Savepoint, Transaction, TransactionOptions};
+#[doc(hidden)]
+pub use txn::{TXN_MARKS, TXN_PLANTED_BUGS};
 pub use value::Value;
 
 /// Names of the first release.
@@ -108,6 +134,7 @@ pub use value::Value;
 pub use self::{db_iter as iterator, internal_iterator as iter};
 
 /// Coverage marks of this floor; a campaign fails if it never reaches one of them.
+#[doc(hidden)]
 pub const MARKS: &[&str] = &[
     "lsm.backup",
     "lsm.backup_purged",
@@ -160,6 +187,7 @@ pub const MARKS: &[&str] = &[
 ];
 
 /// Bugs that show only if a thread falls behind at a certain point, which scenarios cause: name and effect.
+#[doc(hidden)]
 pub const BEHIND_PLANTED_BUGS: &[(&str, &str)] = &[
     (
         "ingest_between_reads",
@@ -173,16 +201,19 @@ pub const BEHIND_PLANTED_BUGS: &[(&str, &str)] = &[
 
 /// Bugs that the simulator can switch on beside a compaction filter; profile engine rarely checks at the right time to find them: name and
 /// effect.
+#[doc(hidden)]
 pub const FILTER_PLANTED_BUGS: &[(&str, &str)] =
     &[("filter_under_snapshot", "a filter takes what a snapshot sees that was made while the compaction ran")];
 
 /// Bugs that show only if the disk is full at a certain point, which scenarios cause: name and effect.
+#[doc(hidden)]
 pub const FULL_PLANTED_BUGS: &[(&str, &str)] = &[(
     "manifest_refused_edit_whole",
     "an edit is refused although all of it was written, and a restart finds it in force",
 )];
 
 /// Bugs of repairs that show only after a crash or damage at a certain point, which scenarios and kept cases cause: name and effect.
+#[doc(hidden)]
 pub const REPAIR_PLANTED_BUGS: &[(&str, &str)] = &[
     ("repair_moves_log_first", "the log is set aside before CURRENT names the MANIFEST that can do without it"),
     (
@@ -196,10 +227,12 @@ pub const REPAIR_PLANTED_BUGS: &[(&str, &str)] = &[
 ];
 
 /// Bugs of ingests that show only if the disk answers after many seconds, which scenarios cause: name and effect.
+#[doc(hidden)]
 pub const INGEST_PLANTED_BUGS: &[(&str, &str)] =
     &[("ingests_wake_each_other", "ingests that wait for room look again whenever another one does, without end")];
 
 /// Bugs that the simulator can switch on in this floor: name and effect.
+#[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("manifest_not_synced", "the MANIFEST is written but never synced"),
     (

@@ -14,6 +14,7 @@
 
 pub mod aof;
 mod config;
+#[doc(hidden)]
 pub mod psync;
 pub mod rdb;
 pub mod value;

@@ -1,6 +1,7 @@
 //! Space that is freed without further writes and without reading the deleted data, also on a full disk; and the write amplification for
 //! the remaining data.
 
+use aidb::aof::{Aof, AofConfig};
 use aidb::base::{ErrorKind, Result};
 use aidb::env::Env;
 use aidb::lsm::{CompactionStyle, Durability, Engine, KeyspaceOptions, Options, Statistics};
@@ -288,4 +289,34 @@ fn outputs_that_end_where_tables_behind_them_end_are_rewritten_less() {
 #[ignore = "minutes: run with --include-ignored, as .ci/run does in turns"]
 fn tiered_compactions_write_half_as_much() {
     compacted(CompactionStyle::Tiered, 30..60);
+}
+
+/// Returns the switch points of a program whose engine and log are idle for `days`, and then get one more write each.
+fn steps_of_idle(days: u32) -> u64 {
+    let life = move |env: &SimEnv| {
+        let db = Engine::open_in(env.clone(), "/db", options())?;
+        let (log, _) = Aof::open(env.clone(), "/log", AofConfig::default())?;
+        db.put_with_ttl("session", "ada", HOUR)?;
+        log.append_sync(b"first")?;
+        env.sleep(24 * days * HOUR + HOUR / 2);
+        assert_eq!(db.get("session")?, None);
+        let marks = db.statistics().wal.marks;
+        db.put("next", "")?;
+        log.append_sync(b"second")?;
+        env.sleep(Duration::from_secs(3));
+        assert_eq!(db.statistics().wal.marks, marks + 1, "a write wakes the engine");
+        // A reader beside the writer sees a record only once the idle log has marked it.
+        let beside = Aof::open_read_only(env.clone(), "/log", AofConfig::default())?;
+        assert!(beside.read(2).is_ok(), "an append wakes the log");
+        db.close().and(log.close())
+    };
+    let outcome = run(&story::world(Vec::new()), |harness| story::healed(harness, life));
+    assert_eq!(outcome.violation, None);
+    outcome.steps
+}
+
+#[test]
+fn an_idle_day_takes_few_steps() {
+    let steps = (steps_of_idle(8) - steps_of_idle(1)) / 7;
+    assert!(steps < 2000, "{steps} steps a day");
 }

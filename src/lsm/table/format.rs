@@ -188,6 +188,10 @@ pub struct BlockHandle {
     pub bytes: u64,
 }
 
+/// The name of the first release.
+#[doc(hidden)]
+pub use self::BlockHandle as Handle;
+
 impl BlockHandle {
     /// Returns the offset behind the last byte.
     #[inline]

@@ -15,9 +15,11 @@ mod append;
 mod base;
 #[cfg(test)]
 mod faulty;
+#[doc(hidden)]
 pub mod format;
 mod load;
 mod log;
+#[doc(hidden)]
 pub mod manifest;
 mod read;
 #[cfg(test)]

@@ -12,6 +12,7 @@
 //!
 //! **Limits:** a string, or a packed part of a collection, is read into memory as a whole. All other data is streamed.
 
+#[doc(hidden)]
 pub mod format;
 
 mod body;

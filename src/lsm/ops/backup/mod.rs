@@ -24,6 +24,7 @@
 //! - One process at a time adds or removes backups, because the directory is locked. Any number of processes read meanwhile.
 
 mod create;
+#[doc(hidden)]
 pub mod format;
 mod log;
 mod purge;
