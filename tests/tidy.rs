@@ -291,6 +291,20 @@ fn rules_without_bugs(code: &str) -> Vec<String> {
     unbroken.map(|rule| format!("no planted bug breaks R{rule}")).collect()
 }
 
+/// Finds a `format.rs` whose module the fuzz targets, with their `code`, do not import.
+fn unfuzzed(source: &Source, code: &str) -> Vec<String> {
+    let module = source.path.strip_prefix("src/").and_then(|path| path.strip_suffix("/format.rs"));
+    let import = module.map(|module| format!("use aidb::{}::format", module.replace('/', "::")));
+    let missing = import.filter(|import| !code.contains(import));
+    missing.map(|import| format!("{}: no fuzz target has `{import}`", source.path)).into_iter().collect()
+}
+
+#[test]
+fn every_format_has_a_fuzz_target() {
+    let code: String = sources(&["fuzz/src"]).into_iter().map(|source| source.text).collect();
+    hold(&["src"], |source| unfuzzed(source, &code));
+}
+
 #[test]
 fn every_rule_of_the_log_has_a_planted_bug() {
     let code = fs::read_to_string(root().join("src/log/mod.rs")).unwrap();
@@ -471,5 +485,7 @@ fn rules_bite() {
     assert_eq!(leftovers(&planted("src/x.rs", concat!("// FIX", "ME later"))).len(), 1);
     let rules = "//! - **R1** First.\n//! - **R2** Second.\n    (\"aof_first\", \"a first thing (R1)\"),";
     assert_eq!(rules_without_bugs(rules), ["no planted bug breaks R2"]);
+    let format = planted("src/lsm/cold/format.rs", "");
+    assert_eq!(["", "use aidb::lsm::cold::format::Mark;"].map(|code| unfuzzed(&format, code).len()), [1, 0]);
     assert_eq!(named_paths("see `src/nowhere.rs:12` and `cargo test`"), ["src/nowhere.rs"]);
 }

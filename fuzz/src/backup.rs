@@ -1,9 +1,9 @@
 //! Manifests and logs of backups: decoded data survives another encoding unchanged, and does not decode as another backup's.
 
 use super::memory::MemoryEnv;
-use aidb::backup::format::{Manifest, seal};
 use aidb::backup::{list_in, restore_in, verify_in};
 use aidb::env::{Disk, Env};
+use aidb::lsm::ops::backup::format::{Manifest, seal};
 use std::path::Path;
 
 /// Decodes `input` as a manifest and as the payload of one. Then lists, verifies and restores a directory that contains only this manifest.

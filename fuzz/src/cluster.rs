@@ -1,12 +1,14 @@
 //! The data that cluster nodes write and send: log records, writes of entries, messages. Decoded data encodes to the same again.
 
-use aidb::cluster::format::{Applied, Write, begin_entry, put_write, writes};
+use aidb::cluster::format::{Applied, Write, begin_entry, decode_moment, encode_moment, put_write, writes};
+use aidb::cluster::roster::format::{decode_users, encode_users};
 use aidb::cluster::roster::{self, Seen, plan};
 use aidb::raft::format::{Record, decode, put_entries, put_state};
 use aidb::raft::wire::format::{
-    Hello, PassedClient, Status, decode_frame_head, decode_messages, is_intact, put_message,
+    Greeting, Hello, PassedClient, Status, decode_ask, decode_frame_head, decode_messages, decode_news, encode_ask,
+    encode_news, is_intact, put_message,
 };
-use aidb::raft::wire::request::format::{KeysReply, Outcome};
+use aidb::raft::wire::request::format::{KeysReply, Outcome, decode_request, encode_request};
 use aidb::raft::{Entry, EntryId};
 
 /// Decodes `input` as a frame of the log.
@@ -79,5 +81,25 @@ pub fn message(input: &[u8]) {
         && is_intact(head, body)
     {
         assert_eq!(aidb::raft::wire::format::frame_head(kind, body), *head);
+    }
+}
+
+/// Decodes `input` as a request between nodes, as news for subscribers, as a greeting, as the users of a cluster, and as a moment.
+pub fn request(input: &[u8]) {
+    if let Some((kind, data)) = decode_request(input) {
+        assert_eq!(decode_request(&encode_request(kind, data)), Some((kind, data)));
+    }
+    if let Some((number, kind, data)) = decode_ask(input) {
+        assert_eq!(decode_ask(&encode_ask(number, kind, data)), Some((number, kind, data)));
+    }
+    if let Some((channel, message)) = decode_news(input) {
+        assert_eq!(decode_news(&encode_news(channel, message)), Some((channel, message)));
+    }
+    let _ = Greeting::decode(input);
+    if let Some(users) = decode_users(input) {
+        assert_eq!(encode_users(&users), input);
+    }
+    if let Some(moment) = decode_moment(input) {
+        assert_eq!(encode_moment(&moment), input);
     }
 }

@@ -2,14 +2,18 @@
 //!
 //! `fuzz/targets/NAME.rs` passes libFuzzer's inputs to a function of this crate. `tests/formats.rs` includes the same files and passes
 //! every seed below `corpus/fuzz/NAME/`, so that a stable compiler exercises seeds and properties too. A function returns if its properties
-//! hold, and panics otherwise. Run a target with `RUSTC_BOOTSTRAP=1 cargo fuzz run NAME fuzz/corpus/NAME corpus/fuzz/NAME`.
+//! hold, and panics otherwise. `fuzz/run NAME` fuzzes a target.
 
 pub mod acl;
+pub mod backlog;
 pub mod backup;
 #[cfg(target_os = "linux")]
 pub mod cluster;
 pub mod commands;
 pub mod config;
+pub mod data;
+pub mod elements;
+pub mod files;
 pub mod index;
 pub mod life;
 pub mod log;
@@ -20,6 +24,7 @@ pub mod psync;
 pub mod rdb;
 pub mod record;
 pub mod resp;
+pub mod script;
 pub mod table;
 pub mod values;
 pub mod wal;
@@ -55,4 +60,18 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("config", config::config),
     ("rdb", rdb::rdb),
     ("psync", psync::handshake),
+    ("command_args", data::arguments),
+    ("restore", data::restore),
+    ("hyperloglog", data::hyperloglog),
+    ("master_stream", data::master),
+    ("lua_json", script::json),
+    ("lua_msgpack", script::msgpack),
+    ("lua_struct", script::structs),
+    ("lua_header", script::header),
+    ("backlog", backlog::backlog),
+    ("element", elements::element),
+    ("small_files", files::small),
+    ("damaged_engine", files::damaged),
+    #[cfg(target_os = "linux")]
+    ("node_request", cluster::request),
 ];

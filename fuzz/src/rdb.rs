@@ -1,5 +1,6 @@
 //! Files of Redis: any content is either read or refused. A value that was read is written again to bytes with the same meaning.
 
+use aidb::persistence::rdb::format::MAGIC;
 use aidb::persistence::rdb::{Body, Input, end_payload, is_whole, payload_kind, read_front, read_payload};
 use aidb::persistence::value::{Content, Head, Kind, Piece, PieceResult, Shape};
 use std::path::Path;
@@ -38,7 +39,7 @@ pub fn rdb(input: &[u8]) {
 }
 
 fn sections(input: &[u8]) {
-    let file = [b"REDIS0010", input, b"\xff\0\0\0\0\0\0\0\0"].concat();
+    let file = [MAGIC, b"0010", input, b"\xff\0\0\0\0\0\0\0\0"].concat();
     let read_at = |bytes: &mut [u8], at: u64| {
         let rest = &file[at as usize..];
         let count = rest.len().min(bytes.len());

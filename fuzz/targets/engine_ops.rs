@@ -2,13 +2,6 @@
 //!
 //! The address sanitizer does not fully support fibers. It would keep a shadow stack for each, and report a leak for a fiber that is killed
 //! in the middle of a destructor.
-//!
-//! Many short inputs cover more than a few long ones, and run faster:
-//!
-//! ```text
-//! cargo +nightly fuzz run engine_ops fuzz/corpus/engine_ops corpus/fuzz/engine_ops -- \
-//!     -max_len=128 -entropic=0 -detect_leaks=0 -print_funcs=0
-//! ```
 #![no_main]
 
 #[path = "../src/engine.rs"]

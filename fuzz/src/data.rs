@@ -1,0 +1,106 @@
+//! Data commands with any arguments, on databases in memory. Each writes one reply, and leaves records that agree with each other.
+
+use aidb::command::db::{Executed, find_command};
+use aidb::command::replica::{StreamApplier, Target};
+use aidb::command::{Context, Databases, MemoryStore, Plan};
+use aidb::env::StdEnv;
+use aidb::persistence::rdb::{end_payload, read_libraries};
+use aidb::replication::{Remark, RemarkedPlace, ReplicationId};
+use aidb::resp::{Encoder, Protocol};
+use std::sync::Arc;
+
+/// Commands for which a large number rightly means hundreds of megabytes.
+const SIZED: [&str; 6] = ["setrange", "setbit", "bitfield", "srandmember", "hrandfield", "zrandmember"];
+/// Requests that read and change a key of each type.
+const USES: &str = "dump k\nmemory usage k\ncopy k c\nget k\nappend k x\nlrange k 0 -1\nlpop k\nhgetall k\nhset k f v\nsmembers k\nspop k\n\
+                    zrange k 0 -1 withscores\nzpopmin k\nxinfo stream k full\nxadd k * f v\nxtrim k maxlen 1\nxautoclaim k g c 0 0\ndel k";
+
+fn open() -> Databases<StdEnv> {
+    Databases::open(Arc::new(MemoryStore::<StdEnv>::new()), 2).expect("memory takes all")
+}
+
+fn is_huge(args: &[&[u8]]) -> bool {
+    let has_large_number = |arg: &&[u8]| arg.iter().filter(|byte| byte.is_ascii_digit()).count() > 5;
+    SIZED.iter().any(|name| args[0].eq_ignore_ascii_case(name.as_bytes())) && args.iter().any(has_large_number)
+}
+
+/// Executes one request at `now_ms`, if it names a data command.
+fn execute(databases: &Databases<StdEnv>, args: &[&[u8]], now_ms: u64) {
+    let Some((run, spec)) = find_command(args).filter(|_| !is_huge(args)) else { return };
+    let (mut plan, mut out) = (Plan::new(), Encoder::new(Protocol::Resp3));
+    plan.add(spec, args);
+    loop {
+        let mut batch = databases.begin(&mut plan, Context { now_ms, seed: now_ms });
+        if batch.execute(0, run, spec, args, &mut out) != Executed::Unlocked {
+            assert!(batch.commit().is_ok(), "memory takes all");
+            return assert!(out.bytes().ends_with(b"\r\n"), "{} has no reply", spec.name);
+        }
+        drop(batch);
+        plan.widen();
+    }
+}
+
+/// Executes each line of `text` as a request, whose words are separated by blanks. Each takes 100 ms.
+fn execute_lines(databases: &Databases<StdEnv>, text: &[u8]) {
+    for (line, now_ms) in text.split(|byte| *byte == b'\n').zip((1_000_000..).step_by(100)) {
+        execute(databases, &line.split(|byte| *byte == b' ').collect::<Vec<_>>(), now_ms);
+    }
+    assert_eq!(databases.check().expect("memory is readable"), [""; 0]);
+}
+
+/// Executes the lines of `input` as requests.
+pub fn arguments(input: &[u8]) {
+    execute_lines(&open(), input);
+}
+
+/// Gives `input` its checksum. Then it reads it as libraries of functions, restores it as a key, and uses that key.
+pub fn restore(input: &[u8]) {
+    let (databases, mut payload) = (open(), input.to_vec());
+    end_payload(&mut payload);
+    let _ = read_libraries(&payload);
+    execute(&databases, &[b"restore", b"k", b"0", &payload], 1);
+    execute_lines(&databases, b"");
+    execute_lines(&databases, USES.as_bytes());
+}
+
+/// Uses `input` as a HyperLogLog string after the magic; and as a dense one, repeated.
+pub fn hyperloglog(input: &[u8]) {
+    let databases = open();
+    let dense: Vec<u8> =
+        b"HYLL\0\0\0\0\0\0\0\0\0\0\0\x80".iter().chain(input.iter().cycle().take(12_288)).copied().collect();
+    execute(&databases, &[b"mset", b"s", &[b"HYLL", input].concat(), b"d", &dense], 1);
+    execute_lines(
+        &databases,
+        b"pfcount s\npfcount d\npfcount s d\npfadd s a b c\npfadd d a\npfmerge m s\npfmerge s d\npfcount m",
+    );
+}
+
+/// Reads the lines of `input` as remarks of a command log. Then it applies `input` as the stream of a master.
+pub fn master(input: &[u8]) {
+    let mut place = RemarkedPlace::default();
+    for line in input.split_inclusive(|byte| *byte == b'\n') {
+        place.remark(line);
+        if let Some(remark) = Remark::parse(line) {
+            let mut again = Vec::new();
+            remark.put(&mut again);
+            assert!(Remark::parse(&again).is_some(), "{remark:?}");
+        }
+    }
+    let lower = input.to_ascii_lowercase();
+    if SIZED.iter().any(|name| lower.windows(name.len()).any(|word| word == name.as_bytes())) {
+        return;
+    }
+    let (databases, id) = (open(), ReplicationId([1; 20]));
+    databases.lead(id).expect("memory takes all");
+    let term = databases.follow(Some(("master".to_owned(), 1)), id).expect("memory takes all");
+    let targets = [Target { group: 0, databases: &databases, term }];
+    let mut applier = StreamApplier::new(&StdEnv, 1, &targets, find_command).expect("the data has a position");
+    let mut rest = input.to_vec();
+    while applier.take(&mut rest, &mut |_| Ok(())) == Ok(true) {
+        if applier.may_commit() && applier.commit(&mut |_, _| ()).is_ok() {
+            let (position, _) = databases.stream_state().expect("memory is readable").expect("the data has a position");
+            assert_eq!(position.offset, 1 + (input.len() - rest.len()) as u64);
+        }
+    }
+    assert_eq!(databases.check().expect("memory is readable"), [""; 0]);
+}

@@ -1,0 +1,91 @@
+//! The small formats of a directory, and a whole engine with damage in any of its files.
+
+use super::memory::MemoryEnv;
+use aidb::aof::record::format::Records;
+use aidb::base::checksum::crc32;
+use aidb::env::{Disk, Env};
+use aidb::lsm::cold::format::Mark;
+use aidb::lsm::crypt::format::KeyHeader;
+use aidb::lsm::ops::repair::repair_in;
+use aidb::lsm::ttl::format as ttl;
+use aidb::{Durability, Engine, KeyRing, Options, RepairOptions};
+use std::path::{Path, PathBuf};
+
+/// Decodes `input` as a file `COLD` after its checksum, a key header, a value that expires, the records of a frame, and a file of keys.
+pub fn small(input: &[u8]) {
+    let cold = [format!("AIDB-COLD-1 {:08x} ", crc32(&[], &[input])).as_bytes(), input, b"\n"].concat();
+    if let Ok(mark) = Mark::decode(&cold) {
+        assert_eq!(mark.encode().as_bytes(), cold);
+    }
+    for header in [KeyHeader::decode(input, 9), KeyHeader::repair(input, 9)].into_iter().flatten() {
+        assert_eq!(KeyHeader::decode(&header.encode(9), 9), Ok(header));
+    }
+    if let Some((expiry, value)) = ttl::decode(input) {
+        assert_eq!(ttl::with_moment(expiry, value), input);
+    }
+    if let Some((count, payload)) = input.split_first() {
+        let bytes: usize = Records::new(payload, (*count).into()).map_while(Result::ok).map(<[u8]>::len).sum();
+        assert!(bytes <= payload.len());
+    }
+    let _ = KeyRing::parse(&String::from_utf8_lossy(input));
+}
+
+const KEYS: u8 = 24;
+
+fn value(key: u8) -> Vec<u8> {
+    vec![key; 12 * usize::from(key)]
+}
+
+/// Damages a closed engine, then reads it, repairs it, and reads it again. No read may return other data than was written.
+///
+/// The first byte of `input` turns encryption on. Each five further bytes choose a file, an offset in it, and a change: a byte to flip
+/// bits with, and whether the file is cut there or removed.
+pub fn damaged(input: &[u8]) {
+    let Some((flags, changes)) = input.split_first() else { return };
+    let (env, dir) = (MemoryEnv::default(), Path::new("/db"));
+    let encryption = (flags & 1 == 1).then(super::object::ring);
+    let options =
+        Options { encryption, separated_value_bytes_min: Some(128), durability: Durability::Os, ..Options::default() };
+    let options = Options {
+        block_bytes: 256,
+        memtable_bytes: 64 << 10,
+        wal_segment_bytes: 8 << 10,
+        background_threads: 1,
+        ..options
+    };
+    let db = Engine::open_in(env.clone(), dir, options.clone()).expect("a new engine");
+    for key in 0..KEYS {
+        db.put([key * 7 % KEYS], value(key * 7 % KEYS)).expect("memory takes all");
+        if key % 10 == 9 {
+            db.flush().expect("memory takes all");
+        }
+    }
+    db.close().expect("memory takes all");
+    changes.as_chunks().0.iter().take(8).for_each(|change| damage(&env, dir, *change));
+    if let Ok(view) = Engine::open_read_only_in(env.clone(), dir, options.clone()) {
+        view.iter().map_while(Result::ok).for_each(|entry| assert_eq!(entry.value, value(entry.key[0])));
+    }
+    if repair_in(&env, dir, RepairOptions { dry_run: false, options: options.clone() }).is_ok() {
+        let db = Engine::open_in(env, dir, options).expect("a repaired engine opens");
+        db.iter()
+            .map(|entry| entry.expect("a repaired engine is readable"))
+            .for_each(|entry| assert_eq!(entry.value, value(entry.key[0])));
+    }
+}
+
+fn damage(env: &MemoryEnv, dir: &Path, [file, high, low, bits, how]: [u8; 5]) {
+    let list = |dir: PathBuf| {
+        env.disk().list(&dir).expect("memory is readable").into_iter().map(move |entry| dir.join(entry.name))
+    };
+    let is_read = |path: &PathBuf| !path.ends_with("RESERVE") && path.extension().is_none_or(|kind| kind != "spare");
+    let paths: Vec<PathBuf> = list(dir.to_path_buf()).chain(list(dir.join("wal"))).filter(is_read).collect();
+    let Some(path) = paths.get(usize::from(file) % paths.len().max(1)) else { return };
+    let mut bytes = env.get(path).expect("it was listed");
+    let at = (usize::from(high) << 8 | usize::from(low)) % bytes.len().max(1);
+    match how {
+        0xff => return env.disk().remove(path).expect("it was listed"),
+        0xf0.. => bytes.truncate(at),
+        _ => bytes.iter_mut().skip(at).take(1 + usize::from(how)).for_each(|byte| *byte ^= bits),
+    }
+    env.put(path, bytes);
+}
