@@ -95,6 +95,14 @@ pub trait Disk: Send + Sync + 'static {
     fn free_space(&self, dir: &Path) -> io::Result<u64>;
 }
 
+impl DirEntry {
+    /// Returns whether the file system has made this entry at the root of a volume. A directory with only such entries counts as empty.
+    #[doc(hidden)]
+    pub fn belongs_to_volume(&self) -> bool {
+        self.is_dir && ["lost+found", ".snapshot", ".snapshots", ".zfs"].iter().any(|name| self.name == *name)
+    }
+}
+
 /// Errors of file systems without hard links.
 const NO_LINKS: [io::ErrorKind; 4] = [
     io::ErrorKind::PermissionDenied,

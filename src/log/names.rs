@@ -61,7 +61,7 @@ impl Listing {
                 listing.spares.push((number, entry.bytes));
             } else if let Some(number) = numbered(".upload") {
                 listing.uploads.push(number);
-            } else if !is_ours(&entry) {
+            } else if !is_ours(&entry) && !entry.belongs_to_volume() {
                 listing.unknown.push(entry.name);
             }
         }

@@ -128,6 +128,7 @@ fn backups_are_made_listed_verified_purged_and_restored() {
     assert!(aidb(&["backup", "verify", &backups]).expect("sound").contains("3 backups"));
     assert!(aidb(&["backup", "purge", &backups, "--keep", "2"]).expect("purged").contains("1 backups"));
     assert!(aidb(&["restore", &backups, &again, "--number", "1"]).expect_err("purged").contains("no backup 1"));
+    std::fs::create_dir_all(Path::new(&again).join("lost+found")).expect("as on a new volume");
     aidb(&["restore", &backups, &again]).expect("restored");
     assert_eq!(aidb(&["scan", &again]), aidb(&["scan", &dir]));
     assert!(aidb(&["restore", &backups, &again]).expect_err("there").contains("not empty"));

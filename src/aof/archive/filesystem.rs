@@ -161,7 +161,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             entries => entries?,
         };
-        for entry in entries {
+        for entry in entries.iter().filter(|entry| !entry.belongs_to_volume()) {
             let Some(name) = entry.name.to_str().filter(|name| !name.starts_with('.')) else { continue };
             let key = format!("{parent}{name}");
             if entry.is_dir {

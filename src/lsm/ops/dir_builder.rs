@@ -69,7 +69,7 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
         };
         let is_nothing =
             |entry: &DirEntry| entry.name == "LOCK" || entry.name == INCOMPLETE_TEMPORARY || is_empty_log(entry);
-        match entries.iter().find(|entry| !is_nothing(entry)) {
+        match entries.iter().find(|entry| !is_nothing(entry) && !entry.belongs_to_volume()) {
             None => Ok(EngineDirBuilder { env, dir, keys, _lock: lock }),
             Some(entry) => {
                 let (dir, name) = (dir.display(), entry.name.display());

@@ -55,7 +55,7 @@ impl BenchDir {
         let fail = |error| format!("cannot use {}: {error}", dir.display());
         StdEnv.disk().create_dir_all(&dir).map_err(fail)?;
         let names = StdEnv.disk().list(&dir).map_err(fail)?;
-        if !names.is_empty() && !dir.join(MARKER).is_file() {
+        if !names.iter().all(|entry| entry.belongs_to_volume()) && !dir.join(MARKER).is_file() {
             return Err(format!("{} is not empty and not a benchmark's directory: name another one", dir.display()));
         }
         fs::write(dir.join(MARKER), "made by aidb bench; its next run may delete what is in here\n").map_err(fail)?;
