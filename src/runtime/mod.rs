@@ -167,7 +167,7 @@ pub trait Listener: Send + Sync + 'static {
         false
     }
 
-    /// Configures a connection. A peer that disappears silently is detected after about `keepalive`; zero disables this.
+    /// Configures a connection. A peer that disappears silently is detected after twice `keepalive`; zero disables this.
     fn prepare(&self, _stream: &Self::Stream, _keepalive: Duration) {}
 }
 

@@ -25,6 +25,8 @@ const STACK_BYTES_DEFAULT: usize = 2 << 20;
 const PATIENCE: Duration = Duration::from_millis(10);
 /// How long the process waits at exit for the remaining tasks, on which nothing depends.
 const LAST_TASKS_TIME: Duration = Duration::from_millis(200);
+/// Unanswered keep-alive probes after which a connection ends.
+const PROBES: u32 = 3;
 
 /// The runtime of production.
 #[derive(Clone, Debug)]
@@ -206,8 +208,9 @@ impl Listener for TcpListener {
     fn prepare(&self, stream: &TcpStream, keepalive: Duration) {
         let _ = stream.set_nodelay(true);
         if !keepalive.is_zero() {
-            let interval = (keepalive / 3).max(Duration::from_secs(1));
-            let keepalive = socket2::TcpKeepalive::new().with_time(keepalive).with_interval(interval);
+            let interval = (keepalive / PROBES).max(Duration::from_secs(1));
+            let keepalive =
+                socket2::TcpKeepalive::new().with_time(keepalive).with_interval(interval).with_retries(PROBES);
             let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive);
         }
     }
