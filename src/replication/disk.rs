@@ -19,12 +19,13 @@
 //! after a restart, or another write may take its offsets. So its frame is taken back durably, and the next frame is appended only after
 //! the store has its data. A backlog that fails is removed, because it may have missed such a step.
 //!
-//! **Limits:** `bytes_max` bytes, and more while a reader needs them; whole segments are dropped. An open reads all of it.
+//! **Limits:** `bytes_max` bytes, even if a reader needs older ones; whole segments are dropped. The backlog gives way to the data: its files
+//! take at most a quarter of the space that is free or its own. If that is too little for a few segments, it fails. An open reads all of it.
 
 use super::{History, ReplicationId};
 use crate::base::coding::{get_u64, put_u64};
 use crate::base::{Error, ErrorKind, Result};
-use crate::env::{Disk, Env};
+use crate::env::{DirEntry, Disk, Env};
 use crate::log::format::FrameKind;
 use crate::log::{Append, Frame, Log, LogOptions, Lsn};
 use std::collections::VecDeque;
@@ -32,6 +33,14 @@ use std::path::{Path, PathBuf};
 
 const HEADER_BYTES: usize = 8;
 const SEGMENT_BYTES: u64 = 16 << 20;
+/// Little space or a low limit makes segments smaller, down to this size. Each new segment costs syncs.
+const SEGMENT_BYTES_TIGHT: u64 = 1 << 20;
+/// The backlog may take one of so many parts of the space.
+const SPACE_PARTS: u64 = 4;
+/// Segments beyond the kept bytes: the parts of the first and of the last one, and the spares of the log.
+const SEGMENTS_BESIDE: u64 = 4;
+/// A new backlog has space for at least so many segments, so that it does not fail again at once.
+const SEGMENTS_AT_FIRST: u64 = 8;
 /// The smallest segment that a log takes.
 const SEGMENT_BYTES_MIN: u64 = 8 << 10;
 /// The index has an entry for about this many bytes.
@@ -43,6 +52,9 @@ pub struct DiskBacklog<E: Env> {
     dir: PathBuf,
     frames: Frames,
     bytes_max: u64,
+    segment_bytes: u64,
+    /// Bytes appended since the last trim.
+    untrimmed_bytes: u64,
 }
 
 /// The position of a frame in the log.
@@ -124,22 +136,51 @@ fn damaged(what: &str) -> Error {
     Error::corruption(Path::new("replication/backlog"), 0, what)
 }
 
+fn no_space(why: &str) -> Error {
+    Error::wrap(ErrorKind::NoSpace, std::io::Error::other(why))
+}
+
+/// Returns the space that a backlog in `dir` may take, if it has `own_bytes` now. A file system that tells no figure sets no limit.
+fn share_of_space<E: Env>(env: &E, dir: &Path, own_bytes: u64) -> u64 {
+    env.disk().free_space(dir).map_or(u64::MAX, |free| free.saturating_add(own_bytes) / SPACE_PARTS)
+}
+
+/// Removes the files of a backlog, the newest segment first, so that the next open finds no bytes that the data may contradict.
+fn remove_files<E: Env>(env: &E, dir: &Path) -> Result<()> {
+    let disk = env.disk();
+    let remove = |entry: &DirEntry| disk.remove(&dir.join(&entry.name)).and_then(|()| disk.sync_dir(dir));
+    let removed = disk.list(dir).and_then(|entries| entries.iter().rev().try_for_each(remove));
+    removed.map_err(|error| Error::io("remove the files of", dir, error))
+}
+
 impl<E: Env> DiskBacklog<E> {
     /// Opens the backlog in `dir`, which is created if there is none. The caller holds the lock of a parent directory. `options` has the
     /// keys that encrypt it.
     ///
     /// # Errors
-    /// The disk fails, or the backlog is damaged.
+    /// The disk fails, or the backlog is damaged; its files are removed then. [`ErrorKind::NoSpace`] if there is none yet, and `bytes_max` is 0
+    /// or the disk is nearly full.
     pub fn open(env: E, dir: &Path, bytes_max: u64, options: LogOptions) -> Result<DiskBacklog<E>> {
         env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
-        let options = LogOptions {
-            segment_bytes: env.limit("repl_segment_bytes", SEGMENT_BYTES).max(SEGMENT_BYTES_MIN),
-            ..options
-        };
+        let share = share_of_space(&env, dir, 0);
+        let is_unwanted = bytes_max == 0 || share < SEGMENTS_AT_FIRST * SEGMENT_BYTES_TIGHT;
+        if is_unwanted && env.disk().list(dir).is_ok_and(|files| files.is_empty()) {
+            return Err(no_space("there is no space for a backlog"));
+        }
+        let fitting = (share.min(bytes_max) / SEGMENTS_AT_FIRST).clamp(SEGMENT_BYTES_TIGHT, SEGMENT_BYTES);
+        let segment_bytes = env.limit("repl_segment_bytes", 1 << fitting.ilog2()).max(SEGMENT_BYTES_MIN);
+        let options = LogOptions { segment_bytes, spare_segments: 0, ..options };
         let mut frames =
             Frames { index_step_bytes: env.limit("repl_index_step_bytes", INDEX_STEP_BYTES), ..Frames::default() };
-        let (log, _) = Log::open(env, dir, options, &mut |frame| frames.replay(&frame))?;
-        Ok(DiskBacklog { log, dir: dir.to_path_buf(), frames, bytes_max })
+        let opened = Log::open(env.clone(), dir, options, &mut |frame| frames.replay(&frame));
+        // Ignore the result: the error of the open is reported.
+        let (log, _) = opened.inspect_err(|_| drop(remove_files(&env, dir)))?;
+        Ok(DiskBacklog { log, dir: dir.to_path_buf(), frames, bytes_max, segment_bytes, untrimmed_bytes: 0 })
+    }
+
+    /// Changes the limit, from the next trim on.
+    pub(super) fn set_bytes_max(&mut self, bytes_max: u64) {
+        self.bytes_max = bytes_max;
     }
 
     /// Returns the offset before the first byte.
@@ -179,16 +220,13 @@ impl<E: Env> DiskBacklog<E> {
         self.log.sync_to(self.log.end())
     }
 
-    /// Removes the files, newest first, so that the next open finds no bytes that the data may contradict.
+    /// Removes the files.
     ///
     /// # Errors
     /// The disk fails.
     pub(super) fn remove(self) -> Result<()> {
         self.log.abandon();
-        let disk = self.log.env().disk();
-        let remove = |path: &Path| disk.remove(path).and_then(|()| disk.sync_dir(&self.dir));
-        let removed = self.log.segments().iter().rev().try_for_each(|segment| remove(&segment.path));
-        removed.map_err(|error| Error::io("remove the files of", &self.dir, error))
+        remove_files(self.log.env(), &self.dir)
     }
 
     /// Begins another stream at `offset`.
@@ -215,6 +253,10 @@ impl<E: Env> DiskBacklog<E> {
     /// # Errors
     /// The disk is full or fails.
     pub(super) fn append(&mut self, id: ReplicationId, offset: u64, bytes: &[u8]) -> Result<()> {
+        if self.untrimmed_bytes >= self.segment_bytes / 2 {
+            self.trim()?;
+        }
+        self.untrimmed_bytes += bytes.len() as u64;
         self.append_tagged(tag_of(id), offset, bytes)
     }
 
@@ -231,12 +273,21 @@ impl<E: Env> DiskBacklog<E> {
         Ok(appended.lsn)
     }
 
-    /// Drops old bytes, except those that a reader needs behind `needed`.
+    /// Drops the oldest bytes beyond the limits.
     ///
     /// # Errors
-    /// The disk fails.
-    pub(super) fn trim(&mut self, needed: u64) -> Result<()> {
-        let keep = self.frames.end.saturating_sub(self.bytes_max).min(needed);
+    /// The disk fails. [`ErrorKind::NoSpace`] if the limits leave no room for a backlog.
+    pub(super) fn trim(&mut self) -> Result<()> {
+        self.untrimmed_bytes = 0;
+        let beside = SEGMENTS_BESIDE * self.segment_bytes;
+        let share = share_of_space(self.log.env(), &self.dir, self.frames.end - self.frames.start + beside);
+        if self.bytes_max == 0 {
+            return Err(no_space("its size is set to 0"));
+        }
+        if share < beside + self.segment_bytes {
+            return Err(no_space("the data needs its space"));
+        }
+        let keep = self.frames.end.saturating_sub(self.bytes_max.min(share - beside));
         let count = self.frames.index.partition_point(|entry| entry.offset <= keep).saturating_sub(1);
         if count == 0 {
             return Ok(());

@@ -18,13 +18,14 @@
 //! - R2: a replica sees only bytes whose data is in the store; with [`set_shows_synced`](Stream::set_shows_synced) only those that survive a
 //!   power loss.
 //! - R4: a copy is taken during a turn, so that it is of the position that it names.
-//! - R7: the backlog keeps every byte that a reader still needs, unless the reader lags by more than its limit. Such a reader is cut off.
+//! - R7: the backlog keeps every byte that a reader still needs, unless the reader lags by more than its limit: that of the backlog on
+//!   disk if there is one, and otherwise that of [`set_limits`](Stream::set_limits). Such a reader is cut off.
 
 use super::backlog::Backlog;
 use super::disk::DiskBacklog;
 use super::framing::{StreamCommand, put_commands};
 use super::{History, ReplicationId, StreamPosition};
-use crate::base::{Error, Result};
+use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -61,6 +62,21 @@ pub struct Stream<E: Env> {
 struct OnDisk<E: Env> {
     open: Option<Open<E>>,
     backlog: Option<DiskBacklog<E>>,
+}
+
+impl<E: Env> OnDisk<E> {
+    /// Removes the backlog. After a lack of space it may begin anew.
+    fn give_up(&mut self, error: &Error) {
+        tracing::warn!(
+            "the backlog on disk is given up, so replicas that were away may need a copy of all data: {error}"
+        );
+        if *error.kind() != ErrorKind::NoSpace {
+            self.open = None;
+        }
+        if let Some(Err(error)) = self.backlog.take().map(DiskBacklog::remove) {
+            tracing::warn!("{error}");
+        }
+    }
 }
 
 struct Inner {
@@ -148,7 +164,11 @@ impl<E: Env> Stream<E> {
         if disk.backlog.is_none()
             && let Some(open) = &disk.open
         {
-            disk.backlog = open().inspect_err(tell_given_up).ok();
+            match open() {
+                Ok(backlog) => disk.backlog = Some(backlog),
+                Err(error) if *error.kind() == ErrorKind::NoSpace => {}
+                Err(error) => disk.give_up(&error),
+            }
         }
         self.change_disk(&mut disk, |backlog| match history {
             Some(history) if backlog.belongs_to(history, offset) => backlog.resume_at(offset),
@@ -162,11 +182,7 @@ impl<E: Env> Stream<E> {
         let start = match change(backlog) {
             Ok(()) => backlog.start(),
             Err(error) => {
-                tell_given_up(&error);
-                disk.open = None;
-                if let Some(Err(error)) = disk.backlog.take().map(DiskBacklog::remove) {
-                    tracing::warn!("{error}");
-                }
+                disk.give_up(&error);
                 u64::MAX
             }
         };
@@ -177,12 +193,21 @@ impl<E: Env> Stream<E> {
         self.disk_start.load(Ordering::Acquire) != u64::MAX
     }
 
-    /// Drops bytes on disk that are too many and that no reader needs. Must be called regularly.
+    /// Changes the size of the backlog on disk, if there is one, from the next trim on.
+    pub fn resize_disk(&self, bytes_max: u64) {
+        self.disk.lock().backlog.iter_mut().for_each(|backlog| backlog.set_bytes_max(bytes_max));
+    }
+
+    /// Fits the backlog on disk to its limits and to the free space: it shrinks, ends, or begins anew. Must be called regularly.
     pub fn trim_disk(&self) {
-        if self.has_disk() {
-            let _turn = self.turn();
-            let needed = self.inner.lock().readers.values().copied().min().unwrap_or(u64::MAX);
-            self.change_disk(&mut self.disk.lock(), |backlog| backlog.trim(needed));
+        let may_begin = || self.is_on() && self.disk.lock().open.is_some();
+        if self.has_disk() || may_begin() {
+            let turn = self.turn();
+            if !self.has_disk() && may_begin() {
+                let (history, position) = turn.state();
+                self.prepare(position.offset, Some(&history));
+            }
+            self.change_disk(&mut self.disk.lock(), DiskBacklog::trim);
         }
     }
 
@@ -347,10 +372,6 @@ impl Inner {
         let needed = self.readers.values().copied().min().filter(|_| !ignores_readers).unwrap_or(end);
         self.backlog.trim(needed.min(end - self.backlog_bytes));
     }
-}
-
-fn tell_given_up(error: &Error) {
-    tracing::warn!("the backlog on disk is given up, so replicas that were away may need a copy of all data: {error}");
 }
 
 /// The right to write; see [`Stream`]. If it is dropped without [`commit`](Self::commit), its append is taken back.
@@ -519,6 +540,13 @@ impl<E: Env> Reader<E> {
         read.ok().filter(|read| *read > reached).ok_or(CutOff)
     }
 
+    /// Returns whether the next bytes are gone, so that [`read`](Self::read) would fail.
+    pub fn is_cut_off(&self) -> bool {
+        let inner = self.stream.inner.lock();
+        let start = inner.backlog.start().min(self.stream.disk_start.load(Ordering::Acquire));
+        inner.readers.get(&self.number).is_none_or(|reached| *reached < start)
+    }
+
     /// Returns the offset of the last byte that was read.
     pub fn offset(&self) -> u64 {
         self.stream.inner.lock().readers.get(&self.number).copied().unwrap_or(0)
@@ -669,5 +697,28 @@ mod tests {
         env.fill_at(0..0);
         write(&stream, b"SET");
         assert_eq!(sent(&started(&env, 13)), None);
+    }
+
+    #[test]
+    fn the_backlog_on_disk_gives_way_to_the_data() {
+        let env = TestEnv::below();
+        let stream = started(&env, 10);
+        let (_, reader) = stream.resume(ID, 10).unwrap();
+        let kept = || stream.written() - stream.report().backlog_start;
+        let fill = || (0..32).for_each(|_| write(&stream, &[7; 256 << 10]));
+        stream.set_limits(1, 0);
+        stream.resize_disk(1 << 30);
+        fill();
+        assert!(kept() == 8 << 20 && !reader.is_cut_off());
+        env.set_room(Some(20 << 20));
+        stream.trim_disk();
+        assert!((3 << 20..5 << 20).contains(&kept()) && reader.is_cut_off(), "{}", kept());
+        env.set_room(Some(1 << 20));
+        (0..2).for_each(|_| stream.trim_disk());
+        assert_eq!(env.files(), Vec::<std::path::PathBuf>::new());
+        env.set_room(None);
+        stream.trim_disk();
+        fill();
+        assert!((1 << 20..2 << 20).contains(&kept()), "it has begun anew: {}", kept());
     }
 }
