@@ -355,6 +355,15 @@ impl<E: Env> Store for ReplicaStore<E> {
         Ok(Box::new(MergedWalk::begin((life, stored.into_cursor()?), changed, deleted, backward)?))
     }
 
+    fn horizon(&self, from: &[u8], to: &[u8], live_max: usize, dead_max: usize) -> Result<Option<Vec<u8>>> {
+        if self.pending.read().phase == Phase::Idle {
+            return Ok(None);
+        }
+        let life = self.life();
+        let stored = self.engine.scan(format::engine_key(life, from), format::engine_key(life, to));
+        Ok(stored.horizon(live_max, dead_max)?.map(|key| key[LIFE_BYTES..].to_vec()))
+    }
+
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
         writes.accepted()?;
         let mut pending = self.pending.write();

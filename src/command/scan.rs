@@ -4,7 +4,8 @@
 //! stores nothing for it, and it survives a restart. A key never changes its position, so a scan returns every key that exists from the
 //! first call to the last. Keys with the same position are returned together; there are 2^46 positions.
 //!
-//! **Limits:** a call of `SCAN` reads `COUNT` keys, and those with the same position as the last one.
+//! **Limits:** a call of `SCAN` reads `COUNT` keys, and those with the same position as the last one. On disk it ends earlier once it has
+//! passed 32 tombstones for each of them.
 //!
 //! Source: `scanGenericCommand` of Redis 7.0, for options and error texts.
 
@@ -55,12 +56,15 @@ impl Found {
 
 fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let (pattern, mut found) = (args[1], Found::default());
+    let (collected, mut counted) = (ctx.collected().clone(), Ok(()));
     ctx.walk_keys(0, &mut |_, key, _| {
         if glob::matches(pattern, key) {
             found.push(key);
+            counted = collected.add(key.len());
         }
-        ControlFlow::Continue(())
+        if counted.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
+    counted.map_err(|error| collected.explain(ctx.command, error.into()))?;
     found.reply(out);
     Ok(())
 }
@@ -85,8 +89,9 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if !rest.is_empty() {
         return Err(Failure::SYNTAX);
     }
-    let (mut found, mut examined, mut last, mut next) = (Found::default(), 0, cursor, 0);
-    ctx.walk_keys(cursor, &mut |position, key, header| {
+    let end = ctx.scan_end(cursor, count)?;
+    let (mut found, mut examined, mut last, mut next) = (Found::default(), 0, cursor, end.unwrap_or(0));
+    ctx.walk_keys_below(cursor, end, &mut |position, key, header| {
         if examined >= count && position != last {
             next = position;
             return ControlFlow::Break(());

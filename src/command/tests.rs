@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
 mod events;
+mod large;
 mod later;
 mod logged;
 mod orders;

@@ -17,14 +17,14 @@ mod cursor;
 
 pub use cursor::Cursor;
 
-use super::internal_iterator::MergingIterator;
+use super::internal_iterator::{InternalIterator, MergingIterator};
 use super::merge::Merger;
 use super::ranges::{Edge, Limits};
 use super::skip_ranges::SkipRangeReader;
 use super::table::TableInfo;
 use super::ttl::ReadPoint;
 use super::value::Value;
-use crate::base::key::{SeqNum, Tag};
+use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::base::{Error, Result};
 use std::cmp::Ordering;
 use std::ops::{Bound, RangeBounds};
@@ -200,6 +200,31 @@ impl DbIterator {
     /// The engine was closed before the iterator was made.
     pub fn into_cursor(self) -> Result<Cursor> {
         self.open_cursor()
+    }
+
+    /// Returns the key at which a walk from the front has passed `dead_max` deleted keys; `None` if it finds `live_max` other keys before, or
+    /// ends. The answer is an estimate, for callers that bound their work: it counts versions that this iterator does not see.
+    pub(crate) fn horizon(&self, mut live_max: usize, mut dead_max: usize) -> Result<Option<Vec<u8>>> {
+        let (mut entries, mut key) = (self.source.open(self.view.seq, &self.bounds)?, Vec::new());
+        entries.seek(&self.bounds.low, self.view.newest())?;
+        while live_max > 0 && entries.valid() && self.bounds.contains_below_high(entries.key()) {
+            key.clear();
+            key.extend_from_slice(entries.key());
+            match entries.tag().kind() {
+                ValueKind::Delete if dead_max <= 1 => return Ok(Some(key)),
+                ValueKind::Delete => dead_max -= 1,
+                _ => live_max -= 1,
+            }
+            let mut versions = 0;
+            while entries.valid() && entries.key() == key {
+                versions += 1;
+                match versions == cursor::SKIPS_MAX {
+                    true => entries.seek(&key, Tag::new(SeqNum(0), ValueKind::Delete))?,
+                    false => entries.next()?,
+                }
+            }
+        }
+        Ok(None)
     }
 
     /// Moves the front, so that `next` returns the first entry at or after `key` that the back has not passed.

@@ -129,6 +129,7 @@ impl<'d, E: Env> Batch<'d, E> {
         plan.work.refusal = databases.refusal();
         plan.work.logged.on = databases.is_logged.load(Ordering::Relaxed) || databases.stream.is_on();
         plan.work.changes.all = databases.common.tells_all.load(Ordering::Relaxed);
+        plan.work.collected.bytes_max = databases.common.collected_bytes_max.load(Ordering::Relaxed);
         let KeyLocks { stripes, access, long } = held;
         let (reached, served, exchanged) = (Reached::new(databases), Vec::new(), Vec::new());
         let (terms, is_limited) = (BlockOptions::default(), databases.is_limited());
@@ -540,7 +541,7 @@ fn exists(record: &[u8], now_ms: u64) -> bool {
 }
 
 /// The totals of [`collect`].
-pub(super) struct Collected {
+pub(super) struct Totals {
     /// The number of changed keys.
     changes: u64,
     /// The earliest new expiry time.
@@ -548,7 +549,7 @@ pub(super) struct Collected {
 }
 
 /// Converts changed keys and elements into store operations.
-pub(super) fn collect(store: &dyn Store, work: &mut BatchOverlay) -> Collected {
+pub(super) fn collect(store: &dyn Store, work: &mut BatchOverlay) -> Totals {
     let BatchOverlay { entries, keys: names, elements, writes, raw, .. } = work;
     // Range deletions come first, so that they hide no new data of this batch.
     elements.write_to(writes);
@@ -558,7 +559,7 @@ pub(super) fn collect(store: &dyn Store, work: &mut BatchOverlay) -> Collected {
     if store.planted("cmd_elements_written_first") {
         let _ = store.write(writes);
     }
-    let mut collected = Collected { changes: 0, due: u64::MAX };
+    let mut collected = Totals { changes: 0, due: u64::MAX };
     for entry in entries {
         let key = entry.key(names);
         let now = entry.header();

@@ -2,7 +2,7 @@
 
 use super::super::{list, member_table, stream, string, zset};
 use super::collection_cache::Companion;
-use super::format::{LAYOUT_KEY, Layout};
+use super::format::{LAYOUT_KEY, Layout, parse_copy_key};
 use super::{Databases, Db, read_counts, records};
 use crate::base::Result;
 use crate::command::format::{Header, Kind, Zone};
@@ -29,6 +29,9 @@ impl<E: Env> Databases<E> {
         }
         let mut strange = super::strange_epochs(&*self.store, &state.layout())?;
         strange.retain(|epoch| !self.leftovers.lock().contains(&(self.openings(), *epoch)));
+        // A batch may have flushed a database, and copied to its new epoch.
+        let marks = self.copy_marks()?;
+        strange.retain(|epoch| !marks.iter().any(|(mark, _)| parse_copy_key(mark).is_some_and(|(of, _)| of == *epoch)));
         wrong.extend(strange.iter().map(|epoch| format!("epoch {epoch} has keys and no database")));
         for (number, db) in state.dbs.iter().enumerate() {
             self.check_db(db, &mut |what| wrong.push(format!("database {number}: {what}")))?;
@@ -144,6 +147,9 @@ impl<E: Env> Databases<E> {
         let (low, high) = records::epoch_range(Zone::Element, db.epoch);
         let whole = |header: &Header| header.split.filter(|_| header.kind == Kind::String).map_or(0, |(_, len)| len);
         let mut sizes: BTreeMap<u64, u64> = split.iter().map(|(id, header)| (*id, whole(header))).collect();
+        let marks: Vec<_> = self.copy_marks()?.iter().filter_map(|(mark, _)| parse_copy_key(mark)).collect();
+        let is_marked = |id: u64| marks.contains(&(db.epoch, id));
+        split.keys().filter(|id| is_marked(**id)).for_each(|id| report(format!("the complete copy {id} has a mark")));
         let mut walk = self.store.walk(&low, &high, false)?;
         while let Some(raw) = walk.key() {
             match records::id_of(raw).and_then(|id| Some((sizes.get_mut(&id)?, split.get(&id)?))) {
@@ -154,6 +160,7 @@ impl<E: Env> Databases<E> {
                 }
                 Some((size, _)) if raw.get(records::ELEMENT_PREFIX_BYTES) == Some(&1) => *size += 1,
                 Some(_) => {}
+                None if records::id_of(raw).is_some_and(is_marked) => {}
                 None => report(format!("element of no key: {raw:?}")),
             }
             walk.next()?;

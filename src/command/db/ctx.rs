@@ -33,6 +33,8 @@ use std::ops::Range;
 
 /// Up to this many elements are deleted one by one; more are deleted as a range.
 const SINGLE_DELETES_MAX: u64 = 64;
+/// One call of a scan passes so many tombstones for each entry of its `COUNT`.
+const TOMBSTONES_EACH: usize = 32;
 
 /// Services that batches share, besides the store.
 pub(super) trait BatchServices: Sync {
@@ -46,6 +48,12 @@ pub(super) trait BatchServices: Sync {
     fn limits(&self) -> &Limits;
     /// Returns the table of last uses, if the store does not keep them.
     fn last_uses(&self) -> Option<&LastUses>;
+    /// Returns whether a large copy is written ahead of its batch.
+    fn copies_in_parts(&self) -> bool {
+        false
+    }
+    /// Records that the store may have the mark of a copy.
+    fn note_copy_mark(&self) {}
 }
 
 /// The access of one command to one database.
@@ -379,16 +387,20 @@ impl<'c> Ctx<'c> {
     /// # Errors
     /// The store fails, or the key is too long.
     pub fn copy(&mut self, from: &[u8], to: &[u8], to_db: usize) -> Result<(), Failure> {
-        let (mut header, payload) = self.record(from)?.expect("the caller has seen the key");
+        self.put_elsewhere(from, to, to_db, true)
+    }
+
+    /// Puts the record of `from` at `to` of database `to_db`. With `copies` it gets elements of its own.
+    fn put_elsewhere(&mut self, from: &[u8], to: &[u8], to_db: usize, copies: bool) -> Result<(), Failure> {
+        let (header, payload) = self.record(from)?.expect("the caller has seen the key");
         self.work.changes.replaces = true;
         let (db, epoch) = (self.db, self.epoch);
         self.select(to_db);
-        if let Some((id, size)) = header.split {
-            let new = self.new_id(to)?;
-            self.copy_elements((epoch, id), (self.epoch, new))?;
-            header.split = Some((new, size));
-        }
-        let result = self.put(to, header, &[&payload]);
+        let split = match header.split {
+            Some((id, size)) if copies => self.copy_elements((epoch, id), to).map(|id| Some((id, size))),
+            split => Ok(split),
+        };
+        let result = split.and_then(|split| self.put(to, Header { split, ..header }, &[&payload]));
         self.select(db);
         result
     }
@@ -398,17 +410,8 @@ impl<'c> Ctx<'c> {
     /// # Errors
     /// The store fails, or the key is too long.
     pub fn rename(&mut self, from: &[u8], to: &[u8], to_db: usize) -> Result<(), Failure> {
-        let (header, payload) = self.record(from)?.expect("the caller has seen the key");
-        let (db, epoch) = (self.db, self.epoch);
-        self.select(to_db);
-        self.work.changes.replaces = true;
-        let moves = self.epoch == epoch;
-        if !moves && let Some((id, _)) = header.split {
-            self.copy_elements((epoch, id), (self.epoch, id))?;
-        }
-        let result = self.put(to, header, &[&payload]);
-        self.select(db);
-        result?;
+        let moves = to_db == self.db;
+        self.put_elsewhere(from, to, to_db, !moves)?;
         let key = self.key(from)?;
         if moves { self.stage_record(&key, KeyState::Absent).map(drop) } else { self.stage(&key, KeyState::Absent) }
     }
@@ -503,7 +506,14 @@ impl<'c> Ctx<'c> {
     /// # Errors
     /// The store fails.
     pub fn elements(&self, from: &[u8], to: &[u8], backward: bool) -> Result<Merged<'_>, Failure> {
-        Ok(self.work.elements.walk(self.store, from, to, backward)?)
+        let walk = self.work.elements.walk(self.store, from, to, backward)?;
+        Ok(walk.counted(self.collects().then_some(&self.work.collected), self.command != "hkeys"))
+    }
+
+    /// Returns the store key at which one call of a scan for `count` entries has passed enough tombstones; see [`Store::horizon`].
+    pub(in crate::command) fn horizon(&self, from: &[u8], to: &[u8], count: i64) -> Result<Option<Vec<u8>>, Failure> {
+        let count = usize::try_from(count).unwrap_or(usize::MAX);
+        Ok(self.store.horizon(from, to, count.saturating_add(1), count.max(10).saturating_mul(TOMBSTONES_EACH))?)
     }
 
     /// Takes the companion of collection `id`; `None` if none is cached.
@@ -514,19 +524,6 @@ impl<'c> Ctx<'c> {
     /// Keeps a companion for the next command. If it was changed, an undo of this command drops it.
     pub(in crate::command) fn keep_companion(&mut self, id: u64, companion: Companion, changed: bool) {
         self.work.companions.keep(id, companion, changed);
-    }
-
-    fn copy_elements(&mut self, from: (u32, u64), to: (u32, u64)) -> Result<(), Failure> {
-        let (low, high) = format::element_range(from.0, from.1);
-        let (prefix, _) = format::element_range(to.0, to.1);
-        let mut copies = Vec::new();
-        let mut walk = self.elements(&low, &high, false)?;
-        while let Some((raw, value)) = walk.next()? {
-            copies.push(([&prefix, &raw[prefix.len()..]].concat(), value.to_vec()));
-        }
-        drop(walk);
-        copies.into_iter().for_each(|(raw, value)| self.put_element(&raw, value));
-        Ok(())
     }
 
     /// Deletes the elements of the record with `header`.

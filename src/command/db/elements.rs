@@ -6,6 +6,7 @@
 //! **Invariants:** a deleted range hides only the data in the store. Later writes into the range are in the map, so the commit writes
 //! ranges first, then single keys. Ranges neither overlap nor touch. `undo` restores the exact state from the start of the command.
 
+use super::collected::Collected;
 use super::inline_key::InlineKey;
 use crate::base::Result;
 use crate::command::store::{Store, Walk};
@@ -198,7 +199,7 @@ impl Elements {
         let range = self.entries.range::<[u8], _>(between(from, to));
         let changed = if backward { Changed::Down(range.rev().peekable()) } else { Changed::Up(range.peekable()) };
         let stored = store.walk(from, to, backward)?;
-        Ok(Merged { elements: self, stored, changed, backward, last: Last::None })
+        Ok(Merged { elements: self, stored, changed, backward, last: Last::None, collected: None, counts_values: true })
     }
 }
 
@@ -238,9 +239,17 @@ pub struct Merged<'e> {
     changed: Changed<'e>,
     backward: bool,
     last: Last,
+    /// Counts the stored elements that it returns, if the command holds them in memory.
+    collected: Option<&'e Collected>,
+    counts_values: bool,
 }
 
-impl Merged<'_> {
+impl<'e> Merged<'e> {
+    /// Makes it count the elements that it returns, with or without their values.
+    pub(super) fn counted(self, collected: Option<&'e Collected>, counts_values: bool) -> Merged<'e> {
+        Merged { collected, counts_values, ..self }
+    }
+
     /// Returns the next element: store key and value.
     ///
     /// # Errors
@@ -266,7 +275,11 @@ impl Merged<'_> {
             if order == Ordering::Less {
                 self.last = Last::Stored;
                 let key = self.stored.key().expect("compared above");
-                return Ok(Some((key, self.stored.value()?)));
+                let value = self.stored.value()?;
+                if let Some(collected) = self.collected {
+                    collected.add(key.len() + if self.counts_values { value.len() } else { 0 })?;
+                }
+                return Ok(Some((key, value)));
             }
             if order == Ordering::Equal {
                 self.stored.next()?;

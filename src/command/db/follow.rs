@@ -344,6 +344,7 @@ impl<E: Env> Batch<'_, E> {
         self.plan.work.logged.relayed = Some(position);
         self.plan.work.logged.on = self.databases.is_logged.load(Ordering::Relaxed);
         self.plan.work.refusal = Refusal::None;
+        self.plan.work.collected.bytes_max = 0;
         self.admit_all();
     }
 

@@ -8,6 +8,7 @@
 //! | `count`, epoch u32, stripe u16 | keys i64, keys with an expiry i64: what batches whose first lock was of this stripe have changed |
 //! | `count`, epoch u32 | the same of stores written with layout version 1, as u64; added to the others |
 //! | `ids` | u64: ids of collections have numbers below it, and it is raised before one beyond is given out |
+//! | `copy`, epoch u32, id u64 | the key for which these elements are being copied; no record refers to them yet |
 //! | `function`, name of a library | version u8 = 1, text of the library |
 //!
 //! **Version 1** of the layout ended with a list of dead epochs, whose keys were still to be removed. Opening the databases deletes the
@@ -20,8 +21,25 @@ use crate::base::coding::{Decoder, put_u32, put_u64};
 pub const LAYOUT_KEY: &[u8] = b"\x00layout";
 /// Store key of the upper bound of ids.
 pub const IDS_KEY: &[u8] = b"\x00ids";
+const COPY_PREFIX: &[u8] = b"\x00copy";
 const LAYOUT_VERSION: u8 = 2;
 const LAYOUT_VERSION_WITH_DEAD: u8 = 1;
+
+/// Returns the store key that marks the elements of an unfinished copy.
+pub(super) fn copy_key(epoch: u32, id: u64) -> Vec<u8> {
+    [COPY_PREFIX, &epoch.to_be_bytes(), &id.to_be_bytes()].concat()
+}
+
+/// Returns the epoch and the id of such a mark.
+pub(super) fn parse_copy_key(key: &[u8]) -> Option<(u32, u64)> {
+    let (epoch, id) = key.strip_prefix(COPY_PREFIX)?.split_first_chunk()?;
+    Some((u32::from_be_bytes(*epoch), u64::from_be_bytes(id.try_into().ok()?)))
+}
+
+/// Returns the range of all such marks.
+pub(super) fn copy_keys() -> (Vec<u8>, Vec<u8>) {
+    (COPY_PREFIX.to_vec(), copy_key(u32::MAX, u64::MAX))
+}
 
 /// The epoch of each database.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

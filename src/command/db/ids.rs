@@ -16,6 +16,7 @@ use crate::command::store::Store;
 use crate::env::{Env, Mutex};
 use crate::lsm::WriteBatch;
 use std::any::Any;
+use std::sync::atomic::Ordering;
 
 /// The amount by which the bound is raised.
 const RESERVED: u64 = 1 << 20;
@@ -73,5 +74,14 @@ impl<E: Env> BatchServices for Databases<E> {
 
     fn last_uses(&self) -> Option<&LastUses> {
         self.last_uses.as_ref()
+    }
+
+    fn copies_in_parts(&self) -> bool {
+        // Only the databases of a cluster are reopened.
+        self.store.persistent() && self.openings() == 0
+    }
+
+    fn note_copy_mark(&self) {
+        self.may_have_copy_marks.store(true, Ordering::Release);
     }
 }

@@ -40,6 +40,26 @@ impl Ctx<'_> {
     /// # Errors
     /// The store fails; earlier keys were visited.
     pub fn walk_keys(&mut self, from: u64, visit: &mut VisitKey<'_>) -> Result<(), Failure> {
+        self.walk_keys_below(from, None, visit)
+    }
+
+    /// Returns the position before which one call of a scan for `count` keys has to end, because many tombstones lie ahead of `from`.
+    pub(in crate::command) fn scan_end(&self, from: u64, count: i64) -> Result<Option<u64>, Failure> {
+        if from >= POSITION_END {
+            return Ok(None);
+        }
+        let (low, high) = records_from(self.epoch, from);
+        let last = self.horizon(&low, &high, count)?.and_then(|raw| Some(format::parse_record_key(&raw)?.0));
+        Ok(last.map(|position| position + 1).filter(|end| *end < POSITION_END))
+    }
+
+    /// As [`walk_keys`](Self::walk_keys), for the positions below `end`.
+    pub(in crate::command) fn walk_keys_below(
+        &mut self,
+        from: u64,
+        end: Option<u64>,
+        visit: &mut VisitKey<'_>,
+    ) -> Result<(), Failure> {
         if from >= POSITION_END {
             return Ok(());
         }
@@ -48,8 +68,9 @@ impl Ctx<'_> {
             let (position, key) = format::parse_record_key(raw).ok_or_else(|| damaged("unknown key of a record"))?;
             Ok::<_, Failure>(!header.expired(now_ms) && visit(position, key, header).is_break())
         };
-        let mut changed = self.changed_records(from).into_iter().peekable();
         let (low, high) = records_from(self.epoch, from);
+        let high = end.map_or(high, |end| records_from(self.epoch, end).0);
+        let mut changed = self.changed_records(from).into_iter().take_while(|(raw, _)| *raw < high).peekable();
         let mut stored = self.store.walk(&low, &high, false)?;
         loop {
             let changed_first = match (stored.key(), changed.peek()) {

@@ -178,7 +178,8 @@ impl Ctx<'_> {
         let (start, counted) = (out.len(), self.work.tally.changed);
         let outer_changed = std::mem::replace(&mut self.work.changed, false);
         let outer_replaced = std::mem::replace(&mut self.work.logged.replaced, false);
-        let result = run(self, args, out);
+        self.work.collected.begin(spec.has(WRITE));
+        let result = run(self, args, out).map_err(|failure| self.work.collected.explain(spec.name, failure));
         let changed = self.work.changed;
         if changed && result.is_ok() && self.work.tally.changed == counted {
             self.work.tally.changed += changes(spec.name, args, &out.bytes()[start..]);

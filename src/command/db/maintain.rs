@@ -33,7 +33,7 @@ struct DueScan {
 
 impl<E: Env> Databases<E> {
     /// Removes up to `limit` expired keys of each database, and up to `limit` expired fields from each of as many hashes. Reports each key.
-    /// It also deletes the data of an unfinished load, if the store has refused that before.
+    /// It also deletes the data of an unfinished load, if the store has refused that before, and that of unfinished copies.
     ///
     /// # Errors
     /// The store fails. Earlier removals are kept.
@@ -46,6 +46,7 @@ impl<E: Env> Databases<E> {
     ) -> Result<Maintained> {
         let mut done = Maintained::default();
         self.delete_leftovers();
+        self.delete_abandoned_copies(plan)?;
         if self.follows() && !self.store.planted("repl_maintains") {
             // The master removes expired keys, and its stream says so.
             return Ok(done);

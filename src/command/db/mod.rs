@@ -14,7 +14,7 @@
 //! - Locks are taken in one order: layout, key stripes ascending, ids. A thread holds one batch at a time.
 //! - A key is read and written only under its stripe lock, or under the exclusive layout lock (asserted).
 //! - The counters of a database match its records. The zones of times list exactly the records that have a time. The elements in the store
-//!   belong to records ([`Databases::check`]). Only `Batch::commit` updates them, from each key's state before and after the batch.
+//!   belong to records or to marks of copies ([`Databases::check`]). Only `Batch::commit` updates them, from each key's state before and after the batch.
 //! - A failed commit changes nothing: counters and layout change only after the store has accepted the write.
 //! - The number of a collection is issued only once the store has a bound above it, so every number is unique.
 //!
@@ -31,6 +31,7 @@ mod batch;
 mod blocked;
 mod changes;
 mod check;
+mod collected;
 mod collection_cache;
 mod ctx;
 mod elements;
@@ -39,6 +40,7 @@ pub mod format;
 mod ids;
 mod inline_key;
 mod keys;
+mod large_copy;
 mod last_use;
 mod loading;
 mod locking;
@@ -189,6 +191,8 @@ pub struct Databases<E: Env> {
     /// The epochs of unfinished loads that the store has refused to delete, each with its opening. The flag spares the lock.
     leftovers: Mutex<E, Vec<(u64, u32)>>,
     has_leftovers: AtomicBool,
+    /// Whether the store may have marks of copies that maintenance has not seen.
+    may_have_copy_marks: AtomicBool,
     /// Whether the data follows a master.
     follows: AtomicBool,
     /// The commands for replicas. It begins and ends only while no batch runs.
@@ -209,6 +213,8 @@ pub struct Common {
     tells_all: AtomicBool,
     /// The time until which expired keys stay, in milliseconds since 1970.
     still_until_ms: AtomicU64,
+    /// The most memory for the elements of one command; 0 for any amount.
+    collected_bytes_max: AtomicU64,
     attached: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
@@ -412,7 +418,8 @@ impl<E: Env> Databases<E> {
     ) -> Result<Databases<E>> {
         let mut stripes: Vec<Stripe<E>> = (0..STRIPES).map(|_| Stripe::new()).collect();
         let stored = Stored::read(&*store, count)?;
-        let planted = store.clone();
+        let (planted, (low, high)) = (store.clone(), format::copy_keys());
+        let may_have_copy_marks = AtomicBool::new(store.walk(&low, &high, false)?.key().is_some());
         for (stripe, count) in stored.counts {
             stripes[usize::from(stripe)].0.get_mut().counts.push(count);
         }
@@ -437,6 +444,7 @@ impl<E: Env> Databases<E> {
             openings: AtomicU64::new(0),
             leftovers: Mutex::<E, _>::default(),
             has_leftovers: AtomicBool::new(false),
+            may_have_copy_marks,
             follows: AtomicBool::new(false),
             stream: Arc::new(Stream::new(move |name| planted.planted(name))),
         })

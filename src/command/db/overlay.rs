@@ -12,6 +12,7 @@
 
 use super::blocked::BlockOptions;
 use super::changes::{Called, Changes, Message};
+use super::collected::Collected;
 use super::collection_cache::Taken;
 use super::elements::Elements;
 use super::format::Layout;
@@ -155,6 +156,7 @@ pub(super) struct BatchOverlay {
     pub(super) layout: Option<Layout>,
     pub(super) writes: WriteBatch,
     pub(super) elements: Elements,
+    pub(super) collected: Collected,
     pub(super) changes: Changes,
     pub(super) companions: Taken,
     pub(super) logged: Logged,

@@ -7,6 +7,7 @@ use super::ids::Ids;
 use super::{Databases, Stored, Stripe};
 use crate::base::Result;
 use crate::env::Env;
+use std::sync::atomic::Ordering;
 
 impl<E: Env> Databases<E> {
     /// Calls `exchange` to replace the content of the store, and reloads all state derived from it. Watched keys count as changed.
@@ -31,6 +32,7 @@ impl<E: Env> Databases<E> {
             self.stripes[usize::from(stripe)].0.lock().counts.push(count);
         }
         self.companions.forget();
+        self.may_have_copy_marks.store(true, Ordering::Release);
         self.due.sooner(0);
         *self.sizes.lock() = fresh.dbs.clone();
         *state = fresh;

@@ -87,8 +87,9 @@ impl<'a> Options<'a> {
     /// Collects members from `cursor` on. Returns the next cursor; 0 at the end.
     fn collect(&self, ctx: &Ctx<'_>, table: &Table<'_>, cursor: u32, found: &mut Found) -> Result<i64, Failure> {
         let split = table.header().split.is_some();
-        let (mut next, mut last, mut examined) = (0, cursor, 0);
-        table.walk(ctx, cursor, &mut |hash, member, cell| {
+        let end = table.scan_end(ctx, cursor, self.count)?;
+        let (mut next, mut last, mut examined) = (end.map_or(0, i64::from), cursor, 0);
+        table.walk_below(ctx, cursor, end, &mut |hash, member, cell| {
             if split && examined >= self.count && hash != last {
                 next = i64::from(hash);
                 return ControlFlow::Break(());

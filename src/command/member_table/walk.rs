@@ -22,6 +22,18 @@ impl Table<'_> {
     /// # Errors
     /// The store fails. Earlier members were visited.
     pub(in crate::command) fn walk(&self, ctx: &Ctx<'_>, from: u32, visit: &mut Visit<'_>) -> Outcome {
+        self.walk_below(ctx, from, None, visit)
+    }
+
+    /// Returns the hash before which one call of a scan for `count` members has to end, because many tombstones lie ahead of `from`.
+    pub(super) fn scan_end(&self, ctx: &Ctx<'_>, from: u32, count: i64) -> Result<Option<u32>, Failure> {
+        let Some((id, _)) = self.header.split else { return Ok(None) };
+        let (low, high) = member_keys(ctx, id, from, None);
+        Ok(ctx.horizon(&low, &high, count)?.and_then(|raw| format::hash_of(&raw[PLACE_AT..]).checked_add(1)))
+    }
+
+    /// As [`walk`](Self::walk). In a split table it ends before the hash `end`.
+    pub(super) fn walk_below(&self, ctx: &Ctx<'_>, from: u32, end: Option<u32>, visit: &mut Visit<'_>) -> Outcome {
         let Some((id, _)) = self.header.split else {
             let mut entries = self.entries().collect::<Result<Vec<_>, _>>()?;
             if self.header.kind == Kind::Set && self.header.encoding == Encoding::ByValue {
@@ -37,9 +49,7 @@ impl Table<'_> {
             }
             return Ok(());
         };
-        let (mut low, mut high) = (ctx.element_key(id), ctx.element_key(id));
-        format::put_hash_key(&mut low, from);
-        high.push(format::TIMES);
+        let (low, high) = member_keys(ctx, id, from, end);
         let mut walk = ctx.elements(&low, &high, false)?;
         while let Some((raw, stored)) = walk.next()? {
             let place = &raw[PLACE_AT..];
@@ -68,6 +78,17 @@ impl Table<'_> {
         })?;
         Ok(Some(members))
     }
+}
+
+/// Returns the range of the members with hashes from `from` to below `end`.
+fn member_keys(ctx: &Ctx<'_>, id: u64, from: u32, end: Option<u32>) -> (Vec<u8>, Vec<u8>) {
+    let (mut low, mut high) = (ctx.element_key(id), ctx.element_key(id));
+    format::put_hash_key(&mut low, from);
+    match end {
+        Some(end) => format::put_hash_key(&mut high, end),
+        None => high.push(format::TIMES),
+    }
+    (low, high)
 }
 
 /// A list of collected strings.

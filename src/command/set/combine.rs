@@ -143,13 +143,21 @@ fn difference(
     Ok(())
 }
 
+/// Returns the members of the result, unless they take more memory than a command may.
+fn collect(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]]) -> Result<Found, Failure> {
+    let (mut found, mut counted, collected) = (Found::default(), Ok(()), ctx.collected().clone());
+    combine(ctx, how, keys, &mut |member| {
+        found.push(member);
+        counted = collected.add(member.len());
+        counted.is_ok()
+    })?;
+    counted.map_err(|error| collected.explain(ctx.command, error.into()))?;
+    Ok(found)
+}
+
 /// `SINTER`, `SUNION` and `SDIFF`.
 pub(super) fn tell(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let mut found = Found::default();
-    combine(ctx, how, &args[1..], &mut |member| {
-        found.push(member);
-        true
-    })?;
+    let found = collect(ctx, how, &args[1..])?;
     out.set(found.len());
     found.reply(out);
     Ok(())
@@ -157,12 +165,8 @@ pub(super) fn tell(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &m
 
 /// `SINTERSTORE`, `SUNIONSTORE` and `SDIFFSTORE`.
 pub(super) fn store(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let (key, mut found) = (args[1], Found::default());
     ctx.reads(true);
-    combine(ctx, how, &args[2..], &mut |member| {
-        found.push(member);
-        true
-    })?;
+    let (key, found) = (args[1], collect(ctx, how, &args[2..])?);
     ctx.reads(false);
     let mut set = Set::new(key);
     for member in found.iter() {

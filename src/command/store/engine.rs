@@ -42,6 +42,10 @@ impl<E: Env> Store for EngineStore<E> {
         EngineWalk::begin(self.engine.scan(from, to).into_cursor()?, backward)
     }
 
+    fn horizon(&self, from: &[u8], to: &[u8], live_max: usize, dead_max: usize) -> Result<Option<Vec<u8>>> {
+        self.engine.scan(from, to).horizon(live_max, dead_max)
+    }
+
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
         let options = WriteOptions { durability: Some(Durability::Os) };
         let next = WriteBatch::with_capacity(writes.bytes().min(SPARE_BYTES_MAX).next_power_of_two());

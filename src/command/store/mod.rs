@@ -64,6 +64,15 @@ pub trait Store: Send + Sync {
     /// The device failed or the data is damaged.
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>>;
 
+    /// Returns the key at which an ascending walk has passed about `dead_max` tombstones; `None` if it finds `live_max` entries before, or
+    /// ends. A scan stops there, so that its cost does not depend on earlier deletions.
+    ///
+    /// # Errors
+    /// As [`walk`](Self::walk).
+    fn horizon(&self, _from: &[u8], _to: &[u8], _live_max: usize, _dead_max: usize) -> Result<Option<Vec<u8>>> {
+        Ok(None)
+    }
+
     /// Applies `writes`, and clears it.
     ///
     /// # Durability

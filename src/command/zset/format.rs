@@ -179,6 +179,11 @@ pub fn parse_member<'k>(key: &'k [u8], value: &'k [u8]) -> Option<(u32, &'k [u8]
     Some((u32::from_be_bytes(*hash), whole, member_score(value)?))
 }
 
+/// Returns the hash in the key of a member.
+pub(super) fn member_hash(key: &[u8]) -> Option<u32> {
+    Some(u32::from_be_bytes(*key.get(ELEMENT_PREFIX_BYTES + 1..)?.first_chunk()?))
+}
+
 /// Returns the place of an entry's key.
 pub(super) fn place_of(key: &[u8]) -> &[u8] {
     &key[ENTRY_PLACE_AT..]

@@ -243,11 +243,11 @@ impl<'a, 'c> Zset<'a, 'c> {
     }
 
     /// Visits the members of a large set whose hash is `from` or greater, in the order of their hashes. A small set is visited whole.
-    /// `visit` receives hash and score of each, and returns whether to continue.
-    pub(super) fn scan(&self, from: u32, visit: &mut Scan<'_>) -> Result<(), Failure> {
+    /// `visit` receives hash and score of each, and returns whether to continue. Returns the next cursor of a scan for `count` members.
+    pub(super) fn scan(&self, from: u32, count: i64, visit: &mut Scan<'_>) -> Result<u32, Failure> {
         match &self.body {
-            Body::Packed(packed) => packed.walk(Span::ALL, &mut |score, name| visit(None, score, name)),
-            Body::Pages(pages, _) => pages.scan(self.ctx, from, visit),
+            Body::Packed(packed) => packed.walk(Span::ALL, &mut |score, name| visit(None, score, name)).map(|()| 0),
+            Body::Pages(pages, _) => pages.scan(self.ctx, from, count, visit),
         }
     }
 

@@ -250,16 +250,18 @@ impl Pages {
         Ok(found)
     }
 
-    /// Visits members in the order of their hashes.
-    pub(super) fn scan(&self, ctx: &Ctx<'_>, from: u32, visit: &mut Scan<'_>) -> Result<(), Failure> {
-        let mut walk = ctx.elements(&self.keys.members_from(from, 0), &self.keys.members_end(), false)?;
+    /// Visits members in the order of their hashes, for one call of a scan. Returns the next cursor.
+    pub(super) fn scan(&self, ctx: &Ctx<'_>, from: u32, count: i64, visit: &mut Scan<'_>) -> Result<u32, Failure> {
+        let (low, high) = (self.keys.members_from(from, 0), self.keys.members_end());
+        let end = ctx.horizon(&low, &high, count)?.and_then(|key| format::member_hash(&key)?.checked_add(1));
+        let mut walk = ctx.elements(&low, &end.map_or(high, |end| self.keys.members_from(end, 0)), false)?;
         while let Some((key, value)) = walk.next()? {
             let (hash, name, score) = format::parse_member(key, value).ok_or_else(|| damaged("unknown member"))?;
             if visit(Some(hash), score, name).is_break() {
-                break;
+                return Ok(hash);
             }
         }
-        Ok(())
+        Ok(end.unwrap_or(0))
     }
 
     // --- writing ------------------------------------------------------------------------------------------------------

@@ -110,8 +110,7 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         let options = ScanOptions::parse(&args[3..], Kind::Zset)?;
         let (mut last, mut examined) = (None, 0);
         let mut visit = |hash: Option<u32>, score: f64, name: &[u8]| {
-            if let Some(hash) = hash.filter(|_| examined >= options.count && hash != last) {
-                next = i64::from(hash);
+            if hash.is_some() && examined >= options.count && hash != last {
                 return ControlFlow::Break(());
             }
             examined += 1;
@@ -126,7 +125,7 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             ControlFlow::Continue(())
         };
         if let Ok(cursor) = u32::try_from(cursor) {
-            zset.scan(cursor, &mut visit)?;
+            next = i64::from(zset.scan(cursor, options.count, &mut visit)?);
         }
     }
     out.array(2);

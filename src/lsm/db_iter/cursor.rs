@@ -26,7 +26,7 @@ use crate::lsm::value::Value;
 use std::cell::OnceCell;
 
 /// Number of versions of one key that are skipped one by one before a seek.
-const SKIPS_MAX: usize = 8;
+pub(super) const SKIPS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Direction {

@@ -114,6 +114,10 @@ impl Store for YieldingStore {
         Ok(Box::new(GivingWalk { walk: self.0.walk(from, to, backward)?, steps: 0, since: None, pause: LONG }))
     }
 
+    fn horizon(&self, from: &[u8], to: &[u8], live_max: usize, dead_max: usize) -> Result<Option<Vec<u8>>> {
+        self.0.horizon(from, to, live_max, dead_max)
+    }
+
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
         if self.takes_long(writes) { run_blocking(|| self.0.write(writes)) } else { self.0.write(writes) }
     }

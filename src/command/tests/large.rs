@@ -1,0 +1,116 @@
+//! Tests the memory and the time of commands beside large values and many tombstones.
+
+use super::*;
+
+const FIELDS: usize = 300;
+
+/// Executes one request, given as words.
+fn ask(client: &mut Client, line: &str) -> String {
+    let request = line.split(' ').map(|word| word.as_bytes().to_vec()).collect();
+    String::from_utf8_lossy(&client.batch(&[request]).concat()).into_owned()
+}
+
+/// Adds 3 MB by requests in which `#` is a number and `@` a value that ends with it.
+fn fill(client: &mut Client, request: &str) {
+    let value = "v".repeat(10_000) + "#";
+    (0..FIELDS).for_each(|at| drop(ask(client, &request.replace('@', &value).replace('#', &at.to_string()))));
+}
+
+fn count_elements(client: &Client) -> usize {
+    let mut walk = client.databases.store().walk(&[Zone::Element as u8], &[Zone::Expiry as u8], false).unwrap();
+    std::iter::from_fn(|| walk.key().is_some().then(|| walk.next().unwrap())).count()
+}
+
+fn maintain(client: &Client) {
+    client.databases.maintain(&mut Plan::new(), client.context, 10, &mut |_| ()).unwrap();
+    assert_eq!(client.databases.check().unwrap(), Vec::<String>::new());
+}
+
+#[test]
+fn copy_and_move_take_values_beyond_the_limit_of_a_command() {
+    let dir = tempfile::tempdir().unwrap();
+    let client = &mut engine(&dir);
+    fill(client, "HSET large # @");
+    let all = ask(client, "HGETALL large");
+    client.databases.set_collected_bytes_max(1 << 20);
+    assert_eq!([ask(client, "COPY large second"), ask(client, "MOVE second 1")], [":1\r\n"; 2]);
+    maintain(client);
+    assert_eq!(count_elements(client), 2 * FIELDS);
+    client.databases.set_collected_bytes_max(0);
+    client.db = 1;
+    assert!(ask(client, "HGETALL second") == all);
+}
+
+#[test]
+fn parts_of_a_copy_without_a_commit_are_deleted() {
+    for restarts in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Arc::new(EngineStore::new(Engine::open_in(StdEnv, dir.path(), Options::default()).unwrap()));
+        let mut client = Client::new(store.clone());
+        fill(&mut client, "HSET large # @");
+        let args: [&[u8]; 3] = [b"COPY", b"large", b"second"];
+        let copy = called(&args).unwrap();
+        client.plan.clear();
+        client.plan.add(copy, &args);
+        let mut batch = client.databases.begin(&mut client.plan, client.context);
+        assert_eq!(batch.execute(0, copy.run, copy, &args, &mut Encoder::new(Protocol::Resp2)), Executed::Done);
+        drop(batch);
+        if restarts {
+            client = Client::new(store);
+        }
+        assert!(count_elements(&client) > FIELDS + FIELDS / 2, "the parts were written ahead");
+        assert_eq!(client.databases.check().unwrap(), Vec::<String>::new());
+        maintain(&client);
+        assert_eq!((count_elements(&client), ask(&mut client, "EXISTS second")), (FIELDS, ":0\r\n".to_owned()));
+    }
+}
+
+#[test]
+fn commands_that_would_hold_a_large_value_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let client = &mut engine(&dir);
+    for request in ["HSET h # @", "RPUSH l @", "SADD s @", "ZADD z # @", "XADD x * f @"] {
+        fill(client, request);
+    }
+    client.databases.set_collected_bytes_max(1 << 20);
+    let whole = "HGETALL h,HVALS h,DUMP h,LRANGE l 0 -1,SORT l ALPHA STORE t,SMEMBERS s,SUNION s,SINTERSTORE t s s,SDIFFSTORE t s none,\
+                 ZRANGE z 0 -1,ZRANGESTORE t z 0 -1,ZUNIONSTORE t 2 z s,ZINTER 2 z z,XRANGE x - +";
+    for request in whole.split(',') {
+        assert!(ask(client, request).starts_with("-OOM '"), "{request}");
+    }
+    let parts = "HKEYS h,HSCAN h 0,LRANGE l 200 209,LPOS l none,SINTERCARD 2 s s,SDIFF s s,ZRANGE z 200 209,XRANGE x - + COUNT 9";
+    for request in parts.split(',') {
+        assert!(!ask(client, request).starts_with('-'), "{request}");
+    }
+    assert_eq!(ask(client, "EXISTS t"), ":0\r\n");
+    maintain(client);
+}
+
+#[test]
+fn a_scan_passes_few_tombstones_in_one_call() {
+    // With more removals, hashes and sets would be rewritten without their tombstones.
+    const ADDED: usize = 1000;
+    for (add, remove, scan) in [
+        ("SET # v", "DEL", "SCAN"),
+        ("HSET h # v", "HDEL h", "HSCAN h"),
+        ("SADD s #", "SREM s", "SSCAN s"),
+        ("ZADD z 1 #", "ZREM z", "ZSCAN z"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let client = &mut Client::new(Arc::new(EngineStore::new(
+            Engine::open_in(StdEnv, dir.path(), Options::default()).unwrap(),
+        )));
+        let names: Vec<String> = (0..ADDED).map(|at| format!("name:{at}")).collect();
+        names.iter().for_each(|name| drop(ask(client, &add.replace('#', name))));
+        ask(client, &format!("{remove} {}", names[3..].join(" ")));
+        let (mut cursor, mut calls, mut found) = ("0".to_owned(), 0, Vec::new());
+        while calls == 0 || cursor != "0" {
+            let reply = ask(client, &format!("{scan} {cursor}"));
+            found.extend(reply.lines().filter(|line| line.starts_with("name:")).map(str::to_owned));
+            (cursor, calls) = (reply.lines().nth(2).unwrap().to_owned(), calls + 1);
+        }
+        found.sort();
+        assert_eq!(found, names[..3], "{scan}");
+        assert_eq!(calls, ADDED.div_ceil(320), "{scan}");
+    }
+}
