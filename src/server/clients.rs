@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
@@ -114,6 +114,10 @@ pub struct Client {
     calls: AtomicU8,
     wake: Notify,
     route: OnceLock<Route>,
+    /// The name of a user in its certificate.
+    certified_user: OnceLock<String>,
+    /// Whether it waits for the end of a pause, or for copies of its writes.
+    is_held: AtomicBool,
 }
 
 /// The limit for the outboxes of all clients.
@@ -174,6 +178,8 @@ impl Client {
             calls: AtomicU8::new(0),
             wake: Notify::new(),
             route: OnceLock::new(),
+            certified_user: OnceLock::new(),
+            is_held: AtomicBool::new(false),
         }
     }
 
@@ -195,6 +201,26 @@ impl Client {
     #[cfg_attr(not(all(feature = "cluster", target_os = "linux")), expect(dead_code, reason = "only nodes ask for it"))]
     pub(super) fn set_route(&self, route: Route) {
         let _ = self.route.set(route);
+    }
+
+    /// Returns the name of the user in its certificate.
+    pub(super) fn certified_user(&self) -> Option<&str> {
+        self.certified_user.get().map(String::as_str)
+    }
+
+    /// Records that name, before the session begins.
+    pub(super) fn set_certified_user(&self, name: String) {
+        let _ = self.certified_user.set(name);
+    }
+
+    /// Records whether it waits for the end of a pause, or for copies of its writes.
+    pub(super) fn set_held(&self, is_held: bool) {
+        self.is_held.store(is_held, Ordering::Relaxed);
+    }
+
+    /// Returns whether a request waits: for a key, for the end of a pause, or for copies.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.is_held.load(Ordering::Relaxed) || self.notes(|notes| notes.blocked)
     }
 
     /// Returns whether it asks this node of a cluster for itself.
@@ -285,12 +311,11 @@ impl Client {
         }
     }
 
-    fn give_up(&self) {
+    /// Ends the session, because too much output waits for it.
+    pub(super) fn give_up(&self) {
         let id = self.id;
         self.outbox_limit.overflows.fetch_add(1, Ordering::Relaxed);
-        tracing::warn!(
-            "client {id} closed: it does not take its messages as they come; see client-output-buffer-limit"
-        );
+        tracing::warn!("client {id} closed: it does not take its output as it comes; see client-output-buffer-limit");
         self.kill();
     }
 
@@ -338,7 +363,7 @@ impl Client {
             (notes.monitors, 'O'),
             (notes.listens(), 'P'),
             (notes.queued.is_some(), 'x'),
-            (notes.blocked, 'b'),
+            (self.is_blocked(), 'b'),
             (notes.tracks, 't'),
             (notes.tracking_broken, 'R'),
             (notes.tracks_prefixes, 'B'),

@@ -155,6 +155,8 @@ pub enum AppendFsync {
 
 /// If a process may use less memory than this, the engine's caches are reduced, whatever their settings.
 const LITTLE_BYTES: u64 = 1 << 30;
+/// The memory that one command may take for elements under any limit.
+const COLLECTED_BYTES_MIN: u64 = 32 << 20;
 /// The least size of a memtable; a smaller one would hold hardly any entries.
 const MEMTABLE_BYTES_MIN: usize = 64 << 10;
 
@@ -219,6 +221,8 @@ pub struct Config {
     pub(super) renamed: Vec<(String, String)>,
     /// Users that the settings define. Once the server runs, [`Users`](super::acl::Users) has them.
     pub(super) users: UserSet,
+    /// Those of them that stand in included files.
+    pub(super) included_users: UserSet,
     /// The file that the settings were read from, if there is one.
     pub(super) origin: Option<Origin>,
 }
@@ -255,6 +259,7 @@ impl Default for Config {
             replaced: BTreeMap::new(),
             renamed: Vec::new(),
             users: UserSet::new(),
+            included_users: UserSet::new(),
             origin: None,
         }
     }
@@ -438,6 +443,18 @@ impl Config {
         }
     }
 
+    /// Returns the users that do not stand in included files.
+    pub(super) fn own_users(&self) -> UserSet {
+        let mut users = self.users.clone();
+        users.retain(|name, _| !self.included_users.contains_key(name));
+        users
+    }
+
+    /// Returns whether a replica is to delete its data before a full copy. Valkey and Redis have a word each for that.
+    pub(super) fn flushes_before_load(&self) -> bool {
+        ["flush-before-load", "flushdb"].iter().any(|word| is(&self.text("repl-diskless-load"), word))
+    }
+
     /// Returns true if new users have all channels (`acl-pubsub-default`).
     pub(super) fn gives_all_channels(&self) -> bool {
         is(&self.text("acl-pubsub-default"), "allchannels")
@@ -475,6 +492,14 @@ impl Config {
         let max =
             bounds.into_iter().flatten().min().map_or(usize::MAX, |bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
         (self.memtable_bytes.min((max / 6).max(MEMTABLE_BYTES_MIN)), self.block_cache_bytes.min(max / 2))
+    }
+
+    /// Returns the most memory for the elements of one command: `maxmemory`, or half of what the process is `allowed`. Data in memory has no
+    /// such limit, since no value is larger than the memory.
+    pub(super) fn collected_bytes_max(&self, allowed: Option<u64>) -> u64 {
+        let bounds = [Some(self.max_memory().bytes).filter(|bytes| *bytes > 0), allowed.map(|allowed| allowed / 2)];
+        let bound = bounds.into_iter().flatten().min().filter(|_| self.engine == EngineKind::Aidb);
+        bound.map_or(0, |bytes| bytes.max(COLLECTED_BYTES_MIN))
     }
 
     /// Returns how long clients wait for keys that a script has locked.

@@ -1,15 +1,20 @@
 //! The command line of `aikv`: Redis-style flags over the table of settings.
 //!
-//! Every setting is a flag: `--name value` or `--name=value`. A value may have several words, up to the next `--` (`--bind 127.0.0.1 -::1`,
-//! `--save 900 1`). The file of `--config FILE`, or of a first argument without dashes as for `redis-server`, is read first. Flags
-//! therefore override the [`file`], wherever they stand.
+//! Every setting is a flag: `--name value`, `--name=value`, or `'--name value'` in one argument. A value may have several words, up to the
+//! next `--` (`--bind 127.0.0.1 -::1`, `--save 900 1`). The file of `--config FILE`, or of a first argument without dashes as for
+//! `redis-server`, is read first. Flags therefore override the [`file`], wherever they stand. `--include FILE` reads a `redis.conf` at its
+//! place among the flags.
 
 use std::fmt::Write as _;
 
+use super::acl;
 use super::config::Config;
-use super::file;
+use super::file::{self, words};
 use super::parameters::{Effect, PARAMETERS, Parameter, nearest, unknown};
 use crate::env::Env;
+
+/// Flags that are no settings.
+const DIRECTIVES: [&str; 4] = ["config", "include", "rename-command", "user"];
 
 /// The action that the command line requests.
 #[derive(Debug)]
@@ -25,57 +30,141 @@ pub enum Invocation {
 /// # Errors
 /// A flag, a value or a line of the file is wrong. The message names it and the solution.
 pub fn parse<E: Env>(env: &E, arguments: &[String]) -> Result<Invocation, String> {
-    let mut settings: Vec<(&str, String)> = Vec::new();
-    let mut file: Option<String> = None;
+    let mut flags: Vec<(&str, Vec<String>)> = Vec::new();
     let mut rest = arguments.iter().map(String::as_str).peekable();
-    if let Some(first) = rest.next_if(|first| !first.starts_with('-')) {
-        file = Some(first.to_owned());
-    }
+    let mut file = rest.next_if(|first| !first.starts_with('-')).map(str::to_owned);
     while let Some(argument) = rest.next() {
         match argument {
             "-h" | "--help" => return Ok(Invocation::Print(help())),
             "-v" | "-V" | "--version" => return Ok(Invocation::Print(version())),
             _ => {}
         }
-        let Some(flag) = argument.strip_prefix("--").filter(|flag| !flag.is_empty()) else {
+        let Some((name, attached)) = split_flag(argument) else {
             return Err(format!("unexpected argument \"{argument}\": settings are given as --name value; see --help"));
         };
-        let (name, value) = match flag.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            None => {
-                let words: Vec<&str> = std::iter::from_fn(|| rest.next_if(|word| !word.starts_with("--"))).collect();
-                (flag, (!words.is_empty()).then(|| words.join(" ")))
+        if !is_known(name) {
+            return Err(refusal(name));
+        }
+        let mut values = attached_values(attached).map_err(|why| format!("--{name}: {why}"))?;
+        if values.is_empty() {
+            // A password may begin with dashes.
+            values.extend(
+                rest.next_if(|word| !word.starts_with("--") || is_secret(name) && !is_flag(word)).map(str::to_owned),
+            );
+        }
+        if !attached.starts_with('=') {
+            values.extend(std::iter::from_fn(|| rest.next_if(|word| !word.starts_with("--"))).map(str::to_owned));
+        }
+        match name {
+            _ if values.is_empty() && name != "save" => {
+                return Err(format!("--{name} needs a value, as in --{name} VALUE; see --help"));
             }
-        };
-        if !["config", "rename-command"].contains(&name) && Parameter::find(name).is_none() {
-            let mut names: Vec<&str> = PARAMETERS.iter().map(|parameter| parameter.name).collect();
-            names.extend(["config", "help", "version"]);
-            return Err(match nearest(name, &names) {
-                Some(near) => format!("unknown flag --{name}; did you mean --{near}? See --help"),
-                None => format!("unknown flag --{name}: {}", unknown(name)),
-            });
-        }
-        let value = value.ok_or_else(|| format!("--{name} needs a value, as in --{name} VALUE; see --help"))?;
-        let earlier = settings.iter_mut().find(|(other, value)| name == "save" && *other == name && !value.is_empty());
-        match earlier {
-            _ if name == "config" => file = Some(value),
-            // Repeated save points are combined, as in Redis.
-            Some((_, points)) if !value.is_empty() => *points = format!("{points} {value}"),
-            _ => settings.push((name, value)),
+            "config" => file = Some(values.join(" ")),
+            _ => flags.push((name, values)),
         }
     }
-    let mut config = file.map_or_else(|| Ok(Config::default()), |file| file::read(env, &file))?;
-    for (name, value) in settings {
-        if name == "rename-command" {
-            let (old, new) =
-                value.split_once(' ').ok_or("--rename-command takes a command and its new name, or \"\"")?;
-            config.renamed.push((old.to_owned(), new.to_owned()));
-            continue;
-        }
-        config.set(name, &value).map_err(|why| format!("--{name}: {why}"))?;
-    }
+    let mut config = match file {
+        Some(file) => file::read(env, &file)?,
+        None if flags.iter().any(|(name, _)| *name == "include") => Config::like_redis(),
+        None => Config::default(),
+    };
+    apply(env, &mut config, &flags)?;
     config.validate()?;
     Ok(Invocation::Run(Box::new(config)))
+}
+
+/// Returns the arguments without the values that other users of the machine must not see.
+#[doc(hidden)]
+pub fn without_secrets(arguments: &[String]) -> Vec<String> {
+    let mut hides = false;
+    let shown = |argument: &String| match split_flag(argument).filter(|(name, _)| is_known(name)) {
+        Some((name, _)) => {
+            hides = is_secret(name);
+            Some(if hides { format!("--{name}") } else { argument.clone() })
+        }
+        None => (!hides).then(|| argument.clone()),
+    };
+    arguments.iter().filter_map(shown).collect()
+}
+
+/// Splits a flag into its name and the rest, which begins with `=` or a blank.
+fn split_flag(argument: &str) -> Option<(&str, &str)> {
+    let flag = argument.strip_prefix("--").filter(|flag| !flag.is_empty())?;
+    Some(flag.split_at(flag.find(['=', ' ', '\t']).unwrap_or(flag.len())))
+}
+
+/// Returns the values that follow the name of a flag in the same argument.
+fn attached_values(rest: &str) -> Result<Vec<String>, &'static str> {
+    if let Some(value) = rest.strip_prefix('=') {
+        return Ok(vec![value.to_owned()]);
+    }
+    let text = |word| String::from_utf8(word).map_err(|_| "this is not UTF-8 text");
+    words::split(rest.as_bytes())?.into_iter().map(text).collect()
+}
+
+fn is_known(name: &str) -> bool {
+    DIRECTIVES.contains(&name) || Parameter::find(name).is_some()
+}
+
+fn is_flag(argument: &str) -> bool {
+    split_flag(argument).is_some_and(|(name, _)| is_known(name))
+}
+
+/// Rules of a user have passwords, and the new name of a command serves as one.
+fn is_secret(name: &str) -> bool {
+    ["user", "rename-command"].contains(&name) || Parameter::find(name).is_some_and(Parameter::is_secret)
+}
+
+/// Explains an unknown flag.
+fn refusal(name: &str) -> String {
+    let mut names: Vec<&str> = PARAMETERS.iter().map(|parameter| parameter.name).collect();
+    names.extend(DIRECTIVES.iter().chain(&["help", "version"]));
+    match nearest(name, &names) {
+        _ if name == "loadmodule" => {
+            "--loadmodule: modules of Redis cannot be loaded here; take the flag out".to_owned()
+        }
+        Some(near) => format!("unknown flag --{name}; did you mean --{near}? See --help"),
+        None => format!("unknown flag --{name}: {}", unknown(name)),
+    }
+}
+
+/// Applies flags in their order.
+fn apply<E: Env>(env: &E, config: &mut Config, flags: &[(&str, Vec<String>)]) -> Result<(), String> {
+    let mut has_saves = false;
+    for (name, values) in flags {
+        let value = values.join(" ");
+        let applied = match *name {
+            "include" => file::include(env, config, &value),
+            "user" => Ok(()),
+            "rename-command" => {
+                let (old, new) =
+                    value.split_once(' ').ok_or("--rename-command takes a command and its new name, or \"\"")?;
+                config.renamed.push((old.to_owned(), new.to_owned()));
+                Ok(())
+            }
+            // Repeated save points are combined, as in Redis.
+            "save" if std::mem::replace(&mut has_saves, true) && !value.is_empty() => {
+                config.set(name, &format!("{} {value}", config.text(name)))
+            }
+            _ => config.set(name, &value),
+        };
+        applied.map_err(|why| format!("--{name}: {why}"))?;
+    }
+    // Users come last, because they depend on other settings.
+    let mut users = flags.iter().filter(|(name, _)| *name == "user");
+    users.try_for_each(|(_, values)| set_user(config, values).map_err(|why| format!("--user: {why}")))
+}
+
+/// Defines a user, who replaces one of the file.
+fn set_user(config: &mut Config, values: &[String]) -> Result<(), String> {
+    let words: Vec<&[u8]> = match values {
+        [line] => line.split_whitespace().map(str::as_bytes).collect(),
+        _ => values.iter().map(String::as_bytes).collect(),
+    };
+    let (name, rules) = words.split_first().ok_or("a name is missing")?;
+    let all_channels = config.gives_all_channels();
+    config.users.remove(*name);
+    acl::file::add(&mut config.users, name, rules, all_channels)
 }
 
 fn version() -> String {
@@ -86,6 +175,8 @@ fn help() -> String {
     let mut text =
         "aikv: a Redis-compatible server on AiDb\n\nUsage: aikv [--config FILE] [--NAME VALUE]...\n\n".to_owned();
     text += "  --config FILE               settings in TOML, or a redis.conf; flags win over the file\n";
+    text += "  --include FILE              a further redis.conf, which wins over the flags before it\n";
+    text += "  --user NAME RULES           a user, with the rules of ACL SETUSER\n";
     text += "  --rename-command OLD NEW    gives a command another name, or none with \"\"\n";
     text += "  --help, --version\n";
     let explained = PARAMETERS.iter().filter(|parameter| !parameter.help.is_empty());
@@ -136,6 +227,38 @@ mod tests {
         let renamed =
             parsed(&["--rename-command", "FLUSHALL", "", "--rename-command", "CONFIG", "guarded"]).unwrap().renamed;
         assert_eq!(renamed, [("FLUSHALL".into(), "".into()), ("CONFIG".into(), "guarded".into())]);
+    }
+
+    #[test]
+    fn command_lines_of_redis_server_are_taken() {
+        let config =
+            parsed(&["--maxclients 9", "--requirepass 'a =b'", "--save 60", "1", "--masterauth", "--x"]).unwrap();
+        assert_eq!((config.maxclients, config.requirepass.reveal()), (9, "a =b"));
+        assert_eq!([config.text("save"), config.text("masterauth")], ["60 1", "--x"]);
+        for line in [&["--save", "1 1", "--save", "--port", "1"][..], &["--save 1 1", "--save \"\""]] {
+            assert!(parsed(line).unwrap().save_points.is_empty(), "{line:?}");
+        }
+        let users = parsed(&["--user", "a", "on", "-@all", "--user b on", "--user", "c on"]).unwrap().users;
+        assert_eq!(users.len(), 3);
+    }
+
+    #[test]
+    fn an_included_file_counts_at_its_place() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("shared.conf");
+        crate::env::write_file_atomic(StdEnv.disk(), &path, b"maxclients 5\ntimeout 6\nuser app on\n").unwrap();
+        let config = parsed(&["--maxclients", "1", "--include", path.to_str().unwrap(), "--timeout", "2"]).unwrap();
+        assert_eq!((config.maxclients, config.timeout_seconds, config.engine_name()), (5, 2, "memory"));
+        assert!(config.included_users.contains_key(&b"app"[..]) && config.users == config.included_users);
+    }
+
+    #[test]
+    fn secrets_are_left_out_in_each_spelling() {
+        let line = "f --requirepass a --port 1 --masterauth=b --user u >c --dir d --TLS-KEY-FILE-PASS --e";
+        let mut line: Vec<String> = line.split(' ').map(str::to_owned).collect();
+        line.push("--requirepass g".to_owned());
+        let shown = "f --requirepass --port 1 --masterauth --user --dir d --TLS-KEY-FILE-PASS --requirepass";
+        assert_eq!(without_secrets(&line).join(" "), shown);
     }
 
     #[test]

@@ -60,7 +60,7 @@ pub(super) async fn accept<L: Listener>(
 /// Starts the session of a new connection, or refuses it.
 pub(super) fn welcome<L: Listener>(server: &Arc<Server>, listener: &L, stream: L::Stream, peer: SocketAddr) {
     match admit(server, listener, &stream, peer) {
-        Ok(local) => begin(server, stream, peer.to_string(), local, |stream, why| refuse(server, stream, why)),
+        Ok(local) => begin(server, stream, (peer.to_string(), local), None, |stream, why| refuse(server, stream, why)),
         Err(why) => refuse(server, stream, why),
     }
 }
@@ -86,12 +86,12 @@ pub(super) fn admit<L: Listener>(
     Ok(listener.address_of(stream).map(|address| address.to_string()).unwrap_or_default())
 }
 
-/// Starts the session of a client. If there are too many clients, calls `refused` instead.
+/// Starts the session of a client, whose certificate may name a `user`. If there are too many clients, calls `refused` instead.
 pub(super) fn begin<IO>(
     server: &Arc<Server>,
     stream: IO,
-    peer: String,
-    local: String,
+    (peer, local): (String, String),
+    user: Option<String>,
     refused: impl FnOnce(IO, &'static [u8]),
 ) where
     IO: AsyncRead + AsyncWrite + Send + Unpin + 'static,
@@ -100,7 +100,10 @@ pub(super) fn begin<IO>(
     match registered {
         None => refused(stream, TOO_MANY),
         Some(_) if server.stopping.load(Ordering::Acquire) => {}
-        Some(registration) => drop(Host::spawn("session", serve_client(server.clone(), registration, stream))),
+        Some(registration) => {
+            user.into_iter().for_each(|user| registration.client.set_certified_user(user));
+            Host::spawn("session", serve_client(server.clone(), registration, stream));
+        }
     }
 }
 

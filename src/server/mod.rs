@@ -54,6 +54,7 @@ mod system_memory;
 mod tls;
 mod tracking;
 mod unix_socket;
+mod unmet;
 
 pub use daemon::{begin_log, log_to_stderr, start_in_background, starts_in_background};
 
@@ -173,6 +174,8 @@ struct FastSettings {
     appendfsync: AtomicU8,
     bulk_bytes_max: AtomicI64,
     query_buffer_bytes_max: AtomicU64,
+    /// The hard limit for the replies of a batch; 0 for none.
+    reply_bytes_max: AtomicU64,
     active_expire: AtomicBool,
     /// Event classes, as bits of [`notify`].
     notify: AtomicU32,
@@ -295,6 +298,7 @@ impl Server {
         server.fast.active_expire.store(true, Ordering::Relaxed);
         server.scripts.serve(&server);
         server.adopt(config);
+        server.warn_of_unmet_settings(&[]);
         Ok(server)
     }
 
@@ -398,7 +402,7 @@ impl Server {
         if self.env.planted("server_settings_unlocked") {
             drop(writer);
         }
-        let before = self.config();
+        let (before, unmet) = (self.config(), self.unmet_settings());
         let next = before.changed(changes)?;
         let tls = self.changed_tls(changes, &next)?;
         let moves = |name: &str| ["port", "bind", "tls-port"].iter().any(|known| known.eq_ignore_ascii_case(name));
@@ -406,9 +410,6 @@ impl Server {
             let name = changes.iter().map(|(name, _)| *name).find(|name| moves(name));
             (name.unwrap_or("port").to_owned(), Some(why))
         })?;
-        for name in next.without_effect().filter(|name| before.without_effect().all(|known| known != *name)) {
-            tracing::info!("{name} has no effect here; it is kept for those who ask");
-        }
         let known = before.remarks();
         next.remarks().iter().filter(|remark| !known.contains(remark)).for_each(|remark| tracing::warn!("{remark}"));
         if next.requirepass != before.requirepass && !has_shared_password {
@@ -416,6 +417,7 @@ impl Server {
         }
         let has_other_memory = next.engine_bytes(None) != before.engine_bytes(None);
         self.adopt(next);
+        self.warn_of_unmet_settings(&unmet);
         if let Some(tls) = tls {
             self.tls.adopt(tls);
         }
@@ -459,6 +461,7 @@ impl Server {
         fast.appendfsync.store(config.appendfsync as u8, Ordering::Relaxed);
         fast.bulk_bytes_max.store(config.proto_max_bulk_len, Ordering::Relaxed);
         fast.query_buffer_bytes_max.store(config.query_buffer_bytes_max, Ordering::Relaxed);
+        fast.reply_bytes_max.store(config.output_limits().of_others().hard, Ordering::Relaxed);
         fast.spreads_events
             .store(config.text("cluster-keyspace-events").eq_ignore_ascii_case("all"), Ordering::Relaxed);
         self.adopt_events(&config);
@@ -482,6 +485,8 @@ impl Server {
         // Do not evict keys while the data is being loaded.
         let max_memory = if self.loading.is_over() { config.max_memory() } else { MaxMemory::default() };
         self.backend.databases().set_max_memory(max_memory);
+        let allowed = system_memory::allowed_bytes(&self.env);
+        self.backend.databases().set_collected_bytes_max(config.collected_bytes_max(allowed));
         *self.config.lock() = Arc::new(config);
     }
 
@@ -721,10 +726,6 @@ async fn serve(config: Config) -> Result<(), String> {
         }
     };
     let mut signals = Signals::listen()?;
-    let without_effect: Vec<&str> = config.without_effect().collect();
-    if !without_effect.is_empty() {
-        tracing::info!("without effect here, and kept for those who ask: {}", without_effect.join(", "));
-    }
     config.remarks().iter().for_each(|remark| tracing::warn!("{remark}"));
     let (mut idle, mut service) = (None, None);
     if let Some(meeting) = Cluster::meeting(&config)? {

@@ -43,6 +43,11 @@ impl OutputLimits {
         rest.is_empty().then_some(self)
     }
 
+    /// Returns the limit for clients that are neither replicas nor subscribers.
+    pub(super) fn of_others(&self) -> OutputLimit {
+        self.0[0]
+    }
+
     /// Returns the limit for replicas.
     pub(super) fn of_replicas(&self) -> OutputLimit {
         self.0[1]

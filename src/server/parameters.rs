@@ -84,6 +84,11 @@ impl Parameter {
         if self.name == "dir" { "data_dir" } else { self.name }
     }
 
+    /// Returns whether the value is a password.
+    pub(super) fn is_secret(&self) -> bool {
+        self.name.ends_with("pass") || self.name == "masterauth"
+    }
+
     /// Checks a value. Returns it as a number if the parameter is numeric.
     pub(super) fn check(&self, value: &str) -> Result<i64, String> {
         if self.effect == Effect::Fixed && !value.eq_ignore_ascii_case(self.default) {
@@ -442,7 +447,7 @@ const OWN: &[Parameter] = &[
         "key-file",
         SettingKind::Text,
         Effect::AtStart,
-        "encrypts the data: a key a line, as `aidb --key-file` takes them []",
+        "encrypts data on disk: on each line a number from 1 and 64 hexadecimal digits; the last key is for new files []",
     ),
     Parameter {
         name: "appendonly",
@@ -602,7 +607,7 @@ const OWN: &[Parameter] = &[
         SettingKind::Text,
         Effect::Live,
         "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60",
-        "how many bytes of messages may wait for clients that listen: `pubsub 32mb 8mb 60`",
+        "bytes that may wait for a client of class normal, replica or pubsub: `pubsub 32mb 8mb 60`",
     ),
     compat(
         "maxmemory-clients",
@@ -680,9 +685,16 @@ const OWN: &[Parameter] = &[
     compat(
         "repl-backlog-disk-size",
         bytes(0, ANY),
-        Effect::AtStart,
+        Effect::Live,
         "1073741824",
-        "the same on disk, beside data on disk; 0 = none [1gb]",
+        "the same on disk, at most a quarter of the free space; 0 = none [1gb]",
+    ),
+    compat(
+        "repl-diskless-load",
+        SettingKind::Word(&["disabled", "on-empty-db", "swapdb", "flush-before-load", "flushdb"]),
+        Effect::Live,
+        "disabled",
+        "flush-before-load: a replica deletes its data before a full copy; otherwise it needs space for both [disabled]",
     ),
     compat(
         "repl-backlog-ttl",
@@ -733,7 +745,13 @@ const OWN: &[Parameter] = &[
         "",
         "address that the master is told, for its clients []",
     ),
-    compat("replica-announce-port", number(0, 65535), Effect::Live, "0", "port that the master is told, 0 = port [0]"),
+    compat(
+        "replica-announce-port",
+        number(0, 65535),
+        Effect::Live,
+        "0",
+        "port that the master is told, 0 = port, or tls-port with tls-replication [0]",
+    ),
     compat(
         "replica-announced",
         SettingKind::Flag,

@@ -9,6 +9,7 @@
 //! | `ciphers` | TLS versions and cipher suites |
 //! | `clients` | the check of a client's certificate |
 //! | `port` | handshakes of clients |
+//! | `user` | the user that the certificate of a client names |
 //! | `link` | connections to a master |
 //!
 //! **Renewed files** replace the [`Context`] in use. `CONFIG SET` of any TLS setting reads all files again, and so does
@@ -22,6 +23,7 @@ mod clients;
 mod files;
 mod link;
 mod port;
+mod user;
 
 use std::io;
 use std::sync::Arc;

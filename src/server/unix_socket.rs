@@ -110,7 +110,7 @@ pub(super) async fn accept(server: Arc<Server>, local: Local) {
                     let _ = stream.try_write(listener::TOO_MANY);
                     continue;
                 }
-                listener::begin(&server, stream, name.clone(), name.clone(), |stream, why| {
+                listener::begin(&server, stream, (name.clone(), name.clone()), None, |stream, why| {
                     server.stats.rejected.add(1);
                     let _ = stream.try_write(why);
                 });

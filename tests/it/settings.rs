@@ -75,7 +75,7 @@ fn a_server_in_the_background_is_there_when_its_start_returns() {
     place.ask("SHUTDOWN");
     place.wait_until_gone("pid");
     place.wait_until_gone("sock");
-    assert!(place.text("log").contains("without effect here, and kept for those who ask: hz"), "{}", place.text("log"));
+    assert!(place.text("log").contains("hz has no effect"), "{}", place.text("log"));
     // The data is in the same place as with Redis, and is loaded again.
     assert!(place.path("dump.rdb").exists() && place.command().status().expect("aikv runs").success());
     assert_eq!(place.ask("GET a\r\nCONFIG GET timeout"), "$1\r\n1\r\n*2\r\n$7\r\ntimeout\r\n$1\r\n5\r\n+OK\r\n");

@@ -2,6 +2,7 @@
 
 #[cfg(all(feature = "jemalloc", target_os = "linux"))]
 mod jemalloc;
+mod title;
 
 use std::ffi::OsString;
 use std::io::Write as _;
@@ -9,7 +10,7 @@ use std::process::ExitCode;
 
 use aidb::env::StdEnv;
 use aidb::server;
-use aidb::server::flags::{Invocation, parse};
+use aidb::server::flags::{Invocation, parse, without_secrets};
 
 fn main() -> ExitCode {
     #[cfg(all(feature = "jemalloc", target_os = "linux"))]
@@ -19,6 +20,16 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(argument) => return failure(&format!("the argument {argument:?} is not UTF-8 text")),
     };
+    let shown = without_secrets(&arguments);
+    if shown != arguments
+        && let Err(error) = title::show_only(&shown)
+    {
+        let advice = "put them into a file of settings";
+        let _ = writeln!(
+            std::io::stderr(),
+            "aikv: the list of processes shows the passwords of the flags ({error}): {advice}"
+        );
+    }
     let outcome = match parse(&StdEnv, &arguments) {
         Ok(Invocation::Print(text)) => {
             let _ = write!(std::io::stdout(), "{text}");

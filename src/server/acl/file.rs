@@ -11,7 +11,7 @@ use super::users::{UserSet, default_alone};
 use crate::env::{Env, read_file};
 use crate::server::Server;
 use crate::server::config::Config;
-use crate::server::file::replace_file;
+use crate::server::file::{plain, replace_file};
 use crate::server::monitors::quote;
 
 /// The reply to LOAD and SAVE without an ACL file.
@@ -50,6 +50,7 @@ pub(in crate::server) fn add(
 
 /// Parses the content of the ACL file `name`.
 fn parse(text: &[u8], name: &str, config: &Config) -> Result<UserSet, String> {
+    let text = &plain::lines(text).map_err(|why| format!("{name}: {why}"))?;
     parse_lines(text, name, config.gives_all_channels()).map(|users| with_default(users, config))
 }
 
@@ -146,6 +147,24 @@ pub(in crate::server) fn format_lines(users: &UserSet) -> Vec<u8> {
     users.values().flat_map(line).collect()
 }
 
+/// Returns `config` with only the users that its own file has to hold, and the names of included users that have changed or were deleted.
+/// `file` has the settings as the files have them now.
+pub(in crate::server) fn without_included(config: &Config, file: &Config) -> (Config, Vec<String>) {
+    let (current, usual) = (with_default(config.users.clone(), config), default_alone(config.requirepass.reveal()));
+    let is_written =
+        |name: &Vec<u8>| current.get(name) == file.included_users.get(name).or(config.included_users.get(name));
+    let changed = config.included_users.keys().filter(|name| !is_written(name));
+    let changed = changed.map(|name| String::from_utf8_lossy(name).into_owned()).collect();
+    let mut users = config.own_users();
+    users.retain(|name, _| !file.included_users.contains_key(name));
+    if users == usual {
+        users.clear();
+    }
+    let mut own = config.clone();
+    own.users = users;
+    (own, changed)
+}
+
 impl Server {
     /// Replaces the users by those of the ACL file. Blocks on the disk.
     pub(in crate::server) fn load_users(&self) -> Result<(), String> {
@@ -193,6 +212,9 @@ mod tests {
         let users = parse(b"\n# readers\r\nuser r on >x ~a:* (+get ~b)\r\nuser w off\n", "f", &config).unwrap();
         assert_eq!(users.len(), 3, "and the user default");
         assert_eq!(parse(&format_lines(&users), "f", &config).unwrap(), users);
+        for saved in ["user r on\ruser w off\r", "# r and w\ruser r on\ruser w off", "\u{feff}user r on\nuser w off"] {
+            assert_eq!(parse(saved.as_bytes(), "f", &config).unwrap().len(), 3, "{saved:?}");
+        }
         for (text, expected) in [
             ("user r on\nuser w +foo", "f: line 2: user w: +foo: Unknown command"),
             ("user r on >secret <other", "user r: <...: The password you are trying to remove"),

@@ -64,6 +64,17 @@ impl Principal {
         Some(Principal { access: access_of(&user), user, generation, ..self.clone() })
     }
 
+    /// Logs the client in as the user that its certificate names. If that user is missing or off, the client stays `default`, as in Redis.
+    pub(in crate::server) fn certified(self) -> Principal {
+        let Some(name) = self.client.certified_user().map(str::as_bytes) else { return self };
+        let generation = self.users.generation();
+        let Some(user) = self.users.get(name).filter(|user| user.is_on) else {
+            self.note_event(Reason::Auth, "toplevel", b"certificate", name);
+            return self;
+        };
+        Principal { access: access_of(&user), user, generation, ..self }
+    }
+
     /// Returns true unless the users have changed since.
     #[inline]
     pub(in crate::server) fn is_current(&self) -> bool {
@@ -97,6 +108,11 @@ impl Principal {
             return self.check(command, args);
         }
         self.renewed().map_or(Err(Denial::Command), |renewed| renewed.check(command, args))
+    }
+
+    /// Returns whether the user still exists, and may send a request that has made the connection a feed or a monitor.
+    pub(in crate::server) fn may_still(&self, request: &[&[u8]]) -> bool {
+        COMMANDS.get(request[0]).is_some_and(|command| self.check_now(command, request).is_ok())
     }
 
     /// Returns true if the client may subscribe to a channel, or to a pattern of channels.

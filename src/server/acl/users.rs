@@ -61,6 +61,12 @@ impl Users {
         self.is_open.load(Ordering::Acquire)
     }
 
+    /// Returns true if the user `default` needs a password, and `password` is one.
+    pub(in crate::server) fn requires(&self, password: &str) -> bool {
+        let user = self.default_user();
+        !user.needs_no_password && user.accepts(password.as_bytes())
+    }
+
     /// Returns the number of changes so far.
     #[inline]
     pub(super) fn generation(&self) -> u64 {

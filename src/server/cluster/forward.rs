@@ -39,6 +39,9 @@ const COPY_BYTES: usize = 16 << 10;
 const PAUSE: Duration = Duration::from_millis(20);
 /// How long a client waits for a leader before it tries a detour, and then between two of them. Most elections are over by then.
 const DETOUR_PAUSE: Duration = Duration::from_secs(1);
+/// Separates the local address of a passed client from the user in its certificate.
+const BEFORE_USER: &str = " certificate=";
+const USER_BYTES_MAX: usize = 180;
 const NO_LEADER: &[u8] = b"-LOADING the nodes have no leader yet: try again\r\n";
 
 /// Serves a new client: at the leader if the cluster has one group of slots, and otherwise here.
@@ -54,7 +57,8 @@ where
         return session::serve(server, registration, io).await;
     }
     let Some((first, mut io)) = first_bytes(&client, io).await else { return };
-    let (peer, local) = (client.peer.clone(), client.local.clone());
+    let Some(local) = local_with_user(&client) else { return };
+    let peer = client.peer.clone();
     let passed = PassedClient { has_tls: route.has_tls, peer, local, may_detour: false };
     let until = Instant::now() + Duration::from_secs(server.config().number("cluster-wait"));
     let found = tokio::select! {
@@ -73,6 +77,20 @@ where
             let _ = io.shutdown().await;
         }
     }
+}
+
+/// Returns the local address of a client for the leader, followed by the user that its certificate names. Returns `None` if a frame cannot
+/// carry that name: the client would get the rights of another user.
+fn local_with_user(client: &Client) -> Option<String> {
+    let Some(user) = client.certified_user() else { return Some(client.local.clone()) };
+    let fits = user.len() <= USER_BYTES_MAX && !user.contains(char::is_control);
+    if !fits {
+        tracing::warn!(
+            "client {} closed: the name in its certificate is no text of up to {USER_BYTES_MAX} bytes",
+            client.id
+        );
+    }
+    fits.then(|| format!("{}{BEFORE_USER}{user}", client.local))
 }
 
 /// Waits until a client sends something. Returns `None` if its connection ends before.
@@ -153,13 +171,15 @@ pub(super) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
     let server = server.clone();
     Some(Box::new(move |mut wire| {
         let PassedClient { has_tls, peer, local, .. } = client.clone();
-        let registered = server.clients.register(peer, local, server.env.now(), server.config().maxclients);
+        let (local, user) = local.split_once(BEFORE_USER).map_or((&*local, None), |(local, user)| (local, Some(user)));
+        let registered = server.clients.register(peer, local.to_owned(), server.env.now(), server.config().maxclients);
         server.stats.connections.add(1);
         let Some(registration) = registered else {
             server.stats.rejected.add(1);
             Host::spawn("refuse", async move { _ = wire.write_all(crate::server::listener::TOO_MANY).await });
             return;
         };
+        user.into_iter().for_each(|user| registration.client.set_certified_user(user.to_owned()));
         registration.client.set_route(Route { has_tls, is_passed_on: true, is_at_node: false });
         match (lead, leader) {
             (Some(lead), _) => {

@@ -5,15 +5,19 @@
 //! `[section]` or `key = value` is TOML.
 //!
 //! **Invariant:** a rewritten file gives the current settings when it is read again. Otherwise the old file stays unchanged. After a crash
-//! either the old or the new file is in place.
+//! either the old or the new file is in place. Users of included files are the exception: they stay as they are written there, and a rewrite
+//! reports those that have changed.
 
-mod plain;
+pub(super) mod plain;
 mod redis;
 mod toml;
 pub(super) mod words;
 
 use std::path::{Path, PathBuf};
 
+pub(super) use redis::include;
+
+use super::acl;
 use super::config::Config;
 use super::parameters::PARAMETERS;
 use crate::env::{Disk, Env, read_file, write_file_atomic_as};
@@ -101,7 +105,7 @@ pub(super) fn replace_file<E: Env>(env: &E, path: &Path, bytes: &[u8]) -> std::i
 /// Writes the settings of `config` to the file they were read from. Blocks on the disk.
 ///
 /// # Errors
-/// There is no such file, it is no longer valid, or it cannot be written. The error is the text of the reply.
+/// There is no such file, it is no longer valid, or it cannot be written; or an included user has changed. The error is the text of the reply.
 pub(super) fn rewrite<E: Env>(env: &E, config: &Config) -> Result<(), String> {
     let Some(origin) = &config.origin else { return Err("ERR The server is running without a config file".to_owned()) };
     let failed = |why: String| format!("ERR Rewriting config file: {why}");
@@ -110,19 +114,26 @@ pub(super) fn rewrite<E: Env>(env: &E, config: &Config) -> Result<(), String> {
     let old = read_file(env.disk(), path).map_err(|error| failed(format!("{name}: {error}")))?;
     let mark = if old.starts_with(plain::BYTE_ORDER_MARK) { plain::BYTE_ORDER_MARK } else { b"" };
     let old_text = plain::lines(&old).map_err(|why| failed(format!("{name}: {why}")))?;
+    let before = origin.format.settings(env, &old_text, &name).map_err(failed)?;
+    let (config, unwritten) = &acl::file::without_included(config, &before);
     let new = origin.format.rewritten(env, &old_text, &name, config).map_err(failed)?;
     let again = origin.format.settings(env, &new, &name).map_err(failed)?;
     if let Some(lost) = PARAMETERS.iter().find(|parameter| again.get(parameter) != config.get(parameter)) {
         return Err(failed(format!("{name} has no place for {}: write it there by hand", lost.name)));
     }
-    if again.users != config.users {
+    if again.own_users() != config.users {
         return Err(failed(format!("{name} has no place for the users: write them there by hand")));
     }
-    if *new == *old_text {
+    if *new != *old_text {
+        replace_file(env, path, &[mark, &new].concat()).map_err(|error| failed(format!("{name}: {error}")))?;
+    }
+    if unwritten.is_empty() {
         return Ok(());
     }
-    let bytes = [mark, &new].concat();
-    replace_file(env, path, &bytes).map_err(|error| failed(format!("{name}: {error}")))
+    let users = unwritten.join(", ");
+    Err(failed(format!(
+        "{name} is written, without the changes of users that an included file has: change {users} there"
+    )))
 }
 
 #[cfg(test)]

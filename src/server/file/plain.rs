@@ -34,7 +34,7 @@ const LOOKALIKES: [(char, &str); 16] = [
 ///
 /// # Errors
 /// The encoding is not supported, or a character ends a line only in some programs. The message names the line.
-pub(super) fn lines(bytes: &[u8]) -> Result<Cow<'_, [u8]>, String> {
+pub(in crate::server) fn lines(bytes: &[u8]) -> Result<Cow<'_, [u8]>, String> {
     let text = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
             return Err("this is UTF-32 text: save it as UTF-8".to_owned());

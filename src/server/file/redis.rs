@@ -42,14 +42,18 @@ const ADDED: &[u8] = b"# Written by CONFIG REWRITE\n";
 pub(super) fn settings<E: Env>(env: &E, bytes: &[u8], name: &str) -> Result<Config, String> {
     let mut reader = Reader { env, config: Config::like_redis(), has_saves: false, users: Vec::new() };
     reader.read(bytes, name, 0)?;
-    let Reader { mut config, users, .. } = reader;
-    let all_channels = config.gives_all_channels();
-    for (place, words) in users {
-        let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-        let (user, rules) = words.split_first().ok_or_else(|| format!("{place}: user: a name is missing"))?;
-        acl::file::add(&mut config.users, user, rules, all_channels).map_err(|why| format!("{place}: {why}"))?;
-    }
-    Ok(config)
+    reader.finish()
+}
+
+/// Adds the settings of the files that `pattern` names.
+///
+/// # Errors
+/// As for [`settings`], or a file cannot be read.
+pub(in crate::server) fn include<E: Env>(env: &E, config: &mut Config, pattern: &str) -> Result<(), String> {
+    let mut reader = Reader { env, config: config.clone(), has_saves: false, users: Vec::new() };
+    reader.include(&[pattern.to_owned()], 0, &|why| why)?;
+    *config = reader.finish()?;
+    Ok(())
 }
 
 struct Reader<'e, E: Env> {
@@ -57,8 +61,8 @@ struct Reader<'e, E: Env> {
     config: Config,
     /// Whether a line has defined save points, which replace the default ones.
     has_saves: bool,
-    /// The words of each `user` line, and its place. They depend on settings that may follow.
-    users: Vec<(String, Vec<String>)>,
+    /// The place of each `user` line, whether its file is included, and its words. They depend on settings that may follow.
+    users: Vec<(String, bool, Vec<String>)>,
 }
 
 impl<E: Env> Reader<'_, E> {
@@ -68,22 +72,42 @@ impl<E: Env> Reader<'_, E> {
             let words = directive(line).map_err(here)?;
             let Some((directive, values)) = words.split_first() else { continue };
             if directive.eq_ignore_ascii_case("user") {
-                self.users.push((format!("{name}: line {}", number + 1), values.to_vec()));
+                self.users.push((format!("{name}: line {}", number + 1), depth > 0, values.to_vec()));
                 continue;
             }
             if !directive.eq_ignore_ascii_case("include") {
                 self.apply(&directive.to_ascii_lowercase(), values).map_err(here)?;
                 continue;
             }
-            for path in self.included(values, depth).map_err(here)? {
-                let file = path.display().to_string();
-                let bytes =
-                    read_file(self.env.disk(), &path).map_err(|error| here(format!("include {file}: {error}")))?;
-                let bytes = plain::lines(&bytes).map_err(|why| format!("{file}: {why}"))?;
-                self.read(&bytes, &file, depth + 1)?;
-            }
+            self.include(values, depth, &here)?;
         }
         Ok(())
+    }
+
+    /// Reads the files of an `include`. `here` adds the place of that line to an error.
+    fn include(&mut self, values: &[String], depth: usize, here: &dyn Fn(String) -> String) -> Result<(), String> {
+        for path in self.included(values, depth).map_err(here)? {
+            let file = path.display().to_string();
+            let bytes = read_file(self.env.disk(), &path).map_err(|error| here(format!("include {file}: {error}")))?;
+            let bytes = plain::lines(&bytes).map_err(|why| format!("{file}: {why}"))?;
+            self.read(&bytes, &file, depth + 1)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the users, and returns the settings.
+    fn finish(self) -> Result<Config, String> {
+        let Reader { mut config, users, .. } = self;
+        let all_channels = config.gives_all_channels();
+        for (place, is_included, words) in users {
+            let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+            let (user, rules) = words.split_first().ok_or_else(|| format!("{place}: user: a name is missing"))?;
+            acl::file::add(&mut config.users, user, rules, all_channels).map_err(|why| format!("{place}: {why}"))?;
+            if is_included {
+                config.included_users.insert(user.to_vec(), config.users[*user].clone());
+            }
+        }
+        Ok(config)
     }
 
     fn apply(&mut self, name: &str, values: &[String]) -> Result<(), String> {
@@ -158,9 +182,11 @@ pub(super) fn rewritten<E: Env>(env: &E, old: &[u8], name: &str, config: &Config
     let before = settings(env, old, name)?;
     let differs = |other: &Config, parameter: &Parameter| other.get(parameter) != config.get(parameter);
     let (mut new, mut written) = (Vec::with_capacity(old.len()), BTreeSet::new());
-    let has_other_users = before.users != config.users;
+    let mut has_includes = false;
+    let has_other_users = before.own_users() != config.users;
     for line in old.split_inclusive(|byte| *byte == b'\n') {
         let words = directive(line).unwrap_or_default();
+        has_includes |= words.first().is_some_and(|name| name.eq_ignore_ascii_case("include"));
         if has_other_users && words.first().is_some_and(|name| name.eq_ignore_ascii_case("user")) {
             if written.insert("user") {
                 put_users(&mut new, config);
@@ -187,7 +213,14 @@ pub(super) fn rewritten<E: Env>(env: &E, old: &[u8], name: &str, config: &Config
             new.extend_from_slice(ADDED);
         }
     }
-    missing.for_each(|parameter| put(&mut new, parameter, &config.get(parameter)));
+    for parameter in missing {
+        let value = config.get(parameter);
+        if parameter.name == "save" && has_includes && !value.is_empty() {
+            // Save points of an included file would be combined with these.
+            put(&mut new, parameter, "");
+        }
+        put(&mut new, parameter, &value);
+    }
     if lacks_users {
         put_users(&mut new, config);
     }

@@ -219,6 +219,26 @@ fn a_rewrite_keeps_comments_and_order() {
 }
 
 #[test]
+fn a_rewrite_leaves_included_users_to_their_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let (main, shared) = (dir.path().join("redis.conf"), dir.path().join("shared.conf"));
+    fs::write(&shared, "user app on nopass\nsave 5 5\n").unwrap();
+    fs::write(&main, format!("include {}\n", shared.display())).unwrap();
+    let start = || read(&StdEnv, main.to_str().unwrap()).unwrap();
+    let mut config = start();
+    acl::file::add(&mut config.users, b"own", &[b"on"], false).unwrap();
+    config.set("save", "7 7").unwrap();
+    rewrite(&StdEnv, &config).unwrap();
+    assert_eq!((start().text("save"), &start().users), ("7 7".to_owned(), &config.users));
+
+    config.users.remove(&b"app"[..]);
+    config.set("replicaof", "db2 6379").unwrap();
+    assert!(rewrite(&StdEnv, &config).unwrap_err().contains("change app there"));
+    assert_eq!(start().text("replicaof"), "db2 6379", "the role is written all the same");
+    assert!(!fs::read_to_string(&main).unwrap().contains("user app"));
+}
+
+#[test]
 fn a_rewritten_toml_file_keeps_comments_and_order() {
     let file = File::new("# one\n[server]\nport = 6380 # two\ntimeout = 0x1 # three\n\n[storage]\ndata_dir = \"x\"");
     let changes = [("timeout", "5"), ("requirepass", "a \"b"), ("appendfsync", "no"), ("latency-tracking", "no")];

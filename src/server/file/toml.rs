@@ -124,7 +124,7 @@ pub(super) fn rewritten(old: &str, name: &str, config: &Config) -> Result<String
     let differs = |parameter: &&Parameter| before.get(parameter) != config.get(parameter);
     let missing = PARAMETERS.iter().filter(|parameter| !written.contains(&parameter.name)).filter(differs);
     let mut new_sections = String::new();
-    for section in ["server", "storage", "compat", USERS] {
+    for section in ["server", "storage", "cluster", "compat", USERS] {
         let of_section = missing.clone().filter(|parameter| parameter.section == section);
         let line = |parameter: &Parameter| {
             let key = parameter.toml_key().replace('-', "_");

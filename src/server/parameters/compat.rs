@@ -68,7 +68,6 @@ pub(super) const KEPT: &[Parameter] = &[
     kept("repl-diskless-sync", SettingKind::Flag, "yes"),
     kept("repl-diskless-sync-delay", number(0, MAX), "5"),
     kept("repl-diskless-sync-max-replicas", number(0, MAX), "0"),
-    kept("repl-diskless-load", SettingKind::Word(&["disabled", "on-empty-db", "swapdb", "flush-before-load", "flushdb"]), "disabled"),
     kept("repl-disable-tcp-nodelay", SettingKind::Flag, "no"),
     kept("rdb-del-sync-files", SettingKind::Flag, "no"),
     // A cluster.
@@ -161,7 +160,6 @@ pub(super) const KEPT: &[Parameter] = &[
     kept("repl-rdb-channel", SettingKind::Flag, "no"),
     kept("replica-full-sync-buffer-limit", bytes(0, ANY), "268435456"),
     kept("slot-migration-max-failover-repl-bytes", number(-1, ANY), "0"),
-    kept("tls-auth-clients-user", SettingKind::Text, "off"),
     kept("vm-max-memory", bytes(0, ANY), "0"),
     kept("vm-max-threads", number(0, MAX), "4"),
     kept("vm-page-size", bytes(0, ANY), "32"),

@@ -22,6 +22,8 @@ pub(super) const TLS: &[Parameter] = &[
     file("tls-ca-cert-dir", "a directory of such certificates []"),
     live("tls-auth-clients", SettingKind::Word(&["yes", "no", "optional"]), "yes",
         "whether clients need a certificate: yes, no, or optional (checked if there is one) [yes]"),
+    live("tls-auth-clients-user", SettingKind::Text, "off",
+        "the field of a client's certificate that names its user: CN, URI or off [off]"),
     live("tls-auto-reload-interval", number(0, MAX), "60", "seconds until renewed files are in use, 0 = by CONFIG SET only [60]"),
     live("tls-replication", SettingKind::Flag, "no", "whether the link to a master uses TLS [no]"),
     file("tls-client-cert-file", "the certificate for a master, else that of the server []"),

@@ -7,7 +7,10 @@
 //! ```
 //!
 //! The snapshot goes out as it is read from a frozen view of the data. No file is written, and no other replica waits for it. A replica that
-//! has to know the length first (without `capa eof`) gets it from a first pass over the same view.
+//! has to know the length first (without `capa eof`) gets it from a first pass over the same view. A snapshot alone, as for
+//! `redis-cli --rdb`, begins no stream.
+//!
+//! A copy ends early when the backlog no longer has the bytes behind it, or when the disk becomes full: its view keeps old data on the disk.
 //!
 //! One task receives acknowledgements and sends at the same time. A replica without `capa eof` gets the stream at once. Others look for the
 //! mark behind the snapshot in their last read, so the stream waits for their first acknowledgement.
@@ -21,15 +24,17 @@ use tokio::sync::mpsc;
 
 use super::feeds::{Feed, FeedPhase, ReplicaOptions};
 use crate::base::{Error, Result};
-use crate::command::db::ReplicaCopy;
+use crate::command::db::{DatabaseSnapshot, ReplicaCopy};
 use crate::command::dump;
 use crate::command::number::parse_integer;
 use crate::env::{Env, Mono};
-use crate::replication::{Reader, ReplicationId};
+use crate::replication::{Reader, ReplicationId, StreamPosition};
 use crate::resp::{Limits, Parser};
 use crate::server::Server;
+use crate::server::acl::Principal;
 use crate::server::clients::{Client, call};
 use crate::server::host::{Host, HostEnv, Runtime, sleep, timeout, unblock};
+use crate::server::session::SessionState;
 
 /// The most bytes of the stream in one write.
 const WRITE_BYTES_MAX: usize = 256 << 10;
@@ -51,19 +56,22 @@ pub(in crate::server) struct FeedRequest {
 /// Serves a replica until either side closes the connection. `input` has bytes that were read already.
 pub(in crate::server) async fn serve<IO: AsyncRead + AsyncWrite>(
     server: &Arc<Server>,
-    client: &Arc<Client>,
-    options: &ReplicaOptions,
+    state: &SessionState,
     request: FeedRequest,
     input: Vec<u8>,
     (reader, writer): (&mut ReadHalf<IO>, &mut WriteHalf<IO>),
 ) {
-    let registration = server.feeds.add(client.clone(), options);
+    let (client, options) = (&*state.client, &state.replica);
+    let registration = server.feeds.add(state.client.clone(), options);
     let feed = &registration.feed;
     client.notes(|notes| notes.is_replica = true);
-    let mut sender = Sender { server, feed, options, writer };
+    let mut sender = Sender { server, client, feed, options, writer };
     let why = tokio::select! {
         biased;
-        () = client.calls(call::KILL | call::DRAIN) => return,
+        ended = dismissal(client, &state.principal, request) => match ended {
+            Some(why) => why.to_owned(),
+            None => return,
+        },
         ended = receive(server, feed, reader, input) => ended,
         ended = sender.run(request) => match ended {
             Ok(()) => return,
@@ -71,6 +79,19 @@ pub(in crate::server) async fn serve<IO: AsyncRead + AsyncWrite>(
         },
     };
     tracing::info!("replica {} is disconnected: {why}", client.peer);
+}
+
+/// Completes when another session ends this one, or with the reason when its user has lost the right to copy.
+async fn dismissal(client: &Client, principal: &Principal, request: FeedRequest) -> Option<&'static str> {
+    let command: &[&[u8]] = if request.is_sync { &[b"sync"] } else { &[b"psync", b"?", b"-1"] };
+    while client.called(call::KILL | call::DRAIN) == 0 {
+        client.withdraw(call::ACCESS);
+        if !principal.may_still(command) {
+            return Some("its user was deleted, or may no longer copy the data");
+        }
+        client.calls(call::KILL | call::DRAIN | call::ACCESS).await;
+    }
+    None
 }
 
 /// Receives acknowledgements until the replica closes the connection; returns the reason.
@@ -120,6 +141,7 @@ async fn on_thread<R: Send + 'static>(work: impl FnOnce() -> Result<R> + Send + 
 /// Sends to a replica.
 struct Sender<'s, IO> {
     server: &'s Arc<Server>,
+    client: &'s Client,
     feed: &'s Feed,
     options: &'s ReplicaOptions,
     writer: &'s mut WriteHalf<IO>,
@@ -129,6 +151,10 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
     /// Sends until the stream ends for this replica.
     async fn run(&mut self, request: FeedRequest) -> Result<(), String> {
         let (databases, id) = (self.server.backend.databases().clone(), self.server.new_stream_id());
+        if self.options.wants_snapshot_only && !databases.stream().is_on() {
+            let moment = on_thread(move || databases.freeze(0)).await?;
+            return self.send_snapshot(request, moment, (id, StreamPosition::default()), None).await;
+        }
         let leading = databases.clone();
         on_thread(move || leading.lead(id)).await?;
         let resumed = request.known.and_then(|(id, offset)| databases.stream().resume(id, offset));
@@ -149,6 +175,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
                 reader
             }
         };
+        self.feed.sent.store(reader.offset(), Ordering::Relaxed);
         feeds.note_online(self.feed);
         self.follow(reader).await
     }
@@ -169,11 +196,30 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
 
     /// Sends a snapshot. Returns the reader of the stream behind it, if the replica wants that.
     async fn copy(&mut self, request: FeedRequest) -> Result<Option<Reader<HostEnv>>, String> {
+        let databases = self.server.backend.databases().clone();
+        let ReplicaCopy { moment, id, position, reader } = on_thread(move || databases.copy_for_replica()).await?;
+        let reader = (!self.options.wants_snapshot_only).then_some(reader);
+        self.send_snapshot(request, moment, (id, position), reader.as_ref()).await?;
+        if reader.is_some() && self.options.takes_eof {
+            // It sends empty lines while it loads the snapshot.
+            while timeout(BEAT, self.server.feeds.first_ack(self.feed)).await.is_err() {
+                self.check_silence()?;
+            }
+        }
+        Ok(reader)
+    }
+
+    /// Sends the data at a position of a stream. `reader` has the bytes behind it.
+    async fn send_snapshot(
+        &mut self,
+        request: FeedRequest,
+        moment: DatabaseSnapshot,
+        (id, position): (ReplicationId, StreamPosition),
+        reader: Option<&Reader<HostEnv>>,
+    ) -> Result<(), String> {
         let (server, began) = (self.server.clone(), self.server.env.now());
         server.feeds.full.add(1);
-        let databases = server.backend.databases().clone();
-        let copy = on_thread(move || databases.copy_for_replica()).await?;
-        let ReplicaCopy { moment, id, position, reader } = copy;
+        let was_refusing = server.refuses_writes.load(Ordering::Relaxed);
         if !request.is_sync {
             self.send(format!("+FULLRESYNC {id} {}\r\n", position.offset).as_bytes()).await?;
         }
@@ -196,6 +242,12 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         let sink = move |bytes: &[u8]| runtime.block_on(pieces.send(bytes.to_vec())).map_err(|_| Error::closed());
         let written = unblock("snapshot", move || write(Box::new(sink)));
         while let Some(piece) = received.recv().await {
+            if reader.is_some_and(Reader::is_cut_off) {
+                return Err("the backlog cannot keep the writes during its copy; see repl-backlog-disk-size and client-output-buffer-limit".to_owned());
+            }
+            if !was_refusing && server.refuses_writes.load(Ordering::Relaxed) {
+                return Err("its copy keeps old data on the disk, which has begun to refuse writes".to_owned());
+            }
             self.send(&piece).await?;
         }
         let bytes = written.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
@@ -208,16 +260,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             self.feed.name(),
             position.offset
         );
-        if self.options.wants_snapshot_only {
-            return Ok(None);
-        }
-        if self.options.takes_eof {
-            // It sends empty lines while it loads the snapshot.
-            while timeout(BEAT, server.feeds.first_ack(self.feed)).await.is_err() {
-                self.check_silence()?;
-            }
-        }
-        Ok(Some(reader))
+        Ok(())
     }
 
     /// Waits for `work`, and sends an empty line each second meanwhile.
@@ -244,7 +287,12 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             bytes.clear();
             let has_news = reader.read(&mut bytes, WRITE_BYTES_MAX);
             if has_news.map_err(|_| "the stream has changed, or it lags too far behind; it has to ask again")? {
+                while self.client.called(call::ACCESS) != 0 {
+                    // These bytes may be younger than a change of its rights, so those are checked first.
+                    Host::yield_now().await;
+                }
                 self.send(&bytes).await?;
+                self.feed.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
                 server.stats.output_bytes.add(bytes.len() as u64);
                 continue;
             }

@@ -18,6 +18,7 @@ use crate::server::backend::keys;
 use crate::server::clients::Client;
 use crate::server::config::{Config, EngineKind};
 use crate::server::host::{HostEnv, Mutex};
+use crate::server::output_limits::OutputLimit;
 use crate::server::stats::Counter;
 
 /// The properties that a replica has told with `REPLCONF`.
@@ -77,6 +78,29 @@ pub(super) struct Feed {
     pub(super) heard: AtomicU64,
     /// Whether it has acknowledged anything.
     has_acked: AtomicBool,
+    /// The offset up to which the stream was sent to it.
+    pub(super) sent: AtomicU64,
+    lag: Mutex<Lag>,
+}
+
+/// How far a replica has fallen behind, for `client-output-buffer-limit`.
+#[derive(Debug, Default)]
+struct Lag {
+    /// The fewest bytes that have waited for it. They do not count: a replica may begin far behind, with bytes of the backlog.
+    least_bytes: Option<u64>,
+    /// For how many seconds the other bytes have exceeded the soft limit.
+    seconds: u64,
+}
+
+impl Lag {
+    /// Returns whether the replica has to be closed, now that `bytes` wait for it. Limits below `floor` count as that. Must be called once a
+    /// second.
+    fn exceeds(&mut self, bytes: u64, limit: OutputLimit, floor: u64) -> bool {
+        let grown = bytes - *self.least_bytes.insert(self.least_bytes.unwrap_or(bytes).min(bytes));
+        let is_over = |bytes_max: u64| bytes_max != 0 && grown > bytes_max.max(floor);
+        self.seconds = if is_over(limit.soft) { self.seconds + 1 } else { 0 };
+        is_over(limit.hard) || self.seconds > limit.seconds
+    }
 }
 
 /// The replicas of a server; see the module.
@@ -152,6 +176,8 @@ impl Feeds {
             synced: AtomicU64::new(0),
             heard: AtomicU64::new(HostEnv.now().0),
             has_acked: AtomicBool::new(false),
+            sent: AtomicU64::new(0),
+            lag: Mutex::default(),
             client,
         });
         let mut all = self.all.lock();
@@ -260,21 +286,36 @@ impl Server {
         self.backend.databases().set_lacks_replicas(lacks && self.cluster.is_none());
     }
 
+    /// Closes the replicas that have fallen too far behind. They go on from the backlog if it reaches back that far.
+    fn close_lagging_replicas(&self, config: &Config) {
+        let (limit, floor) = (config.output_limits().of_replicas(), config.number("repl-backlog-size"));
+        let written = self.backend.databases().stream().written();
+        for feed in self.feeds.online() {
+            let waiting = written.saturating_sub(feed.sent.load(Ordering::Relaxed));
+            if feed.lag.lock().exceeds(waiting, limit, floor) {
+                feed.client.give_up();
+            }
+        }
+    }
+
     /// Connects the stream with the sessions of replicas, and with its backlog on disk. Must be called before the stream begins.
     ///
     /// # Errors
     /// The key file cannot be read.
     pub(in crate::server) fn prepare_stream(self: &Arc<Self>) -> Result<(), String> {
         let (databases, server, config) = (self.backend.databases(), Arc::downgrade(self), self.config());
-        let bytes_max = config.number("repl-backlog-disk-size");
-        if config.logs_writes() && self.cluster.is_none() && bytes_max > 0 {
+        if config.logs_writes() && self.cluster.is_none() {
             // Servers with their data in memory may share a directory, and each holds the lock of its append-only file.
             let dir = config.data_dir.join(match config.engine {
                 EngineKind::Aidb => "replication/backlog".to_owned(),
                 EngineKind::Memory => format!("replication/backlog-{}", config.text("appenddirname")),
             });
             let options = LogOptions { keys: keys(&self.env, &config.key_file)?, ..LogOptions::default() };
-            databases.stream().keep_on_disk(move || DiskBacklog::open(HostEnv, &dir, bytes_max, options.clone()));
+            let server = server.clone();
+            databases.stream().keep_on_disk(move || {
+                let bytes_max = server.upgrade().map_or(0, |server| server.config().number("repl-backlog-disk-size"));
+                DiskBacklog::open(HostEnv, &dir, bytes_max, options.clone())
+            });
         }
         databases.stream().on_news(move || {
             if let Some(server) = server.upgrade() {
@@ -308,6 +349,8 @@ impl Server {
         let databases = self.backend.databases();
         let config = self.config();
         self.judge_replicas(&config);
+        self.close_lagging_replicas(&config);
+        databases.stream().resize_disk(config.number("repl-backlog-disk-size"));
         databases.stream().trim_disk();
         if !databases.stream().is_on() || databases.follows() {
             return;
@@ -392,5 +435,22 @@ impl Server {
         field("repl_backlog_size", config.text("repl-backlog-size"));
         field("repl_backlog_first_byte_offset", (report.backlog_start + 1).to_string());
         field("repl_backlog_histlen", (report.position.offset - report.backlog_start).to_string());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_bytes_that_pile_up_count_towards_the_limits() {
+        let limit = OutputLimit { hard: 100, soft: 10, seconds: 2 };
+        let closed_at = |waiting: &[u64], floor| {
+            let mut lag = Lag::default();
+            waiting.iter().position(|bytes| lag.exceeds(*bytes, limit, floor))
+        };
+        assert_eq!(closed_at(&[900, 800, 700, 600, 0, 101], 0), Some(5));
+        assert_eq!(closed_at(&[0, 50, 50, 5, 50, 50, 50], 0), Some(6));
+        assert_eq!(closed_at(&[0, 500, 500, 500, 501], 500), Some(4));
     }
 }

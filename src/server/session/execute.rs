@@ -13,7 +13,7 @@ use std::time::Duration;
 use super::super::blocking::{LONG, prefetch, run_blocking};
 use super::cluster_routing;
 use super::cluster_routing::{PendingReplies, RouteError, RoutedRequests};
-use super::{all_slots, observe, subscribe, transaction};
+use super::{COMMANDS, all_slots, observe, subscribe, transaction};
 use crate::base::Error;
 use crate::command::db::{Called, Eviction};
 use crate::command::registry::NO_AUTH;
@@ -63,6 +63,10 @@ pub(super) struct Executor {
     times: Vec<Duration>,
     /// The calls of this batch, for the statistics.
     calls: Vec<(&'static str, Calls)>,
+    /// The error replies of the session that the statistics have.
+    counted_errors: u64,
+    /// Whether the last single request has passed all checks.
+    is_admitted: bool,
     /// Replies that wait for other nodes of a cluster.
     pub(super) owed: PendingReplies,
 }
@@ -84,9 +88,7 @@ impl Executor {
             requests.push(request(server, parser.request(index, input).iter(), &mut args));
         }
         self.writes.clear();
-        self.calls.clear();
         let mut done = Done { next: 0, flow: Flow::Continue, sync: false, waiting: None, paused: false, silent: false };
-        let errors = state.out.errors();
         while done.next < requests.len()
             && done.flow == Flow::Continue
             && done.waiting.is_none()
@@ -100,10 +102,7 @@ impl Executor {
         }
         server.stats.commands.add(done.next as u64);
         server.stats.batches.add(1);
-        if state.out.errors() > errors {
-            server.stats.errors.add(state.out.errors() - errors);
-        }
-        server.stats.count(state.client.id, &self.calls, state.out.take_codes());
+        self.report(server, state);
         done.next += from;
         requests.clear();
         self.requests = requests;
@@ -111,6 +110,33 @@ impl Executor {
             self.spare = recycle(args);
         }
         done
+    }
+
+    /// Adds the counted calls and the new error replies to the statistics.
+    fn report(&mut self, server: &Server, state: &mut SessionState) {
+        let counted = std::mem::replace(&mut self.counted_errors, state.out.errors());
+        if self.counted_errors > counted {
+            server.stats.errors.add(self.counted_errors - counted);
+        }
+        server.stats.count(state.client.id, &self.calls, state.out.take_codes());
+        self.calls.clear();
+    }
+
+    /// Counts error replies that were written after their batch. With `is_of_last` they belong to the last command, which has waited.
+    #[inline]
+    pub(super) fn count_errors(&mut self, server: &Server, state: &mut SessionState, is_of_last: bool) {
+        if state.out.errors() != self.counted_errors {
+            if is_of_last {
+                self.calls_of(self.last_command).failed += 1;
+            }
+            self.report(server, state);
+        }
+    }
+
+    /// Frees the memory that is kept for the next batch.
+    pub(super) fn free_memory(&mut self) {
+        let Executor { last_command, counted_errors, owed, .. } = std::mem::take(self);
+        *self = Executor { last_command, counted_errors, owed, ..Executor::default() };
     }
 
     /// Executes the first of the requests `rest`, with the following ones that fit into the same batch.
@@ -149,12 +175,16 @@ impl Executor {
             done.next += executed;
         } else {
             let (errors, began) = (state.out.errors(), server.env.now());
+            self.is_admitted = false;
             done.flow = self.single(server, state, first, args, done);
             if matches!(done.flow, Flow::Elect(_)) {
                 return;
             }
             done.next += 1;
-            if let Some(command) = first.command.filter(|command| matches!(command.run, Dispatch::Session(_))) {
+            if !self.is_admitted && state.out.errors() > errors {
+                let command = first.command.or_else(|| COMMANDS.get(args[first.args.start]));
+                command.into_iter().for_each(|command| self.calls_of(command.name).rejected += 1);
+            } else if let Some(command) = first.command.filter(|command| matches!(command.run, Dispatch::Session(_))) {
                 let pause = if let Flow::Sleep(pause) = done.flow { pause } else { Duration::ZERO };
                 let took = server.env.now().since(began) + pause;
                 self.count(server, command.name, state.out.errors() > errors, took);
@@ -173,11 +203,15 @@ impl Executor {
 
     /// Counts a call.
     fn count(&mut self, server: &Server, name: &'static str, failed: bool, time: Duration) {
+        self.calls_of(name).count(failed, time, server.stats.histograms());
+    }
+
+    fn calls_of(&mut self, name: &'static str) -> &mut Calls {
         let at = self.calls.iter().position(|(known, _)| *known == name).unwrap_or_else(|| {
             self.calls.push((name, Calls::default()));
             self.calls.len() - 1
         });
-        self.calls[at].1.count(failed, time, server.stats.histograms());
+        &mut self.calls[at].1
     }
 
     /// Executes a single request, or replies why it is refused.
@@ -213,6 +247,7 @@ impl Executor {
         if let Some(text) = subscribe::refusal(state, command.name) {
             return state.refuse(text);
         }
+        self.is_admitted = true;
         match command.run {
             Dispatch::Data(_) => match self.run(server, state, std::slice::from_ref(request), args, done) {
                 // The rights have changed: check the request again.

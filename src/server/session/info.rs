@@ -114,7 +114,7 @@ fn clients_section(server: &Server, text: &mut String) {
     let notes = |look: fn(&ClientInfo) -> usize| clients.iter().map(move |client| client.notes(|notes| look(notes)));
     field(text, "client_recent_max_input_buffer", notes(|notes| notes.input_bytes).max().unwrap_or(0));
     field(text, "client_recent_max_output_buffer", notes(|notes| notes.buffer_bytes).max().unwrap_or(0));
-    field(text, "blocked_clients", notes(|notes| usize::from(notes.blocked)).sum::<usize>());
+    field(text, "blocked_clients", clients.iter().filter(|client| client.is_blocked()).count());
     field(text, "tracking_clients", server.tracking.sizes().clients);
     field(text, "pubsub_clients", notes(|notes| usize::from(notes.listens())).sum::<usize>());
     field(text, "watching_clients", notes(|notes| usize::from(notes.watched > 0)).sum::<usize>());
@@ -312,6 +312,8 @@ fn aidb_section(server: &Server, text: &mut String) {
             AppendFsync::No => "no",
         },
     );
+    let unmet: Vec<&str> = server.unmet_settings().into_iter().map(|(name, _)| name).collect();
+    field(text, "aidb_settings_without_effect", unmet.join(","));
     field(text, "aidb_batches", server.stats.batches.get());
     field(text, "aidb_write_failures", server.stats.write_failures.get());
     field(text, "aidb_syncs", syncs);

@@ -39,6 +39,7 @@ mod state;
 mod subscribe;
 mod tracking;
 mod transaction;
+mod upkeep;
 mod wait;
 pub(super) use cluster_routing::Unasked;
 pub(super) use commands::{COMMANDS, Command, Dispatch, Handler, Registered};
@@ -48,6 +49,7 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -64,6 +66,7 @@ use crate::env::Env;
 use crate::resp::{Limits, Parser, ProtocolError};
 use crate::server::host::{HostEnv, Instant, sleep_until, timeout, unblock};
 use execute::{Done, Executor};
+use upkeep::Upkeep;
 use wait::Copies;
 
 /// The most requests in one batch.
@@ -73,7 +76,7 @@ const READ_BYTES_MIN: usize = 16 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
 /// How long a peer may take to read the end of the connection.
 const CLOSE_TIME: Duration = Duration::from_secs(1);
-/// Memory that an idle connection keeps for input, and as much for output.
+/// Memory that a connection keeps between two batches for input, and as much for output.
 const IDLE_BYTES_MAX: usize = 64 << 10;
 
 /// Serves the connection `io` until either side closes it.
@@ -82,7 +85,7 @@ where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
     let seed = server.env.rand_u64();
-    let principal = Principal::new(&server.users, registration.client.clone());
+    let principal = Principal::new(&server.users, registration.client.clone()).certified();
     let state = SessionState::new(registration.client.clone(), principal, seed);
     let mut session = Session {
         server,
@@ -103,6 +106,7 @@ where
         silent: false,
         ending: false,
         feed: None,
+        upkeep: Upkeep::default(),
     };
     let (mut reader, mut writer) = tokio::io::split(io);
     session.run(&mut reader, &mut writer).await;
@@ -110,7 +114,7 @@ where
         session.consume();
         let (server, state) = (&session.server, &session.state);
         let input = std::mem::take(&mut session.input);
-        feed::serve(server, &state.client, &state.replica, request, input, (&mut reader, &mut writer)).await;
+        feed::serve(server, state, request, input, (&mut reader, &mut writer)).await;
     }
     session.leave();
     // Ignore the result: the peer may have disconnected, or may not read the end of a TLS connection.
@@ -164,6 +168,7 @@ struct Session {
     ending: bool,
     /// Set when the client is a replica that gets the stream of changes from now on.
     feed: Option<FeedRequest>,
+    upkeep: Upkeep,
 }
 
 impl Session {
@@ -188,7 +193,7 @@ impl Session {
             self.consume();
             if let Some(error) = self.broken.take() {
                 self.state.out.error(format!("ERR {error}"));
-                self.server.stats.errors.add(1);
+                self.executor.count_errors(&self.server, &mut self.state, false);
                 tracing::debug!("client {}: {error}", self.state.client.id);
                 self.ending = true;
                 return;
@@ -231,6 +236,7 @@ impl Session {
                 done.flow = Flow::Continue;
             }
         }
+        self.executor.count_errors(&self.server, &mut self.state, false);
         match done.flow {
             Flow::Continue => {}
             Flow::Close => self.ending = true,
@@ -263,6 +269,18 @@ impl Session {
             }
             self.hold = BlockedOn::Key(waiting, again.or(deadline));
         }
+        let bytes_max = self.server.fast.reply_bytes_max.load(Ordering::Relaxed);
+        if bytes_max != 0 && self.state.out.len() as u64 > bytes_max && self.state.subscriptions.is_empty() {
+            self.state.out.truncate(0);
+            self.state.client.give_up();
+            self.ending = true;
+        }
+        self.note_batch();
+    }
+
+    /// Shows the state after a batch to other sessions.
+    fn note_batch(&self) {
+        self.state.client.set_held(matches!(self.hold, BlockedOn::Paused | BlockedOn::Copies(_)));
         let (now, input_bytes) = (self.server.env.now(), self.input.len());
         let (state, command, blocked) =
             (&self.state, self.executor.last_command, matches!(self.hold, BlockedOn::Key(..)));
@@ -291,6 +309,7 @@ impl Session {
             Ok(Err(text)) => self.state.out.error(text),
             Err(error) => self.state.out.error(format!("ERR {error}")),
         }
+        self.executor.count_errors(&self.server, &mut self.state, true);
     }
 
     /// Transfers bytes in both directions, or waits for another event. Returns false when the session has ended.
@@ -299,15 +318,7 @@ impl Session {
         IO: AsyncRead + AsyncWrite,
     {
         if self.output.is_empty() {
-            if self.state.client.called(call::SHARD) != 0 {
-                self.state.client.withdraw(call::SHARD);
-                self.state.begin_reply();
-                subscribe::leave_moved(&self.server, &mut self.state);
-            }
-            if !self.ending {
-                self.state.begin_reply();
-            }
-            std::mem::swap(&mut self.output, self.state.out.buffer());
+            self.take_output();
         }
         let mut idle = self.output.is_empty() && !self.unflushed;
         let drains = self.state.client.called(call::DRAIN) != 0;
@@ -317,6 +328,7 @@ impl Session {
             return false;
         }
         if !idle {
+            self.upkeep.schedule();
             // The peer usually takes all replies at once. Then wait for its next request here, unless there is something else to do.
             if self.send_at_once(writer).await.is_err() {
                 return false;
@@ -347,6 +359,7 @@ impl Session {
             received = reader.read_buf(&mut self.input), if !self.ending && !self.silent && !deaf => read = Some(received.unwrap_or(0)),
             () = client.calls(calls) => {}
             reply = self.hold.over(&self.server) => held = Some(reply),
+            () = self.upkeep.due() => self.keep_up(),
         }
         if let Some(reply) = held
             && (reply.is_some() || !self.repeat())
@@ -359,7 +372,21 @@ impl Session {
         if client.called(call::ACCESS) != 0 && !self.observe_rights() {
             return false;
         }
+        self.executor.count_errors(&self.server, &mut self.state, true);
         client.called(call::KILL) == 0 && read.is_none_or(|received| self.received(received, room))
+    }
+
+    /// Makes the written replies and the pending messages the next output.
+    fn take_output(&mut self) {
+        if self.state.client.called(call::SHARD) != 0 {
+            self.state.client.withdraw(call::SHARD);
+            self.state.begin_reply();
+            subscribe::leave_moved(&self.server, &mut self.state);
+        }
+        if !self.ending {
+            self.state.begin_reply();
+        }
+        std::mem::swap(&mut self.output, self.state.out.buffer());
     }
 
     /// Sends as many replies as the stream takes without waiting.
@@ -392,6 +419,7 @@ impl Session {
             return !matches!(self.hold, BlockedOn::Key(..) | BlockedOn::Copies(_));
         }
         self.more = true;
+        self.upkeep.schedule();
         let input_bytes = self.input.len();
         if input_bytes > IDLE_BYTES_MAX {
             // Count the memory of a long request before it is complete.
@@ -438,6 +466,7 @@ impl Session {
 
     /// Continues after a blocked request. `reply` is the reply that a key delivered, if there is one.
     async fn release(&mut self, reply: Option<Result<Vec<u8>, String>>) {
+        self.state.client.set_held(false);
         let waiting = match std::mem::replace(&mut self.hold, BlockedOn::No) {
             BlockedOn::Key(waiting, _) => waiting,
             BlockedOn::Copies(_) if self.unanswered => return,
@@ -487,7 +516,10 @@ impl Session {
                     return self.state.out.error(format!("MISCONF Errors writing to storage: {error}"));
                 }
                 self.state.note_write(&self.server);
-                self.state.out.raw(&reply);
+                match reply.strip_prefix(b"-") {
+                    Some(text) => self.state.out.error(text.trim_ascii_end()),
+                    None => self.state.out.raw(&reply),
+                }
             }
         }
         if served {
@@ -537,6 +569,9 @@ impl Session {
     fn observe_rights(&mut self) -> bool {
         self.state.client.withdraw(call::ACCESS);
         if !self.state.renew_rights() || !subscribe::are_permitted(&self.state) {
+            return false;
+        }
+        if self.state.client.notes(|notes| notes.monitors) && !self.state.principal.may_still(&[b"monitor"]) {
             return false;
         }
         let BlockedOn::Key(waiting, _) = &self.hold else { return true };

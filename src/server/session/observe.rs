@@ -8,6 +8,7 @@ use crate::command::registry::{
 };
 use crate::env::Env;
 use crate::server::Server;
+use crate::server::parameters::Parameter;
 use crate::server::session::commands::{Command, Registered};
 use crate::server::session::state::{Flow, Replies, SessionState, integer};
 use crate::server::slowlog::SlowCommand;
@@ -179,8 +180,7 @@ fn without_secrets<'a>(command: &str, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
 }
 
 fn is_password(setting: &[u8]) -> bool {
-    let setting = setting.to_ascii_lowercase();
-    setting.ends_with(b"pass") || setting == b"masterauth" || setting == b"primaryauth"
+    Parameter::find(&String::from_utf8_lossy(setting)).is_some_and(Parameter::is_secret)
 }
 
 #[cfg(test)]

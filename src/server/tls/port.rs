@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::reason;
+use super::{reason, user};
 use crate::server::host::{Host, Runtime, TcpListener, TcpStream, timeout};
 use crate::server::replayed::Replayed;
 use crate::server::{Server, listener};
@@ -39,9 +39,9 @@ pub(in crate::server) fn welcome(server: &Arc<Server>, listener: &TcpListener, s
             () = server.stopping() => return,
             handshaken = handshake(&server, stream) => handshaken,
         };
-        match handshaken {
-            Ok(stream) => match admitted {
-                Ok(local) => listener::begin(&server, stream, peer.to_string(), local, |stream, why| {
+        match handshaken.and_then(|stream| Ok((certified_user(&server, &stream)?, stream))) {
+            Ok((user, stream)) => match admitted {
+                Ok(local) => listener::begin(&server, stream, (peer.to_string(), local), user, |stream, why| {
                     listener::refuse(&server, stream, why);
                 }),
                 Err(why) => listener::refuse(&server, stream, why),
@@ -67,6 +67,12 @@ async fn handshake(server: &Server, mut stream: TcpStream) -> io::Result<TlsStre
     let _permit = server.tls.handshakes.acquire().await.map_err(io::Error::other)?;
     let config = server.tls.context().server.clone().ok_or_else(|| io::Error::other("tls-port was closed"))?;
     timeout(HANDSHAKE_TIME, TlsAcceptor::from(config).accept(Replayed::new(first, stream))).await?
+}
+
+/// Returns the name of the user in the client's certificate.
+fn certified_user<IO>(server: &Server, stream: &TlsStream<IO>) -> io::Result<Option<String>> {
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    certificate.map_or(Ok(None), |certificate| user::named_by(server, certificate))
 }
 
 /// Tells a client without TLS about its mistake.

@@ -1,0 +1,76 @@
+//! [`Upkeep`]: a second after a session has worked, it frees its working memory, and checks its unsent replies against their limit.
+//!
+//! A pipeline leaves buffers and lists of several hundred kilobytes, which the next batch uses again. A busy session therefore allocates
+//! them once a second, and an idle one has none and no timer.
+
+use std::pin::Pin;
+use std::time::Duration;
+
+use super::{BlockedOn, Session};
+use crate::resp::{Limits, Parser};
+use crate::server::host::sleep;
+
+const PERIOD: Duration = Duration::from_secs(1);
+/// The size of the first read after the upkeep.
+const READ_BYTES: usize = 2 << 10;
+
+/// The timer of a session; see the module.
+#[derive(Default)]
+pub(super) struct Upkeep {
+    timer: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// For how many seconds the unsent replies have exceeded the soft limit.
+    seconds_over_limit: u64,
+}
+
+impl Upkeep {
+    /// Starts the timer, unless it runs.
+    #[inline]
+    pub(super) fn schedule(&mut self) {
+        if self.timer.is_none() {
+            self.timer = Some(Box::pin(sleep(PERIOD)));
+        }
+    }
+
+    /// Completes when the upkeep is due.
+    pub(super) async fn due(&mut self) {
+        match &mut self.timer {
+            Some(timer) => timer.await,
+            None => std::future::pending().await,
+        }
+        self.timer = None;
+    }
+}
+
+impl Session {
+    /// Does the upkeep.
+    pub(super) fn keep_up(&mut self) {
+        let unsent = (self.output.len() - self.sent + self.state.out.len()) as u64;
+        if unsent == 0 {
+            self.upkeep.seconds_over_limit = 0;
+            return self.free_memory();
+        }
+        let (limit, upkeep) = (self.server.config().output_limits().of_others(), &mut self.upkeep);
+        let is_over = limit.soft != 0 && unsent > limit.soft && self.state.subscriptions.is_empty();
+        upkeep.seconds_over_limit = if is_over { upkeep.seconds_over_limit + 1 } else { 0 };
+        if upkeep.seconds_over_limit > limit.seconds {
+            self.state.client.give_up();
+        }
+        upkeep.schedule();
+    }
+
+    fn free_memory(&mut self) {
+        self.executor.free_memory();
+        self.output = Vec::new();
+        *self.state.out.buffer() = Vec::new();
+        if self.input.is_empty() {
+            (self.parser, self.next) = (Parser::new(Limits::default()), 0);
+        }
+        // The input of a blocked client has its request. Other input is the beginning of a request, and grows further.
+        if self.input.is_empty() || !matches!(self.hold, BlockedOn::No) {
+            self.input.shrink_to_fit();
+            self.read_bytes = READ_BYTES;
+        }
+        let (input_bytes, buffer_bytes) = (self.input.len(), self.input.capacity() - self.input.len());
+        self.state.client.notes(|notes| (notes.input_bytes, notes.buffer_bytes) = (input_bytes, buffer_bytes));
+    }
+}
