@@ -509,6 +509,11 @@ impl Backend {
         store.engine().set_memory(memtable_bytes, block_cache_bytes)
     }
 
+    /// Removes deleted data from the disk, and waits for that.
+    pub(super) fn free_deleted_space(&self) -> Result<()> {
+        self.engine.as_ref().map_or(Ok(()), |store| store.engine().force_compaction())
+    }
+
     /// Returns the bytes of the engine's log, if the data is on disk.
     pub(super) fn log_bytes(&self) -> Option<u64> {
         self.engine.as_ref().map(|store| store.engine().statistics().wal.bytes)

@@ -17,7 +17,7 @@ use crate::env::Env;
 
 /// How long connections wait for the data before the server answers without it.
 const UNTOLD: Duration = Duration::from_millis(100);
-const REFUSAL: &[u8] = b"LOADING Redis is loading the dataset in memory";
+pub(super) const REFUSAL: &[u8] = b"LOADING Redis is loading the dataset in memory";
 
 /// The progress of the load; see the module.
 pub(super) struct Loading {

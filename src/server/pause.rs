@@ -1,6 +1,7 @@
 //! [`Pause`]: suspends clients for a time (`CLIENT PAUSE`), for instance until a successor has copied all data.
 //!
-//! Sessions check it before each request. A suspended session keeps its input and continues there.
+//! Sessions check it before each request. A suspended session keeps its input and continues there. A replica checks it before each batch of
+//! its master.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;

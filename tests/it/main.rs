@@ -16,6 +16,7 @@ mod machines;
 mod manual;
 mod master;
 mod moving_in;
+mod operation;
 mod peers;
 mod process;
 mod protocol;

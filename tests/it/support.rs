@@ -60,7 +60,10 @@ pub(crate) struct Raw {
 
 impl Raw {
     pub(crate) fn connect(address: SocketAddr) -> Raw {
-        let stream = TcpStream::connect(address).expect("the server accepts");
+        Raw::of(TcpStream::connect(address).expect("the server accepts"))
+    }
+
+    pub(crate) fn of(stream: TcpStream) -> Raw {
         stream.set_read_timeout(Some(PATIENCE)).expect("a timeout");
         stream.set_write_timeout(Some(PATIENCE)).expect("a timeout");
         stream.set_nodelay(true).expect("no delay");

@@ -120,6 +120,44 @@ fn clients_are_checked_as_the_setting_says() {
 }
 
 #[test]
+fn a_certificate_names_its_user() {
+    let Some(files) = Files::new() else { return };
+    std::fs::write(files.path("uris"), "subjectAltName=URI:spiffe://shop/none,URI:spiffe://shop/app\n")
+        .expect("written");
+    files.certificate("app", "ca", &["-days", "2", "-extfile", "uris"]);
+    let (server, tls) = files.serve(&[]);
+    let mut admin = server.connect();
+    for user in ["app", "spiffe://shop/app"] {
+        admin.ask(&format!("ACL SETUSER {user} on +acl|whoami"), "+OK\r\n");
+    }
+    for (field, users) in
+        [("off", ["default"; 2]), ("CN", ["app", "default"]), ("uri", ["spiffe://shop/app", "default"])]
+    {
+        admin.ask(&format!("CONFIG SET tls-auth-clients-user {field}"), "+OK\r\n");
+        assert_eq!(["app", "client"].map(|own| files.ask(tls, Some(own), &["ACL", "WHOAMI"])), users, "{field}");
+    }
+    assert!(files.ask(tls, Some("app"), &["SET", "key", "1"]).contains("NOPERM"));
+    admin.ask("ACL SETUSER spiffe://shop/app off", "+OK\r\n");
+    assert_eq!(files.ask(tls, Some("app"), &["ACL", "WHOAMI"]), "default");
+}
+
+#[test]
+fn a_replica_over_tls_announces_its_tls_port() {
+    let Some(files) = Files::new() else { return };
+    let (master, tls) = files.serve(&[]);
+    let (replica, own) = files.serve(&[("tls-replication", "yes")]);
+    crate::replica::follow(replica.address(), tls);
+    let (mut client, began) = (master.connect(), std::time::Instant::now());
+    loop {
+        client.send("INFO replication\r\n");
+        let told = String::from_utf8(client.bulk().expect("text")).expect("text");
+        if told.contains("slave0") || began.elapsed() > crate::replica::PATIENCE {
+            return assert!(told.contains(&format!(",port={},", own.port())), "{told}");
+        }
+    }
+}
+
+#[test]
 fn certificates_of_version_1_are_served() {
     let Some(files) = Files::new() else { return };
     files.certificate("server", "ca", &["-days", "2"]);

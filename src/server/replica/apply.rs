@@ -7,11 +7,12 @@ use std::time::Duration;
 use super::spool::Spool;
 use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::base::{Error, ErrorKind};
-use crate::command;
 use crate::command::db::Diverged;
 use crate::command::registry::Spec;
 use crate::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target, load_copy};
+use crate::command::{self, Context};
 use crate::env::Env;
+use crate::replication::{History, StreamPosition};
 use crate::server::Server;
 use crate::server::acl::Principal;
 use crate::server::clients::Client;
@@ -24,6 +25,8 @@ use crate::server::session::{COMMANDS, Dispatch, SessionState};
 const PARTS_UNCONFIRMED_MAX: u64 = 2;
 /// The pause before writes are asked for again, while their leadership is being transferred.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(5);
+/// The interval of the checks whether `CLIENT PAUSE` is over.
+const PAUSE_CHECK: Duration = Duration::from_millis(10);
 
 /// Applies the bytes of a spool; see the module.
 pub(super) struct Applier {
@@ -56,6 +59,20 @@ fn execute(server: &Server, args: &[&[u8]]) -> Result<(), String> {
     }
 }
 
+/// Blocks while a pause keeps the data still. The link reads on, into the spool.
+///
+/// # Errors
+/// The server stops during the pause.
+fn await_end_of_pause(server: &Server) -> Result<(), Error> {
+    while server.holds_stream() {
+        if server.stopping.load(Ordering::Acquire) {
+            return Err(Error::closed());
+        }
+        server.env.sleep(PAUSE_CHECK);
+    }
+    Ok(())
+}
+
 impl Applier {
     /// Fills `members` until the link ends. If there is a `copy`, it arrives before the stream.
     ///
@@ -64,11 +81,7 @@ impl Applier {
     pub(super) fn run(&self, members: &[LinkMember], copy: Option<AnnouncedCopy>) -> Result<(), String> {
         let (server, status) = (&self.server, &self.status);
         let mut targets: Vec<_> = members.iter().map(|member| member.target(server)).collect();
-        let rest = copy.map(|copy| self.load(&mut targets, copy)).transpose().map_err(|error| {
-            let is_refused = matches!(error.kind(), ErrorKind::Persistence { .. } | ErrorKind::InvalidArgument);
-            status.has_refused_copy.store(is_refused, Ordering::Relaxed);
-            error.to_string()
-        })?;
+        let rest = copy.map(|copy| self.load(&mut targets, copy)).transpose().map_err(|error| self.explain(&error))?;
         if targets.is_empty() {
             return Ok(());
         }
@@ -83,15 +96,52 @@ impl Applier {
         if !status.has_stopped.swap(false, Ordering::Relaxed) || rest.is_some() {
             status.set_state(LinkState::Up);
         }
+        server.replication.is_emptied.store(false, Ordering::Relaxed);
         status.acknowledge.notify_one();
         let applied = self.apply(&targets, applier, rest.unwrap_or_default());
         status.has_stopped.store(applied.is_err() || status.state() != LinkState::Up, Ordering::Relaxed);
         applied
     }
 
+    /// Records why a copy has failed. Returns that reason, with the way out of a full disk.
+    fn explain(&self, error: &Error) -> String {
+        let is_refused = matches!(error.kind(), ErrorKind::Persistence { .. } | ErrorKind::InvalidArgument);
+        self.status.has_refused_copy.store(is_refused, Ordering::Relaxed);
+        if *error.kind() != ErrorKind::NoSpace {
+            return error.to_string();
+        }
+        self.status.lacks_space.store(true, Ordering::Relaxed);
+        match self.server.cluster.is_some() || self.server.flushes_before_copy() {
+            true => "the disk has no space for the data of the master".to_owned(),
+            false => "the disk has no space for the copy beside the old data; `CONFIG SET repl-diskless-load flush-before-load` deletes \
+                      the old data first"
+                .to_owned(),
+        }
+    }
+
+    /// Deletes the data of a target, and frees its space. The empty data still names its master, and belongs to no stream of that one.
+    fn flush(&self, target: &Target<'_, HostEnv>, copy: &AnnouncedCopy) -> Result<(), Error> {
+        let server = &self.server;
+        await_end_of_pause(server)?;
+        let mut empty = target.databases.begin_loading(Context::default())?;
+        let history = History { master: copy.history.master.clone(), ..History::new(server.new_stream_id()) };
+        empty.set_stream(target.term, StreamPosition::default(), history);
+        server.replication.is_emptied.store(true, Ordering::Relaxed);
+        if empty.finish_if(&|| true)? {
+            tracing::info!("the old data is deleted before the copy; see repl-diskless-load");
+            server.tracking.flushed();
+            server.scripts.open(target.databases)?;
+            server.backend.free_deleted_space()?;
+        }
+        Ok(())
+    }
+
     /// Loads a snapshot, and replaces the data of the targets with it. Returns the bytes of the stream that were read already.
     fn load(&self, targets: &mut Vec<Target<'_, HostEnv>>, copy: AnnouncedCopy) -> Result<Vec<u8>, Error> {
         let (server, spool, began, offset) = (&self.server, self.spool.clone(), self.server.env.now(), copy.offset);
+        if server.flushes_before_copy() {
+            targets.iter().try_for_each(|target| self.flush(target, &copy))?;
+        }
         let (all, mut parts) = (self.status.targets(server), 0_u64);
         let mut tick = || {
             parts += 1;
@@ -100,7 +150,11 @@ impl Applier {
             }
         };
         let groups = server.backend.groups().len();
-        let more = move |to: &mut Vec<u8>| spool.take(to);
+        let paused = server.clone();
+        let more = move |to: &mut Vec<u8>| {
+            spool.take(to)?;
+            await_end_of_pause(&paused).map_err(std::io::Error::other)
+        };
         let LoadedCopy { keys, rest } =
             load_copy(&server.env, (groups, targets), copy, more, &mut tick, &mut |args| self.change_libraries(args))?;
         if !targets.is_empty() {
@@ -158,6 +212,7 @@ impl Applier {
     /// Writes the collected commands.
     fn commit(&self, targets: &[Target<'_, HostEnv>], applier: &mut StreamApplier<'_, HostEnv>) -> Result<(), String> {
         let (server, mut untold) = (&self.server, Untold::default());
+        await_end_of_pause(server).map_err(|error| error.to_string())?;
         let applied = applier.commit(&mut |group, plan| {
             server.announce(plan, 0);
             server.committed(plan, (group, &mut untold));

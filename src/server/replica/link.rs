@@ -34,6 +34,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const PAUSE_AFTER_COPY: Duration = Duration::from_secs(10);
 /// The pause after a snapshot that cannot be loaded. The next one is no better, unless somebody has changed the master's data.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(180);
+/// The pause after a copy that has found no space, unless a new setting allows to make some.
+const PAUSE_WITHOUT_SPACE: Duration = Duration::from_secs(30);
 /// The interval of acknowledgements.
 const BEAT: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 256 << 10;
@@ -71,7 +73,9 @@ pub(super) async fn keep_link(server: &Arc<Server>, status: &Arc<LinkStatus>, ma
         let state = status.state();
         status.set_state(LinkState::Down);
         let before = std::mem::replace(&mut status.phase.lock().error, why.clone());
+        let lacks_space = status.lacks_space.swap(false, Ordering::Relaxed);
         match state {
+            _ if lacks_space => pause = PAUSE_WITHOUT_SPACE,
             // A command that cannot be applied fails again, and its error stays.
             LinkState::Up if before.is_empty() => pause = PAUSE_MIN,
             // Copies are expensive for the master.
@@ -82,8 +86,23 @@ pub(super) async fn keep_link(server: &Arc<Server>, status: &Arc<LinkStatus>, ma
         if why != before {
             tracing::warn!("no link to the master {}:{}: {why}; it is tried again in {pause:?}", master.0, master.1);
         }
-        sleep(pause).await;
+        if lacks_space {
+            await_space(server).await;
+        } else {
+            sleep(pause).await;
+        }
         pause = (pause * 2).min(PAUSE_MAX);
+    }
+}
+
+/// Waits before another copy fills the disk again.
+async fn await_space(server: &Server) {
+    let flushed = server.flushes_before_copy();
+    for _ in 0..PAUSE_WITHOUT_SPACE.as_secs() {
+        sleep(BEAT).await;
+        if !flushed && server.flushes_before_copy() {
+            return;
+        }
     }
 }
 
@@ -193,6 +212,10 @@ impl Link<'_> {
                     spool.clear();
                 }
                 drop(closing);
+                if self.server.holds_stream() {
+                    // The thread applies the rest only after the pause.
+                    self.status.set_state(LinkState::Down);
+                }
                 let _ = end.await;
                 broken
             }
@@ -206,12 +229,14 @@ impl Link<'_> {
         known: Option<&(StreamPosition, History)>,
     ) -> Result<Outcome, String> {
         let config = self.server.config();
-        let announced = config.number("replica-announce-port") as u16;
+        let speaks_tls = config.text("tls-replication").eq_ignore_ascii_case("yes");
+        // Sentinel and the master connect to this port as this server connects to them.
+        let ports = [config.number("replica-announce-port"), if speaks_tls { config.number("tls-port") } else { 0 }];
         let promotes = self.server.failover.is_in_progress();
         let mut handshake = Handshake::new(Greeting {
             user: config.text("masteruser"),
             password: config.text("masterauth"),
-            port: if announced > 0 { announced } else { self.server.port() },
+            port: ports.into_iter().find(|port| *port > 0).map_or(self.server.port(), |port| port as u16),
             address: config.text("replica-announce-ip"),
             promotes,
             known: known.map(|known @ (position, history)| match promotes {

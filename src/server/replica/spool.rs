@@ -1,14 +1,15 @@
 //! [`Spool`]: bytes from a master that wait to be loaded or applied.
 //!
-//! The link appends them in order, and one thread takes them. [`MEMORY_BYTES_MAX`] wait in memory, and the rest in a file. So the link reads as
-//! fast as the network, although loading a snapshot takes longer.
+//! The link appends them in order, and one thread takes them. [`MEMORY_BYTES_MAX`] wait in memory, and the rest in files. So the link reads as
+//! fast as the network, although loading a snapshot takes longer. The files have no names: each frees its space once it was read, or when the
+//! process ends.
 //!
-//! **Limits:** the file takes at most half of the free space. When it is full, the link stops reading until bytes were taken. Encrypted data
-//! has no such file, since that would hold it in plain form.
+//! **Limits:** the files give way to the data. They take at most a quarter of the space that is free or their own. Beyond that, the link stops
+//! reading until bytes were taken. Encrypted data has no such files, since they would hold it in plain form.
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use tokio::sync::Notify;
 
@@ -18,6 +19,9 @@ use crate::server::host::{HostEnv, Mutex};
 /// The most bytes that wait in memory.
 const MEMORY_BYTES_MAX: usize = 16 << 20;
 const CHUNK_BYTES: usize = 256 << 10;
+const FILE_BYTES_MIN: u64 = 4 << 20;
+/// The files may take one of so many parts of the space.
+const SPACE_PARTS: u64 = 4;
 
 /// Bytes that wait; see the module.
 pub(super) struct Spool {
@@ -29,54 +33,53 @@ pub(super) struct Spool {
 
 enum Chunk {
     Memory(Vec<u8>),
-    /// A part of the file.
-    File {
-        offset: u64,
-        bytes: usize,
-    },
+    File(SpoolFile),
 }
 
 #[derive(Default)]
 struct State {
     chunks: VecDeque<Chunk>,
     memory_bytes: usize,
-    /// The path of the file, until it is created or fails.
+    /// The path under which files are created, until that fails.
     path: Option<PathBuf>,
-    file: Option<SpoolFile>,
+    /// The bytes in all files.
+    file_bytes: u64,
+    /// The disk had no space for another file, and none has ended since.
+    is_full: bool,
     is_closed: bool,
 }
 
 struct SpoolFile {
-    path: PathBuf,
     file: <<HostEnv as Env>::Disk as Disk>::File,
+    /// The bytes from `start` to `end` wait.
+    start: u64,
     end: u64,
+    /// The file takes no further bytes from this length on.
     bytes_max: u64,
 }
 
 impl SpoolFile {
-    /// Creates the file, which replaces the one of an earlier process.
-    fn create(path: PathBuf) -> io::Result<SpoolFile> {
-        let dir = path.parent().expect("a file is in a directory");
-        HostEnv.disk().create_dir_all(dir)?;
-        let bytes_max = HostEnv.disk().free_space(dir)? / 2;
-        match HostEnv.disk().remove(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
+    /// Creates a file, unless the disk has too little space beside the `file_bytes` of other ones.
+    fn create(path: &Path, file_bytes: u64) -> io::Result<Option<SpoolFile>> {
+        let (disk, dir) = (HostEnv.disk(), path.parent().expect("a file is in a directory"));
+        disk.create_dir_all(dir)?;
+        let share = disk.free_space(dir)?.saturating_add(file_bytes) / SPACE_PARTS;
+        // Larger files for a larger spool keep their number low.
+        let bytes_max = FILE_BYTES_MIN.max(file_bytes / 8);
+        if file_bytes + bytes_max > share {
+            return Ok(None);
         }
-        let file = HostEnv.disk().open(&path, OpenMode::CreateNew)?;
-        Ok(SpoolFile { path, file, end: 0, bytes_max })
-    }
-}
-
-impl Drop for SpoolFile {
-    fn drop(&mut self) {
-        let _ = HostEnv.disk().remove(&self.path);
+        let file = disk.open(path, OpenMode::CreateNew)?;
+        disk.remove(path)?;
+        Ok(Some(SpoolFile { file, start: 0, end: 0, bytes_max }))
     }
 }
 
 impl Spool {
     /// Creates an empty spool. Without a path all bytes stay in memory.
     pub(super) fn new(path: Option<PathBuf>) -> Spool {
+        // Ignore the result: a file is there only if an earlier process has left it.
+        path.iter().for_each(|path| drop(HostEnv.disk().remove(path)));
         let state = State { path, ..State::default() };
         Spool { state: Mutex::new(state), filled: Condvar::<HostEnv>::default(), taken: Notify::new() }
     }
@@ -84,7 +87,12 @@ impl Spool {
     /// Appends bytes.
     pub(super) fn push(&self, bytes: &[u8]) {
         let mut state = self.state.lock();
-        if state.memory_bytes < MEMORY_BYTES_MAX || !state.write(bytes) {
+        let is_written = state.write(bytes).unwrap_or_else(|error| {
+            let path = state.path.take().unwrap_or_default();
+            tracing::warn!("the master may have to wait: cannot write to {}: {error}", path.display());
+            false
+        });
+        if !is_written {
             state.memory_bytes += bytes.len();
             match state.chunks.back_mut() {
                 Some(Chunk::Memory(last)) if last.len() + bytes.len() <= CHUNK_BYTES => last.extend_from_slice(bytes),
@@ -105,15 +113,13 @@ impl Spool {
     pub(super) fn clear(&self) {
         let mut state = self.state.lock();
         state.chunks.clear();
-        state.memory_bytes = 0;
+        (state.memory_bytes, state.file_bytes) = (0, 0);
     }
 
     /// Returns whether the link may read on.
     pub(super) fn has_space(&self) -> bool {
         let state = self.state.lock();
-        state.memory_bytes < MEMORY_BYTES_MAX
-            || state.path.is_some()
-            || state.file.as_ref().is_some_and(|file| file.end < file.bytes_max)
+        state.memory_bytes < MEMORY_BYTES_MAX || state.path.is_some() && !state.is_full
     }
 
     /// Completes when there is space.
@@ -135,15 +141,17 @@ impl Spool {
                 state.memory_bytes -= chunk.len();
                 to.extend_from_slice(&chunk);
             }
-            Some(Chunk::File { offset, bytes }) => {
-                let part = bytes.min(CHUNK_BYTES);
-                if part < bytes {
-                    state.chunks.push_front(Chunk::File { offset: offset + part as u64, bytes: bytes - part });
+            Some(Chunk::File(mut file)) => {
+                let (start, part) = (to.len(), (file.end - file.start).min(CHUNK_BYTES as u64));
+                to.resize(start + part as usize, 0);
+                file.file.read_exact_at(&mut to[start..], file.start)?;
+                file.start += part;
+                if file.start < file.end {
+                    state.chunks.push_front(Chunk::File(file));
+                } else {
+                    state.file_bytes -= file.end;
+                    state.is_full = false;
                 }
-                let start = to.len();
-                to.resize(start + part, 0);
-                state.file.as_ref().expect("it has this part").file.read_exact_at(&mut to[start..], offset)?;
-                state.shrink();
             }
         }
         drop(state);
@@ -162,38 +170,24 @@ impl Spool {
 }
 
 impl State {
-    /// Appends bytes to the file. Returns false if there is none, or it is full.
-    fn write(&mut self, bytes: &[u8]) -> bool {
-        if let Some(path) = self.path.take() {
-            let name = path.display().to_string();
-            let created = SpoolFile::create(path);
-            let told = created
-                .inspect_err(|error| tracing::warn!("the master may have to wait: cannot create {name}: {error}"));
-            self.file = told.ok();
+    /// Appends bytes to the last file, or to a new one if the memory is used up. Returns false if they have to stay in memory.
+    fn write(&mut self, bytes: &[u8]) -> io::Result<bool> {
+        let has_file = matches!(self.chunks.back(), Some(Chunk::File(file)) if file.end < file.bytes_max);
+        let Some(path) = self.path.as_ref().filter(|_| has_file || self.memory_bytes >= MEMORY_BYTES_MAX) else {
+            return Ok(false);
+        };
+        if let Some(Chunk::File(file)) = self.chunks.back_mut().filter(|_| has_file) {
+            file.file.write_at(bytes, file.end)?;
+            file.end += bytes.len() as u64;
+        } else {
+            let created = SpoolFile::create(path, self.file_bytes)?;
+            self.is_full = created.is_none();
+            let Some(file) = created else { return Ok(false) };
+            file.file.write_at(bytes, 0)?;
+            self.chunks.push_back(Chunk::File(SpoolFile { end: bytes.len() as u64, ..file }));
         }
-        let Some(file) = self.file.as_mut().filter(|file| file.end < file.bytes_max) else { return false };
-        let offset = file.end;
-        if let Err(error) = file.file.write_at(bytes, offset) {
-            tracing::warn!("the master may have to wait: cannot write to {}: {error}", file.path.display());
-            file.bytes_max = 0;
-            return false;
-        }
-        file.end += bytes.len() as u64;
-        match self.chunks.back_mut() {
-            Some(Chunk::File { bytes: last, .. }) => *last += bytes.len(),
-            _ => self.chunks.push_back(Chunk::File { offset, bytes: bytes.len() }),
-        }
-        true
-    }
-
-    /// Empties the file if all of it was taken.
-    fn shrink(&mut self) {
-        let is_needed = self.chunks.iter().any(|chunk| matches!(chunk, Chunk::File { .. }));
-        if let Some(file) = self.file.as_mut().filter(|_| !is_needed)
-            && file.file.truncate(0).is_ok()
-        {
-            file.end = 0;
-        }
+        self.file_bytes += bytes.len() as u64;
+        Ok(true)
     }
 }
 

@@ -11,11 +11,11 @@ use crate::command::Failure;
 use crate::command::registry::{STALE, WRITE};
 use crate::env::{Env, Mono};
 use crate::replication::ReplicationId;
-use crate::server::Server;
 use crate::server::clients::call;
 use crate::server::config::Config;
 use crate::server::host::Mutex;
 use crate::server::session::{COMMANDS, Registered};
+use crate::server::{Server, loading};
 
 /// A diverged replica copies all data anew, but not more often than this.
 const REPAIR_PAUSE: Duration = Duration::from_secs(3600);
@@ -34,9 +34,16 @@ struct Following {
     /// Since when some slots have no link; `None` while the links fill all that they should.
     partial_since: Option<Mono>,
     repaired: Option<Mono>,
+    /// Whether an earlier link was up, since this server last had no master.
+    was_up: bool,
 }
 
 impl Following {
+    /// Returns whether this replica has ever had the stream of a master.
+    fn was_linked(&self) -> bool {
+        self.was_up || self.links.iter().any(|link| link.phase.lock().was_up)
+    }
+
     /// Returns the link that is furthest behind, and its phase. That is down while some slots have no link.
     fn slowest(&self) -> (Arc<LinkStatus>, LinkPhase) {
         let link = self.links.iter().min_by_key(|link| (link.state(), link.applied.load(Ordering::Relaxed)));
@@ -60,6 +67,8 @@ pub(in crate::server) struct Replication {
     pub(super) unexpected: AtomicU64,
     /// Whether clients may not read while the link is down (`replica-serve-stale-data`).
     hides_stale: AtomicBool,
+    /// Whether the data was deleted to make space for a copy, which is not complete yet.
+    pub(super) is_emptied: AtomicBool,
 }
 
 impl Replication {
@@ -89,8 +98,9 @@ impl Replication {
             return false;
         }
         self.has_master.store(master.is_some(), Ordering::Relaxed);
-        let repaired = following.repaired;
-        *following = Following { term, master, links: Vec::new(), partial_since: Some(now), repaired };
+        self.is_emptied.fetch_and(master.is_some(), Ordering::Relaxed);
+        let (repaired, was_up) = (following.repaired, master.is_some() && following.was_linked());
+        *following = Following { term, master, links: Vec::new(), partial_since: Some(now), repaired, was_up };
         drop(following);
         self.changed.notify_waiters();
         true
@@ -100,6 +110,7 @@ impl Replication {
     pub(super) fn set_links(&self, term: u64, links: Vec<Arc<LinkStatus>>, are_all: bool, now: Mono) {
         let mut following = self.following.lock();
         if following.term == term {
+            following.was_up = following.was_linked();
             following.links = links;
             following.partial_since = Some(following.partial_since.unwrap_or(now)).filter(|_| !are_all);
         }
@@ -128,10 +139,11 @@ impl Replication {
         self.hides_stale.store(!serves, Ordering::Relaxed);
     }
 
-    /// Returns whether clients may not read now, since the data may be old.
+    /// Returns whether clients may not read now, since the data may be old or is missing.
     #[inline]
     pub(in crate::server) fn hides_data(&self) -> bool {
-        self.hides_stale.load(Ordering::Relaxed) && self.role().is_some_and(|(_, link, _)| link != LinkState::Up)
+        (self.hides_stale.load(Ordering::Relaxed) || self.is_emptied.load(Ordering::Relaxed))
+            && self.role().is_some_and(|(_, link, _)| link != LinkState::Up)
     }
 
     /// Returns how many commands have failed here and not at the master.
@@ -185,7 +197,8 @@ impl Replication {
             field("master_sync_last_io_seconds_ago", heard.to_string());
         }
         if !is_up {
-            field("master_link_down_since_seconds", now.since(phase.down_since).as_secs().to_string());
+            let seconds = if following.was_linked() { now.since(phase.down_since).as_secs() as i64 } else { -1 };
+            field("master_link_down_since_seconds", seconds.to_string());
         }
         if !is_up && !phase.error.is_empty() {
             field("master_link_error", phase.error.replace(char::is_control, " "));
@@ -204,6 +217,16 @@ impl Server {
         self.replication.has_master.load(Ordering::Relaxed) || self.backend.databases().follows()
     }
 
+    /// Returns whether the data is deleted before a full copy (`repl-diskless-load`).
+    pub(super) fn flushes_before_copy(&self) -> bool {
+        self.cluster.is_none() && self.config().flushes_before_load()
+    }
+
+    /// Returns whether a pause holds back the writes of the master. The pause of a failover waits for the link, so it holds back none.
+    pub(super) fn holds_stream(&self) -> bool {
+        self.pause.holds_data(&self.env) && !self.failover.is_on()
+    }
+
     /// Returns the command if a replica may execute it now.
     ///
     /// # Errors
@@ -219,7 +242,8 @@ impl Server {
             return Err(Failure::LACKS_REPLICAS.text().as_bytes().to_vec());
         }
         if !command.has(STALE) && self.replication.hides_data() {
-            return Err(MASTER_DOWN.to_vec());
+            let is_emptied = self.replication.is_emptied.load(Ordering::Relaxed);
+            return Err(if is_emptied { loading::REFUSAL } else { MASTER_DOWN }.to_vec());
         }
         Ok(command)
     }

@@ -61,6 +61,8 @@ pub(super) struct LinkPhase {
     pub(super) state: LinkState,
     /// When the stream last stopped, or the link began.
     pub(super) down_since: Mono,
+    /// Whether the stream has ever arrived.
+    pub(super) was_up: bool,
     /// The length of the snapshot that is being copied, if it is known.
     pub(super) copy_bytes: Option<u64>,
     /// The reason why the last connection has ended, until the stream goes on.
@@ -88,6 +90,8 @@ pub(super) struct LinkStatus {
     pub(super) has_refused_copy: AtomicBool,
     /// Whether the next command of the stream could not be applied.
     pub(super) has_stopped: AtomicBool,
+    /// Whether the last copy has failed on a full disk.
+    pub(super) lacks_space: AtomicBool,
 }
 
 impl LinkStatus {
@@ -106,6 +110,7 @@ impl LinkStatus {
         if phase.state == LinkState::Up && state != LinkState::Up {
             phase.down_since = HostEnv.now();
         }
+        phase.was_up |= state == LinkState::Up;
         phase.state = state;
     }
 
