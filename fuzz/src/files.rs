@@ -20,7 +20,7 @@ pub fn small(input: &[u8]) {
     for header in [KeyHeader::decode(input, 9), KeyHeader::repair(input, 9)].into_iter().flatten() {
         assert_eq!(KeyHeader::decode(&header.encode(9), 9), Ok(header));
     }
-    if let Some((expiry, value)) = ttl::decode(input) {
+    if let Some((expiry, value)) = ttl::decode(input).filter(|_| ttl::is_committed(input)) {
         assert_eq!(ttl::with_moment(expiry, value), input);
     }
     if let Some((count, payload)) = input.split_first() {

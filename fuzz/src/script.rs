@@ -14,7 +14,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::runtime::{Builder, Runtime};
 
 /// Decodes `ARGV[1]` by the function `decode`. A value that it then encodes must be decoded again.
-const ROUND_TRIP: &str = "local is_read, value = pcall(decode, ARGV[1]) \
+///
+/// Each `pcall` here has one result at most: with many, that of mlua fails an assertion of Lua's debug build.
+const ROUND_TRIP: &str = "local is_read, value = pcall(function() return (decode(ARGV[1])) end) \
                           if not is_read then return 0 end \
                           local is_written, again = pcall(encode, value) \
                           if is_written then decode(again) end \
@@ -96,9 +98,8 @@ pub fn structs(input: &[u8]) {
     let script = "local format, data = ARGV[1], ARGV[2] \
                   pcall(struct.size, format) \
                   pcall(struct.pack, format, data, #data, -1.5, data) \
-                  pcall(struct.unpack, format, data, data:byte(1) or 0) \
-                  local values = {pcall(struct.unpack, format, data)} \
-                  pcall(function() struct.pack(format, unpack(values, 2)) end) \
+                  pcall(function() struct.unpack(format, data, data:byte(1) or 0) end) \
+                  pcall(function() struct.pack(format, struct.unpack(format, data)) end) \
                   return 0";
     eval(script, &[parts.next().unwrap_or_default(), parts.next().unwrap_or_default()]);
 }
