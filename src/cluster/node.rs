@@ -19,7 +19,9 @@ use crate::base::{Error, Result, report_panic};
 use crate::command::Databases;
 use crate::env::{Disk, Env, EnvJoin, Mutex, Net, NodeId};
 use crate::lsm::{Durability, Engine, Options};
-use crate::raft::{self, GroupId, LeaderTerm, Members, NodeConfig, OnConfirmed, ReplicaId, StateMachine, Wish};
+use crate::raft::{
+    self, GroupId, LeadPin, LeaderTerm, Members, NodeConfig, OnConfirmed, ReplicaId, StateMachine, Wish,
+};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -142,6 +144,19 @@ impl<E: Env> Node<E> {
         lead.filter(|_| !self.raft.is_transferring(id))
     }
 
+    /// As [`lead`](Self::lead). No transfer ends that leadership until the pin is dropped, so keep it until the work is confirmed.
+    #[doc(hidden)]
+    pub fn pin_lead(&self, group: usize) -> Option<(LeaderTerm, LeadPin)> {
+        let pin = self.raft.pin(GroupId::at(group));
+        self.lead(group).map(|lead| (lead, pin))
+    }
+
+    /// Reports that the process of another node has ended; see [`raft::Node::node_ended`].
+    #[doc(hidden)]
+    pub fn node_ended(&self, node: NodeId) {
+        self.raft.node_ended(node);
+    }
+
     /// Returns whether this node still has a leadership, even while it transfers it.
     pub fn holds(&self, group: usize, lead: LeaderTerm) -> bool {
         self.raft.lead(GroupId::at(group)) == Some(lead)
@@ -211,6 +226,18 @@ impl<E: Env> Node<E> {
     /// Returns whether no node relies on this node's log yet; see [`raft::Node::is_new`].
     pub fn is_new(&self) -> bool {
         self.raft.is_new()
+    }
+
+    /// Returns whether no group has an entry here, so that the directory holds nothing that was acknowledged.
+    #[doc(hidden)]
+    pub fn is_empty(&self) -> bool {
+        (0..self.groups()).all(|group| self.progress(group).1 <= raft::BASE.index)
+    }
+
+    /// Returns whether this node knows of an election in a group.
+    #[doc(hidden)]
+    pub fn has_had_election(&self, group: usize) -> bool {
+        self.term(group) > raft::BASE.term
     }
 
     /// Receives messages of another node; see [`raft::Node::receive`].

@@ -41,6 +41,7 @@ use super::convert::{
 use super::log::{BASE, GroupLog};
 use super::members::{MemberChange, Members, is_change};
 use super::recovering::{RecoveringReplica, answer, past_of};
+use super::succession::Succession;
 use super::types::{Entry, EntryId, HardState, Life, ReplicaId};
 use super::wire::format::{Message, MessageKind};
 use crate::base::hash::hash64;
@@ -106,6 +107,8 @@ pub(super) struct RaftCore<E: Env> {
     greetings: Vec<Message>,
     /// Ticks for which silent nodes have no effect, since some node is writing a large entry.
     patience: u64,
+    /// Set from the end of the leader's process until the next election.
+    succession: Option<Succession>,
     /// A planted bug.
     leads_early: bool,
 }
@@ -230,6 +233,7 @@ impl<E: Env> RaftCore<E> {
             past_elsewhere: 0,
             greetings: Vec::new(),
             patience: 0,
+            succession: None,
             leads_early,
         };
         let bug = if joins { "raft_empty_replica_votes" } else { "raft_wiped_node_votes" };
@@ -350,7 +354,34 @@ impl<E: Env> RaftCore<E> {
             let _ = self.node.request_snapshot();
         }
         self.node.tick();
+        self.succession.take_if(|succession| !succession.tick());
+        self.take_turn();
         self.set_timeout();
+    }
+
+    /// Starts a [`Succession`] if the leader was on `node`, whose process has ended. `first` chooses the voter with the first turn.
+    pub(super) fn node_ended(&mut self, node: NodeId, first: usize) {
+        let (leader, term) = self.leader();
+        if self.is_leader() || leader.is_none_or(|leader| leader.node() != node) {
+            return;
+        }
+        (self.node.raft.leader_id, self.patience) = (::raft::INVALID_ID, 0);
+        let voters: Vec<ReplicaId> = self.members().voters().filter(|voter| voter.node() != node).collect();
+        let place = voters.iter().position(|voter| *voter == self.own()).filter(|_| !self.waits());
+        self.succession = place.map(|place| Succession::new(term, (place + first) % voters.len(), voters.len()));
+        self.take_turn();
+        self.set_timeout();
+    }
+
+    /// Asks for pre-votes if this replica has the turn in a succession.
+    fn take_turn(&mut self) {
+        let (leader, term) = self.leader();
+        let votes = self.members().votes(self.own());
+        self.succession.take_if(|succession| leader.is_some() || succession.term != term || !votes);
+        if self.succession.as_ref().is_some_and(Succession::has_turn) {
+            // The crate refuses only messages of other nodes.
+            let _ = self.node.campaign();
+        }
     }
 
     /// Handles a message of another node.
@@ -387,6 +418,12 @@ impl<E: Env> RaftCore<E> {
                 from.node()
             );
             return Err(Error::invalid_argument(format_args!("data was lost here: {what}")));
+        }
+        if let Some(succession) = &mut self.succession
+            && message.kind == MessageKind::PreVote
+            && self.node.raft.raft_log.is_up_to_date(message.index, message.log_term)
+        {
+            succession.give_way();
         }
         let confirmed =
             (message.kind == MessageKind::AppendEntriesReply && !message.refuses).then_some((from, message.index));

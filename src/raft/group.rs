@@ -11,13 +11,14 @@
 //!
 //! **Leadership transfer.** Each group has a *preferred leader* (`preferred`). Another node that leads transfers the leadership once the
 //! preferred leader has been reachable for a while, and a stopping node transfers all its leaderships. From then on no thread starts new
-//! work in this term. The leader first commits the work in flight, and then sends TimeoutNow to the other node. If that node does not get
+//! work in this term. The leader first commits the work in flight and waits for its [pins](super::pin), and then sends TimeoutNow to the other node. If that node does not get
 //! elected, this one goes on leading. After each transfer the preferred leader must be reachable for twice as long, so a flapping node
 //! causes few elections.
 
 use super::core::{Committed, PendingReady, RaftCore, ReplicaConfig};
 use super::machine::{Confirmation, LeaderTerm, OnConfirmed, StateMachine};
 use super::members::{Members, Wish, is_change, without_change};
+use super::pin::Pins;
 use super::snapshot::Snapshots;
 use super::types::{Entry, GroupId, ReplicaId};
 use super::wire::format::{Message, MessageKind};
@@ -61,6 +62,7 @@ pub(super) struct GroupShared<E: Env> {
     pub(super) last: AtomicU64,
     /// The leadership is being transferred, so no thread starts new work.
     pub(super) is_transferring: AtomicBool,
+    pub(super) pins: Pins,
     /// The group has begun here; until then it neither sends nor hears.
     pub(super) has_begun: AtomicBool,
     /// The replica is recovering.
@@ -94,10 +96,11 @@ impl<E: Env> GroupShared<E> {
             watch,
             lead: AtomicU64::new(0),
             leader: AtomicU64::new(0),
-            term: AtomicU64::new(0),
+            term: AtomicU64::new(core.leader().1),
             applied: AtomicU64::new(core.applied_to()),
             last: AtomicU64::new(core.last()),
             is_transferring: AtomicBool::new(false),
+            pins: Pins::default(),
             has_begun: AtomicBool::new(core.has_begun()),
             is_new: AtomicBool::new(core.is_new()),
             is_full: AtomicBool::new(false),
@@ -273,6 +276,12 @@ impl<E: Env> GroupDriver<E> {
         self.core.step(message)
     }
 
+    /// Handles the end of another node's process. Neighbouring groups get different successors.
+    pub(super) fn node_ended(&mut self, node: NodeId) {
+        self.has_heard = true;
+        self.core.node_ended(node, self.group.id.place());
+    }
+
     /// Queues a request for confirmation.
     pub(super) fn ask(&mut self, lead: LeaderTerm, answer: OnConfirmed) {
         self.late.push((lead, answer));
@@ -350,7 +359,7 @@ impl<E: Env> GroupDriver<E> {
         if let Some(to) = to {
             (self.preferred_ticks, self.patience) = (0, (self.patience * 2).min(PATIENCE_MAX));
             self.leaving = Some(LeaderTransfer { to, ticks: u32::from(ends), is_told: false });
-            self.group.is_transferring.store(true, Ordering::Release);
+            self.group.is_transferring.store(true, Ordering::SeqCst);
             self.group.watch.notify();
         }
     }
@@ -454,9 +463,9 @@ impl<E: Env> GroupDriver<E> {
         Ok(())
     }
 
-    /// Sends TimeoutNow to the next leader once all entries of this one are committed and applied.
+    /// Sends TimeoutNow to the next leader once all entries of this one are committed and applied, and all callers know it.
     pub(super) fn leave(&mut self) {
-        let is_idle = self.asked.is_empty() && self.core.applied_to() == self.core.last();
+        let is_idle = self.asked.is_empty() && self.core.applied_to() == self.core.last() && self.group.pins.is_empty();
         if let Some(leaving) = self.leaving.as_mut().filter(|leaving| is_idle && leaving.ticks > 0 && !leaving.is_told)
         {
             leaving.is_told = true;

@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The entry before the first one of every group's log. It is a constant, so that new nodes agree on it.
-pub(super) const BASE: EntryId = EntryId { index: 1, term: 1 };
+pub(crate) const BASE: EntryId = EntryId { index: 1, term: 1 };
 /// The number of files in a full log, unless they would get too small.
 const FILES: u64 = 16;
 const FILE_BYTES_MIN: u64 = if cfg!(test) { 8 << 10 } else { 64 << 10 };

@@ -4,9 +4,10 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | [`node`] | the rounds of all groups: receive messages, propose, write, commit, apply |
+//! | [`node`], `outbox` | the rounds of all groups: receive messages, propose, write, commit, apply |
 //! | `group` | the part of one group in a round: leadership, and requests for confirmation |
 //! | [`machine`] | the interface of the replicated data |
+//! | `pin`, `succession` | a transfer of the leadership waits for work in progress; the election after a leader's process has ended |
 //! | `core`, `convert` | the algorithm, by the crate `raft`, with guards around it |
 //! | [`members`], `reconfigure` | the replicas of a group, and how its leader changes them |
 //! | `founding` | the log of the node that has the data with which a cluster begins |
@@ -64,20 +65,26 @@ mod log;
 pub mod machine;
 pub mod members;
 pub mod node;
+mod outbox;
+mod pin;
 mod reconfigure;
 mod recovering;
 mod replay;
 mod snapshot;
 mod stopped;
+mod succession;
 #[cfg(test)]
 mod tests;
 pub mod types;
 pub mod wire;
 
 pub use founding::{first_entry, found};
+pub(crate) use log::BASE;
 pub use machine::{Confirmation, LeaderTerm, OnConfirmed, SnapshotReader, StateMachine, not_leader};
 pub use members::{Members, Wish};
 pub use node::{Node, NodeConfig};
+#[doc(hidden)]
+pub use pin::LeadPin;
 pub use stopped::{StoppedGroup, StoppedLog};
 pub use types::{Entry, EntryId, GroupId, HardState, Life, ReplicaId};
 

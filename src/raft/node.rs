@@ -26,9 +26,11 @@ use super::group::{GroupDriver, GroupShared};
 use super::log::{LogConfig, NodeLog, Room};
 use super::machine::{Confirmation, LeaderTerm, OnConfirmed, StateMachine};
 use super::members::{Members, Wish};
+use super::outbox::Outbox;
+use super::pin::LeadPin;
 use super::snapshot::Snapshots;
 use super::types::{GroupId, ReplicaId};
-use super::wire::format::{Message, MessageKind, decode_messages, put_message};
+use super::wire::format::{Message, MessageKind, decode_messages};
 use crate::base::{Error, ErrorKind, Result, report_panic};
 use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex, Net, NodeId};
 use crate::log::KeyRing;
@@ -52,14 +54,14 @@ const GATHER: Duration = Duration::from_millis(1);
 const INBOX_BYTES_MAX: usize = 64 << 20;
 /// The most snapshot messages that wait for the background thread.
 const COPIES_MAX: usize = 256;
-/// Messages to one node are joined up to about this size.
-const JOINED_BYTES: usize = 1 << 20;
 /// Entries of this size may take longer to write than an election timeout.
 const LARGE_BYTES: usize = 4 << 20;
 /// The least that a disk writes in a tick, in bytes.
 const BYTES_A_TICK: usize = 1 << 20;
 /// The pause before another attempt to write to a full disk.
 const SPACE_PAUSE: Duration = Duration::from_millis(50);
+/// The interval at which a stopping node checks whether its leaderships are still pinned.
+const PIN_PAUSE: Duration = Duration::from_millis(5);
 /// The interval at which the background thread checks whether the log needs its next file.
 const UPKEEP: Duration = Duration::from_millis(200);
 
@@ -91,6 +93,8 @@ struct Inbox {
     asked: Vec<(GroupId, LeaderTerm, OnConfirmed)>,
     wishes: Vec<(GroupId, u64, Wish)>,
     begins: Vec<GroupId>,
+    /// Other nodes whose processes have ended.
+    ended: Vec<NodeId>,
     /// The replicas that take the place of the present ones.
     renewals: BTreeMap<GroupId, ReplicaId>,
     /// There is other work.
@@ -144,27 +148,6 @@ struct Unwritten {
 struct BackgroundQueue {
     copies: Vec<(GroupId, Message)>,
     closed: bool,
-}
-
-/// The outgoing messages of a round, by the node that receives them.
-struct Outbox<'n> {
-    net: &'n dyn Net,
-    joined: BTreeMap<NodeId, Vec<u8>>,
-}
-
-impl Outbox<'_> {
-    fn send(&mut self, group: GroupId, message: &Message) {
-        let to = message.receiver().node();
-        let joined = self.joined.entry(to).or_default();
-        if joined.len() >= JOINED_BYTES {
-            self.net.send(to, std::mem::take(joined).into());
-        }
-        put_message(joined, group, message);
-    }
-
-    fn flush(&mut self) {
-        std::mem::take(&mut self.joined).into_iter().for_each(|(to, joined)| self.net.send(to, joined.into()));
-    }
 }
 
 /// A node's replicas of all groups; see the [module](self).
@@ -420,7 +403,26 @@ impl<E: Env> Node<E> {
 
     /// Returns whether the leadership is being transferred. Callers should start no new work under it.
     pub fn is_transferring(&self, group: GroupId) -> bool {
-        self.group(group).is_transferring.load(Ordering::Acquire)
+        self.group(group).is_transferring.load(Ordering::SeqCst)
+    }
+
+    /// Pins the leadership of `group`. Check afterwards that this node [leads](Self::lead), and [transfers](Self::is_transferring) nothing.
+    #[doc(hidden)]
+    pub fn pin(&self, group: GroupId) -> LeadPin {
+        self.group(group).pins.pin()
+    }
+
+    /// Reports that the process of another node has ended. The groups that it led elect a leader at once. A false report deposes no leader
+    /// that a majority still hears.
+    #[doc(hidden)]
+    pub fn node_ended(&self, node: NodeId) {
+        for lane in &self.lanes {
+            let mut inbox = lane.inbox.lock();
+            inbox.ended.push(node);
+            inbox.is_called = true;
+            drop(inbox);
+            lane.called.notify_one();
+        }
     }
 
     /// Returns the leader, if it is known here.
@@ -601,7 +603,7 @@ impl<E: Env> Node<E> {
         if !self.write_unwritten(worker)? {
             return Ok(self.env.now().after(SPACE_PAUSE));
         }
-        let Inbox { messages, asked, wishes, begins, renewals, .. } = {
+        let Inbox { messages, asked, wishes, begins, ended, renewals, .. } = {
             let mut inbox = self.lanes[lane].inbox.lock();
             let closed = inbox.closed;
             std::mem::replace(&mut *inbox, Inbox { closed, ..Inbox::default() })
@@ -609,6 +611,7 @@ impl<E: Env> Node<E> {
         let (lanes, ends) = (self.lanes.len(), self.ends.load(Ordering::Acquire));
         let now = self.env.now();
         let ticks = now >= worker.tick_at;
+        ended.into_iter().for_each(|node| worker.parts.iter_mut().for_each(|part| part.node_ended(node)));
         self.hear(worker, messages, ticks)?;
         for (group, lead, answer) in asked {
             worker.parts[group.place() / lanes].ask(lead, answer);
@@ -765,7 +768,7 @@ impl<E: Env> Node<E> {
     }
 
     fn outbox(&self) -> Outbox<'_> {
-        Outbox { net: &*self.net, joined: BTreeMap::new() }
+        Outbox::new(&*self.net)
     }
 
     /// Writes the new state of the groups in one frame, and applies committed entries. Returns false if there was nothing to do, or the
@@ -904,12 +907,20 @@ impl<E: Env> Node<E> {
     /// Transfers all leaderships to other nodes, so that they need no election when this one stops. Waits for `time` at most.
     pub fn transfer_leads(&self, time: Duration) {
         self.ends.store(true, Ordering::Release);
-        for lane in &self.lanes {
-            lane.inbox.lock().is_called = true;
-            lane.called.notify_one();
-        }
         let leads = |group: &Arc<GroupShared<E>>| group.lead.load(Ordering::Acquire) != 0;
-        self.watch.wait(&self.env, Some(time), || self.has_ended() || !self.groups.iter().any(leads));
+        let (until, is_done) = (self.env.now().after(time), || self.has_ended() || !self.groups.iter().any(leads));
+        loop {
+            for lane in &self.lanes {
+                lane.inbox.lock().is_called = true;
+                lane.called.notify_one();
+            }
+            let left = until.since(self.env.now());
+            let is_pinned = self.groups.iter().any(|group| !group.pins.is_empty());
+            self.watch.wait(&self.env, Some(if is_pinned { left.min(PIN_PAUSE) } else { left }), is_done);
+            if is_done() || !is_pinned || left.is_zero() {
+                return;
+            }
+        }
     }
 
     /// Stops [`run`](Self::run) after the current round.

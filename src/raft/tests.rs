@@ -578,6 +578,60 @@ fn who_ends_hands_over_its_leads_in_no_time() {
     assert!(leaders[0] == Some(1) && leaders[1].is_some_and(|leader| leader != 2), "{leaders:?}");
 }
 
+impl Cluster {
+    /// Runs rounds and delivers messages while no time passes.
+    fn run_at_once(&mut self) {
+        for step in 0..1000 {
+            self.deliver(true);
+            self.round(step % 3);
+        }
+    }
+
+    /// Returns a quiet cluster in which node 2 leads the second group, and all nodes have all entries.
+    fn at_rest() -> Cluster {
+        let mut cluster = Cluster::new(4, None);
+        cluster.run_until([Some(1), Some(2)]);
+        cluster.is_quiet = true;
+        cluster.run_at_once();
+        cluster
+    }
+}
+
+#[test]
+fn a_transfer_waits_for_pinned_work() {
+    let (mut cluster, group) = (Cluster::at_rest(), GroupId(2));
+    let pin = cluster.nodes[1].0.pin(group);
+    cluster.nodes[1].0.transfer_leads(Duration::ZERO);
+    cluster.run_at_once();
+    assert!(cluster.nodes[1].0.lead(group).is_some() && cluster.nodes[1].0.is_transferring(group));
+    drop(pin);
+    cluster.run_at_once();
+    assert!(cluster.nodes[1].0.lead(group).is_none());
+}
+
+#[test]
+fn the_end_of_a_leader_starts_an_election_at_once() {
+    let (mut cluster, group) = (Cluster::at_rest(), GroupId(2));
+    cluster.alone = Some(NodeId(2));
+    [0, 2].iter().for_each(|at| cluster.nodes[*at].0.node_ended(NodeId(2)));
+    cluster.run_at_once();
+    assert!([0, 2].iter().any(|at| cluster.nodes[*at].0.lead(group).is_some()));
+}
+
+#[test]
+fn a_false_report_of_an_end_deposes_no_leader() {
+    for at in [0, 2] {
+        let (mut cluster, group) = (Cluster::at_rest(), GroupId(2));
+        let lead = cluster.nodes[1].0.lead(group);
+        for _ in 0..50 {
+            cluster.nodes[at].0.node_ended(NodeId(2));
+            cluster.advance();
+            cluster.run_at_once();
+        }
+        assert_eq!(cluster.nodes[1].0.lead(group), lead);
+    }
+}
+
 #[test]
 fn planted_bugs_are_found() {
     // Silence the panics that these runs provoke; other tests run at the same time.

@@ -1,0 +1,33 @@
+//! [`Outbox`]: the outgoing messages of a round, joined by the node that receives them.
+
+use super::types::GroupId;
+use super::wire::format::{Message, put_message};
+use crate::env::{Net, NodeId};
+use std::collections::BTreeMap;
+
+/// Messages to one node are joined up to about this size.
+const JOINED_BYTES: usize = 1 << 20;
+
+pub(super) struct Outbox<'n> {
+    net: &'n dyn Net,
+    joined: BTreeMap<NodeId, Vec<u8>>,
+}
+
+impl Outbox<'_> {
+    pub(super) fn new(net: &dyn Net) -> Outbox<'_> {
+        Outbox { net, joined: BTreeMap::new() }
+    }
+
+    pub(super) fn send(&mut self, group: GroupId, message: &Message) {
+        let to = message.receiver().node();
+        let joined = self.joined.entry(to).or_default();
+        if joined.len() >= JOINED_BYTES {
+            self.net.send(to, std::mem::take(joined).into());
+        }
+        put_message(joined, group, message);
+    }
+
+    pub(super) fn flush(&mut self) {
+        std::mem::take(&mut self.joined).into_iter().for_each(|(to, joined)| self.net.send(to, joined.into()));
+    }
+}
