@@ -11,6 +11,7 @@
 //! | `founding` | the data with which a cluster begins |
 //! | [`moment`] | one state of all groups, for a backup |
 //! | `stopped` | reads the data of a stopped node |
+//! | `sealed` | encrypts small files of a node |
 //! | `apply` | applies committed entries to the engine |
 //! | `lives` | copies of the data: the current one, and those sent to or received from other nodes |
 //! | [`mod@format`] | the format of entries and of the engine's keys |
@@ -32,6 +33,8 @@ pub mod moment;
 pub mod node;
 pub mod replica;
 pub mod roster;
+#[doc(hidden)]
+pub mod sealed;
 mod stopped;
 #[cfg(test)]
 mod tests;

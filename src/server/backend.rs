@@ -16,7 +16,7 @@ use super::blocking::prefetch::Prefetcher;
 use super::blocking::run_blocking;
 use super::blocking::store::YieldingStore;
 use super::clients::{Client, call};
-use super::cluster::Cluster;
+use super::cluster::{Cluster, LeadPin};
 use super::config::{Config, EngineKind};
 use super::host::{HostEnv, Mutex};
 use super::request::{BATCH_BYTES_MAX, Dispatch, LeaderBinding, Request};
@@ -135,6 +135,8 @@ pub(super) struct BlockedRequest {
     group: usize,
     /// The leadership under which the client is blocked, in a cluster.
     pub(super) bond: Option<LeaderBinding>,
+    /// Keeps that leadership from being transferred before the client has left the key, or has its reply.
+    pub(super) pin: Option<LeadPin>,
     /// Receives the reply, or the reason why there is none.
     pub(super) reply: oneshot::Receiver<Result<Vec<u8>, String>>,
     /// The timeout, and the reply when it expires.
@@ -222,6 +224,7 @@ fn block(
         waiter: batch.wait_with_rights(request, empty, rights),
         group: run.group,
         bond: None,
+        pin: None,
         reply,
         empty,
     }

@@ -107,9 +107,15 @@ pub use cluster::PeerIdentities as Known;
 /// The planted bugs that the simulator finds by running the whole server: the name and the effect of each.
 #[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
+    ("cluster_empty_node_stays", "an empty node that starts before the others waits for its data for ever"),
     ("cluster_event_before_commit", "subscribers get the event of a write that is not committed"),
+    ("cluster_forget_trusts_leader", "a dead node is let go although its group has just lost its majority"),
+    ("cluster_handover_unpinned", "a transfer of the leadership loses the reply to a committed command"),
+    ("cluster_newcomer_refused", "a node that was away refuses the nodes that have joined meanwhile"),
+    ("cluster_open_outcome_refused", "a change of the roster that may still commit is reported as refused"),
     ("cluster_own_clock", "keys expire by the leader's own clock"),
     ("cluster_passed_on_late", "a client that was passed on is served by a node that has lost the lead"),
+    ("cluster_serves_without_lease", "a node acts on users or functions that have been replaced"),
     ("server_settings_unlocked", "two changes of settings at the same time undo each other"),
     ("server_stream_unsynced", "under appendfsync always, replicas get nothing until a client writes"),
 ];
@@ -129,6 +135,8 @@ pub struct Server {
     config: Mutex<Arc<Config>>,
     /// Held from reading the settings until their next state is applied. It is never held while the cluster is asked.
     config_writer: Mutex<()>,
+    /// Held during a change of addresses or of TLS, also while the cluster is asked.
+    network_writer: Mutex<()>,
     backend: Backend,
     scripts: Arc<Scripts>,
     saves: Arc<Saves>,
@@ -294,6 +302,7 @@ impl Server {
             is_stopped: AtomicBool::new(false),
             config: Mutex::new(Arc::new(Config::default())),
             config_writer: Mutex::new(()),
+            network_writer: Mutex::new(()),
         });
         server.fast.active_expire.store(true, Ordering::Relaxed);
         server.scripts.serve(&server);
@@ -387,29 +396,35 @@ impl Server {
 
     /// Changes all of the given settings, or none; see [`Config::changed`].
     fn change_config(&self, changes: &[(&str, &str)]) -> Result<(), (String, Option<String>)> {
-        let next = self.config().changed(changes)?;
-        self.changed_tls(changes, &next)?;
-        for (name, _) in changes {
-            let shared =
-                self.cluster.as_ref().map_or(Ok(()), |cluster| cluster.share_if_common(name, &next.text(name)));
-            shared.map_err(|why| ((*name).to_owned(), Some(why)))?;
+        let named = |is: &dyn Fn(&str) -> bool| changes.iter().find(|(name, _)| is(&name.to_ascii_lowercase()));
+        let network =
+            named(&|name| ["port", "bind", "tls-port"].contains(&name)).or(named(&|name| name.starts_with("tls-")));
+        let _alone = network.map(|_| Host::block_in_place(|| self.network_writer.lock()));
+        let before = self.config();
+        let next = before.changed(changes)?;
+        let tls = self.changed_tls(changes, &next)?;
+        // Sockets can be given back, and a change of the cluster cannot, so that comes last.
+        if let Some((name, _)) = network {
+            self.endpoints.change(&before, &next).map_err(|why| ((*name).to_owned(), Some(why)))?;
         }
-        let has_shared_password = match changes.iter().find(|(name, _)| name.eq_ignore_ascii_case("requirepass")) {
-            Some((name, password)) => self.share_password(password).map_err(|why| ((*name).to_owned(), Some(why)))?,
-            None => false,
-        };
+        let common = self.cluster.as_ref().map(|cluster| cluster.common_among(changes, &next)).unwrap_or_default();
+        let password = named(&|name| name == "requirepass");
+        let has_shared_password =
+            self.share_config(&common, password.map(|(_, password)| *password)).map_err(|why| {
+                if let Some(Err(why)) = network.map(|_| self.endpoints.change(&next, &before)) {
+                    tracing::error!("the server cannot listen where it did before: {why}");
+                }
+                (common.first().map_or("requirepass", |(name, _)| name).to_owned(), Some(why))
+            })?;
+        // The common settings come from the roster, which may have later values by now.
+        let is_own = |(name, _): &(&str, &str)| common.iter().all(|(common, _)| !common.eq_ignore_ascii_case(name));
+        let changes: Vec<(&str, &str)> = changes.iter().copied().filter(is_own).collect();
         let writer = self.lock_config();
         if self.env.planted("server_settings_unlocked") {
             drop(writer);
         }
         let (before, unmet) = (self.config(), self.unmet_settings());
-        let next = before.changed(changes)?;
-        let tls = self.changed_tls(changes, &next)?;
-        let moves = |name: &str| ["port", "bind", "tls-port"].iter().any(|known| known.eq_ignore_ascii_case(name));
-        self.endpoints.change(&before, &next).map_err(|why| {
-            let name = changes.iter().map(|(name, _)| *name).find(|name| moves(name));
-            (name.unwrap_or("port").to_owned(), Some(why))
-        })?;
+        let next = before.changed(&changes)?;
         let known = before.remarks();
         next.remarks().iter().filter(|remark| !known.contains(remark)).for_each(|remark| tracing::warn!("{remark}"));
         if next.requirepass != before.requirepass && !has_shared_password {
@@ -545,8 +560,7 @@ impl Server {
 
     /// Returns the time by which keys expire, in milliseconds since 1970. The nodes of a cluster have nearly the same.
     fn now_ms(&self) -> u64 {
-        let own_ms = self.env.wall().millis();
-        self.cluster.as_ref().map_or(own_ms, |cluster| cluster.correct_clock(own_ms))
+        self.cluster.as_ref().map_or_else(|| self.env.wall().millis(), |cluster| cluster.now_ms())
     }
 
     fn run_id(&self) -> &str {
@@ -697,6 +711,9 @@ async fn end_orderly(server: Arc<Server>) {
         Ok(Err(error)) => tracing::error!("cannot close the data: {error}"),
         Err(error) => tracing::error!("closing the data failed: {error}"),
     }
+    if let Some(cluster) = &server.cluster {
+        cluster.disconnect().await;
+    }
     server.is_stopped.store(true, Ordering::Release);
     server.stopped.notify_waiters();
 }
@@ -711,20 +728,7 @@ pub fn run(config: Config) -> Result<(), String> {
 }
 
 async fn serve(config: Config) -> Result<(), String> {
-    let place = match config.engine {
-        EngineKind::Memory if config.logs_writes() => {
-            let dir = std::path::absolute(&config.data_dir).unwrap_or(config.data_dir.clone());
-            format!("in memory, its log in {}", dir.display())
-        }
-        EngineKind::Memory if config.save_points.is_empty() => {
-            "in memory only: it is gone when the server ends".to_owned()
-        }
-        EngineKind::Memory => format!("in memory, saved to {}", config.dump_path().display()),
-        EngineKind::Aidb => {
-            let dir = std::path::absolute(&config.data_dir).unwrap_or(config.data_dir.clone());
-            format!("in {}", dir.display())
-        }
-    };
+    let place = data_place(&config);
     let mut signals = Signals::listen()?;
     config.remarks().iter().for_each(|remark| tracing::warn!("{remark}"));
     let (mut idle, mut service) = (None, None);
@@ -742,30 +746,62 @@ async fn serve(config: Config) -> Result<(), String> {
         server.endpoints.close();
         idle = Some((server, introductions));
     }
-    let server = Server::open(config)?;
-    let loading = server.clone();
-    let outcome = || server.cluster.as_ref().and_then(|cluster| cluster.failure()).map_or(Ok(()), Err);
-    tokio::select! {
-        biased;
-        loaded = unblock("load", move || loading.load()) => loaded.map_err(|error| error.to_string())??,
-        () = signals.ending(&server) => {
-            // Other nodes may have refused this one already.
-            return outcome().inspect(|()| tracing::info!("told to stop while loading: the files stay as they are"));
+    loop {
+        tokio::select! {
+            biased;
+            _ = signals.received() => return Ok(()),
+            () = Cluster::wait_for_name(&config) => {}
+        }
+        let server = Server::open(config.clone())?;
+        let outcome = || server.cluster.as_ref().and_then(|cluster| cluster.failure()).map_or(Ok(()), Err);
+        let is_replaced = || server.cluster.as_ref().is_some_and(|cluster| cluster.is_replaced());
+        let loading = server.clone();
+        let mut loaded = std::pin::pin!(unblock("load", move || loading.load()));
+        tokio::select! {
+            biased;
+            loaded = &mut loaded => loaded.map_err(|error| error.to_string())??,
+            () = signals.ending(&server) => match is_replaced() {
+                true => loaded.await.map_err(|error| error.to_string())??,
+                // Other nodes may have refused this one already.
+                false => return outcome().inspect(|()| tracing::info!("told to stop while loading: the files stay as they are")),
+            },
+        }
+        if let Some((idle, introductions)) = idle.take() {
+            Host::spawn("retire", cluster::retire(idle, server.clone(), introductions));
+        }
+        print_addresses(&server, &place);
+        let service = service.get_or_insert_with(|| Service::begin(&server.config()));
+        let is_told = tokio::select! {
+            biased;
+            () = server.stopping() => false,
+            () = signals.obeyed(&server) => true,
+        };
+        if is_told || !is_replaced() {
+            service.stopping();
+            server.stopped().await;
+            return if is_replaced() { Ok(()) } else { outcome() };
+        }
+        tracing::info!("the other nodes have a cluster already, in which another directory was here before");
+        server.stopped().await;
+    }
+}
+
+/// Says where the data of a server is.
+fn data_place(config: &Config) -> String {
+    match config.engine {
+        EngineKind::Memory if config.logs_writes() => {
+            let dir = std::path::absolute(&config.data_dir).unwrap_or(config.data_dir.clone());
+            format!("in memory, its log in {}", dir.display())
+        }
+        EngineKind::Memory if config.save_points.is_empty() => {
+            "in memory only: it is gone when the server ends".to_owned()
+        }
+        EngineKind::Memory => format!("in memory, saved to {}", config.dump_path().display()),
+        EngineKind::Aidb => {
+            let dir = std::path::absolute(&config.data_dir).unwrap_or(config.data_dir.clone());
+            format!("in {}", dir.display())
         }
     }
-    if let Some((idle, introductions)) = idle {
-        Host::spawn("retire", cluster::retire(idle, server.clone(), introductions));
-    }
-    print_addresses(&server, &place);
-    let service = service.unwrap_or_else(|| Service::begin(&server.config()));
-    tokio::select! {
-        biased;
-        () = server.stopping() => {}
-        () = signals.obeyed(&server) => {}
-    }
-    service.stopping();
-    server.stopped().await;
-    outcome()
 }
 
 /// Prints where the server listens, where its data is, and how to connect.

@@ -353,7 +353,7 @@ fn who_has_lost_its_directory_begins_anew_and_gets_all_data() {
 }
 
 /// Starts `aikv` with invalid flags; returns its error.
-fn refusal(dir: &Path, flags: &[&str]) -> String {
+pub(crate) fn refusal(dir: &Path, flags: &[&str]) -> String {
     let output = command(dir, flags).output().expect("aikv starts");
     assert!(!output.status.success());
     String::from_utf8(output.stderr).expect("text")

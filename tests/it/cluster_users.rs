@@ -3,7 +3,7 @@
 
 use std::thread;
 
-use crate::cluster::{Cluster, free_addresses, text, until};
+use crate::cluster::{Cluster, free_addresses, refusal, text, until};
 use crate::support::{Process, Raw, command};
 
 const OK: &str = "+OK\r\n";
@@ -83,15 +83,67 @@ fn no_start_brings_back_a_password() {
     cluster.revive(2);
     until_all(&cluster, ("late", "secret"), true);
 
-    // A new node disconnects the clients that its own settings have let in.
+    // Only the current password adds a node.
     let (port, first) = (free_addresses()[0].port().to_string(), cluster.addresses[0].to_string());
-    let flags = ["--port", &port, "--cluster-join", &first, "--requirepass", "leaked"];
-    let joined = Process::start(&cluster.dir.path().join("fourth"), &flags);
-    let mut early = joined.connect();
-    early.line_after("AUTH leaked");
+    let (dir, flags) =
+        (cluster.dir.path().join("fourth"), ["--port", &port, "--cluster-join", &first, "--requirepass"]);
+    for password in ["", "leaked"] {
+        let refused = refusal(&dir, &[&flags[..], &[password]].concat());
+        assert!(refused.contains("the cluster has a password"), "{refused}");
+    }
+    let joined = Process::start(&dir, &[&flags[..], &["new"]].concat());
     until(|| lets_in(&joined, "late", "secret").then_some(()));
-    assert!(!lets_in(&joined, "default", "leaked"));
-    assert_ne!(early.line_after("PING"), "+PONG\r\n");
+}
+
+#[test]
+fn a_node_without_a_majority_tells_only_its_state() {
+    let mut cluster = Cluster::start_with(&["--requirepass", "secret"]);
+    let mut admin = log_in(cluster.node(0), "secret");
+    change(&mut admin, "ACL SETUSER app on >other");
+    (1..3).for_each(|at| cluster.nodes[at].take().expect("it runs").kill());
+    until(|| admin.line_after("ACL SETUSER late on").starts_with("-CLUSTERDOWN").then_some(()));
+    let mut admin = log_in(cluster.node(0), "secret");
+    assert!(admin.line_after("CONFIG GET requirepass").starts_with("-CLUSTERDOWN"));
+    assert!(text(&mut admin, "CLUSTER INFO").contains("cluster_state:fail"));
+    cluster.revive(1);
+    change(&mut admin, "ACL SETUSER late on");
+}
+
+#[test]
+fn a_refused_setting_changes_no_node() {
+    let cluster = Cluster::start();
+    let mut admin = cluster.node(0).connect();
+    change(&mut admin, "ACL SETUSER app on >other");
+    let both = "CONFIG SET requirepass new cluster-replace-after 77";
+    assert!(admin.line_after(&format!("{both} bind 192.0.2.1")).starts_with("-ERR"));
+    let has = |at: usize, seconds: &str| {
+        let mut raw = cluster.node(at).connect();
+        raw.line_after("AUTH default new");
+        let expected = format!("*2\r\n$21\r\ncluster-replace-after\r\n${}\r\n{seconds}\r\n", seconds.len());
+        raw.ask("CONFIG GET cluster-replace-after", &expected);
+    };
+    (0..3).for_each(|at| has(at, "1800"));
+    assert!((0..3).all(|at| lets_in(cluster.node(at), "default", "any")));
+    change(&mut admin, both);
+    (0..3).for_each(|at| has(at, "77"));
+    assert!((0..3).all(|at| !lets_in(cluster.node(at), "default", "any")));
+}
+
+#[test]
+fn a_key_hides_the_users_of_a_node() {
+    let (dir, address) = (tempfile::tempdir().expect("a directory"), free_addresses()[0]);
+    let (port, list, key) = (address.port().to_string(), address.to_string(), dir.path().join("key"));
+    std::fs::write(&key, format!("1 {}\n", "a7".repeat(32))).expect("a file");
+    let flags = ["--port", &port, "--cluster-nodes", &list, "--key-file", key.to_str().expect("text")];
+    let is_readable =
+        || std::fs::read(dir.path().join("cluster/USERS")).expect("a file").windows(4).any(|of| of == b"book");
+    let node = Process::start(dir.path(), &flags[..4]);
+    change(&mut node.connect(), "ACL SETUSER bookkeeper on >secret");
+    assert!(node.terminate() == Some(0) && is_readable());
+    for _ in 0..2 {
+        let node = Process::start(dir.path(), &flags);
+        assert!(lets_in(&node, "bookkeeper", "secret") && !is_readable());
+    }
 }
 
 #[test]

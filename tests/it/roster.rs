@@ -84,3 +84,62 @@ fn nodes_join_leave_and_are_replaced_under_load() {
         until(|| check(&mut client, key, &acknowledged).then_some(()));
     }
 }
+
+/// Waits until the cluster has a roster, and a value.
+fn found(cluster: &Cluster) {
+    let (mut admin, mut client) = (cluster.node(0).connect(), Client::new(&cluster.addresses));
+    until(|| (admin.line_after("ACL SETUSER app on") == "+OK\r\n").then_some(()));
+    until(|| client.ask(&["SET", "kept", "1"]).then_some(()));
+}
+
+/// Waits until all running nodes are connected and have all copies.
+fn until_whole(cluster: &Cluster) {
+    let fields = ["cluster_state:ok", "aidb_cluster_nodes_connected:3", "aidb_cluster_copies_missing:0"];
+    for node in cluster.nodes.iter().flatten() {
+        let mut raw = node.connect();
+        until(|| Some(text(&mut raw, "CLUSTER INFO")).filter(|info| fields.iter().all(|field| info.contains(field))));
+    }
+}
+
+#[test]
+fn an_empty_node_that_starts_first_joins_the_others() {
+    let mut cluster = Cluster::start();
+    found(&cluster);
+    let before = name(cluster.node(0));
+    cluster.nodes.iter_mut().for_each(|node| node.take().expect("it runs").kill());
+    std::fs::remove_dir_all(cluster.dir.path().join("0")).expect("it is there");
+    (0..3).for_each(|at| cluster.revive(at));
+    let mut raw = cluster.node(1).connect();
+    until(|| leads(&mut raw, cluster.addresses[0]).filter(|line| !line.contains(&before)));
+    until_whole(&cluster);
+}
+
+#[test]
+fn nodes_return_under_other_addresses() {
+    let mut cluster = Cluster::start();
+    found(&cluster);
+    let (list, moved) = (cluster.list(), free_addresses());
+    let start = |cluster: &mut Cluster, at: usize, address: SocketAddr| {
+        let (dir, port) = (cluster.dir.path().join(at.to_string()), address.port().to_string());
+        cluster.nodes[at] = Some(Process::start(&dir, &["--port", &port, "--cluster-nodes", &list]));
+    };
+    let stop = |cluster: &mut Cluster, at: usize| {
+        until(|| cluster.dir.path().join(format!("{at}/cluster/PLACE")).exists().then_some(()));
+        cluster.nodes[at].take().expect("it runs").terminate();
+    };
+    stop(&mut cluster, 2);
+    start(&mut cluster, 2, moved[2]);
+    until_whole(&cluster);
+
+    // When all have moved, they need a hint.
+    let moved = free_addresses();
+    (0..3).for_each(|at| stop(&mut cluster, at));
+    (0..3).for_each(|at| start(&mut cluster, at, moved[at]));
+    for other in &moved[1..] {
+        cluster.node(0).connect().ask(&format!("CLUSTER MEET 127.0.0.1 {}", other.port()), "+OK\r\n");
+    }
+    until_whole(&cluster);
+    let mut client = Client::new(&moved);
+    until(|| client.ask(&["GET", "kept"]).then_some(()));
+    assert_eq!(client.reply, "1\r\n");
+}

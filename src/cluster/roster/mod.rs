@@ -184,6 +184,15 @@ impl Roster {
         self.revision += u64::from(before.as_deref() != value);
     }
 
+    /// Records the address of a node, if it is on the roster.
+    #[doc(hidden)]
+    pub fn set_address(&mut self, node: NodeId, address: String) {
+        if let Some(member) = self.nodes.get_mut(&node).filter(|member| member.address != address) {
+            member.address = address;
+            self.revision += 1;
+        }
+    }
+
     /// Records a change of the libraries of functions.
     pub fn note_libraries(&mut self) {
         self.revision += 1;

@@ -19,7 +19,7 @@
 //!
 //! | size | field |
 //! |---|---|
-//! | 4 | what it speaks: 2 knows NEWS, 3 also STATUS and connections for clients, 4 also ASK and TOLD, 5 also requests. Without this it is 1 |
+//! | 4 | what it speaks: 2 knows NEWS, 3 also STATUS and connections for clients, 4 also ASK and TOLD, 5 also requests, 6 also gossip and leases. Without this it is 1 |
 //! | 4 | the [`Purpose`] of the connection: 0 Raft, 1 a request, 2 a client's connection |
 //! | 8 | the number of the cluster, 0 for a node that has no roster yet |
 //! | 8 | the sender's last [`Start`] |
@@ -45,7 +45,8 @@
 //! TLS), then the client's address and the local one, each as length (2) and text. The leader answers with a CLIENT of one byte: 1 accepts,
 //! 0 says that it does not lead. From then on both directions carry the bytes of the client's connection, without frames.
 //!
-//! REQUEST and REPLY have [a format of their own](super::request::format).
+//! REQUEST and REPLY have [a format of their own](super::request::format), and so have the [fields](super::gossip::format) that version 6
+//! appends to HELLO and STATUS.
 //!
 //! NEWS is a message of a client for listeners of a channel, at any node: 0 (1), length of the channel (4), channel, message.
 //!
@@ -215,6 +216,8 @@ impl Start {
 }
 
 const HELLO_BYTES: usize = 48;
+/// The length of a [`Hello`] with its [`Greeting`].
+pub(super) const GREETED_BYTES: usize = HELLO_BYTES + 32;
 
 /// The purpose of a connection between nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -248,7 +251,7 @@ impl Greeting {
     pub const SILENT: Greeting =
         Greeting { speaks: 1, purpose: Purpose::Raft, cluster: 0, start: Start(0), met: Start(0) };
     /// The version that this program understands.
-    pub const SPEAKS: u32 = 5;
+    pub const SPEAKS: u32 = 6;
 
     /// Appends the fields to a [`Hello`].
     pub fn put(&self, hello: &mut Vec<u8>) {
@@ -345,10 +348,13 @@ impl Status {
 
     /// Reads the body. Returns `None` if it is malformed.
     pub fn decode(body: &[u8]) -> Option<Status> {
-        let mut from = Decoder::new(body);
+        Status::take(&mut Decoder::new(body))
+    }
+
+    pub(super) fn take(from: &mut Decoder<'_>) -> Option<Status> {
         let clock_ms = from.u64()?;
         let (port, tls_port, link_port, node_port) = (from.u16()?, from.u16()?, from.u16()?, from.u16()?);
-        let (ip, hostname, program) = (take_text(&mut from)?, take_text(&mut from)?, take_text(&mut from)?);
+        let (ip, hostname, program) = (take_text(from)?, take_text(from)?, take_text(from)?);
         let mut status =
             Status { clock_ms, port, tls_port, link_port, node_port, ip, hostname, program, ..Status::default() };
         if !from.is_empty() {
@@ -357,10 +363,10 @@ impl Status {
                 let (group, term, is_settled) = (GroupId(from.u32()?), from.u64()?, from.u8()? == 1);
                 status.leads.push(LedGroup { group, term, is_settled, copies: from.u8()? });
             }
-            (status.used_bytes, status.free_bytes, status.zone) = (from.u64()?, from.u64()?, take_text(&mut from)?);
+            (status.used_bytes, status.free_bytes, status.zone) = (from.u64()?, from.u64()?, take_text(from)?);
         }
         for _ in 0..from.u8().unwrap_or(0) {
-            status.settings.insert(take_text(&mut from)?, from.u32()?);
+            status.settings.insert(take_text(from)?, from.u32()?);
         }
         Some(status)
     }
@@ -400,14 +406,14 @@ impl PassedClient {
 const TEXT_BYTES_MAX: usize = 255;
 
 /// Appends a text, cut off at [`TEXT_BYTES_MAX`].
-fn put_text(out: &mut Vec<u8>, text: &str) {
+pub(super) fn put_text(out: &mut Vec<u8>, text: &str) {
     let text = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
     out.extend_from_slice(&(text.len() as u16).to_le_bytes());
     out.extend_from_slice(text.as_bytes());
 }
 
 /// Reads a text without control characters.
-fn take_text(from: &mut Decoder<'_>) -> Option<String> {
+pub(super) fn take_text(from: &mut Decoder<'_>) -> Option<String> {
     let len = usize::from(from.u16()?);
     let text = std::str::from_utf8(from.take(len)?).ok()?;
     (len <= TEXT_BYTES_MAX && !text.contains(char::is_control)).then(|| text.to_owned())

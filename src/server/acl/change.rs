@@ -32,7 +32,7 @@ fn faithful_lines(users: &UserSet) -> Result<Vec<u8>, Vec<u8>> {
 }
 
 impl Server {
-    /// Changes the users, and makes sessions check their rights again. In a cluster it blocks until the connected nodes have done so.
+    /// Changes the users, and makes sessions check their rights again. In a cluster it blocks until no node acts on the old ones.
     ///
     /// `request` has the arguments of a change that must not be made twice in a row, and is empty otherwise. `change` may be called several
     /// times.
@@ -42,13 +42,23 @@ impl Server {
     pub(in crate::server) fn change_users(
         &self,
         request: &[&[u8]],
+        change: impl FnMut(&Users) -> Result<(), Vec<u8>>,
+    ) -> Result<(), Vec<u8>> {
+        self.change_users_with(&[], request, change)
+    }
+
+    /// As [`change_users`](Self::change_users), together with common `settings` of a cluster.
+    fn change_users_with(
+        &self,
+        settings: &[(&str, String)],
+        request: &[&[u8]],
         mut change: impl FnMut(&Users) -> Result<(), Vec<u8>>,
     ) -> Result<(), Vec<u8>> {
         let Some(cluster) = &self.cluster else {
             return change(&self.users).map(|()| self.rights_changed());
         };
         let mark = mark_of(request);
-        cluster.share_users(|shared| {
+        cluster.share_users(settings, |shared| {
             let copy = Users::new(match shared {
                 Some(lines) if !mark.is_empty() && lines.starts_with(&mark) => return Ok(lines.to_vec()),
                 Some(lines) => {
@@ -62,15 +72,21 @@ impl Server {
         })
     }
 
-    /// Passes a new `requirepass` to all nodes, if they share their users. Returns false if it is this server's own.
+    /// Passes the common `settings` to all nodes of a cluster, and a new `requirepass` too if they share their users: all or none. Returns
+    /// whether the password was among them.
     ///
     /// # Errors
     /// The cluster takes no change. The text says why.
-    pub(in crate::server) fn share_password(&self, password: &str) -> Result<bool, String> {
-        if !self.cluster.as_ref().is_some_and(|cluster| cluster.has_shared_users()) {
-            return Ok(false);
-        }
-        let changed = self.change_users(&[], |users| {
+    pub(in crate::server) fn share_config(
+        &self,
+        settings: &[(&str, String)],
+        password: Option<&str>,
+    ) -> Result<bool, String> {
+        let Some(cluster) = &self.cluster else { return Ok(false) };
+        let Some(password) = password.filter(|_| cluster.has_shared_users()) else {
+            return cluster.share_settings(settings).map(|()| false);
+        };
+        let changed = self.change_users_with(settings, &[], |users| {
             users.set_default_password(password);
             Ok(())
         });

@@ -72,4 +72,6 @@ fn user_with(rules: &[&[u8]]) -> Result<User, Vec<u8>> {
 pub(super) use principal::{Access, Principal};
 pub(super) use selector::Denial;
 pub(super) use user::{DEFAULT, User};
+#[cfg(all(feature = "cluster", target_os = "linux"))]
+pub(super) use users::admin_hashes;
 pub(super) use users::{UserSet, Users};

@@ -175,6 +175,19 @@ impl Users {
     }
 }
 
+/// Lists the hashes of the passwords of all users who may add a node to a cluster, or of all users if none may. Returns `None` if one of
+/// these users needs no password.
+#[cfg(all(feature = "cluster", target_os = "linux"))]
+pub(in crate::server) fn admin_hashes(users: &UserSet) -> Option<Vec<super::user::Hash>> {
+    let request: [&[u8]; 4] = [b"cluster", b"meet", b"host", b"1"];
+    let meet = crate::server::session::COMMANDS.get(request[0]).and_then(|cluster| cluster.called(&request).ok());
+    let is_admin = |user: &&Arc<User>| meet.is_some_and(|meet| user.check(meet, &request).is_ok());
+    let (admins, others): (Vec<_>, Vec<_>) = users.values().filter(|user| user.is_on).partition(is_admin);
+    let users = if admins.is_empty() { others } else { admins };
+    let are_locked = users.iter().all(|user| !user.needs_no_password);
+    are_locked.then(|| users.iter().flat_map(|user| user.passwords.clone()).collect())
+}
+
 /// Returns a set with the user `default` alone, who has all rights and the password of `requirepass`.
 pub(in crate::server) fn default_alone(password: &str) -> UserSet {
     UserSet::from([(DEFAULT.to_vec(), Arc::new(User::default_with(password)))])

@@ -195,7 +195,7 @@ fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         let _ = write!(text, "{name}:{value}\r\n");
     };
     field("cluster_enabled", &1);
-    field("cluster_state", &if served == SLOTS { "ok" } else { "fail" });
+    field("cluster_state", &if served == SLOTS && !report.lacks_lease { "ok" } else { "fail" });
     field("cluster_slots_assigned", &SLOTS);
     field("cluster_slots_ok", &served);
     field("cluster_slots_pfail", &0);
@@ -279,7 +279,7 @@ fn nodes(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let Some(report) = of(server, state) else { return Flow::Continue };
     let mut text = String::new();
     for (at, node) in report.nodes.iter().enumerate() {
-        let flags = match (at == report.own, node.connected) {
+        let flags = match (at == report.own, node.connected || node.is_behind_broken_link) {
             (true, _) => "myself,master",
             (false, true) => "master",
             // A node without a majority may itself be cut off, so it reports a suspicion only.
@@ -351,7 +351,7 @@ fn shards(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
             out.integer(number.into());
         }
         out.bulk(b"health");
-        out.bulk(if node.connected { b"online" } else { b"fail" });
+        out.bulk(if node.connected || node.is_behind_broken_link { b"online" } else { b"fail" });
     }
     Flow::Continue
 }

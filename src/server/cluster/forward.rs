@@ -42,6 +42,8 @@ const DETOUR_PAUSE: Duration = Duration::from_secs(1);
 /// Separates the local address of a passed client from the user in its certificate.
 const BEFORE_USER: &str = " certificate=";
 const USER_BYTES_MAX: usize = 180;
+/// How long the last replies of a leader may take to arrive after its link has ended.
+const LAST_REPLIES_TIME: Duration = Duration::from_millis(100);
 const NO_LEADER: &[u8] = b"-LOADING the nodes have no leader yet: try again\r\n";
 
 /// Serves a new client: at the leader if the cluster has one group of slots, and otherwise here.
@@ -123,7 +125,7 @@ async fn find_leader(cluster: &Cluster, client: &PassedClient) -> Leader {
         {
             return Leader::There(node, wire);
         }
-        if Instant::now() >= next_detour {
+        if Instant::now() >= next_detour || cluster.is_led(0) && cluster.reached_leader(0).is_none() {
             next_detour = Instant::now() + DETOUR_PAUSE;
             let client = PassedClient { may_detour: true, ..client.clone() };
             for node in cluster.others_for_clients() {
@@ -218,48 +220,60 @@ where
 {
     let ((mut from_client, mut to_client), (mut from_leader, mut to_leader)) = (split(io), split(wire));
     let up = async {
-        to_leader.write_all(&first).await?;
-        to_leader.flush().await?;
-        drop(first);
-        tokio::select! {
-            biased;
-            // This node stops: the leader executes the requests that it has, and then ends the connection.
-            () = client.calls(call::DRAIN) => {}
-            copied = copy(&mut from_client, &mut to_leader, || client.notes(|notes| notes.active = HostEnv.now())) => copied?,
-        }
-        to_leader.shutdown().await
+        let sent = async {
+            to_leader.write_all(&first).await?;
+            to_leader.flush().await?;
+            drop(first);
+            let mut buffer = Vec::with_capacity(COPY_BYTES);
+            loop {
+                let read = tokio::select! {
+                    biased;
+                    // This node stops: the leader executes the requests that it has, and then ends the connection.
+                    () = client.calls(call::DRAIN) => 0,
+                    read = from_client.read_buf(&mut buffer) => read?,
+                };
+                if read == 0 {
+                    return std::io::Result::Ok(());
+                }
+                client.notes(|notes| notes.active = HostEnv.now());
+                pass(&mut buffer, &mut to_leader).await?;
+            }
+        };
+        // Ignore the results: the leader may still send replies, also if it reads no more.
+        let _ = sent.await;
+        let _ = to_leader.shutdown().await;
+        std::future::pending().await
     };
-    let both = async {
-        let down = copy(&mut from_leader, &mut to_client, || ());
-        tokio::pin!(up, down);
-        tokio::select! {
-            biased;
-            _ = &mut down => return,
-            sent = &mut up => if sent.is_err() { return },
+    let is_silent = || async {
+        cluster.is_cut_off(Some(node)).await;
+        sleep(LAST_REPLIES_TIME).await;
+    };
+    let down = async {
+        let mut buffer = Vec::with_capacity(COPY_BYTES);
+        loop {
+            // Replies that have arrived are passed on, also after the leader has ended.
+            let read = tokio::select! {
+                biased;
+                read = from_leader.read_buf(&mut buffer) => read,
+                () = is_silent() => return,
+            };
+            if !matches!(read, Ok(1..)) || pass(&mut buffer, &mut to_client).await.is_err() {
+                return;
+            }
         }
-        let _ = down.await;
     };
     tokio::select! {
         biased;
-        () = both => {}
+        () = down => {}
+        () = up => {}
         () = client.calls(call::KILL) => {}
-        () = cluster.is_cut_off(Some(node)) => {}
     }
     let _ = to_client.shutdown().await;
 }
 
-/// Copies bytes until there are no more. Calls `note` for each read.
-async fn copy(
-    from: &mut (impl AsyncRead + Unpin),
-    to: &mut (impl AsyncWrite + Unpin),
-    note: impl Fn(),
-) -> std::io::Result<()> {
-    let mut buffer = Vec::with_capacity(COPY_BYTES);
-    while from.read_buf(&mut buffer).await? > 0 {
-        note();
-        to.write_all(&buffer).await?;
-        to.flush().await?;
-        buffer.clear();
-    }
-    Ok(())
+/// Writes the bytes in `buffer`, and empties it.
+async fn pass(buffer: &mut Vec<u8>, to: &mut (impl AsyncWrite + Unpin)) -> std::io::Result<()> {
+    to.write_all(buffer).await?;
+    buffer.clear();
+    to.flush().await
 }

@@ -14,6 +14,7 @@ use crate::env::Env;
 use crate::raft::wire::format::{
     FRAME_HEAD_BYTES, FrameKind, Greeting, Hello, decode_frame_head, frame_head, is_intact,
 };
+use crate::raft::wire::gossip::format::Credentials;
 use crate::server::host::{HostEnv, timeout};
 
 /// The most bytes of news that are sent before Raft messages get another turn.
@@ -21,6 +22,8 @@ const NEWS_BYTES: usize = 64 << 10;
 /// The silence after which a connection counts as broken.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 const HELLO_BYTES_MAX: usize = 1 << 10;
+/// A node is unreachable if it has not accepted a connection, or sent its hello, by then.
+pub(super) const HELLO_TIME: Duration = Duration::from_secs(2);
 
 /// What waits to be sent to a node.
 #[derive(Default)]
@@ -109,13 +112,29 @@ async fn read(reader: &mut BufReader<impl AsyncRead + Unpin>, body: &mut Vec<u8>
     Ok(())
 }
 
-pub(super) async fn read_hello(
-    reader: &mut BufReader<impl AsyncRead + Unpin>,
-) -> io::Result<Option<(Hello, Greeting)>> {
+/// The fields of a HELLO.
+pub(super) struct Handshake {
+    pub(super) hello: Hello,
+    pub(super) greeting: Greeting,
+    pub(super) credentials: Credentials,
+}
+
+impl Handshake {
+    /// Returns the body of the frame.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut body = self.hello.encode();
+        self.greeting.put(&mut body);
+        self.credentials.put(&mut body);
+        body
+    }
+}
+
+/// Reads the first frame of a connection.
+pub(super) async fn read_hello(reader: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<Handshake> {
     let mut body = Vec::new();
-    let kind = read_frame(reader, &mut body, HELLO_BYTES_MAX).await?;
-    let hello = Hello::decode(&body).filter(|_| kind == FrameKind::Hello);
-    Ok(hello.map(|hello| (hello, Greeting::decode(&body))))
+    let kind = timeout(HELLO_TIME, read_frame(reader, &mut body, HELLO_BYTES_MAX)).await??;
+    let hello = Hello::decode(&body).filter(|_| kind == FrameKind::Hello).ok_or_else(|| broken("it is no node"))?;
+    Ok(Handshake { hello, greeting: Greeting::decode(&body), credentials: Credentials::decode(&body) })
 }
 
 #[cfg(all(test, debug_assertions))]

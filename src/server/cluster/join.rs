@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! --cluster-join HOST:PORT     asks that node
-//! --cluster-nodes LIST         asks the others on the list: if they are a cluster already, a node was here before and is dead
+//! --cluster-nodes LIST         asks the nodes on the list, if they are a cluster already. Otherwise it is one of the first nodes
 //! ```
 //!
 //! Any node passes the request on to the leader of the roster's group. That gives the server a number, and returns the lines of the file
@@ -18,6 +18,10 @@
 //!
 //! A server that has founded a cluster of one at a [meeting](super::meeting) has the file `FOUNDER` instead, with its own address.
 //!
+//! **Silence says nothing:** the other nodes may be a cluster that is down. So a first node commits to nothing before it has met all others.
+//! If one of them has a roster by then, the node writes that one's address into the file `REPLACED`, and starts again. A directory with this
+//! file counts as empty, and its server only joins.
+//!
 //! Nothing is lost if the server stops before it has written the file: the next request gets another number, and the unused one is let go.
 
 use std::fmt::Write as _;
@@ -26,23 +30,35 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::super::blocking::run_blocking;
+use super::DIR;
+use super::frame::Handshake;
 use super::link::{clock_ms, connect};
-use super::members::{ListedNode, Members, PORT_OFFSET};
+use super::load::clear;
+use super::members::{ListedNode, Members, PORT_OFFSET, bound_ips, own_port, parse_list};
+use super::node::Cluster;
+use super::passwords::Passwords;
+use super::place::Place;
 use super::request::Requester;
 use super::transport::{Guard, Sockets, reason};
 use crate::env::{Disk, Env, NodeId, OpenMode, read_file, write_file_atomic};
 use crate::raft::wire::format::{Greeting, Hello, Purpose, VERSION};
+use crate::raft::wire::gossip::format::Credentials;
 use crate::raft::wire::request::format::{Outcome, RequestKind};
 use crate::runtime::Network;
+use crate::server::acl;
 use crate::server::config::Config;
-use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout};
+use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout, unblock};
 
 const FILE: &str = "MEMBER";
 const FOUNDER_FILE: &str = "FOUNDER";
+const REPLACED_FILE: &str = "REPLACED";
 /// How long a server tries to join before it ends.
 const JOIN_TIME: Duration = Duration::from_secs(30);
 /// How long a server with a list of nodes looks for an existing cluster.
 const LOOK_TIME: Duration = Duration::from_secs(2);
+/// How long a server waits for one of the names on its list to lead to its machine, and how long if the others are a cluster already.
+const NAME_TIME: Duration = Duration::from_secs(600);
+const OUTSIDER_TIME: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// The contents of the file, see the module.
@@ -67,7 +83,7 @@ impl Admission {
         text
     }
 
-    fn parse(text: &str) -> Option<Admission> {
+    pub(super) fn parse(text: &str) -> Option<Admission> {
         let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         let node = |line: &str| {
             let mut words = line.split(' ').skip(1).map(str::to_owned);
@@ -100,7 +116,7 @@ impl Admission {
 }
 
 /// Reads a file in the directory of a node's data; none if it does not exist.
-fn read_in<T>(dir: &Path, name: &str, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, String> {
+pub(super) fn read_in<T>(dir: &Path, name: &str, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, String> {
     let path = dir.join(name);
     match read_file(HostEnv.disk(), &path) {
         Ok(bytes) => {
@@ -112,7 +128,7 @@ fn read_in<T>(dir: &Path, name: &str, parse: impl FnOnce(&str) -> Option<T>) -> 
     }
 }
 
-fn write_in(dir: &Path, name: &str, text: &str) -> Result<(), String> {
+pub(super) fn write_in(dir: &Path, name: &str, text: &str) -> Result<(), String> {
     let (disk, path) = (HostEnv.disk(), dir.join(name));
     let written = disk.create_dir_all(dir).and_then(|()| write_file_atomic(disk, &path, text.as_bytes()));
     written.map_err(|error| format!("cannot write {}: {error}", path.display()))
@@ -145,9 +161,11 @@ pub(super) fn read_application(request: &[u8]) -> Option<(u64, ListedNode)> {
 /// machine reaches it.
 pub(super) fn own_address(config: &Config, reached: IpAddr) -> Result<ListedNode, String> {
     let announced = ["cluster-announce-hostname", "cluster-announce-ip"].map(|name| config.text(name));
-    let bound = config.bind.iter().map(|name| name.trim_start_matches('-').to_owned());
-    let bound = bound.filter(|name| name.parse().is_ok_and(|ip: IpAddr| !ip.is_loopback() && !ip.is_unspecified()));
-    let host = announced.into_iter().chain(bound).find(|host| !host.is_empty());
+    let is_better = |ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified();
+    // A connection within this machine comes from 127.0.0.1, wherever the server listens.
+    let is_deaf = reached.is_loopback() && bound_ips(config).all(|ip| ip != reached && !ip.is_unspecified());
+    let bound = bound_ips(config).find(is_better).or(bound_ips(config).next().filter(|_| is_deaf));
+    let host = announced.into_iter().chain(bound.map(|ip| ip.to_string())).find(|host| !host.is_empty());
     let port = |names: [&str; 2], default: u64| {
         names.into_iter().map(|name| config.number(name)).find(|port| *port != 0).unwrap_or(default)
     };
@@ -156,39 +174,92 @@ pub(super) fn own_address(config: &Config, reached: IpAddr) -> Result<ListedNode
     ListedNode::at(&host.unwrap_or(reached.to_canonical().to_string()), port_for_clients, Some(port_for_nodes))
 }
 
+/// Lists the addresses of other nodes that the settings name.
+///
+/// # Errors
+/// An address is malformed.
+pub(super) fn contacts(config: &Config) -> Result<Vec<ListedNode>, String> {
+    let seed = Some(config.text("cluster-join")).filter(|seed| !seed.is_empty());
+    let seed = seed.map(|seed| ListedNode::parse(&seed).map_err(|why| format!("cluster-join: {why}"))).transpose()?;
+    Ok(seed.into_iter().chain(parse_list(config).map_err(|why| format!("cluster-nodes: {why}"))?).collect())
+}
+
+/// Finds this server on its list, if it has one.
+async fn find_own(config: &Config) -> Result<Option<Members>, String> {
+    let config = config.clone();
+    unblock("look-up", move || Members::of(&config)).await.map_err(|error| error.to_string())?
+}
+
 /// A server that looks for a cluster.
 pub(super) struct Applicant<'c> {
     pub(super) config: &'c Config,
     pub(super) guard: &'c Guard,
+    pub(super) passwords: Passwords,
     /// A random number, which tells the repetition of a request from a new one.
     pub(super) token: u64,
 }
 
-impl Applicant<'_> {
+impl<'c> Applicant<'c> {
+    /// Prepares the requests of a server with these settings.
+    ///
+    /// # Errors
+    /// The users of the settings cannot be read.
+    pub(super) fn new(config: &'c Config, guard: &'c Guard) -> Result<Applicant<'c>, String> {
+        let passwords = Passwords::of(&acl::file::at_start(&HostEnv, config)?);
+        Ok(Applicant { config, guard, passwords, token: HostEnv.rand_u64() })
+    }
+
     /// Returns the HELLO of a server that is no node yet.
-    pub(super) fn hello(&self) -> Vec<u8> {
+    pub(super) fn hello(&self) -> Handshake {
         let (node, identity) = (NodeId(0), self.token);
         let hello =
             Hello { version: VERSION, node, list: 0, identity, is_new: true, receiver: 0, clock_ms: clock_ms() };
-        let mut body = hello.encode();
-        Greeting { speaks: Greeting::SPEAKS, purpose: Purpose::Request, ..Greeting::SILENT }.put(&mut body);
-        body
+        let greeting = Greeting { speaks: Greeting::SPEAKS, purpose: Purpose::Request, ..Greeting::SILENT };
+        Handshake {
+            hello,
+            greeting,
+            credentials: Credentials { proofs: self.passwords.proofs(&hello), ..Credentials::default() },
+        }
     }
 
-    /// Joins the cluster that the settings name, if there is one.
-    async fn apply(&self) -> Result<Option<Admission>, String> {
-        let seed = self.config.text("cluster-join");
-        if !seed.is_empty() {
-            let seed = ListedNode::parse(&seed).map_err(|why| format!("cluster-join: {why}"))?;
-            return self.join_at(seed).await.map(Some).map_err(|why| format!("cluster-join: {why}"));
+    /// Joins the cluster that the settings name, if there is one. `met` is a node that is known to have one.
+    async fn apply(&self, met: Option<ListedNode>) -> Result<Option<Admission>, String> {
+        let must_join = met.is_some();
+        let mut contacts: Vec<ListedNode> = met.into_iter().chain(contacts(self.config)?).collect();
+        let refusal = match find_own(self.config).await {
+            Ok(Some(members)) => {
+                members.check_reach(self.config)?;
+                let own = members.node(members.own);
+                contacts.retain(|contact| contact != own);
+                if !must_join && self.find_cluster(&contacts).await.is_none() {
+                    return Ok(None);
+                }
+                return self.join(own, &contacts).await.map(Some).map_err(|why| format!("cluster-nodes: {why}"));
+            }
+            Ok(None) => None,
+            Err(why) => Some(why),
+        };
+        let has_seed = must_join || !self.config.text("cluster-join").is_empty();
+        let seed = if has_seed || self.config.port == 0 {
+            contacts.first().filter(|_| has_seed)
+        } else {
+            self.find_cluster(&contacts).await
+        };
+        match seed {
+            Some(seed) => self.join_at(seed.clone()).await.map(Some).map_err(|why| format!("cluster-join: {why}")),
+            None => refusal.map_or(Ok(None), Err),
         }
-        let Some(members) = Members::of(self.config)? else { return Ok(None) };
-        members.check_reach(self.config)?;
-        if !self.finds_cluster(&members).await {
-            return Ok(None);
+    }
+
+    /// Returns whether the nodes on the list are a cluster of which this server is no member. Each of `names` may still turn out to be
+    /// this server, unless a node answers there or `is_late` is set.
+    async fn is_outsider(&self, names: &[ListedNode], is_late: bool) -> bool {
+        for name in names.iter().filter(|_| !is_late) {
+            if self.has_cluster_at(name).await.is_none() {
+                return false;
+            }
         }
-        let others: Vec<ListedNode> = members.others().map(|node| members.node(node).clone()).collect();
-        self.join(members.node(members.own), &others).await.map(Some).map_err(|why| format!("cluster-nodes: {why}"))
+        self.find_cluster(&contacts(self.config).unwrap_or_default()).await.is_some()
     }
 
     /// Joins the cluster of the node at `seed`.
@@ -218,21 +289,23 @@ impl Applicant<'_> {
         }
     }
 
-    /// Returns whether a node on the list of this server belongs to a cluster with a roster.
-    ///
-    /// Other nodes may start at the same time, so that silence says nothing. The nodes of a new cluster have no roster.
-    async fn finds_cluster(&self, members: &Members) -> bool {
-        let network = Sockets::default();
-        let ask = async |node: NodeId| {
-            let wire = connect(&network, self.guard, members.node(node)).await.ok()?;
-            Some(Requester::greet(wire, &self.hello()).await.ok()?.greeting.cluster != 0)
+    /// Returns whether the node at `address` has a roster; `None` if it is silent. The nodes of a new cluster have none.
+    async fn has_cluster_at(&self, address: &ListedNode) -> Option<bool> {
+        let asked = async {
+            let (wire, _) = connect(&Sockets::default(), self.guard, address).await.ok()?;
+            Some(Requester::greet(wire, &self.hello()).await.ok()?.other.greeting.cluster != 0)
         };
-        for node in members.others() {
-            if let Ok(Some(true)) = timeout(LOOK_TIME, ask(node)).await {
-                return true;
+        timeout(LOOK_TIME, asked).await.ok()?
+    }
+
+    /// Returns the first of `contacts` that has a roster.
+    async fn find_cluster<'a>(&self, contacts: &'a [ListedNode]) -> Option<&'a ListedNode> {
+        for contact in contacts {
+            if self.has_cluster_at(contact).await == Some(true) {
+                return Some(contact);
             }
         }
-        false
+        None
     }
 
     /// Asks the nodes at `addresses` until one of them has taken this server in.
@@ -243,7 +316,7 @@ impl Applicant<'_> {
         while Instant::now() < until {
             for address in addresses {
                 let asked = async {
-                    let wire = connect(&network, self.guard, address).await?;
+                    let (wire, _) = connect(&network, self.guard, address).await?;
                     Requester::greet(wire, &self.hello()).await?.ask(RequestKind::Join, request.as_bytes()).await
                 };
                 last = match asked.await {
@@ -273,13 +346,71 @@ impl Applicant<'_> {
 /// # Errors
 /// The cluster refuses this server, or cannot be reached; the text says why.
 pub(super) fn admission(config: &Config, dir: &Path, guard: &Guard) -> Result<Option<Admission>, String> {
-    if has_cluster(dir) {
+    let met = read_in(dir, REPLACED_FILE, |text| ListedNode::parse(text.trim()).ok())?;
+    let is_replaced = met.is_some();
+    if is_replaced {
+        clear(HostEnv, dir, &[REPLACED_FILE]).map_err(|error| error.to_string())?;
+    } else if has_cluster(dir) {
         return Admission::read(dir);
     }
-    let applicant = Applicant { config, guard, token: HostEnv.rand_u64() };
-    let admitted = run_blocking(|| Host::current().block_on(applicant.apply()))?;
+    let applicant = Applicant::new(config, guard)?;
+    let admitted = run_blocking(|| Host::current().block_on(applicant.apply(met)))?;
     admitted.iter().try_for_each(|admission| admission.write(dir))?;
+    if is_replaced {
+        let (disk, path) = (HostEnv.disk(), dir.join(REPLACED_FILE));
+        let removed = disk.remove(&path).and_then(|()| disk.sync_dir(dir));
+        removed.map_err(|error| format!("cannot remove {}: {error}", path.display()))?;
+    }
     Ok(admitted)
+}
+
+impl Cluster {
+    /// Waits until a name on the list of nodes leads to this machine, if the directory does not say which node this is. The name of a
+    /// container appears some time after its start. Errors are left to [`open`](Self::open).
+    pub(in crate::server) async fn wait_for_name(config: &Config) {
+        let dir = config.data_dir.join(DIR);
+        let mut names = parse_list(config).unwrap_or_default();
+        names.retain(|entry| entry.ip().is_none() && u64::from(entry.port) == own_port(config));
+        if names.is_empty() || !matches!((Place::read(&dir), Admission::read(&dir)), (Ok(None), Ok(None))) {
+            return;
+        }
+        let Ok(guard) = Guard::of(config) else { return };
+        let Ok(applicant) = Applicant::new(config, &guard) else { return };
+        let (began, mut has_told) = (Instant::now(), false);
+        while let Err(why) = find_own(config).await {
+            let is_outsider =
+                !has_cluster(&dir) && applicant.is_outsider(&names, began.elapsed() > OUTSIDER_TIME).await;
+            if is_outsider || began.elapsed() > NAME_TIME {
+                return;
+            }
+            if !std::mem::replace(&mut has_told, true) {
+                tracing::warn!("{why}; this server waits for its name");
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Records that the node at `address` has a roster. If this node is one of the first and has no entry yet, another directory had its
+    /// number before. It then stops, to join as a new node.
+    pub(super) fn note_roster_at(&self, address: &ListedNode) {
+        let is_unborn = self.links.cluster() == 0 && self.node.is_new() && self.node.is_empty();
+        if !is_unborn || HostEnv.planted("cluster_empty_node_stays") {
+            return;
+        }
+        let mut is_replaced = self.is_replaced.lock();
+        if !*is_replaced {
+            let written = run_blocking(|| write_in(&self.dir, REPLACED_FILE, &format!("{address}\n")));
+            *is_replaced = written.map_err(|why| self.links.warn(why)).is_ok();
+        }
+        let stops = *is_replaced;
+        drop(is_replaced);
+        self.server().filter(|_| stops).iter().for_each(|server| server.stop());
+    }
+
+    /// Returns whether this node has stopped to join the cluster as a new one, which the next start does.
+    pub(in crate::server) fn is_replaced(&self) -> bool {
+        *self.is_replaced.lock()
+    }
 }
 
 #[cfg(test)]

@@ -4,7 +4,10 @@
 //! connects to the nodes there, tells its groups their wishes, and takes over settings, users and libraries. The leader of the roster's group writes
 //! the first roster, and then each step of the plan. Requests change it too, see `changes`.
 //!
-//! **Invariant:** a node never acts on an older roster than before a crash. Its groups get no wish until it has applied the roster's whole log.
+//! A node may be out of the leader's reach, or not know it yet. If its copy stays behind that of a connected node, it fetches that one. It
+//! takes nodes, settings, users and libraries from there, but no wishes.
+//!
+//! **Invariant:** groups never get older wishes than before a crash. They get none until the node has applied the roster's whole log.
 //!
 //! **Upgrade:** the group begins once all nodes of the list are connected, and their programs know it. Until then the cluster has no roster,
 //! and its nodes stay the same.
@@ -16,21 +19,30 @@ use std::time::Duration;
 
 use super::super::blocking::run_blocking;
 use super::changes::Unchanged;
-use super::link::{SPEAKS_REQUESTS, clock_ms};
+use super::clock::Reading;
+use super::link::{SPEAKS_GOSSIP, SPEAKS_REQUESTS};
 use super::node::Cluster;
+use super::request::REQUEST_BYTES_MAX;
 use super::shared::{REPLACE_AFTER, SETTINGS};
-use crate::cluster::roster::{Change, Member, NodeReport, Roster, Seen, Standing, plan, stored};
-use crate::command::Databases;
+use crate::base::coding::{get_u64, put_u64};
+use crate::cluster::format::{Write, begin_entry, put_write, writes};
+use crate::cluster::roster::{Change, Member, NodeReport, Roster, Seen, Standing, format, plan, stored};
+use crate::command::db::format::function_keys;
+use crate::command::store::Store;
+use crate::command::{Databases, MemoryStore};
 use crate::env::{Disk, Env, Mono, NodeId};
 use crate::lsm::WriteBatch;
 use crate::raft::GroupId;
-use crate::raft::wire::format::{Greeting, LedGroup, Status};
+use crate::raft::wire::format::{LedGroup, Status};
+use crate::raft::wire::request::format::{Outcome, RequestKind};
 use crate::server::host::{HostEnv, Mutex, sleep};
 
 /// The pause while there is nothing to do.
 const STEP: Duration = Duration::from_millis(100);
 /// The interval at which a node measures its disk, sums up its settings, and consults the plan although nothing has changed.
 const LOOK: Duration = Duration::from_secs(1);
+/// How long a node waits for a revision that another node has, before it fetches that.
+const LAG_TIME: Duration = Duration::from_millis(400);
 
 /// The state of a node that follows the roster.
 #[derive(Default)]
@@ -39,6 +51,10 @@ pub(super) struct Keeper {
     pub(super) changing: tokio::sync::Mutex<()>,
     /// This node's copy.
     roster: Mutex<Option<Arc<Roster>>>,
+    /// The latest roster whose nodes, settings, users and libraries are in force: this node's copy, or one that it has fetched.
+    known: Mutex<Option<Arc<Roster>>>,
+    /// Held while a roster is put in force.
+    adopting: Mutex<()>,
     /// The applied index of the group when the copy was read.
     read_at: AtomicU64,
     /// The revision whose wishes the groups know; 0 before the first.
@@ -68,7 +84,17 @@ impl Cluster {
         self.keeper.roster.lock().clone()
     }
 
-    /// Returns the revision of the roster that this node follows.
+    /// Returns the latest roster whose nodes, settings, users and libraries are in force here.
+    pub(super) fn known_roster(&self) -> Option<Arc<Roster>> {
+        self.keeper.known.lock().clone()
+    }
+
+    /// Returns its revision, 0 for none.
+    pub(super) fn known_revision(&self) -> u64 {
+        self.known_roster().map_or(0, |roster| roster.revision)
+    }
+
+    /// Returns the revision of the roster whose wishes the groups follow.
     pub(super) fn revision(&self) -> u64 {
         self.keeper.revision.load(Ordering::Acquire)
     }
@@ -107,7 +133,7 @@ impl Cluster {
 
     /// Follows and keeps the roster until the node ends.
     pub(super) async fn keep_roster(self: Arc<Self>) {
-        let mut look_at = HostEnv.now();
+        let (mut look_at, mut place, mut placed) = (HostEnv.now(), String::new(), None);
         while !self.node.has_ended() {
             let looks = HostEnv.now() >= look_at;
             if looks {
@@ -121,6 +147,14 @@ impl Cluster {
             self.begin_roster();
             if let Err(error) = self.follow_roster() {
                 tracing::error!("cannot read the roster: {error}");
+            }
+            let members = self.links.members();
+            if members.len() == 1 {
+                self.links.clocks.follow_own(Reading::now());
+            }
+            let has_moved = placed.replace(members.clone()).is_none_or(|placed| !Arc::ptr_eq(&placed, &members));
+            if let Some(server) = self.server().filter(|_| looks || has_moved) {
+                self.keep_place(&server.config(), &mut place);
             }
             self.announce_state();
             let goes_on = match self.roster() {
@@ -168,18 +202,84 @@ impl Cluster {
     fn read_roster(&self) -> crate::Result<()> {
         let data = self.node.store(self.roster_group()).applied_data();
         let (Some(roster), before) = (stored::read(&*data)?, self.roster()) else { return Ok(()) };
-        self.adopt_shared(before.as_deref(), &roster, &*data)?;
-        if before.as_ref().is_none_or(|before| before.nodes != roster.nodes) {
-            self.links.follow(self.links.members().follow(&roster), roster.cluster);
-        }
+        let roster = Arc::new(roster);
+        self.adopt(&roster, &*data)?;
         for (place, now) in roster.groups.iter().enumerate() {
             let before = before.as_ref().map(|before| &before.groups[place]);
             if before.is_none_or(|before| before.replicas != now.replicas || !now.former.is_subset(&before.former)) {
                 self.keeper.wished_at.lock().insert(GroupId::at(place), roster.revision);
             }
         }
-        *self.keeper.roster.lock() = Some(Arc::new(roster));
+        *self.keeper.roster.lock() = Some(roster);
         Ok(())
+    }
+
+    /// Puts the nodes, settings, users and libraries of a roster in force, unless later ones are. It lies in `data`. Blocks on the disk.
+    fn adopt(&self, roster: &Arc<Roster>, data: &dyn Store) -> crate::Result<()> {
+        let _alone = self.keeper.adopting.lock();
+        let before = self.known_roster();
+        if before.as_ref().is_some_and(|before| before.revision >= roster.revision) {
+            return Ok(());
+        }
+        self.adopt_shared(before.as_deref(), roster, data)?;
+        if before.is_none_or(|before| before.nodes != roster.nodes) {
+            self.links.set_cluster(roster.cluster);
+            self.links.change_members(|members| members.follow(roster));
+        }
+        *self.keeper.known.lock() = Some(roster.clone());
+        self.lease.changes.notify();
+        Ok(())
+    }
+
+    /// Fetches the roster whenever this node's copy stays behind that of a connected node.
+    pub(super) async fn catch_up(self: Arc<Self>) {
+        loop {
+            let sources = self.links.members().others().filter(|node| self.links.speaks(*node) >= SPEAKS_GOSSIP);
+            let latest = sources.filter_map(|node| Some((self.links.status(node)?.roster, node))).max();
+            sleep(LAG_TIME).await;
+            let Some((_, node)) = latest.filter(|(revision, _)| *revision > self.known_revision()) else { continue };
+            if self.links.cluster() == 0 && self.node.is_new() || HostEnv.planted("cluster_newcomer_refused") {
+                // This node may be about to join under another number.
+                continue;
+            }
+            let mut request = Vec::new();
+            put_u64(&mut request, self.known_roster().map_or(u64::MAX, |roster| roster.libraries));
+            if let Ok(mut requester) = self.links.requester(node).await
+                && let Ok(Outcome::Done(copy)) = requester.ask(RequestKind::Roster, &request).await
+                && let Err(error) = run_blocking(|| self.adopt_copy(&copy))
+            {
+                self.links.warn(format!("cannot read the roster of another node: {error}"));
+            }
+        }
+    }
+
+    fn adopt_copy(&self, copy: &[u8]) -> crate::Result<()> {
+        let (data, mut batch) = (MemoryStore::<HostEnv>::new(), WriteBatch::new());
+        for write in writes(copy) {
+            let Some(Write::Put(key, value)) = write else {
+                return Err(crate::Error::invalid_argument("it is malformed"));
+            };
+            batch.put(key, value);
+        }
+        data.write(&mut batch)?;
+        stored::read(&data)?.map_or(Ok(()), |roster| self.adopt(&Arc::new(roster), &data))
+    }
+
+    /// Answers a request for this node's copy of the roster; none if it has no copy, or that is too long. Blocks on the disk.
+    pub(super) fn copy_of_roster(&self, request: &[u8]) -> Option<Outcome> {
+        let (data, functions) = (self.node.store(self.roster_group()).applied_data(), function_keys());
+        let has_libraries = get_u64(request, 0)? == stored::read(&*data).ok()??.libraries;
+        let mut copy = begin_entry();
+        for (low, high) in
+            [format::KEYS].into_iter().chain((!has_libraries).then_some((&functions.0[..], &functions.1[..])))
+        {
+            let mut walk = data.walk(low, high, false).ok()?;
+            while let Some(key) = walk.key().map(<[u8]>::to_vec) {
+                put_write(&mut copy, Write::Put(&key, walk.value().ok()?));
+                walk.next().ok()?;
+            }
+        }
+        (copy.len() < REQUEST_BYTES_MAX).then(|| Outcome::Done(copy.into()))
     }
 
     /// Returns the reports of this node and of the connected ones.
@@ -204,7 +304,7 @@ impl Cluster {
         *silent = silent_now.map(|(node, _)| (node, silent.get(&node).copied().unwrap_or(now))).collect();
         let is_lost = |since: Mono| replace_after(roster).is_some_and(|time| now.since(since) >= time);
         let lost = silent.iter().filter(|(_, since)| is_lost(**since)).map(|(node, _)| *node).collect();
-        Seen { now_ms: clock_ms(), answering, lost, unsettled }
+        Seen { now_ms: self.now_ms(), answering, lost, unsettled }
     }
 
     /// Returns the time until the copies of a silent node are made anew; none if they never are.
@@ -224,10 +324,15 @@ impl Cluster {
         let change: Option<Change> = plan(roster, &seen);
         let is_complete = change.is_none() && seen.unsettled.is_empty();
         self.keeper.complete_at.store(if is_complete { roster.revision } else { 0 }, Ordering::Release);
-        let Some(change) = change.filter(|_| self.revision() == roster.revision) else { return false };
-        let changed = self.change_roster(|now, _| {
+        let mut next = roster.clone();
+        self.note_addresses(&mut next);
+        change.iter().for_each(|change| next.change(change));
+        if next.revision == roster.revision || self.revision() != roster.revision {
+            return false;
+        }
+        let changed = self.change_roster(None, |now, _| {
             // A request may have changed the roster since this copy was read.
-            (now.revision == roster.revision).then(|| now.change(&change)).ok_or(Unchanged::NotLeader)
+            (now.revision == roster.revision).then(|| *now = next).ok_or(Unchanged::NotLeader)
         });
         changed.await.is_ok()
     }
@@ -240,12 +345,12 @@ impl Cluster {
         let member = |node| Member {
             token: 0,
             standing: Standing::In,
-            since_ms: clock_ms(),
+            since_ms: self.now_ms(),
             name: members.name(node),
             address: members.node(node).to_string(),
         };
         let nodes = members.all().map(member).collect();
-        let mut roster = Roster::found(Greeting::SPEAKS, HostEnv.rand_u64().max(1), nodes, self.groups());
+        let mut roster = Roster::found(SPEAKS_REQUESTS, HostEnv.rand_u64().max(1), nodes, self.groups());
         let config = server.config();
         for name in SETTINGS {
             if config.given(name).is_some() || !roster.settings.contains_key(name) {

@@ -1,12 +1,14 @@
 //! [`Links`]: the connections between nodes, one each way, over TCP.
 //!
-//! Each node connects to every other one and sends. It receives on the connections that the others make. Both sides first send [`Hello`],
-//! so that nodes with different lists never talk, and a node that has lost its log is refused: see [`PeerIdentities`]. Each connection has a task.
+//! Each node connects to every other one and sends. It receives on the connections that the others make. Both sides first send a HELLO,
+//! so that nodes with different lists never talk, and a node that has lost its log is refused: see `handshake`. Each connection has a task.
 //! [`Net::send`] only puts a message into the outbox of its receiver.
 //!
 //! **Silence** is the only sign that a peer has lost power or the network is broken. So both ends send a keep-alive, a message without
 //! content, every [`BEAT`]. An end that receives nothing for two seconds closes the connection. The accepting end sends its STATUS
-//! instead, to nodes that understand it.
+//! instead, to nodes that understand it. A refused connection shows that a process has ended, so its groups need not wait for a timeout.
+//!
+//! **Gossip** in each STATUS names the leaders and the addresses that the sender reaches. So a node knows them behind a broken link too.
 //!
 //! `tests/front/links` runs three nodes on a simulated network. The links see it only as a [`Network`].
 //!
@@ -16,38 +18,38 @@
 //! **Connections of clients** for the leader begin as the others do, and then carry the client's bytes: see `forward`. Connections for
 //! requests are in `request`.
 //!
-//! **The nodes change** while the links run, see [`Links::follow`]. A node that is gone is told so, and ends.
+//! **The nodes change** while the links run, see [`Links::change_members`]. A node that is gone is told so, and ends.
 //!
 //! **Limits:** while [`OUTBOX_BYTES_MAX`] wait for a node, further messages to it are dropped, and Raft repeats them. A message is as long
 //! as an entry at most. The memory for it grows as its bytes arrive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf, join, split};
 use tokio::sync::Notify;
 
-use super::super::blocking::run_blocking;
-use super::clock::Clocks;
-use super::frame::{Meter, Outbox, frame, read_frame, read_hello, write_frame};
+use super::clock::{Clocks, Reading};
+use super::frame::{HELLO_TIME, Meter, Outbox, frame, read_frame, read_hello, write_frame};
 use super::members::{ListedNode, Members};
+use super::node::Cluster;
 use super::peer_ids::PeerIdentities;
-use super::request::{Answer, serve_requests};
+use super::request::serve_requests;
 use super::transport::{Guard, Wire, broken, reason};
 use crate::env::{Env, Net, NodeId, RwLock};
 use crate::raft::GroupId;
 use crate::raft::wire::format::{
-    BODY_BYTES_MAX, FrameKind, Greeting, Hello, LedGroup, PassedClient, Purpose, Status, VERSION, decode_news,
-    encode_news,
+    BODY_BYTES_MAX, FrameKind, LedGroup, PassedClient, Purpose, Status, decode_news, encode_news,
 };
+use crate::raft::wire::gossip::format::{Gossip, GroupView};
 use crate::raft::wire::request::format::Outcome;
 use crate::runtime::Network;
-use crate::server::host::{Host, HostEnv, Instant, Mutex, Runtime, sleep, timeout, timeout_at};
+use crate::server::host::{HostEnv, Instant, Mutex, Task, sleep, timeout, timeout_at};
 
 /// The most bytes that wait for a node.
 const OUTBOX_BYTES_MAX: usize = 16 << 20;
@@ -56,11 +58,13 @@ const NEWS_BYTES_MAX: usize = 8 << 20;
 /// The first version that has news.
 const SPEAKS_NEWS: u32 = 2;
 /// The first version that has STATUS, and connections for clients.
-const SPEAKS_STATUS: u32 = 3;
+pub(super) const SPEAKS_STATUS: u32 = 3;
 /// The first version that has questions.
 const SPEAKS_ASK: u32 = 4;
 /// The first version that has requests, and a roster.
 pub(super) const SPEAKS_REQUESTS: u32 = 5;
+/// The first version that has gossip and leases.
+pub(super) const SPEAKS_GOSSIP: u32 = 6;
 /// How long a starting node waits for the hello of all others. One of them may know that its directory is an older copy.
 const GREETING_TIME: Duration = Duration::from_secs(1);
 /// The pause between attempts to connect, at first and at most.
@@ -68,12 +72,14 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long a name may take to be looked up. The first of several name servers may be down.
 const LOOK_UP_TIME: Duration = Duration::from_secs(15);
-/// A node is unreachable if it has not accepted a connection, or sent its hello, by then.
-pub(super) const HELLO_TIME: Duration = Duration::from_secs(2);
+/// How long a node must be out of reach before the reports of others about it count. By then they have noticed its death too.
+const HEARSAY_TIME: Duration = Duration::from_secs(1);
+/// The longest wait for the tasks to end.
+const CLOSE_TIME: Duration = Duration::from_secs(5);
 /// The interval of keep-alives on an idle connection.
 const BEAT: Duration = Duration::from_millis(500);
 /// The longest STATUS or CLIENT.
-const STATUS_BYTES_MAX: usize = 4 << 10;
+const STATUS_BYTES_MAX: usize = 16 << 10;
 
 /// The connections of a node to all others on its list.
 ///
@@ -88,7 +94,10 @@ pub struct Links {
     /// The number of the cluster, 0 without a roster.
     cluster: AtomicU64,
     dismissal: OnceLock<Dismissal>,
-    answer: OnceLock<Box<Answer>>,
+    /// The node that the links belong to.
+    owner: OnceLock<Weak<Cluster>>,
+    /// The running tasks; `None` once the links are closed.
+    tasks: Mutex<Option<Vec<Task>>>,
     /// Set once the node's own log is open.
     known: OnceLock<PeerIdentities>,
     /// The warnings logged so far.
@@ -99,13 +108,13 @@ pub struct Links {
     was_greeted: Notify,
     greeting_ends: OnceLock<Instant>,
     /// Another node has met a later state of this one's directory.
-    is_outdated: AtomicBool,
+    pub(super) is_outdated: AtomicBool,
     news: OnceLock<Box<Hear>>,
     asked: OnceLock<Box<HearAsk>>,
     pub(super) guard: Guard,
     pub(super) clocks: Clocks,
     /// The state that this node tells others.
-    own: Mutex<Status>,
+    own: Mutex<(Status, Gossip)>,
     /// Sends it at once, since other nodes wait for it.
     own_changed: Notify,
     clients: OnceLock<Box<Admit>>,
@@ -142,6 +151,14 @@ struct Peer {
     status: Mutex<Option<Status>>,
     /// Ends the connection, since the node is gone.
     is_gone: Notify,
+    /// The gossip of its last report on the present connection, and the time of that report.
+    gossip: Mutex<Option<(Gossip, Instant)>>,
+    /// The time at which the last connection broke.
+    lost_at: Mutex<Option<Instant>>,
+    /// Ends the pause before the next attempt to connect.
+    retry: Notify,
+    /// A task keeps the connection.
+    has_task: AtomicBool,
 }
 
 impl Peer {
@@ -220,7 +237,8 @@ impl Links {
             members_changed: Notify::new(),
             cluster: AtomicU64::new(0),
             dismissal: OnceLock::new(),
-            answer: OnceLock::new(),
+            owner: OnceLock::new(),
+            tasks: Mutex::new(Some(Vec::new())),
             known: OnceLock::new(),
             told: Mutex::default(),
             greeted: Mutex::default(),
@@ -230,7 +248,7 @@ impl Links {
             news: OnceLock::new(),
             asked: OnceLock::new(),
             guard,
-            clocks: Clocks::default(),
+            clocks: Clocks::new(Reading::now()),
             own: Mutex::default(),
             own_changed: Notify::new(),
             clients: OnceLock::new(),
@@ -259,22 +277,64 @@ impl Links {
         self.cluster.load(Ordering::Relaxed)
     }
 
-    /// Connects to the nodes of the roster of `cluster`, and no longer to others.
-    pub(super) fn follow(&self, members: Members, cluster: u64) {
+    /// Records the number of the cluster.
+    pub(super) fn set_cluster(&self, cluster: u64) {
+        self.cluster.store(cluster, Ordering::Relaxed);
+    }
+
+    /// Replaces the nodes of the cluster. The links connect to these, and no longer to others.
+    pub(super) fn change_members(&self, change: impl FnOnce(&Members) -> Members) {
+        let mut members = self.members.write();
+        *members = Arc::new(change(&members));
         let mut peers = self.peers.write();
         peers.extract_if(.., |node, _| !members.has(*node)).for_each(|(_, peer)| peer.is_gone.notify_one());
         for node in members.others() {
             peers.entry(node).or_default();
         }
-        drop(peers);
-        *self.members.write() = Arc::new(members);
-        self.cluster.store(cluster, Ordering::Relaxed);
         self.members_changed.notify_one();
     }
 
-    /// Sets who answers requests for the cluster. Call it before [`start`](Self::start).
-    pub(super) fn on_request(&self, answer: Box<Answer>) {
-        assert!(self.answer.set(answer).is_ok(), "one answers them");
+    /// Records where a node listens now.
+    pub(super) fn relocate(&self, node: NodeId, address: ListedNode) {
+        let has_moved = |members: &Members| members.has(node) && *members.node(node) != address;
+        if has_moved(&self.members()) {
+            tracing::info!("node {node} is at {address} now");
+            self.change_members(
+                |now| if has_moved(now) { now.with_address(node, address.clone()) } else { now.clone() },
+            );
+            self.retry(node);
+        }
+    }
+
+    /// Connects to a node without further pause, unless there is a connection.
+    fn retry(&self, node: NodeId) {
+        self.peer(node).filter(|_| !self.is_up(node)).iter().for_each(|peer| peer.retry.notify_one());
+    }
+
+    /// Sets the node that answers requests, and hears of other nodes that have ended. Call it before [`start`](Self::start).
+    pub(super) fn belong_to(&self, cluster: &Arc<Cluster>) {
+        assert!(self.owner.set(Arc::downgrade(cluster)).is_ok(), "links have one node");
+    }
+
+    pub(super) fn owner(&self) -> Option<Arc<Cluster>> {
+        self.owner.get()?.upgrade()
+    }
+
+    /// Starts a task that ends when the links are [closed](Self::close).
+    pub(super) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        if let Some(tasks) = &mut *self.tasks.lock() {
+            tasks.retain(|task| !task.is_finished());
+            tasks.push(Task::spawn(name, task));
+        }
+    }
+
+    /// Ends all tasks and connections. A task that outlived the runtime would panic at its next timer.
+    pub(super) async fn close(&self) {
+        let (tasks, until) = (self.tasks.lock().take().unwrap_or_default(), Instant::now() + CLOSE_TIME);
+        tasks.iter().for_each(Task::abort);
+        while !tasks.iter().all(Task::is_finished) && Instant::now() < until {
+            sleep(Duration::from_millis(1)).await;
+        }
     }
 
     /// Sets the receiver of news from other nodes. Call it before [`start`](Self::start).
@@ -291,12 +351,45 @@ impl Links {
     }
 
     /// Sets the state that other nodes learn from this one. `now` is called under a lock, so that no older state replaces a newer one.
-    pub(super) fn announce(&self, now: impl FnOnce() -> Status) {
+    pub(super) fn announce(&self, now: impl FnOnce() -> (Status, Gossip)) {
         let mut own = self.own.lock();
         let before = std::mem::replace(&mut *own, now());
-        if (before.roster, &before.leads) != (own.roster, &own.leads) {
+        if (before.0.roster, &before.0.leads, &before.1) != (own.0.roster, &own.0.leads, &own.1) {
             self.own_changed.notify_waiters();
         }
+    }
+
+    /// Returns the first value that `find` takes from the gossip of a connected node.
+    fn find_in_gossip<T>(&self, find: impl Fn(NodeId, &Gossip) -> Option<T>) -> Option<T> {
+        self.peers.read().iter().find_map(|(node, peer)| find(*node, &peer.gossip.lock().as_ref()?.0))
+    }
+
+    /// Returns a group as a connected node sees it.
+    pub(super) fn view_of(&self, node: NodeId, group: GroupId) -> Option<GroupView> {
+        self.peer(node)?.gossip.lock().as_ref()?.0.groups.get(&group).cloned()
+    }
+
+    /// Returns a connected node that reaches the leader of `group` in `term_min` or later, and that leader, which this node does not reach.
+    pub(super) fn detour_to_leader(&self, group: GroupId, term_min: u64) -> Option<(NodeId, NodeId)> {
+        let way = |node, gossip: &Gossip| {
+            Some((node, gossip.groups.get(&group).filter(|view| view.term >= term_min)?.leader))
+        };
+        self.find_in_gossip(way).filter(|(_, leader)| self.is_out_of_reach(*leader))
+    }
+
+    /// Returns whether only other nodes reach `node`.
+    pub(super) fn is_behind_broken_link(&self, node: NodeId) -> bool {
+        self.is_out_of_reach(node) && self.find_in_gossip(|_, gossip| gossip.addresses.get(&node).map(drop)).is_some()
+    }
+
+    fn is_out_of_reach(&self, node: NodeId) -> bool {
+        let is_long = |peer: Arc<Peer>| peer.lost_at.lock().is_none_or(|at| at.elapsed() >= HEARSAY_TIME);
+        !self.is_up(node) && self.peer(node).is_some_and(is_long)
+    }
+
+    /// Returns whether a connected node has sent a report after `time`.
+    pub(super) fn has_reported_since(&self, node: NodeId, time: Instant) -> bool {
+        self.peer(node).is_some_and(|peer| peer.gossip.lock().as_ref().is_some_and(|(_, at)| *at > time))
     }
 
     /// Returns the connected node that reports to lead `group`, in the latest term.
@@ -361,14 +454,15 @@ impl Links {
         assert!(self.known.set(known).is_ok(), "links start once");
         let _ = self.greeting_ends.set(Instant::now() + GREETING_TIME);
         let network = Arc::new(network);
-        Host::spawn("connect", self.clone().connect_to_all(network.clone(), changed));
+        self.spawn("connect", self.clone().connect_to_all(network.clone(), changed));
         let links = self.clone();
-        Host::spawn("accept", async move {
+        self.spawn("accept", async move {
             loop {
                 match network.accept().await {
                     Ok((stream, peer)) => {
                         network.prepare(&stream, Duration::ZERO);
-                        Host::spawn("link", links.clone().listen_to(Box::new(stream), peer, receive.clone()));
+                        let ends = (peer, network.address_of(&stream).ok());
+                        links.spawn("link", links.clone().listen_to(Box::new(stream), ends, receive.clone()));
                     }
                     Err(_) => sleep(PAUSE_MIN).await,
                 }
@@ -376,7 +470,7 @@ impl Links {
         });
     }
 
-    fn known(&self) -> &PeerIdentities {
+    pub(super) fn known(&self) -> &PeerIdentities {
         self.known.get().expect("links have started")
     }
 
@@ -386,83 +480,20 @@ impl Links {
         network: Arc<N>,
         changed: impl Fn() + Clone + Send + Sync + 'static,
     ) {
-        let mut known = BTreeSet::new();
         loop {
-            let nodes = self.members().others().filter(|node| known.insert(*node));
-            nodes.for_each(|node| {
-                Host::spawn("link", self.clone().keep_connected(network.clone(), node, changed.clone()))
-            });
+            let peers = self.peers.read().clone();
+            for (node, peer) in peers.into_iter().filter(|(_, peer)| !peer.has_task.swap(true, Ordering::Relaxed)) {
+                self.spawn("link", self.clone().keep_connected(network.clone(), (node, peer), changed.clone()));
+            }
             self.members_changed.notified().await;
         }
     }
 
-    /// Returns the body of the first frame to a node.
-    pub(super) fn greeting(&self, to: NodeId, purpose: Purpose) -> Vec<u8> {
-        let mut body = self.hello(to).encode();
-        let cluster = self.cluster.load(Ordering::Relaxed);
-        Greeting { purpose, cluster, ..self.known().greeting(to) }.put(&mut body);
-        body
-    }
-
-    fn hello(&self, to: NodeId) -> Hello {
-        let (known, members) = (self.known(), self.members());
-        let (node, receiver, list) = (members.own, known.of(to), members.hash());
-        let (identity, is_new) = (known.own, known.is_new());
-        Hello { version: VERSION, node, list, identity, is_new, receiver, clock_ms: clock_ms() }
-    }
-
-    /// Checks the identity of a peer, and whether this node's directory is up to date.
-    fn check(&self, hello: Option<(Hello, Greeting)>) -> io::Result<NodeId> {
-        let (hello, greeting) = hello.ok_or_else(|| broken("it is no node"))?;
-        let (node, members, known) = (hello.node, self.members(), self.known());
-        if hello.list != members.hash() {
-            return Err(broken("it was started with another list of --cluster-nodes, or other --cluster-groups"));
-        }
-        let is_unknown = hello.version == VERSION && !members.has(node);
-        if is_unknown && (greeting.cluster != 0 || members.farewell(node).is_some()) {
-            // Either the node is gone, and hears so, or this node's copy of the roster is late, and a later attempt will do.
-            return Err(io::ErrorKind::NotFound.into());
-        }
-        if hello.version != VERSION || !members.others().any(|other| other == node) {
-            return Err(broken(format!("it says to be node {node} of version {}", hello.version)));
-        }
-        if ![0, known.own].contains(&hello.receiver) && !known.is_new() {
-            return Err(broken(
-                "it has met this node with other data: start this one with that --dir, or an empty one",
-            ));
-        }
-        run_blocking(|| known.check(node, hello.identity, hello.is_new)).map_err(broken)?;
-        if hello.receiver == known.own && !known.is_own(&greeting) {
-            self.is_outdated.store(true, Ordering::Release);
-        }
-        if self.is_outdated() {
-            return Err(broken("it has met a later state of this node's directory, which is an older copy"));
-        }
-        run_blocking(|| known.meet(node, &greeting)).map_err(broken)?;
+    /// Records that a node has sent its hello.
+    pub(super) fn note_greeted(&self, node: NodeId) {
         if self.greeted.lock().insert(node) {
             self.was_greeted.notify_waiters();
         }
-        // Later versions report their clocks all the time.
-        if greeting.speaks < SPEAKS_STATUS
-            && let Some(difference) = difference(clock_ms(), hello.clock_ms)
-        {
-            let address = members.node(node);
-            self.warn(format!(
-                "the clock of the node at {address} is {difference} this node's: keys expire by the clock of the node that leads their \
-                 slot, so set both right, for example with NTP"
-            ));
-        }
-        Ok(node)
-    }
-
-    /// Returns what to tell a node that does not belong to the cluster any more, or not yet.
-    fn farewell(&self, hello: &Hello) -> Option<String> {
-        let known = self.known().of(hello.node);
-        let is_replaced = self.cluster() != 0 && hello.is_new && ![0, hello.identity].contains(&known);
-        let starts_again = || {
-            "another directory was here before, so that this server has to join the cluster as a new node: start it again".into()
-        };
-        self.members().farewell(hello.node).or_else(|| is_replaced.then(starts_again))
     }
 
     /// Waits until all other nodes have sent their hello, or the time is over.
@@ -481,44 +512,47 @@ impl Links {
         let _ = timeout_at(until, all).await;
     }
 
-    async fn keep_connected<N: Network>(self: Arc<Self>, network: Arc<N>, node: NodeId, changed: impl Fn()) {
+    /// Connects to a node again and again, until it is gone.
+    async fn keep_connected<N: Network>(
+        self: Arc<Self>,
+        network: Arc<N>,
+        (node, peer): (NodeId, Arc<Peer>),
+        changed: impl Fn(),
+    ) {
         let mut pause = PAUSE_MIN;
-        // A node that is gone never comes back under its number.
-        while let Some(peer) = self.peer(node) {
+        while self.peer(node).is_some_and(|now| Arc::ptr_eq(&now, &peer)) {
+            let began = Instant::now();
             let result = tokio::select! {
                 biased;
                 () = peer.is_gone.notified() => Ok(()),
-                result = self.connect_and_talk(&*network, node, &peer, &changed) => result,
+                result = self.talk_to(&*network, node, &peer, &changed) => result,
             };
-            if peer.connected.swap(false, Ordering::AcqRel) {
+            if peer.connected.load(Ordering::Acquire) {
+                *peer.lost_at.lock() = Some(Instant::now());
+                peer.connected.store(false, Ordering::Release);
                 *peer.outbox.lock() = Outbox::default();
                 peer.status.lock().iter_mut().for_each(|status| status.leads.clear());
+                *peer.gossip.lock() = None;
                 self.clocks.forget(node);
-                pause = PAUSE_MIN;
+                // The next attempt shows whether the process has ended.
+                pause = if began.elapsed() > PAUSE_MAX { Duration::ZERO } else { PAUSE_MIN };
                 changed();
+            }
+            if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+                self.owner().iter().for_each(|cluster| cluster.node.node_ended(node));
             }
             let members = self.members();
             if members.has(node) {
                 self.tell(result, format!("cannot talk to the node at {}", members.node(node)));
             }
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            // Ignore the result: either is a reason to try again.
+            let _ = timeout(pause, peer.retry.notified()).await;
+            pause = (pause * 2).clamp(PAUSE_MIN / 2, PAUSE_MAX);
         }
     }
 
-    async fn connect_and_talk<N: Network>(
-        &self,
-        network: &N,
-        node: NodeId,
-        peer: &Peer,
-        changed: &impl Fn(),
-    ) -> io::Result<()> {
-        let wire = self.connect(network, node).await?;
-        self.talk_to(node, peer, wire, changed).await
-    }
-
-    /// Connects to a node, and proves the common secret.
-    pub(super) async fn connect<N: Network>(&self, network: &N, node: NodeId) -> io::Result<Wire> {
+    /// Connects to a node, and proves the common secret. Returns the address that has answered too.
+    pub(super) async fn connect<N: Network>(&self, network: &N, node: NodeId) -> io::Result<(Wire, IpAddr)> {
         let members = self.members();
         if !members.has(node) {
             return Err(io::ErrorKind::NotFound.into());
@@ -536,24 +570,29 @@ impl Links {
     }
 
     /// Logs a warning, unless the same text was logged before.
-    fn warn(&self, text: String) {
+    pub(super) fn warn(&self, text: String) {
         if self.told.lock().insert(text.clone()) {
             tracing::warn!("{text}");
         }
     }
 
-    /// Sends the hello and then messages until the connection breaks.
-    async fn talk_to(&self, node: NodeId, peer: &Peer, wire: Wire, changed: &impl Fn()) -> io::Result<()> {
+    /// Connects, and sends the hello and then messages until the connection breaks.
+    async fn talk_to<N: Network>(&self, network: &N, node: NodeId, peer: &Peer, changed: &impl Fn()) -> io::Result<()> {
+        let (wire, ip) = self.connect(network, node).await?;
         let (reader, writer) = split(wire);
         let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::with_capacity(64 << 10, writer));
-        write_frame(&mut writer, FrameKind::Hello, &self.greeting(node, Purpose::Raft)).await?;
+        write_frame(&mut writer, FrameKind::Hello, &self.handshake(node, Purpose::Raft).encode()).await?;
         writer.flush().await?;
-        let answer = timeout(HELLO_TIME, read_hello(&mut reader)).await??;
-        if self.check(answer)? != node {
+        let answer = read_hello(&mut reader).await?;
+        if answer.greeting.cluster != 0 {
+            // The list of this node may differ from that of the first nodes.
+            self.members().address(node).iter().for_each(|address| self.has_met_cluster(address));
+        }
+        if self.check(&answer, ip)? != node {
             return Err(broken("another node listens there"));
         }
         self.hear_all().await;
-        peer.speaks.store(answer.map_or(1, |(_, greeting)| greeting.speaks), Ordering::Relaxed);
+        peer.speaks.store(answer.greeting.speaks, Ordering::Relaxed);
         peer.since_ms.store(clock_ms(), Ordering::Relaxed);
         peer.connected.store(true, Ordering::Release);
         changed();
@@ -578,19 +617,14 @@ impl Links {
             match read_frame(reader, &mut body, STATUS_BYTES_MAX).await? {
                 FrameKind::Raft if body.is_empty() => {}
                 FrameKind::Status => {
-                    let status = Status::decode(&body).ok_or_else(|| broken("a report that is not understood"))?;
+                    let report = Gossip::decode(&body).ok_or_else(|| broken("a report that is not understood"))?;
                     has_reported = true;
-                    if let Some(warning) = self.clocks.note(node, status.clock_ms, clock_ms()) {
-                        tracing::warn!("{warning}");
-                    }
-                    let terms = |leads: &[LedGroup]| leads.iter().map(|led| (led.group, led.term)).collect::<Vec<_>>();
-                    let now = terms(&status.leads);
-                    let before = peer.status.lock().replace(status);
-                    if before.map(|before| terms(&before.leads)).unwrap_or_default() != now {
+                    if self.note_report(node, peer, report) {
                         changed();
                     }
                 }
                 FrameKind::Reply if let Some(Outcome::Refused(why)) = Outcome::decode(&body) => {
+                    self.members().address(node).iter().for_each(|address| self.has_met_cluster(address));
                     let _ = self.dismissal.set(Dismissal { why, is_orderly: has_reported });
                     changed();
                 }
@@ -599,40 +633,73 @@ impl Links {
         }
     }
 
-    /// Receives the messages of another node until the connection breaks or a message is malformed.
-    async fn listen_to(self: Arc<Self>, stream: Wire, from: SocketAddr, receive: impl Fn(&[u8]) -> bool) {
+    /// Records the report of a node. Returns whether it names other leaders than the last one.
+    fn note_report(&self, node: NodeId, peer: &Peer, (status, gossip): (Status, Gossip)) -> bool {
+        if let Some(warning) = self.clocks.note(node, status.clock_ms, gossip.time_ms, Reading::now()) {
+            tracing::warn!("{warning}");
+        }
+        let members = self.members();
+        if status.roster != 0 {
+            members.address(node).iter().for_each(|address| self.has_met_cluster(address));
+        }
+        for (other, address) in
+            gossip.addresses.iter().filter(|(other, _)| **other != members.own && !self.is_up(**other))
+        {
+            ListedNode::parse(address).into_iter().for_each(|address| self.relocate(*other, address));
+        }
+        let terms = |leads: &[LedGroup]| leads.iter().map(|led| (led.group, led.term)).collect::<Vec<_>>();
+        let (now, groups) = (terms(&status.leads), gossip.groups.clone());
+        let before = peer.status.lock().replace(status).map(|before| terms(&before.leads));
+        let heard = peer.gossip.lock().replace((gossip, Instant::now())).map(|(before, _)| before.groups);
+        before.unwrap_or_default() != now || heard.unwrap_or_default() != groups
+    }
+
+    /// Receives the messages of another node until the connection breaks or a message is malformed. `from` has connected to `local`.
+    async fn listen_to(
+        self: Arc<Self>,
+        stream: Wire,
+        (from, local): (SocketAddr, Option<SocketAddr>),
+        receive: impl Fn(&[u8]) -> bool,
+    ) {
         let result = match self.guard.accept(stream, from.ip()).await {
-            Ok(wire) => self.hear(wire, receive).await,
+            Ok(wire) => self.hear(wire, (from.ip(), local), receive).await,
             Err(error) => Err(error),
         };
         self.tell(result, format!("refused a connection from {}", from.ip()));
     }
 
-    async fn hear(&self, wire: Wire, receive: impl Fn(&[u8]) -> bool) -> io::Result<()> {
+    async fn hear(
+        &self,
+        wire: Wire,
+        (from, local): (IpAddr, Option<SocketAddr>),
+        receive: impl Fn(&[u8]) -> bool,
+    ) -> io::Result<()> {
         let (reader, mut writer) = split(wire);
         let mut reader = BufReader::with_capacity(64 << 10, reader);
-        let hello = timeout(HELLO_TIME, read_hello(&mut reader)).await??;
+        let other = read_hello(&mut reader).await?;
+        let (greeting, is_trusted) = (other.greeting, self.trusts(&other));
         // This reply tells the connecting node why it is refused.
-        if let Some((hello, greeting)) = &hello {
-            let body = self.greeting(hello.node, greeting.purpose);
-            write_frame(&mut writer, FrameKind::Hello, &body).await?;
-            if let Some(why) = self.farewell(hello).filter(|_| greeting.speaks >= SPEAKS_REQUESTS) {
-                write_frame(&mut writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
-            }
-            writer.flush().await?;
-            if greeting.purpose == Purpose::Request
-                && let Some(answer) = self.answer.get()
-            {
-                let members = self.members();
-                let from = if hello.list == members.hash() && members.has(hello.node) { hello.node } else { NodeId(0) };
-                return serve_requests((from, answer), &mut reader, &mut writer).await;
-            }
+        write_frame(&mut writer, FrameKind::Hello, &self.reply_to(&other, is_trusted).encode()).await?;
+        if let Some(why) = self.farewell(&other.hello).filter(|_| greeting.speaks >= SPEAKS_REQUESTS) {
+            write_frame(&mut writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
         }
-        let node = self.check(hello)?;
-        let greeting = hello.map_or(Greeting::SILENT, |(_, greeting)| greeting);
+        writer.flush().await?;
+        if greeting.purpose == Purpose::Request
+            && let Some(cluster) = self.owner()
+        {
+            return serve_requests(&cluster, || is_trusted.then(|| self.caller(&other)), &mut reader, &mut writer)
+                .await;
+        }
+        let node = self.check(&other, from)?;
         if greeting.purpose == Purpose::Client {
             return self.admit_client(node, reader, writer).await;
         }
+        if let Some(local) = local {
+            // A node that has moved learns its own address this way.
+            let members = self.members();
+            self.relocate(members.own, members.node(members.own).clone().seen_at(local.ip()));
+        }
+        self.retry(node);
         self.hear_all().await;
         tokio::select! {
             // Otherwise no keep-alive would be sent while there is always more to read.
@@ -653,8 +720,12 @@ impl Links {
                 return writer.flush().await;
             }
             if speaks >= SPEAKS_STATUS {
-                let status = Status { clock_ms: clock_ms(), ..self.own.lock().clone() };
-                write_frame(writer, FrameKind::Status, &status.encode()).await?;
+                let (status, gossip) = self.own.lock().clone();
+                let mut body = Status { clock_ms: clock_ms(), ..status }.encode();
+                if speaks >= SPEAKS_GOSSIP {
+                    Gossip { time_ms: self.clocks.agreed_ms(), ..gossip }.put(&mut body);
+                }
+                write_frame(writer, FrameKind::Status, &body).await?;
             } else {
                 write_frame(writer, FrameKind::Raft, &[]).await?;
             }
@@ -694,16 +765,16 @@ impl Links {
         node: NodeId,
         client: &PassedClient,
     ) -> io::Result<Option<Wire>> {
-        let (reader, mut writer) = split(self.connect(network, node).await?);
+        let (wire, ip) = self.connect(network, node).await?;
+        let (reader, mut writer) = split(wire);
         let mut reader = BufReader::with_capacity(16 << 10, reader);
         let hello = [
-            &frame(FrameKind::Hello, &self.greeting(node, Purpose::Client))[..],
+            &frame(FrameKind::Hello, &self.handshake(node, Purpose::Client).encode())[..],
             &frame(FrameKind::Client, &client.encode()),
         ];
         writer.write_all(&hello.concat()).await?;
         writer.flush().await?;
-        let answer = timeout(HELLO_TIME, read_hello(&mut reader)).await??;
-        if self.check(answer)? != node {
+        if self.check(&read_hello(&mut reader).await?, ip)? != node {
             return Err(broken("another node listens there"));
         }
         let mut body = Vec::new();
@@ -757,15 +828,15 @@ impl Links {
     }
 }
 
-/// Connects to a node at the first of its addresses that answers, and proves the common secret.
-pub(super) async fn connect<N: Network>(network: &N, guard: &Guard, listed: &ListedNode) -> io::Result<Wire> {
+/// Connects to a node at the first of its addresses that answers, and proves the common secret. Returns that address too.
+pub(super) async fn connect<N: Network>(network: &N, guard: &Guard, listed: &ListedNode) -> io::Result<(Wire, IpAddr)> {
     let found = timeout(LOOK_UP_TIME, network.look_up(&listed.host, listed.link_port)).await?;
     let mut failure = io::Error::from(io::ErrorKind::NotFound);
     for address in found.map_err(|error| broken(format!("its name is not known ({error})")))? {
         match timeout(HELLO_TIME, network.connect(address)).await {
             Ok(Ok(stream)) => {
                 network.prepare(&stream, Duration::ZERO);
-                return guard.connect(Box::new(stream)).await;
+                return Ok((guard.connect(Box::new(stream)).await?, address.ip()));
             }
             Ok(Err(error)) => failure = error,
             Err(_) => failure = io::ErrorKind::TimedOut.into(),
@@ -776,25 +847,4 @@ pub(super) async fn connect<N: Network>(network: &N, guard: &Guard, listed: &Lis
 
 pub(super) fn clock_ms() -> u64 {
     HostEnv.wall().0 / 1000
-}
-
-/// Returns how far another node's clock is ahead of this one's or behind it, if the difference is more than half a minute.
-///
-/// The result is in whole minutes, so that the warning does not vary with the delay of each message.
-fn difference(own_ms: u64, other_ms: u64) -> Option<String> {
-    let minutes = (own_ms.abs_diff(other_ms) + 30_000) / 60_000;
-    let way = if other_ms > own_ms { "ahead of" } else { "behind" };
-    (minutes > 0).then(|| format!("about {minutes} min {way}"))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn clocks_that_are_apart_are_told_of() {
-        assert_eq!(difference(100_000, 129_000), None);
-        assert_eq!(difference(100_000, 40_000).unwrap(), "about 1 min behind");
-        assert_eq!(difference(100_000, 3_702_000).unwrap(), "about 60 min ahead of");
-    }
 }

@@ -62,11 +62,12 @@ impl Cluster {
     /// # Errors
     /// As [`open`](Self::open).
     pub(in crate::server) fn load_at_start(env: HostEnv, config: &Config) -> Result<(), String> {
-        if config.text("cluster-load").is_empty() {
+        if config.text("cluster-load").is_empty() || super::join::has_cluster(&config.data_dir.join(DIR)) {
             return Ok(());
         }
         belongings::check(config)?;
-        let Some(members) = Members::of(config)? else { return Ok(()) };
+        // The name of this machine may come later.
+        let Ok(Some(members)) = Members::of(config) else { return Ok(()) };
         members.check_reach(config)?;
         load(env, config, &members)
     }
@@ -94,7 +95,7 @@ fn found(env: HostEnv, config: &Config, members: &Members, groups: usize, source
     let source = open(env, config, source)?;
     let (new, dir) = (config.data_dir.join(NEW_DIR), config.data_dir.join(DIR));
     let explain = |error: Error| error.to_string();
-    clear(env, &new).map_err(explain)?;
+    clear(env, &new, &[]).map_err(explain)?;
     note_groups(&new, groups)?;
     let founding = Founding::begin(env, &new, engine_options(&env, config)?, groups + 1).map_err(explain)?;
     let loaded = fill(env, config, &founding, groups, &source).map_err(explain)?;
@@ -106,8 +107,8 @@ fn found(env: HostEnv, config: &Config, members: &Members, groups: usize, source
     Ok(loaded)
 }
 
-/// Deletes the files of a load that ended early.
-fn clear(env: HostEnv, dir: &Path) -> Result<()> {
+/// Deletes the files of a node that has never served, except those named in `kept`.
+pub(super) fn clear(env: HostEnv, dir: &Path, kept: &[&str]) -> Result<()> {
     let disk = env.disk();
     disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
     let lock = disk.lock_dir(dir).map_err(|error| Error::io("lock", dir, error))?;
@@ -117,10 +118,11 @@ fn clear(env: HostEnv, dir: &Path) -> Result<()> {
             let path = dir.join(&entry.name);
             if entry.is_dir {
                 dirs.push(path);
-            } else if entry.name != "LOCK" {
+            } else if entry.name != "LOCK" && kept.iter().all(|kept| entry.name != *kept) {
                 disk.remove(&path).map_err(|error| Error::io("remove", &path, error))?;
             }
         }
+        disk.sync_dir(&dir).map_err(|error| Error::io("sync", &dir, error))?;
     }
     drop(lock);
     Ok(())

@@ -17,20 +17,20 @@ use bytes::Bytes;
 use tokio::io::{AsyncWriteExt, BufReader};
 
 use super::DIR;
-use super::frame::{read_hello, write_frame};
+use super::frame::{HELLO_TIME, read_hello, write_frame};
 use super::idle::{Introductions, link_port};
 use super::join::{self, Admission, Applicant, own_address, read_application};
-use super::link::HELLO_TIME;
 use super::members::{ListedNode, Members};
 use super::node::Cluster;
+use super::passwords::UNPROVEN;
 use super::request::read_request;
-use super::transport::{Guard, Sockets, broken, reason};
-use crate::env::{Env, NodeId};
+use super::transport::{Guard, Sockets, reason};
+use crate::env::NodeId;
 use crate::raft::wire::format::FrameKind;
 use crate::raft::wire::request::format::{Outcome, RequestKind};
 use crate::runtime::Listener;
 use crate::server::config::Config;
-use crate::server::host::{HostEnv, TcpStream, timeout};
+use crate::server::host::{TcpStream, timeout};
 
 /// The next step of an idle server, after another one has connected to it.
 enum Next {
@@ -74,8 +74,7 @@ impl Meeting {
     /// # Errors
     /// The directory cannot be written.
     pub(in crate::server) async fn hold(self, config: &Config, named: &mut Introductions) -> Result<(), String> {
-        let (dir, applicant) =
-            (config.data_dir.join(DIR), Applicant { config, guard: &self.guard, token: HostEnv.rand_u64() });
+        let (dir, applicant) = (config.data_dir.join(DIR), Applicant::new(config, &self.guard)?);
         let mut joining: Option<(ListedNode, Attempt<'_>)> = None;
         loop {
             let seed = joining.as_ref().map(|(seed, _)| seed.clone());
@@ -116,8 +115,12 @@ async fn hear(
 ) -> io::Result<Next> {
     let reached = listener.address_of(&stream)?.ip();
     let mut wire = BufReader::new(applicant.guard.accept(Box::new(stream), from.ip()).await?);
-    timeout(HELLO_TIME, read_hello(&mut wire)).await??.ok_or_else(|| broken("it is no node"))?;
-    write_frame(&mut wire, FrameKind::Hello, &applicant.hello()).await?;
+    let other = read_hello(&mut wire).await?;
+    let is_trusted =
+        !applicant.guard.accepts_plain() || applicant.passwords.admit(&other.hello, &other.credentials.proofs);
+    let mut own = applicant.hello();
+    own.credentials.proofs.clear();
+    write_frame(&mut wire, FrameKind::Hello, &own.encode()).await?;
     wire.flush().await?;
     let (kind, data) = timeout(HELLO_TIME, read_request(&mut wire)).await??;
     let address_for = |other: ListedNode| {
@@ -126,6 +129,7 @@ async fn hear(
     };
     let (invitation, again) = (std::str::from_utf8(&data).ok().map(ListedNode::parse), Outcome::Elsewhere(NodeId(0)));
     let answered = match (kind, read_application(&data), invitation) {
+        (RequestKind::Join, ..) if !is_trusted => Err(UNPROVEN.to_owned()),
         (RequestKind::Join, Some((token, other)), _)
             if seed.is_none_or(|seed| *seed == other && applicant.token <= token) =>
         {

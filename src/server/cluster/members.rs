@@ -2,9 +2,10 @@
 //!
 //! A cluster begins with the list of `cluster-nodes`, the same for every node. The position of a node in it is its permanent number. Later
 //! the roster adds and removes nodes, see [`Members::follow`]. The list stays the sign by which nodes of a cluster know each other. Names
-//! are looked up at each attempt to connect, so a node may move to another address under its name.
+//! are looked up at each attempt to connect, so a node may move to another address under its name. A node without a name tells the others
+//! where it has moved, see `place`.
 //!
-//! **Which entry is this node?** The first rule that leaves one entry decides:
+//! **Which entry is a new node?** The first rule that leaves one entry decides:
 //!
 //! 1. the entry that `cluster-announce-ip` or `cluster-announce-hostname` names, with the port of this node;
 //! 2. the only entry with the port of this node;
@@ -120,8 +121,16 @@ impl ListedNode {
         self.host.parse().ok()
     }
 
+    /// Returns the entry of a node that was seen at `ip`. That replaces an unspecified address.
+    pub(super) fn seen_at(self, ip: IpAddr) -> ListedNode {
+        match self.ip().is_some_and(|own| own.is_unspecified()) {
+            true => ListedNode { host: ip.to_canonical().to_string(), ..self },
+            false => self,
+        }
+    }
+
     /// Returns whether only this machine reaches the entry.
-    fn is_loopback(&self) -> bool {
+    pub(super) fn is_loopback(&self) -> bool {
         self.ip().map_or(self.host == "localhost", |ip| ip.to_canonical().is_loopback())
     }
 }
@@ -151,11 +160,11 @@ fn is_name(host: &str) -> bool {
 }
 
 /// Reads the entries of the setting; none if it is empty.
-fn parse_list(config: &Config) -> Result<Vec<ListedNode>, String> {
+pub(super) fn parse_list(config: &Config) -> Result<Vec<ListedNode>, String> {
     parse_nodes(&config.text("cluster-nodes"))
 }
 
-fn parse_nodes(text: &str) -> Result<Vec<ListedNode>, String> {
+pub(super) fn parse_nodes(text: &str) -> Result<Vec<ListedNode>, String> {
     let mut nodes: Vec<ListedNode> = Vec::new();
     for entry in text.split([',', ' ']).filter(|entry| !entry.is_empty()) {
         let node = ListedNode::parse(entry)?;
@@ -193,9 +202,24 @@ fn look_up(host: &str) -> Vec<IpAddr> {
     Host::look_up(host).unwrap_or_default()
 }
 
+/// Returns the port at which clients reach this node.
+pub(super) fn own_port(config: &Config) -> u64 {
+    Some(config.number("cluster-announce-port")).filter(|port| *port != 0).unwrap_or(config.port.into())
+}
+
+/// Lists the IP addresses in the setting `bind`.
+pub(super) fn bound_ips(config: &Config) -> impl Iterator<Item = IpAddr> {
+    config.bind.iter().filter_map(|name| match name.trim_start_matches('-') {
+        "*" => Some([0; 4].into()),
+        "::*" => Some([0; 16].into()),
+        "localhost" => Some([127, 0, 0, 1].into()),
+        ip => ip.parse().ok(),
+    })
+}
+
 /// Finds this node in the list.
 fn own_of(nodes: &[ListedNode], config: &Config, machine: &Machine<'_>) -> Result<NodeId, String> {
-    let port = Some(config.number("cluster-announce-port")).filter(|port| *port != 0).unwrap_or(config.port.into());
+    let port = own_port(config);
     let announced = ["cluster-announce-ip", "cluster-announce-hostname"].map(|name| config.text(name).to_lowercase());
     let alike: Vec<usize> = (0..nodes.len()).filter(|at| u64::from(nodes[*at].port) == port).collect();
     let only = |holds: &dyn Fn(&ListedNode) -> bool| -> Vec<usize> {
@@ -206,8 +230,7 @@ fn own_of(nodes: &[ListedNode], config: &Config, machine: &Machine<'_>) -> Resul
         ([own], _) | (_, [own]) => *own,
         (_, []) => return Err(format!("this node is not on the list: no address there has its --port {port}")),
         _ => {
-            let bound: Vec<IpAddr> =
-                config.bind.iter().filter_map(|ip| ip.trim_start_matches('-').parse().ok()).collect();
+            let bound: Vec<IpAddr> = bound_ips(config).collect();
             let bound = only(&|node| (machine.addresses_of)(&node.host).iter().any(|ip| bound.contains(ip)));
             let here = only(&|node| (machine.addresses_of)(&node.host).into_iter().any(machine.has));
             match (&bound[..], &here[..]) {
@@ -270,20 +293,39 @@ impl Members {
         Ok(Members { founders: parse_nodes(list)?, nodes, gone: BTreeMap::new(), own: *own, groups: *groups })
     }
 
-    /// Returns the nodes on the roster. This server stays among them even if it is gone.
+    /// Returns the nodes on the roster, and those that have joined later. This server stays among them even if it is gone. Known nodes keep
+    /// their addresses, since the roster hears of a move last.
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     pub(super) fn follow(&self, roster: &Roster) -> Members {
         let known = |(node, member): (NodeId, &Member)| {
-            // The list is what the operator says today, should the first nodes have moved.
-            let first = self.founders.get((node.0 as usize).checked_sub(1)?).cloned();
-            let listed = first.or_else(|| ListedNode::parse(&member.address).ok())?;
+            let listed = self.address(node).cloned().or_else(|| ListedNode::parse(&member.address).ok())?;
             Some((node, KnownNode { listed, name: Some(member.name.clone()) }))
         };
-        let own = self.nodes.get_key_value(&self.own).map(|(node, known)| (*node, known.clone()));
-        let nodes = own.into_iter().chain(roster.present().filter_map(known)).collect();
+        let kept =
+            self.nodes.clone().into_iter().filter(|(node, _)| *node == self.own || !roster.nodes.contains_key(node));
+        let nodes = kept.chain(roster.present().filter_map(known)).collect();
         let gone = roster.nodes.iter().filter(|(_, member)| member.standing == Standing::Gone);
         let gone = gone.map(|(node, member)| (*node, member.since_ms)).collect();
         Members { nodes, gone, ..self.clone() }
+    }
+
+    /// Returns the same nodes with `node` at another address. An unknown node is added.
+    pub(super) fn with_address(&self, node: NodeId, listed: ListedNode) -> Members {
+        let (mut members, name) = (self.clone(), self.nodes.get(&node).and_then(|known| known.name.clone()));
+        members.nodes.insert(node, KnownNode { listed, name });
+        members
+    }
+
+    /// Returns whether a node has joined after all known ones.
+    pub(super) fn is_later(&self, node: NodeId) -> bool {
+        u16::try_from(node.0).is_ok() && self.nodes.keys().chain(self.gone.keys()).all(|known| *known < node)
+    }
+
+    /// Returns the nodes as the files of a node record them.
+    #[cfg(all(feature = "cluster", target_os = "linux"))]
+    pub(super) fn admission(&self, own: NodeId, cluster: u64) -> Admission {
+        let nodes = self.all().map(|node| (node, self.node(node).to_string(), self.name(node))).collect();
+        Admission { own, cluster, groups: self.groups, list: self.founders(), nodes }
     }
 
     /// Returns what to tell a node that the cluster has let go.
@@ -344,17 +386,13 @@ impl Members {
         self.nodes.values().all(|known| known.listed.is_loopback())
     }
 
-    /// Returns the addresses of this node. `node_port` is the address where it answers for itself.
-    #[cfg(all(feature = "cluster", target_os = "linux"))]
-    pub(super) fn own_status(&self, config: &Config, node_port: Option<SocketAddr>) -> Status {
+    /// Looks up the IP address at which clients reach this node; empty if it is not known. The caller may block.
+    pub(super) fn own_ip(&self, config: &Config) -> String {
         let own = self.node(self.own);
         // Some systems look up their own name as a loopback address, which no other machine reaches.
         let is_reached = |ip: &IpAddr| own.is_loopback() || !(ip.is_loopback() || ip.is_unspecified());
-        let bound = config.bind.iter().filter_map(|ip| ip.trim_start_matches('-').parse().ok());
-        let ip = look_up(&own.host).into_iter().chain(bound).find(is_reached).map(|ip| ip.to_string());
-        let node_port = node_port.map_or(0, |address| address.port());
-        let program = env!("CARGO_PKG_VERSION").to_owned();
-        Status { ip: ip.unwrap_or_default(), node_port, program, ..own.status() }
+        let ip = look_up(&own.host).into_iter().chain(bound_ips(config)).find(is_reached);
+        ip.map(|ip| ip.to_string()).unwrap_or_default()
     }
 
     /// Returns a short name of a node without a colon, which would divide a line of `CLUSTER INFO`.
@@ -384,6 +422,11 @@ impl Members {
         &self.nodes[&node].listed
     }
 
+    /// As [`node`](Self::node), for a node that may be gone.
+    pub(super) fn address(&self, node: NodeId) -> Option<&ListedNode> {
+        self.nodes.get(&node).map(|known| &known.listed)
+    }
+
     /// Returns the index of a node in [`all`](Self::all).
     #[cfg(all(feature = "cluster", target_os = "linux"))]
     pub(super) fn place(&self, node: NodeId) -> Option<usize> {
@@ -401,6 +444,11 @@ impl Members {
         self.all().filter(move |node| *node != own)
     }
 
+    /// Returns the number of the first nodes.
+    pub(super) fn founder_count(&self) -> usize {
+        self.founders.len()
+    }
+
     /// Returns the list of the first nodes, as in `cluster-nodes`.
     pub(super) fn founders(&self) -> String {
         self.founders.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
@@ -416,7 +464,7 @@ impl Members {
         if let Some(name) = &self.nodes[&node].name {
             return name.clone();
         }
-        let address = self.node(node).to_string();
+        let address = self.founders.get(node.0 as usize - 1).unwrap_or(self.node(node)).to_string();
         let digits: String =
             (1..4).map(|part| format!("{:016x}", hash64(address.as_bytes(), self.hash() ^ part))).collect();
         digits[..40].to_owned()

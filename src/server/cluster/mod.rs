@@ -2,15 +2,17 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `members` | the list of `cluster-nodes` |
+//! | `members`, `place` | the list of `cluster-nodes`; the addresses of the nodes, which may change |
 //! | `belongings` | checks whether a directory has the data of a node or of a single server |
 //! | `node` | [`Cluster`], between sessions and the node's replica |
 //! | `load` | founds a cluster with the data of a single server |
 //! | `moment`, `remote_keys` | one state of all slots, for backups; the keys that other nodes send for them |
 //! | `report` | the state of the cluster for the log and for commands |
-//! | `link`, `frame`, `peer_ids`, `starts` | connections to the other nodes, and checks of their identity |
+//! | `link`, `frame` | connections to the other nodes |
+//! | `handshake`, `peer_ids`, `starts`, `passwords` | checks of their identity |
 //! | `keeper`, `changes` | follows the roster of nodes and its plan; changes it on request |
 //! | `shared`, `users` | settings, libraries of functions and users that hold for all nodes |
+//! | `lease` | the time for which a node knows that it has the latest of them |
 //! | `agreement` | finds settings in which the nodes differ |
 //! | `idle`, `meeting` | a server that waits for `CLUSTER MEET`, and how it becomes a node |
 //! | `request`, `join` | requests of one node to another for the whole cluster, such as to join it |
@@ -32,11 +34,15 @@ pub(super) mod command;
 mod forward;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod frame;
+#[cfg(all(feature = "cluster", target_os = "linux"))]
+mod handshake;
 mod idle;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod join;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod keeper;
+#[cfg(all(feature = "cluster", target_os = "linux"))]
+mod lease;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod link;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
@@ -53,7 +59,11 @@ mod moment;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod node;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
+mod passwords;
+#[cfg(all(feature = "cluster", target_os = "linux"))]
 mod peer_ids;
+#[cfg(all(feature = "cluster", target_os = "linux"))]
+mod place;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod remote_keys;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
@@ -85,9 +95,9 @@ use members::ListedNode;
 
 pub(super) use idle::{Idle, retire};
 #[cfg(not(all(feature = "cluster", target_os = "linux")))]
-pub(super) use unsupported::{Cluster, Copied, LeaderTerm, serve_client};
+pub(super) use unsupported::{Cluster, Copied, LeadPin, LeaderTerm, serve_client};
 #[cfg(all(feature = "cluster", target_os = "linux"))]
-pub(super) use {crate::raft::LeaderTerm, forward::serve_client, node::Cluster, node::Copied};
+pub(super) use {crate::raft::LeadPin, crate::raft::LeaderTerm, forward::serve_client, node::Cluster, node::Copied};
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 pub use {link::Links, members::Members, peer_ids::PeerIdentities, tls::ClusterSecrets};
 
@@ -97,6 +107,17 @@ const DIR: &str = "cluster";
 /// Draws the name by which clients know a server: 40 hexadecimal digits.
 pub(super) fn random_name() -> String {
     (0..3).map(|_| format!("{:016x}", HostEnv.rand_u64())).collect::<String>()[..40].to_owned()
+}
+
+/// Whether a node knows that its users, functions and common settings are the latest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(all(feature = "cluster", target_os = "linux")), expect(dead_code, reason = "there are no clusters"))]
+pub(super) enum LeaseState {
+    Held,
+    /// It does not, and clients wait until it does.
+    Awaited,
+    /// It does not, and clients are refused.
+    Missing,
 }
 
 /// The state of the cluster, as a node knows it.
@@ -115,6 +136,8 @@ pub(super) struct Report {
     applied: u64,
     /// The milliseconds added to this node's clock, see `clock`.
     clock_correction_ms: i64,
+    /// The node refuses clients, since its users and functions may be out of date.
+    lacks_lease: bool,
 }
 
 /// The state of the copies, and of the whole cluster in words.
@@ -197,6 +220,8 @@ struct Peer {
     /// The port of the node itself; 0 for none.
     node_port: u16,
     connected: bool,
+    /// Only other nodes are connected to it.
+    is_behind_broken_link: bool,
     /// The time of the connection to it, in milliseconds since 1970.
     since_ms: u64,
 }

@@ -206,7 +206,7 @@ impl Cluster {
             }
             sleep(LOOK).await;
         }
-        let now_ms = self.correct_clock(HostEnv.wall().millis());
+        let now_ms = self.now_ms();
         let moments = stores.into_iter().map(|store| DatabaseSnapshot::of(store, now_ms));
         let moments = moments.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
         let mut view = View { moments, remote: Vec::new() };

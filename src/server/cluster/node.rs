@@ -15,11 +15,13 @@ use tokio::sync::oneshot;
 
 use super::super::pubsub::ChannelKind;
 use super::keeper::Keeper;
+use super::lease::Lease;
 use super::link::Links;
 use super::load::load;
 use super::members::{Members, many_groups};
 use super::moment::Marks;
 use super::peer_ids::PeerIdentities;
+use super::place::Place;
 use super::transport::{Guard, Sockets};
 use super::{DIR, forward, join, sentinel};
 use crate::base::ErrorKind;
@@ -28,15 +30,15 @@ use crate::command::Databases;
 use crate::command::slot::part_of;
 use crate::command::store::Store;
 use crate::env::{Disk, Env, NodeId, OpenMode, write_file_atomic};
+use crate::log::KeyRing;
 use crate::lsm::Engine;
-use crate::raft::wire::format::Status;
-use crate::raft::{Confirmation, GroupId, LeaderTerm, NodeConfig};
+use crate::raft::{Confirmation, GroupId, LeadPin, LeaderTerm, NodeConfig};
 use crate::runtime::Listener;
 use crate::server::Server;
 use crate::server::backend::engine_options;
 use crate::server::clients::{Client, Route, call};
 use crate::server::config::{AppendFsync, Config};
-use crate::server::host::{Changes, Host, HostEnv, Instant, Mutex, Runtime, sleep, timeout, timeout_at, unblock};
+use crate::server::host::{Changes, Host, HostEnv, Instant, Mutex, Runtime, sleep, timeout, unblock};
 use crate::server::listener;
 
 /// How long a request waits for an election.
@@ -45,6 +47,8 @@ const ELECTION_TIME: Duration = Duration::from_secs(2);
 const FATE_TIME: Duration = Duration::from_secs(5);
 /// That time grows by one second for this many bytes of pending writes.
 const FATE_BYTES: u64 = 4 << 20;
+/// The pause between two checks whether a pending write still can commit.
+const FATE_PAUSE: Duration = Duration::from_millis(50);
 /// The pause between two checks of how many nodes have a write.
 const COPY_PAUSE: Duration = Duration::from_millis(5);
 /// The pause between two checks of the cluster's state.
@@ -62,13 +66,17 @@ pub(in crate::server) struct Cluster {
     pub(super) number: NodeId,
     groups: usize,
     pub(super) dir: PathBuf,
-    /// The addresses of this node as the list has them, for clients that the settings do not send elsewhere.
-    pub(super) own: Status,
+    /// The IP address that the name of this node stands for; empty if it has no name, or that is not known.
+    pub(super) own_ip: Mutex<String>,
+    /// The port of the node itself; 0 for none.
+    pub(super) node_port: u16,
+    /// The keys that encrypt the data.
+    pub(super) keys: Option<KeyRing>,
     listener: Mutex<Option<Sockets>>,
     /// Listens at the port of the node itself, if there is one group of slots.
     node_listener: Mutex<Option<Sockets>>,
     /// Announces changes of leaders and connections.
-    changes: Changes,
+    pub(super) changes: Changes,
     server: OnceLock<std::sync::Weak<Server>>,
     /// For each group, the leadership and the term seen last.
     seen: Mutex<Vec<(Option<LeaderTerm>, u64)>>,
@@ -78,6 +86,9 @@ pub(in crate::server) struct Cluster {
     has_told_end: AtomicBool,
     pub(super) marks: Arc<Marks>,
     pub(super) keeper: Keeper,
+    pub(super) lease: Lease,
+    /// The directory is marked as replaced, see `join`.
+    pub(super) is_replaced: Mutex<bool>,
 }
 
 /// Writes whose copies are counted: the last entry of each group that this node leads.
@@ -126,6 +137,20 @@ fn founders_in(dir: &Path, config: &Config) -> Result<Members, String> {
     Ok(members)
 }
 
+/// Returns the nodes that the one in `dir` knows, the number of its cluster or 0, and whether it has joined that after its start.
+fn find_members(dir: &Path, config: &Config, guard: &Guard) -> Result<(Members, u64, bool), String> {
+    let admission = join::admission(config, dir, guard)?;
+    let has_joined = admission.is_some();
+    // Released versions have written no place. Their nodes have joined with an address of their own.
+    let Some(place) = Place::read(dir)?.or(admission.map(|admission| Place { admission, was_here: true })) else {
+        return Ok((founders_in(dir, config)?, 0, false));
+    };
+    if !has_joined {
+        groups_in(dir, config)?;
+    }
+    Ok((place.members(config)?, place.admission.cluster, has_joined))
+}
+
 /// Records the number of groups in a new directory.
 pub(super) fn note_groups(dir: &Path, groups: usize) -> Result<(), String> {
     if groups > 1 || HostEnv.disk().open(&dir.join("CURRENT"), OpenMode::Read).is_ok() {
@@ -158,11 +183,7 @@ impl Cluster {
         }
         let dir = config.data_dir.join(DIR);
         let (secret_file, guard) = (config.text("cluster-secret-file"), Guard::of(config)?);
-        let admission = join::admission(config, &dir, &guard)?;
-        let members = match &admission {
-            Some(admission) => Members::joined(admission)?,
-            None => founders_in(&dir, config)?,
-        };
+        let (members, cluster, has_joined) = find_members(&dir, config, &guard)?;
         members.check_reach(config)?;
         let has_one_group = members.groups == 1;
         config.appendfsync = AppendFsync::Always;
@@ -179,15 +200,14 @@ impl Cluster {
         let node_listener = if has_one_group { Some(bind_node_port(config)?) } else { None };
         let links = Links::guarded(members.clone(), guard);
         let log_bytes = config.number("cluster-log-bytes");
-        if admission.is_none() {
+        if !has_joined {
             load(env, config, &members)?;
         }
         // A node that joins gets the members of each group with its data.
-        let nodes = if admission.is_some() { 0 } else { members.len() as u64 };
+        let nodes = if has_joined { 0 } else { members.founder_count() as u64 };
         let member = NodeConfig { number: members.own, nodes, lanes: 1, log_bytes };
-        if let Some(admission) = admission {
-            links.follow(members.clone(), admission.cluster);
-        }
+        links.set_cluster(cluster);
+        let keys = options.encryption.clone();
         let made = env.disk().create_dir_all(&dir);
         made.map_err(|error| format!("cannot create the directory {}: {error}", dir.display()))?;
         note_groups(&dir, members.groups)?;
@@ -202,14 +222,17 @@ impl Cluster {
             // A change of the leader ends all connections.
             node.keep_leads();
         }
-        let own = members.own_status(config, node_listener.as_ref().and_then(|listener| listener.local_addr().ok()));
+        let node_port =
+            node_listener.as_ref().and_then(|listener| listener.local_addr().ok()).map_or(0, |at| at.port());
         Ok(Some(Arc::new(Cluster {
             node: Arc::new(node),
             links,
             number: members.own,
             groups: members.groups,
             dir,
-            own,
+            own_ip: Mutex::default(),
+            node_port,
+            keys,
             listener: Mutex::new(Some(listener)),
             node_listener: Mutex::new(node_listener),
             last_leader: Mutex::new(None),
@@ -219,6 +242,8 @@ impl Cluster {
             has_told_end: AtomicBool::new(false),
             marks: Arc::default(),
             keeper: Keeper::default(),
+            lease: Lease::default(),
+            is_replaced: Mutex::new(false),
         })))
     }
 
@@ -285,13 +310,19 @@ impl Cluster {
         let asked = Arc::downgrade(self);
         self.links
             .on_ask(move |from, kind, body| asked.upgrade().is_none_or(|cluster| cluster.hear_ask(from, kind, body)));
-        let opened = node.clone();
-        let known = PeerIdentities::open(&self.dir, node.identity(), move || opened.is_new())?;
-        let cluster = self.clone();
-        self.links.on_request(Box::new(move |from, kind, data, to| cluster.clone().answer(from, kind, data, to)));
+        let opened = Arc::downgrade(&node);
+        let known = PeerIdentities::open(&self.dir, node.identity(), move || {
+            opened.upgrade().is_some_and(|node| node.is_new())
+        })?;
+        self.links.belong_to(self);
         self.links.start(listener, known, move |message| node.receive(message), changed);
-        Host::spawn("status", self.clone().tell());
-        Host::spawn("roster", self.clone().keep_roster());
+        self.warn_of_protected_mode(server);
+        self.links.spawn("status", self.clone().tell());
+        self.links.spawn("roster", self.clone().keep_roster());
+        self.links.spawn("catch-up", self.clone().catch_up());
+        self.links.spawn("lease", self.clone().keep_lease());
+        self.links.spawn("seek", self.clone().seek_nodes(server.config()));
+        self.links.spawn("name", self.clone().follow_own_name(server.config()));
         if let Some(listener) = self.node_listener.lock().take() {
             Host::spawn("accept", serve_node_port(server.clone(), listener));
         }
@@ -301,7 +332,7 @@ impl Cluster {
     /// Returns how a client has reached this node.
     pub(super) fn route(&self, server: &Server, client: &Client) -> Route {
         let port = client.local.rsplit(':').next().and_then(|port| port.parse::<u64>().ok()).filter(|port| *port != 0);
-        let is_at_node = self.has_one_group() && port == Some(self.own.node_port.into());
+        let is_at_node = self.has_one_group() && port == Some(self.node_port.into());
         Route { has_tls: port == Some(server.config().number("tls-port")), is_passed_on: false, is_at_node }
     }
 
@@ -337,10 +368,17 @@ impl Cluster {
         let _ = unblock("leave", move || node.leave()).await;
     }
 
-    /// Returns the time of the cluster for a time of this node's clock, both in milliseconds since 1970.
-    pub(in crate::server) fn correct_clock(&self, own_ms: u64) -> u64 {
-        let corrects = !HostEnv.planted("cluster_own_clock");
-        own_ms.saturating_add_signed(if corrects { self.links.clocks.correction_ms() } else { 0 })
+    /// Ends the connections to the other nodes, and all tasks of this one. Call it after [`close`](Self::close).
+    pub(in crate::server) async fn disconnect(&self) {
+        self.links.close().await;
+    }
+
+    /// Returns the time of the cluster, in milliseconds since 1970.
+    pub(in crate::server) fn now_ms(&self) -> u64 {
+        if HostEnv.planted("cluster_own_clock") {
+            return HostEnv.wall().millis();
+        }
+        self.links.clocks.now_ms()
     }
 
     /// Handles a change of leaders or connections.
@@ -377,7 +415,10 @@ impl Cluster {
     /// Stops the server if the node has failed, or was let go.
     fn look_at_end(&self, server: &Server) {
         let (dismissal, failure) = (self.links.dismissal(), self.failure());
-        if dismissal.is_none() && failure.is_none() || self.has_told_end.swap(true, Ordering::Relaxed) {
+        if dismissal.is_none() && failure.is_none()
+            || self.is_replaced()
+            || self.has_told_end.swap(true, Ordering::Relaxed)
+        {
             return;
         }
         match failure {
@@ -389,6 +430,11 @@ impl Cluster {
 
     /// Returns why the node had to stop, if it had to. A node that was let go while it ran has not failed.
     pub(in crate::server) fn failure(&self) -> Option<String> {
+        if self.is_replaced() {
+            return Some(
+                "the other nodes have a cluster already: start this server again, and it joins them".to_owned(),
+            );
+        }
         if self.links.is_outdated() {
             let dir = self.dir.display();
             return Some(format!(
@@ -429,6 +475,26 @@ impl Cluster {
         self.node.lead(group)
     }
 
+    /// As [`lead`](Self::lead). No transfer ends that leadership while the pin lives.
+    pub(in crate::server) fn pin_lead(&self, group: usize) -> Option<(LeaderTerm, LeadPin)> {
+        self.node.pin_lead(group)
+    }
+
+    /// Returns whether this node is connected to a majority of the nodes, itself included.
+    pub(super) fn has_majority(&self) -> bool {
+        let members = self.links.members();
+        members.all().filter(|node| self.answers(*node)).count() > members.len() / 2
+    }
+
+    /// Lists the voters of a group as this node has applied them, and the former ones in a joint state.
+    pub(super) fn own_voters(&self, group: usize) -> [Vec<NodeId>; 2] {
+        let members = self.node.members(group);
+        [
+            members.voters().map(|voter| voter.node()).collect(),
+            members.former_voters().map(|voter| voter.node()).collect(),
+        ]
+    }
+
     /// Returns whether a group has a reachable leader.
     pub(in crate::server) fn is_led(&self, group: usize) -> bool {
         self.leader(group).is_some()
@@ -439,7 +505,15 @@ impl Cluster {
         (0..self.groups()).filter(|group| !self.is_led(*group)).collect()
     }
 
+    /// Returns the leader of a group, if this node or a connected one reaches it.
     pub(super) fn leader(&self, group: usize) -> Option<NodeId> {
+        let behind =
+            || self.links.detour_to_leader(GroupId::at(group), self.node.term(group)).map(|(_, leader)| leader);
+        self.reached_leader(group).or_else(behind)
+    }
+
+    /// Returns the leader of a group, if it is this node or connected to it.
+    pub(super) fn reached_leader(&self, group: usize) -> Option<NodeId> {
         match self.lead(group) {
             Some(_) => Some(self.number),
             None if self.has_replica(group) => self.node.leader(group).filter(|leader| self.links.is_up(*leader)),
@@ -499,10 +573,18 @@ impl Cluster {
         }
     }
 
-    /// Waits until each of `groups` has a leader. Returns false after a timeout.
+    /// Waits until each of `groups` has a leader. Returns false after a timeout, or once this node has lost its majority.
     pub(in crate::server) async fn wait_for_leaders(&self, groups: &[usize]) -> bool {
-        let elected = self.changes.until(|| groups.iter().all(|group| self.is_led(*group)));
-        timeout(ELECTION_TIME, elected).await.is_ok()
+        let (had_majority, are_led) = (self.has_majority(), || groups.iter().all(|group| self.is_led(*group)));
+        // Ignore the result: a leader behind a broken link counts after some time, without a change.
+        let _ = timeout(ELECTION_TIME, self.changes.until(|| are_led() || had_majority && !self.has_majority())).await;
+        are_led()
+    }
+
+    /// Returns whether a leadership has ended, and this node is cut off from the voters who could tell it the outcome of its writes.
+    fn is_stranded(&self, group: usize, lead: LeaderTerm) -> bool {
+        let [voters, _] = self.own_voters(group);
+        !self.holds(group, lead) && voters.iter().filter(|voter| self.answers(**voter)).count() <= voters.len() / 2
     }
 
     /// Waits until all earlier writes under these leaderships commit, and the reads before them are confirmed. Returns the groups for which
@@ -512,14 +594,21 @@ impl Cluster {
             let (sender, fate) = oneshot::channel();
             // The session may have ended meanwhile, and its receiver with it.
             self.node.ask(*group, *lead, Box::new(move |fate| _ = sender.send(fate)));
-            (*group, fate)
+            (*group, *lead, fate)
         };
         let asked: Vec<_> = leads.iter().map(ask).collect();
         let waiting = leads.iter().map(|(group, _)| self.node.store(*group).undecided_bytes() as u64).sum::<u64>();
         let time = FATE_TIME + Duration::from_secs(waiting / FATE_BYTES);
         let (until, mut lost) = (Instant::now() + time, Vec::new());
-        for (group, fate) in asked {
-            if !matches!(timeout_at(until, fate).await, Ok(Ok(Confirmation::Reached))) {
+        for (group, lead, mut fate) in asked {
+            let fate = loop {
+                match timeout(FATE_PAUSE, &mut fate).await {
+                    Ok(fate) => break fate.ok(),
+                    Err(_) if Instant::now() >= until || self.is_stranded(group, lead) => break None,
+                    Err(_) => {}
+                }
+            };
+            if fate != Some(Confirmation::Reached) {
                 lost.push(group);
             }
         }

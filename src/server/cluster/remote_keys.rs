@@ -90,7 +90,7 @@ impl Cluster {
             let stores = decode_groups(groups).into_iter().map(|group| self.node.take_moment(*id, group));
             Some((stores.collect::<Option<Vec<_>>>()?, *compresses == 1))
         });
-        let (now_ms, replies, runtime) = (self.correct_clock(HostEnv.wall().millis()), to.clone(), Host::current());
+        let (now_ms, replies, runtime) = (self.now_ms(), to.clone(), Host::current());
         let reply = move |outcome| runtime.block_on(replies.send(outcome)).map_err(|_| Error::closed());
         let started = taken.ok_or("it no longer has the moment".to_owned()).and_then(|(stores, compresses)| {
             let send = move || {

@@ -1,11 +1,14 @@
 //! The state of the cluster, as this node sees it: in words for the log, and as a [`Report`] for commands.
 
+use super::clock::Reading;
 use super::members::Members;
 use super::node::Cluster;
-use super::{Health, Peer, Report};
+use super::{Health, LeaseState, Peer, Report};
 use crate::cluster::roster::{Roster, Standing};
 use crate::env::NodeId;
+use crate::raft::GroupId;
 use crate::raft::wire::format::Status;
+use crate::raft::wire::gossip::format::{Gossip, GroupView};
 use crate::server::config::Config;
 
 impl Cluster {
@@ -23,7 +26,8 @@ impl Cluster {
             term: (0..self.groups()).map(|group| self.node.term(group)).max().unwrap_or_default(),
             entries,
             applied,
-            clock_correction_ms: self.links.clocks.correction_ms(),
+            clock_correction_ms: self.links.clocks.correction_ms(Reading::now()),
+            lacks_lease: self.lease_state() != LeaseState::Held,
         }
     }
 
@@ -81,6 +85,7 @@ impl Cluster {
             link_port,
             node_port,
             connected: is_own || self.links.is_up(node),
+            is_behind_broken_link: self.links.is_behind_broken_link(node),
             since_ms: self.links.since_ms(node),
         }
     }
@@ -99,14 +104,20 @@ impl Cluster {
         };
         let text = |name, own: &String| Some(config.text(name)).filter(|text| !text.is_empty()).unwrap_or(own.clone());
         let tls_port = u16::try_from(config.number("tls-port")).unwrap_or_default();
+        let mut own = self.links.members().node(self.number).status();
+        if own.ip.is_empty() {
+            own.ip.clone_from(&self.own_ip.lock());
+        }
         Status {
-            port: port("cluster-announce-port", self.own.port),
+            port: port("cluster-announce-port", own.port),
             tls_port: port("cluster-announce-tls-port", tls_port),
-            link_port: port("cluster-announce-bus-port", self.own.link_port),
-            ip: text("cluster-announce-ip", &self.own.ip),
-            hostname: text("cluster-announce-hostname", &self.own.hostname),
+            link_port: port("cluster-announce-bus-port", own.link_port),
+            ip: text("cluster-announce-ip", &own.ip),
+            hostname: text("cluster-announce-hostname", &own.hostname),
             zone: config.text("availability-zone"),
-            ..self.own.clone()
+            node_port: self.node_port,
+            program: env!("CARGO_PKG_VERSION").to_owned(),
+            ..own
         }
     }
 
@@ -117,7 +128,22 @@ impl Cluster {
 
     /// Tells the other nodes the addresses of this one, and the groups that it leads.
     pub(super) fn announce_state(&self) {
-        self.links.announce(|| self.own_state().unwrap_or_default());
+        self.links.announce(|| (self.own_state().unwrap_or_default(), self.gossip()));
+    }
+
+    /// Lists the leaders and the nodes that this one reaches.
+    fn gossip(&self) -> Gossip {
+        let view = |group: usize| {
+            let (id, leader) = (GroupId::at(group), self.reached_leader(group)?);
+            let [voters, former_voters] =
+                if leader == self.number { self.own_voters(group) } else { Default::default() };
+            let term = self.links.view_of(leader, id).map_or(0, |view| view.term).max(self.node.term(group));
+            Some((id, GroupView { term, leader, voters, former_voters }))
+        };
+        let members = self.links.members();
+        let connected = members.others().filter(|node| self.links.is_up(*node));
+        let addresses = connected.map(|node| (node, members.node(node).to_string())).collect();
+        Gossip { time_ms: 0, groups: (0..=self.roster_group()).filter_map(view).collect(), addresses }
     }
 
     /// Describes the change of the nodes that is under way.
@@ -183,6 +209,9 @@ impl Cluster {
             }
             _ if leaderless > 0 => {
                 format!("the nodes choose leaders for {leaderless} of {} groups of slots{missing}", leaders.len())
+            }
+            _ if self.lease_state() != LeaseState::Held => {
+                format!("waiting for a majority of {} nodes to confirm the users and functions{missing}", members.len())
             }
             Some(roster) => self.change_in_words(&roster, members, name) + &missing,
             None if self.has_one_group() => {

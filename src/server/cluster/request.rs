@@ -5,18 +5,20 @@
 //! keep-alives meanwhile.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::mpsc;
 
-use super::frame::{frame, read_frame, read_hello, write_frame};
-use super::link::{HELLO_TIME, Links, SPEAKS_REQUESTS, connect};
+use super::frame::{Handshake, frame, read_frame, read_hello, write_frame};
+use super::link::{Links, SPEAKS_REQUESTS, connect};
 use super::members::ListedNode;
+use super::node::Cluster;
 use super::transport::{Sockets, Wire, broken};
 use crate::env::NodeId;
-use crate::raft::wire::format::{FrameKind, Greeting, Purpose};
+use crate::raft::wire::format::{FrameKind, Purpose};
 use crate::raft::wire::request::format::{Outcome, RequestKind, decode_request, encode_request};
 use crate::server::host::{sleep, timeout};
 
@@ -27,9 +29,6 @@ const BEAT: Duration = Duration::from_millis(500);
 /// The longest wait for a reply.
 const REPLY_TIME: Duration = Duration::from_secs(15);
 
-/// Answers a request of a node, which has the number 0 if it does not belong to the cluster. It sends its replies to the channel.
-pub(super) type Answer = dyn Fn(NodeId, RequestKind, Bytes, mpsc::Sender<Outcome>) + Send + Sync;
-
 /// Reads the next request of a connection.
 pub(super) async fn read_request(reader: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<(RequestKind, Bytes)> {
     let mut body = Vec::new();
@@ -39,15 +38,16 @@ pub(super) async fn read_request(reader: &mut BufReader<impl AsyncRead + Unpin>)
     Ok((kind, Bytes::copy_from_slice(data)))
 }
 
-/// Answers the requests on a connection until it ends.
+/// Answers the requests on a connection until it ends. `from` returns their sender, see [`Cluster::answer`].
 pub(super) async fn serve_requests(
-    (from, answer): (NodeId, &Answer),
+    cluster: &Arc<Cluster>,
+    from: impl Fn() -> Option<NodeId>,
     reader: &mut BufReader<impl AsyncRead + Unpin>,
     writer: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
     loop {
         let ((kind, data), (sender, mut replies)) = (read_request(reader).await?, mpsc::channel(1));
-        answer(from, kind, data, sender);
+        cluster.answer(from(), kind, data, sender);
         loop {
             tokio::select! {
                 biased;
@@ -65,8 +65,8 @@ pub(super) async fn serve_requests(
 /// A connection to a node that answers requests.
 pub(super) struct Requester {
     wire: BufReader<Wire>,
-    /// The greeting of that node.
-    pub(super) greeting: Greeting,
+    /// The HELLO of that node.
+    pub(super) other: Handshake,
 }
 
 impl Requester {
@@ -74,13 +74,12 @@ impl Requester {
     ///
     /// # Errors
     /// The connection breaks, or the other end is no node.
-    pub(super) async fn greet(wire: Wire, hello: &[u8]) -> io::Result<Requester> {
+    pub(super) async fn greet(wire: Wire, hello: &Handshake) -> io::Result<Requester> {
         let mut wire = BufReader::with_capacity(64 << 10, wire);
-        wire.write_all(&frame(FrameKind::Hello, hello)).await?;
+        wire.write_all(&frame(FrameKind::Hello, &hello.encode())).await?;
         wire.flush().await?;
-        let answer = timeout(HELLO_TIME, read_hello(&mut wire)).await??;
-        let (_, greeting) = answer.ok_or_else(|| broken("it is no node"))?;
-        Ok(Requester { wire, greeting })
+        let other = read_hello(&mut wire).await?;
+        Ok(Requester { wire, other })
     }
 
     /// Sends a request, and returns its first reply.
@@ -88,7 +87,7 @@ impl Requester {
     /// # Errors
     /// The connection breaks, or the node understands no requests.
     pub(super) async fn ask(&mut self, kind: RequestKind, data: &[u8]) -> io::Result<Outcome> {
-        if self.greeting.speaks < SPEAKS_REQUESTS {
+        if self.other.greeting.speaks < SPEAKS_REQUESTS {
             return Err(broken("it runs an older version, which takes no requests: start a newer aikv there"));
         }
         let asked = async {
@@ -123,13 +122,20 @@ impl Links {
     /// # Errors
     /// The node cannot be reached.
     pub(super) async fn requester(&self, node: NodeId) -> io::Result<Requester> {
-        let wire = self.connect(&Sockets::default(), node).await?;
-        Requester::greet(wire, &self.greeting(node, Purpose::Request)).await
+        let (wire, ip) = self.connect(&Sockets::default(), node).await?;
+        let requester = Requester::greet(wire, &self.handshake(node, Purpose::Request)).await?;
+        match self.check(&requester.other, ip)? == node {
+            true => Ok(requester),
+            false => Err(broken("another node listens there")),
+        }
     }
 
-    /// As [`requester`](Self::requester), to a server that is no node of the cluster.
+    /// As [`requester`](Self::requester), to any server. If that is a node of the cluster, the links connect to it there from now on.
     pub(super) async fn requester_at(&self, address: &ListedNode) -> io::Result<Requester> {
-        let wire = connect(&Sockets::default(), &self.guard, address).await?;
-        Requester::greet(wire, &self.greeting(NodeId(0), Purpose::Request)).await
+        let (wire, ip) = connect(&Sockets::default(), &self.guard, address).await?;
+        let requester = Requester::greet(wire, &self.handshake(NodeId(0), Purpose::Request)).await?;
+        // Ignore the result: the server need not be a node.
+        let _ = self.check(&requester.other, ip);
+        Ok(requester)
     }
 }

@@ -3,7 +3,7 @@
 //! A node changes the libraries by compare-and-set: it names the revision that it has based its change on. So the leader of the roster's
 //! group runs no Lua, and two libraries never get a function of the same name. With one group of slots the libraries lie in that group.
 
-use super::changes::Unchanged;
+use super::changes::{UNKNOWN, Unchanged};
 use super::node::Cluster;
 use super::request::REQUEST_BYTES_MAX;
 use crate::base::coding::{Decoder, put_u64};
@@ -13,8 +13,9 @@ use crate::cluster::roster::{COPIES, Roster};
 use crate::command::db::format::function_keys;
 use crate::command::store::Store;
 use crate::lsm::WriteBatch;
-use crate::raft::wire::request::format::RequestKind;
+use crate::raft::wire::request::format::{RequestKind, encode_together};
 use crate::server::Server;
+use crate::server::config::Config;
 
 /// The seconds of silence after which the copies of a node are made anew.
 pub(super) const REPLACE_AFTER: &str = "cluster-replace-after";
@@ -33,56 +34,66 @@ impl Cluster {
         SETTINGS.into_iter().chain(self.has_one_group().then_some(EVENTS))
     }
 
-    /// Returns a setting of all nodes, as this node's copy of the roster has it.
-    fn shared_setting(&self, name: &str) -> Option<String> {
-        self.roster()?.settings.get(name).cloned()
-    }
-
     /// Sets a setting of all nodes, or removes it. Blocks until that is committed.
     ///
     /// # Errors
     /// The text tells the operator why it stays as it is.
     pub(in crate::server) fn share_setting(&self, name: &str, value: Option<&str>) -> Result<(), String> {
         let request = value.map_or(name.to_owned(), |value| format!("{name} {value}"));
-        self.ask_roster(RequestKind::Setting, request.as_bytes())
+        self.ask_roster(RequestKind::Setting, request.as_bytes(), &mut false)
     }
 
-    /// Passes a setting that `CONFIG SET` changes to all nodes, if it is one that they share.
+    /// Lists those of the `changed` settings that `CONFIG SET` changes for all nodes, with their values in `next`.
+    pub(in crate::server) fn common_among(
+        &self,
+        changed: &[(&str, &str)],
+        next: &Config,
+    ) -> Vec<(&'static str, String)> {
+        let is_changed = |common: &&str| changed.iter().any(|(name, _)| name.eq_ignore_ascii_case(common));
+        self.common_settings().filter(is_changed).map(|name| (name, next.text(name))).collect()
+    }
+
+    /// Sets all of these settings for all nodes, or none. Blocks until that is committed.
     ///
     /// # Errors
     /// As [`share_setting`](Self::share_setting).
-    pub(in crate::server) fn share_if_common(&self, name: &str, value: &str) -> Result<(), String> {
-        match self.common_settings().find(|shared| shared.eq_ignore_ascii_case(name)) {
-            Some(name) if self.shared_setting(name).as_deref() != Some(value) => self.share_setting(name, Some(value)),
-            _ => Ok(()),
-        }
+    pub(in crate::server) fn share_settings(&self, settings: &[(&str, String)]) -> Result<(), String> {
+        together(None, settings).map_or(Ok(()), |(kind, request)| self.ask_roster(kind, &request, &mut false))
     }
 
     /// Changes the roster by compare-and-set. `request` returns the request that leads from this node's copy to the next state, or `None`
-    /// if nothing is to change. It is called again if another node was faster. Blocks until the change is committed.
+    /// if nothing is to change. It is called again if another node was faster. The `settings` change together with it. Blocks until the
+    /// change is committed.
     ///
     /// # Errors
     /// `request` fails, or the cluster takes no change. The error is the text of the reply.
     pub(super) fn compare_and_set(
         &self,
         kind: RequestKind,
+        settings: &[(&str, String)],
         mut request: impl FnMut(&Roster) -> Result<Option<Vec<u8>>, Vec<u8>>,
     ) -> Result<(), Vec<u8>> {
-        let refusal = |why: &str| format!("ERR {why}").into_bytes();
-        for _ in 0..ATTEMPTS {
+        let (refusal, mut is_open) = (|why: &str| format!("ERR {why}").into_bytes(), false);
+        let mut attempt = |is_open: &mut bool| {
             // An empty request changes nothing, and brings this node's copy up to date.
-            self.ask_roster(kind, &[]).map_err(|why| refusal(&why))?;
-            let roster = self.roster().ok_or_else(|| refusal("this node has no copy of the roster yet: try again"))?;
-            let Some(request) = request(&roster)? else { return Ok(()) };
-            if request.len() >= REQUEST_BYTES_MAX {
+            self.ask_roster(kind, &[], is_open).map_err(|why| refusal(&why))?;
+            let roster =
+                self.known_roster().ok_or_else(|| refusal("this node has no copy of the roster yet: try again"))?;
+            let Some((kind, request)) = together(request(&roster)?.map(|request| (kind, request)), settings) else {
+                return Ok(true);
+            };
+            if request.len() >= REQUEST_BYTES_MAX - 1 {
                 return Err(refusal(&format!("a cluster takes changes of {} MiB at most", REQUEST_BYTES_MAX >> 20)));
             }
-            match self.ask_roster(kind, &request) {
-                Err(why) if why == CONFLICT => {}
-                done => return done.map_err(|why| refusal(&why)),
+            match self.ask_roster(kind, &request, is_open) {
+                Err(why) if why == CONFLICT => Ok(false),
+                done => done.map(|()| true).map_err(|why| refusal(&why)),
             }
-        }
-        Err(refusal("other nodes make such changes all the time: try again"))
+        };
+        let decided = (0..ATTEMPTS).map(|_| attempt(&mut is_open)).find(|done| *done != Ok(false));
+        let decided = decided.unwrap_or_else(|| Err(refusal("other nodes make such changes all the time: try again")));
+        // The conflict may have been with an earlier attempt of this very change.
+        decided.map(drop).map_err(|why| if is_open { refusal(UNKNOWN) } else { why })
     }
 
     /// Changes the libraries of all nodes. `change` returns the writes that lead from this node's libraries to the next ones.
@@ -93,7 +104,7 @@ impl Cluster {
         &self,
         change: &dyn Fn() -> Result<WriteBatch, Vec<u8>>,
     ) -> Result<(), Vec<u8>> {
-        self.compare_and_set(RequestKind::Libraries, |roster| {
+        self.compare_and_set(RequestKind::Libraries, &[], |roster| {
             let (batch, mut request) = (change()?, Vec::new());
             put_u64(&mut request, roster.libraries);
             request.extend(begin_entry());
@@ -142,6 +153,13 @@ impl Cluster {
             }
         }
     }
+}
+
+/// Returns one request that has `first` and sets all `settings`; none if there is nothing to ask for.
+fn together(first: Option<(RequestKind, Vec<u8>)>, settings: &[(&str, String)]) -> Option<(RequestKind, Vec<u8>)> {
+    let settings = settings.iter().map(|(name, value)| (RequestKind::Setting, format!("{name} {value}").into_bytes()));
+    let mut requests: Vec<_> = first.into_iter().chain(settings).collect();
+    if requests.len() > 1 { Some((RequestKind::Together, encode_together(&requests))) } else { requests.pop() }
 }
 
 /// Carries out a request to change a setting.

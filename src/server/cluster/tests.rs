@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::{Builder, Runtime};
 
-use super::Cluster;
+use super::clock::Reading;
 use super::link::clock_ms;
+use super::{Cluster, LeaseState};
 use crate::env::{NodeId, plant};
 use crate::server::Server;
 use crate::server::config::Config;
@@ -64,7 +65,11 @@ impl Nodes {
 
     /// Waits until a node leads, and all know it.
     fn leader(&self) -> &Arc<Server> {
-        let is_known = || self.servers.iter().all(|server| cluster(server).is_led(0));
+        let is_known = || {
+            let serves =
+                |node: &Cluster| node.is_led(0) && node.roster().is_some() && node.lease_state() == LeaseState::Held;
+            self.servers.iter().all(|server| serves(cluster(server)))
+        };
         until(|| self.servers.iter().find(|server| cluster(server).lead(0).is_some() && is_known()))
     }
 
@@ -139,7 +144,8 @@ fn keys_expire_by_the_clock_of_the_majority() {
     for (bug, behind_ms) in [("", HOUR_MS), ("cluster_own_clock", 0)] {
         plant(bug);
         // This clock is an hour ahead of most others, so that its locks would end early.
-        (4..9).for_each(|node| drop(cluster(server).links.clocks.note(NodeId(node), clock_ms() - HOUR_MS, clock_ms())));
+        let note = |node| cluster(server).links.clocks.note(NodeId(node), clock_ms() - HOUR_MS, 0, Reading::now());
+        (4..9).for_each(|node| drop(note(node)));
         assert!(server.now_ms().abs_diff(clock_ms() - behind_ms) < HOUR_MS / 2);
     }
 }

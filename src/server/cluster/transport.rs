@@ -162,6 +162,11 @@ impl Guard {
         self.last.lock().as_ref().is_none_or(|secrets| secrets.client_config().is_none())
     }
 
+    /// Returns whether other nodes may connect without a secret.
+    pub(super) fn accepts_plain(&self) -> bool {
+        self.last.lock().as_ref().is_none_or(ClusterSecrets::accepts_plain)
+    }
+
     fn secrets(&self) -> Option<ClusterSecrets> {
         let file = self.file.as_ref()?;
         let read = run_blocking(|| ClusterSecrets::read(file));

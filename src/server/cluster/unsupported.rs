@@ -6,7 +6,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::idle::Introductions;
 use super::members::Members;
-use super::{Health, ListedNode, Report};
+use super::{Health, LeaseState, ListedNode, Report};
 use crate::base::Result;
 use crate::command::Databases;
 use crate::command::store::Store;
@@ -22,6 +22,10 @@ use crate::server::{Server, session};
 /// A leadership; none exists here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::server) enum LeaderTerm {}
+
+/// A pin of a leadership; none exists here.
+#[derive(Clone, Debug)]
+pub(in crate::server) enum LeadPin {}
 
 /// Writes to count copies of; none exist here.
 pub(in crate::server) enum Copied {}
@@ -66,9 +70,31 @@ impl Cluster {
         match *self {}
     }
 
-    pub(in crate::server) fn correct_clock(&self, _: u64) -> u64 {
+    pub(in crate::server) fn now_ms(&self) -> u64 {
         match *self {}
     }
+
+    pub(in crate::server) async fn disconnect(&self) {
+        match *self {}
+    }
+
+    pub(in crate::server) fn is_replaced(&self) -> bool {
+        match *self {}
+    }
+
+    pub(in crate::server) fn lease_state(&self) -> LeaseState {
+        match *self {}
+    }
+
+    pub(in crate::server) async fn wait_for_lease(&self) {
+        match *self {}
+    }
+
+    pub(in crate::server) fn pin_lead(&self, _: usize) -> Option<(LeaderTerm, LeadPin)> {
+        match *self {}
+    }
+
+    pub(in crate::server) async fn wait_for_name(_: &Config) {}
 
     pub(in crate::server) async fn leave(self: &Arc<Self>) {
         match **self {}
@@ -114,7 +140,11 @@ impl Cluster {
         match *self {}
     }
 
-    pub(in crate::server) fn share_if_common(&self, _: &str, _: &str) -> Result<(), String> {
+    pub(in crate::server) fn common_among(&self, _: &[(&str, &str)], _: &Config) -> Vec<(&'static str, String)> {
+        match *self {}
+    }
+
+    pub(in crate::server) fn share_settings(&self, _: &[(&str, String)]) -> Result<(), String> {
         match *self {}
     }
 
@@ -135,6 +165,7 @@ impl Cluster {
 
     pub(in crate::server) fn share_users(
         &self,
+        _: &[(&str, String)],
         _: impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, Vec<u8>>,
     ) -> Result<(), Vec<u8>> {
         match *self {}

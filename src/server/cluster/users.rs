@@ -4,18 +4,22 @@
 //! then on the roster counts. The users are one value, the lines of an ACL file, so a change is never half done.
 //!
 //! **Invariant:** a restart never brings back users that this node has given up. A node accepts clients before it has replayed the roster,
-//! so it keeps the latest users in the file [`FILE`] too, and reads that first. The file has the value as the roster stores it.
+//! so it keeps the latest users in the file [`FILE`] too, and reads that first. The file has the value as the roster stores it,
+//! [encrypted](crate::cluster::sealed::format) if the data is.
 //!
-//! **Limit:** a node that is cut off keeps its users until it reaches the others again.
+//! A node without a [lease](super::lease) lets clients log in by its last users, so that operators see what it waits for. They can do
+//! nothing else, and lose their connections if their user turns out to have changed.
 
 use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
 
+use super::LeaseState;
 use super::changes::Unchanged;
 use super::node::Cluster;
 use super::shared::CONFLICT;
 use crate::cluster::roster::format::{decode_users, encode_users};
 use crate::cluster::roster::{Roster, SharedUsers};
+use crate::cluster::sealed::format::{seal, unseal};
 use crate::env::{Env, read_file, write_file_atomic};
 use crate::raft::wire::request::format::RequestKind;
 use crate::server::Server;
@@ -51,8 +55,13 @@ impl Cluster {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => read.map_err(|error| refusal(error.to_string()))?,
         };
+        let bytes = unseal(self.keys.as_ref(), &path, &bytes).map_err(|error| refusal(error.to_string()))?;
         let kept = decode_users(&bytes).ok_or_else(|| refusal("it is cut short".to_owned()))?;
         let users = acl::file::parse_shared(&kept.lines).map_err(refusal)?;
+        if self.keys.is_some() {
+            // The file may be in the clear, or under a key that is about to be retired.
+            self.write_users(&kept);
+        }
         tracing::info!("the users of the cluster count, not requirepass or the users of this node's settings");
         self.keeper.users.store(kept.revision, Ordering::Relaxed);
         Ok(Some(users))
@@ -63,15 +72,17 @@ impl Cluster {
         self.keeper.users.load(Ordering::Relaxed) > 0
     }
 
-    /// Changes the users of all nodes. `change` gets their lines, if they are shared already, and returns the next ones.
+    /// Changes the users of all nodes. `change` gets their lines, if they are shared already, and returns the next ones. The common
+    /// `settings` change together with them.
     ///
     /// # Errors
     /// As [`compare_and_set`](Self::compare_and_set).
     pub(in crate::server) fn share_users(
         &self,
+        settings: &[(&str, String)],
         mut change: impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, Vec<u8>>,
     ) -> Result<(), Vec<u8>> {
-        self.compare_and_set(RequestKind::Users, |roster| {
+        self.compare_and_set(RequestKind::Users, settings, |roster| {
             let before = roster.users.as_ref().map(|users| &users.lines[..]);
             let next = SharedUsers { revision: revision_of(roster), lines: change(before)? };
             Ok((before != Some(&next.lines)).then(|| encode_users(&next)))
@@ -87,17 +98,32 @@ impl Cluster {
             Ok(users) => users,
             Err(why) => return tracing::error!("this node keeps its users: {why}; start a newer aikv"),
         };
-        let path = self.dir.join(FILE);
-        if let Err(error) = write_file_atomic(HostEnv.disk(), &path, &encode_users(shared)) {
-            tracing::error!("cannot write {}: {error}; a restart begins with older users", path.display());
-        }
-        match self.revision() {
-            // Before its first roster a node has let clients in by users that were out of date.
-            0 => server.users.replace_and_log_out(users),
-            _ => server.users.replace(users),
+        self.write_users(shared);
+        match self.lease_state() {
+            LeaseState::Held if self.known_revision() > 0 => server.users.replace(users),
+            // The node has let clients in by users that were out of date.
+            _ => server.users.replace_and_log_out(users),
         }
         self.keeper.users.store(shared.revision, Ordering::Relaxed);
         server.rights_changed();
+        self.warn_of_protected_mode(server);
+    }
+
+    fn write_users(&self, users: &SharedUsers) {
+        let (path, bytes) = (self.dir.join(FILE), seal(&HostEnv, self.keys.as_ref(), encode_users(users)));
+        if let Err(error) = write_file_atomic(HostEnv.disk(), &path, &bytes) {
+            tracing::error!("cannot write {}: {error}; a restart begins with older users", path.display());
+        }
+    }
+
+    /// Warns if protected mode refuses all clients on other machines, although users have passwords.
+    pub(super) fn warn_of_protected_mode(&self, server: &Server) {
+        if server.config().protected_mode && server.users.is_open() && !self.links.members().are_on_one_machine() {
+            tracing::warn!(
+                "protected mode refuses all clients on other machines, since the user `default` needs no password: give it one, or add \
+                 `user default off`, or set --protected-mode no"
+            );
+        }
     }
 }
 

@@ -15,6 +15,11 @@
 //!
 //! **When the node has lost the leadership of a group** meanwhile, replies to reads there become `MOVED`, and nothing was changed. For a
 //! write the outcome is unknown. The connection is then closed after the replies before it, which tells clients not to simply retry.
+//!
+//! **A transfer of the leadership loses no reply.** A session pins the leadership from admission until confirmation, and while its client is
+//! blocked. **Tripped by** `cluster_handover_unpinned`.
+//!
+//! **Without a lease** the users and functions of this node may be out of date. It then executes only commands that tell its own state.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -22,13 +27,13 @@ use std::sync::Arc;
 
 use super::super::pubsub::{Message, Untold};
 use crate::command::Change;
-use crate::command::registry::{Spec, WHOLE, WRITE};
+use crate::command::registry::{ADMIN, Spec, WHOLE, WRITE};
 use crate::command::slot::{SLOTS, part_of, slot, slots_of};
 use crate::env::Env;
 use crate::resp::Encoder;
 use crate::server::Server;
 use crate::server::backend::BlockedRequest;
-use crate::server::cluster::{Cluster, LeaderTerm};
+use crate::server::cluster::{Cluster, LeadPin, LeaderTerm, LeaseState};
 use crate::server::host::{Host, HostEnv, Runtime};
 use crate::server::request::{Dispatch, LeaderBinding, Registered, Request};
 use crate::server::session::state::{SessionState, integer};
@@ -43,6 +48,37 @@ const AGAIN: &str = "TRYAGAIN This node has just lost some slots: ask again";
 /// The reply to a request for data at the port of a node itself.
 const AT_NODE: &str =
     "ERR this port is for the node itself: its other port serves data, and so does that of every other node";
+
+/// The commands that need no lease, and the containers whose subcommands need none.
+const WITHOUT_LEASE: [&str; 22] = [
+    "asking",
+    "client|getname",
+    "client|id",
+    "client|info",
+    "client|setinfo",
+    "client|setname",
+    "cluster",
+    "command",
+    "discard",
+    "echo",
+    "info",
+    "ping",
+    "punsubscribe",
+    "quit",
+    "readonly",
+    "readwrite",
+    "reset",
+    "role",
+    "select",
+    "sentinel",
+    "time",
+    "unsubscribe",
+];
+/// The subcommands of these containers that do need one.
+const WITH_LEASE: [&str; 3] = ["cluster|countkeysinslot", "cluster|forget", "cluster|getkeysinslot"];
+/// The commands that wait for a lease, and go by the last known users without one.
+const LOGINS: [&str; 2] = ["auth", "hello"];
+const NO_LEASE: &str = "no majority confirms the users and functions of this node: see CLUSTER INFO";
 
 /// Why a request cannot be executed now.
 #[derive(Debug, PartialEq, Eq)]
@@ -90,6 +126,8 @@ pub(super) struct PendingReplies {
     /// The groups of the admitted requests, each with its leadership at that time.
     leads: Vec<(usize, LeaderTerm)>,
     replies: Vec<Reply>,
+    /// The pins of these leaderships, in the same order.
+    pins: Vec<LeadPin>,
     /// The slots of all admitted requests.
     slots: Vec<u16>,
     /// Messages to publish when the replies leave.
@@ -180,6 +218,39 @@ fn refuse_while_idle(server: &Server, name: &str) -> Result<(), RouteError> {
     }
 }
 
+fn needs_lease(name: &str) -> bool {
+    let container = name.split('|').next().unwrap_or(name);
+    !WITHOUT_LEASE.contains(&name) && !WITHOUT_LEASE.contains(&container) || WITH_LEASE.contains(&name)
+}
+
+/// Returns whether the users and functions of this server are known to be the latest; `None` if `request` has to wait for that.
+#[inline]
+pub(super) fn has_lease(server: &Server, request: &Request) -> Option<bool> {
+    match server.cluster.as_ref().map_or(LeaseState::Held, |cluster| cluster.lease_state()) {
+        LeaseState::Held => Some(true),
+        LeaseState::Awaited if request.command.is_some_and(|command| needs_lease(command.name)) => None,
+        LeaseState::Awaited | LeaseState::Missing => Some(false),
+    }
+}
+
+/// Refuses a command at a node without a lease, unless it is harmless or the way out for an operator.
+pub(super) fn admit(
+    server: &Server,
+    state: &SessionState,
+    command: Result<&'static Registered, Vec<u8>>,
+    has_lease: bool,
+) -> Result<&'static Registered, Vec<u8>> {
+    let (Ok(command), false) = (command.as_ref().copied(), has_lease) else { return command };
+    let has_own_users = server.cluster.as_ref().is_some_and(|cluster| !cluster.has_shared_users());
+    let may_stop = command.name == "shutdown" && (state.client.is_local() || has_own_users);
+    let is_rescue = command.has(ADMIN) && server.config().text("cluster-ignore-users").eq_ignore_ascii_case("yes");
+    if !needs_lease(command.name) || LOGINS.contains(&command.name) || may_stop || is_rescue {
+        return Ok(command);
+    }
+    // Clients of a single server retry after `LOADING`.
+    Err(format!("{} {NO_LEASE}", if server.is_divided() { "CLUSTERDOWN" } else { "LOADING" }).into_bytes())
+}
+
 fn first_slot(cluster: &Cluster, group: usize) -> u16 {
     slots_of(group, cluster.groups()).start
 }
@@ -189,15 +260,20 @@ impl PendingReplies {
     fn enter(&mut self, cluster: &Cluster, state: &mut SessionState, slot: u16) -> Result<usize, RouteError> {
         let group = part_of(slot, cluster.groups());
         let known = self.leads.iter().find(|(entered, _)| *entered == group).map(|(_, lead)| *lead);
-        match (cluster.lead(group), known) {
-            (Some(lead), Some(known)) if lead == known => Ok(group),
-            // Requests were executed under an earlier leadership. Answer them first.
-            (_, Some(_)) => Err(RouteError::Later(group)),
-            (Some(lead), None) => {
+        if let Some(known) = known {
+            // If requests were executed under an earlier leadership, answer them first.
+            return if cluster.lead(group) == Some(known) { Ok(group) } else { Err(RouteError::Later(group)) };
+        }
+        match cluster.pin_lead(group) {
+            Some((lead, pin)) => {
                 self.leads.push((group, lead));
+                self.pins.push(pin);
+                if HostEnv.planted("cluster_handover_unpinned") {
+                    self.pins.clear();
+                }
                 Ok(group)
             }
-            (None, None) => {
+            None => {
                 let is_led = cluster.is_led(group);
                 if is_led {
                     state.leaderless.retain(|vain| *vain != group);
@@ -346,9 +422,10 @@ impl PendingReplies {
         let Some(reply) = self.replies.last_mut() else { return };
         // The blocked request has no reply yet.
         reply.slots.end -= 1;
-        let lead = self.leads.iter().find(|(group, _)| *group == reply.group);
+        let Some(at) = self.leads.iter().position(|(group, _)| *group == reply.group) else { return };
         waiting.bond =
-            lead.map(|(group, lead)| LeaderBinding { group: *group, lead: *lead, slot: self.slots[reply.slots.end] });
+            Some(LeaderBinding { group: reply.group, lead: self.leads[at].1, slot: self.slots[reply.slots.end] });
+        waiting.pin = self.pins.get(at).cloned();
     }
 
     /// Records that the replies from `start` on were removed, because the client wants none.
@@ -370,6 +447,7 @@ impl PendingReplies {
             self.untold.take(&[]).for_each(|(_, event)| server.tell_event(event.kind, &event.channel, &event.text));
         }
         let lost = if self.replies.is_empty() { Vec::new() } else { cluster.confirm_writes(&self.leads).await };
+        self.pins.clear();
         let is_unknown = self.replies.iter().any(|reply| reply.wrote && lost.contains(&reply.group));
         let ends = cluster.has_one_group();
         if !lost.is_empty() && !is_unknown && !ends {
@@ -473,14 +551,14 @@ impl LeaderBinding {
         cluster.confirm_writes(&[(self.group, self.lead)]).await.is_empty()
     }
 
-    /// Returns whether this leadership has ended and the session with it, since no other node can be named to the client.
-    pub(super) fn ends_session(self, cluster: &Cluster) -> bool {
-        cluster.has_one_group() && !cluster.holds(self.group, self.lead)
+    /// Returns whether this leadership has ended, or is being transferred.
+    pub(super) fn is_over(self, cluster: &Cluster) -> bool {
+        cluster.lead(self.group) != Some(self.lead)
     }
 
-    /// Returns the redirection for a blocked client, if another node leads the slot or this leadership has ended.
-    pub(super) async fn refusal(self, cluster: &Cluster, has_tls: bool) -> Option<String> {
-        if cluster.lead(self.group) == Some(self.lead) {
+    /// Returns the redirection for a client that has left its key. With one group there is none: the session ends.
+    pub(super) async fn redirection(self, cluster: &Cluster, has_tls: bool) -> Option<String> {
+        if cluster.has_one_group() {
             return None;
         }
         cluster.wait_for_leaders(&[self.group]).await;

@@ -69,6 +69,8 @@ pub(super) struct Executor {
     is_admitted: bool,
     /// Replies that wait for other nodes of a cluster.
     pub(super) owed: PendingReplies,
+    /// The users and functions are known to be the latest, as of the current request.
+    has_lease: bool,
 }
 
 impl Executor {
@@ -149,6 +151,12 @@ impl Executor {
             done.paused = true;
             return;
         };
+        // The lease comes before the rights: a node renews it after it has taken over new users.
+        let Some(has_lease) = cluster_routing::has_lease(server, first) else {
+            done.flow = Flow::Lease;
+            return;
+        };
+        self.has_lease = has_lease;
         state.begin_reply();
         if !state.renew_rights() {
             // The user was deleted.
@@ -157,7 +165,8 @@ impl Executor {
         }
         let silent = state.replies != Replies::On;
         done.silent = silent;
-        let plain = !state.is_stranger()
+        let plain = has_lease
+            && !state.is_stranger()
             && state.queue.is_none()
             && state.subscriptions.is_empty()
             && server.loading.is_over()
@@ -232,7 +241,7 @@ impl Executor {
             };
         }
         let admit = |command| server.admit_on_replica(server.loading.admit(authorize(state, command, own)?)?);
-        let command = command.and_then(admit);
+        let command = cluster_routing::admit(server, state, command.and_then(admit), self.has_lease);
         let queued = state.queue.as_ref().and(command.as_ref().ok()).filter(|command| !transaction::is_about(command));
         let has_tls = state.client.has_tls();
         let moved = queued.and_then(|command| cluster_routing::refusal_in_queue(server, has_tls, command, own));

@@ -12,7 +12,7 @@
 //! and closing the client would not help it. The output therefore stays at one or two batches.
 //!
 //! **A blocked client**, on a key ([`BlockedRequest`]) or by a pause, is still read from, and its later requests wait. The session thus notices
-//! when the client disconnects, and takes no element for it.
+//! when the client disconnects, and takes no element for it. An element that was taken before the session ends is sent.
 //!
 //! **Invariants:**
 //! - Replies leave in the order of their requests. A message goes after all replies that were written before it, and in front of all later
@@ -244,6 +244,9 @@ impl Session {
             Flow::Run(task) => self.carry_out(task).await,
             Flow::Feed(request) => (self.feed, self.ending) = (Some(request), true),
             Flow::Copy(wanted) => self.hold = BlockedOn::Copies(wanted.begin(&self.server)),
+            Flow::Lease => {
+                self.server.cluster.as_ref().expect("only nodes of a cluster have leases").wait_for_lease().await
+            }
             Flow::Elect(group) => {
                 let cluster = self.server.cluster.as_ref().expect("only nodes of a cluster wait for a leader");
                 if !cluster.wait_for_leaders(&[group]).await {
@@ -317,6 +320,10 @@ impl Session {
     where
         IO: AsyncRead + AsyncWrite,
     {
+        if matches!(self.hold, BlockedOn::Key(..)) && (self.silent || self.state.client.called(call::DRAIN) != 0) {
+            self.leave_key().await;
+            self.ending = true;
+        }
         if self.output.is_empty() {
             self.take_output();
         }
@@ -415,8 +422,7 @@ impl Session {
     fn received(&mut self, received: usize, room: usize) -> bool {
         if received == 0 {
             self.silent = true;
-            // The client is gone. End its session, or its blocked command would take an element.
-            return !matches!(self.hold, BlockedOn::Key(..) | BlockedOn::Copies(_));
+            return !matches!(self.hold, BlockedOn::Copies(_));
         }
         self.more = true;
         self.upkeep.schedule();
@@ -527,42 +533,48 @@ impl Session {
         }
     }
 
+    /// Ends the wait of a client that is blocked on a key. Returns false if it was served before: then it has its reply.
+    async fn leave_key(&mut self) -> bool {
+        let BlockedOn::Key(waiting, _) = &self.hold else { return false };
+        if !self.server.backend.leave(waiting) {
+            self.release(None).await;
+            return false;
+        }
+        (self.hold, self.retry) = (BlockedOn::No, None);
+        self.state.client.notes(|notes| notes.blocked = false);
+        true
+    }
+
     /// Unblocks the client after `CLIENT UNBLOCK`, or because another node leads the key's slot.
     async fn unblock(&mut self) {
-        let client = self.state.client.clone();
+        let (client, server) = (self.state.client.clone(), self.server.clone());
         let (asked, with_error) =
             (client.called(call::UNBLOCK | call::UNBLOCK_ERROR) != 0, client.called(call::UNBLOCK_ERROR) != 0);
         client.withdraw(call::UNBLOCK | call::UNBLOCK_ERROR | call::LEAD);
         let BlockedOn::Key(waiting, _) = &self.hold else { return };
-        let moved = match self.server.cluster.as_ref().zip(waiting.bond) {
-            Some((cluster, bond)) if bond.ends_session(cluster) => {
-                // The session leaves the queue of the key when it ends.
-                self.ending = true;
-                return;
+        let moved = server.cluster.as_ref().zip(waiting.bond).filter(|(cluster, bond)| bond.is_over(cluster));
+        if moved.is_none() && !with_error {
+            if asked {
+                self.release(None).await;
             }
-            Some((cluster, _)) if cluster.has_one_group() => None,
-            Some((cluster, bond)) => bond.refusal(cluster, client.has_tls()).await,
-            None => None,
+            return;
+        }
+        if !self.leave_key().await {
+            return;
+        }
+        let text = match moved {
+            Some((cluster, bond)) => bond.redirection(cluster, client.has_tls()).await,
+            None if server.follows() => Some(
+                "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
+                    .to_owned(),
+            ),
+            None => Some("UNBLOCKED client unblocked via CLIENT UNBLOCK".to_owned()),
         };
-        if !asked && moved.is_none() {
-            return;
+        match text {
+            Some(text) if !self.unanswered => self.state.out.error(text),
+            Some(_) => {}
+            None => self.ending = true,
         }
-        if (with_error || moved.is_some()) && self.server.backend.leave(waiting) {
-            (self.hold, self.retry) = (BlockedOn::No, None);
-            self.state.client.notes(|notes| notes.blocked = false);
-            let text =
-                moved.unwrap_or_else(|| {
-                    match self.server.follows() {
-                true => "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)",
-                false => "UNBLOCKED client unblocked via CLIENT UNBLOCK",
-            }.to_owned()
-                });
-            if !self.unanswered {
-                self.state.out.error(text);
-            }
-            return;
-        }
-        self.release(None).await;
     }
 
     /// After a change of the users, ends what the client may no longer do. Returns false if the session has to end.

@@ -96,6 +96,8 @@ pub(in crate::server) enum Flow {
     Feed(FeedRequest),
     /// Retry the request after an election in this group of slots, or after a timeout.
     Elect(usize),
+    /// Retry the request once this node holds a lease, or after a timeout.
+    Lease,
 }
 
 impl SessionState {

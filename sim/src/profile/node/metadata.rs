@@ -113,6 +113,11 @@ impl Client {
         let (called, values) =
             self.shared.with(|state| (state.tick(), state.registers.entry(register).or_default().values()));
         let mut connection = Connection::open((node, PORT), until).ok()?;
+        // A node without a majority lets operators log in by its last users, and refuses all other commands.
+        connection.write(&[command("ACL WHOAMI")], until).ok()?;
+        if matches!(connection.read(until).ok()?, Reply::Error(_)) {
+            return None;
+        }
         let attempts: Vec<_> = values.iter().map(|value| command(format!("AUTH app password{value}"))).collect();
         connection.write(&attempts, until).ok()?;
         let mut working = None;

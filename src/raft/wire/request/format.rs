@@ -14,10 +14,16 @@
 //! | 5 keys | the number of a moment (16), 1 to compress (1), groups (4 each, from 0) | several: see [`KeysReply`] |
 //! | 6 invite | text: the sender's address | nothing |
 //! | 7 users | the revision (8) of the users that are changed, 0 if none are shared yet, then the lines of an ACL file | the revision of the roster (8) |
+//! | 8 lease | a node (8), and the revision of the roster (8) whose users, functions and settings it has | the same |
+//! | 9 roster | the revision (8) of the sender's libraries | an entry with the keys of the roster, and of the libraries if they are later |
+//! | 10 relay | a request, which the receiver passes on to the leader of the roster's group | the leader's reply |
+//! | 11 together | requests of the kinds 3 and 7, each with its length in front (4): all are carried out, or none | the revision of the roster (8) |
+//!
+//! Send the kinds from 8 on only to nodes that speak version 6.
 //!
 //! Example: the refusal `no` is `01 6e6f`.
 
-use crate::base::coding::{Decoder, put_u64};
+use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::env::NodeId;
 use ::bytes::Bytes;
 
@@ -38,6 +44,14 @@ pub enum RequestKind {
     Invite = 6,
     /// Replaces the users of all nodes.
     Users = 7,
+    /// Asks for the latest revision of the roster. No later change is acknowledged before the node has it, or some seconds have passed.
+    Lease = 8,
+    /// Asks for the receiver's copy of the roster.
+    Roster = 9,
+    /// Passes a request on to a leader that the sender cannot reach.
+    Relay = 10,
+    /// Makes several changes at once.
+    Together = 11,
 }
 
 /// The reply to a request.
@@ -58,10 +72,33 @@ pub fn encode_request(kind: RequestKind, data: &[u8]) -> Vec<u8> {
 
 /// Reads REQUEST. Returns `None` for an unknown kind.
 pub fn decode_request(body: &[u8]) -> Option<(RequestKind, &[u8])> {
-    use RequestKind::{Forget, Invite, Join, Keys, Libraries, Setting, Users};
+    use RequestKind::{Forget, Invite, Join, Keys, Lease, Libraries, Relay, Roster, Setting, Together, Users};
     let (kind, data) = body.split_first()?;
-    let known = [Join, Forget, Setting, Libraries, Keys, Invite, Users].into_iter().find(|known| *known as u8 == *kind);
+    let all = [Join, Forget, Setting, Libraries, Keys, Invite, Users, Lease, Roster, Relay, Together];
+    let known = all.into_iter().find(|known| *known as u8 == *kind);
     known.map(|kind| (kind, data))
+}
+
+/// Returns the bytes of [`RequestKind::Together`].
+#[doc(hidden)]
+pub fn encode_together(requests: &[(RequestKind, Vec<u8>)]) -> Vec<u8> {
+    let mut out = Vec::new();
+    for (kind, data) in requests {
+        put_u32(&mut out, u32::try_from(1 + data.len()).unwrap_or(u32::MAX));
+        out.extend(encode_request(*kind, data));
+    }
+    out
+}
+
+/// Reads them. Returns `None` if they are malformed.
+#[doc(hidden)]
+pub fn decode_together(data: &[u8]) -> Option<Vec<(RequestKind, &[u8])>> {
+    let (mut from, mut requests) = (Decoder::new(data), Vec::new());
+    while !from.is_empty() {
+        let len = from.u32()? as usize;
+        requests.push(decode_request(from.take(len)?)?);
+    }
+    Some(requests)
 }
 
 impl Outcome {
@@ -138,7 +175,13 @@ mod tests {
             decode_request(&encode_request(RequestKind::Forget, b"id")),
             Some((RequestKind::Forget, &b"id"[..]))
         );
-        assert_eq!((decode_request(b""), decode_request(b"\x09id")), (None, None));
+        assert_eq!((decode_request(b""), decode_request(b"\x63id")), (None, None));
+        let together = encode_together(&[(RequestKind::Setting, b"a 1".to_vec()), (RequestKind::Users, Vec::new())]);
+        assert_eq!(
+            decode_together(&together).unwrap(),
+            [(RequestKind::Setting, &b"a 1"[..]), (RequestKind::Users, b"")]
+        );
+        assert_eq!(decode_together(&together[..together.len() - 1]), None);
         let (done, refused) = (Outcome::Done(Bytes::from_static(b"4")), Outcome::Refused("too few".to_owned()));
         for outcome in [done, refused, Outcome::Elsewhere(NodeId(3))] {
             assert_eq!(Outcome::decode(&outcome.encode()), Some(outcome));

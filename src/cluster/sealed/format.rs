@@ -1,0 +1,72 @@
+//! Format of a small encrypted file, which is always written whole. Numbers are little-endian.
+//!
+//! | size | field |
+//! |---|---|
+//! | 8 | `AIDBSEAL` |
+//! | 4 | number of the master key |
+//! | 8 | key check |
+//! | 16 | salt, fresh for each write |
+//! | ... | the contents, encrypted by AES-256-GCM as message 0 |
+//! | 16 | the tag, which also covers the first 36 bytes |
+//!
+//! The key is derived as in [`crypt`](crate::log::crypt). A file that begins otherwise has its contents in the clear.
+
+use crate::base::coding::{Decoder, put_u32};
+use crate::base::{Error, Result};
+use crate::env::Env;
+use crate::log::KeyRing;
+use crate::log::crypt::{KeyScope, Purpose, current_key, find_key};
+use std::path::Path;
+
+const MAGIC: &[u8] = b"AIDBSEAL";
+const HEAD_BYTES: usize = 36;
+
+fn scope(key_id: u32, salt: [u8; 16]) -> KeyScope {
+    KeyScope { purpose: Purpose::Other("aidb node file"), key_id, log_id: [0; 16], segment_no: 0, epoch: 0, salt }
+}
+
+/// Returns the bytes of a file with these `contents`: encrypted if `keys` have a current key.
+pub fn seal<E: Env>(env: &E, keys: Option<&KeyRing>, mut contents: Vec<u8>) -> Vec<u8> {
+    let Some(keys) = keys else { return contents };
+    let scope = scope(keys.current(), crate::log::random_bytes(env));
+    let Some(key) = current_key(keys, &scope) else { return contents };
+    let mut head = MAGIC.to_vec();
+    put_u32(&mut head, scope.key_id);
+    head.extend(key.check().iter().chain(&scope.salt));
+    let tag = key.seal(0, &head, &mut contents);
+    [&head[..], &contents, &tag].concat()
+}
+
+/// Returns the contents of the file at `path`, which has these `bytes`.
+///
+/// # Errors
+/// The key is missing, or the file is damaged.
+pub fn unseal(keys: Option<&KeyRing>, path: &Path, bytes: &[u8]) -> Result<Vec<u8>> {
+    let Some(rest) = bytes.strip_prefix(MAGIC) else { return Ok(bytes.to_vec()) };
+    let damaged = || Error::corruption(path, 0, "it fails to decrypt");
+    let mut from = Decoder::new(rest);
+    let mut read = || Some((from.u32()?, from.take(8)?.try_into().ok()?, from.take(16)?.try_into().ok()?));
+    let (key_id, check, salt) = read().ok_or_else(damaged)?;
+    let key = find_key(keys, &scope(key_id, salt), &check, path)?.ok_or_else(damaged)?;
+    let (contents, tag) = from.rest().split_last_chunk().ok_or_else(damaged)?;
+    let mut contents = contents.to_vec();
+    if key.open(0, &bytes[..HEAD_BYTES], &mut contents, tag) { Ok(contents) } else { Err(damaged()) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::StdEnv;
+
+    #[test]
+    fn only_the_key_opens_a_file() {
+        let (keys, path) = (KeyRing::new(1, [(1, [7; 32])]).unwrap(), Path::new("USERS"));
+        let sealed = seal(&StdEnv, Some(&keys), b"user bookkeeper".to_vec());
+        assert!(!sealed.windows(4).any(|window| window == b"book"));
+        assert_eq!(unseal(Some(&keys), path, &sealed).unwrap(), b"user bookkeeper");
+        assert!(unseal(None, path, &sealed).is_err());
+        assert!((MAGIC.len()..sealed.len()).all(|len| unseal(Some(&keys), path, &sealed[..len]).is_err()));
+        let retired = KeyRing::new(0, [(1, [7; 32])]).unwrap();
+        assert_eq!(unseal(Some(&keys), path, &seal(&StdEnv, Some(&retired), b"clear".to_vec())).unwrap(), b"clear");
+    }
+}

@@ -1,0 +1,3 @@
+//! Small files of a node that are encrypted by the same keys as its data.
+
+pub mod format;

@@ -1,0 +1,179 @@
+//! Format of the fields that version 6 appends to HELLO and STATUS. Numbers are little-endian, and texts have their length in front (2).
+//!
+//! [`Credentials`] follow the [`Greeting`](super::super::format::Greeting) of a HELLO. Earlier versions ignore them:
+//!
+//! | size | field |
+//! |---|---|
+//! | 2, ... | the sender's address as in a list of nodes. The host `0.0.0.0` stands for the one from which it connects |
+//! | 1 | number of proofs; each (16) shows that the sender knows a password |
+//!
+//! [`Gossip`] follows the [`Status`] for a node that speaks 6:
+//!
+//! | size | field |
+//! |---|---|
+//! | 8 | the time of the cluster in milliseconds since 1970; 0 if the sender has agreed on none yet |
+//! | 1 | number of groups; each: group (4), term (8), leader (2), then twice a count (1) and as many nodes (2): voters, former voters |
+//! | 1 | number of nodes that the sender is connected to; each: node (2), its address (2, ...) |
+//!
+//! Later versions may append fields to both. Malformed fields count as absent.
+//!
+//! Example: the address `a:1` without proofs is `0300 613a31 00`.
+
+use super::super::format::{GREETED_BYTES, Status, put_text, take_text};
+use crate::base::coding::{Decoder, put_u32, put_u64};
+use crate::env::NodeId;
+use crate::raft::GroupId;
+use std::collections::BTreeMap;
+
+/// The most proofs in a HELLO.
+pub const PROOFS_MAX: usize = 16;
+
+/// Shows that the sender knows a password.
+pub type Proof = [u8; 16];
+
+/// The address of a HELLO's sender, and its right to meet the receiver.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Credentials {
+    /// The sender's address; empty if it has none.
+    pub address: String,
+    /// The first [`PROOFS_MAX`] are sent.
+    pub proofs: Vec<Proof>,
+}
+
+impl Credentials {
+    /// Appends the fields to a HELLO with its greeting.
+    pub fn put(&self, hello: &mut Vec<u8>) {
+        assert_eq!(hello.len(), GREETED_BYTES, "they follow a greeting");
+        put_text(hello, &self.address);
+        let proofs = &self.proofs[..self.proofs.len().min(PROOFS_MAX)];
+        hello.push(proofs.len() as u8);
+        hello.extend(proofs.iter().flatten());
+    }
+
+    /// Reads the fields from the body of a HELLO.
+    pub fn decode(body: &[u8]) -> Credentials {
+        let read = || {
+            let mut from = Decoder::new(body.get(GREETED_BYTES..)?);
+            let address = take_text(&mut from)?;
+            let proofs = (0..from.u8()?).map(|_| from.take(size_of::<Proof>())?.try_into().ok());
+            Some(Credentials { address, proofs: proofs.collect::<Option<_>>()? })
+        };
+        read().unwrap_or_default()
+    }
+}
+
+/// A group whose leader is the sender of [`Gossip`], or connected to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GroupView {
+    /// The leader's term.
+    pub term: u64,
+    /// The node that leads.
+    pub leader: NodeId,
+    /// The nodes that vote; empty unless the sender leads.
+    pub voters: Vec<NodeId>,
+    /// The nodes that vote until a joint state ends; likewise.
+    pub former_voters: Vec<NodeId>,
+}
+
+/// The state of the cluster, as the sender of a STATUS sees it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Gossip {
+    /// The time of the cluster in milliseconds since 1970; 0 if the sender has agreed on none yet.
+    pub time_ms: u64,
+    /// The groups whose leaders the sender reaches.
+    pub groups: BTreeMap<GroupId, GroupView>,
+    /// The nodes that the sender is connected to, with their addresses.
+    pub addresses: BTreeMap<NodeId, String>,
+}
+
+fn put_count(out: &mut Vec<u8>, count: usize) {
+    out.push(u8::try_from(count).expect("a few groups and nodes"));
+}
+
+fn put_node(out: &mut Vec<u8>, node: NodeId) {
+    out.extend_from_slice(&u16::try_from(node.0).expect("numbers of nodes have 16 bits").to_le_bytes());
+}
+
+fn take_node(from: &mut Decoder<'_>) -> Option<NodeId> {
+    from.u16().map(|node| NodeId(node.into()))
+}
+
+impl Gossip {
+    /// Appends the fields to the body of a STATUS.
+    pub fn put(&self, out: &mut Vec<u8>) {
+        put_u64(out, self.time_ms);
+        put_count(out, self.groups.len());
+        for (group, view) in &self.groups {
+            put_u32(out, group.0);
+            put_u64(out, view.term);
+            put_node(out, view.leader);
+            for nodes in [&view.voters, &view.former_voters] {
+                put_count(out, nodes.len());
+                nodes.iter().for_each(|node| put_node(out, *node));
+            }
+        }
+        put_count(out, self.addresses.len());
+        for (node, address) in &self.addresses {
+            put_node(out, *node);
+            put_text(out, address);
+        }
+    }
+
+    fn take(from: &mut Decoder<'_>) -> Option<Gossip> {
+        let mut gossip = Gossip { time_ms: from.u64()?, ..Gossip::default() };
+        for _ in 0..from.u8()? {
+            let (group, term, leader) = (GroupId(from.u32()?), from.u64()?, take_node(from)?);
+            let mut nodes = || (0..from.u8()?).map(|_| take_node(from)).collect::<Option<Vec<_>>>();
+            gossip.groups.insert(group, GroupView { term, leader, voters: nodes()?, former_voters: nodes()? });
+        }
+        for _ in 0..from.u8()? {
+            gossip.addresses.insert(take_node(from)?, take_text(from)?);
+        }
+        Some(gossip)
+    }
+
+    /// Reads the body of a STATUS. Returns `None` if the status itself is malformed.
+    pub fn decode(body: &[u8]) -> Option<(Status, Gossip)> {
+        let mut from = Decoder::new(body);
+        Some((Status::take(&mut from)?, Gossip::take(&mut from).unwrap_or_default()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn the_example_is_what_is_sent() {
+        let (mut body, credentials) =
+            (vec![0; GREETED_BYTES], Credentials { address: "a:1".into(), proofs: Vec::new() });
+        assert_eq!(Credentials::decode(&body), Credentials::default(), "an earlier version");
+        credentials.put(&mut body);
+        assert_eq!(body[GREETED_BYTES..], [3, 0, 0x61, 0x3a, 0x31, 0]);
+        let credentials = Credentials { proofs: vec![[7; 16], [8; 16]], ..credentials };
+        body.truncate(GREETED_BYTES);
+        credentials.put(&mut body);
+        assert_eq!(Credentials::decode(&body), credentials);
+    }
+
+    #[test]
+    fn gossip_arrives_behind_its_status() {
+        let status = Status { clock_ms: 7, roster: 8, ..Status::default() };
+        let (voters, former_voters) = (vec![NodeId(1), NodeId(4)], vec![NodeId(1)]);
+        let groups = [(GroupId(3), GroupView { term: 5, leader: NodeId(4), voters, former_voters })].into();
+        let gossip = Gossip { time_ms: 9, groups, addresses: [(NodeId(4), "db4:6379".to_owned())].into() };
+        let mut body = status.encode();
+        assert_eq!(Gossip::decode(&body), Some((status.clone(), Gossip::default())), "an earlier version");
+        gossip.put(&mut body);
+        assert_eq!(Gossip::decode(&body), Some((status, gossip)));
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_refused_or_read(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
+            let _ = Gossip::decode(&[Status::default().encode(), bytes.clone()].concat());
+            let _ = Credentials::decode(&[vec![0; GREETED_BYTES], bytes].concat());
+        }
+    }
+}
