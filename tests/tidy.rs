@@ -413,7 +413,7 @@ fn the_suite_under_madsim_has_the_features_of_the_library() {
 #[test]
 fn cargo_run_starts_the_server() {
     let manifest = |path: &str| fs::read_to_string(root().join(path)).unwrap();
-    let all = ["Cargo.toml", "sim/Cargo.toml", "tests/front/Cargo.toml"].map(manifest).concat();
+    let all = ["Cargo.toml", "sim/Cargo.toml", "sim/node/Cargo.toml", "tests/front/Cargo.toml"].map(manifest).concat();
     let named: Vec<&str> = all.lines().filter(|line| line.starts_with("default-run")).collect();
     assert_eq!(named, ["default-run = \"aikv\""]);
 }

@@ -99,7 +99,8 @@ impl Shrinker<Case> {
         let length = |case: &Case| case.workload.steps();
         let drain = |case: &mut Case, range| case.workload.remove(range);
         self.remove(length, drain, false);
-        if self.best.workload.steps() > 3 {
+        // A run of whole servers is too long to try its crash at every operation.
+        if self.best.workload.steps() > 3 && !self.best.workload.profile().runs_server() {
             self.remove(length, drain, true);
         }
     }

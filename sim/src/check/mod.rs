@@ -53,7 +53,17 @@
 //! | liveness | `profile/cluster/drive.rs` | `no-progress` |
 //! | the databases' own | `profile/cluster/process.rs` | `databases-apart` |
 //!
-//! Profile `replica` has its table in `profile/replica/ledger.rs`. Quiescence, errors and asserts apply to all profiles.
+//! Profiles `node` and `replica`, beside linearizability and the cut of a backup:
+//!
+//! | checker | file | kinds of violation |
+//! |---|---|---|
+//! | lineage | `lineage.rs`, `profile/node/data.rs` | `copy-apart`, `wait-broken` |
+//! | queue | `queue.rs` | `lost-job` |
+//! | registers | `register.rs`, `profile/node/metadata.rs` | `stale-metadata`, `lost-setting` |
+//! | members | `profile/node/supervisor.rs` | `false-refusal` |
+//! | leases, liveness | `profile/node/healing.rs` | `lost-lease`, `late-lease`, `lost-write`, `no-progress` |
+//!
+//! Quiescence, errors and asserts apply to all profiles.
 
 pub mod aof_history;
 pub mod aof_recovery;
@@ -108,8 +118,6 @@ pub fn checker(kind: &str) -> &'static str {
         "backup-gap" | "snapshots-apart" => "cut of a backup",
         "broken-promise" => "promises",
         "two-leaders" | "replicas-apart" => "replicas",
-        "position-apart" | "position-lost" | "bytes-apart" | "half-transaction" | "unapplied" => "ledger of streams",
-        "shown-early" | "cut-off" | "needless-copy" => "feeds",
         "copy-apart" | "wait-broken" => "lineage",
         "lost-job" => "queue",
         "lost-lease" | "late-lease" => "leases",

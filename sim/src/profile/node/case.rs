@@ -51,7 +51,7 @@ impl Topology {
 /// One operation of a client or an operator: it pauses, and then acts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Op {
-    /// The length of the pause. A client's pause also ends when an operator acts, so that requests are under way then.
+    /// The length of the pause. A client's pause ends when an operator acts, and lasts until those before it in the list have.
     pub pause_ms: u32,
     /// The node that it concerns, counted round over the nodes so far; or [`MASTER`], or [`FOLLOWER`].
     pub node: u8,

@@ -1,13 +1,13 @@
 //! The course of a run: nodes start, clients and operators act, the faults end, and the evidence is judged.
 
-use super::case::{Action, Op, Workload};
+use super::case::{Action, Op, Step, Workload};
 use super::client::Client;
 use super::data::{COUNTERS, counter_key};
 use super::operator::saved_file;
 use super::shared::{Origin, Shared, ns_after, world};
 use super::supervisor::{add_node, prepare_disk};
 use crate::check::cut::{self, Backup};
-use crate::check::linear;
+use crate::check::linear::{self, Operation};
 use crate::host::OUTSIDE;
 use crate::profile::Run;
 use crate::profile::steps::{StepId, segments};
@@ -16,7 +16,7 @@ use aidb::command::db::find_command;
 use aidb::command::{Context, Databases, MemoryStore, Plan, dump};
 use aidb::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex, write_file_atomic};
 use aidb::resp::{Encoder, Protocol};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -25,11 +25,49 @@ use std::time::Duration;
 /// Clients are ahead of an operator that has woken them by at most so many latencies of the network.
 const LEAD_TRIPS_MAX: u64 = 4;
 
-/// Ends the pauses of clients when an operator is about to act.
+/// Keeps the clients in step with the operators, so that requests are under way when an operator acts, and after it.
 #[derive(Default)]
-struct Alarm {
-    lock: Mutex<SimEnv, ()>,
-    rings: Condvar<SimEnv>,
+struct Pace {
+    /// The steps of operators that have begun.
+    begun: Mutex<SimEnv, BTreeSet<StepId>>,
+    changed: Condvar<SimEnv>,
+    /// For each step of a client, the last step of an operator before it in the list.
+    gates: BTreeMap<StepId, StepId>,
+}
+
+impl Pace {
+    fn of(workload: &Workload) -> Pace {
+        let (mut pace, mut gate) = (Pace::default(), None);
+        for step in &workload.steps {
+            match step {
+                Step::Client { op: Op { action: Action::AwaitHealth, .. }, .. } | Step::Reopen(_) => {}
+                Step::Client { id, op, .. } if op.action.is_of_operator() => gate = Some(*id),
+                Step::Client { id, .. } => pace.gates.extend(gate.map(|gate| (*id, gate))),
+            }
+        }
+        pace
+    }
+
+    /// Waits until a step is due.
+    fn await_turn(&self, env: &SimEnv, id: StepId, op: &Op) {
+        let pause = Duration::from_millis(op.pause_ms.into());
+        if op.action.is_of_operator() {
+            env.sleep(pause);
+            self.begun.lock().insert(id);
+            self.changed.notify_all();
+            let latency_ns = world().core.borrow().faults.config.frame_latency_ns_max + 100_000;
+            return env
+                .sleep(Duration::from_nanos(roll(world().seed(), "lead", id.into()) % (LEAD_TRIPS_MAX * latency_ns)));
+        }
+        let mut begun = self.begun.lock();
+        let is_early = |begun: &BTreeSet<StepId>| self.gates.get(&id).is_some_and(|gate| !begun.contains(gate));
+        if !pause.is_zero() && !is_early(&begun) {
+            self.changed.wait_for(&mut begun, pause);
+        }
+        while is_early(&begun) {
+            self.changed.wait(&mut begun);
+        }
+    }
 }
 
 /// Runs `workload` in `world`.
@@ -52,15 +90,15 @@ fn outside(env: &SimEnv, shared: &Shared) {
     world().machines.borrow_mut().are_apart = workload.has_names;
     world().machines.borrow_mut().get(OUTSIDE).is_on = true;
     (0..workload.topology.nodes()).for_each(|_| add_node(env, shared, Origin::Founder));
-    let (mut operator, alarm) = (Client::new(env, shared, u8::MAX), Rc::new(Alarm::default()));
+    let (mut operator, pace) = (Client::new(env, shared, u8::MAX), Rc::new(Pace::of(workload)));
     if !workload.is_hasty {
         operator.await_health();
     }
     let segments = segments(workload);
     for (index, segment) in segments.iter().enumerate() {
         let client = |(number, steps): (u8, &Vec<(StepId, Op)>)| {
-            let (mut client, steps, alarm) = (Client::new(env, shared, number), steps.clone(), alarm.clone());
-            let work = move || steps.iter().for_each(|(id, op)| step(&mut client, &alarm, *id, op));
+            let (mut client, steps, pace) = (Client::new(env, shared, number), steps.clone(), pace.clone());
+            let work = move || steps.iter().for_each(|(id, op)| step(&mut client, &pace, *id, op));
             env.spawn_local(format!("client {number}"), work)
         };
         let clients: Vec<SimJoin> = (0..).zip(&segment.clients).map(client).collect();
@@ -80,16 +118,8 @@ fn outside(env: &SimEnv, shared: &Shared) {
     env.crash_nodes(None, None);
 }
 
-fn step(client: &mut Client, alarm: &Alarm, id: StepId, op: &Op) {
-    let pause = Duration::from_millis(op.pause_ms.into());
-    if op.action.is_of_operator() {
-        client.env.sleep(pause);
-        alarm.rings.notify_all();
-        let latency_ns = world().core.borrow().faults.config.frame_latency_ns_max + 100_000;
-        client.env.sleep(Duration::from_nanos(roll(world().seed(), "lead", id.into()) % (LEAD_TRIPS_MAX * latency_ns)));
-    } else if !pause.is_zero() {
-        alarm.rings.wait_for(&mut alarm.lock.lock(), pause);
-    }
+fn step(client: &mut Client, pace: &Pace, id: StepId, op: &Op) {
+    pace.await_turn(&client.env, id, op);
     let node = client.shared.pick(op.node);
     let at = (id, node);
     match &op.action {
@@ -123,8 +153,11 @@ fn step(client: &mut Client, alarm: &Alarm, id: StepId, op: &Op) {
 
 /// Judges the histories of the keys, and the saved files.
 fn judge(harness: &mut Harness, shared: &Shared) {
+    // Outside a cluster a read may see a write before its sync, so only replies to writes are promises.
+    let trusts_reads = shared.topology().is_cluster() || !shared.has_lost_unsynced();
     shared.with(|state| {
-        for (key, history) in &state.histories {
+        for (key, history) in &mut state.histories {
+            history.retain(|operation| trusts_reads || operation.step == StepId::MAX || may_have_written(operation));
             if let Err(why) = linear::check(history) {
                 harness.violation("not-linearizable", format!("key {key}: {why}"));
             }
@@ -139,6 +172,12 @@ fn judge(harness: &mut Harness, shared: &Shared) {
             }
         }
     });
+}
+
+fn may_have_written(operation: &Operation) -> bool {
+    let Some((_, replies)) = &operation.answer else { return true };
+    // `INCR`, `APPEND` and `DEL` return a number above 0 if they write, and `SET` a status.
+    replies.lines().any(|line| line.starts_with([':', '+']) && line != ":0")
 }
 
 /// Loads a saved file, and returns its counters.

@@ -107,7 +107,7 @@ impl Generator {
         let (keys, count) = (self.one_of(&[1, 2, 4]), 20 + self.below(100));
         let request = |id| {
             // Half of the requests follow the one before at once.
-            let pause_ms = if self.one_in(2) { 0 } else { self.below(4 * length_ms * clients / count) };
+            let pause_ms = if self.one_in(2) { 0 } else { self.below(3 * length_ms * clients / count) };
             (self.below(clients) as u8, Op { pause_ms, node: self.node(), action: self.request(&kinds, keys, id) })
         };
         (0..count).map(request).collect()
@@ -167,7 +167,7 @@ impl Generator {
             2 => Action::Extend(self.one_in(3)),
             3 => Action::Trace,
             4 => Action::Push(self.one_of(&[1, 1, 4])),
-            5 => Action::Pop(self.one_of(&[10, 300, 1000]), self.one_in(3)),
+            5 => Action::Pop(self.one_of(&[10, 300, 3000]), self.one_in(3)),
             6 => Action::Lease(self.one_in(3)),
             7 => Action::Listen(self.one_of(&[300, 2000])),
             8 => Action::Ballast(self.one_of(&[2_000, 40_000])),
@@ -256,7 +256,17 @@ impl Generator {
         let grows_in_order = !self.topology.is_cluster();
         if self.is_gentle || self.one_in(4) {
             let latency_ns_max = self.one_of(&[0, 50_000, 2_000_000]);
-            return FaultConfig { frame_latency_ns_max, latency_ns_max, grows_in_order, ..FaultConfig::default() };
+            // Threads of a busy machine are late at times, which excuses nothing.
+            let (behind, behind_ns_max) =
+                (Rate::one_in(self.one_of(&[0, 300, 1000])), 2 * frame_latency_ns_max + 2_000_000);
+            return FaultConfig {
+                frame_latency_ns_max,
+                latency_ns_max,
+                behind,
+                behind_ns_max,
+                grows_in_order,
+                ..FaultConfig::default()
+            };
         }
         let faults = FaultConfig::survivable(seed);
         let mut some = |rates: &[u32]| Rate::one_in(self.one_of(rates));

@@ -29,9 +29,9 @@ impl Client {
         };
         let (members, before) = (self.shared.with(|state| state.members()), changes(self));
         let was_quiet = std::mem::replace(&mut self.is_quiet, true);
-        let judged = members.iter().try_for_each(|node| self.health_of(*node, members.len()));
+        let judged: Vec<_> = members.iter().map(|node| self.health_of(*node, members.len())).collect();
         self.is_quiet = was_quiet;
-        judged?;
+        judged.into_iter().collect::<Result<(), _>>()?;
         let is_up =
             |node: &u8| self.shared.node(*node, |of| of.is_running && !of.is_stopping && of.next_disk.is_none());
         if changes(self) != before || !members.iter().all(is_up) {

@@ -45,8 +45,7 @@ impl Client {
     pub(super) fn kill(&self, node: Option<u8>, power_loss: bool) {
         self.roughen();
         let loss: Option<Loss> = power_loss.then(|| self.env.loss(roll(world().seed(), "loss", now_ns())));
-        let loses = power_loss && !self.shared.syncs_always();
-        self.shared.with(|state| state.may_have_lost |= loses);
+        self.shared.with(|state| state.has_cut_power |= power_loss);
         self.env.crash_nodes(node, loss);
     }
 
@@ -58,13 +57,14 @@ impl Client {
             state.is_rough |= !state.is_well;
             state.is_well = false;
             let node = state.node(node);
-            (node.down_until_ns, node.is_stopping) = (until_ns, true);
+            node.down_until_ns = until_ns;
+            node.is_stopping |= how != Stop::Shutdown;
         });
         let handler = world().machines.borrow_mut().get(node).terminate.clone();
         match (how, handler) {
             (Stop::Terminate, Some(handler)) => handler(),
             (Stop::Shutdown, _) => {
-                // The request may reach a later process of the node.
+                // The request may be lost, or reach a later process of the node.
                 self.shared.node(node, |of| of.shutdowns += 1);
                 self.ask_node(node, "SHUTDOWN");
             }

@@ -37,7 +37,7 @@ pub(super) struct NodeState {
     /// The number of its starts.
     pub(super) starts: u64,
     pub(super) is_running: bool,
-    /// Whether its process was asked to end.
+    /// Whether its process has got a signal to end.
     pub(super) is_stopping: bool,
     /// The time of the world before which it stays down.
     pub(super) down_until_ns: u64,
@@ -77,6 +77,7 @@ pub(super) struct State {
     pub(super) is_rough: bool,
     /// Whether the settings and events so far allow acknowledged writes to be lost.
     pub(super) may_have_lost: bool,
+    pub(super) has_cut_power: bool,
     /// Whether a master has been asked for a failover.
     pub(super) has_failed_over: bool,
     /// Whether all nodes were seen to be well since an operator last stopped, forgot or replaced one.
@@ -167,16 +168,22 @@ impl Shared {
 
     /// Returns whether anything abrupt has happened, so that a reply may be lost.
     pub(super) fn is_rough(&self) -> bool {
-        self.with(|state| state.is_rough) || has_fired(|fault| !matches!(fault, Fault::ReadShort { .. }))
+        self.with(|state| state.is_rough)
+            || has_fired(|fault| !matches!(fault, Fault::ReadShort { .. } | Fault::Behind { .. }))
     }
 
     /// Returns whether acknowledged writes may be gone without a fault of the server.
     pub(super) fn may_have_lost(&self) -> bool {
-        let is_power_loss = |fault: &Fault| matches!(fault, Fault::Crash { power: true, .. } | Fault::Outage { .. });
         // A failover that is interrupted may leave two masters.
         self.with(|state| state.may_have_lost)
             || self.with(|state| state.has_failed_over) && self.is_rough()
-            || !self.syncs_always() && (has_fired(is_power_loss) || has_disk_failed())
+            || !self.syncs_always() && self.has_lost_unsynced()
+    }
+
+    /// Returns whether a disk may have lost data that was not synced.
+    pub(super) fn has_lost_unsynced(&self) -> bool {
+        let is_power_loss = |fault: &Fault| matches!(fault, Fault::Crash { power: true, .. } | Fault::Outage { .. });
+        self.with(|state| state.has_cut_power) || has_fired(is_power_loss) || has_disk_failed()
     }
 
     /// Returns whether every node syncs a write before its reply.
