@@ -134,7 +134,14 @@ pub(super) async fn read_hello(reader: &mut BufReader<impl AsyncRead + Unpin>) -
     let mut body = Vec::new();
     let kind = timeout(HELLO_TIME, read_frame(reader, &mut body, HELLO_BYTES_MAX)).await??;
     let hello = Hello::decode(&body).filter(|_| kind == FrameKind::Hello).ok_or_else(|| broken("it is no node"))?;
-    Ok(Handshake { hello, greeting: Greeting::decode(&body), credentials: Credentials::decode(&body) })
+    let greeting = Greeting::decode(&body);
+    let greeting = Greeting { speaks: greeting.speaks.min(own_version()), ..greeting };
+    Ok(Handshake { hello, greeting, credentials: Credentials::decode(&body) })
+}
+
+/// Returns the version of the protocol that this node speaks. A simulated node may pose as one of an earlier release.
+pub(super) fn own_version() -> u32 {
+    HostEnv.limit("cluster_version", Greeting::SPEAKS.into()) as u32
 }
 
 #[cfg(all(test, debug_assertions))]

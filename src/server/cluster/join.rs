@@ -214,7 +214,7 @@ impl<'c> Applicant<'c> {
         let (node, identity) = (NodeId(0), self.token);
         let hello =
             Hello { version: VERSION, node, list: 0, identity, is_new: true, receiver: 0, clock_ms: clock_ms() };
-        let greeting = Greeting { speaks: Greeting::SPEAKS, purpose: Purpose::Request, ..Greeting::SILENT };
+        let greeting = Greeting { speaks: super::frame::own_version(), purpose: Purpose::Request, ..Greeting::SILENT };
         Handshake {
             hello,
             greeting,

@@ -72,7 +72,7 @@ impl PeerIdentities {
     /// Returns the fields that follow the hello to another node.
     pub(super) fn greeting(&self, to: NodeId) -> Greeting {
         let starts = self.starts.lock();
-        Greeting { speaks: Greeting::SPEAKS, start: starts.last(), met: starts.of(to), ..Greeting::SILENT }
+        Greeting { speaks: super::frame::own_version(), start: starts.last(), met: starts.of(to), ..Greeting::SILENT }
     }
 
     /// Returns whether the start that the other node has met may be one of this directory.

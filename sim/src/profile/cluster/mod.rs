@@ -60,7 +60,6 @@ pub fn run(case: &Case) -> Run {
 
 /// These bugs need a failing device, a crash at one moment of a snapshot or a change of members, a late refusal, or a lost replica that
 /// votes again. Tests of `aidb` find them.
-#[cfg(target_os = "linux")]
 const BY_TESTS: [&str; 10] = [
     "cluster_load_not_flushed",
     "raft_change_before_known",
@@ -82,14 +81,15 @@ pub(super) fn marks() -> Vec<&'static str> {
     Vec::new()
 }
 
-/// Returns the bugs that can be planted.
-pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
+/// Returns the bugs of the Raft layer and of the cluster.
+pub(super) fn all_planted_bugs() -> Vec<(&'static str, &'static str)> {
     #[cfg(target_os = "linux")]
-    return [aidb::raft::PLANTED_BUGS, aidb::cluster::PLANTED_BUGS]
-        .concat()
-        .into_iter()
-        .filter(|(bug, _)| !BY_TESTS.contains(bug))
-        .collect();
+    return [aidb::raft::PLANTED_BUGS, aidb::cluster::PLANTED_BUGS].concat();
     #[cfg(not(target_os = "linux"))]
     Vec::new()
+}
+
+/// Returns the bugs that can be planted.
+pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
+    all_planted_bugs().into_iter().filter(|(bug, _)| !BY_TESTS.contains(bug)).collect()
 }

@@ -177,6 +177,8 @@ pub struct Workload {
     pub topology: Topology,
     /// Whether nodes are on machines of their own, and know each other by name. A cluster has a secret then.
     pub has_names: bool,
+    /// The founders of a cluster that speak the protocol of the last release until an operator stops them, as during an upgrade.
+    pub old_nodes: Vec<u8>,
     /// Settings beside those of the topology.
     pub flags: Vec<Flag>,
     /// Whether the clients begin before the nodes are ready.
@@ -218,6 +220,7 @@ impl Work for Workload {
         let without_flag = (0..self.flags.len()).map(|at| self.with(|of| drop(of.flags.remove(at))));
         let others = [
             self.with(|of| of.has_names = false),
+            self.with(|of| of.old_nodes.clear()),
             self.with(|of| of.is_hasty = false),
             self.with(|of| of.away_ms_max = 0),
             self.with(|of| of.last_blow = None),

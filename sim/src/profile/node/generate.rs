@@ -87,6 +87,7 @@ impl Generator {
         Workload {
             topology: self.topology,
             has_names: self.one_in(5),
+            old_nodes: self.old_nodes(),
             flags: self.flags(),
             is_hasty: !self.is_gentle && self.one_in(5),
             patience_ms: self.one_of(&[300, 1500, 5000]),
@@ -222,6 +223,11 @@ impl Generator {
             }
             _ => Action::StepClock(self.one_of(&[7200, 7200, -7200])),
         }
+    }
+
+    fn old_nodes(&mut self) -> Vec<u8> {
+        let is_upgraded = self.topology.is_cluster() && self.one_in(8);
+        (1..=self.topology.nodes()).filter(|_| is_upgraded && !self.one_in(3)).collect()
     }
 
     fn flags(&mut self) -> Vec<Flag> {

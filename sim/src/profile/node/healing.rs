@@ -114,7 +114,12 @@ impl Client {
             // After a failed sync the storage takes writes only when it is opened again.
             self.kill(None, false);
         }
+        for node in self.shared.workload().old_nodes.clone() {
+            // The upgrade is completed.
+            self.stop(node, Stop::Kill, 0);
+        }
         self.settle();
+        self.shared.with(|state| state.is_healed = true);
         self.check_data();
         self.check_metadata();
         let Some(node) = self.shared.workload().last_blow else { return };

@@ -82,7 +82,9 @@ impl Client {
     /// Fails unless a read that began at `called` may find `value`.
     pub(super) fn judge(&self, what: Metadata, (node, called): (u8, Time), value: Option<u32>) {
         let allowed = self.allowed(what, node, called);
-        if !allowed.contains(&value) && !(what == Metadata::Library && self.shared.may_have_lost()) {
+        // Nodes of the last release have no leases.
+        let is_upgrading = !self.shared.workload().old_nodes.is_empty() && !self.shared.with(|state| state.is_healed);
+        if !(allowed.contains(&value) || is_upgrading || what == Metadata::Library && self.shared.may_have_lost()) {
             let message = format!(
                 "a node acts on an old {what:?}; node {node} has that of step {value:?}, and not one of {allowed:?}"
             );

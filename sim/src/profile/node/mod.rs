@@ -81,9 +81,21 @@ pub fn run(case: &Case) -> Run {
     run_workload(&case.world, workload)
 }
 
+/// The bugs of the floors below the server that show in replies, or need changes of the members, or backups.
+const FOUND_BELOW: [&str; 7] = [
+    "cluster_copy_dropped_early",
+    "cluster_moment_in_batch",
+    "cluster_moment_not_held",
+    "raft_ack_before_sync",
+    "raft_learner_promoted_early",
+    "raft_replica_number_reused",
+    "raft_reply_before_commit",
+];
+
 /// Returns the bugs that can be planted.
 pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
-    Program::installed().map_or(Vec::new(), |program| program.planted_bugs.to_vec())
+    let below = super::cluster::all_planted_bugs().into_iter().filter(|(bug, _)| FOUND_BELOW.contains(bug));
+    Program::installed().iter().flat_map(|program| program.planted_bugs).copied().chain(below).collect()
 }
 
 /// Returns the declared coverage marks.

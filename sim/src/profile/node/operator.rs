@@ -57,7 +57,7 @@ impl Client {
             state.is_rough |= !state.is_well;
             state.is_well = false;
             let node = state.node(node);
-            node.down_until_ns = until_ns;
+            (node.down_until_ns, node.is_old) = (until_ns, false);
             node.is_stopping |= how != Stop::Shutdown;
         });
         let handler = world().machines.borrow_mut().get(node).terminate.clone();

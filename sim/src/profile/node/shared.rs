@@ -36,6 +36,8 @@ pub(super) struct NodeState {
     pub(super) origin: Origin,
     /// The number of its starts.
     pub(super) starts: u64,
+    /// Whether its next process speaks the protocol of the last release.
+    pub(super) is_old: bool,
     pub(super) is_running: bool,
     /// Whether its process has got a signal to end.
     pub(super) is_stopping: bool,
@@ -88,6 +90,8 @@ pub(super) struct State {
     pub(super) removals: u64,
     /// The nodes whose wall clocks were set, each with the number of its starts at that time.
     pub(super) stepped: BTreeMap<u8, u64>,
+    /// Whether the nodes have become well after the last fault.
+    pub(super) is_healed: bool,
     pub(super) is_over: bool,
     pub(super) counts: Counts,
 

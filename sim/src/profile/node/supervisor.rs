@@ -18,6 +18,12 @@ pub(super) const PORT: u16 = 6379;
 pub(super) const DUMP: &str = "/data/dump.rdb";
 const SECRET: &str = "/etc/secret";
 const USERS: &str = "/etc/users";
+/// The versions of the protocol between nodes: that of the last release, and that of this source.
+const RELEASED_VERSION: u64 = 5;
+#[cfg(target_os = "linux")]
+const VERSION: u64 = aidb::raft::wire::format::Greeting::SPEAKS as u64;
+#[cfg(not(target_os = "linux"))]
+const VERSION: u64 = RELEASED_VERSION;
 /// The interval of the checks whether a node is to start.
 const LOOK: Duration = Duration::from_millis(20);
 /// The pause after an exit with an error.
@@ -48,6 +54,7 @@ pub(super) fn add_node(env: &SimEnv, shared: &Shared, origin: Origin) {
         state.nodes.push(NodeState { origin, master, next_disk: state.blank_disk.clone(), ..NodeState::default() });
         state.nodes.len() as u8
     });
+    shared.node(node, |of| of.is_old = shared.workload().old_nodes.contains(&node));
     let machines = &world().machines;
     machines.borrow_mut().nodes = node;
     if let Topology::Cluster { groups: groups @ 2.., .. } = shared.topology() {
@@ -106,6 +113,8 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
             (of.starts, of.is_running, of.is_stopping) = (of.starts + 1, true, false);
             of.starts
         });
+        let version = if shared.node(node, |of| of.is_old) { RELEASED_VERSION } else { VERSION };
+        world().machines.borrow_mut().get(node).limits.insert("cluster_version", version);
         let (arguments, status) = (arguments(shared, node), Rc::new(RefCell::new(None)));
         env.tell(|| format!("node {node}: starts with {}", arguments[8..].join(" ")));
         let own_status = status.clone();

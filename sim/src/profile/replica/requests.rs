@@ -23,6 +23,7 @@ pub(super) fn of(workload: &Workload) -> node::Workload {
     node::Workload {
         topology: node::Topology::Replicas(NODES),
         has_names: false,
+        old_nodes: Vec::new(),
         flags: own.chain([memtable]).collect(),
         is_hasty: false,
         patience_ms: 1000,
