@@ -55,6 +55,7 @@ impl Client {
         let has = |name| !["", "0"].contains(&field(&info, name));
         let is_replica = self.shared.node(node, |of| {
             (of.leads, of.has_copies) = (has("aidb_cluster_groups_led_here"), has("aidb_cluster_groups_here"));
+            of.has_served |= field(&info, "cluster_state") == "ok";
             of.master.is_some()
         });
         let wanted = match is_cluster {

@@ -98,9 +98,7 @@ impl Client {
     /// Introduces a server that waits for `CLUSTER MEET` to the cluster.
     pub(super) fn introduce(&mut self, node: u8) {
         if self.shared.node(node, |of| of.origin == Origin::Met) {
-            let others: Vec<u8> =
-                self.shared.with(|state| state.members()).into_iter().filter(|other| *other != node).collect();
-            let host = host_of(&self.shared, others[(now_ns() / 1_000_000) as usize % others.len()]);
+            let host = host_of(&self.shared, self.shared.with(|state| state.contact(node, now_ns() / 1_000_000)));
             self.send((node, PORT), &[command(format!("CLUSTER MEET {host} {PORT}"))]);
         }
     }

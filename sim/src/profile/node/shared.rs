@@ -57,6 +57,8 @@ pub(super) struct NodeState {
     /// Whether its directory was ever replaced, and whether by an older copy.
     pub(super) is_replaced: bool,
     pub(super) is_restored: bool,
+    /// Whether it was ever seen to serve.
+    pub(super) has_served: bool,
     /// Whether it led a group when it was last asked, and whether it had a copy of one.
     pub(super) leads: bool,
     pub(super) has_copies: bool,
@@ -125,6 +127,19 @@ impl State {
     /// Lists the nodes for which `holds` is true.
     pub(super) fn nodes_where(&self, holds: impl Fn(&NodeState) -> bool) -> Vec<u8> {
         (1..).zip(&self.nodes).filter(|(_, state)| holds(state)).map(|(node, _)| node).collect()
+    }
+
+    /// Returns a node of the cluster that `newcomer` can ask to join. Later attempts ask others.
+    pub(super) fn contact(&self, newcomer: u8, attempt: u64) -> u8 {
+        let mut others = self.members();
+        others.retain(|node| *node != newcomer);
+        let is_in = |node: &u8| {
+            self.nodes[usize::from(*node) - 1].origin == Origin::Founder
+                || self.nodes[usize::from(*node) - 1].has_served
+        };
+        let first = attempt as usize % others.len();
+        others.rotate_left(first);
+        others.iter().copied().find(is_in).unwrap_or(others[0])
     }
 
     /// Lists the nodes that the operator counts on.

@@ -75,8 +75,7 @@ fn arguments(shared: &Shared, node: u8) -> Vec<String> {
             flags.push(format!("cluster-nodes {}", (1..=nodes).map(address).collect::<Vec<_>>().join(",")));
         }
         (Topology::Cluster { .. }, Origin::JoinedByFlag) => {
-            let others: Vec<u8> = shared.with(|state| state.members()).into_iter().filter(|of| *of != node).collect();
-            flags.push(format!("cluster-join {}", address(others[starts as usize % others.len()])));
+            flags.push(format!("cluster-join {}", address(shared.with(|state| state.contact(node, starts)))));
         }
         (Topology::Cluster { .. }, Origin::Met) => flags.push("cluster-enabled yes".to_owned()),
         _ => flags.push(format!("aclfile {USERS}")),
