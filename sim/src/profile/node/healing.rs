@@ -4,7 +4,7 @@ use super::case::{Form, Metadata, Stop, Topology};
 use super::client::{Client, Outcome, command, field};
 use super::data::{QUEUE, SHORT_LEASE_MS, number};
 use super::operator::LOOK;
-use super::shared::{State, has_disk_failed, has_fired, insist, now_ns, ns_after, world};
+use super::shared::{Origin, State, has_disk_failed, has_fired, insist, now_ns, ns_after, world};
 use crate::Fault;
 use crate::check::linear::Call;
 use crate::profile::steps::StepId;
@@ -115,8 +115,14 @@ impl Client {
             // After a failed sync the storage takes writes only when it is opened again.
             self.kill(None, false);
         }
-        for node in self.shared.workload().old_nodes.clone() {
-            // The upgrade is completed.
+        // The upgrade is completed. A newcomer that still waits for a node that has left gets another contact.
+        let waiting = self
+            .shared
+            .with(|state| state.nodes_where(|of| of.origin != Origin::Founder && !of.has_served && !of.is_retired));
+        let has_forgotten = self.shared.with(|state| state.removals > 0);
+        for node in
+            self.shared.workload().old_nodes.clone().into_iter().chain(waiting.into_iter().filter(|_| has_forgotten))
+        {
             self.stop(node, Stop::Kill, 0);
         }
         self.settle();
