@@ -2,6 +2,8 @@
 //!
 //! `src/server` names its runtime `Host` and its environment `HostEnv`, and takes both from the crate that compiles it. The workloads and
 //! checkers are in `aidb_sim::profile::node`; [`install`] gives them this server.
+// The unit tests of the server run in its own crate, also under `cargo test --lib`.
+#![cfg(not(test))]
 
 // The server finds the floors below it at the root of its crate.
 use aidb::*;
