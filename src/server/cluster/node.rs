@@ -141,8 +141,7 @@ fn founders_in(dir: &Path, config: &Config) -> Result<Members, String> {
 fn find_members(dir: &Path, config: &Config, guard: &Guard) -> Result<(Members, u64, bool), String> {
     let admission = join::admission(config, dir, guard)?;
     let has_joined = admission.is_some();
-    // Released versions have written no place. Their nodes have joined with an address of their own.
-    let Some(place) = Place::read(dir)?.or(admission.map(|admission| Place { admission, was_here: true })) else {
+    let Some(place) = Place::read(dir)?.or(admission.map(Place::after_joining)) else {
         return Ok((founders_in(dir, config)?, 0, false));
     };
     if !has_joined {

@@ -49,6 +49,14 @@ fn is_here(address: &ListedNode, config: &Config) -> bool {
 }
 
 impl Place {
+    /// Returns the place of a node that has joined, and has no file yet. An IP address that is not from the list was one of its machine.
+    pub(super) fn after_joining(admission: Admission) -> Place {
+        let own = admission.nodes.iter().find(|(node, ..)| *node == admission.own);
+        let own = own.and_then(|(_, address, _)| ListedNode::parse(address).ok());
+        let first = parse_nodes(&admission.list).unwrap_or_default();
+        Place { was_here: own.is_some_and(|own| own.ip().is_some() && !first.contains(&own)), admission }
+    }
+
     /// Reads the file in the directory of a node's data, if it exists.
     ///
     /// # Errors
@@ -164,6 +172,18 @@ mod tests {
         assert_eq!(address("192.0.2.2:6379", true, &[("cluster-announce-ip", "192.0.2.2")]), "192.0.2.2:6379");
         assert_eq!(address("127.0.0.1:7002", true, &[("port", "7012"), ("bind", "127.0.0.1")]), "127.0.0.1:7012");
         assert_eq!(address("127.0.0.2:6379", true, &[("bind", "127.0.0.9")]), "127.0.0.9:6379");
+    }
+
+    #[test]
+    fn a_node_that_has_joined_under_an_entry_of_the_list_keeps_it() {
+        for (address, was_here) in
+            [("db1:6379", false), ("db9:6379", false), ("192.0.2.2:6379", false), ("192.0.2.9:6379", true)]
+        {
+            let (nodes, list) =
+                (vec![(NodeId(4), address.to_owned(), String::new())], "db1:6379,192.0.2.2:6379,db3:6379".to_owned());
+            let place = Place::after_joining(Admission { own: NodeId(4), cluster: 7, groups: 32, list, nodes });
+            assert_eq!(place.was_here, was_here, "{address}");
+        }
     }
 
     #[test]
