@@ -3,12 +3,14 @@
 use aidb::cluster::format::{Applied, Write, begin_entry, decode_moment, encode_moment, put_write, writes};
 use aidb::cluster::roster::format::{decode_users, encode_users};
 use aidb::cluster::roster::{self, Seen, plan};
+use aidb::cluster::sealed::format::unseal;
 use aidb::raft::format::{Record, decode, put_entries, put_state};
 use aidb::raft::wire::format::{
     Greeting, Hello, PassedClient, Status, decode_ask, decode_frame_head, decode_messages, decode_news, encode_ask,
     encode_news, is_intact, put_message,
 };
-use aidb::raft::wire::request::format::{KeysReply, Outcome, decode_request, encode_request};
+use aidb::raft::wire::gossip::format::{Credentials, Gossip};
+use aidb::raft::wire::request::format::{KeysReply, Outcome, decode_request, decode_together, encode_request};
 use aidb::raft::{Entry, EntryId};
 
 /// Decodes `input` as a frame of the log.
@@ -63,6 +65,11 @@ pub fn message(input: &[u8]) {
     if let Some(status) = Status::decode(input) {
         assert_eq!(Status::decode(&status.encode()), Some(status));
     }
+    if let Some((status, gossip)) = Gossip::decode(input) {
+        let mut again = status.encode();
+        gossip.put(&mut again);
+        assert_eq!(Gossip::decode(&again), Some((status, gossip)));
+    }
     if let Some(client) = PassedClient::decode(input) {
         assert_eq!(PassedClient::decode(&client.encode()), Some(client));
     }
@@ -95,7 +102,9 @@ pub fn request(input: &[u8]) {
     if let Some((channel, message)) = decode_news(input) {
         assert_eq!(decode_news(&encode_news(channel, message)), Some((channel, message)));
     }
-    let _ = Greeting::decode(input);
+    let _ = (Greeting::decode(input), Credentials::decode(input), decode_together(input));
+    let (keys, sealed) = (aidb::KeyRing::new(1, [(1, [7; 32])]).ok(), [b"AIDBSEAL", input].concat());
+    assert!(unseal(keys.as_ref(), "USERS".as_ref(), &sealed).is_err(), "no input has the key");
     if let Some(users) = decode_users(input) {
         assert_eq!(encode_users(&users), input);
     }
