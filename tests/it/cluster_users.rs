@@ -104,6 +104,9 @@ fn a_node_without_a_majority_tells_only_its_state() {
     until(|| admin.line_after("ACL SETUSER late on").starts_with("-CLUSTERDOWN").then_some(()));
     let mut admin = log_in(cluster.node(0), "secret");
     assert!(admin.line_after("CONFIG GET requirepass").starts_with("-CLUSTERDOWN"));
+    admin.ask("MULTI", OK);
+    assert!(["SET key 1", "EXEC"].iter().all(|line| admin.line_after(line).starts_with("-CLUSTERDOWN")));
+    admin.ask("PING", "+PONG\r\n");
     assert!(text(&mut admin, "CLUSTER INFO").contains("cluster_state:fail"));
     cluster.revive(1);
     change(&mut admin, "ACL SETUSER late on");

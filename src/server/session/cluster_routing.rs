@@ -50,7 +50,7 @@ const AT_NODE: &str =
     "ERR this port is for the node itself: its other port serves data, and so does that of every other node";
 
 /// The commands that need no lease, and the containers whose subcommands need none.
-const WITHOUT_LEASE: [&str; 22] = [
+const WITHOUT_LEASE: [&str; 24] = [
     "asking",
     "client|getname",
     "client|id",
@@ -62,6 +62,7 @@ const WITHOUT_LEASE: [&str; 22] = [
     "discard",
     "echo",
     "info",
+    "multi",
     "ping",
     "punsubscribe",
     "quit",
@@ -73,6 +74,7 @@ const WITHOUT_LEASE: [&str; 22] = [
     "sentinel",
     "time",
     "unsubscribe",
+    "unwatch",
 ];
 /// The subcommands of these containers that do need one.
 const WITH_LEASE: [&str; 3] = ["cluster|countkeysinslot", "cluster|forget", "cluster|getkeysinslot"];
@@ -233,10 +235,11 @@ pub(super) fn has_lease(server: &Server, request: &Request) -> Option<bool> {
     }
 }
 
-/// Refuses a command at a node without a lease, unless it is harmless or the way out for an operator.
+/// Refuses a command at a node without a lease, unless it is harmless or the way out for an operator. A refused `EXEC` ends the
+/// transaction. `MULTI` is never refused, or the commands after it might run one by one.
 pub(super) fn admit(
     server: &Server,
-    state: &SessionState,
+    state: &mut SessionState,
     command: Result<&'static Registered, Vec<u8>>,
     has_lease: bool,
 ) -> Result<&'static Registered, Vec<u8>> {
@@ -246,6 +249,9 @@ pub(super) fn admit(
     let is_rescue = command.has(ADMIN) && server.config().text("cluster-ignore-users").eq_ignore_ascii_case("yes");
     if !needs_lease(command.name) || LOGINS.contains(&command.name) || may_stop || is_rescue {
         return Ok(command);
+    }
+    if command.name == "exec" {
+        transaction::abandon(server, state);
     }
     // Clients of a single server retry after `LOADING`.
     Err(format!("{} {NO_LEASE}", if server.is_divided() { "CLUSTERDOWN" } else { "LOADING" }).into_bytes())

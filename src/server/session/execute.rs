@@ -241,7 +241,8 @@ impl Executor {
             };
         }
         let admit = |command| server.admit_on_replica(server.loading.admit(authorize(state, command, own)?)?);
-        let command = cluster_routing::admit(server, state, command.and_then(admit), self.has_lease);
+        let command = command.and_then(admit);
+        let command = cluster_routing::admit(server, state, command, self.has_lease);
         let queued = state.queue.as_ref().and(command.as_ref().ok()).filter(|command| !transaction::is_about(command));
         let has_tls = state.client.has_tls();
         let moved = queued.and_then(|command| cluster_routing::refusal_in_queue(server, has_tls, command, own));
