@@ -253,7 +253,8 @@ fn xsetid(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         };
     }
     let mut stream = Stream::open(ctx, args[1])?.ok_or(Failure::NO_KEY)?;
-    if last < stream.head.deleted {
+    // Redis 7.0 accepts such an id, so its replicas and its append-only files have to.
+    if last < stream.head.deleted && !ctx.is_replayed() {
         return Err(Failure::Text("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));
     }
     if stream.last(ctx)?.is_some_and(|top| last < top) {
