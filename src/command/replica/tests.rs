@@ -44,10 +44,10 @@ fn apply(targets: &[Target<'_, StdEnv>], requests: &str) -> Result<Vec<String>, 
         Ok(())
     };
     while applier.take(&mut stream, &mut other)? {
-        if applier.may_commit() {
-            if let Some(failed) = applier.commit(&mut |_, _| ()).unwrap().diverged.first() {
-                return Err(format!("{}, of data: {}", failed.command, failed.is_of_data()));
-            }
+        if applier.may_commit()
+            && let Some(failed) = applier.commit(&mut |_, _| ()).unwrap().diverged.first()
+        {
+            return Err(format!("{}, of data: {}", failed.command, failed.is_of_data()));
         }
     }
     Ok(others)

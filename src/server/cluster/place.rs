@@ -155,7 +155,7 @@ mod tests {
     use super::*;
     use crate::env::NodeId;
 
-    /// Returns the address of node 2, which was at `before`. No machine has an address of 192.0.2.0/24.
+    /// Returns the address of node 2, which was at `before`. No machine has an address of 203.0.113.0/24.
     fn address(before: &str, was_here: bool, settings: &[(&str, &str)]) -> String {
         let nodes = vec![(NodeId(2), before.to_owned(), String::new())];
         let list = format!("db1:6379,{before},db3:6379");
@@ -167,9 +167,9 @@ mod tests {
 
     #[test]
     fn a_node_moves_when_it_has_lost_its_address() {
-        assert_eq!(address("192.0.2.2:6379@7000", true, &[]), "0.0.0.0:6379@7000");
-        assert_eq!(address("192.0.2.2:6379", true, &[("cluster-announce-ip", "192.0.2.9")]), "192.0.2.9:6379");
-        assert_eq!(address("192.0.2.2:6379", true, &[("cluster-announce-ip", "192.0.2.2")]), "192.0.2.2:6379");
+        assert_eq!(address("203.0.113.2:6379@7000", true, &[]), "0.0.0.0:6379@7000");
+        assert_eq!(address("203.0.113.2:6379", true, &[("cluster-announce-ip", "203.0.113.9")]), "203.0.113.9:6379");
+        assert_eq!(address("203.0.113.2:6379", true, &[("cluster-announce-ip", "203.0.113.2")]), "203.0.113.2:6379");
         assert_eq!(address("127.0.0.1:7002", true, &[("port", "7012"), ("bind", "127.0.0.1")]), "127.0.0.1:7012");
         assert_eq!(address("127.0.0.2:6379", true, &[("bind", "127.0.0.9")]), "127.0.0.9:6379");
     }
@@ -177,10 +177,10 @@ mod tests {
     #[test]
     fn a_node_that_has_joined_under_an_entry_of_the_list_keeps_it() {
         for (address, was_here) in
-            [("db1:6379", false), ("db9:6379", false), ("192.0.2.2:6379", false), ("192.0.2.9:6379", true)]
+            [("db1:6379", false), ("db9:6379", false), ("203.0.113.2:6379", false), ("203.0.113.9:6379", true)]
         {
             let (nodes, list) =
-                (vec![(NodeId(4), address.to_owned(), String::new())], "db1:6379,192.0.2.2:6379,db3:6379".to_owned());
+                (vec![(NodeId(4), address.to_owned(), String::new())], "db1:6379,203.0.113.2:6379,db3:6379".to_owned());
             let place = Place::after_joining(Admission { own: NodeId(4), cluster: 7, groups: 32, list, nodes });
             assert_eq!(place.was_here, was_here, "{address}");
         }
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn a_name_and_an_address_behind_nat_stay_until_the_list_changes() {
-        for before in ["db2:6379", "192.0.2.2:6379"] {
+        for before in ["db2:6379", "203.0.113.2:6379"] {
             assert_eq!(address(before, false, &[]), before);
             let grown = format!("db1:6379,{before},db3:6379,db4:6379");
             assert_eq!(address(before, false, &[("cluster-nodes", &grown)]), before);

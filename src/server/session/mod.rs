@@ -366,7 +366,7 @@ impl Session {
             received = reader.read_buf(&mut self.input), if !self.ending && !self.silent && !deaf => read = Some(received.unwrap_or(0)),
             () = client.calls(calls) => {}
             reply = self.hold.over(&self.server) => held = Some(reply),
-            () = self.upkeep.due() => self.keep_up(),
+            () = self.upkeep.due(), if !planted("srv_waits_without_mail") => self.keep_up(),
         }
         if let Some(reply) = held
             && (reply.is_some() || !self.repeat())
