@@ -171,6 +171,7 @@ impl AppendOnlyLog {
             let path = path.display();
             tracing::warn!("{path} ends within a command or a transaction: what begins at offset {at} is cut off");
         }
+        HostEnv.reached("server.append_only_loaded");
         tracing::info!("{} commands loaded from {}", files.commands, place.dir().display());
         let mut work = self.work.lock();
         work.bytes_then = files.bytes;

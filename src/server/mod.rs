@@ -122,7 +122,15 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
 
 /// The recovery paths of the server that simulated runs have to reach.
 #[doc(hidden)]
-pub const MARKS: &[&str] = &[];
+pub const MARKS: &[&str] = &[
+    "server.append_only_loaded",
+    "server.directory_replaced",
+    "server.failed_over",
+    "server.full_copy",
+    "server.joined",
+    "server.stream_resumed",
+    "server.writes_again",
+];
 
 /// The version of Redis that the server reports to clients.
 const REDIS_VERSION: &str = "7.4.0";
@@ -657,6 +665,7 @@ impl Server {
     #[inline]
     fn write_succeeded(&self) {
         if self.refuses_writes.load(Ordering::Relaxed) && self.refuses_writes.swap(false, Ordering::Relaxed) {
+            self.env.reached("server.writes_again");
             tracing::warn!("the storage takes writes again");
         }
     }
@@ -781,6 +790,7 @@ async fn serve(config: Config) -> Result<(), String> {
             server.stopped().await;
             return if is_replaced() { Ok(()) } else { outcome() };
         }
+        HostEnv.reached("server.directory_replaced");
         tracing::info!("the other nodes have a cluster already, in which another directory was here before");
         server.stopped().await;
     }

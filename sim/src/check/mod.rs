@@ -53,16 +53,7 @@
 //! | liveness | `profile/cluster/drive.rs` | `no-progress` |
 //! | the databases' own | `profile/cluster/process.rs` | `databases-apart` |
 //!
-//! Profiles `node` and `replica`, beside linearizability and the cut of a backup:
-//!
-//! | checker | file | kinds of violation |
-//! |---|---|---|
-//! | lineage | `lineage.rs`, `profile/node/data.rs` | `copy-apart`, `wait-broken` |
-//! | queue | `queue.rs` | `lost-job` |
-//! | registers | `register.rs`, `profile/node/metadata.rs` | `stale-metadata`, `lost-setting` |
-//! | members | `profile/node/supervisor.rs` | `false-refusal` |
-//! | leases, liveness | `profile/node/healing.rs` | `lost-lease`, `late-lease`, `lost-write`, `no-progress` |
-//!
+//! Profiles `node` and `replica` have their table in `profile/node/mod.rs`.
 //! Quiescence, errors and asserts apply to all profiles.
 
 pub mod aof_history;
@@ -96,7 +87,7 @@ pub mod txn_history;
 /// Returns the checker that reports violations of this kind.
 pub fn checker(kind: &str) -> &'static str {
     match kind {
-        "lost-write" | "not-a-prefix" => "durability oracle",
+        "lost-write" | "not-a-prefix" | "position-lost" => "durability oracle",
         "lost-record" | "wrong-record" | "front" => "recovery oracle",
         "past-durable" => "readers",
         "ids" | "ack" | "fence" | "watch" | "two-opens" => "answers",

@@ -133,7 +133,7 @@ impl Profile {
             Profile::Txn => aidb::lsm::TXN_PLANTED_BUGS.to_vec(),
             Profile::Redis => [aidb::command::PLANTED_BUGS, aidb::persistence::PLANTED_BUGS].concat(),
             Profile::Cluster => cluster::planted_bugs(),
-            Profile::Replica => [aidb::replication::PLANTED_BUGS, aidb::command::FOLLOW_PLANTED_BUGS].concat(),
+            Profile::Replica => replica::planted_bugs(),
             Profile::Node => node::planted_bugs(),
         }
     }

@@ -110,6 +110,7 @@ impl Admission {
     /// Writes the file, and creates `dir` first.
     pub(super) fn write(&self, dir: &Path) -> Result<(), String> {
         write_in(dir, FILE, &self.text())?;
+        HostEnv.reached("server.joined");
         tracing::info!("this server joins a cluster as node {}", self.own);
         Ok(())
     }

@@ -175,6 +175,7 @@ impl Server {
                 let target = ready.map(|(host, port, _)| (host, port));
                 let forced = || plan.target.clone().filter(|_| plan.forces && is_late(&plan));
                 if let Some(target) = target.or_else(forced) {
+                    self.env.reached("server.failed_over");
                     tracing::info!("failover: {}:{} becomes the master", target.0, target.1);
                     *self.failover.0.lock() = Step::InProgress(plan);
                     if let Err(error) = self.follow(Some(target)) {

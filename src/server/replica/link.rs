@@ -156,6 +156,7 @@ impl Link<'_> {
         let copy = match self.shake_hands(&mut stream, &mut input, known.as_ref()).await? {
             Outcome::Continue { id } => {
                 let known = known.ok_or("it continues a stream that was not asked for")?;
+                self.server.env.reached("server.stream_resumed");
                 tracing::info!("going on with the stream of {host}:{port} at offset {}", known.0.offset);
                 replica::go_on(&mut targets, known, id.map(parse).transpose()?).map_err(|error| error.to_string())?;
                 self.status.keep(&targets);
@@ -165,6 +166,7 @@ impl Link<'_> {
                 self.status.begin_copy(if let SnapshotEnd::After(bytes) = end { Some(bytes) } else { None });
                 // The master must not take the old data for its own.
                 self.status.set_offsets(offset, 0);
+                self.server.env.reached("server.full_copy");
                 tracing::info!("copying all data of the master {host}:{port}");
                 let history = History { master: Some(self.master.clone()), ..History::new(parse(id)?) };
                 Some(AnnouncedCopy { history, offset, end })

@@ -1,6 +1,6 @@
 //! The end of a run: the faults stop, the nodes must become well, and all that was acknowledged must be there.
 
-use super::case::{Form, Metadata, Stop, Topology};
+use super::case::{Form, MASTER, Metadata, Stop, Topology};
 use super::client::{Client, Outcome, command, field};
 use super::data::{QUEUE, SHORT_LEASE_MS, number};
 use super::operator::LOOK;
@@ -134,7 +134,7 @@ impl Client {
             let members = self.shared.with(|state| state.members());
             self.stop(members[usize::from(node) % members.len()], Stop::PowerLoss, u64::MAX);
         } else {
-            self.kill(None, self.shared.syncs_always());
+            self.restart_replicas_first();
             self.settle();
         }
         self.check_data();
@@ -163,6 +163,32 @@ impl Client {
                 }
             });
         }
+    }
+
+    /// Kills all servers. Each replica must start at the offset that it had, although its master is still down.
+    fn restart_replicas_first(&mut self) {
+        let replicas = self.shared.with(|state| state.nodes_where(|of| of.master.is_some()));
+        let offsets = |client: &mut Client| -> Vec<u64> {
+            let offset_of = |node: &u8| {
+                client.persist(|client| client.applied_offset(*node).ok_or("a replica does not start".to_owned()))
+            };
+            replicas.iter().map(offset_of).collect()
+        };
+        let (before, master) = (offsets(self), self.shared.pick(MASTER));
+        self.shared.node(master, |of| of.down_until_ns = u64::MAX);
+        self.kill(None, replicas.is_empty() && self.shared.syncs_always());
+        let after = offsets(self);
+        if before.iter().zip(&after).any(|(before, after)| after < before) && !has_disk_failed() {
+            self.env
+                .violation("position-lost", format!("replicas were at the offsets {before:?}, and start at {after:?}"));
+        }
+        self.shared.node(master, |of| of.down_until_ns = 0);
+    }
+
+    fn applied_offset(&mut self, node: u8) -> Option<u64> {
+        let info =
+            self.ask_node(node, "INFO replication persistence").text().filter(|info| field(info, "loading") == "0")?;
+        field(&info, "slave_repl_offset").parse().ok()
     }
 
     fn replicated_state(&mut self, node: u8) -> Option<(String, String, Option<u32>)> {

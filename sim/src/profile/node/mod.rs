@@ -2,10 +2,10 @@
 //!
 //! A seed chooses a single server, a master with replicas, or a cluster of one or several groups. Clients use counters, queues, leases,
 //! scripts and users. Operators stop, add, forget and replace nodes meanwhile, and the world adds its faults. Then the faults end: the nodes
-//! must serve within [`HEALED`](healing::HEALED), have all their copies, and agree. The checkers see only replies, exit statuses and saved
+//! must serve within 30 simulated seconds, have all their copies, and agree. The checkers see only replies, exit statuses and saved
 //! files.
 //!
-//! The server is compiled into the crate `aidb-sim-node`, which installs it here as a [`Program`].
+//! The server is compiled into the crate `aidb-sim-node`, which installs it here.
 //!
 //! | file | holds |
 //! |---|---|
@@ -18,6 +18,15 @@
 //! | `operator.rs` | the steps of operators |
 //! | `healing.rs` | the checks after the last fault |
 //! | `drive.rs` | the run |
+//!
+//! | checker | file | kinds of violation |
+//! |---|---|---|
+//! | linearizability, cut of a backup | `check/linear.rs`, `check/cut.rs` | `not-linearizable`, `backup-gap` |
+//! | lineage | `check/lineage.rs`, `data.rs` | `copy-apart`, `wait-broken` |
+//! | queue | `check/queue.rs` | `lost-job` |
+//! | registers | `check/register.rs`, `metadata.rs` | `stale-metadata`, `lost-setting` |
+//! | members | `supervisor.rs` | `false-refusal` |
+//! | leases, liveness | `healing.rs` | `lost-lease`, `late-lease`, `lost-write`, `position-lost`, `no-progress` |
 //!
 //! **Limits:** data at rest is never damaged. The worker threads of tokio, the kernel's TCP, Unix sockets and the TLS port are left to
 //! `tests/it`.
@@ -81,16 +90,8 @@ pub fn run(case: &Case) -> Run {
     run_workload(&case.world, workload)
 }
 
-/// The bugs of the floors below the server that show in replies, or need changes of the members, or backups.
-const FOUND_BELOW: [&str; 7] = [
-    "cluster_copy_dropped_early",
-    "cluster_moment_in_batch",
-    "cluster_moment_not_held",
-    "raft_ack_before_sync",
-    "raft_learner_promoted_early",
-    "raft_replica_number_reused",
-    "raft_reply_before_commit",
-];
+/// Bugs of the Raft layer that show in replies.
+const FOUND_BELOW: [&str; 2] = ["raft_ack_before_sync", "raft_reply_before_commit"];
 
 /// Returns the bugs that can be planted.
 pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {

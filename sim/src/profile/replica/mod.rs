@@ -31,3 +31,10 @@ pub fn run(case: &Case) -> Run {
     let Workload::Replica(workload) = &case.workload else { panic!("a case of profile {}", case.profile) };
     super::node::run_workload(&case.world, &requests::of(workload))
 }
+
+/// Returns the bugs that can be planted.
+pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
+    let of_server = super::node::planted_bugs().into_iter().filter(|(bug, _)| *bug == "server_stream_unsynced");
+    let below = [aidb::replication::PLANTED_BUGS, aidb::command::FOLLOW_PLANTED_BUGS].concat();
+    below.into_iter().chain(of_server).collect()
+}

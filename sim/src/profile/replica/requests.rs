@@ -52,6 +52,11 @@ fn flags(settings: Settings) -> Vec<String> {
 fn action(action: &Action) -> node::Action {
     let send = |request: &str| node::Action::Send(vec![request.to_owned()]);
     match action {
+        // The pair of counters, and reads of the text, become the transaction and the reads whose lineage is judged.
+        Action::Batch { requests, .. } if requests.iter().eq(["INCR left", "INCR right"]) => {
+            node::Action::Extend(false)
+        }
+        Action::Batch { requests, .. } if requests.iter().eq(["STRLEN text"]) => node::Action::Trace,
         Action::Batch { db, requests, is_transaction } => {
             let around = |word: &str| is_transaction.then(|| word.to_owned());
             let requests = around("MULTI").into_iter().chain(requests.iter().cloned()).chain(around("EXEC"));
