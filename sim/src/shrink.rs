@@ -63,6 +63,10 @@ pub fn shrink_for(case: &Case, time_max: Duration) -> Result<(Case, u64), String
 fn shrink_within(case: &Case, bounds: Bounds) -> Result<(Case, u64), String> {
     Ok(Shrinker::new(case, bounds)?.exhaust(|shrinker| {
         shrinker.conditions();
+        if shrinker.best.is_long() {
+            // Fewer steps make every later run shorter.
+            shrinker.steps();
+        }
         shrinker.faults();
         shrinker.steps();
         shrinker.clients();
@@ -89,6 +93,10 @@ impl Trial for Case {
         self.workload.profile().run(self).outcome
     }
 
+    fn is_long(&self) -> bool {
+        self.workload.profile().runs_server()
+    }
+
     fn finished(&self, outcome: &Outcome) -> Case {
         Case { hash: outcome.hash, violation: outcome.violation.clone(), ..self.clone() }
     }
@@ -100,7 +108,7 @@ impl Shrinker<Case> {
         let drain = |case: &mut Case, range| case.workload.remove(range);
         self.remove(length, drain, false);
         // A run of whole servers is too long to try its crash at every operation.
-        if self.best.workload.steps() > 3 && !self.best.workload.profile().runs_server() {
+        if self.best.workload.steps() > 3 && !self.best.is_long() {
             self.remove(length, drain, true);
         }
     }

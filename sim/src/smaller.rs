@@ -15,6 +15,11 @@ pub(crate) trait Trial: Clone + PartialEq {
 
     fn run(&self) -> Outcome;
 
+    /// Returns whether a run has so many decisions of the scheduler that a list of them cannot shrink.
+    fn is_long(&self) -> bool {
+        false
+    }
+
     /// Returns the trial with this outcome.
     fn finished(&self, outcome: &Outcome) -> Self;
 }
@@ -91,7 +96,7 @@ impl<T: Trial> Shrinker<T> {
         let mut with_schedule = explicit.clone();
         with_schedule.world_mut().schedule = Schedule::Explicit(outcome.switches.clone());
         let common = (bounds.common)(violation);
-        for candidate in [&with_schedule, &explicit, trial] {
+        for candidate in [&with_schedule, &explicit, trial].into_iter().skip(trial.is_long().into()) {
             let again = candidate.run();
             if again.violation.as_ref().is_some_and(|again| (bounds.common)(again) == common) {
                 let best = candidate.finished(&again);

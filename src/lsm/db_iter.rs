@@ -204,6 +204,7 @@ impl DbIterator {
 
     /// Returns the key at which a walk from the front has passed `dead_max` deleted keys; `None` if it finds `live_max` other keys before, or
     /// ends. The answer is an estimate, for callers that bound their work: it counts versions that this iterator does not see.
+    #[cfg(feature = "command")]
     pub(crate) fn horizon(&self, mut live_max: usize, mut dead_max: usize) -> Result<Option<Vec<u8>>> {
         let (mut entries, mut key) = (self.source.open(self.view.seq, &self.bounds)?, Vec::new());
         entries.seek(&self.bounds.low, self.view.newest())?;

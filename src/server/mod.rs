@@ -9,10 +9,10 @@
 //! housekeeping (a task): expire cycle, everysec sync, idle clients, rates
 //! ```
 //!
-//! **Invariants:** a session that waits for a device blocks no other session ([`blocking`]). A write has reached the operating system before its reply, and under
+//! **Invariants:** a session that waits for a device blocks no other session (`blocking.rs`). A write has reached the operating system before its reply, and under
 //! `always` the device. [`Server::stop`] lets sessions send their pending replies, then syncs and closes the data.
 //!
-//! **API boundary:** the server reaches tasks, timers and sockets only through [`host`].
+//! **API boundary:** the server reaches tasks, timers and sockets only through `host.rs`.
 
 pub mod acl;
 mod activation;

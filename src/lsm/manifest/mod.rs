@@ -8,7 +8,7 @@
 //!   file system that never writes in place may still refuse the record and leave a part of it, but never all of it. No other record
 //!   overwrites this part, because it could use the same nonce. The next edit begins a new MANIFEST instead.
 //! - A MANIFEST and its directory entry are durable before `CURRENT` names it. The older one is removed afterwards.
-//! - An open without space for a new MANIFEST [inherits](Manifest::inherit) the old one. The first edit then begins a new one.
+//! - An open without space for a new MANIFEST inherits the old one. The first edit then begins a new one.
 
 pub mod format;
 

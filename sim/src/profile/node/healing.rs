@@ -168,27 +168,29 @@ impl Client {
     /// Kills all servers. Each replica must start at the offset that it had, although its master is still down.
     fn restart_replicas_first(&mut self) {
         let replicas = self.shared.with(|state| state.nodes_where(|of| of.master.is_some()));
-        let offsets = |client: &mut Client| -> Vec<u64> {
-            let offset_of = |node: &u8| {
-                client.persist(|client| client.applied_offset(*node).ok_or("a replica does not start".to_owned()))
-            };
-            replicas.iter().map(offset_of).collect()
-        };
-        let (before, master) = (offsets(self), self.shared.pick(MASTER));
+        let before: Vec<u64> = replicas.iter().map(|node| self.await_offset(*node, 0)).collect();
+        let master = self.shared.pick(MASTER);
         self.shared.node(master, |of| of.down_until_ns = u64::MAX);
         self.kill(None, replicas.is_empty() && self.shared.syncs_always());
-        let after = offsets(self);
-        if before.iter().zip(&after).any(|(before, after)| after < before) && !has_disk_failed() {
-            self.env
-                .violation("position-lost", format!("replicas were at the offsets {before:?}, and start at {after:?}"));
+        for (node, offset) in replicas.into_iter().zip(before) {
+            self.await_offset(node, offset);
         }
         self.shared.node(master, |of| of.down_until_ns = 0);
     }
 
-    fn applied_offset(&mut self, node: u8) -> Option<u64> {
-        let info =
-            self.ask_node(node, "INFO replication persistence").text().filter(|info| field(info, "loading") == "0")?;
-        field(&info, "slave_repl_offset").parse().ok()
+    /// Waits until a replica shows an offset of `least` or more. It shows 0 until its link has read the stored position.
+    fn await_offset(&mut self, node: u8, least: u64) -> u64 {
+        self.persist(|client| {
+            let info = client.ask_node(node, "INFO replication persistence").text();
+            let info = info.filter(|info| field(info, "loading") == "0");
+            match info.and_then(|info| field(&info, "slave_repl_offset").parse().ok()) {
+                Some(offset) if offset >= least || has_disk_failed() => Ok(offset),
+                Some(offset) => {
+                    Err(format!("a replica has lost its position; node {node} is at {offset}, not {least}"))
+                }
+                None => Err(format!("a replica does not start; node {node}")),
+            }
+        })
     }
 
     fn replicated_state(&mut self, node: u8) -> Option<(String, String, Option<u32>)> {
