@@ -17,14 +17,14 @@ mod cursor;
 
 pub use cursor::Cursor;
 
-use super::internal_iterator::{InternalIterator, MergingIterator};
+use super::internal_iterator::MergingIterator;
 use super::merge::Merger;
 use super::ranges::{Edge, Limits};
 use super::skip_ranges::SkipRangeReader;
 use super::table::TableInfo;
 use super::ttl::ReadPoint;
 use super::value::Value;
-use crate::base::key::{SeqNum, Tag, ValueKind};
+use crate::base::key::{SeqNum, Tag};
 use crate::base::{Error, Result};
 use std::cmp::Ordering;
 use std::ops::{Bound, RangeBounds};
@@ -206,6 +206,9 @@ impl DbIterator {
     /// ends. The answer is an estimate, for callers that bound their work: it counts versions that this iterator does not see.
     #[cfg(feature = "command")]
     pub(crate) fn horizon(&self, mut live_max: usize, mut dead_max: usize) -> Result<Option<Vec<u8>>> {
+        use super::internal_iterator::InternalIterator;
+        use crate::base::key::ValueKind;
+
         let (mut entries, mut key) = (self.source.open(self.view.seq, &self.bounds)?, Vec::new());
         entries.seek(&self.bounds.low, self.view.newest())?;
         while live_max > 0 && entries.valid() && self.bounds.contains_below_high(entries.key()) {

@@ -150,4 +150,12 @@ fn four_nodes_share_three_copies() {
     let mut client = Client::new(&servers.addresses);
     until(|| client.ask(&["FCALL", "get", "1", "key:7"]).then_some(()));
     assert_eq!(client.reply, "7\r\n");
+    // Leases and settings need a majority of the roster's group, in which the node that stayed away has no vote now.
+    until(|| (nodes[1].line_after("CONFIG SET cluster-replace-after 0") == "+OK\r\n").then_some(()));
+
+    // That node comes back, and serves again.
+    servers.nodes.push(servers.node(3));
+    nodes[0] = servers.nodes[2].connect();
+    until(|| text(&mut nodes[0], "CLUSTER INFO").contains("cluster_state:ok").then_some(()));
+    servers.check_keys();
 }

@@ -13,7 +13,9 @@ mod task;
 mod tcp;
 
 pub use crate::fiber::STACK_BYTES;
-pub(crate) use machine::{Machines, OUTSIDE, name_of};
+pub(crate) use machine::Machines;
+#[cfg(feature = "profiles")]
+pub(crate) use machine::{OUTSIDE, name_of};
 pub use machine::{has_address, look_up, on_terminate};
 pub use task::{block_on, now_ns, sleep_until};
 pub(crate) use tcp::Tcp;

@@ -14,7 +14,8 @@
 //! stays on the roster, so that its old directory is refused by name. The roster names a replica until its group has done without it (D16).
 //!
 //! **The roster's own group** has a voter on every node. That survives as many deaths as three or five voters would, and no vote has to move
-//! when a node dies. Its entries are rare, so their cost does not matter.
+//! when a node dies. Its entries are rare, so their cost does not matter. Nodes serve only while this group has a majority. So a dead node
+//! whose copies are made anew becomes a learner, and the others survive one more death.
 
 mod follow;
 pub mod format;

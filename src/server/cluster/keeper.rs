@@ -193,7 +193,9 @@ impl Cluster {
             self.keeper.read_at.store(applied, Ordering::Relaxed);
         }
         if let Some(roster) = self.roster().filter(|_| applied == last || self.revision() > 0) {
-            self.node.follow_roster(&roster);
+            let is_lost = |node| self.time_until_replaced(&roster, node) == Some(Duration::ZERO);
+            let silent = roster.present().filter(|(node, _)| !self.answers(*node));
+            self.node.follow_roster_without(&roster, &silent.map(|(node, _)| (node, is_lost(node))).collect());
             self.keeper.revision.store(roster.revision, Ordering::Release);
         }
         Ok(())
