@@ -90,8 +90,8 @@ fn floors_of(document: &str) -> Vec<Floor> {
     };
     document
         .lines()
-        .skip_while(|line| *line != "## Floors")
-        .take_while(|line| *line != "## Life of a write")
+        .skip_while(|line| *line != "## Layers")
+        .take_while(|line| *line != "## Code map")
         .filter_map(row)
         .collect()
 }
@@ -273,7 +273,7 @@ fn namesakes(sources: &[Source]) -> Vec<String> {
 
 /// Returns the back-quoted words of `text` that look like paths of this repository.
 fn named_paths(text: &str) -> Vec<String> {
-    let tops = ["src/", "sim/", "fuzz/", "tests/", "corpus/", "benches/", "examples/", ".ci/"];
+    let tops = ["src/", "docs/", "sim/", "fuzz/", "tests/", "corpus/", "benches/", "examples/", ".ci/"];
     text.split('`')
         .skip(1)
         .step_by(2)
@@ -281,6 +281,36 @@ fn named_paths(text: &str) -> Vec<String> {
         .filter(|word| !word.contains([' ', '*', '<', '{', '\n', '$']) && !word.contains("NN"))
         .map(|word| word.split(':').next().unwrap().trim_end_matches('/').to_string())
         .collect()
+}
+
+/// Returns the documents at the root, the manual, and the READMEs of folders.
+fn documents() -> Vec<Source> {
+    let below = CODE.iter().chain(&["docs"]).flat_map(|dir| files(dir)).filter(|path| path.ends_with(".md"));
+    let paths = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md"].map(str::to_owned).into_iter().chain(below);
+    paths.map(|path| Source { text: fs::read_to_string(root().join(&path)).unwrap(), path }).collect()
+}
+
+/// Returns the targets of the links of `text` within the repository.
+fn links(text: &str) -> Vec<&str> {
+    let targets = text.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
+    targets.filter(|target| !target.contains("://")).collect()
+}
+
+/// Finds links to a file or a heading that does not exist.
+fn broken_links(document: &Source) -> Vec<String> {
+    let anchor = |heading: &str| {
+        let words = heading.trim_start_matches('#').trim().to_lowercase();
+        words.replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), "")
+    };
+    let has = |text: &str, name: &str| text.lines().any(|line| line.starts_with('#') && anchor(line) == name);
+    let beside = root().join(&document.path).with_file_name("");
+    let is_sound = |link: &str| match link.split_once('#') {
+        None => beside.join(link).exists(),
+        Some(("", name)) => has(&document.text, name),
+        Some((file, name)) => fs::read_to_string(beside.join(file)).is_ok_and(|text| has(&text, name)),
+    };
+    let broken = links(&document.text).into_iter().filter(|link| !is_sound(link));
+    broken.map(|link| format!("{}: the link {link} leads nowhere", document.path)).collect()
 }
 
 /// Returns the rules of the log, stated in `code` as `**R1**`, that no planted bug of `code` breaks; its description ends with the rule.
@@ -374,16 +404,25 @@ fn nothing_is_left_over() {
 #[test]
 fn paths_named_in_the_docs_exist() {
     let mut offences = Vec::new();
-    for document in
-        ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "benches/README.md", "sim/README.md", "src/server/README.md"]
-    {
-        let text = fs::read_to_string(root().join(document)).unwrap_or_else(|error| panic!("{document}: {error}"));
-        let beside = root().join(document).with_file_name("");
+    for Source { path: document, text } in documents() {
+        let beside = root().join(&document).with_file_name("");
         let missing =
             named_paths(&text).into_iter().filter(|path| !root().join(path).exists() && !beside.join(path).exists());
         offences.extend(missing.map(|path| format!("{document} names {path}, which does not exist")));
     }
     assert_none(&offences);
+}
+
+#[test]
+fn links_in_the_docs_lead_somewhere() {
+    assert_none(&documents().iter().flat_map(broken_links).collect::<Vec<_>>());
+}
+
+#[test]
+fn the_readme_lists_every_page() {
+    let readme = fs::read_to_string(root().join("README.md")).unwrap();
+    let unlisted = |page: &String| page.ends_with(".md") && !links(&readme).contains(&page.as_str());
+    assert_none(&files("docs").into_iter().filter(unlisted).collect::<Vec<_>>());
 }
 
 /// Returns the name of a dependency and the list of its features, if a line of a manifest has them.
@@ -442,7 +481,7 @@ fn every_corpus_file_is_used() {
 #[test]
 fn no_large_blobs() {
     let mut offences = Vec::new();
-    for dir in CODE.iter().chain(&["corpus"]) {
+    for dir in CODE.iter().chain(&["corpus", "docs"]) {
         for path in files(dir) {
             let bytes = fs::metadata(root().join(&path)).unwrap().len();
             if bytes > BLOB_BYTES_MAX {
@@ -457,7 +496,7 @@ fn no_large_blobs() {
 fn rules_bite() {
     let planted = |path: &str, text: &str| Source { path: path.into(), text: text.into() };
     let table = floors_of(
-        "## Floors\n| 0 | `src/base` | - | codecs |\n| 1 | `src/env` | base | disk |\n| 3 | `src/lsm.rs` | base, env | engine |",
+        "## Layers\n| 0 | `src/base` | - | codecs |\n| 1 | `src/env` | base | disk |\n| 3 | `src/lsm.rs` | base, env | engine |",
     );
     let floors = |path: &str, text: &str| floors(&planted(path, text), &table).len();
     assert_eq!(floors("src/env/x.rs", "use crate::lsm::DB;"), 1);
@@ -488,4 +527,6 @@ fn rules_bite() {
     let format = planted("src/lsm/cold/format.rs", "");
     assert_eq!(["", "use aidb::lsm::cold::format::Mark;"].map(|code| unfuzzed(&format, code).len()), [1, 0]);
     assert_eq!(named_paths("see `src/nowhere.rs:12` and `cargo test`"), ["src/nowhere.rs"]);
+    let page = "## A `b`, c\n[1](#a-b-c) [2](#d) [3](../README.md#quick-start) [4](../README.md#d) [5](none.md)";
+    assert_eq!(broken_links(&planted("docs/x.md", page)).len(), 3);
 }

@@ -1,4 +1,4 @@
-//! The section "Three machines from zero" of the server's manual, carried out as it is written: the cluster that it founds loses no
+//! The page "Deploy a cluster" of the manual, carried out as it is written: the cluster that it founds loses no
 //! acknowledged write when a machine dies or is cut off, and while its secret changes. Clients of a machine that has lost the leader alone
 //! are served too.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
@@ -10,28 +10,24 @@ use redis::Connection;
 
 use crate::machines::{Machine, Network, PATIENCE};
 
-const MANUAL: &str = include_str!("../../src/server/README.md");
+const DEPLOYING: &str = include_str!("../../docs/cluster/deploying.md");
+/// The page from which it takes two steps.
+const SERVICE: &str = include_str!("../../docs/server/systemd.md");
 const PASSWORD: &str = "PASSWORD";
 /// How long the application waits for an answer before it tries the next machine.
 const ANSWER_TIME: Duration = Duration::from_secs(2);
 
-/// Returns the section of the manual.
-fn section() -> &'static str {
-    let (_, behind) = MANUAL.split_once("### Three machines from zero\n").expect("the manual has the section");
-    behind.split_once("\n## ").expect("another one follows").0
-}
-
-/// Returns the command of the section that begins with `start`.
+/// Returns the command of the page that begins with `start`.
 #[track_caller]
 fn command(start: &str) -> &'static str {
-    let mut spans = section().split('`').skip(1).step_by(2);
+    let mut spans = DEPLOYING.split('`').skip(1).step_by(2);
     spans.find(|span| span.starts_with(start)).unwrap_or_else(|| panic!("the manual has no command `{start}..`"))
 }
 
-/// Returns the block of lines behind the words `intro`.
+/// Returns the block of lines after the words `intro` of a page.
 #[track_caller]
-fn block(intro: &str) -> String {
-    let (_, behind) = section().split_once(intro).unwrap_or_else(|| panic!("the manual does not say {intro:?}"));
+fn block(page: &str, intro: &str) -> String {
+    let (_, behind) = page.split_once(intro).unwrap_or_else(|| panic!("the manual does not say {intro:?}"));
     let (_, behind) = behind.split_once("```").expect("a block follows");
     let lines = behind.split_once("```").expect("it ends").0.lines().skip(1);
     lines.map(|line| format!("{}\n", line.trim_start())).collect()
@@ -41,21 +37,21 @@ fn block(intro: &str) -> String {
 fn found(machines: &mut [Machine; 3]) {
     let secret = "/etc/aikv/secret";
     for machine in machines.iter() {
-        machine.run(&block("Create the user"));
+        machine.run(&block(SERVICE, "Create the user"));
     }
     machines[0].run(command("head "));
     let line = std::fs::read(machines[0].file(secret)).expect("a secret");
     for machine in machines.iter_mut() {
         std::fs::write(machine.file(secret), &line).expect("copied");
         machine.run(command("chown "));
-        let settings = block("Write `/etc/aikv/aikv.toml`").replace("10.0.0.1", &machine.address);
+        let settings = block(DEPLOYING, "Write `/etc/aikv/aikv.toml`").replace("10.0.0.1", &machine.address);
         std::fs::write(machine.file("/etc/aikv/aikv.toml"), settings).expect("written");
         machine.start(&unit());
     }
 }
 
 fn unit() -> String {
-    block("Write `/etc/systemd/system/aikv.service`")
+    block(SERVICE, "Write `/etc/systemd/system/aikv.service`")
 }
 
 /// Waits until each machine says that the cluster is whole, in the reply to the manual's own command.
@@ -136,9 +132,8 @@ impl Application {
 
 /// Changes the secret in the three steps of the manual. After each step another machine connects anew to the others.
 fn change_secret(machines: &mut [Machine; 3], application: &mut Application) {
-    let steps =
-        "add the new line below the old one on all machines, then move it above on all, then remove the old one";
-    assert!(section().replace('\n', " ").contains(steps), "the manual changes the secret in another way");
+    let steps = ["1. Add the new line below the old one", "2. Move it above the old one", "3. Remove the old line"];
+    assert!(steps.iter().all(|step| DEPLOYING.contains(step)), "the manual changes the secret in another way");
     let file = |machine: &Machine| machine.file("/etc/aikv/secret");
     let old = std::fs::read_to_string(file(&machines[0])).expect("a secret");
     let new = machines[0].run(command("head ").split(" > ").next().expect("a command"));

@@ -1,0 +1,210 @@
+//! The shell examples of the manual, run as a reader would: the `sh` blocks of a page in order, in one shell and an empty directory.
+//!
+//! | a line | must |
+//! |---|---|
+//! | `command # prints: words` | print these words. Like a client, the test repeats it while a cluster has no leader |
+//! | `command # until it prints: words` | print them in the end |
+//! | `server &` | come to answer on its port |
+//! | `kill -9 $!`, `redis-cli SHUTDOWN` | end the server |
+//! | any other | exit with 0 |
+//!
+//! Each port of a page is replaced by a free one, and so is the default port.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::net::TcpListener;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use rustix::process::{Pid, Signal, kill_process_group};
+
+const DEFAULT_PORT: u16 = 6379;
+/// The ports that pages may name, for clients.
+const PORTS: [u16; 7] = [DEFAULT_PORT, 6380, 7000, 7001, 7002, 7003, 7004];
+/// A node also listens this far above its port: for other nodes, and for itself.
+const OFFSETS: [u16; 3] = [0, 10_000, 20_000];
+
+/// The port at which the next page starts its search.
+static NEXT_PORT: AtomicU16 = AtomicU16::new(7700);
+
+/// The functions of a page's script. Only a failing test reaches the time limits.
+const PRELUDE: &str = r#"
+set -eu
+declare -A servers
+redis-cli() { timeout 60 redis-cli -e -p "$DEFAULT_PORT" "$@"; }
+patiently() {
+    local end=$((SECONDS + 60))
+    until "$@"; do
+        [ $SECONDS -lt $end ] || { echo "gave up: $*; the last output: ${output-}"; exit 1; }
+        sleep 0.05
+    done
+}
+run() { output=$(eval "$1" 2>&1) || true; }
+printed() { grep -qwF -- "$1" <<<"$output"; }
+has_leader() { run "$1"; ! grep -qE '^(CLUSTERDOWN|LOADING|TRYAGAIN)' <<<"$output"; }
+prints() { patiently has_leader "$1"; printed "$2" || { echo "it printed: $output"; exit 1; }; }
+now_prints() { run "$1"; printed "$2"; }
+accepts() { kill -0 "${servers[$1]}" || exit 1; (: <>"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
+has_ended() { ! kill -0 "$1" 2>/dev/null; }
+"#;
+
+/// The free port that stands for each port of a page.
+struct Ports(BTreeMap<u16, u16>);
+
+impl Ports {
+    /// Returns the port that stands for `number`, if that is a port of a page.
+    fn free_for(&mut self, number: u16) -> Option<u16> {
+        let offset = OFFSETS.into_iter().find(|offset| PORTS.contains(&number.wrapping_sub(*offset)))?;
+        let is_free = |port: &u16| OFFSETS.iter().all(|offset| TcpListener::bind(("127.0.0.1", port + offset)).is_ok());
+        let search = || std::iter::repeat_with(|| NEXT_PORT.fetch_add(1, Ordering::Relaxed)).take(200).find(is_free);
+        Some(*self.0.entry(number - offset).or_insert_with(|| search().expect("a free port")) + offset)
+    }
+
+    fn replace_in(&mut self, line: &str) -> String {
+        let mut replace = |piece: &str| {
+            let (digits, rest) = piece.split_at(piece.find(|c: char| !c.is_ascii_digit()).unwrap_or(piece.len()));
+            let port = digits.parse().ok().and_then(|number| self.free_for(number));
+            port.map_or_else(|| piece.to_owned(), |port| format!("{port}{rest}"))
+        };
+        line.split_inclusive(|c: char| !c.is_ascii_digit()).map(&mut replace).collect()
+    }
+}
+
+/// Returns the lines of all `sh` blocks.
+fn shell_lines(page: &str) -> Vec<&str> {
+    page.split("```sh\n")
+        .skip(1)
+        .flat_map(|rest| rest.lines().map(str::trim).take_while(|line| *line != "```"))
+        .collect()
+}
+
+fn quoted(text: &str) -> String {
+    format!("'{}'", text.trim().replace('\'', r"'\''"))
+}
+
+/// Returns the number after `flag`.
+fn port_after(flag: &str, line: &str) -> Option<u16> {
+    line.split_whitespace().skip_while(|word| *word != flag).nth(1)?.parse().ok()
+}
+
+/// Turns the lines of a page into a script that checks them.
+fn script(lines: &[&str]) -> String {
+    let mut ports = Ports(BTreeMap::new());
+    let default = ports.free_for(DEFAULT_PORT).expect("it is a port");
+    let mut script = format!("DEFAULT_PORT={default}\n{PRELUDE}");
+    // The port in the last file of settings that the page has written.
+    let mut in_file = None;
+    for line in lines.iter().map(|line| ports.replace_in(line)) {
+        in_file = port_after("=", &line).filter(|_| line.starts_with("port ")).or(in_file);
+        let announce = format!("echo '$' {}", quoted(&line));
+        script += &if let Some((command, words)) = line.split_once("# prints:") {
+            format!("{announce}; prints {} {}", quoted(command), quoted(words))
+        } else if let Some((command, words)) = line.split_once("# until it prints:") {
+            format!("{announce}; patiently now_prints {} {}", quoted(command), quoted(words))
+        } else if let Some(command) = line.strip_suffix('&') {
+            let named = port_after("--port", command).or(in_file.filter(|_| command.contains("--config")));
+            let flag = if named.is_none() { format!("--port {default}") } else { String::new() };
+            let port = named.unwrap_or(default);
+            format!("{announce}; {command} {flag} & servers[{port}]=$!; patiently accepts {port}")
+        } else if line.contains(" SHUTDOWN") {
+            let port = port_after("-p", &line).unwrap_or(default);
+            let port = port - OFFSETS.into_iter().rfind(|offset| port > *offset).expect("it is above 0");
+            format!("{announce}; {line}; patiently has_ended ${{servers[{port}]}}; wait ${{servers[{port}]}}")
+        } else if line == "kill -9 $!" {
+            format!("{line}; patiently has_ended $!")
+        } else {
+            line
+        };
+        script.push('\n');
+    }
+    script
+}
+
+/// Runs a script with the programs of this build. Returns its output if it fails.
+fn failure_of(script: &str) -> Option<String> {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (work, log) = (dir.path().join("work"), dir.path().join("output"));
+    fs::create_dir(&work).expect("a directory");
+    let output = File::create(&log).expect("a file");
+    let programs = Path::new(env!("CARGO_BIN_EXE_aikv")).parent().expect("it is in a directory");
+    let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
+    let mut shell = Command::new("bash");
+    shell.args(["-c", script]).current_dir(work).env("PATH", path).process_group(0).stdin(Stdio::null());
+    let mut shell = shell.stderr(output.try_clone().expect("a file")).stdout(output).spawn().expect("bash runs");
+    let status = shell.wait().expect("it ends");
+    // Ends the servers that the page has left running; there may be none.
+    let _ = kill_process_group(Pid::from_child(&shell), Signal::KILL);
+    (!status.success()).then(|| String::from_utf8_lossy(&fs::read(log).expect("its output")).into_owned())
+}
+
+/// Returns whether the programs that `lines` need are installed, or says which is not.
+fn can_run(lines: &[&str]) -> bool {
+    let named = ["redis-server", "openssl"].into_iter().filter(|name| lines.iter().any(|line| line.contains(name)));
+    let is_missing = |program: &&str| Command::new(program).arg("--help").output().is_err();
+    let missing = ["bash", "timeout", "redis-cli"].into_iter().chain(named).find(is_missing);
+    missing.inspect(|program| eprintln!("skipped: {program} is not installed")).is_none()
+}
+
+fn follow(page: &str) {
+    let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page)).expect("a page");
+    let lines = shell_lines(&text);
+    assert!(!lines.is_empty(), "docs/{page} has no examples");
+    if can_run(&lines)
+        && let Some(output) = failure_of(&script(&lines))
+    {
+        panic!("docs/{page} does not work as written:\n{output}");
+    }
+}
+
+macro_rules! pages {
+    ($($(#[$only:meta])? $name:ident: $page:literal,)*) => {
+        const PAGES: &[&str] = &[$($page),*];
+        $(
+            $(#[$only])?
+            #[test]
+            fn $name() {
+                follow($page);
+            }
+        )*
+    };
+}
+
+pages! {
+    record_log: "library/record-log.md",
+    acl: "server/acl.md",
+    configuration: "server/configuration.md",
+    migrating_from_redis: "server/migrating-from-redis.md",
+    persistence: "server/persistence.md",
+    replication: "server/replication.md",
+    tls: "server/tls.md",
+    #[cfg(target_os = "linux")] cluster_backup_and_recovery: "cluster/backup-and-recovery.md",
+    #[cfg(target_os = "linux")] cluster_clients: "cluster/clients.md",
+    #[cfg(target_os = "linux")] cluster_membership: "cluster/membership.md",
+    #[cfg(target_os = "linux")] cluster_tutorial: "cluster/tutorial.md",
+}
+
+#[test]
+fn every_page_with_examples_is_followed() {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
+    for (path, bytes) in crate::support::image(&docs) {
+        let page = path.strip_prefix(&docs).expect("it is below").to_str().expect("text");
+        assert!(
+            PAGES.contains(&page) || shell_lines(&String::from_utf8_lossy(&bytes)).is_empty(),
+            "{page} has no test"
+        );
+    }
+}
+
+#[test]
+fn a_wrong_example_fails() {
+    for wrong in ["redis-cli PING # prints: PON", "redis-cli NO-SUCH-COMMAND", "aikv --port 6380 --no-such-flag 1 &"] {
+        let lines = ["aikv --engine memory --port 6379 &", "redis-cli PING # prints: PONG", wrong];
+        if can_run(&lines) {
+            let output = failure_of(&script(&lines)).unwrap_or_else(|| panic!("`{wrong}` passes"));
+            assert!(output.contains("prints: PONG"), "{output}");
+        }
+    }
+}
