@@ -14,12 +14,9 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::TcpListener;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU16, Ordering};
-
-use rustix::process::{Pid, Signal, kill_process_group};
 
 const DEFAULT_PORT: u16 = 6379;
 /// The ports that pages may name, for clients.
@@ -30,13 +27,15 @@ const OFFSETS: [u16; 3] = [0, 10_000, 20_000];
 /// The port at which the next page starts its search.
 static NEXT_PORT: AtomicU16 = AtomicU16::new(7700);
 
-/// The functions of a page's script. Only a failing test reaches the time limits.
+/// The functions of a page's script. Only a failing test reaches the time limits: a debug build on a crowded machine takes over a minute to
+/// copy 32 groups.
 const PRELUDE: &str = r#"
 set -eu
+trap 'kill -9 $(jobs -p) 2>/dev/null || true; wait' EXIT
 declare -A servers
-redis-cli() { timeout 60 redis-cli -e -p "$DEFAULT_PORT" "$@"; }
+redis-cli() { timeout 600 redis-cli -e -p "$DEFAULT_PORT" "$@"; }
 patiently() {
-    local end=$((SECONDS + 60))
+    local end=$((SECONDS + 600))
     until "$@"; do
         [ $SECONDS -lt $end ] || { echo "gave up: $*; the last output: ${output-}"; exit 1; }
         sleep 0.05
@@ -64,12 +63,12 @@ impl Ports {
     }
 
     fn replace_in(&mut self, line: &str) -> String {
-        let mut replace = |piece: &str| {
+        let replace = |piece: &str| {
             let (digits, rest) = piece.split_at(piece.find(|c: char| !c.is_ascii_digit()).unwrap_or(piece.len()));
             let port = digits.parse().ok().and_then(|number| self.free_for(number));
             port.map_or_else(|| piece.to_owned(), |port| format!("{port}{rest}"))
         };
-        line.split_inclusive(|c: char| !c.is_ascii_digit()).map(&mut replace).collect()
+        line.split_inclusive(|c: char| !c.is_ascii_digit()).map(replace).collect()
     }
 }
 
@@ -132,11 +131,8 @@ fn failure_of(script: &str) -> Option<String> {
     let programs = Path::new(env!("CARGO_BIN_EXE_aikv")).parent().expect("it is in a directory");
     let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap_or_default());
     let mut shell = Command::new("bash");
-    shell.args(["-c", script]).current_dir(work).env("PATH", path).process_group(0).stdin(Stdio::null());
-    let mut shell = shell.stderr(output.try_clone().expect("a file")).stdout(output).spawn().expect("bash runs");
-    let status = shell.wait().expect("it ends");
-    // Ends the servers that the page has left running; there may be none.
-    let _ = kill_process_group(Pid::from_child(&shell), Signal::KILL);
+    shell.args(["-c", script]).current_dir(work).env("PATH", path).stdin(Stdio::null());
+    let status = shell.stderr(output.try_clone().expect("a file")).stdout(output).status().expect("bash runs");
     (!status.success()).then(|| String::from_utf8_lossy(&fs::read(log).expect("its output")).into_owned())
 }
 
