@@ -108,6 +108,10 @@ async fn values_become_replies() {
         ("return redis.error_reply(1)", "-ERR wrong number or type of arguments"),
         ("return redis.status_reply('fine')", "+fine"),
         ("return function() end", "$-1"),
+        // More results than the frame of `pcall` or `xpcall` has slots.
+        ("return select('#', pcall(string.byte, string.rep('a', 30), 1, 30))", ":31"),
+        ("return select('#', xpcall(function() return string.rep('a', 7000):byte(1, -1) end, error))", ":7001"),
+        ("return string.rep('a', 30):byte(1, 30)", ":97"),
         ("return redis.call('set', 'n', 12345678901234567)", "+OK"),
         ("return redis.call('get', 'n')", "$17 12345678901234568"),
         ("redis.call('set', 'd', 0.1) return redis.call('get', 'd')", "$3 0.1"),
