@@ -72,14 +72,14 @@ impl Layout {
         Layout { format: format.to_vec(), at: 0, alignment: 1, big_endian: false, caller }
     }
 
-    /// Parses the number at this position, if there is one.
-    fn number(&mut self) -> Option<usize> {
+    /// Parses the number at this position, if there is one. It is below 2^31, so that sums of sizes cannot overflow.
+    fn number(&mut self) -> Result<Option<usize>, Raised> {
         let digits = self.format[self.at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
         let text = &self.format[self.at..self.at + digits];
         self.at += digits;
-        (digits > 0).then(|| {
-            text.iter().fold(0_usize, |all, digit| all.saturating_mul(10).saturating_add((digit - b'0').into()))
-        })
+        let number = text.iter().try_fold(0_i32, |all, digit| all.checked_mul(10)?.checked_add((digit - b'0').into()));
+        let number = number.ok_or_else(|| Raised::here("integral size overflow"))?;
+        Ok((digits > 0).then_some(number as usize))
     }
 
     /// Returns the next item. `len` is the offset before its padding.
@@ -92,9 +92,9 @@ impl Layout {
                 b'l' | b'L' | b'T' | b'd' => 8,
                 b'f' => 4,
                 b's' => 0,
-                b'c' => self.number().unwrap_or(1),
+                b'c' => self.number()?.unwrap_or(1),
                 b'i' | b'I' => {
-                    let size = self.number().unwrap_or(4);
+                    let size = self.number()?.unwrap_or(4);
                     if size > SIZE_MAX {
                         let why = format!("integral size {size} is larger than limit of {SIZE_MAX}");
                         return Err(Raised::here(why));
@@ -107,7 +107,7 @@ impl Layout {
                     continue;
                 }
                 b'!' => {
-                    self.alignment = self.number().unwrap_or(NATIVE_ALIGNMENT);
+                    self.alignment = self.number()?.unwrap_or(NATIVE_ALIGNMENT);
                     if !self.alignment.is_power_of_two() {
                         return Err(Raised::here(format!("alignment {} is not a power of 2", self.alignment)));
                     }
@@ -179,14 +179,13 @@ fn unpack(lua: &Lua, args: Args) -> Result<MultiValue, Raised> {
     let data = text_at(lua, &args, 2, "unpack")?;
     let data = data.as_bytes();
     let from = if args.len() > 2 { number_at(&args, 3, "unpack")? } else { 1.0 };
-    if from < 1.0 {
+    let Some(mut at) = (from as usize).checked_sub(1) else {
         return Err(Raised::argument(3, "unpack", "offset must be 1 or greater"));
-    }
-    let mut at = from as usize - 1;
+    };
     let mut layout = Layout::new(&format.as_bytes(), "unpack");
     let mut values = Vec::new();
     while let Some(mut item) = layout.next(at)? {
-        at += item.padding;
+        at = at.saturating_add(item.padding);
         if item.kind == b'c' && item.size == 0 {
             item.size = match values.pop() {
                 Some(Value::Number(size)) if size >= 0.0 => size as usize,
@@ -216,6 +215,6 @@ fn unpack(lua: &Lua, args: Args) -> Result<MultiValue, Raised> {
             }
         }
     }
-    values.push(Value::Integer(at as i64 + 1));
+    values.push(Value::Number(at as f64 + 1.0));
     Ok(MultiValue::from_vec(values))
 }

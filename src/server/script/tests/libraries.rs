@@ -86,6 +86,19 @@ async fn struct_works_as_in_redis() {
 
 #[rustfmt::skip]
 #[tokio::test]
+async fn struct_refuses_sizes_and_offsets_that_overflow() {
+    agree(&[
+        (r"return struct.size('c2147483647c9')", r":2147483656"),
+        (r"return struct.size('c99999999999999999999c9')", r"-ERR user_script:1: integral size overflow"),
+        (r"return struct.unpack('b','a',0/0)", r"-ERR user_script:1: bad argument #3 to 'unpack' (offset must be 1 or greater)"),
+        (r"return struct.unpack('!i','a',1e300)", r"-ERR user_script:1: bad argument #2 to 'unpack' (data string too short)"),
+        (r"return struct.unpack('','a',2^63) > 0", r":1"),
+    ])
+    .await;
+}
+
+#[rustfmt::skip]
+#[tokio::test]
 async fn cmsgpack_works_as_in_redis() {
     agree(&[
         (r"return cmsgpack.pack(1)", r"$1 \x01"),
