@@ -1,6 +1,6 @@
-//! Rules of `ACL SETUSER`: what `ACL LIST` shows for a user makes an equal user, and every request can be checked.
+//! Rules of `ACL SETUSER`, and ACL files: what `ACL LIST` shows for a user makes an equal user, and every request can be checked.
 
-use aidb::server::acl::{describe, dry_run};
+use aidb::server::acl::{describe, dry_run, rewrite_file};
 
 /// Reads the first line of `input` as rules, and the second one as a request. Words are separated by blanks.
 pub fn rules(input: &[u8]) {
@@ -14,5 +14,13 @@ pub fn rules(input: &[u8]) {
             assert_eq!(dry_run(&rules, &request), dry_run(&again, &request));
         }
         Err(reply) => assert!(reply.starts_with(b"ERR ")),
+    }
+}
+
+/// Reads `input` as an ACL file. The file that `ACL SAVE` then writes has the same users.
+pub fn file(input: &[u8]) {
+    match rewrite_file(input) {
+        Ok(saved) => assert_eq!(rewrite_file(&saved), Ok(saved)),
+        Err(message) => assert!(message.starts_with("users.acl: "), "{message}"),
     }
 }

@@ -21,11 +21,18 @@ pub mod manifest;
 pub mod memory;
 pub mod object;
 pub mod psync;
+#[cfg(target_os = "linux")]
+pub mod raft;
 pub mod rdb;
 pub mod record;
 pub mod resp;
+pub mod scratch;
 pub mod script;
+pub mod server;
 pub mod table;
+#[cfg(target_os = "linux")]
+pub mod texts;
+pub mod tls;
 pub mod values;
 pub mod wal;
 
@@ -74,4 +81,14 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("damaged_engine", files::damaged),
     #[cfg(target_os = "linux")]
     ("node_request", cluster::request),
+    ("acl_file", acl::file),
+    #[cfg(target_os = "linux")]
+    ("cluster_texts", texts::cluster),
+    #[cfg(target_os = "linux")]
+    ("node_files", texts::node_files),
+    ("tls_files", tls::files),
+    #[cfg(target_os = "linux")]
+    ("raft_node", raft::node),
+    #[cfg(target_os = "linux")]
+    ("snapshot_part", raft::snapshot_part),
 ];

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 type Bytes = Arc<Mutex<StdEnv, Vec<u8>>>;
 
-/// An environment with files in memory; clones share them.
+/// An environment with files in memory; clones share them, and the time that was [skipped](Self::skip).
 #[derive(Clone, Default)]
-pub struct MemoryEnv(MemoryDisk);
+pub struct MemoryEnv(MemoryDisk, Arc<Mutex<StdEnv, Duration>>);
 
 /// Files by path. Directories exist implicitly through paths.
 #[derive(Clone, Default)]
@@ -23,6 +23,11 @@ pub struct MemoryDisk(Arc<Mutex<StdEnv, BTreeMap<PathBuf, Bytes>>>);
 pub struct MemoryFile(Bytes);
 
 impl MemoryEnv {
+    /// Advances the monotonic clock.
+    pub fn skip(&self, time: Duration) {
+        *self.1.lock() += time;
+    }
+
     /// Returns the content of the file `path`.
     pub fn get(&self, path: &Path) -> Result<Vec<u8>> {
         Ok(self.0.find(path)?.lock().clone())
@@ -46,7 +51,7 @@ impl Env for MemoryEnv {
     }
 
     fn now(&self) -> Mono {
-        StdEnv.now()
+        StdEnv.now().after(*self.1.lock())
     }
 
     fn wall(&self) -> Wall {

@@ -78,7 +78,7 @@ use backend::Backend;
 use clients::Clients;
 use cluster::{Cluster, Idle};
 #[cfg(all(feature = "cluster", target_os = "linux"))]
-pub use cluster::{ClusterSecrets, Links, Members, PeerIdentities};
+pub use cluster::{ClusterSecrets, Links, Members, PeerIdentities, rewrite_joining};
 use config::{AppendFsync, Config, EngineKind};
 use daemon::Service;
 use endpoints::{Bound, Endpoints};

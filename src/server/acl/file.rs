@@ -49,7 +49,7 @@ pub(in crate::server) fn add(
 }
 
 /// Parses the content of the ACL file `name`.
-fn parse(text: &[u8], name: &str, config: &Config) -> Result<UserSet, String> {
+pub(super) fn parse(text: &[u8], name: &str, config: &Config) -> Result<UserSet, String> {
     let text = &plain::lines(text).map_err(|why| format!("{name}: {why}"))?;
     parse_lines(text, name, config.gives_all_channels()).map(|users| with_default(users, config))
 }

@@ -63,6 +63,15 @@ pub fn dry_run(rules: &[&[u8]], request: &[&[u8]]) -> Result<bool, Vec<u8>> {
         .is_some_and(|command| user.check(command, request).is_ok()))
 }
 
+/// Reads `text` as an ACL file, and returns what `ACL SAVE` would write for its users.
+///
+/// # Errors
+/// The file is refused: the message names the line.
+#[doc(hidden)]
+pub fn rewrite_file(text: &[u8]) -> Result<Vec<u8>, String> {
+    file::parse(text, "users.acl", &Default::default()).map(|users| file::format_lines(&users))
+}
+
 fn user_with(rules: &[&[u8]]) -> Result<User, Vec<u8>> {
     let mut user = User::new(b"new", false);
     user.apply_all(rules, false).map_err(|refusal| refusal.reply())?;

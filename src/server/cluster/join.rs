@@ -158,6 +158,13 @@ pub(super) fn read_application(request: &[u8]) -> Option<(u64, ListedNode)> {
     Some((u64::from_str_radix(token, 16).ok()?, ListedNode::parse(address).ok()?))
 }
 
+/// Reads `text` as the file `MEMBER`, or else as a request to join, and returns it as a node would write it. The fuzz targets call it.
+#[doc(hidden)]
+pub fn rewrite_joining(text: &str) -> Option<String> {
+    let application = || read_application(text.as_bytes()).map(|(token, node)| format!("{token:x} {node}"));
+    Admission::parse(text).map(|admission| admission.text()).or_else(application)
+}
+
 /// Returns the address that others get of this server: the one that it announces or is bound to, or else `reached`, at which another
 /// machine reaches it.
 pub(super) fn own_address(config: &Config, reached: IpAddr) -> Result<ListedNode, String> {

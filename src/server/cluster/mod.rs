@@ -99,7 +99,7 @@ pub(super) use unsupported::{Cluster, Copied, LeadPin, LeaderTerm, serve_client}
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 pub(super) use {crate::raft::LeadPin, crate::raft::LeaderTerm, forward::serve_client, node::Cluster, node::Copied};
 #[cfg(all(feature = "cluster", target_os = "linux"))]
-pub use {link::Links, members::Members, peer_ids::PeerIdentities, tls::ClusterSecrets};
+pub use {join::rewrite_joining, link::Links, members::Members, peer_ids::PeerIdentities, tls::ClusterSecrets};
 
 /// The directory of a node's data, in that of the server.
 const DIR: &str = "cluster";

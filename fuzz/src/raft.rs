@@ -1,0 +1,123 @@
+//! A node behind the decoding of messages: Raft, the entries that it applies, and the parts of snapshots. The node goes on, or stops with
+//! an error.
+
+use super::memory::MemoryEnv;
+use aidb::Options;
+use aidb::base::coding::Decoder;
+use aidb::cluster;
+use aidb::env::{Mutex, Net, NodeId, StdEnv};
+use aidb::raft::wire::format::{Message, MessageKind, decode_messages, put_message};
+use aidb::raft::{Entry, EntryId, GroupId, Node, NodeConfig, StateMachine};
+use bytes::Bytes;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+const TICK: Duration = Duration::from_millis(100);
+const GROUP: GroupId = GroupId(1);
+const CONFIG: NodeConfig = NodeConfig { number: NodeId(1), nodes: 3, lanes: 1, log_bytes: 64 << 10 };
+const KINDS: [MessageKind; 14] = [
+    MessageKind::AppendEntries,
+    MessageKind::AppendEntriesReply,
+    MessageKind::RequestVote,
+    MessageKind::RequestVoteReply,
+    MessageKind::Heartbeat,
+    MessageKind::HeartbeatReply,
+    MessageKind::PreVote,
+    MessageKind::PreVoteReply,
+    MessageKind::TimeoutNow,
+    MessageKind::InstallSnapshot,
+    MessageKind::FetchSnapshot,
+    MessageKind::SnapshotChunk,
+    MessageKind::RecoveryRequest,
+    MessageKind::RecoveryReply,
+];
+
+/// The messages that the node has sent.
+#[derive(Default)]
+struct Sent(Mutex<StdEnv, Vec<Message>>);
+
+impl Net for Sent {
+    fn send(&self, _: NodeId, bytes: Bytes) {
+        let messages = decode_messages(&bytes).expect("a node sends well-formed messages");
+        self.0.lock().extend(messages.into_iter().map(|(_, message)| message));
+    }
+}
+
+/// Opens a node of a cluster for its store. Its own Raft never runs.
+fn open_store(env: &MemoryEnv) -> cluster::Node<MemoryEnv> {
+    let options = Options { memtable_bytes: 64 << 10, background_threads: 1, ..Options::default() };
+    let net = Arc::new(Sent::default());
+    cluster::Node::open(env.clone(), Path::new("/node"), options, 1, CONFIG, net).expect("a new node")
+}
+
+/// Takes the slices of `input` as the parts of a snapshot. The store switches to a snapshot whose parts it has all taken.
+pub fn snapshot_part(input: &[u8]) {
+    let (node, mut decoder) = (open_store(&MemoryEnv::default()), Decoder::new(input));
+    let store: &dyn StateMachine = &**node.store(0);
+    let life = store.new_life();
+    let mut parts = std::iter::from_fn(|| decoder.slice()).chain([&[1][..]]);
+    let end = parts.find_map(|part| store.restore(life, part).map(|next| next.is_none().then_some(())).transpose());
+    if end.expect("a part without writes is the last").is_ok() && store.applied(life).is_ok() {
+        store.members(life).expect("they are stored with the applied entry");
+        store.switch_to(life).expect("a whole snapshot");
+        store.hold().read(b"").expect("memory is readable");
+    } else {
+        store.forget(life).expect("memory takes all");
+    }
+}
+
+/// Reads a message of node 2, 3 or 4: a byte for each number, slices for context and data, and a count of entries, each a term and a slice.
+fn take_message(decoder: &mut Decoder<'_>) -> Option<Message> {
+    let [kind, from, refuses, numbers @ ..]: [u8; 10] = decoder.take(10)?.try_into().ok()?;
+    let [term, index, log_term, commit, commit_term, refusal_hint, snapshot_min] = numbers.map(u64::from);
+    let (context, data) = (Bytes::copy_from_slice(decoder.slice()?), Bytes::copy_from_slice(decoder.slice()?));
+    let entries = (1..=u64::from(decoder.u8()?)).map(|number| {
+        let mark = EntryId { index: index + number, term: decoder.u8()?.into() };
+        Some(Entry { mark, data: Bytes::copy_from_slice(decoder.slice()?) })
+    });
+    Some(Message {
+        kind: KINDS[usize::from(kind) % KINDS.len()],
+        from: NodeId(2 + u64::from(from % 3)),
+        to: CONFIG.number,
+        refuses: refuses & 1 == 1,
+        entries: entries.collect::<Option<_>>()?,
+        term,
+        index,
+        log_term,
+        commit,
+        commit_term,
+        refusal_hint,
+        snapshot_min,
+        context,
+        data,
+    })
+}
+
+/// Passes the messages of `input` to node 1 of a new cluster of three, one in each tick.
+pub fn node(input: &[u8]) {
+    let (env, dir, sent) = (MemoryEnv::default(), Path::new("/raft"), Arc::new(Sent::default()));
+    let owner = open_store(&env);
+    let node = Node::open(env.clone(), dir, CONFIG, sent.clone(), vec![owner.store(0).clone()]).expect("a new node");
+    let deliver = |message: &Message| {
+        let mut bytes = Vec::new();
+        put_message(&mut bytes, GROUP, message);
+        assert!(node.receive(&bytes));
+        node.aside().and_then(|()| node.round(0)).and_then(|_| node.round(0)).is_ok()
+    };
+    // The other founders are as new as this one.
+    env.skip(TICK);
+    node.round(0).expect("the first round");
+    let questions = std::mem::take(&mut *sent.0.lock());
+    assert_eq!(questions.len(), 2);
+    for question in questions {
+        let answer = Message::new(MessageKind::RecoveryReply, question.to, question.from, question.term);
+        assert!(deliver(&Message { context: question.context, ..answer }));
+    }
+    let mut decoder = Decoder::new(input);
+    while take_message(&mut decoder).is_some_and(|message| deliver(&message)) {
+        env.skip(TICK);
+        let (applied, last) = node.progress(GROUP);
+        assert!(applied <= last, "entry {applied} is applied, and the log ends with {last}");
+    }
+}

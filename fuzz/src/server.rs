@@ -1,0 +1,66 @@
+//! One server in this process for all inputs, with its data in memory. A pipe in memory is its one connection.
+
+use aidb::env::{Mutex, StdEnv};
+use aidb::persistence::aof::format::put_command;
+use aidb::server::config::Config;
+use aidb::server::{Listener, Server};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::runtime::{Builder, Runtime};
+
+/// The text that ends the replies to each input.
+const END: &str = "the end of all replies";
+
+/// Gives the server its one connection.
+struct Pipe(Mutex<StdEnv, Option<DuplexStream>>);
+
+impl Listener for Pipe {
+    type Stream = DuplexStream;
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(([127, 0, 0, 1], 1).into())
+    }
+
+    async fn accept(&self) -> io::Result<(DuplexStream, SocketAddr)> {
+        let stream = self.0.lock().take();
+        match stream {
+            Some(stream) => Ok((stream, self.local_addr()?)),
+            None => std::future::pending().await,
+        }
+    }
+}
+
+struct Connection {
+    runtime: Runtime,
+    stream: DuplexStream,
+    _server: Arc<Server>,
+}
+
+static CONNECTION: LazyLock<Mutex<StdEnv, Connection>> = LazyLock::new(|| {
+    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
+    let (mut config, (stream, other_end)) = (Config::default(), tokio::io::duplex(1 << 20));
+    for (name, value) in [("engine", "memory"), ("save", "")] {
+        config.set(name, value).expect("a known setting");
+    }
+    let pipe = Pipe(Mutex::<StdEnv, _>::new(Some(other_end)));
+    let _server = runtime.block_on(async { Server::start_on(config, vec![pipe]) }).expect("a server in memory");
+    Mutex::<StdEnv, _>::new(Connection { runtime, stream, _server })
+});
+
+/// Returns the replies to `requests`.
+pub fn ask(requests: &[&[&[u8]]]) -> Vec<u8> {
+    let (mut bytes, mut replies, end) = (Vec::new(), Vec::new(), format!("${}\r\n{END}\r\n", END.len()));
+    requests.iter().for_each(|request| put_command(&mut bytes, request));
+    put_command(&mut bytes, &["ECHO", END]);
+    let Connection { runtime, stream, .. } = &mut *CONNECTION.lock();
+    runtime.block_on(async {
+        stream.write_all(&bytes).await.expect("the server reads");
+        while !replies.ends_with(end.as_bytes()) {
+            assert!(stream.read_buf(&mut replies).await.expect("the server writes") > 0, "the session has ended");
+        }
+    });
+    replies.truncate(replies.len() - end.len());
+    replies
+}

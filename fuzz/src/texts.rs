@@ -1,0 +1,27 @@
+//! The texts of a cluster node: its secrets, the texts of joining, and the files that record the other nodes.
+
+use super::scratch::Scratch;
+use aidb::server::{ClusterSecrets, PeerIdentities, rewrite_joining};
+
+/// Reads `input` as the file `MEMBER`, as a request to join, and as a file of secrets.
+pub fn cluster(input: &[u8]) {
+    let text = String::from_utf8_lossy(input);
+    // Reading drops a carriage return at the end of a line.
+    if let Some(written) = rewrite_joining(&text).filter(|written| !written.contains("\r\n")) {
+        assert_eq!(rewrite_joining(&written), Some(written));
+    }
+    if let Ok(secrets) = ClusterSecrets::parse(&text) {
+        assert!(secrets.client_config().is_none() || secrets.server_config().is_some());
+    }
+}
+
+/// Reads `input` as the file `NODES`, and what follows its first zero byte as `STARTS`. A node that starts on them can start again.
+pub fn node_files(input: &[u8]) {
+    let mut parts = input.splitn(2, |byte| *byte == 0);
+    let dir = Scratch::with("node", &["NODES", "STARTS"].map(|name| (name, parts.next().unwrap_or_default())));
+    let open = || PeerIdentities::open(&dir.0, 1, || false).map(drop);
+    match open() {
+        Ok(()) => assert_eq!(open(), Ok(())),
+        Err(message) => assert!(message.contains(" is damaged: "), "{message}"),
+    }
+}
