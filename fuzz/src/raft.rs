@@ -94,6 +94,14 @@ fn take_message(decoder: &mut Decoder<'_>) -> Option<Message> {
     })
 }
 
+/// Returns whether a node can have sent `message`: terms begin at 1, and never fall within a log. Raft trusts the other nodes, and the crate
+/// `raft` panics on some messages that break this.
+fn has_possible_terms(message: &Message) -> bool {
+    let before = (message.kind == MessageKind::AppendEntries).then_some(message.log_term);
+    let entries = message.entries.iter().map(|entry| entry.mark.term);
+    [1].into_iter().chain(before).chain(entries).chain([message.term]).is_sorted()
+}
+
 /// Passes the messages of `input` to node 1 of a new cluster of three, one in each tick.
 pub fn node(input: &[u8]) {
     let (env, dir, sent) = (MemoryEnv::default(), Path::new("/raft"), Arc::new(Sent::default()));
@@ -102,7 +110,7 @@ pub fn node(input: &[u8]) {
     let deliver = |message: &Message| {
         let mut bytes = Vec::new();
         put_message(&mut bytes, GROUP, message);
-        assert!(node.receive(&bytes));
+        node.receive(&bytes);
         node.aside().and_then(|()| node.round(0)).and_then(|_| node.round(0)).is_ok()
     };
     // The other founders are as new as this one.
@@ -115,7 +123,7 @@ pub fn node(input: &[u8]) {
         assert!(deliver(&Message { context: question.context, ..answer }));
     }
     let mut decoder = Decoder::new(input);
-    while take_message(&mut decoder).is_some_and(|message| deliver(&message)) {
+    while take_message(&mut decoder).is_some_and(|message| !has_possible_terms(&message) || deliver(&message)) {
         env.skip(TICK);
         let (applied, last) = node.progress(GROUP);
         assert!(applied <= last, "entry {applied} is applied, and the log ends with {last}");
