@@ -159,6 +159,7 @@ fn images_come_back_from_every_combination() {
     }
 }
 
+#[cfg(feature = "zstd")]
 #[test]
 fn compression_saves_and_leaves_raw_what_it_cannot() {
     let env = TestEnv::default();
@@ -170,6 +171,7 @@ fn compression_saves_and_leaves_raw_what_it_cannot() {
     assert!(ObjectWriter::create(&env, Path::new(PATH), &ObjectSpec { compression_level: Some(3), ..spec() }).is_ok());
 }
 
+#[cfg(feature = "zstd")]
 fn spec() -> ObjectSpec<'static> {
     ObjectSpec { log_id: [0; 16], segment_no: 1, epoch: 1, image_bytes: 4096, compression_level: None, keys: None }
 }

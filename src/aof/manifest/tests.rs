@@ -215,7 +215,7 @@ fn damage_says_the_way_out() {
         match open(&fork) {
             Err(error) => {
                 assert!(error.is_corruption(), "{error}");
-                assert!(error.to_string().contains("move aof/manifest elsewhere"), "{error}");
+                assert!(error.to_string().replace('\\', "/").contains("move aof/manifest elsewhere"), "{error}");
             }
             // The payload of the MARK has no meaning; nor have the zeros before and after it.
             Ok((manifest, _)) => assert_eq!(*manifest.state(), *states().last().unwrap(), "byte {at}"),

@@ -199,7 +199,7 @@ fn a_damaged_mark_does_not_make_orphans_foreign() {
         fs::write(dir.join("COLD"), "damage").unwrap();
     }
     let error = DB::open(&place.hot, place.with(1)).unwrap_err();
-    assert!(error.is_corruption() && error.to_string().contains("hot/COLD"), "{error}");
+    assert!(error.is_corruption() && error.to_string().replace('\\', "/").contains("hot/COLD"), "{error}");
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn repair_looks_into_both_directories() {
     let db = place.open(1);
     check(&db);
     assert_eq!(db.statistics().cold_bytes(), db.statistics().table_bytes());
-    db.close().unwrap();
+    drop(db);
     // Tables on a missing disk count as lost only if the user removes the file `COLD`.
     fs::remove_dir_all(&place.cold).unwrap();
     let error = fix().unwrap_err();

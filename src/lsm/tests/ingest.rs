@@ -198,7 +198,7 @@ fn repair_knows_what_was_ingested() {
         db.ingest((0..300).map(|number| (key(number), value(number)))).unwrap();
         db.put(key(3), "later").unwrap();
         let before = all(db.iter());
-        db.close().unwrap();
+        drop(db);
         for entry in std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()) {
             if entry.file_name().unwrap().to_str().unwrap().starts_with(damage) {
                 std::fs::remove_file(entry).unwrap();

@@ -3,7 +3,7 @@
 use super::{key, open, tiny, value};
 use crate::base::ErrorKind;
 use crate::base::limits::KEY_BYTES_MAX;
-use crate::lsm::{DB, DbIterator, Durability, KeyspaceOptions, Options, WriteBatch, WriteOptions};
+use crate::lsm::{DB, DbIterator, Durability, Options, WriteBatch, WriteOptions};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -77,12 +77,12 @@ fn a_service_that_becomes_a_daemon_goes_on() {
     // The process that opened the engine must exit while its forked child works.
     crate::env::in_child(|| {
         let db = open(&dir);
-        let keyspace = db.keyspace("old", KeyspaceOptions::default()).unwrap();
+        let keyspace = db.keyspace("old", Default::default()).unwrap();
         db.put("before", "1").unwrap();
         crate::env::fork_off(|| {
             let old = keyspace.put("key", "").is_err_and(|error| error.to_string().contains("after the fork"));
             let new = db.put("after", db.get("before").unwrap().unwrap());
-            let again = db.keyspace("old", KeyspaceOptions::default()).and_then(|keyspace| keyspace.put("key", ""));
+            let again = db.keyspace("old", Default::default()).and_then(|keyspace| keyspace.put("key", ""));
             let (snapshot, closed) = (db.snapshot().get("after").unwrap().unwrap(), db.close());
             let _ = write!(tell, "{old} {new:?} {again:?} {} {closed:?}", snapshot == b"1"[..]);
             0
@@ -143,7 +143,7 @@ fn missing_table_is_named() {
     let db = open(&dir);
     fill(&db, 0..500);
     db.force_compaction().unwrap();
-    db.close().unwrap();
+    drop(db);
     let victim = files(dir.path(), ".sst").remove(0);
     fs::remove_file(&victim).unwrap();
     assert_eq!(corrupt_file(DB::open(dir.path(), tiny())), victim);
@@ -155,7 +155,7 @@ fn missing_log_is_refused() {
     let db = open(&dir);
     fill(&db, 0..500);
     db.flush().unwrap();
-    db.close().unwrap();
+    drop(db);
     fs::remove_dir_all(dir.path().join("wal")).unwrap();
     corrupt_file(DB::open(dir.path(), tiny()));
 }

@@ -89,7 +89,7 @@ fn read_only_open_names_what_is_wrong() {
     let db = open(&dir);
     fill(&db, 0..500);
     db.force_compaction().unwrap();
-    db.close().unwrap();
+    drop(db);
     let table = names(dir.path()).into_iter().find(|name| name.ends_with(".sst")).unwrap();
     let table = dir.path().join(table);
     fs::remove_file(&table).unwrap();

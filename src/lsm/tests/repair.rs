@@ -287,7 +287,7 @@ fn an_ingest_that_never_ended_is_told_from_one_that_may_have() {
     let other = other.path();
     let db = DB::open(other, tiny()).unwrap();
     (0..5).for_each(|number| db.put(key(10 + number), "here").unwrap());
-    db.close().unwrap();
+    drop(db);
     lose_manifest(other);
     fs::write(other.join(table.file_name().unwrap()), bytes).unwrap();
     let report = fix(other);

@@ -61,17 +61,18 @@ fn a_value_is_there_until_it_expires() {
 
 #[test]
 fn the_log_and_read_only_views_know_what_expires() {
-    let dir = TempDir::new().unwrap();
-    let db = DB::open(dir.path(), tiny()).unwrap();
+    let (dir, env) = (TempDir::new().unwrap(), ByHand::new());
+    env.set_wall(1_800_000_000_000_000);
+    let db = Engine::open_in(env.clone(), dir.path(), tiny()).unwrap();
     db.put_with_ttl("a", "1", SOON).unwrap();
     db.persist(crate::lsm::Durability::Os).unwrap();
-    let view = DB::open_read_only(dir.path(), tiny()).unwrap();
-    wait();
+    let view = Engine::open_read_only_in(env.clone(), dir.path(), tiny()).unwrap();
+    env.advance(2 * SOON.as_micros() as u64);
     assert_eq!(view.get("a").unwrap().unwrap(), b"1", "as of when it looked");
     view.refresh().unwrap();
     assert_eq!((view.get("a").unwrap(), view.iter().count()), (None, 0));
     drop(db);
-    let db = DB::open(dir.path(), tiny()).unwrap();
+    let db = Engine::open_in(env, dir.path(), tiny()).unwrap();
     assert_eq!(db.get("a").unwrap(), None);
 }
 
