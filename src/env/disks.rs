@@ -21,7 +21,7 @@ impl Disk for StdDisk {
     type DirLock = StdDirLock;
 
     fn absolute(&self, path: &Path) -> PathBuf {
-        SystemDisk.absolute(path)
+        if memory::holds(path) { path.to_path_buf() } else { SystemDisk.absolute(path) }
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<StdFile> {
@@ -138,5 +138,57 @@ impl DiskFile for StdFile {
 
     fn len(&self) -> io::Result<u64> {
         self.file().len()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::read_file;
+
+    fn create(path: &Path, bytes: &[u8]) -> StdFile {
+        let file = StdDisk.open(path, OpenMode::CreateNew).unwrap();
+        file.write_at(bytes, 0).unwrap();
+        file
+    }
+
+    fn listed(dir: &Path) -> Vec<(String, u64)> {
+        let entries = StdDisk.list(dir).unwrap().into_iter();
+        entries.map(|entry| (entry.name.into_string().unwrap(), entry.bytes)).collect()
+    }
+
+    #[test]
+    fn the_name_of_a_removed_file_is_free_while_the_file_is_open() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("table");
+        let (writer, reader) = (create(&path, b"old"), StdDisk.open(&path, OpenMode::Read).unwrap());
+        StdDisk.remove(&path).unwrap();
+        assert_eq!(listed(dir.path()), []);
+        assert_eq!(StdDisk.remove(&path).unwrap_err().kind(), io::ErrorKind::NotFound);
+        create(&path, b"newer");
+        writer.write_at(b"O", 0).unwrap();
+        let mut bytes = [0; 3];
+        reader.read_exact_at(&mut bytes, 0).unwrap();
+        assert_eq!((&bytes, &*read_file(&StdDisk, &path).unwrap()), (b"Old", &b"newer"[..]));
+        drop((writer, reader));
+        StdDisk.remove(dir.path()).unwrap_err();
+        assert_eq!(listed(dir.path()), [("table".into(), 5)]);
+    }
+
+    #[test]
+    fn an_open_file_replaces_an_open_one_and_is_synced_through_any_handle() {
+        let dir = tempfile::tempdir().unwrap();
+        let (spare, segment) = (dir.path().join("spare"), dir.path().join("segment"));
+        let (writer, replaced) = (create(&spare, b"head"), create(&segment, b"replaced"));
+        StdDisk.rename(&spare, &segment).unwrap();
+        assert_eq!(replaced.len().unwrap(), 8);
+        let reader = StdDisk.open(&segment, OpenMode::Read).unwrap();
+        writer.allocate(4, 9000).unwrap();
+        assert_eq!(listed(dir.path()), [("segment".into(), 9000)]);
+        reader.sync(SyncKind::Data).unwrap();
+        StdDisk.sync_dir(dir.path()).unwrap();
+        assert_eq!(read_file(&StdDisk, &segment).unwrap(), [&b"head"[..], &[0; 8996]].concat());
+        assert_eq!(reader.read_at(&mut [0], 20_000).unwrap(), 0);
+        assert!(StdDisk.free_space(dir.path()).unwrap() > 0);
     }
 }

@@ -11,7 +11,6 @@ use super::{DirEntry, DiskFile, Env, OpenMode, StdEnv, SyncKind};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use std::collections::BTreeMap;
 use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,7 +31,7 @@ static NODES: Mutex<BTreeMap<PathBuf, Node>> = Mutex::new(BTreeMap::new());
 /// Returns true if `path` belongs to this module.
 #[inline]
 pub(super) fn holds(path: &Path) -> bool {
-    path.as_os_str().as_bytes().starts_with(PREFIX.as_bytes())
+    path.as_os_str().as_encoded_bytes().starts_with(PREFIX.as_bytes())
 }
 
 /// Returns the parent of all directories of this process.

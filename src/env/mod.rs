@@ -21,6 +21,9 @@ mod net;
 mod pool;
 mod std;
 mod sync;
+#[cfg_attr(unix, path = "unix.rs")]
+#[cfg_attr(windows, path = "windows.rs")]
+mod system;
 mod time;
 mod wait_hook;
 mod window;

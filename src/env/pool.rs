@@ -11,11 +11,11 @@
 //! - A thread that holds the lock of the pool never blocks on the lock of a file, and never drops a file.
 #![expect(clippy::disallowed_methods, reason = "what the disk of the operating system is made of")]
 
+use super::system;
 use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -25,14 +25,12 @@ pub(super) static POOL: Pool = Pool::new(half_of_limit);
 
 /// Returns the number of descriptors for the pool.
 fn half_of_limit() -> usize {
-    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-    limit.map_or(usize::MAX, |files| usize::try_from(files / 2).unwrap_or(usize::MAX))
+    system::open_files_max().map_or(usize::MAX, |files| usize::try_from(files / 2).unwrap_or(usize::MAX))
 }
 
 /// Returns true if `error` means that no descriptor was free. Nothing was opened, and the call may be repeated later.
 pub fn is_out_of_files(error: &io::Error) -> bool {
-    let codes = [rustix::io::Errno::MFILE, rustix::io::Errno::NFILE].map(|code| code.raw_os_error());
-    error.raw_os_error().is_some_and(|code| codes.contains(&code))
+    system::is_out_of_files(error)
 }
 
 /// Files that are opened again by their next read.
@@ -71,8 +69,8 @@ impl Pool {
     pub(super) fn open(&'static self, path: &Path) -> io::Result<Arc<Pooled>> {
         let path: Arc<Path> = if path.is_absolute() { path.into() } else { std::path::absolute(path)?.into() };
         self.make_room();
-        let file = self.with_room(|| File::open(&path))?;
-        let identity = identity_of(&file)?;
+        let file = self.with_room(|| system::open(File::options().read(true), &path))?;
+        let identity = system::identity(&file)?;
         let there = self.files.lock().named.get(&path).and_then(Weak::upgrade);
         if let Some(there) = there.filter(|there| there.identity == identity) {
             return Ok(there);
@@ -161,8 +159,8 @@ impl Pooled {
 
     #[cold]
     fn open_again(self: &Arc<Self>) -> io::Result<File> {
-        let file = self.pool.with_room(|| File::open(&self.path))?;
-        if identity_of(&file)? != self.identity {
+        let file = self.pool.with_room(|| system::open(File::options().read(true), &self.path))?;
+        if system::identity(&file)? != self.identity {
             return Err(io::Error::new(io::ErrorKind::NotFound, "another process has replaced the file"));
         }
         self.pool.open.fetch_add(1, Ordering::Relaxed);
@@ -187,19 +185,14 @@ impl Drop for Pooled {
     }
 }
 
-fn identity_of(file: &File) -> io::Result<(u64, u64)> {
-    file.metadata().map(|metadata| (metadata.dev(), metadata.ino()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::fs;
-    use std::os::unix::fs::FileExt;
 
     fn first(file: &Arc<Pooled>) -> io::Result<u8> {
         let mut byte = [0];
-        file.with(|file| file.read_exact_at(&mut byte, 0)).map(|()| byte[0])
+        file.with(|file| system::read_at(file, &mut byte, 0)).map(|_| byte[0])
     }
 
     #[test]
@@ -238,7 +231,7 @@ mod tests {
         let first_file = pool.open(&one).unwrap();
         let second_file = pool.open(&two).unwrap();
         pool.keep_open(&one);
-        fs::remove_file(&one).unwrap();
+        system::remove(&one).unwrap();
         fs::write(&one, [3]).unwrap();
         let third_file = pool.open(&one).unwrap();
         for _ in 0..3 {

@@ -1,7 +1,8 @@
 //! [`StdEnv`]: the operating system as an [`Env`]. The only home of `std::fs`, `std::thread` and real time.
 //!
-//! Locks are `parking_lot`, positions are `pread`/`pwrite`, and a data sync is `fdatasync`. The directory lock is an advisory lock
-//! (`flock`) on the file `LOCK`, which the system releases when the process dies.
+//! Locks are `parking_lot`. On Unix positions are `pread`/`pwrite`, and a data sync is `fdatasync`. The directory lock is a lock (`flock`)
+//! on the file `LOCK`, which the system releases when the process dies. The calls that differ between systems are in `unix.rs` and
+//! `windows.rs`.
 #![expect(clippy::disallowed_methods, reason = "this file is what the replacements are made of")]
 
 #[cfg(not(target_os = "linux"))]
@@ -11,13 +12,11 @@ pub use super::condvar::StdCondvar;
 use super::disk::{fill_block, write_zeros};
 use super::disks::StdDisk;
 use super::pool::{POOL, Pooled};
-use super::wait_hook;
 use super::window::{self, Window};
 use super::{DirEntry, Disk, DiskFile, Env, EnvJoin, Mono, OpenMode, SyncKind, Wall};
-use crate::base::coding::get_u64;
+use super::{system, wait_hook};
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
@@ -87,7 +86,7 @@ impl Env for StdEnv {
     }
 
     fn rand_u64(&self) -> u64 {
-        random().unwrap_or_else(|error| panic!("the operating system gives no random numbers: {error}"))
+        system::random().unwrap_or_else(|error| panic!("the operating system gives no random numbers: {error}"))
     }
 
     #[inline]
@@ -143,43 +142,11 @@ static FORKS: AtomicU64 = AtomicU64::new(0);
 static COUNTS_FORKS: LazyLock<()> = LazyLock::new(count_forks);
 
 /// Registers the function that counts forks in the child.
-#[cfg(target_os = "linux")]
 fn count_forks() {
     extern "C" fn forked() {
         FORKS.fetch_add(1, Ordering::Relaxed);
     }
-    // SAFETY: the function only increments a number, which is allowed in a child whatever the parent's threads were doing.
-    #[expect(unsafe_code, reason = "no crate wraps this call")]
-    let failed = unsafe { libc::pthread_atfork(None, None, Some(forked)) };
-    assert_eq!(failed, 0, "there is memory for one more function to be called at a fork");
-}
-
-#[cfg(not(target_os = "linux"))]
-fn count_forks() {}
-
-/// Reads random bits from the operating system. None are buffered, because a forked child would get the same ones.
-#[cfg(target_os = "linux")]
-fn random() -> io::Result<u64> {
-    let mut bytes = [0; 8];
-    loop {
-        // SAFETY: the length is that of the array.
-        #[expect(unsafe_code, reason = "the standard library asks once a thread only")]
-        let got = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
-        if got == bytes.len() as isize {
-            return Ok(get_u64(&bytes, 0).expect("eight bytes"));
-        }
-        let error = io::Error::last_os_error();
-        if error.kind() != io::ErrorKind::Interrupted {
-            return Err(error);
-        }
-    }
-}
-
-#[cfg(not(target_os = "linux"))]
-fn random() -> io::Result<u64> {
-    let mut bytes = [0; 8];
-    File::open("/dev/urandom")?.read_exact_at(&mut bytes, 0)?;
-    Ok(get_u64(&bytes, 0).expect("eight bytes"))
+    system::on_fork(forked);
 }
 
 /// A thread of the operating system.
@@ -239,7 +206,7 @@ impl Disk for SystemDisk {
         } else {
             let mut options = OpenOptions::new();
             options.read(true).write(true).create_new(mode == OpenMode::CreateNew);
-            POOL.with_room(|| options.open(path)).map(Handle::Own)
+            POOL.with_room(|| system::open(&options, path)).map(Handle::Own)
         };
         let file = file.map_err(if_busy)?;
         Ok(SystemFile { file, window: parking_lot::Mutex::default() })
@@ -247,23 +214,23 @@ impl Disk for SystemDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         [from, to].into_iter().for_each(|path| POOL.keep_open(path));
-        fs::rename(from, to)
+        system::rename(from, to)
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::hard_link(from, to)
+        system::link(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         POOL.keep_open(path);
-        fs::remove_file(path)
+        system::remove(path)
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let mut entries = Vec::new();
-        for entry in POOL.with_room(|| fs::read_dir(dir))? {
+        for entry in POOL.with_room(|| system::read_dir(dir))? {
             let entry = entry?;
-            let metadata = match entry.metadata() {
+            let metadata = match system::metadata(&entry) {
                 // Another thread has removed it since the listing.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 metadata => metadata?,
@@ -279,7 +246,7 @@ impl Disk for SystemDisk {
         if dir.as_os_str().is_empty() {
             return Ok(());
         }
-        let parent = dir.parent().unwrap_or(Path::new("/"));
+        let parent = dir.parent().unwrap_or(dir);
         if dir.is_dir() {
             return match self.sync_dir(parent) {
                 // A process may use a directory whose parent it may not read.
@@ -287,7 +254,10 @@ impl Disk for SystemDisk {
                 _ => Ok(()),
             };
         }
-        self.create_dir_all(parent)?;
+        // A root has no parent, and on Windows it may be missing.
+        if parent != dir {
+            self.create_dir_all(parent)?;
+        }
         match fs::create_dir(dir) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists || !dir.is_dir() => return Err(error),
             _ => {}
@@ -296,16 +266,11 @@ impl Disk for SystemDisk {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        use rustix::io::Errno;
         let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
-        let opened = POOL.with_room(|| File::open(dir));
+        let opened = POOL.with_room(|| system::open_dir(dir));
         match opened.map_err(if_busy)?.sync_all() {
             // This file system cannot sync directories, so the entries are as durable as possible.
-            Err(error)
-                if matches!(Errno::from_io_error(&error), Some(Errno::INVAL | Errno::ROFS | Errno::OPNOTSUPP)) =>
-            {
-                Ok(())
-            }
+            Err(error) if system::lacks_dir_sync(&error) => Ok(()),
             synced => synced,
         }
     }
@@ -314,8 +279,7 @@ impl Disk for SystemDisk {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false);
         let file = POOL.with_room(|| options.open(dir.join("LOCK")))?;
-        let (meta, forks) = (file.metadata()?, StdEnv.forks());
-        let holding = Holding { device: meta.dev(), inode: meta.ino(), forks };
+        let holding = Holding { file: system::identity(&file)?, forks: StdEnv.forks() };
         match file.try_lock() {
             Ok(()) => {
                 with_held(|held| held.push(holding));
@@ -330,25 +294,20 @@ impl Disk for SystemDisk {
     }
 
     fn free_space(&self, dir: &Path) -> io::Result<u64> {
-        let stat = rustix::fs::statvfs(dir)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        system::free_space(dir)
     }
 }
 
 /// Turns a lack of file descriptors, which is temporary, into a separate kind of error.
 fn if_busy(error: io::Error) -> io::Error {
-    use rustix::io::Errno;
-    match Errno::from_io_error(&error) {
-        Some(Errno::MFILE | Errno::NFILE) => io::Error::new(io::ErrorKind::ResourceBusy, error),
-        _ => error,
-    }
+    if system::is_out_of_files(&error) { io::Error::new(io::ErrorKind::ResourceBusy, error) } else { error }
 }
 
 /// A `LOCK` file held by a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Holding {
-    device: u64,
-    inode: u64,
+    /// The identity of the file.
+    file: (u64, u64),
     /// Fork count of that process.
     forks: u64,
 }
@@ -442,7 +401,7 @@ impl DiskFile for SystemFile {
     fn write_at(&self, bytes: &[u8], mut offset: u64) -> io::Result<()> {
         self.file.with(|file| {
             for piece in bytes.chunks(WRITE_BYTES) {
-                file.write_all_at(piece, offset)?;
+                system::write_all_at(file, piece, offset)?;
                 offset += piece.len() as u64;
             }
             Ok(())
@@ -470,32 +429,21 @@ impl DiskFile for SystemFile {
     }
 
     fn allocate(&self, from: u64, to: u64) -> io::Result<()> {
-        use rustix::io::Errno;
-        if from >= to {
+        if from >= to || self.file.with(|file| system::allocate(file, from, to))? {
             return Ok(());
         }
-        let allocate = |file: &File| {
-            let flags = rustix::fs::FallocateFlags::empty();
-            Ok(rustix::io::retry_on_intr(|| rustix::fs::fallocate(file, flags, from, to - from)))
-        };
-        match self.file.with(allocate)? {
-            // Some file systems do not support this. Written zeros have the same effect once they have a place, which may be as late as the
-            // next sync.
-            Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => {
-                write_zeros(self, from, to)?;
-                self.sync(SyncKind::Data)
-            }
-            done => Ok(done?),
-        }
+        // Written zeros have the same effect once they have a place, which may be as late as the next sync.
+        write_zeros(self, from, to)?;
+        self.sync(SyncKind::Data)
     }
 
     fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
         if !wait_hook::has_wait_hook() {
-            return self.file.with(|file| file.read_at(bytes, offset));
+            return self.file.with(|file| system::read_at(file, bytes, offset));
         }
         match self.file.with(|file| read_if_cached(file, bytes, offset))? {
             Some(read) => Ok(read),
-            None => wait_hook::wait_for_read(|| self.file.with(|file| file.read_at(bytes, offset))),
+            None => wait_hook::wait_for_read(|| self.file.with(|file| system::read_at(file, bytes, offset))),
         }
     }
 
@@ -539,7 +487,7 @@ impl DiskFile for SystemFile {
             SyncKind::Data => file.sync_data(),
             SyncKind::All => file.sync_all(),
         };
-        wait_hook::wait(|| self.file.with(sync))
+        wait_hook::wait(|| self.file.with(|file| system::sync(file, sync)))
     }
 
     fn truncate(&self, bytes: u64) -> io::Result<()> {

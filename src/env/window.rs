@@ -16,7 +16,7 @@
 //! the mapping is long, may reach past the end of the file, and stays. Before a sync its pages are released, because otherwise the system
 //! would interrupt the writer for each of them.
 
-use memmap2::{MmapOptions, MmapRaw, UncheckedAdvice};
+use memmap2::{MmapOptions, MmapRaw};
 use std::fs::File;
 use std::io;
 use std::sync::Arc;
@@ -132,12 +132,16 @@ impl Window {
 }
 
 /// Releases `pages` from this process's memory. A concurrent write maps its page again.
+#[cfg(target_os = "linux")]
 pub(super) fn give_back(pages: &MmapRaw) {
     // SAFETY: the mapping is shared with the file, so the written bytes stay in the file.
     #[expect(unsafe_code, reason = "private pages would lose their bytes")]
     // If this fails, the sync releases the pages itself.
-    let _ = unsafe { pages.unchecked_advise(UncheckedAdvice::DontNeed) };
+    let _ = unsafe { pages.unchecked_advise(memmap2::UncheckedAdvice::DontNeed) };
 }
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn give_back(_pages: &MmapRaw) {}
 
 /// Returns a coarse time, exact to a few milliseconds, which takes a fifth of the cost of the exact time.
 #[cfg(target_os = "linux")]
@@ -177,6 +181,7 @@ fn populate(_pages: &MmapRaw, _at: usize, _bytes: usize) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    #[cfg(target_os = "linux")]
     use super::*;
     use crate::base::test_scale::scaled;
     use crate::env::{Disk, DiskFile, OpenMode, StdDisk, SyncKind};
@@ -230,6 +235,7 @@ mod tests {
         }
     }
 
+    #[cfg(target_os = "linux")]
     #[test]
     fn many_small_writes_open_it_and_a_sync_or_time_closes_it() {
         let file = tempfile::tempfile().unwrap();

@@ -36,10 +36,10 @@ use std::cell::RefCell;
 use std::io;
 use std::path::Path;
 
-/// Linux error numbers: a program sees the same kinds on a real disk.
-const EIO: i32 = 5;
-const EBADF: i32 = 9;
-const ENOSPC: i32 = 28;
+/// The error numbers of the system: a program sees the same kinds on a real disk.
+const EIO: i32 = if cfg!(windows) { 1117 } else { 5 };
+const EBADF: i32 = if cfg!(windows) { 6 } else { 9 };
+const ENOSPC: i32 = if cfg!(windows) { 112 } else { 28 };
 
 fn io_error() -> io::Error {
     io::Error::from_raw_os_error(EIO)
@@ -49,11 +49,25 @@ fn no_space() -> io::Error {
     io::Error::from_raw_os_error(ENOSPC)
 }
 
+/// Returns the number of `error` in a trace, which is that of Linux on every system.
+fn traced_number(error: &io::Error) -> i32 {
+    match error.raw_os_error() {
+        Some(EIO) => 5,
+        Some(EBADF) => 9,
+        Some(ENOSPC) => 28,
+        _ => error.kind() as i32 + 1000,
+    }
+}
+
 fn dead() -> io::Error {
     io::Error::other("the process is gone")
 }
 
+/// Hashes `path` with slashes as separators, so that a run has the same hash on every system.
 fn hash_path(path: &Path) -> u64 {
+    if cfg!(windows) {
+        return hash64(path.to_string_lossy().replace('\\', "/").as_bytes(), 0);
+    }
     hash64(path.as_os_str().as_encoded_bytes(), 0)
 }
 
@@ -116,7 +130,7 @@ impl World {
     fn done<T>(&self, result: io::Result<T>) -> io::Result<T> {
         self.core.borrow_mut().trace_faults();
         if let Err(error) = &result {
-            let kind = error.raw_os_error().unwrap_or(error.kind() as i32 + 1000);
+            let kind = traced_number(error);
             self.core.borrow_mut().event_named(Event::DiskError, kind as u64, 0, || error.to_string());
         }
         result
