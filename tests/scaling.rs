@@ -4,6 +4,11 @@
 //! are small and tombstones lie in tables, so that the steps of a cursor show as lookups.
 #![allow(clippy::disallowed_methods, reason = "tests of the real world")]
 
+#[path = "scaling/counted.rs"]
+mod counted;
+#[path = "scaling/files.rs"]
+mod files;
+
 use aidb::lsm::merge::Append;
 use aidb::{DB, Durability, KeyspaceOptions, Options, Transaction, TransactionOptions, WriteBatch};
 use allocation_counter::measure;
@@ -86,6 +91,9 @@ fn writes_and_reads() {
     is_linear(each(|db, key| db.delete(key).unwrap()));
     is_linear(each(|db, key| db.delete_range(key.clone()..=key).unwrap()));
     is_linear(each(|db, key| assert!(db.get(key).unwrap().is_some())));
+    is_linear(each(|db, key| assert!(db.contains_key(&key).unwrap() && db.ttl(key).unwrap().is_none())));
+    is_linear(each(|db, key| assert!(db.compare_and_set(key, Some(&[7; 50]), None).unwrap())));
+    is_linear(each(|db, key| drop(db.fetch_update(key, |_| Some("new")).unwrap())));
     is_linear(each(|db, key| assert!(db.range(key..).next().is_some())));
     is_linear(each(|db, key| assert!(db.range(..=key).next_back().is_some())));
     is_linear(|db, size| assert_eq!(db.iter().rev().count() as u64, size));
@@ -142,6 +150,17 @@ fn transactions_with_living_iterators() {
         let savepoint = transaction.savepoint();
         transaction.put(job(3, number), "undone").unwrap();
         transaction.rollback_to(savepoint).unwrap();
+    });
+}
+
+#[test]
+fn transactions_that_lock_and_merge() {
+    steps_are_linear(|transaction, number| {
+        assert!(transaction.get_for_update(job(0, number)).unwrap().is_some());
+        assert!(transaction.get_for_share(job(1, number)).unwrap().is_none());
+        transaction.merge(job(0, number), "more").unwrap();
+        transaction.put_with_ttl(job(2, number), "new", Duration::from_secs(3600)).unwrap();
+        assert!(transaction.get(job(0, number)).unwrap().is_some());
     });
 }
 

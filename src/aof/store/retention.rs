@@ -18,6 +18,7 @@ use super::{Aof, Shared};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
 use crate::log::LogError;
+use crate::log::chain::SegmentQuery;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -154,9 +155,7 @@ impl<E: Env> Shared<E> {
 
     /// Drops the local segments that end before record `first`.
     pub(super) fn drop_local(&self, first: u64) -> Result<()> {
-        let segments = self.log.segments();
-        let needed = segments.iter().rev().find(|segment| segment.base_id <= first);
-        match needed {
+        match self.log.locate(SegmentQuery::Id(first)).filter(|segment| segment.base_id <= first) {
             Some(needed) => {
                 self.readers.release_before(needed.base_lsn);
                 self.log.truncate_before(needed.base_lsn)
