@@ -9,7 +9,6 @@
 //! - A file is not closed during a read.
 //! - Files that were read since the last search are skipped once.
 //! - A thread that holds the lock of the pool never blocks on the lock of a file, and never drops a file.
-#![expect(clippy::disallowed_methods, reason = "what the disk of the operating system is made of")]
 
 use super::system;
 use parking_lot::{Mutex, RwLock};
@@ -186,6 +185,7 @@ impl Drop for Pooled {
 }
 
 #[cfg(test)]
+#[expect(clippy::disallowed_methods, reason = "the tests play other processes")]
 mod tests {
     use super::*;
     use std::fs;
