@@ -2,6 +2,7 @@
 #![allow(missing_docs, reason = "the present names have the documentation")]
 
 pub use super::cursor::From;
+#[doc(hidden)]
 pub use crate::log::{
     LogError as AofError, crypt, handle as log, index, metrics, names, read, salvage, tail, types, verify,
 };
