@@ -200,6 +200,8 @@ fn take_record(from: &mut Decoder<'_>) -> Option<(GroupId, Record)> {
             if count == 0 || count > from.rest().len() / ENTRY_HEAD_BYTES {
                 return None;
             }
+            // Readers count up to the index after the next entry.
+            first.checked_add(count as u64 + 1)?;
             let entries = (0..count).map(|_| take_entry(from)).collect::<Option<Vec<_>>>()?;
             Record::Entries { before: EntryId { index: first.checked_sub(1)?, term }, entries }
         }

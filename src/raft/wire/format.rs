@@ -705,9 +705,12 @@ fn take_message(from: &mut Decoder<'_>, body: &[u8]) -> Option<(GroupId, Message
         message.context = take_bytes(from)?;
     }
     if fields & ENTRIES != 0 {
-        for number in 1..=u64::from(from.u32()?) {
+        let count = u64::from(from.u32()?);
+        // Readers count up to the index after the next entry.
+        index.checked_add(count + 2)?;
+        for number in 1..=count {
             let (term, place) = take_entry(from)?;
-            let mark = EntryId { index: index.checked_add(number)?, term };
+            let mark = EntryId { index: index + number, term };
             message.entries.push(Entry { mark, data: copy(body, &place) });
         }
     }
