@@ -97,7 +97,11 @@ pub fn master(input: &[u8]) {
     let mut applier = StreamApplier::new(&StdEnv, 1, &targets, find_command).expect("the data has a position");
     let mut rest = input.to_vec();
     while applier.take(&mut rest, &mut |_| Ok(())) == Ok(true) {
-        if applier.may_commit() && applier.commit(&mut |_, _| ()).is_ok() {
+        if applier.may_commit() {
+            // A batch with a failed command is not applied, and the replica leaves this stream.
+            if !applier.commit(&mut |_, _| ()).is_ok_and(|applied| applied.diverged.is_empty()) {
+                break;
+            }
             let (position, _) = databases.stream_state().expect("memory is readable").expect("the data has a position");
             assert_eq!(position.offset, 1 + (input.len() - rest.len()) as u64);
         }
