@@ -111,6 +111,9 @@ impl Frames {
     /// Reads a frame of the log.
     fn replay(&mut self, frame: &Frame<'_>) -> Result<()> {
         let offset = get_u64(frame.payload, 0).ok_or_else(|| damaged("a frame without an offset"))?;
+        if i64::try_from(offset).is_err() {
+            return Err(damaged("an offset beyond those of the protocol"));
+        }
         if frame.kind == FrameKind::Meta {
             self.begin_at(offset);
             return Ok(());
