@@ -5,7 +5,7 @@
 //! first call to the last. Keys with the same position are returned together; there are 2^46 positions.
 //!
 //! **Limits:** a call of `SCAN` reads `COUNT` keys, and those with the same position as the last one. On disk it ends earlier once it has
-//! passed 32 tombstones for each of them.
+//! passed 32 tombstones for each of them, or its reply has a quarter of the memory that a command may take.
 //!
 //! Source: `scanGenericCommand` of Redis 7.0, for options and error texts.
 
@@ -91,8 +91,9 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
     let end = ctx.scan_end(cursor, count)?;
     let (mut found, mut examined, mut last, mut next) = (Found::default(), 0, cursor, end.unwrap_or(0));
+    let bytes_max = ctx.collected().scan_bytes_max();
     ctx.walk_keys_below(cursor, end, &mut |position, key, header| {
-        if examined >= count && position != last {
+        if (examined >= count || found.bytes.len() >= bytes_max) && position != last {
             next = position;
             return ControlFlow::Break(());
         }

@@ -16,6 +16,9 @@ const ELEMENT_BYTES: u64 = 16;
 /// A command that writes holds each element several times: as read, as changed, and in the write of the store.
 const COPIES_OF_WRITES: u64 = 4;
 
+/// One call of a scan fills at most this part of the limit, as its reply is copied and its buffers grow by doubling.
+const SCAN_SHARE: u64 = 4;
+
 /// The elements of the running command; see the module.
 #[derive(Clone, Debug, Default)]
 pub(in crate::command) struct Collected {
@@ -24,13 +27,15 @@ pub(in crate::command) struct Collected {
     bytes: Cell<u64>,
     /// How often each element counts.
     copies: u64,
+    /// Whether its arguments ask for several elements.
+    is_asked: bool,
 }
 
 impl Collected {
     /// Starts a command.
     #[inline]
     pub(super) fn begin(&mut self, writes: bool) {
-        (self.bytes, self.copies) = (Cell::new(0), if writes { COPIES_OF_WRITES } else { 1 });
+        (self.bytes, self.copies, self.is_asked) = (Cell::new(0), if writes { COPIES_OF_WRITES } else { 1 }, false);
     }
 
     /// Counts an element.
@@ -45,6 +50,11 @@ impl Collected {
 
     fn is_exceeded(&self) -> bool {
         self.bytes_max != 0 && self.bytes.get() > self.bytes_max
+    }
+
+    /// Returns the size of its reply at which one call of a scan ends, whatever its `COUNT` is.
+    pub(in crate::command) fn scan_bytes_max(&self) -> usize {
+        usize::try_from(self.bytes_max / SCAN_SHARE).ok().filter(|bytes| *bytes > 0).unwrap_or(usize::MAX)
     }
 
     /// Returns the reply to a command that has failed.
@@ -67,9 +77,14 @@ impl Ctx<'_> {
         &self.work.collected
     }
 
+    /// Announces that the running command pops or draws `count` elements. A single one is never refused.
+    pub(in crate::command) fn will_collect(&mut self, count: u64) {
+        self.work.collected.is_asked = count > 1;
+    }
+
     /// Returns whether the running command holds all elements that it iterates over.
     pub(super) fn collects(&self) -> bool {
-        const ALL: [&str; 17] = [
+        const ALL: [&str; 22] = [
             "dump",
             "hgetall",
             "hkeys",
@@ -78,8 +93,13 @@ impl Ctx<'_> {
             "smembers",
             "sort",
             "sort_ro",
+            "xautoclaim",
+            "xclaim",
+            "xinfo|stream",
+            "xpending",
             "xrange",
             "xread",
+            "xreadgroup",
             "xrevrange",
             "zdiff",
             "zdiffstore",
@@ -88,8 +108,10 @@ impl Ctx<'_> {
             "zunion",
             "zunionstore",
         ];
-        let is_range = || self.command.starts_with("zrange") || self.command.starts_with("zrevrange");
-        self.work.collected.bytes_max != 0 && (ALL.contains(&self.command) || is_range())
+        const FAMILIES: [&str; 5] = ["georadius", "geosearch", "zrange", "zremrange", "zrevrange"];
+        let (collected, command) = (&self.work.collected, self.command);
+        let is_of_family = || FAMILIES.iter().any(|family| command.starts_with(family));
+        collected.bytes_max != 0 && (collected.is_asked || ALL.contains(&command) || is_of_family())
     }
 }
 

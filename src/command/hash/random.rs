@@ -44,6 +44,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
     };
     let len = hash.len()?;
     let told = if count < 0 { count.unsigned_abs() } else { len.min(count as u64) };
+    ctx.will_collect(told);
     let mut chances = Chances::new(ctx);
     out.array(told as usize * if valued && !pairs { 2 } else { 1 });
     if count < 0 {

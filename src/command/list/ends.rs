@@ -102,6 +102,7 @@ pub(super) fn take(
     count: u64,
     out: &mut Encoder,
 ) -> Outcome {
+    ctx.will_collect(count);
     list.pop(ctx, end, count, &mut |item| out.bulk(item))?;
     ctx.note(key, Class::List, pop_event(end));
     list.store(ctx)

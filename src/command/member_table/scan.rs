@@ -89,8 +89,10 @@ impl<'a> Options<'a> {
         let split = table.header().split.is_some();
         let end = table.scan_end(ctx, cursor, self.count)?;
         let (mut next, mut last, mut examined) = (end.map_or(0, i64::from), cursor, 0);
+        let bytes_max = ctx.collected().scan_bytes_max();
         table.walk_below(ctx, cursor, end, &mut |hash, member, cell| {
-            if split && examined >= self.count && hash != last {
+            let is_full = examined >= self.count || (examined > 0 && found.bytes() >= bytes_max);
+            if split && is_full && hash != last {
                 next = i64::from(hash);
                 return ControlFlow::Break(());
             }

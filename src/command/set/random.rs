@@ -30,6 +30,7 @@ pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
         }
         return Ok(());
     };
+    ctx.will_collect(count.unwrap_or(1));
     let mut popped = Found::default();
     let mut chances = Chances::new(ctx);
     match count {
@@ -77,6 +78,7 @@ pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
         return set.draw_again(ctx, &mut chances, &mut |member| out.bulk(member));
     };
     let told = count.unsigned_abs();
+    ctx.will_collect(told);
     if count < 0 {
         out.array(told as usize);
         let start = out.len();

@@ -72,18 +72,46 @@ fn commands_that_would_hold_a_large_value_are_refused() {
     for request in ["HSET h # @", "RPUSH l @", "SADD s @", "ZADD z # @", "XADD x * f @"] {
         fill(client, request);
     }
+    ask(client, "XGROUP CREATE x g 0");
     client.databases.set_collected_bytes_max(1 << 20);
     let whole = "HGETALL h,HVALS h,DUMP h,LRANGE l 0 -1,SORT l ALPHA STORE t,SMEMBERS s,SUNION s,SINTERSTORE t s s,SDIFFSTORE t s none,\
-                 ZRANGE z 0 -1,ZRANGESTORE t z 0 -1,ZUNIONSTORE t 2 z s,ZINTER 2 z z,XRANGE x - +";
+                 ZRANGE z 0 -1,ZRANGESTORE t z 0 -1,ZUNIONSTORE t 2 z s,ZINTER 2 z z,XRANGE x - +,\
+                 LPOP l 299,LMPOP 1 l RIGHT COUNT 300,SPOP s 299,SPOP s 300,SRANDMEMBER s 200,SRANDMEMBER s -900,\
+                 HRANDFIELD h 300 WITHVALUES,ZRANDMEMBER z 299,ZPOPMIN z 299,ZMPOP 1 z MAX COUNT 200,\
+                 ZREMRANGEBYRANK z 1 -2,XINFO STREAM x FULL COUNT 0,XREADGROUP GROUP g c STREAMS x >";
     for request in whole.split(',') {
         assert!(ask(client, request).starts_with("-OOM '"), "{request}");
     }
-    let parts = "HKEYS h,HSCAN h 0,LRANGE l 200 209,LPOS l none,SINTERCARD 2 s s,SDIFF s s,ZRANGE z 200 209,XRANGE x - + COUNT 9";
+    for size in ["LLEN l", "SCARD s", "ZCARD z"] {
+        assert_eq!(ask(client, size), format!(":{FIELDS}\r\n"), "a refused command removes nothing");
+    }
+    let parts = "RPOP l 5,SPOP s,SRANDMEMBER s 2,ZPOPMAX z 2,XREADGROUP GROUP g c COUNT 5 STREAMS x >,\
+                 HKEYS h,HSCAN h 0,LRANGE l 200 209,LPOS l none,SINTERCARD 2 s s,SDIFF s s,ZRANGE z 200 209,XRANGE x - + COUNT 9";
     for request in parts.split(',') {
         assert!(!ask(client, request).starts_with('-'), "{request}");
     }
     assert_eq!(ask(client, "EXISTS t"), ":0\r\n");
     maintain(client);
+}
+
+#[test]
+fn a_scan_returns_a_large_value_in_parts_whatever_its_count_is() {
+    let dir = tempfile::tempdir().unwrap();
+    let client = &mut engine(&dir);
+    client.databases.set_collected_bytes_max(1 << 20);
+    for (add, scan) in
+        [("SET @ 1", "SCAN"), ("HSET h # @", "HSCAN h"), ("SADD s @", "SSCAN s"), ("ZADD z # @", "ZSCAN z")]
+    {
+        fill(client, add);
+        let (mut cursor, mut found) = (None, 0);
+        while cursor.as_deref() != Some("0") {
+            let reply = ask(client, &format!("{scan} {} COUNT 1000000", cursor.as_deref().unwrap_or("0")));
+            assert!(reply.len() < 1 << 19, "{scan} returns {} bytes", reply.len());
+            found += reply.lines().filter(|line| line.starts_with("vvv")).count();
+            cursor = reply.lines().nth(2).map(str::to_owned);
+        }
+        assert_eq!(found, FIELDS, "{scan}");
+    }
 }
 
 #[test]

@@ -45,6 +45,7 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome 
             (Some(count), true)
         }
     };
+    ctx.will_collect(count.map_or(1, i64::unsigned_abs));
     let mut chances = Chances::new(ctx);
     let Some(mut zset) = Zset::open(ctx, args[1])?.filter(|_| count != Some(0)) else {
         if count.is_some() {
@@ -106,11 +107,12 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let cursor = parse_cursor(args[2]).ok_or(Failure::Text("ERR invalid cursor"))?;
     // Scores are strings here in both protocols.
     let (mut next, mut count, mut found) = (0, 0, Encoder::new(Protocol::Resp2));
+    let bytes_max = ctx.collected().scan_bytes_max();
     if let Some(zset) = Zset::open(ctx, args[1])? {
         let options = ScanOptions::parse(&args[3..], Kind::Zset)?;
         let (mut last, mut examined) = (None, 0);
         let mut visit = |hash: Option<u32>, score: f64, name: &[u8]| {
-            if hash.is_some() && examined >= options.count && hash != last {
+            if hash.is_some() && (examined >= options.count || found.len() >= bytes_max) && hash != last {
                 return ControlFlow::Break(());
             }
             examined += 1;

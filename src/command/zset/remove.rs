@@ -62,6 +62,7 @@ pub(super) fn pop(
     from_end: bool,
     count: u64,
 ) -> Result<Option<Vec<ScoredMember>>, Failure> {
+    ctx.will_collect(count);
     let Some(mut zset) = Zset::open(ctx, key)? else { return Ok(None) };
     let mut found = zset.outermost(count, from_end)?;
     if from_end {
