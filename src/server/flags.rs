@@ -2,14 +2,14 @@
 //!
 //! Every setting is a flag: `--name value`, `--name=value`, or `'--name value'` in one argument. A value may have several words, up to the
 //! next `--` (`--bind 127.0.0.1 -::1`, `--save 900 1`). The file of `--config FILE`, or of a first argument without dashes as for
-//! `redis-server`, is read first. Flags therefore override the [`file`], wherever they stand. `--include FILE` reads a `redis.conf` at its
+//! `redis-server`, is read first; `-` stands for the standard input. Flags therefore override the [`file`], wherever they stand. `--include FILE` reads a `redis.conf` at its
 //! place among the flags.
 
 use std::fmt::Write as _;
 
 use super::acl;
 use super::config::Config;
-use super::file::{self, words};
+use super::file::{self, source, words};
 use super::parameters::{Effect, PARAMETERS, Parameter, nearest, unknown};
 use crate::env::Env;
 
@@ -31,8 +31,14 @@ pub enum Invocation {
 /// A flag, a value or a line of the file is wrong. The message names it and the solution.
 pub fn parse<E: Env>(env: &E, arguments: &[String]) -> Result<Invocation, String> {
     let mut flags: Vec<(&str, Vec<String>)> = Vec::new();
+    let (mut file, arguments) = match arguments {
+        [first, rest @ ..] if first == source::STDIN || !first.starts_with('-') => (Some(first.clone()), rest),
+        [.., before, last] if last == source::STDIN && !is_flag(before) => {
+            (Some(last.clone()), &arguments[..arguments.len() - 1])
+        }
+        _ => (None, arguments),
+    };
     let mut rest = arguments.iter().map(String::as_str).peekable();
-    let mut file = rest.next_if(|first| !first.starts_with('-')).map(str::to_owned);
     while let Some(argument) = rest.next() {
         match argument {
             "-h" | "--help" => return Ok(Invocation::Print(help())),
@@ -63,6 +69,7 @@ pub fn parse<E: Env>(env: &E, arguments: &[String]) -> Result<Invocation, String
             _ => flags.push((name, values)),
         }
     }
+    let is_streamed = file.as_deref().is_some_and(source::is_stream);
     let mut config = match file {
         Some(file) => file::read(env, &file)?,
         None if flags.iter().any(|(name, _)| *name == "include") => Config::like_redis(),
@@ -70,6 +77,10 @@ pub fn parse<E: Env>(env: &E, arguments: &[String]) -> Result<Invocation, String
     };
     apply(env, &mut config, &flags)?;
     config.validate()?;
+    if is_streamed && super::starts_in_background(&config) {
+        return Err("daemonize: the process in the background cannot read a pipe again; write the settings to a file"
+            .to_owned());
+    }
     Ok(Invocation::Run(Box::new(config)))
 }
 
@@ -174,7 +185,7 @@ fn version() -> String {
 fn help() -> String {
     let mut text =
         "aikv: a Redis-compatible server on AiDb\n\nUsage: aikv [--config FILE] [--NAME VALUE]...\n\n".to_owned();
-    text += "  --config FILE               settings in TOML, or a redis.conf; flags win over the file\n";
+    text += "  --config FILE               settings in TOML, or a redis.conf; - is the standard input; flags win\n";
     text += "  --include FILE              a further redis.conf, which wins over the flags before it\n";
     text += "  --user NAME RULES           a user, with the rules of ACL SETUSER\n";
     text += "  --rename-command OLD NEW    gives a command another name, or none with \"\"\n";

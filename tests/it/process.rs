@@ -1,6 +1,7 @@
 //! `aikv` as a process: invalid flags, an occupied directory or port, a clean shutdown.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
+use std::io::Write;
 use std::path::Path;
 use std::process::Output;
 
@@ -29,6 +30,31 @@ fn wrong_flags_and_files_are_named() {
     std::fs::write(file.path(), "[server]\nprot = 1\n").expect("written");
     let text = refused(&["--config", file.path().to_str().expect("text")]);
     assert!(text.contains("unknown key \"prot\" in [server]; did you mean \"port\"?"), "{text}");
+}
+
+#[test]
+fn settings_in_a_pipe_are_read_or_refused() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let piped = |flags: &[&str], text: &str| {
+        let (reader, mut writer) = std::io::pipe().expect("a pipe");
+        writer.write_all(text.as_bytes()).expect("written");
+        let mut command = command(dir.path(), &[&["--bind", "127.0.0.1"], flags].concat());
+        command.stdin(reader);
+        command
+    };
+    for flags in [&["-"][..], &["--config", "/dev/stdin"]] {
+        let (server, _output) = Process::run(&mut piped(flags, "requirepass secret\n"));
+        assert!(server.connect().line_after("GET key").starts_with("-NOAUTH"), "{flags:?}");
+    }
+    for (flags, text, why) in [
+        (&["-"][..], "", "no settings have come"),
+        (&["-"], "daemonize yes\n", "cannot read a pipe again"),
+        (&["--include", "/dev/stdin"], "requirepass secret\n", "it is a pipe"),
+        (&["--aclfile", "/dev/stdin"], "user default off\n", "it is a pipe"),
+    ] {
+        let Output { status, stderr, .. } = piped(flags, text).output().expect("aikv runs");
+        assert!(status.code() == Some(1) && String::from_utf8_lossy(&stderr).contains(why), "{flags:?}: {stderr:?}");
+    }
 }
 
 #[test]

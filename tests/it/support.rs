@@ -190,7 +190,12 @@ impl Process {
 
     /// Like [`start`](Self::start); also returns the output after the line with the address.
     pub(crate) fn start_printing(dir: &Path, flags: &[&str]) -> (Process, BufReader<ChildStdout>) {
-        let mut child = command(dir, flags).stdout(Stdio::piped()).spawn().expect("aikv starts");
+        Process::run(&mut command(dir, flags))
+    }
+
+    /// Like [`start_printing`](Self::start_printing), for any command.
+    pub(crate) fn run(command: &mut Command) -> (Process, BufReader<ChildStdout>) {
+        let mut child = command.stdout(Stdio::piped()).spawn().expect("aikv starts");
         let mut output = BufReader::new(child.stdout.take().expect("piped"));
         let mut lines = output.by_ref().lines();
         let address = loop {

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use super::user::{DEFAULT, User};
 use super::users::{UserSet, default_alone};
-use crate::env::{Env, read_file};
+use crate::env::Env;
 use crate::server::Server;
 use crate::server::config::Config;
-use crate::server::file::{plain, replace_file};
+use crate::server::file::{plain, replace_file, source};
 use crate::server::monitors::quote;
 
 /// The reply to LOAD and SAVE without an ACL file.
@@ -100,7 +100,7 @@ fn path_of(config: &Config) -> Option<PathBuf> {
 
 fn read<E: Env>(env: &E, path: &Path, config: &Config) -> Result<UserSet, String> {
     let name = path.display().to_string();
-    let text = read_file(env.disk(), path)
+    let text = source::read_regular(env, path)
         .map_err(|error| format!("cannot read the aclfile {name}: {error}; it may be empty, but it has to be there"))?;
     parse(&text, &name, config)
 }

@@ -10,6 +10,7 @@
 
 pub(super) mod plain;
 mod redis;
+pub(super) mod source;
 mod toml;
 pub(super) mod words;
 
@@ -71,19 +72,23 @@ fn text<'b>(bytes: &'b [u8], name: &str) -> Result<&'b str, String> {
     })
 }
 
-/// Reads the settings from the file `name`.
+/// Reads the settings from the file or the stream `name`. Only a file can be rewritten.
 ///
 /// # Errors
 /// The file cannot be read, or a setting is wrong. The message names the place and the solution.
 pub(super) fn read<E: Env>(env: &E, name: &str) -> Result<Config, String> {
-    let path = Path::new(name);
-    let bytes = read_file(env.disk(), path).map_err(|error| format!("--config: cannot read {name}: {error}"))?;
+    let (path, is_stream) = (Path::new(name), source::is_stream(name));
+    let bytes = if is_stream { source::read_stream(name) } else { read_file(env.disk(), path) };
+    let bytes = bytes.map_err(|error| format!("--config: cannot read {name}: {error}"))?;
     let bytes = plain::lines(&bytes).map_err(|why| format!("{name}: {why}"))?;
     let format = Format::of(&bytes);
     let mut config = format.settings(env, &bytes, name)?;
     let mut lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_start);
     let was_empty = lines.all(|line| line.is_empty() || line.starts_with(b"#"));
-    config.origin = Some(Origin { path: env.disk().absolute(path), format, was_empty });
+    if is_stream && was_empty {
+        return Err(format!("--config: no settings have come from {name}; check the program that writes them"));
+    }
+    config.origin = (!is_stream).then(|| Origin { path: env.disk().absolute(path), format, was_empty });
     Ok(config)
 }
 

@@ -10,9 +10,9 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use super::{plain, words};
+use super::{plain, source, words};
 use crate::command::glob;
-use crate::env::{Disk, Env, read_file};
+use crate::env::{Disk, Env};
 use crate::server::acl;
 use crate::server::config::Config;
 use crate::server::monitors::quote;
@@ -88,7 +88,8 @@ impl<E: Env> Reader<'_, E> {
     fn include(&mut self, values: &[String], depth: usize, here: &dyn Fn(String) -> String) -> Result<(), String> {
         for path in self.included(values, depth).map_err(here)? {
             let file = path.display().to_string();
-            let bytes = read_file(self.env.disk(), &path).map_err(|error| here(format!("include {file}: {error}")))?;
+            let bytes =
+                source::read_regular(self.env, &path).map_err(|error| here(format!("include {file}: {error}")))?;
             let bytes = plain::lines(&bytes).map_err(|why| format!("{file}: {why}"))?;
             self.read(&bytes, &file, depth + 1)?;
         }
