@@ -177,6 +177,41 @@ fn the_backlog_on_disk_follows_its_setting_whatever_a_replica_needs() {
     });
 }
 
+/// Poses as the master of `replica`, and answers its handshake with a full copy that begins with these bytes.
+fn announce_copy(replica: &InProcess, bytes: &[u8]) -> Raw {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    follow(replica.address(), listener.local_addr().expect("an address"));
+    let mut link = Raw::of(listener.accept().expect("the replica connects").0);
+    loop {
+        match link.line().trim_end() {
+            "PING" => link.send("+PONG\r\n"),
+            "REPLCONF" => link.send("+OK\r\n"),
+            "PSYNC" => break,
+            line => assert!(!line.is_empty(), "the handshake goes on"),
+        }
+    }
+    link.send([format!("+FULLRESYNC {} 7\r\n", "a".repeat(40)).as_bytes(), bytes].concat());
+    link
+}
+
+#[test]
+fn a_library_that_cannot_be_loaded_stops_the_link_by_name() {
+    let code = b"#!lua name=odd\nerror('no')";
+    let copy = |content: &[u8]| {
+        let file = [b"REDIS0010", content, b"\xff\0\0\0\0\0\0\0\0"].concat();
+        [format!("${}\r\n", file.len()).as_bytes(), &file].concat()
+    };
+    let load = format!("*3\r\n$8\r\nFUNCTION\r\n$4\r\nLOAD\r\n${}\r\n", code.len());
+    let in_copy = copy(&[&[0xf5, code.len() as u8][..], code].concat());
+    let in_stream = [&copy(b"")[..], load.as_bytes(), code, b"\r\n"].concat();
+    for bytes in [in_copy, in_stream] {
+        let replica = InProcess::start(&[]);
+        let (_link, client) = (announce_copy(&replica, &bytes), &mut replica.connect());
+        until("the link stops", || text(client, "INFO replication").contains("library of functions odd is not loaded"));
+        assert!(text(client, "INFO replication").contains("master_link_status:down"));
+    }
+}
+
 #[test]
 fn a_replica_may_delete_its_data_before_a_copy() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -184,18 +219,8 @@ fn a_replica_may_delete_its_data_before_a_copy() {
     let replica = InProcess::start(&[&settings[..], &[("repl-diskless-load", "flush-before-load")]].concat());
     let client = &mut replica.connect();
     client.ask("SET old 1", "+OK\r\n");
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    follow(replica.address(), listener.local_addr().expect("an address"));
-    // This master announces a copy, and never sends it.
-    let mut link = Raw::of(listener.accept().expect("the replica connects").0);
-    loop {
-        match link.line().trim_end() {
-            "PING" => link.send("+PONG\r\n"),
-            "REPLCONF" => link.send("+OK\r\n"),
-            "PSYNC" => break link.send(format!("+FULLRESYNC {} 7\r\n$1000\r\nREDIS", "a".repeat(40))),
-            line => assert!(!line.is_empty(), "the handshake goes on"),
-        }
-    }
+    // This master never sends the rest of its copy.
+    let _link = announce_copy(&replica, b"$1000\r\nREDIS");
     until("no keys", || !text(client, "INFO keyspace").contains("db0"));
     assert!(client.line_after("GET old").starts_with("-LOADING"));
     drop(replica);

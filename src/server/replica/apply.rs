@@ -85,6 +85,7 @@ impl Applier {
         if targets.is_empty() {
             return Ok(());
         }
+        self.check_libraries()?;
         if server.cluster.is_none() {
             server.backend.databases().relay().map_err(|error| error.to_string())?;
         }
@@ -235,12 +236,23 @@ impl Applier {
         }
         if applied.changes_functions {
             server.scripts.open(server.backend.databases()).map_err(|error| error.to_string())?;
+            self.check_libraries()?;
         }
         if let Some(failed) = applied.diverged.first() {
             return Err(self.stop_at(failed, applier.offset()));
         }
         self.note_applied(applier.offset());
         Ok(())
+    }
+
+    /// Ends the link if a library of the master is stored, but cannot be loaded. Only a later copy can bring a better one.
+    fn check_libraries(&self) -> Result<(), String> {
+        let Some(failure) = self.server.scripts.load_failure().filter(|_| !self.server.is_divided()) else {
+            return Ok(());
+        };
+        self.status.wants_copy.store(true, Ordering::Relaxed);
+        self.status.has_refused_copy.store(true, Ordering::Relaxed);
+        Err(format!("{failure}; change or delete it at the master"))
     }
 
     /// Executes a `FUNCTION` of the master for all nodes of a cluster with several groups. It runs before the position moves, so it may

@@ -60,6 +60,8 @@ pub(super) struct Libraries {
     is_shared: bool,
     /// The libraries that were deleted lately, with the time.
     deleted: BTreeMap<Vec<u8>, Mono>,
+    /// Names a stored library that has failed to load, and the reason.
+    failure: Option<String>,
 }
 
 /// A change of the libraries. It may be tried several times.
@@ -137,6 +139,11 @@ impl Scripts {
         self.read(databases.store())
     }
 
+    /// Returns the error of a library that failed to load when the store was read last.
+    pub(in crate::server) fn load_failure(&self) -> Option<String> {
+        self.libraries().failure.clone()
+    }
+
     /// As [`open`](Self::open), from any store.
     pub(in crate::server) fn read(&self, store: &dyn Store) -> crate::base::Result<()> {
         let (low, high) = function_keys();
@@ -150,7 +157,9 @@ impl Scripts {
                 None => Err(b"written by a newer version".to_vec()),
             };
             if let Err(why) = added {
-                tracing::error!("library of functions {name} is not loaded: {}", String::from_utf8_lossy(&why));
+                let why = format!("library of functions {name} is not loaded: {}", String::from_utf8_lossy(&why));
+                tracing::error!("{why}");
+                libraries.failure = Some(why);
             }
             walk.next()?;
         }
