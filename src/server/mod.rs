@@ -107,6 +107,8 @@ pub use cluster::PeerIdentities as Known;
 /// The planted bugs that the simulator finds by running the whole server: the name and the effect of each.
 #[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
+    ("cluster_acknowledged_before_leases", "a node behind a broken link runs a function that has been replaced"),
+    ("cluster_departure_drops_replies", "a forgotten node's clients lose the replies to their committed commands"),
     ("cluster_empty_node_stays", "an empty node that starts before the others waits for its data for ever"),
     ("cluster_event_before_commit", "subscribers get the event of a write that is not committed"),
     ("cluster_forget_trusts_leader", "a dead node is let go although its group has just lost its majority"),

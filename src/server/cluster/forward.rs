@@ -15,6 +15,9 @@
 //!
 //! **Invariant:** a session belongs to one leadership. If it went on in a later one, it would have missed messages and invalidations.
 //! **Tripped by** `cluster_passed_on_late`.
+//!
+//! **Invariant:** a node that leaves the cluster passes on the replies to all requests that it has forwarded. **Tripped by**
+//! `cluster_departure_drops_replies`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -44,6 +47,8 @@ const BEFORE_USER: &str = " certificate=";
 const USER_BYTES_MAX: usize = 180;
 /// How long the last replies of a leader may take to arrive after its link has ended.
 const LAST_REPLIES_TIME: Duration = Duration::from_millis(100);
+/// How long a session may take for its last replies when the node that forwards them has left the cluster.
+const DEPARTURE_TIME: Duration = Duration::from_secs(2);
 const NO_LEADER: &[u8] = b"-LOADING the nodes have no leader yet: try again\r\n";
 
 /// Serves a new client: at the leader if the cluster has one group of slots, and otherwise here.
@@ -155,8 +160,21 @@ async fn serve_under<IO>(
     tokio::select! {
         biased;
         () = &mut session => return,
-        () = cluster.lead_ends(lead), if !HostEnv.planted("cluster_passed_on_late") => client.drain(),
-        () = cluster.is_cut_off(from) => client.kill(),
+        () = cluster.lead_ends(lead), if !HostEnv.planted("cluster_passed_on_late") => {}
+        () = cluster.is_cut_off(from) => {}
+    }
+    // A node that was removed has lost its link, and still passes the last replies on.
+    client.drain();
+    let is_gone = async {
+        cluster.is_cut_off(from).await;
+        if !HostEnv.planted("cluster_departure_drops_replies") {
+            sleep(DEPARTURE_TIME).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = is_gone => client.kill(),
+        () = &mut session => return,
     }
     session.await;
 }
@@ -247,6 +265,9 @@ where
     let is_silent = || async {
         cluster.is_cut_off(Some(node)).await;
         sleep(LAST_REPLIES_TIME).await;
+        if cluster.links.dismissal().is_some() {
+            sleep(DEPARTURE_TIME).await;
+        }
     };
     let down = async {
         let mut buffer = Vec::with_capacity(COPY_BYTES);

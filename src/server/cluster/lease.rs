@@ -6,7 +6,7 @@
 //!
 //! **Invariant:** once a change is acknowledged, each node has it or holds no lease. The leader delays its reply until every node has
 //! reported the revision, or its lease has run out. A new leader assumes that all nodes got a lease when its term began.
-//! **Tripped by** `cluster_serves_without_lease`.
+//! **Tripped by** `cluster_serves_without_lease` and `cluster_acknowledged_before_leases`.
 //!
 //! Behind a broken link a third node relays the requests, and a node fetches the roster from any node that has a later one.
 //!
@@ -144,6 +144,9 @@ impl Cluster {
 
     /// Waits until no node holds a lease on a roster before `roster`, which was committed under `lead`.
     pub(super) async fn outlast_leases(&self, roster: &Roster, lead: LeaderTerm) {
+        if HostEnv.planted("cluster_acknowledged_before_leases") {
+            return;
+        }
         let (committed_at, since) = (HostEnv.now(), self.lease.grants.lock().since(lead));
         loop {
             let requests = self.lease.grants.lock().requests.clone();

@@ -554,6 +554,7 @@ impl Unasked<'_> {
 impl LeaderBinding {
     /// Waits until the writes under this leadership are committed. Returns false if it was lost, with the element served to a client.
     pub(super) async fn holds(self, cluster: &Cluster) -> bool {
+        HostEnv.race_point();
         cluster.confirm_writes(&[(self.group, self.lead)]).await.is_empty()
     }
 
