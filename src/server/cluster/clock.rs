@@ -20,6 +20,8 @@ use crate::server::host::{HostEnv, Mutex};
 
 /// The reports of each node to keep.
 const KEPT: usize = 10;
+/// The reports of a node before the log may warn of a wrong clock.
+const SETTLED: usize = 5;
 /// Smaller changes of the offset are ignored, in milliseconds.
 const CHANGE_MIN: u64 = 100;
 /// Clocks agree if they differ by less, in milliseconds. The log warns of one that does not, and again after it was within half of that.
@@ -128,7 +130,9 @@ impl Clocks {
         } else if agree || nearer.abs_diff(current) < AGREED_WITHIN {
             self.follow(nearer);
         }
-        reports.warning(self.correction_ms(own))
+        // The first reports of a connection may have waited in its buffer.
+        let is_settled = reports.offsets[&node].len() >= SETTLED;
+        is_settled.then(|| reports.warning(self.correction_ms(own))).flatten()
     }
 
     /// Forgets the reports of a node that is no longer connected.
@@ -175,6 +179,7 @@ mod tests {
     fn one_wrong_clock_of_three_is_outvoted() {
         let (wrong, own) = (Clocks::new(at(RIGHT - 60_000)), at(RIGHT - 60_000));
         assert_eq!(wrong.note(NodeId(1), RIGHT, 0, own), None, "two clocks cannot say which one is wrong");
+        (1..SETTLED).for_each(|_| assert_eq!(wrong.note(NodeId(2), RIGHT + 50, 0, own), None, "they may be old"));
         let warning = wrong.note(NodeId(2), RIGHT + 50, 0, own).unwrap();
         assert!(warning.contains("60.0 s behind"), "{warning}");
         assert_eq!(wrong.note(NodeId(2), RIGHT, 0, own), None, "it is told once");
