@@ -535,7 +535,8 @@ impl<E: Env> Node<E> {
     /// takes effect. Messages for replicas that are not here are ignored.
     pub fn receive(&self, message: &[u8]) -> bool {
         let Some(messages) = decode_messages(message) else { return false };
-        if messages.iter().any(|(_, message)| message.receiver().node() != self.number()) {
+        if messages.iter().any(|(_, message)| message.receiver().node() != self.number() || !message.has_rising_terms())
+        {
             return false;
         }
         let is_here = |(group, message): &(GroupId, Message)| {

@@ -10,6 +10,7 @@ use super::machine::{Confirmation, LeaderTerm, SnapshotReader, StateMachine};
 use super::members::Members;
 use super::node::{Node, NodeConfig};
 use super::types::{Entry, EntryId, GroupId, Life};
+use super::wire::format::{Message, MessageKind, put_message};
 use crate::base::Result;
 use crate::base::hash::scatter;
 use crate::env::{Net, NodeId};
@@ -594,6 +595,17 @@ impl Cluster {
         cluster.is_quiet = true;
         cluster.run_at_once();
         cluster
+    }
+}
+
+#[test]
+fn entries_with_impossible_terms_are_refused() {
+    let cluster = Cluster::at_rest();
+    for (log_term, is_possible) in [(0, false), (1, true), (10, false)] {
+        let append = Message::new(MessageKind::AppendEntries, NodeId(2), NodeId(1), 9);
+        let mut bytes = Vec::new();
+        put_message(&mut bytes, GroupId(1), &Message { index: 99, log_term, commit: 99, ..append });
+        assert_eq!(cluster.nodes[0].0.receive(&bytes), is_possible, "term {log_term}");
     }
 }
 

@@ -586,6 +586,13 @@ impl Message {
         Message { refusal_hint: ticks, ..Message::new(MessageKind::Heartbeat, NodeId(from.0), NodeId(to.0), term) }
     }
 
+    /// Returns whether its entries can stand in a leader's log: their terms begin at 1, never fall, and end at the leader's.
+    pub(crate) fn has_rising_terms(&self) -> bool {
+        let entries = self.entries.iter().map(|entry| entry.mark.term);
+        let terms = [self.index.min(1), self.log_term].into_iter().chain(entries).chain([self.term]);
+        self.kind != MessageKind::AppendEntries || terms.is_sorted()
+    }
+
     /// Removes the announced silence from a heartbeat, and returns its ticks.
     pub(crate) fn silent_ticks(&mut self) -> u64 {
         std::mem::take(&mut self.refusal_hint)
