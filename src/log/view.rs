@@ -150,6 +150,9 @@ impl<E: Env> ReadOnlyChain<E> {
 
     /// Reads the directory and the last segment again.
     fn look(&self) -> Result<()> {
+        if self.read_on_unchanged() {
+            return Ok(());
+        }
         let mut attempt = 0;
         loop {
             let mut seen = self.seen.lock();
@@ -167,6 +170,15 @@ impl<E: Env> ReadOnlyChain<E> {
                 looked => return looked,
             }
         }
+    }
+
+    /// Reads on in the last segment, without a listing. Returns false if the segments may have changed: that happens only at the two ends.
+    fn read_on_unchanged(&self) -> bool {
+        let mut seen = self.seen.lock();
+        let is_there = |known: Option<&SegmentHeader>| {
+            known.is_some_and(|known| self.header(known.segment_no).is_ok_and(|found| found == *known))
+        };
+        is_there(seen.headers.first()) && is_there(seen.headers.last()) && seen.read_on(self).is_ok()
     }
 
     /// Reads the headers that are not `known`.

@@ -71,6 +71,8 @@ fn the_log() {
         costs.linear("open_read_only", || {
             let view = Aof::open_read_only(env.clone(), dir, config.clone()).unwrap();
             assert_eq!(view.read(middle.id).unwrap().lsn, middle.lsn);
+            // The last records show only once the writer has marked them as durable.
+            assert!(view.cursor(CursorStart::First).unwrap().count() as u64 > size / 2);
         });
         let readers = || (0..size / 10).map(|reader| format!("reader-{reader}"));
         costs.linear("pin", || readers().for_each(|reader| log.pin(&reader, first).unwrap()));
