@@ -12,18 +12,25 @@ use tempfile::TempDir;
 const SOON: Duration = Duration::from_millis(40);
 const LATER: Duration = Duration::from_secs(3600);
 
-fn wait() {
-    std::thread::sleep(SOON + Duration::from_millis(5));
+/// Returns a clock that stands still, so that nothing expires before a test [waits](wait).
+fn clock() -> ByHand {
+    let env = ByHand::new();
+    env.set_wall(1_800_000_000_000_000);
+    env
 }
 
-fn entries(db: &DB) -> u64 {
+fn wait(env: &ByHand) {
+    env.advance(2 * SOON.as_micros() as u64);
+}
+
+fn entries<E: crate::env::Env>(db: &Engine<E>) -> u64 {
     db.statistics().levels.iter().map(|level| level.entries).sum()
 }
 
 #[test]
 fn a_value_is_there_until_it_expires() {
-    let dir = TempDir::new().unwrap();
-    let db = DB::open(dir.path(), tiny()).unwrap();
+    let (dir, env) = (TempDir::new().unwrap(), clock());
+    let db = Engine::open_in(env.clone(), dir.path(), tiny()).unwrap();
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
     db.put("a", "old").unwrap();
     db.flush().unwrap();
@@ -36,7 +43,7 @@ fn a_value_is_there_until_it_expires() {
     let all = |iter: crate::lsm::DbIterator| iter.map(|entry| entry.unwrap().value.to_vec()).collect::<Vec<_>>();
     let both = [b"new".to_vec(), b"stays".to_vec()];
     assert_eq!(all(db.iter()), both);
-    wait();
+    wait(&env);
     for round in 0..3 {
         assert_eq!((db.get("a").unwrap(), other.get("a").unwrap()), (None, None), "round {round}");
         assert_eq!(all(db.iter()), both[1..]);
@@ -54,20 +61,19 @@ fn a_value_is_there_until_it_expires() {
     db.force_compaction().unwrap();
     assert_eq!(entries(&db), 1);
     db.close().unwrap();
-    let db = DB::open(dir.path(), tiny()).unwrap();
+    let db = Engine::open_in(env, dir.path(), tiny()).unwrap();
     assert_eq!((db.get("a").unwrap(), db.get("b").unwrap().unwrap().to_vec()), (None, both[1].clone()));
     assert!(db.validate_integrity().unwrap().is_sound());
 }
 
 #[test]
 fn the_log_and_read_only_views_know_what_expires() {
-    let (dir, env) = (TempDir::new().unwrap(), ByHand::new());
-    env.set_wall(1_800_000_000_000_000);
+    let (dir, env) = (TempDir::new().unwrap(), clock());
     let db = Engine::open_in(env.clone(), dir.path(), tiny()).unwrap();
     db.put_with_ttl("a", "1", SOON).unwrap();
     db.persist(crate::lsm::Durability::Os).unwrap();
     let view = Engine::open_read_only_in(env.clone(), dir.path(), tiny()).unwrap();
-    env.advance(2 * SOON.as_micros() as u64);
+    wait(&env);
     assert_eq!(view.get("a").unwrap().unwrap(), b"1", "as of when it looked");
     view.refresh().unwrap();
     assert_eq!((view.get("a").unwrap(), view.iter().count()), (None, 0));
@@ -233,18 +239,18 @@ fn a_merge_keeps_the_remaining_time() {
 
 #[test]
 fn a_transaction_sees_its_own_until_it_commits() {
-    let dir = TempDir::new().unwrap();
+    let (dir, env) = (TempDir::new().unwrap(), clock());
     let options = Options { merge_operator: Some(Arc::new(Append::new(","))), ..tiny() };
-    let db = DB::open(dir.path(), options).unwrap();
+    let db = Engine::open_in(env.clone(), dir.path(), options).unwrap();
     let mut transaction = db.transaction(TransactionOptions::default());
     transaction.put_with_ttl("a", "1", SOON).unwrap();
-    wait();
+    wait(&env);
     assert_eq!(transaction.get("a").unwrap().unwrap(), b"1");
     assert_eq!(transaction.iter().next().unwrap().unwrap().value, b"1");
     transaction.merge("a", "2").unwrap();
     transaction.commit().unwrap();
     assert_eq!(db.get("a").unwrap().unwrap(), b"1,2", "counted from the commit");
-    wait();
+    wait(&env);
     assert_eq!(db.get("a").unwrap(), None);
 }
 
