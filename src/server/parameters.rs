@@ -372,7 +372,7 @@ const OWN: &[Parameter] = &[
         SettingKind::Text,
         Effect::AtStart,
         "",
-        "secret that nodes on several machines share: the same file for each, see its README []",
+        "secret that nodes on several machines share: the same file for each, see docs/cluster/deploying.md []",
     ),
     cluster(
         "cluster-groups",

@@ -1,4 +1,4 @@
-//! The thread that syncs writes, so that session threads never wait for a device.
+//! The thread that syncs writes, so that one sync serves many sessions and blocks none of their threads.
 //!
 //! Under `appendfsync always`, a session that has committed writes awaits [`Syncer::synced`] before it sends the replies. Its thread is not
 //! blocked. The syncer takes all waiting sessions, runs one sync for them, and wakes them. During a sync the next group gathers. Under

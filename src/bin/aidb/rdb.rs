@@ -70,7 +70,7 @@ impl Data {
 pub(crate) struct Import {
     /// The RDB file, or the append-only directory, which needs data that is empty.
     file: PathBuf,
-    /// Puts the file in the place of keys that are there; else they are a reason to refuse.
+    /// Puts an RDB file in the place of keys that are there; else they are a reason to refuse.
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -104,7 +104,11 @@ fn import_log(dir: &Path, data: &Data) -> Result<(), String> {
     let (store, databases) = data.open(true)?;
     let count = || (0..databases.count()).map(|db| databases.size(db).0).sum::<u64>();
     if count() > 0 {
-        return Err(format!("{} has {} keys: choose an empty --data-dir", data.data_dir.display(), count()));
+        return Err(format!(
+            "{} has {} keys: an append-only directory needs an empty --data-dir",
+            data.data_dir.display(),
+            count()
+        ));
     }
     let mut replayer = Replayer::new(StdEnv, &databases, StdEnv.wall().millis());
     let loaded = Files::find(&StdEnv, &place).and_then(|files| files.load(&StdEnv, &place, true, &mut replayer));

@@ -250,7 +250,7 @@ fn overwritten(value_bytes: usize, separated_value_bytes_min: Option<usize>) -> 
     (written as f64 / busy.write_bytes as f64, on_disk as f64 / (keys * value_bytes as u64) as f64)
 }
 
-/// The figures are in `benches/README.md`.
+/// The figures are at `Options::separated_value_bytes_min`.
 #[test]
 fn overwriting_large_values_writes_less() {
     for value_bytes in [1 << 10, 16 << 10] {

@@ -18,7 +18,7 @@
 //! - Replies leave in the order of their requests. A message goes after all replies that were written before it, and in front of all later
 //!   ones ([`SessionState::gather`]).
 //! - A batch of requests ends at [`BATCH_BYTES_MAX`] of input or output, so that one connection cannot occupy a thread for long.
-//! - These threads never wait for a device.
+//! - Before a session waits for a device, another thread takes over the other sessions; see `blocking`.
 
 mod admin;
 mod all_slots;

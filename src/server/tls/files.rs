@@ -160,7 +160,7 @@ fn signing_key(source: &Source) -> Result<Arc<dyn rustls::sign::SigningKey>, Str
         .map_err(|_| source.wrong("has no private key; it begins with `-----BEGIN PRIVATE KEY-----`"))?;
     any_supported_type(&key).map_err(|_| {
         source.wrong(
-            "has a key of an unsupported kind; use RSA with 2048 to 8192 bits, or the curve P-256, P-384 or Ed25519",
+            "has a key of an unsupported kind; use RSA with 2048, 3072 or 4096 bits, or the curve P-256, P-384 or Ed25519",
         )
     })
 }
