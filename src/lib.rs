@@ -80,7 +80,7 @@ pub mod replication;
 #[cfg(feature = "command")]
 #[doc(hidden)]
 pub mod resp;
-#[cfg(feature = "server")]
+#[cfg(feature = "runtime")]
 #[doc(hidden)]
 pub mod runtime;
 #[cfg(feature = "server")]
@@ -105,7 +105,11 @@ pub use storage_engine::{CompactionConfig, LSMStorageEngine};
 #[cfg(feature = "server")]
 use {env::StdEnv as HostEnv, runtime::Tokio as Host};
 
-/// Compiles the examples of README.
+/// Compiles the examples of the README and of the library's manual.
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
+#[doc = include_str!("../docs/library/getting-started.md")]
+#[doc = include_str!("../docs/library/transactions.md")]
+#[doc = include_str!("../docs/library/backups.md")]
+#[doc = include_str!("../docs/library/record-log.md")]
 struct Readme;

@@ -302,6 +302,14 @@ impl Env for SimEnv {
         }
     }
 
+    fn observe(&self, event: &dyn std::any::Any) {
+        if let Place::Fiber(world, _) = place()
+            && let Some(observer) = world.observer.get()
+        {
+            observer(event);
+        }
+    }
+
     fn planted(&self, name: &'static str) -> bool {
         match place() {
             Place::Fiber(world, _) | Place::Body(world) => world.planted(name),

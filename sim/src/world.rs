@@ -20,7 +20,7 @@ use crate::net::Network;
 use crate::scheduler::{Core, NODES_MAX, Process, Reason, State, Stop};
 use crate::trace::Event;
 use crate::watch::Pulse;
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -48,6 +48,7 @@ pub(crate) struct World {
     pub(crate) tcp: RefCell<Tcp>,
     pub(crate) archive: RefCell<ArchiveState>,
     pub(crate) violation: RefCell<Option<Violation>>,
+    pub(crate) observer: OnceCell<Observer>,
     killing: Cell<bool>,
     panicking: Cell<bool>,
     running: Cell<Option<u32>>,
@@ -57,6 +58,9 @@ pub(crate) struct World {
     seed: u64,
     pulse: Option<Arc<Pulse>>,
 }
+
+/// A checker that gets the events of [`Env::observe`](aidb::env::Env::observe).
+type Observer = Box<dyn Fn(&dyn std::any::Any)>;
 
 /// How a process dies.
 #[derive(Clone, Copy, Debug)]
@@ -175,6 +179,7 @@ impl World {
             network: RefCell::default(),
             machines: RefCell::default(),
             tcp: RefCell::default(),
+            observer: OnceCell::new(),
             archive: RefCell::new(ArchiveState::default()),
             violation: RefCell::new(None),
             killing: Cell::new(false),

@@ -159,6 +159,11 @@ pub trait Env: Clone + Send + Sync + 'static {
     #[inline(always)]
     fn reached(&self, _mark: &'static str) {}
 
+    /// Shows an internal event to the checkers of the simulator, which know its type.
+    #[doc(hidden)]
+    #[inline(always)]
+    fn observe(&self, _event: &dyn ::std::any::Any) {}
+
     /// Returns true if the planted bug `name` is enabled. Only tests enable one, and in release builds this compiles to nothing.
     #[inline(always)]
     fn planted(&self, _name: &'static str) -> bool {

@@ -17,7 +17,7 @@
 
 use super::core::{Committed, PendingReady, RaftCore, ReplicaConfig};
 use super::machine::{Confirmation, LeaderTerm, OnConfirmed, StateMachine};
-use super::members::{Members, Wish, is_change, without_change};
+use super::members::{MemberEvent, Members, Wish, is_change, without_change};
 use super::pin::Pins;
 use super::snapshot::Snapshots;
 use super::types::{Entry, GroupId, ReplicaId};
@@ -233,6 +233,7 @@ impl<E: Env> GroupDriver<E> {
         let core = RaftCore::new(log, config, 0, group.env.rand_u64())?;
         *self = GroupDriver { wish: self.wish.take(), ..GroupDriver::new(group.clone(), core, self.preferred) };
         *group.members.lock() = Members::default();
+        group.env.observe(&(group.id, MemberEvent::Renewed(replica)));
         group.applied.store(0, Ordering::Relaxed);
         group.is_transferring.store(false, Ordering::Release);
         group.replica.store(replica.0, Ordering::Release);
@@ -393,7 +394,8 @@ impl<E: Env> GroupDriver<E> {
                 group.machine.lost(lost);
                 group.snapshots.withdraw();
                 self.copying.clear();
-                self.leaving = None;
+                let is_transferred = self.leaving.take().is_some_and(|leaving| leaving.is_told);
+                tracing::debug!(group = group.id.0, term = lost.0, is_transferred, "the leadership has ended");
                 group.is_transferring.store(false, Ordering::Release);
                 self.late.drain(..).for_each(|(_, answer)| answer(Confirmation::Lost));
             }
@@ -531,6 +533,7 @@ impl<E: Env> GroupDriver<E> {
         let members = self.core.members();
         if members.changed_at() != self.published {
             self.published = members.changed_at();
+            self.group.env.observe(&(self.group.id, MemberEvent::Applied(members.clone())));
             self.group.members.lock().clone_from(members);
             self.group.watch.notify();
         }

@@ -259,6 +259,18 @@ pub(super) fn is_change(data: &[u8]) -> bool {
     data.starts_with(CHANGE)
 }
 
+/// An event at a replica. The checkers of the simulator get it in a pair, after its group.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub enum MemberEvent {
+    /// The replica has applied these members.
+    Applied(Members),
+    /// This replica has received a whole snapshot.
+    Restored(ReplicaId),
+    /// Its node has replaced it by this empty one.
+    Renewed(ReplicaId),
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

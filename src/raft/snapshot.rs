@@ -16,6 +16,7 @@
 //! **Limits:** a group receives one snapshot at a time, the latest one offered.
 
 use super::machine::{SnapshotReader, StateMachine};
+use super::members::MemberEvent;
 use super::node::bear;
 use super::types::{EntryId, GroupId, Life, ReplicaId};
 use super::wire::format::{Message, MessageKind, put_message};
@@ -211,7 +212,10 @@ impl<E: Env> Snapshots<E> {
         let Some(current) = taken.as_mut().filter(is_next) else { return Ok(()) };
         current.heard_at = self.env.now();
         match self.take_part(current, &chunk.data) {
-            Ok(None) => current.is_whole = true,
+            Ok(None) => {
+                self.env.observe(&(self.group, MemberEvent::Restored(chunk.receiver())));
+                current.is_whole = true;
+            }
             Ok(Some(next)) => {
                 current.next = next;
                 self.ask(current);

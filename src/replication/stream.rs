@@ -370,7 +370,10 @@ impl Inner {
             self.readers.retain(|_, reached| end - *reached <= lag_bytes_max);
         }
         let needed = self.readers.values().copied().min().filter(|_| !ignores_readers).unwrap_or(end);
+        let start = self.backlog.start();
         self.backlog.trim(needed.min(end - self.backlog_bytes));
+        let dropped = start..self.backlog.start();
+        assert!(!self.readers.values().any(|reached| dropped.contains(reached)), "a reader keeps its next bytes");
     }
 }
 
@@ -514,6 +517,7 @@ impl<E: Env> Reader<E> {
         let mut inner = self.stream.inner.lock();
         let reached = *inner.readers.get(&self.number).ok_or(CutOff)?;
         let visible = inner.visible();
+        assert!(visible <= self.stream.written(), "a reader gets only bytes whose data is written");
         if reached >= visible {
             self.stream.is_awaited.store(true, Ordering::Release);
             return Ok(false);
@@ -597,13 +601,14 @@ mod tests {
     }
 
     #[test]
+    #[should_panic(expected = "only bytes whose data is written")]
     fn planted_bug_shows_unwritten_data() {
         let stream = Arc::new(Stream::<StdEnv>::new(|bug| bug == "repl_shown_early"));
         stream.begin(History::new(ReplicationId([1; 20])), StreamPosition { offset: 10, database: 0 });
         let (_, mut reader) = stream.resume(ReplicationId([1; 20]), 10).unwrap();
         let mut turn = stream.turn();
         turn.append_bytes(b"PING");
-        assert_eq!(reader.read(&mut Vec::new(), 99), Ok(true));
+        let _ = reader.read(&mut Vec::new(), 99);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use aidb::env::{Env, Mono, Wall};
 use aidb_sim::host::{disk, env};
 use aidb_sim::{SimCondvar, SimDisk, SimJoin, SimRawMutex, SimRawRwLock};
+use std::any::Any;
 use std::io;
 use std::time::Duration;
 
@@ -59,6 +60,10 @@ impl Env for RunningEnv {
 
     fn reached(&self, mark: &'static str) {
         env().reached(mark);
+    }
+
+    fn observe(&self, event: &dyn Any) {
+        env().observe(event);
     }
 
     fn planted(&self, name: &'static str) -> bool {

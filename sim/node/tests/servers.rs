@@ -5,7 +5,7 @@ use aidb_sim::campaign::{self, fingerprint};
 use aidb_sim::case::Case;
 use aidb_sim::profile::Profile;
 use aidb_sim::test_scale::scaled;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 #[test]
@@ -36,18 +36,35 @@ fn a_trace_does_not_change_the_run() {
     assert!(traced.trace.iter().any(|event| event.note.contains("listens on")), "the server's output is in it");
 }
 
-/// Each case is the order of events of a former fault of the server. A run of whole nodes changes with almost any change of the code, so a
-/// case cannot promise to bite for ever: `sim-node mutants --profile node` searches for the planted bugs anew.
-#[test]
-fn kept_cases_pass() {
+/// Reads the kept cases. Each has the steps of a former fault of the server, and names the planted bug that brings it back.
+fn kept_cases() -> Vec<(PathBuf, Case)> {
     aidb_sim_node::install();
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../corpus/sim/node");
-    let paths: Vec<_> = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
-    assert!(!paths.is_empty(), "the corpus is missing");
-    for path in paths {
-        let mut case = Case::read(&path).unwrap();
-        case.world.planted.clear();
-        assert_eq!(case.profile().unwrap().run(&case).outcome.violation, None, "{}", path.display());
+    let paths = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    let cases: Vec<_> = paths.map(|path| (path.clone(), Case::read(&path).unwrap())).collect();
+    assert!(!cases.is_empty(), "the corpus is missing");
+    cases
+}
+
+#[test]
+fn kept_cases_pass() {
+    for (path, case) in kept_cases() {
+        assert_eq!(Profile::Node.run(&case).outcome.violation, None, "{}", path.display());
+    }
+}
+
+/// Almost any change of the code changes the schedule of a run. So a case keeps its steps, and gets new seeds until it fails.
+#[test]
+#[ignore = "a minute or two: run with --include-ignored, as .ci/run does in turns"]
+fn kept_cases_find_their_planted_bugs() {
+    for (path, mut case) in kept_cases() {
+        let (first, kind) = (case.world.seed, case.violation.take().expect("a kept case has failed").kind);
+        case.world.planted = case.bites.iter().cloned().collect();
+        let bites = |seed| {
+            case.world.seed = seed;
+            Profile::Node.run(&case).outcome.violation.is_some_and(|violation| violation.kind == kind)
+        };
+        assert!((first..first + 200).any(bites), "{} does not find its bug", path.display());
     }
 }
 

@@ -1,10 +1,10 @@
-//! Checker of profile `cluster`: a backup is one moment of all groups.
+//! Checker of profile `node`: a backup is one moment of all groups.
 //!
 //! Clients increment one counter in each group. A backup has an increment if its counter is at least the reply to that increment.
 //!
 //! **Invariant (D15).** A backup has every write that was answered before the backup began, or before the call of a write that it has.
 //!
-//! **Tripped by** `cluster_moment_not_held`.
+//! **Tripped by** `cluster_moment_not_held` and `cluster_moment_in_batch`.
 
 use super::evidence::Time;
 use std::collections::BTreeMap;

@@ -49,7 +49,6 @@
 //! | promises | `promise.rs` | `broken-promise` |
 //! | replies | `confirmed.rs` | `unproved-reply`, `unsaved-reply` |
 //! | replicas | `replicas.rs` | `two-leaders`, `replicas-apart` |
-//! | cut of a backup | `cut.rs`, `profile/cluster/backup.rs` | `backup-gap`, `snapshots-apart` |
 //! | liveness | `profile/cluster/drive.rs` | `no-progress` |
 //! | the databases' own | `profile/cluster/process.rs` | `databases-apart` |
 //!
@@ -106,11 +105,12 @@ pub fn checker(kind: &str) -> &'static str {
         "databases-apart" => "databases' own check",
         "not-linearizable" => "linearizability",
         "unproved-reply" | "unsaved-reply" => "replies",
-        "backup-gap" | "snapshots-apart" => "cut of a backup",
+        "backup-gap" => "cut of a backup",
         "broken-promise" => "promises",
-        "two-leaders" | "replicas-apart" => "replicas",
+        "two-leaders" | "replicas-apart" | "copy-dropped" | "empty-voter" => "replicas",
         "copy-apart" | "wait-broken" => "lineage",
         "lost-job" => "queue",
+        "lost-message" => "subscribers",
         "lost-lease" | "late-lease" => "leases",
         "stale-metadata" | "lost-setting" => "registers",
         "false-refusal" => "members",

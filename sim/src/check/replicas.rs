@@ -1,11 +1,11 @@
-//! Checker of profile `cluster`: all nodes have the same content.
+//! Checker of the profiles `cluster` and `node`: all nodes have the same content.
 //!
 //! **Invariant.** No two nodes lead in the same term. The last applied entry determines the content of a node's engine: at the same entry
 //! all nodes have the same content, before and after crashes.
 //!
-//! A node keeps its replica until the group has removed that voter (D16).
+//! A replica votes only once it has data (D14). Its node keeps it until the group has removed that voter (D16).
 //!
-//! **Tripped by** `cluster_copy_dropped_early`.
+//! **Tripped by** `raft_learner_promoted_early` and `cluster_copy_dropped_early`.
 
 use aidb::base::hash::hash64;
 use aidb::raft::{Members, ReplicaId};
@@ -22,6 +22,8 @@ pub struct Replicas {
     members: Members,
     /// The replicas that the group has removed at some time. A leader with an older wish may have added one again.
     removed: BTreeSet<ReplicaId>,
+    /// The replicas that have voted, or have received a snapshot.
+    filled: BTreeSet<ReplicaId>,
 }
 
 impl Replicas {
@@ -40,6 +42,21 @@ impl Replicas {
             self.removed.extend(self.members.all().filter(|replica| !members.contains(*replica)));
             self.members.clone_from(members);
         }
+    }
+
+    /// Records that a replica has received a snapshot.
+    pub(crate) fn has_data(&mut self, replica: ReplicaId) {
+        self.filled.insert(replica);
+    }
+
+    /// As [`has_members`](Self::has_members); fails if they promote a learner that never got data.
+    pub(crate) fn applied(&mut self, members: &Members) -> Result<(), String> {
+        let is_later = members.changed_at() > self.members.changed_at();
+        let was_learner = |voter: &ReplicaId| self.members.contains(*voter) && !self.members.votes(*voter);
+        let empty = members.voters().filter(was_learner).find(|voter| is_later && !self.filled.contains(voter));
+        self.filled.extend(members.voters().chain(members.former_voters()));
+        self.has_members(members);
+        empty.map_or(Ok(()), |voter| Err(format!("replica {voter} votes, and has not received any data")))
     }
 
     /// Judges that a node runs `replica`, and so has dropped all earlier ones.

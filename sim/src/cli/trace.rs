@@ -43,7 +43,8 @@ impl Command {
         case.world.record_trace = true;
         let outcome = case.profile()?.run(&case).outcome;
         let page = if case.profile()?.runs_server() { page::nodes::page } else { page };
-        let page = || page(&format!("{} {text}", case.profile), &outcome);
+        let planted: String = case.world.planted.iter().map(|bug| format!(", planted {bug}")).collect();
+        let page = || page(&format!("{} {text}{planted}", case.profile), &outcome);
         let mut out = String::new();
         match self.format {
             _ if self.html.is_some() => {}

@@ -100,6 +100,8 @@ pub(crate) struct Tcp {
     reads: u64,
     /// The end of the cut from one node to another, for the cuts of a workload.
     pub(crate) cuts: BTreeMap<(u8, u8), u64>,
+    /// The most bytes that one write takes, if a workload limits them.
+    pub(crate) segment_bytes_max: Option<u32>,
 }
 
 impl Tcp {
@@ -350,7 +352,8 @@ impl Stream {
             tcp.sockets[own].writer = Some(context.waker().clone());
             return Poll::Pending;
         }
-        let (bytes, link) = (&bytes[..bytes.len().min(WINDOW_BYTES)], (tcp.sockets[own].node, tcp.sockets[peer].node));
+        let bytes_max = tcp.segment_bytes_max.map_or(WINDOW_BYTES, |bytes| (bytes as usize).clamp(1, WINDOW_BYTES));
+        let (bytes, link) = (&bytes[..bytes.len().min(bytes_max)], (tcp.sockets[own].node, tcp.sockets[peer].node));
         if bytes.is_empty() || resets_ns.is_some() {
             return Poll::Ready(Ok(bytes.len()));
         }

@@ -7,6 +7,8 @@ use crate::{Event, Outcome, TraceEvent};
 use std::fmt::Write;
 
 const PAGE: &str = include_str!("nodes.html");
+const LEGEND: &str = " &middot; Colours: <span class=leader>leader</span>, <span class=operator>operator</span>, \
+    <span class=warning>warning</span>";
 /// The most rows. Of a longer run the page shows the beginning and the end.
 const ROWS_MAX: usize = 20_000;
 
@@ -32,6 +34,14 @@ fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }
 
+/// Returns a line as HTML. The flags of a start are folded.
+fn cell(text: &str) -> String {
+    match text.split_once(" with --").filter(|_| text.starts_with("starts ")) {
+        Some((start, flags)) => format!("<details><summary>{}</summary>--{}</details>", escape(start), escape(flags)),
+        None => escape(text),
+    }
+}
+
 /// Returns the page of a run whose trace was recorded.
 pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
     let mut events: Vec<&TraceEvent> =
@@ -41,12 +51,21 @@ pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
     events.drain(events.len().min(ROWS_MAX / 2)..events.len().min(ROWS_MAX / 2) + left_out);
     let (title, mut page) = (escape(title), PAGE.to_owned());
     let verdict = outcome.violation.as_ref().map_or("<p class=good>no violation</p>".to_owned(), |violation| {
-        format!("<p class=bad role=alert>{}</p>", escape(&violation.to_string()))
+        format!(
+            "<p class=bad role=alert>{} <a href=#end>Go to the end of the run.</a></p>",
+            escape(&violation.to_string())
+        )
     });
     let _ = write!(page, "<title>{title}</title><h1>{title}</h1>{verdict}\n<p>Show");
-    for (class, name) in [("client", "requests and replies"), ("log", "logs"), ("fault", "faults")] {
-        let _ = write!(page, " <label><input type=checkbox id={class} checked> {name}</label>");
+    for (class, colour, name) in
+        [("client", "client", "requests and replies"), ("log", "dim", "logs"), ("fault", "fault", "faults")]
+    {
+        let _ = write!(
+            page,
+            " <label><input type=checkbox id={class} checked> <i style='color: var(--{colour})'>{name}</i></label>"
+        );
     }
+    page.push_str(LEGEND);
     page.push_str("</p>\n<table><thead><tr><th>seconds");
     (1..=nodes).for_each(|node| _ = write!(page, "<th>node {node}"));
     page.push_str("<tbody>\n");
@@ -58,12 +77,12 @@ pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
         let _ = match split(event) {
             Some((node, text)) => {
                 let (before, after) = ("<td>".repeat(node - 1), "<td>".repeat(nodes - node));
-                writeln!(page, "<tr class='{}'><td>{seconds:.4}{before}<td>{}{after}", class(text), escape(text))
+                writeln!(page, "<tr class='{}'><td>{seconds:.4}{before}<td>{}{after}", class(text), cell(text))
             }
             None => writeln!(page, "<tr class=fault><td>{seconds:.4}<td colspan={nodes}>{}", escape(&event.note)),
         };
     }
-    page + "</table>\n"
+    page + "</table><p id=end>The run ends here.</p>\n"
 }
 
 #[cfg(test)]

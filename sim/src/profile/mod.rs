@@ -282,6 +282,14 @@ impl Workload {
         }
     }
 
+    /// Returns whether this program can run it; see [`Profile::can_run`].
+    pub(crate) fn can_run(&self) -> bool {
+        match self {
+            Workload::Cluster(workload) if workload.needs_server() => Profile::Node.can_run(),
+            other => other.profile().can_run(),
+        }
+    }
+
     /// Returns the number of steps.
     pub fn steps(&self) -> usize {
         with!(self, workload => workload.steps.len())

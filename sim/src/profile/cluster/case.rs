@@ -3,7 +3,6 @@
 use crate::check::linear::Call;
 use crate::profile::engine::case::End;
 use crate::profile::steps::{self, Work};
-use crate::scheduler::NODES_MAX;
 use serde::{Deserialize, Serialize};
 
 /// One operation of a client: it pauses, and then sends commands.
@@ -44,7 +43,7 @@ pub enum ChangeKind {
 pub struct Save {
     /// The pause before it.
     pub pause_ms: u32,
-    /// The time between the questions to two nodes.
+    /// Has no effect: the network decides the time between the questions to two nodes.
     pub skew_ms: u32,
 }
 
@@ -85,11 +84,9 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Returns the number of nodes that the run may start, including those that join.
-    pub(super) fn nodes_max(&self) -> u8 {
-        let joins =
-            self.changes.iter().filter(|change| matches!(change.kind, ChangeKind::Join | ChangeKind::Die(_))).count();
-        (usize::from(self.nodes) + joins).min(NODES_MAX) as u8
+    /// Returns whether it has steps that only whole servers take.
+    pub(crate) fn needs_server(&self) -> bool {
+        !self.changes.is_empty() || !self.saves.is_empty()
     }
 }
 

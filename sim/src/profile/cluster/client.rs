@@ -27,7 +27,7 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(env: &SimEnv, shared: &Shared, address: u8) -> Client {
         let nodes = shared.workload().nodes;
-        let (net, node) = (SimNet::new(address, shared.workload().nodes_max()), 1 + address % nodes);
+        let (net, node) = (SimNet::new(address, nodes), 1 + address % nodes);
         Client { env: env.clone(), shared: shared.clone(), net, node }
     }
 

@@ -1,9 +1,7 @@
 //! The course of a run of a cluster: nodes start and restart, clients send commands, the faults end, and all nodes are compared.
 
-use super::backup;
 use super::case::{Op, Workload};
 use super::client::Client;
-use super::operator::{Operator, described, insist_on_members, running};
 use super::process::{self, Asked, encode};
 use super::shared::Shared;
 use crate::check::linear::Call;
@@ -12,7 +10,9 @@ use crate::net::SimNet;
 use crate::profile::Run;
 use crate::profile::steps::StepId;
 use crate::{SimEnv, SimJoin, Violation, WorldConfig, roll};
+use aidb::cluster::Node;
 use aidb::env::{Env, EnvJoin};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The address of the fiber that starts the nodes; clients have higher ones.
@@ -22,7 +22,7 @@ const HEALED: Duration = Duration::from_secs(10);
 /// How long a client waits for a reply then.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The interval of the checks whether all nodes have the same content.
-pub(super) const LOOK: Duration = Duration::from_millis(100);
+const LOOK: Duration = Duration::from_millis(100);
 
 /// Runs `workload` in `world`.
 pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
@@ -42,10 +42,6 @@ pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
         if outcome.violation.is_none() {
             outcome.violation = judged().map(|message| Violation { kind: "not-linearizable".into(), message });
         }
-        if outcome.violation.is_none() {
-            let gap = backup::check(state, workload.groups.into()).err();
-            outcome.violation = gap.map(|message| Violation { kind: "backup-gap".into(), message });
-        }
         Run { outcome, counts: state.counts, unavailable: false }
     })
 }
@@ -53,19 +49,12 @@ pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
 /// Runs outside the nodes, from the first start to the last end.
 fn outside(env: &SimEnv, shared: &Shared, seed: u64) {
     let nodes = 1..=shared.workload().nodes;
-    let net = SimNet::new(OUTSIDE, shared.workload().nodes_max());
+    let net = SimNet::new(OUTSIDE, shared.workload().nodes);
     let keeper = |node| {
         let (mine, shared) = (env.clone(), shared.clone());
         env.spawn_local(format!("keeper of node {node}"), move || keep_up(&mine, &shared, node))
     };
-    let mut keepers: Vec<SimJoin> = nodes.map(keeper).collect();
-    if !shared.workload().changes.is_empty() {
-        let operator = Operator::new(env, shared, net);
-        keepers.push(env.spawn_local("operator", move || operator.run()));
-    }
-    let (mine, state) = (env.clone(), shared.clone());
-    let saves = !shared.workload().saves.is_empty();
-    let saver = saves.then(|| env.spawn_local("backups", move || backup::run(&mine, &state)));
+    let keepers: Vec<SimJoin> = nodes.map(keeper).collect();
     for (index, segment) in shared.segments().iter().enumerate() {
         let client = |(address, steps): (u8, &Vec<(StepId, Op)>)| {
             let (mut client, steps) = (Client::new(env, shared, address), steps.clone());
@@ -84,7 +73,6 @@ fn outside(env: &SimEnv, shared: &Shared, seed: u64) {
             env.crash_nodes(None, Some(loss).filter(|_| segment.end.power_loss));
         }
     }
-    _ = saver.map(EnvJoin::join);
     heal(env, shared);
     shared.with(|state| state.is_over = true);
     close(&net, shared);
@@ -92,13 +80,10 @@ fn outside(env: &SimEnv, shared: &Shared, seed: u64) {
 }
 
 /// Starts a node, and restarts it whenever it ends, until the run is over.
-pub(super) fn keep_up(env: &SimEnv, shared: &Shared, node: u8) {
+fn keep_up(env: &SimEnv, shared: &Shared, node: u8) {
     for starts in 0.. {
         while shared.with(|state| state.dead.contains(&node)) {
             env.sleep(LOOK);
-        }
-        if shared.with(|state| state.gone.contains(&node)) {
-            return;
         }
         let (mine, dir) = (shared.clone(), shared.dir(node, starts << 8 | u64::from(node)));
         env.run_node(node, move |env| process::run(&env, &mine, node, &dir));
@@ -111,17 +96,16 @@ pub(super) fn keep_up(env: &SimEnv, shared: &Shared, node: u8) {
 
 /// Sends all nodes the request to close their data and end.
 fn close(net: &SimNet, shared: &Shared) {
-    (1..=shared.workload().nodes_max()).for_each(|node| net.post(node, encode(&Asked::Close)));
+    (1..=shared.workload().nodes).for_each(|node| net.post(node, encode(&Asked::Close)));
 }
 
 /// Ends the faults for a majority, which must work without the others, and then for all nodes.
 fn heal(env: &SimEnv, shared: &Shared) {
-    let nodes = shared.workload().nodes_max();
+    let nodes = shared.workload().nodes;
     let mut dead = env.end_faults(nodes);
     shared.with(|state| state.is_healing = true);
-    let has_changes = !shared.workload().changes.is_empty();
-    if has_changes || shared.with(|state| state.sound.len()) < nodes.into() {
-        // A node without data needs all the others, and some may have died for ever.
+    if shared.with(|state| state.sound.len()) < nodes.into() {
+        // A node without data needs all the others.
         env.end_left();
         dead.clear();
     }
@@ -130,7 +114,6 @@ fn heal(env: &SimEnv, shared: &Shared) {
     insist_on_keys(env, shared);
     env.end_left();
     shared.with(|state| state.dead.clear());
-    insist_on_members(env, shared);
     insist_on_same(env, shared);
 }
 
@@ -161,7 +144,7 @@ fn insist_on_same(env: &SimEnv, shared: &Shared) {
     let progress = |group| -> Vec<Option<(u64, u64)>> {
         let running = running(shared);
         let of = |member| running.iter().find(|(number, _)| *number == member).map(|(_, node)| node.progress(group));
-        shared.wished(group).into_iter().map(of).collect()
+        (1..=shared.workload().nodes).map(of).collect()
     };
     let is_same = |all: &Vec<Option<(u64, u64)>>| {
         all.iter().all(|at| *at == all[0] && at.is_some_and(|(applied, last)| applied == last))
@@ -174,4 +157,20 @@ fn insist_on_same(env: &SimEnv, shared: &Shared) {
         }
         env.sleep(LOOK);
     }
+}
+
+/// Lists the nodes that run. Call it only once the faults have ended: the last owner of a crashed node waits for ever.
+fn running(shared: &Shared) -> Vec<(u8, Arc<Node<SimEnv>>)> {
+    shared.with(|state| state.running.iter().filter_map(|(number, node)| Some((*number, node.upgrade()?))).collect())
+}
+
+/// Describes the replicas of all running nodes, each on a line of its own.
+fn described(shared: &Shared) -> String {
+    let line = |group: usize, node: &Node<SimEnv>| {
+        let (replica, term, (applied, last)) = (node.replica(group), node.term(group), node.progress(group));
+        let leader = node.leader(group).map(|leader| leader.0);
+        format!("\n  group {}, replica {replica}: term {term}, leader {leader:?}, entry {applied} of {last}", group + 1)
+    };
+    let (running, groups) = (running(shared), 0..usize::from(shared.workload().groups));
+    groups.flat_map(|group| running.iter().map(move |(_, node)| line(group, node))).collect()
 }

@@ -1,6 +1,6 @@
 //! Builds a cluster from a seed: few keys, so that clients conflict, and a network with a random subset of faults.
 
-use super::case::{Change, ChangeKind, Op, Save, Step, Workload};
+use super::case::{Op, Step, Workload};
 use crate::check::linear::Call;
 use crate::chooser::Salted;
 use crate::profile::engine::case::End;
@@ -42,7 +42,7 @@ pub(super) fn workload(seed: u64) -> Workload {
         let (key, pause_ms) = (random.below(keys) as u8, random.below(pause_ms_max) as u32);
         steps.push(Step::Client { id, client, op: Op { pause_ms, key, calls } });
     }
-    let mut workload = Workload {
+    Workload {
         nodes: if random.below(8) == 0 { 5 } else { 3 },
         memtable_bytes: [4 << 10, 16 << 10, 1 << 20][random.below(3) as usize],
         patience_ms: [300, 1500, 5000][random.below(3) as usize],
@@ -54,31 +54,7 @@ pub(super) fn workload(seed: u64) -> Workload {
         steps,
         changes: Vec::new(),
         saves: Vec::new(),
-    };
-    if random.below(3) == 0 {
-        // A node without data needs all the founders, which may be gone.
-        workload.new_disk_percent = 0;
-        workload.changes = (0..1 + random.below(6)).map(|_| change(&mut random)).collect();
     }
-    if random.below(4) == 0 {
-        let count = 1 + random.below(4);
-        let save = |_| Save { pause_ms: random.below(3000) as u32, skew_ms: random.below(40) as u32 };
-        workload.saves = (0..count).map(save).collect();
-    }
-    workload
-}
-
-fn change(random: &mut Salted) -> Change {
-    // Some come so soon that the last one is hardly known.
-    let pause_ms_max = [1, 100, 2000][random.below(3) as usize];
-    let (pause_ms, which) = (random.below(pause_ms_max) as u32, random.below(8) as u8);
-    let kind = match random.below(8) {
-        0..3 => ChangeKind::Join,
-        3 => ChangeKind::Forget(which),
-        4 | 5 => ChangeKind::Copies(3 + which % 2),
-        _ => ChangeKind::Die(which),
-    };
-    Change { pause_ms, kind }
 }
 
 /// Builds the world of `seed`, with these planted bugs.

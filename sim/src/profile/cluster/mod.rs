@@ -6,8 +6,8 @@
 //! which must work without the others: each key must be readable and writable within ten simulated seconds. When all nodes are back, they
 //! must reach the same content as soon.
 //!
-//! In a third of the runs the nodes change meanwhile: they join, leave, and die for ever, and the copies of groups move between them.
-//! In a quarter, backups are taken.
+//! Changes of the members and backups are steps of the server, so profile [`node`](super::node) draws them. A case of this profile that has
+//! any runs on its servers.
 //!
 //! | file | holds |
 //! |---|---|
@@ -16,14 +16,11 @@
 //! | `shared.rs` | state that survives the nodes |
 //! | `process.rs` | one process of a node |
 //! | `client.rs` | one client |
-//! | `operator.rs` | changes of the members |
-//! | `backup.rs` | backups of one moment |
+//! | `requests.rs` | from a workload with changes or backups to one of whole servers |
 //! | `drive.rs` | the run |
 //!
 //! **Limits:** data at rest is never damaged. It runs on Linux only, like the cluster itself.
 
-#[cfg(target_os = "linux")]
-mod backup;
 pub mod case;
 #[cfg(target_os = "linux")]
 mod client;
@@ -31,9 +28,8 @@ mod client;
 mod drive;
 mod generate;
 #[cfg(target_os = "linux")]
-mod operator;
-#[cfg(target_os = "linux")]
 mod process;
+mod requests;
 #[cfg(target_os = "linux")]
 mod shared;
 
@@ -49,9 +45,13 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
 /// Runs a case.
 ///
 /// # Panics
-/// The case belongs to another profile, or this system does not support clusters.
+/// The case belongs to another profile, or this system does not support clusters. With changes or backups, as
+/// [`node::run`](super::node::run).
 pub fn run(case: &Case) -> Run {
     let Workload::Cluster(workload) = &case.workload else { panic!("a case of profile {}", case.profile) };
+    if workload.needs_server() {
+        return super::node::run_workload(&case.world, &requests::of(workload));
+    }
     #[cfg(target_os = "linux")]
     return drive::run(&case.world, workload);
     #[cfg(not(target_os = "linux"))]
@@ -73,10 +73,22 @@ const BY_TESTS: [&str; 10] = [
     "raft_tombstone_not_synced",
 ];
 
+/// These bugs need a change of the members, or a backup. Profile `node` finds them.
+pub(super) const BY_SERVERS: [&str; 5] = [
+    "cluster_copy_dropped_early",
+    "cluster_moment_in_batch",
+    "cluster_moment_not_held",
+    "raft_learner_promoted_early",
+    "raft_replica_number_reused",
+];
+
+/// The mark that only a change of the members reaches.
+pub(super) const RENEWED: &str = "raft.replica_renewed";
+
 /// Returns the declared coverage marks.
 pub(super) fn marks() -> Vec<&'static str> {
     #[cfg(target_os = "linux")]
-    return aidb::raft::MARKS.to_vec();
+    return aidb::raft::MARKS.iter().copied().filter(|mark| *mark != RENEWED).collect();
     #[cfg(not(target_os = "linux"))]
     Vec::new()
 }
@@ -91,5 +103,5 @@ pub(super) fn all_planted_bugs() -> Vec<(&'static str, &'static str)> {
 
 /// Returns the bugs that can be planted.
 pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
-    all_planted_bugs().into_iter().filter(|(bug, _)| !BY_TESTS.contains(bug)).collect()
+    all_planted_bugs().into_iter().filter(|(bug, _)| !BY_TESTS.contains(bug) && !BY_SERVERS.contains(bug)).collect()
 }

@@ -2,8 +2,6 @@
 //!
 //! The main thread receives frames. It passes frames of other nodes to the node, and starts a thread for each client request.
 
-use super::backup::{self, Question};
-use super::operator::Report;
 use super::shared::{Shared, disk};
 use crate::SimEnv;
 use crate::check::confirmed::{Acknowledged, LastWrite};
@@ -11,7 +9,6 @@ use crate::check::linear::Call;
 use crate::check::promise::{Durable, Lost};
 use crate::check::replicas::Replicas;
 use crate::net::SimNet;
-use aidb::cluster::roster::Roster;
 use aidb::cluster::{Node, format};
 use aidb::command::db::Executed;
 use aidb::command::registry::Registry;
@@ -19,15 +16,13 @@ use aidb::command::{self, CommandFn, Context, Databases, Plan};
 use aidb::env::{Env, Net, NodeId};
 use aidb::lsm::Options;
 use aidb::raft::wire::format::decode_messages;
-use aidb::raft::{Confirmation, Members, NodeConfig};
+use aidb::raft::{Confirmation, NodeConfig};
 use aidb::resp::{Encoder, Protocol};
 use aidb::{Entry, Error, Result};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 use std::sync::{Arc, LazyLock, Weak};
-use std::time::Duration;
 
 /// Every command by name.
 static COMMANDS: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(command::COMMANDS));
@@ -41,10 +36,6 @@ pub(super) enum Asked {
     Close,
     /// Sent by the node to itself: check who leads.
     Look,
-    /// Follow the roster, which may be new.
-    Wish,
-    /// Take part in the backup with this number.
-    Backup { number: u8, question: Question },
 }
 
 /// The answer to a batch.
@@ -83,7 +74,6 @@ pub(super) fn run(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) {
     };
     shared.with(|state| {
         state.counts.recoveries += 1;
-        state.reports.remove(&number);
         state.running.insert(number, Arc::downgrade(&opened.node));
     });
     opened.compare_all();
@@ -104,12 +94,10 @@ pub(super) fn run(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) {
 
 /// The number of threads that process rounds.
 const LANES: usize = 2;
-/// The pause between two checks whether a held reply may leave.
-const HELD_LOOK: Duration = Duration::from_millis(2);
 
 fn open(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) -> Result<Opened> {
     let (nodes, groups) = (shared.workload().nodes, usize::from(shared.workload().groups));
-    let net = SimNet::new(number, shared.workload().nodes_max());
+    let net = SimNet::new(number, nodes);
     let options = Options {
         memtable_bytes: shared.workload().memtable_bytes,
         block_cache_bytes: 64 << 10,
@@ -118,7 +106,7 @@ fn open(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) -> Result<Opened>
     };
     let member = NodeConfig {
         number: NodeId(number.into()),
-        nodes: if number > nodes { 0 } else { nodes.into() },
+        nodes: nodes.into(),
         lanes: LANES,
         log_bytes: shared.workload().log_bytes,
     };
@@ -144,12 +132,11 @@ fn open(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) -> Result<Opened>
 impl Opened {
     /// Receives frames until the node must end.
     fn serve(&self) {
-        self.follow(self.shared.roster_at_start());
         while let Some(frame) = self.net.receive(None) {
             if !self.node.is_new() {
                 self.shared.with(|state| state.sound.insert(self.number));
             }
-            if frame.from != self.number && frame.from <= self.shared.workload().nodes_max() {
+            if frame.from != self.number && frame.from <= self.shared.workload().nodes {
                 if !self.node.receive(&frame.bytes) {
                     self.env.violation("strange-frame", format!("node {} does not understand a frame", self.number));
                 }
@@ -163,31 +150,9 @@ impl Opened {
                 }
                 Asked::Look if self.node.has_ended() => return,
                 Asked::Look => (0..self.node.groups()).for_each(|group| self.look(group)),
-                Asked::Wish => self.follow(self.shared.with(|state| state.rosters.last().cloned())),
-                Asked::Backup { number, question } => {
-                    backup::answer(&self.node, &self.shared, self.net, number, question);
-                }
                 Asked::Close => return self.compare_all(),
             }
         }
-    }
-
-    /// Follows a roster, checks that no replica was dropped early, and reports to the operator.
-    fn follow(&self, roster: Option<Rc<Roster>>) {
-        if self.shared.workload().changes.is_empty() {
-            return;
-        }
-        roster.iter().for_each(|roster| self.node.follow_roster(roster));
-        let report = |group| {
-            let (is_settled, replica) = (self.node.settled(group), self.node.replica(group));
-            let members = self.node.members(group);
-            self.replicas(group, |replicas| replicas.has_members(&members));
-            self.insist("copy-dropped", self.replicas(group, |replicas| replicas.runs(replica)));
-            (replica, !members.is_empty(), is_settled)
-        };
-        let groups = (0..self.node.groups()).map(report).collect();
-        let revision = roster.map_or(0, |roster| roster.revision);
-        self.shared.with(|state| state.reports.insert(self.number, Report { revision, groups }));
     }
 
     /// Records that the node leads a group, and has the databases compare their derived state with the records.
@@ -254,7 +219,7 @@ impl Opened {
         let answer = move |fate| match fate {
             Confirmation::Reached => {
                 reply.judge();
-                reply.when_released(move || tell(Told::Done(replies)));
+                tell(Told::Done(replies));
             }
             Confirmation::Lost => tell(Told::Unknown),
         };
@@ -299,15 +264,7 @@ struct Reply {
     /// The last entry in the node's log.
     last: u64,
     disks_lost: Vec<u64>,
-    founders: Vec<u8>,
-    has_changes: bool,
-}
-
-/// Lists the nodes that have decided about everything that is applied; in a joint state, the former voters.
-fn deciding(members: &Members) -> Vec<u8> {
-    let replicas: Vec<_> =
-        if members.is_joint() { members.former_voters().collect() } else { members.voters().collect() };
-    replicas.into_iter().map(|replica| replica.node().0 as u8).collect()
+    voters: Vec<u8>,
 }
 
 impl Reply {
@@ -323,35 +280,18 @@ impl Reply {
             arrived: acknowledged.tick(),
             last: opened.node.progress(group).1,
             disks_lost: acknowledged.disks_lost(),
-            founders: (1..=opened.shared.workload().nodes).collect(),
-            has_changes: !opened.shared.workload().changes.is_empty(),
+            voters: (1..=opened.shared.workload().nodes).collect(),
             acknowledged,
         }
-    }
-
-    /// Sends the reply once no moment holds it back.
-    fn when_released(self, send: impl FnOnce() + 'static) {
-        let Reply { env, node, group, .. } = self;
-        let is_held = move || node.upgrade().is_some_and(|node| node.holds_replies(group).is_some());
-        if !is_held() {
-            return send();
-        }
-        let mine = env.clone();
-        env.spawn_local("held reply", move || {
-            while is_held() {
-                mine.sleep(HELD_LOOK);
-            }
-            send();
-        });
     }
 
     /// Checks that a majority stands behind the reply.
     fn judge(&self) {
         // If the node has lost its leadership, a later leader has committed the entry that the reply waited for.
         let Some(node) = self.node.upgrade() else { return };
-        let voters = if self.has_changes { deciding(&node.members(self.group)) } else { self.founders.clone() };
+        let voters = &self.voters;
         if node.lead(self.group).is_some_and(|lead| lead.0 == self.term)
-            && let Err(message) = self.acknowledged.proves(self.group, (self.number, self.term), self.arrived, &voters)
+            && let Err(message) = self.acknowledged.proves(self.group, (self.number, self.term), self.arrived, voters)
         {
             self.env.violation("unproved-reply", message);
         }
@@ -362,7 +302,7 @@ impl Reply {
             // A disk that was lost meanwhile may have held the write.
             before != now || self.env.durable_log_of(*node, &disk(**now).join("raft"), read)
         };
-        let disks = (1..).zip(self.disks_lost.iter().zip(&now)).filter(|(node, _)| voters.contains(node));
+        let disks = (1..).zip(self.disks_lost.iter().zip(&now));
         let count = disks.filter(holds).count();
         if count <= voters.len() / 2 {
             let what = format!("node {} confirms {write:?}, which {count} of {} disks hold", self.number, voters.len());

@@ -3,9 +3,7 @@
 //! It belongs to the one OS thread of the world, and is never borrowed across an operation of the environment.
 
 use super::case::{Op, Workload};
-use super::operator::Report;
 use crate::check::confirmed::Acknowledged;
-use crate::check::cut::Backup;
 use crate::check::errors::Complaint;
 use crate::check::evidence::Time;
 use crate::check::linear::Operation;
@@ -18,7 +16,6 @@ use crate::profile::steps::{Segment, segments};
 use crate::{SimEnv, roll};
 use aidb::Error;
 use aidb::cluster::Node;
-use aidb::cluster::roster::Roster;
 use aidb::env::NodeId;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -51,8 +48,6 @@ pub(super) struct State {
     clock: Time,
     /// The operations on each key.
     pub(super) histories: BTreeMap<u8, Vec<Operation>>,
-    /// The backups that have succeeded.
-    pub(super) backups: Vec<Backup>,
     /// The observed replicas of each group.
     pub(super) replicas: BTreeMap<usize, Replicas>,
     pub(super) complaints: Vec<Complaint>,
@@ -67,21 +62,13 @@ pub(super) struct State {
     pub(super) dead: Vec<u8>,
     /// Whether ended nodes stay down.
     pub(super) is_over: bool,
-    /// The rosters so far; none while the nodes do not change.
-    pub(super) rosters: Vec<Rc<Roster>>,
-    /// The last report of each node.
-    pub(super) reports: BTreeMap<u8, Report>,
-    /// Whether all nodes and groups are as the last roster says.
-    pub(super) is_settled: bool,
-    /// Nodes that have ended for ever.
-    pub(super) gone: BTreeSet<u8>,
 }
 
 impl Shared {
     pub(super) fn new(workload: &Workload, seed: u64) -> Shared {
         let (workload, segments) = (workload.clone(), segments(workload));
-        let promises = Arc::new(Lost::new(workload.nodes_max().into(), workload.groups.into()));
-        let acknowledged = Arc::new(Acknowledged::new(workload.nodes_max().into(), workload.groups.into()));
+        let promises = Arc::new(Lost::new(workload.nodes.into(), workload.groups.into()));
+        let acknowledged = Arc::new(Acknowledged::new(workload.nodes.into(), workload.groups.into()));
         Shared(Rc::new(Inner { workload, segments, seed, promises, acknowledged, state: RefCell::default() }))
     }
 
@@ -108,26 +95,9 @@ impl Shared {
         body(&mut self.0.state.borrow_mut())
     }
 
-    /// Returns the nodes that should be members of a group.
-    pub(super) fn wished(&self, group: usize) -> Vec<u8> {
-        let roster = self.with(|state| state.rosters.last().cloned());
-        let wished = roster.map(|roster| roster.groups[group].nodes().map(|node| node.0 as u8).collect());
-        wished.unwrap_or_else(|| (1..=self.0.workload.nodes).collect())
-    }
-
     /// Returns the node that a client asks after `node`.
     pub(super) fn next_node(&self, node: u8) -> u8 {
-        // The roster's own group is on all nodes.
-        let all = self.wished(self.0.workload.groups.into());
-        all.iter().copied().find(|next| *next > node).unwrap_or(all[0])
-    }
-
-    /// Returns the roster that a node follows when it starts: at times an older one, as after a crash.
-    pub(super) fn roster_at_start(&self) -> Option<Rc<Roster>> {
-        self.with(|state| {
-            let age = roll(self.0.seed, "roster", state.counts.recoveries) as usize % 4;
-            state.rosters.iter().rev().nth(age).or(state.rosters.first()).cloned()
-        })
+        node % self.0.workload.nodes + 1
     }
 
     /// Returns the next moment.

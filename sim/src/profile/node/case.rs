@@ -148,13 +148,17 @@ pub enum Action {
     Failover,
     /// Makes the first of these nodes the master. The others follow it, or each other in a chain if true.
     Arrange(Vec<u8>, bool),
+    /// Begins the first action, and so many milliseconds later the second one, at the same node.
+    Beside(Box<Action>, u32, Box<Action>),
 }
 
 impl Action {
     pub(super) fn is_of_operator(&self) -> bool {
-        use Action::{Arrange, AwaitHealth, Cut, Failover, Forget, Join, Move, Restore, Save, StepClock, Stop, Wipe};
+        use Action::{
+            Arrange, AwaitHealth, Beside, Cut, Failover, Forget, Join, Move, Restore, Save, StepClock, Stop, Wipe,
+        };
         matches!(self, AwaitHealth | Stop(..) | Cut(..) | Join(_) | Forget(..) | Wipe(_) | Restore | Move(_))
-            || matches!(self, StepClock(_) | Save(_) | Failover | Arrange(..))
+            || matches!(self, StepClock(_) | Save(_) | Failover | Arrange(..) | Beside(..))
     }
 }
 
@@ -181,6 +185,9 @@ pub struct Workload {
     pub old_nodes: Vec<u8>,
     /// Settings beside those of the topology.
     pub flags: Vec<Flag>,
+    /// The most bytes that one write to a connection takes, if that is less than its window.
+    #[serde(default)]
+    pub segment_bytes_max: Option<u32>,
     /// Whether the clients begin before the nodes are ready.
     pub is_hasty: bool,
     /// How long clients wait for a reply.
@@ -211,6 +218,7 @@ impl Work for Workload {
             Action::Calls(_, calls, _) => calls.truncate(1),
             Action::Send(requests) => requests.truncate(requests.len().div_ceil(2)),
             Action::Push(count) | Action::Tune(count) => *count = count.div_ceil(2),
+            Action::Beside(first, ..) => op.action = (**first).clone(),
             _ => {}
         };
         vec![change(shorter), change(|op| op.pause_ms = 0), change(|op| op.pause_ms /= 2)]
@@ -221,6 +229,7 @@ impl Work for Workload {
         let others = [
             self.with(|of| of.has_names = false),
             self.with(|of| of.old_nodes.clear()),
+            self.with(|of| of.segment_bytes_max = None),
             self.with(|of| of.is_hasty = false),
             self.with(|of| of.away_ms_max = 0),
             self.with(|of| of.last_blow = None),

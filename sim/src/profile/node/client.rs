@@ -9,7 +9,7 @@ use crate::SimEnv;
 use crate::check::redis::reply::Reply;
 use crate::host::{self, Stream, name_of};
 use crate::scheduler::NODES_MAX;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
@@ -165,6 +165,8 @@ pub(super) struct Client {
     /// Whether its requests stay out of the trace.
     pub(super) is_quiet: bool,
     pub(super) connections_opened: u64,
+    /// The nodes at which its change of a setting has no reply.
+    pub(super) open_tunings: BTreeSet<u8>,
     connections: BTreeMap<(u8, u16), Connection>,
 }
 
@@ -179,6 +181,7 @@ impl Client {
             last_node: 1,
             is_quiet: false,
             connections_opened: 0,
+            open_tunings: BTreeSet::new(),
             connections,
         }
     }

@@ -2,8 +2,9 @@
 
 use super::case::Form;
 use super::client::{Client, Command, Connection, Outcome, command, deadline, transaction};
-use super::shared::insist;
+use super::shared::{has_fired, insist};
 use super::supervisor::PORT;
+use crate::Fault;
 use crate::check::cut::Increment;
 use crate::check::linear::{Call, Operation};
 use crate::check::redis::reply::Reply;
@@ -136,7 +137,10 @@ impl Client {
         let [text, count] = reply.elements() else { return None };
         let text = String::from_utf8_lossy(text.bytes().unwrap_or_default()).into_owned();
         let numbers: Vec<u32> = text.split(',').filter_map(|number| number.parse().ok()).collect();
-        let judged = self.shared.with(|state| state.lineage.read(&numbers, number(count).unwrap_or(0) as usize));
+        // A failed read of the disk costs its own command alone, also within a transaction.
+        let has_read_failed = has_fired(|fault| matches!(fault, Fault::ReadError { .. }));
+        let count = if has_read_failed { numbers.len() } else { number(count).unwrap_or(0) as usize };
+        let judged = self.shared.with(|state| state.lineage.read(&numbers, count));
         insist(&self.env, "copy-apart", judged.map_err(|why| format!("{why}; at node {node}")));
         Some(numbers)
     }

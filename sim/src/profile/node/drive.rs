@@ -88,12 +88,16 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run 
 fn outside(env: &SimEnv, shared: &Shared) {
     let workload = shared.workload();
     world().machines.borrow_mut().are_apart = workload.has_names;
+    world().tcp.borrow_mut().segment_bytes_max = workload.segment_bytes_max;
+    #[cfg(target_os = "linux")]
+    watch_members(env);
     world().machines.borrow_mut().get(OUTSIDE).is_on = true;
     (0..workload.topology.nodes()).for_each(|_| add_node(env, shared, Origin::Founder));
     let (mut operator, pace) = (Client::new(env, shared, u8::MAX), Rc::new(Pace::of(workload)));
     if !workload.is_hasty {
         operator.await_health();
     }
+    let mut subscribers = operator.subscribe_everywhere();
     let segments = segments(workload);
     for (index, segment) in segments.iter().enumerate() {
         let client = |(number, steps): (u8, &Vec<(StepId, Op)>)| {
@@ -104,7 +108,7 @@ fn outside(env: &SimEnv, shared: &Shared) {
         let clients: Vec<SimJoin> = (0..).zip(&segment.clients).map(client).collect();
         clients.into_iter().for_each(|client| _ = client.join());
         if index + 1 == segments.len() {
-            operator.heal();
+            operator.heal(std::mem::take(&mut subscribers));
         } else if segment.end.close {
             operator.terminate_all();
         } else {
@@ -118,11 +122,36 @@ fn outside(env: &SimEnv, shared: &Shared) {
     env.crash_nodes(None, None);
 }
 
+/// Checks that a replica has data from the moment it votes until it is removed.
+#[cfg(target_os = "linux")]
+fn watch_members(env: &SimEnv) {
+    use crate::check::replicas::Replicas;
+    use aidb::raft::{GroupId, members::MemberEvent};
+
+    let (env, groups) = (env.clone(), std::cell::RefCell::new(BTreeMap::<_, Replicas>::new()));
+    let observer = move |event: &dyn std::any::Any| {
+        let Some((group, event)) = event.downcast_ref::<(GroupId, MemberEvent)>() else { return };
+        let mut groups = groups.borrow_mut();
+        let replicas = groups.entry(*group).or_default();
+        let (kind, judged) = match event {
+            MemberEvent::Restored(replica) => return replicas.has_data(*replica),
+            MemberEvent::Applied(members) => ("empty-voter", replicas.applied(members)),
+            MemberEvent::Renewed(replica) => ("copy-dropped", replicas.runs(*replica)),
+        };
+        drop(groups);
+        super::shared::insist(&env, kind, judged);
+    };
+    assert!(world().observer.set(Box::new(observer)).is_ok(), "a run has one observer");
+}
+
 fn step(client: &mut Client, pace: &Pace, id: StepId, op: &Op) {
     pace.await_turn(&client.env, id, op);
     let node = client.shared.pick(op.node);
-    let at = (id, node);
-    match &op.action {
+    act(client, (id, node), &op.action);
+}
+
+fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
+    match action {
         Action::Calls(key, calls, form) => _ = client.calls(at, *key, calls, *form),
         Action::Count(counters) => counters.iter().for_each(|counter| client.count(node, *counter)),
         Action::Extend(waits) => client.extend(at, *waits),
@@ -148,6 +177,16 @@ fn step(client: &mut Client, pace: &Pace, id: StepId, op: &Op) {
         Action::Save(in_background) => client.save(node, *in_background),
         Action::Failover => client.fail_over(),
         Action::Arrange(order, is_chain) => client.arrange(order, *is_chain),
+        Action::Beside(first, ms, second) => {
+            let (mut other, ms, second) =
+                (Client::new(&client.env, &client.shared, client.number), *ms, second.clone());
+            let later = client.env.spawn_local("second operator", move || {
+                other.env.sleep(Duration::from_millis(ms.into()));
+                act(&mut other, at, &second);
+            });
+            act(client, at, first);
+            _ = later.join();
+        }
     }
 }
 

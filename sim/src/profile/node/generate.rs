@@ -5,6 +5,7 @@
 use super::case::{Action, FOLLOWER, Flag, Form, MASTER, Metadata, Op, Step, Stop, Topology, Workload};
 use super::commands::{ANYWHERE, IN_CLUSTER, OUTSIDE_CLUSTER};
 use super::data::COUNTERS;
+use super::focus::{self, Focus};
 use crate::check::linear::Call;
 use crate::chooser::Salted;
 use crate::profile::engine::case::End;
@@ -16,6 +17,11 @@ const STEPS_MAX: u64 = 100_000_000;
 /// The longest stall of a disk: longer than an election.
 const STALL_NS_MAX: u64 = 3_000_000_000;
 
+/// A change of the members is over after so many of the longest latencies.
+const TRIPS_OF_A_CHANGE: u64 = 8;
+/// Numbers that name every node.
+const ALL_NODES: std::ops::RangeInclusive<u8> = 1..=crate::scheduler::NODES_MAX as u8;
+
 /// The kinds of requests of single applications, as the arms of [`Generator::request`] number them: keys, backups, replicated text, a
 /// full queue, an empty one, leases, metadata, settings.
 const APPLICATIONS: [&[usize]; 8] =
@@ -26,18 +32,25 @@ struct Generator {
     random: Salted,
     topology: Topology,
     is_gentle: bool,
+    focus: Option<&'static Focus>,
+    /// The longest time of a segment on its way.
+    latency_ns_max: u64,
 }
 
 /// Builds the world and the workload of `seed`, with these planted bugs.
 pub(super) fn case(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, Workload) {
     let mut random = Salted::new(seed ^ 0x6e6f_6465);
-    let (kind, is_gentle) = (random.weighted(&[2, 3, 5, 5]), random.below(4) == 0);
-    let mut generator = Generator { random, topology: Topology::Single, is_gentle };
+    let focus = focus::ALL.get(random.below(2 * focus::ALL.len() as u64) as usize).copied();
+    let focus = focus.filter(|_| cfg!(target_os = "linux"));
+    let kind = random.weighted(&focus.map_or([3, 4, 4, 4], |focus| [0, 0, focus.groups[0], focus.groups[1]]));
+    let is_gentle = focus.map_or(random.below(4) == 0, |focus| focus.is_gentle);
+    let mut generator = Generator { random, topology: Topology::Single, is_gentle, focus, latency_ns_max: 0 };
+    generator.latency_ns_max = generator.one_of(&[100_000, 2_000_000, 10_000_000]);
     generator.topology = match kind {
         1 => Topology::Replicas(generator.one_of(&[2, 3])),
         2 | 3 if cfg!(target_os = "linux") => {
             let groups = if kind == 2 { 1 } else { generator.one_of(&[2, 3, 3, 4]) };
-            Topology::Cluster { nodes: generator.one_of(&[3, 3, 3, 4, 5]), groups }
+            Topology::Cluster { nodes: generator.one_of(focus.map_or(&[3, 3, 3, 4, 5], |focus| focus.nodes)), groups }
         }
         _ => Topology::Single,
     };
@@ -73,9 +86,8 @@ impl Generator {
 
     fn workload(&mut self) -> Workload {
         let (length_ms, clients) = (self.one_of(&[500, 2000, 5000]), self.one_of(&[2, 3, 4, 6]));
-        let mut ops = self.requests(length_ms, clients);
-        let (count, operations) = (ops.len(), self.operations(length_ms, clients));
-        let parts = operations.len() + 1;
+        let (mut ops, operations) = (self.requests(length_ms, clients), self.operations(length_ms, clients));
+        let (count, parts) = (ops.len(), operations.len() + 1);
         for (at, operation) in operations.into_iter().enumerate().rev() {
             ops.insert(count * (at + 1) / parts, operation);
         }
@@ -89,6 +101,7 @@ impl Generator {
             has_names: self.one_in(5),
             old_nodes: self.old_nodes(),
             flags: self.flags(),
+            segment_bytes_max: (!self.topology.is_cluster() && self.one_in(4)).then_some(200),
             is_hasty: !self.is_gentle && self.one_in(5),
             patience_ms: self.one_of(&[300, 1500, 5000]),
             away_ms_max: self.one_of(&[20, 500, 4000]),
@@ -100,16 +113,25 @@ impl Generator {
     /// Returns the steps of the applications, each with its client.
     fn requests(&mut self, length_ms: u32, clients: u32) -> Vec<(u8, Op)> {
         let mut kinds = self.subset([10, 4, 6, 4, 5, 6, 4, 1, 3, 6, 4, 6, 2]);
-        if self.one_in(2) {
+        if let Some(focus) = self.focus {
+            kinds = focus::weights(focus.requests);
+        } else if self.one_in(2) {
             // One application alone meets its rare states more often.
-            let own = self.one_of(&APPLICATIONS);
-            kinds = std::array::from_fn(|kind| own.iter().filter(|of| **of == kind).count() as u64);
+            kinds = focus::weights(self.one_of(&APPLICATIONS));
         }
         let (keys, count) = (self.one_of(&[1, 2, 4]), 20 + self.below(100));
+        let role = self.focus.and_then(|focus| focus.role).filter(|_| self.one_in(2));
         let request = |id| {
             // Half of the requests follow the one before at once.
             let pause_ms = if self.one_in(2) { 0 } else { self.below(3 * length_ms * clients / count) };
-            (self.below(clients) as u8, Op { pause_ms, node: self.node(), action: self.request(&kinds, keys, id) })
+            let action = self.request(&kinds, keys, id);
+            // With a focus the first client never waits, so that it writes while the others do.
+            let client = match action {
+                Action::Pop(..) | Action::Listen(_) if self.focus.is_some() => 1 + self.below(clients - 1),
+                Action::Push(_) | Action::Lease(_) if self.focus.is_some() => 0,
+                _ => self.below(clients),
+            };
+            (client as u8, Op { pause_ms, node: role.unwrap_or(self.node()), action })
         };
         (0..count).map(request).collect()
     }
@@ -124,7 +146,8 @@ impl Generator {
                 ops.push((operator, Op { pause_ms: 0, node: 1, action: Action::AwaitHealth }));
             }
             let mut longest_ms = self.one_of(&[1, 100, 3 * length_ms / count, 3 * length_ms / count]);
-            let role = self.one_of(&[None, None, Some(MASTER), Some(FOLLOWER)]);
+            let role =
+                self.focus.and_then(|focus| focus.role).or(self.one_of(&[None, None, Some(MASTER), Some(FOLLOWER)]));
             for action in self.procedure(&kinds) {
                 let node = role.unwrap_or(self.node());
                 ops.push((operator, Op { pause_ms: self.below(longest_ms), node, action }));
@@ -134,7 +157,7 @@ impl Generator {
         ops
     }
 
-    /// Returns one operation, or the steps by which an operator replaces machines: new ones join, and old ones are stopped and forgotten.
+    /// Returns one operation, or several that belong together. To replace machines, new ones join, and old ones are stopped and forgotten.
     fn procedure(&mut self, kinds: &[u64]) -> Vec<Action> {
         let operation = self.operation(kinds);
         if matches!(operation, Action::Stop(Stop::Terminate, Some(0))) {
@@ -145,10 +168,35 @@ impl Generator {
                 .take(self.one_of(&[1, 5]))
                 .collect();
         }
+        if self.topology.is_cluster()
+            && !self.is_gentle
+            && self.focus.is_none_or(|focus| focus.overlaps)
+            && self.one_in(2)
+        {
+            let beside = |first, ms, second| vec![Action::Beside(Box::new(first), ms, Box::new(second))];
+            match operation {
+                Action::Save(_) => {
+                    // A slow link delays the question of the backup to one leader.
+                    let slow = Action::Cut(vec![self.node()], self.one_of(&[30, 100]), false);
+                    return beside(slow, 0, Action::Save(false));
+                }
+                Action::Forget(..) => {
+                    let failure = match self.one_in(3) {
+                        true => Action::Stop(Stop::PowerLoss, Some(1000)),
+                        false => Action::Cut(ALL_NODES.collect(), self.one_of(&[2000, 8000, 8000]), true),
+                    };
+                    // It strikes while the request is on its way, or is being committed.
+                    let delay_ms = self.random.below(TRIPS_OF_A_CHANGE * self.latency_ns_max) / 1_000_000;
+                    return beside(operation, delay_ms as u32, failure);
+                }
+                Action::Wipe(_) => return vec![Action::Join(false), Action::AwaitHealth, Action::Wipe(true)],
+                _ => {}
+            }
+        }
         if !matches!(operation, Action::Forget(_, true)) || self.is_gentle {
             return vec![operation];
         }
-        let joins = vec![Action::Join(false); self.one_of(&[0, 1, 2])];
+        let joins = vec![Action::Join(false); self.one_of(&[0, 1, 2, 2])];
         let stop = Action::Stop(self.one_of(&[Stop::Terminate, Stop::Kill, Stop::PowerLoss]), None);
         let (stops, forgets) = (vec![stop; self.one_of(&[1, 2, 2])], vec![operation; self.one_of(&[1, 2])]);
         let waits = vec![Action::AwaitHealth; self.one_of(&[0, 1, 1])];
@@ -190,6 +238,9 @@ impl Generator {
             Topology::Replicas(_) => [4, 2, 0, 0, 6, 4, 1, 0, 1, 4, 3, 1],
             Topology::Cluster { .. } => [4, 3, 4, 4, 6, 4, 2, 1, 2, 0, 0, 1],
         };
+        if let Some(focus) = self.focus {
+            return focus::weights(focus.operations);
+        }
         if self.is_gentle {
             weights[4..9].fill(0);
             weights[10] = 0;
@@ -209,7 +260,8 @@ impl Generator {
             3 => Action::Forget(self.node(), !self.one_in(3)),
             4 => Action::Stop(self.one_of(&[Stop::Kill, Stop::PowerLoss]), away_ms),
             5 => {
-                let others = (0..self.one_of(&[1, 2, 8])).map(|_| self.node()).collect();
+                let some = (0..self.one_of(&[1, 2])).map(|_| self.node()).collect();
+                let others = if self.one_in(2) { ALL_NODES.collect() } else { some };
                 Action::Cut(others, self.one_of(&[300, 2000, 6000]), !self.one_in(3))
             }
             6 => Action::Wipe(self.one_in(2)),
@@ -236,11 +288,12 @@ impl Generator {
             flags.extend(text.split(';').filter(|text| !text.is_empty()).map(|text| Flag { node, text: text.into() }))
         };
         add(None, self.one_of(&["memtable-bytes 65536", "memtable-bytes 1048576"]));
-        add(None, self.one_of(&["", "notify-keyspace-events EA"]));
+        add(None, if self.focus.is_none() && self.one_in(2) { "" } else { "notify-keyspace-events EA" });
         if let Topology::Cluster { nodes, .. } = self.topology {
             add(None, self.one_of(&["", "cluster-log-bytes 1048576"]));
             add(None, self.one_of(&["", "", "cluster-keyspace-events all"]));
             add(None, if nodes > 3 { self.one_of(&["", "cluster-copies 3", "cluster-copies 3"]) } else { "" });
+            add(None, if nodes > 3 { self.one_of(&["", "cluster-replace-after 2"]) } else { "" });
             return flags;
         }
         add(None, self.one_of(&["", "appendfsync always", "appendfsync always"]));
@@ -257,14 +310,14 @@ impl Generator {
     }
 
     fn faults(&mut self, seed: u64) -> FaultConfig {
-        let frame_latency_ns_max = self.one_of(&[100_000, 2_000_000, 10_000_000]);
+        let frame_latency_ns_max = self.latency_ns_max;
         // An append-only file has no checksums, so its disk keeps a prefix of the appended bytes.
         let grows_in_order = !self.topology.is_cluster();
-        if self.is_gentle || self.one_in(4) {
+        if self.is_gentle || self.one_in(if self.focus.is_some() { 2 } else { 4 }) {
             let latency_ns_max = self.one_of(&[0, 50_000, 2_000_000]);
             // Threads of a busy machine are late at times, which excuses nothing.
             let (behind, behind_ns_max) =
-                (Rate::one_in(self.one_of(&[0, 300, 1000])), 2 * frame_latency_ns_max + 2_000_000);
+                (Rate::one_in(self.one_of(&[0, 300, 300, 1000])), 2 * frame_latency_ns_max + 2_000_000);
             return FaultConfig {
                 frame_latency_ns_max,
                 latency_ns_max,

@@ -1,10 +1,11 @@
 //! The end of a run: the faults stop, the nodes must become well, and all that was acknowledged must be there.
 
 use super::case::{Form, MASTER, Metadata, Stop, Topology};
-use super::client::{Client, Outcome, command, field};
+use super::client::{Client, Connection, Outcome, command, deadline, field};
 use super::data::{QUEUE, SHORT_LEASE_MS, number};
 use super::operator::LOOK;
 use super::shared::{Origin, State, has_disk_failed, has_fired, insist, now_ns, ns_after, world};
+use super::supervisor::PORT;
 use crate::Fault;
 use crate::check::linear::Call;
 use crate::profile::steps::StepId;
@@ -15,6 +16,8 @@ use std::time::Duration;
 pub(super) const HEALED: u32 = 30_000;
 /// How long the checks wait for one reply.
 const PATIENCE_MS: u32 = 3_000;
+/// How long a subscriber waits for its confirmation.
+const SUBSCRIBE_MS: u32 = 500;
 /// Words of `aidb_cluster_status` while copies move.
 const CHANGING: [&str; 5] = ["copying", "leaves", "spreading", "finishing", "is new"];
 
@@ -105,7 +108,7 @@ impl Client {
     }
 
     /// Ends all faults, and checks the nodes. Then it deals the last blow, and checks them again.
-    pub(super) fn heal(&mut self) {
+    pub(super) fn heal(&mut self, subscribers: Vec<(u8, Connection)>) {
         self.env.tell(|| "the faults end".to_owned());
         self.env.end_faults(1);
         self.patience_ms = PATIENCE_MS;
@@ -129,6 +132,7 @@ impl Client {
         self.shared.with(|state| state.is_healed = true);
         self.check_data();
         self.check_metadata();
+        self.check_subscribers(subscribers);
         let Some(node) = self.shared.workload().last_blow else { return };
         if self.shared.topology().is_cluster() {
             let members = self.shared.with(|state| state.members());
@@ -146,6 +150,7 @@ impl Client {
             if client.shared.topology().has_replicas() && client.shared.may_have_lost() {
                 client.shared.with(|state| state.members()).into_iter().for_each(|node| client.assign_role(node));
             }
+            client.welcome_back();
             client.health()?;
             match client.shared.with(|state| state.nodes_where(|of| of.is_forgotten && !of.is_retired)).first() {
                 Some(node) => Err(format!("a forgotten node goes on; node {node}")),
@@ -157,9 +162,24 @@ impl Client {
                 let states: Vec<_> = (1..=nodes).map(|node| client.replicated_state(node)).collect();
                 let differs = states.iter().any(|state| state.is_none() || *state != states[0]);
                 if differs {
-                    Err(format!("replicas differ from their master; offsets, digests and libraries: {states:?}"))
+                    Err(format!(
+                        "replicas differ from their master; offset, digest and library of each node: {states:?}"
+                    ))
                 } else {
                     Ok(())
+                }
+            });
+        }
+    }
+
+    /// Counts on a forgotten node again if it has joined under another name. A node without any entry does that, as an empty directory does.
+    fn welcome_back(&mut self) {
+        for node in self.shared.with(|state| state.nodes_where(|of| of.is_forgotten && !of.is_retired)) {
+            let name = self.ask_node(node, "CLUSTER MYID").text();
+            let is_served = self.ask_node(node, "ACL WHOAMI").reply().is_some();
+            self.shared.node(node, |of| {
+                if is_served && name.is_some_and(|name| name != of.forgotten_name) {
+                    (of.is_forgotten, of.open_forgets) = (false, 0);
                 }
             });
         }
@@ -275,6 +295,34 @@ impl Client {
         });
         self.judge(Metadata::Library, (members[0], called), library);
         self.judge(Metadata::Setting, (members[0], called), setting);
+    }
+
+    /// Subscribes at each node of a cluster, for the whole run.
+    pub(super) fn subscribe_everywhere(&self) -> Vec<(u8, Connection)> {
+        let subscribe = |node| {
+            let until = deadline(SUBSCRIBE_MS);
+            let mut connection = Connection::open((node, PORT), until).ok()?;
+            connection.write(&[command("SUBSCRIBE standing")], until).ok()?;
+            (connection.read(until).ok()?.elements().len() == 3).then_some((node, connection))
+        };
+        let (topology, is_hasty) = (self.shared.topology(), self.shared.workload().is_hasty);
+        (1..=topology.nodes()).filter(|_| topology.is_cluster() && !is_hasty).filter_map(subscribe).collect()
+    }
+
+    /// Checks that each subscriber whose connection has outlived the faults gets a new message.
+    fn check_subscribers(&mut self, subscribers: Vec<(u8, Connection)>) {
+        let publish = [command("PUBLISH standing last")];
+        self.insist("a message", |client, node| client.route(node, &publish).remove(0).reply());
+        for (node, mut connection) in subscribers {
+            let is_alive = |connection: &mut Connection| {
+                let until = deadline(PATIENCE_MS);
+                connection.write(&[command("PING")], until).is_ok() && connection.read(until).is_ok()
+            };
+            if connection.read(deadline(PATIENCE_MS)).is_err() && is_alive(&mut connection) {
+                self.env
+                    .violation("lost-message", format!("a subscriber is connected, and gets no message; node {node}"));
+            }
+        }
     }
 
     /// Sends SIGTERM to all nodes, and waits until they have ended. They start again then.

@@ -11,7 +11,7 @@ use crate::check::evidence::Time;
 use crate::check::redis::reply::Reply;
 use crate::profile::steps::StepId;
 
-/// The setting that all nodes of a cluster share, and the offset of its values: no copies are made anew within a run.
+/// The setting that all nodes of a cluster share, and the offset of its values. With them no copies are made anew within a run.
 const COMMON: &str = "cluster-replace-after";
 const COMMON_OFFSET: u32 = 10_000;
 /// Settings of a node, one for each client.
@@ -145,6 +145,11 @@ impl Client {
         let values: Vec<u32> = (0..u32::from(count)).map(|at| 1000 + step * 20 + at).collect();
         let pair = |value: &u32| [format!("CONFIG SET {name} {value}"), format!("CONFIG GET {name}")].map(command);
         let outcomes = self.send(self.own_port(node), &values.iter().flat_map(pair).collect::<Vec<_>>());
+        // A request without a reply may still be executed, on the connection that was given up.
+        if self.open_tunings.contains(&node) {
+            return;
+        }
+        self.open_tunings.extend(outcomes.contains(&Outcome::Open).then_some(node));
         for (value, outcomes) in values.iter().zip(outcomes.chunks(2)) {
             if let [Outcome::Done(_), Outcome::Done(reply)] = outcomes
                 && reply.elements().get(1).and_then(number) != Some(*value)

@@ -2,15 +2,15 @@
 //!
 //! A seed chooses a single server, a master with replicas, or a cluster of one or several groups. Clients use counters, queues, leases,
 //! scripts and users. Operators stop, add, forget and replace nodes meanwhile, and the world adds its faults. Then the faults end: the nodes
-//! must serve within 30 simulated seconds, have all their copies, and agree. The checkers see only replies, exit statuses and saved
-//! files.
+//! must serve within 30 simulated seconds, have all their copies, and agree. The checkers see replies, exit statuses, saved files,
+//! and the members of each group.
 //!
 //! The server is compiled into the crate `aidb-sim-node`, which installs it here.
 //!
 //! | file | holds |
 //! |---|---|
 //! | `case.rs` | the workload as plain data |
-//! | `generate.rs`, `commands.rs` | from a seed to a workload and a world; requests whose replies are not judged |
+//! | `generate.rs`, `focus.rs`, `commands.rs` | from a seed to a workload and a world; requests whose replies are not judged |
 //! | `shared.rs` | the state of the nodes, and the evidence |
 //! | `supervisor.rs` | starts of a node, and its exits |
 //! | `client.rs` | connections, redirects, and the outcome of a request |
@@ -25,8 +25,8 @@
 //! | lineage | `check/lineage.rs`, `data.rs` | `copy-apart`, `wait-broken` |
 //! | queue | `check/queue.rs` | `lost-job` |
 //! | registers | `check/register.rs`, `metadata.rs` | `stale-metadata`, `lost-setting` |
-//! | members | `supervisor.rs` | `false-refusal` |
-//! | leases, liveness | `healing.rs` | `lost-lease`, `late-lease`, `lost-write`, `position-lost`, `no-progress` |
+//! | members, replicas | `supervisor.rs`, `check/replicas.rs` | `false-refusal`, `copy-dropped`, `empty-voter` |
+//! | leases, subscribers, liveness | `healing.rs` | `lost-lease`, `late-lease`, `lost-message`, `lost-write`, `no-progress` |
 //!
 //! **Limits:** data at rest is never damaged. The worker threads of tokio, the kernel's TCP, Unix sockets and the TLS port are left to
 //! `tests/it`.
@@ -36,6 +36,7 @@ mod client;
 mod commands;
 mod data;
 mod drive;
+mod focus;
 mod generate;
 mod healing;
 mod metadata;
@@ -45,7 +46,7 @@ mod supervisor;
 
 pub(super) use drive::run as run_workload;
 
-use super::{Run, Workload};
+use super::{Run, Workload, cluster};
 use crate::case::Case;
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
@@ -95,11 +96,12 @@ const FOUND_BELOW: [&str; 2] = ["raft_ack_before_sync", "raft_reply_before_commi
 
 /// Returns the bugs that can be planted.
 pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
-    let below = super::cluster::all_planted_bugs().into_iter().filter(|(bug, _)| FOUND_BELOW.contains(bug));
+    let is_found = |bug: &&str| FOUND_BELOW.contains(bug) || cluster::BY_SERVERS.contains(bug);
+    let below = cluster::all_planted_bugs().into_iter().filter(|(bug, _)| is_found(bug));
     Program::installed().iter().flat_map(|program| program.planted_bugs).copied().chain(below).collect()
 }
 
 /// Returns the declared coverage marks.
 pub(super) fn marks() -> Vec<&'static str> {
-    Program::installed().map_or(Vec::new(), |program| program.marks.to_vec())
+    Program::installed().map_or(Vec::new(), |program| [program.marks, &[cluster::RENEWED]].concat())
 }

@@ -121,6 +121,7 @@ impl Client {
         self.shared.with(|state| {
             (state.is_well, state.removals) = (false, state.removals + 1);
             state.node(target).open_forgets += 1;
+            name.clone_into(&mut state.node(target).forgotten_name);
         });
         self.note(target, || format!("asks node {node} to forget it"));
         self.patience_ms += PATIENCE_MS;

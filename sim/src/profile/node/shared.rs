@@ -48,6 +48,8 @@ pub(super) struct NodeState {
     /// The number of `CLUSTER FORGET` requests for it that were not refused, and whether one was acknowledged.
     pub(super) open_forgets: u32,
     pub(super) is_forgotten: bool,
+    /// The name in the last of these requests.
+    pub(super) forgotten_name: String,
     /// Whether it has ended for good, because the cluster has removed it.
     pub(super) is_retired: bool,
     /// The disk for its next start, if that is another one.

@@ -115,7 +115,7 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
         let version = if shared.node(node, |of| of.is_old) { RELEASED_VERSION } else { VERSION };
         world().machines.borrow_mut().get(node).limits.insert("cluster_version", version);
         let (arguments, status) = (arguments(shared, node), Rc::new(RefCell::new(None)));
-        env.tell(|| format!("node {node}: starts with {}", arguments[8..].join(" ")));
+        env.tell(|| format!("node {node}: starts as {} with {}", host_of(shared, node), arguments[8..].join(" ")));
         let own_status = status.clone();
         let exit = env.run_node(node, move |env| {
             *own_status.borrow_mut() = Some(main(&arguments));

@@ -10,7 +10,7 @@
 //! | `generate.rs` | from a seed to a workload |
 //! | `commands.rs`, `habits.rs` | its random commands, and those of clients with a habit |
 //! | `opened.rs` | the open databases |
-//! | `kept.rs` | in-memory databases and their files |
+//! | `files.rs` | the files of databases in memory |
 //! | `process.rs` | one incarnation |
 //! | `client.rs`, `waiting.rs` | one client, and how it blocks |
 //!
@@ -21,9 +21,9 @@
 pub mod case;
 mod client;
 mod commands;
+mod files;
 mod generate;
 mod habits;
-mod kept;
 mod opened;
 mod process;
 mod waiting;

@@ -1,7 +1,7 @@
 //! The databases over an open engine, and the interface through which batches use them.
 
 use super::case::{DATABASES, Storage, Workload};
-use super::{COMMANDS, Shared, kept};
+use super::{COMMANDS, Shared, files};
 use crate::SimEnv;
 use crate::check::redis::hash::Field;
 use crate::check::redis::history::Snapshot;
@@ -11,7 +11,7 @@ use crate::check::redis::sketch;
 use crate::check::redis::stream::Stream;
 use crate::profile::database::DIR;
 use aidb::command::db::Executed;
-use aidb::command::{Context, Databases, EngineStore, Plan, dump};
+use aidb::command::{Context, Databases, EngineStore, Plan, append_only, dump};
 use aidb::env::{Env, RwLock};
 use aidb::lsm::Engine;
 use aidb::resp::{Encoder, Protocol};
@@ -68,7 +68,7 @@ impl Opened {
                 let engine = Engine::open_in(env.clone(), DIR, options)?;
                 (Some(engine.clone()), Databases::open(Arc::new(EngineStore::new(engine)), DATABASES)?)
             }
-            storage => (None, kept::open(env, storage, now_ms)?),
+            storage => (None, files::open(env, storage, now_ms)?),
         };
         Ok(Opened {
             storage: workload.storage,
@@ -89,7 +89,7 @@ impl Opened {
             state.history.snapshots.push(Snapshot { from, to, done: false });
             state.history.snapshots.len() - 1
         });
-        dump::save(env, &moment, &kept::snapshot(env)?, &mut |_| Ok(()))?;
+        dump::save(env, &moment, &files::snapshot(env)?, &mut |_| Ok(()))?;
         shared.with(|state| state.history.snapshots[at].done = true);
         Ok(changes)
     }
@@ -103,7 +103,7 @@ impl Opened {
             state.history.reloads.push((from, u64::MAX));
         });
         let unchanged = || self.databases.stats().changes.load(Ordering::Relaxed) == changes;
-        let loaded = dump::load_if(env, &self.databases, &kept::snapshot(env)?, context, &mut |_, _| (), &unchanged)?;
+        let loaded = dump::load_if(env, &self.databases, &files::snapshot(env)?, context, &mut |_, _| (), &unchanged)?;
         if loaded.is_none() {
             // The load has deleted its data. If that write has poisoned the store, this call fails.
             self.databases.sync()?;
@@ -117,9 +117,8 @@ impl Opened {
 
     /// Rewrites the log of commands, if there is one.
     pub(super) fn rewrite(&self, env: &SimEnv) -> Result<()> {
-        let now_ms = *self.clock.read();
         match self.storage {
-            Storage::Log { snapshot } => kept::rewrite(env, &self.databases, snapshot, now_ms),
+            Storage::Log { snapshot } => append_only::rewrite(env, &self.databases, snapshot).map(drop),
             _ => Ok(()),
         }
     }

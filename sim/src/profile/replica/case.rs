@@ -116,7 +116,7 @@ pub struct Workload {
     pub memtable_bytes: usize,
     /// The most bytes of a connection that arrive at once.
     pub frame_bytes_max: u32,
-    /// The longest pause of a master between two reads of its backlog for a replica.
+    /// Has no effect: the scheduler decides when a master reads its backlog for a replica.
     pub feed_pause_ms_max: u32,
     /// The longest time that a crashed node stays down.
     pub away_ms_max: u32,

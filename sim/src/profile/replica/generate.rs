@@ -17,7 +17,7 @@ const WRITES: &[&str] = &[
     "APPEND text #",
     "RPUSH list #",
     "LPOP list",
-    "SADD set # a#",
+    "SADD set # A#",
     "SPOP set",
     "SET due 1 PX 3",
     "SET due 1 PX 150",

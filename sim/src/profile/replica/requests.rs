@@ -25,6 +25,7 @@ pub(super) fn of(workload: &Workload) -> node::Workload {
         has_names: false,
         old_nodes: Vec::new(),
         flags: own.chain([memtable]).collect(),
+        segment_bytes_max: Some(workload.frame_bytes_max),
         is_hasty: false,
         patience_ms: 1000,
         away_ms_max: workload.away_ms_max,

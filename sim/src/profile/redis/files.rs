@@ -1,13 +1,10 @@
-//! In-memory databases and their files: a log of commands, or snapshots. The steps repeat those of the server.
-//!
-//! The server's own steps are in `src/server/append_only.rs` and `src/server/save.rs`; the library does all file operations.
+//! The files of databases in memory: a log of commands, or snapshots. The library loads and writes them, as it does for the server.
 
 use super::case::{DATABASES, Storage};
 use crate::{Fault, FaultEvent, SimEnv};
-use aidb::command::db::DatabaseSnapshot;
-use aidb::command::{Context, Databases, MemoryStore, Replayer, dump};
+use aidb::command::{Context, Databases, MemoryStore, append_only, dump};
 use aidb::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
-use aidb::persistence::aof::{CommandLog, Files, LogPaths};
+use aidb::persistence::aof::LogPaths;
 use aidb::{Error, ErrorKind, Result};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,7 +32,7 @@ pub(super) fn open(env: &SimEnv, storage: Storage, now_ms: u64) -> Result<Databa
     loop {
         let databases = Databases::open(Arc::new(MemoryStore::in_env(env.clone())), DATABASES)?;
         let loaded = match storage {
-            Storage::Log { snapshot } => load_log(env, &databases, snapshot, now_ms),
+            Storage::Log { snapshot } => load_log(env, &databases, snapshot),
             Storage::Engine | Storage::Snapshots => load_snapshot(env, &databases, &path, now_ms),
         };
         let Err(error) = loaded else { return Ok(databases) };
@@ -73,46 +70,10 @@ fn cut(env: &SimEnv, error: &Error) -> Result<bool> {
     cut().map_err(|error| Error::io("cut", path, error))
 }
 
-fn load_log(env: &SimEnv, databases: &Databases<SimEnv>, snapshot: bool, now_ms: u64) -> Result<()> {
-    let files = Files::find(env, &place())?;
-    if files.is_empty() {
-        return begin(env, databases, snapshot, now_ms);
-    }
-    let loaded = files.load(env, &place(), true, &mut Replayer::new(env.clone(), databases, now_ms))?;
-    let log = Arc::new(CommandLog::open(env.clone(), place(), files, &loaded)?);
-    databases.change_log(|current| *current = Some(log));
-    // The loaded data must survive a later power loss.
-    databases.sync()
-}
-
-/// Starts a log with the current content.
-fn begin(env: &SimEnv, databases: &Databases<SimEnv>, snapshot: bool, now_ms: u64) -> Result<()> {
-    let ((log, switched), moment) = databases.freeze_with_log(now_ms, |current| {
-        let (log, switched) = CommandLog::begin(env.clone(), place())?;
-        let log = Arc::new(log);
-        *current = Some(log.clone());
-        Ok((log, switched))
-    })?;
-    write_base(env, &moment, &switched.base, snapshot)?;
-    log.finish(switched, snapshot)
-}
-
-/// Rewrites the log, if there is one.
-pub(super) fn rewrite(env: &SimEnv, databases: &Databases<SimEnv>, snapshot: bool, now_ms: u64) -> Result<()> {
-    let Some(log) = databases.command_log() else { return Ok(()) };
-    let prepared = log.prepare()?;
-    let (switched, moment) = databases.freeze_with_log(now_ms, |_| log.switch(prepared))?;
-    if let Err(error) = write_base(env, &moment, &switched.base, snapshot) {
-        log.give_up(&switched);
-        return Err(error);
-    }
-    log.finish(switched, snapshot)
-}
-
-fn write_base(env: &SimEnv, moment: &DatabaseSnapshot, path: &Path, snapshot: bool) -> Result<()> {
-    if snapshot {
-        dump::save_front(env, moment, path).map(drop)
-    } else {
-        dump::save_commands(env, moment, path).map(drop)
+fn load_log(env: &SimEnv, databases: &Databases<SimEnv>, snapshot: bool) -> Result<()> {
+    match append_only::load(env, databases, &place(), true)? {
+        // The model takes the loaded data for durable.
+        Some(_) => databases.sync(),
+        None => append_only::begin(env, databases, &place(), snapshot, false).map(drop),
     }
 }
