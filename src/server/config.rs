@@ -17,7 +17,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
+
+use tokio::sync::Notify;
 
 use super::acl::UserSet;
 use super::cluster::members::Members;
@@ -225,6 +228,8 @@ pub struct Config {
     pub(super) included_users: UserSet,
     /// The file that the settings were read from, if there is one.
     pub(super) origin: Option<Origin>,
+    /// Ends the wait of a server that starts with these settings, and joins a cluster.
+    pub(super) stop_joining: Arc<Notify>,
 }
 
 impl Default for Config {
@@ -261,6 +266,7 @@ impl Default for Config {
             users: UserSet::new(),
             included_users: UserSet::new(),
             origin: None,
+            stop_joining: Arc::default(),
         }
     }
 }

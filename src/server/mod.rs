@@ -738,6 +738,21 @@ pub fn run(config: Config) -> Result<(), String> {
     Host::run(config.threads, serve(config)).map_err(|error| format!("cannot start: {error}"))?
 }
 
+/// Opens the server. Returns `None` after a signal: a node that joins may wait a minute for its cluster.
+async fn open_unless_stopped(config: &Config, signals: &mut Signals) -> Result<Option<Arc<Server>>, String> {
+    let opening = config.clone();
+    let mut opened = std::pin::pin!(unblock("open", move || Server::open(opening)));
+    tokio::select! {
+        biased;
+        opened = &mut opened => return opened.map_err(|error| error.to_string())?.map(Some),
+        _ = signals.received() => tracing::info!("told to stop while starting"),
+    }
+    config.stop_joining.notify_one();
+    // Ignore the result: a long recovery ends with the process, as in a crash.
+    let _ = timeout(Duration::from_secs(1), opened).await;
+    Ok(None)
+}
+
 async fn serve(config: Config) -> Result<(), String> {
     let place = data_place(&config);
     let mut signals = Signals::listen()?;
@@ -763,7 +778,7 @@ async fn serve(config: Config) -> Result<(), String> {
             _ = signals.received() => return Ok(()),
             () = Cluster::wait_for_name(&config) => {}
         }
-        let server = Server::open(config.clone())?;
+        let Some(server) = open_unless_stopped(&config, &mut signals).await? else { return Ok(()) };
         let outcome = || server.cluster.as_ref().and_then(|cluster| cluster.failure()).map_or(Ok(()), Err);
         let is_replaced = || server.cluster.as_ref().is_some_and(|cluster| cluster.is_replaced());
         let loading = server.clone();

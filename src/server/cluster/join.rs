@@ -362,7 +362,14 @@ pub(super) fn admission(config: &Config, dir: &Path, guard: &Guard) -> Result<Op
         return Admission::read(dir);
     }
     let applicant = Applicant::new(config, guard)?;
-    let admitted = run_blocking(|| Host::current().block_on(applicant.apply(met)))?;
+    let applied = async {
+        tokio::select! {
+            biased;
+            () = config.stop_joining.notified() => Err("told to stop".to_owned()),
+            admitted = applicant.apply(met) => admitted,
+        }
+    };
+    let admitted = run_blocking(|| Host::current().block_on(applied))?;
     admitted.iter().try_for_each(|admission| admission.write(dir))?;
     if is_replaced {
         let (disk, path) = (HostEnv.disk(), dir.join(REPLACED_FILE));
