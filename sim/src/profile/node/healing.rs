@@ -1,6 +1,6 @@
 //! The end of a run: the faults stop, the nodes must become well, and all that was acknowledged must be there.
 
-use super::case::{Form, MASTER, Metadata, Stop, Topology};
+use super::case::{Action, Form, MASTER, Metadata, Op, Step, Stop, Topology};
 use super::client::{Client, Connection, Outcome, command, deadline, field};
 use super::data::{QUEUE, SHORT_LEASE_MS, number};
 use super::operator::LOOK;
@@ -10,6 +10,7 @@ use crate::Fault;
 use crate::check::linear::Call;
 use crate::profile::steps::StepId;
 use aidb::env::Env;
+use std::io::ErrorKind;
 use std::time::Duration;
 
 /// The milliseconds after the last fault in which the nodes must serve, have all their copies, and agree.
@@ -18,6 +19,8 @@ pub(super) const HEALED: u32 = 30_000;
 const PATIENCE_MS: u32 = 3_000;
 /// How long a subscriber waits for its confirmation.
 const SUBSCRIBE_MS: u32 = 500;
+/// The attempts to reach a subscriber after the last fault.
+const PUBLICATIONS: usize = 3;
 /// Words of `aidb_cluster_status` while copies move.
 const CHANGING: [&str; 5] = ["copying", "leaves", "spreading", "finishing", "is new"];
 
@@ -158,6 +161,7 @@ impl Client {
             }
         });
         if let Topology::Replicas(nodes) = self.shared.topology() {
+            self.drop_consumers();
             self.persist(|client| {
                 let states: Vec<_> = (1..=nodes).map(|node| client.replicated_state(node)).collect();
                 let differs = states.iter().any(|state| state.is_none() || *state != states[0]);
@@ -169,6 +173,16 @@ impl Client {
                     Ok(())
                 }
             });
+        }
+    }
+
+    /// Removes the group of the stream if a node may have rewritten its log as commands. Those lack the times of idle consumers, as in Redis.
+    fn drop_consumers(&mut self) {
+        const AS_COMMANDS: &str = "aof-use-rdb-preamble no";
+        let workload = self.shared.workload();
+        let sets_it = |step: &Step| matches!(step, Step::Client { op: Op { action: Action::Send(all), .. }, .. } if all.iter().any(|request| request.contains(AS_COMMANDS)));
+        if workload.flags.iter().any(|flag| flag.text == AS_COMMANDS) || workload.steps.iter().any(sets_it) {
+            self.ask_node(self.shared.pick(MASTER), "XGROUP DESTROY {n}log g");
         }
     }
 
@@ -312,13 +326,17 @@ impl Client {
     /// Checks that each subscriber whose connection has outlived the faults gets a new message.
     fn check_subscribers(&mut self, subscribers: Vec<(u8, Connection)>) {
         let publish = [command("PUBLISH standing last")];
-        self.insist("a message", |client, node| client.route(node, &publish).remove(0).reply());
         for (node, mut connection) in subscribers {
-            let is_alive = |connection: &mut Connection| {
-                let until = deadline(PATIENCE_MS);
-                connection.write(&[command("PING")], until).is_ok() && connection.read(until).is_ok()
+            // A link that breaks just now loses its messages.
+            let is_missed = |_| {
+                self.insist("a message", |client, node| client.route(node, &publish).remove(0).reply());
+                connection.read(deadline(PATIENCE_MS)).is_err_and(|error| error.kind() == ErrorKind::TimedOut)
             };
-            if connection.read(deadline(PATIENCE_MS)).is_err() && is_alive(&mut connection) {
+            if !(0..PUBLICATIONS).all(is_missed) {
+                continue;
+            }
+            let until = deadline(PATIENCE_MS);
+            if connection.write(&[command("PING")], until).is_ok() && connection.read(until).is_ok() {
                 self.env
                     .violation("lost-message", format!("a subscriber is connected, and gets no message; node {node}"));
             }
