@@ -39,6 +39,8 @@ const ELECTIONS_TIME: Duration = Duration::from_secs(6);
 /// How long its reply then waits until this node follows the change, and until connected nodes without leases do.
 const FOLLOW_TIME: Duration = Duration::from_secs(5);
 const OTHERS_TIME: Duration = Duration::from_secs(1);
+/// How long a node that was just admitted may take to connect, before another one can take its address.
+const FIRST_CONTACT_MS: u64 = 3000;
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 const NOT_UNDERSTOOD: &str = "a request that is not understood";
@@ -184,7 +186,10 @@ impl Cluster {
             // The node that was at this address may have ended a moment ago.
             let is_taken = roster.present().any(|(_, member)| member.address == candidate.address);
             let refusal = if is_taken { Unchanged::Waits } else { Unchanged::Refused };
-            roster.join(candidate, self.now_ms(), |node| self.is_dead(node)).map_err(refusal)
+            // A request of an earlier process at this address may still wait for its turn.
+            let (now_ms, nodes) = (self.now_ms(), roster.nodes.clone());
+            let is_settled = |node| now_ms.abs_diff(nodes[&node].since_ms) >= FIRST_CONTACT_MS;
+            roster.join(candidate, now_ms, |node| is_settled(node) && self.is_dead(node)).map_err(refusal)
         });
         let Changed { result: own, roster, .. } = joined.await?;
         Ok(self.links.members().follow(&roster).admission(own, roster.cluster).text().into())
