@@ -25,7 +25,7 @@ use super::node::Cluster;
 use super::passwords::UNPROVEN;
 use super::request::Requester;
 use super::transport::reason;
-use super::{LeaseState, ListedNode, random_name, shared, users};
+use super::{LeaseState, ListedNode, UNKNOWN, random_name, shared, users};
 use crate::base::coding::{get_u64, put_u64};
 use crate::cluster::roster::{Candidate, Roster, Standing, stored};
 use crate::env::{Env, NodeId};
@@ -44,9 +44,6 @@ const FIRST_CONTACT_MS: u64 = 3000;
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(20);
 const NOT_UNDERSTOOD: &str = "a request that is not understood";
-/// The reply to a change that a leader may have begun.
-pub(super) const UNKNOWN: &str =
-    "the outcome is unknown: the change may still take effect when a majority of the nodes runs";
 const NOT_UPGRADED: &str = "all nodes have to run a version that knows this: see CLUSTER INFO";
 
 /// The reason why the roster stays as it is.

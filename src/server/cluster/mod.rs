@@ -109,6 +109,10 @@ pub(super) fn random_name() -> String {
     (0..3).map(|_| format!("{:016x}", HostEnv.rand_u64())).collect::<String>()[..40].to_owned()
 }
 
+/// The end of the error of a change that a leader may have begun.
+pub(super) const UNKNOWN: &str =
+    "the outcome is unknown: the change may still take effect when a majority of the nodes runs";
+
 /// Whether a node knows that its users, functions and common settings are the latest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(all(feature = "cluster", target_os = "linux")), expect(dead_code, reason = "there are no clusters"))]

@@ -3,7 +3,8 @@
 //! A node changes the libraries by compare-and-set: it names the revision that it has based its change on. So the leader of the roster's
 //! group runs no Lua, and two libraries never get a function of the same name. With one group of slots the libraries lie in that group.
 
-use super::changes::{UNKNOWN, Unchanged};
+use super::UNKNOWN;
+use super::changes::Unchanged;
 use super::node::Cluster;
 use super::request::REQUEST_BYTES_MAX;
 use crate::base::coding::{Decoder, put_u64};

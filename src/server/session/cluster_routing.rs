@@ -33,10 +33,10 @@ use crate::env::Env;
 use crate::resp::Encoder;
 use crate::server::Server;
 use crate::server::backend::BlockedRequest;
-use crate::server::cluster::{Cluster, LeadPin, LeaderTerm, LeaseState};
+use crate::server::cluster::{Cluster, LeadPin, LeaderTerm, LeaseState, UNKNOWN};
 use crate::server::host::{Host, HostEnv, Runtime};
 use crate::server::request::{Dispatch, LeaderBinding, Registered, Request};
-use crate::server::session::state::{SessionState, integer};
+use crate::server::session::state::{Flow, SessionState, integer};
 use crate::server::session::transaction;
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
@@ -255,6 +255,19 @@ pub(super) fn admit(
     }
     // Clients of a single server retry after `LOADING`.
     Err(format!("{} {NO_LEASE}", if server.is_divided() { "CLUSTERDOWN" } else { "LOADING" }).into_bytes())
+}
+
+/// Takes back the error of a change of users, functions or settings that may still take effect, and ends the session, as after a write
+/// of data: programs take an error for a refusal. An operator who changes the members gets the error.
+pub(super) fn close_if_open(flow: Flow, state: &mut SessionState, command: &Registered) -> Flow {
+    let reply = state.out.bytes().get(state.reply_at..).unwrap_or_default();
+    let is_open = reply.starts_with(b"-") && reply.trim_ascii_end().ends_with(UNKNOWN.as_bytes());
+    if !is_open || command.name.starts_with("cluster|") {
+        return flow;
+    }
+    tracing::warn!("client {} closed without a reply to '{}': {UNKNOWN}", state.client.id, command.name);
+    state.out.truncate(state.reply_at);
+    Flow::Close
 }
 
 fn first_slot(cluster: &Cluster, group: usize) -> u16 {

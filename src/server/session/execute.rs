@@ -279,7 +279,7 @@ impl Executor {
                         return done.flow;
                     }
                 };
-                let flow = run(server, state, own);
+                let flow = cluster_routing::close_if_open(run(server, state, own), state, command);
                 let (start, wrote) = (state.reply_at, state.take_wrote(server));
                 self.owed.untold.append(&mut state.untold);
                 if owes {
