@@ -18,6 +18,7 @@ mod disk;
 mod disks;
 mod memory;
 mod net;
+mod planted;
 mod pool;
 mod std;
 mod sync;

@@ -1,0 +1,14 @@
+//! [`planted!`](crate::planted), the one form of a planted bug.
+
+/// Runs a statement if the planted bug `name` is on: `planted!(env, "raft_ack_before_sync" => return Ok(lsn))`.
+///
+/// The code around it is the correct path. The whole statement can be deleted without a change to another line.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! planted {
+    ($env:expr, $name:literal => $bug:expr) => {
+        if $env.planted($name) {
+            $bug;
+        }
+    };
+}
