@@ -1,4 +1,4 @@
-//! Inspects the house: floors, openings, sizes, raw codecs, paths named in the docs, corpus files in use.
+//! Inspects the house: layers, openings, sizes, raw codecs, paths named in the docs, corpus files in use.
 //!
 //! Runs under plain `cargo test`. Each rule is a function that returns the list of its offences, so that a failure names
 //! every place at once; [`rules_bite`] feeds each rule a planted offence and expects it to be found.
@@ -73,20 +73,20 @@ fn is_comment(line: &str) -> bool {
     line.trim_start().starts_with("//")
 }
 
-/// A module in the table of floors in ARCHITECTURE.md.
-struct Floor {
+/// A module in the table of layers in ARCHITECTURE.md.
+struct Layer {
     number: String,
     module: String,
     /// The modules that it may use.
     below: Vec<String>,
 }
 
-fn floors_of(document: &str) -> Vec<Floor> {
+fn layers_of(document: &str) -> Vec<Layer> {
     let row = |line: &str| {
         let cells: Vec<&str> = line.split('|').map(str::trim).collect();
         let module = cells.get(2)?.strip_prefix("`src/")?.strip_suffix('`')?.trim_end_matches(".rs");
         let below = cells[3].split(", ").map(str::to_owned).collect();
-        Some(Floor { number: cells[1].to_owned(), module: module.to_owned(), below })
+        Some(Layer { number: cells[1].to_owned(), module: module.to_owned(), below })
     };
     document
         .lines()
@@ -96,20 +96,20 @@ fn floors_of(document: &str) -> Vec<Floor> {
         .collect()
 }
 
-/// Finds `crate::module` paths that the table does not allow, a floor that an opening calls by another number, and any mention of the
+/// Finds `crate::module` paths that the table does not allow, a layer that an opening calls by another number, and any mention of the
 /// simulator.
-fn floors(source: &Source, floors: &[Floor]) -> Vec<String> {
+fn layers(source: &Source, layers: &[Layer]) -> Vec<String> {
     let module = source.path.strip_prefix("src/").and_then(|rest| rest.split(['/', '.']).next()).unwrap_or_default();
-    let Some(floor) = floors.iter().find(|floor| floor.module == module) else { return Vec::new() };
+    let Some(layer) = layers.iter().find(|layer| layer.module == module) else { return Vec::new() };
     let mut offences = Vec::new();
-    if source.text.strip_prefix("//! Floor ").is_some_and(|rest| !rest.starts_with(&format!("{}:", floor.number))) {
-        offences.push(format!("{}: {module} is on floor {}", source.path, floor.number));
+    if source.text.strip_prefix("//! Layer ").is_some_and(|rest| !rest.starts_with(&format!("{}:", layer.number))) {
+        offences.push(format!("{}: {module} is in layer {}", source.path, layer.number));
     }
     for (number, line) in source.text.lines().enumerate().filter(|(_, line)| !is_comment(line)) {
         for (at, _) in line.match_indices("crate::") {
             let named: String = line[at + 7..].chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '_').collect();
-            let known = floors.iter().any(|floor| floor.module == named);
-            if known && named != module && !floor.below.contains(&named) {
+            let known = layers.iter().any(|layer| layer.module == named);
+            if known && named != module && !layer.below.contains(&named) {
                 offences.push(format!("{}:{}: {module} may not use {named}", source.path, number + 1));
             }
         }
@@ -343,19 +343,19 @@ fn every_rule_of_the_log_has_a_planted_bug() {
 }
 
 #[test]
-fn floors_are_kept() {
+fn layers_are_kept() {
     let document = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
-    let table = floors_of(&document);
+    let table = layers_of(&document);
     let modules = sources(&["src"]).into_iter().filter_map(|source| {
         let module = source.path.strip_prefix("src/")?.strip_suffix("/mod.rs")?.to_owned();
         Some(module).filter(|module| !module.contains('/'))
     });
     let missing: Vec<String> = modules
-        .filter(|module| table.iter().all(|floor| floor.module != *module))
-        .map(|module| format!("ARCHITECTURE.md: src/{module} has no floor"))
+        .filter(|module| table.iter().all(|layer| layer.module != *module))
+        .map(|module| format!("ARCHITECTURE.md: src/{module} has no layer"))
         .collect();
     assert_none(&missing);
-    hold(&["src"], |source| floors(source, &table));
+    hold(&["src"], |source| layers(source, &table));
 }
 
 #[test]
@@ -495,14 +495,14 @@ fn no_large_blobs() {
 #[test]
 fn rules_bite() {
     let planted = |path: &str, text: &str| Source { path: path.into(), text: text.into() };
-    let table = floors_of(
+    let table = layers_of(
         "## Layers\n| 0 | `src/base` | - | codecs |\n| 1 | `src/env` | base | disk |\n| 3 | `src/lsm.rs` | base, env | engine |",
     );
-    let floors = |path: &str, text: &str| floors(&planted(path, text), &table).len();
-    assert_eq!(floors("src/env/x.rs", "use crate::lsm::DB;"), 1);
-    assert_eq!(floors("src/lsm/x.rs", "use crate::base::Error;\nuse crate::lsm::Group;\nuse crate::env::Disk;"), 0);
-    assert_eq!(floors("src/lsm/x.rs", "use aidb_sim::World;"), 1);
-    assert_eq!(floors("src/lsm/mod.rs", "//! Floor 2: the engine."), 1);
+    let layers = |path: &str, text: &str| layers(&planted(path, text), &table).len();
+    assert_eq!(layers("src/env/x.rs", "use crate::lsm::DB;"), 1);
+    assert_eq!(layers("src/lsm/x.rs", "use crate::base::Error;\nuse crate::lsm::Group;\nuse crate::env::Disk;"), 0);
+    assert_eq!(layers("src/lsm/x.rs", "use aidb_sim::World;"), 1);
+    assert_eq!(layers("src/lsm/mod.rs", "//! Layer 2: the engine."), 1);
     assert_eq!(openings(&planted("src/x.rs", "fn main() {}")).len(), 1);
     assert_eq!(openings(&planted("src/x.rs", &"//! a\n".repeat(61))).len(), 1);
     assert_eq!(sizes(&planted("src/x.rs", &"\n".repeat(1001))).len(), 1);

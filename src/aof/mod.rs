@@ -1,4 +1,4 @@
-//! Floor 3: [`Aof`], a store of records on the segmented log.
+//! Layer 3: [`Aof`], a store of records on the segmented log.
 //!
 //! The store gives records their ids, syncs them by strategy, keeps them by age and size, and archives sealed segments.
 //!

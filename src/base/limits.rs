@@ -1,4 +1,4 @@
-//! Limits that every floor observes, stated once.
+//! Limits that every layer observes, stated once.
 
 /// Longest user key in bytes. Index, filter and block formats rely on it.
 pub const KEY_BYTES_MAX: usize = 64 * 1024 - 1;

@@ -1,4 +1,4 @@
-//! Floor 0: used by every other floor, and uses none itself.
+//! Layer 0: used by every other layer, and uses none itself.
 //!
 //! Byte codecs, checksums, key types, the crate's error and the common limits. No I/O, no clock, no locks.
 

@@ -1,6 +1,6 @@
-//! Floor 5: databases replicated over several nodes. A confirmed write survives the loss of any minority of them.
+//! Layer 5: databases replicated over several nodes. A confirmed write survives the loss of any minority of them.
 //!
-//! This floor runs over any environment and network, and knows no sessions. The server provides both, and so can a simulation.
+//! This layer runs over any environment and network, and knows no sessions. The server provides both, and so can a simulation.
 //!
 //! | file | content |
 //! |---|---|
@@ -45,7 +45,7 @@ pub use node::Node;
 pub use replica::ReplicaStore;
 pub use stopped::{Latest, Stopped, find_node};
 
-/// Bugs that a test can switch on in this floor, each with its effect.
+/// Bugs that a test can switch on in this layer, each with its effect.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_copy_dropped_early", "a node drops its copy of a group while it is still a voter there (D16)"),
     ("cluster_load_not_flushed", "a cluster begins before the data that was loaded for it is durable"),

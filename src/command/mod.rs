@@ -1,4 +1,4 @@
-//! Floor 4: the data model and the data commands, over the engine or over memory.
+//! Layer 4: the data model and the data commands, over the engine or over memory.
 //!
 //! The server's sessions use [`db::Databases`], and run the commands in [`COMMANDS`]. Commands are deterministic: state, arguments, time
 //! and seed determine the reply and the write batch, so replicas stay equal.
@@ -123,7 +123,7 @@ pub const COMMANDS: &[&[Command]] = &[
     stream::IDEMPOTENT,
 ];
 
-/// Bugs of this floor that the simulator can switch on and must find, each with its effect. Others are in `tests/planted.rs`
+/// Bugs of this layer that the simulator can switch on and must find, each with its effect. Others are in `tests/planted.rs`
 /// and in kept cases.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmd_count_outside_stripe", "a batch counts its keys where others do, whose lock it does not hold"),

@@ -1,15 +1,15 @@
-//! Floor 1: the engine's interface to the world, as one trait.
+//! Layer 1: the engine's interface to the world, as one trait.
 //!
 //! [`Env`] is clock, disk, threads, locks and randomness. [`StdEnv`] uses the operating system, and the simulator computes all of it from a
 //! seed. The engine is generic over `Env` instead of using `dyn Env`. So it compiles to the same code as a hand-written one, and the
 //! simulator's hooks cost nothing in production: `benches/env_overhead.rs` compares the two. The network, which only nodes of a cluster
 //! need, is a trait beside it, [`Net`].
 //!
-//! **Invariant:** above this floor, all files, threads, clocks and random numbers come from `Env`, never from `std::fs`, `std::thread` or
+//! **Invariant:** above this layer, all files, threads, clocks and random numbers come from `Env`, never from `std::fs`, `std::thread` or
 //! `std::time`. No lock of another crate is held during an `Env` operation (`.clippy.toml` and `tests/tidy.rs` check this).
 //!
 //! **For implementors:** an operation may take any time and may switch to another thread, but it must not call back. Fault injection
-//! happens inside [`Disk`] and [`DiskFile`], so higher floors do not map files. A page fault cannot be injected, and a bad sector or a
+//! happens inside [`Disk`] and [`DiskFile`], so higher layers do not map files. A page fault cannot be injected, and a bad sector or a
 //! truncated file would end the process (SIGBUS).
 
 #[cfg(target_os = "linux")]

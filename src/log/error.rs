@@ -1,6 +1,6 @@
 //! Errors specific to the log: [`LogError`], the typed source of the crate's one error.
 //!
-//! Made by every module of this floor, and read by callers through [`LogError::of`].
+//! Made by every module of this layer, and read by callers through [`LogError::of`].
 
 use crate::base::{Error, ErrorKind};
 use std::fmt;

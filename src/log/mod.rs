@@ -1,4 +1,4 @@
-//! Floor 2: the segmented append-only log, which the engine, the Raft layer and the store of records write to.
+//! Layer 2: the segmented append-only log, which the engine, the Raft layer and the store of records write to.
 //!
 //! [`Log`] appends frames to segment files, syncs them for groups of callers, and recovers them after a crash. Each user has a log of its
 //! own in its own directory.
@@ -93,7 +93,7 @@ pub(crate) use segment::random_bytes;
 pub use types::{Append, Appended, Find, Frame, LogOptions, LogStats, Lsn, RecoveryReport, SegmentInfo};
 pub use verify::{Damage, VerifyReport};
 
-/// Coverage marks of this floor; a campaign fails if it never reaches one of them.
+/// Coverage marks of this layer; a campaign fails if it never reaches one of them.
 pub const MARKS: &[&str] = &[
     "aof.ahead",
     "aof.carried",
@@ -114,7 +114,7 @@ pub const MARKS: &[&str] = &[
     "aof.torn_tail",
 ];
 
-/// Bugs that the simulator can switch on in this floor: name and effect.
+/// Bugs that the simulator can switch on in this layer: name and effect.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_ack_before_sync", "a group is acknowledged without a sync"),
     ("aof_ack_later_appends", "a sync acknowledges what was appended while it ran (R8)"),

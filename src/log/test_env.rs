@@ -32,7 +32,7 @@ struct State {
     /// Fails the sync of a file after this many more.
     sync_fails_in: Option<u64>,
     planted: Vec<&'static str>,
-    /// The tested code is on a higher floor, which declares its own planted bugs.
+    /// The tested code is in a higher layer, which declares its own planted bugs.
     is_below: bool,
     reached: Vec<&'static str>,
     wall: u64,
@@ -88,7 +88,7 @@ pub(crate) struct MemFile {
 }
 
 impl TestEnv {
-    /// Returns an environment for tests of higher floors.
+    /// Returns an environment for tests of higher layers.
     pub(crate) fn below() -> TestEnv {
         let env = TestEnv::default();
         env.disk.0.lock().is_below = true;

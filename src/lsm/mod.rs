@@ -1,4 +1,4 @@
-//! Floor 3: the LSM key-value engine, [`Engine`].
+//! Layer 3: the LSM key-value engine, [`Engine`].
 //!
 //! The crate's first page has its main types. This one adds merge operators ([`merge`]), compaction filters, events and details of
 //! statistics. The source has these parts:
@@ -133,7 +133,7 @@ pub use value::Value;
 #[doc(hidden)]
 pub use self::{db_iter as iterator, internal_iterator as iter};
 
-/// Coverage marks of this floor; a campaign fails if it never reaches one of them.
+/// Coverage marks of this layer; a campaign fails if it never reaches one of them.
 #[doc(hidden)]
 pub const MARKS: &[&str] = &[
     "lsm.backup",
@@ -231,7 +231,7 @@ pub const REPAIR_PLANTED_BUGS: &[(&str, &str)] = &[
 pub const INGEST_PLANTED_BUGS: &[(&str, &str)] =
     &[("ingests_wake_each_other", "ingests that wait for room look again whenever another one does, without end")];
 
-/// Bugs that the simulator can switch on in this floor: name and effect.
+/// Bugs that the simulator can switch on in this layer: name and effect.
 #[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("manifest_not_synced", "the MANIFEST is written but never synced"),

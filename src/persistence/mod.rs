@@ -1,6 +1,6 @@
 //! Reads and writes the files of Redis: snapshots (RDB) and command logs (AOF).
 //!
-//! This floor has only codecs over bytes and the trait [`Env`](crate::env::Env), below `command`. It does not know how the server stores
+//! This layer has only codecs over bytes and the trait [`Env`](crate::env::Env), below `command`. It does not know how the server stores
 //! its data. The content of a file reaches a database piece by piece.
 //!
 //! A file is loaded completely or not at all. Errors name the file and the offset.
@@ -19,7 +19,7 @@ pub mod psync;
 pub mod rdb;
 pub mod value;
 
-/// Bugs of this floor that the simulator can switch on and must find, each with its effect. Kept cases have others.
+/// Bugs of this layer that the simulator can switch on and must find, each with its effect. Kept cases have others.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmdlog_batch_in_pieces", "the commands of a batch are logged as if they had nothing to do with each other"),
     ("cmdlog_begins_unnamed", "a first log that a crash has cut short looks like one whose manifest is lost"),

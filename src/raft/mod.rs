@@ -1,4 +1,4 @@
-//! Floor 3: Raft. Nodes agree on the order of entries in each of many groups, and never lose a committed entry.
+//! Layer 3: Raft. Nodes agree on the order of entries in each of many groups, and never lose a committed entry.
 //!
 //! Entries are plain bytes here. A [`StateMachine`] gives them their meaning, and a [`Net`](crate::env::Net) carries the messages.
 //!
@@ -96,10 +96,10 @@ pub use self::{
     types::Mark,
 };
 
-/// Coverage marks of this floor; a campaign that never reaches one of them fails.
+/// Coverage marks of this layer; a campaign that never reaches one of them fails.
 pub const MARKS: &[&str] = &["raft.log_cut", "raft.replica_renewed", "raft.snapshot_offered", "raft.snapshot_taken"];
 
-/// Bugs that a test can switch on in this floor, each with its effect.
+/// Bugs that a test can switch on in this layer, each with its effect.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("raft_ack_before_sync", "a follower confirms entries, or votes, before that is durable (D1)"),
     ("raft_change_before_known", "the members change again before a majority knows that they have changed (D16)"),

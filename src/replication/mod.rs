@@ -1,4 +1,4 @@
-//! Floor 3: replication of Redis' kind, one stream of commands from a master to its replicas.
+//! Layer 3: replication of Redis' kind, one stream of commands from a master to its replicas.
 //!
 //! | module | content |
 //! |---|---|
@@ -25,7 +25,7 @@ pub use place::{FormerId, History, ReplicationId, StreamPosition};
 pub use remark::{Remark, RemarkedPlace};
 pub use stream::{CutOff, Reader, Stream, StreamReport, Turn};
 
-/// Bugs of this floor that the simulator can switch on and must find, each with its effect.
+/// Bugs of this layer that the simulator can switch on and must find, each with its effect.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("repl_copy_beside_place", "a copy for a replica is taken while others write, and names another position"),
     ("repl_cut_under_feed", "the backlog drops bytes that a replica has not read yet"),

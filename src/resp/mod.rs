@@ -1,4 +1,4 @@
-//! Floor 2: the Redis wire protocol, RESP2 and RESP3, without any I/O.
+//! Layer 2: the Redis wire protocol, RESP2 and RESP3, without any I/O.
 //!
 //! [`Parser`] splits the bytes of a client into requests, which are byte ranges of the caller's read buffer. [`Encoder`] writes replies
 //! into a byte vector. Neither uses a socket, a clock or a lock. So a test, a fuzzer and a simulated world call them exactly as the server

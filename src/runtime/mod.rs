@@ -1,4 +1,4 @@
-//! Floor 2: the server's interface to the world beyond [`Env`](crate::env::Env): tasks, timers, sockets and signals.
+//! Layer 2: the server's interface to the world beyond [`Env`](crate::env::Env): tasks, timers, sockets and signals.
 //!
 //! The server has no type parameter for it. The crate that compiles the server names one [`Runtime`] as `Host`, and one environment as
 //! `HostEnv`. This crate names [`Tokio`]. The simulator compiles the server a second time, and names its fibers.

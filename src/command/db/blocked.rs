@@ -115,7 +115,7 @@ impl<E: Env> BlockedClient<E> {
         &self.targets
     }
 
-    /// Returns false if the client has lost the right to its request. The floor above then ends the wait.
+    /// Returns false if the client has lost the right to its request. The layer above then ends the wait.
     fn is_permitted(&self) -> bool {
         let args = || self.args.iter().map(Vec::as_slice).collect::<Vec<_>>();
         self.rights.as_ref().is_none_or(|rights| rights.permits(self.spec, &args()))

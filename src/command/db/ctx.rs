@@ -42,7 +42,7 @@ pub(super) trait BatchServices: Sync {
     fn new_number(&self) -> Result<u64>;
     /// Takes the companion of a collection. The caller holds the key's lock.
     fn take_companion(&self, id: u64) -> Option<Companion>;
-    /// Returns the data attached by the floor above.
+    /// Returns the data attached by the layer above.
     fn attached(&self) -> Option<&(dyn Any + Send + Sync)>;
     /// Returns the limits for small collections.
     fn limits(&self) -> &Limits;

@@ -2,7 +2,7 @@
 //!
 //! **Invariants**
 //! - The counted memory is the size of the store's data ([`InMemory::held_bytes`](crate::command::store::InMemory)), plus the buffers and
-//!   script states that the floor above reports.
+//!   script states that the layer above reports.
 //! - A command with [`DENYOOM`] starts only if the counted memory and its arguments are within the limit ([`Batch::admits`]), or if
 //!   [`Databases::make_room`] has reported that keys are being evicted. Otherwise it is refused.
 //! - An eviction is a deletion: watchers are notified, the command log has an entry, and elements and counters are updated.

@@ -461,7 +461,7 @@ impl<E: Env> Databases<E> {
         Batch::begin(self, held, plan, context)
     }
 
-    /// Attaches data for the commands of the floor above, which get it from [`Ctx::attached`]. Only the first call has an effect.
+    /// Attaches data for the commands of the layer above, which get it from [`Ctx::attached`]. Only the first call has an effect.
     pub fn attach(&self, attached: Arc<dyn Any + Send + Sync>) {
         let _ = self.common.attached.set(attached);
     }

@@ -1,6 +1,6 @@
 //! [`Rights`]: what a client may do, for commands that do more than their request says.
 //!
-//! The floor above checks each request before it executes it. Scripts call further commands, `SORT` reads keys that follow from elements,
+//! The layer above checks each request before it executes it. Scripts call further commands, `SORT` reads keys that follow from elements,
 //! and a blocked command runs when others have changed a key. These ask here.
 
 use crate::command::registry::Spec;

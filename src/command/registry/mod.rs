@@ -3,7 +3,7 @@
 //! Each family of commands defines its rows as constants. [`Registry::new`] joins them once at startup. [`Registry::get`] looks up the
 //! command of each request, and `COMMAND` lists [`Registry::all`].
 //!
-//! The rows are formatted by hand as tables: a row, and below it the documentation for `COMMAND`. Each floor defines its own row type,
+//! The rows are formatted by hand as tables: a row, and below it the documentation for `COMMAND`. Each layer defines its own row type,
 //! `type Command = registry::Command<Run>`, so that its functions have the right type:
 //!
 //! ```text
