@@ -51,7 +51,7 @@ impl Stage {
             durable_back: claim as u32,
             tag: 0,
         };
-        self.bytes.extend_from_slice(&header.encode(&self.segment.place(self.lsn)));
+        self.bytes.extend_from_slice(&header.encode(&self.segment.location(self.lsn)));
         self.bytes.extend_from_slice(payload);
         self.bytes.resize(self.bytes.len().next_multiple_of(8), 0);
         self.lsn += header.frame_bytes();

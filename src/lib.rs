@@ -66,6 +66,7 @@ pub mod cluster;
 #[doc(hidden)]
 pub mod command;
 pub mod env;
+mod former_paths;
 #[doc(hidden)]
 pub mod log;
 pub mod lsm;

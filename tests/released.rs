@@ -16,7 +16,10 @@ use aidb::aof::{crypt, index, metrics, names, read, salvage, tail, types, verify
 use aidb::base::exposition::Kind as MetricKind;
 use aidb::env::{Aside, before_waiting};
 use aidb::lsm::table::format::Handle;
+use aidb::lsm::ttl::format::with_moment;
 use aidb::lsm::{iter, iterator};
+
+const _: fn(&aidb::aof::format::SegmentHeader, u64) -> FramePlace = aidb::aof::format::SegmentHeader::place;
 
 #[cfg(feature = "command")]
 mod commands {
@@ -27,8 +30,25 @@ mod commands {
     use aidb::command::hashed;
     use aidb::command::hyperloglog::format::Run as RegisterRun;
     use aidb::command::list::format::Place as ListPlace;
+    use aidb::command::{member_table::format::put_place, zset::format::place};
+    use aidb::persistence::aof::{CommandLog, format::Found, manifest::Manifest};
     use aidb::persistence::aof::{Entry, Place as LogPlace};
+    use aidb::persistence::psync::Handshake;
     use aidb::persistence::value::{Refusal, Taken};
+    use aidb::replication::{Remark, RemarkedPlace, Stream, place::POSITION_KEY, remark::HOST_BYTES_MAX};
+
+    #[test]
+    fn annotations_keep_their_former_names() {
+        let _ = |log: &CommandLog<aidb::env::StdEnv>, stream: &Stream<aidb::env::StdEnv>| {
+            log.defer_remarks(|_| ());
+            stream.on_news(|| ());
+            log.append_remarks(|_| ())
+        };
+        let _ = (aidb::command::format::Header::placed, Remark::Place, Found::Remark);
+        let mut place = aidb::replication::remark::RemarkedPlace::default();
+        place.remark(b"#REPLACED\r\n");
+        assert!(place.is_replaced());
+    }
 }
 
 #[cfg(feature = "server")]
@@ -39,10 +59,40 @@ mod servers {
 
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 mod nodes {
+    use aidb::cluster::format::{LIFE_BYTES, MOMENT, decode_moment, encode_moment, life_of};
+    use aidb::cluster::moment::{HOLD_TIME, MomentId};
+    use aidb::cluster::roster::{Roster, Standing, format::KEYS, plan, stored};
+    use aidb::cluster::{Founding, Node, ReplicaStore};
+    use aidb::env::StdEnv;
     use aidb::raft::machine::{Answer, Fate, Held, Lead, lost};
     use aidb::raft::node::Member;
     use aidb::raft::types::Mark;
-    use aidb::raft::wire::format::MessageKind;
+    use aidb::raft::wire::format::{FrameKind, Greeting, Hello, MessageKind, Status, decode_news, encode_news};
+    use aidb::raft::wire::request::format::RequestKind;
+    use aidb::raft::{GroupId, Life, Members, StoppedGroup, Wish, found};
+
+    #[test]
+    fn clusters_keep_their_former_names() {
+        let _ = |node: &Node<StdEnv>, raft: &aidb::raft::Node<StdEnv>, roster: &Roster, id: MomentId| {
+            node.wish(roster.own_group(), aidb::raft::members::Wish::default());
+            raft.wish(GroupId::at(raft.lanes()), Wish::default());
+            node.follow_roster(roster);
+            node.want_moment(id);
+            node.mark_moment(id, drop);
+            node.take_moment(id, 0);
+            node.forget_moment(id);
+            node.forget_old_moments();
+        };
+        let _ = (Roster::found, Members::founders, ReplicaStore::<StdEnv>::life, StoppedGroup::<StdEnv>::life);
+        let number = |standing| match standing {
+            Standing::In => 1,
+            Standing::Leaves => 2,
+            Standing::Gone => 3,
+        };
+        assert_eq!([Standing::Active, Standing::Draining, Standing::Removed].map(number), [1, 2, 3]);
+        assert_eq!((FrameKind::News as u8, Greeting::SPEAKS), (7, Greeting::PROTOCOL_VERSION));
+        assert_eq!((GroupId(1).place(), Life(1)), (0, aidb::raft::types::Life::FIRST));
+    }
 
     #[test]
     fn messages_keep_their_former_names_and_numbers() {

@@ -1,16 +1,17 @@
 //! The data that cluster nodes write and send: log records, writes of entries, messages. Decoded data encodes to the same again.
 
-use aidb::cluster::format::{Applied, Write, begin_entry, decode_moment, encode_moment, put_write, writes};
-use aidb::cluster::roster::format::{decode_users, encode_users};
-use aidb::cluster::roster::{self, Seen, plan};
+use aidb::cluster::bus::format::{
+    Greeting, Hello, PassedClient, Status, decode_ask, decode_frame_head, decode_published, encode_ask,
+    encode_published, is_intact,
+};
+use aidb::cluster::bus::gossip::format::{Credentials, Gossip};
+use aidb::cluster::bus::request::format::{KeysReply, Outcome, decode_request, decode_together, encode_request};
+use aidb::cluster::format::{Applied, Write, begin_entry, decode_cut, encode_cut, put_write, writes};
+use aidb::cluster::metadata::format::{decode_users, encode_users};
+use aidb::cluster::metadata::{self, Seen, plan};
 use aidb::cluster::sealed::format::unseal;
 use aidb::raft::format::{Record, decode, put_entries, put_state};
-use aidb::raft::wire::format::{
-    Greeting, Hello, PassedClient, Status, decode_ask, decode_frame_head, decode_messages, decode_news, encode_ask,
-    encode_news, is_intact, put_message,
-};
-use aidb::raft::wire::gossip::format::{Credentials, Gossip};
-use aidb::raft::wire::request::format::{KeysReply, Outcome, decode_request, decode_together, encode_request};
+use aidb::raft::wire::format::{decode_messages, put_message};
 use aidb::raft::{Entry, EntryId};
 
 /// Decodes `input` as a frame of the log.
@@ -21,9 +22,9 @@ pub fn log(input: &[u8]) {
         match record {
             Record::State(state) => put_state(&mut again, group, &state),
             Record::Entries { before, entries } => {
-                let entry = |(index, (term, place)): (u64, (u64, std::ops::Range<usize>))| Entry {
+                let entry = |(index, (term, range)): (u64, (u64, std::ops::Range<usize>))| Entry {
                     mark: EntryId { index, term },
-                    data: input[place].to_vec().into(),
+                    data: input[range].to_vec().into(),
                 };
                 let entries: Vec<Entry> = (before.index + 1..).zip(entries).map(entry).collect();
                 put_entries(&mut again, group, before.term, &entries);
@@ -33,7 +34,7 @@ pub fn log(input: &[u8]) {
     assert_eq!(again, input);
 }
 
-/// Decodes `input` as the data of an entry, as a node's applied state, and as the writes of a roster.
+/// Decodes `input` as the data of an entry, as a node's applied state, and as the writes of the metadata.
 pub fn entry(input: &[u8]) {
     if let Some(writes) = writes(input).collect::<Option<Vec<_>>>()
         && !input.is_empty()
@@ -47,10 +48,10 @@ pub fn entry(input: &[u8]) {
     }
     let puts = writes(input)
         .filter_map(|write| if let Some(Write::Put(key, value)) = write { Some((key, value)) } else { None });
-    if let Some(roster) = roster::format::decode(puts) {
-        plan(&roster, &Seen::default());
-        let again = roster::format::encode(&roster);
-        assert_eq!(roster::format::decode(again.iter().map(|(key, value)| (&key[..], &value[..]))), Some(roster));
+    if let Some(metadata) = metadata::format::decode(puts) {
+        plan(&metadata, &Seen::default());
+        let again = metadata::format::encode(&metadata);
+        assert_eq!(metadata::format::decode(again.iter().map(|(key, value)| (&key[..], &value[..]))), Some(metadata));
     }
 }
 
@@ -87,11 +88,11 @@ pub fn message(input: &[u8]) {
         && len == body.len()
         && is_intact(head, body)
     {
-        assert_eq!(aidb::raft::wire::format::frame_head(kind, body), *head);
+        assert_eq!(aidb::cluster::bus::format::frame_head(kind, body), *head);
     }
 }
 
-/// Decodes `input` as a request between nodes, as news for subscribers, as a greeting, as the users of a cluster, and as a moment.
+/// Decodes `input` as a request between nodes, as a published message, as a greeting, as the users of a cluster, and as a cut.
 pub fn request(input: &[u8]) {
     if let Some((kind, data)) = decode_request(input) {
         assert_eq!(decode_request(&encode_request(kind, data)), Some((kind, data)));
@@ -99,8 +100,8 @@ pub fn request(input: &[u8]) {
     if let Some((number, kind, data)) = decode_ask(input) {
         assert_eq!(decode_ask(&encode_ask(number, kind, data)), Some((number, kind, data)));
     }
-    if let Some((channel, message)) = decode_news(input) {
-        assert_eq!(decode_news(&encode_news(channel, message)), Some((channel, message)));
+    if let Some((channel, message)) = decode_published(input) {
+        assert_eq!(decode_published(&encode_published(channel, message)), Some((channel, message)));
     }
     let _ = (Greeting::decode(input), Credentials::decode(input), decode_together(input));
     let (keys, sealed) = (aidb::KeyRing::new(1, [(1, [7; 32])]).ok(), [b"AIDBSEAL", input].concat());
@@ -108,7 +109,7 @@ pub fn request(input: &[u8]) {
     if let Some(users) = decode_users(input) {
         assert_eq!(encode_users(&users), input);
     }
-    if let Some(moment) = decode_moment(input) {
-        assert_eq!(encode_moment(&moment), input);
+    if let Some(cut) = decode_cut(input) {
+        assert_eq!(encode_cut(&cut), input);
     }
 }

@@ -1,8 +1,8 @@
 //! Logs of commands and their manifests: any content is either read or refused. Content that was read is written again to bytes with the
 //! same meaning.
 
-use aidb::persistence::aof::format::{Found, parse, put_command};
-use aidb::persistence::aof::manifest::Manifest;
+use aidb::persistence::append_only::format::{Found, parse, put_command};
+use aidb::persistence::append_only::manifest::Manifest;
 use std::path::Path;
 
 /// The longest line of a manifest.

@@ -5,7 +5,7 @@ use aidb::command::replica::{StreamApplier, Target};
 use aidb::command::{Context, Databases, MemoryStore, Plan};
 use aidb::env::StdEnv;
 use aidb::persistence::rdb::{end_payload, read_libraries};
-use aidb::replication::{Remark, RemarkedPlace, ReplicationId};
+use aidb::replication::{AnnotatedPosition, Annotation, ReplicationId};
 use aidb::resp::{Encoder, Protocol};
 use std::sync::Arc;
 
@@ -75,15 +75,15 @@ pub fn hyperloglog(input: &[u8]) {
     );
 }
 
-/// Reads the lines of `input` as remarks of a command log. Then it applies `input` as the stream of a master.
+/// Reads the lines of `input` as annotations of a command log. Then it applies `input` as the stream of a master.
 pub fn master(input: &[u8]) {
-    let mut place = RemarkedPlace::default();
+    let mut annotated = AnnotatedPosition::default();
     for line in input.split_inclusive(|byte| *byte == b'\n') {
-        place.remark(line);
-        if let Some(remark) = Remark::parse(line) {
+        annotated.annotate(line);
+        if let Some(annotation) = Annotation::parse(line) {
             let mut again = Vec::new();
-            remark.put(&mut again);
-            assert!(Remark::parse(&again).is_some(), "{remark:?}");
+            annotation.put(&mut again);
+            assert!(Annotation::parse(&again).is_some(), "{annotation:?}");
         }
     }
     let lower = input.to_ascii_lowercase();

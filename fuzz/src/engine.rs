@@ -37,7 +37,7 @@ struct Model {
     /// The newest state whose write returned.
     acknowledged: usize,
     /// The oldest state that may be found after a process crash, and after a power loss.
-    floors: [usize; 2],
+    oldest_allowed: [usize; 2],
     /// Whether power was lost since the last opening.
     power_lost: bool,
     /// The client's position in the input.
@@ -59,20 +59,20 @@ impl Model {
 
     fn promise(&mut self, durability: Durability) {
         if durability >= Durability::Os {
-            self.floors[0] = self.acknowledged;
+            self.oldest_allowed[0] = self.acknowledged;
         }
         if durability >= Durability::Sync {
-            self.floors[1] = self.acknowledged;
+            self.oldest_allowed[1] = self.acknowledged;
         }
     }
 
     /// Checks the content after an opening, and restarts the model from it.
     fn recovered(&mut self, found: State) -> Result<(), String> {
-        let floor = self.floors[usize::from(self.power_lost)];
-        if !self.states[floor..].contains(&found) {
-            let before = self.states[..floor].contains(&found);
+        let oldest = self.oldest_allowed[usize::from(self.power_lost)];
+        if !self.states[oldest..].contains(&found) {
+            let before = self.states[..oldest].contains(&found);
             let what = if before { "an older state than promised" } else { "a state that never was" };
-            let range = format!("states {floor}..{}", self.states.len());
+            let range = format!("states {oldest}..{}", self.states.len());
             return Err(format!("recovered {what} of {} keys; allowed were {range}", found.len()));
         }
         let Model { at, operations, finished, .. } = *self;

@@ -21,7 +21,7 @@ pub fn small(input: &[u8]) {
         assert_eq!(KeyHeader::decode(&header.encode(9), 9), Ok(header));
     }
     if let Some((expiry, value)) = ttl::decode(input).filter(|_| ttl::is_committed(input)) {
-        assert_eq!(ttl::with_moment(expiry, value), input);
+        assert_eq!(ttl::with_time(expiry, value), input);
     }
     if let Some((count, payload)) = input.split_first() {
         let bytes: usize = Records::new(payload, (*count).into()).map_while(Result::ok).map(<[u8]>::len).sum();

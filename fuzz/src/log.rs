@@ -67,11 +67,14 @@ fn headers(bytes: &[u8]) {
     }
     let Ok(frame) = FrameHeader::decode_unchecked(bytes) else { return };
     assert!(may_be_frame(bytes), "the quick look refuses a frame");
-    let place = SegmentHeader::default().place(frame.ts);
-    let again = frame.encode(&place);
+    let location = SegmentHeader::default().location(frame.ts);
+    let again = frame.encode(&location);
     assert_eq!(again[4..], bytes[4..FRAME_BYTES]);
-    assert_eq!(FrameHeader::decode(&again, &place), Ok(frame));
-    assert!(FrameHeader::decode(&again, &SegmentHeader::default().place(!frame.ts)).is_err(), "a frame out of place");
+    assert_eq!(FrameHeader::decode(&again, &location), Ok(frame));
+    assert!(
+        FrameHeader::decode(&again, &SegmentHeader::default().location(!frame.ts)).is_err(),
+        "a frame out of place"
+    );
     assert!(frame.frame_bytes() >= u64::from(frame.len) && frame.frame_bytes().is_multiple_of(8));
 }
 
@@ -95,7 +98,7 @@ fn fix_frames(header: &SegmentHeader, key: Option<&SegmentKey>, frames: &mut [u8
             tag.copy_from_slice(&key.seal_frame(&frame, lsn, payload));
         }
         frame.payload_crc = crc32c(&[], &[stored]);
-        frames[at..at + FRAME_BYTES].copy_from_slice(&frame.encode(&header.place(lsn)));
+        frames[at..at + FRAME_BYTES].copy_from_slice(&frame.encode(&header.location(lsn)));
         at += frame.frame_bytes() as usize;
     }
 }

@@ -65,12 +65,12 @@ pub fn object(input: &[u8]) {
     read(rest.to_vec());
     let level = (flags & 1 != 0).then_some(3);
     let keys = (flags & 2 != 0).then(ring);
-    let Some((place, rest)) = rest.split_first_chunk::<4>() else { return };
+    let Some((offset, rest)) = rest.split_first_chunk::<4>() else { return };
     let mut image = rest.to_vec();
     image.resize(HEADER_BYTES + rest.len(), 7);
     let object = written(&image, level, keys.as_ref());
     assert!(read(object.clone()).is_some_and(|read| read == image), "an object gives its image back");
-    let at = get_u32(place, 0).unwrap_or(0) as usize % object.len();
+    let at = get_u32(offset, 0).unwrap_or(0) as usize % object.len();
     for bit in [1, 0x80] {
         let mut changed = object.clone();
         changed[at] ^= bit;

@@ -1,6 +1,6 @@
 //! The handshake of a replica: any answer of a master gives an outcome, a reason, or a wait for more, however it is divided.
 
-use aidb::persistence::psync::{Greeting, Handshake, Outcome};
+use aidb::replication::psync::{Greeting, Handshake, Outcome};
 
 const ID: &str = "0123456789abcdef0123456789abcdef01234567";
 

@@ -55,15 +55,16 @@ fn open_store(env: &MemoryEnv) -> cluster::Node<MemoryEnv> {
 pub fn snapshot_part(input: &[u8]) {
     let (node, mut decoder) = (open_store(&MemoryEnv::default()), Decoder::new(input));
     let store: &dyn StateMachine = &**node.store(0);
-    let life = store.new_life();
+    let generation = store.new_life();
     let mut parts = std::iter::from_fn(|| decoder.slice()).chain([&[1][..]]);
-    let end = parts.find_map(|part| store.restore(life, part).map(|next| next.is_none().then_some(())).transpose());
-    if end.expect("a part without writes is the last").is_ok() && store.applied(life).is_ok() {
-        store.members(life).expect("they are stored with the applied entry");
-        store.switch_to(life).expect("a whole snapshot");
+    let end =
+        parts.find_map(|part| store.restore(generation, part).map(|next| next.is_none().then_some(())).transpose());
+    if end.expect("a part without writes is the last").is_ok() && store.applied(generation).is_ok() {
+        store.members(generation).expect("they are stored with the applied entry");
+        store.switch_to(generation).expect("a whole snapshot");
         store.hold().read(b"").expect("memory is readable");
     } else {
-        store.forget(life).expect("memory takes all");
+        store.forget(generation).expect("memory takes all");
     }
 }
 
@@ -113,7 +114,7 @@ pub fn node(input: &[u8]) {
         node.receive(&bytes);
         node.aside().and_then(|()| node.round(0)).and_then(|_| node.round(0)).is_ok()
     };
-    // The other founders are as new as this one.
+    // The other initial members are as new as this one.
     env.skip(TICK);
     node.round(0).expect("the first round");
     let questions = std::mem::take(&mut *sent.0.lock());

@@ -1,7 +1,7 @@
 //! One server in this process for all inputs, with its data in memory. A pipe in memory is its one connection.
 
 use aidb::env::{Mutex, StdEnv};
-use aidb::persistence::aof::format::put_command;
+use aidb::persistence::append_only::format::put_command;
 use aidb::server::config::Config;
 use aidb::server::{Listener, Server};
 use std::io;

@@ -51,8 +51,8 @@ impl<E: Env> Ledger<E> {
 
     /// Returns the sum of all balances at one moment.
     pub fn total(&self) -> aidb::Result<u64> {
-        let moment = self.engine.snapshot();
-        ACCOUNTS.iter().map(|account| Ok(amount(moment.get(account)?.as_deref()))).sum()
+        let snapshot = self.engine.snapshot();
+        ACCOUNTS.iter().map(|account| Ok(amount(snapshot.get(account)?.as_deref()))).sum()
     }
 }
 

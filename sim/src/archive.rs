@@ -16,7 +16,7 @@ use crate::chooser::Salted;
 use crate::fault::{At, Fault};
 use crate::scheduler::Reason;
 use crate::trace::{Event, mix};
-use crate::world::{Place, World, place};
+use crate::world::{Caller, World, caller};
 use aidb::aof::archive::{ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use aidb::base::hash::hash64;
 use aidb::log::LogError;
@@ -107,13 +107,13 @@ fn operate<S, T>(
     effect: impl FnOnce(&mut ArchiveState, &S, Option<Fault>) -> Result<T>,
     late: impl FnOnce(S) -> Option<Late>,
 ) -> Result<T> {
-    let (world, me) = match place() {
-        Place::Outside | Place::Dying => return Err(failed(kind, key, "the process is gone")),
-        Place::Body(world) => {
+    let (world, me) = match caller() {
+        Caller::Outside | Caller::Dying => return Err(failed(kind, key, "the process is gone")),
+        Caller::Body(world) => {
             let sent = prepare()?;
             return effect(&mut world.archive.borrow_mut(), &sent, None);
         }
-        Place::Fiber(world, me) => (world, me),
+        Caller::Fiber(world, me) => (world, me),
     };
     world.switch_point(me);
     let crash = if matches!(kind, RemoteOp::Put | RemoteOp::Delete) {
@@ -152,8 +152,8 @@ fn operate<S, T>(
         _ => result,
     };
     let outcome = u64::from(result.is_ok());
-    let place = mix(hash64(key.as_bytes(), 0), kind as u64);
-    world.core.borrow_mut().event_named(Event::Remote, place, outcome, || {
+    let site = mix(hash64(key.as_bytes(), 0), kind as u64);
+    world.core.borrow_mut().event_named(Event::Remote, site, outcome, || {
         format!("{kind:?} {key}{}", result.as_ref().err().map_or_else(String::new, |error| format!(": {error}")))
     });
     crash_if(&world, crash, |_| true);

@@ -319,8 +319,8 @@ pub fn enumerate(
         case
     };
     let single = ios * ways;
-    let places = double.min(ios);
-    let doubles = places * RECOVERY_IOS * 2;
+    let points = double.min(ios);
+    let doubles = points * RECOVERY_IOS * 2;
     let failing = ios * 3;
     let make = |number: u64| {
         if number < single {
@@ -336,8 +336,8 @@ pub fn enumerate(
             return with(vec![FaultEvent { at: At::Io(io), fault }]);
         }
         let number = number - single;
-        let (place, behind) = (number / (RECOVERY_IOS * 2), number % (RECOVERY_IOS * 2) / 2);
-        let first = place * ios / places.max(1);
+        let (point, behind) = (number / (RECOVERY_IOS * 2), number % (RECOVERY_IOS * 2) / 2);
+        let first = point * ios / points.max(1);
         let ways =
             (crate::roll(seed, "enum first", number) % ways, crate::roll(seed, "enum second", number / 2) % ways);
         let second = (ways.1 & !1) | (number % 2);

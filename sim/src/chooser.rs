@@ -216,9 +216,9 @@ impl Salted {
     /// Chooses an index of `weights` with a probability in proportion to its weight; returns the length if all weights are 0.
     pub(crate) fn weighted(&mut self, weights: &[u64]) -> usize {
         let mut at = self.below(weights.iter().sum::<u64>().max(1));
-        for (place, weight) in weights.iter().enumerate() {
+        for (slot, weight) in weights.iter().enumerate() {
             if at < *weight {
-                return place;
+                return slot;
             }
             at -= weight;
         }

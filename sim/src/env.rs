@@ -9,7 +9,7 @@ use crate::fault::{Fault, FaultEvent};
 use crate::scheduler::{Process, Reason};
 use crate::sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};
 use crate::trace::Event;
-use crate::world::{self, Place, place};
+use crate::world::{self, Caller, caller};
 use aidb::base::hash::hash64;
 use aidb::env::{Env, Mono, Wall};
 use std::io;
@@ -37,25 +37,25 @@ pub(crate) struct Shown {
 pub(crate) fn clock_shown() -> Shown {
     world::current().map_or_else(Shown::default, |world| {
         let core = world.core.borrow();
-        let Some((moment, at)) = core.expiry_read else {
+        let Some((time, at)) = core.expiry_read else {
             return Shown { since: core.expiry_seen_us, ever: core.wall_max_us() };
         };
-        let now = moment + (core.uptime_us() - at);
+        let now = time + (core.uptime_us() - at);
         Shown { since: now.saturating_sub(ROUNDED_US), ever: now + ROUNDED_US }
     })
 }
 
-/// Judges the clock by which values expire. It shows `moment`, or 0 if no value ever had a time to live.
+/// Judges the clock by which values expire. It shows `time`, or 0 if no value ever had a time to live.
 ///
 /// # Errors
 /// Since the last reading, the clock has not advanced by the time that has passed.
-pub(crate) fn clock_seen(moment: u64) -> Result<(), String> {
-    let Some(world) = world::current().filter(|_| moment > 0) else { return Ok(()) };
+pub(crate) fn clock_seen(time: u64) -> Result<(), String> {
+    let Some(world) = world::current().filter(|_| time > 0) else { return Ok(()) };
     let mut core = world.core.borrow_mut();
-    core.expiry_seen_us = core.expiry_seen_us.max(moment);
+    core.expiry_seen_us = core.expiry_seen_us.max(time);
     let now = core.uptime_us();
-    let (before, at) = core.expiry_read.replace((moment, now)).unwrap_or((moment, now));
-    let (passed, due) = (i128::from(moment) - i128::from(before), i128::from(now - at));
+    let (before, at) = core.expiry_read.replace((time, now)).unwrap_or((time, now));
+    let (passed, due) = (i128::from(time) - i128::from(before), i128::from(now - at));
     if (passed - due).unsigned_abs() <= ROUNDED_US.into() {
         Ok(())
     } else {
@@ -76,8 +76,8 @@ pub(crate) fn clock_restarts(closed: bool) {
 
 /// See [`SimEnv::tell`].
 pub(crate) fn tell(text: impl FnOnce() -> String) {
-    if let Place::Fiber(world, _) | Place::Body(world) = place() {
-        world.core.borrow_mut().remark(Event::Told, text);
+    if let Caller::Fiber(world, _) | Caller::Body(world) = caller() {
+        world.core.borrow_mut().annotate(Event::Told, text);
     }
 }
 
@@ -108,37 +108,37 @@ impl SimEnv {
 
     /// Starts a thread of the workload. Unlike [`Env::spawn`] its body may hold an `Rc`: all fibers share one OS thread.
     pub fn spawn_local(&self, name: impl Into<String>, body: impl FnOnce() + 'static) -> SimJoin {
-        match place() {
-            Place::Fiber(world, me) => {
+        match caller() {
+            Caller::Fiber(world, me) => {
                 let fiber = world.spawn(self.process.node, name.into(), Box::new(body));
                 world.switch_point(me);
                 SimJoin { fiber, process: self.process }
             }
-            Place::Dying => SimJoin { fiber: 0, process: Process { incarnation: 0, ..self.process } },
-            Place::Outside => panic!("{}", world::outside()),
-            Place::Body(_) => panic!("threads start inside Harness::run_process"),
+            Caller::Dying => SimJoin { fiber: 0, process: Process { incarnation: 0, ..self.process } },
+            Caller::Outside => panic!("{}", world::outside()),
+            Caller::Body(_) => panic!("threads start inside Harness::run_process"),
         }
     }
 
     /// Returns a number below `n` for the workload, decided by the chooser.
     pub fn below(&self, n: u64) -> u64 {
-        match place() {
-            Place::Fiber(world, _) | Place::Body(world) => world.core.borrow_mut().chooser.below(Stream::Workload, n),
-            Place::Dying | Place::Outside => 0,
+        match caller() {
+            Caller::Fiber(world, _) | Caller::Body(world) => world.core.borrow_mut().chooser.below(Stream::Workload, n),
+            Caller::Dying | Caller::Outside => 0,
         }
     }
 
     /// Returns 64 random bits for the workload.
     pub fn bits(&self) -> u64 {
-        match place() {
-            Place::Fiber(world, _) | Place::Body(world) => world.core.borrow_mut().chooser.bits(Stream::Workload),
-            Place::Dying | Place::Outside => 0,
+        match caller() {
+            Caller::Fiber(world, _) | Caller::Body(world) => world.core.borrow_mut().chooser.bits(Stream::Workload),
+            Caller::Dying | Caller::Outside => 0,
         }
     }
 
     /// Adds an event of the workload to hash and trace.
     pub fn note(&self, value: u64, text: impl FnOnce() -> String) {
-        if let Place::Fiber(world, _) | Place::Body(world) = place() {
+        if let Caller::Fiber(world, _) | Caller::Body(world) = caller() {
             world.core.borrow_mut().event_named(Event::Note, value, 0, text);
         }
     }
@@ -164,7 +164,7 @@ impl SimEnv {
     pub fn violation(&self, kind: &str, message: impl Into<String>) -> ! {
         if let Some(world) = world::current() {
             world.violate(kind, message.into());
-            if let Place::Fiber(world, _) = place() {
+            if let Caller::Fiber(world, _) = caller() {
                 world.halt();
             }
         }
@@ -184,8 +184,8 @@ impl Env for SimEnv {
     }
 
     fn now(&self) -> Mono {
-        match place() {
-            Place::Fiber(world, _) | Place::Body(world) => {
+        match caller() {
+            Caller::Fiber(world, _) | Caller::Body(world) => {
                 let mut core = world.core.borrow_mut();
                 core.now_ns += 1;
                 let now = core.faults.clocks[usize::from(self.process.node)].shows(core.now_ns);
@@ -193,13 +193,13 @@ impl Env for SimEnv {
                 Mono(now)
             }
             // Time stops for dying fibers, so the number of their operations is limited too: see `DYING_OPS_MAX`.
-            Place::Dying | Place::Outside => Mono(world::current().map_or(0, |world| world.core.borrow().now_ns)),
+            Caller::Dying | Caller::Outside => Mono(world::current().map_or(0, |world| world.core.borrow().now_ns)),
         }
     }
 
     fn wall(&self) -> Wall {
-        match place() {
-            Place::Fiber(world, _) => {
+        match caller() {
+            Caller::Fiber(world, _) => {
                 let mut core = world.core.borrow_mut();
                 if let Some(micros) = core.faults.wall_step() {
                     let clock = &mut core.faults.clocks[usize::from(self.process.node)];
@@ -212,13 +212,13 @@ impl Env for SimEnv {
                 core.event(Event::Wall, wall, 0);
                 Wall(wall)
             }
-            Place::Body(world) => Wall(world.core.borrow().wall_us(self.process.node)),
-            Place::Dying | Place::Outside => Wall(0),
+            Caller::Body(world) => Wall(world.core.borrow().wall_us(self.process.node)),
+            Caller::Dying | Caller::Outside => Wall(0),
         }
     }
 
     fn sleep(&self, duration: Duration) {
-        if let Place::Fiber(world, me) = place() {
+        if let Caller::Fiber(world, me) = caller() {
             let ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
             let passes = {
                 let mut core = world.core.borrow_mut();
@@ -230,39 +230,39 @@ impl Env for SimEnv {
     }
 
     fn rand_u64(&self) -> u64 {
-        match place() {
-            Place::Fiber(world, _) | Place::Body(world) => {
+        match caller() {
+            Caller::Fiber(world, _) | Caller::Body(world) => {
                 let mut core = world.core.borrow_mut();
                 let bits = core.chooser.bits(Stream::Program);
                 core.event(Event::Random, bits, 0);
                 bits
             }
-            Place::Dying | Place::Outside => 0,
+            Caller::Dying | Caller::Outside => 0,
         }
     }
 
     fn spawn(&self, name: &'static str, body: impl FnOnce() + Send + 'static) -> io::Result<SimJoin> {
-        match place() {
-            Place::Dying => Err(io::Error::other("the process is being killed")),
+        match caller() {
+            Caller::Dying => Err(io::Error::other("the process is being killed")),
             _ => Ok(self.spawn_local(name, body)),
         }
     }
 
     fn yield_point(&self) {
-        if let Place::Fiber(world, me) = place() {
+        if let Caller::Fiber(world, me) = caller() {
             world.core.borrow_mut().event(Event::Yield, 0, 0);
             world.yield_point(me);
         }
     }
 
     fn race_point(&self) {
-        if let Place::Fiber(world, me) = place() {
+        if let Caller::Fiber(world, me) = caller() {
             world.race_point(me);
         }
     }
 
     fn buggify(&self, site: &'static str) -> bool {
-        let Place::Fiber(world, _) = place() else { return false };
+        let Caller::Fiber(world, _) = caller() else { return false };
         let mut core = world.core.borrow_mut();
         if !core.faults.config.buggify {
             return false;
@@ -278,7 +278,7 @@ impl Env for SimEnv {
     }
 
     fn limit(&self, name: &'static str, usual: u64) -> u64 {
-        let (Place::Fiber(world, _) | Place::Body(world)) = place() else { return usual };
+        let (Caller::Fiber(world, _) | Caller::Body(world)) = caller() else { return usual };
         if let Some(limit) = world.machines.borrow_mut().get(self.process.node).limits.get(name) {
             return *limit;
         }
@@ -295,7 +295,7 @@ impl Env for SimEnv {
     }
 
     fn reached(&self, mark: &'static str) {
-        if let Place::Fiber(world, _) = place() {
+        if let Caller::Fiber(world, _) = caller() {
             let mut core = world.core.borrow_mut();
             core.marks.insert(mark);
             core.event_named(Event::Mark, hash64(mark.as_bytes(), 0), 0, || mark.to_owned());
@@ -303,7 +303,7 @@ impl Env for SimEnv {
     }
 
     fn observe(&self, event: &dyn std::any::Any) {
-        if let Place::Fiber(world, _) = place()
+        if let Caller::Fiber(world, _) = caller()
             && let Some(observer) = world.observer.get()
         {
             observer(event);
@@ -311,9 +311,9 @@ impl Env for SimEnv {
     }
 
     fn planted(&self, name: &'static str) -> bool {
-        match place() {
-            Place::Fiber(world, _) | Place::Body(world) => world.planted(name),
-            Place::Dying | Place::Outside => false,
+        match caller() {
+            Caller::Fiber(world, _) | Caller::Body(world) => world.planted(name),
+            Caller::Dying | Caller::Outside => false,
         }
     }
 }

@@ -40,7 +40,7 @@ impl Rate {
     }
 }
 
-/// The place in a run where a fault strikes. Indices count over the whole run, across restarts, from 0.
+/// The position in a run where a fault strikes. Indices count over the whole run, across restarts, from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum At {
     /// The n-th mutating disk operation: create, write, truncate, sync, rename, link, remove, mkdir, directory sync.
@@ -274,10 +274,10 @@ impl Fault {
     }
 }
 
-/// A fault and its place in the run.
+/// A fault and its position in the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultEvent {
-    /// The place.
+    /// The position.
     pub at: At,
     /// The fault.
     pub fault: Fault,

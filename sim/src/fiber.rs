@@ -130,8 +130,8 @@ pub(crate) fn install_panic_hook() {
         let former = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             let text = info.payload_as_str().unwrap_or("a panic without a message");
-            let place = info.location().map(|at| format!(" at {}:{}", at.file(), at.line())).unwrap_or_default();
-            if !world::note_panic(format!("{text}{place}")) {
+            let location = info.location().map(|at| format!(" at {}:{}", at.file(), at.line())).unwrap_or_default();
+            if !world::note_panic(format!("{text}{location}")) {
                 former(info);
             }
         }));

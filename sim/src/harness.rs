@@ -151,9 +151,9 @@ impl Harness {
         *self.world.disks[0].borrow_mut() = disk;
     }
 
-    /// Adds a remark to the trace.
-    pub(crate) fn remark(&self, text: impl FnOnce() -> String) {
-        self.world.core.borrow_mut().remark(Event::Told, text);
+    /// Adds an annotation to the trace.
+    pub(crate) fn annotate(&self, text: impl FnOnce() -> String) {
+        self.world.core.borrow_mut().annotate(Event::Told, text);
     }
 
     /// Limits the remaining steps of the run, in case a program does not end on a state that it does not expect.

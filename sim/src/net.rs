@@ -6,7 +6,7 @@
 
 use crate::scheduler::Reason;
 use crate::trace::{Event, mix};
-use crate::world::{Place, place};
+use crate::world::{Caller, caller};
 use aidb::base::hash::hash64;
 use aidb::env::{Net, NodeId};
 use bytes::Bytes;
@@ -42,7 +42,7 @@ pub(crate) struct SimNet {
 impl SimNet {
     /// Opens an address on a network with `nodes` nodes.
     pub(crate) fn new(address: u8, nodes: u8) -> SimNet {
-        if let Place::Fiber(world, _) = place() {
+        if let Caller::Fiber(world, _) = caller() {
             world.network.borrow_mut().nodes = nodes;
         }
         SimNet { address }
@@ -50,7 +50,7 @@ impl SimNet {
 
     /// Sends a frame, which may be lost.
     pub(crate) fn post(&self, to: u8, bytes: Bytes) {
-        let Place::Fiber(world, me) = place() else { return };
+        let Caller::Fiber(world, me) = caller() else { return };
         {
             let (core, network) = (&mut *world.core.borrow_mut(), &mut *world.network.borrow_mut());
             let arrivals = if to == self.address {
@@ -77,7 +77,7 @@ impl SimNet {
 
     /// Waits for a frame, at most for `timeout`. One fiber at a time may wait at an address.
     pub(crate) fn receive(&self, timeout: Option<Duration>) -> Option<Frame> {
-        let Place::Fiber(world, me) = place() else { return None };
+        let Caller::Fiber(world, me) = caller() else { return None };
         world.switch_point(me);
         let until = timeout.map(|timeout| world.core.borrow().now_ns + timeout.as_nanos() as u64);
         loop {

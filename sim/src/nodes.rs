@@ -11,7 +11,7 @@ use crate::fault::Loss;
 use crate::harness::Exit;
 use crate::scheduler::{Reason, State};
 use crate::trace::Event;
-use crate::world::{Crash, LINGER_NS, Place, World, place};
+use crate::world::{Caller, Crash, LINGER_NS, World, caller};
 use std::path::Path;
 
 impl World {
@@ -64,10 +64,10 @@ impl SimEnv {
     /// # Panics
     /// If called outside a fiber.
     pub(crate) fn run_node(&self, node: u8, main: impl FnOnce(SimEnv) + 'static) -> Exit {
-        let (world, me) = match place() {
-            Place::Fiber(world, me) => (world, me),
-            Place::Dying => return Exit::Violated,
-            Place::Outside | Place::Body(_) => panic!("nodes are started by fibers"),
+        let (world, me) = match caller() {
+            Caller::Fiber(world, me) => (world, me),
+            Caller::Dying => return Exit::Violated,
+            Caller::Outside | Caller::Body(_) => panic!("nodes are started by fibers"),
         };
         let env = world.begin(node);
         world.core.borrow_mut().crashed[usize::from(node)] = None;
@@ -99,7 +99,7 @@ impl SimEnv {
 
     /// Kills one node, or all of them; with a `loss` they lose power. For fibers outside the nodes.
     pub(crate) fn crash_nodes(&self, node: Option<u8>, loss: Option<Loss>) {
-        if let Place::Fiber(world, me) = place() {
+        if let Caller::Fiber(world, me) = caller() {
             world.begin_crash(Crash { node, loss });
             world.block_for(me, 1, Reason::Sleep);
         }
@@ -127,7 +127,7 @@ impl SimEnv {
     ///
     /// A minority may stay unavailable until [`end_left`](Self::end_left); returns the nodes that the caller must kill for that.
     pub(crate) fn end_faults(&self, nodes: u8) -> Vec<u8> {
-        let Place::Fiber(world, _) = place() else { return Vec::new() };
+        let Caller::Fiber(world, _) = caller() else { return Vec::new() };
         let mut core = world.core.borrow_mut();
         core.wake_all(|reason| reason == Reason::Pause);
         let dead = core.faults.end(nodes);
@@ -137,7 +137,7 @@ impl SimEnv {
 
     /// Reconnects the nodes that stayed unavailable when the faults ended.
     pub(crate) fn end_left(&self) {
-        if let Place::Fiber(world, _) = place() {
+        if let Caller::Fiber(world, _) = caller() {
             world.core.borrow_mut().faults.end_left();
         }
     }

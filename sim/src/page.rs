@@ -48,7 +48,7 @@ struct Run<'a> {
     kind: Vec<u8>,
     text: Vec<usize>,
     /// Entries that do not count as events of the run.
-    remarks: Vec<usize>,
+    annotations: Vec<usize>,
     /// Events that concern every thread.
     lines: Vec<usize>,
 }
@@ -66,7 +66,7 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
         who: Vec::new(),
         kind: Vec::new(),
         text: Vec::new(),
-        remarks: Vec::new(),
+        annotations: Vec::new(),
         lines: Vec::new(),
     };
     // A checker that judges the whole run gives its verdict after the last event.
@@ -89,7 +89,7 @@ pub fn page(title: &str, outcome: &Outcome) -> String {
             run.threads[number] = &event.note;
         }
         if matches!(event.event, Event::Told | Event::Violation) {
-            run.remarks.push(at);
+            run.annotations.push(at);
         }
         if matches!(event.event, Event::Start | Event::Finish | Event::Crash) {
             run.lines.push(at);

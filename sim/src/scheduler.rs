@@ -83,7 +83,7 @@ pub(crate) struct Thread {
     pub(crate) panicked: bool,
     /// Counts the fiber's waits; a timer of an earlier wait is stale.
     pub(crate) wait: u64,
-    /// The condition variable that the fiber waits for, set before it unlocks, and its place in the queue.
+    /// The condition variable that the fiber waits for, set before it unlocks, and its position in the queue.
     pub(crate) queued: Option<(u32, u64)>,
     pub(crate) timed_out: bool,
     /// The earliest deadline that its future has noted while it was polled.
@@ -223,8 +223,8 @@ impl Core {
     }
 
     /// Adds an entry for readers of the trace only.
-    pub(crate) fn remark(&mut self, event: Event, note: impl FnOnce() -> String) {
-        self.trace.remark(self.now_ns, self.current, event, note);
+    pub(crate) fn annotate(&mut self, event: Event, note: impl FnOnce() -> String) {
+        self.trace.annotate(self.now_ns, self.current, event, note);
     }
 
     /// Adds an event for each fault that fired since the last time.

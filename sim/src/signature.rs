@@ -34,7 +34,7 @@ fn panic(message: &str) -> String {
         None => message,
     };
     match message.rsplit_once(" at ") {
-        Some((text, place)) if place.contains(".rs:") => format!("{} at {place}", clause(text)),
+        Some((text, location)) if location.contains(".rs:") => format!("{} at {location}", clause(text)),
         _ => clause(message),
     }
 }

@@ -9,7 +9,7 @@
 
 use crate::scheduler::{Process, Reason};
 use crate::trace::Event;
-use crate::world::{Place, World, outside, place};
+use crate::world::{Caller, World, caller, outside};
 use aidb::env::{EnvCondvar, EnvJoin};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
@@ -32,9 +32,9 @@ fn number(cell: &AtomicU32, world: &World) -> u32 {
 }
 
 #[cold]
-fn would_block(place: &Place) -> ! {
-    match place {
-        Place::Outside => panic!("{}", outside()),
+fn would_block(caller: &Caller) -> ! {
+    match caller {
+        Caller::Outside => panic!("{}", outside()),
         _ => panic!("a thread of the process holds the lock, and the body of a run cannot wait for it"),
     }
 }
@@ -78,14 +78,14 @@ unsafe impl lock_api::RawMutex for SimRawMutex {
     type GuardMarker = lock_api::GuardNoSend;
 
     fn lock(&self) {
-        match place() {
-            Place::Dying => self.word.store(BODY, Relaxed),
-            place @ (Place::Outside | Place::Body(_)) => {
+        match caller() {
+            Caller::Dying => self.word.store(BODY, Relaxed),
+            caller @ (Caller::Outside | Caller::Body(_)) => {
                 if !self.take(BODY) {
-                    would_block(&place);
+                    would_block(&caller);
                 }
             }
-            Place::Fiber(world, me) => {
+            Caller::Fiber(world, me) => {
                 world.switch_point(me);
                 let lock = number(&self.number, &world);
                 let mut waited = 0;
@@ -100,13 +100,13 @@ unsafe impl lock_api::RawMutex for SimRawMutex {
     }
 
     fn try_lock(&self) -> bool {
-        match place() {
-            Place::Dying => {
+        match caller() {
+            Caller::Dying => {
                 self.word.store(BODY, Relaxed);
                 true
             }
-            Place::Outside | Place::Body(_) => self.take(BODY),
-            Place::Fiber(world, me) => {
+            Caller::Outside | Caller::Body(_) => self.take(BODY),
+            Caller::Fiber(world, me) => {
                 world.switch_point(me);
                 let lock = number(&self.number, &world);
                 let taken = self.take(me + 1);
@@ -118,7 +118,7 @@ unsafe impl lock_api::RawMutex for SimRawMutex {
 
     unsafe fn unlock(&self) {
         self.word.store(FREE, Relaxed);
-        if let Place::Fiber(world, me) = place() {
+        if let Caller::Fiber(world, me) = caller() {
             let lock = number(&self.number, &world);
             world.unlocked(me, Event::Unlock, lock);
         }
@@ -167,14 +167,14 @@ unsafe impl lock_api::RawRwLock for SimRawRwLock {
     type GuardMarker = lock_api::GuardNoSend;
 
     fn lock_shared(&self) {
-        match place() {
-            Place::Dying => {}
-            place @ (Place::Outside | Place::Body(_)) => {
+        match caller() {
+            Caller::Dying => {}
+            caller @ (Caller::Outside | Caller::Body(_)) => {
                 if !self.take_shared() {
-                    would_block(&place);
+                    would_block(&caller);
                 }
             }
-            Place::Fiber(world, me) => {
+            Caller::Fiber(world, me) => {
                 world.switch_point(me);
                 let lock = number(&self.number, &world);
                 let mut waited = 0;
@@ -195,10 +195,10 @@ unsafe impl lock_api::RawRwLock for SimRawRwLock {
     }
 
     fn try_lock_shared(&self) -> bool {
-        match place() {
-            Place::Dying => true,
-            Place::Outside | Place::Body(_) => self.take_shared(),
-            Place::Fiber(world, me) => {
+        match caller() {
+            Caller::Dying => true,
+            Caller::Outside | Caller::Body(_) => self.take_shared(),
+            Caller::Fiber(world, me) => {
                 world.switch_point(me);
                 let lock = number(&self.number, &world);
                 let taken = self.take_shared();
@@ -210,21 +210,21 @@ unsafe impl lock_api::RawRwLock for SimRawRwLock {
 
     unsafe fn unlock_shared(&self) {
         self.release_shared();
-        if let Place::Fiber(world, me) = place() {
+        if let Caller::Fiber(world, me) = caller() {
             let lock = number(&self.number, &world);
             world.unlocked(me, Event::ReadUnlock, lock);
         }
     }
 
     fn lock_exclusive(&self) {
-        match place() {
-            Place::Dying => self.word.store(WRITER, Relaxed),
-            place @ (Place::Outside | Place::Body(_)) => {
+        match caller() {
+            Caller::Dying => self.word.store(WRITER, Relaxed),
+            caller @ (Caller::Outside | Caller::Body(_)) => {
                 if !self.take_exclusive() {
-                    would_block(&place);
+                    would_block(&caller);
                 }
             }
-            Place::Fiber(world, me) => {
+            Caller::Fiber(world, me) => {
                 world.switch_point(me);
                 let lock = number(&self.number, &world);
                 let mut waited = 0;
@@ -238,13 +238,13 @@ unsafe impl lock_api::RawRwLock for SimRawRwLock {
     }
 
     fn try_lock_exclusive(&self) -> bool {
-        match place() {
-            Place::Dying => {
+        match caller() {
+            Caller::Dying => {
                 self.word.store(WRITER, Relaxed);
                 true
             }
-            Place::Outside | Place::Body(_) => self.take_exclusive(),
-            Place::Fiber(world, me) => {
+            Caller::Outside | Caller::Body(_) => self.take_exclusive(),
+            Caller::Fiber(world, me) => {
                 world.switch_point(me);
                 let lock = number(&self.number, &world);
                 let taken = self.take_exclusive();
@@ -256,7 +256,7 @@ unsafe impl lock_api::RawRwLock for SimRawRwLock {
 
     unsafe fn unlock_exclusive(&self) {
         self.word.store(FREE, Relaxed);
-        if let Place::Fiber(world, me) = place() {
+        if let Caller::Fiber(world, me) = caller() {
             let lock = number(&self.number, &world);
             world.unlocked(me, Event::Unlock, lock);
         }
@@ -275,11 +275,11 @@ pub struct SimCondvar {
 
 impl SimCondvar {
     fn wait_until<T>(&self, guard: &mut lock_api::MutexGuard<'_, SimRawMutex, T>, timeout: Option<Duration>) -> bool {
-        let (world, me) = match place() {
-            Place::Dying => return true,
-            Place::Outside => panic!("{}", outside()),
-            Place::Body(_) => panic!("only a thread of the process can wait for a condition variable"),
-            Place::Fiber(world, me) => (world, me),
+        let (world, me) = match caller() {
+            Caller::Dying => return true,
+            Caller::Outside => panic!("{}", outside()),
+            Caller::Body(_) => panic!("only a thread of the process can wait for a condition variable"),
+            Caller::Fiber(world, me) => (world, me),
         };
         let condvar = number(&self.number, &world);
         let timeout_ns = timeout.map(|timeout| u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX));
@@ -307,7 +307,7 @@ impl SimCondvar {
     }
 
     fn wake(&self, all: bool) {
-        let Place::Fiber(world, me) = place() else { return };
+        let Caller::Fiber(world, me) = caller() else { return };
         let condvar = number(&self.number, &world);
         {
             let mut core = world.core.borrow_mut();
@@ -347,7 +347,7 @@ pub struct SimJoin {
 impl EnvJoin for SimJoin {
     /// Blocks until the thread has ended. A dying fiber does not wait and receives no error.
     fn join(self) -> bool {
-        let Place::Fiber(world, me) = place() else { return true };
+        let Caller::Fiber(world, me) = caller() else { return true };
         world.switch_point(me);
         loop {
             {

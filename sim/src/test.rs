@@ -185,7 +185,7 @@ where
                     .violation("gives-up", format!("the program ends with an error on a disk that is well: {error}"));
             }
             (Exit::Finished, Some(Err(error))) => {
-                harness.remark(|| format!("the program ended with an error: {error}"))
+                harness.annotate(|| format!("the program ended with an error: {error}"))
             }
             (Exit::Crashed { .. }, _) if looks_at_crashes => crashes.keep(harness),
             _ => {}
@@ -197,7 +197,7 @@ where
     }
     harness.set_crashes(false);
     harness.set_faults(false);
-    harness.remark(|| "the check".into());
+    harness.annotate(|| "the check".into());
     if let (Exit::Finished, Some(Err(error))) = part(harness, check, &known) {
         harness.violation("check", error);
     }

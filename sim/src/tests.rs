@@ -341,7 +341,7 @@ fn thread_that_outlives_main_is_a_leak() {
 }
 
 #[test]
-fn panic_of_a_thread_is_a_violation_with_message_and_place() {
+fn panic_of_a_thread_is_a_violation_with_message_and_position() {
     for seed in 0..20 {
         let outcome = process(&WorldConfig::calm(seed), |env| {
             let lock = Arc::new(SimMutex::new(0));

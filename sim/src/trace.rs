@@ -153,7 +153,7 @@ impl Trace {
 
 impl Trace {
     /// Records an entry that is no event of the run: the run is the same with and without it.
-    pub(crate) fn remark(&mut self, ns: u64, fiber: Option<u32>, event: Event, note: impl FnOnce() -> String) {
+    pub(crate) fn annotate(&mut self, ns: u64, fiber: Option<u32>, event: Event, note: impl FnOnce() -> String) {
         if self.recording {
             self.events.push(TraceEvent { index: self.count, ns, fiber, event, a: 0, b: 0, note: note() });
         }

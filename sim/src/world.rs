@@ -1,7 +1,7 @@
 //! The world: one OS thread, its fibers, its clock, its disk, and the loop that runs them.
 //!
 //! Operations of the environment find the world through a thread-local pointer, because the raw locks of `lock_api` have no field for it.
-//! An operation first asks [`place`] for the context of its caller:
+//! An operation first asks [`caller`] for the context of its caller:
 //! - in a fiber: it may switch, block, and meet faults;
 //! - in the body of a run (the harness): it neither switches nor meets faults, and must not block;
 //! - in a fiber that is being killed, or unwinds from a panic: it does nothing, fails if it can, and never blocks;
@@ -72,7 +72,7 @@ pub(crate) struct Crash {
 }
 
 /// The context of an operation's caller.
-pub(crate) enum Place {
+pub(crate) enum Caller {
     Outside,
     Body(Rc<World>),
     Dying,
@@ -101,25 +101,25 @@ pub(crate) fn was_called_from_outside() -> bool {
 
 /// Returns the context of the caller.
 #[inline]
-pub(crate) fn place() -> Place {
+pub(crate) fn caller() -> Caller {
     let mut give_up = false;
-    let place = current::WORLD.with(|world| match world.borrow().as_ref() {
-        None => Place::Outside,
+    let caller = current::WORLD.with(|world| match world.borrow().as_ref() {
+        None => Caller::Outside,
         Some(world) => {
             if world.killing.get() || world.panicking.get() {
                 give_up = world.count_dying_op();
-                return Place::Dying;
+                return Caller::Dying;
             }
             match world.running.get() {
-                None => Place::Body(Rc::clone(world)),
-                Some(fiber) => Place::Fiber(Rc::clone(world), fiber),
+                None => Caller::Body(Rc::clone(world)),
+                Some(fiber) => Caller::Fiber(Rc::clone(world), fiber),
             }
         }
     });
     if give_up {
         fiber::suspend_for_good();
     }
-    place
+    caller
 }
 
 /// Returns the world of this OS thread.
@@ -225,7 +225,7 @@ impl World {
         if let Ok(mut core) = self.core.try_borrow_mut() {
             core.stop = Some(Stop::Violation);
             if first {
-                core.remark(Event::Violation, || violation.to_string());
+                core.annotate(Event::Violation, || violation.to_string());
             }
         }
     }

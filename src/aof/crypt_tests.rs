@@ -270,13 +270,13 @@ fn forge(env: &TestEnv, change: impl FnOnce(&mut FrameHeader, &mut Vec<u8>)) {
     let header = header_of(env, 1);
     env.damage(&path(1), |bytes| {
         let frame = &bytes[HEADER_BYTES..];
-        let mut forged = FrameHeader::decode(frame, &header.place(0)).unwrap();
+        let mut forged = FrameHeader::decode(frame, &header.location(0)).unwrap();
         let length = forged.stored_bytes() as usize;
         let mut stored = frame[FRAME_BYTES..FRAME_BYTES + length].to_vec();
         change(&mut forged, &mut stored);
         assert_eq!(stored.len(), length);
         forged.payload_crc = crc32c(&[], &[&stored]);
-        bytes[HEADER_BYTES..HEADER_BYTES + FRAME_BYTES].copy_from_slice(&forged.encode(&header.place(0)));
+        bytes[HEADER_BYTES..HEADER_BYTES + FRAME_BYTES].copy_from_slice(&forged.encode(&header.location(0)));
         bytes[HEADER_BYTES + FRAME_BYTES..][..length].copy_from_slice(&stored);
     });
 }

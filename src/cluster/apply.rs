@@ -4,13 +4,13 @@
 //! The engine has no log of its own, so after a crash it holds a prefix of the group's log. The remaining entries are applied again.
 
 use super::format::{self, Applied, Write};
-use super::lives::buffered;
+use super::generations::buffered;
 use super::replica::ReplicaStore;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::env::Env;
 use crate::lsm::WriteBatch;
-use crate::raft::{Entry, EntryId, LeaderTerm, Life, Members, SnapshotReader, StateMachine};
+use crate::raft::{Entry, EntryId, Generation, LeaderTerm, Members, SnapshotReader, StateMachine};
 use ::bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -44,13 +44,14 @@ impl<E: Env> ReplicaStore<E> {
         if self.engine.env().planted("raft_applied_apart") {
             self.engine.write_opt(std::mem::take(&mut batch), buffered())?;
         }
-        let unchanged = || Ok::<_, Error>(self.members(self.life())?.unwrap_or_else(|| Members::founders(self.nodes)));
+        let unchanged =
+            || Ok::<_, Error>(self.members(self.generation())?.unwrap_or_else(|| Members::initial(self.nodes)));
         if members.changed_at() == last.index && self.engine.env().planted("raft_members_apart_from_applied") {
-            batch.put(format::applied_key(self.life()), Applied { last, members: unchanged()? }.encode());
+            batch.put(format::applied_key(self.generation()), Applied { last, members: unchanged()? }.encode());
             self.engine.write_opt(std::mem::take(&mut batch), buffered())?;
         }
         let members = if members.changed_at() > last.index { unchanged()? } else { members.clone() };
-        batch.put(format::applied_key(self.life()), Applied { last, members }.encode());
+        batch.put(format::applied_key(self.generation()), Applied { last, members }.encode());
         let commit = self.engine.write_opt(batch, buffered())?;
         self.tabled.lock().since.push_back((commit.seq, last.index));
         entries.iter().for_each(|entry| self.saw_applied(LeaderTerm(entry.mark.term), &entry.data));
@@ -58,14 +59,14 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     fn add(&self, batch: &mut WriteBatch, entry: &Entry) -> Result<()> {
-        let life = self.life();
+        let generation = self.generation();
         for write in format::writes(&entry.data) {
             match write.ok_or_else(|| self.damaged("an entry that a later version has written"))? {
-                Write::Put(key, value) => batch.put(format::engine_key(life, key), value),
-                Write::Delete(key) => batch.delete(format::engine_key(life, key)),
+                Write::Put(key, value) => batch.put(format::engine_key(generation, key), value),
+                Write::Delete(key) => batch.delete(format::engine_key(generation, key)),
                 Write::DeleteRange(from, to) => {
-                    let to = to.map_or_else(|| format::engine_end(life), |to| format::engine_key(life, to));
-                    batch.delete_range(format::engine_key(life, from)..to);
+                    let to = to.map_or_else(|| format::engine_end(generation), |to| format::engine_key(generation, to));
+                    batch.delete_range(format::engine_key(generation, from)..to);
                 }
             }
         }
@@ -74,15 +75,15 @@ impl<E: Env> ReplicaStore<E> {
 }
 
 impl<E: Env> StateMachine for ReplicaStore<E> {
-    fn switch_to(&self, life: Life) -> Result<()> {
-        self.begin_life(life)?;
+    fn switch_to(&self, generation: Generation) -> Result<()> {
+        self.begin_generation(generation)?;
         // After an open or a restored snapshot, all data is in tables.
-        *self.tabled.lock() = FlushedIndex { index: self.applied_to(life)?.index, since: VecDeque::new() };
+        *self.tabled.lock() = FlushedIndex { index: self.applied_to(generation)?.index, since: VecDeque::new() };
         Ok(())
     }
 
-    fn applied(&self, life: Life) -> Result<EntryId> {
-        self.applied_to(life)
+    fn applied(&self, generation: Generation) -> Result<EntryId> {
+        self.applied_to(generation)
     }
 
     fn durable(&self) -> u64 {
@@ -98,43 +99,43 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
     }
 
     fn hold(&self) -> Arc<dyn SnapshotReader> {
-        Arc::new(self.hold_life())
+        Arc::new(self.hold_generation())
     }
 
-    fn new_life(&self) -> Life {
-        self.next_life()
+    fn new_life(&self) -> Generation {
+        self.next_generation()
     }
 
-    fn restore(&self, life: Life, part: &[u8]) -> Result<Option<Bytes>> {
-        self.restore_part(life, part)
+    fn restore(&self, generation: Generation, part: &[u8]) -> Result<Option<Bytes>> {
+        self.restore_part(generation, part)
     }
 
-    fn forget(&self, life: Life) -> Result<()> {
-        self.forget_life(life)
+    fn forget(&self, generation: Generation) -> Result<()> {
+        self.forget_generation(generation)
     }
 
     fn apply(&self, entries: &[Entry]) -> Result<()> {
-        self.apply_with(entries, &Members::founders(self.nodes))
+        self.apply_with(entries, &Members::initial(self.nodes))
     }
 
     fn keeps_members(&self) -> bool {
         true
     }
 
-    fn members(&self, life: Life) -> Result<Option<Members>> {
-        Ok(self.read_applied(life)?.map(|applied| applied.members))
+    fn members(&self, generation: Generation) -> Result<Option<Members>> {
+        Ok(self.read_applied(generation)?.map(|applied| applied.members))
     }
 
     fn apply_with(&self, mut entries: &[Entry], members: &Members) -> Result<()> {
-        // When the disk was full, the caller repeats entries, and those before a moment may be applied.
+        // When the disk was full, the caller repeats entries, and those before a cut may be applied.
         let applied = self.tabled.lock().applied();
         entries = &entries[entries.partition_point(|entry| entry.mark.index <= applied)..];
-        let moment = |entry: &Entry| format::decode_moment(&entry.data);
-        while let Some((at, id)) = entries.iter().enumerate().find_map(|(at, entry)| Some((at, moment(entry)?))) {
+        let cut = |entry: &Entry| format::decode_cut(&entry.data);
+        while let Some((at, id)) = entries.iter().enumerate().find_map(|(at, entry)| Some((at, cut(entry)?))) {
             let is_divided = !self.engine.env().planted("cluster_moment_in_batch");
             let (before, behind) = entries.split_at(if is_divided { at + 1 } else { entries.len() });
             self.apply_batch(before, members)?;
-            self.moments.reached(self.group, id, self.is_leading(), || self.applied_data());
+            self.cuts.reached(self.group, id, self.is_leading(), || self.applied_data());
             entries = behind;
         }
         self.apply_batch(entries, members)

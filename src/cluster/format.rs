@@ -10,8 +10,8 @@
 //! | ... | store key; of a range its first one |
 //! | ... | value; of a range the store key that it ends before, empty if it has no end |
 //!
-//! An engine key is the number of the *life* of a replica (4 bytes, big-endian), followed by the store key of the
-//! [databases](crate::command::format). The log of the group names the current life; data of other lives is dropped.
+//! An engine key is the number of the *generation* of a replica (4 bytes, big-endian), followed by the store key of the
+//! [databases](crate::command::format). The log of the group names the current generation; data of other generations is dropped.
 //!
 //! A part of a snapshot has the bytes of an entry, whose writes are puts in the order of their keys.
 //!
@@ -26,23 +26,30 @@
 //!
 //! The roles are 1 votes, 2 learns, 4 votes until the joint state ends, 8 learns from then on.
 //!
-//! The entry of a [moment](super::moment) has one write, which puts the 16 bytes of its number at `00 "moment"`.
+//! The entry of a [consistent cut](super::cut) has one write, which puts the 16 bytes of its number at `00 "moment"`.
 //!
 //! **Validity.** Checksums of log and engine stand around all this; anything else found here was written by a later version, or is a bug.
 //! Both evolve by new kinds, and by the version byte.
 //!
 //! Example: `put("k", "v")` is `01  01 01000000 01000000 6b 76`.
 
-use super::moment::MomentId;
+use super::cut::CutId;
 use crate::base::coding::{Decoder, put_u32, put_u64};
-use crate::raft::{EntryId, Life, Members, ReplicaId};
+use crate::raft::{EntryId, Generation, Members, ReplicaId};
+
+/// Names of the first release.
+#[doc(hidden)]
+pub use self::{
+    CUT as MOMENT, GENERATION_BYTES as LIFE_BYTES, decode_cut as decode_moment, encode_cut as encode_moment,
+    generation_of as life_of,
+};
 
 const VERSION: u8 = 1;
 /// Length of the prefix of an engine key, before the store key.
-pub const LIFE_BYTES: usize = size_of::<u32>();
+pub const GENERATION_BYTES: usize = size_of::<u32>();
 const APPLIED: &[u8] = b"\x00applied";
-/// The store key of the last moment.
-pub const MOMENT: &[u8] = b"\x00moment";
+/// The store key of the last cut.
+pub const CUT: &[u8] = b"\x00moment";
 
 /// A write of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,21 +98,21 @@ pub fn writes(data: &[u8]) -> impl Iterator<Item = Option<Write<'_>>> {
     })
 }
 
-/// Encodes the entry of a moment.
-pub fn encode_moment(id: &MomentId) -> Vec<u8> {
+/// Encodes the entry of a cut.
+pub fn encode_cut(id: &CutId) -> Vec<u8> {
     let mut data = begin_entry();
-    put_write(&mut data, Write::Put(MOMENT, id));
+    put_write(&mut data, Write::Put(CUT, id));
     data
 }
 
-/// Returns the number of a moment, if the entry is that of one.
-pub fn decode_moment(data: &[u8]) -> Option<MomentId> {
-    const BYTES: usize = 1 + 1 + 4 + 4 + MOMENT.len() + size_of::<MomentId>();
+/// Returns the number of a cut, if the entry is that of one.
+pub fn decode_cut(data: &[u8]) -> Option<CutId> {
+    const BYTES: usize = 1 + 1 + 4 + 4 + CUT.len() + size_of::<CutId>();
     if data.len() != BYTES {
         return None;
     }
     match writes(data).next()?? {
-        Write::Put(MOMENT, id) => id.try_into().ok(),
+        Write::Put(CUT, id) => id.try_into().ok(),
         _ => None,
     }
 }
@@ -122,26 +129,26 @@ fn take_write<'a>(from: &mut Decoder<'a>) -> Option<Write<'a>> {
 }
 
 /// Returns the engine key of a store key.
-pub fn engine_key(life: Life, store_key: &[u8]) -> Vec<u8> {
-    [&life.0.to_be_bytes(), store_key].concat()
+pub fn engine_key(generation: Generation, store_key: &[u8]) -> Vec<u8> {
+    [&generation.0.to_be_bytes(), store_key].concat()
 }
 
-/// Returns the exclusive end of a range of `life` that has no end of its own.
+/// Returns the exclusive end of a range of `generation` that has no end of its own.
 ///
 /// # Panics
-/// `life` is the last of 4 billion.
-pub fn engine_end(life: Life) -> Vec<u8> {
-    life.0.checked_add(1).expect("lives are used up").to_be_bytes().to_vec()
+/// `generation` is the last of 4 billion.
+pub fn engine_end(generation: Generation) -> Vec<u8> {
+    generation.0.checked_add(1).expect("generations are used up").to_be_bytes().to_vec()
 }
 
-/// Returns the life of an engine key; none if it is malformed.
-pub fn life_of(engine_key: &[u8]) -> Option<Life> {
-    engine_key.first_chunk().map(|bytes| Life(u32::from_be_bytes(*bytes)))
+/// Returns the generation of an engine key; none if it is malformed.
+pub fn generation_of(engine_key: &[u8]) -> Option<Generation> {
+    engine_key.first_chunk().map(|bytes| Generation(u32::from_be_bytes(*bytes)))
 }
 
 /// Returns the engine key of the applied index.
-pub fn applied_key(life: Life) -> Vec<u8> {
-    engine_key(life, APPLIED)
+pub fn applied_key(generation: Generation) -> Vec<u8> {
+    engine_key(generation, APPLIED)
 }
 
 /// The applied index of a group, and its members as of that entry.
@@ -192,7 +199,7 @@ impl Applied {
 
 /// Encodes the applied index of a group whose members are the nodes `1..=nodes`.
 pub fn encode_applied(last: EntryId, nodes: u64) -> Vec<u8> {
-    Applied { last, members: Members::founders(nodes) }.encode()
+    Applied { last, members: Members::initial(nodes) }.encode()
 }
 
 /// Decodes the applied index and the number of members; `None` if a later version wrote it.
@@ -230,12 +237,12 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_an_entry_of_its_own() {
-        let mut data = encode_moment(&[7; 16]);
-        assert_eq!(decode_moment(&data), Some([7; 16]));
+    fn a_cut_is_an_entry_of_its_own() {
+        let mut data = encode_cut(&[7; 16]);
+        assert_eq!(decode_cut(&data), Some([7; 16]));
         assert_eq!(writes(&data).collect::<Vec<_>>(), [Some(Write::Put(b"\x00moment", &[7; 16]))]);
         put_write(&mut data, Write::Delete(b"k"));
-        assert_eq!(decode_moment(&data), None);
+        assert_eq!(decode_cut(&data), None);
     }
 
     #[test]

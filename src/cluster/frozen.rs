@@ -7,13 +7,13 @@ use crate::base::{Error, Result};
 use crate::command::store::{FixedStore, Store, Walk};
 use crate::env::Env;
 use crate::lsm::{Snapshot, Value};
-use crate::raft::Life;
+use crate::raft::Generation;
 use std::sync::Arc;
 
 /// A snapshot of the engine, and the writes that were still pending. It is read-only.
 pub(super) struct Frozen<E: Env> {
     pub(super) data: Snapshot<E>,
-    pub(super) life: Life,
+    pub(super) generation: Generation,
     pub(super) pending: Pending,
 }
 
@@ -21,14 +21,14 @@ impl<E: Env> FixedStore for Frozen<E> {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         match self.pending.get(key) {
             Some(value) => Ok(value.map(Value::from)),
-            None => self.data.get(engine_key(self.life, key)),
+            None => self.data.get(engine_key(self.generation, key)),
         }
     }
 
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
         let (changed, deleted) = self.pending.changes(from, to, backward);
-        let stored = self.data.scan(engine_key(self.life, from), engine_key(self.life, to));
-        Ok(Box::new(MergedWalk::begin((self.life, stored.into_cursor()?), changed, deleted, backward)?))
+        let stored = self.data.scan(engine_key(self.generation, from), engine_key(self.generation, to));
+        Ok(Box::new(MergedWalk::begin((self.generation, stored.into_cursor()?), changed, deleted, backward)?))
     }
 
     fn freeze(&self) -> Result<Arc<dyn Store>> {

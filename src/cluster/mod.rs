@@ -8,31 +8,34 @@
 //! | [`replica`] | the store below the databases of a group: writes that wait for a majority, and the engine |
 //! | `walk` | a scan over both |
 //! | `frozen` | a snapshot of both |
-//! | `founding` | the data with which a cluster begins |
-//! | [`moment`] | one state of all groups, for a backup |
+//! | `bootstrap` | the data with which a cluster begins |
+//! | [`cut`] | one state of all groups, for a backup |
+//! | [`bus`] | the frames between nodes |
 //! | `stopped` | reads the data of a stopped node |
 //! | `sealed` | encrypts small files of a node |
 //! | `apply` | applies committed entries to the engine |
-//! | `lives` | copies of the data: the current one, and those sent to or received from other nodes |
+//! | `generations` | copies of the data: the current one, and those sent to or received from other nodes |
 //! | [`mod@format`] | the format of entries and of the engine's keys |
-//! | [`roster`] | the nodes of the cluster, and the replicas that each group should have |
+//! | [`metadata`] | the nodes of the cluster, and the replicas that each group should have |
 //!
 //! The leader replicates the writes that its commands produce, not the commands. So random values, times and scripts are evaluated once.
 //!
 //! The slots are divided among groups. Each group has its own databases, log and leader, so every node leads some of them. See
 //! [`raft`](crate::raft) for the log.
 //!
-//! Nodes join and leave while the others serve; [`raft`](crate::raft) tells how. The [`roster`] says which nodes have each group.
+//! Nodes join and leave while the others serve; [`raft`](crate::raft) tells how. The cluster [`metadata`] says which nodes have each group.
 
 mod apply;
+mod bootstrap;
+pub mod bus;
+pub mod cut;
 pub mod format;
-mod founding;
+mod former_names;
 mod frozen;
-mod lives;
-pub mod moment;
+mod generations;
+pub mod metadata;
 pub mod node;
 pub mod replica;
-pub mod roster;
 #[doc(hidden)]
 pub mod sealed;
 mod stopped;
@@ -40,7 +43,9 @@ mod stopped;
 mod tests;
 mod walk;
 
-pub use founding::Founding;
+pub use bootstrap::Bootstrap;
+#[doc(hidden)]
+pub use former_names::{Founding, moment, roster};
 pub use node::Node;
 pub use replica::ReplicaStore;
 pub use stopped::{Latest, Stopped, find_node};
@@ -49,8 +54,8 @@ pub use stopped::{Latest, Stopped, find_node};
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_copy_dropped_early", "a node drops its copy of a group while it is still a voter there (D16)"),
     ("cluster_load_not_flushed", "a cluster begins before the data that was loaded for it is durable"),
-    ("cluster_moment_in_batch", "the snapshot of a moment has entries behind it, which were applied with it"),
-    ("cluster_moment_not_held", "replies behind a moment leave although other groups have none yet (D15)"),
+    ("cluster_moment_in_batch", "the snapshot of a cut has entries behind it, which were applied with it"),
+    ("cluster_moment_not_held", "replies behind a cut leave although other groups have none yet (D15)"),
     ("raft_applied_apart", "what was applied and how far that goes are not one batch of the engine (D5)"),
     ("raft_members_apart_from_applied", "a change of the members and its index are not one batch of the engine (D8)"),
     ("raft_old_life_applied", "after a snapshot, entries go on to the data from before"),

@@ -13,14 +13,14 @@
 //! **Invariant:** suppose a caller executes something under a [`LeaderTerm`] and gets [`Confirmation::Reached`] for it. Then it has seen every write
 //! confirmed before it began, and its own writes are on the disks of a majority.
 
-use super::lives;
+use super::generations;
 use super::replica::ReplicaStore;
 use crate::base::{Error, Result, report_panic};
 use crate::command::Databases;
 use crate::env::{Disk, Env, EnvJoin, Mutex, Net, NodeId};
 use crate::lsm::{Durability, Engine, Options};
 use crate::raft::{
-    self, GroupId, LeadPin, LeaderTerm, Members, NodeConfig, OnConfirmed, ReplicaId, StateMachine, Wish,
+    self, GroupId, LeadPin, LeaderTerm, Members, NodeConfig, OnConfirmed, ReplicaId, StateMachine, TargetMembership,
 };
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,8 +59,9 @@ struct Group<E: Env> {
 
 impl<E: Env> Node<E> {
     /// Opens node `member` in `dir`, or creates it there with `groups` groups. A node that joins a running cluster has 0 as
-    /// [`NodeConfig::nodes`]: its groups are empty until a [wish](Self::wish) at the other nodes names it, and its leaders send snapshots.
-    /// Its engine keeps no log, whatever `options` say, since the cluster's log has everything. The keys of `options` encrypt both.
+    /// [`NodeConfig::nodes`]: its groups are empty until a [target](Self::set_target) at the other nodes names it, and its leaders send
+    /// snapshots. Its engine keeps no log, whatever `options` say, since the cluster's log has everything. The keys of `options` encrypt
+    /// both.
     ///
     /// # Errors
     /// The directory is in use, damaged, or belongs to another node or cluster; or the device fails.
@@ -97,7 +98,7 @@ impl<E: Env> Node<E> {
         made.map_err(|error| Error::io("create", &log_dir, error))?;
         let machines = stores.iter().map(|store| store.clone() as Arc<dyn StateMachine>).collect();
         let raft = raft::Node::open_with(env.clone(), &log_dir, member, net, machines, later, keys)?;
-        lives::keep_only(&engine, stores.iter().map(|store| store.life()).collect())?;
+        generations::keep_only(&engine, stores.iter().map(|store| store.generation()).collect())?;
         Ok(Node {
             env,
             engine,
@@ -208,12 +209,12 @@ impl<E: Env> Node<E> {
         self.raft.renew(GroupId::at(group), replica);
     }
 
-    /// Sets the replicas that a group should have; see [`raft::Node::wish`].
-    pub fn wish(&self, group: usize, wish: impl Into<Wish>) {
-        self.raft.wish(GroupId::at(group), wish);
+    /// Sets the replicas that a group should have; see [`raft::Node::set_target`].
+    pub fn set_target(&self, group: usize, target: impl Into<TargetMembership>) {
+        self.raft.set_target(GroupId::at(group), target);
     }
 
-    /// Returns whether this node leads a group whose members are as wished; see [`raft::Node::settled`].
+    /// Returns whether this node leads a group whose members match the target; see [`raft::Node::settled`].
     pub fn settled(&self, group: usize) -> bool {
         self.raft.settled(GroupId::at(group))
     }
@@ -288,10 +289,10 @@ impl<E: Env> Node<E> {
     ) -> std::io::Result<()> {
         assert_eq!(databases.len(), self.groups.len(), "each group has its databases");
         let changed = Arc::new(changed);
-        for lane in 0..self.raft.lanes() {
+        for worker in 0..self.raft.workers() {
             let told = changed.clone();
             self.spawn("aikv-raft", "agrees with other nodes", move |node| {
-                node.note(node.raft.run(lane));
+                node.note(node.raft.run(worker));
                 told();
                 Ok(())
             })?;
@@ -329,7 +330,7 @@ impl<E: Env> Node<E> {
         loop {
             let now = || {
                 let of = |id| (self.raft.lead(id), self.raft.leader(id), self.raft.is_transferring(id));
-                let groups: Vec<_> = (0..self.groups.len()).map(|place| of(GroupId::at(place))).collect();
+                let groups: Vec<_> = (0..self.groups.len()).map(|index| of(GroupId::at(index))).collect();
                 (groups, self.raft.has_ended())
             };
             self.raft.watch().wait(&self.env, None, || seen.as_ref() != Some(&now()));

@@ -17,10 +17,10 @@
 //! are refused.
 
 use super::apply::FlushedIndex;
-use super::format::{self, LIFE_BYTES, Write};
+use super::cut::{CutId, Cuts};
+use super::format::{self, GENERATION_BYTES, Write};
 use super::frozen::Frozen;
-use super::lives::{Numbers, Received};
-use super::moment::{MomentId, Moments};
+use super::generations::{Numbers, Received};
 use super::walk::{Changed, Deleted, MergedWalk};
 use crate::base::key::ValueKind;
 use crate::base::limits::KEY_BYTES_MAX;
@@ -28,7 +28,7 @@ use crate::base::{Error, Result};
 use crate::command::store::{MemoryStore, Position, Store, Walk};
 use crate::env::{Env, Mutex, RwLock};
 use crate::lsm::{Engine, Value, WriteBatch};
-use crate::raft::{Entry, GroupId, LeaderTerm, Life, not_leader};
+use crate::raft::{Entry, Generation, GroupId, LeaderTerm, not_leader};
 use ::bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque, btree_map};
 use std::sync::Arc;
@@ -45,13 +45,13 @@ const ENTRY_BYTES: usize = 16 << 20;
 pub struct ReplicaStore<E: Env> {
     pub(super) engine: Engine<E>,
     pub(super) nodes: u64,
-    pub(super) life: AtomicU32,
+    pub(super) generation: AtomicU32,
     pub(super) numbers: Arc<Numbers>,
-    pub(super) received: Mutex<E, BTreeMap<Life, Received>>,
+    pub(super) received: Mutex<E, BTreeMap<Generation, Received>>,
     pub(super) tabled: Mutex<E, FlushedIndex>,
     /// The index of the group.
     pub(super) group: usize,
-    pub(super) moments: Arc<Moments<E>>,
+    pub(super) cuts: Arc<Cuts<E>>,
     pending: RwLock<E, Pending>,
 }
 
@@ -88,8 +88,8 @@ impl Gone {
 struct Staged {
     data: Vec<u8>,
     last_batch: u64,
-    /// It is the entry of a moment, and takes nothing else.
-    is_moment: bool,
+    /// It is the entry of a cut, and takes nothing else.
+    is_cut: bool,
 }
 
 #[derive(Default)]
@@ -123,7 +123,7 @@ impl Pending {
                 format::put_write(&mut data, value.as_ref().map_or(Write::Delete(key), |value| Write::Put(key, value)));
             }
             self.bytes = data.len();
-            self.staged.push_back(Staged { data, last_batch: batch, is_moment: false });
+            self.staged.push_back(Staged { data, last_batch: batch, is_cut: false });
         }
         (self.new, self.batch) = (new, batch);
     }
@@ -197,20 +197,20 @@ impl<E: Env> ReplicaStore<E> {
         nodes: u64,
     ) -> Result<Vec<Arc<ReplicaStore<E>>>> {
         let numbers = Arc::new(Numbers::of(engine, groups)?);
-        let moments = Arc::new(Moments::new(engine.env().clone()));
-        let store = |place| ReplicaStore {
+        let cuts = Arc::new(Cuts::new(engine.env().clone()));
+        let store = |index| ReplicaStore {
             engine: engine.clone(),
             nodes,
             // Another group may have the data with the number of a later one.
-            life: if place < groups - later { Life::first_of(GroupId::at(place)).0 } else { 0 }.into(),
+            generation: if index < groups - later { Generation::first_of(GroupId::at(index)).0 } else { 0 }.into(),
             numbers: numbers.clone(),
             received: Mutex::<E, _>::default(),
             tabled: Mutex::<E, _>::default(),
-            group: place,
-            moments: moments.clone(),
+            group: index,
+            cuts: cuts.clone(),
             pending: RwLock::<E, _>::new(Pending::default()),
         };
-        Ok((0..groups).map(|place| Arc::new(store(place))).collect())
+        Ok((0..groups).map(|index| Arc::new(store(index))).collect())
     }
 
     /// Starts a leadership, or the state without one. The caller reopens the databases at the same moment.
@@ -241,9 +241,9 @@ impl<E: Env> ReplicaStore<E> {
         }
     }
 
-    /// Shows the data of `life` with the writes of `entries` on top, for a stopped node. They never reach the engine.
-    pub(super) fn show(&self, life: Life, entries: &[Entry]) -> Result<()> {
-        self.life.store(life.0, Ordering::Release);
+    /// Shows the data of `generation` with the writes of `entries` on top, for a stopped node. They never reach the engine.
+    pub(super) fn show(&self, generation: Generation, entries: &[Entry]) -> Result<()> {
+        self.generation.store(generation.0, Ordering::Release);
         let mut pending = self.pending.write();
         pending.phase = Phase::Leading(LeaderTerm(u64::MAX));
         for write in entries.iter().flat_map(|entry| format::writes(&entry.data)) {
@@ -254,7 +254,7 @@ impl<E: Env> ReplicaStore<E> {
 
     /// Takes a snapshot of the data as this node has applied it, whichever node leads.
     pub fn applied_data(&self) -> Arc<dyn Store> {
-        Arc::new(Frozen { data: self.engine.snapshot(), life: self.life(), pending: Pending::default() })
+        Arc::new(Frozen { data: self.engine.snapshot(), generation: self.generation(), pending: Pending::default() })
     }
 
     /// Refuses writes with this error, or accepts them again.
@@ -267,22 +267,22 @@ impl<E: Env> ReplicaStore<E> {
         self.pending.read().bytes
     }
 
-    /// Stages the entry of a moment. Returns false if the group may have that moment already, or the node does not lead any more or has
+    /// Stages the entry of a cut. Returns false if the group may have that cut already, or the node does not lead any more or has
     /// no space.
-    pub(super) fn stage_moment(&self, lead: LeaderTerm, id: &MomentId) -> bool {
-        if !self.get(format::MOMENT).is_ok_and(|last| last.as_deref() != Some(id)) {
+    pub(super) fn stage_cut(&self, lead: LeaderTerm, id: &CutId) -> bool {
+        if !self.get(format::CUT).is_ok_and(|last| last.as_deref() != Some(id)) {
             return false;
         }
         let mut pending = self.pending.write();
         if pending.phase != Phase::Leading(lead) || pending.full.is_some() {
             return false;
         }
-        let data = format::encode_moment(id);
+        let data = format::encode_cut(id);
         pending.batch += 1;
-        pending.see(Write::Put(format::MOMENT, id));
+        pending.see(Write::Put(format::CUT, id));
         pending.bytes += data.len();
         let last_batch = pending.batch;
-        pending.staged.push_back(Staged { data, last_batch, is_moment: true });
+        pending.staged.push_back(Staged { data, last_batch, is_cut: true });
         true
     }
 
@@ -328,13 +328,13 @@ impl<E: Env> Store for ReplicaStore<E> {
             }
             pending.phase
         };
-        let value = self.engine.get(format::engine_key(self.life(), key))?;
+        let value = self.engine.get(format::engine_key(self.generation(), key))?;
         // The phase changes before another leader's entries are applied, so the value is current.
         if self.pending.read().phase == phase { Ok(value) } else { Err(not_leader()) }
     }
 
     fn prefetch(&self, key: &[u8]) -> bool {
-        self.engine.prefetch(format::engine_key(self.life(), key))
+        self.engine.prefetch(format::engine_key(self.generation(), key))
     }
 
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
@@ -347,21 +347,21 @@ impl<E: Env> Store for ReplicaStore<E> {
             }
             let (changed, deleted) = pending.changes(from, to, backward);
             // The scan sees the engine as it is here. Entries applied later are still among the pending writes.
-            let life = self.life();
-            let stored = self.engine.scan(format::engine_key(life, from), format::engine_key(life, to));
-            (changed, deleted, (life, stored))
+            let generation = self.generation();
+            let stored = self.engine.scan(format::engine_key(generation, from), format::engine_key(generation, to));
+            (changed, deleted, (generation, stored))
         };
-        let (life, stored) = stored;
-        Ok(Box::new(MergedWalk::begin((life, stored.into_cursor()?), changed, deleted, backward)?))
+        let (generation, stored) = stored;
+        Ok(Box::new(MergedWalk::begin((generation, stored.into_cursor()?), changed, deleted, backward)?))
     }
 
     fn horizon(&self, from: &[u8], to: &[u8], live_max: usize, dead_max: usize) -> Result<Option<Vec<u8>>> {
         if self.pending.read().phase == Phase::Idle {
             return Ok(None);
         }
-        let life = self.life();
-        let stored = self.engine.scan(format::engine_key(life, from), format::engine_key(life, to));
-        Ok(stored.horizon(live_max, dead_max)?.map(|key| key[LIFE_BYTES..].to_vec()))
+        let generation = self.generation();
+        let stored = self.engine.scan(format::engine_key(generation, from), format::engine_key(generation, to));
+        Ok(stored.horizon(live_max, dead_max)?.map(|key| key[GENERATION_BYTES..].to_vec()))
     }
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
@@ -389,13 +389,13 @@ impl<E: Env> Store for ReplicaStore<E> {
         if pending.bytes + writes.bytes() > PENDING_BYTES_MAX {
             return Err(Error::timed_out("too many writes wait for a majority of the nodes"));
         }
-        if let Some(long) = writes.iter().find(|write| write.key.len() > KEY_BYTES_MAX - LIFE_BYTES) {
+        if let Some(long) = writes.iter().find(|write| write.key.len() > KEY_BYTES_MAX - GENERATION_BYTES) {
             return Err(Error::invalid_argument(format_args!("a key of {} bytes is too long", long.key.len())));
         }
         pending.batch += 1;
-        let is_full = |staged: &Staged| staged.is_moment || staged.data.len() + writes.bytes() > ENTRY_BYTES;
+        let is_full = |staged: &Staged| staged.is_cut || staged.data.len() + writes.bytes() > ENTRY_BYTES;
         if pending.staged.back().is_none_or(is_full) {
-            pending.staged.push_back(Staged { data: format::begin_entry(), last_batch: 0, is_moment: false });
+            pending.staged.push_back(Staged { data: format::begin_entry(), last_batch: 0, is_cut: false });
             pending.bytes += 1;
         }
         for write in writes.iter() {
@@ -435,7 +435,7 @@ impl<E: Env> Store for ReplicaStore<E> {
             Phase::Leading(_) => {
                 let (new, gone) = (pending.new.clone(), pending.gone.clone());
                 let pending = Pending { new, gone, ..Pending::default() };
-                Ok(Arc::new(Frozen { data: self.engine.snapshot(), life: self.life(), pending }))
+                Ok(Arc::new(Frozen { data: self.engine.snapshot(), generation: self.generation(), pending }))
             }
         }
     }

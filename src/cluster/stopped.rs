@@ -7,9 +7,9 @@
 //! A node may have only some groups. Several nodes together give the [`Latest`] copy of each: by Raft's election rule, that one has every
 //! committed entry that any of them has.
 
+use super::metadata::stored;
 use super::node::LOG_DIR;
 use super::replica::ReplicaStore;
-use super::roster::stored;
 use crate::base::{Error, Result};
 use crate::command::Databases;
 use crate::command::db::DatabaseSnapshot;
@@ -32,7 +32,7 @@ pub struct Stopped<E: Env> {
     groups: Vec<Option<(Databases<E>, EntryId)>>,
     /// How many of them have slots.
     with_slots: usize,
-    /// The number of the cluster, if it has a roster.
+    /// The number of the cluster, if it has metadata.
     cluster: Option<u64>,
     lacks_past: bool,
 }
@@ -72,20 +72,20 @@ impl<E: Env> Stopped<E> {
         let with_slots = groups_with_slots(log.groups().len());
         let (mut groups, mut cluster, mut lacks_past) = (Vec::new(), None, false);
         let stores = ReplicaStore::all(&engine, log.groups().len(), 0, 0)?;
-        for (place, (store, group)) in stores.into_iter().zip(log.groups()).enumerate() {
-            let applied = store.marked(group.life())?.index;
+        for (index, (store, group)) in stores.into_iter().zip(log.groups()).enumerate() {
+            let applied = store.marked(group.generation())?.index;
             if group.is_empty() || applied < group.base().index && group.base() > log.first() {
                 groups.push(None);
                 continue;
             }
-            store.show(group.life(), &group.behind(applied)?)?;
+            store.show(group.generation(), &group.behind(applied)?)?;
             let layout = store.get(LAYOUT_KEY)?.and_then(|layout| Layout::decode(&layout));
             let count = layout.map_or(1, |layout| layout.epochs.len());
-            if place == with_slots {
-                cluster = stored::read(&*store)?.map(|roster| roster.cluster);
+            if index == with_slots {
+                cluster = stored::read(&*store)?.map(|metadata| metadata.cluster);
             }
-            lacks_past |= place < with_slots && group.is_new();
-            let slots = if place < with_slots { slots_of(place, with_slots) } else { 0..0 };
+            lacks_past |= index < with_slots && group.is_new();
+            let slots = if index < with_slots { slots_of(index, with_slots) } else { 0..0 };
             groups.push(Some((Databases::open_part(store, count, Arc::default(), slots)?, group.last())));
         }
         Ok(Stopped { engine, groups, with_slots, cluster, lacks_past })
@@ -104,14 +104,14 @@ impl<E: Env> Stopped<E> {
             let [one, other] = [one, other].map(|node| node.engine.path().display());
             return Err(Error::invalid_argument(format_args!("{one} and {other} are nodes of different clusters")));
         }
-        let latest = |place: usize| {
-            let copies = nodes.iter().filter_map(|node| node.groups.get(place)?.as_ref());
+        let latest = |index: usize| {
+            let copies = nodes.iter().filter_map(|node| node.groups.get(index)?.as_ref());
             copies.max_by_key(|(_, last)| (last.term, last.index))
         };
         let with_slots = nodes.first().map_or(0, |node| node.with_slots);
-        let moments = (0..=with_slots).filter_map(latest).map(|(databases, _)| databases.freeze(now_ms));
-        let last = (0..with_slots).map(|place| latest(place).map(|(_, last)| *last)).collect();
-        Ok(Latest { moments: moments.collect::<Result<_>>()?, last })
+        let snapshots = (0..=with_slots).filter_map(latest).map(|(databases, _)| databases.freeze(now_ms));
+        let last = (0..with_slots).map(|index| latest(index).map(|(_, last)| *last)).collect();
+        Ok(Latest { moments: snapshots.collect::<Result<_>>()?, last })
     }
 
     /// Returns whether the node was new and had not received all data from the others yet.

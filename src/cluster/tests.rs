@@ -1,8 +1,8 @@
 //! Tests the store of a leader against a map, and three nodes in one process that lose their leader.
 
-use super::moment::{MARK_TIME, MomentId};
+use super::cut::{CutId, MARK_TIME};
 use super::replica::ReplicaStore;
-use super::{Founding, Node, format};
+use super::{Bootstrap, Node, format};
 use crate::base::test_scale::scaled;
 use crate::base::{Error, ErrorKind};
 use crate::command::db::{Context, Databases, Executed, Plan};
@@ -11,7 +11,7 @@ use crate::command::store::Store;
 use crate::command::{COMMANDS, CommandFn};
 use crate::env::{Env, EnvJoin, Net, NodeId, StdEnv, plant};
 use crate::lsm::{Engine, Options, WriteBatch};
-use crate::raft::{Confirmation, Entry, EntryId, LeaderTerm, Life, NodeConfig, StateMachine};
+use crate::raft::{Confirmation, Entry, EntryId, Generation, LeaderTerm, NodeConfig, StateMachine};
 use crate::resp::{Encoder, Protocol};
 use ::bytes::Bytes;
 use proptest::collection::vec;
@@ -111,7 +111,7 @@ proptest! {
                         index += 1;
                         let entry = Entry { mark: EntryId { index, term: 2 }, data: Bytes::from(data) };
                         store.apply(&[entry]).unwrap();
-                        prop_assert_eq!(store.applied(Life::FIRST).unwrap().index, index);
+                        prop_assert_eq!(store.applied(Generation::FIRST).unwrap().index, index);
                     }
                 }
                 Op::Walk(from, to, seek) => {
@@ -220,9 +220,9 @@ fn execute((node, databases): &Served, request: &str) -> Option<String> {
     let mut batch = databases.begin(&mut plan, Context { now_ms: 1, seed: 1 });
     assert_eq!(batch.execute(0, command.run, command, &args, &mut out), Executed::Done);
     batch.commit().ok()?;
-    let (sender, fate) = mpsc::channel();
-    node.ask(1, lead, Box::new(move |fate| sender.send(fate).unwrap()));
-    (fate.recv().unwrap() == Confirmation::Reached).then(|| String::from_utf8_lossy(out.bytes()).into_owned())
+    let (sender, outcome) = mpsc::channel();
+    node.ask(1, lead, Box::new(move |outcome| sender.send(outcome).unwrap()));
+    (outcome.recv().unwrap() == Confirmation::Reached).then(|| String::from_utf8_lossy(out.bytes()).into_owned())
 }
 
 fn execute_somewhere(nodes: &[Served], request: &str) -> String {
@@ -270,9 +270,9 @@ fn another_node_goes_on_with_everything_that_was_confirmed() {
 
 /// Creates the data with which node `number` begins a cluster: `keys` keys in the second group.
 fn found(dir: &Path, number: u64, keys: usize) {
-    let founding = Founding::begin(StdEnv, dir, Options::default(), 3).unwrap();
+    let bootstrap = Bootstrap::begin(StdEnv, dir, Options::default(), 3).unwrap();
     let databases: Vec<Databases<StdEnv>> =
-        (0..3).map(|group| Databases::open(founding.store(group), 1).unwrap()).collect();
+        (0..3).map(|group| Databases::open(bootstrap.store(group), 1).unwrap()).collect();
     let (set, mut plan, mut out) = (REGISTRY.get(b"set").unwrap(), Plan::new(), Encoder::new(Protocol::Resp2));
     for key in 0..keys {
         let (key, value) = (format!("key{key}"), key.to_string());
@@ -284,7 +284,7 @@ fn found(dir: &Path, number: u64, keys: usize) {
         assert_eq!(batch.execute(0, command.run, command, &args, &mut out), Executed::Done);
         batch.commit().unwrap();
     }
-    founding.finish(member(number)).unwrap();
+    bootstrap.finish(member(number)).unwrap();
 }
 
 #[test]
@@ -299,8 +299,8 @@ fn a_cluster_begins_with_the_data_of_one_node() {
     assert_eq!(execute_somewhere(&nodes, "dbsize"), format!(":{KEYS}\r\n"));
     execute_somewhere(&nodes, "set later 1");
     // A majority had the data before the write was confirmed.
-    let (founder, _) = nodes.remove(1);
-    founder.close().unwrap();
+    let (first, _) = nodes.remove(1);
+    first.close().unwrap();
     assert_eq!(execute_somewhere(&nodes, "dbsize"), format!(":{}\r\n", KEYS + 1));
     assert_eq!(execute_somewhere(&nodes, "get key999"), "$3\r\n999\r\n");
     nodes.iter().for_each(|(node, _)| node.close().unwrap());
@@ -326,19 +326,19 @@ fn only_one_node_brings_data() {
     nodes.iter().for_each(|(node, _)| node.close().unwrap());
 }
 
-/// Returns whether the snapshot of a moment has the entries before it, and none behind. A second entry of that moment does not count.
+/// Returns whether the snapshot of a cut has the entries before it, and none behind. A second entry of that cut does not count.
 fn divides_a_batch(bug: &'static str) -> bool {
-    const ID: MomentId = [7; 16];
+    const ID: CutId = [7; 16];
     let dir = tempfile::tempdir().unwrap();
     let store = store(dir.path());
-    store.switch_to(Life::FIRST).unwrap();
-    store.moments.want(ID);
+    store.switch_to(Generation::FIRST).unwrap();
+    store.cuts.want(ID);
     let put = |key: &[u8]| {
         let mut data = format::begin_entry();
         format::put_write(&mut data, format::Write::Put(key, b"v"));
         data
     };
-    let entries = [put(b"before"), format::encode_moment(&ID), put(b"behind"), format::encode_moment(&ID)];
+    let entries = [put(b"before"), format::encode_cut(&ID), put(b"behind"), format::encode_cut(&ID)];
     let entry = |(index, data): (u64, Vec<u8>)| Entry { mark: EntryId { index, term: 2 }, data: data.into() };
     let entries: Vec<Entry> = (2..).zip(entries).map(entry).collect();
     plant(bug);
@@ -346,38 +346,38 @@ fn divides_a_batch(bug: &'static str) -> bool {
     plant("");
     // After a full disk, the caller repeats entries.
     store.apply(&entries).unwrap();
-    assert_eq!(store.applied(Life::FIRST).unwrap().index, 5);
-    let taken = store.moments.take(ID, 0).unwrap();
+    assert_eq!(store.applied(Generation::FIRST).unwrap().index, 5);
+    let taken = store.cuts.take(ID, 0).unwrap();
     taken.get(b"before").unwrap().is_some() && taken.get(b"behind").unwrap().is_none()
 }
 
 #[test]
-fn a_moment_lies_between_two_entries() {
+fn a_cut_lies_between_two_entries() {
     assert!(divides_a_batch(""));
     assert!(!divides_a_batch("cluster_moment_in_batch"));
 }
 
 /// Writes a key at the leader of a group, and returns when the reply may leave.
 fn put(node: &Node<StdEnv>, group: usize, key: &str) {
-    let ((sender, fate), mut writes) = (mpsc::channel(), WriteBatch::new());
+    let ((sender, outcome), mut writes) = (mpsc::channel(), WriteBatch::new());
     writes.put(key, "v");
     node.store(group).write(&mut writes).unwrap();
-    node.ask(group, node.lead(group).unwrap(), Box::new(move |fate| sender.send(fate).unwrap()));
-    assert_eq!(fate.recv().unwrap(), Confirmation::Reached);
+    node.ask(group, node.lead(group).unwrap(), Box::new(move |outcome| sender.send(outcome).unwrap()));
+    assert_eq!(outcome.recv().unwrap(), Confirmation::Reached);
     while node.holds_replies(group).is_some() {
         StdEnv.sleep(Duration::from_millis(1));
     }
 }
 
-/// Takes a moment while a client writes to the first group, and then to the second one, whose leader hears of the moment late. Returns
+/// Takes a cut while a client writes to the first group, and then to the second one, whose leader hears of the cut late. Returns
 /// whether the snapshots lack only the later write, or both; `None` if the nodes were too slow.
-fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: MomentId, bug: &'static str) -> Option<bool> {
+fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: CutId, bug: &'static str) -> Option<bool> {
     let mark = |node: &Node<StdEnv>| {
         let (sender, marked) = mpsc::channel();
-        node.mark_moment(id, move |groups| sender.send(groups).unwrap());
+        node.mark_cut(id, move |groups| sender.send(groups).unwrap());
         marked.recv().unwrap()
     };
-    nodes[2].want_moment(id);
+    nodes[2].want_cut(id);
     let began = StdEnv.now();
     let first = mark(&nodes[0]);
     let (key, at) = (format!("{id:?}"), nodes.to_vec());
@@ -405,7 +405,7 @@ fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: MomentId, bug: &'static str) -> O
     }
     assert!(nodes.iter().all(|node| mark(node).is_empty()), "a late question marks no group again");
     let has = |group: usize| loop {
-        match nodes[2].take_moment(id, group) {
+        match nodes[2].take_cut(id, group) {
             Some(taken) => break taken.get(format!("{id:?}").as_bytes()).unwrap().is_some(),
             None => StdEnv.sleep(Duration::from_millis(5)),
         }
@@ -414,7 +414,7 @@ fn has_no_gap(nodes: &[Arc<Node<StdEnv>>], id: MomentId, bug: &'static str) -> O
 }
 
 #[test]
-fn no_reply_leaves_between_the_moments_of_two_groups() {
+fn no_reply_leaves_between_the_cuts_of_two_groups() {
     let (dirs, net) = ([(); 3].map(|()| tempfile::tempdir().unwrap()), Calls::default());
     let nodes: Vec<_> = (1..4).map(|number| serve(dirs[number as usize - 1].path(), number, &net).0).collect();
     net.0.set(nodes.clone()).unwrap();
@@ -434,5 +434,5 @@ fn data_of_another_cluster_is_refused() {
         |number| Node::open(StdEnv, dir.path(), Options::default(), 3, member(number), Arc::new(Calls::default()));
     drop(open(1).unwrap());
     assert!(open(2).unwrap_err().to_string().contains("the data of node 1"));
-    assert_eq!(format::LIFE_BYTES, 4);
+    assert_eq!(format::GENERATION_BYTES, 4);
 }

@@ -2,11 +2,11 @@
 //!
 //! Both sides show the same moment. Each walk has its own, used by one thread.
 
-use super::format::{LIFE_BYTES, engine_key};
+use super::format::{GENERATION_BYTES, engine_key};
 use crate::base::Result;
 use crate::command::store::Walk;
 use crate::lsm::Cursor;
-use crate::raft::Life;
+use crate::raft::Generation;
 use ::bytes::Bytes;
 use std::cmp::Ordering;
 
@@ -19,7 +19,7 @@ pub(super) type Deleted = (Bytes, Option<Bytes>);
 #[derive(Default)]
 pub(super) struct MergedWalk {
     /// The prefix of the engine's keys, and its side of the walk.
-    life: Option<Life>,
+    generation: Option<Generation>,
     stored: Option<Cursor>,
     /// In the direction of the walk.
     changed: Vec<Changed>,
@@ -43,7 +43,7 @@ enum At {
 impl MergedWalk {
     /// Starts a walk over `stored`, with `changed` on top, and without the ranges in `deleted`.
     pub(super) fn begin(
-        (life, mut stored): (Life, Cursor),
+        (generation, mut stored): (Generation, Cursor),
         changed: Vec<Changed>,
         deleted: Vec<Deleted>,
         backward: bool,
@@ -53,18 +53,25 @@ impl MergedWalk {
         } else {
             stored.seek_to_first()?;
         }
-        let mut walk =
-            MergedWalk { life: Some(life), stored: Some(stored), changed, next: 0, deleted, backward, at: At::End };
+        let mut walk = MergedWalk {
+            generation: Some(generation),
+            stored: Some(stored),
+            changed,
+            next: 0,
+            deleted,
+            backward,
+            at: At::End,
+        };
         walk.settle()?;
         Ok(walk)
     }
 
     fn stored_key(&self) -> Option<&[u8]> {
-        self.stored.as_ref().filter(|cursor| cursor.valid()).map(|cursor| &cursor.key()[LIFE_BYTES..])
+        self.stored.as_ref().filter(|cursor| cursor.valid()).map(|cursor| &cursor.key()[GENERATION_BYTES..])
     }
 
     fn engine_key(&self, key: &[u8]) -> Vec<u8> {
-        engine_key(self.life.expect("it stands on something"), key)
+        engine_key(self.generation.expect("it stands on something"), key)
     }
 
     fn step_stored(&mut self) -> Result<()> {

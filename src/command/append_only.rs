@@ -6,7 +6,7 @@ use super::db::DatabaseSnapshot;
 use super::{Databases, Replayer, dump};
 use crate::base::Result;
 use crate::env::Env;
-use crate::persistence::aof::{CommandLog, Files, Loaded, LogPaths};
+use crate::persistence::append_only::{CommandLog, Files, Loaded, LogPaths};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub struct LoadedLog {
     pub needs_rewrite: bool,
 }
 
-/// Loads the log at `place` into empty databases, and attaches it for further commands. Returns `None` if there is no log.
+/// Loads the log at `paths` into empty databases, and attaches it for further commands. Returns `None` if there is no log.
 ///
 /// The data gets the position in a replication stream that the log names. Clients must not write before that stream goes on.
 ///
@@ -31,21 +31,21 @@ pub struct LoadedLog {
 pub fn load<E: Env>(
     env: &E,
     databases: &Databases<E>,
-    place: &LogPaths,
+    paths: &LogPaths,
     takes_torn: bool,
 ) -> Result<Option<LoadedLog>> {
-    let files = Files::find(env, place)?;
+    let files = Files::find(env, paths)?;
     if files.is_empty() {
         return Ok(None);
     }
     let mut replayer = Replayer::new(env.clone(), databases, env.wall().millis());
-    let loaded = files.load(env, place, takes_torn, &mut replayer)?;
-    let remarked = replayer.into_place();
-    let needs_rewrite = remarked.is_replaced();
-    if let Some((history, position)) = remarked.finish() {
+    let loaded = files.load(env, paths, takes_torn, &mut replayer)?;
+    let annotated = replayer.into_position();
+    let needs_rewrite = annotated.is_replaced();
+    if let Some((history, position)) = annotated.finish() {
         databases.write_records(&databases.stream().turn(), Some(&history), position)?;
     }
-    let log = CommandLog::open(env.clone(), place.clone(), files, &loaded)?;
+    let log = CommandLog::open(env.clone(), paths.clone(), files, &loaded)?;
     databases.change_log(|current| *current = Some(Arc::new(log)));
     Ok(Some(LoadedLog { files: loaded, needs_rewrite }))
 }
@@ -57,18 +57,18 @@ pub fn load<E: Env>(
 pub fn begin<E: Env>(
     env: &E,
     databases: &Databases<E>,
-    place: &LogPaths,
+    paths: &LogPaths,
     has_snapshot: bool,
     is_dated: bool,
 ) -> Result<u64> {
-    let (log, switched) = CommandLog::begin(env.clone(), place.clone())?;
+    let (log, switched) = CommandLog::begin(env.clone(), paths.clone())?;
     log.set_dated(is_dated);
     let log = Arc::new(log);
-    let ((), moment) = databases.freeze_with_log(BASE_MS, |current| {
+    let ((), snapshot) = databases.freeze_with_log(BASE_MS, |current| {
         *current = Some(log.clone());
         Ok(())
     })?;
-    let written = write_base(env, &moment, &switched.base, has_snapshot);
+    let written = write_base(env, &snapshot, &switched.base, has_snapshot);
     let finished = written.and_then(|()| log.finish(switched, has_snapshot));
     if finished.is_err() {
         databases.change_log(|log| *log = None);
@@ -83,8 +83,8 @@ pub fn begin<E: Env>(
 pub fn rewrite<E: Env>(env: &E, databases: &Databases<E>, has_snapshot: bool) -> Result<u64> {
     let Some(log) = databases.command_log() else { return Ok(0) };
     let prepared = log.prepare()?;
-    let (switched, moment) = databases.freeze_with_log(BASE_MS, |_| log.switch(prepared))?;
-    if let Err(error) = write_base(env, &moment, &switched.base, has_snapshot) {
+    let (switched, snapshot) = databases.freeze_with_log(BASE_MS, |_| log.switch(prepared))?;
+    if let Err(error) = write_base(env, &snapshot, &switched.base, has_snapshot) {
         log.give_up(&switched);
         return Err(error);
     }
@@ -92,10 +92,10 @@ pub fn rewrite<E: Env>(env: &E, databases: &Databases<E>, has_snapshot: bool) ->
     Ok(log.bytes())
 }
 
-fn write_base<E: Env>(env: &E, moment: &DatabaseSnapshot, path: &Path, has_snapshot: bool) -> Result<()> {
+fn write_base<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path, has_snapshot: bool) -> Result<()> {
     if has_snapshot {
-        dump::save_front(env, moment, path).map(drop)
+        dump::save_front(env, snapshot, path).map(drop)
     } else {
-        dump::save_commands(env, moment, path).map(drop)
+        dump::save_commands(env, snapshot, path).map(drop)
     }
 }

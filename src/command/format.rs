@@ -10,8 +10,8 @@
 //! | 3 expiry | epoch u32, milliseconds u64, slot u16, hash u32, user key | empty |
 //! | 4 fields | epoch u32, milliseconds u64, slot u16, hash u32, user key | empty; the time is the hash's next field expiry |
 //!
-//! An epoch is one life of a database: `FLUSHDB` gives it a new epoch and deletes the data of the old one. Within an epoch, each slot of
-//! Redis Cluster is a range, so a slot can be moved as a range. `hash` is the upper half of `hash64(key, 0)`. Slot and hash together are
+//! An epoch is one generation of a database: `FLUSHDB` gives it a new epoch and deletes the data of the old one. Within an epoch, each slot
+//! of Redis Cluster is a range, so a slot can be moved as a range. `hash` is the upper half of `hash64(key, 0)`. Slot and hash together are
 //! the 46-bit **position** of a key. `SCAN` cursors are positions, so they never become invalid. An id begins with the slot of its
 //! collection at its creation (u16), followed by a number that is never reused (u48).
 //!
@@ -134,7 +134,7 @@ pub struct Header {
 impl Header {
     /// Returns the header of a string stored in its record.
     pub fn string(encoding: Encoding, expiry: Option<u64>) -> Header {
-        Header { encoding, expiry, ..Header::new(Kind::String) }.placed()
+        Header { encoding, expiry, ..Header::new(Kind::String) }.with_payload_offset()
     }
 
     /// Returns the header of an empty value without expiry.
@@ -143,7 +143,7 @@ impl Header {
     }
 
     /// Returns the header with [`payload_at`](Self::payload_at) set to match its fields.
-    pub fn placed(mut self) -> Header {
+    pub fn with_payload_offset(mut self) -> Header {
         let words = [self.expiry.is_some(), self.fields.is_some(), self.split.is_some(), self.split.is_some()];
         self.payload_at = 2 + 8 * words.into_iter().filter(|present| *present).count();
         self
@@ -311,6 +311,14 @@ pub fn element_range(epoch: u32, id: u64) -> (Vec<u8>, Vec<u8>) {
     (from, to)
 }
 
+/// Names of the first release.
+#[doc(hidden)]
+impl Header {
+    pub fn placed(self) -> Header {
+        self.with_payload_offset()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -363,7 +371,7 @@ mod tests {
             let texts = matches!(kind, Kind::String | Kind::Set);
             let encoding = [Encoding::ByValue, Encoding::Raw, Encoding::Text][usize::from(encoding) % (2 + usize::from(texts))];
             let fields = times[1].filter(|_| kind == Kind::Hash);
-            let header = Header { encoding, expiry: times[0], fields, split, ..Header::new(kind) }.placed();
+            let header = Header { encoding, expiry: times[0], fields, split, ..Header::new(kind) }.with_payload_offset();
             let mut out = Vec::new();
             header.encode(&mut out);
             prop_assert_eq!(header.payload_at, out.len());

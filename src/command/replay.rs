@@ -12,8 +12,8 @@ use super::{COMMANDS, CommandFn, Failure, dump, propagation};
 use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::WriteBatch;
-use crate::persistence::aof::Replay;
-use crate::replication::RemarkedPlace;
+use crate::persistence::append_only::Replay;
+use crate::replication::AnnotatedPosition;
 use crate::resp::{Encoder, Protocol};
 use std::path::Path;
 
@@ -29,7 +29,7 @@ pub struct Replayer<'d, E: Env> {
     replies: Encoder,
     db: usize,
     now_ms: u64,
-    place: RemarkedPlace,
+    annotated: AnnotatedPosition,
     /// Whether the current batch has other commands than `SELECT`.
     has_data: bool,
 }
@@ -40,13 +40,13 @@ impl<'d, E: Env> Replayer<'d, E> {
         // Loaded keys count as used at this time.
         databases.begin_uses(now_ms);
         let (commands, replies) = (Registry::new(COMMANDS), Encoder::new(Protocol::Resp2));
-        let place = RemarkedPlace::default();
-        Replayer { env, databases, commands, plan: Plan::new(), replies, db: 0, now_ms, place, has_data: false }
+        let annotated = AnnotatedPosition::default();
+        Replayer { env, databases, commands, plan: Plan::new(), replies, db: 0, now_ms, annotated, has_data: false }
     }
 
-    /// Returns the remarks of the loaded log about a replication stream.
-    pub(super) fn into_place(self) -> RemarkedPlace {
-        self.place
+    /// Returns the annotations of the loaded log about a replication stream.
+    pub(super) fn into_position(self) -> AnnotatedPosition {
+        self.annotated
     }
 
     fn select(&mut self, args: &[&[u8]]) -> Result<(), String> {
@@ -97,11 +97,11 @@ impl<E: Env> Replay for Replayer<'_, E> {
     }
 
     fn remark(&mut self, line: &[u8]) {
-        self.place.remark(line);
+        self.annotated.annotate(line);
     }
 
     fn end_batch(&mut self) {
-        self.place.end_batch(std::mem::take(&mut self.has_data));
+        self.annotated.end_batch(std::mem::take(&mut self.has_data));
     }
 
     fn command(&mut self, args: &[&[u8]]) -> Result<(), String> {

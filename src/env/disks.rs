@@ -26,8 +26,8 @@ impl Disk for StdDisk {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<StdFile> {
         let file = match memory::holds(path) {
-            true => Place::Memory(memory::open(path, mode)?),
-            false => Place::System(SystemDisk.open(path, mode)?),
+            true => Backing::Memory(memory::open(path, mode)?),
+            false => Backing::System(SystemDisk.open(path, mode)?),
         };
         Ok(StdFile(file))
     }
@@ -60,8 +60,8 @@ impl Disk for StdDisk {
 
     fn lock_dir(&self, dir: &Path) -> io::Result<StdDirLock> {
         let lock = match memory::holds(dir) {
-            true => Place::Memory(memory::lock_dir(dir)?),
-            false => Place::System(SystemDisk.lock_dir(dir)?),
+            true => Backing::Memory(memory::lock_dir(dir)?),
+            false => Backing::System(SystemDisk.lock_dir(dir)?),
         };
         Ok(StdDirLock { _lock: lock })
     }
@@ -73,7 +73,7 @@ impl Disk for StdDisk {
 
 /// An item of the operating system, or one in memory.
 #[derive(Debug)]
-enum Place<S, M> {
+enum Backing<S, M> {
     System(S),
     Memory(M),
 }
@@ -81,11 +81,11 @@ enum Place<S, M> {
 /// A locked directory.
 #[derive(Debug)]
 pub struct StdDirLock {
-    _lock: Place<SystemLock, MemoryLock>,
+    _lock: Backing<SystemLock, MemoryLock>,
 }
 
 /// A file of the operating system.
-pub struct StdFile(Place<SystemFile, MemoryFile>);
+pub struct StdFile(Backing<SystemFile, MemoryFile>);
 
 impl fmt::Debug for StdFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -97,8 +97,8 @@ impl StdFile {
     #[inline]
     fn file(&self) -> &dyn DiskFile {
         match &self.0 {
-            Place::System(file) => file,
-            Place::Memory(file) => file,
+            Backing::System(file) => file,
+            Backing::Memory(file) => file,
         }
     }
 }

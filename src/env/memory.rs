@@ -35,20 +35,20 @@ pub(super) fn holds(path: &Path) -> bool {
 }
 
 /// Returns the parent of all directories of this process.
-fn home() -> PathBuf {
+fn root() -> PathBuf {
     format!("{PREFIX}memory/{}", StdEnv.forks()).into()
 }
 
 /// Returns the path of a directory in memory that does not exist yet.
 pub(crate) fn new_dir() -> PathBuf {
     static COUNT: AtomicU64 = AtomicU64::new(1);
-    home().join(COUNT.fetch_add(1, Ordering::Relaxed).to_string())
+    root().join(COUNT.fetch_add(1, Ordering::Relaxed).to_string())
 }
 
 /// Locks the names if `path` belongs to this process. Another thread may have held the lock at a fork, and then it stays locked in the
 /// child.
 fn nodes(path: &Path) -> io::Result<MutexGuard<'static, BTreeMap<PathBuf, Node>>> {
-    if path.starts_with(home()) { Ok(NODES.lock()) } else { Err(io::ErrorKind::NotFound.into()) }
+    if path.starts_with(root()) { Ok(NODES.lock()) } else { Err(io::ErrorKind::NotFound.into()) }
 }
 
 fn file<'a>(nodes: &'a BTreeMap<PathBuf, Node>, path: &Path) -> io::Result<&'a MemoryFile> {

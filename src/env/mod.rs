@@ -124,8 +124,8 @@ pub trait Env: Clone + Send + Sync + 'static {
         done()
     }
 
-    /// Returns a number that concurrent threads seldom share, to spread them over contended data. The behaviour of a program never depends
-    /// on it.
+    /// Returns a shard hint: a number that concurrent threads seldom share, to spread them over contended data. The behaviour of a program
+    /// never depends on it.
     #[inline(always)]
     fn lane(&self) -> usize {
         0

@@ -1,4 +1,4 @@
-//! [`StdEnv`]: the operating system as an [`Env`]. The only home of `std::fs`, `std::thread` and real time.
+//! [`StdEnv`]: the operating system as an [`Env`]. The only user of `std::fs`, `std::thread` and real time.
 //!
 //! Locks are `parking_lot`. On Unix positions are `pread`/`pwrite`, and a data sync is `fdatasync`. The directory lock is a lock (`flock`)
 //! on the file `LOCK`, which the system releases when the process dies. The calls that differ between systems are in `unix.rs` and
@@ -410,7 +410,7 @@ impl DiskFile for SystemFile {
 
     fn write_over(&self, bytes: &mut Vec<u8>, offset: u64, end: u64) -> io::Result<()> {
         let goes_to = {
-            let (mut window, now) = (self.window.lock(), window::moment());
+            let (mut window, now) = (self.window.lock(), window::coarse_now());
             if window.put(bytes, offset, now) {
                 return Ok(());
             }

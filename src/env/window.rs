@@ -6,7 +6,7 @@
 //! Opened by many small sequential writes without a sync between them. First a system call writes all bytes of the window. So errors of the
 //! disk and a lack of space show at that call, and no page must be read. The caller's lock of the file's end protects the window.
 //!
-//! **Invariant:** the file has every byte of the window, and these bytes were written at most [`LIFE`] ago. The system may have evicted a
+//! **Invariant:** the file has every byte of the window, and these bytes were written at most [`AGE_MAX`] ago. The system may have evicted a
 //! page. If it cannot read the page back, because another process truncated the file or the disk failed, the next write ends the process
 //! (SIGBUS).
 //!
@@ -31,7 +31,7 @@ const WRITES_MIN: u32 = 8;
 /// The longest small write.
 const SMALL_BYTES: usize = 8 << 10;
 /// The longest time for these writes, and the longest use of the window. Before that time the system rarely writes a page to the disk.
-const LIFE: Duration = Duration::from_millis(10);
+const AGE_MAX: Duration = Duration::from_millis(10);
 const PAGE_BYTES: u64 = 4096;
 
 /// The mapped part of a file, where the next writes go.
@@ -62,7 +62,7 @@ impl Window {
     pub(super) fn put(&mut self, bytes: &[u8], offset: u64, now: Duration) -> bool {
         let Some(map) = &self.map else { return false };
         let end = offset.saturating_add(bytes.len() as u64);
-        if offset < map.from || end > map.ready || now > self.since + LIFE {
+        if offset < map.from || end > map.ready || now > self.since + AGE_MAX {
             return false;
         }
         // SAFETY: the range is mapped, as `from..ready` is. Nothing in this process refers to its bytes, and readers of the file use the
@@ -79,7 +79,7 @@ impl Window {
     /// Records a write of `len` bytes to `offset` at time `now`. If the window should move there, returns the offset, at most `end`, up to
     /// which the caller must write.
     pub(super) fn note(&mut self, len: usize, offset: u64, end: u64, now: Duration) -> Option<u64> {
-        let goes_on = len <= SMALL_BYTES && offset == self.next && now <= self.since + LIFE;
+        let goes_on = len <= SMALL_BYTES && offset == self.next && now <= self.since + AGE_MAX;
         self.writes = if goes_on { self.writes.saturating_add(1) } else { 0 };
         self.next = offset + len as u64;
         let to = (self.next.next_multiple_of(PAGE_BYTES) + STEP_BYTES).min(end);
@@ -145,13 +145,13 @@ pub(super) fn give_back(_pages: &MmapRaw) {}
 
 /// Returns a coarse time, exact to a few milliseconds, which takes a fifth of the cost of the exact time.
 #[cfg(target_os = "linux")]
-pub(super) fn moment() -> Duration {
+pub(super) fn coarse_now() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::MonotonicCoarse);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) fn moment() -> Duration {
+pub(super) fn coarse_now() -> Duration {
     Duration::ZERO
 }
 
@@ -251,16 +251,16 @@ mod tests {
             (next, to.unwrap())
         };
         let (next, to) = open(&mut window, now);
-        assert_eq!(window.put(&[1; 100], next, now + LIFE), suits(&file));
+        assert_eq!(window.put(&[1; 100], next, now + AGE_MAX), suits(&file));
         assert!(!window.put(&[1; 100], to - 99, now), "not all of it is ready");
         window.close();
         assert!(!window.put(&[1; 100], next + 100, now));
         let (next, _) = open(&mut window, now);
-        now += 2 * LIFE;
+        now += 2 * AGE_MAX;
         assert!(!window.put(&[1; 100], next, now));
         for at in 0..2 * u64::from(WRITES_MIN) {
             assert_eq!(window.note(100, next + at * 100, FILE_BYTES, now), None, "writes that take their time");
-            now += LIFE / 4;
+            now += AGE_MAX / 4;
         }
     }
 }

@@ -23,7 +23,7 @@ use super::format::{
 };
 use super::index::format::footer_frame_bytes;
 use super::index::{Noted, SegmentIndex};
-use super::segment::{frame_place, random_bytes};
+use super::segment::{frame_location, random_bytes};
 use super::types::{Append, Appended, Find, LogOptions, Lsn};
 use crate::base::checksum::crc32c;
 use crate::base::{Error, Result};
@@ -436,7 +436,7 @@ impl LogBuffer {
 
     fn put_header<E: Env>(&mut self, env: &E, header: FrameHeader, lsn: u64) {
         let at = (lsn - self.start) as usize;
-        self.bytes[at..at + FRAME_BYTES].copy_from_slice(&header.encode(&frame_place(env, &self.segment, lsn)));
+        self.bytes[at..at + FRAME_BYTES].copy_from_slice(&header.encode(&frame_location(env, &self.segment, lsn)));
     }
 
     /// Pads the last frame with zeros.

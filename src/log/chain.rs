@@ -34,7 +34,7 @@ pub struct SegmentMeta {
     pub base_id: u64,
     /// No later than its first frame's time, microseconds since 1970.
     pub base_ts: u64,
-    /// The salt of this life of the file, or zeros if it is not known.
+    /// The salt of this generation of the file, or zeros if it is not known.
     pub salt: [u8; 16],
 }
 

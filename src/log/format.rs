@@ -28,7 +28,7 @@
 //! | 72 | 4 | key id, 0 = not encrypted; from version 2 |
 //! | 76 | 1 | codec, 0 = not compressed |
 //! | 77 | 3 | 0 |
-//! | 80 | 16 | salt: random, for this life of the file |
+//! | 80 | 16 | salt: random, for this generation of the file |
 //! | 96 | 8 | number of the oldest segment kept when this one was made: names below are left over |
 //! | 104 | 8 | key check: derived from the segment's key, 0 if there is none; from version 2 |
 //! | 112 | 144 | 0 |
@@ -49,13 +49,13 @@
 //! | 32 | 4 | durable back: how far before this frame the log was known to be durable when it was made, in units of 8 |
 //! | 36 | 4 | tag |
 //!
-//! The LSN of the frame at file offset `o` is `base LSN + o - 4096`. It takes part in the checksum, so a frame of an earlier life of the
-//! file, of another log, or in the wrong place fails. The salt detects a case that the LSN cannot: the tail that an interrupted recovery
+//! The LSN of the frame at file offset `o` is `base LSN + o - 4096`. It takes part in the checksum, so a frame of an earlier generation of
+//! the file, of another log, or in the wrong place fails. The salt detects a case that the LSN cannot: the tail that an interrupted recovery
 //! copied into a file which is used again.
 //!
-//! **Torn tail or damage.** The end is the first place whose header or payload fails. In any but the last segment that is
+//! **Torn tail or damage.** The end is the first offset whose header or payload fails. In any but the last segment that is
 //! damage. In the last one it is a torn tail, unless a frame header behind it, at any multiple of 8, is good and says that
-//! the log was durable beyond that place: then it is damage.
+//! the log was durable beyond that offset: then it is damage.
 //!
 //! **Tagged frames.** In a segment with a key id the payload of every DATA, META and REWRITE frame is AES-256-GCM ciphertext and the 16
 //! bytes behind it are its tag (`crypt` has nonce and associated data); such a frame without the flag is damage, so that nobody can put
@@ -223,7 +223,7 @@ pub struct SegmentHeader {
     pub base_ts: u64,
     /// Which open of the log made this segment, from 1.
     pub epoch: u64,
-    /// Random salt of this life of the file.
+    /// Random salt of this generation of the file.
     pub salt: [u8; 16],
     /// Number of the oldest segment kept when this one was made.
     pub first_no: u64,
@@ -338,7 +338,7 @@ impl SegmentHeader {
     }
 
     /// Returns the location of the frame at `lsn` of this segment.
-    pub fn place(&self, lsn: u64) -> FrameLocation {
+    pub fn location(&self, lsn: u64) -> FrameLocation {
         FrameLocation { log_id: self.log_id, salt: self.salt, lsn }
     }
 }
@@ -392,10 +392,10 @@ pub struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// Returns the header's bytes for a frame at `place`.
-    pub fn encode(&self, place: &FrameLocation) -> [u8; FRAME_BYTES] {
+    /// Returns the header's bytes for a frame at `location`.
+    pub fn encode(&self, location: &FrameLocation) -> [u8; FRAME_BYTES] {
         let mut out = self.fields();
-        let crc = place.crc(&out);
+        let crc = location.crc(&out);
         out[..4].copy_from_slice(&crc.to_le_bytes());
         out
     }
@@ -422,32 +422,32 @@ impl FrameHeader {
         out
     }
 
-    /// Reads the header of a frame at `place` from the start of `bytes`. The payload is checked by
+    /// Reads the header of a frame at `location` from the start of `bytes`. The payload is checked by
     /// [`payload_is_good`](Self::payload_is_good).
     ///
     /// # Errors
     /// The [`Fault`]; `bytes` may hold anything.
-    pub fn decode(bytes: &[u8], place: &FrameLocation) -> Result<FrameHeader, Fault> {
+    pub fn decode(bytes: &[u8], location: &FrameLocation) -> Result<FrameHeader, Fault> {
         let header: &[u8; FRAME_BYTES] = bytes.first_chunk().ok_or(Fault::Short)?;
         if header.iter().all(|byte| *byte == 0) {
             return Err(Fault::Blank);
         }
-        if get_u32(header, 0) != Some(place.crc(header)) {
+        if get_u32(header, 0) != Some(location.crc(header)) {
             return Err(Fault::HeaderChecksum);
         }
         FrameHeader::decode_unchecked(header)
     }
 
-    /// Returns the headers that differ from `bytes` in one byte and pass their checksum at `place`, each with the offset of that byte: for
+    /// Returns the headers that differ from `bytes` in one byte and pass their checksum at `location`, each with the offset of that byte: for
     /// tools that examine damage.
-    pub fn repairs(bytes: &[u8], place: &FrameLocation) -> Vec<(usize, FrameHeader)> {
+    pub fn repairs(bytes: &[u8], location: &FrameLocation) -> Vec<(usize, FrameHeader)> {
         let Some(header) = bytes.first_chunk::<FRAME_BYTES>() else { return Vec::new() };
-        let (stored, found) = (get_u32(header, 0).unwrap_or(0), place.crc(header));
+        let (stored, found) = (get_u32(header, 0).unwrap_or(0), location.crc(header));
         let mut repaired = Vec::new();
         let mut consider = |at: usize, mask: u8| {
             let mut bytes = *header;
             bytes[at] ^= mask;
-            if let Ok(header) = FrameHeader::decode(&bytes, place) {
+            if let Ok(header) = FrameHeader::decode(&bytes, location) {
                 repaired.push((at, header));
             }
         };
@@ -542,6 +542,14 @@ pub fn may_be_frame(bytes: &[u8]) -> bool {
     }
 }
 
+/// Names of the first release.
+#[doc(hidden)]
+impl SegmentHeader {
+    pub fn place(&self, lsn: u64) -> FrameLocation {
+        self.location(lsn)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -568,8 +576,8 @@ mod tests {
 
     #[test]
     fn worked_example_is_in_the_documentation() {
-        let (header, place) = example();
-        let mut frame = header.encode(&place).to_vec();
+        let (header, location) = example();
+        let mut frame = header.encode(&location).to_vec();
         frame.extend_from_slice(b"hello\0\0\0");
         assert_eq!(frame.len() as u64, header.frame_bytes());
         let source = include_str!("format.rs");
@@ -580,14 +588,14 @@ mod tests {
     }
 
     #[test]
-    fn frame_fails_in_another_place() {
-        let (header, place) = example();
-        let bytes = header.encode(&place);
-        assert_eq!(FrameHeader::decode(&bytes, &place), Ok(header));
+    fn frame_fails_in_another_position() {
+        let (header, location) = example();
+        let bytes = header.encode(&location);
+        assert_eq!(FrameHeader::decode(&bytes, &location), Ok(header));
         for elsewhere in [
-            FrameLocation { lsn: 56, ..place },
-            FrameLocation { log_id: [9; 16], ..place },
-            FrameLocation { salt: [9; 16], ..place },
+            FrameLocation { lsn: 56, ..location },
+            FrameLocation { log_id: [9; 16], ..location },
+            FrameLocation { salt: [9; 16], ..location },
         ] {
             assert_eq!(FrameHeader::decode(&bytes, &elsewhere), Err(Fault::HeaderChecksum));
         }
@@ -595,14 +603,14 @@ mod tests {
 
     #[test]
     fn unknown_versions_kinds_and_flags_are_refused_by_name() {
-        let (header, place) = example();
+        let (header, location) = example();
         let reseal = |mut bytes: [u8; FRAME_BYTES], at: usize, value: u8| {
             bytes[at] = value;
-            let crc = place.crc(&bytes);
+            let crc = location.crc(&bytes);
             bytes[..4].copy_from_slice(&crc.to_le_bytes());
-            FrameHeader::decode(&bytes, &place)
+            FrameHeader::decode(&bytes, &location)
         };
-        let bytes = header.encode(&place);
+        let bytes = header.encode(&location);
         assert_eq!(reseal(bytes, 14, 6), Err(Fault::Reserved));
         for flags in [1, 3, 4, 255] {
             assert_eq!(reseal(bytes, 15, flags), Err(Fault::Reserved));
@@ -660,8 +668,8 @@ mod tests {
         #[test]
         fn any_bytes_decode_without_panic(bytes: Vec<u8>, lsn: u64) {
             let _ = SegmentHeader::decode(&bytes);
-            let place = FrameLocation { lsn, ..FrameLocation::default() };
-            if let Ok(header) = FrameHeader::decode(&bytes, &place) {
+            let location = FrameLocation { lsn, ..FrameLocation::default() };
+            if let Ok(header) = FrameHeader::decode(&bytes, &location) {
                 let _ = header.payload_is_good(&bytes);
             }
             if let Ok(header) = FrameHeader::decode_unchecked(&bytes) {
@@ -683,10 +691,10 @@ mod tests {
             let mut bytes = SegmentHeader { segment_no: 1, first_no: 1, ..SegmentHeader::default() }.encode();
             bytes[at / 8] ^= 1 << (at % 8);
             prop_assert!(SegmentHeader::decode(&bytes).is_err());
-            let (header, place) = example();
-            let mut bytes = header.encode(&place);
+            let (header, location) = example();
+            let mut bytes = header.encode(&location);
             bytes[frame_at / 8] ^= 1 << (frame_at % 8);
-            prop_assert!(FrameHeader::decode(&bytes, &place).is_err());
+            prop_assert!(FrameHeader::decode(&bytes, &location).is_err());
         }
     }
 }

@@ -79,7 +79,7 @@ struct Seat<E: Env> {
     calls: Mutex<E, Calls>,
     called: Condvar<E>,
     /// The last generation with a call for this seat. Threads poll it without the lock.
-    news: AtomicU64,
+    woken: AtomicU64,
 }
 
 /// The calls to the threads of a seat.
@@ -118,7 +118,7 @@ impl<E: Env> Default for SyncGroup<E> {
         let seat = |_| Seat {
             calls: Mutex::<E, _>::new(Calls::default()),
             called: Condvar::<E>::default(),
-            news: AtomicU64::new(0),
+            woken: AtomicU64::new(0),
         };
         let state = State {
             generation: 1,
@@ -137,25 +137,25 @@ impl<E: Env> Default for SyncGroup<E> {
 impl<E: Env> SyncGroup<E> {
     /// Joins the generation that is gathering. Returns when the caller should lead it, or when it was released.
     pub(super) fn join(&self, env: &E) -> Turn {
-        let (place, mut patience, is_brisk) = {
+        let (waiter, mut patience, is_brisk) = {
             let mut state = self.state.lock();
-            let place = WaiterId { generation: state.generation, number: state.joined };
+            let waiter = WaiterId { generation: state.generation, number: state.joined };
             state.joined += 1;
             if !state.led && state.is_complete() {
                 return state.lead();
             }
             let first = !state.led && !state.appointed;
             state.appointed |= first;
-            (place, first.then(|| state.patience()), state.sync_time <= BRISK)
+            (waiter, first.then(|| state.patience()), state.sync_time <= BRISK)
         };
         loop {
-            let call = self.wait(env, place, patience, is_brisk);
+            let call = self.wait(env, waiter, patience, is_brisk);
             if matches!(call, Call::Released) {
                 return Turn::Released;
             }
             let mut state = self.state.lock();
             patience = None;
-            if !state.led && state.generation == place.generation {
+            if !state.led && state.generation == waiter.generation {
                 if matches!(call, Call::Late) || state.is_complete() {
                     return state.lead();
                 }
@@ -165,18 +165,18 @@ impl<E: Env> SyncGroup<E> {
     }
 
     /// Waits for a call, or for `patience`; spins first if syncs are brisk.
-    fn wait(&self, env: &E, place: WaiterId, patience: Option<Duration>, is_brisk: bool) -> Call {
-        let seat = self.seat(place.generation, place.number);
+    fn wait(&self, env: &E, waiter: WaiterId, patience: Option<Duration>, is_brisk: bool) -> Call {
+        let seat = self.seat(waiter.generation, waiter.number);
         let until = patience.map(|patience| env.now().after(patience));
         if is_brisk {
-            env.spin(|| seat.news.load(Ordering::Acquire) >= place.generation);
+            env.spin(|| seat.woken.load(Ordering::Acquire) >= waiter.generation);
         }
         let mut calls = seat.calls.lock();
         loop {
-            if calls.released >= place.generation {
+            if calls.released >= waiter.generation {
                 return Call::Released;
             }
-            if calls.appointed == place.generation {
+            if calls.appointed == waiter.generation {
                 calls.appointed = 0;
                 return Call::Appointed;
             }
@@ -241,7 +241,7 @@ impl<E: Env> SyncGroup<E> {
         let told = what(&mut calls);
         *told = generation.max(*told);
         drop(calls);
-        seat.news.fetch_max(generation, Ordering::AcqRel);
+        seat.woken.fetch_max(generation, Ordering::AcqRel);
         seat.called.notify_all();
     }
 

@@ -41,7 +41,7 @@ use super::read::BorrowedFile;
 use super::rewrite::{restore, rewrite};
 use super::scan::{FrameReader, Step, scan_behind};
 use super::segment::{
-    MARK_BYTES, PreparedSegment, SealedSegment, SegmentFile, Segments, TailWriter, frame_place, random_bytes,
+    MARK_BYTES, PreparedSegment, SealedSegment, SegmentFile, Segments, TailWriter, frame_location, random_bytes,
 };
 use super::types::{Frame, LogOptions, Lsn, RecoveryReport};
 use crate::base::checksum::{Crc64, crc32c};
@@ -580,17 +580,17 @@ impl<E: Env> Opening<'_, E> {
                         true => FrameHeader { payload_crc: crc32c(&[], &[payload]), kind: FrameKind::Mark, ..header },
                         false => header,
                     };
-                    let place = frame_place(self.env, &to, lsn);
+                    let location = frame_location(self.env, &to, lsn);
                     if header.tagged {
                         stored.clear();
                         stored.extend_from_slice(payload);
                         let tag = key.as_ref().map(|key| key.seal_frame(&header, lsn, &mut stored));
                         stored.extend_from_slice(&tag.unwrap_or_default());
                         let payload_crc = crc32c(&[], &[&stored]);
-                        tail.push(&FrameHeader { payload_crc, ..header }.encode(&place))?;
+                        tail.push(&FrameHeader { payload_crc, ..header }.encode(&location))?;
                         tail.push(&stored)?;
                     } else {
-                        tail.push(&header.encode(&place))?;
+                        tail.push(&header.encode(&location))?;
                         tail.push(payload)?;
                     }
                     tail.pad();
@@ -614,7 +614,7 @@ impl<E: Env> Opening<'_, E> {
                 durable_back: 0,
                 tag: 0,
             };
-            tail.push(&mark.encode(&frame_place(self.env, &to, end)))?;
+            tail.push(&mark.encode(&frame_location(self.env, &to, end)))?;
             tail.push(&MARK_PAYLOAD)?;
         }
         Ok(())

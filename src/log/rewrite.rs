@@ -12,7 +12,7 @@
 use super::format::{ALIGN, FRAME_BYTES, FrameHeader, FrameKind, HEADER_BYTES, SegmentHeader};
 use super::names::{Listing, spare_name};
 use super::recovery::read_header;
-use super::segment::{SegmentFile, Segments, frame_place};
+use super::segment::{SegmentFile, Segments, frame_location};
 use crate::base::checksum::crc32c;
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
@@ -86,7 +86,7 @@ fn save<E: Env, F: DiskFile>(env: &E, spare: &F, header: &SegmentHeader, lsn: u6
         tag: 0,
     };
     let mut bytes = SegmentHeader { base_lsn: lsn, epoch: 0, ..*header }.encode();
-    bytes.extend_from_slice(&frame.encode(&frame_place(env, header, lsn)));
+    bytes.extend_from_slice(&frame.encode(&frame_location(env, header, lsn)));
     bytes.extend_from_slice(piece);
     spare.write_at(&bytes, 0)?;
     spare.sync(SyncKind::All)
@@ -126,7 +126,7 @@ fn read_piece<E: Env>(env: &E, path: &Path, header: &SegmentHeader) -> io::Resul
         return Ok(None);
     }
     spare.read_exact_at(&mut frame, HEADER_BYTES as u64)?;
-    let frame = FrameHeader::decode(&frame, &frame_place(env, header, header.base_lsn));
+    let frame = FrameHeader::decode(&frame, &frame_location(env, header, header.base_lsn));
     let Some(frame) = frame.ok().filter(|frame| BEFORE_PIECE + frame.stored_bytes() <= bytes) else {
         return Ok(None);
     };
@@ -137,7 +137,7 @@ fn read_piece<E: Env>(env: &E, path: &Path, header: &SegmentHeader) -> io::Resul
 
 /// The bytes of a segment file that an interrupted rewrite may have destroyed.
 pub(super) struct SavedPiece {
-    /// Their place in the segment file.
+    /// Their offset in the segment file.
     offset: u64,
     bytes: Vec<u8>,
 }
@@ -207,8 +207,8 @@ mod tests {
         drop(log);
         let path = dir.join(segment_name(1));
         let header = read_header(&LocalFile::open(&env, &path).unwrap()).unwrap().unwrap();
-        let place = |lsn: u64| HEADER_BYTES + (lsn - header.base_lsn) as usize;
-        let (from, to) = (place(lsns[3]), place(end));
+        let offset_of = |lsn: u64| HEADER_BYTES + (lsn - header.base_lsn) as usize;
+        let (from, to) = (offset_of(lsns[3]), offset_of(end));
         let spare = env.disk().open(&dir.join(spare_name(90)), OpenMode::CreateNew).unwrap();
         save(&env, &spare, &header, lsns[3], &env.read(&path)[from..to]).unwrap();
         env.damage(&path, |bytes| bytes[from + 7..to].fill(0xaa));

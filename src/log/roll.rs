@@ -29,7 +29,7 @@ use super::handle::{ActiveSegment, LogInner, SyncTarget, count};
 use super::index::SegmentIndex;
 use super::index::format::Footer;
 use super::metrics::FlushCause;
-use super::segment::{SealedSegment, SegmentFile, Segments, SpareFile, frame_place};
+use super::segment::{SealedSegment, SegmentFile, Segments, SpareFile, frame_location};
 use super::types::Lsn;
 use crate::base::checksum::{Crc64, crc32c};
 use crate::base::{Error, ErrorKind, Result, report_panic};
@@ -251,7 +251,7 @@ impl<E: Env> LogInner<E> {
         };
         assert_eq!(lsn + header.frame_bytes(), end, "a FOOTER has the space that was kept for it");
         let batch = &mut io.batch;
-        batch.bytes.extend_from_slice(&header.encode(&frame_place(&self.env, &io.active.header, lsn)));
+        batch.bytes.extend_from_slice(&header.encode(&frame_location(&self.env, &io.active.header, lsn)));
         batch.bytes.extend_from_slice(&payload);
         batch.bytes.resize((end - batch.start) as usize, 0);
     }
@@ -403,8 +403,8 @@ fn reseal<E: Env>(env: &E, bytes: &mut [u8], lsn: u64, header: &SegmentHeader) {
     let mut at = 0;
     while at < bytes.len() {
         let Ok(frame) = FrameHeader::decode_unchecked(&bytes[at..]) else { unreachable!("it was staged a moment ago") };
-        let place = frame_place(env, header, lsn + at as u64);
-        bytes[at..at + FRAME_BYTES].copy_from_slice(&frame.encode(&place));
+        let location = frame_location(env, header, lsn + at as u64);
+        bytes[at..at + FRAME_BYTES].copy_from_slice(&frame.encode(&location));
         at += frame.frame_bytes() as usize;
     }
 }

@@ -9,7 +9,7 @@
 use super::crypt::SegmentKey;
 use super::format::{self, FRAME_BYTES, Fault, FrameHeader, HEADER_BYTES, SegmentHeader};
 use super::read::ReadAt;
-use super::segment::frame_place;
+use super::segment::frame_location;
 use crate::base::Result;
 use crate::env::Env;
 use std::ops::Range;
@@ -184,13 +184,13 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
             return Ok(None);
         }
         let offset = offset_of(&self.header, lsn);
-        let place = frame_place(&self.env, &self.header, lsn);
+        let location = frame_location(&self.env, &self.header, lsn);
         let unchecked = self.env.planted("aof_no_crc");
         let range = self.window.get(offset, FRAME_BYTES)?;
         let bytes = &self.window.bytes[range];
         let decoded = match unchecked {
             true => FrameHeader::decode_unchecked(bytes).map_err(|_| Fault::Blank),
-            false => FrameHeader::decode(bytes, &place),
+            false => FrameHeader::decode(bytes, &location),
         };
         let header = match decoded {
             Ok(header) => header,
@@ -265,7 +265,7 @@ pub(crate) fn scan_behind<E: Env>(
         let mut at = 0;
         while at + FRAME_BYTES <= bytes.len() {
             if format::may_be_frame(&bytes[at..])
-                && let Ok(header) = FrameHeader::decode(&bytes[at..], &frame_place(env, segment, lsn))
+                && let Ok(header) = FrameHeader::decode(&bytes[at..], &frame_location(env, segment, lsn))
             {
                 if let Some(durable) = header.durable(lsn).filter(|durable| *durable > behind.durable) {
                     behind = Behind { durable, witness: lsn, ..behind };
@@ -301,7 +301,7 @@ pub(super) fn next_frame<E: Env>(
         let mut at = 0;
         while at + FRAME_BYTES <= bytes.len() {
             if format::may_be_frame(&bytes[at..])
-                && FrameHeader::decode(&bytes[at..], &frame_place(env, segment, lsn)).is_ok()
+                && FrameHeader::decode(&bytes[at..], &frame_location(env, segment, lsn)).is_ok()
             {
                 return Ok(Some(lsn));
             }

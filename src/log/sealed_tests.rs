@@ -37,16 +37,16 @@ fn sealed(env: &TestEnv, info: &SegmentInfo) -> (Option<Footer>, Footer) {
     while at < end {
         let lsn = info.base_lsn.0 + (at - HEADER_BYTES) as u64;
         let FrameHeader { kind, count, len, first_id, ts, .. } =
-            FrameHeader::decode(&bytes[at..], &header.place(lsn)).unwrap();
+            FrameHeader::decode(&bytes[at..], &header.location(lsn)).unwrap();
         index.note(&Noted { lsn, kind, count, len, first_id, ts });
         last = at;
-        at += FrameHeader::decode(&bytes[at..], &header.place(lsn)).unwrap().frame_bytes() as usize;
+        at += FrameHeader::decode(&bytes[at..], &header.location(lsn)).unwrap().frame_bytes() as usize;
     }
     let mut crc = Crc64::new();
     crc.update(&bytes[..last]);
     let found = footer_start(*bytes[..end].last_chunk::<FOOTER_LEN_BYTES>().unwrap(), end as u64);
-    let place = header.place(info.base_lsn.0 + (last - HEADER_BYTES) as u64);
-    let frame = FrameHeader::decode(&bytes[last..], &place).unwrap();
+    let location = header.location(info.base_lsn.0 + (last - HEADER_BYTES) as u64);
+    let frame = FrameHeader::decode(&bytes[last..], &location).unwrap();
     let footer = (frame.kind == FrameKind::Footer).then(|| {
         assert_eq!(found, Some(last as u64), "a footer is found from the segment's end");
         Footer::decode(&bytes[last + FRAME_BYTES..end], info.base_lsn.0).unwrap()
@@ -135,9 +135,9 @@ fn a_frame_that_goes_back_in_time_is_damage() {
     drop(log);
     let at = HEADER_BYTES + second.0 as usize;
     env.damage(&path, |bytes| {
-        let place = SegmentHeader::decode(bytes).unwrap().place(second.0);
-        let frame = FrameHeader::decode(&bytes[at..], &place).unwrap();
-        bytes[at..at + FRAME_BYTES].copy_from_slice(&FrameHeader { ts: frame.ts - 1, ..frame }.encode(&place));
+        let location = SegmentHeader::decode(bytes).unwrap().location(second.0);
+        let frame = FrameHeader::decode(&bytes[at..], &location).unwrap();
+        bytes[at..at + FRAME_BYTES].copy_from_slice(&FrameHeader { ts: frame.ts - 1, ..frame }.encode(&location));
     });
     let opened = Log::open(env, Path::new(DIR), options(65536), &mut |_| Ok(()));
     let error = opened.map(drop).unwrap_err();

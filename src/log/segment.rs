@@ -52,8 +52,8 @@ const COPY_BYTES: usize = 256 << 10;
 type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 
 /// Returns the location of the frame at `lsn` in the segment of `header`.
-pub(crate) fn frame_place<E: Env>(env: &E, header: &SegmentHeader, lsn: u64) -> FrameLocation {
-    if env.planted("aof_no_lsn_in_crc") { FrameLocation::default() } else { header.place(lsn) }
+pub(crate) fn frame_location<E: Env>(env: &E, header: &SegmentHeader, lsn: u64) -> FrameLocation {
+    if env.planted("aof_no_lsn_in_crc") { FrameLocation::default() } else { header.location(lsn) }
 }
 
 /// Returns sixteen random bytes.

@@ -169,7 +169,7 @@ pub struct SegmentInfo {
     pub base_ts: u64,
     /// Which open of the log made it, from 1.
     pub epoch: u64,
-    /// Random salt of this life of the file.
+    /// Random salt of this generation of the file.
     pub salt: [u8; 16],
     /// Number of the key that encrypts it, 0 for none.
     pub key_id: u32,

@@ -17,7 +17,7 @@ use super::index::{Noted, SegmentIndex};
 use super::names::{Listing, MANIFEST_DIR, segment_name};
 use super::read::{LocalFile, ReadAt};
 use super::scan::scan_behind;
-use super::segment::frame_place;
+use super::segment::frame_location;
 use crate::base::checksum::{Crc64, crc32c, locate_crc32c, locate_crc64};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env};
@@ -395,8 +395,8 @@ impl<'a, E: Env> Check<'a, E> {
     /// Checks the frame at `lsn`. Returns `None` if no bytes there can be taken for a frame.
     fn frame(&mut self, lsn: u64, limit: u64, end: End) -> Result<Option<FrameHeader>> {
         let bytes = self.read(lsn, FRAME_BYTES)?;
-        let place = frame_place(self.env, self.header, lsn);
-        let (header, repaired) = match FrameHeader::decode(&bytes, &place) {
+        let location = frame_location(self.env, self.header, lsn);
+        let (header, repaired) = match FrameHeader::decode(&bytes, &location) {
             Ok(header) => (header, None),
             Err(fault) => match self.repair(&bytes, lsn, limit)? {
                 Some((at, header)) => (header, Some(at)),
@@ -429,8 +429,8 @@ impl<'a, E: Env> Check<'a, E> {
 
     /// Finds a header that differs from `bytes` in one byte and has a good payload.
     fn repair(&self, bytes: &[u8], lsn: u64, limit: u64) -> Result<Option<(usize, FrameHeader)>> {
-        let place = frame_place(self.env, self.header, lsn);
-        for (at, header) in FrameHeader::repairs(bytes, &place) {
+        let location = frame_location(self.env, self.header, lsn);
+        for (at, header) in FrameHeader::repairs(bytes, &location) {
             if lsn + header.frame_bytes() <= limit {
                 let stored = self.read(lsn + FRAME_BYTES as u64, header.stored_bytes() as usize)?;
                 if header.payload_is_good(&stored) {
@@ -521,8 +521,8 @@ impl<'a, E: Env> Check<'a, E> {
             let bytes = self.read(at, (64 << 10).min((limit - at) as usize))?;
             let mut skip = 0;
             while skip + FRAME_BYTES <= bytes.len() {
-                let place = frame_place(self.env, self.header, at + skip as u64);
-                if FrameHeader::decode(&bytes[skip..], &place).is_ok() {
+                let location = frame_location(self.env, self.header, at + skip as u64);
+                if FrameHeader::decode(&bytes[skip..], &location).is_ok() {
                     return Ok(Some(at + skip as u64));
                 }
                 skip += ALIGN as usize;

@@ -7,9 +7,9 @@
 //! frames after the last such mark are hidden until the log is opened. [`Visibility::Written`] has all good frames.
 //!
 //! **Changes by the writer.** It rolls: the directory is listed again, even if it changed during a listing. It drops segments, which are
-//! then gone. It may overwrite a dropped segment that is still open here, header first and with another salt, so no frame of the new life
-//! passes its checksum in the old one. If a file is no longer the same segment, a bad frame in it is reported as truncated. A reopened
-//! writer may replace the last segment by one of the same number, which has a different salt.
+//! then gone. It may overwrite a dropped segment that is still open here, header first and with another salt, so no frame of the new
+//! generation passes its checksum in the old one. If a file is no longer the same segment, a bad frame in it is reported as truncated. A
+//! reopened writer may replace the last segment by one of the same number, which has a different salt.
 //!
 //! **Invariant:** the visible chain has no gaps, and was in the directory at one time.
 

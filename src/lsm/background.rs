@@ -47,8 +47,8 @@ impl<E: Env> Core<E> {
         };
         let flusher = spawn("aidb-flush", |core| core.run_flushes())?;
         self.state.lock().threads.push(flusher);
-        let keeper = spawn("aidb-log", |core| core.run_log())?;
-        self.state.lock().threads.push(keeper);
+        let log_thread = spawn("aidb-log", |core| core.run_log())?;
+        self.state.lock().threads.push(log_thread);
         for _ in 0..self.options.background_threads {
             let compactor = spawn("aidb-compact", |core| core.run_compactions())?;
             self.state.lock().threads.push(compactor);

@@ -251,7 +251,7 @@ impl<E: Env> Core<E> {
         let is_timed = self.clock.is_used();
         if let Batch::Small(batch) = &mut commit.batch {
             if is_timed && (batch.expires() || !batch.merged().is_empty()) {
-                batch.set_moment(self.clock.now(&self.env))?;
+                batch.set_time(self.clock.now(&self.env))?;
             }
             if batch.bytes() >= self.options.memtable_bytes / 2 {
                 let sorted = SortedBatch::new(std::mem::take(batch));
@@ -263,7 +263,7 @@ impl<E: Env> Core<E> {
             // The engine's first expiring value may be in the queue by now, and below these operands. They need their commit time.
             drop(queue);
             let mut batch = WriteBatch::clone(&commit.batch);
-            batch.set_moment(self.clock.now(&self.env))?;
+            batch.set_time(self.clock.now(&self.env))?;
             commit.batch = Batch::Small(batch);
             queue = self.queue.lock();
         }

@@ -523,8 +523,8 @@ impl<E: Env> Core<E> {
             None => Ok(None),
             Some((tag, value)) if tag.kind() == ValueKind::Put => Ok(Some(value)),
             Some((tag, value)) => {
-                let moment = at.map_or_else(|| self.clock.now(&self.env), |at| at.moment);
-                current.resolve(key, (tag, value), &ReadView::at(ReadPoint { seq, moment }, tree.merger()))
+                let time = at.map_or_else(|| self.clock.now(&self.env), |at| at.time);
+                current.resolve(key, (tag, value), &ReadView::at(ReadPoint { seq, time }, tree.merger()))
             }
         }
     }
@@ -556,8 +556,8 @@ impl<E: Env> Core<E> {
             None => self.newest(tree, || tree.current()),
         };
         let Some(found) = current.get(key, seq, &self.counters)? else { return Ok(false) };
-        let moment = at.map_or_else(|| self.clock.now(&self.env), |at| at.moment);
-        current.holds(key, found, &ReadView::at(ReadPoint { seq, moment }, tree.merger()))
+        let time = at.map_or_else(|| self.clock.now(&self.env), |at| at.time);
+        current.holds(key, found, &ReadView::at(ReadPoint { seq, time }, tree.merger()))
     }
 
     /// Returns an iterator over the entries that `held` sees, or over the current ones.
@@ -573,7 +573,7 @@ impl<E: Env> Core<E> {
             Some(held) => (held.current(tree), held.at()),
             None => {
                 let (current, seq) = self.newest(tree, || tree.current());
-                (current, early.unwrap_or_else(|| ReadPoint { seq, moment: self.clock.now(&self.env) }))
+                (current, early.unwrap_or_else(|| ReadPoint { seq, time: self.clock.now(&self.env) }))
             }
         };
         let view = ReadView { notes: tree.notes(sees), ..ReadView::at(at, tree.merger()) };

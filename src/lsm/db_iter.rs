@@ -116,7 +116,7 @@ pub(super) trait ReadObserver: Send + Sync {
 pub(super) struct ReadView {
     pub(super) seq: SeqNum,
     /// Values that expire by this time are hidden.
-    pub(super) moment: u64,
+    pub(super) time: u64,
     /// The source has entries at [`OWN`].
     pub(super) own: bool,
     pub(super) recorder: Option<Arc<dyn ReadObserver>>,
@@ -126,8 +126,8 @@ pub(super) struct ReadView {
 }
 
 impl ReadView {
-    pub(super) fn at(ReadPoint { seq, moment }: ReadPoint, merger: Merger) -> ReadView {
-        ReadView { seq, moment, own: false, recorder: None, merger, notes: None }
+    pub(super) fn at(ReadPoint { seq, time }: ReadPoint, merger: Merger) -> ReadView {
+        ReadView { seq, time, own: false, recorder: None, merger, notes: None }
     }
 
     #[inline]
@@ -189,7 +189,7 @@ impl DbIterator {
     pub(super) fn failed(error: Error, bounds: Bounds) -> DbIterator {
         DbIterator::new(
             Box::new(FailedSource(error)),
-            ReadView::at(ReadPoint { seq: SeqNum(0), moment: 0 }, Merger::default()),
+            ReadView::at(ReadPoint { seq: SeqNum(0), time: 0 }, Merger::default()),
             bounds,
         )
     }

@@ -62,7 +62,7 @@ impl<E: Env> Core<E> {
             None => self.newest(tree, || tree.current()),
         };
         let Some(found) = current.get(key, seq, &self.counters)? else { return Ok(None) };
-        let moment = at.map_or_else(|| self.clock.now(&self.env), |at| at.moment);
-        current.expiry(key, found, &ReadView::at(ReadPoint { seq, moment }, tree.merger()))
+        let time = at.map_or_else(|| self.clock.now(&self.env), |at| at.time);
+        current.expiry(key, found, &ReadView::at(ReadPoint { seq, time }, tree.merger()))
     }
 }

@@ -32,16 +32,16 @@ struct Many<'k> {
 impl<'k> Many<'k> {
     fn new<K: AsRef<[u8]>>(keys: &'k [K]) -> Many<'k> {
         let sought =
-            |(place, key): (usize, &'k K)| LookupKey { key: key.as_ref(), hash: hash64(key.as_ref(), 0), place };
+            |(index, key): (usize, &'k K)| LookupKey { key: key.as_ref(), hash: hash64(key.as_ref(), 0), index };
         let mut open: Vec<LookupKey<'k>> = keys.iter().enumerate().map(sought).collect();
-        open.sort_unstable_by_key(|sought| (sought.key, sought.place));
+        open.sort_unstable_by_key(|sought| (sought.key, sought.index));
         Many { open, found: vec![None; keys.len()] }
     }
 
     /// Removes the decided keys.
     fn close(&mut self) {
         let found = &self.found;
-        self.open.retain(|sought| found[sought.place].is_none());
+        self.open.retain(|sought| found[sought.index].is_none());
     }
 
     /// Searches `table` for the undecided keys `from..to`, as far as it covers them.
@@ -52,14 +52,14 @@ impl<'k> Many<'k> {
             covered().filter(|sought| table.may_contain_hash(sought.hash)).copied().collect();
         counters.filter_hits.add((covered().count() - passed.len()) as u64);
         let mut misses = passed.len() as u64;
-        table.get_many(&passed, seq, |place, entry| {
-            found[place] = Some(entry);
+        table.get_many(&passed, seq, |index, entry| {
+            found[index] = Some(entry);
             misses -= 1;
         })?;
         counters.filter_misses.add(misses);
         if table.ranges().is_some() {
             for sought in covered() {
-                found[sought.place] = under(table.cover(sought.key, seq), found[sought.place].take());
+                found[sought.index] = under(table.cover(sought.key, seq), found[sought.index].take());
             }
         }
         Ok(())
@@ -78,7 +78,7 @@ impl<E: Env> SuperVersion<E> {
         let mut many = Many::new(keys);
         for memtable in self.memtables() {
             for sought in &many.open {
-                many.found[sought.place] = lookup_in_memory(memtable, sought.key, seq);
+                many.found[sought.index] = lookup_in_memory(memtable, sought.key, seq);
             }
             many.close();
         }
@@ -125,8 +125,8 @@ impl<E: Env> Core<E> {
             None => self.newest(tree, || tree.load(&self.env)),
         };
         let view = || {
-            let moment = at.map_or_else(|| self.clock.now(&self.env), |at| at.moment);
-            ReadView::at(ReadPoint { seq, moment }, tree.merger())
+            let time = at.map_or_else(|| self.clock.now(&self.env), |at| at.time);
+            ReadView::at(ReadPoint { seq, time }, tree.merger())
         };
         current.get_many(keys, seq, &self.counters, view)
     }

@@ -183,7 +183,7 @@ impl<E: Env> SkipHints for SkipRanges<E> {
         }
         let all = self.all.read();
         let (low, found) =
-            all.known.around(key).filter(|(_, one)| one.since.seq <= sees && one.since.moment <= at.moment)?;
+            all.known.around(key).filter(|(_, one)| one.since.seq <= sees && one.since.time <= at.time)?;
         found.is_used.store(true, Ordering::Relaxed);
         Some((low.clone(), found.high.clone()))
     }
@@ -299,8 +299,8 @@ mod tests {
     use super::*;
     use crate::env::StdEnv;
 
-    fn at(seq: u64, moment: u64) -> ReadPoint {
-        ReadPoint { seq: SeqNum(seq), moment }
+    fn at(seq: u64, time: u64) -> ReadPoint {
+        ReadPoint { seq: SeqNum(seq), time }
     }
 
     fn span(low: &str, high: &str) -> KeySpan {
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_expired_is_dead_for_later_moments() {
+    fn what_has_expired_is_dead_for_later_times() {
         let dead = SkipRanges::<StdEnv>::new();
         dead.passed(span("", ""), at(5, 50), SeqNum(5));
         assert_eq!(dead.around(b"a", at(5, 49), SeqNum(5)), None);

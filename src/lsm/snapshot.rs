@@ -35,7 +35,7 @@ struct Registered<E: Env> {
 /// The state shared by the snapshots of one sequence number.
 pub(super) struct Held<E: Env> {
     /// The time that the first of them uses to decide about expiry.
-    moment: u64,
+    time: u64,
     holders: AtomicU64,
     /// Super-versions from before a filter removed entries that these snapshots see.
     kept: Mutex<E, Vec<Kept<E>>>,
@@ -46,9 +46,9 @@ pub(super) struct Held<E: Env> {
 type Kept<E> = (u32, Arc<SuperVersion<E>>);
 
 impl<E: Env> Held<E> {
-    fn new(moment: u64) -> Arc<Held<E>> {
+    fn new(time: u64) -> Arc<Held<E>> {
         let (holders, has_kept) = (AtomicU64::new(0), AtomicBool::new(false));
-        Arc::new(Held { moment, holders, kept: Mutex::<E, _>::new(Vec::new()), has_kept })
+        Arc::new(Held { time, holders, kept: Mutex::<E, _>::new(Vec::new()), has_kept })
     }
 
     fn is_held(&self) -> bool {
@@ -86,7 +86,7 @@ impl<E: Env> SnapshotRegistry<E> {
         let mut registered = self.0.lock();
         let at = now();
         let key = (at.seq, registered.filtered);
-        let held = registered.held.entry(key).or_insert_with(|| Held::new(at.moment));
+        let held = registered.held.entry(key).or_insert_with(|| Held::new(at.time));
         held.holders.fetch_add(1, Ordering::Relaxed);
         (at, Arc::clone(held))
     }
@@ -96,7 +96,7 @@ impl<E: Env> SnapshotRegistry<E> {
     pub(super) fn readers(&self, now: impl FnOnce() -> ReadPoint) -> Vec<ReadPoint> {
         let mut registered = self.0.lock();
         registered.held.retain(|_, held| held.is_held());
-        let held = registered.held.iter().map(|((seq, _), held)| ReadPoint { seq: *seq, moment: held.moment });
+        let held = registered.held.iter().map(|((seq, _), held)| ReadPoint { seq: *seq, time: held.time });
         let mut readers: Vec<ReadPoint> = held.collect();
         // The first entry of a sequence number has the earliest time.
         readers.dedup_by_key(|at| at.seq);
@@ -110,8 +110,8 @@ impl<E: Env> SnapshotRegistry<E> {
     /// Returns the point that every current and later reader has reached.
     pub(super) fn oldest(&self, now: impl FnOnce() -> ReadPoint) -> ReadPoint {
         let readers = self.readers(now);
-        let moment = readers.iter().map(|at| at.moment).min().expect("there is a reader to come");
-        ReadPoint { seq: readers[0].seq, moment }
+        let time = readers.iter().map(|at| at.time).min().expect("there is a reader to come");
+        ReadPoint { seq: readers[0].seq, time }
     }
 
     /// Returns the newest sequence number in use, or 0 if there is none.
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn readers_are_the_held_numbers_and_the_visible_one() {
         let registry = SnapshotRegistry::<StdEnv>::new();
-        let at = |seq, moment| ReadPoint { seq: SeqNum(seq), moment };
+        let at = |seq, time| ReadPoint { seq: SeqNum(seq), time };
         let (_, five) = registry.register(|| at(5, 50));
         let (again_at, again) = registry.register(|| at(5, 55));
         let (_, seven) = registry.register(|| at(7, 70));

@@ -206,19 +206,19 @@ impl<E: Env> Core<E> {
     /// Returns the read point of a reader that begins now.
     pub(super) fn at(&self) -> ReadPoint {
         let seq = self.visible();
-        ReadPoint { seq, moment: self.clock.now(&self.env) }
+        ReadPoint { seq, time: self.clock.now(&self.env) }
     }
 
     /// Returns the read points of all present and future readers, oldest first, as a flush or compaction has to assume them.
     pub(super) fn readers(&self) -> Vec<ReadPoint> {
         let (readers, leap) = (self.snapshots.readers(|| self.at()), self.clock.leap());
-        readers.into_iter().map(|at| ReadPoint { moment: at.moment.saturating_sub(leap), ..at }).collect()
+        readers.into_iter().map(|at| ReadPoint { time: at.time.saturating_sub(leap), ..at }).collect()
     }
 
     /// Returns the read point that all of these [`readers`](Self::readers) have reached.
     pub(super) fn oldest_reader(&self) -> ReadPoint {
         let oldest = self.snapshots.oldest(|| self.at());
-        ReadPoint { moment: oldest.moment.saturating_sub(self.clock.leap()), ..oldest }
+        ReadPoint { time: oldest.time.saturating_sub(self.clock.leap()), ..oldest }
     }
 
     /// Fails if this process is a fork of the one that opened the engine, because the engine's threads do not run here.

@@ -3,15 +3,15 @@
 //! Read on any thread, replaced under the engine's state lock.
 //!
 //! A lock and a reference count would be cache lines that all threads contend for. So the value is also stored in slots, one for each
-//! [lane](Env::lane). A reader locks its own slot and borrows the value there. No reader waits for a slot: if it is locked, by another
-//! thread of the lane or by the reader itself, the reader takes a counted reference instead.
+//! [shard hint](Env::lane). A reader locks its own slot and borrows the value there. No reader waits for a slot: if it is locked, by another
+//! thread with that hint or by the reader itself, the reader takes a counted reference instead.
 //!
 //! - **Invariant:** a borrowed value was the newest when the borrow began. Each value has a number, and an outdated slot is updated before
 //!   it lends its value.
 //! - A replaced value lives as long as its readers, or until [`SwapCell::catch_up`]. A replacement updates the free slots. A reader updates
 //!   its own slot before it releases it, in case the value was replaced meanwhile.
 //!
-//! Source: RocksDB `ColumnFamilyData::GetThreadLocalSuperVersion`, with lanes instead of thread-local storage, which fibers share.
+//! Source: RocksDB `ColumnFamilyData::GetThreadLocalSuperVersion`, with shard hints instead of thread-local storage, which fibers share.
 
 use crate::env::{Env, Mutex, MutexGuard, RwLock};
 use std::ops::Deref;
@@ -178,7 +178,7 @@ mod tests {
     /// The same guarantees as a lock: readers never get a value older than the newest one before their call, and no value outlives its
     /// readers.
     #[test]
-    fn readers_of_all_lanes_see_what_a_lock_would_show() {
+    fn readers_of_all_shards_see_what_a_lock_would_show() {
         let (alive, published) = (Arc::default(), AtomicU64::new(0));
         let current = SwapCell::<StdEnv, _>::new(Counted::new(0, &alive));
         let rounds = crate::base::test_scale::scaled(3_000, 20_000);

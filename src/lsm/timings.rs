@@ -16,26 +16,26 @@ const GETS_A_SAMPLE: u64 = 64;
 /// One commit in this many is timed.
 const COMMITS_A_SAMPLE: u64 = 16;
 /// Number of parts of a counter that many threads add to.
-const LANES: usize = 16;
+const SHARDS: usize = 16;
 
 /// A part in its own cache line.
 #[derive(Debug, Default)]
 #[repr(align(64))]
-struct Lane(AtomicU64);
+struct Shard(AtomicU64);
 
-/// A counter that many threads add to concurrently, each to the part of its [lane](Env::lane).
+/// A counter that many threads add to concurrently, each to the part of its [shard hint](Env::lane).
 #[derive(Debug, Default)]
-pub(super) struct ShardedCounter([Lane; LANES]);
+pub(super) struct ShardedCounter([Shard; SHARDS]);
 
 impl ShardedCounter {
     /// Adds one, and returns the previous value of the part.
     #[inline]
     fn count<E: Env>(&self, env: &E) -> u64 {
-        self.0[env.lane() % LANES].0.fetch_add(1, Ordering::Relaxed)
+        self.0[env.lane() % SHARDS].0.fetch_add(1, Ordering::Relaxed)
     }
 
     fn sum(&self) -> u64 {
-        self.0.iter().map(|lane| lane.0.load(Ordering::Relaxed)).sum()
+        self.0.iter().map(|shard| shard.0.load(Ordering::Relaxed)).sum()
     }
 }
 

@@ -425,10 +425,10 @@ impl<E: Env> SuperVersion<E> {
         let (tag, value) = found;
         match tag.kind() {
             ValueKind::Put => return Ok(Some(value)),
-            ValueKind::PutTtl => return Ok(ttl::alive(&value, view.moment)),
+            ValueKind::PutTtl => return Ok(ttl::alive(&value, view.time)),
             ValueKind::PutRef => return self.version.values.load(key, &value).map(Some),
             ValueKind::PutTtlRef => {
-                let reference = ttl::alive(&value, view.moment);
+                let reference = ttl::alive(&value, view.time);
                 return reference.map(|reference| self.version.values.load(key, &reference)).transpose();
             }
             ValueKind::Merge | ValueKind::TimedMerge => {}
@@ -460,7 +460,7 @@ impl<E: Env> SuperVersion<E> {
     pub(super) fn holds(&self, key: &[u8], found: (Tag, Value), view: &ReadView) -> Result<bool> {
         match found.0.kind() {
             ValueKind::Put | ValueKind::PutRef => Ok(true),
-            ValueKind::PutTtl | ValueKind::PutTtlRef => Ok(!ttl::has_expired(&found.1, view.moment)),
+            ValueKind::PutTtl | ValueKind::PutTtlRef => Ok(!ttl::has_expired(&found.1, view.time)),
             ValueKind::Merge | ValueKind::TimedMerge => Ok(self.resolve(key, found, view)?.is_some()),
             ValueKind::Delete | ValueKind::RangeDelete | ValueKind::Expired => Ok(false),
         }
@@ -591,7 +591,7 @@ impl<E: Env> LevelIterator<E> {
         Ok(())
     }
 
-    fn standing(&self) -> &TableIterator<E> {
+    fn positioned(&self) -> &TableIterator<E> {
         self.current.as_ref().expect("the cursor stands on an entry")
     }
 }
@@ -655,18 +655,18 @@ impl<E: Env> InternalIterator for LevelIterator<E> {
     }
 
     fn key(&self) -> &[u8] {
-        self.standing().key()
+        self.positioned().key()
     }
 
     fn tag(&self) -> Tag {
-        self.standing().tag()
+        self.positioned().tag()
     }
 
     fn value(&self) -> &[u8] {
-        self.standing().value()
+        self.positioned().value()
     }
 
     fn value_owned(&self) -> Value {
-        self.standing().value_owned()
+        self.positioned().value_owned()
     }
 }

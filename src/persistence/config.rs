@@ -2,7 +2,7 @@
 //!
 //! The server has its own settings, with the names of Redis.
 
-use super::aof::{AofSyncPolicy, AofWriter};
+use super::append_only::{AofSyncPolicy, AofWriter};
 use crate::base::Result;
 use std::path::PathBuf;
 use std::time::Duration;

@@ -9,13 +9,10 @@
 //! |---|---|
 //! | [`value`] | a key's value, piece by piece, between files and databases |
 //! | [`rdb`] | snapshots, and the payload of `DUMP` |
-//! | [`aof`] | command logs |
-//! | [`psync`] | the handshake of a replica with its master |
+//! | [`append_only`] | command logs |
 
-pub mod aof;
+pub mod append_only;
 mod config;
-#[doc(hidden)]
-pub mod psync;
 pub mod rdb;
 pub mod value;
 
@@ -30,6 +27,10 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("rdb_named_before_sync", "a snapshot takes the place of the last one before it is durable"),
 ];
 
-pub use aof::{AofSyncPolicy, AofWriter, load_aof};
+pub use append_only::{AofSyncPolicy, AofWriter, load_aof};
 pub use config::PersistenceConfig;
 pub use rdb::{DatabaseData, load_rdb, save_rdb};
+
+/// Names of the first release.
+#[doc(hidden)]
+pub use {crate::former_paths::psync, append_only as aof};

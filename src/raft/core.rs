@@ -42,7 +42,7 @@ use super::log::{BASE, GroupLog};
 use super::members::{MemberChange, Members, is_change};
 use super::recovering::{RecoveringReplica, answer, past_of};
 use super::succession::Succession;
-use super::types::{Entry, EntryId, HardState, Life, ReplicaId};
+use super::types::{Entry, EntryId, Generation, HardState, ReplicaId};
 use super::wire::format::{Message, MessageKind};
 use crate::base::hash::hash64;
 use crate::base::{Error, Result};
@@ -61,7 +61,7 @@ const HEARTBEAT_TICKS: usize = 2;
 /// The shortest election timeout in ticks; the longest is twice as much.
 const ELECTION_TICKS: usize = 10;
 /// How many of the ticks in between belong to the preferred leader.
-const HOME_TICKS: u64 = 3;
+const PREFERRED_TICKS: u64 = 3;
 /// After more ticks of silence, a node does not get the leadership.
 const SILENT_TICKS: u64 = 5;
 /// The most ticks for which a node tolerates silence.
@@ -73,7 +73,7 @@ const LACKED_MAX: u64 = 1000;
 #[derive(Clone, Debug)]
 pub(super) struct ReplicaConfig {
     pub(super) replica: ReplicaId,
-    /// The nodes `1..=nodes` have founded the group. 0 for a replica that joins one.
+    /// The nodes `1..=nodes` are the initial members of the group. 0 for a replica that joins one.
     pub(super) nodes: u64,
     /// The members as of the applied index; none if the replica joins and has no data yet.
     pub(super) members: Members,
@@ -92,12 +92,12 @@ pub(super) struct RaftCore<E: Env> {
     /// The replicas that have reported a full disk.
     full: BTreeSet<ReplicaId>,
     contexts: u64,
-    /// The life that the next state of the log names, once a snapshot is installed.
-    next_life: Option<Life>,
+    /// The generation that the next state of the log names, once a snapshot is installed.
+    next_generation: Option<Generation>,
     /// The data ends before the log begins.
     lacks_data: bool,
     /// The entry behind which a new cluster begins, until the log does so too. Another node has the data.
-    founding: Option<Message>,
+    bootstrap_offer: Option<Message>,
     newcomer: Option<RecoveringReplica>,
     /// Committed entries from a change of the members on, until the durable state knows that it is committed (D8).
     committed: VecDeque<Entry>,
@@ -116,7 +116,7 @@ pub(super) struct RaftCore<E: Env> {
 /// A ready state of the crate whose frame is not durable yet.
 pub(super) struct PendingReady {
     ready: Ready,
-    restored: Option<(Life, EntryId)>,
+    restored: Option<(Generation, EntryId)>,
     /// Messages of a leader whose own vote is not durable yet, since it has elected itself alone.
     early: Vec<proto::Message>,
 }
@@ -125,7 +125,7 @@ pub(super) struct PendingReady {
 #[derive(Debug, Default)]
 pub(super) struct Committed {
     /// An installed snapshot, which replaces everything up to its entry.
-    pub(super) restored: Option<(Life, EntryId)>,
+    pub(super) restored: Option<(Generation, EntryId)>,
     /// Committed entries, each returned once, in order.
     pub(super) committed: Vec<Entry>,
     /// Read indexes: the context of the request, and the index up to which the read must see. Each proves that the node led at the time of
@@ -196,8 +196,8 @@ impl<E: Env> RaftCore<E> {
         let lacks_data = first > BASE.index && applied < first;
         let applied = applied.max(first);
         let leads_early = log.planted("raft_leads_before_applied");
-        let founders = Members::founders(nodes);
-        let newcomer = log.is_new().then(|| RecoveringReplica::new(own, founders.all(), seed));
+        let initial = Members::initial(nodes);
+        let newcomer = log.is_new().then(|| RecoveringReplica::new(own, initial.all(), seed));
         let (is_alone, joins) = (members.all().eq([own]), members.is_empty());
         let config = Config {
             id: own.0,
@@ -225,9 +225,9 @@ impl<E: Env> RaftCore<E> {
             heard: BTreeMap::new(),
             full: BTreeSet::new(),
             contexts: 0,
-            next_life: None,
+            next_generation: None,
             lacks_data,
-            founding: None,
+            bootstrap_offer: None,
             newcomer,
             committed: VecDeque::new(),
             past_elsewhere: 0,
@@ -253,12 +253,12 @@ impl<E: Env> RaftCore<E> {
         let raft = &mut self.node.raft;
         let (term, id) = (raft.term, raft.id);
         let drawn = hash64(b"election", self.seed ^ term.rotate_left(32) ^ id);
-        let others = ELECTION_TICKS as u64 - HOME_TICKS;
+        let others = ELECTION_TICKS as u64 - PREFERRED_TICKS;
         let drawn = match (waits, self.is_preferred) {
             // This timeout never passes: `tick` holds the timer below it.
             (true, _) => ELECTION_TICKS as u64 - 1,
-            (false, true) => drawn % HOME_TICKS,
-            (false, false) => HOME_TICKS + drawn % others,
+            (false, true) => drawn % PREFERRED_TICKS,
+            (false, false) => PREFERRED_TICKS + drawn % others,
         };
         raft.set_randomized_election_timeout(ELECTION_TICKS + drawn as usize);
     }
@@ -317,9 +317,9 @@ impl<E: Env> RaftCore<E> {
         let Some(newcomer) = &mut self.newcomer else { return Ok(()) };
         newcomer.hear(message);
         if newcomer.is_first() {
-            if let Some((founder, index)) = newcomer.founder(base)?.filter(|(_, index)| *index != base) {
-                let offer = Message::new(MessageKind::InstallSnapshot, founder, message.to, BASE.term);
-                self.founding = Some(Message { index, log_term: BASE.term, ..offer });
+            if let Some((source, index)) = newcomer.bootstrap_source(base)?.filter(|(_, index)| *index != base) {
+                let offer = Message::new(MessageKind::InstallSnapshot, source, message.to, BASE.term);
+                self.bootstrap_offer = Some(Message { index, log_term: BASE.term, ..offer });
             }
             self.join();
         } else if newcomer.past().is_some() && term == BASE.term && base > BASE.index {
@@ -332,9 +332,9 @@ impl<E: Env> RaftCore<E> {
     }
 
     /// Returns the entry behind which a new cluster begins, if this log has to begin there, as the offer of a snapshot. The caller
-    /// [installs](Self::install_snapshot) it with an empty life, and the replica then lacks the data.
-    pub(super) fn founding(&self) -> Option<Message> {
-        self.founding.clone()
+    /// [installs](Self::install_snapshot) it with an empty generation, and the replica then lacks the data.
+    pub(super) fn bootstrap_offer(&self) -> Option<Message> {
+        self.bootstrap_offer.clone()
     }
 
     /// Advances the clock by one tick.
@@ -367,8 +367,9 @@ impl<E: Env> RaftCore<E> {
         }
         (self.node.raft.leader_id, self.patience) = (::raft::INVALID_ID, 0);
         let voters: Vec<ReplicaId> = self.members().voters().filter(|voter| voter.node() != node).collect();
-        let place = voters.iter().position(|voter| *voter == self.own()).filter(|_| !self.waits());
-        self.succession = place.map(|place| Succession::new(term, (place + first) % voters.len(), voters.len()));
+        let position = voters.iter().position(|voter| *voter == self.own()).filter(|_| !self.waits());
+        self.succession =
+            position.map(|position| Succession::new(term, (position + first) % voters.len(), voters.len()));
         self.take_turn();
         self.set_timeout();
     }
@@ -392,7 +393,7 @@ impl<E: Env> RaftCore<E> {
         if matches!(message.kind, MessageKind::RecoveryRequest | MessageKind::RecoveryReply) {
             return self.greet(&message);
         }
-        if self.ignores(&message) || self.founding.is_some() {
+        if self.ignores(&message) || self.bootstrap_offer.is_some() {
             return Ok(());
         }
         let from = message.sender();
@@ -462,9 +463,9 @@ impl<E: Env> RaftCore<E> {
         (self.is_leader() && ready).then_some(raft.term)
     }
 
-    /// Installs a snapshot: `offer` replaces log and data up to its index, and the state machine has that data as `life`, with its members.
-    /// Returns false if the log does not need it, the replica is none of the members (D13), or the leader has changed since.
-    pub(super) fn install_snapshot(&mut self, offer: Message, (life, members): (Life, Members)) -> bool {
+    /// Installs a snapshot: `offer` replaces log and data up to its index, and the state machine has that data as `generation`, with its
+    /// members. Returns false if the log does not need it, the replica is none of the members (D13), or the leader has changed since.
+    pub(super) fn install_snapshot(&mut self, offer: Message, (generation, members): (Generation, Members)) -> bool {
         assert_eq!(offer.kind, MessageKind::InstallSnapshot);
         if self.ignores(&offer) {
             return false;
@@ -477,7 +478,7 @@ impl<E: Env> RaftCore<E> {
         self.set_timeout();
         let is_taken = self.node.snap().is_some();
         if is_taken {
-            self.next_life = Some(life);
+            self.next_generation = Some(generation);
             self.node.mut_store().members = members;
         }
         is_taken
@@ -738,12 +739,12 @@ impl<E: Env> RaftCore<E> {
         }
         let snapshot = ready.snapshot().get_metadata();
         let base = EntryId { index: snapshot.index, term: snapshot.term };
-        let restored = self.next_life.take().map(|life| (life, base));
+        let restored = self.next_generation.take().map(|generation| (generation, base));
         assert_eq!(restored.is_some(), base.index > 0, "snapshots come by way of `restore`");
         match restored {
             Some(restored) => {
                 self.log().stage_restored(frame, now, restored, entries);
-                self.lacks_data = self.founding.take().is_some();
+                self.lacks_data = self.bootstrap_offer.take().is_some();
             }
             None if promised.is_none() && entries.is_empty() => {}
             None => self.log().stage(frame, promised, entries),

@@ -40,7 +40,7 @@ impl EntryLocation {
 pub(super) struct EntryIndex {
     /// The entry before the first one.
     base: EntryId,
-    places: VecDeque<EntryLocation>,
+    locations: VecDeque<EntryLocation>,
     recent: VecDeque<Bytes>,
     recent_bytes: usize,
     /// The indexes of the entries that change the members.
@@ -49,8 +49,8 @@ pub(super) struct EntryIndex {
 
 impl EntryIndex {
     pub(super) fn new(base: EntryId) -> EntryIndex {
-        let (places, recent, changes) = Default::default();
-        EntryIndex { base, places, recent, recent_bytes: 0, changes }
+        let (locations, recent, changes) = Default::default();
+        EntryIndex { base, locations, recent, recent_bytes: 0, changes }
     }
 
     /// Returns the entry before the first one.
@@ -60,21 +60,21 @@ impl EntryIndex {
 
     /// Returns the last entry, or the base if there is none.
     pub(super) fn last(&self) -> EntryId {
-        let index = self.base.index + self.places.len() as u64;
-        EntryId { index, term: self.places.back().map_or(self.base.term, |place| place.term) }
+        let index = self.base.index + self.locations.len() as u64;
+        EntryId { index, term: self.locations.back().map_or(self.base.term, |location| location.term) }
     }
 
     /// Returns the term at `index`, if it is known.
     pub(super) fn term(&self, index: u64) -> Option<u64> {
         match index.checked_sub(self.base.index)? {
             0 => Some(self.base.term),
-            number => self.places.get(usize::try_from(number - 1).ok()?).map(|place| place.term),
+            number => self.locations.get(usize::try_from(number - 1).ok()?).map(|location| location.term),
         }
     }
 
     /// Returns the position of the entry at `index`.
-    pub(super) fn place(&self, index: u64) -> Option<EntryLocation> {
-        self.places.get(usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?).copied()
+    pub(super) fn location(&self, index: u64) -> Option<EntryLocation> {
+        self.locations.get(usize::try_from(index.checked_sub(self.base.index + 1)?).ok()?).copied()
     }
 
     /// Returns the data of the entry at `index`, if it is in memory.
@@ -93,8 +93,8 @@ impl EntryIndex {
     pub(super) fn truncate_from(&mut self, index: u64) {
         assert!(index > self.base.index, "the base is committed");
         let kept = (index - self.base.index - 1) as usize;
-        while self.places.len() > kept {
-            self.places.pop_back();
+        while self.locations.len() > kept {
+            self.locations.pop_back();
             let data = self.recent.pop_back();
             self.recent_bytes -= data.map_or(0, |data| data.len());
         }
@@ -105,8 +105,8 @@ impl EntryIndex {
     pub(super) fn compact(&mut self, index: u64) {
         let term = self.term(index).expect("the new base is an entry");
         let count = (index - self.base.index) as usize;
-        self.places.drain(..count);
-        while self.recent.len() > self.places.len() {
+        self.locations.drain(..count);
+        while self.recent.len() > self.locations.len() {
             let oldest = self.recent.pop_front();
             self.recent_bytes -= oldest.map_or(0, |data| data.len());
         }
@@ -119,7 +119,7 @@ impl EntryIndex {
         let last = self.last();
         assert!(entry.mark.index == last.index + 1 && entry.mark.term >= last.term, "{:?} behind {last:?}", entry.mark);
         let [start, bytes] = [start, entry.data.len()].map(|len| u32::try_from(len).expect("a frame below 4 GiB"));
-        self.places.push_back(EntryLocation { term: entry.mark.term, frame, start, bytes });
+        self.locations.push_back(EntryLocation { term: entry.mark.term, frame, start, bytes });
         if is_change(&entry.data) {
             self.changes.push_back(entry.mark.index);
         }
@@ -148,19 +148,19 @@ mod tests {
         assert_eq!(entries.last(), EntryId { index: 3, term: 1 });
         entries.push(&entry(4, 2, 5), Lsn(900), 7);
         assert_eq!([1, 3, 4, 5].map(|index| entries.term(index)), [Some(1), Some(1), Some(2), None]);
-        assert_eq!(entries.place(4), Some(EntryLocation { term: 2, frame: Lsn(900), start: 7, bytes: 5 }));
+        assert_eq!(entries.location(4), Some(EntryLocation { term: 2, frame: Lsn(900), start: 7, bytes: 5 }));
         assert_eq!((entries.recent(4).unwrap().len(), entries.recent(2).unwrap().len()), (5, 10));
         assert_eq!(entries.recent_bytes, 25);
     }
 
     #[test]
-    fn what_is_let_go_is_known_by_its_last_term() {
+    fn a_dropped_prefix_is_known_by_its_last_term() {
         let mut entries = EntryIndex::new(EntryId { index: 1, term: 1 });
         (2..8).for_each(|index| entries.push(&entry(index, 1 + index / 6, 10), Lsn(index * 100), 7));
         entries.compact(5);
         assert_eq!((entries.base(), entries.last()), (EntryId { index: 5, term: 1 }, EntryId { index: 7, term: 2 }));
         assert_eq!([4, 5, 6].map(|index| entries.term(index)), [None, Some(1), Some(2)]);
-        assert_eq!((entries.place(5), entries.place(6).map(|place| place.frame)), (None, Some(Lsn(600))));
+        assert_eq!((entries.location(5), entries.location(6).map(|location| location.frame)), (None, Some(Lsn(600))));
         assert_eq!(
             (entries.recent(5), entries.recent(6).map(|data| data.len()), entries.recent_bytes),
             (None, Some(10), 20)

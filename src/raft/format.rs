@@ -15,7 +15,7 @@
 //! | size | field |
 //! |---|---|
 //! | 8 | number of the replica: that of its node in the low 16 bits, the count of the node's earlier replicas above |
-//! | 4 | life of its data, from 1 |
+//! | 4 | generation of its data, from 1 |
 //! | 4 | 1 while the replica is a newcomer, else 0 |
 //! | 8, 8, 8 | term, vote (0 for none), commit index |
 //! | 8, 8 | index and term of the base: entries up to there are gone, and all are if it lies behind the last or another term stands there |
@@ -47,7 +47,7 @@
 //! 0100000000000000 00 02000000 6869`.
 
 use super::members::{MemberChange, is_change};
-use super::types::{Entry, EntryId, GroupId, HardState, Life, ReplicaId};
+use super::types::{Entry, EntryId, Generation, GroupId, HardState, ReplicaId};
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use ::bytes::Bytes;
 use std::ops::Range;
@@ -73,7 +73,7 @@ pub struct State {
     /// The replica that it belongs to.
     pub replica: u64,
     /// The copy of the data that belongs to the log.
-    pub life: Life,
+    pub life: Generation,
     /// Whether the replica is recovering: it may have lost votes and acknowledgements, so no node relies on it yet.
     pub is_new: bool,
     /// The durable Raft state.
@@ -84,8 +84,14 @@ pub struct State {
 
 impl State {
     /// Returns the state of an empty `replica` that takes the place of all earlier ones of its node.
-    pub fn tombstone(replica: ReplicaId, life: Life) -> State {
-        State { replica: replica.0, life, is_new: true, hard: HardState::default(), base: EntryId::default() }
+    pub fn tombstone(replica: ReplicaId, generation: Generation) -> State {
+        State {
+            replica: replica.0,
+            life: generation,
+            is_new: true,
+            hard: HardState::default(),
+            base: EntryId::default(),
+        }
     }
 
     /// Returns whether the earlier records of the group are dropped.
@@ -136,12 +142,12 @@ pub fn put_entries(out: &mut Vec<u8>, group: GroupId, term_before: u64, entries:
     put_u64(out, term_before);
     put_u64(out, first);
     put_u32(out, u32::try_from(entries.len()).expect("entries of one round"));
-    let mut places = Vec::with_capacity(entries.len());
+    let mut offsets = Vec::with_capacity(entries.len());
     for (index, entry) in (first..).zip(entries) {
         assert_eq!(entry.mark.index, index, "entries follow each other");
-        places.push(put_entry(out, entry.mark.term, &entry.data));
+        offsets.push(put_entry(out, entry.mark.term, &entry.data));
     }
-    places
+    offsets
 }
 
 /// Appends one entry; returns where its data begins in `out`.
@@ -149,9 +155,9 @@ pub(super) fn put_entry(out: &mut Vec<u8>, term: u64, data: &[u8]) -> usize {
     put_u64(out, term);
     out.push(if is_change(data) { MEMBERS } else { DATA });
     put_u32(out, u32::try_from(data.len()).expect("an entry below 4 GiB"));
-    let place = out.len();
+    let offset = out.len();
     out.extend_from_slice(data);
-    place
+    offset
 }
 
 /// Reads an entry written by [`put_entry`]: its term, and the range of its data.
@@ -187,13 +193,13 @@ fn take_record(from: &mut Decoder<'_>) -> Option<(GroupId, Record)> {
     }
     let record = match kind {
         STATE => {
-            let (replica, life, is_new) = (from.u64()?, Life(from.u32()?), from.u32()?);
+            let (replica, generation, is_new) = (from.u64()?, Generation(from.u32()?), from.u32()?);
             let hard = HardState { term: from.u64()?, vote: from.u64()?, commit: from.u64()? };
             let base = EntryId { index: from.u64()?, term: from.u64()? };
-            if life < Life::FIRST || is_new > 1 {
+            if generation < Generation::FIRST || is_new > 1 {
                 return None;
             }
-            Record::State(State { replica, life, is_new: is_new == 1, hard, base })
+            Record::State(State { replica, life: generation, is_new: is_new == 1, hard, base })
         }
         ENTRIES => {
             let (term, first, count) = (from.u64()?, from.u64()?, from.u32()? as usize);
@@ -211,8 +217,8 @@ fn take_record(from: &mut Decoder<'_>) -> Option<(GroupId, Record)> {
 }
 
 /// Copies a part of `payload`.
-pub(super) fn copy(payload: &[u8], place: &Range<usize>) -> Bytes {
-    Bytes::copy_from_slice(&payload[place.clone()])
+pub(super) fn copy(payload: &[u8], range: &Range<usize>) -> Bytes {
+    Bytes::copy_from_slice(&payload[range.clone()])
 }
 
 #[cfg(test)]
@@ -236,15 +242,15 @@ mod tests {
     #[test]
     fn records_come_back_in_order() {
         let hard = HardState { term: 3, vote: 2, commit: 7 };
-        let state = State { replica: 2, life: Life(9), is_new: true, hard, base: EntryId { index: 1, term: 1 } };
+        let state = State { replica: 2, life: Generation(9), is_new: true, hard, base: EntryId { index: 1, term: 1 } };
         let mut out = Vec::new();
         put_state(&mut out, GroupId(1), &state);
-        let places = put_entries(&mut out, GroupId(2), 2, &[entry(8, 3, b""), entry(9, 3, b"abc")]);
+        let offsets = put_entries(&mut out, GroupId(2), 2, &[entry(8, 3, b""), entry(9, 3, b"abc")]);
         let records = decode(&out).unwrap();
         assert_eq!(records[0], (GroupId(1), Record::State(state)));
-        let entries = vec![(3, places[0]..places[0]), (3, places[1]..places[1] + 3)];
+        let entries = vec![(3, offsets[0]..offsets[0]), (3, offsets[1]..offsets[1] + 3)];
         assert_eq!(records[1], (GroupId(2), Record::Entries { before: EntryId { index: 7, term: 2 }, entries }));
-        assert_eq!(copy(&out, &(places[1]..places[1] + 3)), &b"abc"[..]);
+        assert_eq!(copy(&out, &(offsets[1]..offsets[1] + 3)), &b"abc"[..]);
         out.pop();
         assert!(decode(&out).is_err(), "a record that ends early");
     }

@@ -1,6 +1,6 @@
 //! [`GroupShared`] and [`GroupDriver`]: one group on a node. Other threads see the [`GroupShared`], and the rounds drive the [`GroupDriver`].
 //!
-//! One round serves all groups of a lane, see [`Node`](super::Node). It calls the functions of [`GroupDriver`] in this order:
+//! One round serves all groups of a worker, see [`Node`](super::Node). It calls the functions of [`GroupDriver`] in this order:
 //!
 //! ```text
 //! receive messages, tick -> propose staged writes -> begin, and one frame for all groups is written -> end_round
@@ -17,7 +17,7 @@
 
 use super::core::{Committed, PendingReady, RaftCore, ReplicaConfig};
 use super::machine::{Confirmation, LeaderTerm, OnConfirmed, StateMachine};
-use super::members::{MemberEvent, Members, Wish, is_change, without_change};
+use super::members::{MemberEvent, Members, TargetMembership, is_change, without_change};
 use super::pin::Pins;
 use super::snapshot::Snapshots;
 use super::types::{Entry, GroupId, ReplicaId};
@@ -72,10 +72,10 @@ pub(super) struct GroupShared<E: Env> {
     /// The last index in the log of each other member, as the leader knows it.
     pub(super) copied: [AtomicU64; COPIED_MAX],
     pub(super) members: Mutex<E, Members>,
-    /// The last wish for the members.
-    pub(super) wish: Mutex<E, Option<Wish>>,
-    /// The number of the last wish for other members, and of the one that this leader has fulfilled.
-    pub(super) wished: AtomicU64,
+    /// The last target membership.
+    pub(super) target: Mutex<E, Option<TargetMembership>>,
+    /// The number of the last target with other members, and of the one that this leader has fulfilled.
+    pub(super) target_number: AtomicU64,
     pub(super) settled: AtomicU64,
 }
 
@@ -106,8 +106,8 @@ impl<E: Env> GroupShared<E> {
             is_full: AtomicBool::new(false),
             copied: Default::default(),
             members: Mutex::<E, _>::new(core.members().clone()),
-            wish: Mutex::<E, _>::new(None),
-            wished: AtomicU64::new(0),
+            target: Mutex::<E, _>::new(None),
+            target_number: AtomicU64::new(0),
             settled: AtomicU64::new(0),
         }
     }
@@ -158,8 +158,8 @@ pub(super) struct GroupDriver<E: Env> {
     pub(super) group: Arc<GroupShared<E>>,
     pub(super) core: RaftCore<E>,
     pub(super) preferred: NodeId,
-    /// The wished members, with the number of the wish.
-    pub(super) wish: Option<(u64, Wish)>,
+    /// The target membership, with its number.
+    pub(super) target: Option<(u64, TargetMembership)>,
     /// The entry that changed the members which other threads see.
     published: u64,
     pub(super) lead: Option<LeaderTerm>,
@@ -192,7 +192,7 @@ impl<E: Env> GroupDriver<E> {
             group,
             core,
             preferred,
-            wish: None,
+            target: None,
             lead: None,
             proposed: 0,
             asked: Vec::new(),
@@ -231,7 +231,7 @@ impl<E: Env> GroupDriver<E> {
         let log = self.core.log().successor(frame, replica, group.machine.new_life());
         let config = ReplicaConfig { replica, nodes: 0, members: Members::default(), preferred: self.preferred };
         let core = RaftCore::new(log, config, 0, group.env.rand_u64())?;
-        *self = GroupDriver { wish: self.wish.take(), ..GroupDriver::new(group.clone(), core, self.preferred) };
+        *self = GroupDriver { target: self.target.take(), ..GroupDriver::new(group.clone(), core, self.preferred) };
         *group.members.lock() = Members::default();
         group.env.observe(&(group.id, MemberEvent::Renewed(replica)));
         group.applied.store(0, Ordering::Relaxed);
@@ -248,7 +248,7 @@ impl<E: Env> GroupDriver<E> {
     /// # Errors
     /// The device fails.
     pub(super) fn drop_former_data(&mut self) -> Result<()> {
-        self.group.machine.switch_to(self.core.log().life())
+        self.group.machine.switch_to(self.core.log().generation())
     }
 
     /// Switches the log to the data of a completed snapshot, or to the entry behind which the cluster begins.
@@ -256,13 +256,13 @@ impl<E: Env> GroupDriver<E> {
     /// # Errors
     /// The device fails.
     pub(super) fn take_snapshot(&mut self) -> Result<()> {
-        if let Some(founding) = self.core.founding() {
+        if let Some(offer) = self.core.bootstrap_offer() {
             let empty = (self.group.machine.new_life(), self.core.members().clone());
-            assert!(self.core.install_snapshot(founding, empty), "nobody was elected before all nodes have met");
+            assert!(self.core.install_snapshot(offer, empty), "nobody was elected before all nodes have met");
         }
-        let Some((offer, life)) = self.group.snapshots.completed() else { return Ok(()) };
-        let members = self.group.machine.members(life)?.unwrap_or_else(|| self.core.members().clone());
-        if offer.receiver() != self.core.own() || !self.core.install_snapshot(offer, (life, members)) {
+        let Some((offer, generation)) = self.group.snapshots.completed() else { return Ok(()) };
+        let members = self.group.machine.members(generation)?.unwrap_or_else(|| self.core.members().clone());
+        if offer.receiver() != self.core.own() || !self.core.install_snapshot(offer, (generation, members)) {
             self.group.snapshots.end(false);
         }
         Ok(())
@@ -280,7 +280,7 @@ impl<E: Env> GroupDriver<E> {
     /// Handles the end of another node's process. Neighbouring groups get different successors.
     pub(super) fn node_ended(&mut self, node: NodeId) {
         self.has_heard = true;
-        self.core.node_ended(node, self.group.id.place());
+        self.core.node_ended(node, self.group.id.index());
     }
 
     /// Queues a request for confirmation.
@@ -551,10 +551,10 @@ impl<E: Env> GroupDriver<E> {
             }
         }
         let group = &self.group;
-        if let Some((life, base)) = settled.restored {
+        if let Some((generation, base)) = settled.restored {
             // The snapshot contains these entries.
             self.committed.clear();
-            group.machine.switch_to(life)?;
+            group.machine.switch_to(generation)?;
             group.snapshots.end(true);
             self.core.applied(base.index, None);
             group.applied.store(base.index, Ordering::Relaxed);
@@ -603,6 +603,6 @@ fn no_room(full: Option<&Error>, others: &[ReplicaId]) -> Error {
     Error::wrap(ErrorKind::NoSpace, std::io::Error::new(std::io::ErrorKind::StorageFull, what))
 }
 
-fn answer(asked: Vec<PendingConfirms>, fate: Confirmation) {
-    asked.into_iter().flat_map(|asked| asked.answers).for_each(|answer| answer(fate));
+fn answer(asked: Vec<PendingConfirms>, outcome: Confirmation) {
+    asked.into_iter().flat_map(|asked| asked.answers).for_each(|answer| answer(outcome));
 }

@@ -7,16 +7,16 @@
 //! Each round of the node writes one frame: its hard states and entries survive together or not at all (D3). The frame is synced before any
 //! message that depends on it leaves (D1). The rounds of a group own its [`GroupLog`]; all threads share the [`NodeLog`].
 //!
-//! **Truncation.** Groups belong to *lanes*, and one thread runs the rounds of a lane. When a lane needs nothing more of a file, it appends
-//! the states of its groups with their new bases, and syncs them. Then everything before the remaining entries and those states can be
-//! deleted. So an idle group never keeps old files. Whole files are deleted, so the log can begin anywhere.
+//! **Truncation.** Groups belong to *workers*, and one thread runs the rounds of a worker. When a worker needs nothing more of a file, it
+//! appends the states of its groups with their new bases, and syncs them. Then everything before the remaining entries and those states can
+//! be deleted. So an idle group never keeps old files. Whole files are deleted, so the log can begin anywhere.
 //!
 //! **Limits:** opening reads the whole log.
 
 use super::entries::{EntryIndex, EntryLocation};
 use super::format::{self, State};
 use super::replay::Replays;
-use super::types::{Entry, EntryId, GroupId, HardState, Life, ReplicaId};
+use super::types::{Entry, EntryId, Generation, GroupId, HardState, ReplicaId};
 use crate::base::coding::get_u64;
 use crate::base::{Error, Result};
 use crate::env::{Env, Mutex};
@@ -48,7 +48,7 @@ const OPEN_PAUSE: Duration = Duration::from_millis(20);
 pub(super) struct NodeLog<E: Env> {
     env: E,
     log: Log<E>,
-    /// For each lane, the position before which its groups need nothing.
+    /// For each worker, the position before which its groups need nothing.
     needed: Vec<AtomicU64>,
     ahead_bytes: usize,
 }
@@ -88,7 +88,7 @@ struct Staged {
     state: Option<State>,
     entries: Vec<Entry>,
     /// Where the data of each entry begins in the frame.
-    places: Vec<usize>,
+    offsets: Vec<usize>,
 }
 
 /// The owner of a log, and its settings.
@@ -101,7 +101,7 @@ pub(super) struct LogConfig {
     pub(super) groups: usize,
     /// The last groups, which [begin](NodeLog::begin) later.
     pub(super) later: usize,
-    pub(super) lanes: usize,
+    pub(super) workers: usize,
     /// The approximate limit of its size.
     pub(super) bytes_max: u64,
 }
@@ -109,8 +109,8 @@ pub(super) struct LogConfig {
 impl<E: Env> NodeLog<E> {
     /// Opens the log in `dir`, or creates one.
     #[cfg(test)]
-    pub(super) fn open(env: &E, dir: &Path, shape: LogConfig) -> Result<(NodeLog<E>, Vec<GroupLog<E>>)> {
-        NodeLog::open_with(env, dir, shape, None, None)
+    pub(super) fn open(env: &E, dir: &Path, log_config: LogConfig) -> Result<(NodeLog<E>, Vec<GroupLog<E>>)> {
+        NodeLog::open_with(env, dir, log_config, None, None)
     }
 
     /// Opens the log in `dir`, or creates one, which `keys` encrypt. With a `base`, the groups of a new log begin behind that entry.
@@ -120,14 +120,14 @@ impl<E: Env> NodeLog<E> {
     pub(super) fn open_with(
         env: &E,
         dir: &Path,
-        shape: LogConfig,
+        log_config: LogConfig,
         keys: Option<KeyRing>,
         base: Option<EntryId>,
     ) -> Result<(NodeLog<E>, Vec<GroupLog<E>>)> {
-        let base = base.unwrap_or(if shape.joins { EntryId::default() } else { BASE });
+        let base = base.unwrap_or(if log_config.joins { EntryId::default() } else { BASE });
         let ignores_replaced = env.planted("raft_replaced_suffix_kept");
-        let mut replays = Replays::new(&shape, dir, ignores_replaced);
-        let segment_bytes = LogOptions::default().segment_bytes.min(shape.bytes_max / FILES).max(FILE_BYTES_MIN);
+        let mut replays = Replays::new(&log_config, dir, ignores_replaced);
+        let segment_bytes = LogOptions::default().segment_bytes.min(log_config.bytes_max / FILES).max(FILE_BYTES_MIN);
         let segment_bytes = segment_bytes.next_multiple_of(4096);
         let options = LogOptions { segment_bytes, keys, ..LogOptions::default() };
         let (log, _) = Log::open(env.clone(), dir, options.clone(), &mut |frame| match frame.kind {
@@ -137,15 +137,16 @@ impl<E: Env> NodeLog<E> {
         let found = replays.end()?;
         let is_new = found.iter().all(Option::is_none);
         let hard = HardState { term: base.term, vote: 0, commit: base.index };
-        let replica = shape.replica.0;
-        let first = |group| State { replica, life: Life::first_of(group), is_new: true, hard, base };
-        let group = |(place, found): (usize, Option<_>)| {
-            let (group, has_begun) = (GroupId::at(place), found.is_some() || place < shape.groups - shape.later);
+        let replica = log_config.replica.0;
+        let first = |group| State { replica, life: Generation::first_of(group), is_new: true, hard, base };
+        let group = |(location, found): (usize, Option<_>)| {
+            let (group, has_begun) =
+                (GroupId::at(location), found.is_some() || location < log_config.groups - log_config.later);
             let (state, entries) = found.unwrap_or_else(|| (first(group), EntryIndex::new(base)));
             GroupLog { has_begun, ..GroupLog::new((env, &log, dir), group, state, entries) }
         };
         let mut groups: Vec<GroupLog<E>> = found.into_iter().enumerate().map(group).collect();
-        let needed = (0..shape.lanes).map(|_| AtomicU64::new(0)).collect();
+        let needed = (0..log_config.workers).map(|_| AtomicU64::new(0)).collect();
         let ahead_bytes = (options.segment_bytes / AHEAD_PART).min(AHEAD_BYTES_MAX) as usize;
         let log = NodeLog { env: env.clone(), log, needed, ahead_bytes };
         if is_new {
@@ -158,11 +159,11 @@ impl<E: Env> NodeLog<E> {
         Ok((log, groups))
     }
 
-    /// Begins a later group of `lane`, whose data is that of `life`. From then on only programs that know the group can open the log.
+    /// Begins a later group of `worker`, whose data is that of `generation`. From then on only programs that know the group can open the log.
     ///
     /// # Errors
     /// As [`write`](Self::write).
-    pub(super) fn begin(&self, lane: usize, group: &mut GroupLog<E>) -> Result<()> {
+    pub(super) fn begin(&self, worker: usize, group: &mut GroupLog<E>) -> Result<()> {
         let mut frame = Vec::new();
         group.stage_base(&mut frame, 0);
         match self.write(&frame) {
@@ -173,7 +174,7 @@ impl<E: Env> NodeLog<E> {
             }
         }
         group.has_begun = true;
-        self.needed[lane].fetch_min(group.log.position().0.0, Ordering::AcqRel);
+        self.needed[worker].fetch_min(group.log.position().0.0, Ordering::AcqRel);
         Ok(())
     }
 
@@ -246,28 +247,29 @@ impl<E: Env> NodeLog<E> {
         Ok(appended.lsn)
     }
 
-    /// Drops the entries of the `groups` of `lane`, each up to its index. It does so only if that frees a file, and there is space to
+    /// Drops the entries of the `groups` of `worker`, each up to its index. It does so only if that frees a file, and there is space to
     /// record it.
     ///
     /// # Errors
     /// The device fails.
-    pub(super) fn compact(&self, lane: usize, mut groups: Vec<(&mut GroupLog<E>, u64)>) -> Result<()> {
+    pub(super) fn compact(&self, worker: usize, mut groups: Vec<(&mut GroupLog<E>, u64)>) -> Result<()> {
         groups.retain(|(group, _)| group.has_begun);
         if groups.is_empty() {
-            self.needed[lane].store(u64::MAX, Ordering::Release);
+            self.needed[worker].store(u64::MAX, Ordering::Release);
             return Ok(());
         }
-        let place = |(group, index): &(&mut GroupLog<E>, u64)| group.place(group.entries.base().index.max(*index) + 1);
-        let needed = groups.iter().map(place).min().unwrap_or(0);
+        let location =
+            |(group, index): &(&mut GroupLog<E>, u64)| group.location(group.entries.base().index.max(*index) + 1);
+        let needed = groups.iter().map(location).min().unwrap_or(0);
         // The file that contains the first position still needed.
         let begin = self.log.segments().iter().skip(1).map(|file| file.base_lsn.0).rfind(|base| *base <= needed);
-        if begin.is_none_or(|begin| begin <= self.needed[lane].load(Ordering::Acquire)) {
+        if begin.is_none_or(|begin| begin <= self.needed[worker].load(Ordering::Acquire)) {
             return Ok(());
         }
         let mut frame = Vec::new();
         let skips_quiet = self.env.planted("raft_cut_past_quiet_group");
         let is_written =
-            |(group, index): &(&mut GroupLog<E>, u64)| !skips_quiet || group.entries.place(*index).is_some();
+            |(group, index): &(&mut GroupLog<E>, u64)| !skips_quiet || group.entries.location(*index).is_some();
         let staged = groups.iter_mut().filter(|group| is_written(group));
         staged.for_each(|(group, index)| group.stage_base(&mut frame, *index));
         let lsn = match self.append(&frame, !self.env.planted("raft_rewrite_not_synced")) {
@@ -278,18 +280,18 @@ impl<E: Env> NodeLog<E> {
             appended => appended?,
         };
         groups.iter_mut().for_each(|(group, _)| group.written(lsn));
-        self.needed[lane].store(needed, Ordering::Release);
+        self.needed[worker].store(needed, Ordering::Release);
         self.env.reached("raft.log_cut");
         Ok(())
     }
 
-    /// Deletes the files that no lane needs.
+    /// Deletes the files that no worker needs.
     fn give_back(&self) -> Result<()> {
         let needed = self.needed.iter().map(|needed| needed.load(Ordering::Acquire)).min();
         self.log.truncate_before(Lsn(needed.unwrap_or(0)))
     }
 
-    /// Deletes files that no lane needs, and prepares the next one in advance. It may block.
+    /// Deletes files that no worker needs, and prepares the next one in advance. It may block.
     ///
     /// # Errors
     /// There is no space, or the device fails. The log works without the prepared file.
@@ -320,9 +322,9 @@ impl<E: Env> GroupLog<E> {
 
     /// Returns the log of an empty `replica` that takes the place of this one, and adds its tombstone to `frame`. The frame must be durable
     /// before any other one of the group, and before the data of this log is dropped (D7).
-    pub(super) fn successor(&self, frame: &mut Vec<u8>, replica: ReplicaId, life: Life) -> GroupLog<E> {
-        assert!(life > self.state.life && self.staged.is_none(), "{life:?} behind {:?}", self.state);
-        let state = State::tombstone(replica, life);
+    pub(super) fn successor(&self, frame: &mut Vec<u8>, replica: ReplicaId, generation: Generation) -> GroupLog<E> {
+        assert!(generation > self.state.life && self.staged.is_none(), "{generation:?} behind {:?}", self.state);
+        let state = State::tombstone(replica, generation);
         format::put_state(frame, self.group, &state);
         GroupLog::new((&self.env, &self.log, &self.dir), self.group, state, EntryIndex::new(state.base))
     }
@@ -343,9 +345,9 @@ impl<E: Env> GroupLog<E> {
     }
 
     /// Sets the copy of the data for a group that has not begun.
-    pub(super) fn set_life(&mut self, life: Life) {
+    pub(super) fn set_generation(&mut self, generation: Generation) {
         assert!(!self.has_begun);
-        self.state.life = life;
+        self.state.life = generation;
     }
 
     /// Returns the replica that the log belongs to.
@@ -354,7 +356,7 @@ impl<E: Env> GroupLog<E> {
     }
 
     /// Returns the copy of the data that belongs to the log.
-    pub(super) fn life(&self) -> Life {
+    pub(super) fn generation(&self) -> Generation {
         self.state.life
     }
 
@@ -380,14 +382,14 @@ impl<E: Env> GroupLog<E> {
 
     /// Returns the bytes of log from entry `index` on, including those of other groups.
     pub(super) fn bytes_from(&self, index: u64) -> u64 {
-        self.log.end().0.saturating_sub(self.place(index))
+        self.log.end().0.saturating_sub(self.location(index))
     }
 
     /// Returns the position where the entry at `index` begins, or the end of the log if the entry does not exist yet.
-    fn place(&self, index: u64) -> u64 {
+    fn location(&self, index: u64) -> u64 {
         // The data may be empty and lie at the end of a file, so take the position of the entry's head.
-        let begin = |place: EntryLocation| place.at().0 - format::ENTRY_HEAD_BYTES as u64;
-        self.entries.place(index).map_or_else(|| self.log.position().0.0, begin)
+        let begin = |location: EntryLocation| location.at().0 - format::ENTRY_HEAD_BYTES as u64;
+        self.entries.location(index).map_or_else(|| self.log.position().0.0, begin)
     }
 
     /// Adds a hard state to `frame`, and `entries`, which replace all from the first of them on. Both take effect once they are
@@ -396,16 +398,17 @@ impl<E: Env> GroupLog<E> {
         self.put(frame, promised.map(|hard| State { hard, ..self.state }), entries);
     }
 
-    /// As [`stage`](Self::stage), for an installed snapshot: the log restarts after `base` with the data of `life`, which is durable (D6).
+    /// As [`stage`](Self::stage), for an installed snapshot: the log restarts after `base` with the data of `generation`, which is durable
+    /// (D6).
     pub(super) fn stage_restored(
         &mut self,
         frame: &mut Vec<u8>,
         hard: HardState,
-        (life, base): (Life, EntryId),
+        (generation, base): (Generation, EntryId),
         entries: Vec<Entry>,
     ) {
-        assert!(life > self.state.life && hard.commit >= base.index, "{life:?} behind {:?}", self.state);
-        self.put(frame, Some(State { hard, life, base, ..self.state }), entries);
+        assert!(generation > self.state.life && hard.commit >= base.index, "{generation:?} behind {:?}", self.state);
+        self.put(frame, Some(State { hard, life: generation, base, ..self.state }), entries);
     }
 
     /// As [`stage`](Self::stage), to drop the entries up to `index`, if there are any.
@@ -425,7 +428,7 @@ impl<E: Env> GroupLog<E> {
             format::put_state(frame, self.group, &state);
         }
         let base = state.unwrap_or(self.state).base;
-        let places = match entries.first() {
+        let offsets = match entries.first() {
             Some(first) => {
                 let before = first.mark.index - 1;
                 let term = if before == base.index { Some(base.term) } else { self.entries.term(before) };
@@ -433,7 +436,7 @@ impl<E: Env> GroupLog<E> {
             }
             None => Vec::new(),
         };
-        self.staged = Some(Staged { state, entries, places });
+        self.staged = Some(Staged { state, entries, offsets });
     }
 
     /// Discards the staged records, whose frame was not written.
@@ -444,7 +447,7 @@ impl<E: Env> GroupLog<E> {
 
     /// Applies the staged records. Their frame is durable at `lsn`.
     pub(super) fn written(&mut self, lsn: Lsn) {
-        let Some(Staged { state, entries, places }) = self.staged.take() else { return };
+        let Some(Staged { state, entries, offsets }) = self.staged.take() else { return };
         if let Some(state) = state {
             if self.entries.term(state.base.index) == Some(state.base.term) {
                 self.entries.compact(state.base.index);
@@ -456,8 +459,8 @@ impl<E: Env> GroupLog<E> {
         if let Some(first) = entries.first() {
             self.entries.truncate_from(first.mark.index);
         }
-        for (entry, place) in entries.iter().zip(places) {
-            self.entries.push(entry, lsn, place);
+        for (entry, location) in entries.iter().zip(offsets) {
+            self.entries.push(entry, lsn, location);
         }
     }
 
@@ -471,16 +474,16 @@ impl<E: Env> GroupLog<E> {
     pub(super) fn read(&self, from: u64, to: u64, bytes_max: u64) -> Result<Vec<Entry>> {
         let (mut found, mut bytes) = (Vec::new(), 0);
         for index in from..to {
-            let place = self.entries.place(index).expect("an entry of the log");
-            bytes += u64::from(place.bytes) + format::ENTRY_HEAD_BYTES as u64;
+            let location = self.entries.location(index).expect("an entry of the log");
+            bytes += u64::from(location.bytes) + format::ENTRY_HEAD_BYTES as u64;
             if bytes > bytes_max && !found.is_empty() {
                 break;
             }
             let data = match self.entries.recent(index) {
                 Some(data) => data,
-                None => self.read_at(place)?,
+                None => self.read_at(location)?,
             };
-            found.push(Entry { mark: EntryId { index, term: place.term }, data });
+            found.push(Entry { mark: EntryId { index, term: location.term }, data });
         }
         Ok(found)
     }
@@ -497,8 +500,8 @@ impl<E: Env> GroupLog<E> {
     }
 
     /// Reads data from disk.
-    fn read_at(&self, place: EntryLocation) -> Result<Bytes> {
-        let (mut last, at) = (self.reader.lock(), place.at());
+    fn read_at(&self, location: EntryLocation) -> Result<Bytes> {
+        let (mut last, at) = (self.reader.lock(), location.at());
         let holds = |(reader, _): &LastRead<E>| {
             reader.header().base_lsn <= at.0 && reader.end_lsn().is_some_and(|end| at < end)
         };
@@ -511,20 +514,20 @@ impl<E: Env> GroupLog<E> {
             }
         };
         let data = if reader.header().key_id == 0 {
-            let (mut data, offset) = (vec![0; place.bytes as usize], reader.offset(at));
+            let (mut data, offset) = (vec![0; location.bytes as usize], reader.offset(at));
             if reader.read_at(&mut data, offset)? < data.len() {
                 return Err(Error::corruption(reader.name(), offset, "the segment ends within an entry"));
             }
             data.into()
         } else {
             // A frame is encrypted as a whole, and often has several entries.
-            let payload = match decrypted.take().filter(|(frame, _)| *frame == place.frame) {
+            let payload = match decrypted.take().filter(|(frame, _)| *frame == location.frame) {
                 Some((_, payload)) => payload,
-                None => self.decrypt(&reader, place.frame)?,
+                None => self.decrypt(&reader, location.frame)?,
             };
-            decrypted = Some((place.frame, payload.clone()));
-            let start = place.start as usize;
-            payload.slice(start..start + place.bytes as usize)
+            decrypted = Some((location.frame, payload.clone()));
+            let start = location.start as usize;
+            payload.slice(start..start + location.bytes as usize)
         };
         *last = Some((reader, decrypted));
         Ok(data)
@@ -578,9 +581,9 @@ mod tests {
     }
 
     fn open_with(env: &TestEnv, replica: u64, keys: Option<KeyRing>) -> Result<Opened> {
-        let shape =
-            LogConfig { replica: ReplicaId(replica), joins: false, groups: 3, later: 0, lanes: 2, bytes_max: 0 };
-        let opened = NodeLog::open_with(env, Path::new("raft"), shape, keys, None);
+        let log_config =
+            LogConfig { replica: ReplicaId(replica), joins: false, groups: 3, later: 0, workers: 2, bytes_max: 0 };
+        let opened = NodeLog::open_with(env, Path::new("raft"), log_config, keys, None);
         opened.map(|(node, groups)| Opened { node, groups })
     }
 
@@ -644,9 +647,9 @@ mod tests {
         }
         drop(log);
         let refused = |replica, groups| {
-            let shape =
-                LogConfig { replica: ReplicaId(replica), joins: false, groups, later: 0, lanes: 1, bytes_max: 0 };
-            NodeLog::open(&env, Path::new("raft"), shape).err().unwrap().to_string()
+            let log_config =
+                LogConfig { replica: ReplicaId(replica), joins: false, groups, later: 0, workers: 1, bytes_max: 0 };
+            NodeLog::open(&env, Path::new("raft"), log_config).err().unwrap().to_string()
         };
         assert!(refused(1, 3).contains("the data of node 2"));
         assert!(refused(2, 2).contains("group 3, and there are 2"));
@@ -709,7 +712,7 @@ mod tests {
             };
             log.groups[0].stage(&mut frame, None, vec![entry(1, bytes), entry(2, 0)]);
             log.written(&frame);
-            assert!(log.place(last.index + 2) < log.node.log.end().0, "the file may end there, and go");
+            assert!(log.location(last.index + 2) < log.node.log.end().0, "the file may end there, and go");
         }
     }
 
@@ -734,10 +737,10 @@ mod tests {
         log.save(Some(HardState { term: 2, vote: 0, commit: 1 }), &[entry(2, 2), entry(3, 2), entry(4, 2)]);
         let (base, hard) = (EntryId { index: 4, term: 3 }, HardState { term: 3, vote: 0, commit: 4 });
         let mut frame = Vec::new();
-        log.groups[0].stage_restored(&mut frame, hard, (Life(5), base), vec![entry(5, 3)]);
+        log.groups[0].stage_restored(&mut frame, hard, (Generation(5), base), vec![entry(5, 3)]);
         log.written(&frame);
         for log in [log, open(&env.fork_durable(), 1).unwrap()] {
-            assert_eq!((log.life(), log.hard_state(), log.entries().base()), (Life(5), hard, base));
+            assert_eq!((log.generation(), log.hard_state(), log.entries().base()), (Generation(5), hard, base));
             assert_eq!(
                 (log.entries().last(), log.read(5, 6, 0).unwrap()),
                 (EntryId { index: 5, term: 3 }, vec![entry(5, 3)])

@@ -1,7 +1,7 @@
 //! [`StateMachine`]: the data that a group replicates, as the rounds of a node see it, and the outcome of requests for confirmation.
 
 use super::members::Members;
-use super::types::{Entry, EntryId, Life};
+use super::types::{Entry, EntryId, Generation};
 use crate::base::{Error, Result};
 use ::bytes::Bytes;
 use std::sync::Arc;
@@ -30,18 +30,18 @@ pub type OnConfirmed = Box<dyn FnOnce(Confirmation) + Send>;
 
 /// The data that a group replicates. Rounds call it, one call at a time, unless a method says otherwise.
 pub trait StateMachine: Send + Sync + 'static {
-    /// Switches to the data of `life`, and drops all other lives.
+    /// Switches to the data of `generation`, and drops all other generations.
     ///
     /// # Errors
     /// The device fails.
-    fn switch_to(&self, life: Life) -> Result<()>;
+    fn switch_to(&self, generation: Generation) -> Result<()>;
 
-    /// Returns the last entry applied to `life`, or the default for none. Entries lost in a crash are applied again. Any thread may call
-    /// it.
+    /// Returns the last entry applied to `generation`, or the default for none. Entries lost in a crash are applied again. Any thread may
+    /// call it.
     ///
     /// # Errors
     /// The device fails.
-    fn applied(&self, life: Life) -> Result<EntryId>;
+    fn applied(&self, generation: Generation) -> Result<EntryId>;
 
     /// Returns the index up to which the applied entries survive a crash.
     fn durable(&self) -> u64;
@@ -55,21 +55,21 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Takes a snapshot of the current data for another node.
     fn hold(&self) -> Arc<dyn SnapshotReader>;
 
-    /// Returns a life that was never used. The background thread calls it.
-    fn new_life(&self) -> Life;
+    /// Returns a generation that was never used. The background thread calls it.
+    fn new_life(&self) -> Generation;
 
-    /// Adds a part returned by [`SnapshotReader::read`] to `life`. Returns where the next part begins, or none at the end. By then all parts
-    /// must be durable. The background thread calls it.
+    /// Adds a part returned by [`SnapshotReader::read`] to `generation`. Returns where the next part begins, or none at the end. By then
+    /// all parts must be durable. The background thread calls it.
     ///
     /// # Errors
     /// The part is malformed, or the device fails or is full.
-    fn restore(&self, life: Life, part: &[u8]) -> Result<Option<Bytes>>;
+    fn restore(&self, generation: Generation, part: &[u8]) -> Result<Option<Bytes>>;
 
-    /// Drops the data of `life`, which was never [switched to](Self::switch_to). Any thread may call it.
+    /// Drops the data of `generation`, which was never [switched to](Self::switch_to). Any thread may call it.
     ///
     /// # Errors
     /// The device fails. The next [`switch_to`](Self::switch_to) drops the rest.
-    fn forget(&self, life: Life) -> Result<()>;
+    fn forget(&self, generation: Generation) -> Result<()>;
 
     /// Applies committed entries in order, all or none. Entries without data belong to Raft itself.
     ///
@@ -82,11 +82,11 @@ pub trait StateMachine: Send + Sync + 'static {
         false
     }
 
-    /// Returns the members that were recorded with the [applied](Self::applied) entry of `life`; none if no entry was applied.
+    /// Returns the members that were recorded with the [applied](Self::applied) entry of `generation`; none if no entry was applied.
     ///
     /// # Errors
     /// The device fails.
-    fn members(&self, _: Life) -> Result<Option<Members>> {
+    fn members(&self, _: Generation) -> Result<Option<Members>> {
         Ok(None)
     }
 

@@ -16,6 +16,10 @@ use crate::base::coding::{Decoder, put_u64};
 use ::bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Names of the first release.
+#[doc(hidden)]
+pub use self::TargetMembership as Wish;
+
 /// A voter. In a joint state, one that votes after it too.
 const VOTES: u8 = 1;
 /// Gets all data, and does not vote.
@@ -37,7 +41,7 @@ pub struct Members {
 
 impl Members {
     /// Returns the members with which the nodes `1..=nodes` begin a group.
-    pub fn founders(nodes: u64) -> Members {
+    pub fn initial(nodes: u64) -> Members {
         Members { roles: (1..=nodes).map(|node| (ReplicaId(node), VOTES)).collect(), changed_at: 0 }
     }
 
@@ -107,12 +111,12 @@ impl Members {
         self.roles.is_empty()
     }
 
-    /// Returns whether these are the wished members.
-    pub fn are(&self, wish: &Wish) -> bool {
-        let same = |is: BTreeSet<ReplicaId>, wished: &[ReplicaId]| is == wished.iter().copied().collect();
+    /// Returns whether these members match `target`.
+    pub fn are(&self, target: &TargetMembership) -> bool {
+        let same = |is: BTreeSet<ReplicaId>, wanted: &[ReplicaId]| is == wanted.iter().copied().collect();
         !self.is_joint()
-            && same(self.voters().collect(), &wish.voters)
-            && same(self.learners().collect(), &wish.learners)
+            && same(self.voters().collect(), &target.voters)
+            && same(self.learners().collect(), &target.learners)
     }
 
     /// Returns the members after `change`, the entry at `index`.
@@ -142,49 +146,49 @@ impl Members {
 
 /// The replicas that a group should have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wish {
+pub struct TargetMembership {
     /// The voters. The first one is the preferred leader.
     pub voters: Vec<ReplicaId>,
     /// The replicas that get all data and do not vote.
     pub learners: Vec<ReplicaId>,
-    /// The highest [count](ReplicaId::count) that any replica had when the wish was made. A member with a higher one shows that the wish is
-    /// out of date, and a leader then waits for a newer one. `None` if replicas are not counted.
+    /// The highest [count](ReplicaId::count) that any replica had when the target was set. A member with a higher one shows that the target
+    /// is out of date, and a leader then waits for a newer one. `None` if replicas are not counted.
     pub count_max: Option<u64>,
 }
 
-impl From<Vec<ReplicaId>> for Wish {
-    fn from(voters: Vec<ReplicaId>) -> Wish {
-        Wish { voters, ..Wish::default() }
+impl From<Vec<ReplicaId>> for TargetMembership {
+    fn from(voters: Vec<ReplicaId>) -> TargetMembership {
+        TargetMembership { voters, ..TargetMembership::default() }
     }
 }
 
-impl Wish {
+impl TargetMembership {
     fn all(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         self.voters.iter().chain(&self.learners).copied()
     }
 
-    /// Returns whether both wishes lead to the same members.
-    pub(super) fn has_members_of(&self, other: &Wish) -> bool {
+    /// Returns whether both targets lead to the same members.
+    pub(super) fn has_members_of(&self, other: &TargetMembership) -> bool {
         let set = |replicas: &[ReplicaId]| replicas.iter().copied().collect::<BTreeSet<_>>();
         set(&self.voters) == set(&other.voters) && set(&self.learners) == set(&other.learners)
     }
 
-    /// Returns whether a later wish has named one of the `members`.
+    /// Returns whether a later target has named one of the `members`.
     pub(super) fn is_older_than(&self, members: &Members) -> bool {
         self.count_max.is_some_and(|count_max| members.all().any(|replica| replica.count() > count_max))
     }
 
-    /// Returns a wished replica that is no member yet.
+    /// Returns a target replica that is no member yet.
     pub(super) fn missing(&self, members: &Members) -> Option<ReplicaId> {
         self.all().find(|replica| !members.contains(*replica))
     }
 
-    /// Returns the change from `members` to the wish. All wished replicas must be members.
+    /// Returns the change from `members` to the target. All target replicas must be members.
     pub(super) fn change(&self, members: &Members) -> MemberChange {
-        let unwished = members.all().filter(|replica| self.all().all(|wished| wished != *replica));
+        let removed = members.all().filter(|replica| self.all().all(|wanted| wanted != *replica));
         let voters = self.voters.iter().map(|replica| (*replica, NewRole::Votes));
         let learners = self.learners.iter().map(|replica| (*replica, NewRole::Learns));
-        MemberChange(voters.chain(learners).chain(unwished.map(|replica| (replica, NewRole::Goes))).collect())
+        MemberChange(voters.chain(learners).chain(removed.map(|replica| (replica, NewRole::Goes))).collect())
     }
 }
 
@@ -282,29 +286,29 @@ mod tests {
     #[test]
     fn a_voter_is_replaced_by_way_of_a_joint_state() {
         let successor = ReplicaId::new(crate::env::NodeId(3), 1);
-        let wish = Wish::from(vec![ReplicaId(1), ReplicaId(2), successor]);
-        let founders = Members::founders(3);
-        assert_eq!(wish.missing(&founders), Some(successor));
-        let learns = founders.after(&MemberChange::learner(successor), 7);
+        let target = TargetMembership::from(vec![ReplicaId(1), ReplicaId(2), successor]);
+        let initial = Members::initial(3);
+        assert_eq!(target.missing(&initial), Some(successor));
+        let learns = initial.after(&MemberChange::learner(successor), 7);
         assert_eq!(
             (ids(learns.voters()), ids(learns.learners()), learns.is_joint()),
             (vec![1, 2, 3], vec![65539], false)
         );
-        let joint = learns.after(&wish.change(&learns), 8);
+        let joint = learns.after(&target.change(&learns), 8);
         assert_eq!((ids(joint.voters()), ids(joint.former_voters())), (vec![1, 2, 65539], vec![1, 2, 3]));
-        assert!(!joint.are(&wish) && joint.contains(ReplicaId(3)) && !joint.votes(ReplicaId(3)));
+        assert!(!joint.are(&target) && joint.contains(ReplicaId(3)) && !joint.votes(ReplicaId(3)));
         let after = joint.after(&MemberChange::end_of_joint(), 9);
-        assert!(after.are(&wish) && after.changed_at() == 9);
+        assert!(after.are(&target) && after.changed_at() == 9);
         assert_eq!(Members::from_roles(joint.roles(), 8), Some(joint));
         assert_eq!(Members::from_roles([(successor, 3)], 8), None);
     }
 
     #[test]
     fn a_voter_learns_once_the_joint_state_ends() {
-        let wish = Wish { voters: vec![ReplicaId(1)], learners: vec![ReplicaId(2)], count_max: None };
-        let joint = Members::founders(2).after(&wish.change(&Members::founders(2)), 5);
+        let target = TargetMembership { voters: vec![ReplicaId(1)], learners: vec![ReplicaId(2)], count_max: None };
+        let joint = Members::initial(2).after(&target.change(&Members::initial(2)), 5);
         assert_eq!((ids(joint.learners()), ids(joint.next_learners())), (vec![], vec![2]));
-        assert!(joint.after(&MemberChange::end_of_joint(), 6).are(&wish));
+        assert!(joint.after(&MemberChange::end_of_joint(), 6).are(&target));
     }
 
     #[test]

@@ -10,12 +10,12 @@
 //! | `pin`, `succession` | a transfer of the leadership waits for work in progress; the election after a leader's process has ended |
 //! | `core`, `convert` | the algorithm, by the crate `raft`, with guards around it |
 //! | [`members`], `reconfigure` | the replicas of a group, and how its leader changes them |
-//! | `founding` | the log of the node that has the data with which a cluster begins |
+//! | `bootstrap` | the log of the node that has the data with which a cluster begins |
 //! | `recovering` | recovery of a replica that has lost its log, or never had one |
 //! | `log`, `replay`, `entries`, [`mod@format`] | durable state: terms, votes and entries of all groups, in one log |
 //! | `stopped` | reads the log of a stopped node |
 //! | `snapshot` | sends snapshots to nodes that are too far behind for entries |
-//! | [`wire`] | messages and their format |
+//! | [`wire`] | Raft messages and their format |
 //!
 //! **Rules**, which comments cite by number:
 //!
@@ -24,7 +24,7 @@
 //! - D4: a failed write or sync stops the node. A full disk only makes it refuse entries.
 //! - D5: the batch that applies entries also records the index of the last one. The log is truncated only up to the index that the state
 //!   machine has made durable.
-//! - D6: a snapshot is durable, under a new life, before the log names that life.
+//! - D6: a snapshot is durable, under a new generation, before the log names that generation.
 //! - D7: a replica that has lost or dropped its log gets a successor under a new number. The tombstone with that number is synced before
 //!   any data is deleted. No message creates a replica.
 //! - D8: the members are part of the applied state. A frame in which the commit index passes a change of the members also has the STATE
@@ -43,23 +43,24 @@
 //! | call | effect |
 //! |---|---|
 //! | [`Node::open`] with [`NodeConfig::nodes`] 0 | an empty node, which may join groups. Its number is new to the cluster |
-//! | [`Node::wish`] at all nodes, and after each start | the leader brings the members to the [`Wish`], step by step |
+//! | [`Node::set_target`] at all nodes, and after each start | the leader brings the members to the [`TargetMembership`], step by step |
 //! | [`Node::members`] | the present [`Members`]: voters, learners, and whether two majorities decide |
-//! | [`Node::settled`] | the members are as wished: nodes that are no members any more may be closed and deleted |
+//! | [`Node::settled`] | the members match the target: nodes that are no members any more may be closed and deleted |
 //! | [`Node::renew`] | a node that stays drops its replica of one group, or prepares a new one |
 //!
-//! To replace a dead node, wish a new one in its place: a majority of the voters is enough. The [`Net`](crate::env::Net) must reach every
-//! node that is named by a wish or sends messages.
+//! To replace a dead node, set a target with a new one instead: a majority of the voters is enough. The [`Net`](crate::env::Net) must reach
+//! every node that is named by a target or sends messages.
 //!
-//! **Limits.** Until the members of a group first change, a founder with an emptied directory takes part
+//! **Limits.** Until the members of a group first change, an initial node with an emptied directory takes part
 //! again once it has reached all others; later it must join as a new node. A node with an older copy of its directory must not take part:
 //! the transport refuses it by [`Node::identity`].
 
+mod bootstrap;
 mod convert;
 mod core;
 mod entries;
 pub mod format;
-mod founding;
+mod former_names;
 mod group;
 mod log;
 pub mod machine;
@@ -78,22 +79,24 @@ mod tests;
 pub mod types;
 pub mod wire;
 
-pub use founding::{first_entry, found};
+pub use bootstrap::{bootstrap, first_entry};
 pub(crate) use log::BASE;
 pub use machine::{Confirmation, LeaderTerm, OnConfirmed, SnapshotReader, StateMachine, not_leader};
-pub use members::{Members, Wish};
+pub use members::{Members, TargetMembership};
 pub use node::{Node, NodeConfig};
 #[doc(hidden)]
 pub use pin::LeadPin;
 pub use stopped::{StoppedGroup, StoppedLog};
-pub use types::{Entry, EntryId, GroupId, HardState, Life, ReplicaId};
+pub use types::{Entry, EntryId, Generation, GroupId, HardState, ReplicaId};
 
 /// Names of the first release.
 #[doc(hidden)]
 pub use self::{
+    bootstrap::bootstrap as found,
     machine::{Answer, Fate, Held, Lead, lost},
+    members::Wish,
     node::Member,
-    types::Mark,
+    types::{Life, Mark},
 };
 
 /// Coverage marks of this layer; a campaign that never reaches one of them fails.
@@ -104,7 +107,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("raft_ack_before_sync", "a follower confirms entries, or votes, before that is durable (D1)"),
     ("raft_change_before_known", "the members change again before a majority knows that they have changed (D16)"),
     ("raft_cut_past_quiet_group", "files go that have the state of a group in which nothing happens"),
-    ("raft_cut_to_applied", "the log lets go of entries that a crash may take from the state machine (D5)"),
+    ("raft_cut_to_applied", "the log drops entries that a crash may take from the state machine (D5)"),
     ("raft_empty_replica_votes", "a replica without data gives its vote to any candidate (D13)"),
     ("raft_leads_before_applied", "a node leads before it has applied what was decided before"),
     ("raft_learner_promoted_early", "a new member votes before it has the data (D14)"),

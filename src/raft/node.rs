@@ -1,7 +1,8 @@
 //! [`Node`]: a node's replicas of all groups. It works in rounds: receive messages, write one frame, send replies, apply committed entries.
 //!
-//! Groups belong to [lanes](Member::lanes). One thread for each lane calls [`Node::run`], and another thread calls [`Node::run_aside`]. A
-//! simulator calls [`Node::round`] and [`Node::aside`] itself. Any thread may call the other methods, which never wait for a device.
+//! Groups belong to [Raft workers](NodeConfig::lanes). One thread for each worker calls [`Node::run`], and another thread calls
+//! [`Node::run_aside`]. A simulator calls [`Node::round`] and [`Node::aside`] itself. Any thread may call the other methods, which never
+//! wait for a device.
 //!
 //! ```text
 //! round  receive messages, tick -> propose the staged writes of each group as ONE entry -> send the leaders' messages
@@ -25,7 +26,7 @@ use super::format::ENTRY_HEAD_BYTES;
 use super::group::{GroupDriver, GroupShared};
 use super::log::{LogConfig, NodeLog, Room};
 use super::machine::{Confirmation, LeaderTerm, OnConfirmed, StateMachine};
-use super::members::{Members, Wish};
+use super::members::{Members, TargetMembership};
 use super::outbox::Outbox;
 use super::pin::LeadPin;
 use super::snapshot::Snapshots;
@@ -70,28 +71,28 @@ const UPKEEP: Duration = Duration::from_millis(200);
 pub struct NodeConfig {
     /// The node's own number.
     pub number: NodeId,
-    /// The number of nodes that have founded the cluster, which are numbered from 1. 0 for a node that has joined the cluster since.
+    /// The number of initial nodes of the cluster, which are numbered from 1. 0 for a node that has joined the cluster since.
     pub nodes: u64,
-    /// The number of threads that run rounds, each for its share of the groups.
+    /// The number of Raft workers: threads that run rounds, each for its share of the groups.
     pub lanes: usize,
     /// The log size in bytes beyond which the log drops entries that lagging nodes still need.
     pub log_bytes: u64,
 }
 
 impl NodeConfig {
-    /// Returns the preferred leader of the group at `place` of `groups`. Neighbours have the same.
-    fn preferred_leader(&self, place: usize, groups: usize) -> NodeId {
-        NodeId((1 + place as u64 * self.nodes / groups as u64).min(self.nodes))
+    /// Returns the preferred leader of the group at `index` of `groups`. Neighbours have the same.
+    fn preferred_leader(&self, index: usize, groups: usize) -> NodeId {
+        NodeId((1 + index as u64 * self.nodes / groups as u64).min(self.nodes))
     }
 }
 
-/// Input for the next round of a lane.
+/// Input for the next round of a worker.
 #[derive(Default)]
 struct Inbox {
     messages: Vec<(GroupId, Message)>,
     bytes: usize,
     asked: Vec<(GroupId, LeaderTerm, OnConfirmed)>,
-    wishes: Vec<(GroupId, u64, Wish)>,
+    targets: Vec<(GroupId, u64, TargetMembership)>,
     begins: Vec<GroupId>,
     /// Other nodes whose processes have ended.
     ended: Vec<NodeId>,
@@ -103,21 +104,21 @@ struct Inbox {
 }
 
 impl Inbox {
-    /// Returns whether the lane's thread may sleep. A caller that adds to a non-empty inbox need not wake it.
+    /// Returns whether the worker's thread may sleep. A caller that adds to a non-empty inbox need not wake it.
     fn is_empty(&self) -> bool {
         self.messages.is_empty() && self.asked.is_empty() && !self.is_called
     }
 }
 
 /// Groups that share their rounds.
-struct Lane<E: Env> {
+struct Worker<E: Env> {
     inbox: Mutex<E, Inbox>,
     called: Condvar<E>,
-    worker: Mutex<E, Worker<E>>,
+    state: Mutex<E, WorkerState<E>>,
 }
 
-struct Worker<E: Env> {
-    /// The groups of a lane: every n-th group of the node, with n lanes.
+struct WorkerState<E: Env> {
+    /// The groups of a worker: every n-th group of the node, with n workers.
     parts: Vec<GroupDriver<E>>,
     /// The frame of the last round, while the disk is full.
     unwritten: Option<Unwritten>,
@@ -126,7 +127,7 @@ struct Worker<E: Env> {
     asked_at: Mono,
 }
 
-impl<E: Env> Worker<E> {
+impl<E: Env> WorkerState<E> {
     /// Returns whether new requests should wait for more.
     fn gathers(&self, now: Mono) -> bool {
         let (new, open) =
@@ -156,7 +157,8 @@ struct BackgroundQueue {
 /// Three nodes in one process, over a network that is a function call, count together:
 /// ```
 /// use aidb::env::{Net, NodeId, StdEnv};
-/// use aidb::raft::{Entry, Fate, GroupId, Held, Lead, Life, Mark, Member, Node, StateMachine};
+/// use aidb::raft::{Confirmation, Entry, EntryId, Generation, GroupId, LeaderTerm};
+/// use aidb::raft::{Node, NodeConfig, SnapshotReader, StateMachine};
 /// use std::sync::{Arc, OnceLock, atomic::{AtomicU64, Ordering}, mpsc};
 ///
 /// /// Counts the entries; what is staged is one number of them.
@@ -164,11 +166,11 @@ struct BackgroundQueue {
 /// struct Counter { applied: AtomicU64, count: AtomicU64, staged: AtomicU64 }
 ///
 /// impl StateMachine for Counter {
-///     fn switch_to(&self, _: Life) -> aidb::Result<()> {
+///     fn switch_to(&self, _: Generation) -> aidb::Result<()> {
 ///         Ok(())
 ///     }
-///     fn applied(&self, _: Life) -> aidb::Result<Mark> {
-///         Ok(Mark::default())
+///     fn applied(&self, _: Generation) -> aidb::Result<EntryId> {
+///         Ok(EntryId::default())
 ///     }
 ///     fn apply(&self, entries: &[Entry]) -> aidb::Result<()> {
 ///         for entry in entries {
@@ -177,10 +179,10 @@ struct BackgroundQueue {
 ///         }
 ///         Ok(())
 ///     }
-///     fn staged(&self, _: Lead) -> Option<Vec<u8>> {
+///     fn staged(&self, _: LeaderTerm) -> Option<Vec<u8>> {
 ///         Some(self.staged.swap(0, Ordering::SeqCst)).filter(|count| *count > 0).map(|count| vec![count as u8])
 ///     }
-///     fn lost(&self, _: Lead) {
+///     fn lost(&self, _: LeaderTerm) {
 ///         self.staged.store(0, Ordering::SeqCst);
 ///     }
 ///     // Nothing of it is ever durable, so that the log is never cut, and nobody needs a snapshot.
@@ -190,16 +192,16 @@ struct BackgroundQueue {
 ///     fn flush(&self) -> aidb::Result<()> {
 ///         Ok(())
 ///     }
-///     fn hold(&self) -> Arc<dyn Held> {
+///     fn hold(&self) -> Arc<dyn SnapshotReader> {
 ///         unreachable!()
 ///     }
-///     fn new_life(&self) -> Life {
+///     fn new_life(&self) -> Generation {
 ///         unreachable!()
 ///     }
-///     fn restore(&self, _: Life, _: &[u8]) -> aidb::Result<Option<bytes::Bytes>> {
+///     fn restore(&self, _: Generation, _: &[u8]) -> aidb::Result<Option<bytes::Bytes>> {
 ///         unreachable!()
 ///     }
-///     fn forget(&self, _: Life) -> aidb::Result<()> {
+///     fn forget(&self, _: Generation) -> aidb::Result<()> {
 ///         unreachable!()
 ///     }
 /// }
@@ -219,9 +221,9 @@ struct BackgroundQueue {
 /// let (net, counters) = (Calls::default(), [(); 3].map(|()| Arc::new(Counter::default())));
 /// let open = |number: u64| {
 ///     let counter = counters[number as usize - 1].clone();
-///     let place = dir.path().join(number.to_string());
-///     let member = Member { number: NodeId(number), nodes: 3, lanes: 1, log_bytes: 1 << 30 };
-///     Node::open(StdEnv, &place, member, Arc::new(net.clone()), vec![counter]).map(Arc::new)
+///     let path = dir.path().join(number.to_string());
+///     let member = NodeConfig { number: NodeId(number), nodes: 3, lanes: 1, log_bytes: 1 << 30 };
+///     Node::open(StdEnv, &path, member, Arc::new(net.clone()), vec![counter]).map(Arc::new)
 /// };
 /// let nodes = vec![open(1)?, open(2)?, open(3)?];
 /// net.0.set(nodes.clone()).unwrap();
@@ -232,9 +234,9 @@ struct BackgroundQueue {
 ///     let Some((node, lead)) = nodes.iter().find_map(|node| Some((node, node.lead(GROUP)?))) else { continue };
 ///     let counter = &counters[node.number().0 as usize - 1];
 ///     counter.staged.fetch_add(5, Ordering::SeqCst);
-///     let (sender, fate) = mpsc::channel();
-///     node.ask(GROUP, lead, Box::new(move |fate| sender.send(fate).unwrap()));
-///     if fate.recv()? == Fate::Reached {
+///     let (sender, outcome) = mpsc::channel();
+///     node.ask(GROUP, lead, Box::new(move |outcome| sender.send(outcome).unwrap()));
+///     if outcome.recv()? == Confirmation::Reached {
 ///         break counter.count.load(Ordering::SeqCst);
 ///     }
 /// };
@@ -251,7 +253,7 @@ pub struct Node<E: Env> {
     groups: Vec<Arc<GroupShared<E>>>,
     /// The number of groups at the end that may begin later than the others.
     later: usize,
-    lanes: Vec<Lane<E>>,
+    workers: Vec<Worker<E>>,
     aside: Mutex<E, BackgroundQueue>,
     aside_called: Condvar<E>,
     watch: Arc<Notifier<E>>,
@@ -270,8 +272,8 @@ impl<E: Env> Node<E> {
     /// first round.
     ///
     /// All nodes must begin with the same state machines. A new cluster begins when all nodes have reached each other. A node that lost its
-    /// log takes part again once it has reached all others and has caught up, unless [members](Self::wish) have changed: then it joins under
-    /// a new number.
+    /// log takes part again once it has reached all others and has caught up, unless [members](Self::set_target) have changed: then it
+    /// joins under a new number.
     ///
     /// # Errors
     /// The log is damaged, belongs to another node, or lacks entries that a state machine has; or the device fails.
@@ -302,48 +304,48 @@ impl<E: Env> Node<E> {
     ) -> Result<Node<E>> {
         let NodeConfig { number, nodes, .. } = member;
         assert!(nodes == 0 || (1..=nodes).contains(&number.0), "node {number} of {nodes}");
-        let (count, lanes) = (machines.len(), member.lanes.clamp(1, machines.len()));
+        let (count, workers) = (machines.len(), member.lanes.clamp(1, machines.len()));
         let (replica, joins) = (ReplicaId::new(number, 0), nodes == 0);
-        let shape = LogConfig { replica, joins, groups: count, later, lanes, bytes_max: member.log_bytes };
-        let (log, logs) = NodeLog::open_with(&env, dir, shape, keys, None)?;
+        let log_config = LogConfig { replica, joins, groups: count, later, workers, bytes_max: member.log_bytes };
+        let (log, logs) = NodeLog::open_with(&env, dir, log_config, keys, None)?;
         let (watch, seed) = (Arc::new(Notifier::default()), env.rand_u64());
-        let mut parts: Vec<Vec<GroupDriver<E>>> = (0..lanes).map(|_| Vec::new()).collect();
+        let mut parts: Vec<Vec<GroupDriver<E>>> = (0..workers).map(|_| Vec::new()).collect();
         let (mut groups, mut lacking) = (Vec::new(), 0);
-        for (place, (machine, mut log)) in machines.into_iter().zip(logs).enumerate() {
+        for (index, (machine, mut log)) in machines.into_iter().zip(logs).enumerate() {
             if !log.has_begun() {
-                log.set_life(machine.new_life());
+                log.set_generation(machine.new_life());
             }
-            let (preferred, life) = (member.preferred_leader(place, count - later), log.life());
-            machine.switch_to(life)?;
-            let applied = machine.applied(life)?.index;
-            // Only the first replica of a node is a founder.
+            let (preferred, generation) = (member.preferred_leader(index, count - later), log.generation());
+            machine.switch_to(generation)?;
+            let applied = machine.applied(generation)?.index;
+            // Only the first replica of a node is an initial member.
             let nodes = if log.replica().count() == 0 { nodes } else { 0 };
-            let members = machine.members(life)?.unwrap_or_else(|| Members::founders(nodes));
+            let members = machine.members(generation)?.unwrap_or_else(|| Members::initial(nodes));
             let config = ReplicaConfig { replica: log.replica(), nodes, members, preferred };
-            let core = RaftCore::new(log, config, applied, seed ^ place as u64)?;
+            let core = RaftCore::new(log, config, applied, seed ^ index as u64)?;
             lacking += usize::from(core.lacks_data());
-            let snapshots = Snapshots::new(env.clone(), GroupId::at(place), net.clone(), machine.clone());
+            let snapshots = Snapshots::new(env.clone(), GroupId::at(index), net.clone(), machine.clone());
             let group = Arc::new(GroupShared::new(&env, machine, snapshots, watch.clone(), &core));
             groups.push(group.clone());
-            parts[place % lanes].push(GroupDriver::new(group, core, preferred));
+            parts[index % workers].push(GroupDriver::new(group, core, preferred));
         }
         if lacking > 0 {
             let dir = dir.display();
             tracing::warn!("{dir}: the data ends before the log begins, and is copied anew (groups: {lacking})");
         }
         let now = env.now();
-        let lane = |parts| Lane {
+        let worker = |parts| Worker {
             inbox: Mutex::<E, _>::new(Inbox::default()),
             called: Condvar::<E>::default(),
-            worker: Mutex::<E, _>::new(Worker { parts, unwritten: None, tick_at: now.after(TICK), asked_at: now }),
+            state: Mutex::<E, _>::new(WorkerState { parts, unwritten: None, tick_at: now.after(TICK), asked_at: now }),
         };
         Ok(Node {
-            member: NodeConfig { lanes, ..member },
+            member: NodeConfig { lanes: workers, ..member },
             net,
             log,
             groups,
             later,
-            lanes: parts.into_iter().map(lane).collect(),
+            workers: parts.into_iter().map(worker).collect(),
             aside: Mutex::<E, _>::new(BackgroundQueue::default()),
             aside_called: Condvar::<E>::default(),
             watch,
@@ -382,13 +384,13 @@ impl<E: Env> Node<E> {
         self.keeps_leads.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the number of [lanes](Member::lanes).
-    pub fn lanes(&self) -> usize {
-        self.lanes.len()
+    /// Returns the number of [workers](NodeConfig::lanes).
+    pub fn workers(&self) -> usize {
+        self.workers.len()
     }
 
     fn group(&self, group: GroupId) -> &GroupShared<E> {
-        &self.groups[group.place()]
+        &self.groups[group.index()]
     }
 
     /// Returns the term in which this node leads `group`.
@@ -416,12 +418,12 @@ impl<E: Env> Node<E> {
     /// that a majority still hears.
     #[doc(hidden)]
     pub fn node_ended(&self, node: NodeId) {
-        for lane in &self.lanes {
-            let mut inbox = lane.inbox.lock();
+        for worker in &self.workers {
+            let mut inbox = worker.inbox.lock();
             inbox.ended.push(node);
             inbox.is_called = true;
             drop(inbox);
-            lane.called.notify_one();
+            worker.called.notify_one();
         }
     }
 
@@ -432,7 +434,7 @@ impl<E: Env> Node<E> {
 
     /// Returns whether a part of the data was lost. The node has its whole log, and requests a snapshot.
     pub fn lacks_data(&self) -> bool {
-        self.lanes.iter().any(|lane| lane.worker.lock().parts.iter().any(|part| part.core.lacks_data()))
+        self.workers.iter().any(|worker| worker.state.lock().parts.iter().any(|part| part.core.lacks_data()))
     }
 
     /// Returns the latest term known here.
@@ -447,12 +449,12 @@ impl<E: Env> Node<E> {
     }
 
     /// Begins one of the later groups of [`open_with`](Self::open_with), for good; does nothing if it has begun. The group elects a leader once all
-    /// nodes that founded the cluster have begun it. Call it only when every node knows the group.
+    /// initial nodes have begun it. Call it only when every node knows the group.
     pub fn begin(&self, group: GroupId) {
         if !self.has_begun(group) {
-            let lane = self.lane_of(group);
-            lane.inbox.lock().begins.push(group);
-            lane.called.notify_one();
+            let worker = self.worker_of(group);
+            worker.inbox.lock().begins.push(group);
+            worker.called.notify_one();
         }
     }
 
@@ -481,39 +483,39 @@ impl<E: Env> Node<E> {
     pub fn renew(&self, group: GroupId, replica: ReplicaId) {
         assert_eq!(replica.node(), self.number(), "a replica of this node");
         if replica > self.replica(group) && self.has_begun(group) {
-            let mut inbox = self.lane_of(group).inbox.lock();
+            let mut inbox = self.worker_of(group).inbox.lock();
             let next = inbox.renewals.entry(group).or_default();
             *next = replica.max(*next);
         }
     }
 
-    /// Sets the replicas that a group should have, which takes the place of the last wish. Tell every node: the leader brings the members
-    /// there step by step, and its successor goes on. Wishes are not stored.
+    /// Sets the replicas that a group should have, and replaces the last target. Call it on every node: the leader brings the members
+    /// there step by step, and its successor goes on. Targets are not stored.
     ///
     /// All nodes must run a version that knows changes of members.
     ///
     /// # Panics
-    /// The wish has no voter, or the state machine does not [record](StateMachine::keeps_members) members.
-    pub fn wish(&self, group: GroupId, wish: impl Into<Wish>) {
-        let (wish, shared) = (wish.into(), self.group(group));
-        assert!(!wish.voters.is_empty(), "a group needs a voter");
+    /// The target has no voter, or the state machine does not [record](StateMachine::keeps_members) members.
+    pub fn set_target(&self, group: GroupId, target: impl Into<TargetMembership>) {
+        let (target, shared) = (target.into(), self.group(group));
+        assert!(!target.voters.is_empty(), "a group needs a voter");
         assert!(shared.machine.keeps_members(), "the members of this state machine never change");
-        let mut last = shared.wish.lock();
-        if last.as_ref() != Some(&wish) {
-            let is_other = u64::from(last.replace(wish.clone()).is_none_or(|last| !last.has_members_of(&wish)));
-            let number = shared.wished.fetch_add(is_other, Ordering::AcqRel) + is_other;
-            self.lane_of(group).inbox.lock().wishes.push((group, number, wish));
+        let mut last = shared.target.lock();
+        if last.as_ref() != Some(&target) {
+            let is_other = u64::from(last.replace(target.clone()).is_none_or(|last| !last.has_members_of(&target)));
+            let number = shared.target_number.fetch_add(is_other, Ordering::AcqRel) + is_other;
+            self.worker_of(group).inbox.lock().targets.push((group, number, target));
         }
     }
 
-    /// Returns whether this node leads a group whose members are as wished last, and a majority knows it. Only then may a replica that is no
-    /// member any more be deleted (D16). After a [wish](Self::wish) for other members it takes a tenth of a second at least. A leader that was not told the
-    /// latest wish judges by an older one.
+    /// Returns whether this node leads a group whose members match the last target, and a majority knows it. Only then may a replica that
+    /// is no member any more be deleted (D16). After a [target](Self::set_target) with other members it takes a tenth of a second at least.
+    /// A leader that lacks the latest target judges by an older one.
     pub fn settled(&self, group: GroupId) -> bool {
         let group = self.group(group);
-        let wished = group.wished.load(Ordering::Acquire);
+        let target_number = group.target_number.load(Ordering::Acquire);
         let leads = group.lead.load(Ordering::Acquire) != 0;
-        leads && wished != 0 && group.settled.load(Ordering::Acquire) == wished
+        leads && target_number != 0 && group.settled.load(Ordering::Acquire) == target_number
     }
 
     /// Returns how many other nodes are known to have everything up to `index` on disk. Only a leader knows it.
@@ -527,8 +529,8 @@ impl<E: Env> Node<E> {
         &self.watch
     }
 
-    fn lane_of(&self, group: GroupId) -> &Lane<E> {
-        &self.lanes[group.place() % self.lanes.len()]
+    fn worker_of(&self, group: GroupId) -> &Worker<E> {
+        &self.workers[group.index() % self.workers.len()]
     }
 
     /// Receives messages that another node passed to [`Net::send`]. Returns false if they are malformed or for another node; then none of them
@@ -540,7 +542,7 @@ impl<E: Env> Node<E> {
             return false;
         }
         let is_here = |(group, message): &(GroupId, Message)| {
-            let group = self.groups.get(group.place()).filter(|group| group.has_begun.load(Ordering::Acquire));
+            let group = self.groups.get(group.index()).filter(|group| group.has_begun.load(Ordering::Acquire));
             group.is_some_and(|group| group.replica() == message.receiver())
         };
         let messages: Vec<_> = messages.into_iter().filter(is_here).collect();
@@ -557,17 +559,17 @@ impl<E: Env> Node<E> {
             aside.copies.extend(copies.into_iter().take(room));
             self.aside_called.notify_one();
         }
-        for (number, lane) in self.lanes.iter().enumerate() {
-            let is_own = |(group, _): &mut (GroupId, Message)| group.place() % self.lanes.len() == number;
+        for (number, worker) in self.workers.iter().enumerate() {
+            let is_own = |(group, _): &mut (GroupId, Message)| group.index() % self.workers.len() == number;
             let own: Vec<_> = messages.extract_if(.., is_own).collect();
-            let mut inbox = lane.inbox.lock();
+            let mut inbox = worker.inbox.lock();
             if inbox.bytes < INBOX_BYTES_MAX && !own.is_empty() {
                 let may_wait = inbox.is_empty();
                 inbox.bytes += message.len();
                 inbox.messages.extend(own);
                 drop(inbox);
                 if may_wait {
-                    lane.called.notify_one();
+                    worker.called.notify_one();
                 }
             }
         }
@@ -581,8 +583,8 @@ impl<E: Env> Node<E> {
 
     /// Asks for confirmation of everything that the caller has staged and read under `lead` of `group` before this call.
     pub fn confirm(&self, group: GroupId, lead: LeaderTerm, answer: OnConfirmed) {
-        let lane = self.lane_of(group);
-        let mut inbox = lane.inbox.lock();
+        let worker = self.worker_of(group);
+        let mut inbox = worker.inbox.lock();
         if inbox.closed {
             drop(inbox);
             return answer(Confirmation::Lost);
@@ -591,45 +593,47 @@ impl<E: Env> Node<E> {
         inbox.asked.push((group, lead, answer));
         drop(inbox);
         if may_wait {
-            lane.called.notify_one();
+            worker.called.notify_one();
         }
     }
 
-    /// Runs one round of a lane. Returns when the next one is due if no input arrives before.
+    /// Runs one round of a worker. Returns when the next one is due if no input arrives before.
     ///
     /// # Errors
     /// The device failed, or data was lost: the node must stop.
-    pub fn round(&self, lane: usize) -> Result<Mono> {
-        let worker = &mut *self.lanes[lane].worker.lock();
-        if !self.write_unwritten(worker)? {
+    pub fn round(&self, worker: usize) -> Result<Mono> {
+        let state = &mut *self.workers[worker].state.lock();
+        if !self.write_unwritten(state)? {
             return Ok(self.env.now().after(SPACE_PAUSE));
         }
-        let Inbox { messages, asked, wishes, begins, ended, renewals, .. } = {
-            let mut inbox = self.lanes[lane].inbox.lock();
+        let Inbox { messages, asked, targets, begins, ended, renewals, .. } = {
+            let mut inbox = self.workers[worker].inbox.lock();
             let closed = inbox.closed;
             std::mem::replace(&mut *inbox, Inbox { closed, ..Inbox::default() })
         };
-        let (lanes, ends) = (self.lanes.len(), self.ends.load(Ordering::Acquire));
+        let (workers, ends) = (self.workers.len(), self.ends.load(Ordering::Acquire));
         let now = self.env.now();
-        let ticks = now >= worker.tick_at;
-        ended.into_iter().for_each(|node| worker.parts.iter_mut().for_each(|part| part.node_ended(node)));
-        self.hear(worker, messages, ticks)?;
+        let ticks = now >= state.tick_at;
+        ended.into_iter().for_each(|node| state.parts.iter_mut().for_each(|part| part.node_ended(node)));
+        self.hear(state, messages, ticks)?;
         for (group, lead, answer) in asked {
-            worker.parts[group.place() / lanes].ask(lead, answer);
+            state.parts[group.index() / workers].ask(lead, answer);
         }
-        wishes.into_iter().for_each(|(group, number, wish)| worker.parts[group.place() / lanes].wish(number, wish));
-        begins.into_iter().try_for_each(|group| self.begin_group(lane, &mut worker.parts[group.place() / lanes]))?;
+        targets
+            .into_iter()
+            .for_each(|(group, number, target)| state.parts[group.index() / workers].set_target(number, target));
+        begins.into_iter().try_for_each(|group| self.begin_group(worker, &mut state.parts[group.index() / workers]))?;
         if ticks {
             // Time in which the process was suspended does not count, since it received no messages.
-            worker.tick_at = now.after(TICK);
+            state.tick_at = now.after(TICK);
             let keeps_lead = self.keeps_leads.load(Ordering::Relaxed);
-            worker.parts.iter_mut().try_for_each(|part| part.tick(ends, keeps_lead))?;
-            self.cut_log(lane, worker)?;
+            state.parts.iter_mut().try_for_each(|part| part.tick(ends, keeps_lead))?;
+            self.cut_log(worker, state)?;
         }
-        let gathers = !ticks && !ends && worker.gathers(now);
+        let gathers = !ticks && !ends && state.gathers(now);
         // The other groups are unchanged.
         let is_called = |part: &mut GroupDriver<E>| part.is_called() || ticks || ends;
-        let mut parts: Vec<_> = worker.parts.iter_mut().filter_map(|part| is_called(part).then_some(part)).collect();
+        let mut parts: Vec<_> = state.parts.iter_mut().filter_map(|part| is_called(part).then_some(part)).collect();
         let (mut full, mut longest) = (None, 0);
         let mut has_room = |bytes: usize| {
             longest = bytes.max(longest);
@@ -653,50 +657,50 @@ impl<E: Env> Node<E> {
         }
         if longest >= LARGE_BYTES {
             // The other nodes send nothing in any group until they have written the entry.
-            parts = worker.parts.iter_mut().collect();
+            parts = state.parts.iter_mut().collect();
             parts.iter_mut().for_each(|part| part.core.be_patient(ticks_for(longest)));
         }
-        while self.settle(&mut parts, &mut worker.unwritten)? {}
-        self.renew_replicas(worker, renewals)?;
+        while self.settle(&mut parts, &mut state.unwritten)? {}
+        self.renew_replicas(state, renewals)?;
         if !gathers {
-            worker.asked_at = now;
-            return Ok(worker.tick_at);
+            state.asked_at = now;
+            return Ok(state.tick_at);
         }
         // Some requests in flight may be answered by now.
-        Ok(if worker.gathers(now) { worker.asked_at.after(GATHER) } else { now })
+        Ok(if state.gathers(now) { state.asked_at.after(GATHER) } else { now })
     }
 
     /// Writes the frame that waits, if there is one. Returns false if the disk is full.
-    fn write_unwritten(&self, worker: &mut Worker<E>) -> Result<bool> {
-        if worker.unwritten.is_none() {
+    fn write_unwritten(&self, state: &mut WorkerState<E>) -> Result<bool> {
+        if state.unwritten.is_none() {
             return Ok(true);
         }
-        self.write(&mut worker.unwritten, &mut worker.parts.iter_mut().collect::<Vec<_>>())
+        self.write(&mut state.unwritten, &mut state.parts.iter_mut().collect::<Vec<_>>())
     }
 
     /// Replaces replicas, unless a frame waits for space: the caller asks again.
-    fn renew_replicas(&self, worker: &mut Worker<E>, renewals: BTreeMap<GroupId, ReplicaId>) -> Result<()> {
+    fn renew_replicas(&self, state: &mut WorkerState<E>, renewals: BTreeMap<GroupId, ReplicaId>) -> Result<()> {
         let (mut frame, mut renewed) = (Vec::new(), Vec::new());
         for (group, replica) in renewals {
-            let part = &mut worker.parts[group.place() / self.lanes.len()];
-            if replica > part.core.own() && worker.unwritten.is_none() {
+            let part = &mut state.parts[group.index() / self.workers.len()];
+            if replica > part.core.own() && state.unwritten.is_none() {
                 part.renew(replica, &mut frame)?;
                 renewed.push(group);
             }
         }
         if !renewed.is_empty() {
-            worker.unwritten = Some(Unwritten { frame, begun: Vec::new(), renewed });
-            self.write_unwritten(worker)?;
+            state.unwritten = Some(Unwritten { frame, begun: Vec::new(), renewed });
+            self.write_unwritten(state)?;
         }
         Ok(())
     }
 
     /// Begins a group, unless the disk is full: the caller asks again.
-    fn begin_group(&self, lane: usize, part: &mut GroupDriver<E>) -> Result<()> {
+    fn begin_group(&self, worker: usize, part: &mut GroupDriver<E>) -> Result<()> {
         if part.core.has_begun() {
             return Ok(());
         }
-        match self.log.begin(lane, part.core.log()) {
+        match self.log.begin(worker, part.core.log()) {
             Err(error) if error.is_transient() => return Ok(()),
             begun => begun?,
         }
@@ -705,14 +709,14 @@ impl<E: Env> Node<E> {
     }
 
     /// Passes messages to their groups. Without space, messages with entries are dropped, and their sender repeats them.
-    fn hear(&self, worker: &mut Worker<E>, messages: Vec<(GroupId, Message)>, ticks: bool) -> Result<()> {
+    fn hear(&self, state: &mut WorkerState<E>, messages: Vec<(GroupId, Message)>, ticks: bool) -> Result<()> {
         let entries = messages.iter().flat_map(|(_, message)| &message.entries);
         let bytes = entries.map(|entry| ENTRY_HEAD_BYTES + entry.data.len()).sum::<usize>();
         self.announce(bytes);
-        let takes_entries = if ticks || bytes > 0 { self.look_at_room(worker, bytes)? } else { true };
+        let takes_entries = if ticks || bytes > 0 { self.look_at_room(state, bytes)? } else { true };
         for (group, message) in messages {
             if takes_entries || message.entries.is_empty() {
-                worker.parts[group.place() / self.lanes.len()].hear(message)?;
+                state.parts[group.index() / self.workers.len()].hear(message)?;
             }
         }
         Ok(())
@@ -757,14 +761,14 @@ impl<E: Env> Node<E> {
         })
     }
 
-    /// As [`room_for`](Self::room_for), and informs the groups of a lane. Committed entries that cannot be applied block new entries too.
-    fn look_at_room(&self, worker: &mut Worker<E>, bytes: usize) -> Result<bool> {
-        let stuck = worker.parts.iter().find_map(|part| part.stuck().cloned());
+    /// As [`room_for`](Self::room_for), and informs the groups of a worker. Committed entries that cannot be applied block new entries too.
+    fn look_at_room(&self, state: &mut WorkerState<E>, bytes: usize) -> Result<bool> {
+        let stuck = state.parts.iter().find_map(|part| part.stuck().cloned());
         let (full, takes_entries) = match stuck {
             Some(error) => (Some(error), false),
             None => self.room_for(bytes)?,
         };
-        worker.parts.iter_mut().for_each(|part| part.look_at_room(full.as_ref()));
+        state.parts.iter_mut().for_each(|part| part.look_at_room(full.as_ref()));
         Ok(takes_entries)
     }
 
@@ -802,7 +806,7 @@ impl<E: Env> Node<E> {
         };
         let Unwritten { begun, renewed, .. } = unwritten.take().expect("it was written");
         let at = |parts: &[&mut GroupDriver<E>], group| {
-            parts.binary_search_by_key(&group, |part| part.group.id).expect("the parts of its lane")
+            parts.binary_search_by_key(&group, |part| part.group.id).expect("the parts of its worker")
         };
         let mut out = self.outbox();
         for (group, begun) in begun {
@@ -818,34 +822,34 @@ impl<E: Env> Node<E> {
     }
 
     /// Truncates the log up to the entries that are still needed.
-    fn cut_log(&self, lane: usize, worker: &mut Worker<E>) -> Result<()> {
+    fn cut_log(&self, worker: usize, state: &mut WorkerState<E>) -> Result<()> {
         let bytes = self.log.bytes();
         let mut unneeded = Vec::new();
-        for part in &mut worker.parts {
+        for part in &mut state.parts {
             let (index, wants_flush) = part.unneeded(bytes, self.member.log_bytes);
             if wants_flush {
                 self.wants_flush.store(part.group.id.0, Ordering::Relaxed);
             }
             unneeded.push(index);
         }
-        self.log.compact(lane, worker.parts.iter_mut().map(|part| part.core.log()).zip(unneeded).collect())
+        self.log.compact(worker, state.parts.iter_mut().map(|part| part.core.log()).zip(unneeded).collect())
     }
 
-    /// Runs the rounds of a lane until the node is [closed](Self::close).
+    /// Runs the rounds of a worker until the node is [closed](Self::close).
     ///
     /// # Errors
     /// As [`round`](Self::round). All callers have been answered, and the other nodes go on without this one.
-    pub fn run(&self, lane: usize) -> Result<()> {
-        let ended = report_panic(|| self.run_rounds(lane), |_| self.end(lane));
-        self.end(lane);
+    pub fn run(&self, worker: usize) -> Result<()> {
+        let ended = report_panic(|| self.run_rounds(worker), |_| self.end(worker));
+        self.end(worker);
         ended
     }
 
-    fn run_rounds(&self, lane: usize) -> Result<()> {
-        let Lane { inbox, called, .. } = &self.lanes[lane];
+    fn run_rounds(&self, worker: usize) -> Result<()> {
+        let Worker { inbox, called, .. } = &self.workers[worker];
         loop {
-            let due = self.round(lane)?;
-            let is_held_up = self.lanes[lane].worker.lock().unwritten.is_some();
+            let due = self.round(worker)?;
+            let is_held_up = self.workers[worker].state.lock().unwritten.is_some();
             let mut inbox = inbox.lock();
             while inbox.is_empty() || is_held_up {
                 let left = due.since(self.env.now());
@@ -911,9 +915,9 @@ impl<E: Env> Node<E> {
         let leads = |group: &Arc<GroupShared<E>>| group.lead.load(Ordering::Acquire) != 0;
         let (until, is_done) = (self.env.now().after(time), || self.has_ended() || !self.groups.iter().any(leads));
         loop {
-            for lane in &self.lanes {
-                lane.inbox.lock().is_called = true;
-                lane.called.notify_one();
+            for worker in &self.workers {
+                worker.inbox.lock().is_called = true;
+                worker.called.notify_one();
             }
             let left = until.since(self.env.now());
             let is_pinned = self.groups.iter().any(|group| !group.pins.is_empty());
@@ -926,21 +930,21 @@ impl<E: Env> Node<E> {
 
     /// Stops [`run`](Self::run) after the current round.
     pub fn close(&self) {
-        for lane in &self.lanes {
-            lane.inbox.lock().closed = true;
-            lane.called.notify_one();
+        for worker in &self.workers {
+            worker.inbox.lock().closed = true;
+            worker.called.notify_one();
         }
         self.aside.lock().closed = true;
         self.aside_called.notify_one();
         self.groups.iter().for_each(|group| group.snapshots.withdraw());
     }
 
-    /// Ends a lane: gives up its leaderships and answers all requests. The other lanes end too.
-    fn end(&self, lane: usize) {
+    /// Ends a worker: gives up its leaderships and answers all requests. The other workers end too.
+    fn end(&self, worker: usize) {
         self.close();
-        let left = std::mem::take(&mut self.lanes[lane].inbox.lock().asked);
+        let left = std::mem::take(&mut self.workers[worker].inbox.lock().asked);
         left.into_iter().for_each(|(.., answer)| answer(Confirmation::Lost));
-        self.lanes[lane].worker.lock().parts.iter_mut().for_each(GroupDriver::end);
+        self.workers[worker].state.lock().parts.iter_mut().for_each(GroupDriver::end);
         self.ended.store(true, Ordering::Release);
         self.watch.notify();
     }

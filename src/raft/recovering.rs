@@ -14,10 +14,11 @@
 //! remove the lost replica: it still shares a node with the majority of voters. So the leader has every committed entry. The recovering
 //! replica has them too, once it has the first entry of that term.
 //!
-//! **A replica that joins a group** has no founders to ask, and no past: its number is new (D7). It votes after its first snapshot (D13).
+//! **A replica that joins a group** has no initial members to ask, and no past: its number is new (D7). It votes after its first snapshot
+//! (D13).
 //!
-//! **Limits:** all other founders must answer, which they do until the members of the group first change. If a majority has lost its data, no
-//! leader can be elected.
+//! **Limits:** all other initial members must answer, which they do until the members of the group first change. If a majority has lost its
+//! data, no leader can be elected.
 //!
 //! **Tripped by** `raft_wiped_node_votes`.
 
@@ -45,10 +46,10 @@ pub(super) struct RecoveringReplica {
 
 impl RecoveringReplica {
     /// Starts recovery. `chance` is a random number that no earlier process had.
-    pub(super) fn new(own: ReplicaId, founders: impl Iterator<Item = ReplicaId>, chance: u64) -> RecoveringReplica {
+    pub(super) fn new(own: ReplicaId, initial: impl Iterator<Item = ReplicaId>, chance: u64) -> RecoveringReplica {
         let mut context = Vec::new();
         put_u64(&mut context, chance);
-        let others = founders.filter(|replica| *replica != own).map(|replica| NodeId(replica.0)).collect();
+        let others = initial.filter(|replica| *replica != own).map(|replica| NodeId(replica.0)).collect();
         let own = NodeId(own.0);
         RecoveringReplica { own, others, context: context.into(), terms: BTreeMap::new(), bases: BTreeMap::new() }
     }
@@ -82,7 +83,7 @@ impl RecoveringReplica {
     ///
     /// # Errors
     /// Several nodes were given data.
-    pub(super) fn founder(&self, own: u64) -> Result<Option<(NodeId, u64)>> {
+    pub(super) fn bootstrap_source(&self, own: u64) -> Result<Option<(NodeId, u64)>> {
         let own = (own > BASE.index).then_some((self.own, own));
         let mut bases = own.into_iter().chain(self.bases.iter().map(|(node, base)| (*node, *base)));
         let Some(first) = bases.next() else { return Ok(None) };
@@ -182,11 +183,15 @@ mod tests {
             assert!(newcomer.is_first());
             newcomer
         };
-        assert_eq!(answered([1, 1]).founder(1).unwrap(), None);
-        assert_eq!(answered([1, 1]).founder(70).unwrap(), Some((NodeId(1), 70)));
-        assert_eq!(answered([1, 70]).founder(1).unwrap(), Some((NodeId(3), 70)));
-        assert_eq!(answered([70, 70]).founder(1).unwrap(), Some((NodeId(2), 70)), "one has followed the other");
-        assert!(answered([70, 80]).founder(1).is_err() && answered([1, 70]).founder(80).is_err());
+        assert_eq!(answered([1, 1]).bootstrap_source(1).unwrap(), None);
+        assert_eq!(answered([1, 1]).bootstrap_source(70).unwrap(), Some((NodeId(1), 70)));
+        assert_eq!(answered([1, 70]).bootstrap_source(1).unwrap(), Some((NodeId(3), 70)));
+        assert_eq!(
+            answered([70, 70]).bootstrap_source(1).unwrap(),
+            Some((NodeId(2), 70)),
+            "one has followed the other"
+        );
+        assert!(answered([70, 80]).bootstrap_source(1).is_err() && answered([1, 70]).bootstrap_source(80).is_err());
         let question = newcomer().questions().next().unwrap();
         let later = answer(&question, 5, 70);
         assert_eq!((later.term, later.index), (5, 0), "the cluster has begun long ago");

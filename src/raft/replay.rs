@@ -31,16 +31,16 @@ struct Replay {
 }
 
 impl<'a> Replays<'a> {
-    pub(super) fn new(shape: &LogConfig, dir: &'a Path, ignores_replaced: bool) -> Replays<'a> {
-        let groups = (0..shape.groups).map(|_| Replay { ignores_replaced, ..Replay::default() }).collect();
-        Replays { node: shape.replica.node(), dir, groups, later: shape.later }
+    pub(super) fn new(log_config: &LogConfig, dir: &'a Path, ignores_replaced: bool) -> Replays<'a> {
+        let groups = (0..log_config.groups).map(|_| Replay { ignores_replaced, ..Replay::default() }).collect();
+        Replays { node: log_config.replica.node(), dir, groups, later: log_config.later }
     }
 
     pub(super) fn frame(&mut self, lsn: Lsn, payload: &[u8]) -> Result<()> {
         let (dir, groups) = (self.dir, self.groups.len());
         let damaged = |what: &str| Error::corruption(dir, lsn.0, what);
         for (group, record) in format::decode(payload).map_err(damaged)? {
-            let known = self.groups.get_mut(group.place());
+            let known = self.groups.get_mut(group.index());
             let group = known.ok_or_else(|| damaged(&format!("group {}, and there are {groups}", group.0)))?;
             match record {
                 Record::State(state) if ReplicaId(state.replica).node() != self.node => {
@@ -57,10 +57,10 @@ impl<'a> Replays<'a> {
                 }
                 Record::Entries { before, entries } => {
                     let known = group.entries(before).ok_or_else(|| damaged("entries that do not continue the log"))?;
-                    for (index, (term, place)) in (before.index + 1..).zip(entries) {
-                        let entry = Entry { mark: EntryId { index, term }, data: format::copy(payload, &place) };
+                    for (index, (term, range)) in (before.index + 1..).zip(entries) {
+                        let entry = Entry { mark: EntryId { index, term }, data: format::copy(payload, &range) };
                         if index > known.last().index {
-                            known.push(&entry, lsn, place.start);
+                            known.push(&entry, lsn, range.start);
                         }
                     }
                 }

@@ -2,23 +2,23 @@
 //!
 //! ```text
 //! leader    has compacted the entries: sends OFFER (index, term), and holds a snapshot of its current data
-//! follower  sends PULL from the first key on -> stores each CHUNK in a new life -> PULL from its end on -> .. -> an empty CHUNK: all is durable
-//!           -> the next state in the log names that life, and its sync is the switch (D6) -> the old life is dropped
+//! follower  sends PULL from the first key on -> stores each CHUNK in a new generation -> PULL from its end on -> .. -> an empty CHUNK: all is durable
+//!           -> the next state in the log names that generation, and its sync is the switch (D6) -> the old generation is dropped
 //! ```
 //!
 //! The rounds of the group offer a snapshot and switch to a completed one. All other work runs on the thread of
 //! [`Node::run_aside`](super::Node::run_aside), so that elections and writes go on. Lost, duplicate and late messages do no harm: only the
 //! part requested last counts, and requests and offers are repeated each second.
 //!
-//! **Invariants:** the data of an offer is exactly that of its index. A life that the log does not name is useless. It is dropped when its
-//! transfer is given up, and when the node starts.
+//! **Invariants:** the data of an offer is exactly that of its index. A generation that the log does not name is useless. It is dropped
+//! when its transfer is given up, and when the node starts.
 //!
 //! **Limits:** a group receives one snapshot at a time, the latest one offered.
 
 use super::machine::{SnapshotReader, StateMachine};
 use super::members::MemberEvent;
 use super::node::bear;
-use super::types::{EntryId, GroupId, Life, ReplicaId};
+use super::types::{EntryId, Generation, GroupId, ReplicaId};
 use super::wire::format::{Message, MessageKind, put_message};
 use crate::base::{Error, Result};
 use crate::env::{Env, Mono, Mutex, Net};
@@ -53,7 +53,7 @@ struct OutgoingSnapshot {
 /// A snapshot that this node receives.
 struct IncomingSnapshot {
     offer: Message,
-    life: Life,
+    generation: Generation,
     /// The position of the next part.
     next: Bytes,
     asked_at: Mono,
@@ -118,19 +118,19 @@ impl<E: Env> Snapshots<E> {
         self.given.lock().clear();
     }
 
-    /// Returns the completed, durable snapshot with its life. It does not wait for a part that is being written.
-    pub(super) fn completed(&self) -> Option<(Message, Life)> {
+    /// Returns the completed, durable snapshot with its generation. It does not wait for a part that is being written.
+    pub(super) fn completed(&self) -> Option<(Message, Generation)> {
         let taken = self.taken.try_lock()?;
-        taken.as_ref().filter(|taken| taken.is_whole).map(|taken| (taken.offer.clone(), taken.life))
+        taken.as_ref().filter(|taken| taken.is_whole).map(|taken| (taken.offer.clone(), taken.generation))
     }
 
-    /// Ends the transfer of a [completed](Self::whole) snapshot. Unless the log names its life, the data is dropped.
+    /// Ends the transfer of a [completed](Self::whole) snapshot. Unless the log names its generation, the data is dropped.
     pub(super) fn end(&self, is_named: bool) {
         let mut taken = self.taken.lock();
         if let Some(taken) = taken.take()
             && !is_named
         {
-            self.forget(taken.life);
+            self.forget(taken.generation);
         }
     }
 
@@ -153,9 +153,9 @@ impl<E: Env> Snapshots<E> {
         let Some(current) = taken.as_mut().filter(|taken| !taken.is_whole) else { return };
         let now = self.env.now();
         if now.since(current.heard_at) >= PATIENCE {
-            let life = current.life;
+            let generation = current.generation;
             *taken = None;
-            self.forget(life);
+            self.forget(generation);
         } else if now.since(current.asked_at) >= REPEAT {
             self.ask(current);
         }
@@ -166,24 +166,25 @@ impl<E: Env> Snapshots<E> {
         self.send(&answer(&taken.offer, MessageKind::FetchSnapshot, taken.next.clone(), Bytes::new()));
     }
 
-    fn forget(&self, life: Life) {
-        if let Err(error) = self.machine.forget(life) {
+    fn forget(&self, generation: Generation) {
+        if let Err(error) = self.machine.forget(generation) {
             tracing::warn!(%error, "what was copied of a snapshot stays until the node starts again");
         }
     }
 
     fn accept(&self, offer: Message) {
         let mut taken = self.taken.lock();
-        let place = |offer: &Message| (offer.term, offer.index);
-        if taken.as_ref().is_some_and(|taken| taken.is_whole || place(&taken.offer) >= place(&offer)) {
+        let position = |offer: &Message| (offer.term, offer.index);
+        if taken.as_ref().is_some_and(|taken| taken.is_whole || position(&taken.offer) >= position(&offer)) {
             return;
         }
         if let Some(older) = taken.take() {
-            self.forget(older.life);
+            self.forget(older.generation);
         }
-        let (life, now) = (self.machine.new_life(), self.env.now());
+        let (generation, now) = (self.machine.new_life(), self.env.now());
         tracing::debug!(entry = offer.index, "the log was cut where this node's ends: copying the data of the leader");
-        let next = IncomingSnapshot { offer, life, next: Bytes::new(), asked_at: now, heard_at: now, is_whole: false };
+        let next =
+            IncomingSnapshot { offer, generation, next: Bytes::new(), asked_at: now, heard_at: now, is_whole: false };
         self.ask(taken.insert(next));
     }
 
@@ -221,10 +222,10 @@ impl<E: Env> Snapshots<E> {
                 self.ask(current);
             }
             Err(error) => {
-                let life = current.life;
+                let generation = current.generation;
                 *taken = None;
                 bear(error, "cannot take in the data of the leader; it is tried again")?;
-                self.forget(life);
+                self.forget(generation);
             }
         }
         Ok(())
@@ -232,11 +233,11 @@ impl<E: Env> Snapshots<E> {
 
     /// Stores a part. Returns where the next one begins, or none at the end.
     fn take_part(&self, taken: &IncomingSnapshot, part: &[u8]) -> Result<Option<Bytes>> {
-        if let Some(next) = self.machine.restore(taken.life, part)? {
+        if let Some(next) = self.machine.restore(taken.generation, part)? {
             return Ok(Some(next).filter(|_| !self.env.planted("raft_life_named_early")));
         }
         let (found, offered) =
-            (self.machine.applied(taken.life)?, EntryId { index: taken.offer.index, term: taken.offer.log_term });
+            (self.machine.applied(taken.generation)?, EntryId { index: taken.offer.index, term: taken.offer.log_term });
         if found != offered && !self.env.planted("raft_snapshot_beside_index") {
             let what = format_args!("a snapshot of {offered:?} was offered, and this is one of {found:?}");
             return Err(Error::invalid_argument(what));

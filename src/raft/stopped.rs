@@ -3,7 +3,7 @@
 use super::format::{self, Record};
 use super::log::{BASE, GroupLog, LogConfig, NodeLog};
 use super::members::without_change;
-use super::types::{Entry, EntryId, Life, ReplicaId};
+use super::types::{Entry, EntryId, Generation, ReplicaId};
 use crate::base::{Error, Result};
 use crate::env::Env;
 use crate::log::format::FrameKind;
@@ -39,7 +39,7 @@ impl<E: Env> StoppedLog<E> {
                 let records =
                     format::decode(frame.payload).map_err(|what| Error::corruption(dir, frame.lsn.0, what))?;
                 for (group, record) in records {
-                    groups = groups.max(group.place() + 1);
+                    groups = groups.max(group.index() + 1);
                     if let Record::State(state) = record {
                         replica = Some(ReplicaId(state.replica));
                     }
@@ -51,8 +51,8 @@ impl<E: Env> StoppedLog<E> {
         let Some(replica) = replica else {
             return Err(Error::invalid_argument(format_args!("{} has no log of a node", dir.display())));
         };
-        let shape = LogConfig { replica, joins: false, groups, later: 0, lanes: 1, bytes_max: u64::MAX };
-        let (_, groups) = NodeLog::open_with(env, dir, shape, keys, None)?;
+        let log_config = LogConfig { replica, joins: false, groups, later: 0, workers: 1, bytes_max: u64::MAX };
+        let (_, groups) = NodeLog::open_with(env, dir, log_config, keys, None)?;
         Ok(StoppedLog { groups: groups.into_iter().map(StoppedGroup).collect() })
     }
 
@@ -69,8 +69,8 @@ impl<E: Env> StoppedLog<E> {
 
 impl<E: Env> StoppedGroup<E> {
     /// Returns the copy of the data that belongs to the log.
-    pub fn life(&self) -> Life {
-        self.0.life()
+    pub fn generation(&self) -> Generation {
+        self.0.generation()
     }
 
     /// Returns whether the replica was still recovering.

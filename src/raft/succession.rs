@@ -19,7 +19,7 @@ const YIELD_TICKS: usize = 2;
 pub(super) struct Succession {
     /// The term of the leader that has ended.
     pub(super) term: u64,
-    /// The place of this voter among the `voters` that are left.
+    /// The position of this voter among the `voters` that are left.
     rank: usize,
     voters: usize,
     ticks: usize,

@@ -1,4 +1,4 @@
-//! Three nodes in one thread, each with two groups in separate lanes, with disks in memory. The network loses, duplicates, delays and
+//! Three nodes in one thread, each with two groups in separate workers, with disks in memory. The network loses, duplicates, delays and
 //! reorders messages. Nodes lose power, some lose their disks, and disks are full at times.
 //!
 //! A seed determines each run. Logs are short, so that they are truncated, and nodes that were away receive a snapshot. **Checked** for
@@ -9,7 +9,7 @@
 use super::machine::{Confirmation, LeaderTerm, SnapshotReader, StateMachine};
 use super::members::Members;
 use super::node::{Node, NodeConfig};
-use super::types::{Entry, EntryId, GroupId, Life};
+use super::types::{Entry, EntryId, Generation, GroupId};
 use super::wire::format::{Message, MessageKind, put_message};
 use crate::base::Result;
 use crate::base::hash::scatter;
@@ -57,7 +57,7 @@ impl Truth {
         self.applied.range(..=index).flat_map(|(_, (_, data))| numbers(data)).collect()
     }
 
-    /// Returns the members as of an entry; none if they are the founders.
+    /// Returns the members as of an entry; none if they are the initial ones.
     fn members_at(&self, index: u64) -> Option<Members> {
         self.members.range(..=index).next_back().map(|(_, members)| members.clone())
     }
@@ -68,7 +68,7 @@ fn numbers(data: &[u8]) -> impl Iterator<Item = u64> + '_ {
     data.chunks(NUMBER_BYTES).map(|bytes| crate::base::coding::get_u64(bytes, 0).unwrap())
 }
 
-/// One life of the data.
+/// One generation of the data.
 #[derive(Clone, Default, Debug, PartialEq, Eq)]
 struct Copied {
     last: EntryId,
@@ -78,14 +78,14 @@ struct Copied {
 /// A set of numbers. It becomes durable at random times.
 struct Numbers {
     truth: Arc<Mutex<Truth>>,
-    disk: Arc<Mutex<BTreeMap<Life, Copied>>>,
-    lives: AtomicU32,
+    disk: Arc<Mutex<BTreeMap<Generation, Copied>>>,
+    generations: AtomicU32,
     state: Mutex<Set>,
 }
 
 #[derive(Default)]
 struct Set {
-    life: Option<Life>,
+    generation: Option<Generation>,
     /// The nodes have no space for more.
     is_full: bool,
     now: Copied,
@@ -95,13 +95,13 @@ struct Set {
 }
 
 impl StateMachine for Numbers {
-    fn switch_to(&self, life: Life) -> Result<()> {
+    fn switch_to(&self, generation: Generation) -> Result<()> {
         let (truth, mut disk, mut state) = (self.truth.lock(), self.disk.lock(), self.state.lock());
         let last = disk.keys().last().map_or(0, |last| last.0);
-        self.lives.fetch_max(last.max(life.0), Ordering::Relaxed);
-        disk.retain(|other, _| *other == life);
-        state.now = disk.entry(life).or_default().clone();
-        state.life = Some(life);
+        self.generations.fetch_max(last.max(generation.0), Ordering::Relaxed);
+        disk.retain(|other, _| *other == generation);
+        state.now = disk.entry(generation).or_default().clone();
+        state.generation = Some(generation);
         assert_eq!(
             state.now.numbers,
             truth.up_to(state.now.last.index),
@@ -111,19 +111,19 @@ impl StateMachine for Numbers {
         Ok(())
     }
 
-    fn applied(&self, life: Life) -> Result<EntryId> {
+    fn applied(&self, generation: Generation) -> Result<EntryId> {
         let (disk, state) = (self.disk.lock(), self.state.lock());
-        Ok(if state.life == Some(life) { state.now.last } else { disk[&life].last })
+        Ok(if state.generation == Some(generation) { state.now.last } else { disk[&generation].last })
     }
 
     fn durable(&self) -> u64 {
-        let life = self.state.lock().life.unwrap();
-        self.disk.lock()[&life].last.index
+        let generation = self.state.lock().generation.unwrap();
+        self.disk.lock()[&generation].last.index
     }
 
     fn flush(&self) -> Result<()> {
         let state = self.state.lock();
-        self.disk.lock().insert(state.life.unwrap(), state.now.clone());
+        self.disk.lock().insert(state.generation.unwrap(), state.now.clone());
         Ok(())
     }
 
@@ -131,21 +131,21 @@ impl StateMachine for Numbers {
         Arc::new(self.state.lock().now.clone())
     }
 
-    fn new_life(&self) -> Life {
-        Life(self.lives.fetch_add(1, Ordering::Relaxed) + 1)
+    fn new_life(&self) -> Generation {
+        Generation(self.generations.fetch_add(1, Ordering::Relaxed) + 1)
     }
 
-    fn restore(&self, life: Life, part: &[u8]) -> Result<Option<Bytes>> {
+    fn restore(&self, generation: Generation, part: &[u8]) -> Result<Option<Bytes>> {
         let read: Vec<u64> = part.chunks(8).map(|bytes| crate::base::coding::get_u64(bytes, 0).unwrap()).collect();
         let mut disk = self.disk.lock();
-        let copied = disk.entry(life).or_default();
+        let copied = disk.entry(generation).or_default();
         copied.last = EntryId { index: read[0], term: read[1] };
         copied.numbers.extend(&read[2..]);
         Ok(read[2..].last().map(|last| (last + 1).to_le_bytes().to_vec().into()))
     }
 
-    fn forget(&self, life: Life) -> Result<()> {
-        self.disk.lock().remove(&life);
+    fn forget(&self, generation: Generation) -> Result<()> {
+        self.disk.lock().remove(&generation);
         Ok(())
     }
 
@@ -157,8 +157,8 @@ impl StateMachine for Numbers {
         true
     }
 
-    fn members(&self, life: Life) -> Result<Option<Members>> {
-        let index = self.applied(life)?.index;
+    fn members(&self, generation: Generation) -> Result<Option<Members>> {
+        let index = self.applied(generation)?.index;
         Ok(self.truth.lock().members_at(index))
     }
 
@@ -233,7 +233,7 @@ struct Question {
     missed: Option<u64>,
 }
 
-type Disk = Arc<Mutex<BTreeMap<Life, Copied>>>;
+type Disk = Arc<Mutex<BTreeMap<Generation, Copied>>>;
 
 struct Cluster {
     dice: Dice,
@@ -257,7 +257,7 @@ struct Cluster {
     is_quiet: bool,
     bug: Option<&'static str>,
     disks_lost: usize,
-    /// The wished members, if they change.
+    /// The target members, if they change.
     changes: Option<changes::Changes>,
 }
 
@@ -291,7 +291,7 @@ impl Cluster {
     fn open(&self, number: u64) -> (Node<TestEnv>, [Arc<Numbers>; GROUPS]) {
         let numbers = std::array::from_fn(|group| {
             let (truth, disk) = (self.truth[group].clone(), self.disks[number as usize - 1][group].clone());
-            Arc::new(Numbers { truth, disk, lives: AtomicU32::new(0), state: Mutex::default() })
+            Arc::new(Numbers { truth, disk, generations: AtomicU32::new(0), state: Mutex::default() })
         });
         let net = Arc::new(Sender(NodeId(number), self.wires.clone()));
         let env = self.envs[number as usize - 1].clone();
@@ -305,12 +305,12 @@ impl Cluster {
 
     /// Writes a number at a node, or reads all of them, if that node leads.
     fn ask(&mut self, at: usize) {
-        let (place, (node, numbers)) = (self.dice.roll(GROUPS as u64) as usize, &self.nodes[at]);
-        let group = GroupId::at(place);
+        let (position, (node, numbers)) = (self.dice.roll(GROUPS as u64) as usize, &self.nodes[at]);
+        let group = GroupId::at(position);
         let Some(lead) = node.lead(group).filter(|_| !node.is_transferring(group)) else { return };
-        let mut state = numbers[place].state.lock();
+        let mut state = numbers[position].state.lock();
         let missed = {
-            let confirmed = self.confirmed[place].lock();
+            let confirmed = self.confirmed[position].lock();
             confirmed
                 .iter()
                 .find(|number| !state.now.numbers.contains(number) && !state.pending.contains(number))
@@ -324,9 +324,9 @@ impl Cluster {
         }
         drop(state);
         let question = Question { number, missed };
-        let (confirmed, stale, reads) = (self.confirmed[place].clone(), self.stale.clone(), self.reads.clone());
-        let answer = move |fate| {
-            if fate == Confirmation::Reached {
+        let (confirmed, stale, reads) = (self.confirmed[position].clone(), self.stale.clone(), self.reads.clone());
+        let answer = move |outcome| {
+            if outcome == Confirmation::Reached {
                 reads.fetch_add(usize::from(question.number.is_none()), Ordering::Relaxed);
                 confirmed.lock().extend(question.number);
                 stale.lock().extend(question.missed.map(|number| format!("a read has missed {number}")));
@@ -352,13 +352,13 @@ impl Cluster {
     }
 
     fn round(&mut self, at: usize) {
-        let (lane, (node, _)) = (self.dice.roll(2) as usize, &self.nodes[at]);
-        if let Err(error) = node.round(lane) {
+        let (worker, (node, _)) = (self.dice.roll(2) as usize, &self.nodes[at]);
+        if let Err(error) = node.round(worker) {
             assert!(self.faulty[at], "{error}");
             return self.lose_power(at);
         }
-        for (place, truth) in self.truth.iter().enumerate() {
-            if let Some(lead) = node.lead(GroupId::at(place)) {
+        for (position, truth) in self.truth.iter().enumerate() {
+            if let Some(lead) = node.lead(GroupId::at(position)) {
                 let leader = *truth.lock().leaders.entry(lead.0).or_insert(node.number());
                 assert_eq!(leader, node.number(), "two leaders in term {}", lead.0);
             }
@@ -373,12 +373,12 @@ impl Cluster {
         self.envs[at].set_room(None);
         self.envs[at].lose_power();
         self.nodes[at] = self.open(at as u64 + 1);
-        self.tell_wish(at);
+        self.send_target(at);
     }
 
     /// Replaces the disk of a node by an empty one and restarts it, unless another node is still recovering.
     fn lose_disk(&mut self, at: usize) {
-        let mut others = self.nodes.iter().enumerate().filter(|(place, _)| *place != at);
+        let mut others = self.nodes.iter().enumerate().filter(|(position, _)| *position != at);
         if !self.has_changed() && others.all(|(_, (node, _))| !node.is_new()) {
             self.envs[at] = TestEnv::below();
             self.bug.iter().for_each(|bug| self.envs[at].plant(bug));
@@ -435,17 +435,17 @@ impl Cluster {
         }
         self.is_quiet = true;
         let have = |cluster: &Cluster| {
-            let of = |node: &Node<TestEnv>| [0, 1].map(|place| node.progress(GroupId::at(place)));
-            cluster.wished().map(|(node, _)| of(node)).collect::<BTreeSet<_>>()
+            let of = |node: &Node<TestEnv>| [0, 1].map(|position| node.progress(GroupId::at(position)));
+            cluster.target_nodes().map(|(node, _)| of(node)).collect::<BTreeSet<_>>()
         };
-        while have(&self).len() > 1 || !self.is_settled() || self.wished().any(|(node, _)| node.is_new()) {
+        while have(&self).len() > 1 || !self.is_settled() || self.target_nodes().any(|(node, _)| node.is_new()) {
             self.step(true);
             steps += 1;
             assert!(steps < 200_000, "nodes do not catch up: {:?}, {}", have(&self), self.described());
         }
         for (group, truth) in self.truth.iter().enumerate() {
             let truth = truth.lock();
-            for (_, numbers) in self.wished() {
+            for (_, numbers) in self.target_nodes() {
                 let now = &numbers[group].state.lock().now;
                 assert_eq!(now.numbers, truth.up_to(now.last.index), "the data is not that of {:?}", now.last);
             }
@@ -489,7 +489,7 @@ fn a_node_that_comes_back_says_how_far_it_is() {
     let (_, last) = cluster.nodes[0].0.progress(GroupId(1));
     cluster.lose_power(0);
     assert!(last > 5, "{last} entries");
-    let kept = cluster.disks[0][0].lock()[&Life::FIRST].last.index;
+    let kept = cluster.disks[0][0].lock()[&Generation::FIRST].last.index;
     assert_eq!(
         cluster.nodes[0].0.progress(GroupId(1)),
         (kept.max(1), last),
@@ -500,8 +500,8 @@ fn a_node_that_comes_back_says_how_far_it_is() {
 impl Cluster {
     /// Returns the leader of each group.
     fn leaders(&self) -> [Option<u64>; GROUPS] {
-        std::array::from_fn(|place| {
-            let leads = |(node, _): &&(Node<TestEnv>, _)| node.lead(GroupId::at(place)).is_some();
+        std::array::from_fn(|position| {
+            let leads = |(node, _): &&(Node<TestEnv>, _)| node.lead(GroupId::at(position)).is_some();
             self.nodes.iter().find(leads).map(|(node, _)| node.number().0)
         })
     }
@@ -517,7 +517,7 @@ impl Cluster {
 }
 
 #[test]
-fn each_group_is_led_at_home_if_all_are_there() {
+fn each_group_has_its_preferred_leader_if_all_are_there() {
     let mut cluster = Cluster::new(3, None);
     cluster.run_until([Some(1), Some(2)]);
     cluster.alone = Some(NodeId(1));

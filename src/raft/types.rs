@@ -5,7 +5,7 @@ use ::bytes::Bytes;
 
 /// Names of the first release.
 #[doc(hidden)]
-pub use self::EntryId as Mark;
+pub use self::{EntryId as Mark, Generation as Life};
 
 /// A group of replicas, each on another node, that share one log. Counted from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,12 +16,12 @@ impl GroupId {
     ///
     /// # Panics
     /// The index is above 4 billion.
-    pub fn at(place: usize) -> GroupId {
-        GroupId(u32::try_from(place + 1).expect("a few groups"))
+    pub fn at(index: usize) -> GroupId {
+        GroupId(u32::try_from(index + 1).expect("a few groups"))
     }
 
     /// Returns the index in the list of all groups.
-    pub fn place(self) -> usize {
+    pub fn index(self) -> usize {
         self.0 as usize - 1
     }
 }
@@ -77,15 +77,15 @@ pub struct EntryId {
 /// One copy of a group's data on a node. The number is unique among all groups of the node, and each copy received from another node gets a
 /// new one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Life(pub u32);
+pub struct Generation(pub u32);
 
-impl Life {
+impl Generation {
     /// The lowest number.
-    pub const FIRST: Life = Life(1);
+    pub const FIRST: Generation = Generation(1);
 
-    /// Returns the life with which a node begins a group.
-    pub fn first_of(group: GroupId) -> Life {
-        Life(group.0)
+    /// Returns the generation with which a node begins a group.
+    pub fn first_of(group: GroupId) -> Generation {
+        Generation(group.0)
     }
 }
 

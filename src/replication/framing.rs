@@ -3,7 +3,7 @@
 //! `SELECT` precedes a command for another database than that of the command before. Commands that belong together stand in `MULTI` and
 //! `EXEC`: those of a transaction or a script, and those that one request comes to. So a replica shows all of them at once.
 
-use crate::persistence::aof::format::put_command;
+use crate::persistence::append_only::format::put_command;
 
 /// One command for the stream.
 #[derive(Clone, Copy, Debug)]

@@ -2,27 +2,32 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | [`place`] | the position in the stream that the data has, and the history of ids that tells which streams it belongs to |
-//! | [`remark`] | both as lines of an append-only file, for data in memory |
+//! | [`position`] | the position in the stream that the data has, and the history of ids that tells which streams it belongs to |
+//! | [`annotation`] | both as lines of an append-only file, for data in memory |
 //! | [`stream`] | the stream itself: one writer at a time, and replicas that read at their own pace |
 //! | [`framing`] | commands as bytes of the stream |
 //! | `backlog` | the last bytes of the stream, in memory |
 //! | [`disk`] | older ones, on disk |
+//! | [`psync`] | the handshake of a replica with its master |
 //!
 //! **Offsets** count the bytes of a stream, as in Redis: data *at* offset 90 contains the commands of the first 90 bytes, and a replica with
 //! it asks for byte 91 next.
 
+pub mod annotation;
 mod backlog;
 pub mod disk;
+mod former_names;
 pub mod framing;
-pub mod place;
-pub mod remark;
+pub mod position;
+pub mod psync;
 pub mod stream;
 
+pub use annotation::{AnnotatedPosition, Annotation};
 pub use disk::DiskBacklog;
+#[doc(hidden)]
+pub use former_names::{Remark, RemarkedPlace, place, remark};
 pub use framing::StreamCommand;
-pub use place::{FormerId, History, ReplicationId, StreamPosition};
-pub use remark::{Remark, RemarkedPlace};
+pub use position::{FormerId, History, ReplicationId, StreamPosition};
 pub use stream::{CutOff, Reader, Stream, StreamReport, Turn};
 
 /// Bugs of this layer that the simulator can switch on and must find, each with its effect.

@@ -44,7 +44,7 @@ pub struct Stream<E: Env> {
     is_on: AtomicBool,
     /// The offset of the last byte whose data is written.
     written: AtomicU64,
-    /// Whether a reader waits for news.
+    /// Whether a reader waits for new bytes.
     is_awaited: AtomicBool,
     inner: Mutex<E, Inner>,
     /// Signalled when a turn ends.
@@ -222,7 +222,7 @@ impl<E: Env> Stream<E> {
     }
 
     /// Sets the function that wakes readers when there are new bytes. Only the first call has an effect.
-    pub fn on_news(&self, wake: impl Fn() + Send + Sync + 'static) {
+    pub fn on_append(&self, wake: impl Fn() + Send + Sync + 'static) {
         let _ = self.wake.set(Box::new(wake));
     }
 
@@ -509,7 +509,7 @@ pub struct Reader<E: Env> {
 
 impl<E: Env> Reader<E> {
     /// Appends new bytes to `out`, until it has at least `bytes_max` bytes. Returns whether there are any. If not, the function of
-    /// [`Stream::on_news`] is called as soon as there are.
+    /// [`Stream::on_append`] is called as soon as there are.
     ///
     /// # Errors
     /// The replica has to copy all data again.

@@ -2,15 +2,14 @@
 
 use super::golden::same_as;
 use super::{corpus, rewriting};
+use aidb::cluster::bus::format::{FrameKind, Hello, LedGroup, Status, VERSION, frame_head};
+use aidb::cluster::bus::request::format::{KeysReply, Outcome, RequestKind, encode_request};
 use aidb::cluster::format::{Applied, Write, begin_entry, encode_applied, put_write};
-use aidb::cluster::roster::{self, Candidate, Change, Member, Roster, Standing};
+use aidb::cluster::metadata::{self, Candidate, Change, ClusterMetadata, Member, NodeState};
 use aidb::env::NodeId;
 use aidb::raft::format::{State, put_entries, put_state};
-use aidb::raft::wire::format::{
-    FrameKind, Hello, LedGroup, Message, MessageKind, Status, VERSION, frame_head, put_message,
-};
-use aidb::raft::wire::request::format::{KeysReply, Outcome, RequestKind, encode_request};
-use aidb::raft::{Entry, EntryId, GroupId, HardState, Life, Members, ReplicaId};
+use aidb::raft::wire::format::{Message, MessageKind, put_message};
+use aidb::raft::{Entry, EntryId, Generation, GroupId, HardState, Members, ReplicaId};
 use std::fs;
 
 /// A line of a golden file: the fuzz target for the bytes, their description, and the bytes.
@@ -18,13 +17,13 @@ type Line = (&'static str, &'static str, Vec<u8>);
 
 /// Returns the lines of both files.
 pub(crate) fn lines() -> Vec<Line> {
-    [records(), roster_records()].concat()
+    [records(), metadata_records()].concat()
 }
 
 fn records() -> Vec<Line> {
     let entry = |index, data: &'static [u8]| Entry { mark: EntryId { index, term: 3 }, data: data.into() };
     let hard = HardState { term: 3, vote: 2, commit: 7 };
-    let state = State { replica: 2, life: Life(4), is_new: false, hard, base: EntryId { index: 5, term: 2 } };
+    let state = State { replica: 2, life: Generation(4), is_new: false, hard, base: EntryId { index: 5, term: 2 } };
     let (mut record, mut entries) = (Vec::new(), Vec::new());
     put_state(&mut record, GroupId(1), &state);
     put_entries(&mut entries, GroupId(1), 2, &[entry(8, b""), entry(9, b"abc")]);
@@ -109,25 +108,25 @@ fn messages(entries: &[Entry]) -> Vec<Line> {
     ]
 }
 
-/// Returns the roster of four nodes as the writes of one entry. A copy of group 1 moves from the third node, which leaves, to the fourth.
-fn roster_entry() -> Vec<u8> {
+/// Returns the metadata of four nodes as the writes of one entry. A copy of group 1 moves from the third node, which leaves, to the fourth.
+fn metadata_entry() -> Vec<u8> {
     let (name, address) = (|node: u64| format!("{node:040}"), |node: u64| format!("db{node}:6379"));
     let member =
-        |node| Member { token: 0, standing: Standing::In, since_ms: 5, name: name(node), address: address(node) };
-    let mut roster = Roster::found(5, 99, (1..=3).map(member).collect(), 1);
-    roster.join(Candidate { token: 7, name: name(4), address: address(4) }, 6, |_| false).unwrap();
-    roster.forget(NodeId(3), 7, false).unwrap();
-    roster.change(&Change::Wish { group: GroupId(1), home: NodeId(2), nodes: [1, 2, 4].map(NodeId).into() });
-    roster.note_libraries();
-    roster.set_users(b"user default on nopass ~* &* +@all\n".to_vec());
+        |node| Member { token: 0, standing: NodeState::Active, since_ms: 5, name: name(node), address: address(node) };
+    let mut metadata = ClusterMetadata::bootstrap(5, 99, (1..=3).map(member).collect(), 1);
+    metadata.join(Candidate { token: 7, name: name(4), address: address(4) }, 6, |_| false).unwrap();
+    metadata.forget(NodeId(3), 7, false).unwrap();
+    metadata.change(&Change::Wish { group: GroupId(1), home: NodeId(2), nodes: [1, 2, 4].map(NodeId).into() });
+    metadata.note_libraries();
+    metadata.set_users(b"user default on nopass ~* &* +@all\n".to_vec());
     let mut entry = begin_entry();
-    roster::format::encode(&roster).iter().for_each(|(key, value)| put_write(&mut entry, Write::Put(key, value)));
+    metadata::format::encode(&metadata).iter().for_each(|(key, value)| put_write(&mut entry, Write::Put(key, value)));
     entry
 }
 
-fn roster_records() -> Vec<Line> {
+fn metadata_records() -> Vec<Line> {
     let mut tombstone = Vec::new();
-    put_state(&mut tombstone, GroupId(1), &State::tombstone(ReplicaId::new(NodeId(3), 2), Life(40)));
+    put_state(&mut tombstone, GroupId(1), &State::tombstone(ReplicaId::new(NodeId(3), 2), Generation(40)));
     let (ip, hostname, program, zone) = ("10.0.0.1".into(), "db1".into(), "0.1.0".into(), "east".into());
     let leads = vec![LedGroup { group: GroupId(3), term: 5, is_settled: true, copies: 3 }];
     let addresses =
@@ -136,7 +135,7 @@ fn roster_records() -> Vec<Line> {
     let status = Status { clock_ms: 7, roster: 8, leads, used_bytes: 9, free_bytes: 10, zone, settings, ..addresses };
     vec![
         ("raft_log", "tombstone", tombstone),
-        ("cluster_entry", "roster", roster_entry()),
+        ("cluster_entry", "roster", metadata_entry()),
         ("node_message", "status", status.encode()),
         ("node_message", "request", encode_request(RequestKind::Setting, b"cluster-copies 5")),
         ("node_message", "reply", Outcome::Elsewhere(NodeId(2)).encode()),
@@ -157,5 +156,5 @@ fn compare(file: &str, title: &str, lines: Vec<Line>) {
 #[test]
 fn what_nodes_store_and_send() {
     compare("formats/v5/cluster_records.txt", "What nodes of a cluster store and send", records());
-    compare("formats/v6/cluster_roster.txt", "The roster of a cluster, and the messages about it", roster_records());
+    compare("formats/v6/cluster_roster.txt", "The roster of a cluster, and the messages about it", metadata_records());
 }

@@ -26,16 +26,22 @@ fn v5(name: &str) -> PathBuf {
 
 /// The headers that the release wrote too, then those of the current version only.
 fn headers() -> Vec<(&'static str, Header)> {
-    let split = |kind| Header { split: Some((9, 1 << 20)), ..Header::new(kind) }.placed();
+    let split = |kind| Header { split: Some((9, 1 << 20)), ..Header::new(kind) }.with_payload_offset();
     vec![
         ("string", Header::string(Encoding::ByValue, None)),
         ("string_grown", Header::string(Encoding::Raw, None)),
         ("string_expiring", Header::string(Encoding::Text, Some(1_700_000_000_123))),
         ("hash_split", split(Kind::Hash)),
-        ("hash_fields", Header { fields: Some(1_700_000_000_456), expiry: Some(7), ..split(Kind::Hash) }.placed()),
+        (
+            "hash_fields",
+            Header { fields: Some(1_700_000_000_456), expiry: Some(7), ..split(Kind::Hash) }.with_payload_offset(),
+        ),
         ("set_large", Header { encoding: Encoding::Raw, ..split(Kind::Set) }),
         ("zset_packed", Header::new(Kind::Zset)),
-        ("string_split", Header { split: Some((9, 20_000)), ..Header::string(Encoding::Raw, None) }.placed()),
+        (
+            "string_split",
+            Header { split: Some((9, 20_000)), ..Header::string(Encoding::Raw, None) }.with_payload_offset(),
+        ),
     ]
 }
 
@@ -82,9 +88,9 @@ fn list_lines() -> [String; 4] {
     assert_eq!(Payload::decode(&payload.encode()), Some(payload));
     let mut element = element_range(2, 0x1562_0000_0000_0009).0;
     let mut stretch = element.clone();
-    let place = ElementPosition { position: 1 << 63, fraction: 0x1080 << 112 };
-    place.put(&mut element);
-    assert_eq!(ElementPosition::parse(&element), Some(place));
+    let location = ElementPosition { position: 1 << 63, fraction: 0x1080 << 112 };
+    location.put(&mut element);
+    assert_eq!(ElementPosition::parse(&element), Some(location));
     list::put_stretch(&mut stretch, 1 << 55);
     assert_eq!(list::parse_count(&stretch, &list::encode_count(257)), Some((1 << 55, 257)));
     [
@@ -110,10 +116,10 @@ fn table_lines() -> Vec<String> {
     }
     for (name, member) in [("member", &b"member"[..]), ("long_member", &long)] {
         let mut key = element_range(2, 0x1562_0000_0000_0009).0;
-        let (mut time, mut place) = (key.clone(), Vec::new());
+        let (mut time, mut location) = (key.clone(), Vec::new());
         hashed::put_member_key(&mut key, member);
-        hashed::put_place(&mut place, member);
-        hashed::put_time_key(&mut time, 1_700_000_000_123, &place);
+        hashed::put_sort_key(&mut location, member);
+        hashed::put_time_key(&mut time, 1_700_000_000_123, &location);
         add(&format!("{name}_key"), &key);
         add(&format!("{name}_time_key"), &time);
         for (name, kind, cell) in [
@@ -122,7 +128,7 @@ fn table_lines() -> Vec<String> {
             (format!("{name}_of_hash_timed"), Kind::Hash, cell),
         ] {
             let element = hashed::encode_element(kind, member, cell);
-            assert_eq!(hashed::decode_element(kind, &place, &element), Some((member, cell)), "{name}");
+            assert_eq!(hashed::decode_element(kind, &location, &element), Some((member, cell)), "{name}");
             add(&name, &element);
         }
     }
@@ -133,7 +139,7 @@ fn table_lines() -> Vec<String> {
 /// The parts of split sorted sets: the payload of the record, then keys and values of a member, its entry and a fence.
 fn zset_lines() -> [String; 7] {
     let keys = zset::Keys::new(element_range(2, 0x1562_0000_0000_0009).0);
-    let (member, entry) = (keys.member(b"m"), keys.entry(3, &zset::place(-1.5, b"m")));
+    let (member, entry) = (keys.member(b"m"), keys.entry(3, &zset::sort_key(-1.5, b"m")));
     assert_eq!(zset::parse_entry(&entry, b""), Some((3, -1.5, &b"m"[..])));
     let score = zset::member_value(-1.5, b"m");
     assert_eq!(zset::parse_member(&member, &score).map(|(_, name, score)| (name, score)), Some((&b"m"[..], -1.5)));

@@ -173,8 +173,8 @@ fn lost_rights_end_what_a_client_does() {
 
 #[test]
 fn an_acl_file_keeps_the_users() {
-    let place = tempfile::tempdir().expect("a directory");
-    let (dir, file) = (place.path().join("data"), place.path().join("users.acl"));
+    let scratch = tempfile::tempdir().expect("a directory");
+    let (dir, file) = (scratch.path().join("data"), scratch.path().join("users.acl"));
     let name = file.to_str().expect("text");
     let flags = ["--aclfile", name, "--requirepass", "secret"];
     let output = command(&dir, &flags).output().expect("aikv runs");
@@ -214,11 +214,11 @@ fn settings_keep_the_users() {
             "[users]\nreader = \"on >abc ~app:* +@read\"\ngone = \"on nopass\"\n[storage]\nengine = \"memory\"\n",
         ),
     ] {
-        let place = tempfile::tempdir().expect("a directory");
-        let path = place.path().join(file);
+        let scratch = tempfile::tempdir().expect("a directory");
+        let path = scratch.path().join(file);
         std::fs::write(&path, text).expect("written");
         let flags = ["--config", path.to_str().expect("text"), "--bind", "127.0.0.1"];
-        let server = Process::start(place.path(), &flags);
+        let server = Process::start(scratch.path(), &flags);
         let mut client = server.connect();
         client.ask("ACL SETUSER writer on >def (+@write %W~app:*)", "+OK\r\n");
         client.ask("ACL SETUSER reader +@fast", "+OK\r\n");
@@ -228,7 +228,7 @@ fn settings_keep_the_users() {
         let list = |client: &mut Raw| -> Vec<String> { (0..7).map(|_| client.line()).collect() };
         let users = list(&mut client);
         assert_eq!(server.terminate(), Some(0));
-        let server = Process::start(place.path(), &flags);
+        let server = Process::start(scratch.path(), &flags);
         let mut client = server.connect();
         client.send("ACL LIST\r\n");
         assert_eq!(list(&mut client), users, "{}", std::fs::read_to_string(&path).expect("a file"));

@@ -49,7 +49,7 @@ fn refused(words: &[&str], input: &[u8]) -> String {
     done.err
 }
 
-fn place() -> (tempfile::TempDir, String) {
+fn scratch() -> (tempfile::TempDir, String) {
     let dir = tempfile::tempdir().expect("a directory");
     let log = dir.path().join("log").to_str().expect("text").to_owned();
     (dir, log)
@@ -71,7 +71,7 @@ fn flip(file: &Path, offset: usize) {
 
 #[test]
 fn records_are_appended_and_numbered() {
-    let (_dir, log) = place();
+    let (_dir, log) = scratch();
     assert_eq!(good(&["append", &log, "--print-ids"], b"a\nb\nc"), "1\n2\n3\n");
     let prefixed = ["append", &log, "--input", "prefixed", "--batch", "2", "--wait", "--print-ids"];
     assert_eq!(good(&prefixed, b"\x01\0\0\0d\0\0\0\0\x02\0\0\0fg"), "4\n5\n6\n");
@@ -84,20 +84,20 @@ fn records_are_appended_and_numbered() {
 
 #[test]
 fn bad_input_and_options_are_named() {
-    let (_dir, log) = place();
+    let (_dir, log) = scratch();
     let text = refused(&["append", &log, "--input", "prefixed"], b"\x01\0\0\0a\x05\0\0\0b");
     assert!(text.contains("1 of 5 bytes"), "{text}");
     assert_eq!(good(&["append", &log, "--print-ids"], b"x\n"), "2\n", "what came before is kept");
     assert!(refused(&["append", &log, "--segment-bytes", "5"], b"").contains("segment_bytes 5"));
     assert_eq!(aof(&["append", &log, "--strategy", "often"], b"").code, Some(2));
-    let (_other, file) = place();
+    let (_other, file) = scratch();
     std::fs::write(&file, "no directory").expect("written");
     assert!(refused(&["append", &file], b"").contains(&file));
 }
 
 #[test]
 fn a_log_has_one_writer() {
-    let (_dir, log) = place();
+    let (_dir, log) = scratch();
     let mut first = command(&["append", &log, "--wait", "--print-ids"]).spawn().expect("aidb runs");
     let mut input = first.stdin.take().expect("piped");
     input.write_all(b"held\n").expect("it reads");
@@ -111,7 +111,7 @@ fn a_log_has_one_writer() {
 
 #[test]
 fn closed_pipe_ends_quietly() {
-    let (_dir, log) = place();
+    let (_dir, log) = scratch();
     let lines: Vec<u8> = (0..20_000).flat_map(|number| format!("{number}\n").into_bytes()).collect();
     let mut child = command(&["append", &log, "--print-ids"]).spawn().expect("aidb runs");
     drop(child.stdout.take());
@@ -123,7 +123,7 @@ fn closed_pipe_ends_quietly() {
 
 #[test]
 fn dump_shows_frames_and_finds_damage() {
-    let (_dir, log) = place();
+    let (_dir, log) = scratch();
     good(&["append", &log, "--wait"], b"alpha\nbe\xffta\ngamma\n");
     let file = segments(&log).remove(0);
     let name = file.to_str().expect("text");
@@ -142,7 +142,7 @@ fn dump_shows_frames_and_finds_damage() {
 
 #[test]
 fn segments_are_listed_beside_the_writer() {
-    let (_dir, log) = place();
+    let (_dir, log) = scratch();
     let line = [&[b'x'; 999][..], b"\n"].concat();
     let small = ["append", &log, "--segment-bytes", "8192", "--wait", "--print-ids"];
     let mut writer = command(&small).spawn().expect("aidb runs");
@@ -166,7 +166,7 @@ fn segments_are_listed_beside_the_writer() {
 
 #[test]
 fn keys_are_needed_and_never_shown() {
-    let (dir, log) = place();
+    let (dir, log) = scratch();
     let file = dir.path().join("keys");
     let (keys, secret) = (file.to_str().expect("text"), "5e".repeat(32));
     std::fs::write(&file, format!("1 {secret}\n")).expect("written");
@@ -186,7 +186,7 @@ fn keys_are_needed_and_never_shown() {
 
 #[test]
 fn sealed_segments_are_archived_to_a_directory() {
-    let (dir, log) = place();
+    let (dir, log) = scratch();
     let target = dir.path().join("archive").to_str().expect("text").to_owned();
     let lines: Vec<u8> = (1..=500).flat_map(|number| format!("{number:0100}\n").into_bytes()).collect();
     good(&["append", &log, "--segment-bytes", "16384"], &lines);
@@ -208,19 +208,19 @@ fn lines(count: u32) -> Vec<u8> {
 
 #[test]
 fn changed_bytes_are_named_with_file_and_offset() {
-    let (_dir, log) = place();
+    let (_dir, log) = scratch();
     good(&["append", &log, "--segment-bytes", "16384"], &lines(300));
     let clean = good(&["verify", &log], b"");
     assert!(clean.contains(" 300 records, ") && clean.ends_with(" 0 torn bytes, 0 faults\n"), "{clean}");
     let files = segments(&log);
     let mut manifest = segments(&format!("{log}/manifest"));
-    let places = [(&files[0], 20), (&files[1], 4096 + 3), (&files[2], 4096 + 77), (&manifest.remove(0), 4096 + 5)];
-    for (number, (file, offset)) in places.iter().enumerate() {
+    let offsets = [(&files[0], 20), (&files[1], 4096 + 3), (&files[2], 4096 + 77), (&manifest.remove(0), 4096 + 5)];
+    for (number, (file, offset)) in offsets.iter().enumerate() {
         flip(file, *offset);
         let done = aof(&["verify", &log], b"");
         assert_eq!(done.code, Some(1), "{}", done.out);
         assert_eq!(done.err, format!("aidb: {log} is damaged\n"));
-        for (file, offset) in &places[..=number] {
+        for (file, offset) in &offsets[..=number] {
             let named = done.out.lines().filter(|line| line.starts_with(&format!("{}: ", file.display())));
             let named: Vec<&str> = named.collect();
             let start = format!("{}: offset {offset}: ", file.display());
@@ -228,7 +228,7 @@ fn changed_bytes_are_named_with_file_and_offset() {
         }
         assert!(done.out.ends_with(&format!(" {} faults\n", number + 1)), "{}", done.out);
     }
-    for (file, offset) in places {
+    for (file, offset) in offsets {
         flip(file, offset);
     }
     assert_eq!(good(&["verify", &log], b""), clean);
@@ -240,7 +240,7 @@ fn changed_bytes_are_named_with_file_and_offset() {
 
 #[test]
 fn changed_bytes_of_archived_objects_are_named() {
-    let (dir, log) = place();
+    let (dir, log) = scratch();
     let (file, target) = (dir.path().join("keys"), dir.path().join("archive").to_str().expect("text").to_owned());
     let keys = file.to_str().expect("text");
     std::fs::write(&file, format!("1 {}\n", "5e".repeat(32))).expect("written");
@@ -286,7 +286,7 @@ fn changed_bytes_of_archived_objects_are_named() {
 
 #[test]
 fn a_log_that_is_written_verifies_clean() {
-    let (dir, log) = place();
+    let (dir, log) = scratch();
     let file = dir.path().join("keys");
     let keys = file.to_str().expect("text");
     std::fs::write(&file, format!("1 {}\n", "5e".repeat(32))).expect("written");
@@ -305,8 +305,8 @@ fn a_log_that_is_written_verifies_clean() {
 }
 
 #[test]
-fn tail_shows_the_last_records_or_some_from_a_place_on() {
-    let (_dir, log) = place();
+fn tail_shows_the_last_records_or_some_from_a_position_on() {
+    let (_dir, log) = scratch();
     good(&["append", &log], b"one\ntwo\nth\xffree\nfour\n");
     let done = command(&["tail", &log]).output().expect("aidb runs");
     assert!(done.status.success() && done.stdout == b"one\ntwo\nth\xffree\nfour\n");
@@ -325,7 +325,7 @@ fn tail_shows_the_last_records_or_some_from_a_place_on() {
     assert_eq!(aof(&["tail", &log, "-n", "1", "--from-id", "1"], b"").code, Some(2));
     assert!(refused(&["tail", "/no/such/directory"], b"").contains("/no/such/directory"));
     // The damage must be in a sealed segment. In the newest one it may look like an unfinished write.
-    let (_other, log) = place();
+    let (_other, log) = scratch();
     good(&["append", &log, "--segment-bytes", "16384"], &lines(300));
     flip(&segments(&log)[0], 4096 + 40 + 1);
     let text = refused(&["tail", &log, "--from-id", "1"], b"");
@@ -334,7 +334,7 @@ fn tail_shows_the_last_records_or_some_from_a_place_on() {
 
 #[test]
 fn tail_follows_a_running_append() {
-    let (_dir, log) = place();
+    let (_dir, log) = scratch();
     let mut writer =
         command(&["append", &log, "--wait", "--print-ids", "--segment-bytes", "8192"]).spawn().expect("aidb");
     let mut input = writer.stdin.take().expect("piped");
@@ -365,7 +365,7 @@ fn tail_follows_a_running_append() {
 
 #[test]
 fn tail_ends_quietly_when_nobody_reads_it() {
-    let (_dir, log) = place();
+    let (_dir, log) = scratch();
     good(&["append", &log], &lines(20_000));
     let closed = |words: &[&str]| {
         let mut child = command(words).spawn().expect("aidb runs");
@@ -388,7 +388,7 @@ fn tail_ends_quietly_when_nobody_reads_it() {
 
 #[test]
 fn metrics_of_a_directory_are_prometheus_text() {
-    let (_dir, log) = place();
+    let (_dir, log) = scratch();
     good(&["append", &log, "--segment-bytes", "16384"], &lines(300));
     let text = good(&["metrics", &log], b"");
     let value = |name: &str| {

@@ -150,7 +150,7 @@ fn four_nodes_share_three_copies() {
     let mut client = Client::new(&servers.addresses);
     until(|| client.ask(&["FCALL", "get", "1", "key:7"]).then_some(()));
     assert_eq!(client.reply, "7\r\n");
-    // Leases and settings need a majority of the roster's group, in which the node that stayed away has no vote now.
+    // Leases and settings need a majority of the meta group, in which the node that stayed away has no vote now.
     until(|| (nodes[1].line_after("CONFIG SET cluster-replace-after 0") == "+OK\r\n").then_some(()));
 
     // That node comes back, and serves again.

@@ -342,7 +342,7 @@ fn who_has_lost_its_directory_begins_anew_and_gets_all_data() {
     cluster.revive(lost);
     // It knows best whether it has all data.
     let mut raw = cluster.node(lost).connect();
-    until(|| crate::roster::leads(&mut raw, addresses[lost]));
+    until(|| crate::membership::leads(&mut raw, addresses[lost]));
     // From now on a majority needs it.
     cluster.nodes[(lost + 1) % NODES].take().expect("it runs").kill();
     for number in 0..KEYS {
@@ -612,7 +612,7 @@ fn a_cluster_begins_with_the_data_of_a_single_server() {
 }
 
 #[test]
-fn a_backup_of_any_node_is_one_moment() {
+fn a_backup_of_any_node_is_a_consistent_cut() {
     const SAVES: usize = 4;
     let cluster = Cluster::start();
     cluster.settle();

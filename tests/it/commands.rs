@@ -143,7 +143,7 @@ pub(crate) fn shown(value: &Value) -> String {
         Value::Array(items) => format!("[{}]", items.iter().map(shown).collect::<Vec<_>>().join(" ")),
         Value::Set(items) => format!("({})", sorted(items.iter().map(shown).collect())),
         Value::Map(pairs) => {
-            // A remark is not compared.
+            // An annotation is not compared.
             let facts = pairs.iter().map(|(key, value)| (shown(key), shown(value))).filter(|(key, _)| key != "notes");
             format!("{{{}}}", sorted(facts.map(|(key, value)| format!("{key}:{value}")).collect()))
         }

@@ -53,14 +53,14 @@ fn database(dir: &Path) -> DB {
 
 #[test]
 fn looking_beside_a_writer_changes_nothing() {
-    let place = tempfile::tempdir().expect("a directory");
-    let dir = place.path().to_str().expect("text");
-    let db = database(place.path());
+    let scratch = tempfile::tempdir().expect("a directory");
+    let dir = scratch.path().to_str().expect("text");
+    let db = database(scratch.path());
     // The writer may still finish its own work, which is finite; a change caused by the tool would recur each time.
     let unchanged = (0..20).any(|_| {
-        let before = image(place.path());
+        let before = image(scratch.path());
         look_everywhere(dir);
-        image(place.path()) == before
+        image(scratch.path()) == before
     });
     assert!(unchanged, "looking changes files");
     assert!(aidb(&["checkpoint", dir, "/nowhere"]).expect_err("it is open").contains("another process has it open"));
@@ -90,8 +90,8 @@ fn look_everywhere(dir: &str) {
 
 #[test]
 fn checkpoint_is_a_database_and_damage_is_named() {
-    let place = tempfile::tempdir().expect("a directory");
-    let (dir, copy) = (place.path().join("db"), place.path().join("copy"));
+    let scratch = tempfile::tempdir().expect("a directory");
+    let (dir, copy) = (scratch.path().join("db"), scratch.path().join("copy"));
     let text = |path: &Path| path.to_str().expect("text").to_owned();
     database(&dir).close().expect("closed");
     aidb(&["checkpoint", &text(&dir), &text(&copy)]).expect("made");
@@ -114,8 +114,9 @@ fn checkpoint_is_a_database_and_damage_is_named() {
 
 #[test]
 fn backups_are_made_listed_verified_purged_and_restored() {
-    let place = tempfile::tempdir().expect("a directory");
-    let (dir, backups, again) = (place.path().join("db"), place.path().join("backups"), place.path().join("again"));
+    let scratch = tempfile::tempdir().expect("a directory");
+    let (dir, backups, again) =
+        (scratch.path().join("db"), scratch.path().join("backups"), scratch.path().join("again"));
     let text = |path: &Path| path.to_str().expect("text").to_owned();
     let (dir, backups, again) = (text(&dir), text(&backups), text(&again));
     database(Path::new(&dir)).close().expect("closed");
@@ -136,15 +137,15 @@ fn backups_are_made_listed_verified_purged_and_restored() {
     let table = table.expect("a table");
     std::fs::write(&table, "damage").expect("written");
     assert!(aidb(&["backup", "verify", &backups]).is_err());
-    let refused = aidb(&["restore", &backups, &text(&place.path().join("none"))]).expect_err("damaged");
+    let refused = aidb(&["restore", &backups, &text(&scratch.path().join("none"))]).expect_err("damaged");
     assert!(refused.contains(&text(&table)) && refused.contains("offset"), "{refused}");
 }
 
 #[test]
 fn a_range_is_compacted() {
-    let place = tempfile::tempdir().expect("a directory");
-    let dir = place.path().to_str().expect("text");
-    let db = database(place.path());
+    let scratch = tempfile::tempdir().expect("a directory");
+    let dir = scratch.path().to_str().expect("text");
+    let db = database(scratch.path());
     (0..100).for_each(|number| db.delete(format!("user:{number:03}")).expect("deleted"));
     db.close().expect("closed");
     let tombstones = || {
@@ -164,8 +165,8 @@ fn a_range_is_compacted() {
 
 #[test]
 fn tools_find_the_cold_directory_by_themselves() {
-    let place = tempfile::tempdir().expect("a directory");
-    let (dir, cold) = (place.path().join("db"), place.path().join("cold"));
+    let scratch = tempfile::tempdir().expect("a directory");
+    let (dir, cold) = (scratch.path().join("db"), scratch.path().join("cold"));
     let text = |path: &Path| path.to_str().expect("text").to_owned();
     database(&dir).close().expect("closed");
     let options = Options { cold: Some(ColdStorage::at(&cold)), ..small() };
@@ -178,7 +179,7 @@ fn tools_find_the_cold_directory_by_themselves() {
     assert!(aidb(&["compact", &text(&dir)]).expect("done").contains("bytes of tables"));
     assert!(!aidb(&["repair", &text(&dir)]).expect("sound").contains("repaired"));
     assert!(aidb(&["dump", &text(&dir.join("COLD"))]).expect("sound").contains(&text(&cold)));
-    std::fs::rename(&cold, place.path().join("moved")).expect("moved");
+    std::fs::rename(&cold, scratch.path().join("moved")).expect("moved");
     for command in ["verify", "compact", "repair"] {
         let refused = aidb(&[command, &text(&dir)]).expect_err("it is not there");
         assert!(refused.contains(&text(&cold)), "{refused}");
@@ -194,13 +195,13 @@ fn damage(path: &Path, at: usize) {
 
 #[test]
 fn every_file_is_dumped_and_damage_passed_over() {
-    let place = tempfile::tempdir().expect("a directory");
-    let (dir, backups) = (place.path().join("db"), place.path().join("backups"));
+    let scratch = tempfile::tempdir().expect("a directory");
+    let (dir, backups) = (scratch.path().join("db"), scratch.path().join("backups"));
     let text = |path: &Path| path.to_str().expect("text").to_owned();
     database(&dir).close().expect("closed");
     aidb(&["backup", "create", &text(&dir), &text(&backups)]).expect("made");
     let is_ours = |path: &PathBuf| !path.ends_with("LOCK") && path.extension().is_none_or(|is| is != "spare");
-    let files = || image(place.path()).into_keys().filter(is_ours);
+    let files = || image(scratch.path()).into_keys().filter(is_ours);
     let find = |what: &str| files().find(|path| text(path).contains(what)).unwrap_or_else(|| panic!("no {what}"));
     let dump = |path: &Path| aidb(&["dump", &text(path)]);
     for path in files().filter(|path| std::fs::metadata(path).expect("there").len() > 0) {
@@ -231,16 +232,16 @@ fn every_file_is_dumped_and_damage_passed_over() {
     assert!(dump(&segment).expect("sound").contains("\tPut\t"), "operations of the log");
     damage(&find("BACKUP-"), 40);
     assert!(dump(&find("BACKUP-")).is_err());
-    std::fs::write(place.path().join("other"), "text").expect("written");
+    std::fs::write(scratch.path().join("other"), "text").expect("written");
     assert!(
-        aidb(&["dump", &text(&place.path().join("other"))]).expect_err("not ours").contains("no file of a database")
+        aidb(&["dump", &text(&scratch.path().join("other"))]).expect_err("not ours").contains("no file of a database")
     );
 }
 
 #[test]
 fn a_damaged_database_is_repaired() {
-    let place = tempfile::tempdir().expect("a directory");
-    let dir = place.path().join("db");
+    let scratch = tempfile::tempdir().expect("a directory");
+    let dir = scratch.path().join("db");
     let name = dir.to_str().expect("text");
     database(&dir).close().expect("closed");
     let before = aidb(&["scan", name]).expect("read");
@@ -265,8 +266,8 @@ fn a_damaged_database_is_repaired() {
 
 #[test]
 fn every_command_works_on_an_encrypted_database_with_its_keys_alone() {
-    let place = tempfile::tempdir().expect("a directory");
-    let text = |name: &str| place.path().join(name).to_str().expect("text").to_owned();
+    let scratch = tempfile::tempdir().expect("a directory");
+    let text = |name: &str| scratch.path().join(name).to_str().expect("text").to_owned();
     let [dir, copy, backups, again, old, new] = ["db", "copy", "backups", "again", "old", "new"].map(text);
     let line = |number: u8| format!("{number} {}\n", format!("{number:02x}").repeat(32));
     std::fs::write(&old, line(1)).expect("written");
@@ -297,9 +298,9 @@ fn every_command_works_on_an_encrypted_database_with_its_keys_alone() {
     }
     assert!(aidb(&["levels", &dir, "--key-file", &old]).expect("read").contains("    key 1  "));
     assert!(aidb(&["backup", "list", &backups]).expect("needs no key").contains("backup 1: "));
-    for file in image(place.path()).into_keys().filter(|file| !file.ends_with("LOCK")) {
+    for file in image(scratch.path()).into_keys().filter(|file| !file.ends_with("LOCK")) {
         let (name, file) = (file.to_str().expect("text"), file.parent().expect("a directory"));
-        if file == place.path() || name.ends_with("spare") {
+        if file == scratch.path() || name.ends_with("spare") {
             continue;
         }
         let shown = aidb(&["dump", name, "--key-file", &old]).expect("with its key");

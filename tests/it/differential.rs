@@ -142,7 +142,7 @@ fn is_open(theirs: &mut Connection, request: &[String]) -> bool {
         return true;
     }
     if request[0].starts_with("geo") && request.iter().any(|word| word == "COUNT") {
-        return request[1..].iter().take(2).any(|key| share_places(theirs, key));
+        return request[1..].iter().take(2).any(|key| share_positions(theirs, key));
     }
     let is_unsorted = || request.windows(2).any(|pair| pair[0] == "BY" && !pair[1].contains('*'));
     let has = |option: &str| request.iter().any(|word| word == option);
@@ -153,7 +153,7 @@ fn is_open(theirs: &mut Connection, request: &[String]) -> bool {
 }
 
 /// Returns whether members of a sorted set have the same score, and so the same position.
-fn share_places(connection: &mut Connection, key: &str) -> bool {
+fn share_positions(connection: &mut Connection, key: &str) -> bool {
     let Ok(Value::Array(members)) = ask(connection, &["ZRANGE", key, "0", "-1", "WITHSCORES"]) else { return false };
     // In RESP2 names and scores alternate, in RESP3 they form pairs.
     let scores: Vec<String> = match members.first() {

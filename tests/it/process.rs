@@ -135,8 +135,9 @@ fn a_server_that_ends_executes_no_suspended_write() {
 
 #[test]
 fn encrypted_data_is_served_with_its_key_file_and_left_alone_without() {
-    let place = tempfile::tempdir().expect("a directory");
-    let (dir, files) = (place.path().join("data"), ["first", "another", "both"].map(|name| place.path().join(name)));
+    let scratch = tempfile::tempdir().expect("a directory");
+    let (dir, files) =
+        (scratch.path().join("data"), ["first", "another", "both"].map(|name| scratch.path().join(name)));
     let [first, another, both] = files.each_ref().map(|file| file.to_str().expect("text"));
     let key = |number: u8, byte: &str| format!("{number} {}\n", byte.repeat(32));
     std::fs::write(first, key(1, "5e")).expect("written");

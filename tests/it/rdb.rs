@@ -74,8 +74,8 @@ fn data_that_cannot_be_saved_is_kept_and_not_added_to() {
     let mut client = server.connect();
     client.ask("SET key value", "+OK\r\n");
     // A directory with this name prevents the file.
-    let place = dir.path().join("dump.rdb");
-    std::fs::create_dir_all(place.join("taken")).expect("made");
+    let scratch = dir.path().join("dump.rdb");
+    std::fs::create_dir_all(scratch.join("taken")).expect("made");
     server.signal("TERM");
     while told(&mut client, "rdb_last_bgsave_status") == "ok" {}
     client.ask("GET key", "$5\r\nvalue\r\n");
@@ -88,7 +88,7 @@ fn data_that_cannot_be_saved_is_kept_and_not_added_to() {
     client.ask("SET key 2", "+OK\r\n");
     client.ask("CONFIG SET stop-writes-on-bgsave-error yes", "+OK\r\n");
     assert!(client.line_after("SET key 3").starts_with("-MISCONF"));
-    std::fs::remove_dir_all(&place).expect("removed");
+    std::fs::remove_dir_all(&scratch).expect("removed");
     client.ask("SAVE", "+OK\r\n");
     client.ask("SET key 4", "+OK\r\n");
     assert_eq!(server.terminate(), Some(0));
@@ -156,8 +156,8 @@ fn a_damaged_file_is_named_and_left_alone() {
 
 #[test]
 fn the_tool_brings_files_into_data_on_disk_and_back() {
-    let place = tempfile::tempdir().expect("a directory");
-    let [memory, disk, file] = ["memory", "disk", "out.rdb"].map(|name| place.path().join(name));
+    let scratch = tempfile::tempdir().expect("a directory");
+    let [memory, disk, file] = ["memory", "disk", "out.rdb"].map(|name| scratch.path().join(name));
     std::fs::create_dir(&memory).expect("made");
     let server = Process::start(&memory, MEMORY);
     server.connect().ask("ZADD z 1.5 a", ":1\r\n");
@@ -179,8 +179,8 @@ fn the_tool_brings_files_into_data_on_disk_and_back() {
 
 #[test]
 fn a_refused_import_takes_no_space() {
-    let place = tempfile::tempdir().expect("a directory");
-    let [file, disk] = ["cut.rdb", "disk"].map(|name| place.path().join(name));
+    let scratch = tempfile::tempdir().expect("a directory");
+    let [file, disk] = ["cut.rdb", "disk"].map(|name| scratch.path().join(name));
     // A key with 8 MiB of incompressible data, in a file without an end.
     let mut rdb = b"REDIS0010\x00\x01k\x80\x00\x80\x00\x00".to_vec();
     let numbers = (0..1_u64 << 20).map(|number| aidb::base::hash::hash64(&number.to_le_bytes(), 0));

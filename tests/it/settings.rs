@@ -10,17 +10,17 @@ use std::time::{Duration, Instant};
 use crate::support::InProcess;
 
 /// A directory with a `redis.conf` for a server that is reachable only through its socket.
-struct Place(tempfile::TempDir);
+struct Fixture(tempfile::TempDir);
 
-impl Place {
-    fn new(more: &str) -> Place {
-        let place = Place(tempfile::tempdir().expect("a directory"));
-        let dir = place.path("").display().to_string();
+impl Fixture {
+    fn new(more: &str) -> Fixture {
+        let fixture = Fixture(tempfile::tempdir().expect("a directory"));
+        let dir = fixture.path("").display().to_string();
         let text = format!(
             "# mine\nport 0\nunixsocket {dir}sock\nunixsocketperm 700\ndir {dir}\nlogfile {dir}log\npidfile {dir}pid\n{more}"
         );
-        std::fs::write(place.path("redis.conf"), text).expect("written");
-        place
+        std::fs::write(fixture.path("redis.conf"), text).expect("written");
+        fixture
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -57,46 +57,47 @@ impl Place {
 
 #[test]
 fn a_server_in_the_background_is_there_when_its_start_returns() {
-    let place = Place::new("daemonize yes\nsave 900 1\nhz 50\nrename-command FLUSHALL \"\"\n");
-    let Output { status, stdout, .. } = place.command().output().expect("aikv runs");
+    let fixture = Fixture::new("daemonize yes\nsave 900 1\nhz 50\nrename-command FLUSHALL \"\"\n");
+    let Output { status, stdout, .. } = fixture.command().output().expect("aikv runs");
     let told = String::from_utf8(stdout).expect("text");
     assert!(status.success() && told.contains("sock") && told.contains("redis-cli -s "), "{told}");
-    assert!(place.text("pid").trim().parse::<u32>().is_ok());
-    assert_eq!(place.ask("SET a 1\r\nCONFIG SET timeout 5\r\nCONFIG REWRITE"), "+OK\r\n+OK\r\n+OK\r\n+OK\r\n");
+    assert!(fixture.text("pid").trim().parse::<u32>().is_ok());
+    assert_eq!(fixture.ask("SET a 1\r\nCONFIG SET timeout 5\r\nCONFIG REWRITE"), "+OK\r\n+OK\r\n+OK\r\n+OK\r\n");
     assert!(
-        place.text("redis.conf").starts_with("# mine\nport 0\n") && place.text("redis.conf").contains("\ntimeout 5\n")
+        fixture.text("redis.conf").starts_with("# mine\nport 0\n")
+            && fixture.text("redis.conf").contains("\ntimeout 5\n")
     );
-    assert!(place.ask("CLIENT LIST").contains("flags=U"));
-    assert!(place.ask("FLUSHALL").starts_with("-ERR unknown command 'FLUSHALL'"));
-    assert!(place.ask("EVAL \"return redis.call('flushall')\" 0").starts_with("-ERR Unknown Redis command"));
-    let second = place.command().output().expect("aikv runs");
+    assert!(fixture.ask("CLIENT LIST").contains("flags=U"));
+    assert!(fixture.ask("FLUSHALL").starts_with("-ERR unknown command 'FLUSHALL'"));
+    assert!(fixture.ask("EVAL \"return redis.call('flushall')\" 0").starts_with("-ERR Unknown Redis command"));
+    let second = fixture.command().output().expect("aikv runs");
     assert_eq!(second.status.code(), Some(1), "who cannot start says so before its start returns");
     assert!(String::from_utf8_lossy(&second.stderr).contains("sock is already in use"));
-    place.ask("SHUTDOWN");
-    place.wait_until_gone("pid");
-    place.wait_until_gone("sock");
-    assert!(place.text("log").contains("hz has no effect"), "{}", place.text("log"));
+    fixture.ask("SHUTDOWN");
+    fixture.wait_until_gone("pid");
+    fixture.wait_until_gone("sock");
+    assert!(fixture.text("log").contains("hz has no effect"), "{}", fixture.text("log"));
     // The data is in the same place as with Redis, and is loaded again.
-    assert!(place.path("dump.rdb").exists() && place.command().status().expect("aikv runs").success());
-    assert_eq!(place.ask("GET a\r\nCONFIG GET timeout"), "$1\r\n1\r\n*2\r\n$7\r\ntimeout\r\n$1\r\n5\r\n+OK\r\n");
-    place.ask("SHUTDOWN NOSAVE");
-    place.wait_until_gone("pid");
+    assert!(fixture.path("dump.rdb").exists() && fixture.command().status().expect("aikv runs").success());
+    assert_eq!(fixture.ask("GET a\r\nCONFIG GET timeout"), "$1\r\n1\r\n*2\r\n$7\r\ntimeout\r\n$1\r\n5\r\n+OK\r\n");
+    fixture.ask("SHUTDOWN NOSAVE");
+    fixture.wait_until_gone("pid");
 }
 
 #[test]
 fn a_supervisor_is_told_when_it_serves_and_when_it_ends() {
-    let place = Place::new("supervised systemd\ndaemonize yes\n");
-    let supervisor = UnixDatagram::bind(place.path("notify")).expect("a socket");
+    let fixture = Fixture::new("supervised systemd\ndaemonize yes\n");
+    let supervisor = UnixDatagram::bind(fixture.path("notify")).expect("a socket");
     supervisor.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout");
     let hears = || {
         let mut bytes = [0; 100];
         let length = supervisor.recv(&mut bytes).expect("a message");
         String::from_utf8_lossy(&bytes[..length]).into_owned()
     };
-    let mut server = place.command().env("NOTIFY_SOCKET", place.path("notify")).spawn().expect("aikv starts");
+    let mut server = fixture.command().env("NOTIFY_SOCKET", fixture.path("notify")).spawn().expect("aikv starts");
     assert!(hears().starts_with("READY=1\n"));
-    assert_eq!(place.text("pid").trim(), server.id().to_string(), "it stays in the foreground");
-    place.ask("SHUTDOWN");
+    assert_eq!(fixture.text("pid").trim(), server.id().to_string(), "it stays in the foreground");
+    fixture.ask("SHUTDOWN");
     assert!(hears().starts_with("STOPPING=1\n"));
     assert!(server.wait().expect("it ends").success());
 }
@@ -104,16 +105,16 @@ fn a_supervisor_is_told_when_it_serves_and_when_it_ends() {
 #[test]
 fn the_socket_gets_its_group() {
     use std::os::unix::fs::MetadataExt;
-    let place = Place::new("daemonize yes\n");
-    let own = std::fs::metadata(place.path("redis.conf")).expect("a file");
+    let fixture = Fixture::new("daemonize yes\n");
+    let own = std::fs::metadata(fixture.path("redis.conf")).expect("a file");
     // Only root may choose a group that is not its own.
     let group = if own.uid() == 0 { 4321 } else { own.gid() };
-    let start = |group: &str| place.command().args(["--unixsocketgroup", group]).output().expect("aikv runs");
+    let start = |group: &str| fixture.command().args(["--unixsocketgroup", group]).output().expect("aikv runs");
     assert!(String::from_utf8_lossy(&start("no-such-group").stderr).contains("has no group no-such-group"));
     assert!(start(&group.to_string()).status.success());
-    let found = std::fs::metadata(place.path("sock")).expect("a socket").gid();
-    place.ask("SHUTDOWN NOSAVE");
-    place.wait_until_gone("pid");
+    let found = std::fs::metadata(fixture.path("sock")).expect("a socket").gid();
+    fixture.ask("SHUTDOWN NOSAVE");
+    fixture.wait_until_gone("pid");
     assert_eq!(found, group);
 }
 

@@ -15,10 +15,10 @@ impl Scratch {
     /// Creates one in `dir`, which must be on a disk.
     pub fn new(dir: &Path) -> Result<Scratch> {
         const TMPFS: u32 = 0x0102_1994;
-        let place = rustix::fs::statfs(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
-        if place.f_type as u32 == TMPFS {
+        let file_system = rustix::fs::statfs(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+        if file_system.f_type as u32 == TMPFS {
             let dir = dir.display();
-            return Err(format!("{dir} is in memory, where a sync costs nothing; name another place by --dir"));
+            return Err(format!("{dir} is in memory, where a sync costs nothing; name another directory by --dir"));
         }
         Ok(Scratch(dir.join(format!("aidb-peers-{}", std::process::id()))))
     }

@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The number of terms for which a node's last acknowledgement is kept.
 const TERMS: u64 = 16;
 /// The bits of a moment, below those of the term.
-const MOMENT_BITS: u32 = 40;
+const TIME_BITS: u32 = 40;
 
 /// When each node last acknowledged a leader, and how many disks it has lost.
 #[derive(Debug)]
@@ -57,15 +57,15 @@ impl Acknowledged {
     }
 
     fn at(&self, node: u64, group: usize, term: u64) -> &AtomicU64 {
-        let place = (node as usize - 1) * self.groups + group;
-        &self.last[place * TERMS as usize + (term % TERMS) as usize]
+        let slot = (node as usize - 1) * self.groups + group;
+        &self.last[slot * TERMS as usize + (term % TERMS) as usize]
     }
 
     /// Records a message when it is sent.
     pub fn sends(&self, group: GroupId, message: &Message) {
         if matches!(message.kind, MessageKind::Appended | MessageKind::HeartbeatHeard) {
             let last = self.at(ReplicaId(message.from.0).node().0, group.0 as usize - 1, message.term);
-            last.store(message.term << MOMENT_BITS | self.tick(), Ordering::Relaxed);
+            last.store(message.term << TIME_BITS | self.tick(), Ordering::Relaxed);
         }
     }
 
@@ -76,10 +76,10 @@ impl Acknowledged {
     pub fn proves(&self, group: usize, (leader, term): (NodeId, u64), since: u64, voters: &[u8]) -> Result<(), String> {
         let others = voters.iter().map(|node| u64::from(*node)).filter(|node| *node != leader.0);
         let votes = voters.iter().any(|node| u64::from(*node) == leader.0);
-        let later = term << MOMENT_BITS | since;
+        let later = term << TIME_BITS | since;
         let count = others.filter(|node| {
             let last = self.at(*node, group, term).load(Ordering::Relaxed);
-            last >> MOMENT_BITS == term && last > later
+            last >> TIME_BITS == term && last > later
         });
         let count = count.count();
         if count + usize::from(votes) > voters.len() / 2 {

@@ -1,4 +1,4 @@
-//! Checker of profile `node`: a backup is one moment of all groups.
+//! Checker of profile `node`: a backup is a consistent cut of all groups.
 //!
 //! Clients increment one counter in each group. A backup has an increment if its counter is at least the reply to that increment.
 //!

@@ -124,8 +124,8 @@ struct Search<'h> {
     best: (usize, Set, Option<String>),
 }
 
-/// A place in an order: the number of answered operations, which they are, which unanswered ones took part, and the value.
-type Place = (usize, Set, Set, Option<String>);
+/// A position in an order: the number of answered operations, which they are, which unanswered ones took part, and the value.
+type SearchState = (usize, Set, Set, Option<String>);
 
 /// Judges the operations on one key, which was absent at first.
 ///
@@ -174,16 +174,16 @@ impl Operation {
 impl Search<'_> {
     /// Returns true if an order was found, or the search reached its limit.
     fn run(&mut self, none: &Set) -> bool {
-        let mut open: Vec<Place> = vec![(0, none.clone(), none.clone(), None)];
-        while let Some(place) = open.pop() {
-            if place.0 > self.best.0 {
-                self.best = (place.0, place.1.clone(), place.3.clone());
+        let mut open: Vec<SearchState> = vec![(0, none.clone(), none.clone(), None)];
+        while let Some(current) = open.pop() {
+            if current.0 > self.best.0 {
+                self.best = (current.0, current.1.clone(), current.3.clone());
             }
-            if place.0 == self.answered || self.states > STATES_MAX {
+            if current.0 == self.answered || self.states > STATES_MAX {
                 return true;
             }
             self.states += 1;
-            for next in self.next(&place) {
+            for next in self.next(&current) {
                 let seen = self.seen.entry((next.1.clone(), next.3.clone())).or_default();
                 if !seen.iter().any(|seen| seen.is_within(&next.2)) {
                     seen.push(next.2.clone());
@@ -194,8 +194,8 @@ impl Search<'_> {
         false
     }
 
-    /// Lists the possible next places, the likeliest last.
-    fn next(&self, (count, answered, unanswered, value): &Place) -> Vec<Place> {
+    /// Lists the possible next states, the likeliest last.
+    fn next(&self, (count, answered, unanswered, value): &SearchState) -> Vec<SearchState> {
         // The operation that was answered first must precede every operation that was called after that answer.
         let first = (0..self.answered).find(|at| !answered.has(*at)).expect("not all are done");
         let until = self.history[first].answer.as_ref().map_or(Time::MAX, |(returned, _)| *returned);

@@ -19,7 +19,7 @@ use crate::profile::engine::value::KeyId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// If every transaction of a cycle has waited this long at a timeout, the deadlock was missed. In nanoseconds.
-const STANDING_NS: u64 = 400_000_000;
+const STALLED_NS: u64 = 400_000_000;
 
 /// How a key is locked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -128,7 +128,7 @@ impl Locks {
     }
 
     /// Records that the release has ended.
-    pub fn let_go(&mut self, me: u64, now: Time) {
+    pub fn release(&mut self, me: u64, now: Time) {
         if let Some(own) = self.0.get_mut(&me) {
             let held = &own.held;
             let over = own.may.iter_mut().filter(|may| may.until.is_none() && !held.contains_key(&may.key));
@@ -164,9 +164,9 @@ impl Locks {
                 call.key
             )));
         }
-        let standing = |of: &Transaction| of.call.filter(|call| now_ns.saturating_sub(call.since_ns) > STANDING_NS);
+        let stalled = |of: &Transaction| of.call.filter(|call| now_ns.saturating_sub(call.since_ns) > STALLED_NS);
         let blockers = |waiter: u64| -> Vec<u64> {
-            let Some(call) = self.0.get(&waiter).and_then(standing) else { return Vec::new() };
+            let Some(call) = self.0.get(&waiter).and_then(stalled) else { return Vec::new() };
             let holds =
                 |of: &Transaction| of.held.get(&call.key).is_some_and(|held| held.max(&call.mode) == &Mode::Exclusive);
             self.0.iter().filter(|(other, of)| **other != waiter && holds(of)).map(|(other, _)| *other).collect()
@@ -217,11 +217,19 @@ fn circle(me: u64, blockers: impl Fn(u64) -> Vec<u64>) -> bool {
     false
 }
 
+/// Names of the first release.
+#[doc(hidden)]
+impl Locks {
+    pub fn let_go(&mut self, me: u64, now: Time) {
+        self.release(me, now);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const LATE_NS: u64 = 2 * STANDING_NS;
+    const LATE_NS: u64 = 2 * STALLED_NS;
 
     fn given(locks: &mut Locks, me: u64, key: KeyId, mode: Mode, at: Time) -> Result<(), Fault> {
         locks.called(me, key, mode, at, 0);
@@ -253,7 +261,7 @@ mod tests {
         locks.called(1, 7, Mode::Exclusive, 6, 0);
         assert!(matches!(locks.answered(1, Answer::Deadlock, 7, 0), Err(Fault::Refused(_))));
         locks.letting_go(2, &BTreeMap::new());
-        locks.let_go(2, 8);
+        locks.release(2, 8);
         locks.called(1, 7, Mode::Exclusive, 9, 0);
         assert!(matches!(locks.answered(1, Answer::TimedOut, 10, 0), Err(Fault::Refused(_))));
     }

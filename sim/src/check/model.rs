@@ -53,8 +53,8 @@ pub fn check(history: &History) -> Result<(), Fault> {
     let mut seen: Vec<(Time, u64)> = Vec::new();
     for view in views {
         let at = seen.partition_point(|(opened, _)| *opened < view.called);
-        let floor = if at == 0 { history.base_seq } else { seen[at - 1].1 };
-        let least = model.check(view, floor)?;
+        let seq_min = if at == 0 { history.base_seq } else { seen[at - 1].1 };
+        let least = model.check(view, seq_min)?;
         if least > seen.last().map_or(history.base_seq, |(_, least)| *least) {
             seen.push((view.opened, least));
         }
@@ -163,9 +163,9 @@ impl<'a> Model<'a> {
     }
 
     /// Checks one view; returns the least sequence number at which it can have been taken.
-    fn check(&self, view: &View, floor: u64) -> Result<u64, Fault> {
+    fn check(&self, view: &View, seq_min: u64) -> Result<u64, Fault> {
         let at = self.acknowledged.partition_point(|(at, _)| *at < view.called);
-        let least = if at == 0 { self.history.base_seq } else { self.acknowledged[at - 1].1 }.max(floor);
+        let least = if at == 0 { self.history.base_seq } else { self.acknowledged[at - 1].1 }.max(seq_min);
         let at = self.called.partition_point(|(called, _)| *called <= view.opened);
         let most = self.called.get(at).map_or(u64::MAX, |(_, first)| first - 1);
         let mut allowed: Vec<Interval> = vec![(least, most)];

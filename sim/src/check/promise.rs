@@ -118,8 +118,8 @@ pub(super) fn each_frame<'f>(files: impl Iterator<Item = &'f [u8]>, mut see: imp
     for (header, file) in segments {
         let mut at = HEADER_BYTES;
         while let Some(frame) = file.get(at..) {
-            let place = header.place(header.base_lsn + (at - HEADER_BYTES) as u64);
-            let Ok(found) = FrameHeader::decode(frame, &place) else { break };
+            let location = header.location(header.base_lsn + (at - HEADER_BYTES) as u64);
+            let Ok(found) = FrameHeader::decode(frame, &location) else { break };
             let payload = frame.get(FRAME_BYTES..FRAME_BYTES + found.stored_bytes() as usize);
             let Some(payload) = payload.filter(|payload| found.payload_is_good(payload)) else { break };
             if found.kind == FrameKind::Data {

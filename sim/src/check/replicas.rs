@@ -20,7 +20,7 @@ pub struct Replicas {
     contents: BTreeMap<u64, (u64, u8)>,
     /// The latest members that any node has applied.
     members: Members,
-    /// The replicas that the group has removed at some time. A leader with an older wish may have added one again.
+    /// The replicas that the group has removed at some time. A leader with an older target may have added one again.
     removed: BTreeSet<ReplicaId>,
     /// The replicas that have voted, or have received a snapshot.
     filled: BTreeSet<ReplicaId>,

@@ -4,7 +4,7 @@
 //! their numbers. Each must see exactly what it saw when it ran concurrently: present keys, absent keys, and every entry of every range, so
 //! phantoms are found. A transaction without a write reads at the number that it was given.
 //!
-//! **Invariant.** Every committed transaction read the same values as if it had run alone at its place in that order. A commit without an
+//! **Invariant.** Every committed transaction read the same values as if it had run alone at its position in that order. A commit without an
 //! answer (the process died, or the disk failed) took effect completely or not at all. If a reader saw it, it is placed where its numbers
 //! fit.
 //!
@@ -52,7 +52,7 @@ pub fn check(history: &History, txns: &[Txn]) -> Result<(), String> {
     }
 }
 
-/// A transaction, batch or reader with its place in the order.
+/// A transaction, batch or reader with its position in the order.
 #[derive(Clone)]
 struct Item<'a> {
     seq: u64,
@@ -165,7 +165,7 @@ fn same(content: &BTreeMap<KeyId, Stamp>, item: &Item<'_>, sight: &Sight) -> Res
         None => "nothing".into(),
     };
     Err(format!(
-        "{} committed as number {} and saw {} for key {key}; alone at its place it sees {}",
+        "{} committed as number {} and saw {} for key {key}; alone at its position it sees {}",
         item.node.name(),
         item.seq,
         show(&found),

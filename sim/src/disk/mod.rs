@@ -29,7 +29,7 @@ pub use state::FileContent;
 use crate::fault::{At, Fault};
 use crate::scheduler::{Process, Reason};
 use crate::trace::{Event, mix};
-use crate::world::{Place, World, outside_error, place};
+use crate::world::{Caller, World, caller, outside_error};
 use aidb::base::hash::hash64;
 use aidb::env::{DirEntry, Disk, DiskFile, OpenMode, SyncKind};
 use std::cell::RefCell;
@@ -143,14 +143,14 @@ fn mutate<T, B>(
     begin: impl FnOnce(&World, Option<u32>) -> io::Result<B>,
     effect: impl FnOnce(&World, B, &Mutation) -> io::Result<T>,
 ) -> io::Result<T> {
-    match place() {
-        Place::Outside => Err(outside_error()),
-        Place::Dying => Err(dead()),
-        Place::Body(world) => {
+    match caller() {
+        Caller::Outside => Err(outside_error()),
+        Caller::Dying => Err(dead()),
+        Caller::Body(world) => {
             let begun = begin(&world, None)?;
             effect(&world, begun, &Mutation { process, io: None })
         }
-        Place::Fiber(world, me) => {
+        Caller::Fiber(world, me) => {
             if !world.core.borrow().runs(process) {
                 return Err(dead());
             }
@@ -185,11 +185,11 @@ fn others_meanwhile(world: &World, me: Option<u32>) {
 
 /// Runs a read-only operation; `effect` receives its number, `None` in the body.
 fn observe<T>(process: Process, effect: impl FnOnce(&World, Option<u64>) -> io::Result<T>) -> io::Result<T> {
-    match place() {
-        Place::Outside => Err(outside_error()),
-        Place::Dying => Err(dead()),
-        Place::Body(world) => effect(&world, None),
-        Place::Fiber(world, me) => {
+    match caller() {
+        Caller::Outside => Err(outside_error()),
+        Caller::Dying => Err(dead()),
+        Caller::Body(world) => effect(&world, None),
+        Caller::Fiber(world, me) => {
             if !world.core.borrow().runs(process) {
                 return Err(dead());
             }
@@ -277,16 +277,16 @@ impl Disk for SimDisk {
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
-        match place() {
-            Place::Outside => return Err(outside_error()),
-            Place::Dying => return Err(dead()),
-            Place::Fiber(..) | Place::Body(_) => {}
+        match caller() {
+            Caller::Outside => return Err(outside_error()),
+            Caller::Dying => return Err(dead()),
+            Caller::Fiber(..) | Caller::Body(_) => {}
         }
         let mut missing = Vec::new();
         for ancestor in dir.ancestors() {
-            let exists = match place() {
-                Place::Fiber(world, _) | Place::Body(world) => world.disk(self.process).borrow().is_dir(ancestor)?,
-                Place::Outside | Place::Dying => return Err(dead()),
+            let exists = match caller() {
+                Caller::Fiber(world, _) | Caller::Body(world) => world.disk(self.process).borrow().is_dir(ancestor)?,
+                Caller::Outside | Caller::Dying => return Err(dead()),
             };
             if exists {
                 if let Some(parent) = ancestor.parent() {
@@ -429,8 +429,8 @@ impl DiskFile for SimFile {
                 return Err(io_error());
             }
             disk.read(self.inode, offset, &mut bytes[..count]);
-            let place = mix(offset, count as u64);
-            world.core.borrow_mut().event_named(Event::Read, u64::from(self.inode), place, || {
+            let site = mix(offset, count as u64);
+            world.core.borrow_mut().event_named(Event::Read, u64::from(self.inode), site, || {
                 format!("{} {count} of {wanted} bytes at {offset}", disk.path_of(self.inode))
             });
             Ok(count)
@@ -474,10 +474,12 @@ impl DiskFile for SimFile {
     }
 
     fn len(&self) -> io::Result<u64> {
-        match place() {
-            Place::Outside => Err(outside_error()),
-            Place::Dying => Err(dead()),
-            Place::Body(world) | Place::Fiber(world, _) => Ok(world.disk(self.process).borrow().file_bytes(self.inode)),
+        match caller() {
+            Caller::Outside => Err(outside_error()),
+            Caller::Dying => Err(dead()),
+            Caller::Body(world) | Caller::Fiber(world, _) => {
+                Ok(world.disk(self.process).borrow().file_bytes(self.inode))
+            }
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use super::{process, world};
 use crate::scheduler::{Reason, State};
-use crate::world::{Place, World, place};
+use crate::world::{Caller, World, caller};
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
@@ -46,10 +46,10 @@ pub fn block_on<F: Future>(future: F) -> F::Output {
             return output;
         }
         let deadline = swap_deadline(None);
-        match place() {
-            Place::Fiber(..) if parker.is_woken.load(Relaxed) => world.yield_point(me),
-            Place::Fiber(..) => world.park(me, deadline),
-            // `place` abandons a dying fiber that waits in a destructor.
+        match caller() {
+            Caller::Fiber(..) if parker.is_woken.load(Relaxed) => world.yield_point(me),
+            Caller::Fiber(..) => world.park(me, deadline),
+            // `caller` abandons a dying fiber that waits in a destructor.
             _ => {}
         }
         parker.is_woken.store(false, Relaxed);

@@ -18,7 +18,7 @@ use super::machine::OUTSIDE;
 use super::{now_ns, process, sleep_until, world};
 use crate::chooser::roll;
 use crate::trace::Event;
-use crate::world::{Place, World, place};
+use crate::world::{Caller, World, caller};
 use aidb::base::hash::hash64;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -244,7 +244,7 @@ impl Backlog {
 
 impl Drop for Listener {
     fn drop(&mut self) {
-        let Place::Fiber(world, _) = place() else { return };
+        let Caller::Fiber(world, _) = caller() else { return };
         let tcp = &mut *world.tcp.borrow_mut();
         let waiting = tcp.listeners.remove(&self.number).map(|backlog| backlog.waiting);
         waiting.into_iter().flatten().for_each(|socket| tcp.close(&world, socket));
@@ -299,7 +299,7 @@ impl Stream {
     /// # Errors
     /// The connection was reset.
     pub fn poll_read(&self, context: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
-        let Place::Fiber(world, me) = place() else { return Poll::Ready(Ok(0)) };
+        let Caller::Fiber(world, me) = caller() else { return Poll::Ready(Ok(0)) };
         world.switch_point(me);
         let (tcp, now_ns) = (&mut *world.tcp.borrow_mut(), world.core.borrow().now_ns);
         let own = &mut tcp.sockets[self.socket];
@@ -339,7 +339,7 @@ impl Stream {
     /// # Errors
     /// The connection was reset.
     pub fn poll_write(&self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let Place::Fiber(world, me) = place() else { return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())) };
+        let Caller::Fiber(world, me) = caller() else { return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())) };
         world.switch_point(me);
         let (tcp, now_ns) = (&mut *world.tcp.borrow_mut(), world.core.borrow().now_ns);
         let (own, peer) = (self.socket, self.socket ^ 1);
@@ -379,7 +379,7 @@ impl Stream {
 
     /// Tells the peer that no more bytes follow.
     pub fn shut_down(&self) {
-        if let Place::Fiber(world, _) = place() {
+        if let Caller::Fiber(world, _) = caller() {
             world.tcp.borrow_mut().shut_down(&world, self.socket);
         }
     }
@@ -396,7 +396,7 @@ fn round_trip_ns(address: SocketAddr) -> Option<u64> {
 impl Drop for Stream {
     fn drop(&mut self) {
         // The end of a process closes the sockets of its dying fibers.
-        if let Place::Fiber(world, _) = place() {
+        if let Caller::Fiber(world, _) = caller() {
             world.tcp.borrow_mut().close(&world, self.socket);
         }
     }

@@ -55,12 +55,12 @@ impl Crashes {
             }
             let traced = harness.traced();
             harness.replace_disk(disk);
-            harness.remark(|| {
+            harness.annotate(|| {
                 format!("the program once more, on the disk that process {process} left, with nothing left to do")
             });
             // If the program fails because the test's state does not match this disk, the disk is not at fault.
             if is_well(&part(harness, program, known)) {
-                harness.remark(|| "the check, as if nothing was promised".into());
+                harness.annotate(|| "the check, as if nothing was promised".into());
                 let checked = part(harness, check, &Rc::default());
                 if !is_well(&checked) {
                     if let (_, Some(Err(error))) = checked {

@@ -53,8 +53,8 @@ fn two_nodes(event: FaultEvent) -> (Outcome, [Seen; 2]) {
                 let mine = env.clone();
                 env.spawn_local("keeper", move || _ = mine.run_node(node, move |env| chat(&env, node, &seen)))
             };
-            let keepers: Vec<_> = (1..).zip(theirs).map(start).collect();
-            keepers.into_iter().for_each(|keeper| assert!(keeper.join()));
+            let supervisors: Vec<_> = (1..).zip(theirs).map(start).collect();
+            supervisors.into_iter().for_each(|supervisor| assert!(supervisor.join()));
         });
     });
     assert_eq!((&outcome.violation, &outcome.fired[..]), (&None, &[event][..]));

@@ -5,7 +5,7 @@ use aidb::base::Result;
 use aidb::command::db::{Follower, find_command};
 use aidb::command::{Context, Databases, EngineStore, FOLLOW_PLANTED_BUGS, Plan};
 use aidb::lsm::Engine;
-use aidb::persistence::aof::format::{Found, parse, put_command};
+use aidb::persistence::append_only::format::{Found, parse, put_command};
 use aidb::replication::ReplicationId;
 use aidb::resp::{Encoder, Protocol};
 use aidb_sim::story::{healed, process};

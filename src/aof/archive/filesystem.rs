@@ -331,16 +331,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (root, away) = (dir.path().join("archive"), dir.path().join("away"));
         let archive = FilesystemArchiveStorage::new(StdEnv, &root).unwrap();
-        let place = archive.place().unwrap().unwrap();
-        assert_eq!((place.name.as_str(), place.id.len()), (root.to_str().unwrap(), 32));
+        let identity = archive.place().unwrap().unwrap();
+        assert_eq!((identity.name.as_str(), identity.id.len()), (root.to_str().unwrap(), 32));
         StdEnv.disk().rename(&root, &away).unwrap();
         assert!(archive.place().is_err() && archive.put_new(KEY, &b"x".as_slice()).is_err());
         assert!(StdEnv.disk().list(&root).is_err(), "it was made anew");
         let below = FilesystemArchiveStorage::new(StdEnv, &root).unwrap().place().unwrap().unwrap();
-        assert!(below.id != place.id && below.name == place.name);
+        assert!(below.id != identity.id && below.name == identity.name);
         StdEnv.disk().rename(&root, &dir.path().join("below")).unwrap();
         StdEnv.disk().rename(&away, &root).unwrap();
-        assert_eq!(archive.place().unwrap(), Some(place));
+        assert_eq!(archive.place().unwrap(), Some(identity));
     }
 
     #[test]

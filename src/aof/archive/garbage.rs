@@ -62,7 +62,7 @@ impl<E: Env> Archiver<E> {
             return Ok(Progress::Idle);
         }
         if !entry.archived_key.is_empty() {
-            let deleted = self.check_place().and_then(|()| self.remote.storage().delete(&entry.archived_key));
+            let deleted = self.check_identity().and_then(|()| self.remote.storage().delete(&entry.archived_key));
             if let Err(error) = deleted {
                 return self.removals.failed(&self.env, error, self.options.attempts_max);
             }
@@ -86,7 +86,8 @@ impl<E: Env> Archiver<E> {
             "an attempt that was given up is not what a segment is archived as"
         );
         let forget = self.env.planted("aof_archive_attempt_forgotten");
-        let delete = |archiver: &mut Self| archiver.check_place().and_then(|()| archiver.remote.storage().delete(&key));
+        let delete =
+            |archiver: &mut Self| archiver.check_identity().and_then(|()| archiver.remote.storage().delete(&key));
         if !forget && let Err(error) = delete(self) {
             return self.removals.failed(&self.env, error, self.options.attempts_max);
         }

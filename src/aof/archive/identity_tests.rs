@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 fn mounted(id: &str) -> (TestEnv, Arc<TestStorage>) {
     let (env, storage) = new();
-    storage.set_place(id);
+    storage.set_identity(id);
     (env, storage)
 }
 
@@ -33,13 +33,13 @@ fn tries(store: &mut Store) -> Vec<Error> {
 fn an_archive_that_is_not_mounted_is_named_once_and_gets_nothing() {
     let (env, storage) = mounted("disk");
     let mut store = archived(&env, &storage);
-    storage.set_place("the directory below");
+    storage.set_identity("the directory below");
     let disk = storage.swap(Default::default());
     store.append(20).unwrap();
     store.truncate(11).unwrap();
     let reported = tries(&mut store);
-    let places: Vec<_> = reported.iter().map(LogError::of).collect();
-    assert!(!places.is_empty() && places.len() <= 2, "once for what comes and once for what goes: {reported:?}");
+    let causes: Vec<_> = reported.iter().map(LogError::of).collect();
+    assert!(!causes.is_empty() && causes.len() <= 2, "once for what comes and once for what goes: {reported:?}");
     assert!(reported.iter().all(|error| error.to_string().contains("cannot use the test's archive")), "{reported:?}");
     assert_eq!(storage.keys(), [""; 0]);
     assert_eq!(store.local(), [8, 9, 10, 11, 12, 13]);
@@ -49,7 +49,7 @@ fn an_archive_that_is_not_mounted_is_named_once_and_gets_nothing() {
     assert!(!tries(&mut store).is_empty());
     // Opening begins one more segment.
     assert_eq!((storage.keys().len(), store.local().len()), (0, 7));
-    storage.set_place("disk");
+    storage.set_identity("disk");
     storage.swap(disk);
     store.settle_whatever();
     assert_eq!(store.local().len(), 2);
@@ -61,7 +61,7 @@ fn an_archive_that_is_not_mounted_is_named_once_and_gets_nothing() {
 fn the_first_archive_is_known_before_anything_is_in_it() {
     let (env, storage) = mounted("disk");
     let mut store = open(&env, &storage).unwrap();
-    storage.set_place("the directory below");
+    storage.set_identity("the directory below");
     store.append(22).unwrap();
     assert_eq!(tries(&mut store).len(), 1);
     assert_eq!((storage.keys().len(), store.local().len()), (0, 5));
@@ -80,7 +80,7 @@ fn an_archive_that_has_the_segments_is_the_one_whatever_it_says() {
         let (env, storage) = if known { mounted("disk") } else { new() };
         let store = archived(&env, &storage);
         drop(store);
-        storage.set_place("another disk");
+        storage.set_identity("another disk");
         let mut store = open(&env, &storage).unwrap();
         store.append(10).unwrap();
         store.settle().unwrap();
@@ -89,7 +89,7 @@ fn an_archive_that_has_the_segments_is_the_one_whatever_it_says() {
     }
     let (env, storage) = new();
     drop(archived(&env, &storage));
-    storage.set_place("the directory below");
+    storage.set_identity("the directory below");
     storage.swap(Default::default());
     let mut store = open(&env, &storage).unwrap();
     store.append(10).unwrap();
@@ -101,11 +101,11 @@ fn a_manifest_is_not_rebuilt_from_another_archive() {
     let (env, storage) = mounted("disk");
     drop(archived(&env, &storage));
     lose_manifest(&env);
-    storage.set_place("the directory below");
+    storage.set_identity("the directory below");
     let disk = storage.swap(Default::default());
     let error = open(&env, &storage).err().unwrap();
     assert!(error.to_string().contains("mount its disk"), "{error}");
-    storage.set_place("disk");
+    storage.set_identity("disk");
     storage.swap(disk);
     assert_eq!(open(&env, &storage).unwrap().ids().unwrap(), Vec::from_iter(1..=42));
 }

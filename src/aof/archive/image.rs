@@ -17,7 +17,7 @@ use crate::log::crypt::KeyRing;
 use crate::log::format::{ALIGN, FrameHeader, HEADER_BYTES, KEY_CHECK_BYTES, SegmentHeader, TAG_BYTES};
 use crate::log::index::format::Footer;
 use crate::log::read::{ReadAt, SegmentReader};
-use crate::log::segment::frame_place;
+use crate::log::segment::frame_location;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -122,7 +122,7 @@ fn push_image<E: Env>(
         let payload = footer.as_deref().unwrap_or(frames.payload());
         let tag: &[u8] = if frame.tagged { &[0; TAG_BYTES] } else { &[] };
         let frame = FrameHeader { payload_crc: crc32c(&[], &[payload, tag]), ..frame };
-        writer.push(&frame.encode(&frame_place(env, &image, lsn)))?;
+        writer.push(&frame.encode(&frame_location(env, &image, lsn)))?;
         writer.push(payload)?;
         writer.push(tag)?;
         let padding = (frame.stored_bytes().next_multiple_of(ALIGN) - frame.stored_bytes()) as usize;

@@ -33,7 +33,7 @@ enum Change {
 
 #[derive(Default)]
 struct State {
-    place: Option<String>,
+    identity: Option<String>,
     objects: BTreeMap<String, Vec<u8>>,
     mishaps: BTreeMap<u64, Mishap>,
     late: Vec<(u64, Change)>,
@@ -101,8 +101,8 @@ impl TestStorage {
     }
 
     /// Sets the identity of the archive.
-    pub(crate) fn set_place(&self, id: &str) {
-        self.0.lock().place = Some(id.into());
+    pub(crate) fn set_identity(&self, id: &str) {
+        self.0.lock().identity = Some(id.into());
     }
 
     /// Replaces all objects, as mounting does, and returns them.
@@ -122,7 +122,7 @@ fn failed(operation: &'static str, key: &str) -> Error {
 
 impl ArchiveStorage for TestStorage {
     fn place(&self) -> Result<Option<ArchiveId>> {
-        let id = self.0.lock().place.clone();
+        let id = self.0.lock().identity.clone();
         Ok(id.map(|id| ArchiveId { name: "the test's archive".into(), id }))
     }
 

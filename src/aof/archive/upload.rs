@@ -164,7 +164,7 @@ pub struct Archiver<E: Env> {
     pub(super) stats: ArchiveStats,
     /// Attempts whose objects were removed by an earlier open of the store.
     pub(super) again: BTreeSet<String>,
-    place: KnownArchive,
+    known_archive: KnownArchive,
     upload: Option<Upload<E>>,
     uploads: Backoff,
     pub(super) removals: Backoff,
@@ -216,12 +216,25 @@ impl<E: Env> Archiver<E> {
         });
         let stats = ArchiveStats::default();
         let (uploads, removals) = (Backoff::default(), Backoff::default());
-        let mut place = KnownArchive::new(&dir);
+        let mut known_archive = KnownArchive::new(&dir);
         // The first archive configured for a store becomes its known archive, before it has any segment.
-        if let Err(error) = place.begin(&env, &**remote.storage(), &manifest) {
+        if let Err(error) = known_archive.begin(&env, &**remote.storage(), &manifest) {
             tracing::warn!(dir = %dir.display(), %error, "the archive is not used for now");
         }
-        Ok(Archiver { env, dir, log, manifest, remote, options, stats, again, place, upload: None, uploads, removals })
+        Ok(Archiver {
+            env,
+            dir,
+            log,
+            manifest,
+            remote,
+            options,
+            stats,
+            again,
+            known_archive,
+            upload: None,
+            uploads,
+            removals,
+        })
     }
 
     /// Does the next operation.
@@ -265,9 +278,9 @@ impl<E: Env> Archiver<E> {
     }
 
     /// Fails if the current archive is not the one that has the log's segments.
-    pub(super) fn check_place(&mut self) -> Result<()> {
+    pub(super) fn check_identity(&mut self) -> Result<()> {
         let storage = self.remote.storage();
-        self.place.check(&self.env, &**storage, &self.manifest)
+        self.known_archive.check(&self.env, &**storage, &self.manifest)
     }
 
     /// Unlinks the oldest local file that is no longer needed, and records it.
@@ -288,7 +301,7 @@ impl<E: Env> Archiver<E> {
         if let (Some(Some(end)), true) =
             (sealed.first().map(|first| first.end_lsn), archived > self.options.local_segments)
         {
-            if let Err(error) = self.check_place() {
+            if let Err(error) = self.check_identity() {
                 return self.removals.failed(&self.env, error, self.options.attempts_max);
             }
             self.log.truncate_before(end)?;
@@ -383,7 +396,7 @@ impl<E: Env> Archiver<E> {
     fn advance(&mut self, mut upload: Upload<E>) -> Result<Progress> {
         match upload.stage {
             Stage::Built => {
-                if let Err(error) = self.check_place() {
+                if let Err(error) = self.check_identity() {
                     self.upload = Some(upload);
                     return Err(error);
                 }
@@ -429,7 +442,7 @@ impl<E: Env> Archiver<E> {
             }
             Stage::Verified(key) => {
                 upload.stage = Stage::Verified(key.clone());
-                return match self.check_place() {
+                return match self.check_identity() {
                     Ok(()) => self.archived(upload, key),
                     Err(error) => self.give_up(upload, &key, error),
                 };

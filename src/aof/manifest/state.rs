@@ -156,8 +156,8 @@ pub struct ManifestState {
 impl SegmentEntry {
     /// Returns true if both entries describe the same segment.
     pub fn is_same_segment(&self, other: &SegmentEntry) -> bool {
-        let place = |entry: &SegmentEntry| (entry.number, entry.base_lsn, entry.end_lsn, entry.base_id, entry.next_id);
-        place(self) == place(other)
+        let extent = |entry: &SegmentEntry| (entry.number, entry.base_lsn, entry.end_lsn, entry.base_id, entry.next_id);
+        extent(self) == extent(other)
     }
 
     fn check(&self) -> Result<(), &'static str> {

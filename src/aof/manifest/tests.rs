@@ -89,11 +89,11 @@ fn a_commit_changes_the_state_in_place_and_leaves_what_somebody_keeps() {
     let env = TestEnv::default();
     let manifest = create(&env);
     let states = states();
-    let place = Arc::as_ptr(&manifest.state());
+    let address = Arc::as_ptr(&manifest.state());
     for (at, edits) in commits().iter().enumerate() {
         manifest.commit(edits).unwrap();
         assert_eq!(*manifest.state(), states[at + 1]);
-        assert_eq!(Arc::as_ptr(&manifest.state()), place, "the state is where it was");
+        assert_eq!(Arc::as_ptr(&manifest.state()), address, "the state is where it was");
     }
     let kept = manifest.state();
     manifest.commit(&[Edit::Fence(9)]).unwrap();

@@ -40,7 +40,7 @@ struct Seen<E: Env> {
     chain: Option<ReadOnlyChain<E>>,
     reading: Reading,
     /// Where the next read continues.
-    place: Option<ReadPosition>,
+    position: Option<ReadPosition>,
 }
 
 #[derive(Clone, Copy)]
@@ -58,7 +58,7 @@ fn changed(dir: &Path) -> Error {
 
 impl<E: Env> Seen<E> {
     fn new(dir: &Path) -> Seen<E> {
-        Seen { chain: None, reading: Reading::new(dir), place: None }
+        Seen { chain: None, reading: Reading::new(dir), position: None }
     }
 }
 
@@ -112,7 +112,7 @@ impl<E: Env> ManifestView<E> {
     }
 
     fn look(&self, seen: &mut Seen<E>) -> Result<()> {
-        let Seen { chain, reading, place } = seen;
+        let Seen { chain, reading, position } = seen;
         let chain = match chain {
             Some(chain) => chain,
             None => match self.env.disk().list(&self.dir) {
@@ -122,22 +122,22 @@ impl<E: Env> ManifestView<E> {
             },
         };
         let end = chain.visible(Visibility::Written)?;
-        let is_new = place.is_none();
-        let mut at = place.map_or(SegmentQuery::First, |place| SegmentQuery::Number(place.number));
-        let before = place.map(|place| place.lsn);
+        let is_new = position.is_none();
+        let mut at = position.map_or(SegmentQuery::First, |position| SegmentQuery::Number(position.number));
+        let before = position.map(|position| position.lsn);
         let mut last: Option<Arc<SegmentReader<E>>> = None;
         while let Some(span) = chain.locate(at)? {
-            let from = match *place {
-                Some(place) if place.number == span.number && place.salt != span.salt => {
+            let from = match *position {
+                Some(position) if position.number == span.number && position.salt != span.salt => {
                     return Err(changed(&self.dir));
                 }
-                Some(place) if place.number == span.number => place.lsn,
+                Some(position) if position.number == span.number => position.lsn,
                 _ => span.base_lsn.0,
             };
             let limit = span.end_lsn.map_or(end, |end_lsn| end_lsn.min(end)).0;
             let reader = chain.open(&span)?;
             let lsn = self.read(chain, &reader, from..limit, reading)?;
-            *place = Some(ReadPosition { number: span.number, salt: span.salt, lsn });
+            *position = Some(ReadPosition { number: span.number, salt: span.salt, lsn });
             last = Some(reader);
             at = SegmentQuery::Number(span.number + 1);
         }
@@ -149,7 +149,7 @@ impl<E: Env> ManifestView<E> {
             return Err(changed(&self.dir));
         }
         reading.finish()?;
-        if place.map(|place| place.lsn) != before {
+        if position.map(|position| position.lsn) != before {
             *self.state.lock() = Arc::new(reading.state.clone());
         }
         Ok(())

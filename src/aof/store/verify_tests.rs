@@ -162,15 +162,15 @@ fn all_damage_of_an_object_is_named() {
     let key = storage.keys().remove(0);
     let mut len = 0;
     // Header, a block, another block, summary, trailer.
-    let places = |len: usize| [20, 500, 120_000, len - 64 - 16 - 3, len - 5];
+    let offsets = |len: usize| [20, 500, 120_000, len - 64 - 16 - 3, len - 5];
     storage.change(|objects| {
         let object = objects.get_mut(&key).unwrap();
         len = object.len();
-        places(len).into_iter().for_each(|at| object[at] ^= 0x22);
+        offsets(len).into_iter().for_each(|at| object[at] ^= 0x22);
     });
     let faults = aof.verify().unwrap().faults;
     let named: Vec<_> = faults.iter().map(|Damage { file, offset, .. }| (file.to_str().unwrap(), *offset)).collect();
-    assert_eq!(named, places(len).map(|at| (key.as_str(), at as u64)), "{faults:?}");
+    assert_eq!(named, offsets(len).map(|at| (key.as_str(), at as u64)), "{faults:?}");
     storage.change(|objects| objects.get_mut(&key).unwrap().truncate(len - 100));
     let faults = aof.verify().unwrap().faults;
     assert!(faults.len() == 1 && faults[0].offset == len as u64 - 100, "{faults:?}");

@@ -8,7 +8,7 @@ use aidb::command::db::DatabaseSnapshot;
 use aidb::command::dump::{self, Saved};
 use aidb::command::{Context, Databases, EngineStore, Replayer};
 use aidb::env::{Disk, Env, StdEnv};
-use aidb::persistence::aof::{Files, LogPaths, Replay};
+use aidb::persistence::append_only::{Files, LogPaths, Replay};
 use aidb::{DB, Options};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
@@ -100,7 +100,7 @@ fn import_log(dir: &Path, data: &Data) -> Result<(), String> {
     let file_name = names.max().ok_or_else(|| format!("{} has no manifest of an append-only file", dir.display()))?;
     let dir_name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let data_dir = dir.parent().unwrap_or(&dir).to_path_buf();
-    let place = LogPaths { data_dir, dir_name, file_name: file_name.to_owned() };
+    let paths = LogPaths { data_dir, dir_name, file_name: file_name.to_owned() };
     let (store, databases) = data.open(true)?;
     let count = || (0..databases.count()).map(|db| databases.size(db).0).sum::<u64>();
     if count() > 0 {
@@ -111,7 +111,7 @@ fn import_log(dir: &Path, data: &Data) -> Result<(), String> {
         ));
     }
     let mut replayer = Replayer::new(StdEnv, &databases, StdEnv.wall().millis());
-    let loaded = Files::find(&StdEnv, &place).and_then(|files| files.load(&StdEnv, &place, true, &mut replayer));
+    let loaded = Files::find(&StdEnv, &paths).and_then(|files| files.load(&StdEnv, &paths, true, &mut replayer));
     let loaded = loaded.map_err(|error| match replayer.command(&[b"FLUSHALL"]) {
         Ok(()) => error.to_string(),
         Err(why) => format!("{error}; what was imported is still there: {why}"),
@@ -175,8 +175,8 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
         ));
     }
     let (store, databases) = data.open(false)?;
-    let moment = databases.freeze(StdEnv.wall().millis()).map_err(|error| error.to_string())?;
-    let saved = save(file, vec![moment])?;
+    let snapshot = databases.freeze(StdEnv.wall().millis()).map_err(|error| error.to_string())?;
+    let saved = save(file, vec![snapshot])?;
     store.engine().close().map_err(|error| error.to_string())?;
     say(&format!("{}: {} keys exported, {} bytes", file.display(), saved.keys, saved.bytes))
 }
@@ -217,15 +217,15 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
     say(&format!("its groups of slots go up to these entries: {last}"))
 }
 
-/// Writes databases whose keys are in these moments to a file.
-fn save(file: &Path, moments: Vec<DatabaseSnapshot>) -> Result<Saved, String> {
-    let keys = moments.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys).sum();
+/// Writes databases whose keys are in these snapshots to a file.
+fn save(file: &Path, snapshots: Vec<DatabaseSnapshot>) -> Result<Saved, String> {
+    let keys = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys).sum();
     let bar = bar("{human_pos}/{human_len} keys {per_sec} eta {eta}", keys);
     let progress = &mut |keys| {
         bar.set_position(keys);
         Ok(())
     };
-    let saved = dump::save_parts(&StdEnv, &moments, file, progress).map_err(|error| error.to_string())?;
+    let saved = dump::save_parts(&StdEnv, &snapshots, file, progress).map_err(|error| error.to_string())?;
     bar.finish_and_clear();
     Ok(saved)
 }

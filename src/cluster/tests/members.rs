@@ -20,9 +20,9 @@ impl Net for Running {
 
 const GROUPS: usize = 2;
 
-/// Starts a node with its data in `dir`. `founders` is 0 for one that joins, and `later` groups may begin later.
-fn start(net: &Running, dir: &TempDir, (number, founders): (u64, u64), later: usize) -> Served {
-    let member = NodeConfig { nodes: founders, ..member(number) };
+/// Starts a node with its data in `dir`. `initial` is 0 for one that joins, and `later` groups may begin later.
+fn start(net: &Running, dir: &TempDir, (number, initial): (u64, u64), later: usize) -> Served {
+    let member = NodeConfig { nodes: initial, ..member(number) };
     let (options, net) = (Options::default(), Arc::new(net.clone()));
     let node = Node::open_with_later(StdEnv, dir.path(), options, (GROUPS, later), member, net.clone()).unwrap();
     let open = |group| Arc::new(Databases::open(node.store(group).clone(), 1).unwrap());
@@ -43,10 +43,10 @@ fn count(nodes: &[Served]) -> u64 {
     execute_somewhere(nodes, "incr count")[1..].trim_end().parse().unwrap()
 }
 
-/// Waits until a leader of each group has the wished members.
-fn change(nodes: &[Served], wish: &[u64]) {
-    let wish: Vec<ReplicaId> = wish.iter().copied().map(ReplicaId).collect();
-    nodes.iter().for_each(|(node, _)| (0..GROUPS).for_each(|group| node.wish(group, wish.clone())));
+/// Waits until a leader of each group has the target members.
+fn change(nodes: &[Served], target: &[u64]) {
+    let target: Vec<ReplicaId> = target.iter().copied().map(ReplicaId).collect();
+    nodes.iter().for_each(|(node, _)| (0..GROUPS).for_each(|group| node.set_target(group, target.clone())));
     while !(0..GROUPS).all(|group| nodes.iter().any(|(node, _)| node.settled(group))) {
         StdEnv.sleep(Duration::from_millis(5));
     }

@@ -120,7 +120,7 @@ impl Operation {
     }
 
     /// Returns the first byte with bits of the integer, the number of such bytes, and the bits that follow the integer in the last one.
-    fn place(&self) -> (u64, usize, u32) {
+    fn position(&self) -> (u64, usize, u32) {
         let (first, end) = (self.offset / 8, self.offset + u64::from(self.kind.bits));
         let len = (end.div_ceil(8) - first) as usize;
         (first, len, ((first + len as u64) * 8 - end) as u32)
@@ -128,7 +128,7 @@ impl Operation {
 
     /// Reads the integer; bits beyond the string are 0.
     fn read(&self, ctx: &Ctx<'_>, body: Option<&Body<'_>>) -> Result<i128, Failure> {
-        let ((first, len, behind), mut bytes) = (self.place(), [0; 9]);
+        let ((first, len, behind), mut bytes) = (self.position(), [0; 9]);
         if let Some(body) = body {
             body.read(ctx, first, &mut bytes[..len])?;
         }
@@ -137,7 +137,7 @@ impl Operation {
     }
 
     fn write(&self, ctx: &mut Ctx<'_>, body: &mut Body<'_>, number: i128) -> Outcome {
-        let ((first, len, behind), mut bytes) = (self.place(), [0; 9]);
+        let ((first, len, behind), mut bytes) = (self.position(), [0; 9]);
         body.read(ctx, first, &mut bytes[..len])?;
         let (mask, number) = (((1u128 << self.kind.bits) - 1) << behind, (number as u128) << behind);
         for (at, byte) in bytes[..len].iter_mut().rev().enumerate() {
@@ -169,7 +169,7 @@ pub(super) fn bitfield_ro(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) 
 
 fn execute(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], out: &mut Encoder) -> Outcome {
     let last = operations.iter().filter(|operation| operation.writes()).map(|operation| {
-        let (first, len, _) = operation.place();
+        let (first, len, _) = operation.position();
         first + len as u64
     });
     let Some(len) = last.max() else {

@@ -22,10 +22,10 @@ impl Bounds {
 
     /// Returns the range of bits within a string of `len` bytes.
     fn of(self, len: u64) -> Range<u64> {
-        let places = (len * 8 / self.unit) as i64;
-        let from_start = |place: i64| if place < 0 { (places + place).max(0) } else { place };
-        let end = self.end.map_or(places, |end| from_start(end).min(places - 1) + 1);
-        from_start(self.start).min(places) as u64 * self.unit..end as u64 * self.unit
+        let positions = (len * 8 / self.unit) as i64;
+        let from_start = |position: i64| if position < 0 { (positions + position).max(0) } else { position };
+        let end = self.end.map_or(positions, |end| from_start(end).min(positions - 1) + 1);
+        from_start(self.start).min(positions) as u64 * self.unit..end as u64 * self.unit
     }
 }
 

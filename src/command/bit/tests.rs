@@ -15,11 +15,12 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let place = || prop_oneof![0usize..40, 4090 * 8..4102 * 8usize, 16_380 * 8..16_390 * 8usize, 0usize..LEN];
-    let signed = move || (place(), any::<bool>()).prop_map(|(at, back)| if back { -1 - at as i64 } else { at as i64 });
+    let position = || prop_oneof![0usize..40, 4090 * 8..4102 * 8usize, 16_380 * 8..16_390 * 8usize, 0usize..LEN];
+    let signed =
+        move || (position(), any::<bool>()).prop_map(|(at, back)| if back { -1 - at as i64 } else { at as i64 });
     prop_oneof![
-        4 => (place(), any::<bool>()).prop_map(|(at, on)| Step::Set(at, on)),
-        2 => (place(), 1u32..64, any::<u64>()).prop_map(|(at, bits, value)| Step::Field(at, bits, value)),
+        4 => (position(), any::<bool>()).prop_map(|(at, on)| Step::Set(at, on)),
+        2 => (position(), 1u32..64, any::<u64>()).prop_map(|(at, bits, value)| Step::Field(at, bits, value)),
         2 => (signed(), signed()).prop_map(|(from, to)| Step::Count(from, to)),
         2 => (any::<bool>(), signed(), prop::option::of(signed())).prop_map(|(on, from, to)| Step::Find(on, from, to)),
     ]
@@ -40,8 +41,8 @@ impl Model {
     /// Lists the bits between two inclusive positions, which may count from the end.
     fn between(&self, from: i64, to: i64) -> impl Iterator<Item = (usize, bool)> {
         let len = self.0.len() as i64;
-        let place = |at: i64| if at < 0 { (len + at).max(0) } else { at };
-        let (from, to) = (place(from), place(to));
+        let position = |at: i64| if at < 0 { (len + at).max(0) } else { at };
+        let (from, to) = (position(from), position(to));
         self.0.iter().copied().enumerate().filter(move |(at, _)| (from..=to).contains(&(*at as i64)))
     }
 }
@@ -72,9 +73,9 @@ proptest! {
                 }
                 Step::Find(on, from, to) => {
                     let (len, from, to) = (model.0.len() as i64 / 8, from / 8, to.map(|to| to / 8));
-                    let place = |at: i64| if at < 0 { (len + at).max(0) } else { at };
-                    let end = to.map_or(i64::MAX, |to| place(to) * 8 + 7);
-                    let range: Vec<_> = model.between(place(from) * 8, end).collect();
+                    let position = |at: i64| if at < 0 { (len + at).max(0) } else { at };
+                    let end = to.map_or(i64::MAX, |to| position(to) * 8 + 7);
+                    let range: Vec<_> = model.between(position(from) * 8, end).collect();
                     let found = range.iter().find(|(_, bit)| *bit == on).map(|(at, _)| *at as i64);
                     let behind = match (on, to) {
                         (false, None) if !range.is_empty() => model.0.len() as i64,

@@ -21,7 +21,7 @@ use crate::command::store::{Position, Store};
 use crate::env::{Env, MutexGuard};
 use crate::lsm::WriteBatch;
 use crate::replication::StreamPosition;
-use crate::replication::place::POSITION_KEY;
+use crate::replication::position::POSITION_KEY;
 use crate::resp::Encoder;
 use std::collections::BTreeMap;
 use std::fmt;

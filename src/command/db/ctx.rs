@@ -337,7 +337,7 @@ impl<'c> Ctx<'c> {
         header: Header,
         payload: &[&[u8]],
     ) -> Result<(), Failure> {
-        let header = header.placed();
+        let header = header.with_payload_offset();
         let mut record = self.work.buffer();
         record.reserve(header.payload_at + payload.iter().map(|part| part.len()).sum::<usize>());
         header.encode(&mut record);

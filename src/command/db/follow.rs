@@ -28,7 +28,7 @@ use crate::command::{COMMANDS, CommandFn, Failure, dump, propagation};
 use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::persistence::rdb;
-use crate::replication::place::{HISTORY_KEY, ORDER_KEY, POSITION_KEY, decode_order, encode_order};
+use crate::replication::position::{HISTORY_KEY, ORDER_KEY, POSITION_KEY, decode_order, encode_order};
 use crate::replication::{History, ReplicationId, StreamPosition};
 use crate::resp::{Encoder, Protocol};
 use std::ops::Range;

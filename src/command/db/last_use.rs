@@ -6,7 +6,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
-const PLACES: usize = 1 << 16;
+const SLOTS: usize = 1 << 16;
 
 /// The times, in seconds since 1970; see the module.
 pub(super) struct LastUses {
@@ -21,7 +21,7 @@ impl Default for LastUses {
     fn default() -> LastUses {
         LastUses {
             first: AtomicU32::new(0),
-            last: (0..PLACES).map(|_| AtomicU32::new(0)).collect(),
+            last: (0..SLOTS).map(|_| AtomicU32::new(0)).collect(),
             wants_frequency: AtomicBool::new(false),
         }
     }
@@ -40,7 +40,7 @@ impl LastUses {
     #[inline]
     pub(super) fn note(&self, hash: u64, now_ms: u64) {
         let now = (now_ms / 1000) as u32;
-        self.last[hash as usize % PLACES].store(now, Ordering::Relaxed);
+        self.last[hash as usize % SLOTS].store(now, Ordering::Relaxed);
         if self.first.load(Ordering::Relaxed) == 0 {
             self.first.store(now, Ordering::Relaxed);
         }
@@ -48,7 +48,7 @@ impl LastUses {
 
     /// Returns the seconds since the last use of a key, or at most since the first use of any key.
     pub(super) fn idle_seconds(&self, hash: u64, now_ms: u64) -> u32 {
-        let last = self.last[hash as usize % PLACES].load(Ordering::Relaxed).max(self.first.load(Ordering::Relaxed));
+        let last = self.last[hash as usize % SLOTS].load(Ordering::Relaxed).max(self.first.load(Ordering::Relaxed));
         ((now_ms / 1000) as u32).saturating_sub(last)
     }
 }

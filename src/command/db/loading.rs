@@ -18,7 +18,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::command::slot::SLOTS;
 use crate::env::Env;
 use crate::lsm::WriteBatch;
-use crate::replication::{History, Remark, ReplicationId, StreamPosition};
+use crate::replication::{Annotation, History, ReplicationId, StreamPosition};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -200,10 +200,10 @@ impl<E: Env> Loading<'_, E> {
         let stream = if leads { Some(self.databases.next_stream(loaded, self.new_stream_id())) } else { loaded };
         let (position, history) = stream.unzip();
         put_records(&mut batch.plan.work.writes, history.as_ref(), position);
-        let is_remarked = history.is_some() || self.databases.follows();
+        let is_annotated = history.is_some() || self.databases.follows();
         let committed = batch.commit_telling(|_| {
-            if is_remarked && !self.databases.store.planted("repl_log_outlives_copy") {
-                self.databases.log_remarks([Remark::Replaced]);
+            if is_annotated && !self.databases.store.planted("repl_log_outlives_copy") {
+                self.databases.log_annotations([Annotation::Replaced]);
             }
             // Clients write as soon as the locks are free, and replicas have to get that.
             if let Some((position, history)) = position.zip(history).filter(|_| leads) {

@@ -17,9 +17,9 @@ use crate::command::changes::changes;
 use crate::command::registry::{Spec, WRITE};
 use crate::env::Env;
 use crate::lsm::WriteBatch;
-use crate::persistence::aof::format::put_command;
-use crate::persistence::aof::{CommandLog, LoggedCommand};
-use crate::replication::{Remark, StreamCommand, StreamPosition};
+use crate::persistence::append_only::format::put_command;
+use crate::persistence::append_only::{CommandLog, LoggedCommand};
+use crate::replication::{Annotation, StreamCommand, StreamPosition};
 use crate::resp::Encoder;
 use std::ops::Range;
 use std::sync::Arc;
@@ -240,17 +240,17 @@ impl<E: Env> Databases<E> {
         match position {
             None => log.append(logged.entries()),
             Some(_) if logged.is_empty() && log.planted("repl_place_unlogged") => Ok(()),
-            Some(position) if logged.is_empty() => log.append_remarks(|out| Remark::Reached(position).put(out)),
-            Some(position) => log.append_behind(|out| Remark::Place(position).put(out), logged.entries()),
+            Some(position) if logged.is_empty() => log.append_annotations(|out| Annotation::Reached(position).put(out)),
+            Some(position) => log.append_behind(|out| Annotation::Place(position).put(out), logged.entries()),
         }
     }
 
-    /// Adds remarks to the command log, if there is one. If the disk refuses them, they go in front of the next append.
-    pub(super) fn log_remarks(&self, remarks: impl IntoIterator<Item = Remark>) {
+    /// Adds annotations to the command log, if there is one. If the disk refuses them, they go in front of the next append.
+    pub(super) fn log_annotations(&self, annotations: impl IntoIterator<Item = Annotation>) {
         let Some(log) = self.command_log() else { return };
-        log.defer_remarks(|out| remarks.into_iter().for_each(|remark| remark.put(out)));
-        // Ignore the result: without the remarks the log has an earlier state of the stream, which fits its commands.
-        let _ = log.append_remarks(|_| ());
+        log.defer_annotations(|out| annotations.into_iter().for_each(|annotation| annotation.put(out)));
+        // Ignore the result: without the annotations the log has an earlier state of the stream, which fits its commands.
+        let _ = log.append_annotations(|_| ());
     }
 
     /// Makes commands that write fail, or allows them again.
@@ -315,14 +315,14 @@ impl<E: Env> Databases<E> {
         let state = self.lock_exclusive();
         // Bytes without data move the position during a turn alone.
         let _turn = self.stream.turn();
-        let moment = self.moment(&state, now_ms)?;
+        let snapshot = self.snapshot_of(&state, now_ms)?;
         let (history, position) = (self.stream_history()?, self.stream_state()?.map(|(position, _)| position));
         let changed = self.change_log_alone(change)?;
         if let Some(log) = self.command_log().filter(|_| history.is_some()) {
-            let remarks = [Remark::History(history)].into_iter().chain(position.map(Remark::Reached));
-            log.defer_remarks(|out| remarks.for_each(|remark| remark.put(out)));
+            let annotations = [Annotation::History(history)].into_iter().chain(position.map(Annotation::Reached));
+            log.defer_annotations(|out| annotations.for_each(|annotation| annotation.put(out)));
         }
-        Ok((changed, moment))
+        Ok((changed, snapshot))
     }
 
     fn change_log_alone<R>(&self, change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> R) -> R {

@@ -91,7 +91,7 @@ use super::store::{Position, Store};
 use crate::base::{Error, Result};
 use crate::env::{Env, Mutex, RwLock};
 use crate::lsm::WriteBatch;
-use crate::persistence::aof::CommandLog;
+use crate::persistence::append_only::CommandLog;
 use crate::replication::{self, Stream};
 use locking::LongCommands;
 use maxmemory::MemoryLimit;
@@ -585,7 +585,7 @@ impl Stored {
 }
 
 /// Lists epochs with data that no database has. They remain when the program ends during a flush or a load. The records of
-/// [replication](crate::replication::place) have an epoch of their own, which is not among them.
+/// [replication](crate::replication::position) have an epoch of their own, which is not among them.
 fn strange_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
     let mut strange = Vec::new();
     for zone in [Zone::Record, Zone::Element, Zone::Expiry, Zone::Fields] {
@@ -593,7 +593,7 @@ fn strange_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
         let mut walk = store.walk(&low, &high, false)?;
         while let Some(key) = walk.key() {
             let epoch = records::epoch_of(key).ok_or_else(|| damaged("unknown store key"))?;
-            let known = epoch == replication::place::EPOCH || layout.epochs.contains(&epoch);
+            let known = epoch == replication::position::EPOCH || layout.epochs.contains(&epoch);
             if !known && !strange.contains(&epoch) {
                 strange.push(epoch);
             }

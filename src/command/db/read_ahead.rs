@@ -27,7 +27,7 @@ const KEYS_MIN: usize = 3;
 pub(super) struct ReadAhead {
     /// Their store keys, one after the other.
     raw: Vec<u8>,
-    /// The place of each store key in `raw`, and its record.
+    /// The range of each store key in `raw`, and its record.
     records: VecDeque<(Range<usize>, Option<Value>)>,
 }
 
@@ -43,7 +43,7 @@ impl ReadAhead {
     /// `takes_any` is a planted bug.
     #[inline]
     pub(super) fn take(&mut self, raw: &[u8], takes_any: impl Fn() -> bool) -> Option<Option<Value>> {
-        let at = self.records.iter().position(|(place, _)| self.raw[place.clone()] == *raw || takes_any())?;
+        let at = self.records.iter().position(|(range, _)| self.raw[range.clone()] == *raw || takes_any())?;
         self.records.drain(..=at).next_back().map(|(_, record)| record)
     }
 }
@@ -74,11 +74,11 @@ impl Ctx<'_> {
             }
         }
         let ReadAhead { raw, records } = &mut self.work.ahead;
-        let keys: Vec<&[u8]> = wanted.iter().map(|(place, _)| &raw[place.clone()]).collect();
+        let keys: Vec<&[u8]> = wanted.iter().map(|(range, _)| &raw[range.clone()]).collect();
         let uses = self.uses.filter(|_| !self.looks);
         let touch = |at: usize, touch| uses.map_or(touch, |uses| uses.again(touch, scatter(wanted[at].1)));
         let found = self.store.get_many(&keys, &touch)?;
-        records.extend(wanted.into_iter().map(|(place, _)| place).zip(found));
+        records.extend(wanted.into_iter().map(|(range, _)| range).zip(found));
         Ok(())
     }
 }

@@ -75,7 +75,7 @@ impl<E: Env> Databases<E> {
     /// The store fails.
     pub fn freeze(&self, now_ms: u64) -> Result<DatabaseSnapshot> {
         // Under this lock, no database changes its epoch.
-        self.moment(&self.state.read(), now_ms)
+        self.snapshot_of(&self.state.read(), now_ms)
     }
 
     /// Shows the current state of one key in database `db`, under its lock. Changes by `visit` are dropped.
@@ -97,7 +97,7 @@ impl<E: Env> Databases<E> {
         visit(&mut batch.ctx(db), key).map_err(Failure::into_error)
     }
 
-    pub(super) fn moment(&self, state: &State, now_ms: u64) -> Result<DatabaseSnapshot> {
+    pub(super) fn snapshot_of(&self, state: &State, now_ms: u64) -> Result<DatabaseSnapshot> {
         let now_ms = if self.stream.is_on() || self.follows() { 0 } else { now_ms };
         let store = self.store.freeze()?;
         let dbs = state.dbs.iter().map(|db| Arc::new(Db::new(db.epoch, db.counts()))).collect();

@@ -7,7 +7,7 @@
 //!
 //! Bytes without data, such as `PING`, take a turn and write the position too. So the data always knows how far replicas may have read.
 //!
-//! The command log of data in memory gets each change of position and history as a [`Remark`], during the same turn.
+//! The command log of data in memory gets each change of position and history as an [`Annotation`], during the same turn.
 
 use super::logged::Logged;
 use super::{DatabaseSnapshot, Databases};
@@ -15,9 +15,9 @@ use crate::base::{Error, Result};
 use crate::command::store::Position;
 use crate::env::Env;
 use crate::lsm::WriteBatch;
-use crate::persistence::aof::format::put_command;
-use crate::replication::place::{HISTORY_KEY, POSITION_KEY};
-use crate::replication::{History, Reader, Remark, ReplicationId, Stream, StreamPosition, Turn};
+use crate::persistence::append_only::format::put_command;
+use crate::replication::position::{HISTORY_KEY, POSITION_KEY};
+use crate::replication::{Annotation, History, Reader, ReplicationId, Stream, StreamPosition, Turn};
 use std::sync::Arc;
 
 /// The offset at which a new stream begins. 0 would mean that an id has no end.
@@ -112,7 +112,9 @@ impl<E: Env> Databases<E> {
         let mut writes = WriteBatch::new();
         put_records(&mut writes, history, position);
         // The log comes first, as for a batch: a store in memory never refuses a write.
-        self.log_remarks([Remark::History(history.cloned())].into_iter().chain(position.map(Remark::Reached)));
+        self.log_annotations(
+            [Annotation::History(history.cloned())].into_iter().chain(position.map(Annotation::Reached)),
+        );
         self.store.write(&mut writes).map(drop)
     }
 
@@ -264,15 +266,15 @@ impl<E: Env> Databases<E> {
     pub fn copy_for_replica(&self) -> Result<ReplicaCopy<E>> {
         let state = self.state.read();
         let early = match self.store.planted("repl_copy_beside_place") {
-            true => Some(self.moment(&state, 0)?),
+            true => Some(self.snapshot_of(&state, 0)?),
             false => None,
         };
         let turn = self.stream.turn();
         if !self.stream.is_on() {
             return Err(Error::closed());
         }
-        let moment = early.map_or_else(|| self.moment(&state, 0), Ok)?;
+        let snapshot = early.map_or_else(|| self.snapshot_of(&state, 0), Ok)?;
         let (history, position) = turn.state();
-        Ok(ReplicaCopy { moment, id: history.id, position, reader: turn.reader(&self.stream) })
+        Ok(ReplicaCopy { moment: snapshot, id: history.id, position, reader: turn.reader(&self.stream) })
     }
 }

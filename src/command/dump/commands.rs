@@ -5,7 +5,7 @@ use crate::base::Result;
 use crate::command::Failure;
 use crate::command::db::DatabaseSnapshot;
 use crate::env::Env;
-use crate::persistence::aof::CommandFile;
+use crate::persistence::append_only::CommandFile;
 use crate::persistence::value::{Piece, Shape};
 use std::path::Path;
 
@@ -33,14 +33,14 @@ impl<E: Env> Receiver for Writer<'_, E> {
 ///
 /// # Errors
 /// The store or the device fails.
-pub fn save_commands<E: Env>(env: &E, moment: &DatabaseSnapshot, path: &Path) -> Result<u64> {
+pub fn save_commands<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path) -> Result<u64> {
     let mut file = CommandFile::create(env, path)?;
-    for library in moment.libraries()? {
+    for library in snapshot.libraries()? {
         file.command(&[b"FUNCTION", b"LOAD", b"REPLACE", &library])?;
     }
-    for db in 0..moment.sizes().count() {
+    for db in 0..snapshot.sizes().count() {
         let mut is_first = true;
-        let visited = moment.visit(db, &mut |ctx, key| {
+        let visited = snapshot.visit(db, &mut |ctx, key| {
             let Some(header) = ctx.header(key)? else { return Ok(()) };
             if std::mem::take(&mut is_first) {
                 file.command(&[b"SELECT", db.to_string().as_bytes()])?;

@@ -43,17 +43,17 @@ fn accepted(result: PieceResult) -> Result<()> {
 /// # Errors
 /// The store fails, or `content` refuses something.
 pub(super) fn tell_all(
-    moment: &DatabaseSnapshot,
+    snapshot: &DatabaseSnapshot,
     content: &mut dyn Content,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<()> {
-    moment.libraries()?.iter().try_for_each(|library| accepted(content.library(library)))?;
-    let sizes: Vec<u64> = moment.sizes().map(|(keys, _)| keys).collect();
+    snapshot.libraries()?.iter().try_for_each(|library| accepted(content.library(library)))?;
+    let sizes: Vec<u64> = snapshot.sizes().map(|(keys, _)| keys).collect();
     let (mut told, all) = (0, sizes.iter().sum());
     for (db, keys) in sizes.into_iter().enumerate().filter(|(_, keys)| *keys > 0) {
         accepted(content.database(db as u64))?;
         content.size(db as u64, keys);
-        let visited = moment.visit(db, &mut |ctx, name| {
+        let visited = snapshot.visit(db, &mut |ctx, name| {
             let Some(header) = ctx.header(name)? else { return Ok(()) };
             let mut key = Key { content: &mut *content, db: db as u64, name, expiry: header.expiry, begun: None };
             tell(ctx, name, header.kind, &mut key)?;

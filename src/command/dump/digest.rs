@@ -61,10 +61,10 @@ fn value(ctx: &mut Ctx<'_>, key: &[u8]) -> std::result::Result<Digest, Failure> 
 ///
 /// # Errors
 /// The store fails.
-pub fn digest(moment: &DatabaseSnapshot) -> Result<Digest> {
+pub fn digest(snapshot: &DatabaseSnapshot) -> Result<Digest> {
     let mut sum = Digest::default();
-    for db in 0..moment.sizes().count() {
-        let visited = moment.visit(db, &mut |ctx, key| {
+    for db in 0..snapshot.sizes().count() {
+        let visited = snapshot.visit(db, &mut |ctx, key| {
             let value = value(ctx, key)?;
             add(&mut sum, of(&[db.to_string().as_bytes(), b" ", key, b" ", &value]));
             Ok(())

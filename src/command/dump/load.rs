@@ -125,7 +125,7 @@ pub fn load_parts<'d, E: Env>(
     let mut loader = Loader::begin(groups.into_iter().map(Some), context)?;
     match source {
         Source::File(path) => read_whole(env, &mut loader, path, progress)?,
-        Source::Databases(moment) => tell_all(moment, &mut loader, progress)?,
+        Source::Databases(snapshot) => tell_all(snapshot, &mut loader, progress)?,
     }
     let loaded = loader.loaded;
     assert!(loader.finish_if(&|| true)?, "nobody else uses them");

@@ -49,24 +49,24 @@ impl<E: Env> Receiver for Writer<'_, E> {
 /// The store or the device fails, or `progress` does.
 pub fn save<E: Env>(
     env: &E,
-    moment: &DatabaseSnapshot,
+    snapshot: &DatabaseSnapshot,
     path: &Path,
     progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<Saved> {
-    save_parts(env, std::slice::from_ref(moment), path, progress)
+    save_parts(env, std::slice::from_ref(snapshot), path, progress)
 }
 
-/// As [`save`], for databases whose keys are divided among several `moments`.
+/// As [`save`], for databases whose keys are divided among several `snapshots`.
 ///
 /// # Errors
 /// As [`save`].
 pub fn save_parts<E: Env>(
     env: &E,
-    moments: &[DatabaseSnapshot],
+    snapshots: &[DatabaseSnapshot],
     path: &Path,
     progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<Saved> {
-    save_parts_as(env, moments, path, SaveOptions::default(), progress)
+    save_parts_as(env, snapshots, path, SaveOptions::default(), progress)
 }
 
 /// As [`save_parts`], with other options.
@@ -75,20 +75,20 @@ pub fn save_parts<E: Env>(
 /// As [`save`].
 pub fn save_parts_as<E: Env>(
     env: &E,
-    moments: &[DatabaseSnapshot],
+    snapshots: &[DatabaseSnapshot],
     path: &Path,
     options: SaveOptions,
     progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<Saved> {
-    let mut saver = Saver::create_as(env, path, version(moments, VERSION)?)?.with_options(options);
-    if let [moment] = moments
-        && let Some((position, history)) = moment.stream_state()?
+    let mut saver = Saver::create_as(env, path, version(snapshots, VERSION)?)?.with_options(options);
+    if let [snapshot] = snapshots
+        && let Some((position, history)) = snapshot.stream_state()?
     {
         put_about(&mut saver.out, "repl-stream-db", &position.database.to_string());
         put_about(&mut saver.out, "repl-id", &history.id.to_string());
         put_about(&mut saver.out, "repl-offset", &position.offset.to_string());
     }
-    write(saver, moments, progress)
+    write(saver, snapshots, progress)
 }
 
 /// The keys of database 0 in some snapshots, in figures.
@@ -103,13 +103,13 @@ pub struct KeySummary {
 }
 
 impl KeySummary {
-    /// Sums up `moments`.
+    /// Sums up `snapshots`.
     ///
     /// # Errors
     /// The store fails.
-    pub fn of(moments: &[DatabaseSnapshot]) -> Result<KeySummary> {
-        let (keys, expires) = sizes(moments, 0);
-        Ok(KeySummary { keys, expires, expires_fields: version(moments, VERSION)? == VERSION_TIMED })
+    pub fn of(snapshots: &[DatabaseSnapshot]) -> Result<KeySummary> {
+        let (keys, expires) = sizes(snapshots, 0);
+        Ok(KeySummary { keys, expires, expires_fields: version(snapshots, VERSION)? == VERSION_TIMED })
     }
 }
 
@@ -130,11 +130,11 @@ pub trait RemoteKeys {
 ///
 /// # Errors
 /// The store fails, or `sink` does.
-pub fn encode_keys<E: Env>(moments: &[DatabaseSnapshot], options: SaveOptions, sink: Sink) -> Result<(Vec<u8>, u64)> {
+pub fn encode_keys<E: Env>(snapshots: &[DatabaseSnapshot], options: SaveOptions, sink: Sink) -> Result<(Vec<u8>, u64)> {
     let mut saver = Saver::<E>::to_sink(sink, VERSION, 0).with_options(SaveOptions { has_checksum: false, ..options });
     // The file has a beginning of its own.
     saver.out.clear();
-    let keys = write_first_database(&mut saver, moments, &mut |_| Ok(()))?;
+    let keys = write_first_database(&mut saver, snapshots, &mut |_| Ok(()))?;
     Ok((saver.out, keys))
 }
 
@@ -144,18 +144,18 @@ pub fn encode_keys<E: Env>(moments: &[DatabaseSnapshot], options: SaveOptions, s
 /// As [`save`], or one of `remote` fails.
 pub fn save_with_remote<E: Env>(
     env: &E,
-    (moments, remote): (&[DatabaseSnapshot], &mut [Box<dyn RemoteKeys + Send>]),
+    (snapshots, remote): (&[DatabaseSnapshot], &mut [Box<dyn RemoteKeys + Send>]),
     path: &Path,
     options: SaveOptions,
     progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<Saved> {
-    let all: Vec<KeySummary> = remote.iter().map(|part| part.summary()).chain([KeySummary::of(moments)?]).collect();
+    let all: Vec<KeySummary> = remote.iter().map(|part| part.summary()).chain([KeySummary::of(snapshots)?]).collect();
     let version = if all.iter().any(|part| part.expires_fields) { VERSION_TIMED } else { VERSION };
     let mut saver = Saver::create_as(env, path, version)?.with_options(options);
-    write_libraries(&mut saver, moments)?;
+    write_libraries(&mut saver, snapshots)?;
     let sum = |figure: fn(&KeySummary) -> u64| all.iter().map(figure).sum();
     put_database(&mut saver.out, 0, sum(|part| part.keys), sum(|part| part.expires));
-    let mut keys = write_first_database(&mut saver, moments, progress)?;
+    let mut keys = write_first_database(&mut saver, snapshots, progress)?;
     for part in remote {
         keys += loop {
             let count = part.read(&mut saver.out)?;
@@ -172,11 +172,11 @@ pub fn save_with_remote<E: Env>(
 /// Writes the keys of database 0, which has begun in the file. Returns their number.
 fn write_first_database<E: Env>(
     saver: &mut Saver<E>,
-    moments: &[DatabaseSnapshot],
+    snapshots: &[DatabaseSnapshot],
     progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<u64> {
     let mut keys = 0;
-    moments.iter().try_for_each(|moment| write_keys(saver, moment, (0, 0), &mut keys, &|_| (), progress))?;
+    snapshots.iter().try_for_each(|snapshot| write_keys(saver, snapshot, (0, 0), &mut keys, &|_| (), progress))?;
     Ok(keys)
 }
 
@@ -184,9 +184,9 @@ fn write_first_database<E: Env>(
 ///
 /// # Errors
 /// The store or the device fails.
-pub fn save_front<E: Env>(env: &E, moment: &DatabaseSnapshot, path: &Path) -> Result<Saved> {
-    let moments = std::slice::from_ref(moment);
-    write(Saver::create_as(env, path, version(moments, VERSION_CHECKED)?)?, moments, &mut |_| Ok(()))
+pub fn save_front<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path) -> Result<Saved> {
+    let snapshots = std::slice::from_ref(snapshot);
+    write(Saver::create_as(env, path, version(snapshots, VERSION_CHECKED)?)?, snapshots, &mut |_| Ok(()))
 }
 
 /// The parts of a snapshot that a replica wants.
@@ -204,13 +204,13 @@ pub struct SnapshotParts {
 /// # Errors
 /// The store fails, or `sink` does.
 pub fn save_for_replica<E: Env>(
-    moment: &DatabaseSnapshot,
+    snapshot: &DatabaseSnapshot,
     parts: SnapshotParts,
     position: (ReplicationId, StreamPosition),
     created_seconds: u64,
     sink: Sink,
 ) -> Result<u64> {
-    save_for_replica_as::<E>(moment, parts, false, position, created_seconds, sink)
+    save_for_replica_as::<E>(snapshot, parts, false, position, created_seconds, sink)
 }
 
 /// As [`save_for_replica`]. If the replica `is_valkey`, from version 9 on, expiring fields have the form that it reads.
@@ -219,14 +219,14 @@ pub fn save_for_replica<E: Env>(
 /// As [`save_for_replica`].
 #[doc(hidden)]
 pub fn save_for_replica_as<E: Env>(
-    moment: &DatabaseSnapshot,
+    snapshot: &DatabaseSnapshot,
     parts: SnapshotParts,
     is_valkey: bool,
     (id, position): (ReplicationId, StreamPosition),
     created_seconds: u64,
     sink: Sink,
 ) -> Result<u64> {
-    let version = match version(std::slice::from_ref(moment), VERSION_CHECKED)? {
+    let version = match version(std::slice::from_ref(snapshot), VERSION_CHECKED)? {
         VERSION_TIMED if is_valkey => VALKEY_VERSION,
         version => version,
     };
@@ -234,17 +234,17 @@ pub fn save_for_replica_as<E: Env>(
     put_about(&mut saver.out, "repl-stream-db", &position.database.to_string());
     put_about(&mut saver.out, "repl-id", &id.to_string());
     put_about(&mut saver.out, "repl-offset", &position.offset.to_string());
-    let moments = if parts.keys { std::slice::from_ref(moment) } else { &[] };
+    let snapshots = if parts.keys { std::slice::from_ref(snapshot) } else { &[] };
     if parts.functions {
-        moment.libraries()?.iter().for_each(|library| put_library(&mut saver.out, library));
+        snapshot.libraries()?.iter().for_each(|library| put_library(&mut saver.out, library));
     }
-    write_databases(&mut saver, moments, &mut |_| Ok(()))?;
+    write_databases(&mut saver, snapshots, &mut |_| Ok(()))?;
     saver.finish()
 }
 
-fn version(moments: &[DatabaseSnapshot], plain: u16) -> Result<u16> {
-    for moment in moments {
-        if moment.expires_fields()? {
+fn version(snapshots: &[DatabaseSnapshot], plain: u16) -> Result<u16> {
+    for snapshot in snapshots {
+        if snapshot.expires_fields()? {
             return Ok(VERSION_TIMED);
         }
     }
@@ -253,39 +253,39 @@ fn version(moments: &[DatabaseSnapshot], plain: u16) -> Result<u16> {
 
 fn write<E: Env>(
     mut saver: Saver<E>,
-    moments: &[DatabaseSnapshot],
+    snapshots: &[DatabaseSnapshot],
     progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<Saved> {
-    write_libraries(&mut saver, moments)?;
-    let keys = write_databases(&mut saver, moments, progress)?;
+    write_libraries(&mut saver, snapshots)?;
+    let keys = write_databases(&mut saver, snapshots, progress)?;
     Ok(Saved { keys, bytes: saver.finish()? })
 }
 
-fn write_libraries<E: Env>(saver: &mut Saver<E>, moments: &[DatabaseSnapshot]) -> Result<()> {
-    for moment in moments {
-        moment.libraries()?.iter().for_each(|library| put_library(&mut saver.out, library));
+fn write_libraries<E: Env>(saver: &mut Saver<E>, snapshots: &[DatabaseSnapshot]) -> Result<()> {
+    for snapshot in snapshots {
+        snapshot.libraries()?.iter().for_each(|library| put_library(&mut saver.out, library));
     }
     Ok(())
 }
 
-/// Returns about how many keys database `db` has in `moments`, and how many of them expire.
-fn sizes(moments: &[DatabaseSnapshot], db: usize) -> (u64, u64) {
-    let sizes = moments.iter().filter_map(|moment| moment.sizes().nth(db));
+/// Returns about how many keys database `db` has in `snapshots`, and how many of them expire.
+fn sizes(snapshots: &[DatabaseSnapshot], db: usize) -> (u64, u64) {
+    let sizes = snapshots.iter().filter_map(|snapshot| snapshot.sizes().nth(db));
     sizes.fold((0, 0), |sum, (keys, expires)| (sum.0 + keys, sum.1 + expires))
 }
 
 /// Writes the keys of all databases. Returns their number.
 fn write_databases<E: Env>(
     saver: &mut Saver<E>,
-    moments: &[DatabaseSnapshot],
+    snapshots: &[DatabaseSnapshot],
     progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<u64> {
-    let (mut keys, count) = (0, moments.first().map_or(0, |moment| moment.sizes().count()));
+    let (mut keys, count) = (0, snapshots.first().map_or(0, |snapshot| snapshot.sizes().count()));
     for db in 0..count {
-        let ((sized, expires), before) = (sizes(moments, db), keys);
-        for moment in moments.iter().filter(|moment| db < moment.sizes().count()) {
+        let ((sized, expires), before) = (sizes(snapshots, db), keys);
+        for snapshot in snapshots.iter().filter(|snapshot| db < snapshot.sizes().count()) {
             let begin = |saver: &mut Saver<E>| put_database(&mut saver.out, db as u64, sized, expires);
-            write_keys(saver, moment, (db, before), &mut keys, &begin, progress)?;
+            write_keys(saver, snapshot, (db, before), &mut keys, &begin, progress)?;
         }
     }
     progress(keys)?;
@@ -296,14 +296,14 @@ fn write_databases<E: Env>(
 /// the file.
 fn write_keys<E: Env>(
     saver: &mut Saver<E>,
-    moment: &DatabaseSnapshot,
+    snapshot: &DatabaseSnapshot,
     (db, before): (usize, u64),
     keys: &mut u64,
     begin: &dyn Fn(&mut Saver<E>),
     progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<()> {
     const PROGRESS_KEYS: u64 = 1024;
-    let visited = moment.visit(db, &mut |ctx, key| {
+    let visited = snapshot.visit(db, &mut |ctx, key| {
         let Some(header) = ctx.header(key)? else { return Ok(()) };
         if *keys == before {
             begin(saver);

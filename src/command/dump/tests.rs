@@ -69,8 +69,8 @@ impl Client {
 
     /// Lists all data in an order that does not depend on the layout.
     fn all(&self) -> Vec<String> {
-        let moment = self.0.freeze(NOW.now_ms).expect("freezes");
-        let libraries = moment.libraries().expect("read").into_iter();
+        let snapshot = self.0.freeze(NOW.now_ms).expect("freezes");
+        let libraries = snapshot.libraries().expect("read").into_iter();
         let mut all: Vec<String> = libraries.map(|text| String::from_utf8_lossy(&text).into_owned()).collect();
         assert!(all.len() <= 1);
         for (db, size) in (0..3).flat_map(|db| [(db, 3), (db, 300)]) {
@@ -101,8 +101,8 @@ impl Client {
     }
 
     fn save(&self, path: &Path) -> super::Saved {
-        let moment = self.0.freeze(NOW.now_ms).expect("freezes");
-        save(&StdEnv, &moment, path, &mut |_| Ok(())).expect("saved")
+        let snapshot = self.0.freeze(NOW.now_ms).expect("freezes");
+        save(&StdEnv, &snapshot, path, &mut |_| Ok(())).expect("saved")
     }
 
     fn load(&self, path: &Path) -> crate::base::Result<super::Loaded> {
@@ -136,15 +136,15 @@ fn databases_come_back_from_a_file() {
 }
 
 #[test]
-fn a_moment_does_not_see_what_comes_later() {
+fn a_snapshot_does_not_see_what_comes_later() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("dump.rdb");
     let client = Client::memory();
     client.fill();
-    let (expected, moment) = (client.all(), client.0.freeze(NOW.now_ms).unwrap());
+    let (expected, snapshot) = (client.all(), client.0.freeze(NOW.now_ms).unwrap());
     client.ask(0, "flushall");
     client.ask(0, "set string3 new");
-    save(&StdEnv, &moment, &path, &mut |_| Ok(())).unwrap();
+    save(&StdEnv, &snapshot, &path, &mut |_| Ok(())).unwrap();
     client.load(&path).unwrap();
     assert_eq!(client.all(), expected);
     client.check();

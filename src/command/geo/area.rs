@@ -45,16 +45,16 @@ pub(super) struct Area {
 
 impl Area {
     /// Returns the distance of a point from the centre, if it lies within the area.
-    pub(super) fn holds(&self, place: GeoPoint) -> Option<f64> {
+    pub(super) fn holds(&self, point: GeoPoint) -> Option<f64> {
         if let Shape::Box(width, height) = self.shape {
-            let same_latitude = GeoPoint { latitude: place.latitude, ..self.middle };
-            if between_latitudes(place.latitude, self.middle.latitude) > height / 2.0
-                || distance(place, same_latitude) > width / 2.0
+            let same_latitude = GeoPoint { latitude: point.latitude, ..self.middle };
+            if between_latitudes(point.latitude, self.middle.latitude) > height / 2.0
+                || distance(point, same_latitude) > width / 2.0
             {
                 return None;
             }
         }
-        let far = distance(self.middle, place);
+        let far = distance(self.middle, point);
         match self.shape {
             Shape::Circle(radius) if far > radius => None,
             _ => Some(far),

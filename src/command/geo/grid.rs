@@ -42,14 +42,14 @@ fn gather(bits: u64) -> u32 {
 
 impl Cell {
     /// Returns the cell of a point; latitudes range up to `latitude_max`.
-    fn around(place: GeoPoint, steps: u32, latitude_max: f64) -> Cell {
+    fn around(point: GeoPoint, steps: u32, latitude_max: f64) -> Cell {
         let index = |degrees: f64, max: f64| ((degrees + max) / (max + max) * f64::from(1u32 << steps)) as u32;
-        Cell { column: index(place.longitude, LONGITUDE_MAX), row: index(place.latitude, latitude_max), steps }
+        Cell { column: index(point.longitude, LONGITUDE_MAX), row: index(point.latitude, latitude_max), steps }
     }
 
     /// Returns the cell of a point.
-    pub(super) fn of(place: GeoPoint, steps: u32) -> Cell {
-        Cell::around(place, steps, LATITUDE_MAX)
+    pub(super) fn of(point: GeoPoint, steps: u32) -> Cell {
+        Cell::around(point, steps, LATITUDE_MAX)
     }
 
     fn bits(self) -> u64 {
@@ -79,12 +79,12 @@ impl Cell {
 }
 
 /// Returns the score of a point.
-pub(super) fn score(place: GeoPoint) -> f64 {
-    Cell::of(place, STEPS_MAX).bits() as f64
+pub(super) fn score(point: GeoPoint) -> f64 {
+    Cell::of(point, STEPS_MAX).bits() as f64
 }
 
 /// Returns the centre of the cell for a score. Any score gives a point, even if no point has that score.
-pub(super) fn place(score: f64) -> GeoPoint {
+pub(super) fn point_of(score: f64) -> GeoPoint {
     let bits = if score < 0.0 { score as i64 as u64 } else { score as u64 };
     let (low, high) = Cell { column: gather(bits >> 1), row: gather(bits), steps: STEPS_MAX }.corners();
     let middle = |a: f64, b: f64, max: f64| ((a + b) / 2.0).clamp(-max, max);
@@ -95,9 +95,9 @@ pub(super) fn place(score: f64) -> GeoPoint {
 }
 
 /// Formats a point as a standard geohash: five bits for each letter, latitudes up to the poles. The last letter has no bits.
-pub(super) fn letters(place: GeoPoint) -> String {
+pub(super) fn letters(point: GeoPoint) -> String {
     const LETTERS: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
-    let bits = Cell::around(place, STEPS_MAX, 90.0).bits();
+    let bits = Cell::around(point, STEPS_MAX, 90.0).bits();
     let letter = |number: u32| char::from(LETTERS[(bits >> (2 * STEPS_MAX - 5 * (number + 1)) & 31) as usize]);
     (0..10).map(letter).chain(['0']).collect()
 }
@@ -110,14 +110,14 @@ mod tests {
     const PALERMO: GeoPoint = GeoPoint { longitude: 13.361389, latitude: 38.115556 };
 
     #[test]
-    fn a_known_place_has_its_known_score_and_letters() {
+    fn a_known_point_has_its_known_score_and_letters() {
         assert_eq!(score(PALERMO), 3_479_099_956_230_698.0);
-        assert_eq!(letters(place(score(PALERMO))), "sqc8b49rny0");
+        assert_eq!(letters(point_of(score(PALERMO))), "sqc8b49rny0");
     }
 
     proptest! {
         #[test]
-        fn a_place_lies_in_its_cell_and_its_score_too(longitude in -180.0..180.0, latitude in -85.0..85.0, steps in 1u32..=26) {
+        fn a_point_lies_in_its_cell_and_its_score_too(longitude in -180.0..180.0, latitude in -85.0..85.0, steps in 1u32..=26) {
             let there = GeoPoint { longitude, latitude };
             let cell = Cell::of(there, steps);
             let (low, high) = cell.corners();
@@ -125,7 +125,7 @@ mod tests {
             prop_assert!(low.latitude <= latitude + 1e-9 && latitude <= high.latitude + 1e-9);
             let (first, end) = cell.scores();
             prop_assert!((first..end).contains(&score(there)));
-            let back = place(score(there));
+            let back = point_of(score(there));
             prop_assert!((back.longitude - longitude).abs() < 1e-5 && (back.latitude - latitude).abs() < 1e-5);
             prop_assert_eq!(cell.beside(1, -1).beside(-1, 1), cell);
         }

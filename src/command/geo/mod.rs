@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `grid` | longitude and latitude as 52 bits, cells and their neighbours |
 //! | `area` | distances, circles and boxes, and the cells that cover them |
-//! | `places` | add members, and return their positions |
+//! | `points` | add members, and return their positions |
 //! | `search` | members within an area, returned or stored |
 //!
 //! Nearby points have similar scores. So a search reads at most nine ranges of scores, whatever else the set contains.
@@ -13,7 +13,7 @@
 
 mod area;
 mod grid;
-mod places;
+mod points;
 mod search;
 
 use super::registry::keys::{Begin, Find, KeySpec, OnKey};
@@ -25,25 +25,25 @@ use grid::{GeoPoint, LATITUDE_MAX, LONGITUDE_MAX};
 use search::GeoCommand;
 
 const RADIUS: Keys = Keys::Found(radius_keys);
-const PLACE_KEYS: &[KeySpec] = &storing_at(6);
+const POINT_KEYS: &[KeySpec] = &storing_at(6);
 const MEMBER_KEYS: &[KeySpec] = &storing_at(5);
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("geoadd", places::geoadd, "key [NX|XX] [CH] (longitude latitude member)+", Keys::FIRST, WRITE | DENYOOM)
+    Command::new("geoadd", points::geoadd, "key [NX|XX] [CH] (longitude latitude member)+", Keys::FIRST, WRITE | DENYOOM)
         .docs(GEO, "3.2.0", "O(log(N)) a member", "Adds members with their places, or gives them other places."),
-    Command::new("geodist", places::geodist, "key member1 member2 [M|KM|FT|MI]", Keys::FIRST, READONLY)
+    Command::new("geodist", points::geodist, "key member1 member2 [M|KM|FT|MI]", Keys::FIRST, READONLY)
         .docs(GEO, "3.2.0", "O(1)", "Tells how far two members are from each other."),
-    Command::new("geohash", places::geohash, "key [member]+", Keys::FIRST, READONLY)
+    Command::new("geohash", points::geohash, "key [member]+", Keys::FIRST, READONLY)
         .docs(GEO, "3.2.0", "O(members told)", "Tells the places of members as geohashes."),
-    Command::new("geopos", places::geopos, "key [member]+", Keys::FIRST, READONLY)
+    Command::new("geopos", points::geopos, "key [member]+", Keys::FIRST, READONLY)
         .docs(GEO, "3.2.0", "O(members told)", "Tells longitude and latitude of members."),
-    Command::new("georadius", |ctx, args, out| search::search(ctx, GeoCommand::Place { stores: true }, args, out),
+    Command::new("georadius", |ctx, args, out| search::search(ctx, GeoCommand::Point { stores: true }, args, out),
         "key longitude latitude radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count) [ANY]] [ASC|DESC] [STORE key | STOREDIST key]",
         RADIUS, WRITE | DENYOOM)
         .docs(GEO, "3.2.0", "O(log(N) + members in the cells around)", "Finds the members around a place, and may store them.")
-        .key_specs(PLACE_KEYS).deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE with BYRADIUS"),
-    Command::new("georadius_ro", |ctx, args, out| search::search(ctx, GeoCommand::Place { stores: false }, args, out),
+        .key_specs(POINT_KEYS).deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE with BYRADIUS"),
+    Command::new("georadius_ro", |ctx, args, out| search::search(ctx, GeoCommand::Point { stores: false }, args, out),
         "key longitude latitude radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count) [ANY]] [ASC|DESC]",
         Keys::FIRST, READONLY)
         .docs(GEO, "3.2.10", "O(log(N) + members in the cells around)", "Finds the members around a place.")
@@ -100,7 +100,7 @@ fn radius_keys(args: &[&[u8]], found: OnKey<'_>) {
 }
 
 /// Parses a longitude and a latitude.
-fn place(longitude: &[u8], latitude: &[u8]) -> Result<GeoPoint, Failure> {
+fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<GeoPoint, Failure> {
     let read = |text| parse_score(text).ok_or(Failure::NOT_FLOAT);
     let (longitude, latitude) = (read(longitude)?, read(latitude)?);
     if longitude.abs() > LONGITUDE_MAX || latitude.abs() > LATITUDE_MAX {
@@ -126,9 +126,9 @@ fn reply_distance(distance: f64, out: &mut Encoder) {
 }
 
 /// Replies with longitude and latitude, to 17 digits after the point.
-fn reply_place(place: GeoPoint, out: &mut Encoder) {
+fn reply_point(point: GeoPoint, out: &mut Encoder) {
     out.array(2);
-    for degrees in [place.longitude, place.latitude] {
+    for degrees in [point.longitude, point.latitude] {
         let digits = format!("{degrees:.17}");
         let digits = digits.trim_end_matches('0').trim_end_matches('.');
         let digits = if digits == "-0" { "0" } else { digits };

@@ -4,7 +4,7 @@
 
 use super::area::{Area, Shape};
 use super::grid::{self, GeoPoint};
-use super::{place, reply_distance, reply_place, unit};
+use super::{parse_point, reply_distance, reply_point, unit};
 use crate::command::number::integer;
 use crate::command::zset::{ScoredMember, Zset, parse_score, store};
 use crate::command::{Ctx, Failure, Outcome};
@@ -15,7 +15,7 @@ use std::ops::ControlFlow;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum GeoCommand {
     /// `GEORADIUS`: a point and a radius precede the options.
-    Place { stores: bool },
+    Point { stores: bool },
     /// `GEORADIUSBYMEMBER`: a member and a radius precede the options.
     Member { stores: bool },
     /// `GEOSEARCH`.
@@ -50,7 +50,7 @@ struct Query<'a> {
     unit: f64,
     with_distance: bool,
     with_score: bool,
-    with_place: bool,
+    with_point: bool,
     /// Whether the farthest members come first; `None` if the order does not matter.
     descending: Option<bool>,
     count: Option<u64>,
@@ -88,7 +88,7 @@ impl<'a> Query<'a> {
         self.has_middle = true;
         if let Some(zset) = zset {
             let score = zset.score(name)?.ok_or(Failure::Text("ERR could not decode requested zset member"))?;
-            self.middle = Some(grid::place(score));
+            self.middle = Some(grid::point_of(score));
         }
         Ok(())
     }
@@ -96,8 +96,8 @@ impl<'a> Query<'a> {
     /// Parses the arguments before the options. Returns their number.
     fn begin(&mut self, zset: Option<&Zset<'_, '_>>, kind: GeoCommand, args: &[&'a [u8]]) -> Result<usize, Failure> {
         match kind {
-            GeoCommand::Place { .. } => {
-                self.middle = Some(place(args[2], args[3])?);
+            GeoCommand::Point { .. } => {
+                self.middle = Some(parse_point(args[2], args[3])?);
                 self.set_radius(args[4], args[5])?;
                 Ok(6)
             }
@@ -119,13 +119,13 @@ impl<'a> Query<'a> {
 
     fn parse(&mut self, zset: Option<&Zset<'_, '_>>, kind: GeoCommand, args: &[&'a [u8]]) -> Outcome {
         let searches = kind.searches();
-        let stores = matches!(kind, GeoCommand::Place { stores: true } | GeoCommand::Member { stores: true });
-        let (mut by_place, mut rest) = (None, args);
+        let stores = matches!(kind, GeoCommand::Point { stores: true } | GeoCommand::Member { stores: true });
+        let (mut by_point, mut rest) = (None, args);
         while let [name, tail @ ..] = rest {
             rest = match (&name.to_ascii_lowercase()[..], tail) {
                 (b"withdist", _) => set(&mut self.with_distance, tail),
                 (b"withhash", _) => set(&mut self.with_score, tail),
-                (b"withcoord", _) => set(&mut self.with_place, tail),
+                (b"withcoord", _) => set(&mut self.with_point, tail),
                 (b"any", _) => set(&mut self.any, tail),
                 (b"asc", _) => set_to(&mut self.descending, false, tail),
                 (b"desc", _) => set_to(&mut self.descending, true, tail),
@@ -142,14 +142,14 @@ impl<'a> Query<'a> {
                     self.target = self.target.map(|target| Target { distances: true, ..target });
                     tail
                 }
-                (b"frommember", [name, tail @ ..]) if searches && by_place != Some(true) => {
-                    by_place = Some(false);
+                (b"frommember", [name, tail @ ..]) if searches && by_point != Some(true) => {
+                    by_point = Some(false);
                     self.set_member(zset, name)?;
                     tail
                 }
-                (b"fromlonlat", [longitude, latitude, tail @ ..]) if searches && by_place != Some(false) => {
-                    by_place = Some(true);
-                    (self.middle, self.has_middle) = (Some(place(longitude, latitude)?), true);
+                (b"fromlonlat", [longitude, latitude, tail @ ..]) if searches && by_point != Some(false) => {
+                    by_point = Some(true);
+                    (self.middle, self.has_middle) = (Some(parse_point(longitude, latitude)?), true);
                     tail
                 }
                 (b"byradius", [radius, unit, tail @ ..]) if searches && !matches!(self.shape, Some(Shape::Box(..))) => {
@@ -172,7 +172,7 @@ impl<'a> Query<'a> {
     fn check(&self, kind: GeoCommand, called: &[u8]) -> Outcome {
         let called = String::from_utf8_lossy(called);
         let searches = kind.searches();
-        let text = if self.target.is_some() && (self.with_distance || self.with_score || self.with_place) {
+        let text = if self.target.is_some() && (self.with_distance || self.with_score || self.with_point) {
             let what = if searches { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
             format!("ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
         } else if searches && !self.has_middle {
@@ -200,9 +200,9 @@ impl<'a> Query<'a> {
             }
             let (low, high) = cell.scores();
             zset.visit_scores(low, high, &mut |score, name| {
-                let place = grid::place(score);
-                if let Some(distance) = area.holds(place) {
-                    found.push(Found { name: name.to_vec(), score, place, distance });
+                let point = grid::point_of(score);
+                if let Some(distance) = area.holds(point) {
+                    found.push(Found { name: name.to_vec(), score, point, distance });
                 }
                 if is_enough(&found) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
@@ -219,7 +219,7 @@ impl<'a> Query<'a> {
     }
 
     fn reply(&self, found: &[Found], out: &mut Encoder) {
-        let told = [self.with_distance, self.with_score, self.with_place].iter().filter(|told| **told).count();
+        let told = [self.with_distance, self.with_score, self.with_point].iter().filter(|told| **told).count();
         out.array(found.len());
         for member in found {
             if told > 0 {
@@ -232,8 +232,8 @@ impl<'a> Query<'a> {
             if self.with_score {
                 out.integer(member.score as i64);
             }
-            if self.with_place {
-                reply_place(member.place, out);
+            if self.with_point {
+                reply_point(member.point, out);
             }
         }
     }
@@ -255,7 +255,7 @@ fn set_to<'r, 'a>(option: &mut Option<bool>, value: bool, rest: &'r [&'a [u8]]) 
 struct Found {
     name: Vec<u8>,
     score: f64,
-    place: GeoPoint,
+    point: GeoPoint,
     /// The distance from the centre, in metres.
     distance: f64,
 }

@@ -1,6 +1,6 @@
 //! `PFDEBUG` shows the internal state of a value. `PFSELFTEST` checks the assumptions of the other commands.
 
-use super::estimate::{self, place};
+use super::estimate::{self, register_of};
 use super::format::{REGISTERS, SPARSE_BYTES_MAX, register, set_register};
 use super::sketch::Sketch;
 use super::{read, write};
@@ -62,7 +62,7 @@ pub(super) fn pfselftest(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> O
     let (seed, mut plain, mut sketch, mut checkpoint) = (ctx.random(), [0; REGISTERS], Sketch::default(), 1);
     for number in 1..=ELEMENTS {
         let element = (number ^ seed).to_string();
-        let (at, run) = place(element.as_bytes());
+        let (at, run) = register_of(element.as_bytes());
         plain[at] = run.max(plain[at]);
         sketch.raise(at, run)?;
         if number != checkpoint {

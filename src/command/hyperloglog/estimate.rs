@@ -32,7 +32,7 @@ fn hash(element: &[u8]) -> u64 {
 }
 
 /// Returns the register of an element, and its value: the number of trailing zeros in the rest of its hash, plus one.
-pub(super) fn place(element: &[u8]) -> (usize, u8) {
+pub(super) fn register_of(element: &[u8]) -> (usize, u8) {
     let hash = hash(element);
     let run = (hash >> INDEX_BITS | 1 << RUN_BITS).trailing_zeros() + 1;
     (hash as usize % REGISTERS, run as u8)
@@ -94,7 +94,7 @@ mod tests {
         let mut registers = [0u8; REGISTERS];
         let mut size = 1u32;
         for number in 1..=200_000u32 {
-            let (register, run) = place(number.to_string().as_bytes());
+            let (register, run) = register_of(number.to_string().as_bytes());
             registers[register] = registers[register].max(run);
             if number == size {
                 let error = (count(&registers) as f64 - f64::from(number)).abs();

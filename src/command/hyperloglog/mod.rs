@@ -64,7 +64,7 @@ fn pfadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let mut changed = found.is_none();
     let (mut sketch, expiry) = found.unwrap_or_default();
     for element in &args[2..] {
-        let (register, run) = estimate::place(element);
+        let (register, run) = estimate::register_of(element);
         changed |= sketch.raise(register, run)?;
     }
     if changed {

@@ -100,8 +100,8 @@ impl Sketch {
             return Ok(());
         }
         let (mut end, mut read) = (0, HEADER_BYTES);
-        for (first, place, run) in self.runs() {
-            (end, read) = (first + run.len, place.end);
+        for (first, range, run) in self.runs() {
+            (end, read) = (first + run.len, range.end);
             if end > REGISTERS {
                 break;
             }
@@ -147,14 +147,14 @@ impl Sketch {
     fn raise_sparse(&mut self, number: usize, value: u8) -> Result<Option<bool>, Failure> {
         let mut before = HEADER_BYTES;
         let mut found = None;
-        for (first, place, run) in self.runs() {
+        for (first, range, run) in self.runs() {
             if number < first + run.len {
-                found = Some((first, place, run));
+                found = Some((first, range, run));
                 break;
             }
-            before = place.start;
+            before = range.start;
         }
-        let (first, place, run) = found.ok_or(CORRUPTED)?;
+        let (first, range, run) = found.ok_or(CORRUPTED)?;
         if run.value >= value {
             return Ok(Some(false));
         }
@@ -165,7 +165,7 @@ impl Sketch {
         if new.len() > run.bytes && self.bytes.len() + new.len() - run.bytes > SPARSE_BYTES_MAX {
             return Ok(None);
         }
-        self.bytes.splice(place, new);
+        self.bytes.splice(range, new);
         self.join(before);
         self.forget_count();
         Ok(Some(true))

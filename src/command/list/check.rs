@@ -74,16 +74,17 @@ pub(super) fn check_with(
     if (span.weight == 0) != (header.encoding == Encoding::Raw) {
         report(format!("{span:?} of a list that is {:?}", header.encoding));
     }
-    let (places, counts, weight) = entries(store, epoch, id, report)?;
+    let (locations, counts, weight) = entries(store, epoch, id, report)?;
     if span.weight != 0 && span.weight != weight {
         report(format!("{span:?} of a list that weighs {weight}"));
     }
-    let ends = (places.first().map(|place| place.position), places.last().map(|place| place.position));
+    let ends =
+        (locations.first().map(|location| location.position), locations.last().map(|location| location.position));
     if ends != (Some(span.first), Some(span.last)) || counts.len() != span.uneven as usize {
         report(format!("elements from and to {ends:?}, {} counts, recorded {span:?}", counts.len()));
         return Ok(());
     }
-    check_stretches(limits, &span, &places, counts, report);
+    check_stretches(limits, &span, &locations, counts, report);
     Ok(())
 }
 
@@ -94,13 +95,13 @@ fn entries(
     id: u64,
     report: &mut dyn FnMut(String),
 ) -> Result<(Vec<ElementPosition>, BTreeMap<u64, u64>, u32)> {
-    let (mut places, mut counts, mut weight) = (Vec::new(), BTreeMap::new(), WEIGHT_EMPTY);
+    let (mut locations, mut counts, mut weight) = (Vec::new(), BTreeMap::new(), WEIGHT_EMPTY);
     let (low, high) = element_range(epoch, id);
     let mut walk = store.walk(&low, &high, false)?;
     while let Some(raw) = walk.key() {
         match (ElementPosition::parse(raw), parse_count(raw, walk.value()?)) {
-            (Some(place), _) => {
-                places.push(place);
+            (Some(location), _) => {
+                locations.push(location);
                 weight += entry_bytes(walk.value()?);
             }
             (_, Some((stretch, count))) => drop(counts.insert(stretch, count)),
@@ -108,20 +109,20 @@ fn entries(
         }
         walk.next()?;
     }
-    Ok((places, counts, weight))
+    Ok((locations, counts, weight))
 }
 
 fn check_stretches(
     limits: ListLimits,
     span: &Payload,
-    places: &[ElementPosition],
+    locations: &[ElementPosition],
     mut counts: BTreeMap<u64, u64>,
     report: &mut dyn FnMut(String),
 ) {
     let stretch = |position: u64| position / limits.stretch;
     let mut next = stretch(span.first);
-    for places in places.chunk_by(|a, b| stretch(a.position) == stretch(b.position)) {
-        let number = stretch(places[0].position);
+    for locations in locations.chunk_by(|a, b| stretch(a.position) == stretch(b.position)) {
+        let number = stretch(locations[0].position);
         // Stretches in between have no elements, so their counts must be 0.
         for number in next..number {
             if counts.remove(&number) != Some(0) {
@@ -130,12 +131,13 @@ fn check_stretches(
         }
         next = number + 1;
         let low = (number * limits.stretch).max(span.first);
-        let even = places.iter().zip(low..).all(|(place, position)| *place == ElementPosition::at(position));
-        let full = places.last().is_some_and(|last| last.position == span.last || stretch(last.position + 1) > number);
+        let even = locations.iter().zip(low..).all(|(location, position)| *location == ElementPosition::at(position));
+        let full =
+            locations.last().is_some_and(|last| last.position == span.last || stretch(last.position + 1) > number);
         match counts.remove(&number) {
-            Some(count) if count == places.len() as u64 => {}
+            Some(count) if count == locations.len() as u64 => {}
             None if even && full => {}
-            count => report(format!("stretch {number} has {} elements, counted {count:?}", places.len())),
+            count => report(format!("stretch {number} has {} elements, counted {count:?}", locations.len())),
         }
     }
     if !counts.is_empty() {

@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 /// The result of a lookup by index.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Located {
-    pub(super) place: ElementPosition,
+    pub(super) location: ElementPosition,
     /// The stored count of its stretch, if the stretch is uneven.
     pub(super) stored: Option<u64>,
     /// The number of elements before it in an uneven stretch.
@@ -27,7 +27,7 @@ pub(super) struct Located {
 }
 
 impl ElementPosition {
-    /// Returns the last place before the next position.
+    /// Returns the last location before the next position.
     pub(super) fn last(position: u64) -> ElementPosition {
         ElementPosition { position, fraction: u128::MAX }
     }
@@ -74,7 +74,7 @@ impl Span {
         Ok(())
     }
 
-    /// Finds the place of an index, which must exist.
+    /// Finds the location of an index, which must exist.
     pub(super) fn locate(&self, ctx: &Ctx<'_>, index: u64) -> Result<Located, Failure> {
         assert!(index < self.len, "index {index} of {}", self.len);
         let (mut left, mut position, mut passed) = (index, self.first, 0);
@@ -96,41 +96,41 @@ impl Span {
                 }
                 left -= even;
                 if left < count {
-                    let place = self.nth(ctx, start, left)?;
-                    return Ok(Located { place, stored: Some(count), offset: left, passed });
+                    let location = self.nth(ctx, start, left)?;
+                    return Ok(Located { location, stored: Some(count), offset: left, passed });
                 }
                 left -= count;
                 passed += 1;
                 position = (stretch + 1) * self.limits.stretch;
             }
         }
-        Ok(Located { place: ElementPosition::at(position + left), stored: None, offset: 0, passed })
+        Ok(Located { location: ElementPosition::at(position + left), stored: None, offset: 0, passed })
     }
 
-    /// Finds the place of an index in the first or the last stretch, if that is even. So queues with holes elsewhere stay fast.
+    /// Finds the location of an index in the first or the last stretch, if that is even. So queues with holes elsewhere stay fast.
     fn near_end(&self, ctx: &Ctx<'_>, index: u64) -> Result<Option<Located>, Failure> {
         let from_end = self.len - 1 - index;
-        let places =
+        let locations =
             [(self.first, self.first.checked_add(index), 0), (self.last, self.last.checked_sub(from_end), self.uneven)];
-        for (end, position, passed) in places {
+        for (end, position, passed) in locations {
             let stretch = end / self.limits.stretch;
             if let Some(position) = position.filter(|position| position / self.limits.stretch == stretch)
                 && self.count(ctx, stretch)?.is_none()
             {
-                return Ok(Some(Located { place: ElementPosition::at(position), stored: None, offset: 0, passed }));
+                return Ok(Some(Located { location: ElementPosition::at(position), stored: None, offset: 0, passed }));
             }
         }
         Ok(None)
     }
 
-    /// Finds the place of the element that follows `before` others from a position on.
+    /// Finds the location of the element that follows `before` others from a position on.
     fn nth(&self, ctx: &Ctx<'_>, position: u64, before: u64) -> Result<ElementPosition, Failure> {
         let (low, high) =
             (self.key(ctx, ElementPosition::at(position)), self.key_behind(ctx, ElementPosition::last(self.last)));
         let (mut left, mut found) = (before, None);
-        self.walk_keys(ctx, &low, &high, End::Left, &mut |place, _| {
+        self.walk_keys(ctx, &low, &high, End::Left, &mut |location, _| {
             if left == 0 {
-                found = Some(place);
+                found = Some(location);
                 return ControlFlow::Break(());
             }
             left -= 1;
@@ -162,15 +162,15 @@ impl Span {
 
     /// Inserts an element before the one at `index`, which must not be the first. Space is kept beside the neighbour `pivot`.
     pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, index: u64, pivot: End, item: Vec<u8>) -> Result<(), Failure> {
-        let place = loop {
-            let (low, high) = (self.locate(ctx, index - 1)?.place, self.locate(ctx, index)?.place);
+        let location = loop {
+            let (low, high) = (self.locate(ctx, index - 1)?.location, self.locate(ctx, index)?.location);
             match between(low, high, pivot, self.limits.fraction) {
-                Some(place) => break place,
+                Some(location) => break location,
                 None => self.spread(ctx, low.position / self.limits.stretch)?,
             }
         };
-        self.recount(ctx, place.position / self.limits.stretch, 1)?;
-        let raw = self.key(ctx, place);
+        self.recount(ctx, location.position / self.limits.stretch, 1)?;
+        let raw = self.key(ctx, location);
         ctx.put_element(&raw, item);
         self.len += 1;
         Ok(())
@@ -180,21 +180,21 @@ impl Span {
     fn spread(&mut self, ctx: &mut Ctx<'_>, stretch: u64) -> Result<(), Failure> {
         let (low, high) = self.positions(stretch);
         let (from, to) = (self.key(ctx, ElementPosition::at(low)), self.key_behind(ctx, ElementPosition::last(high)));
-        let (mut places, mut items) = (Vec::new(), Vec::new());
-        self.walk_keys(ctx, &from, &to, End::Left, &mut |place, item| {
-            places.push(place);
+        let (mut locations, mut items) = (Vec::new(), Vec::new());
+        self.walk_keys(ctx, &from, &to, End::Left, &mut |location, item| {
+            locations.push(location);
             items.push(item.to_vec());
             ControlFlow::Continue(())
         })?;
-        self.delete_places(ctx, &places);
+        self.delete_at(ctx, &locations);
         let each = (items.len() as u64).div_ceil(high - low + 1);
         let unused = 128 - 8 * self.limits.fraction;
         let gap = (u128::MAX >> unused) / u128::from(each);
         let mut position = low;
         for (number, item) in (0..).zip(items) {
             position = low + number / each;
-            let place = ElementPosition { position, fraction: (gap * u128::from(number % each)) << unused };
-            let raw = self.key(ctx, place);
+            let location = ElementPosition { position, fraction: (gap * u128::from(number % each)) << unused };
+            let raw = self.key(ctx, location);
             ctx.put_element(&raw, item);
         }
         if high == self.last {
@@ -204,22 +204,22 @@ impl Span {
     }
 
     /// Removes elements from the middle. The first and the last one must not be among them.
-    pub(super) fn punch(&mut self, ctx: &mut Ctx<'_>, places: &[ElementPosition]) -> Result<(), Failure> {
-        let stretch = |place: &ElementPosition| place.position / self.limits.stretch;
-        let counts: Vec<(u64, usize)> = places
+    pub(super) fn punch(&mut self, ctx: &mut Ctx<'_>, locations: &[ElementPosition]) -> Result<(), Failure> {
+        let stretch = |location: &ElementPosition| location.position / self.limits.stretch;
+        let counts: Vec<(u64, usize)> = locations
             .chunk_by(|a, b| stretch(a) == stretch(b))
-            .map(|places| (stretch(&places[0]), places.len()))
+            .map(|locations| (stretch(&locations[0]), locations.len()))
             .collect();
         for (stretch, count) in counts {
             self.recount(ctx, stretch, -(count as i64))?;
         }
-        self.delete_places(ctx, places);
-        self.len -= places.len() as u64;
+        self.delete_at(ctx, locations);
+        self.len -= locations.len() as u64;
         Ok(())
     }
 }
 
-/// Finds a place between two neighbours, away from the pivot; `None` if fractions of this length leave no space.
+/// Finds a location between two neighbours, away from the pivot; `None` if fractions of this length leave no space.
 fn between(low: ElementPosition, high: ElementPosition, pivot: End, fraction_bytes: u32) -> Option<ElementPosition> {
     if high.position - low.position > 1 {
         let position = if pivot == End::Right { low.position + 1 } else { high.position - 1 };
@@ -248,16 +248,16 @@ mod tests {
     fn hundreds_fit_beside_a_pivot_and_32_in_the_worst_order() {
         for (pivot, expected) in [(End::Right, 1626), (End::Left, 846)] {
             let (mut low, mut high, mut count) = (ElementPosition::at(7), ElementPosition::at(8), 0);
-            while let Some(place) = between(low, high, pivot, 16) {
-                assert!(low < place && place < high, "{low:?} {place:?} {high:?}");
-                *(if pivot == End::Right { &mut low } else { &mut high }) = place;
+            while let Some(location) = between(low, high, pivot, 16) {
+                assert!(low < location && location < high, "{low:?} {location:?} {high:?}");
+                *(if pivot == End::Right { &mut low } else { &mut high }) = location;
                 count += 1;
             }
             assert_eq!(count, expected);
         }
         let (mut high, mut count) = (ElementPosition::at(8), 0);
-        while let Some(place) = between(ElementPosition::at(7), high, End::Right, 16) {
-            (high, count) = (place, count + 1);
+        while let Some(location) = between(ElementPosition::at(7), high, End::Right, 16) {
+            (high, count) = (location, count + 1);
         }
         assert_eq!(count, 32);
     }

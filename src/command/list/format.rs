@@ -56,7 +56,7 @@ pub(crate) struct ListLimits {
 pub(crate) const LIMITS: ListLimits =
     ListLimits { items: packed::ITEMS_MAX as u64, bytes: packed::BYTES_MAX, stretch: 256, fraction: 16, singles: 256 };
 
-/// The place of an element.
+/// The location of an element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ElementPosition {
     /// The position.
@@ -66,12 +66,12 @@ pub struct ElementPosition {
 }
 
 impl ElementPosition {
-    /// Returns the place at a position.
+    /// Returns the location at a position.
     pub fn at(position: u64) -> ElementPosition {
         ElementPosition { position, fraction: 0 }
     }
 
-    /// Appends the place to the prefix of an element's store key.
+    /// Appends the location to the prefix of an element's store key.
     #[inline]
     pub fn put(self, raw: &mut Vec<u8>) {
         raw.push(ELEMENTS);
@@ -81,16 +81,16 @@ impl ElementPosition {
         raw.extend_from_slice(&fraction[..fraction.len() - zeros]);
     }
 
-    /// Reads the place from an element's store key.
+    /// Reads the location from an element's store key.
     pub fn parse(raw: &[u8]) -> Option<ElementPosition> {
         let (&ELEMENTS, rest) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
         let (position, rest) = rest.split_first_chunk()?;
         let mut fraction = [0; 16];
         fraction.get_mut(..rest.len())?.copy_from_slice(rest);
         let canonical = rest.last() != Some(&0);
-        let place =
+        let location =
             ElementPosition { position: u64::from_be_bytes(*position), fraction: u128::from_be_bytes(fraction) };
-        canonical.then_some(place)
+        canonical.then_some(location)
     }
 }
 
@@ -157,15 +157,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn places_round_trip_and_sort_as_their_keys(places: [(u64, u128, u8); 2]) {
-            let places = places.map(|(position, fraction, shift)| ElementPosition { position: position % 3, fraction: fraction << (shift % 128) });
-            let keys = places.map(|place| {
+        fn locations_round_trip_and_sort_as_their_keys(locations: [(u64, u128, u8); 2]) {
+            let locations = locations.map(|(position, fraction, shift)| ElementPosition { position: position % 3, fraction: fraction << (shift % 128) });
+            let keys = locations.map(|location| {
                 let mut raw = vec![0; ELEMENT_PREFIX_BYTES];
-                place.put(&mut raw);
+                location.put(&mut raw);
                 raw
             });
-            prop_assert_eq!(keys.each_ref().map(|key| ElementPosition::parse(key)), places.map(Some));
-            prop_assert_eq!(keys[0].cmp(&keys[1]), places[0].cmp(&places[1]));
+            prop_assert_eq!(keys.each_ref().map(|key| ElementPosition::parse(key)), locations.map(Some));
+            prop_assert_eq!(keys[0].cmp(&keys[1]), locations[0].cmp(&locations[1]));
         }
 
         #[test]

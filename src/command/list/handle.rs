@@ -317,15 +317,15 @@ impl<'k> List<'k> {
             }
             Form::Split(span) => {
                 OpenEnds::forget(ctx, span.id);
-                let place = if self.weight.is_counted() {
-                    let (place, old) = span.get(ctx, index)?;
+                let location = if self.weight.is_counted() {
+                    let (location, old) = span.get(ctx, index)?;
                     self.weight.add([item].into_iter());
                     self.weight.remove(&old, 1);
-                    place
+                    location
                 } else {
-                    span.locate(ctx, index)?.place
+                    span.locate(ctx, index)?.location
                 };
-                let raw = span.key(ctx, place);
+                let raw = span.key(ctx, location);
                 ctx.put_element(&raw, item.to_vec());
                 Ok(())
             }
@@ -378,9 +378,9 @@ impl<'k> List<'k> {
         let start = if from == End::Left { 0 } else { last };
         let mut index = start;
         let mut found: Vec<(u64, ElementPosition)> = Vec::new();
-        let each = &mut |place: ElementPosition, other: &[u8]| {
+        let each = &mut |location: ElementPosition, other: &[u8]| {
             if other == item {
-                found.push((index, place));
+                found.push((index, location));
             }
             index = if from == End::Left { index + 1 } else { index.wrapping_sub(1) };
             if found.len() as u64 == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -397,7 +397,7 @@ impl<'k> List<'k> {
         Ok(found.len() as u64)
     }
 
-    /// Removes elements by index and place, in ascending order. Elements at the ends are cut off, so that they leave no holes.
+    /// Removes elements by index and location, in ascending order. Elements at the ends are cut off, so that they leave no holes.
     fn remove_found(&mut self, ctx: &mut Ctx<'_>, found: &[(u64, ElementPosition)]) -> Result<(), Failure> {
         let len = self.len();
         let left = (0..).zip(found).take_while(|(number, (index, _))| number == index).count();
@@ -407,7 +407,7 @@ impl<'k> List<'k> {
         match &mut self.form {
             Form::Split(span) => {
                 OpenEnds::forget(ctx, span.id);
-                span.punch(ctx, &middle.iter().map(|(_, place)| *place).collect::<Vec<_>>())?;
+                span.punch(ctx, &middle.iter().map(|(_, location)| *location).collect::<Vec<_>>())?;
             }
             Form::Packed(len, payload) => {
                 for (index, _) in middle.iter().rev() {

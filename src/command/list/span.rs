@@ -29,7 +29,7 @@ impl End {
     }
 }
 
-/// Visits an element: its place, and its bytes.
+/// Visits an element: its location, and its bytes.
 pub(super) type OnElement<'a> = &'a mut dyn FnMut(ElementPosition, &[u8]) -> ControlFlow<()>;
 
 /// The elements of a split list; see the module.
@@ -54,17 +54,17 @@ impl Span {
         Span { id, len, first: payload.first, last: payload.last, uneven: payload.uneven, limits }
     }
 
-    /// Returns the store key of a place.
+    /// Returns the store key of a location.
     #[inline]
-    pub(super) fn key(&self, ctx: &Ctx<'_>, place: ElementPosition) -> Vec<u8> {
+    pub(super) fn key(&self, ctx: &Ctx<'_>, location: ElementPosition) -> Vec<u8> {
         let mut raw = ctx.element_key(self.id);
-        place.put(&mut raw);
+        location.put(&mut raw);
         raw
     }
 
-    /// Returns the first store key after a place.
-    pub(super) fn key_behind(&self, ctx: &Ctx<'_>, place: ElementPosition) -> Vec<u8> {
-        let mut raw = self.key(ctx, place);
+    /// Returns the first store key after a location.
+    pub(super) fn key_behind(&self, ctx: &Ctx<'_>, location: ElementPosition) -> Vec<u8> {
+        let mut raw = self.key(ctx, location);
         raw.push(0);
         raw
     }
@@ -105,17 +105,17 @@ impl Span {
 
     /// Reads the element at an index, which must exist.
     pub(super) fn get(&self, ctx: &Ctx<'_>, index: u64) -> Result<(ElementPosition, Value), Failure> {
-        let place = self.locate(ctx, index)?.place;
-        let value = ctx.element(&self.key(ctx, place))?.ok_or_else(|| damaged("an element of a list is missing"))?;
-        Ok((place, value))
+        let location = self.locate(ctx, index)?.location;
+        let value = ctx.element(&self.key(ctx, location))?.ok_or_else(|| damaged("an element of a list is missing"))?;
+        Ok((location, value))
     }
 
     /// Visits the elements from an index on towards the other end, until `each` breaks off.
     pub(super) fn walk(&self, ctx: &Ctx<'_>, index: u64, from: End, each: OnElement<'_>) -> Result<(), Failure> {
-        let place = self.locate(ctx, index)?.place;
+        let location = self.locate(ctx, index)?.location;
         let (low, high) = match from {
-            End::Left => (self.key(ctx, place), self.key(ctx, ElementPosition::at(self.last + 1))),
-            End::Right => (self.key(ctx, ElementPosition::at(self.first)), self.key_behind(ctx, place)),
+            End::Left => (self.key(ctx, location), self.key(ctx, ElementPosition::at(self.last + 1))),
+            End::Right => (self.key(ctx, ElementPosition::at(self.first)), self.key_behind(ctx, location)),
         };
         self.walk_keys(ctx, &low, &high, from, each)
     }
@@ -131,8 +131,8 @@ impl Span {
     ) -> Result<(), Failure> {
         let mut walk = ctx.elements(low, high, from == End::Right)?;
         while let Some((raw, item)) = walk.next()? {
-            let place = ElementPosition::parse(raw).ok_or_else(|| damaged("an unknown element in a list"))?;
-            if each(place, item).is_break() {
+            let location = ElementPosition::parse(raw).ok_or_else(|| damaged("an unknown element in a list"))?;
+            if each(location, item).is_break() {
                 break;
             }
         }
@@ -148,29 +148,29 @@ impl Span {
         match end {
             End::Left => {
                 let next = self.locate(ctx, count)?;
-                let (low, high) = (self.key(ctx, ElementPosition::at(self.first)), self.key(ctx, next.place));
+                let (low, high) = (self.key(ctx, ElementPosition::at(self.first)), self.key(ctx, next.location));
                 let even = next.stored.is_none() && next.passed == 0;
                 self.delete(ctx, (&low, &high), even.then_some(self.first), count)?;
-                let stretch = next.place.position / self.limits.stretch;
+                let stretch = next.location.position / self.limits.stretch;
                 if let Some(stored) = next.stored.filter(|_| next.offset > 0) {
                     self.put_count(ctx, stretch, stored - next.offset);
                 }
                 self.forget_counts(ctx, self.first / self.limits.stretch, stretch, next.passed)?;
-                self.first = next.place.position;
+                self.first = next.location.position;
             }
             End::Right => {
                 let next = self.locate(ctx, self.len - count - 1)?;
                 let (low, high) =
-                    (self.key_behind(ctx, next.place), self.key_behind(ctx, ElementPosition::last(self.last)));
+                    (self.key_behind(ctx, next.location), self.key_behind(ctx, ElementPosition::last(self.last)));
                 let even = next.stored.is_none() && next.passed == self.uneven;
-                self.delete(ctx, (&low, &high), even.then_some(next.place.position + 1), count)?;
-                let stretch = next.place.position / self.limits.stretch;
+                self.delete(ctx, (&low, &high), even.then_some(next.location.position + 1), count)?;
+                let stretch = next.location.position / self.limits.stretch;
                 if next.stored.is_some() {
                     self.put_count(ctx, stretch, next.offset + 1);
                 }
                 let kept = next.passed + u32::from(next.stored.is_some());
                 self.forget_counts(ctx, stretch + 1, self.last / self.limits.stretch + 1, self.uneven - kept)?;
-                self.last = next.place.position;
+                self.last = next.location.position;
             }
         }
         self.len -= count;
@@ -204,19 +204,19 @@ impl Span {
                 ctx.delete_element(&raw);
             }
         } else {
-            let mut places = Vec::new();
-            self.walk_keys(ctx, low, high, End::Left, &mut |place, _| {
-                places.push(place);
-                if places.len() as u64 == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            let mut locations = Vec::new();
+            self.walk_keys(ctx, low, high, End::Left, &mut |location, _| {
+                locations.push(location);
+                if locations.len() as u64 == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
             })?;
-            self.delete_places(ctx, &places);
+            self.delete_at(ctx, &locations);
         }
         Ok(())
     }
 
-    pub(super) fn delete_places(&self, ctx: &mut Ctx<'_>, places: &[ElementPosition]) {
-        for place in places {
-            let raw = self.key(ctx, *place);
+    pub(super) fn delete_at(&self, ctx: &mut Ctx<'_>, locations: &[ElementPosition]) {
+        for location in locations {
+            let raw = self.key(ctx, *location);
             ctx.delete_element(&raw);
         }
     }

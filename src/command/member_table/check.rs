@@ -1,6 +1,6 @@
 //! Checks the invariants of hashes and sets; part of [`Databases::check`](crate::command::Databases::check).
 
-use super::format::{self, Cell, PLACE_AT, decode_element};
+use super::format::{self, Cell, SORT_KEY_AT, decode_element};
 use super::{PackedMember, Sample, Table};
 use crate::base::Result;
 use crate::command::format::{ELEMENT_PREFIX_BYTES, Encoding, Header, Kind, element_range};
@@ -51,17 +51,17 @@ struct Seen {
 
 impl Seen {
     fn member(&mut self, member: &[u8], cell: Cell<'_>) {
-        let mut place = Vec::new();
-        format::put_place(&mut place, member);
+        let mut sort_key = Vec::new();
+        format::put_sort_key(&mut sort_key, member);
         self.integers &= parse_integer(member).is_some();
-        self.times.extend(cell.expiry.map(|expiry| (expiry, place.clone())));
-        self.members.insert(place);
+        self.times.extend(cell.expiry.map(|expiry| (expiry, sort_key.clone())));
+        self.members.insert(sort_key);
     }
 
     fn has(&self, member: &[u8]) -> bool {
-        let mut place = Vec::new();
-        format::put_place(&mut place, member);
-        self.members.contains(&place)
+        let mut sort_key = Vec::new();
+        format::put_sort_key(&mut sort_key, member);
+        self.members.contains(&sort_key)
     }
 
     fn packed(&mut self, header: &Header, payload: &[u8], report: &mut dyn FnMut(String)) {
@@ -95,17 +95,17 @@ impl Seen {
         while let Some(raw) = walk.key() {
             let rest = &raw[ELEMENT_PREFIX_BYTES..];
             if rest.first() == Some(&format::MEMBERS) {
-                let place = &raw[PLACE_AT..];
-                match decode_element(kind, place, walk.value()?) {
+                let sort_key = &raw[SORT_KEY_AT..];
+                match decode_element(kind, sort_key, walk.value()?) {
                     Some((member, cell)) => self.member(member, cell),
                     None => report(format!("unknown element {raw:?}")),
                 }
-                if !self.members.contains(place) {
-                    report(format!("member at a place that is not its own: {raw:?}"));
+                if !self.members.contains(sort_key) {
+                    report(format!("member at a sort key that is not its own: {raw:?}"));
                 }
             } else {
                 match format::parse_time(rest) {
-                    Some((time, place)) => drop(listed.insert((time, place.to_vec()))),
+                    Some((time, sort_key)) => drop(listed.insert((time, sort_key.to_vec()))),
                     None => report(format!("unknown element {raw:?}")),
                 }
             }

@@ -27,12 +27,16 @@ use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u64};
 use crate::command::format::{ELEMENT_PREFIX_BYTES, Kind};
 use crate::command::{member, packed};
 
+/// Names of the first release.
+#[doc(hidden)]
+pub use self::put_sort_key as put_place;
+
 /// The part of the elements that holds the members.
 pub const MEMBERS: u8 = 1;
 /// The part that lists fields by their expiry.
 pub const TIMES: u8 = 2;
 /// The offset of a member's hash in its store key.
-pub(super) const PLACE_AT: usize = ELEMENT_PREFIX_BYTES + 1;
+pub(super) const SORT_KEY_AT: usize = ELEMENT_PREFIX_BYTES + 1;
 const HASH_BYTES: usize = 4;
 const EXPIRY: u8 = 1;
 
@@ -47,7 +51,7 @@ pub struct Cell<'a> {
 
 /// Appends the position of a member among the elements: its hash, and its name.
 #[inline]
-pub fn put_place(raw: &mut Vec<u8>, member: &[u8]) {
+pub fn put_sort_key(raw: &mut Vec<u8>, member: &[u8]) {
     raw.extend_from_slice(&member::hash(member).to_be_bytes());
     member::put(raw, member);
 }
@@ -56,20 +60,20 @@ pub fn put_place(raw: &mut Vec<u8>, member: &[u8]) {
 #[inline]
 pub fn put_member_key(raw: &mut Vec<u8>, member: &[u8]) {
     raw.push(MEMBERS);
-    put_place(raw, member);
+    put_sort_key(raw, member);
 }
 
 /// Completes the store key that lists a member's position under its expiry.
-pub fn put_time_key(raw: &mut Vec<u8>, expiry: u64, place: &[u8]) {
+pub fn put_time_key(raw: &mut Vec<u8>, expiry: u64, sort_key: &[u8]) {
     raw.push(TIMES);
     raw.extend_from_slice(&expiry.to_be_bytes());
-    raw.extend_from_slice(place);
+    raw.extend_from_slice(sort_key);
 }
 
 /// Reads expiry and position from the part of a store key in [`TIMES`] that follows the id.
 pub(super) fn parse_time(rest: &[u8]) -> Option<(u64, &[u8])> {
-    let (time, place) = rest.strip_prefix(&[TIMES])?.split_first_chunk()?;
-    Some((u64::from_be_bytes(*time), place))
+    let (time, sort_key) = rest.strip_prefix(&[TIMES])?.split_first_chunk()?;
+    Some((u64::from_be_bytes(*time), sort_key))
 }
 
 /// Completes the store key of the first member whose hash is `hash` or greater.
@@ -79,8 +83,8 @@ pub(super) fn put_hash_key(raw: &mut Vec<u8>, hash: u32) {
 }
 
 /// Returns the hash in a member's position.
-pub(super) fn hash_of(place: &[u8]) -> u32 {
-    place.first_chunk().map_or(0, |hash| u32::from_be_bytes(*hash))
+pub(super) fn hash_of(sort_key: &[u8]) -> u32 {
+    sort_key.first_chunk().map_or(0, |hash| u32::from_be_bytes(*hash))
 }
 
 /// Encodes the value of a member's element.
@@ -100,10 +104,10 @@ pub fn encode_element(kind: Kind, member: &[u8], cell: Cell<'_>) -> Vec<u8> {
     out
 }
 
-/// Reads the element at `place`: member and cell. Returns `None` if it is malformed.
+/// Reads the element at `sort_key`: member and cell. Returns `None` if it is malformed.
 #[inline]
-pub fn decode_element<'a>(kind: Kind, place: &'a [u8], stored: &'a [u8]) -> Option<(&'a [u8], Cell<'a>)> {
-    let short = place.get(HASH_BYTES..)?;
+pub fn decode_element<'a>(kind: Kind, sort_key: &'a [u8], stored: &'a [u8]) -> Option<(&'a [u8], Cell<'a>)> {
+    let short = sort_key.get(HASH_BYTES..)?;
     let is_long = member::is_long(short);
     if kind == Kind::Set {
         return (is_long != stored.is_empty()).then_some((if is_long { stored } else { short }, Cell::default()));
@@ -156,20 +160,20 @@ mod tests {
     proptest! {
         #[test]
         fn elements_come_back(member in prop_oneof![prop::collection::vec(any::<u8>(), 0..9), prop::collection::vec(any::<u8>(), 1020..1030)], value: Vec<u8>, expiry: Option<u64>) {
-            let mut place = Vec::new();
-            put_place(&mut place, &member);
+            let mut sort_key = Vec::new();
+            put_sort_key(&mut sort_key, &member);
             let cell = Cell { value: &value, expiry };
             let stored = encode_element(Kind::Hash, &member, cell);
-            prop_assert_eq!(decode_element(Kind::Hash, &place, &stored), Some((&member[..], cell)));
+            prop_assert_eq!(decode_element(Kind::Hash, &sort_key, &stored), Some((&member[..], cell)));
             let stored = encode_element(Kind::Set, &member, cell);
-            prop_assert_eq!(decode_element(Kind::Set, &place, &stored), Some((&member[..], Cell::default())));
+            prop_assert_eq!(decode_element(Kind::Set, &sort_key, &stored), Some((&member[..], Cell::default())));
         }
 
         #[test]
-        fn decoders_survive_anything(place: Vec<u8>, stored: Vec<u8>) {
-            decode_element(Kind::Hash, &place, &stored);
-            decode_element(Kind::Set, &place, &stored);
-            parse_time(&place);
+        fn decoders_survive_anything(sort_key: Vec<u8>, stored: Vec<u8>) {
+            decode_element(Kind::Hash, &sort_key, &stored);
+            decode_element(Kind::Set, &sort_key, &stored);
+            parse_time(&sort_key);
         }
     }
 }

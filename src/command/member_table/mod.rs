@@ -30,7 +30,7 @@ pub(super) use sample::Sample;
 pub(super) use scan::{Options as ScanOptions, scan};
 pub(super) use walk::{Found, Ordered};
 
-use self::format::{Cell, PLACE_AT, decode_element, encode_element};
+use self::format::{Cell, SORT_KEY_AT, decode_element, encode_element};
 use super::db::{Class, Ctx, damaged};
 use super::format::{Encoding, Header, Kind};
 use super::packed::{self, BYTES_MAX, ITEMS_MAX};
@@ -149,7 +149,7 @@ impl<'k> Table<'k> {
         let mut raw = ctx.element_key(id);
         format::put_member_key(&mut raw, member);
         let Some(stored) = ctx.element(&raw)? else { return Ok(None) };
-        Ok(Some(read(element(self.header.kind, &raw[PLACE_AT..], &stored)?.1)))
+        Ok(Some(read(element(self.header.kind, &raw[SORT_KEY_AT..], &stored)?.1)))
     }
 
     /// Calls `decide` with the cell of a member, or `None` if it does not exist, and applies the change that it returns.
@@ -264,25 +264,25 @@ impl<'k> Table<'k> {
         let (found, before) = self.locate(member)?;
         let (old, mut value) = (found.as_ref().map(|entry| entry.cell), Vec::new());
         let change = decide(old)?.with_value(old, &mut value);
-        let mut place = found.map(|entry| entry.place);
+        let mut sort_key = found.map(|entry| entry.sort_key);
         let len = before + 1;
         let mut new = Vec::new();
         match change {
             MemberChange::Keep | MemberChange::Expire(_) => return Ok(()),
-            MemberChange::Remove if place.is_none() => return Ok(()),
+            MemberChange::Remove if sort_key.is_none() => return Ok(()),
             MemberChange::Remove => {}
             MemberChange::Put(cell) => {
                 if cell.expiry.is_some() && self.header.fields.is_none() {
                     // Every field gets an expiry item, so the positions change.
                     self.repack(true, |_| true)?;
-                    place = self.locate(member)?.0.map(|entry| entry.place);
+                    sort_key = self.locate(member)?.0.map(|entry| entry.sort_key);
                 }
                 format::put_packed(&mut new, self.header.kind, self.header.fields.is_some(), member, cell);
             }
         }
         let end = self.payload.len();
-        let is_new = place.is_none();
-        self.payload.splice(place.unwrap_or(end..end), new);
+        let is_new = sort_key.is_none();
+        self.payload.splice(sort_key.unwrap_or(end..end), new);
         self.changed = true;
         if self.header.fields.is_some() {
             self.repack(false, |_| true)?;
@@ -319,7 +319,7 @@ impl<'k> Table<'k> {
             format::put_member_key(&mut raw, member);
             ctx.put_element(&raw, encode_element(self.header.kind, member, cell));
             if let Some(expiry) = cell.expiry {
-                ctx.put_element(&time_key(ctx, id, expiry, &raw[PLACE_AT..]), Vec::new());
+                ctx.put_element(&time_key(ctx, id, expiry, &raw[SORT_KEY_AT..]), Vec::new());
             }
             size += 1;
         }
@@ -341,7 +341,7 @@ impl<'k> Table<'k> {
         let mut raw = ctx.element_key(id);
         format::put_member_key(&mut raw, member);
         let stored = ctx.element(&raw)?;
-        let old = stored.as_ref().map(|stored| element(kind, &raw[PLACE_AT..], stored)).transpose()?;
+        let old = stored.as_ref().map(|stored| element(kind, &raw[SORT_KEY_AT..], stored)).transpose()?;
         let old = old.map(|(_, cell)| cell);
         let mut value = Vec::new();
         let (change, old) = (decide(old)?.with_value(old, &mut value), old.map(|cell| cell.expiry));
@@ -363,7 +363,7 @@ impl<'k> Table<'k> {
                 cell.expiry
             }
         };
-        self.move_time(ctx, id, &raw[PLACE_AT..], old.flatten(), new)
+        self.move_time(ctx, id, &raw[SORT_KEY_AT..], old.flatten(), new)
     }
 
     fn resize(&mut self, change: i64) {
@@ -376,15 +376,22 @@ impl<'k> Table<'k> {
 
     /// Moves a field to another expiry in the index.
     #[inline]
-    fn move_time(&mut self, ctx: &mut Ctx<'_>, id: u64, place: &[u8], old: Option<u64>, new: Option<u64>) -> Outcome {
+    fn move_time(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        id: u64,
+        sort_key: &[u8],
+        old: Option<u64>,
+        new: Option<u64>,
+    ) -> Outcome {
         if old == new {
             return Ok(());
         }
         if let Some(old) = old {
-            ctx.delete_element(&time_key(ctx, id, old, place));
+            ctx.delete_element(&time_key(ctx, id, old, sort_key));
         }
         if let Some(new) = new {
-            ctx.put_element(&time_key(ctx, id, new, place), Vec::new());
+            ctx.put_element(&time_key(ctx, id, new, sort_key), Vec::new());
         }
         let next = match self.header.fields {
             Some(next) if old == Some(next) => next_time(ctx, id, next)?,
@@ -464,7 +471,7 @@ impl<'k> Table<'k> {
             if ctx.is_logged()
                 && let Some(stored) = ctx.element(&member)?
             {
-                ctx.also(&[b"HDEL", self.key, element(self.header.kind, &member[PLACE_AT..], &stored)?.0]);
+                ctx.also(&[b"HDEL", self.key, element(self.header.kind, &member[SORT_KEY_AT..], &stored)?.0]);
             }
             ctx.delete_element(&member);
             self.resize(-1);
@@ -480,15 +487,15 @@ impl<'k> Table<'k> {
 }
 
 /// Returns the store key that lists a position under an expiry.
-fn time_key(ctx: &Ctx<'_>, id: u64, expiry: u64, place: &[u8]) -> Vec<u8> {
+fn time_key(ctx: &Ctx<'_>, id: u64, expiry: u64, sort_key: &[u8]) -> Vec<u8> {
     let mut raw = ctx.element_key(id);
-    format::put_time_key(&mut raw, expiry, place);
+    format::put_time_key(&mut raw, expiry, sort_key);
     raw
 }
 
 /// Reads expiry and position from a store key of the expiry index.
 fn time_of(raw: &[u8]) -> Result<(u64, &[u8]), Failure> {
-    Ok(format::parse_time(&raw[PLACE_AT - 1..]).ok_or_else(|| damaged("unknown time of a field"))?)
+    Ok(format::parse_time(&raw[SORT_KEY_AT - 1..]).ok_or_else(|| damaged("unknown time of a field"))?)
 }
 
 /// Finds the first expiry of a field from `from` on.
@@ -499,10 +506,10 @@ fn next_time(ctx: &Ctx<'_>, id: u64, from: u64) -> Result<Option<u64>, Failure> 
     walk.next()?.map(|(raw, _)| Ok(time_of(raw)?.0)).transpose()
 }
 
-/// Reads the element at `place`.
+/// Reads the element at `sort_key`.
 #[inline]
-fn element<'a>(kind: Kind, place: &'a [u8], stored: &'a [u8]) -> Result<(&'a [u8], Cell<'a>), Failure> {
-    Ok(decode_element(kind, place, stored).ok_or_else(|| damaged("unknown element of a hash or set"))?)
+fn element<'a>(kind: Kind, sort_key: &'a [u8], stored: &'a [u8]) -> Result<(&'a [u8], Cell<'a>), Failure> {
+    Ok(decode_element(kind, sort_key, stored).ok_or_else(|| damaged("unknown element of a hash or set"))?)
 }
 
 /// A member of a packed table.
@@ -510,7 +517,7 @@ struct PackedMember<'a> {
     member: &'a [u8],
     cell: Cell<'a>,
     /// Its position in the payload.
-    place: Range<usize>,
+    sort_key: Range<usize>,
 }
 
 /// The members of a packed table.
@@ -532,7 +539,7 @@ impl<'a> Entries<'a> {
         } else {
             None
         };
-        Ok(PackedMember { member, cell: Cell { value, expiry }, place: start..self.items.position() })
+        Ok(PackedMember { member, cell: Cell { value, expiry }, sort_key: start..self.items.position() })
     }
 }
 

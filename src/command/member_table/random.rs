@@ -6,7 +6,7 @@
 //! them: one in a hundred is drawn a few percent less often. A larger number would correct that, but twice as many draws would fail.
 
 use super::Table;
-use super::format::{self, Cell, PLACE_AT};
+use super::format::{self, Cell, SORT_KEY_AT};
 use super::{Found, element};
 use crate::command::db::{Ctx, damaged};
 use crate::command::number::integer;
@@ -85,7 +85,7 @@ impl Table<'_> {
             let mut walk = ctx.elements(&low, &high, false)?;
             while let Some((raw, stored)) = walk.next()? {
                 if number == 0 {
-                    let (member, cell) = element(self.header.kind, &raw[PLACE_AT..], stored)?;
+                    let (member, cell) = element(self.header.kind, &raw[SORT_KEY_AT..], stored)?;
                     take(member, cell);
                     return Ok(());
                 }

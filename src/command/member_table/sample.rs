@@ -13,7 +13,7 @@
 use super::random::{Chances, DRAWS_MAX, WINDOW_MEMBERS, window};
 use super::{Found, Table, element};
 use crate::command::db::{Companion, Ctx};
-use crate::command::member_table::format::PLACE_AT;
+use crate::command::member_table::format::SORT_KEY_AT;
 use crate::command::{Failure, Outcome};
 use std::collections::BTreeSet;
 
@@ -170,7 +170,7 @@ impl Table<'_> {
             sample.members.clear();
             let mut walk = ctx.elements(&low, &high, false)?;
             while let Some((raw, stored)) = walk.next()? {
-                sample.members.push(element(self.header.kind, &raw[PLACE_AT..], stored)?.0);
+                sample.members.push(element(self.header.kind, &raw[SORT_KEY_AT..], stored)?.0);
             }
             // No stretch has more members than the table, and hardly one more than twice the average.
             if chances.below(len.min(2 * sample.width)) < sample.members.len() as u64 {

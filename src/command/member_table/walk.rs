@@ -1,6 +1,6 @@
 //! Iterates over the members of tables in order: of one table, or of several in parallel.
 
-use super::format::{self, Cell, PLACE_AT};
+use super::format::{self, Cell, SORT_KEY_AT};
 use super::{PackedMember, Table, element};
 use crate::command::db::{Ctx, Merged};
 use crate::command::format::{Encoding, Kind};
@@ -29,7 +29,7 @@ impl Table<'_> {
     pub(super) fn scan_end(&self, ctx: &Ctx<'_>, from: u32, count: i64) -> Result<Option<u32>, Failure> {
         let Some((id, _)) = self.header.split else { return Ok(None) };
         let (low, high) = member_keys(ctx, id, from, None);
-        Ok(ctx.horizon(&low, &high, count)?.and_then(|raw| format::hash_of(&raw[PLACE_AT..]).checked_add(1)))
+        Ok(ctx.horizon(&low, &high, count)?.and_then(|raw| format::hash_of(&raw[SORT_KEY_AT..]).checked_add(1)))
     }
 
     /// As [`walk`](Self::walk). In a split table it ends before the hash `end`.
@@ -52,9 +52,9 @@ impl Table<'_> {
         let (low, high) = member_keys(ctx, id, from, end);
         let mut walk = ctx.elements(&low, &high, false)?;
         while let Some((raw, stored)) = walk.next()? {
-            let place = &raw[PLACE_AT..];
-            let (member, cell) = element(self.header.kind, place, stored)?;
-            if visit(format::hash_of(place), member, cell).is_break() {
+            let sort_key = &raw[SORT_KEY_AT..];
+            let (member, cell) = element(self.header.kind, sort_key, stored)?;
+            if visit(format::hash_of(sort_key), member, cell).is_break() {
                 break;
             }
         }
@@ -141,7 +141,7 @@ impl Found {
 /// An iterator over members of sets, ordered by hash and name: of one split set, or of several packed ones together.
 pub(in crate::command) struct Ordered<'t> {
     /// The position of the current member; empty at the end.
-    place: Vec<u8>,
+    sort_key: Vec<u8>,
     /// The current member, if it is long.
     long: Vec<u8>,
     source: Source<'t>,
@@ -162,10 +162,10 @@ impl<'t> Ordered<'t> {
         for set in sets {
             let Some((id, _)) = set.header.split else {
                 for entry in set.entries() {
-                    let mut place = Vec::new();
+                    let mut sort_key = Vec::new();
                     let member = entry?.member;
-                    format::put_place(&mut place, member);
-                    packed.push((place, member));
+                    format::put_sort_key(&mut sort_key, member);
+                    packed.push((sort_key, member));
                 }
                 continue;
             };
@@ -184,19 +184,19 @@ impl<'t> Ordered<'t> {
     }
 
     fn begin(source: Source<'t>) -> Result<Ordered<'t>, Failure> {
-        let mut walk = Ordered { place: Vec::new(), long: Vec::new(), source };
+        let mut walk = Ordered { sort_key: Vec::new(), long: Vec::new(), source };
         walk.next()?;
         Ok(walk)
     }
 
     /// Returns the position of the current member; `None` at the end.
-    pub(in crate::command) fn place(&self) -> Option<&[u8]> {
-        (!self.place.is_empty()).then_some(&self.place[..])
+    pub(in crate::command) fn sort_key(&self) -> Option<&[u8]> {
+        (!self.sort_key.is_empty()).then_some(&self.sort_key[..])
     }
 
     /// Returns the current member.
     pub(in crate::command) fn member(&self) -> &[u8] {
-        if self.long.is_empty() { &self.place[4..] } else { &self.long }
+        if self.long.is_empty() { &self.sort_key[4..] } else { &self.long }
     }
 
     /// Moves to the next member.
@@ -204,46 +204,46 @@ impl<'t> Ordered<'t> {
     /// # Errors
     /// The store fails.
     pub(in crate::command) fn next(&mut self) -> Outcome {
-        self.place.clear();
+        self.sort_key.clear();
         self.long.clear();
-        let (place, member) = match &mut self.source {
+        let (sort_key, member) = match &mut self.source {
             Source::Packed(members) => match members.next() {
-                Some((place, member)) => {
-                    self.place = place;
-                    (&self.place[..], member)
+                Some((sort_key, member)) => {
+                    self.sort_key = sort_key;
+                    (&self.sort_key[..], member)
                 }
                 None => return Ok(()),
             },
             Source::Split { walk, .. } => match walk.next()? {
                 Some((raw, stored)) => {
-                    let place = &raw[PLACE_AT..];
-                    self.place.extend_from_slice(place);
-                    (place, element(Kind::Set, place, stored)?.0)
+                    let sort_key = &raw[SORT_KEY_AT..];
+                    self.sort_key.extend_from_slice(sort_key);
+                    (sort_key, element(Kind::Set, sort_key, stored)?.0)
                 }
                 None => return Ok(()),
             },
         };
-        if place[4..] != *member {
+        if sort_key[4..] != *member {
             self.long.extend_from_slice(member);
         }
         Ok(())
     }
 
-    /// Moves to the member at `place`, or to the first one after it. Returns whether the member at `place` exists.
+    /// Moves to the member at `sort_key`, or to the first one after it. Returns whether the member at `sort_key` exists.
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::command) fn seek(&mut self, place: &[u8]) -> Result<bool, Failure> {
+    pub(in crate::command) fn seek(&mut self, sort_key: &[u8]) -> Result<bool, Failure> {
         let mut steps = 0;
-        while !self.place.is_empty() && self.place[..] < *place {
+        while !self.sort_key.is_empty() && self.sort_key[..] < *sort_key {
             if steps == STEPS_MAX
                 && let Source::Split { walk, prefix } = &mut self.source
             {
-                walk.seek(&[prefix, place].concat())?;
+                walk.seek(&[prefix, sort_key].concat())?;
             }
             steps += 1;
             self.next()?;
         }
-        Ok(self.place[..] == *place)
+        Ok(self.sort_key[..] == *sort_key)
     }
 }

@@ -53,14 +53,14 @@ impl Keys {
 
     /// Calls `found` with the position of each key, and the index of its key spec.
     #[inline]
-    pub(super) fn places(self, args: &[&[u8]], places: usize, found: &mut impl FnMut(usize, usize)) {
+    pub(super) fn with_specs(self, args: &[&[u8]], specs: usize, found: &mut impl FnMut(usize, usize)) {
         match self {
             Keys::None | Keys::Found(_) => {}
             Keys::Range { first, last, step } => {
                 let end =
                     if last < 0 { (args.len() + 1).saturating_sub(last.unsigned_abs()) } else { last as usize + 1 };
                 for (number, at) in (first..end.min(args.len())).step_by(step.max(1)).enumerate() {
-                    found(at, number.min(places.saturating_sub(1)));
+                    found(at, number.min(specs.saturating_sub(1)));
                 }
             }
             Keys::Counted(count) => counted(args, count).for_each(|at| found(at, 0)),

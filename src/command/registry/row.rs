@@ -180,7 +180,7 @@ impl Spec {
     pub fn key_positions(&self, args: &[&[u8]], found: &mut impl FnMut(usize)) {
         match self.keys {
             Keys::Found(find) => find(args, &mut |at, _| found(at)),
-            keys => keys.places(args, 1, &mut |at, _| found(at)),
+            keys => keys.with_specs(args, 1, &mut |at, _| found(at)),
         }
     }
 
@@ -191,7 +191,7 @@ impl Spec {
         }
         let decided = self.key_use.map(|decide| decide(args));
         let uses = self.uses();
-        self.keys.places(args, uses.len(), &mut |at, place| found(at, decided.unwrap_or(uses[place])));
+        self.keys.with_specs(args, uses.len(), &mut |at, index| found(at, decided.unwrap_or(uses[index])));
     }
 
     fn uses(&self) -> &'static [&'static str] {

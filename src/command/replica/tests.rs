@@ -5,7 +5,7 @@ use crate::command::db::{Common, find_command};
 use crate::command::slot::{part_of, slot, slots_of};
 use crate::command::{Context, MemoryStore, Plan};
 use crate::env::StdEnv;
-use crate::persistence::aof::format::put_command;
+use crate::persistence::append_only::format::put_command;
 use crate::resp::{Encoder, Protocol};
 use std::sync::Arc;
 

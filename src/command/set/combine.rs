@@ -89,12 +89,12 @@ fn combine_packed(how: SetOperation, mut sets: Vec<Vec<Vec<u8>>>, visit: &mut dy
 
 fn intersection(mut walks: Vec<Ordered<'_>>, visit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
     let (first, others) = walks.split_first_mut().expect("a command names a key");
-    'members: while let Some(place) = first.place() {
+    'members: while let Some(sort_key) = first.sort_key() {
         for other in &mut *others {
-            if other.seek(place)? {
+            if other.seek(sort_key)? {
                 continue;
             }
-            let Some(next) = other.place() else { return Ok(()) };
+            let Some(next) = other.sort_key() else { return Ok(()) };
             first.seek(next)?;
             continue 'members;
         }
@@ -107,17 +107,17 @@ fn intersection(mut walks: Vec<Ordered<'_>>, visit: &mut dyn FnMut(&[u8]) -> boo
 }
 
 fn union(mut walks: Vec<Ordered<'_>>, visit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
-    let mut place = Vec::new();
+    let mut sort_key = Vec::new();
     loop {
-        walks.retain(|walk| walk.place().is_some());
-        let Some(next) = walks.iter().min_by_key(|walk| walk.place()) else { return Ok(()) };
+        walks.retain(|walk| walk.sort_key().is_some());
+        let Some(next) = walks.iter().min_by_key(|walk| walk.sort_key()) else { return Ok(()) };
         if !visit(next.member()) {
             return Ok(());
         }
-        place.clear();
-        place.extend_from_slice(next.place().unwrap_or_default());
+        sort_key.clear();
+        sort_key.extend_from_slice(next.sort_key().unwrap_or_default());
         for walk in &mut walks {
-            if walk.place() == Some(&place[..]) {
+            if walk.sort_key() == Some(&sort_key[..]) {
                 walk.next()?;
             }
         }
@@ -130,10 +130,10 @@ fn difference(
     visit: &mut dyn FnMut(&[u8]) -> bool,
 ) -> Outcome {
     let first = &mut first[0];
-    while let Some(place) = first.place() {
+    while let Some(sort_key) = first.sort_key() {
         let mut found = false;
         for other in &mut others {
-            found = found || other.seek(place)?;
+            found = found || other.seek(sort_key)?;
         }
         if !found && !visit(first.member()) {
             return Ok(());

@@ -73,8 +73,10 @@ impl Seen {
             return inside.consumers.insert(name.to_vec(), consumer).is_none();
         }
         match (parse_pending(raw), parse_owned(raw)) {
-            (Some(place), _) => Pending::decode(value).map(|pending| inside.pending.insert(place, pending)).is_some(),
-            (_, Some(place)) => value.is_empty() && inside.owned.insert(place),
+            (Some(location), _) => {
+                Pending::decode(value).map(|pending| inside.pending.insert(location, pending)).is_some()
+            }
+            (_, Some(location)) => value.is_empty() && inside.owned.insert(location),
             _ => false,
         }
     }

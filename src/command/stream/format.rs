@@ -14,9 +14,9 @@
 //! Names are encoded in keys like members of sets: those of 1,024 bytes and more as 992 bytes and a SHA-256.
 //!
 //! Values and the payload of the record are little-endian, their fields in the order of the structures below; an id is ms u64, seq u64.
-//! **Groups and consumers have numbers** that a stream and a group never reuse, so a recreated one begins empty. A **round** is one life of
-//! a group's pending entries. When most of them were acknowledged, the remaining ones are rewritten under the next round, so that scans
-//! pass no tombstones. A pending entry that `XNACK` has returned has **no owner**: its time is 2^64 - 1, its name is empty, and no
+//! **Groups and consumers have numbers** that a stream and a group never reuse, so a recreated one begins empty. A **round** is one
+//! generation of a group's pending entries. When most of them were acknowledged, the remaining ones are rewritten under the next round, so
+//! that scans pass no tombstones. A pending entry that `XNACK` has returned has **no owner**: its time is 2^64 - 1, its name is empty, and no
 //! consumer lists it.
 //!
 //! **Validity:** the size in the record is the number of elements in part 1; `first` is the id of the first of them, 0-0 if

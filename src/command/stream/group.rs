@@ -337,7 +337,7 @@ impl<'g> Group<'g> {
     }
 }
 
-/// Opens a stream and one of its groups. `place` is appended to the text of an error.
+/// Opens a stream and one of its groups. `location` is appended to the text of an error.
 ///
 /// # Errors
 /// There is no such key or group, the key has another type, or the store fails.
@@ -345,7 +345,7 @@ pub(super) fn open<'k>(
     ctx: &mut Ctx<'_>,
     key: &'k [u8],
     name: &'k [u8],
-    place: &str,
+    location: &str,
 ) -> Result<(Stream<'k>, Group<'k>), Failure> {
     ctx.reads(true);
     let stream = Stream::open(ctx, key)?;
@@ -356,7 +356,7 @@ pub(super) fn open<'k>(
         return Ok((stream, group));
     }
     let (key, name) = (String::from_utf8_lossy(key), String::from_utf8_lossy(name));
-    Err(Failure::Message(format!("NOGROUP No such key '{key}' or consumer group '{name}'{place}")))
+    Err(Failure::Message(format!("NOGROUP No such key '{key}' or consumer group '{name}'{location}")))
 }
 
 /// Visits every group of a stream, in the order of their names.

@@ -3,7 +3,7 @@
 use super::logged::logged;
 use super::*;
 use crate::command::Replayer;
-use crate::persistence::aof::{Replay, load_aof};
+use crate::persistence::append_only::{Replay, load_aof};
 
 fn run_all(client: &mut Client, requests: &str) -> String {
     requests.split(';').map(|request| client.run(&request.split(' ').collect::<Vec<_>>())).last().unwrap()

@@ -4,9 +4,9 @@ use super::*;
 use crate::command::db::Eviction;
 use crate::command::eviction::{MaxMemory, Policy};
 use crate::command::{Replayer, dump};
-use crate::persistence::aof::{CommandLog, Files, LogPaths, load_aof};
+use crate::persistence::append_only::{CommandLog, Files, LogPaths, load_aof};
 
-fn place(dir: &tempfile::TempDir) -> LogPaths {
+fn paths(dir: &tempfile::TempDir) -> LogPaths {
     LogPaths {
         data_dir: dir.path().to_path_buf(),
         dir_name: "appendonlydir".into(),
@@ -16,12 +16,12 @@ fn place(dir: &tempfile::TempDir) -> LogPaths {
 
 /// Loads the log in `dir` into databases in memory, which then continue it.
 pub(super) fn logged(dir: &tempfile::TempDir, now_ms: u64) -> Client {
-    let (mut client, place) = (memory(), place(dir));
+    let (mut client, paths) = (memory(), paths(dir));
     client.context.now_ms = now_ms;
-    let files = Files::find(&StdEnv, &place).expect("a manifest");
+    let files = Files::find(&StdEnv, &paths).expect("a manifest");
     let mut replayer = Replayer::new(StdEnv, &client.databases, now_ms);
-    let loaded = files.load(&StdEnv, &place, false, &mut replayer).expect("a whole log");
-    let log = CommandLog::open(StdEnv, place, files, &loaded).expect("a free directory");
+    let loaded = files.load(&StdEnv, &paths, false, &mut replayer).expect("a whole log");
+    let log = CommandLog::open(StdEnv, paths, files, &loaded).expect("a free directory");
     client.databases.change_log(|current| *current = Some(Arc::new(log)));
     client
 }
@@ -102,11 +102,11 @@ fn write_anew(client: &Client, has_snapshot: bool) {
     let log = databases.command_log().expect("there is one");
     let prepared = log.prepare().expect("room");
     let frozen = databases.freeze_with_log(now_ms, |_| log.switch(prepared));
-    let (switched, moment) = frozen.expect("a store that works");
+    let (switched, snapshot) = frozen.expect("a store that works");
     if has_snapshot {
-        dump::save_front(&StdEnv, &moment, &switched.base).expect("room");
+        dump::save_front(&StdEnv, &snapshot, &switched.base).expect("room");
     } else {
-        dump::save_commands(&StdEnv, &moment, &switched.base).expect("room");
+        dump::save_commands(&StdEnv, &snapshot, &switched.base).expect("room");
     }
     log.finish(switched, has_snapshot).expect("room");
 }
@@ -175,8 +175,8 @@ fn a_reload_logs_what_has_expired() {
     }
     client.context.now_ms += 5;
     let path = dir.path().join("dump.rdb");
-    let moment = client.databases.freeze(client.context.now_ms).expect("a store that works");
-    dump::save(&StdEnv, &moment, &path, &mut |_| Ok(())).expect("room");
+    let snapshot = client.databases.freeze(client.context.now_ms).expect("a store that works");
+    dump::save(&StdEnv, &snapshot, &path, &mut |_| Ok(())).expect("room");
     dump::load(&StdEnv, &client.databases, &path, client.context, &mut |_, _| ()).expect("a whole file");
     for request in ["APPEND k 2", "HSETNX h a 2", "HSETNX gone b 2"] {
         client.run(&request.split(' ').collect::<Vec<_>>());

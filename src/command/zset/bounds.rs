@@ -105,7 +105,7 @@ fn name_bound(text: &[u8]) -> Result<Name<'_>, Failure> {
 
 /// A range of entries, as a client gives it.
 pub(super) enum Bounds<'a> {
-    /// By score, as places.
+    /// By score, as sort keys.
     Scores(Vec<u8>, Vec<u8>),
     /// By member. This needs a set that is ordered by its members: all scores are equal, or rise with the members.
     Names(Name<'a>, Name<'a>),
@@ -113,8 +113,8 @@ pub(super) enum Bounds<'a> {
 
 /// The position of a range in the set.
 pub(super) enum Part {
-    /// From a place to below another.
-    Places(Vec<u8>, Vec<u8>),
+    /// From a sort key to below another.
+    SortKeys(Vec<u8>, Vec<u8>),
     /// From a rank to below another.
     Ranks(u64, u64),
 }
@@ -142,7 +142,7 @@ impl<'a> Bounds<'a> {
     /// Finds the members in the range. The set must not be empty.
     pub(super) fn part(self, zset: &mut Zset<'_, '_>) -> Result<Part, Failure> {
         let (min, max) = match self {
-            Bounds::Scores(low, high) => return Ok(Part::Places(low, high)),
+            Bounds::Scores(low, high) => return Ok(Part::SortKeys(low, high)),
             Bounds::Names(min, max) => (min, max),
         };
         let (mut shared, mut last) = (0.0, 0.0);
@@ -164,19 +164,19 @@ impl<'a> Bounds<'a> {
             };
             return Ok(Part::Ranks(rank(min, false)?, rank(max, true)?));
         }
-        let place = |bound: Name<'_>, past: bool| match bound {
+        let sort_key = |bound: Name<'_>, past: bool| match bound {
             Name::First => FIRST.to_vec(),
             Name::Last => LAST.to_vec(),
             Name::Member(name, excluded) => {
-                let mut place = format::place(shared, name);
-                // No place lies between a place and the same with a zero appended.
+                let mut sort_key = format::sort_key(shared, name);
+                // No sort key lies between a sort key and the same with a zero appended.
                 if excluded != past {
-                    place.push(0);
+                    sort_key.push(0);
                 }
-                place
+                sort_key
             }
         };
-        Ok(Part::Places(place(min, false), place(max, true)))
+        Ok(Part::SortKeys(sort_key(min, false), sort_key(max, true)))
     }
 }
 

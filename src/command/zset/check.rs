@@ -29,17 +29,17 @@ pub(in crate::command) fn check(
         return Ok(());
     };
     let (low, high) = element_range(epoch, id);
-    // Members by place, and entries by page and place.
+    // Members by sort key, and entries by page and sort key.
     let (mut members, mut entries, mut fences) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
     let mut walk = store.walk(&low, &high, false)?;
     while let Some(key) = walk.key() {
         let value = walk.value()?;
         let known = match format::part_of(key) {
             Some(Part::Member) => format::parse_member(key, value).map(|(_, name, score)| {
-                members.insert(format::place(score, name), name.to_vec());
+                members.insert(format::sort_key(score, name), name.to_vec());
             }),
             Some(Part::Entry) => format::parse_entry(key, value).map(|(page, _, name)| {
-                entries.insert((page, format::place_of(key).to_vec()), name.to_vec());
+                entries.insert((page, format::sort_key_of(key).to_vec()), name.to_vec());
             }),
             Some(Part::Fence) => format::parse_fence(key, value).map(|(end, page)| fences.push((end.to_vec(), page))),
             None => None,
@@ -56,7 +56,7 @@ pub(in crate::command) fn check(
     for (end, page) in &fences {
         let number = if is_contiguous { 0 } else { page.number };
         let here: Vec<_> = entries.range((number, from.clone())..(number, end.clone())).collect();
-        if idle.is_some_and(|idle| !agrees(idle, page.number, here.iter().map(|((_, place), _)| place))) {
+        if idle.is_some_and(|idle| !agrees(idle, page.number, here.iter().map(|((_, sort_key), _)| sort_key))) {
             report(format!("{page:?} is not what is kept of it in memory"));
         }
         let is_worn = page.dead > LIVE_MAX + WORN;
@@ -66,13 +66,13 @@ pub(in crate::command) fn check(
         if page.live == 0 && end != LAST {
             report(format!("{page:?} is empty and not the last"));
         }
-        for ((_, place), name) in &here {
-            if members.remove(place).as_ref() != Some(name) {
+        for ((_, sort_key), name) in &here {
+            if members.remove(sort_key).as_ref() != Some(name) {
                 report(format!("an entry of no member: {name:?}"));
             }
         }
-        let places: Vec<_> = here.into_iter().map(|(at, _)| at.clone()).collect();
-        places.iter().for_each(|at| drop(entries.remove(at)));
+        let sort_keys: Vec<_> = here.into_iter().map(|(at, _)| at.clone()).collect();
+        sort_keys.iter().for_each(|at| drop(entries.remove(at)));
         from.clone_from(end);
     }
     if !members.is_empty() || !entries.is_empty() || from != LAST {
@@ -95,23 +95,23 @@ fn check_directory(idle: &Directory, size: u64, fences: &[(Vec<u8>, Page)], repo
     }
 }
 
-/// Returns whether the cached entries of a page, if there are any, have these places.
-fn agrees<'p>(idle: &Directory, number: u32, places: impl Iterator<Item = &'p Vec<u8>> + Clone) -> bool {
+/// Returns whether the cached entries of a page, if there are any, have these sort keys.
+fn agrees<'p>(idle: &Directory, number: u32, sort_keys: impl Iterator<Item = &'p Vec<u8>> + Clone) -> bool {
     let kept = idle.open().filter(|open| open.number() == number).filter_map(|open| open.entries());
-    kept.into_iter().all(|kept| kept.iter().map(|(place, _)| place).eq(places.clone()))
+    kept.into_iter().all(|kept| kept.iter().map(|(sort_key, _)| sort_key).eq(sort_keys.clone()))
 }
 
 fn check_packed(payload: &[u8], report: &mut dyn FnMut(String)) {
     let items: Vec<&[u8]> = packed::items(payload).map_while(|item| item.ok()).collect();
     let (pairs, odd) = items.as_chunks::<2>();
-    let scores = pairs.iter().map_while(|[name, score]| Some(format::place(format::member_score(score)?, name)));
-    let places: Vec<Vec<u8>> = scores.collect();
-    let in_order = places.windows(2).all(|pair| pair[0] < pair[1]);
+    let scores = pairs.iter().map_while(|[name, score]| Some(format::sort_key(format::member_score(score)?, name)));
+    let sort_keys: Vec<Vec<u8>> = scores.collect();
+    let in_order = sort_keys.windows(2).all(|pair| pair[0] < pair[1]);
     let mut names: Vec<&[u8]> = pairs.iter().map(|[name, _]| *name).collect();
     names.sort_unstable();
     names.dedup();
     let fits = (1..=packed::ITEMS_MAX).contains(&pairs.len()) && payload.len() <= packed::BYTES_MAX;
-    if !odd.is_empty() || places.len() != pairs.len() || !in_order || names.len() != pairs.len() || !fits {
+    if !odd.is_empty() || sort_keys.len() != pairs.len() || !in_order || names.len() != pairs.len() || !fits {
         report(format!("a packed sorted set is none: {payload:?}"));
     }
 }

@@ -1,12 +1,12 @@
-//! [`Directory`]: the fences of a split set, in memory. It finds the page for a rank or a place without reading the store.
+//! [`Directory`]: the fences of a split set, in memory. It finds the page for a rank or a sort key without reading the store.
 //!
-//! It has two levels: groups of up to [`GROUP_MAX`] fences, each with the sum of its live entries. A lookup by place is a binary search in
+//! It has two levels: groups of up to [`GROUP_MAX`] fences, each with the sum of its live entries. A lookup by sort key is a binary search in
 //! both levels. A lookup by rank adds up groups, and then the fences of one group.
 //!
 //! **Invariants:** the ends ascend; there is always a last page, whose end is [`LAST`]; the sums match the fences; no group is empty.
 
 use super::format::{FIRST, LAST, Page};
-use super::open::{OpenPage, Placed};
+use super::open::{OpenPage, PageEntry};
 
 /// The most fences of a group. A larger one is split.
 const GROUP_MAX: usize = if cfg!(test) { 4 } else { 256 };
@@ -91,7 +91,7 @@ impl Directory {
     }
 
     /// Drops the cached entries of a page, and returns them if there were any.
-    pub(super) fn close(&mut self, number: u32) -> Option<Vec<Placed>> {
+    pub(super) fn close(&mut self, number: u32) -> Option<Vec<PageEntry>> {
         let closed = self.open.iter_mut().filter_map(|open| open.take_if(|page| page.number() == number));
         closed.filter_map(OpenPage::into_entries).last()
     }
@@ -118,9 +118,9 @@ impl Directory {
         self.groups.iter().flat_map(|group| &group.fences).map(|fence| (&fence.end[..], fence.page))
     }
 
-    /// Finds the page for a place.
-    pub(super) fn find(&self, place: &[u8]) -> At {
-        let ends_before = |fence: &Fence| *fence.end <= *place;
+    /// Finds the page for a sort key.
+    pub(super) fn find(&self, sort_key: &[u8]) -> At {
+        let ends_before = |fence: &Fence| *fence.end <= *sort_key;
         let group = self.groups.partition_point(|group| group.fences.last().is_some_and(ends_before));
         let group = group.min(self.groups.len() - 1);
         let fences = &self.groups[group].fences;
@@ -159,7 +159,7 @@ impl Directory {
         (&fence.end, fence.page)
     }
 
-    /// Returns the first possible place of a page: the end of the previous one.
+    /// Returns the first possible sort key of a page: the end of the previous one.
     pub(super) fn start(&self, at: At) -> &[u8] {
         self.previous(at).map_or(FIRST, |before| self.get(before).0)
     }

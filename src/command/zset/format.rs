@@ -8,13 +8,13 @@
 //! | part | rest of the key | value |
 //! |---|---|---|
 //! | 1 members | hash u32, member | score f64; a long member whole |
-//! | 2 entries | page u32, place | empty; a long member whole |
+//! | 2 entries | page u32, sort key | empty; a long member whole |
 //! | 3 fences | end | page, live, dead: u32 each |
 //!
-//! A **place** gives the position of an entry in the order: its score as 8 bytes that sort like the number, then the member. So places and
-//! their bytes have the same order, and -0 is 0. A page holds the places from the end of the previous page to below its own **end**, which
-//! is any string of bytes. The end of the last page is `LAST`, above every place. Integers in keys are big-endian, in values little-endian.
-//! `member` describes the keys of long members; those with the same beginning are ordered by their digests.
+//! A **sort key** gives the position of an entry in the order: its score as 8 bytes that sort like the number, then the member. So sort
+//! keys and their bytes have the same order, and -0 is 0. A page holds the sort keys from the end of the previous page to below its own
+//! **end**, which is any string of bytes. The end of the last page is `LAST`, above every sort key. Integers in keys are big-endian, in
+//! values little-endian. `member` describes the keys of long members; those with the same beginning are ordered by their digests.
 //!
 //! A **contiguous** set has a fifth byte, 1, in its payload, and page 0 in the keys of all its entries. Only storage in memory has such sets,
 //! so no file contains one.
@@ -25,17 +25,21 @@ use crate::base::coding::{Decoder, get_u32, put_u32, put_u64};
 use crate::command::format::ELEMENT_PREFIX_BYTES;
 use crate::command::member;
 
-/// Below every place.
+/// Names of the first release.
+#[doc(hidden)]
+pub use self::sort_key as place;
+
+/// Below every sort key.
 pub(super) const FIRST: &[u8] = &[];
-/// Above every place: the end of the last page.
+/// Above every sort key: the end of the last page.
 pub(super) const LAST: &[u8] = &[0xff; 8];
 
 const MEMBERS: u8 = 1;
 const ENTRIES: u8 = 2;
 const FENCES: u8 = 3;
 const SIGN: u64 = 1 << 63;
-/// The offset of the place in an entry's key, after the part and the page number.
-const ENTRY_PLACE_AT: usize = ELEMENT_PREFIX_BYTES + 1 + 4;
+/// The offset of the sort key in an entry's key, after the part and the page number.
+const ENTRY_SORT_KEY_AT: usize = ELEMENT_PREFIX_BYTES + 1 + 4;
 const FENCE_END_AT: usize = ELEMENT_PREFIX_BYTES + 1;
 const CODE_BYTES: usize = 8;
 
@@ -60,27 +64,27 @@ fn score(code: u64) -> f64 {
     f64::from_bits(if code & SIGN == 0 { !code } else { code & !SIGN })
 }
 
-/// Returns the first possible place of a score.
+/// Returns the first possible sort key of a score.
 pub(super) fn from_score(score: f64) -> Vec<u8> {
     code(score).to_be_bytes().to_vec()
 }
 
-/// Returns the exclusive end of the places of a score.
+/// Returns the exclusive end of the sort keys of a score.
 pub(super) fn past_score(score: f64) -> Vec<u8> {
     (code(score) + 1).to_be_bytes().to_vec()
 }
 
-/// Returns the place of an entry.
-pub fn place(score: f64, name: &[u8]) -> Vec<u8> {
-    let mut place = Vec::with_capacity(CODE_BYTES + name.len().min(member::LONG_BYTES_MIN) + 1);
-    place.extend_from_slice(&code(score).to_be_bytes());
-    member::put(&mut place, name);
-    place
+/// Returns the sort key of an entry.
+pub fn sort_key(score: f64, name: &[u8]) -> Vec<u8> {
+    let mut sort_key = Vec::with_capacity(CODE_BYTES + name.len().min(member::LONG_BYTES_MIN) + 1);
+    sort_key.extend_from_slice(&code(score).to_be_bytes());
+    member::put(&mut sort_key, name);
+    sort_key
 }
 
-/// Compares an entry with a place, or with the end of a page.
-pub(super) fn is_before(score: f64, name: &[u8], place: &[u8]) -> bool {
-    let (head, tail) = place.split_at(place.len().min(CODE_BYTES));
+/// Compares an entry with a sort key, or with the end of a page.
+pub(super) fn is_before(score: f64, name: &[u8], sort_key: &[u8]) -> bool {
+    let (head, tail) = sort_key.split_at(sort_key.len().min(CODE_BYTES));
     (&code(score).to_be_bytes()[..], name) < (head, tail)
 }
 
@@ -136,11 +140,11 @@ impl Keys {
         self.key(ENTRIES, &[], 0)
     }
 
-    /// Returns the key of an entry, or the first possible key at or after a place in its page.
-    pub fn entry(&self, page: u32, place: &[u8]) -> Vec<u8> {
+    /// Returns the key of an entry, or the first possible key at or after a sort key in its page.
+    pub fn entry(&self, page: u32, sort_key: &[u8]) -> Vec<u8> {
         let page = if self.is_contiguous { 0 } else { page };
-        let mut key = self.key(ENTRIES, &page.to_be_bytes(), place.len());
-        key.extend_from_slice(place);
+        let mut key = self.key(ENTRIES, &page.to_be_bytes(), sort_key.len());
+        key.extend_from_slice(sort_key);
         key
     }
 
@@ -184,21 +188,21 @@ pub(super) fn member_hash(key: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(*key.get(ELEMENT_PREFIX_BYTES + 1..)?.first_chunk()?))
 }
 
-/// Returns the place of an entry's key.
-pub(super) fn place_of(key: &[u8]) -> &[u8] {
-    &key[ENTRY_PLACE_AT..]
+/// Returns the sort key of an entry's key.
+pub(super) fn sort_key_of(key: &[u8]) -> &[u8] {
+    &key[ENTRY_SORT_KEY_AT..]
 }
 
 /// Reads page, score and member of an entry.
 pub fn parse_entry<'k>(key: &'k [u8], value: &'k [u8]) -> Option<(u32, f64, &'k [u8])> {
-    let (page, place) = key.get(ELEMENT_PREFIX_BYTES + 1..)?.split_first_chunk()?;
-    let (score, name) = read_place(place, value)?;
+    let (page, sort_key) = key.get(ELEMENT_PREFIX_BYTES + 1..)?.split_first_chunk()?;
+    let (score, name) = read_sort_key(sort_key, value)?;
     Some((u32::from_be_bytes(*page), score, name))
 }
 
 /// Reads score and member of an entry whose page is known.
-pub(super) fn read_place<'k>(place: &'k [u8], value: &'k [u8]) -> Option<(f64, &'k [u8])> {
-    let (code, name) = place.split_first_chunk()?;
+pub(super) fn read_sort_key<'k>(sort_key: &'k [u8], value: &'k [u8]) -> Option<(f64, &'k [u8])> {
+    let (code, name) = sort_key.split_first_chunk()?;
     let whole = if name.len() == member::LONG_BYTES_MIN { value } else { name };
     Some((score(u64::from_be_bytes(*code)), whole))
 }
@@ -278,11 +282,11 @@ mod tests {
     #[test]
     fn codes_of_the_scores_that_are_special() {
         let scores = [f64::NEG_INFINITY, f64::MIN, -1.0, -f64::MIN_POSITIVE, 0.0, 5e-324, 1.0, f64::MAX, f64::INFINITY];
-        assert!(scores.windows(2).all(|pair| place(pair[0], b"z") < place(pair[1], b"a")));
+        assert!(scores.windows(2).all(|pair| sort_key(pair[0], b"z") < sort_key(pair[1], b"a")));
         assert!(scores.iter().all(|&each| score(code(each)) == each));
-        assert_eq!(place(-0.0, b"a"), place(0.0, b"a"));
-        assert!(place(f64::INFINITY, &[0xff; 9])[..] < *LAST && *FIRST < place(f64::NEG_INFINITY, b"")[..]);
-        assert_eq!(place(1.0, b"a"), b"\xbf\xf0\0\0\0\0\0\0a");
+        assert_eq!(sort_key(-0.0, b"a"), sort_key(0.0, b"a"));
+        assert!(sort_key(f64::INFINITY, &[0xff; 9])[..] < *LAST && *FIRST < sort_key(f64::NEG_INFINITY, b"")[..]);
+        assert_eq!(sort_key(1.0, b"a"), b"\xbf\xf0\0\0\0\0\0\0a");
     }
 
     proptest! {
@@ -290,9 +294,9 @@ mod tests {
         fn places_sort_as_score_and_member(a: (f64, Vec<u8>), b: (f64, Vec<u8>)) {
             prop_assume!(!a.0.is_nan() && !b.0.is_nan());
             let order = a.0.partial_cmp(&b.0).expect("no NaN").then_with(|| a.1.cmp(&b.1));
-            prop_assert_eq!(place(a.0, &a.1).cmp(&place(b.0, &b.1)), order);
-            prop_assert_eq!(is_before(a.0, &a.1, &place(b.0, &b.1)), order.is_lt());
-            prop_assert!(place(a.0, &a.1) < past_score(a.0) && place(a.0, &a.1) >= from_score(a.0));
+            prop_assert_eq!(sort_key(a.0, &a.1).cmp(&sort_key(b.0, &b.1)), order);
+            prop_assert_eq!(is_before(a.0, &a.1, &sort_key(b.0, &b.1)), order.is_lt());
+            prop_assert!(sort_key(a.0, &a.1) < past_score(a.0) && sort_key(a.0, &a.1) >= from_score(a.0));
         }
 
         #[test]

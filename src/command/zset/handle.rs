@@ -111,11 +111,11 @@ impl<'a, 'c> Zset<'a, 'c> {
         }
     }
 
-    /// Counts the entries before a place.
-    pub(super) fn count_before(&mut self, place: &[u8]) -> Result<u64, Failure> {
+    /// Counts the entries before a sort key.
+    pub(super) fn count_before(&mut self, sort_key: &[u8]) -> Result<u64, Failure> {
         match &mut self.body {
-            Body::Packed(packed) => packed.count_before(place),
-            Body::Pages(pages, _) => pages.count_before(self.ctx, place),
+            Body::Packed(packed) => packed.count_before(sort_key),
+            Body::Pages(pages, _) => pages.count_before(self.ctx, sort_key),
         }
     }
 

@@ -4,7 +4,7 @@
 //! a run in the order of all their bytes. It uses the order of the store until it reaches a run, which it then reads whole and sorts.
 
 use super::bounds::Part;
-use super::format::{LAST, from_score, place};
+use super::format::{LAST, from_score, sort_key};
 use super::handle::{ScoredMember, Visit, Zset};
 use super::span::Span;
 use crate::command::member::KEPT_BYTES;
@@ -16,7 +16,7 @@ pub(super) fn is_in_run(name: &[u8]) -> bool {
     name.len() >= KEPT_BYTES
 }
 
-/// Returns the first possible place in a member's run.
+/// Returns the first possible sort key in a member's run.
 fn run_of(score: f64, name: &[u8]) -> Vec<u8> {
     [&from_score(score), &name[..KEPT_BYTES]].concat()
 }
@@ -75,7 +75,7 @@ impl Zset<'_, '_> {
     /// Counts the entries before a member, which may be absent.
     pub(super) fn rank(&mut self, score: f64, name: &[u8]) -> Result<u64, Failure> {
         if !is_in_run(name) {
-            return self.count_before(&place(score, name));
+            return self.count_before(&sort_key(score, name));
         }
         let run = run_of(score, name);
         let before = self.run(&run)?.partition_point(|entry| entry.1[..] < *name);
@@ -91,7 +91,7 @@ impl Zset<'_, '_> {
         visit: &mut dyn FnMut(f64, &[u8]),
     ) -> Outcome {
         match part {
-            Part::Places(low, high) => self.walk(Span { low, high, skip, limit, backward }, visit),
+            Part::SortKeys(low, high) => self.walk(Span { low, high, skip, limit, backward }, visit),
             Part::Ranks(start, end) => {
                 let left = end.saturating_sub(*start).saturating_sub(skip);
                 let first = if backward { self.len() - end + skip } else { start + skip };

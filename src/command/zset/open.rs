@@ -7,8 +7,8 @@ use super::format;
 use super::handle::ScoredMember;
 use std::collections::VecDeque;
 
-/// An entry without its page number: place and value.
-pub(super) type Placed = (Vec<u8>, Vec<u8>);
+/// An entry without its page number: sort key and value.
+pub(super) type PageEntry = (Vec<u8>, Vec<u8>);
 
 /// The memory of an entry, except for its bytes.
 const ENTRY_BYTES: usize = 2 * size_of::<Vec<u8>>();
@@ -20,17 +20,17 @@ const BYTES_MAX: usize = 64 << 10;
 pub(super) struct OpenPage {
     number: u32,
     /// `None` if they exceed the limit.
-    entries: Option<VecDeque<Placed>>,
+    entries: Option<VecDeque<PageEntry>>,
     bytes: usize,
 }
 
-fn bytes_of((place, value): &Placed) -> usize {
-    place.len() + value.len() + ENTRY_BYTES
+fn bytes_of((sort_key, value): &PageEntry) -> usize {
+    sort_key.len() + value.len() + ENTRY_BYTES
 }
 
 impl OpenPage {
     /// Caches the entries read from a page.
-    pub(super) fn new(number: u32, entries: Vec<Placed>) -> OpenPage {
+    pub(super) fn new(number: u32, entries: Vec<PageEntry>) -> OpenPage {
         let mut page = OpenPage { number, bytes: entries.iter().map(bytes_of).sum(), entries: Some(entries.into()) };
         page.bound();
         page
@@ -52,12 +52,12 @@ impl OpenPage {
     }
 
     /// Returns the entries in order, if they are cached.
-    pub(super) fn entries(&self) -> Option<&VecDeque<Placed>> {
+    pub(super) fn entries(&self) -> Option<&VecDeque<PageEntry>> {
         self.entries.as_ref()
     }
 
     /// Returns the entries as a vector, if they are cached.
-    pub(super) fn into_entries(self) -> Option<Vec<Placed>> {
+    pub(super) fn into_entries(self) -> Option<Vec<PageEntry>> {
         self.entries.map(Vec::from)
     }
 
@@ -65,8 +65,9 @@ impl OpenPage {
     pub(super) fn outermost(&self, count: u64, from_end: bool) -> Option<Vec<ScoredMember>> {
         let entries = self.entries.as_ref()?;
         let count = entries.len().min(count as usize);
-        let read =
-            |(place, value): &Placed| format::read_place(place, value).map(|(score, name)| (score, name.to_vec()));
+        let read = |(sort_key, value): &PageEntry| {
+            format::read_sort_key(sort_key, value).map(|(score, name)| (score, name.to_vec()))
+        };
         if from_end {
             entries.iter().rev().take(count).map(read).collect()
         } else {
@@ -75,19 +76,19 @@ impl OpenPage {
     }
 
     /// Adds a new entry.
-    pub(super) fn insert(&mut self, place: &[u8], value: &[u8]) {
+    pub(super) fn insert(&mut self, sort_key: &[u8], value: &[u8]) {
         if let Some(entries) = &mut self.entries {
-            let entry = (place.to_vec(), value.to_vec());
+            let entry = (sort_key.to_vec(), value.to_vec());
             self.bytes += bytes_of(&entry);
-            entries.insert(entries.partition_point(|(other, _)| other[..] < *place), entry);
+            entries.insert(entries.partition_point(|(other, _)| other[..] < *sort_key), entry);
             self.bound();
         }
     }
 
     /// Removes an existing entry.
-    pub(super) fn remove(&mut self, place: &[u8]) {
+    pub(super) fn remove(&mut self, sort_key: &[u8]) {
         if let Some(entries) = &mut self.entries
-            && let Ok(at) = entries.binary_search_by(|(other, _)| other[..].cmp(place))
+            && let Ok(at) = entries.binary_search_by(|(other, _)| other[..].cmp(sort_key))
             && let Some(gone) = entries.remove(at)
         {
             self.bytes -= bytes_of(&gone);

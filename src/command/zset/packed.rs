@@ -80,11 +80,11 @@ impl Packed {
 
     /// Adds a new member.
     pub(super) fn insert(&mut self, score: f64, name: &[u8]) -> Result<(), Failure> {
-        let place = format::place(score, name);
+        let sort_key = format::sort_key(score, name);
         let mut at = self.payload.len();
         for pair in pairs(&self.payload) {
             let pair = pair?;
-            if !is_before(pair.score, pair.name, &place) {
+            if !is_before(pair.score, pair.name, &sort_key) {
                 at = pair.at.start;
                 break;
             }
@@ -105,12 +105,12 @@ impl Packed {
         Ok(())
     }
 
-    /// Counts the entries before a place.
-    pub(super) fn count_before(&self, place: &[u8]) -> Result<u64, Failure> {
+    /// Counts the entries before a sort key.
+    pub(super) fn count_before(&self, sort_key: &[u8]) -> Result<u64, Failure> {
         let mut count = 0;
         for pair in pairs(&self.payload) {
             let pair = pair?;
-            if !is_before(pair.score, pair.name, place) {
+            if !is_before(pair.score, pair.name, sort_key) {
                 break;
             }
             count += 1;

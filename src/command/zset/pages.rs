@@ -3,8 +3,8 @@
 //! For every query, the [`Directory`] finds the page, and one scan through that page finds the entries. The scan stops at the end of the
 //! page, so it never passes tombstones that a split has left.
 //!
-//! **Invariants:** a fence has the number of entries in its page. Each member has one entry, in the page of its place, and one element with
-//! its score. Only the last page may be empty. `check` verifies all of this.
+//! **Invariants:** a fence has the number of entries in its page. Each member has one entry, in the page of its sort key, and one element
+//! with its score. Only the last page may be empty. `check` verifies all of this.
 //!
 //! - When a page with [`LIVE_MAX`] entries gets another one, it is split: the upper half moves to a new page. If the new entry is at an
 //!   edge, it starts a new page instead, so that growing scores leave full pages.
@@ -13,9 +13,9 @@
 //! - When a page has few entries left, they move to the next page if that has space. So a shrinking set has few pages.
 //! - A page is deleted as one range, whatever its content.
 //!
-//! **In memory** there are no tombstones to bound, so a set is contiguous: a page is only a range of places with a count. Splits and merges
-//! change fences and move no entry. One page for the whole set would save the fences too, but ranks would then have to count through the
-//! store and the changes of the batch.
+//! **In memory** there are no tombstones to bound, so a set is contiguous: a page is only a range of sort keys with a count. Splits and
+//! merges change fences and move no entry. One page for the whole set would save the fences too, but ranks would then have to count through
+//! the store and the changes of the batch.
 //!
 //! **Every change writes its fence.** Counting pages on demand instead would save a quarter of a `ZADD` on disk. But released programs, and
 //! cluster nodes that run them, trust the stored counts.
@@ -26,7 +26,7 @@ use super::directory::{At, Directory};
 use super::format::{self, FIRST, Keys, LAST, Page, SetLayout};
 use super::handle::{Scan, ScoredMember, Visit};
 use super::long::is_in_run;
-use super::open::{OpenPage, Placed};
+use super::open::{OpenPage, PageEntry};
 use super::span::Span;
 use crate::command::db::{Companion, damaged};
 use crate::command::{Ctx, Failure};
@@ -71,7 +71,7 @@ impl Pages {
         let entries = if entries.iter().any(|(_, name)| is_in_run(name)) {
             // Long members with the same beginning have another order in the store.
             sorted.extend_from_slice(entries);
-            sorted.sort_by_cached_key(|(score, name)| format::place(*score, name));
+            sorted.sort_by_cached_key(|(score, name)| format::sort_key(*score, name));
             &sorted[..]
         } else {
             entries
@@ -84,12 +84,12 @@ impl Pages {
             pages.layout.next_page += 1;
             for &(score, name) in chunk {
                 pages.put_member(ctx, score, name);
-                let entry = pages.keys.entry(page.number, &format::place(score, name));
+                let entry = pages.keys.entry(page.number, &format::sort_key(score, name));
                 ctx.put_element(&entry, format::long(name).to_vec());
             }
-            let place = |&(score, name): &(f64, &[u8])| format::place(score, name);
+            let sort_key = |&(score, name): &(f64, &[u8])| format::sort_key(score, name);
             let end = match (chunk.last(), chunks.peek()) {
-                (Some(last), Some(next)) => format::end_between(&place(last), &place(&next[0])),
+                (Some(last), Some(next)) => format::end_between(&sort_key(last), &sort_key(&next[0])),
                 _ => LAST.to_vec(),
             };
             ctx.put_element(&pages.keys.fence(&end), format::fence_value(page));
@@ -136,17 +136,17 @@ impl Pages {
         Ok(Some(format::member_score(&value).ok_or_else(|| damaged("a score is none"))?))
     }
 
-    /// Counts the entries before a place.
-    pub(super) fn count_before(&mut self, ctx: &mut Ctx<'_>, place: &[u8]) -> Result<u64, Failure> {
+    /// Counts the entries before a sort key.
+    pub(super) fn count_before(&mut self, ctx: &mut Ctx<'_>, sort_key: &[u8]) -> Result<u64, Failure> {
         let directory = self.load(ctx)?;
-        let at = directory.find(place);
+        let at = directory.find(sort_key);
         let (end, page) = directory.get(at);
         let mut count = directory.live_before(at);
-        if place >= end {
+        if sort_key >= end {
             return Ok(count + u64::from(page.live));
         }
         let start = if ctx.planted("cmd_page_start_ignored") { FIRST } else { directory.start(at) }.to_vec();
-        let (from, to) = (self.keys.entry(page.number, &start), self.keys.entry(page.number, place));
+        let (from, to) = (self.keys.entry(page.number, &start), self.keys.entry(page.number, sort_key));
         let mut walk = ctx.elements(&from, &to, false)?;
         while walk.next()?.is_some() {
             count += 1;
@@ -272,18 +272,18 @@ impl Pages {
 
     /// Adds an entry for a new member.
     pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, score: f64, name: &[u8]) -> Result<(), Failure> {
-        let place = format::place(score, name);
+        let sort_key = format::sort_key(score, name);
         let directory = self.load(ctx)?;
-        let mut at = directory.find(&place);
+        let mut at = directory.find(&sort_key);
         let live_max = ctx.internal_limit("cmd.page_entries", LIVE_MAX.into()).max(SPLIT_MIN) as u32;
         if directory.get(at).1.live >= live_max {
-            at = self.split(ctx, at, &place)?;
+            at = self.split(ctx, at, &sort_key)?;
         }
         let page = self.directory().get(at).1;
-        ctx.put_element(&self.keys.entry(page.number, &place), format::long(name).to_vec());
+        ctx.put_element(&self.keys.entry(page.number, &sort_key), format::long(name).to_vec());
         self.set(ctx, at, Page { live: page.live + 1, ..page });
         if !ctx.planted("cmd_open_page_stale") {
-            self.directory().kept_of(page.number).for_each(|open| open.insert(&place, format::long(name)));
+            self.directory().kept_of(page.number).for_each(|open| open.insert(&sort_key, format::long(name)));
         }
         self.put_member(ctx, score, name);
         Ok(())
@@ -320,7 +320,7 @@ impl Pages {
     }
 
     /// Reads all entries of a page that is about to be replaced or cached, and checks their number against the fence.
-    fn read(&mut self, ctx: &Ctx<'_>, at: At, page: Page) -> Result<Vec<Placed>, Failure> {
+    fn read(&mut self, ctx: &Ctx<'_>, at: At, page: Page) -> Result<Vec<PageEntry>, Failure> {
         if let Some(entries) = self.directory().close(page.number) {
             return Ok(entries);
         }
@@ -328,7 +328,7 @@ impl Pages {
         let mut found = Vec::with_capacity(page.live as usize);
         let mut walk = ctx.elements(&from, &to, false)?;
         while let Some((key, value)) = walk.next()? {
-            found.push((format::place_of(key).to_vec(), value.to_vec()));
+            found.push((format::sort_key_of(key).to_vec(), value.to_vec()));
         }
         if found.len() != page.live as usize {
             return Err(damaged("a fence counts what its page has not").into());
@@ -336,16 +336,16 @@ impl Pages {
         Ok(found)
     }
 
-    /// Makes space in a full page for an entry at `place`. Returns the page for the entry.
-    fn split(&mut self, ctx: &mut Ctx<'_>, at: At, place: &[u8]) -> Result<At, Failure> {
+    /// Makes space in a full page for an entry at `sort_key`. Returns the page for the entry.
+    fn split(&mut self, ctx: &mut Ctx<'_>, at: At, sort_key: &[u8]) -> Result<At, Failure> {
         let page = self.directory().get(at).1;
         let entries = self.read(ctx, at, page)?;
         let (first, last) = (&entries[0].0, &entries[entries.len() - 1].0);
         let number = self.new_page()?;
         let new = Page { number, live: 0, dead: 0 };
-        if place < &first[..] {
+        if sort_key < &first[..] {
             self.insert_fence(ctx, at, first, new);
-        } else if place > &last[..] {
+        } else if sort_key > &last[..] {
             self.set(ctx, at, new);
             self.insert_fence(ctx, at, &[last, &[0][..]].concat(), page);
         } else {
@@ -357,14 +357,16 @@ impl Pages {
             let lost = u32::from(ctx.planted("cmd_fence_count_lost"));
             self.insert_fence(ctx, at, &middle, Page { live: half as u32 - lost, ..page });
         }
-        Ok(self.directory().find(place))
+        Ok(self.directory().find(sort_key))
     }
 
     /// Writes entries to another page. Returns their number.
-    fn move_to(&mut self, ctx: &mut Ctx<'_>, page: u32, entries: &[Placed]) -> u32 {
+    fn move_to(&mut self, ctx: &mut Ctx<'_>, page: u32, entries: &[PageEntry]) -> u32 {
         self.directory().close(page);
         if !self.layout.is_contiguous {
-            entries.iter().for_each(|(place, value)| ctx.put_element(&self.keys.entry(page, place), value.clone()));
+            entries
+                .iter()
+                .for_each(|(sort_key, value)| ctx.put_element(&self.keys.entry(page, sort_key), value.clone()));
         }
         entries.len() as u32
     }
@@ -377,15 +379,15 @@ impl Pages {
     /// Removes the entries of members, given in order. Some must remain.
     pub(super) fn remove(&mut self, ctx: &mut Ctx<'_>, entries: &[(f64, Vec<u8>)]) -> Result<(), Failure> {
         self.load(ctx)?;
-        let mut places: Vec<Vec<u8>> = entries.iter().map(|(score, name)| format::place(*score, name)).collect();
+        let mut sort_keys: Vec<Vec<u8>> = entries.iter().map(|(score, name)| format::sort_key(*score, name)).collect();
         // Long members with the same beginning have another order in the store.
-        places.sort_unstable();
-        let mut rest = &places[..];
+        sort_keys.sort_unstable();
+        let mut rest = &sort_keys[..];
         while let Some(first) = rest.first() {
             let directory = self.directory();
             let at = directory.find(first);
             let (end, page) = directory.get(at);
-            let (here, others) = rest.split_at(rest.partition_point(|place| &place[..] < end).max(1));
+            let (here, others) = rest.split_at(rest.partition_point(|sort_key| &sort_key[..] < end).max(1));
             self.remove_from(ctx, at, page, here)?;
             rest = others;
         }
@@ -396,22 +398,24 @@ impl Pages {
     }
 
     /// Removes entries of one page.
-    fn remove_from(&mut self, ctx: &mut Ctx<'_>, at: At, page: Page, places: &[Vec<u8>]) -> Result<(), Failure> {
-        let gone = places.len() as u32;
+    fn remove_from(&mut self, ctx: &mut Ctx<'_>, at: At, page: Page, sort_keys: &[Vec<u8>]) -> Result<(), Failure> {
+        let gone = sort_keys.len() as u32;
         let live = page.live.checked_sub(gone).ok_or_else(|| damaged("a fence counts what its page has not"))?;
         if live == 0 {
             if self.layout.is_contiguous {
                 let (from, to) = self.keys_of(at, page);
-                match places {
-                    [place] => ctx.delete_element(&self.keys.entry(page.number, place)),
+                match sort_keys {
+                    [sort_key] => ctx.delete_element(&self.keys.entry(page.number, sort_key)),
                     _ => ctx.delete_elements(&from, &to),
                 }
             }
             self.vacate(ctx, page.number, FIRST);
             return self.empty(ctx, at);
         }
-        places.iter().for_each(|place| ctx.delete_element(&self.keys.entry(page.number, place)));
-        self.directory().kept_of(page.number).for_each(|open| places.iter().for_each(|place| open.remove(place)));
+        sort_keys.iter().for_each(|sort_key| ctx.delete_element(&self.keys.entry(page.number, sort_key)));
+        self.directory()
+            .kept_of(page.number)
+            .for_each(|open| sort_keys.iter().for_each(|sort_key| open.remove(sort_key)));
         // A contiguous set does not wear, and only records that entries were removed.
         let page = Page { live, dead: if self.layout.is_contiguous { 1 } else { page.dead + gone }, ..page };
         if live <= SPARSE && self.join(ctx, at, page)? {
@@ -447,7 +451,7 @@ impl Pages {
         Ok(true)
     }
 
-    /// Takes the entries from a place on out of a page. In a contiguous set their keys stay, since they name no page.
+    /// Takes the entries from a sort key on out of a page. In a contiguous set their keys stay, since they name no page.
     fn vacate(&mut self, ctx: &mut Ctx<'_>, number: u32, from: &[u8]) {
         self.directory().close(number);
         if !self.layout.is_contiguous {

@@ -81,7 +81,7 @@ impl Options {
 /// The range of members that a command requests.
 pub(super) enum Query<'a> {
     Ranks(i64, i64),
-    Places(Bounds<'a>, (i64, i64)),
+    SortKeys(Bounds<'a>, (i64, i64)),
 }
 
 /// Converts the first and last rank, which may count from the end, into the first rank and the number of members.
@@ -99,7 +99,7 @@ impl Query<'_> {
     pub(super) fn is_everything(&self, zset: &Zset<'_, '_>) -> bool {
         match self {
             Query::Ranks(start, stop) => ranks(*start, *stop, zset.len()) == Some((0, zset.len())),
-            Query::Places(bounds, limit) => bounds.are_open() && *limit == (0, -1),
+            Query::SortKeys(bounds, limit) => bounds.are_open() && *limit == (0, -1),
         }
     }
 
@@ -110,7 +110,7 @@ impl Query<'_> {
                 Some((first, count)) => zset.walk(Span::ranks(first, count, backward), visit),
                 None => Ok(()),
             },
-            Query::Places(bounds, (offset, count)) => {
+            Query::SortKeys(bounds, (offset, count)) => {
                 let part = bounds.part(zset)?;
                 let Ok(skip) = u64::try_from(offset) else { return Ok(()) };
                 let limit = u64::try_from(count).unwrap_or(u64::MAX);
@@ -136,8 +136,8 @@ fn parse<'a>(args: &[&'a [u8]], mut options: Options, stores: bool) -> Result<(Q
     let (min, max) = if options.backward == Some(true) { (args[1], args[0]) } else { (args[0], args[1]) };
     let query = match by {
         By::Rank => Query::Ranks(integer(args[0])?, integer(args[1])?),
-        By::Score => Query::Places(Bounds::scores(min, max)?, limit),
-        By::Name => Query::Places(Bounds::names(min, max)?, limit),
+        By::Score => Query::SortKeys(Bounds::scores(min, max)?, limit),
+        By::Name => Query::SortKeys(Bounds::names(min, max)?, limit),
     };
     Ok((query, options))
 }

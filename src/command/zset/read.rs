@@ -35,8 +35,8 @@ fn count(ctx: &mut Ctx<'_>, args: &[&[u8]], bounds: Bounds<'_>, out: &mut Encode
     let mut count = 0;
     if let Some(mut zset) = Zset::open(ctx, args[1])? {
         count = match bounds.part(&mut zset)? {
-            Part::Places(low, high) if low >= high => 0,
-            Part::Places(low, high) => zset.count_before(&high)? - zset.count_before(&low)?,
+            Part::SortKeys(low, high) if low >= high => 0,
+            Part::SortKeys(low, high) => zset.count_before(&high)? - zset.count_before(&low)?,
             Part::Ranks(start, end) => end.saturating_sub(start),
         };
     }

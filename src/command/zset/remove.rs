@@ -19,19 +19,19 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("zpopmin", |ctx, args, out| zpop(ctx, args, false, out), "key [count]", Keys::FIRST, WRITE | FAST)
         .docs(SORTED_SET, "5.0.0", "O(log(N)) a member", "Removes the members with the lowest scores.")
         .key_flags(&["RW access delete"]),
-    Command::new("zremrangebylex", |ctx, args, out| remove(ctx, args, by_place(Bounds::names(args[2], args[3])?), "zremrangebylex", out),
+    Command::new("zremrangebylex", |ctx, args, out| remove(ctx, args, by_sort_key(Bounds::names(args[2], args[3])?), "zremrangebylex", out),
         "key min max", Keys::FIRST, WRITE)
         .docs(SORTED_SET, "2.8.9", "O(log(N) + members removed)", "Removes members by name.").key_flags(&["RW delete"]),
     Command::new("zremrangebyrank", |ctx, args, out| remove(ctx, args, Query::Ranks(integer(args[2])?, integer(args[3])?), "zremrangebyrank", out),
         "key start stop", Keys::FIRST, WRITE)
         .docs(SORTED_SET, "2.0.0", "O(log(N) + members removed)", "Removes members by rank.").key_flags(&["RW delete"]),
-    Command::new("zremrangebyscore", |ctx, args, out| remove(ctx, args, by_place(Bounds::scores(args[2], args[3])?), "zremrangebyscore", out),
+    Command::new("zremrangebyscore", |ctx, args, out| remove(ctx, args, by_sort_key(Bounds::scores(args[2], args[3])?), "zremrangebyscore", out),
         "key min:double max:double", Keys::FIRST, WRITE)
         .docs(SORTED_SET, "1.2.0", "O(log(N) + members removed)", "Removes members by score.").key_flags(&["RW delete"]),
 ];
 
-fn by_place(bounds: Bounds<'_>) -> Query<'_> {
-    Query::Places(bounds, (0, -1))
+fn by_sort_key(bounds: Bounds<'_>) -> Query<'_> {
+    Query::SortKeys(bounds, (0, -1))
 }
 
 /// Removes a range. Replies with the number of removed members.

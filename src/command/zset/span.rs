@@ -2,7 +2,7 @@
 
 use super::format::{FIRST, LAST};
 
-/// The entries from one place to below another, in one direction. The first `skip` are skipped, and at most `limit` follow.
+/// The entries from one sort key to below another, in one direction. The first `skip` are skipped, and at most `limit` follow.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Span<'s> {
     pub(super) low: &'s [u8],

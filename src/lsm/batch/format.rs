@@ -132,7 +132,7 @@ impl<'a> LogRecords<'a> {
         for _ in 0..count {
             let operation = operations.next().ok_or("log record with fewer operations than its header says")??;
             if is_timed(operation.kind) && !is_committed(operation.value) {
-                return Err("operation with no moment at which its value expires, or at which it was committed");
+                return Err("operation with no time at which its value expires, or at which it was committed");
             }
         }
         let operations = &rest[..operations.position()];
@@ -194,7 +194,7 @@ impl<'a> Operations<'a> {
             return Err("range delete with an end over its limit or not behind its begin");
         }
         if is_timed(kind) && value.len() < EXPIRY_BYTES {
-            return Err("operation with its moment cut short");
+            return Err("operation with its time cut short");
         }
         Ok(Operation { keyspace, kind, key, value })
     }

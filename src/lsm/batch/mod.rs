@@ -203,7 +203,7 @@ impl WriteBatch {
         Ok(at)
     }
 
-    /// Returns the operation at offset `at`, which came from [`try_push`](Self::try_push) or [`places`](Self::places).
+    /// Returns the operation at offset `at`, which came from [`try_push`](Self::try_push) or [`positions`](Self::positions).
     pub(super) fn operation_at(&self, at: usize) -> Operation<'_> {
         let operation = Operations::new(&self.operations[at..]).next().expect("an operation lies there");
         operation.expect("a batch holds what it encoded")
@@ -252,7 +252,7 @@ impl WriteBatch {
     ///
     /// # Errors
     /// The operands or the batch exceed their size limit with the added bytes.
-    pub(super) fn set_moment(&mut self, now: u64) -> Result<()> {
+    pub(super) fn set_time(&mut self, now: u64) -> Result<()> {
         if !self.merged.is_empty() {
             self.time_merges(now)?;
         }
@@ -269,7 +269,7 @@ impl WriteBatch {
         for operation in self.iter() {
             match operation.kind {
                 ValueKind::Merge => {
-                    let value = ttl::format::with_moment(now, operation.value);
+                    let value = ttl::format::with_time(now, operation.value);
                     timed.push(Operation { kind: ValueKind::TimedMerge, value: &value, ..operation });
                 }
                 _ => timed.push(operation),
@@ -325,7 +325,7 @@ impl WriteBatch {
     }
 
     /// Returns the operations in the order they were added, each with its offset.
-    pub(super) fn places(&self) -> impl Iterator<Item = (usize, Operation<'_>)> {
+    pub(super) fn positions(&self) -> impl Iterator<Item = (usize, Operation<'_>)> {
         let mut operations = Operations::new(&self.operations);
         std::iter::from_fn(move || {
             let at = operations.position();

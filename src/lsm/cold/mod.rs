@@ -35,8 +35,8 @@ use std::path::{Path, PathBuf};
 /// Checkpoints and backups hold all tables in one directory.
 ///
 /// ```
-/// # let place = tempfile::tempdir()?;
-/// # let (fast, large) = (place.path().join("fast"), place.path().join("large"));
+/// # let scratch = tempfile::tempdir()?;
+/// # let (fast, large) = (scratch.path().join("fast"), scratch.path().join("large"));
 /// use aidb::{ColdStorage, DB, Options};
 ///
 /// let db = DB::open(&fast, Options { cold: Some(ColdStorage::at(&large)), ..Options::default() })?;

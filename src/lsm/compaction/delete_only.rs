@@ -51,7 +51,7 @@ fn is_expired<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Arc<Table<E
     let is_older = |other: &Arc<Table<E>>| other.info().seq_max < info.seq_max && other.info().meets(info);
     // Operands in other tables need the expiry time of their base, so keep the table if there are merges.
     of.tree.merged_by().is_none()
-        && expiries.last <= oldest.moment
+        && expiries.last <= oldest.time
         && info.seq_max <= oldest.seq
         && expiries.count + info.tombstones == info.entries
         && (of.env.planted("expired_table_hides_nothing")

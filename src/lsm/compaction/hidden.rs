@@ -57,8 +57,8 @@ impl<'v, E: Env> Hidden<'v, E> {
             let apart: u64 = info.values.iter().map(|used| used.bytes).sum();
             return (info.file_bytes + apart) / info.entries.max(1);
         }
-        let place = Some((info.file_no, block.offset));
-        if std::mem::replace(&mut self.last, place) == place { 0 } else { block.bytes }
+        let position = Some((info.file_no, block.offset));
+        if std::mem::replace(&mut self.last, position) == position { 0 } else { block.bytes }
     }
 
     /// Returns the sum and resets it.

@@ -133,7 +133,7 @@ pub(in crate::lsm) fn with_garbage<E: Env>(
     })
 }
 
-/// Returns the next moment after `now` at which more values of a table have expired.
+/// Returns the next time after `now` at which more values of a table have expired.
 pub(in crate::lsm) fn next_expiry<E: Env>(trees: &[PickerInput<'_, E>], now: u64) -> Option<u64> {
     let tables = trees.iter().flat_map(|of| of.version.tables());
     tables.filter_map(|(_, table)| table.expiries()?.next(now)).min()
@@ -150,7 +150,7 @@ fn with_tombstones<E: Env>(
     let levels = of.version.levels().iter().enumerate().skip(1);
     levels.flat_map(|(level, tables)| tables.iter().map(move |table| (level, table))).find_map(|(level, table)| {
         let info = table.info();
-        let expired = table.expiries().map_or(0, |expiries| expiries.expired(oldest.moment));
+        let expired = table.expiries().map_or(0, |expiries| expiries.expired(oldest.time));
         let gone = info.tombstones + expired;
         let many = gone > 0 && gone * 100 >= info.entries * percent;
         let has_ranges = percent == IDLE_PERCENT && info.ranges.is_some();

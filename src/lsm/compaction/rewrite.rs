@@ -46,7 +46,7 @@ pub(in crate::lsm) struct Rewrite<'a, E: Env> {
     env: &'a E,
     retention: Retention,
     /// For each stripe, the earliest clock time at which one of its readers checks expiry.
-    moments: Vec<u64>,
+    times: Vec<u64>,
     merger: Merger,
     filtering: Option<Filtering>,
     /// True if the filter removed or changed an entry.
@@ -84,16 +84,16 @@ impl<'a, E: Env> Rewrite<'a, E> {
         filtering: Option<Filtering>,
         values: Arc<ValueFiles<E>>,
     ) -> Rewrite<'a, E> {
-        let mut moments: Vec<u64> = readers.iter().map(|at| at.moment).collect();
+        let mut times: Vec<u64> = readers.iter().map(|at| at.time).collect();
         if env.planted("ttl_dropped_under_snapshot") {
-            let latest = moments[moments.len() - 1];
-            moments.fill(latest);
+            let latest = times[times.len() - 1];
+            times.fill(latest);
         }
         let retention = Retention::new(readers.into_iter().map(|at| at.seq).collect(), ranges);
         let (has_filtered, run) = (Cell::new(false), OperandRun::default());
         let below = Box::new(|_: &[u8], _: &[Operand]| Expiry::until(u64::MAX));
         let newer = Box::new(|_: &[u8]| false);
-        Rewrite { env, retention, moments, merger, filtering, has_filtered, values, below, newer, run }
+        Rewrite { env, retention, times, merger, filtering, has_filtered, values, below, newer, run }
     }
 
     /// Sets the surroundings of the input. `below` returns when the value below a run may expire. `newer` returns true for keys that may have
@@ -136,12 +136,12 @@ impl<'a, E: Env> Rewrite<'a, E> {
         let (key, mut tag, mut value) = entry;
         let stripe = self.retention.stripe_of(tag);
         let mut expired = None;
-        if tag.kind() == ValueKind::Expired || (expires(tag) && ttl::has_expired(value, self.moments[stripe])) {
+        if tag.kind() == ValueKind::Expired || (expires(tag) && ttl::has_expired(value, self.times[stripe])) {
             self.env.reached("lsm.ttl_dropped");
             expired = ttl::format::decode(value).map(|(expiry, _)| expiry);
             (tag, value) = (Tag::new(tag.seq(), ValueKind::Delete), &[]);
         }
-        let fate = self.retention.judge(key, tag, || bottom);
+        let decision = self.retention.judge(key, tag, || bottom);
         let same_key = key == self.run.key;
         let same_stripe = stripe == self.run.stripe || self.env.planted("merge_across_snapshot");
         let is_long = self.run.bytes as u64 > self.env.limit("lsm.merge_run", RUN_BYTES_MAX);
@@ -149,7 +149,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
             let more = same_key && !(is_long && self.env.planted("merge_run_cut_taken_for_whole"));
             self.end_run(more, out)?;
         }
-        match (fate, tag.kind()) {
+        match (decision, tag.kind()) {
             (RetainDecision::Hidden, _) => return Ok(()),
             (_, kind) if kind.is_merge() => {
                 self.run.push(key, stripe, bottom, Operand::of(tag, value.into()));
@@ -173,9 +173,9 @@ impl<'a, E: Env> Rewrite<'a, E> {
         }
         match expired {
             Some(expired) if self.has_newer(key) => {
-                out((key, Tag::new(tag.seq(), ValueKind::Expired), &ttl::format::with_moment(expired, &[])))
+                out((key, Tag::new(tag.seq(), ValueKind::Expired), &ttl::format::with_time(expired, &[])))
             }
-            _ if fate == RetainDecision::Kept => self.emit((key, tag, value), stripe, bottom, out),
+            _ if decision == RetainDecision::Kept => self.emit((key, tag, value), stripe, bottom, out),
             _ => Ok(()),
         }
     }
@@ -234,7 +234,7 @@ impl<'a, E: Env> Rewrite<'a, E> {
             return Ok(false);
         };
         self.env.reached("lsm.merge_combined");
-        let (tag, stored) = (Tag::new(run[0].seq, ValueKind::PutTtl), ttl::format::with_moment(expiry, &merged));
+        let (tag, stored) = (Tag::new(run[0].seq, ValueKind::PutTtl), ttl::format::with_time(expiry, &merged));
         self.emit((key, tag, &stored), self.run.stripe, bottom, out)?;
         self.run.clear();
         Ok(true)
@@ -376,7 +376,7 @@ mod tests {
         let merger = Merger { operator, name: Some("picky".into()) };
         // The last reader stands for all future ones.
         let after = readers.iter().rev().nth(1).map_or(SeqNum(0), |seq| SeqNum(*seq));
-        let readers = readers.iter().map(|seq| ReadPoint { seq: SeqNum(*seq), moment: 10 * seq }).collect();
+        let readers = readers.iter().map(|seq| ReadPoint { seq: SeqNum(*seq), time: 10 * seq }).collect();
         let filtering = Some(Filtering { filter: Arc::new(Marks), level: 3, after });
         let mut rewrite = Rewrite::new(&StdEnv, readers, None, merger, filtering, Arc::default());
         let mut written = Vec::new();
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_merged_without_a_moment_outlives_the_value() {
+    fn what_is_merged_without_a_time_outlives_the_value() {
         let entries = [("a", 6, Merge, "2"), ("a", 5, Merge, "1"), ("a", 4, PutTtl, AT_80)];
         let beside = ["a Merge@6 12".to_string(), format!("a PutTtl@4 {SHOWN_80}")];
         assert_eq!(rewritten(&[7], true, Some(true), &entries), beside);

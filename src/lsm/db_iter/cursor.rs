@@ -376,7 +376,7 @@ impl Cursor {
     /// Returns the recorded dead range that contains `key`, in which this reader sees no entry.
     fn stretch_around(&self, key: &[u8]) -> Option<KeySpan> {
         let notes = self.view.notes.as_ref()?;
-        notes.stretches.around(key, ReadPoint { seq: self.view.seq, moment: self.view.moment }, notes.sees)
+        notes.stretches.around(key, ReadPoint { seq: self.view.seq, time: self.view.time }, notes.sees)
     }
 
     /// Skips a recorded dead range at the beginning of the current run of dead keys. This is needed with range tombstones, because the
@@ -398,7 +398,7 @@ impl Cursor {
     #[cold]
     fn leave_note(&self, span: KeySpan) {
         if let Some(notes) = &self.view.notes {
-            notes.stretches.passed(span, ReadPoint { seq: self.view.seq, moment: self.view.moment }, notes.sees);
+            notes.stretches.passed(span, ReadPoint { seq: self.view.seq, time: self.view.time }, notes.sees);
         }
     }
 
@@ -548,7 +548,7 @@ impl Cursor {
     fn stored(&self) -> Option<Value> {
         match self.iter.tag().kind() {
             ValueKind::Put | ValueKind::PutRef => Some(self.iter.value_owned()),
-            ValueKind::PutTtl | ValueKind::PutTtlRef => ttl::alive(&self.iter.value_owned(), self.view.moment),
+            ValueKind::PutTtl | ValueKind::PutTtlRef => ttl::alive(&self.iter.value_owned(), self.view.time),
             _ => None,
         }
     }

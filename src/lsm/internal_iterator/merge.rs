@@ -160,8 +160,8 @@ impl MergingIterator {
         let key = children[first.child].key();
         let shared = others.iter().fold(key.len(), |len, other| common_len(&key[..len], children[other.child].key()));
         prefix.extend_from_slice(&key[..shared.saturating_sub(SLACK_BYTES)]);
-        for place in heap {
-            *place = HeapEntry::new(place.child, (children[place.child].key(), place.tag), prefix.len());
+        for position in heap {
+            *position = HeapEntry::new(position.child, (children[position.child].key(), position.tag), prefix.len());
         }
     }
 
@@ -182,11 +182,11 @@ impl MergingIterator {
         }
     }
 
-    /// Positions every child with `place`, and builds the heap.
-    fn place_all(
+    /// Positions every child with `position`, and builds the heap.
+    fn position_all(
         &mut self,
         backward: bool,
-        mut place: impl FnMut(usize, &mut dyn InternalIterator) -> Result<()>,
+        mut position: impl FnMut(usize, &mut dyn InternalIterator) -> Result<()>,
     ) -> Result<()> {
         if let Some(error) = &self.error {
             return Err(error.clone());
@@ -194,7 +194,7 @@ impl MergingIterator {
         self.backward = backward;
         self.heap.clear();
         for (number, child) in self.children.iter_mut().enumerate() {
-            if let Err(error) = place(number, &mut **child) {
+            if let Err(error) = position(number, &mut **child) {
                 self.heap.clear();
                 self.error = Some(error.clone());
                 return Err(error);
@@ -252,7 +252,7 @@ impl MergingIterator {
         let tag = self.children[current].tag();
         let at_pivot =
             |child: &dyn InternalIterator| child.valid() && (child.key(), child.tag()) == (pivot.as_slice(), tag);
-        let placed = self.place_all(backward, |number, child| match (number == current, backward) {
+        let positioned = self.position_all(backward, |number, child| match (number == current, backward) {
             (true, false) => child.next(),
             (true, true) => child.prev(),
             (false, false) => {
@@ -266,7 +266,7 @@ impl MergingIterator {
             }
         });
         self.pivot = pivot;
-        placed
+        positioned
     }
 }
 
@@ -282,28 +282,28 @@ impl InternalIterator for MergingIterator {
         if let Some(only) = self.only() {
             return only.seek_to_first();
         }
-        self.place_all(false, |_, child| child.seek_to_first())
+        self.position_all(false, |_, child| child.seek_to_first())
     }
 
     fn seek_to_last(&mut self) -> Result<()> {
         if let Some(only) = self.only() {
             return only.seek_to_last();
         }
-        self.place_all(true, |_, child| child.seek_to_last())
+        self.position_all(true, |_, child| child.seek_to_last())
     }
 
     fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {
         if let Some(only) = self.only() {
             return only.seek(key, tag);
         }
-        self.place_all(false, |_, child| child.seek(key, tag))
+        self.position_all(false, |_, child| child.seek(key, tag))
     }
 
     fn seek_for_prev(&mut self, key: &[u8], tag: Tag) -> Result<()> {
         if let Some(only) = self.only() {
             return only.seek_for_prev(key, tag);
         }
-        self.place_all(true, |_, child| child.seek_for_prev(key, tag))
+        self.position_all(true, |_, child| child.seek_for_prev(key, tag))
     }
 
     fn next(&mut self) -> Result<()> {

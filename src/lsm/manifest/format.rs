@@ -38,7 +38,7 @@
 //! | 10 | number of the next keyspace: v |
 //! | 11 | name of the operator that the keyspace's merges are made for, 1 to 255 bytes of UTF-8, a slice |
 //! | 12 | range tombstones of the table that the field 5 before it adds: their number v, begin slice, end slice (empty: none) |
-//! | 13 | latest moment of the clock by which values expire, in microseconds since 1970-01-01 UTC: v; 0 if it is unknown. If the field stands twice, the first one is the wall clock at that moment, which showed another time |
+//! | 13 | latest time of the clock by which values expire, in microseconds since 1970-01-01 UTC: v; 0 if it is unknown. If the field stands twice, the first one is the wall clock at that time, which showed another time |
 //! | 14 | number of the key, not 0, that the table is encrypted with which the field 5 before it adds: v |
 //! | 16 | file of values added: file number v, file bytes v, values v. It is there until no table of the keyspace refers to it |
 //! | 17 | what the table that the field 5 before it adds refers to in files of values: their number v, then of each, ascending: file number v, values v, bytes v |
@@ -169,7 +169,7 @@ impl VersionEdit {
                     let (_, table) = edit.tree().added.last_mut().ok_or("range tombstones of no table")?;
                     decode_ranges(&mut decoder).map(|ranges| table.ranges = Some(ranges))
                 }
-                13 => decoder.varint().map(|moment| edit.wall = edit.clock.replace(moment)),
+                13 => decoder.varint().map(|time| edit.wall = edit.clock.replace(time)),
                 14 => {
                     let (_, table) = edit.tree().added.last_mut().ok_or("a key of no table")?;
                     let key_id = decoder.varint().and_then(|key_id| u32::try_from(key_id).ok());
@@ -181,7 +181,7 @@ impl VersionEdit {
                     decode_uses(&mut decoder).map(|uses| table.values = uses)
                 }
                 19 => {
-                    let (_, table) = edit.tree().added.last_mut().ok_or("a place of no table")?;
+                    let (_, table) = edit.tree().added.last_mut().ok_or("a location of no table")?;
                     table.is_cold = true;
                     Some(())
                 }

@@ -13,7 +13,7 @@
 //!   still use them.
 //!
 //! **Why a reader finds its chunk.** The writer adds a chunk to the directory, and stores a new directory, before it allocates from the
-//! chunk. A reader gets a place through an acquiring load of a reference that the writer published later. It therefore sees a directory
+//! chunk. A reader gets an address through an acquiring load of a reference that the writer published later. It therefore sees a directory
 //! that contains the chunk. It loads the directory with `Acquire`, because an even newer one may be there.
 //!
 //! Limit: 32,767 chunks, each of at least a quarter of 1 MiB once the first few are full.
@@ -108,7 +108,7 @@ impl Arena {
         unsafe { self.alloc_at(bytes, ALIGN) }.1
     }
 
-    /// As [`alloc`](Self::alloc), aligned to `align`. Also returns the place, with which [`at`](Self::at) finds the allocation.
+    /// As [`alloc`](Self::alloc), aligned to `align`. Also returns the address, with which [`at`](Self::at) finds the allocation.
     ///
     /// # Safety
     /// As for `alloc`.
@@ -137,21 +137,21 @@ impl Arena {
         chunks.free = unsafe { start.add(bytes) };
         chunks.free_bytes -= gap + bytes;
         let offset = (start.addr() - chunks.shared_start.addr()) / ALIGN;
-        let place = chunks.shared << OFFSET_BITS | offset as u32;
-        (place, NonNull::new(start).expect("a chunk does not start at null"))
+        let address = chunks.shared << OFFSET_BITS | offset as u32;
+        (address, NonNull::new(start).expect("a chunk does not start at null"))
     }
 
-    /// Returns the start of the allocation at `place`.
+    /// Returns the start of the allocation at `address`.
     ///
     /// # Safety
-    /// `place` came from [`alloc_at`](Self::alloc_at) of this arena, by way of a release store and an acquiring load if it
+    /// `address` came from [`alloc_at`](Self::alloc_at) of this arena, by way of a release store and an acquiring load if it
     /// came from another thread.
     #[inline]
-    pub(super) unsafe fn at(&self, place: ArenaRef) -> *mut u8 {
+    pub(super) unsafe fn at(&self, address: ArenaRef) -> *mut u8 {
         // SAFETY: the loaded directory contains the chunk (see the top of the file), and the offset lies within the chunk.
         unsafe {
-            let chunk = *self.directory.load(Ordering::Acquire).add((place >> OFFSET_BITS) as usize);
-            chunk.add((place & OFFSET_MASK) as usize * ALIGN)
+            let chunk = *self.directory.load(Ordering::Acquire).add((address >> OFFSET_BITS) as usize);
+            chunk.add((address & OFFSET_MASK) as usize * ALIGN)
         }
     }
 
@@ -161,7 +161,7 @@ impl Arena {
         let chunk = memory.start();
         chunks.all.push(memory);
         let number = chunks.all.len();
-        assert!(number < CHUNKS_MAX, "a memtable of more chunks than places can tell apart");
+        assert!(number < CHUNKS_MAX, "a memtable of more chunks than addresses can tell apart");
         if number >= chunks.directory_len {
             self.grow_directory(chunks);
         }
@@ -248,16 +248,16 @@ mod tests {
             let bytes = if round % 500 == 7 { 3 << 20 } else { round % 97 };
             let align = if round % 3 == 0 { ALIGN_MAX } else { ALIGN };
             // SAFETY: one thread.
-            let (place, piece) = unsafe { arena.alloc_at(bytes, align) };
+            let (address, piece) = unsafe { arena.alloc_at(bytes, align) };
             assert_eq!(piece.as_ptr() as usize % align, 0);
-            assert_ne!(place, 0);
+            assert_ne!(address, 0);
             // SAFETY: the arena allocated that many bytes, and nothing else uses them.
             unsafe { piece.as_ptr().write_bytes(round as u8, bytes) };
-            pieces.push((place, piece, bytes, round as u8));
+            pieces.push((address, piece, bytes, round as u8));
         }
-        for (place, piece, bytes, fill) in pieces {
-            // SAFETY: the place is this arena's.
-            assert_eq!(unsafe { arena.at(place) }, piece.as_ptr());
+        for (address, piece, bytes, fill) in pieces {
+            // SAFETY: the address is this arena's.
+            assert_eq!(unsafe { arena.at(address) }, piece.as_ptr());
             // SAFETY: written above, and the arena is alive.
             let bytes = unsafe { std::slice::from_raw_parts(piece.as_ptr(), bytes) };
             assert!(bytes.iter().all(|byte| *byte == fill));

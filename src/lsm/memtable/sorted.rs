@@ -22,7 +22,7 @@ use std::sync::{Arc, OnceLock};
 pub(in crate::lsm) struct SortedBatch {
     batch: WriteBatch,
     /// The operations in internal key order.
-    places: Vec<OperationRef>,
+    positions: Vec<OperationRef>,
     /// Length of the common prefix of all keys.
     shared: usize,
     before: OnceLock<SeqNum>,
@@ -50,18 +50,18 @@ impl SortedBatch {
         }
         let first = batch.operation_at(0).key;
         let shared = batch.iter().fold(first.len(), |shared, operation| common_len(&first[..shared], operation.key));
-        let place = |(number, (at, operation)): (usize, (usize, Operation<'_>))| OperationRef {
+        let position = |(number, (at, operation)): (usize, (usize, Operation<'_>))| OperationRef {
             head: head_behind(operation.key, shared),
             at: at as u32,
             number: number as u32,
         };
-        let mut places: Vec<OperationRef> = batch.places().enumerate().map(place).collect();
-        let key = |place: &OperationRef| batch.operation_at(place.at as usize).key;
-        places.sort_unstable_by(|a, b| {
+        let mut positions: Vec<OperationRef> = batch.positions().enumerate().map(position).collect();
+        let key = |position: &OperationRef| batch.operation_at(position.at as usize).key;
+        positions.sort_unstable_by(|a, b| {
             let keys = a.head.cmp(&b.head).then_with(|| key(a).cmp(key(b)));
             keys.then(b.number.cmp(&a.number))
         });
-        Ok(SortedBatch { batch, places, shared, before: OnceLock::new() })
+        Ok(SortedBatch { batch, positions, shared, before: OnceLock::new() })
     }
 
     /// Returns the batch.
@@ -80,25 +80,25 @@ impl SortedBatch {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.places.len()
+        self.positions.len()
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.batch.bytes() + self.places.len() * size_of::<OperationRef>()
+        self.batch.bytes() + self.positions.len() * size_of::<OperationRef>()
     }
 
     fn operation(&self, at: usize) -> Operation<'_> {
-        self.batch.operation_at(self.places[at].at as usize)
+        self.batch.operation_at(self.positions[at].at as usize)
     }
 
     fn tag(&self, at: usize, kind: ValueKind) -> Tag {
         let before = self.before.get().expect("it is numbered before it is read");
-        Tag::new(SeqNum(before.0 + 1 + u64::from(self.places[at].number)), kind)
+        Tag::new(SeqNum(before.0 + 1 + u64::from(self.positions[at].number)), kind)
     }
 
     /// Returns how many entries sort before `(key, tag)`, or up to it if `or_equal`.
     fn rank(&self, key: &[u8], tag: Tag, or_equal: bool) -> usize {
-        let (mut low, mut high) = (0, self.places.len());
+        let (mut low, mut high) = (0, self.positions.len());
         let beginning = &self.operation(0).key[..self.shared];
         match key[..key.len().min(self.shared)].cmp(beginning) {
             Ordering::Less => return low,
@@ -108,7 +108,7 @@ impl SortedBatch {
         let head = head_behind(key, self.shared);
         while low < high {
             let middle = low.midpoint(high);
-            let order = self.places[middle].head.cmp(&head).then_with(|| {
+            let order = self.positions[middle].head.cmp(&head).then_with(|| {
                 let operation = self.operation(middle);
                 compare((operation.key, self.tag(middle, operation.kind)), (key, tag))
             });
@@ -123,7 +123,7 @@ impl SortedBatch {
 
     pub(super) fn get(&self, key: &[u8], seq: SeqNum) -> Option<(Tag, &[u8])> {
         let at = self.rank(key, Tag::seek(seq), false);
-        if at == self.places.len() {
+        if at == self.positions.len() {
             return None;
         }
         let operation = self.operation(at);
@@ -131,7 +131,7 @@ impl SortedBatch {
     }
 
     pub(super) fn iter(self: &Arc<Self>) -> SortedIterator {
-        SortedIterator { batch: Arc::clone(self), at: self.places.len() }
+        SortedIterator { batch: Arc::clone(self), at: self.positions.len() }
     }
 }
 
@@ -143,20 +143,20 @@ pub(super) struct SortedIterator {
 }
 
 impl SortedIterator {
-    fn standing(&self) -> Operation<'_> {
+    fn positioned(&self) -> Operation<'_> {
         assert!(self.valid(), "the cursor stands on an entry");
         self.batch.operation(self.at)
     }
 
     /// Moves to the last entry before `end`.
     fn before(&mut self, end: usize) {
-        self.at = end.checked_sub(1).unwrap_or(self.batch.places.len());
+        self.at = end.checked_sub(1).unwrap_or(self.batch.positions.len());
     }
 }
 
 impl InternalIterator for SortedIterator {
     fn valid(&self) -> bool {
-        self.at < self.batch.places.len()
+        self.at < self.batch.positions.len()
     }
 
     fn seek_to_first(&mut self) -> Result<()> {
@@ -165,7 +165,7 @@ impl InternalIterator for SortedIterator {
     }
 
     fn seek_to_last(&mut self) -> Result<()> {
-        self.before(self.batch.places.len());
+        self.before(self.batch.positions.len());
         Ok(())
     }
 
@@ -180,7 +180,7 @@ impl InternalIterator for SortedIterator {
     }
 
     fn next(&mut self) -> Result<()> {
-        self.at = self.batch.places.len().min(self.at + 1);
+        self.at = self.batch.positions.len().min(self.at + 1);
         Ok(())
     }
 
@@ -192,15 +192,15 @@ impl InternalIterator for SortedIterator {
     }
 
     fn key(&self) -> &[u8] {
-        self.standing().key
+        self.positioned().key
     }
 
     fn tag(&self) -> Tag {
-        self.batch.tag(self.at, self.standing().kind)
+        self.batch.tag(self.at, self.positioned().kind)
     }
 
     fn value(&self) -> &[u8] {
-        self.standing().value
+        self.positioned().value
     }
 }
 

@@ -45,7 +45,7 @@ impl<T: Copy> Slot<T> {
     pub(super) unsafe fn set(&self, value: T) {
         #[cfg(all(loom, test))]
         // SAFETY: the caller promises this, and loom checks it.
-        self.0.with_mut(|place| unsafe { *place = value });
+        self.0.with_mut(|cell| unsafe { *cell = value });
         #[cfg(not(all(loom, test)))]
         // SAFETY: the caller promises this.
         unsafe {

@@ -92,28 +92,28 @@ impl<E: Env> Engine<E> {
 
 impl<E: Env> Core<E> {
     fn fill_checkpoint(&self, fresh: &EngineDirBuilder<'_, E>) -> Result<CheckpointReport> {
-        let moment = self.live_files()?;
+        let live = self.live_files()?;
         if self.env.planted("checkpoint_current_first") {
-            fresh.finish(moment.next_file, &moment.as_edit())?;
-            return self.link_tables(&moment, fresh);
+            fresh.finish(live.next_file, &live.as_edit())?;
+            return self.link_tables(&live, fresh);
         }
-        let mut report = self.link_tables(&moment, fresh)?;
-        if moment.has_records() && !self.env.planted("checkpoint_without_log") {
+        let mut report = self.link_tables(&live, fresh)?;
+        if live.has_records() && !self.env.planted("checkpoint_without_log") {
             fresh.write_log(self.options.wal_segment_bytes, |take| {
-                moment.records(&mut |frame| {
+                live.records(&mut |frame| {
                     report.records += 1;
                     self.check_open()?;
                     take(frame)
                 })
             })?;
         }
-        fresh.finish(moment.next_file, &moment.as_edit())?;
+        fresh.finish(live.next_file, &live.as_edit())?;
         self.env.reached("lsm.checkpoint");
         Ok(report)
     }
 
-    fn link_tables(&self, moment: &LiveFiles<E>, fresh: &EngineDirBuilder<'_, E>) -> Result<CheckpointReport> {
-        let mut report = CheckpointReport { seq: moment.seq, ..CheckpointReport::default() };
+    fn link_tables(&self, live: &LiveFiles<E>, fresh: &EngineDirBuilder<'_, E>) -> Result<CheckpointReport> {
+        let mut report = CheckpointReport { seq: live.seq, ..CheckpointReport::default() };
         let mut share = |from: &Path, to: PathBuf, bytes: u64| {
             self.check_open()?;
             if link_or_copy(&self.env, from, &to, bytes)? == Shared::Copied {
@@ -123,14 +123,14 @@ impl<E: Env> Core<E> {
             report.bytes += bytes;
             Ok::<(), crate::Error>(())
         };
-        for info in moment.tables().map(|table| (table.path(), table.info())) {
+        for info in live.tables().map(|table| (table.path(), table.info())) {
             share(info.0, table_path(fresh.dir(), info.1.file_no), info.1.file_bytes)?;
         }
-        for file in moment.values() {
+        for file in live.values() {
             share(file.path(), value_path(fresh.dir(), file.info().file_no), file.info().file_bytes)?;
         }
-        report.tables = moment.tables().count() as u64;
-        report.values = moment.values().count() as u64;
+        report.tables = live.tables().count() as u64;
+        report.values = live.values().count() as u64;
         Ok(report)
     }
 }

@@ -396,7 +396,7 @@ impl<E: Env> ScanContext<'_, E> {
         let beside_entries = |replayed: &Replayed| (replayed.ingested, replayed.switches, replayed.clock);
         let before = beside_entries(&replayed);
         let end = chain.replay_after(end, &mut |frame| replayed.apply(self.env, frame, self.options, &wal_dir)).ok()?;
-        let at = ReadPoint { seq: replayed.seen(), moment: known.clock.now(self.env) };
+        let at = ReadPoint { seq: replayed.seen(), time: known.clock.now(self.env) };
         let (trees, names, clock) = (Arc::clone(&known.trees), Arc::clone(&known.names), Arc::clone(&known.clock));
         let seen = Seen { trees, names, at, clock, log_keys: chain.key_ids() };
         (beside_entries(&replayed) == before).then(|| (seen, Some(ScanEnd { manifest, replayed, chain, end })))
@@ -479,7 +479,7 @@ impl<E: Env> ScanContext<'_, E> {
         // Time never goes backward between two scans.
         let before = self.known.map(|known| &known.clock).filter(|clock| clock.is_used());
         let clock = before.map_or_else(|| Arc::new(Clock::new(self.env, replayed.clock)), Arc::clone);
-        let at = ReadPoint { seq: replayed.seen(), moment: clock.now(self.env) };
+        let at = ReadPoint { seq: replayed.seen(), time: clock.now(self.env) };
         let log_keys = log.as_ref().map(|(chain, _)| chain.key_ids()).unwrap_or_default();
         let (seen, has_ingest) =
             (Seen { trees: Arc::new(trees), names, at, clock, log_keys }, replayed.ingested.is_some());

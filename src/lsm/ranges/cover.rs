@@ -11,7 +11,7 @@
 
 use super::super::internal_iterator::InternalIterator;
 use super::ends_behind;
-use super::rewritten::{Rewritten, Stretch, place_of};
+use super::rewritten::{Rewritten, Stretch, index_of};
 use super::tombstones::{RangeTombstones, TombstoneSpan};
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag};
@@ -205,7 +205,7 @@ impl Uncovered {
             return self.inner.next();
         };
         let stretches = newer.under(own.newest);
-        let to = match place_of(stretches, key).map_err(|behind| stretches.get(behind)) {
+        let to = match index_of(stretches, key).map_err(|behind| stretches.get(behind)) {
             Ok(_) => return self.inner.next(),
             Err(Some((low, _))) if ends_behind(&own.high, low) => low,
             Err(_) if own.high.is_empty() => {
@@ -229,7 +229,7 @@ impl Uncovered {
             return self.inner.prev();
         };
         let stretches = newer.under(own.newest);
-        match place_of(stretches, key).map_err(|behind| stretches[..behind].last()) {
+        match index_of(stretches, key).map_err(|behind| stretches[..behind].last()) {
             Ok(_) => self.inner.prev(),
             // This tag sorts after all entries of that key.
             Err(Some((_, high))) if *high >= own.low => self.inner.seek_for_prev(high, Tag::seek(SeqNum(0))),

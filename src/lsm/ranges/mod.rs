@@ -50,7 +50,7 @@ impl<'a> Edge<'a> {
     }
 
     /// Returns the position of the edge: its key, and whether the edge is behind that key.
-    fn place(self) -> Option<(&'a [u8], bool)> {
+    fn position(self) -> Option<(&'a [u8], bool)> {
         match self {
             Edge::Below(key) => Some((key, false)),
             Edge::Through(key) => Some((key, true)),
@@ -59,7 +59,7 @@ impl<'a> Edge<'a> {
     }
 
     pub(super) fn compare(self, other: Edge<'_>) -> Ordering {
-        match (self.place(), other.place()) {
+        match (self.position(), other.position()) {
             (Some(own), Some(other)) => own.cmp(&other),
             (own, other) => own.is_none().cmp(&other.is_none()),
         }

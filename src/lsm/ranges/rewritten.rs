@@ -23,14 +23,14 @@ pub(super) type Stretch = (Vec<u8>, Vec<u8>);
 const STRETCHES_MAX: usize = 16;
 
 /// Returns the index of the stretch that contains `key`, or as an error that of the next one. The stretches ascend.
-pub(super) fn place_of(stretches: &[Stretch], key: &[u8]) -> Result<usize, usize> {
+pub(super) fn index_of(stretches: &[Stretch], key: &[u8]) -> Result<usize, usize> {
     let at = stretches.partition_point(|(_, high)| high.as_slice() < key);
     if stretches.get(at).is_some_and(|(low, _)| low.as_slice() <= key) { Ok(at) } else { Err(at) }
 }
 
 /// Adds `key` to `stretches`.
 fn take_in(stretches: &mut Vec<Stretch>, key: &[u8]) {
-    let Err(at) = place_of(stretches, key) else { return };
+    let Err(at) = index_of(stretches, key) else { return };
     if stretches.len() < STRETCHES_MAX {
         stretches.insert(at, (key.to_vec(), key.to_vec()));
         return;
@@ -56,7 +56,7 @@ struct Locked<E: Env>(RwLock<E, BTreeMap<SeqNum, Vec<Stretch>>>);
 
 impl<E: Env> Shared for Locked<E> {
     fn note(&self, under: SeqNum, key: &[u8]) {
-        if self.0.read().get(&under).is_none_or(|stretches| place_of(stretches, key).is_err()) {
+        if self.0.read().get(&under).is_none_or(|stretches| index_of(stretches, key).is_err()) {
             take_in(self.0.write().entry(under).or_default(), key);
         }
     }
@@ -96,7 +96,7 @@ mod tests {
                 prop_assert!(stretches.len() <= STRETCHES_MAX);
                 prop_assert!(stretches.iter().all(|(low, high)| low <= high));
                 prop_assert!(stretches.windows(2).all(|pair| pair[0].1 < pair[1].0));
-                prop_assert!(keys[..=at].iter().all(|key| place_of(&stretches, key).is_ok()));
+                prop_assert!(keys[..=at].iter().all(|key| index_of(&stretches, key).is_ok()));
             }
         }
     }

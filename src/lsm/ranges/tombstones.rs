@@ -94,9 +94,9 @@ impl RangeTombstones {
         newest_first.sort_unstable_by_key(|one| std::cmp::Reverse(one.seq));
         for one in newest_first {
             assert!(ends_behind(&one.end, &one.begin) && one.seq > SeqNum(0), "{one:?} covers nothing");
-            let place = |key: &Arc<[u8]>| bounds.count_to(key) - 1;
-            let end = if one.end.is_empty() { leaves } else { place(&one.end) };
-            let (mut low, mut high) = (leaves + place(&one.begin), leaves + end);
+            let index_of = |key: &Arc<[u8]>| bounds.count_to(key) - 1;
+            let end = if one.end.is_empty() { leaves } else { index_of(&one.end) };
+            let (mut low, mut high) = (leaves + index_of(&one.begin), leaves + end);
             while low < high {
                 if low % 2 == 1 {
                     nodes[low].push(one.seq);

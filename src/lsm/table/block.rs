@@ -394,7 +394,7 @@ impl<'a> Block<'a> {
         Ok((entry.tag, entry.value))
     }
 
-    /// Checks the whole block: the place and order of each entry, unused bytes, and each fingerprint.
+    /// Checks the whole block: the offset and order of each entry, unused bytes, and each fingerprint.
     ///
     /// # Errors
     /// The check that failed.

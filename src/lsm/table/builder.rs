@@ -191,7 +191,7 @@ impl<E: Env> TableBuilder<E> {
             self.expiring.note(value);
         }
         if tag.kind() == ValueKind::Expired {
-            self.last_expired = decode(value).map_or(0, |(moment, _)| moment).max(self.last_expired);
+            self.last_expired = decode(value).map_or(0, |(time, _)| time).max(self.last_expired);
         }
         self.raw_bytes += (key.len() + value.len()) as u64;
         self.seq_min = self.seq_min.min(tag.seq());

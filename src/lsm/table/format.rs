@@ -39,7 +39,7 @@
 //!   3 keyspace: varint number, its name; not there for the default keyspace
 //!   4 ingested: varint sequence number, older than the one that the MANIFEST gives every entry; those stored are 0
 //!   5 references to values: varint number of files; of each, ascending: varint file number, varint values, varint bytes
-//!   20 when values expire, if some do: varint number of these, varint moment by which about half have, varint by which all have
+//!   20 when values expire, if some do: varint number of these, varint time by which about half have, varint by which all have
 //!   21 varint, about how many bytes of older tables its entries hid when it was written, if any
 //!   22 varint, the latest expiry time of its entries of kind 8 (tombstones of expired values), if there are any
 //!
@@ -473,7 +473,7 @@ impl Properties {
                     hidden_bytes = Decoder::new(field).varint().ok_or("a property holds no number of bytes")?;
                 }
                 PROPERTY_EXPIRED => {
-                    last_expired = Decoder::new(field).varint().ok_or("a property holds no moment")?;
+                    last_expired = Decoder::new(field).varint().ok_or("a property holds no time")?;
                 }
                 _ => {}
             }

@@ -25,7 +25,7 @@ pub(in crate::lsm) struct LookupKey<'k> {
     /// `hash64(key, 0)`.
     pub(in crate::lsm) hash: u64,
     /// Its position among the requested keys.
-    pub(in crate::lsm) place: usize,
+    pub(in crate::lsm) index: usize,
 }
 
 /// A key together with its block.
@@ -49,7 +49,7 @@ impl<E: Env> Table<E> {
         let mut search = |keys: &[InBlock<'_>], block: &bytes::Bytes| {
             for InBlock { at, tag, sought } in keys {
                 if let Some(entry) = self.search(*at, block, (sought.key, sought.hash, *tag))? {
-                    found(sought.place, entry);
+                    found(sought.index, entry);
                 }
             }
             Ok(())

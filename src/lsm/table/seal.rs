@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_of_another_place_is_refused() {
+    fn a_block_of_another_position_is_refused() {
         let key = key();
         for (compression, key) in [Compression::None, Compression::Lz4, Compression::Snappy, Compression::Zstd]
             .into_iter()

@@ -288,7 +288,7 @@ fn a_file_cut_or_grown_or_renamed_is_refused() {
 }
 
 #[test]
-fn blocks_that_changed_places_are_refused() {
+fn blocks_that_changed_positions_are_refused() {
     let dir = TempDir::new().unwrap();
     let path = path(&dir);
     let entries: Entries = (0..64u8).map(|key| (vec![key; 8], put(1), vec![key; 50])).collect();

@@ -101,8 +101,8 @@ fn a_filter_may_write_to_another_engine() {
 #[test]
 fn a_listener_writes_as_others_do() {
     let dir = TempDir::new().unwrap();
-    let (place, written) = (Arc::new(OnceLock::<DB>::new()), Arc::new(AtomicU64::new(0)));
-    let (db_of, count) = (Arc::clone(&place), Arc::clone(&written));
+    let (cell, written) = (Arc::new(OnceLock::<DB>::new()), Arc::new(AtomicU64::new(0)));
+    let (db_of, count) = (Arc::clone(&cell), Arc::clone(&written));
     let listener = move |event: &Event| {
         if let (Event::FlushEnded { .. }, Some(db)) = (event, db_of.get()) {
             let number = count.load(Ordering::Relaxed);
@@ -112,7 +112,7 @@ fn a_listener_writes_as_others_do() {
         }
     };
     let db = DB::open(dir.path(), Options { listener: Some(Arc::new(listener)), ..tiny() }).unwrap();
-    place.set(db.clone()).unwrap();
+    cell.set(db.clone()).unwrap();
     (0..3000).for_each(|number| db.put(key(number), value(number)).unwrap());
     db.flush().unwrap();
     while written.load(Ordering::Relaxed) == 0 {

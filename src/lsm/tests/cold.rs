@@ -9,17 +9,17 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 /// An engine's directory and its cold directory, in a temporary root.
-struct Place {
+struct Fixture {
     root: TempDir,
     hot: PathBuf,
     cold: PathBuf,
 }
 
-impl Place {
-    fn new() -> Place {
+impl Fixture {
+    fn new() -> Fixture {
         let root = TempDir::new().unwrap();
         let (hot, cold) = (root.path().join("hot"), root.path().join("cold"));
-        Place { root, hot, cold }
+        Fixture { root, hot, cold }
     }
 
     fn open(&self, levels: usize) -> DB {
@@ -72,61 +72,62 @@ fn refused(dir: &Path, options: Options) -> Error {
 
 #[test]
 fn the_last_level_lies_there_and_comes_back() {
-    let place = Place::new();
-    place.fill();
-    let db = place.open(1);
+    let fixture = Fixture::new();
+    fixture.fill();
+    let db = fixture.open(1);
     check(&db);
     let levels = db.statistics().levels;
     assert_eq!((levels[0].cold_bytes, levels[2].cold_bytes), (0, levels[2].bytes));
     assert!(db.statistics().to_string().contains("in the cold one"));
     // A read-only view finds the cold directory without options.
-    let view = DB::open_read_only(&place.hot, tiny()).unwrap();
+    let view = DB::open_read_only(&fixture.hot, tiny()).unwrap();
     assert_eq!(view.statistics().cold_bytes(), db.statistics().cold_bytes());
     assert!(view.verify().is_sound());
     db.close().unwrap();
-    let db = place.open(0);
+    let db = fixture.open(0);
     check(&db);
     db.force_compaction().unwrap();
-    assert_eq!((db.statistics().cold_bytes(), tables(&place.cold).len()), (0, 0));
+    assert_eq!((db.statistics().cold_bytes(), tables(&fixture.cold).len()), (0, 0));
     db.close().unwrap();
-    let db = DB::open(&place.hot, tiny()).unwrap();
+    let db = DB::open(&fixture.hot, tiny()).unwrap();
     check(&db);
     db.close().unwrap();
-    let db = place.open(2);
+    let db = fixture.open(2);
     db.force_compaction().unwrap();
     check(&db);
-    assert_eq!((db.statistics().cold_bytes(), tables(&place.hot).len()), (db.statistics().table_bytes(), 0));
+    assert_eq!((db.statistics().cold_bytes(), tables(&fixture.hot).len()), (db.statistics().table_bytes(), 0));
 }
 
 #[test]
 fn an_engine_is_not_opened_without_its_cold_tables() {
-    let place = Place::new();
-    place.fill();
-    let cold = place.cold.to_str().unwrap();
-    let error = refused(&place.hot, tiny());
+    let fixture = Fixture::new();
+    fixture.fill();
+    let cold = fixture.cold.to_str().unwrap();
+    let error = refused(&fixture.hot, tiny());
     assert!(error.to_string().contains(cold) && error.to_string().contains("Options::cold"), "{error}");
-    let elsewhere = place.root.path().join("elsewhere");
+    let elsewhere = fixture.root.path().join("elsewhere");
     let other = Options { cold: Some(ColdStorage::at(&elsewhere)), ..tiny() };
-    let error = refused(&place.hot, other.clone());
+    let error = refused(&fixture.hot, other.clone());
     assert!(error.to_string().contains(cold) && !elsewhere.exists(), "{error}");
     fs::create_dir(&elsewhere).unwrap();
-    let error = refused(&place.hot, other);
+    let error = refused(&fixture.hot, other);
     assert!(error.to_string().contains("mount its disk"), "{error}");
-    let error = DB::open_read_only(&place.hot, Options { cold: Some(ColdStorage::at(&elsewhere)), ..tiny() });
+    let error = DB::open_read_only(&fixture.hot, Options { cold: Some(ColdStorage::at(&elsewhere)), ..tiny() });
     assert!(error.unwrap_err().to_string().contains("mount its disk"));
-    check(&place.open(1));
+    check(&fixture.open(1));
 }
 
 /// An existing directory without one of its tables is damage, and not an unmounted disk.
 #[test]
 fn a_table_missing_in_the_cold_directory_is_named() {
-    let place = Place::new();
-    place.fill();
-    let lost = tables(&place.cold);
+    let fixture = Fixture::new();
+    fixture.fill();
+    let lost = tables(&fixture.cold);
     lost.iter().for_each(|table| fs::remove_file(table).unwrap());
-    for error in
-        [DB::open(&place.hot, place.with(1)).unwrap_err(), DB::open_read_only(&place.hot, place.with(1)).unwrap_err()]
-    {
+    for error in [
+        DB::open(&fixture.hot, fixture.with(1)).unwrap_err(),
+        DB::open_read_only(&fixture.hot, fixture.with(1)).unwrap_err(),
+    ] {
         assert!(error.is_corruption(), "{error}");
         assert!(lost.iter().any(|table| error.to_string().contains(table.to_str().unwrap())), "{error}");
     }
@@ -134,81 +135,81 @@ fn a_table_missing_in_the_cold_directory_is_named() {
 
 #[test]
 fn two_engines_never_share_one() {
-    let place = Place::new();
-    let before = place.fill();
-    let other = place.root.path().join("other");
-    let error = refused(&other, place.with(1));
-    assert!(error.to_string().contains(place.hot.to_str().unwrap()), "{error}");
+    let fixture = Fixture::new();
+    let before = fixture.fill();
+    let other = fixture.root.path().join("other");
+    let error = refused(&other, fixture.with(1));
+    assert!(error.to_string().contains(fixture.hot.to_str().unwrap()), "{error}");
     // Swap the cold directories of two engines.
-    let mine = Place { root: TempDir::new().unwrap(), hot: other.clone(), cold: place.root.path().join("others") };
+    let mine = Fixture { root: TempDir::new().unwrap(), hot: other.clone(), cold: fixture.root.path().join("others") };
     mine.fill();
-    refused(&other, place.with(1));
-    refused(&place.hot, mine.with(1));
+    refused(&other, fixture.with(1));
+    refused(&fixture.hot, mine.with(1));
     // Copy the engine's directory.
-    let copy = place.root.path().join("copy");
+    let copy = fixture.root.path().join("copy");
     fs::create_dir(&copy).unwrap();
-    for entry in fs::read_dir(&place.hot).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_file()) {
+    for entry in fs::read_dir(&fixture.hot).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_file()) {
         fs::copy(entry.path(), copy.join(entry.file_name())).unwrap();
     }
-    let error = refused(&copy, place.with(1));
+    let error = refused(&copy, fixture.with(1));
     assert!(error.to_string().contains("is a copy of"), "{error}");
-    assert_eq!((tables(&place.hot).len(), tables(&place.cold).len()), before);
-    let db = place.open(1);
+    assert_eq!((tables(&fixture.hot).len(), tables(&fixture.cold).len()), before);
+    let db = fixture.open(1);
     check(&db);
-    assert_eq!(DB::open(&other, place.with(1)).unwrap_err().kind(), &ErrorKind::Locked);
+    assert_eq!(DB::open(&other, fixture.with(1)).unwrap_err().kind(), &ErrorKind::Locked);
     // A directory with foreign files is refused as a cold directory.
-    let foreign = place.root.path().join("foreign");
+    let foreign = fixture.root.path().join("foreign");
     fs::create_dir(&foreign).unwrap();
     fs::write(foreign.join("000007.sst"), "of somebody").unwrap();
-    let error = refused(&place.root.path().join("new"), Options { cold: Some(ColdStorage::at(&foreign)), ..tiny() });
+    let error = refused(&fixture.root.path().join("new"), Options { cold: Some(ColdStorage::at(&foreign)), ..tiny() });
     assert!(error.to_string().contains("holds 000007.sst"), "{error}");
 }
 
 #[test]
 fn both_directories_may_move() {
-    let mut place = Place::new();
-    place.fill();
-    let (hot, cold) = (place.root.path().join("hot 2"), place.root.path().join("cold 2"));
-    fs::rename(&place.hot, &hot).unwrap();
-    fs::rename(&place.cold, &cold).unwrap();
-    (place.hot, place.cold) = (hot, cold);
-    place.open(1).close().unwrap();
-    assert_eq!(ColdStorage::of(&place.hot).unwrap(), place.with(1).cold);
+    let mut fixture = Fixture::new();
+    fixture.fill();
+    let (hot, cold) = (fixture.root.path().join("hot 2"), fixture.root.path().join("cold 2"));
+    fs::rename(&fixture.hot, &hot).unwrap();
+    fs::rename(&fixture.cold, &cold).unwrap();
+    (fixture.hot, fixture.cold) = (hot, cold);
+    fixture.open(1).close().unwrap();
+    assert_eq!(ColdStorage::of(&fixture.hot).unwrap(), fixture.with(1).cold);
     // A damaged file `COLD` is rewritten.
-    for dir in [&place.hot, &place.cold] {
+    for dir in [&fixture.hot, &fixture.cold] {
         fs::write(dir.join("COLD"), "damage").unwrap();
-        check(&place.open(1));
-        assert_eq!(ColdStorage::of(&place.hot).unwrap(), place.with(1).cold);
-        assert_eq!(ColdStorage::of(&place.cold).unwrap().unwrap().dir, place.hot);
+        check(&fixture.open(1));
+        assert_eq!(ColdStorage::of(&fixture.hot).unwrap(), fixture.with(1).cold);
+        assert_eq!(ColdStorage::of(&fixture.cold).unwrap().unwrap().dir, fixture.hot);
     }
 }
 
 #[test]
 fn a_damaged_mark_does_not_make_orphans_foreign() {
-    let place = Place::new();
-    place.open(1).close().unwrap();
-    for dir in [&place.hot, &place.cold] {
-        fs::write(place.cold.join("000900.sst"), "of a compaction that was cut short").unwrap();
+    let fixture = Fixture::new();
+    fixture.open(1).close().unwrap();
+    for dir in [&fixture.hot, &fixture.cold] {
+        fs::write(fixture.cold.join("000900.sst"), "of a compaction that was cut short").unwrap();
         fs::write(dir.join("COLD"), "damage").unwrap();
-        place.open(1).close().unwrap();
-        assert!(tables(&place.cold).is_empty());
+        fixture.open(1).close().unwrap();
+        assert!(tables(&fixture.cold).is_empty());
     }
     // If both files are damaged, the owner is unknown.
-    fs::write(place.cold.join("000900.sst"), "of somebody").unwrap();
-    for dir in [&place.hot, &place.cold] {
+    fs::write(fixture.cold.join("000900.sst"), "of somebody").unwrap();
+    for dir in [&fixture.hot, &fixture.cold] {
         fs::write(dir.join("COLD"), "damage").unwrap();
     }
-    let error = DB::open(&place.hot, place.with(1)).unwrap_err();
+    let error = DB::open(&fixture.hot, fixture.with(1)).unwrap_err();
     assert!(error.is_corruption() && error.to_string().replace('\\', "/").contains("hot/COLD"), "{error}");
 }
 
 #[test]
 fn checkpoints_and_backups_are_one_directory() {
-    let place = Place::new();
-    let (hot, cold) = place.fill();
+    let fixture = Fixture::new();
+    let (hot, cold) = fixture.fill();
     let (copy, backups, again) =
-        (place.root.path().join("copy"), place.root.path().join("backups"), place.root.path().join("again"));
-    let db = place.open(1);
+        (fixture.root.path().join("copy"), fixture.root.path().join("backups"), fixture.root.path().join("again"));
+    let db = fixture.open(1);
     assert_eq!(db.checkpoint(&copy).unwrap().tables as usize, hot + cold);
     db.backup(&backups).unwrap();
     backup::restore(&backups, None, &again).unwrap();
@@ -221,22 +222,22 @@ fn checkpoints_and_backups_are_one_directory() {
 
 #[test]
 fn numbers_continue_behind_both_directories_and_orphans_go_from_both() {
-    let place = Place::new();
-    place.fill();
-    fs::write(place.cold.join("009000.sst"), "of a compaction that was cut short").unwrap();
-    fs::write(place.cold.join("COLD.tmp"), "").unwrap();
-    let db = place.open(1);
+    let fixture = Fixture::new();
+    fixture.fill();
+    fs::write(fixture.cold.join("009000.sst"), "of a compaction that was cut short").unwrap();
+    fs::write(fixture.cold.join("COLD.tmp"), "").unwrap();
+    let db = fixture.open(1);
     db.put(key(0), value(0)).unwrap();
     db.force_compaction().unwrap();
     check(&db);
-    assert!(tables(&place.cold).last().unwrap() > &place.cold.join("009000.sst"));
-    assert!(!place.cold.join("009000.sst").exists() && !place.cold.join("COLD.tmp").exists());
+    assert!(tables(&fixture.cold).last().unwrap() > &fixture.cold.join("009000.sst"));
+    assert!(!fixture.cold.join("009000.sst").exists() && !fixture.cold.join("COLD.tmp").exists());
 }
 
 #[test]
 fn what_is_ingested_goes_down_by_compactions() {
-    let place = Place::new();
-    let db = place.open(2);
+    let fixture = Fixture::new();
+    let db = fixture.open(2);
     db.ingest((0..400).map(|number| (key(number), value(number)))).unwrap();
     assert!(db.statistics().levels[0].files > 0);
     db.force_compaction().unwrap();
@@ -246,66 +247,66 @@ fn what_is_ingested_goes_down_by_compactions() {
 
 #[test]
 fn repair_looks_into_both_directories() {
-    let place = Place::new();
-    let (_, cold) = place.fill();
-    let fix = || repair::repair(&place.hot, RepairOptions { dry_run: false, options: tiny() });
+    let fixture = Fixture::new();
+    let (_, cold) = fixture.fill();
+    let fix = || repair::repair(&fixture.hot, RepairOptions { dry_run: false, options: tiny() });
     let report = fix().unwrap();
     assert!(!report.needed, "{report}");
     // The replacement of a damaged table stays in the same directory.
-    let damaged = tables(&place.cold).remove(0);
+    let damaged = tables(&fixture.cold).remove(0);
     let mut bytes = fs::read(&damaged).unwrap();
     let filter = bytes.len() - 400;
     bytes[filter] ^= 1;
     fs::write(&damaged, bytes).unwrap();
     let report = fix().unwrap();
-    let set_aside = place.cold.join("lost").join(damaged.file_name().unwrap());
+    let set_aside = fixture.cold.join("lost").join(damaged.file_name().unwrap());
     assert!(report.needed && report.moved.contains(&set_aside), "{report}");
-    assert_eq!(tables(&place.cold).len(), cold);
-    place.open(1).close().unwrap();
+    assert_eq!(tables(&fixture.cold).len(), cold);
+    fixture.open(1).close().unwrap();
     // Without a MANIFEST all tables are merged into the last level.
-    fs::remove_file(place.hot.join("CURRENT")).unwrap();
-    for entry in fs::read_dir(&place.hot).unwrap().map(Result::unwrap) {
+    fs::remove_file(fixture.hot.join("CURRENT")).unwrap();
+    for entry in fs::read_dir(&fixture.hot).unwrap().map(Result::unwrap) {
         if entry.file_name().to_str().unwrap().starts_with("MANIFEST") {
             fs::write(entry.path(), "damage").unwrap();
         }
     }
-    let error = DB::open(&place.hot, place.with(1)).unwrap_err();
+    let error = DB::open(&fixture.hot, fixture.with(1)).unwrap_err();
     assert!(error.is_corruption() && error.to_string().contains("aidb repair"), "{error}");
     let report = fix().unwrap();
     assert!(!report.loses_entries(), "{report}");
-    let db = place.open(1);
+    let db = fixture.open(1);
     check(&db);
     assert_eq!(db.statistics().cold_bytes(), db.statistics().table_bytes());
     drop(db);
     // Tables on a missing disk count as lost only if the user removes the file `COLD`.
-    fs::remove_dir_all(&place.cold).unwrap();
+    fs::remove_dir_all(&fixture.cold).unwrap();
     let error = fix().unwrap_err();
     assert!(error.to_string().contains("mount its disk"), "{error}");
-    fs::remove_file(place.hot.join("COLD")).unwrap();
+    fs::remove_file(fixture.hot.join("COLD")).unwrap();
     assert!(fix().unwrap().loses_entries());
-    DB::open(&place.hot, tiny()).unwrap();
+    DB::open(&fixture.hot, tiny()).unwrap();
 }
 
 #[test]
-fn bad_places_are_refused() {
-    let place = Place::new();
+fn bad_directories_are_refused() {
+    let fixture = Fixture::new();
     let with = |dir: &Path, levels| Options { cold: Some(ColdStorage { dir: dir.into(), levels }), ..tiny() };
-    let error = refused(&place.hot, with(Path::new("relative"), 1));
+    let error = refused(&fixture.hot, with(Path::new("relative"), 1));
     assert!(error.to_string().contains("Options::cold.dir is relative"), "{error}");
-    let error = refused(&place.hot, with(&place.cold, 3));
+    let error = refused(&fixture.hot, with(&fixture.cold, 3));
     assert!(error.to_string().contains("Options::cold.levels is 3, must be 0 to 2"), "{error}");
-    refused(&place.hot, with(&place.hot, 1));
-    assert!(!place.cold.exists());
+    refused(&fixture.hot, with(&fixture.hot, 1));
+    assert!(!fixture.cold.exists());
 }
 
 /// A failed compaction removed its cold table, and the next process gave the number to a flush. Then a power loss brought the table back.
 #[test]
 fn an_orphan_goes_although_the_other_directory_has_its_number() {
-    let place = Place::new();
-    place.fill();
-    let (hot, cold) = (tables(&place.hot), tables(&place.cold));
-    let orphans = [place.cold.join(hot[0].file_name().unwrap()), place.hot.join(cold[0].file_name().unwrap())];
+    let fixture = Fixture::new();
+    fixture.fill();
+    let (hot, cold) = (tables(&fixture.hot), tables(&fixture.cold));
+    let orphans = [fixture.cold.join(hot[0].file_name().unwrap()), fixture.hot.join(cold[0].file_name().unwrap())];
     orphans.iter().for_each(|orphan| fs::write(orphan, "unfinished").unwrap());
-    check(&place.open(1));
+    check(&fixture.open(1));
     assert!(orphans.iter().all(|orphan| !orphan.exists()), "{orphans:?}");
 }

@@ -74,8 +74,8 @@ fn tables(dir: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn no_file_shows_anything_and_every_copy_opens() {
-    let place = TempDir::new().unwrap();
-    let [dir, copy, backups, again] = ["db", "copy", "backups", "again"].map(|name| place.path().join(name));
+    let scratch = TempDir::new().unwrap();
+    let [dir, copy, backups, again] = ["db", "copy", "backups", "again"].map(|name| scratch.path().join(name));
     let keys = ring(1, &[1]);
     let db = DB::open(&dir, with(keys.clone())).unwrap();
     for round in 0..3 {
@@ -88,7 +88,7 @@ fn no_file_shows_anything_and_every_copy_opens() {
     assert_eq!(view.iter().count(), db.iter().count());
     assert!(view.verify().is_sound());
     db.close().unwrap();
-    assert_eq!(showing(place.path()), Vec::<PathBuf>::new());
+    assert_eq!(showing(scratch.path()), Vec::<PathBuf>::new());
     restore_in(&StdEnv, &backups, None, &again, Some(&keys)).unwrap();
     assert!(verify_in(&StdEnv, &backups, Some(&keys)).unwrap().is_sound());
     for dir in [&dir, &copy, &again] {
@@ -97,7 +97,7 @@ fn no_file_shows_anything_and_every_copy_opens() {
         assert!(db.validate_integrity().unwrap().is_sound());
         db.close().unwrap();
     }
-    assert_eq!(showing(place.path()), Vec::<PathBuf>::new());
+    assert_eq!(showing(scratch.path()), Vec::<PathBuf>::new());
 }
 
 #[test]
@@ -135,13 +135,13 @@ fn keys_rotate_and_old_ones_can_be_dropped_after_a_forced_compaction() {
 
 #[test]
 fn a_missing_or_wrong_key_is_named_and_changes_nothing() {
-    let place = TempDir::new().unwrap();
-    let [dir, backups, target] = ["db", "backups", "target"].map(|name| place.path().join(name));
+    let scratch = TempDir::new().unwrap();
+    let [dir, backups, target] = ["db", "backups", "target"].map(|name| scratch.path().join(name));
     let db = DB::open(&dir, with(ring(5, &[5]))).unwrap();
     life(&db, 0);
     db.backup(&backups).unwrap();
     db.close().unwrap();
-    let before = files(place.path());
+    let before = files(scratch.path());
     let wrong = KeyRing::new(5, [(5, [6; 32])]).unwrap();
     for (keys, expected) in [
         (None, "no keys were given"),
@@ -163,7 +163,7 @@ fn a_missing_or_wrong_key_is_named_and_changes_nothing() {
             assert!(text.contains(file) && text.contains("key 5") && text.contains(expected), "{text}");
         }
     }
-    assert_eq!(files(place.path()), before);
+    assert_eq!(files(scratch.path()), before);
     // Listing and purging backups needs no keys.
     assert_eq!(list_in(&StdEnv, &backups).unwrap().backups.len(), 1);
     purge(&backups, 1).unwrap();
@@ -212,9 +212,9 @@ fn a_changed_byte_of_a_table_is_named_and_repair_saves_the_rest() {
 
 #[test]
 fn a_plain_table_in_the_place_of_an_encrypted_one_is_refused() {
-    let place = TempDir::new().unwrap();
+    let scratch = TempDir::new().unwrap();
     let write = |name: &str, options: Options| {
-        let dir = place.path().join(name);
+        let dir = scratch.path().join(name);
         let db = DB::open(&dir, options).unwrap();
         db.put(key(1), "secret").unwrap();
         db.flush().unwrap();

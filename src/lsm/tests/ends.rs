@@ -79,13 +79,13 @@ fn a_value_tells_how_long_it_has_left() {
     db.put_with_ttl(key(4), "soon for good", HOUR).unwrap();
     db.put(key(4), "for good").unwrap();
     other.put_with_ttl(key(1), "other", 3 * HOUR).unwrap();
-    for place in ["memory", "tables"] {
+    for source in ["memory", "tables"] {
         let hours = |left: Option<Duration>| left.map(|left| left.as_secs_f64() / 3600.0);
         let left = |number| hours(db.ttl(key(number)).unwrap());
-        assert!(left(1).is_some_and(|hours| hours > 0.9 && hours <= 1.0), "{place}: {:?}", left(1));
-        assert!(left(2).is_some_and(|hours| hours > 1.9 && hours <= 2.0), "{place}: {:?}", left(2));
-        assert_eq!([left(3), left(4), left(5)], [None; 3], "{place}");
-        assert!(hours(other.ttl(key(1)).unwrap()).is_some_and(|hours| hours > 2.9), "{place}");
+        assert!(left(1).is_some_and(|hours| hours > 0.9 && hours <= 1.0), "{source}: {:?}", left(1));
+        assert!(left(2).is_some_and(|hours| hours > 1.9 && hours <= 2.0), "{source}: {:?}", left(2));
+        assert_eq!([left(3), left(4), left(5)], [None; 3], "{source}");
+        assert!(hours(other.ttl(key(1)).unwrap()).is_some_and(|hours| hours > 2.9), "{source}");
         db.flush().unwrap();
     }
 }

@@ -24,29 +24,29 @@ struct Written {
 }
 
 impl Written {
-    /// Returns the value at `moment`. Operands merged onto an expiring value expire with it.
-    fn read(&self, moment: u64) -> Option<Vec<u8>> {
+    /// Returns the value at `time`. Operands merged onto an expiring value expire with it.
+    fn read(&self, time: u64) -> Option<Vec<u8>> {
         let base = self.base.as_ref().map(|(value, _)| value);
         let parts: Vec<&[u8]> = base.into_iter().chain(&self.operands).map(Vec::as_slice).collect();
-        (!parts.is_empty() && !self.has_expired(moment)).then(|| parts.join(&b","[..]))
+        (!parts.is_empty() && !self.has_expired(time)).then(|| parts.join(&b","[..]))
     }
 
-    fn has_expired(&self, moment: u64) -> bool {
-        self.base.as_ref().is_some_and(|(_, until)| *until <= moment)
+    fn has_expired(&self, time: u64) -> bool {
+        self.base.as_ref().is_some_and(|(_, until)| *until <= time)
     }
 
-    /// Merges `operand` at `moment`. An expired value counts as absent.
-    fn merge(&mut self, operand: Vec<u8>, moment: u64) {
-        if self.has_expired(moment) {
+    /// Merges `operand` at `time`. An expired value counts as absent.
+    fn merge(&mut self, operand: Vec<u8>, time: u64) {
+        if self.has_expired(time) {
             *self = Written::default();
         }
         self.operands.push(operand);
     }
 
     /// Returns true if `found` is a possible result after a filter removed the value at some time.
-    fn may_be(&self, found: Option<&[u8]>, moment: u64) -> bool {
+    fn may_be(&self, found: Option<&[u8]>, time: u64) -> bool {
         let left = |from: usize| (from < self.operands.len()).then(|| self.operands[from..].join(&b","[..]));
-        found == self.read(moment).as_deref() || (0..=self.operands.len()).any(|from| found == left(from).as_deref())
+        found == self.read(time).as_deref() || (0..=self.operands.len()).any(|from| found == left(from).as_deref())
     }
 }
 
@@ -226,8 +226,8 @@ impl Run {
                 }
             }
             Operation::CheckSnapshot(at) => {
-                if let Some((snapshot, model, moment)) = self.snapshots.get(*at) {
-                    check_snapshot(snapshot, model, *moment, self.skips());
+                if let Some((snapshot, model, time)) = self.snapshots.get(*at) {
+                    check_snapshot(snapshot, model, *time, self.skips());
                 }
             }
             Operation::Flush => self.db.flush().unwrap(),
@@ -352,8 +352,8 @@ impl Run {
 
     fn reopen(&mut self) {
         let skips = self.skips();
-        for (snapshot, model, moment) in self.snapshots.drain(..) {
-            check_snapshot(&snapshot, &model, moment, skips);
+        for (snapshot, model, time) in self.snapshots.drain(..) {
+            check_snapshot(&snapshot, &model, time, skips);
         }
         let seq = self.db.visible_seq();
         self.db.close().unwrap();
@@ -369,10 +369,10 @@ impl Run {
     }
 }
 
-/// Returns the readable entries of `model` at `moment`, without the keys for which `skips` returns true.
-fn content(model: &Model, moment: u64, skips: fn(&[u8]) -> bool) -> Content {
+/// Returns the readable entries of `model` at `time`, without the keys for which `skips` returns true.
+fn content(model: &Model, time: u64, skips: fn(&[u8]) -> bool) -> Content {
     let kept = model.iter().filter(|(key, _)| !skips(key));
-    kept.filter_map(|(key, written)| Some((key.clone(), written.read(moment)?))).collect()
+    kept.filter_map(|(key, written)| Some((key.clone(), written.read(time)?))).collect()
 }
 
 /// Iterates from the front or the back according to `turns`, then through the rest.
@@ -422,8 +422,8 @@ fn walk_cursor(iter: DbIterator, expected: &[(Vec<u8>, Vec<u8>)], moves: &[(u8, 
     }
 }
 
-fn check_snapshot(snapshot: &Snapshot<ByHand>, model: &Model, moment: u64, skips: fn(&[u8]) -> bool) {
-    let content = content(model, moment, skips);
+fn check_snapshot(snapshot: &Snapshot<ByHand>, model: &Model, time: u64, skips: fn(&[u8]) -> bool) {
+    let content = content(model, time, skips);
     let all: Vec<_> = content.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
     walk(snapshot.iter(), &all, &[true, false, false], skips);
     for key in (0..KEYS).step_by(7).map(key).filter(|key| !skips(key)) {

@@ -121,8 +121,8 @@ fn a_large_batch_on_a_full_disk_joins_the_memtable() {
 
 #[test]
 fn copies_have_what_was_committed() {
-    let place = TempDir::new().unwrap();
-    let path = |name: &str| place.path().join(name);
+    let scratch = TempDir::new().unwrap();
+    let path = |name: &str| scratch.path().join(name);
     let db = DB::open(path("db"), without_log()).unwrap();
     (0..100).for_each(|number| db.put(key(number), value(number)).unwrap());
     assert_eq!(db.checkpoint(path("then")).unwrap().records, 0);

@@ -55,8 +55,8 @@ pub(super) fn names(dir: &Path) -> Vec<String> {
 
 #[test]
 fn checkpoint_is_an_engine_of_its_own_and_stays_as_it_was() {
-    let (dir, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let target = place.path().join("a/b");
+    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let target = scratch.path().join("a/b");
     let db = open(&dir);
     fill(&db, 0..900);
     let events = db.keyspace("events", KeyspaceOptions::default()).unwrap();
@@ -94,20 +94,20 @@ fn checkpoint_is_an_engine_of_its_own_and_stays_as_it_was() {
 
 #[test]
 fn checkpoint_of_a_flushed_engine_needs_no_log() {
-    let (dir, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     fill(&db, 0..300);
     db.flush().unwrap();
-    let report = db.checkpoint(place.path()).unwrap();
+    let report = db.checkpoint(scratch.path()).unwrap();
     assert_eq!(report.records, 0);
-    assert!(!place.path().join("wal").exists());
-    assert_eq!(content(&DB::open(place.path(), existing()).unwrap()), content(&db));
+    assert!(!scratch.path().join("wal").exists());
+    assert_eq!(content(&DB::open(scratch.path(), existing()).unwrap()), content(&db));
 }
 
 #[test]
 fn checkpoint_of_nothing_opens_as_nothing() {
-    let (dir, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let target = place.path().join("copy");
+    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let target = scratch.path().join("copy");
     assert_eq!(open(&dir).checkpoint(&target).unwrap().tables, 0);
     let copy = DB::open(&target, existing()).unwrap();
     assert!(content(&copy)[""].is_empty());
@@ -115,7 +115,7 @@ fn checkpoint_of_nothing_opens_as_nothing() {
 
 #[test]
 fn checkpoint_of_dropped_keyspaces_leaves_them_out() {
-    let (dir, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     let names = ["a", "b", "c"];
     for name in names {
@@ -124,67 +124,67 @@ fn checkpoint_of_dropped_keyspaces_leaves_them_out() {
     }
     db.drop_keyspace("b").unwrap();
     db.put("last", "one").unwrap();
-    db.checkpoint(place.path()).unwrap();
-    let copy = DB::open(place.path(), existing()).unwrap();
+    db.checkpoint(scratch.path()).unwrap();
+    let copy = DB::open(scratch.path(), existing()).unwrap();
     assert_eq!(copy.keyspaces(), ["a", "c"]);
     assert_eq!(content(&copy), content(&db));
 }
 
 #[test]
 fn checkpoint_into_a_directory_in_use_is_refused_and_changes_nothing() {
-    let (dir, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     fill(&db, 0..50);
-    fs::write(place.path().join("letter"), "dear").unwrap();
-    let refused = db.checkpoint(place.path()).unwrap_err();
+    fs::write(scratch.path().join("letter"), "dear").unwrap();
+    let refused = db.checkpoint(scratch.path()).unwrap_err();
     assert_eq!(refused.kind(), &ErrorKind::InvalidArgument);
     assert!(refused.to_string().contains("letter"), "{refused}");
     assert_eq!(db.checkpoint(dir.path()).unwrap_err().kind(), &ErrorKind::Locked);
-    let other = place.path().join("other");
+    let other = scratch.path().join("other");
     let open_there = DB::open(&other, tiny()).unwrap();
     assert_eq!(db.checkpoint(&other).unwrap_err().kind(), &ErrorKind::Locked);
     drop(open_there);
     assert_eq!(db.checkpoint(&other).unwrap_err().kind(), &ErrorKind::InvalidArgument);
     db.close().unwrap();
-    assert_eq!(db.checkpoint(place.path().join("new")).unwrap_err().kind(), &ErrorKind::Closed);
-    assert!(!place.path().join("new").exists());
+    assert_eq!(db.checkpoint(scratch.path().join("new")).unwrap_err().kind(), &ErrorKind::Closed);
+    assert!(!scratch.path().join("new").exists());
 }
 
 #[test]
 fn checkpoint_without_current_is_refused() {
-    let (dir, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     fill(&db, 0..500);
-    db.checkpoint(place.path()).unwrap();
-    fs::remove_file(place.path().join("CURRENT")).unwrap();
-    let before = image(place.path());
-    assert!(DB::open(place.path(), tiny()).unwrap_err().is_corruption());
-    assert_eq!(image(place.path()), before);
+    db.checkpoint(scratch.path()).unwrap();
+    fs::remove_file(scratch.path().join("CURRENT")).unwrap();
+    let before = image(scratch.path());
+    assert!(DB::open(scratch.path(), tiny()).unwrap_err().is_corruption());
+    assert_eq!(image(scratch.path()), before);
 }
 
 #[test]
 fn checkpoint_that_did_not_finish_is_refused_and_not_filled_again() {
-    let (dir, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     fill(&db, 0..500);
-    db.checkpoint(place.path()).unwrap();
-    fs::write(place.path().join("INCOMPLETE"), "").unwrap();
-    let before = image(place.path());
+    db.checkpoint(scratch.path()).unwrap();
+    fs::write(scratch.path().join("INCOMPLETE"), "").unwrap();
+    let before = image(scratch.path());
     for refused in [
-        DB::open(place.path(), tiny()).map(|_| ()),
-        DB::open_read_only(place.path(), tiny()).map(|_| ()),
-        db.checkpoint(place.path()).map(|_| ()),
+        DB::open(scratch.path(), tiny()).map(|_| ()),
+        DB::open_read_only(scratch.path(), tiny()).map(|_| ()),
+        db.checkpoint(scratch.path()).map(|_| ()),
     ] {
         let refused = refused.unwrap_err();
         assert_eq!(*refused.kind(), ErrorKind::InvalidArgument, "{refused}");
     }
-    assert!(DB::open(place.path(), tiny()).unwrap_err().to_string().contains("INCOMPLETE"));
-    assert_eq!(image(place.path()), before);
+    assert!(DB::open(scratch.path(), tiny()).unwrap_err().to_string().contains("INCOMPLETE"));
+    assert_eq!(image(scratch.path()), before);
 }
 
 #[test]
 fn checkpoints_beside_writers_hold_a_prefix() {
-    let (dir, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
     let done = AtomicBool::new(false);
@@ -202,7 +202,7 @@ fn checkpoints_beside_writers_hold_a_prefix() {
             }
         });
         for round in 0..8 {
-            let target = place.path().join(round.to_string());
+            let target = scratch.path().join(round.to_string());
             db.checkpoint(&target).unwrap();
             let copy = DB::open(&target, existing()).unwrap();
             let read = content(&copy);

@@ -12,10 +12,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
 
 /// Returns a path for the backups, inside a temporary directory.
-fn place() -> (TempDir, PathBuf) {
-    let place = tempfile::tempdir().unwrap();
-    let backups = place.path().join("backups");
-    (place, backups)
+fn scratch() -> (TempDir, PathBuf) {
+    let scratch = tempfile::tempdir().unwrap();
+    let backups = scratch.path().join("backups");
+    (scratch, backups)
 }
 
 fn restored(backups: &Path, number: u64) -> (TempDir, DB) {
@@ -38,7 +38,7 @@ fn damage(error: &Error) -> (PathBuf, u64) {
 
 #[test]
 fn each_backup_restores_its_own_moment() {
-    let ((_place, backups), dir) = (place(), tempfile::tempdir().unwrap());
+    let ((_scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     let mut then = Vec::new();
     for round in 0..5u64 {
@@ -75,7 +75,7 @@ fn each_backup_restores_its_own_moment() {
 
 #[test]
 fn tables_are_kept_once_and_told_apart_by_content() {
-    let ((place, backups), dir) = (place(), tempfile::tempdir().unwrap());
+    let ((scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     fill(&db, 0..600);
     db.flush().unwrap();
@@ -85,7 +85,7 @@ fn tables_are_kept_once_and_told_apart_by_content() {
     assert_eq!((again.tables, again.tables_new, again.bytes_new), (first.tables, 0, 0));
     // Two engines with a common origin have the same file numbers and sequence numbers, but different contents.
     let sides = ["left", "right"].map(|side| {
-        let path = place.path().join(side);
+        let path = scratch.path().join(side);
         restore(&backups, None, &path).unwrap();
         let db = DB::open(&path, existing()).unwrap();
         (0..200).for_each(|number| db.put(key(number), side).unwrap());
@@ -101,22 +101,22 @@ fn tables_are_kept_once_and_told_apart_by_content() {
 
 #[test]
 fn backup_of_nothing_restores_nothing() {
-    let ((place, backups), dir) = (place(), tempfile::tempdir().unwrap());
+    let ((scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
     assert_eq!(open(&dir).backup(&backups).unwrap().tables, 0);
     assert!(content(&restored(&backups, 1).1)[""].is_empty());
-    let none = place.path().join("none");
+    let none = scratch.path().join("none");
     fs::create_dir(&none).unwrap();
-    let refused = restore(&none, None, place.path().join("x")).unwrap_err();
+    let refused = restore(&none, None, scratch.path().join("x")).unwrap_err();
     assert_eq!(*refused.kind(), ErrorKind::NotFound, "{refused}");
-    let refused = restore(&backups, Some(2), place.path().join("x")).unwrap_err();
+    let refused = restore(&backups, Some(2), scratch.path().join("x")).unwrap_err();
     assert_eq!(*refused.kind(), ErrorKind::NotFound, "{refused}");
-    assert!(!place.path().join("x").exists());
-    assert!(list(&none).unwrap().backups.is_empty() && list(place.path().join("nowhere")).is_err());
+    assert!(!scratch.path().join("x").exists());
+    assert!(list(&none).unwrap().backups.is_empty() && list(scratch.path().join("nowhere")).is_err());
 }
 
 #[test]
 fn restore_goes_into_nothing_else() {
-    let ((_place, backups), dir) = (place(), tempfile::tempdir().unwrap());
+    let ((_scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     fill(&db, 0..50);
     db.backup(&backups).unwrap();
@@ -141,7 +141,7 @@ fn two_backups(backups: &Path) {
 
 #[test]
 fn damage_is_named_and_takes_only_the_backups_that_have_it() {
-    let (_place, backups) = place();
+    let (_scratch, backups) = scratch();
     two_backups(&backups);
     let whole = image(&backups);
     for (path, bytes) in whole.iter().filter(|(path, _)| path.file_name().is_some_and(|name| name != "LOCK")) {
@@ -187,7 +187,7 @@ fn damage_is_named_and_takes_only_the_backups_that_have_it() {
 
 #[test]
 fn a_table_cut_short_is_made_whole_by_the_next_backup() {
-    let ((_place, backups), dir) = (place(), tempfile::tempdir().unwrap());
+    let ((_scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     fill(&db, 0..200);
     db.force_compaction().unwrap();
@@ -201,7 +201,7 @@ fn a_table_cut_short_is_made_whole_by_the_next_backup() {
 
 #[test]
 fn a_damaged_engine_is_not_backed_up() {
-    let ((_place, backups), dir) = (place(), tempfile::tempdir().unwrap());
+    let ((_scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     fill(&db, 0..200);
     db.force_compaction().unwrap();
@@ -220,7 +220,7 @@ fn a_damaged_engine_is_not_backed_up() {
 
 #[test]
 fn what_an_interrupted_backup_left_is_used_or_removed() {
-    let ((_place, backups), dir) = (place(), tempfile::tempdir().unwrap());
+    let ((_scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     fill(&db, 0..300);
     db.backup(&backups).unwrap();
@@ -247,7 +247,7 @@ fn what_an_interrupted_backup_left_is_used_or_removed() {
 
 #[test]
 fn purge_keeps_the_newest_and_what_they_need() {
-    let ((_place, backups), dir) = (place(), tempfile::tempdir().unwrap());
+    let ((_scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     let mut then = Vec::new();
     for round in 0..6u64 {
@@ -276,7 +276,7 @@ fn purge_keeps_the_newest_and_what_they_need() {
 
 #[test]
 fn backups_beside_writers_hold_a_prefix() {
-    let ((_place, backups), dir) = (place(), tempfile::tempdir().unwrap());
+    let ((_scratch, backups), dir) = (scratch(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     let other = db.keyspace("other", KeyspaceOptions::default()).unwrap();
     let done = AtomicBool::new(false);

@@ -53,8 +53,8 @@ fn read_only_view_of_a_database_that_was_not_closed_changes_nothing() {
     let db = DB::open(dir.path(), still).unwrap();
     fill(&db, 0..300);
     db.persist(Durability::Sync).unwrap();
-    let place = tempfile::tempdir().unwrap();
-    let copy = place.path().join("copy");
+    let scratch = tempfile::tempdir().unwrap();
+    let copy = scratch.path().join("copy");
     for (path, bytes) in image(dir.path()) {
         let to = copy.join(path.strip_prefix(dir.path()).unwrap());
         fs::create_dir_all(to.parent().unwrap()).unwrap();
@@ -69,14 +69,14 @@ fn read_only_view_of_a_database_that_was_not_closed_changes_nothing() {
 
 #[test]
 fn read_only_view_of_a_checkpoint_needs_no_log() {
-    let (dir, place) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (dir, scratch) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let db = open(&dir);
     fill(&db, 0..300);
     db.flush().unwrap();
-    db.checkpoint(place.path()).unwrap();
-    let view = DB::open_read_only(place.path(), tiny()).unwrap();
+    db.checkpoint(scratch.path()).unwrap();
+    let view = DB::open_read_only(scratch.path(), tiny()).unwrap();
     assert_eq!(view_content(&view), content(&db));
-    assert!(!place.path().join("wal").exists());
+    assert!(!scratch.path().join("wal").exists());
 }
 
 #[test]

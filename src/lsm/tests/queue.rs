@@ -18,8 +18,8 @@ fn a_queue_that_is_filled_everywhere_meanwhile_is_emptied() {
             scope.spawn(move || {
                 for number in 0..EACH {
                     // Write every key once, in scattered order.
-                    let place = (number * 2654435761 % EACH) * WRITERS + writer;
-                    db.put(key(place), "").unwrap();
+                    let position = (number * 2654435761 % EACH) * WRITERS + writer;
+                    db.put(key(position), "").unwrap();
                     written.fetch_add(1, Ordering::Release);
                 }
             });

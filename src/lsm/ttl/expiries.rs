@@ -22,18 +22,18 @@ pub struct Expiries {
 }
 
 impl Expiries {
-    /// Returns a lower estimate of the number of values that have expired at `moment`.
-    pub(in crate::lsm) fn expired(&self, moment: u64) -> u64 {
-        match moment {
-            _ if moment >= self.last => self.count,
-            _ if moment >= self.half => self.count / 2,
+    /// Returns a lower estimate of the number of values that have expired at `time`.
+    pub(in crate::lsm) fn expired(&self, time: u64) -> u64 {
+        match time {
+            _ if time >= self.last => self.count,
+            _ if time >= self.half => self.count / 2,
             _ => 0,
         }
     }
 
-    /// Returns the next time after `moment` at which the estimate grows.
-    pub(in crate::lsm) fn next(&self, moment: u64) -> Option<u64> {
-        [self.half, self.last].into_iter().find(|next| *next > moment)
+    /// Returns the next time after `time` at which the estimate grows.
+    pub(in crate::lsm) fn next(&self, time: u64) -> Option<u64> {
+        [self.half, self.last].into_iter().find(|next| *next > time)
     }
 }
 
@@ -44,32 +44,32 @@ pub(in crate::lsm) struct Sample {
     last: u64,
     /// The sample contains one of `1 << thinned` values.
     thinned: u32,
-    moments: Vec<u64>,
+    times: Vec<u64>,
 }
 
 impl Sample {
     /// Records a value that begins with its expiry time.
     pub(in crate::lsm) fn note(&mut self, value: &[u8]) {
-        let Some((moment, _)) = format::decode(value) else { return };
+        let Some((time, _)) = format::decode(value) else { return };
         if self.count.is_multiple_of(1 << self.thinned) {
-            if self.moments.len() == SAMPLE_MAX {
+            if self.times.len() == SAMPLE_MAX {
                 let mut at = 0..;
-                self.moments.retain(|_| at.next().is_some_and(|at: u32| at.is_multiple_of(2)));
+                self.times.retain(|_| at.next().is_some_and(|at: u32| at.is_multiple_of(2)));
                 self.thinned += 1;
             }
             if self.count.is_multiple_of(1 << self.thinned) {
-                self.moments.push(moment);
+                self.times.push(time);
             }
         }
         self.count += 1;
-        self.last = self.last.max(moment);
+        self.last = self.last.max(time);
     }
 
     /// Returns the result; `None` if no value expires.
     pub(in crate::lsm) fn finish(mut self) -> Option<Expiries> {
         let Sample { count, last, .. } = self;
-        self.moments.sort_unstable();
-        self.moments.get(self.moments.len() / 2).map(|half| Expiries { count, half: *half, last })
+        self.times.sort_unstable();
+        self.times.get(self.times.len() / 2).map(|half| Expiries { count, half: *half, last })
     }
 }
 
@@ -77,10 +77,10 @@ impl Sample {
 mod tests {
     use super::*;
 
-    fn of(moments: impl Iterator<Item = u64>) -> Option<Expiries> {
+    fn of(times: impl Iterator<Item = u64>) -> Option<Expiries> {
         let mut sample = Sample::default();
-        moments.for_each(|moment| sample.note(&moment.to_le_bytes()));
-        assert!(sample.moments.len() <= SAMPLE_MAX);
+        times.for_each(|time| sample.note(&time.to_le_bytes()));
+        assert!(sample.times.len() <= SAMPLE_MAX);
         sample.finish()
     }
 
@@ -90,8 +90,8 @@ mod tests {
         assert_eq!(of([7].into_iter()), Some(Expiries { count: 1, half: 7, last: 7 }));
         let three = of([9, 1, 5].into_iter()).unwrap();
         assert_eq!(three, Expiries { count: 3, half: 5, last: 9 });
-        assert_eq!([0, 4, 5, 8, 9].map(|moment| three.expired(moment)), [0, 0, 1, 1, 3]);
-        assert_eq!([0, 5, 9].map(|moment| three.next(moment)), [Some(5), Some(9), None]);
+        assert_eq!([0, 4, 5, 8, 9].map(|time| three.expired(time)), [0, 0, 1, 1, 3]);
+        assert_eq!([0, 5, 9].map(|time| three.next(time)), [Some(5), Some(9), None]);
     }
 
     #[test]

@@ -17,6 +17,10 @@
 use crate::base::coding::get_u64;
 use std::time::Duration;
 
+/// Names of the first release.
+#[doc(hidden)]
+pub use self::with_time as with_moment;
+
 /// Bytes before the value.
 pub const EXPIRY_BYTES: usize = 8;
 const _: () = assert!(EXPIRY_BYTES == size_of::<u64>());
@@ -45,9 +49,9 @@ pub fn set_expiry(bytes: &mut [u8], now: u64) {
     }
 }
 
-/// Returns `value` with `moment` in front of it.
-pub fn with_moment(moment: u64, value: &[u8]) -> Vec<u8> {
-    [&moment.min(TO_LIVE - 1).to_le_bytes()[..], value].concat()
+/// Returns `value` with `time` in front of it.
+pub fn with_time(time: u64, value: &[u8]) -> Vec<u8> {
+    [&time.min(TO_LIVE - 1).to_le_bytes()[..], value].concat()
 }
 
 /// Returns the expiry time of `bytes`, and the value. For an uncommitted value the time is at least 2^63. Returns `None` if there are fewer

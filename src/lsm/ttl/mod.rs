@@ -26,21 +26,21 @@ use self::format::EXPIRY_BYTES;
 use super::value::Value;
 use crate::base::key::SeqNum;
 
-/// Returns the value in `bytes` if it has not expired at `moment`. Returns `None` if the bytes are too short.
+/// Returns the value in `bytes` if it has not expired at `time`. Returns `None` if the bytes are too short.
 #[cold]
-pub(super) fn alive(bytes: &Value, moment: u64) -> Option<Value> {
+pub(super) fn alive(bytes: &Value, time: u64) -> Option<Value> {
     let (expiry, _) = format::decode(bytes)?;
-    (expiry > moment).then(|| bytes.slice_from(EXPIRY_BYTES..))
+    (expiry > time).then(|| bytes.slice_from(EXPIRY_BYTES..))
 }
 
 /// The read point of a reader: it sees all commits up to a sequence number, except values that have expired at a given time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ReadPoint {
     pub(super) seq: SeqNum,
-    pub(super) moment: u64,
+    pub(super) time: u64,
 }
 
-/// Returns true if `bytes` have expired at `moment`.
-pub(super) fn has_expired(bytes: &[u8], moment: u64) -> bool {
-    format::decode(bytes).is_none_or(|(expiry, _)| expiry <= moment)
+/// Returns true if `bytes` have expired at `time`.
+pub(super) fn has_expired(bytes: &[u8], time: u64) -> bool {
+    format::decode(bytes).is_none_or(|(expiry, _)| expiry <= time)
 }

@@ -12,42 +12,42 @@
 //! **Invariant:** merging operands early changes no result. [`join_alike`] merges those that expire together for every possible base. Only
 //! a commit in progress at `e` may count as before or after it.
 
-use super::format::{EXPIRY_BYTES, decode, with_moment};
+use super::format::{EXPIRY_BYTES, decode, with_time};
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::lsm::value::Value;
 
 /// Stands for the missing commit time of an operand. It is later than any expiry time.
-const NO_MOMENT: u64 = u64::MAX;
+const NO_TIME: u64 = u64::MAX;
 
 /// A merge operand, with its commit time.
 #[derive(Clone, Debug)]
 pub(in crate::lsm) struct Operand {
     pub(in crate::lsm) seq: SeqNum,
-    moment: u64,
+    time: u64,
     pub(in crate::lsm) value: Value,
 }
 
 impl Operand {
     /// Decodes the operand of an entry. The entry must be a merge.
     pub(in crate::lsm) fn of(tag: Tag, stored: Value) -> Operand {
-        let timed = if tag.kind() == ValueKind::TimedMerge { decode(&stored).map(|(moment, _)| moment) } else { None };
+        let timed = if tag.kind() == ValueKind::TimedMerge { decode(&stored).map(|(time, _)| time) } else { None };
         match timed {
-            Some(moment) => Operand { seq: tag.seq(), moment, value: stored.slice_from(EXPIRY_BYTES..) },
-            None => Operand { seq: tag.seq(), moment: NO_MOMENT, value: stored },
+            Some(time) => Operand { seq: tag.seq(), time, value: stored.slice_from(EXPIRY_BYTES..) },
+            None => Operand { seq: tag.seq(), time: NO_TIME, value: stored },
         }
     }
 
     /// Encodes the operand as an entry.
     pub(in crate::lsm) fn entry(&self) -> (Tag, Value) {
-        match self.moment {
-            NO_MOMENT => (Tag::new(self.seq, ValueKind::Merge), self.value.clone()),
-            moment => (Tag::new(self.seq, ValueKind::TimedMerge), with_moment(moment, &self.value).into()),
+        match self.time {
+            NO_TIME => (Tag::new(self.seq, ValueKind::Merge), self.value.clone()),
+            time => (Tag::new(self.seq, ValueKind::TimedMerge), with_time(time, &self.value).into()),
         }
     }
 
     /// Returns true if the operand expires with a value below it that expires at `expiry`.
     pub(in crate::lsm) fn goes_with(&self, expiry: u64) -> bool {
-        self.moment < expiry
+        self.time < expiry
     }
 }
 
@@ -62,14 +62,14 @@ impl Expiry {
     /// The value does not expire, or there is none.
     pub(in crate::lsm) const NEVER: Expiry = Expiry { first: u64::MAX, last: 0 };
 
-    /// The value expires at `moment`.
-    pub(in crate::lsm) fn at(moment: u64) -> Expiry {
-        Expiry { first: moment, last: moment }
+    /// The value expires at `time`.
+    pub(in crate::lsm) fn at(time: u64) -> Expiry {
+        Expiry { first: time, last: time }
     }
 
-    /// The value expires at `moment` or before.
-    pub(in crate::lsm) fn until(moment: u64) -> Expiry {
-        Expiry { first: 0, last: moment }
+    /// The value expires at `time` or before.
+    pub(in crate::lsm) fn until(time: u64) -> Expiry {
+        Expiry { first: 0, last: time }
     }
 
     /// Returns true if the operand committed at `next` expires exactly if the older ones do, whose latest commit time is `before`.
@@ -94,13 +94,13 @@ pub(in crate::lsm) fn join_alike(
     let plain = |operand: Operand| (Tag::new(operand.seq, ValueKind::Merge), operand.value);
     let (mut joined, mut operands) = (Vec::new(), operands.peekable());
     while let Some(first) = operands.next() {
-        let mut moment = first.moment;
+        let mut time = first.time;
         let mut alike = vec![plain(first)];
-        while let Some(next) = operands.next_if(|next| below.joins(moment, next.moment)) {
-            moment = moment.max(next.moment);
+        while let Some(next) = operands.next_if(|next| below.joins(time, next.time)) {
+            time = time.max(next.time);
             alike.push(plain(next));
         }
-        joined.extend(join(alike).into_iter().map(|(tag, value)| Operand { seq: tag.seq(), moment, value }));
+        joined.extend(join(alike).into_iter().map(|(tag, value)| Operand { seq: tag.seq(), time, value }));
     }
     joined
 }

@@ -36,7 +36,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 /// Returns the entries of the steps, newest first, the time of each step, and the value and expiry time of the key after each step.
 fn model(steps: &[Step]) -> (Entries, Vec<u64>, Vec<Held>) {
-    let (mut now, mut entries, mut moments) = (100, Entries::new(), Vec::new());
+    let (mut now, mut entries, mut times) = (100, Entries::new(), Vec::new());
     let (mut held, mut after): (Held, Vec<_>) = (None, Vec::new());
     for (seq, step) in (1u8..).zip(steps) {
         let letter = char::from(b'a' + seq - 1).to_string();
@@ -46,8 +46,8 @@ fn model(steps: &[Step]) -> (Entries, Vec<u64>, Vec<Held>) {
         let (kind, value) = match step {
             Step::Put(_) => (ValueKind::Put, letter.clone().into_bytes()),
             Step::Delete(_) => (ValueKind::Delete, Vec::new()),
-            Step::Expire(_, ttl) => (ValueKind::PutTtl, format::with_moment(now + ttl, letter.as_bytes())),
-            Step::Merge(_) => (ValueKind::TimedMerge, format::with_moment(now, letter.as_bytes())),
+            Step::Expire(_, ttl) => (ValueKind::PutTtl, format::with_time(now + ttl, letter.as_bytes())),
+            Step::Merge(_) => (ValueKind::TimedMerge, format::with_time(now, letter.as_bytes())),
         };
         held = match step {
             Step::Put(_) => Some((letter, u64::MAX)),
@@ -59,10 +59,10 @@ fn model(steps: &[Step]) -> (Entries, Vec<u64>, Vec<Held>) {
             }
         };
         entries.insert(0, (b"key".to_vec(), Tag::new(SeqNum(seq.into()), kind), value));
-        moments.push(now);
+        times.push(now);
         after.push(held.clone());
     }
-    (entries, moments, after)
+    (entries, times, after)
 }
 
 fn merger() -> Merger {
@@ -125,14 +125,14 @@ proptest! {
         later in 0u64..12,
         exactly in any::<bool>(),
     ) {
-        let (entries, moments, after) = model(&steps);
+        let (entries, times, after) = model(&steps);
         let newest = steps.len() - 1;
-        let at = |step: usize, later: u64| ReadPoint { seq: SeqNum(step as u64 + 1), moment: moments[step] + later };
+        let at = |step: usize, later: u64| ReadPoint { seq: SeqNum(step as u64 + 1), time: times[step] + later };
         let mut readers: Vec<ReadPoint> = snapshot.iter().map(|step| at((*step).min(newest), 0)).collect();
         readers.push(at(newest, later));
         let wanted = |reader: &ReadPoint| {
             let held = after[reader.seq.0 as usize - 1].clone();
-            held.filter(|(_, expiry)| *expiry > reader.moment).map(|(value, _)| value)
+            held.filter(|(_, expiry)| *expiry > reader.time).map(|(value, _)| value)
         };
         let check = |layers: &[Entries], when: &str| {
             for reader in &readers {
@@ -164,17 +164,17 @@ proptest! {
 
 /// Operands of earlier versions have no commit time, and outlive the value below them.
 #[test]
-fn an_operand_without_a_moment_outlives_the_value() {
+fn an_operand_without_a_time_outlives_the_value() {
     let entry = |seq, kind, value: &[u8]| (b"key".to_vec(), Tag::new(SeqNum(seq), kind), value.to_vec());
-    let timed = |moment, value: &str| format::with_moment(moment, value.as_bytes());
+    let timed = |time, value: &str| format::with_time(time, value.as_bytes());
     let entries = vec![
         entry(4, ValueKind::TimedMerge, &timed(40, "d")),
         entry(3, ValueKind::Merge, b"c"),
         entry(2, ValueKind::TimedMerge, &timed(20, "b")),
         entry(1, ValueKind::PutTtl, &timed(50, "a")),
     ];
-    for (moment, wanted) in [(49, "abcd"), (50, "cd")] {
-        let at = ReadPoint { seq: SeqNum(4), moment };
+    for (time, wanted) in [(49, "abcd"), (50, "cd")] {
+        let at = ReadPoint { seq: SeqNum(4), time };
         let wanted = [Some(wanted.to_owned()), Some(wanted.to_owned())];
         assert_eq!(read(std::slice::from_ref(&entries), at), wanted);
         assert_eq!(read(&[rewritten(std::slice::from_ref(&entries), &[at], (true, true), Expiry::NEVER)], at), wanted);

@@ -581,7 +581,7 @@ impl<E: Env> Transaction<E> {
             ValueKind::PutTtl => Ok(Some(value.slice_from(ttl::format::EXPIRY_BYTES..))),
             ValueKind::Merge => tree.given_merger().full(key, below()?.as_deref(), &[value]).map(Some),
             ValueKind::PutRef | ValueKind::PutTtlRef | ValueKind::TimedMerge | ValueKind::Expired => {
-                unreachable!("only tables refer to values, and only a commit notes its moment")
+                unreachable!("only tables refer to values, and only a commit notes its time")
             }
         }
     }
@@ -612,13 +612,13 @@ impl<E: Env> Transaction<E> {
                         let operands = [own.value.into(), operand.into()];
                         let merged = merger.full(key, base.as_deref(), &operands)?;
                         match expiry {
-                            Some(expiry) => (ValueKind::PutTtl, ttl::format::with_moment(expiry, &merged).into()),
+                            Some(expiry) => (ValueKind::PutTtl, ttl::format::with_time(expiry, &merged).into()),
                             None => (ValueKind::Put, merged),
                         }
                     }
                 },
                 ValueKind::PutRef | ValueKind::PutTtlRef | ValueKind::TimedMerge | ValueKind::Expired => {
-                    unreachable!("only tables refer to values, and only a commit notes its moment")
+                    unreachable!("only tables refer to values, and only a commit notes its time")
                 }
             },
         };

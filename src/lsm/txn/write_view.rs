@@ -144,21 +144,21 @@ impl OwnWrites {
         OwnWrites { view, current: None }
     }
 
-    fn place(&mut self, bound: Bound<&[u8]>, side: Ordering) -> Result<()> {
+    fn position(&mut self, bound: Bound<&[u8]>, side: Ordering) -> Result<()> {
         self.current = self.view.nearest(bound, side).cloned();
         Ok(())
     }
 
     /// Moves to the entry that is nearest to `(key, tag)` among those on its `side`.
     fn seek_to(&mut self, key: &[u8], tag: Tag, side: Ordering) -> Result<()> {
-        self.place(Bound::Included(key), side)?;
+        self.position(Bound::Included(key), side)?;
         // Tags descend: the entry of `key` itself sorts before the target if its tag is larger.
         let is_outside = self.peek().is_some_and(|(own_key, own_tag)| own_key == key && own_tag.cmp(&tag) == side);
         if is_outside { self.step(side) } else { Ok(()) }
     }
 
     fn step(&mut self, side: Ordering) -> Result<()> {
-        self.current.take().map_or(Ok(()), |from| self.place(Bound::Excluded(from.key()), side))
+        self.current.take().map_or(Ok(()), |from| self.position(Bound::Excluded(from.key()), side))
     }
 
     fn write(&self) -> &Write {
@@ -172,11 +172,11 @@ impl InternalIterator for OwnWrites {
     }
 
     fn seek_to_first(&mut self) -> Result<()> {
-        self.place(Bound::Unbounded, Ordering::Greater)
+        self.position(Bound::Unbounded, Ordering::Greater)
     }
 
     fn seek_to_last(&mut self) -> Result<()> {
-        self.place(Bound::Unbounded, Ordering::Less)
+        self.position(Bound::Unbounded, Ordering::Less)
     }
 
     fn seek(&mut self, key: &[u8], tag: Tag) -> Result<()> {

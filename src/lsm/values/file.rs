@@ -284,8 +284,8 @@ impl<E: Env> ValueFileWriter<E> {
     /// # Errors
     /// The file cannot be written. The caller must abandon it.
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<Reference> {
-        let place = (Seal::new(self.file_no, self.key.as_ref()), self.bytes());
-        let reference = put_record(&mut self.buffer, place, self.compression, (key, value), &mut self.payload);
+        let position = (Seal::new(self.file_no, self.key.as_ref()), self.bytes());
+        let reference = put_record(&mut self.buffer, position, self.compression, (key, value), &mut self.payload);
         self.records += 1;
         // Free the memory of a huge value, which the rest of the file does not need.
         self.payload.shrink_to(WRITE_BUFFER_BYTES);

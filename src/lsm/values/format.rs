@@ -22,7 +22,7 @@
 //!   20  u32  CRC-32 over (u64 file number, u64 offset of the footer, bytes 0..20)
 //!   24  [8]  magic "AIDBVALS"
 //!
-//! reference, the value of an entry whose kind says so; behind the moment at which it expires if it does
+//! reference, the value of an entry whose kind says so; behind the time at which it expires if it does
 //!   varint file number | varint offset of the record | varint length of the record
 //! ```
 //!

@@ -167,7 +167,7 @@ fn packed_values() {
 }
 
 #[test]
-fn what_is_wrong_is_named_with_its_place() {
+fn what_is_wrong_is_named_with_its_position() {
     let refusal = |bytes: &[u8]| read(bytes).unwrap_err().to_string();
     assert!(refusal(b"").contains("offset 0: an RDB file begins with REDIS"));
     assert!(refusal(b"REDIS0000\xff").contains("version 0"));

@@ -9,9 +9,9 @@ use ::raft::eraftpb::MessageType;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-/// Returns one of three founders.
+/// Returns one of three initial members.
 fn replica() -> ReplicaConfig {
-    ReplicaConfig { replica: ReplicaId(1), nodes: 3, members: Members::founders(3), preferred: NodeId(1) }
+    ReplicaConfig { replica: ReplicaId(1), nodes: 3, members: Members::initial(3), preferred: NodeId(1) }
 }
 
 /// A group in which only one node runs.
@@ -39,8 +39,8 @@ fn log(entries: u64) -> (NodeLog<TestEnv>, GroupLog<TestEnv>) {
 }
 
 fn log_in(env: &TestEnv, entries: u64) -> (NodeLog<TestEnv>, GroupLog<TestEnv>) {
-    let shape = LogConfig { replica: ReplicaId(1), joins: false, groups: 1, later: 0, lanes: 1, bytes_max: 0 };
-    let (log, mut groups) = NodeLog::open(env, Path::new("raft"), shape).unwrap();
+    let log_config = LogConfig { replica: ReplicaId(1), joins: false, groups: 1, later: 0, workers: 1, bytes_max: 0 };
+    let (log, mut groups) = NodeLog::open(env, Path::new("raft"), log_config).unwrap();
     let entry = |index| Entry { mark: EntryId { index, term: 1 }, data: Bytes::new() };
     let (mut group, mut frame) = (groups.remove(0), Vec::new());
     group.join();
@@ -118,7 +118,7 @@ fn a_node_that_lost_entries_stops_with_a_reason() {
 fn what_was_applied_counts_as_committed() {
     // The log only knows that its base is committed.
     assert_eq!(RaftCore::new(log(3).1, replica(), 3, 7).unwrap().applied_to(), 3);
-    let stored = Stored { log: log(3).1, members: Members::founders(3), applied: 0 };
+    let stored = Stored { log: log(3).1, members: Members::initial(3), applied: 0 };
     let config = Config { id: 1, applied: 3, ..Config::default() };
     let crate_alone = || RawNode::new(&config, stored, &slog::Logger::root(slog::Discard, slog::o!())).map(|_| ());
     assert!(catch_unwind(AssertUnwindSafe(crate_alone)).is_err(), "the crate ends the thread");
@@ -262,7 +262,7 @@ fn the_next_change_waits_until_a_majority_knows_the_last_one() {
     let may_change = |bug: Option<&'static str>| {
         let env = TestEnv::below();
         bug.into_iter().for_each(|bug| env.plant(bug));
-        let members = Members::founders(3).after(&MemberChange::learner(ReplicaId(4)), 4);
+        let members = Members::initial(3).after(&MemberChange::learner(ReplicaId(4)), 4);
         RaftCore::new(log_in(&env, 3).1, ReplicaConfig { members, ..replica() }, 4, 7).unwrap().is_change_known()
     };
     assert!(!may_change(None) && may_change(Some("raft_change_before_known")));
@@ -276,16 +276,16 @@ fn a_lost_log_is_not_replaced_under_its_number_once_members_have_changed() {
         node.step(message(MessageKind::RecoveryRequest, 1)).unwrap();
         settle(&mut node).0.iter().any(|message| message.kind == MessageKind::RecoveryReply)
     };
-    let changed = Members::founders(3).after(&MemberChange::learner(ReplicaId(4)), 4);
-    assert!(is_answered(Members::founders(3)) && !is_answered(changed));
+    let changed = Members::initial(3).after(&MemberChange::learner(ReplicaId(4)), 4);
+    assert!(is_answered(Members::initial(3)) && !is_answered(changed));
 }
 
 /// Returns a replica that joins a group.
 fn joiner(bug: Option<&'static str>) -> Alone {
     let env = TestEnv::below();
     bug.into_iter().for_each(|bug| env.plant(bug));
-    let shape = LogConfig { replica: ReplicaId(4), joins: true, groups: 1, later: 0, lanes: 1, bytes_max: 0 };
-    let (log, mut groups) = NodeLog::open(&env, Path::new("raft"), shape).unwrap();
+    let log_config = LogConfig { replica: ReplicaId(4), joins: true, groups: 1, later: 0, workers: 1, bytes_max: 0 };
+    let (log, mut groups) = NodeLog::open(&env, Path::new("raft"), log_config).unwrap();
     let replica = ReplicaConfig { replica: ReplicaId(4), nodes: 0, members: Members::default(), preferred: NodeId(0) };
     Alone { log, core: RaftCore::new(groups.remove(0), replica, 0, 7).unwrap() }
 }
@@ -307,12 +307,12 @@ fn a_joining_replica_takes_a_snapshot_that_names_it() {
     node.step(heartbeat).unwrap();
     settle(&mut node);
     let offer = Message { to: NodeId(4), index: 9, log_term: 2, ..message(MessageKind::InstallSnapshot, 2) };
-    assert!(!node.install_snapshot(offer.clone(), (Life(5), Members::founders(3))));
-    let members = Members::founders(3).after(&MemberChange::learner(ReplicaId(4)), 8);
-    assert!(node.install_snapshot(offer, (Life(5), members.clone())));
+    assert!(!node.install_snapshot(offer.clone(), (Generation(5), Members::initial(3))));
+    let members = Members::initial(3).after(&MemberChange::learner(ReplicaId(4)), 8);
+    assert!(node.install_snapshot(offer, (Generation(5), members.clone())));
     let restored = settle(&mut node).1.restored;
-    assert_eq!(node.log().life(), Life(5));
-    assert_eq!((restored, node.members()), (Some((Life(5), EntryId { index: 9, term: 2 })), &members));
+    assert_eq!(node.log().generation(), Generation(5));
+    assert_eq!((restored, node.members()), (Some((Generation(5), EntryId { index: 9, term: 2 })), &members));
 }
 
 #[test]
@@ -320,13 +320,13 @@ fn a_replica_that_crashed_behind_its_first_snapshot_votes() {
     for (bug, votes) in [(None, true), (Some("raft_restored_replica_abstains"), false)] {
         let (env, replica) = (TestEnv::below(), ReplicaId(4));
         bug.into_iter().for_each(|bug| env.plant(bug));
-        let shape = LogConfig { replica, joins: true, groups: 1, later: 0, lanes: 1, bytes_max: 0 };
-        let (log, mut groups) = NodeLog::open(&env, Path::new("raft"), shape).unwrap();
+        let log_config = LogConfig { replica, joins: true, groups: 1, later: 0, workers: 1, bytes_max: 0 };
+        let (log, mut groups) = NodeLog::open(&env, Path::new("raft"), log_config).unwrap();
         let (mut group, mut frame, base) = (groups.remove(0), Vec::new(), EntryId { index: 9, term: 2 });
-        group.stage_restored(&mut frame, HardState { term: 2, vote: 0, commit: 9 }, (Life(5), base), Vec::new());
+        group.stage_restored(&mut frame, HardState { term: 2, vote: 0, commit: 9 }, (Generation(5), base), Vec::new());
         group.written(log.write(&frame).unwrap());
         assert!(group.is_new(), "the next frame would have ended the recovery");
-        let members = Members::founders(3).after(&MemberChange::learner(replica), 8);
+        let members = Members::initial(3).after(&MemberChange::learner(replica), 8);
         let config = ReplicaConfig { replica, nodes: 0, members, preferred: NodeId(1) };
         let mut node = Alone { log, core: RaftCore::new(group, config, 9, 7).unwrap() };
         // The leader has made it a voter and died. The others need its vote.
@@ -356,7 +356,7 @@ fn a_leader_steps_down_when_another_one_has_removed_it() {
 #[test]
 fn the_only_voter_is_no_leader_for_others_before_its_vote_is_durable() {
     let (log, group) = log(3);
-    let members = Members::founders(1).after(&MemberChange::learner(ReplicaId(2)), 2);
+    let members = Members::initial(1).after(&MemberChange::learner(ReplicaId(2)), 2);
     let replica = ReplicaConfig { replica: ReplicaId(1), nodes: 1, members, preferred: NodeId(1) };
     let mut node = Alone { log, core: RaftCore::new(group, replica, 4, 7).unwrap() };
     while !node.has_work() {

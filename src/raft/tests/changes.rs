@@ -1,7 +1,7 @@
 //! Members change at random: nodes join, go, and die for ever, while a majority is there.
 
 use super::*;
-use crate::raft::members::Wish;
+use crate::raft::members::TargetMembership;
 use crate::raft::stopped::StoppedLog;
 use crate::raft::types::ReplicaId;
 use crate::raft::wire::format::{Message, MessageKind, put_message};
@@ -12,31 +12,31 @@ const NODES_MAX: usize = 5;
 /// The changes of a run.
 #[derive(Default)]
 pub(super) struct Changes {
-    /// The wished voters of all groups.
-    wish: Vec<ReplicaId>,
-    /// Nodes that never come back, by place.
+    /// The target voters of all groups.
+    target: Vec<ReplicaId>,
+    /// Nodes that never come back, by index.
     dead: BTreeSet<usize>,
     count: usize,
 }
 
 impl Cluster {
     pub(super) fn with_changes(seed: u64, bug: Option<&'static str>) -> Cluster {
-        let wish = (1..=3).map(ReplicaId).collect();
-        Cluster { changes: Some(Changes { wish, ..Changes::default() }), ..Cluster::new(seed, bug) }
+        let target = (1..=3).map(ReplicaId).collect();
+        Cluster { changes: Some(Changes { target, ..Changes::default() }), ..Cluster::new(seed, bug) }
     }
 
-    /// Returns the wished nodes, or all if members do not change.
-    pub(super) fn wished(&self) -> impl Iterator<Item = &(Node<TestEnv>, [Arc<Numbers>; GROUPS])> {
-        let is_wished = |node: &Node<TestEnv>| {
-            self.changes.as_ref().is_none_or(|changes| changes.wish.contains(&node.replica(GroupId(1))))
+    /// Returns the target nodes, or all if members do not change.
+    pub(super) fn target_nodes(&self) -> impl Iterator<Item = &(Node<TestEnv>, [Arc<Numbers>; GROUPS])> {
+        let is_target = |node: &Node<TestEnv>| {
+            self.changes.as_ref().is_none_or(|changes| changes.target.contains(&node.replica(GroupId(1))))
         };
-        self.nodes.iter().filter(move |(node, _)| is_wished(node))
+        self.nodes.iter().filter(move |(node, _)| is_target(node))
     }
 
-    /// Returns whether the members of all groups are as wished.
+    /// Returns whether the members of all groups match the target.
     pub(super) fn is_settled(&self) -> bool {
-        let leads = |group| self.wished().any(|(node, _)| node.settled(group));
-        !self.has_changed() || (0..GROUPS).all(|place| leads(GroupId::at(place)))
+        let leads = |group| self.target_nodes().any(|(node, _)| node.settled(group));
+        !self.has_changed() || (0..GROUPS).all(|index| leads(GroupId::at(index)))
     }
 
     /// Returns whether members have changed: then a node that loses its disk must be replaced by a new one.
@@ -57,43 +57,48 @@ impl Cluster {
         let node = |(node, _): &(Node<TestEnv>, _)| {
             format!("\nnode {}: {}\n  {}", node.number(), group(node, GroupId(1)), group(node, GroupId(2)))
         };
-        let wish = self.changes.as_ref().map(|changes| (&changes.wish, &changes.dead));
-        format!("{wish:?}, {} in flight{}", self.wires.0.lock().len(), self.nodes.iter().map(node).collect::<String>())
+        let target = self.changes.as_ref().map(|changes| (&changes.target, &changes.dead));
+        format!(
+            "{target:?}, {} in flight{}",
+            self.wires.0.lock().len(),
+            self.nodes.iter().map(node).collect::<String>()
+        )
     }
 
-    /// Tells a node the wish, which it does not store.
-    pub(super) fn tell_wish(&self, at: usize) {
+    /// Gives a node the target, which it does not store.
+    pub(super) fn send_target(&self, at: usize) {
         if let Some(changes) = self.changes.as_ref().filter(|_| self.has_changed()) {
             let node = &self.nodes[at].0;
-            (0..GROUPS).for_each(|place| node.wish(GroupId::at(place), Wish::from(changes.wish.clone())));
+            (0..GROUPS)
+                .for_each(|index| node.set_target(GroupId::at(index), TargetMembership::from(changes.target.clone())));
         }
     }
 
-    /// Changes the wish at times, and kills a voter for ever before some of these changes. Returns whether the node at `at` lives.
+    /// Changes the target at times, and kills a voter for ever before some of these changes. Returns whether the node at `at` lives.
     pub(super) fn change_members(&mut self, at: usize, is_whole: bool) -> bool {
         let changes = self.changes.as_ref().unwrap();
-        let lives = !self.is_dead(NodeId(at as u64 + 1));
+        let generations = !self.is_dead(NodeId(at as u64 + 1));
         let is_begun = self.nodes.iter().take(3).all(|(node, _)| changes.count > 0 || !node.is_new());
         if is_whole || !is_begun || self.dice.roll(400) > 0 || !self.is_settled() {
-            return lives;
+            return generations;
         }
-        let mut wish = self.changes.as_ref().unwrap().wish.clone();
-        let one = self.dice.roll(wish.len() as u64) as usize;
-        let joins = wish.len() < NODES_MAX && self.dice.roll(3) > 0;
+        let mut target = self.changes.as_ref().unwrap().target.clone();
+        let one = self.dice.roll(target.len() as u64) as usize;
+        let joins = target.len() < NODES_MAX && self.dice.roll(3) > 0;
         if joins {
             let number = self.join();
-            wish.push(ReplicaId(number));
+            target.push(ReplicaId(number));
         }
-        if wish.len() > 3 && self.dice.roll(3) > 0 {
-            let gone = wish.remove(one);
+        if target.len() > 3 && self.dice.roll(3) > 0 {
+            let gone = target.remove(one);
             if joins && self.dice.roll(2) == 0 {
                 // The successor gets its data from the others.
                 self.changes.as_mut().unwrap().dead.insert(gone.node().0 as usize - 1);
             }
         }
         let changes = self.changes.as_mut().unwrap();
-        (changes.wish, changes.count) = (wish, changes.count + 1);
-        (0..self.nodes.len()).for_each(|at| self.tell_wish(at));
+        (changes.target, changes.count) = (target, changes.count + 1);
+        (0..self.nodes.len()).for_each(|at| self.send_target(at));
         !self.is_dead(NodeId(at as u64 + 1))
     }
 
@@ -128,7 +133,7 @@ pub(super) const BUGS: [&str; 2] = ["raft_member_commit_not_synced", "raft_learn
 fn with_dropped_replica(bug: Option<&'static str>) -> Cluster {
     let mut cluster = Cluster::with_changes(7, bug);
     (0..30_000).for_each(|_| cluster.step(true));
-    cluster.wish_for(&[ReplicaId(1), ReplicaId(2)]);
+    cluster.set_voters(&[ReplicaId(1), ReplicaId(2)]);
     let node = &cluster.nodes[2].0;
     node.renew(GroupId(1), ReplicaId::new(NodeId(3), 1));
     node.round(0).unwrap();
@@ -138,8 +143,8 @@ fn with_dropped_replica(bug: Option<&'static str>) -> Cluster {
 
 impl Cluster {
     /// Runs until the first group has these voters.
-    fn wish_for(&mut self, voters: &[ReplicaId]) {
-        self.nodes.iter().for_each(|(node, _)| node.wish(GroupId(1), voters.to_vec()));
+    fn set_voters(&mut self, voters: &[ReplicaId]) {
+        self.nodes.iter().for_each(|(node, _)| node.set_target(GroupId(1), voters.to_vec()));
         let is_settled = |cluster: &Cluster| cluster.nodes.iter().any(|(node, _)| node.settled(GroupId(1)));
         let steps = (0..100_000).find(|_| {
             self.step(true);
@@ -156,7 +161,7 @@ fn a_replica_goes_and_comes_back_under_a_new_number() {
     assert_eq!(cluster.nodes[2].0.replica(GroupId(1)), next);
     assert!(cluster.disks[2][0].lock().values().all(|data| data.numbers.is_empty()), "its data is gone");
     assert!(!cluster.nodes[2].0.is_new(), "others rely on its second group");
-    cluster.wish_for(&[ReplicaId(1), ReplicaId(2), next]);
+    cluster.set_voters(&[ReplicaId(1), ReplicaId(2), next]);
     cluster.lose_power(2);
     assert!(cluster.nodes[2].0.members(GroupId(1)).contains(next));
     cluster.alone = Some(NodeId(1));
@@ -183,7 +188,7 @@ fn a_crash_behind_a_tombstone_leaves_no_log_without_its_data() {
     for (bug, count) in [(None, 1), (Some("raft_tombstone_not_synced"), 0)] {
         let cluster = with_dropped_replica(bug);
         let log = StoppedLog::open(&cluster.envs[2].fork_durable(), Path::new("raft")).unwrap();
-        let named = log.groups()[0].life();
-        assert_eq!(cluster.disks[2][0].lock().keys().filter(|life| **life == named).count(), count);
+        let named = log.groups()[0].generation();
+        assert_eq!(cluster.disks[2][0].lock().keys().filter(|generation| **generation == named).count(), count);
     }
 }

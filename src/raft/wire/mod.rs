@@ -1,6 +1,7 @@
-//! Messages between nodes, and their format.
+//! Raft messages, and their format.
 
 pub mod format;
+
+/// Names of the first release.
 #[doc(hidden)]
-pub mod gossip;
-pub mod request;
+pub use crate::former_paths::{gossip, request};

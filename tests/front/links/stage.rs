@@ -65,7 +65,7 @@ impl Letter {
     }
 
     fn read(message: &[u8]) -> Option<Letter> {
-        let word = |place: usize| Some(u64::from_le_bytes(message.get(8 * place..8 * place + 8)?.try_into().ok()?));
+        let word = |index: usize| Some(u64::from_le_bytes(message.get(8 * index..8 * index + 8)?.try_into().ok()?));
         let letter = Letter { from: word(0)?, to: word(1)?, connection: word(2)?, number: word(3)? };
         (letter.write() == message).then_some(letter)
     }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use aidb::cluster::bus::format::{FRAME_HEAD_BYTES, FrameKind, Hello, VERSION, frame_head};
 use aidb::env::NodeId;
-use aidb::raft::wire::format::{FRAME_HEAD_BYTES, FrameKind, Hello, VERSION, frame_head};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 use turmoil::net::TcpStream;

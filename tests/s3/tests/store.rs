@@ -4,8 +4,8 @@
 use aidb::aof::archive::ArchiveStorage;
 use aidb::aof::manifest::SegmentStatus;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, CursorStart};
-use aidb::log::{LogError, KeyRing};
 use aidb::env::StdEnv;
+use aidb::log::{KeyRing, LogError};
 use aidb::{ErrorKind, Result};
 use aidb_s3_tests::proxy::Action;
 use aidb_s3_tests::target::{Target, noise};
@@ -18,16 +18,16 @@ use tempfile::TempDir;
 const PLAIN: &[u8] = b"plain text of a record ";
 
 /// A directory for a log, and the server with its archive.
-struct Place {
+struct Fixture {
     target: Target,
     dir: TempDir,
     compression: Option<i32>,
     keys: Option<KeyRing>,
 }
 
-impl Place {
-    fn new() -> Place {
-        Place { target: Target::start(), dir: tempfile::tempdir().unwrap(), compression: None, keys: None }
+impl Fixture {
+    fn new() -> Fixture {
+        Fixture { target: Target::start(), dir: tempfile::tempdir().unwrap(), compression: None, keys: None }
     }
 
     fn config(&self) -> AofConfig {
@@ -122,20 +122,20 @@ fn segment_files(dir: &Path) -> Vec<PathBuf> {
     files.filter(|path| path.is_file() && path.metadata().unwrap().len() > 4096).collect()
 }
 
-fn lifecycle(place: &Place) {
-    let aof = place.open();
+fn lifecycle(fixture: &Fixture) {
+    let aof = fixture.open();
     fill(&aof, 1_000);
     archive_all(&aof);
     let archived = count(&aof, SegmentStatus::LocalDeleted);
     assert!(archived >= 4, "{archived} segments of a megabyte");
-    assert!(segment_files(place.dir.path()).len() < archived, "they left the disk");
-    assert_eq!(place.objects().len(), archived);
+    assert!(segment_files(fixture.dir.path()).len() < archived, "they left the disk");
+    assert_eq!(fixture.objects().len(), archived);
     check_all(&aof);
     fill(&aof, 1_500);
     check_all(&aof);
     aof.close().unwrap();
 
-    let aof = place.open();
+    let aof = fixture.open();
     assert_eq!(aof.next_id(), 1_500);
     check_all(&aof);
     archive_all(&aof);
@@ -143,8 +143,8 @@ fn lifecycle(place: &Place) {
     check_all(&aof);
     aof.close().unwrap();
 
-    std::fs::remove_dir_all(place.dir.path().join("manifest")).unwrap();
-    let aof = place.open();
+    std::fs::remove_dir_all(fixture.dir.path().join("manifest")).unwrap();
+    let aof = fixture.open();
     assert_eq!(aof.next_id(), 1_500);
     check_all(&aof);
     fill(&aof, 2_000);
@@ -155,47 +155,47 @@ fn lifecycle(place: &Place) {
 
 #[test]
 fn archived_segments_are_read_back() {
-    lifecycle(&Place::new());
+    lifecycle(&Fixture::new());
 }
 
 #[test]
 fn compressed_segments_are_read_back() {
-    lifecycle(&Place { compression: Some(3), ..Place::new() });
+    lifecycle(&Fixture { compression: Some(3), ..Fixture::new() });
 }
 
 #[test]
 fn encrypted_segments_are_read_back() {
-    lifecycle(&Place { keys: Some(KeyRing::new(1, [(1, [7; 32])]).unwrap()), ..Place::new() });
+    lifecycle(&Fixture { keys: Some(KeyRing::new(1, [(1, [7; 32])]).unwrap()), ..Fixture::new() });
 }
 
 #[test]
 fn compressed_and_encrypted_segments_are_read_back_and_show_nothing() {
     let keys = KeyRing::new(1, [(1, [7; 32])]).unwrap();
-    let mut place = Place { compression: Some(3), keys: Some(keys), ..Place::new() };
-    lifecycle(&place);
-    let storage = place.target.storage();
-    for key in place.objects() {
+    let mut fixture = Fixture { compression: Some(3), keys: Some(keys), ..Fixture::new() };
+    lifecycle(&fixture);
+    let storage = fixture.target.storage();
+    for key in fixture.objects() {
         let bytes = storage.head(&key).unwrap().unwrap();
         let object = storage.read(&key, 0..bytes).unwrap();
         assert!(!object.windows(PLAIN.len()).any(|window| window == PLAIN), "{key}");
     }
     // New segments use another key; reads still need the old one.
-    place.keys = Some(KeyRing::new(2, [(1, [7; 32]), (2, [8; 32])]).unwrap());
-    let aof = place.open();
+    fixture.keys = Some(KeyRing::new(2, [(1, [7; 32]), (2, [8; 32])]).unwrap());
+    let aof = fixture.open();
     fill(&aof, 2_500);
     archive_all(&aof);
     check_all(&aof);
     aof.close().unwrap();
-    place.keys = Some(KeyRing::new(2, [(2, [8; 32])]).unwrap());
-    let refused = place.try_open().and_then(|aof| aof.read(1).map(|_| ()));
+    fixture.keys = Some(KeyRing::new(2, [(2, [8; 32])]).unwrap());
+    let refused = fixture.try_open().and_then(|aof| aof.read(1).map(|_| ()));
     assert_eq!(refused.unwrap_err().kind(), &ErrorKind::Key);
 }
 
 #[test]
 fn a_broken_network_delays_and_loses_nothing() {
-    let place = Place::new();
-    let aof = place.open();
-    let proxy = &place.target.proxy;
+    let fixture = Fixture::new();
+    let aof = fixture.open();
+    let proxy = &fixture.target.proxy;
     proxy.plant("PUT", "", 3, Action::DoThenDrop);
     proxy.plant("PUT", "", 2, Action::Answer(409, "ConditionalRequestConflict"));
     proxy.plant("PUT", "", 2, Action::DoThenAnswer(500, "InternalError"));
@@ -206,17 +206,17 @@ fn a_broken_network_delays_and_loses_nothing() {
     archive_all(&aof);
     check_all(&aof);
     aof.close().unwrap();
-    let aof = place.open();
+    let aof = fixture.open();
     check_all(&aof);
-    wait_until("collected", || place.objects().len() == count(&aof, SegmentStatus::LocalDeleted));
+    wait_until("collected", || fixture.objects().len() == count(&aof, SegmentStatus::LocalDeleted));
     aof.close().unwrap();
 }
 
 #[test]
 fn without_the_archive_the_log_goes_on_and_says_so() {
-    let place = Place::new();
-    let aof = place.open();
-    place.target.proxy.plant("PUT", "", usize::MAX, Action::Answer(403, "AccessDenied"));
+    let fixture = Fixture::new();
+    let aof = fixture.open();
+    fixture.target.proxy.plant("PUT", "", usize::MAX, Action::Answer(403, "AccessDenied"));
     for id in 1..300 {
         let _ = aof.append(&record(id)).unwrap();
     }
@@ -227,7 +227,7 @@ fn without_the_archive_the_log_goes_on_and_says_so() {
     for id in 300..1_000 {
         let _ = aof.append(&record(id)).unwrap();
     }
-    place.target.proxy.heal();
+    fixture.target.proxy.heal();
     wait_until("archived", || count(&aof, SegmentStatus::LocalDeleted) > 0);
     // Cursors return only durable records.
     aof.flush().unwrap();
@@ -237,14 +237,14 @@ fn without_the_archive_the_log_goes_on_and_says_so() {
 
 #[test]
 fn a_missing_object_is_named() {
-    let place = Place::new();
-    let aof = place.open();
+    let fixture = Fixture::new();
+    let aof = fixture.open();
     fill(&aof, 1_000);
     archive_all(&aof);
     aof.close().unwrap();
-    let key = place.objects().remove(1);
-    place.target.storage().delete(&key).unwrap();
-    let said = match place.try_open() {
+    let key = fixture.objects().remove(1);
+    fixture.target.storage().delete(&key).unwrap();
+    let said = match fixture.try_open() {
         Err(error) => error.to_string(),
         Ok(aof) => {
             let error = aof.cursor(CursorStart::First).unwrap().find_map(Result::err).expect("a segment is missing");
@@ -257,17 +257,17 @@ fn a_missing_object_is_named() {
 
 #[test]
 fn truncation_reaches_the_archive() {
-    let place = Place::new();
-    let aof = place.open();
+    let fixture = Fixture::new();
+    let aof = fixture.open();
     fill(&aof, 1_000);
     archive_all(&aof);
-    let before = place.objects().len();
+    let before = fixture.objects().len();
     aof.truncate_before(700).unwrap();
-    wait_until("deleted", || place.objects().len() < before - 1);
+    wait_until("deleted", || fixture.objects().len() < before - 1);
     check_from(&aof, CursorStart::First, 700);
     let gone = aof.read(1).unwrap_err();
     assert!(matches!(LogError::of(&gone), Some(LogError::Truncated { .. })), "{gone}");
     aof.close().unwrap();
-    let aof = place.open();
+    let aof = fixture.open();
     check_from(&aof, CursorStart::First, 700);
 }

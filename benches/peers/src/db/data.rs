@@ -1,7 +1,7 @@
 //! The data of the workloads: keys, values that can be checked, and the orders of keys.
 //!
 //! A key is its number in 16 decimal digits, so that byte order is numeric order. A value is a slice of a pool of half compressible bytes:
-//! each 100 bytes are 50 random ones, twice. Its place in the pool is drawn from key number and generation. Its first and last byte are the
+//! each 100 bytes are 50 random ones, twice. Its offset in the pool is drawn from key number and generation. Its first and last byte are the
 //! last two digits of the key, which identify it in an answer.
 
 /// Bytes of a key.

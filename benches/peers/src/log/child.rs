@@ -104,8 +104,8 @@ impl Records {
 
     /// Returns the next `count` records.
     pub fn group(&mut self, count: usize) -> Vec<&[u8]> {
-        let places: Vec<usize> = (0..count).map(|_| self.step()).collect();
-        places.into_iter().map(|at| &self.pool[at..at + self.bytes]).collect()
+        let indexes: Vec<usize> = (0..count).map(|_| self.step()).collect();
+        indexes.into_iter().map(|at| &self.pool[at..at + self.bytes]).collect()
     }
 }
 

@@ -8,7 +8,7 @@
 use super::child::{Measured, Records, Run};
 use super::subject::{Mode, Subject};
 use crate::Result;
-use aidb::aof::{Aof, AofConfig, FlushStrategy, CursorStart};
+use aidb::aof::{Aof, AofConfig, CursorStart, FlushStrategy};
 use aidb::env::StdEnv;
 use std::path::Path;
 use std::time::Instant;

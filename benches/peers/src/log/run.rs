@@ -74,14 +74,21 @@ fn one(plan: &Plan, cell: &Cell, scratch: &Scratch, check: bool) -> Result<Figur
     let dir = scratch.empty("log")?;
     let warm = plan.ms / 6;
     let ms = if cell.mode == Mode::Async.name() { STREAM_TIMES * plan.ms } else { plan.ms };
-    let place = dir.to_string_lossy();
-    let words =
-        ["log-child", &cell.subject, &cell.mode, &cell.bytes.to_string(), &ms.to_string(), &warm.to_string(), &place];
+    let location = dir.to_string_lossy();
+    let words = [
+        "log-child",
+        &cell.subject,
+        &cell.mode,
+        &cell.bytes.to_string(),
+        &ms.to_string(),
+        &warm.to_string(),
+        &location,
+    ];
     let figures = walrus_child(&words, &dir)?;
     let total = figures.get("total").unwrap_or(0.0);
     let system = System::ALL.into_iter().find(|system| system.name() == cell.subject);
     if let Some(system) = system.filter(|_| check && cell.mode != Mode::Read.name())
-        && let Some(found) = walrus_child(&["log-count", system.name(), &place], &dir)?.get("records")
+        && let Some(found) = walrus_child(&["log-count", system.name(), &location], &dir)?.get("records")
         && found != total
     {
         return Err(format!("{} {}: {} records acknowledged, {found} found again", cell.subject, cell.mode, total));

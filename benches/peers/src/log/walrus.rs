@@ -20,8 +20,8 @@ fn text(error: impl std::fmt::Display) -> String {
 
 fn walrus(dir: &Path, schedule: FsyncSchedule) -> Result<Walrus> {
     // The data directory can only be set through the environment, and the parent process does so.
-    let place = std::env::var_os("WALRUS_DATA_DIR");
-    if place.as_deref() != Some(dir.as_os_str()) {
+    let location = std::env::var_os("WALRUS_DATA_DIR");
+    if location.as_deref() != Some(dir.as_os_str()) {
         return Err("walrus: WALRUS_DATA_DIR is not the directory to measure in".into());
     }
     let reads = ReadConsistency::AtLeastOnce { persist_every: u32::MAX };

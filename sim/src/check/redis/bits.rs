@@ -43,13 +43,13 @@ fn set(db: &mut Db, call: Call<'_>) -> Outcome {
 fn within(db: &Db, call: Call<'_>, at: usize) -> Result<Vec<(usize, bool)>, Code> {
     let all = db.string(&call.args[1])?.map(|value| bits(value)).unwrap_or_default();
     let unit = if call.word(at + 2) == "bit" { 1 } else { 8 };
-    let places = (all.len() / unit) as i64;
-    let place = |at: usize, absent: i64| {
-        let place = if at < call.args.len() { call.number(at)? } else { absent };
+    let positions = (all.len() / unit) as i64;
+    let position = |at: usize, absent: i64| {
+        let position = if at < call.args.len() { call.number(at)? } else { absent };
         // A position before the beginning means the first one.
-        Ok::<_, Code>(if place < 0 { (place + places).max(0) } else { place })
+        Ok::<_, Code>(if position < 0 { (position + positions).max(0) } else { position })
     };
-    let range = place(at, 0)?..=place(at + 1, -1)?;
+    let range = position(at, 0)?..=position(at + 1, -1)?;
     Ok(all.into_iter().enumerate().filter(|(bit, _)| range.contains(&((bit / unit) as i64))).collect())
 }
 

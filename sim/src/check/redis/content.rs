@@ -19,7 +19,7 @@ use std::collections::{BTreeSet, VecDeque};
 const LEAVING_MAX: usize = 6;
 
 /// A database and a key in it.
-pub(super) type Place = (usize, Vec<u8>);
+pub(super) type DbKey = (usize, Vec<u8>);
 
 /// The possible content of the databases at one moment.
 #[derive(Clone, Debug, PartialEq)]
@@ -154,7 +154,7 @@ impl Content {
     }
 
     /// Serves the clients that wait for changed keys.
-    fn serve(&mut self, course: &mut Course<'_>, changed: Vec<Place>) {
+    fn serve(&mut self, course: &mut Course<'_>, changed: Vec<DbKey>) {
         let mut changed = VecDeque::from(changed);
         while let Some((db, key)) = changed.pop_front() {
             for waits in self.waiting.clone() {
@@ -269,7 +269,7 @@ impl Course<'_> {
 }
 
 /// Lists the keys that differ.
-pub(super) fn changes(before: &Model, after: &Model) -> Vec<Place> {
+pub(super) fn changes(before: &Model, after: &Model) -> Vec<DbKey> {
     let mut changed = Vec::new();
     for (db, (before, after)) in before.iter().zip(after).enumerate() {
         let names: BTreeSet<&Vec<u8>> = before.keys.keys().chain(after.keys.keys()).collect();

@@ -13,9 +13,9 @@ const LATITUDE_MAX: f64 = 85.051_128_78;
 const EARTH_METRES: f64 = 6_372_797.560_856;
 
 /// Longitude and latitude, in degrees.
-type Place = (f64, f64);
+type Point = (f64, f64);
 
-fn score((longitude, latitude): Place) -> f64 {
+fn score((longitude, latitude): Point) -> f64 {
     let cell = |value: f64, max: f64| ((value + max) / (2.0 * max) * f64::from(1 << BITS)) as u64;
     let (longitude, latitude) = (cell(longitude, 180.0), cell(latitude, LATITUDE_MAX));
     (0..BITS).map(|bit| (latitude >> bit & 1) << (2 * bit) | (longitude >> bit & 1) << (2 * bit + 1)).sum::<u64>()
@@ -23,13 +23,13 @@ fn score((longitude, latitude): Place) -> f64 {
 }
 
 /// Returns the centre of the cell that a score encodes.
-fn place(score: f64) -> Place {
+fn point(score: f64) -> Point {
     let bits = |first: u32| (0..BITS).map(|bit| (score as u64 >> (2 * bit + first) & 1) << bit).sum::<u64>() as f64;
     let middle = |cell: f64, max: f64| (cell + 0.5) / f64::from(1 << BITS) * 2.0 * max - max;
     (middle(bits(1), 180.0), middle(bits(0), LATITUDE_MAX))
 }
 
-fn metres(a: Place, b: Place) -> f64 {
+fn metres(a: Point, b: Point) -> f64 {
     let half = |a: f64, b: f64| ((b - a).to_radians() / 2.0).sin().powi(2);
     let along = a.1.to_radians().cos() * b.1.to_radians().cos() * half(a.0, b.0);
     2.0 * EARTH_METRES * (half(a.1, b.1) + along).sqrt().asin()
@@ -48,34 +48,34 @@ fn number(text: &[u8]) -> Result<f64, Code> {
 
 pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
     let work: fn(&mut Zset, Call<'_>) -> Outcome = match name {
-        "geoadd" => |places, call| {
-            let before = places.len();
+        "geoadd" => |points, call| {
+            let before = points.len();
             for one in call.args[2..].chunks(3) {
-                places.insert(one[2].clone(), score((number(&one[0])?, number(&one[1])?)));
+                points.insert(one[2].clone(), score((number(&one[0])?, number(&one[1])?)));
             }
-            Ok(Reply::count(places.len() - before))
+            Ok(Reply::count(points.len() - before))
         },
-        "geopos" => |places, call| {
+        "geopos" => |points, call| {
             let tell = |(number, name): (usize, &Vec<u8>)| {
-                let Some(score) = places.get(name) else { return Reply::Null };
+                let Some(score) = points.get(name) else { return Reply::Null };
                 let given = call.given.elements().get(number).map_or(&[][..], Reply::elements);
-                let (longitude, latitude) = place(*score);
+                let (longitude, latitude) = point(*score);
                 let one = |at: usize, value| about(value, given.get(at).unwrap_or(&Reply::Null));
                 Reply::Array(vec![one(0, longitude), one(1, latitude)])
             };
             Ok(Reply::Array(call.args[2..].iter().enumerate().map(tell).collect()))
         },
-        "geodist" => |places, call| {
-            let of = |at: usize| places.get(&call.args[at]).map(|score| place(*score));
+        "geodist" => |points, call| {
+            let of = |at: usize| points.get(&call.args[at]).map(|score| point(*score));
             Ok(of(2).zip(of(3)).map_or(Reply::Null, |(a, b)| about(metres(a, b), call.given)))
         },
         // `GEOSEARCH key FROMLONLAT longitude latitude BYRADIUS radius KM`.
-        "geosearch" => |places, call| {
+        "geosearch" => |points, call| {
             let (from, radius) = ((number(&call.args[3])?, number(&call.args[4])?), number(&call.args[6])? * 1000.0);
-            let near = places.iter().filter(|(_, score)| metres(from, place(**score)) <= radius);
+            let near = points.iter().filter(|(_, score)| metres(from, point(**score)) <= radius);
             Ok(Reply::bulks(near.map(|(name, _)| name)).in_any_order())
         },
         _ => return None,
     };
-    Some(db.collection(&call.args[1], |places: &mut Zset| work(places, call)))
+    Some(db.collection(&call.args[1], |points: &mut Zset| work(points, call)))
 }

@@ -64,7 +64,7 @@ pub struct Batch {
     pub raised: bool,
     /// The number of the [`Waiter`] of its last command, if that command blocked.
     pub waits: Option<usize>,
-    /// When it held its locks: its place in the order.
+    /// When it held its locks: its position in the order.
     pub begun: Time,
     /// When its client received the answer.
     pub ended: Time,

@@ -1,6 +1,6 @@
 //! When keys were last changed, and how watches must react.
 
-use super::content::{Content, Place, changes};
+use super::content::{Content, DbKey, changes};
 use super::history::{Batch, History};
 use super::judge::Fault;
 use super::model::Value;
@@ -8,7 +8,7 @@ use crate::check::evidence::Time;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Returns whether a change of a key must trigger its watches. As in Redis, deliveries and acknowledgements of a stream's entries do not.
-fn is_told(before: &Content, after: &Content, (db, key): &Place) -> bool {
+fn is_told(before: &Content, after: &Content, (db, key): &DbKey) -> bool {
     let [before, after] = [before, after].map(|content| content.model[*db].keys.get(key));
     let (Some(before), Some(after)) = (before, after) else { return true };
     let (Value::Stream(old), Value::Stream(new)) = (&before.value, &after.value) else { return true };
@@ -36,8 +36,8 @@ impl Touched {
             self.all = at;
             return;
         };
-        let changed = changes(&before.model, &after.model).into_iter().filter(|place| is_told(before, after, place));
-        self.changed.extend(changed.map(|place| (place, at)));
+        let changed = changes(&before.model, &after.model).into_iter().filter(|db_key| is_told(before, after, db_key));
+        self.changed.extend(changed.map(|db_key| (db_key, at)));
     }
 
     pub(super) fn faded(&mut self, keys: Vec<Vec<u8>>) {

@@ -17,7 +17,7 @@ use crate::check::checker;
 use crate::profile::Profile;
 use crate::shrink::Size;
 use clap::Args;
-use plan::{Finding, Job, Place, Plan, Small};
+use plan::{Finding, Job, Plan, Small, Trial};
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::ops::Range;
@@ -188,7 +188,7 @@ impl Command {
     fn tell(&self, finding: &Finding, planted: &BTreeSet<String>) {
         let Finding { first, violation, count, others, small } = finding;
         if *count > 1 {
-            let names: Vec<String> = others.iter().map(|place| format!("{} {}", place.profile, place.seed)).collect();
+            let names: Vec<String> = others.iter().map(|trial| format!("{} {}", trial.profile, trial.seed)).collect();
             let more = if names.len() as u64 + 1 < *count { ", .." } else { "" };
             println!("  also:    {}{more}", names.join(", "));
         }
@@ -244,7 +244,7 @@ fn names(turns: &[(Profile, Range<u64>)]) -> String {
 
 /// Returns one line with a violation and the seeds that met it.
 fn headline(finding: &Finding) -> String {
-    let Finding { first: Place { profile, seed }, violation, count, .. } = finding;
+    let Finding { first: Trial { profile, seed }, violation, count, .. } = finding;
     let seeds = if *count == 1 { "1 seed".into() } else { format!("{count} seeds") };
     format!("{seeds}, first {profile} {seed} ({}): {violation}", checker(&violation.kind))
 }
@@ -289,13 +289,13 @@ impl Sweep {
     fn note(&self, job: Job, took: Duration, answer: Result<Answer, Violation>) {
         let mut plan = self.plan.lock().expect("no thread panics with the lock");
         match job {
-            Job::Run(place) => {
+            Job::Run(trial) => {
                 let met = match answer {
                     Ok(Answer::Ran(violation)) => violation.map(|violation| (violation, Small::Waiting)),
                     Ok(_) => unreachable!("a run was asked for"),
                     Err(died) => Some((died, Small::Impossible("each try would end its process".into()))),
                 };
-                if let Some(finding) = plan.ran(place, took, met) {
+                if let Some(finding) = plan.ran(trial, took, met) {
                     clear_progress();
                     println!("new: {}", headline(finding));
                 }

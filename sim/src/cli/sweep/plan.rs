@@ -27,7 +27,7 @@ pub(super) struct Share {
 
 /// A seed of a profile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct Trial {
     pub(super) profile: Profile,
     pub(super) seed: u64,
 }
@@ -36,11 +36,11 @@ pub(super) struct Place {
 #[derive(Debug)]
 pub(super) struct Finding {
     /// The seed that met it first, and its violation.
-    pub(super) first: Place,
+    pub(super) first: Trial,
     pub(super) violation: Violation,
     pub(super) count: u64,
     /// Other seeds that have met it.
-    pub(super) others: Vec<Place>,
+    pub(super) others: Vec<Trial>,
     pub(super) small: Small,
 }
 
@@ -56,9 +56,9 @@ pub(super) enum Small {
 /// The next work of a worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Job {
-    Run(Place),
+    Run(Trial),
     /// Shrinks the first case of the finding with this number.
-    Shrink(usize, Place),
+    Shrink(usize, Trial),
 }
 
 /// See the module.
@@ -112,14 +112,14 @@ impl Plan {
         let share = share?;
         let seed = share.seeds.next()?;
         share.running.insert(seed);
-        Some(Job::Run(Place { profile: share.profile, seed }))
+        Some(Job::Run(Trial { profile: share.profile, seed }))
     }
 
     /// Records the result of a run. Returns the finding if its signature is new.
-    pub(super) fn ran(&mut self, place: Place, took: Duration, met: Option<(Violation, Small)>) -> Option<&Finding> {
-        let ran = |share: &&mut Share| share.profile == place.profile && share.running.contains(&place.seed);
+    pub(super) fn ran(&mut self, trial: Trial, took: Duration, met: Option<(Violation, Small)>) -> Option<&Finding> {
+        let ran = |share: &&mut Share| share.profile == trial.profile && share.running.contains(&trial.seed);
         let share = self.shares.iter_mut().find(ran).expect("a run ends once");
-        share.running.remove(&place.seed);
+        share.running.remove(&trial.seed);
         share.done += 1;
         share.spent += took;
         let (violation, small) = met?;
@@ -128,11 +128,11 @@ impl Plan {
         if let Some(known) = self.findings.get_mut(number) {
             known.count += 1;
             if known.others.len() < SEEDS_KEPT {
-                known.others.push(place);
+                known.others.push(trial);
             }
             return None;
         }
-        self.findings.push(Finding { first: place, violation, count: 1, others: Vec::new(), small });
+        self.findings.push(Finding { first: trial, violation, count: 1, others: Vec::new(), small });
         self.findings.last()
     }
 
@@ -173,9 +173,9 @@ mod tests {
         Some((Violation { kind: "lost-write".into(), message: message.into() }, Small::Waiting))
     }
 
-    fn run(plan: &mut Plan) -> Place {
+    fn run(plan: &mut Plan) -> Trial {
         match plan.next() {
-            Some(Job::Run(place)) => place,
+            Some(Job::Run(trial)) => trial,
             other => panic!("not a run: {other:?}"),
         }
     }
@@ -184,9 +184,9 @@ mod tests {
     fn profiles_share_the_time_and_not_the_seeds() {
         let mut plan = plan([1000, 1000]);
         for _ in 0..220 {
-            let place = run(&mut plan);
-            let took = if place.profile == Profile::Cluster { 10 * SECOND } else { SECOND };
-            plan.ran(place, took, None);
+            let trial = run(&mut plan);
+            let took = if trial.profile == Profile::Cluster { 10 * SECOND } else { SECOND };
+            plan.ran(trial, took, None);
         }
         let done: Vec<u64> = plan.shares.iter().map(|share| share.done).collect();
         assert_eq!(done, [200, 20]);
@@ -197,30 +197,30 @@ mod tests {
     fn one_case_of_each_signature_is_shrunk_in_half_of_the_time() {
         let mut plan = plan([1000, 5]);
         for step in 0..30 {
-            let place = run(&mut plan);
-            let is_new = plan.ran(place, SECOND, violation(&format!("step {step} is lost"))).is_some();
+            let trial = run(&mut plan);
+            let is_new = plan.ran(trial, SECOND, violation(&format!("step {step} is lost"))).is_some();
             assert_eq!(is_new, step == 0);
             if step == 0 {
-                assert_eq!(plan.next(), Some(Job::Shrink(0, place)));
+                assert_eq!(plan.next(), Some(Job::Shrink(0, trial)));
             }
         }
-        let place = run(&mut plan);
+        let trial = run(&mut plan);
         plan.shrunk(0, 4 * SECOND, Small::Impossible("a test".into()));
-        plan.ran(place, SECOND, violation("something else is lost"));
-        assert_eq!(plan.next(), Some(Job::Shrink(1, place)));
+        plan.ran(trial, SECOND, violation("something else is lost"));
+        assert_eq!(plan.next(), Some(Job::Shrink(1, trial)));
         assert_eq!(plan.findings.iter().map(|finding| finding.count).collect::<Vec<_>>(), [30, 1]);
     }
 
     #[test]
     fn a_seed_that_did_not_end_is_run_again() {
         let mut plan = plan([4, 5]);
-        let places = [run(&mut plan), run(&mut plan), run(&mut plan)];
-        plan.ran(places[0], SECOND, None);
-        plan.ran(places[2], SECOND, None);
+        let trials = [run(&mut plan), run(&mut plan), run(&mut plan)];
+        plan.ran(trials[0], SECOND, None);
+        plan.ran(trials[2], SECOND, None);
         assert_eq!(plan.rest(), [(Profile::Engine, 1..4)]);
         plan.is_open = false;
         assert!(plan.next().is_none() && !plan.is_over());
-        plan.ran(places[1], SECOND, None);
+        plan.ran(trials[1], SECOND, None);
         assert!(plan.is_over());
     }
 }

@@ -3,7 +3,7 @@
 //! The sweep starts this program again for each core and sends it one run after another: a line of JSON each way. A worker exits when a run
 //! takes too long, and when the sweep has ended.
 
-use super::plan::{Job, Place};
+use super::plan::{Job, Trial};
 use crate::Violation;
 use crate::case::Case;
 use crate::shrink::shrink_for;
@@ -46,9 +46,9 @@ pub(super) enum Answer {
 impl Question {
     pub(super) fn new(job: Job, planted: &BTreeSet<String>, shrink: Duration, patience: Duration) -> Question {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let (Place { profile, seed }, shrink) = match job {
-            Job::Run(place) => (place, None),
-            Job::Shrink(_, place) => (place, Some(shrink)),
+        let (Trial { profile, seed }, shrink) = match job {
+            Job::Run(trial) => (trial, None),
+            Job::Shrink(_, trial) => (trial, Some(shrink)),
         };
         Question {
             profile: profile.name().to_owned(),
@@ -166,8 +166,8 @@ impl Worker {
 /// Finds the first panic in the standard error of a process.
 fn panicked(text: &str) -> Option<String> {
     let mut lines = text.lines().skip_while(|line| !line.contains(" panicked at "));
-    let place = lines.next()?.rsplit_once(" panicked at ")?.1.trim_end_matches(':');
-    Some(format!("{} at {place}", lines.next().unwrap_or_default()))
+    let trial = lines.next()?.rsplit_once(" panicked at ")?.1.trim_end_matches(':');
+    Some(format!("{} at {trial}", lines.next().unwrap_or_default()))
 }
 
 #[cfg(test)]
@@ -180,7 +180,7 @@ mod tests {
         let mut command = Command::new("sh");
         command.args(["-c", script]);
         let mut worker = Worker::start(command, &Slot::default()).unwrap();
-        let job = Job::Run(Place { profile: Profile::Engine, seed: 1 });
+        let job = Job::Run(Trial { profile: Profile::Engine, seed: 1 });
         let question = Question::new(job, &BTreeSet::new(), Duration::ZERO, Duration::ZERO);
         worker.ask(&question).map_err(|()| worker.died())
     }

@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Names of the first release.
+#[doc(hidden)]
+pub use self::{LogPosition as Place, ManifestOutcome as ManifestFate};
+
 /// [`FlushStrategy`], as it is written in a case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "each is the strategy of the same name")]
@@ -33,7 +37,7 @@ impl Strategy {
 
 /// A position in the log, relative to its content when it is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Place {
+pub enum LogPosition {
     /// The oldest record.
     First,
     /// This many ids before the next one.
@@ -103,13 +107,13 @@ pub enum Op {
     /// Reads with a cursor.
     Scan {
         /// Where it starts.
-        from: Place,
+        from: LogPosition,
         /// Where it ends.
         until: Bound,
         /// Whether it also returns records that are written but not durable.
         written: bool,
         /// The position that it seeks to in the middle.
-        seek: Option<Place>,
+        seek: Option<LogPosition>,
         /// How long it sleeps after each record, in microseconds.
         pause_us: u32,
     },
@@ -164,9 +168,9 @@ pub enum Op {
 /// One line of a case.
 pub type Step = steps::Step<Op, End>;
 
-/// The fate of the manifest while no process runs.
+/// The outcome for the manifest while no process runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ManifestFate {
+pub enum ManifestOutcome {
     /// It is kept.
     #[default]
     Kept,
@@ -185,8 +189,8 @@ pub struct End {
     pub close: bool,
     /// Whether the machine loses power before the next start.
     pub power_loss: bool,
-    /// The fate of the manifest before the next start.
-    pub manifest: ManifestFate,
+    /// The outcome for the manifest before the next start.
+    pub manifest: ManifestOutcome,
 }
 
 impl Ending for End {
@@ -201,7 +205,7 @@ impl Ending for End {
 
 impl Default for End {
     fn default() -> End {
-        End { close: true, power_loss: false, manifest: ManifestFate::Kept }
+        End { close: true, power_loss: false, manifest: ManifestOutcome::Kept }
     }
 }
 
@@ -209,7 +213,7 @@ impl Default for End {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Follower {
     /// Where it starts.
-    pub from: Place,
+    pub from: LogPosition,
     /// Whether it also returns records that are written but not durable.
     pub written: bool,
     /// How long it sleeps after each record, in microseconds.

@@ -3,7 +3,7 @@
 //! It runs in its own fiber. It checks what can be judged at once: reads, ids, fences and refusals. The checkers judge what a recovery must
 //! contain.
 
-use super::case::{Op, Place, Wait, retention};
+use super::case::{LogPosition, Op, Wait, retention};
 use super::process::{self, DIR};
 use super::reader::{self, Reading};
 use super::record::{Stamp, StepId, encode};
@@ -111,14 +111,14 @@ impl Client {
         let stamp = |(index, bytes): (usize, &u32)| encode(Stamp { step: id, index: index as u32, bytes: *bytes });
         let records: Vec<Vec<u8>> = lengths.iter().enumerate().map(stamp).collect();
         let tag = if records.len() == 1 && wait != Wait::Sync && wait != Wait::Try { tag } else { 0 };
-        let floor = self.shared.append_called(id, lengths.to_vec(), tag);
+        let id_min = self.shared.append_called(id, lengths.to_vec(), tag);
         let ticket = match (&records[..], wait) {
-            ([record], Wait::Sync) => return self.append_sync(id, floor, record),
+            ([record], Wait::Sync) => return self.append_sync(id, id_min, record),
             ([record], Wait::Try) => self.aof.try_append(record),
             ([record], _) => self.aof.append_tagged(tag, record),
             _ => self.aof.append_batch(&records),
         };
-        let Some(mut ticket) = self.appended(id, floor, ticket) else { return };
+        let Some(mut ticket) = self.appended(id, id_min, ticket) else { return };
         let waited = match wait {
             Wait::Wait | Wait::Sync => ticket.wait(),
             Wait::Await => block_on(&mut ticket),
@@ -137,10 +137,10 @@ impl Client {
     }
 
     /// Records the result of an append.
-    fn appended(&self, id: StepId, floor: u64, answer: Result<Ticket<SimEnv>>) -> Option<Ticket<SimEnv>> {
+    fn appended(&self, id: StepId, id_min: u64, answer: Result<Ticket<SimEnv>>) -> Option<Ticket<SimEnv>> {
         match answer {
             Ok(ticket) => {
-                self.shared.append_returned(id, floor, (&ticket).into());
+                self.shared.append_returned(id, id_min, (&ticket).into());
                 Some(ticket)
             }
             Err(error) => {
@@ -157,7 +157,7 @@ impl Client {
         self.shared.trouble(|| format!("append in step {id}"), error);
     }
 
-    fn append_sync(&self, id: StepId, floor: u64, record: &[u8]) {
+    fn append_sync(&self, id: StepId, id_min: u64, record: &[u8]) {
         match self.aof.append_sync(record) {
             Ok(ids) => {
                 self.shared.promise(ids.end);
@@ -175,7 +175,7 @@ impl Client {
                         return;
                     }
                 };
-                self.shared.append_returned(id, floor, Went { ids, lsn, end: lsn, ts });
+                self.shared.append_returned(id, id_min, Went { ids, lsn, end: lsn, ts });
             }
             Err(error) => self.refused(id, &error),
         }
@@ -184,7 +184,7 @@ impl Client {
     fn append_if(&self, id: StepId, bytes: u32, fence: u64, behind: u64) {
         let next = self.aof.next_id().saturating_sub(behind).max(1);
         let record = encode(Stamp { step: id, index: 0, bytes });
-        let floor = self.shared.append_called(id, vec![bytes], 0);
+        let id_min = self.shared.append_called(id, vec![bytes], 0);
         let before = self.shared.with(|state| state.history.fence);
         match self.aof.append_if(next, fence, &record) {
             Ok(ticket) => {
@@ -198,13 +198,13 @@ impl Client {
                     let message = format!("step {id} appended at fence {fence}; {before} was seen");
                     self.shared.fail_unless_damaged("fence", message);
                 }
-                self.shared.append_returned(id, floor, (&ticket).into());
+                self.shared.append_returned(id, id_min, (&ticket).into());
                 self.shared.with(|state| state.history.fence = state.history.fence.max(fence));
             }
             Err(error) => {
                 let right = match LogError::of(&error) {
                     Some(LogError::NextId { expected, next: actual }) => {
-                        Some(*expected == next && *actual != next && *actual >= floor.min(*actual))
+                        Some(*expected == next && *actual != next && *actual >= id_min.min(*actual))
                     }
                     Some(LogError::Fenced { fence: named, highest }) => Some(*named == fence && *highest > fence),
                     _ => None,
@@ -331,20 +331,20 @@ fn pin_name(name: u8) -> String {
     format!("pin-{name}")
 }
 
-/// Converts a place into the cursor's type, and returns the id that it refers to, if known.
-pub(super) fn place(shared: &Shared, place: Place) -> (CursorStart, Option<u64>) {
+/// Converts a position into the cursor's type, and returns the id that it refers to, if known.
+pub(super) fn position(shared: &Shared, position: LogPosition) -> (CursorStart, Option<u64>) {
     shared.with(|state| {
         let history = &state.history;
         let id = |back: u64| history.next_known().saturating_sub(back).max(1);
         let known = |back: u64| history.known.get(&id(back)).map(|known| (id(back), *known));
-        match place {
-            Place::First => (CursorStart::First, None),
-            Place::Back(back) => (CursorStart::Id(id(back)), Some(id(back))),
-            Place::TailMinus(back) => (CursorStart::TailMinus(back), None),
-            Place::TimeOf(back) => {
+        match position {
+            LogPosition::First => (CursorStart::First, None),
+            LogPosition::Back(back) => (CursorStart::Id(id(back)), Some(id(back))),
+            LogPosition::TailMinus(back) => (CursorStart::TailMinus(back), None),
+            LogPosition::TimeOf(back) => {
                 known(back).map_or((CursorStart::First, None), |(_, known)| (CursorStart::Time(known.ts), None))
             }
-            Place::LsnOf(back) => known(back)
+            LogPosition::LsnOf(back) => known(back)
                 .map_or((CursorStart::First, None), |(id, known)| (CursorStart::Lsn(Lsn(known.lsn)), Some(id))),
         }
     })

@@ -2,7 +2,7 @@
 //!
 //! Every seed disables some kinds of operations completely and weighs the others at random.
 
-use super::case::{AofOptions, Bound, End, Follower, ManifestFate, Op, Place, Step, Strategy, Wait, Workload};
+use super::case::{AofOptions, Bound, End, Follower, LogPosition, ManifestOutcome, Op, Step, Strategy, Wait, Workload};
 use super::record::RECORD_BYTES_MIN;
 use crate::chooser::Salted;
 
@@ -41,7 +41,7 @@ pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
         steps.push(Step::Client { id: id as u32 + 1, client: client as u8, op });
     }
     let followers = (0..[0, 0, 1, 2][random.below(4) as usize]).map(|_| Follower {
-        from: place(&mut random, &mix),
+        from: position(&mut random, &mix),
         written: random.below(100) < mix.written_percent,
         pause_us: if random.below(2) == 0 { 0 } else { 1 << random.below(16) },
     });
@@ -50,9 +50,9 @@ pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
 }
 
 fn end(random: &mut Salted, tamper_one_in: u64) -> End {
-    let fates = [ManifestFate::Lost, ManifestFate::Renamed, ManifestFate::Torn];
+    let outcomes = [ManifestOutcome::Lost, ManifestOutcome::Renamed, ManifestOutcome::Torn];
     let tampered = random.below(tamper_one_in) == 0;
-    let manifest = if tampered { fates[random.below(3) as usize] } else { ManifestFate::Kept };
+    let manifest = if tampered { outcomes[random.below(3) as usize] } else { ManifestOutcome::Kept };
     End { close: random.below(3) != 0, power_loss: random.below(2) == 0, manifest }
 }
 
@@ -138,7 +138,7 @@ fn op(random: &mut Salted, mix: &Mix, reader: bool) -> Op {
         }
         3 => Op::Read { back: random.below(mix.far) },
         4 => Op::Scan {
-            from: place(random, mix),
+            from: position(random, mix),
             until: match random.below(6) {
                 0 => Bound::Count(1 + random.below(mix.far)),
                 1 => Bound::Bytes(random.below(4000)),
@@ -146,7 +146,7 @@ fn op(random: &mut Salted, mix: &Mix, reader: bool) -> Op {
                 _ => Bound::None,
             },
             written: random.below(100) < mix.written_percent,
-            seek: if random.below(4) == 0 { Some(place(random, mix)) } else { None },
+            seek: if random.below(4) == 0 { Some(position(random, mix)) } else { None },
             pause_us: if random.below(3) == 0 { 1 << random.below(18) } else { 0 },
         },
         5 => Op::Truncate { keep: random.below(mix.far) },
@@ -167,13 +167,13 @@ fn op(random: &mut Salted, mix: &Mix, reader: bool) -> Op {
     }
 }
 
-fn place(random: &mut Salted, mix: &Mix) -> Place {
+fn position(random: &mut Salted, mix: &Mix) -> LogPosition {
     match random.below(6) {
-        0 | 1 => Place::First,
-        2 => Place::Back(random.below(mix.far)),
-        3 => Place::TailMinus(random.below(mix.far)),
-        4 => Place::TimeOf(random.below(mix.far)),
-        _ => Place::LsnOf(random.below(mix.far)),
+        0 | 1 => LogPosition::First,
+        2 => LogPosition::Back(random.below(mix.far)),
+        3 => LogPosition::TailMinus(random.below(mix.far)),
+        4 => LogPosition::TimeOf(random.below(mix.far)),
+        _ => LogPosition::LsnOf(random.below(mix.far)),
     }
 }
 

@@ -31,7 +31,7 @@ use crate::case::Case;
 use crate::check::aof_history::{History, Time};
 use crate::{Fault, FaultConfig, FaultEvent, Harness, Rate, SimArchive, SimEnv, Violation, WorldConfig, roll};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
-use case::ManifestFate;
+use case::ManifestOutcome;
 use shared::{Own, Shared, State};
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -179,24 +179,24 @@ impl common::Subject for Subject {
 }
 
 /// Changes the manifest while no process runs, as an administrator might.
-fn tamper(harness: &mut Harness, shared: &Shared, fate: ManifestFate) {
+fn tamper(harness: &mut Harness, shared: &Shared, outcome: ManifestOutcome) {
     let env = harness.env();
     let (disk, dir) = (env.disk(), Path::new(process::DIR).join("manifest"));
     let files: Vec<_> = match disk.list(&dir) {
         Ok(entries) => entries.into_iter().map(|entry| dir.join(entry.name)).collect(),
         Err(_) => return,
     };
-    let done = match fate {
-        ManifestFate::Kept => return,
-        ManifestFate::Lost => files.iter().try_for_each(|file| disk.remove(file)),
-        ManifestFate::Renamed => {
+    let done = match outcome {
+        ManifestOutcome::Kept => return,
+        ManifestOutcome::Lost => files.iter().try_for_each(|file| disk.remove(file)),
+        ManifestOutcome::Renamed => {
             let aside = dir.with_extension("aside");
             disk.create_dir_all(&aside).and_then(|()| {
                 let to = |file: &Path| aside.join(file.file_name().unwrap_or_default());
                 files.iter().try_for_each(|file| disk.rename(file, &to(file)))
             })
         }
-        ManifestFate::Torn => {
+        ManifestOutcome::Torn => {
             let logs = files.iter().filter(|file| file.extension().is_some_and(|extension| extension == "log"));
             logs.max().map_or(Ok(()), |file| {
                 let file = disk.open(file, OpenMode::ReadWrite)?;

@@ -214,10 +214,10 @@ fn read_on(aof: &Aof<SimEnv>, recovered: &mut Recovered, from: CursorStart) -> a
 /// Checks that the recovered log accepts a record and gives it the highest id.
 fn append_once_more(shared: &Shared, aof: &Aof<SimEnv>) {
     let stamp = Stamp { step: OWN_STEP, index: 0, bytes: 40 };
-    let floor = shared.append_called(OWN_STEP, vec![stamp.bytes], 0);
+    let id_min = shared.append_called(OWN_STEP, vec![stamp.bytes], 0);
     let appended = aof.append(&super::record::encode(stamp)).and_then(|ticket| ticket.wait().map(|()| ticket));
     match appended {
-        Ok(ticket) => shared.append_returned(OWN_STEP, floor, (&ticket).into()),
+        Ok(ticket) => shared.append_returned(OWN_STEP, id_min, (&ticket).into()),
         Err(error) => shared.complain(|| "the last append".into(), &error),
     }
 }

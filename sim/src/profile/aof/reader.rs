@@ -5,8 +5,8 @@
 //! reported as truncated only if a client or retention truncated it. After an error a cursor returns no more records.
 //!
 
-use super::case::{Bound, Place};
-use super::client::place;
+use super::case::{Bound, LogPosition};
+use super::client::position;
 use super::process::{self, DIR};
 use super::record::StepId;
 use super::shared::Shared;
@@ -59,8 +59,8 @@ impl Reading<'_> {
     }
 
     /// Reads from `from` to `until`, and from `seek` if it is set.
-    pub(super) fn scan(&self, from: Place, until: Bound, seek: Option<Place>) {
-        let mut cursor = match self.aof.cursor(place(self.shared, from).0) {
+    pub(super) fn scan(&self, from: LogPosition, until: Bound, seek: Option<LogPosition>) {
+        let mut cursor = match self.aof.cursor(position(self.shared, from).0) {
             Ok(cursor) => cursor.visibility(self.visibility()),
             Err(error) => return self.refused(&error),
         };
@@ -75,12 +75,12 @@ impl Reading<'_> {
                 cursor = cursor.until(Until::Id(id));
             }
         }
-        for (round, place) in [Some(from), seek].into_iter().flatten().enumerate() {
+        for (round, position) in [Some(from), seek].into_iter().flatten().enumerate() {
             if round > 0 {
-                cursor.seek(super::client::place(self.shared, place).0);
+                cursor.seek(super::client::position(self.shared, position).0);
             }
             let durable = self.shared.with(|state| state.history.durable);
-            let started = self.start(place);
+            let started = self.start(position);
             let Ended::End { next, count, bytes } = self.walk(&mut cursor, &started, 400) else { return };
             let stopped = match until {
                 Bound::None => false,
@@ -106,11 +106,11 @@ impl Reading<'_> {
         }
     }
 
-    /// Returns the known facts about the start of a cursor at `place`.
-    fn start(&self, place_: Place) -> Start {
-        let (from, id) = place(self.shared, place_);
-        let floor = self.shared.with(|state| state.history.first_min);
-        Start { from, id, floor }
+    /// Returns the known facts about the start of a cursor at `position`.
+    fn start(&self, position_: LogPosition) -> Start {
+        let (from, id) = position(self.shared, position_);
+        let id_min = self.shared.with(|state| state.history.first_min);
+        Start { from, id, id_min }
     }
 
     fn check(&self, right: bool, what: impl FnOnce() -> String) {
@@ -151,7 +151,7 @@ impl Reading<'_> {
 
     /// Judges the first record of a cursor.
     fn first(&self, record: &Got, start: &Start) {
-        self.check(record.id >= start.floor, || format!("began with id {}, which was truncated", record.id));
+        self.check(record.id >= start.id_min, || format!("began with id {}, which was truncated", record.id));
         let most = self.shared.first_most(self.env);
         let before = self.shared.with(|state| state.history.known.get(&(record.id - 1)).copied());
         match start.from {
@@ -193,7 +193,7 @@ impl Reading<'_> {
     }
 
     /// Tails the log until it is closed.
-    pub(super) fn follow(&self, from: Place) {
+    pub(super) fn follow(&self, from: LogPosition) {
         for _ in 0..6 {
             let start = self.start(from);
             let mut cursor = match self.aof.cursor(start.from) {
@@ -215,7 +215,7 @@ struct Start {
     /// The id that it refers to.
     id: Option<u64>,
     /// Lower ids must not be returned.
-    floor: u64,
+    id_min: u64,
 }
 
 /// Opens the directory read-only, beside the writer, and reads every record.

@@ -4,7 +4,7 @@
 //! a stale, mixed, torn or misplaced record never passes for another one. A shorter record contains only the pattern.
 //!
 //! ```text
-//! record: step id u32, place in the batch u32 (little-endian), then pattern(step id, place, length)
+//! record: step id u32, index in the batch u32 (little-endian), then pattern(step id, index, length)
 //! ```
 
 pub use crate::profile::steps::StepId;

@@ -92,7 +92,7 @@ impl Shared {
     }
 
     /// Records that an append returned.
-    pub(super) fn append_returned(&self, step: StepId, floor: u64, went: Went) {
+    pub(super) fn append_returned(&self, step: StepId, id_min: u64, went: Went) {
         let Went { ids, lsn, end, ts } = went;
         let fault = self.with(|state| {
             let history = &mut state.history;
@@ -103,9 +103,9 @@ impl Shared {
             if ids.end - ids.start != records.len() as u64 {
                 return Some(format!("step {step} appended {} records and got the ids {ids:?}", records.len()));
             }
-            if ids.start < floor {
+            if ids.start < id_min {
                 return Some(format!(
-                    "step {step} got the ids {ids:?}; {floor} and later ones were free when it began"
+                    "step {step} got the ids {ids:?}; {id_min} and later ones were free when it began"
                 ));
             }
             let taken = |bytes: u32| varint_len(bytes.into()) as u64 + u64::from(bytes);

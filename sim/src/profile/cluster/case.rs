@@ -25,7 +25,7 @@ pub struct Change {
     pub kind: ChangeKind,
 }
 
-/// The kinds of changes. A node is chosen by its place among the members, counted round.
+/// The kinds of changes. A node is chosen by its index among the members, counted round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeKind {
     /// A new node joins.

@@ -50,11 +50,11 @@ pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
 fn outside(env: &SimEnv, shared: &Shared, seed: u64) {
     let nodes = 1..=shared.workload().nodes;
     let net = SimNet::new(OUTSIDE, shared.workload().nodes);
-    let keeper = |node| {
+    let supervisor = |node| {
         let (mine, shared) = (env.clone(), shared.clone());
         env.spawn_local(format!("keeper of node {node}"), move || keep_up(&mine, &shared, node))
     };
-    let keepers: Vec<SimJoin> = nodes.map(keeper).collect();
+    let supervisors: Vec<SimJoin> = nodes.map(supervisor).collect();
     for (index, segment) in shared.segments().iter().enumerate() {
         let client = |(address, steps): (u8, &Vec<(StepId, Op)>)| {
             let (mut client, steps) = (Client::new(env, shared, address), steps.clone());
@@ -76,7 +76,7 @@ fn outside(env: &SimEnv, shared: &Shared, seed: u64) {
     heal(env, shared);
     shared.with(|state| state.is_over = true);
     close(&net, shared);
-    keepers.into_iter().for_each(|keeper| _ = keeper.join());
+    supervisors.into_iter().for_each(|supervisor| _ = supervisor.join());
 }
 
 /// Starts a node, and restarts it whenever it ends, until the run is over.

@@ -93,7 +93,7 @@ pub(super) fn run(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) {
 }
 
 /// The number of threads that process rounds.
-const LANES: usize = 2;
+const WORKERS: usize = 2;
 
 fn open(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) -> Result<Opened> {
     let (nodes, groups) = (shared.workload().nodes, usize::from(shared.workload().groups));
@@ -107,7 +107,7 @@ fn open(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) -> Result<Opened>
     let member = NodeConfig {
         number: NodeId(number.into()),
         nodes: nodes.into(),
-        lanes: LANES,
+        lanes: WORKERS,
         log_bytes: shared.workload().log_bytes,
     };
     let node = Arc::new(Node::open(
@@ -186,16 +186,16 @@ impl Opened {
 
     /// Compares the engine's content for a group with that of other nodes.
     fn compare(&self, group: usize) {
-        let life = self.node.store(group).life();
-        let range = format::engine_key(life, b"")..format::engine_end(life);
+        let generation = self.node.store(group).generation();
+        let range = format::engine_key(generation, b"")..format::engine_end(generation);
         let read: Result<Vec<Entry>> = self.node.engine().range(range).collect();
         let content = match read {
             Ok(content) => content,
             Err(error) => return self.shared.complain(format!("reading node {}", self.number), &error),
         };
-        let applied = content.iter().find(|entry| entry.key == format::applied_key(life));
+        let applied = content.iter().find(|entry| entry.key == format::applied_key(generation));
         let Some((last, _)) = applied.and_then(|entry| format::decode_applied(&entry.value)) else { return };
-        let entries = content.iter().map(|entry| (&entry.key[format::LIFE_BYTES..], &entry.value[..]));
+        let entries = content.iter().map(|entry| (&entry.key[format::GENERATION_BYTES..], &entry.value[..]));
         self.insist(
             "replicas-apart",
             self.replicas(group, |replicas| replicas.holds(self.number, last.index, entries)),
@@ -216,7 +216,7 @@ impl Opened {
         // A command whose read of the disk has failed writes nothing.
         let is_good = !replies.lines().any(|line| line.starts_with('-'));
         reply.write = LastWrite::of(&key, calls).filter(|_| is_good);
-        let answer = move |fate| match fate {
+        let answer = move |outcome| match outcome {
             Confirmation::Reached => {
                 reply.judge();
                 tell(Told::Done(replies));

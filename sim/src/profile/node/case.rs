@@ -19,7 +19,7 @@ pub enum Topology {
     Replicas(u8),
     /// A cluster. More nodes may join.
     Cluster {
-        /// The number of its founders.
+        /// The number of its initial nodes.
         nodes: u8,
         /// The number of its groups of slots.
         groups: u8,
@@ -181,7 +181,7 @@ pub struct Workload {
     pub topology: Topology,
     /// Whether nodes are on machines of their own, and know each other by name. A cluster has a secret then.
     pub has_names: bool,
-    /// The founders of a cluster that speak the protocol of the last release until an operator stops them, as during an upgrade.
+    /// The initial nodes of a cluster that use the protocol of the last release until an operator stops them, as during an upgrade.
     pub old_nodes: Vec<u8>,
     /// Settings beside those of the topology.
     pub flags: Vec<Flag>,

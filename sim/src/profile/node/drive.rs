@@ -92,7 +92,7 @@ fn outside(env: &SimEnv, shared: &Shared) {
     #[cfg(target_os = "linux")]
     watch_members(env);
     world().machines.borrow_mut().get(OUTSIDE).is_on = true;
-    (0..workload.topology.nodes()).for_each(|_| add_node(env, shared, Origin::Founder));
+    (0..workload.topology.nodes()).for_each(|_| add_node(env, shared, Origin::Initial));
     let (mut operator, pace) = (Client::new(env, shared, u8::MAX), Rc::new(Pace::of(workload)));
     if !workload.is_hasty {
         operator.await_health();

@@ -7,7 +7,7 @@ use super::case::{FOLLOWER, MASTER};
 pub(super) struct Focus {
     /// The weights of a cluster with one group, and with several.
     pub(super) groups: [u64; 2],
-    /// The numbers of founders.
+    /// The numbers of initial nodes.
     pub(super) nodes: &'static [u8],
     /// Whether operators stop nodes only in an orderly way, so that no reply may be lost.
     pub(super) is_gentle: bool,

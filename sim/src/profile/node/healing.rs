@@ -124,7 +124,7 @@ impl Client {
         // The upgrade is completed. A newcomer that still waits for a node that has left gets another contact.
         let waiting = self
             .shared
-            .with(|state| state.nodes_where(|of| of.origin != Origin::Founder && !of.has_served && !of.is_retired));
+            .with(|state| state.nodes_where(|of| of.origin != Origin::Initial && !of.has_served && !of.is_retired));
         let has_forgotten = self.shared.with(|state| state.removals > 0);
         for node in
             self.shared.workload().old_nodes.clone().into_iter().chain(waiting.into_iter().filter(|_| has_forgotten))

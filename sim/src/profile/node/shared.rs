@@ -25,7 +25,7 @@ pub(super) struct Shared(Rc<(Workload, RefCell<State>)>);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Origin {
     #[default]
-    Founder,
+    Initial,
     JoinedByFlag,
     Met,
 }
@@ -36,7 +36,7 @@ pub(super) struct NodeState {
     pub(super) origin: Origin,
     /// The number of its starts.
     pub(super) starts: u64,
-    /// Whether its next process speaks the protocol of the last release.
+    /// Whether its next process uses the protocol of the last release.
     pub(super) is_old: bool,
     pub(super) is_running: bool,
     /// Whether its process has got a signal to end.
@@ -136,7 +136,7 @@ impl State {
         let mut others = self.members();
         others.retain(|node| *node != newcomer);
         let is_in = |node: &u8| {
-            self.nodes[usize::from(*node) - 1].origin == Origin::Founder
+            self.nodes[usize::from(*node) - 1].origin == Origin::Initial
                 || self.nodes[usize::from(*node) - 1].has_served
         };
         let first = attempt as usize % others.len();

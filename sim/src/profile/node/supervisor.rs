@@ -21,7 +21,7 @@ const USERS: &str = "/etc/users";
 /// The versions of the protocol between nodes: that of the last release, and that of this source.
 const RELEASED_VERSION: u64 = 5;
 #[cfg(target_os = "linux")]
-const VERSION: u64 = aidb::raft::wire::format::Greeting::SPEAKS as u64;
+const VERSION: u64 = aidb::cluster::bus::format::Greeting::PROTOCOL_VERSION as u64;
 #[cfg(not(target_os = "linux"))]
 const VERSION: u64 = RELEASED_VERSION;
 /// The interval of the checks whether a node is to start.
@@ -71,7 +71,7 @@ fn arguments(shared: &Shared, node: u8) -> Vec<String> {
         ["dir /data", "bind *", "protected-mode no", "enable-debug-command yes"].map(str::to_owned).to_vec();
     let (origin, master, starts) = shared.node(node, |of| (of.origin, of.master, of.starts));
     match (workload.topology, origin) {
-        (Topology::Cluster { nodes, .. }, Origin::Founder) => {
+        (Topology::Cluster { nodes, .. }, Origin::Initial) => {
             flags.push(format!("cluster-nodes {}", (1..=nodes).map(address).collect::<Vec<_>>().join(",")));
         }
         (Topology::Cluster { .. }, Origin::JoinedByFlag) => {
@@ -157,7 +157,7 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     env.tell(|| format!("node {node}: ends with an error: {why}"));
     // A server that joins may find the cluster away, or a name may not be known yet.
     let may_fail =
-        shared.node(node, |of| of.origin != Origin::Founder || of.is_replaced) || shared.workload().has_names;
+        shared.node(node, |of| of.origin != Origin::Initial || of.is_replaced) || shared.workload().has_names;
     let is_restored = shared.node(node, |of| of.is_restored);
     let wipe = || shared.with(|state| state.node(node).next_disk = state.blank_disk.clone());
     if why.contains("has let this node go") {

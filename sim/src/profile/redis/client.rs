@@ -231,7 +231,7 @@ impl Client {
         self.commit(batch, (asked.id, at), waiting, out)
     }
 
-    /// Commits a step's executed batch to the store, at its place in the history.
+    /// Commits a step's executed batch to the store, at its position in the history.
     fn commit(
         &self,
         batch: Running<'_, SimEnv>,

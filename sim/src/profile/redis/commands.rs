@@ -262,14 +262,14 @@ fn bits(random: &mut Salted, mix: &Mix) -> String {
 
 fn geo(random: &mut Salted, mix: &Mix) -> String {
     let key = format!("p{}", random.below(mix.keys));
-    let place = |random: &mut Salted| {
+    let point = |random: &mut Salted| {
         (
             random.below(360) as f64 - 179.9,
             random.below(160) as f64 - 79.9,
             format!("m{}", random.below(mix.elements_max)),
         )
     };
-    let ((longitude, latitude, one), (east, north, other)) = (place(random), place(random));
+    let ((longitude, latitude, one), (east, north, other)) = (point(random), point(random));
     match random.below(12) {
         0..5 => format!("geoadd {key} {longitude} {latitude} {one} {east} {north} {other}"),
         5 => format!("zrem {key} {one}"),

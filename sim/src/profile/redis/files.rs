@@ -4,7 +4,7 @@ use super::case::{DATABASES, Storage};
 use crate::{Fault, FaultEvent, SimEnv};
 use aidb::command::{Context, Databases, MemoryStore, append_only, dump};
 use aidb::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
-use aidb::persistence::aof::LogPaths;
+use aidb::persistence::append_only::LogPaths;
 use aidb::{Error, ErrorKind, Result};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ pub(super) fn snapshot(env: &SimEnv) -> Result<PathBuf> {
     Ok(dir.join("dump.rdb"))
 }
 
-fn place() -> LogPaths {
+fn paths() -> LogPaths {
     LogPaths { data_dir: DIR.into(), dir_name: "appendonlydir".into(), file_name: "appendonly.aof".into() }
 }
 
@@ -71,9 +71,9 @@ fn cut(env: &SimEnv, error: &Error) -> Result<bool> {
 }
 
 fn load_log(env: &SimEnv, databases: &Databases<SimEnv>, snapshot: bool) -> Result<()> {
-    match append_only::load(env, databases, &place(), true)? {
+    match append_only::load(env, databases, &paths(), true)? {
         // The model takes the loaded data for durable.
         Some(_) => databases.sync(),
-        None => append_only::begin(env, databases, &place(), snapshot, false).map(drop),
+        None => append_only::begin(env, databases, &paths(), snapshot, false).map(drop),
     }
 }

@@ -83,13 +83,13 @@ impl Opened {
     pub(super) fn save(&self, env: &SimEnv, shared: &Shared) -> Result<u64> {
         let now_ms = *self.clock.read();
         let (changes, from) = (self.databases.stats().changes.load(Ordering::Relaxed), shared.tick());
-        let moment = self.databases.freeze(now_ms)?;
+        let snapshot = self.databases.freeze(now_ms)?;
         let at = shared.with(|state| {
             let to = state.history.tick();
             state.history.snapshots.push(Snapshot { from, to, done: false });
             state.history.snapshots.len() - 1
         });
-        dump::save(env, &moment, &files::snapshot(env)?, &mut |_| Ok(()))?;
+        dump::save(env, &snapshot, &files::snapshot(env)?, &mut |_| Ok(()))?;
         shared.with(|state| state.history.snapshots[at].done = true);
         Ok(changes)
     }

@@ -75,7 +75,7 @@ impl Ending for End {
     }
 }
 
-/// The place of a node's data.
+/// The storage of a node's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Storage {
     /// The engine.
@@ -90,7 +90,7 @@ pub enum Storage {
 /// The settings of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// The place of its data.
+    /// The storage of its data.
     pub storage: Storage,
     /// The size of its backlog in memory.
     pub backlog_bytes: u64,

@@ -382,7 +382,7 @@ impl<'a> Attempt<'a> {
         let (savepoint, own, locked) = (mark.savepoint, mark.own, mark.locked);
         self.shared.with(|state| state.own.locks.letting_go(self.number, &mark.held));
         let done = self.txn.as_mut().expect("it is under way").rollback_to(savepoint);
-        self.let_go();
+        self.release();
         done.map_err(|error| self.failed("rollback_to", &error))?;
         self.own.truncate(own);
         self.ranges.retain(|range| range.end <= own);
@@ -391,10 +391,10 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    fn let_go(&self) {
+    fn release(&self) {
         self.shared.with(|state| {
             let now = state.history.tick();
-            state.own.locks.let_go(self.number, now);
+            state.own.locks.release(self.number, now);
         });
     }
 
@@ -402,7 +402,7 @@ impl<'a> Attempt<'a> {
     fn end<T>(&mut self, how: impl FnOnce(Transaction<SimEnv>) -> T) -> T {
         self.shared.with(|state| state.own.locks.letting_go(self.number, &BTreeMap::new()));
         let ended = how(self.txn.take().expect("it is under way"));
-        self.let_go();
+        self.release();
         ended
     }
 

@@ -115,7 +115,7 @@ impl S3ArchiveStorage {
             if self.config.prefix.is_empty() { key.to_string() } else { format!("{}/{key}", self.config.prefix) };
         // Keys that the client would normalise are refused, because two keys would then be one object.
         match Location::parse(&whole) {
-            Ok(place) if !key.is_empty() && place.as_ref() == whole => Ok(place),
+            Ok(location) if !key.is_empty() && location.as_ref() == whole => Ok(location),
             Ok(_) => Err(Failure::new("not a key of this archive", false).into_error(operation, key)),
             Err(error) => Err(Failure::new(error.to_string(), false).into_error(operation, key)),
         }
@@ -138,9 +138,9 @@ impl S3ArchiveStorage {
         }
     }
 
-    fn length(&self, place: &Location) -> Result<Option<u64>, Failure> {
-        let (store, place) = (self.plain.clone(), place.clone());
-        match self.run(async move { store.head(&place).await }) {
+    fn length(&self, location: &Location) -> Result<Option<u64>, Failure> {
+        let (store, location) = (self.plain.clone(), location.clone());
+        match self.run(async move { store.head(&location).await }) {
             Ok(meta) => Ok(Some(meta.size)),
             Err(failure) if failure.absent => Ok(None),
             Err(failure) => Err(failure),
@@ -148,14 +148,14 @@ impl S3ArchiveStorage {
     }
 
     /// Puts an object that fits one request.
-    fn put_whole(&self, place: &Location, payload: PutPayload) -> Result<PutOutcome, Failure> {
+    fn put_whole(&self, location: &Location, payload: PutPayload) -> Result<PutOutcome, Failure> {
         if self.ignores_conditions.load(Ordering::Relaxed) {
-            return self.put_unconditionally(place, payload);
+            return self.put_unconditionally(location, payload);
         }
-        match self.send_whole(place, payload.clone(), PutMode::Create) {
+        match self.send_whole(location, payload.clone(), PutMode::Create) {
             Ok(()) => Ok(PutOutcome::Created),
             Err(refused) if refused.refusal == Refusal::Condition => {
-                let put = self.put_unconditionally(place, payload);
+                let put = self.put_unconditionally(location, payload);
                 if put.is_ok() {
                     tracing::info!(
                         bucket = self.config.bucket,
@@ -167,7 +167,7 @@ impl S3ArchiveStorage {
                 put.map_err(|_| refused)
             }
             // Status 412 means that the object exists. Status 409 means that another request was changing it, with unknown outcome.
-            Err(conflict) if conflict.conflict => match self.length(place)? {
+            Err(conflict) if conflict.conflict => match self.length(location)? {
                 Some(_) => Ok(PutOutcome::Exists),
                 None => Err(conflict),
             },
@@ -176,15 +176,15 @@ impl S3ArchiveStorage {
     }
 
     /// Puts an object that fits one request if it does not exist. There is no other writer of this key.
-    fn put_unconditionally(&self, place: &Location, payload: PutPayload) -> Result<PutOutcome, Failure> {
-        match self.length(place)? {
+    fn put_unconditionally(&self, location: &Location, payload: PutPayload) -> Result<PutOutcome, Failure> {
+        match self.length(location)? {
             Some(_) => Ok(PutOutcome::Exists),
-            None => self.send_whole(place, payload, PutMode::Overwrite).map(|()| PutOutcome::Created),
+            None => self.send_whole(location, payload, PutMode::Overwrite).map(|()| PutOutcome::Created),
         }
     }
 
-    fn send_whole(&self, place: &Location, payload: PutPayload, mode: PutMode) -> Result<(), Failure> {
-        let (store, at) = (self.store(), place.clone());
+    fn send_whole(&self, location: &Location, payload: PutPayload, mode: PutMode) -> Result<(), Failure> {
+        let (store, at) = (self.store(), location.clone());
         let send = move || {
             let (store, at, payload, mode) = (store.clone(), at.clone(), payload.clone(), mode.clone());
             async move { store.put_opts(&at, payload, mode.into()).await }
@@ -193,32 +193,32 @@ impl S3ArchiveStorage {
     }
 
     /// Puts an object in parts. The outer error comes from the source.
-    fn put_parts(&self, place: &Location, source: &dyn ObjectSource) -> Result<Result<PutOutcome, Failure>> {
+    fn put_parts(&self, location: &Location, source: &dyn ObjectSource) -> Result<Result<PutOutcome, Failure>> {
         let bytes = source.bytes();
-        match self.length(place) {
+        match self.length(location) {
             Ok(None) => {}
             Ok(Some(_)) => return Ok(Ok(PutOutcome::Exists)),
             Err(failure) => return Ok(Err(failure)),
         }
-        let (store, at) = (self.store(), place.clone());
+        let (store, at) = (self.store(), location.clone());
         let upload = match self.run(async move { store.create_multipart(&at).await }) {
             Ok(upload) => upload,
             Err(failure) => return Ok(Err(failure)),
         };
-        let parts = match self.send_parts(place, &upload, source) {
+        let parts = match self.send_parts(location, &upload, source) {
             Ok(Ok(parts)) => parts,
             refused => {
-                self.abort(place, &upload);
+                self.abort(location, &upload);
                 return refused.map(|failed| Err(failed.expect_err("the other case is above")));
             }
         };
-        let (store, at, name) = (self.store(), place.clone(), upload.clone());
+        let (store, at, name) = (self.store(), location.clone(), upload.clone());
         let completed = self.run(async move { store.complete_multipart(&at, &name, parts).await });
         if completed.is_err() {
             // If the upload was not completed, this removes its parts; otherwise it has no effect.
-            self.abort(place, &upload);
+            self.abort(location, &upload);
         }
-        Ok(match (self.length(place), completed) {
+        Ok(match (self.length(location), completed) {
             (Ok(Some(length)), _) if length == bytes => Ok(PutOutcome::Created),
             (Ok(Some(length)), _) => Err(Failure::new(format!("{length} bytes arrived of {bytes}"), true)),
             (Ok(None), Ok(_)) => Err(Failure::new("completed, but it is not there", true)),
@@ -229,7 +229,7 @@ impl S3ArchiveStorage {
     /// Reads and sends all parts, a few at once. When it returns, no part is being sent.
     fn send_parts(
         &self,
-        place: &Location,
+        location: &Location,
         upload: &str,
         source: &dyn ObjectSource,
     ) -> Result<Result<Vec<PartId>, Failure>> {
@@ -243,7 +243,7 @@ impl S3ArchiveStorage {
             if outcome.is_err() {
                 break;
             }
-            let (store, at, upload) = (self.store(), place.clone(), upload.to_string());
+            let (store, at, upload) = (self.store(), location.clone(), upload.to_string());
             let payload = PutPayload::from(Bytes::from(part));
             let send = move || {
                 let (store, at, upload, payload) = (store.clone(), at.clone(), upload.clone(), payload.clone());
@@ -279,10 +279,10 @@ impl S3ArchiveStorage {
     }
 
     /// Abandons an upload in parts. If that fails, its parts stay until the bucket's lifecycle rule removes them.
-    fn abort(&self, place: &Location, upload: &str) {
-        let (store, at, upload) = (self.plain.clone(), place.clone(), upload.to_string());
+    fn abort(&self, location: &Location, upload: &str) {
+        let (store, at, upload) = (self.plain.clone(), location.clone(), upload.to_string());
         if let Err(failure) = self.run(async move { store.abort_multipart(&at, &upload).await }) {
-            tracing::debug!(key = place.as_ref(), what = failure.what, "parts of an upload stay behind");
+            tracing::debug!(key = location.as_ref(), what = failure.what, "parts of an upload stay behind");
         }
     }
 
@@ -302,14 +302,14 @@ impl S3ArchiveStorage {
 
 impl S3ArchiveStorage {
     /// Puts an object. The outer error comes from the source.
-    fn put(&self, place: &Location, source: &dyn ObjectSource) -> Result<Result<PutOutcome, Failure>> {
+    fn put(&self, location: &Location, source: &dyn ObjectSource) -> Result<Result<PutOutcome, Failure>> {
         let bytes = source.bytes();
         if bytes > self.config.multipart_bytes {
-            return self.put_parts(place, source);
+            return self.put_parts(location, source);
         }
         let mut whole = vec![0; bytes as usize];
         source.read_at(&mut whole, 0)?;
-        Ok(self.put_whole(place, PutPayload::from(Bytes::from(whole))))
+        Ok(self.put_whole(location, PutPayload::from(Bytes::from(whole))))
     }
 }
 
@@ -323,34 +323,34 @@ impl ArchiveStorage for S3ArchiveStorage {
     }
 
     fn put_new(&self, key: &str, source: &dyn ObjectSource) -> Result<PutOutcome> {
-        let place = self.location("put", key)?;
-        let mut outcome = self.put(&place, source)?;
+        let location = self.location("put", key)?;
+        let mut outcome = self.put(&location, source)?;
         if matches!(&outcome, Err(failure) if failure.refusal == Refusal::Checksum)
             && !self.wants_checksums.swap(true, Ordering::Relaxed)
         {
             tracing::info!(bucket = self.config.bucket, "the bucket wants checksums");
-            outcome = self.put(&place, source)?;
+            outcome = self.put(&location, source)?;
         }
         outcome.map_err(|failure| failure.into_error("put", key))
     }
 
     fn head(&self, key: &str) -> Result<Option<u64>> {
-        let place = self.location("head", key)?;
-        self.length(&place).map_err(|failure| failure.into_error("head", key))
+        let location = self.location("head", key)?;
+        self.length(&location).map_err(|failure| failure.into_error("head", key))
     }
 
     fn read(&self, key: &str, range: Range<u64>) -> Result<Vec<u8>> {
-        let place = self.location("read", key)?;
+        let location = self.location("read", key)?;
         let refuse = |failure: Failure| failure.into_error("read", key);
         let wanted = range.end.saturating_sub(range.start);
         if wanted == 0 {
             // An empty range cannot be requested.
             let absent = || Failure { absent: true, ..Failure::new("there is no such object", false) };
-            let length = self.length(&place).map_err(refuse)?;
+            let length = self.length(&location).map_err(refuse)?;
             return length.map(|_| Vec::new()).ok_or_else(|| refuse(absent()));
         }
         let (store, shown) = (self.plain.clone(), range.clone());
-        let bytes = self.run(async move { store.get_range(&place, range).await }).map_err(refuse)?;
+        let bytes = self.run(async move { store.get_range(&location, range).await }).map_err(refuse)?;
         if bytes.len() as u64 != wanted {
             let what = format!("{} bytes came of the range {}..{}", bytes.len(), shown.start, shown.end);
             return Err(refuse(Failure::new(what, false)));
@@ -381,8 +381,8 @@ impl ArchiveStorage for S3ArchiveStorage {
     }
 
     fn delete(&self, key: &str) -> Result<()> {
-        let (store, place) = (self.plain.clone(), self.location("delete", key)?);
-        match self.run(async move { store.delete(&place).await }) {
+        let (store, location) = (self.plain.clone(), self.location("delete", key)?);
+        match self.run(async move { store.delete(&location).await }) {
             Err(failure) if !failure.absent => Err(failure.into_error("delete", key)),
             _ => Ok(()),
         }

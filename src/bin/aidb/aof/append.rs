@@ -3,7 +3,7 @@
 //! Records are appended in batches; a batch is recovered whole or not at all. At the end of the input all records are made durable.
 
 use super::Output;
-use super::place::{Archived, StoreLocation, words};
+use super::location::{Archived, StoreLocation, words};
 use crate::output::tell;
 use aidb::aof::{Aof, AofConfig, FlushStrategy, Ticket};
 use aidb::env::StdEnv;
@@ -28,7 +28,7 @@ const RECORD_BYTES_MAX: u64 = 1 << 30;
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
-    place: StoreLocation,
+    location: StoreLocation,
     /// When records become durable that are not waited for.
     #[arg(long, default_value = "batched:1000,periodic:100")]
     strategy: Strategy,
@@ -92,7 +92,7 @@ impl FromStr for Strategy {
 /// Appends the records of standard input.
 pub(super) fn run(options: &Options) -> Result<(), String> {
     let mut config = AofConfig::builder().flush_strategy(options.strategy.0);
-    if let Some(keys) = options.place.keys.ring()? {
+    if let Some(keys) = options.location.keys.ring()? {
         config = config.encryption(keys);
     }
     if let Some(bytes) = options.segment_bytes {
@@ -102,7 +102,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         config = config.archive(archive);
     }
     let config = config.build().map_err(words)?;
-    let (aof, _) = Aof::open(StdEnv, &options.place.dir, config).map_err(words)?;
+    let (aof, _) = Aof::open(StdEnv, &options.location.dir, config).map_err(words)?;
     let mut output = Output::new();
     let appended = copy(&aof, options, &mut std::io::stdin().lock(), &mut output);
     // Keep the records that were read before a failure.

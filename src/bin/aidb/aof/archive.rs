@@ -3,7 +3,7 @@
 //! Opens the log for writing, since it moves segments; no other process may have it open.
 
 use super::Output;
-use super::place::{StoreLocation, existing, words};
+use super::location::{StoreLocation, existing, words};
 use aidb::aof::archive::{ArchiveStorage, FilesystemArchiveStorage};
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, SegmentStatus};
 use aidb::env::{Env, StdEnv};
@@ -27,7 +27,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
-    place: StoreLocation,
+    location: StoreLocation,
     /// Where the segments go.
     #[arg(long, value_name = "TARGET")]
     to: String,
@@ -53,10 +53,10 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     let config = AofConfig {
         archive: Some(archive),
         compression_level: options.level,
-        encryption: options.place.keys.ring()?,
+        encryption: options.location.keys.ring()?,
         ..AofConfig::default()
     };
-    let (aof, _) = Aof::open(StdEnv, existing(&options.place.dir)?, config).map_err(words)?;
+    let (aof, _) = Aof::open(StdEnv, existing(&options.location.dir)?, config).map_err(words)?;
     let done = archive_all(&aof, options.seal);
     let closed = aof.close().map_err(words);
     done?;
@@ -84,15 +84,15 @@ fn archive_all(aof: &Aof, seal: bool) -> Result<(), String> {
 /// Returns the store at `target`.
 pub(super) fn storage(target: &str) -> Result<Arc<dyn ArchiveStorage>, String> {
     match target.strip_prefix("s3://") {
-        Some(place) => s3(place),
+        Some(location) => s3(location),
         None => Ok(Arc::new(FilesystemArchiveStorage::new(StdEnv, target).map_err(words)?)),
     }
 }
 
 #[cfg(feature = "s3")]
-fn s3(place: &str) -> Result<Arc<dyn ArchiveStorage>, String> {
+fn s3(location: &str) -> Result<Arc<dyn ArchiveStorage>, String> {
     use aidb::aof::archive::s3::{S3ArchiveStorage, S3Config};
-    let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
+    let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
     // An address without TLS is accepted if it belongs to this machine.
     let endpoint =
         std::env::var("AWS_ENDPOINT_URL_S3").or_else(|_| std::env::var("AWS_ENDPOINT_URL")).unwrap_or_default();
@@ -103,6 +103,6 @@ fn s3(place: &str) -> Result<Arc<dyn ArchiveStorage>, String> {
 }
 
 #[cfg(not(feature = "s3"))]
-fn s3(place: &str) -> Result<Arc<dyn ArchiveStorage>, String> {
-    Err(format!("s3://{place}: this program was built without S3; build it with --features s3"))
+fn s3(location: &str) -> Result<Arc<dyn ArchiveStorage>, String> {
+    Err(format!("s3://{location}: this program was built without S3; build it with --features s3"))
 }

@@ -2,7 +2,7 @@
 
 use super::Output;
 use super::image::Image;
-use super::place::{Keys, words};
+use super::location::{Keys, words};
 use super::show::{hex, time};
 use aidb::aof::record::format::Records;
 use aidb::log::FrameKind;
@@ -15,8 +15,8 @@ use std::path::PathBuf;
 /// Shown below the list of options.
 pub(super) const HELP: &str = "\
 Columns: offset in the file, position in the log, kind, records, first id, time, how far the log was known to be durable
-when the frame was made, tag, bytes of payload. The dump ends at the first place that holds no good frame and says why;
-a segment that is being written, or that a crash ended, ends so too. Exits with 1 if a good frame follows such a place.";
+when the frame was made, tag, bytes of payload. The dump ends at the first offset that holds no good frame and says why;
+a segment that is being written, or that a crash ended, ends so too. Exits with 1 if a good frame follows such a offset.";
 
 /// Options of `aidb aof dump`.
 #[derive(Args, Clone, Debug)]
@@ -107,7 +107,7 @@ impl Dump<'_> {
     /// Reads the frame at `offset`: its header and the stored payload.
     fn frame(&self, offset: u64) -> Result<Result<(FrameHeader, Vec<u8>), Fault>, String> {
         let bytes = self.image.read(offset, FRAME_BYTES)?;
-        let frame = FrameHeader::decode(&bytes, &self.header.place(self.lsn(offset)));
+        let frame = FrameHeader::decode(&bytes, &self.header.location(self.lsn(offset)));
         let frame = match frame.and_then(|frame| self.header.admit(&frame).map(|()| frame)) {
             Ok(frame) => frame,
             Err(fault) => return Ok(Err(fault)),
@@ -205,7 +205,7 @@ impl Dump<'_> {
             let mut at = 0;
             while at + FRAME_BYTES <= window.len() {
                 let offset = start + at as u64;
-                let frame = FrameHeader::decode(&window[at..], &self.header.place(self.lsn(offset)));
+                let frame = FrameHeader::decode(&window[at..], &self.header.location(self.lsn(offset)));
                 let durable = |frame: FrameHeader| frame.durable(self.lsn(offset));
                 let is_meant = |frame| !vouches || durable(frame).is_some_and(|durable| durable > self.lsn(end));
                 if frame.is_ok_and(is_meant) {

@@ -1,6 +1,6 @@
 //! The bytes of a segment, from a segment file or from its archived object.
 
-use super::place::words;
+use super::location::words;
 use aidb::aof::archive::object::ObjectReader;
 use aidb::aof::archive::{ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
 use aidb::log::KeyRing;

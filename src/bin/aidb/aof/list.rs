@@ -4,7 +4,7 @@
 //! changes nothing, so it works beside the process that appends. It does not contact the archive.
 
 use super::Output;
-use super::place::{existing, words};
+use super::location::{existing, words};
 use super::show::{hex, time};
 use aidb::aof::manifest::ManifestView;
 use aidb::aof::{SegmentEntry, SegmentStatus};

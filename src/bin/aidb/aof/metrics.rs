@@ -4,7 +4,7 @@
 
 use super::Output;
 use super::list::read_all;
-use super::place::{StoreLocation, existing, words};
+use super::location::{StoreLocation, existing, words};
 use aidb::aof::{Aof, AofConfig, CursorStart};
 use aidb::env::StdEnv;
 use clap::Args;
@@ -20,13 +20,13 @@ Example, for the textfile collector of node_exporter:
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
-    place: StoreLocation,
+    location: StoreLocation,
 }
 
 /// Prints the metrics.
 pub(super) fn run(options: &Options) -> Result<(), String> {
-    let dir = existing(&options.place.dir)?;
-    let config = AofConfig { encryption: options.place.keys.ring()?, ..AofConfig::default() };
+    let dir = existing(&options.location.dir)?;
+    let config = AofConfig { encryption: options.location.keys.ring()?, ..AofConfig::default() };
     let reader = Aof::open_read_only(StdEnv, dir, config).map_err(words)?;
     let segments = read_all(dir)?;
     let last = reader.cursor(CursorStart::TailMinus(1)).map_err(words)?.last().transpose().map_err(words)?;

@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `place` | the directory and the keys, shared by all |
+//! | `location` | the directory and the keys, shared by all |
 //! | `image` | the bytes of a segment |
 //! | `show` | the format of bytes and times |
 //! | `append` | records from standard input |
@@ -21,8 +21,8 @@ mod archive;
 pub(crate) mod dump;
 mod image;
 mod list;
+mod location;
 mod metrics;
-mod place;
 mod show;
 mod tail;
 mod verify;
@@ -45,7 +45,7 @@ pub(crate) enum Command {
     /// Prints the frames of a segment file or of an archived one.
     #[command(after_help = dump::HELP)]
     Dump(dump::Options),
-    /// Prints the last records, or those from some place on, and goes on as the log grows.
+    /// Prints the last records, or those from some position on, and goes on as the log grows.
     #[command(after_help = tail::HELP)]
     Tail(tail::Options),
     /// Reads every byte of a log and names what is damaged.

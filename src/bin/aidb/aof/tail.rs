@@ -1,10 +1,10 @@
-//! `aidb aof tail`: prints the last records of a log, or those from some place on, and new ones as it grows.
+//! `aidb aof tail`: prints the last records of a log, or those from some position on, and new ones as it grows.
 //!
 //! Opens the log read-only: it takes no lock, changes nothing, and works beside the process that appends. If the reader of its output
 //! exits, the command notices with the next record.
 
 use super::Output;
-use super::place::{Archived, StoreLocation, existing, words};
+use super::location::{Archived, StoreLocation, existing, words};
 use super::show::{Format, hex, time};
 use aidb::aof::{Aof, AofConfig, CursorStart, RecordRef, Until};
 use aidb::env::StdEnv;
@@ -31,7 +31,7 @@ Examples:
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
-    place: StoreLocation,
+    location: StoreLocation,
     #[command(flatten)]
     archived: Archived,
     /// Begins so many records before the end [default: 10].
@@ -76,9 +76,9 @@ impl Options {
 
 /// Prints the records that `options` select.
 pub(super) fn run(options: &Options) -> Result<(), String> {
-    let (encryption, archive) = (options.place.keys.ring()?, options.archived.config()?);
+    let (encryption, archive) = (options.location.keys.ring()?, options.archived.config()?);
     let config = AofConfig { encryption, archive, ..AofConfig::default() };
-    let reader = Aof::open_read_only(StdEnv, existing(&options.place.dir)?, config).map_err(words)?;
+    let reader = Aof::open_read_only(StdEnv, existing(&options.location.dir)?, config).map_err(words)?;
     let mut cursor = reader.cursor(options.from()).map_err(words)?.follow(options.follow);
     if options.written {
         cursor = cursor.visibility(Visibility::Written);

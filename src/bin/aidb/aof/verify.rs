@@ -3,7 +3,7 @@
 //! Reads without a lock and changes nothing. Only encrypted objects of an archive need their keys: other checksums cover the stored bytes.
 
 use super::Output;
-use super::place::{Archived, StoreLocation, existing, words};
+use super::location::{Archived, StoreLocation, existing, words};
 use aidb::aof::{Aof, AofConfig};
 use aidb::env::StdEnv;
 use clap::Args;
@@ -21,15 +21,15 @@ manifest says: where that is damaged, none is looked at.";
 #[derive(Args, Clone, Debug)]
 pub(crate) struct Options {
     #[command(flatten)]
-    place: StoreLocation,
+    location: StoreLocation,
     #[command(flatten)]
     archived: Archived,
 }
 
 /// Prints each fault and their number, and fails if there is one.
 pub(super) fn run(options: &Options) -> Result<(), String> {
-    let dir = existing(&options.place.dir)?;
-    let (encryption, archive) = (options.place.keys.ring()?, options.archived.config()?);
+    let dir = existing(&options.location.dir)?;
+    let (encryption, archive) = (options.location.keys.ring()?, options.archived.config()?);
     let config = AofConfig { encryption, archive, ..AofConfig::default() };
     let report = Aof::verify_read_only(StdEnv, dir, &config).map_err(words)?;
     let mut output = Output::new();

@@ -7,9 +7,9 @@
 //! Source: `db_bench.cc` of LevelDB and RocksDB, for the definition of each workload.
 
 mod data;
+mod dir;
 mod meter;
 mod options;
-mod place;
 mod report;
 mod work;
 mod workload;
@@ -18,9 +18,9 @@ pub(crate) use options::{HELP, Options};
 
 use aidb::{DB, Statistics};
 use data::{Ledger, Values};
+use dir::BenchDir;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use meter::{Outcome, Progress};
-use place::BenchDir;
 use report::Row;
 use std::io::{IsTerminal, Write};
 use std::ops::Range;
@@ -37,7 +37,7 @@ const POLL_TIME: Duration = Duration::from_millis(50);
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     options.check()?;
     let workloads = options.workloads();
-    let place = BenchDir::take(options)?;
+    let dir = BenchDir::take(options)?;
     let json_on_stdout = options.json.as_deref() == Some(Path::new("-"));
     let print = |line: &str| {
         // A closed pipe is no failure: the reader has enough output.
@@ -51,10 +51,10 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         options.value_bytes,
         options.threads,
         options.durability.name(),
-        place.dir().display()
+        dir.dir().display()
     ));
     print(&report::head());
-    let mut bench = Bench::new(options, &place)?;
+    let mut bench = Bench::new(options, &dir)?;
     let mut rows = Vec::new();
     for workload in workloads {
         let row = bench.run(workload).map_err(|error| format!("{}: {error}", workload.name()))?;
@@ -63,7 +63,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
     }
     bench.close()?;
     if let Some(file) = &options.json {
-        let json = report::json(options, place.dir(), &rows)? + "\n";
+        let json = report::json(options, dir.dir(), &rows)? + "\n";
         if json_on_stdout {
             std::io::stdout()
                 .write_all(json.as_bytes())
@@ -78,16 +78,16 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
 /// The database of a run and its expected content.
 struct Bench<'a> {
     options: &'a Options,
-    place: &'a BenchDir,
+    dir: &'a BenchDir,
     values: Values,
     /// None before the first fill of a fresh directory.
     loaded: Option<(DB, Ledger)>,
 }
 
 impl<'a> Bench<'a> {
-    fn new(options: &'a Options, place: &'a BenchDir) -> Result<Bench<'a>, String> {
+    fn new(options: &'a Options, dir: &'a BenchDir) -> Result<Bench<'a>, String> {
         let values = Values::new(options.value_bytes, options.seed);
-        Ok(Bench { options, place, values, loaded: None })
+        Ok(Bench { options, dir, values, loaded: None })
     }
 
     /// Prepares the database for `workload`: an empty one for a fill, otherwise the loaded one.
@@ -97,15 +97,15 @@ impl<'a> Bench<'a> {
             if let Some((db, _)) = loaded {
                 db.close().map_err(|error| error.to_string())?;
             }
-            self.place.clear()?;
+            self.dir.clear()?;
             Ledger::new(self.options.num)
         } else if let Some(loaded) = loaded {
             return Ok(loaded);
         } else {
             let missing = "there is nothing to work on: run a fill before it, such as fillrandom";
-            self.place.recall(self.options)?.ok_or(missing)?
+            self.dir.recall(self.options)?.ok_or(missing)?
         };
-        let db = DB::open(self.place.database(), self.options.engine()).map_err(|error| error.to_string())?;
+        let db = DB::open(self.dir.database(), self.options.engine()).map_err(|error| error.to_string())?;
         Ok((db, ledger))
     }
 
@@ -116,7 +116,7 @@ impl<'a> Bench<'a> {
             false => 0,
         };
         if workload.writes() {
-            self.place.forget()?;
+            self.dir.forget()?;
             ledger.last = generation;
         }
         let progress = Progress::default();
@@ -135,10 +135,10 @@ impl<'a> Bench<'a> {
                 settle(&db, self.options).map_err(|error| error.to_string())?;
             }
             row.write_amplification = write_amplification(&before, &db.statistics());
-            self.place.remember(self.options, &ledger)?;
+            self.dir.remember(self.options, &ledger)?;
         }
         let live_bytes = ledger.present() * u64::from(self.options.key_bytes + self.options.value_bytes);
-        row.space_amplification = (live_bytes > 0).then(|| self.place.database_bytes() as f64 / live_bytes as f64);
+        row.space_amplification = (live_bytes > 0).then(|| self.dir.database_bytes() as f64 / live_bytes as f64);
         self.loaded = Some((db, ledger));
         Ok(row)
     }

@@ -1,14 +1,15 @@
 //! [`TreePartition`]: maps a store key to its tree, and orders the trees for a walk.
 //!
-//! Any byte string has a place, even if the databases never write it. Places are numbers that never decrease from a key to a greater one:
+//! Any byte string has a partition, even if the databases never write it. Partitions are numbers that never decrease from a key to a
+//! greater one:
 //!
-//! | zone | place | tree |
+//! | zone | partition | tree |
 //! |---|---|---|
 //! | 0, and the empty key | 0 | the last |
 //! | 1 record, 2 element | zone u8, epoch u32, upper half of the slot u8 (at most 63) | that half |
 //! | 3 and above | 3 and five zeros | the last |
 //!
-//! So within one place a tree has the order of all keys, and an ordered walk moves from place to place.
+//! So within one partition a tree has the order of all keys, and an ordered walk moves from partition to partition.
 
 use crate::command::format::Zone;
 use crate::command::slot::SLOTS;
@@ -31,13 +32,13 @@ const SLOT_ZONES: RangeInclusive<u64> = Zone::Record as u64..=Zone::Element as u
 pub(super) struct TreePartition(u64);
 
 impl TreePartition {
-    /// Returns the place of `key`.
+    /// Returns the partition of `key`.
     #[inline]
     pub(super) fn of(key: &[u8]) -> TreePartition {
         TreePartition::around(head_behind(key, 0) >> 16)
     }
 
-    /// Returns the place of the keys that begin with `head`, six bytes.
+    /// Returns the partition of the keys that begin with `head`, six bytes.
     #[inline]
     fn around(head: u64) -> TreePartition {
         let zone = head >> ZONE_SHIFT;
@@ -60,14 +61,14 @@ impl TreePartition {
         if self.has_slots() { (self.0 & SHARD_MASK) as usize } else { SHARDS }
     }
 
-    /// Returns the smallest key of the place. Trailing zeros are cut off, since they would skip shorter keys.
+    /// Returns the smallest key of the partition. Trailing zeros are cut off, since they would skip shorter keys.
     pub(super) fn first_key(self) -> Vec<u8> {
         let mut key = [40, 32, 24, 16, 8, 0].map(|shift| (self.0 >> shift) as u8).to_vec();
         key.truncate(key.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
         key
     }
 
-    /// Returns the next place.
+    /// Returns the next partition.
     pub(super) fn next(self) -> Option<TreePartition> {
         match self.tree() {
             SHARDS if self.0 > 0 => None,
@@ -77,12 +78,12 @@ impl TreePartition {
         }
     }
 
-    /// Returns the previous place.
+    /// Returns the previous partition.
     pub(super) fn prev(self) -> Option<TreePartition> {
         self.0.checked_sub(1).map(TreePartition::around)
     }
 
-    /// Returns whether both places are in the same zone and epoch, where the trees follow each other in order.
+    /// Returns whether both partitions are in the same zone and epoch, where the trees follow each other in order.
     pub(super) fn is_beside(self, other: TreePartition) -> bool {
         self.has_slots() && self.0 | SHARD_MASK == other.0 | SHARD_MASK
     }
@@ -126,8 +127,8 @@ impl TreeSet {
 pub(super) fn trees_between(from: &[u8], to: Option<&[u8]>) -> RangeInclusive<usize> {
     let first = TreePartition::of(from);
     let last = to.and_then(|to| {
-        let place = TreePartition::of(to);
-        if place > first && place.first_key() == to { place.prev() } else { Some(place) }
+        let partition = TreePartition::of(to);
+        if partition > first && partition.first_key() == to { partition.prev() } else { Some(partition) }
     });
     match last {
         Some(last) if last == first || last.is_beside(first) => first.tree()..=last.tree().max(first.tree()),
@@ -147,7 +148,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn places_follow_the_order_of_keys(a in key(), b in key()) {
+        fn partitions_follow_the_order_of_keys(a in key(), b in key()) {
             let (a, b) = (a.clone().min(b.clone()), a.max(b));
             let (low, high) = (TreePartition::of(&a), TreePartition::of(&b));
             prop_assert!(low <= high);

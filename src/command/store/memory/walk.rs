@@ -1,7 +1,7 @@
 //! [`MemoryWalk`]: iterates over a range in order, on trees frozen at one moment.
 //!
-//! The walk moves through one tree while the keys stay in one [`TreePartition`]. At the end of the place, it searches the next trees of the epoch.
-//! After the last of them, it takes the nearest key of any tree.
+//! The walk moves through one tree while the keys stay in one [`TreePartition`]. At the end of the partition, it searches the next trees of
+//! the epoch. After the last of them, it takes the nearest key of any tree.
 
 use super::super::Walk;
 use super::super::tree::{Cursor, Tree};
@@ -31,22 +31,22 @@ impl MemoryWalk {
         walk
     }
 
-    fn cursor(&self, place: TreePartition) -> Option<Cursor> {
-        self.trees.get(place.tree().checked_sub(self.first_tree)?).map(Tree::cursor)
+    fn cursor(&self, partition: TreePartition) -> Option<Cursor> {
+        self.trees.get(partition.tree().checked_sub(self.first_tree)?).map(Tree::cursor)
     }
 
     /// Finds the first entry at or after `key`.
     fn find(&self, key: &[u8]) -> Option<(TreePartition, Cursor)> {
-        let (mut place, mut key) = (TreePartition::of(key), key.to_vec());
+        let (mut partition, mut key) = (TreePartition::of(key), key.to_vec());
         while *key < *self.to {
-            let mut cursor = self.cursor(place)?;
+            let mut cursor = self.cursor(partition)?;
             cursor.seek(&key);
-            if cursor.key().is_some_and(|key| TreePartition::of(key) == place) {
-                return Some((place, cursor));
+            if cursor.key().is_some_and(|key| TreePartition::of(key) == partition) {
+                return Some((partition, cursor));
             }
-            let next = place.next()?;
+            let next = partition.next()?;
             key = next.first_key();
-            if !next.is_beside(place) {
+            if !next.is_beside(partition) {
                 let nearest = self.trees.iter().filter_map(|tree| {
                     let mut cursor = tree.cursor();
                     cursor.seek(&key);
@@ -54,32 +54,32 @@ impl MemoryWalk {
                 });
                 key = nearest.min()?;
             }
-            place = TreePartition::of(&key);
+            partition = TreePartition::of(&key);
         }
         None
     }
 
     /// Finds the last entry before `key`.
     fn find_below(&self, key: &[u8]) -> Option<(TreePartition, Cursor)> {
-        let (mut place, mut key) = (TreePartition::of(key), key.to_vec());
+        let (mut partition, mut key) = (TreePartition::of(key), key.to_vec());
         while *key > *self.from {
-            if let Some(mut cursor) = self.cursor(place) {
+            if let Some(mut cursor) = self.cursor(partition) {
                 cursor.seek_below(&key);
-                if cursor.key().is_some_and(|key| TreePartition::of(key) == place) {
-                    return Some((place, cursor));
+                if cursor.key().is_some_and(|key| TreePartition::of(key) == partition) {
+                    return Some((partition, cursor));
                 }
             }
-            key = place.first_key();
-            let prev = place.prev()?;
-            if prev.is_beside(place) {
-                place = prev;
+            key = partition.first_key();
+            let prev = partition.prev()?;
+            if prev.is_beside(partition) {
+                partition = prev;
             } else {
                 let nearest = self.trees.iter().filter_map(|tree| {
                     let mut cursor = tree.cursor();
                     cursor.seek_below(&key);
                     cursor.key().map(TreePartition::of)
                 });
-                place = nearest.max()?;
+                partition = nearest.max()?;
             }
         }
         None
@@ -107,18 +107,18 @@ impl Walk for MemoryWalk {
     }
 
     fn next(&mut self) -> Result<()> {
-        let Some((place, cursor)) = &mut self.at else { return Ok(()) };
+        let Some((partition, cursor)) = &mut self.at else { return Ok(()) };
         if self.backward {
             cursor.prev()
         } else {
             cursor.next()
         }
-        if cursor.key().is_none_or(|key| TreePartition::of(key) != *place) {
-            let place = *place;
+        if cursor.key().is_none_or(|key| TreePartition::of(key) != *partition) {
+            let partition = *partition;
             self.at = if self.backward {
-                self.find_below(&place.first_key())
+                self.find_below(&partition.first_key())
             } else {
-                place.next().and_then(|next| self.find(&next.first_key()))
+                partition.next().and_then(|next| self.find(&next.first_key()))
             };
         }
         self.stay_within();

@@ -104,8 +104,8 @@ impl Tree {
             (low, high) = (low.filter(|_| at == first), high.filter(|_| at == last));
             node = &node.children[at];
         }
-        let place = |key| node.page.position(key).unwrap_or_else(|index| index);
-        let range = low.map_or(0, place)..high.map_or(node.page.len(), place);
+        let index_of = |key| node.page.position(key).unwrap_or_else(|index| index);
+        let range = low.map_or(0, index_of)..high.map_or(node.page.len(), index_of);
         if !range.is_empty() {
             let at = range.start + (random % range.len() as u64) as usize;
             return Some((node.page.key(at).to_vec(), node.page.touch(at)));

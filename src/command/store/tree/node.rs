@@ -128,8 +128,8 @@ impl Node {
     pub(super) fn cut(this: &mut Arc<Node>, from: Option<&[u8]>, to: Option<&[u8]>, removed: &mut Vec<Arc<Node>>) {
         let node = Arc::make_mut(this);
         if node.is_leaf() {
-            let place = |key| node.page.position(key).unwrap_or_else(|index| index);
-            let range = from.map_or(0, place)..to.map_or(node.page.len(), place);
+            let index_of = |key| node.page.position(key).unwrap_or_else(|index| index);
+            let range = from.map_or(0, index_of)..to.map_or(node.page.len(), index_of);
             return node.page.remove(range);
         }
         let first = from.map_or(0, |key| node.child_of(key));

@@ -42,7 +42,7 @@ impl Counted {
         let iter = Counting(self.memtable.iter(), Arc::clone(&self.moves));
         let merger = Merger { operator: Some(Arc::new(Append::new("+"))), name: None };
         let notes = Some(SkipRangeReader { stretches: Arc::clone(&self.dead) as _, sees: SeqNum(seq) });
-        let view = ReadView { notes, ..ReadView::at(ReadPoint { seq: SeqNum(seq), moment: 0 }, merger) };
+        let view = ReadView { notes, ..ReadView::at(ReadPoint { seq: SeqNum(seq), time: 0 }, merger) };
         let layer = |set| Layer { sets: vec![set], seq: SeqNum(seq) };
         let layers = self.memtable.ranges().into_iter().map(layer).collect();
         let sources =

@@ -58,7 +58,7 @@ impl WideIterator {
             self.table.store.prefetch_entry(leaf.keys.entry(found.order, at));
         }
         if let Some(next) = leaf.next() {
-            self.table.store.prefetch_node(next.place());
+            self.table.store.prefetch_node(next.address());
         }
     }
 

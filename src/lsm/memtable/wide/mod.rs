@@ -1,7 +1,7 @@
 //! [`WideTable`]: the fast memtable, a B+tree of wide nodes in an arena with one writer and wait-free readers.
 //!
 //! ```text
-//! root (place, height)     inner:  c0 | s1 c1 | s2 c2 ...   c(i) holds what is >= s(i) and < s(i+1)
+//! root (address, height)     inner:  c0 | s1 c1 | s2 c2 ...   c(i) holds what is >= s(i) and < s(i+1)
 //!                                  /        \
 //!                leaf -> leaf -> leaf  ->  leaf             each with up to 14 entries, linked forwards
 //! ```
@@ -69,11 +69,11 @@ pub struct WideTable {
     /// Rules out most absent keys; `None` in a table without a filter.
     pub(super) filter: Option<MemtableFilter>,
     planted: Planted,
-    /// Low half: the root's place. High half: the number of levels of inner nodes.
+    /// Low half: the root's address. High half: the number of levels of inner nodes.
     root: AtomicU64,
     len: AtomicUsize,
     writing: AtomicBool,
-    /// Place of the last leaf; only the writer uses it.
+    /// Address of the last leaf; only the writer uses it.
     tail: AtomicU32,
 }
 
@@ -101,21 +101,21 @@ impl WideTable {
             store,
             filter,
             planted,
-            root: AtomicU64::new(pack(root.place(), 0)),
+            root: AtomicU64::new(pack(root.address(), 0)),
             len: AtomicUsize::new(0),
             writing: AtomicBool::new(false),
-            tail: AtomicU32::new(root.place()),
+            tail: AtomicU32::new(root.address()),
         }
     }
 
     /// Descends from the root to a leaf through the children that `choose` returns.
     #[inline]
     fn descend(&self, choose: impl Fn(&Inner, Permutation) -> usize) -> Ref<Leaf> {
-        let (mut place, mut height) = unpack(self.root.load(Ordering::Acquire));
+        let (mut address, mut height) = unpack(self.root.load(Ordering::Acquire));
         while height > 0 {
-            let inner = self.store.inner(writer::inner_at(place));
+            let inner = self.store.inner(writer::inner_at(address));
             let mut order = inner.keys.order();
-            place = loop {
+            address = loop {
                 let child = inner.child(order, choose(inner, order));
                 self.store.prefetch_node(child);
                 #[cfg(all(loom, test))]
@@ -130,7 +130,7 @@ impl WideTable {
             };
             height -= 1;
         }
-        writer::leaf_at(place)
+        writer::leaf_at(address)
     }
 
     /// Prefetches the nodes for inserts of `keys` that follow soon. The searches descend together, so that their cache misses overlap.
@@ -144,12 +144,12 @@ impl WideTable {
             len += 1;
         }
         for _ in 0..height {
-            for (place, key) in &mut searches[..len] {
-                let inner = self.store.inner(writer::inner_at(*place));
+            for (address, key) in &mut searches[..len] {
+                let inner = self.store.inner(writer::inner_at(*address));
                 let (order, target) = (inner.keys.order(), Target { key, tag: Tag::seek(SeqNum::MAX) });
                 let at = inner.keys.rank(&self.store, order, head(key, inner.skip), &target, Count::UpTo);
-                *place = inner.child(order, at);
-                self.store.prefetch_node(*place);
+                *address = inner.child(order, at);
+                self.store.prefetch_node(*address);
             }
         }
     }
@@ -231,8 +231,8 @@ struct Found {
     position: usize,
 }
 
-fn pack(place: u32, height: u32) -> u64 {
-    u64::from(height) << 32 | u64::from(place)
+fn pack(address: u32, height: u32) -> u64 {
+    u64::from(height) << 32 | u64::from(address)
 }
 
 #[inline]

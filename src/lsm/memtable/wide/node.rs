@@ -32,7 +32,7 @@ const CACHE_LINE: usize = 64;
 
 /// A reference to a `T` in the store of one table.
 pub(super) struct Ref<T> {
-    place: ArenaRef,
+    address: ArenaRef,
     kind: PhantomData<fn() -> T>,
 }
 
@@ -46,24 +46,24 @@ impl<T> Copy for Ref<T> {}
 
 impl<T> PartialEq for Ref<T> {
     fn eq(&self, other: &Ref<T>) -> bool {
-        self.place == other.place
+        self.address == other.address
     }
 }
 
 impl<T> Ref<T> {
     #[inline]
-    pub(super) fn place(self) -> ArenaRef {
-        self.place
+    pub(super) fn address(self) -> ArenaRef {
+        self.address
     }
 
-    /// Restores a reference from the result of [`place`](Self::place).
+    /// Restores a reference from the result of [`address`](Self::address).
     ///
     /// # Safety
-    /// The place belongs to a `T`, in the store with which the reference will be used.
+    /// The address belongs to a `T`, in the store with which the reference will be used.
     #[inline]
-    pub(super) unsafe fn from_place(place: ArenaRef) -> Ref<T> {
-        debug_assert_ne!(place, 0);
-        Ref { place, kind: PhantomData }
+    pub(super) unsafe fn from_address(address: ArenaRef) -> Ref<T> {
+        debug_assert_ne!(address, 0);
+        Ref { address, kind: PhantomData }
     }
 }
 
@@ -161,7 +161,7 @@ impl Keys {
         Keys {
             order: AtomicU64::new(Permutation::identity(items.len()).word()),
             heads: from_fn(|at| Slot::new(items.get(at).map_or(0, |item| item.0))),
-            entries: from_fn(|at| Slot::new(items.get(at).map_or(0, |item| item.1.place))),
+            entries: from_fn(|at| Slot::new(items.get(at).map_or(0, |item| item.1.address))),
         }
     }
 
@@ -182,8 +182,8 @@ impl Keys {
     #[inline]
     pub(super) fn entry(&self, order: Permutation, at: usize) -> Ref<Header> {
         assert!(at < order.len());
-        // SAFETY: as for `head`; the slot holds the place of an entry.
-        unsafe { Ref::from_place(self.entries[order.slot(at)].get()) }
+        // SAFETY: as for `head`; the slot holds the address of an entry.
+        unsafe { Ref::from_address(self.entries[order.slot(at)].get()) }
     }
 
     /// Counts the entries before the target, or up to it. `head` is the target's head. The target lies in the node's range, or is the first
@@ -226,7 +226,7 @@ impl Keys {
         // SAFETY: readers access only slots below the length of an order, and no order contains this slot yet.
         unsafe {
             self.heads[slot].set(head);
-            self.entries[slot].set(entry.place);
+            self.entries[slot].set(entry.address);
         }
         slot
     }
@@ -242,7 +242,7 @@ impl Keys {
 pub(super) struct Leaf {
     pub(super) keys: Keys,
     pub(super) skip: u32,
-    /// Place of the next leaf; 0 if there is none.
+    /// Address of the next leaf; 0 if there is none.
     next: AtomicU32,
 }
 
@@ -259,20 +259,20 @@ const _: () = assert!(size_of::<Leaf>() == 3 * CACHE_LINE && size_of::<Inner>() 
 
 impl Leaf {
     pub(super) fn new(skip: u32, items: &[(u64, Ref<Header>)], next: Option<Ref<Leaf>>) -> Leaf {
-        Leaf { keys: Keys::new(items), skip, next: AtomicU32::new(next.map_or(0, Ref::place)) }
+        Leaf { keys: Keys::new(items), skip, next: AtomicU32::new(next.map_or(0, Ref::address)) }
     }
 
     /// Returns the next leaf.
     #[inline]
     pub(super) fn next(&self) -> Option<Ref<Leaf>> {
-        let place = self.next.load(Ordering::Acquire);
-        // SAFETY: `new` and `set_next` store only places of leaves.
-        (place != 0).then(|| unsafe { Ref::from_place(place) })
+        let address = self.next.load(Ordering::Acquire);
+        // SAFETY: `new` and `set_next` store only addresses of leaves.
+        (address != 0).then(|| unsafe { Ref::from_address(address) })
     }
 
     /// Links `next` behind this leaf. Only the writer calls this.
     pub(super) fn set_next(&self, next: Ref<Leaf>) {
-        self.next.store(next.place, Ordering::Release);
+        self.next.store(next.address, Ordering::Release);
     }
 
     /// Adds an entry at position `at`.
@@ -345,19 +345,19 @@ impl Store {
     #[inline]
     pub(super) fn entry(&self, at: Ref<Header>) -> EntryRef<'_> {
         // SAFETY: the reference was created for an entry of this store, and reached this thread by a release store and an acquiring load.
-        EntryRef { header: unsafe { self.arena.at(at.place) }.cast(), store: PhantomData }
+        EntryRef { header: unsafe { self.arena.at(at.address) }.cast(), store: PhantomData }
     }
 
     #[inline]
     pub(super) fn leaf(&self, at: Ref<Leaf>) -> &Leaf {
-        // SAFETY: as for `entry`. A leaf is written before its place is stored. Afterwards only its atomics and unpublished slots change.
-        unsafe { &*self.arena.at(at.place).cast::<Leaf>() }
+        // SAFETY: as for `entry`. A leaf is written before its address is stored. Afterwards only its atomics and unpublished slots change.
+        unsafe { &*self.arena.at(at.address).cast::<Leaf>() }
     }
 
     #[inline]
     pub(super) fn inner(&self, at: Ref<Inner>) -> &Inner {
         // SAFETY: as for `leaf`.
-        unsafe { &*self.arena.at(at.place).cast::<Inner>() }
+        unsafe { &*self.arena.at(at.address).cast::<Inner>() }
     }
 
     /// Writes an entry that is not published yet.
@@ -369,13 +369,13 @@ impl Store {
         // SAFETY: the caller is the only writer. All writes stay within the allocated `bytes`, which no other thread can reach. The header
         // is aligned because the allocation is.
         unsafe {
-            let (place, start) = self.arena.alloc_at(bytes, ALIGN);
+            let (address, start) = self.arena.alloc_at(bytes, ALIGN);
             let (key_len, value_len) = (target.key.len() as u32, value.len() as u32);
             start.cast::<Header>().write(Header { tag: target.tag, key_len, value_len });
             let key_at = start.add(size_of::<Header>()).as_ptr();
             key_at.copy_from_nonoverlapping(target.key.as_ptr(), target.key.len());
             key_at.add(target.key.len()).copy_from_nonoverlapping(value.as_ptr(), value.len());
-            Ref::from_place(place)
+            Ref::from_address(address)
         }
     }
 
@@ -387,17 +387,17 @@ impl Store {
         const { assert!(align_of::<T>() == CACHE_LINE && !std::mem::needs_drop::<T>()) };
         // SAFETY: the caller is the only writer. The allocation has the node's size and alignment, and no other thread can reach it.
         unsafe {
-            let (place, start) = self.arena.alloc_at(size_of::<T>(), align_of::<T>());
+            let (address, start) = self.arena.alloc_at(size_of::<T>(), align_of::<T>());
             start.cast::<T>().write(node);
-            Ref::from_place(place)
+            Ref::from_address(address)
         }
     }
 
     /// Prefetches the cache lines of a leaf or inner node.
     #[inline]
-    pub(super) fn prefetch_node(&self, place: ArenaRef) {
-        // SAFETY: the place belongs to a node of this store.
-        let start = unsafe { self.arena.at(place) };
+    pub(super) fn prefetch_node(&self, address: ArenaRef) {
+        // SAFETY: the address belongs to a node of this store.
+        let start = unsafe { self.arena.at(address) };
         for line in 0..3 {
             prefetch(start.wrapping_add(line * CACHE_LINE));
         }
@@ -406,8 +406,8 @@ impl Store {
     /// Prefetches the first two cache lines of an entry.
     #[inline]
     pub(super) fn prefetch_entry(&self, at: Ref<Header>) {
-        // SAFETY: the place belongs to an entry of this store.
-        let start = unsafe { self.arena.at(at.place) };
+        // SAFETY: the address belongs to an entry of this store.
+        let start = unsafe { self.arena.at(at.address) };
         prefetch(start);
         prefetch(start.wrapping_add(CACHE_LINE));
     }

@@ -59,18 +59,18 @@ pub(super) fn first_leaf(store: &Store) -> Ref<Leaf> {
     unsafe { store.new_node(Leaf::new(0, &[], None)) }
 }
 
-/// Returns the inner node at `place`: the root of a tree with inner nodes, or a child above the lowest level.
+/// Returns the inner node at `address`: the root of a tree with inner nodes, or a child above the lowest level.
 #[inline]
-pub(super) fn inner_at(place: ArenaRef) -> Ref<Inner> {
+pub(super) fn inner_at(address: ArenaRef) -> Ref<Inner> {
     // SAFETY: all leaves have the same depth. Callers count levels from the root's word, which holds the height.
-    unsafe { Ref::from_place(place) }
+    unsafe { Ref::from_address(address) }
 }
 
-/// Returns the leaf at `place`: a child of the lowest inner nodes, or the root of a tree without inner nodes.
+/// Returns the leaf at `address`: a child of the lowest inner nodes, or the root of a tree without inner nodes.
 #[inline]
-pub(super) fn leaf_at(place: ArenaRef) -> Ref<Leaf> {
+pub(super) fn leaf_at(address: ArenaRef) -> Ref<Leaf> {
     // SAFETY: as for `inner_at`.
-    unsafe { Ref::from_place(place) }
+    unsafe { Ref::from_address(address) }
 }
 
 impl<'t> Writer<'t> {
@@ -132,24 +132,24 @@ impl<'t> Writer<'t> {
     }
 
     fn descend(&self, target: &Target<'_>) -> (Path, Ref<Leaf>) {
-        let (mut place, height) = unpack(self.table.root.load(Ordering::Relaxed));
+        let (mut address, height) = unpack(self.table.root.load(Ordering::Relaxed));
         let mut path = Path { steps: [(0, 0); HEIGHT_MAX], height: height as usize };
         for step in &mut path.steps[..height as usize] {
-            let inner = self.store.inner(inner_at(place));
+            let inner = self.store.inner(inner_at(address));
             let order = inner.keys.order();
             let at = inner.keys.rank(self.store, order, head(target.key, inner.skip), target, Count::UpTo);
-            *step = (place, at);
-            place = inner.child(order, at);
-            self.store.prefetch_node(place);
+            *step = (address, at);
+            address = inner.child(order, at);
+            self.store.prefetch_node(address);
         }
-        (path, leaf_at(place))
+        (path, leaf_at(address))
     }
 
     /// Returns the range of the node below the first `steps` of the path.
     fn fences(&self, path: &Path, steps: usize) -> Fences {
         let (mut low, mut high) = (None, None);
-        for (place, at) in path.steps[..steps].iter().rev() {
-            let keys = &self.store.inner(inner_at(*place)).keys;
+        for (address, at) in path.steps[..steps].iter().rev() {
+            let keys = &self.store.inner(inner_at(*address)).keys;
             let order = keys.order();
             if low.is_none() && *at > 0 {
                 low = Some(keys.entry(order, at - 1));
@@ -188,15 +188,15 @@ impl<'t> Writer<'t> {
     fn leaf_before(&self, path: &Path) -> Option<Ref<Leaf>> {
         let steps = &path.steps[..path.height];
         let turn = steps.iter().rposition(|(_, at)| *at > 0)?;
-        let (place, at) = steps[turn];
-        let inner = self.store.inner(inner_at(place));
-        let mut place = inner.child(inner.keys.order(), at - 1);
+        let (address, at) = steps[turn];
+        let inner = self.store.inner(inner_at(address));
+        let mut address = inner.child(inner.keys.order(), at - 1);
         for _ in turn + 1..path.height {
-            let inner = self.store.inner(inner_at(place));
+            let inner = self.store.inner(inner_at(address));
             let order = inner.keys.order();
-            place = inner.child(order, order.len());
+            address = inner.child(order, order.len());
         }
-        Some(leaf_at(place))
+        Some(leaf_at(address))
     }
 
     /// Inserts `new` at `position` of a full leaf.
@@ -215,17 +215,17 @@ impl<'t> Writer<'t> {
         // SAFETY: this is the only writer.
         let right = unsafe { self.store.new_node(Leaf::new(right_skip, right_items, next)) };
         if is_last {
-            self.table.tail.store(right.place(), Plain::Relaxed);
+            self.table.tail.store(right.address(), Plain::Relaxed);
         }
         if cut == WIDTH && left_skip == leaf.skip {
             leaf.set_next(right);
-            self.hand_up(path, Split { left: None, separator, right: right.place() });
+            self.hand_up(path, Split { left: None, separator, right: right.address() });
             return;
         }
         let before = self.leaf_before(path);
         // SAFETY: this is the only writer.
         let left = unsafe { self.store.new_node(Leaf::new(left_skip, left_items, Some(right))) };
-        self.hand_up(path, Split { left: Some(left.place()), separator, right: right.place() });
+        self.hand_up(path, Split { left: Some(left.address()), separator, right: right.address() });
         if let Some(before) = before {
             self.store.leaf(before).set_next(left);
         }
@@ -245,8 +245,8 @@ impl<'t> Writer<'t> {
     /// Updates the parents after a split of the leaf at the end of the path.
     fn hand_up(&self, path: &Path, mut split: Split) {
         for step in (0..path.height).rev() {
-            let (place, at) = path.steps[step];
-            let inner = self.store.inner(inner_at(place));
+            let (address, at) = path.steps[step];
+            let inner = self.store.inner(inner_at(address));
             let order = inner.keys.order();
             let item = (head(self.entry(split.separator).key(), inner.skip), split.separator);
             if order.len() == WIDTH {
@@ -267,13 +267,13 @@ impl<'t> Writer<'t> {
         let children = [split.left.unwrap_or(root), split.right];
         // SAFETY: this is the only writer.
         let root = unsafe { self.store.new_node(Inner::new(0, &[separator], &children)) };
-        self.table.root.store(pack(root.place(), height + 1), Ordering::Release);
+        self.table.root.store(pack(root.address(), height + 1), Ordering::Release);
     }
 
     /// Splits the full inner node at `step` of the path, and inserts the result of splitting its child.
     fn split_inner(&self, path: &Path, step: usize, item: Item, child: &Split) -> Split {
-        let (place, at) = path.steps[step];
-        let inner = self.store.inner(inner_at(place));
+        let (address, at) = path.steps[step];
+        let inner = self.store.inner(inner_at(address));
         let order = inner.keys.order();
         let mut items = self.items(&inner.keys, order, at, item);
         let mut children: [ArenaRef; WIDTH + 2] = std::array::from_fn(|position| match position.cmp(&(at + 1)) {
@@ -297,8 +297,8 @@ impl<'t> Writer<'t> {
         let left = (!stays).then(|| {
             // SAFETY: as above.
             let left = unsafe { self.store.new_node(Inner::new(left_skip, left_items, &children[..=cut])) };
-            left.place()
+            left.address()
         });
-        Split { left, separator, right: right.place() }
+        Split { left, separator, right: right.address() }
     }
 }

@@ -65,8 +65,8 @@ impl<E: Env> Engine<E> {
     /// backup.
     ///
     /// ```
-    /// # let place = tempfile::tempdir()?;
-    /// # let (dir, backups, again) = (place.path().join("db"), place.path().join("backups"), place.path().join("again"));
+    /// # let scratch = tempfile::tempdir()?;
+    /// # let (dir, backups, again) = (scratch.path().join("db"), scratch.path().join("backups"), scratch.path().join("again"));
     /// let db = aidb::DB::open(&dir, aidb::Options::default())?;
     /// db.put("key", "then")?;
     /// let then = db.backup(&backups)?.number;
@@ -104,17 +104,17 @@ impl<E: Env> Core<E> {
         store.remove_temporary()?;
         let number = store.numbers()?.last().map_or(Some(1), |last| last.checked_add(1));
         let number = number.ok_or_else(|| Error::invalid_argument("numbers of backups are used up"))?;
-        let moment = self.live_files()?;
-        let mut report = BackupReport { number, seq: moment.seq, ..BackupReport::default() };
+        let live = self.live_files()?;
+        let mut report = BackupReport { number, seq: live.seq, ..BackupReport::default() };
         if self.env.planted("backup_manifest_first") {
-            let tables = self.checksums(&moment)?;
-            let values = self.value_checksums(&moment)?;
-            self.write_manifest(store, number, &moment, None, (tables, values))?;
+            let tables = self.checksums(&live)?;
+            let values = self.value_checksums(&live)?;
+            self.write_manifest(store, number, &live, None, (tables, values))?;
         }
-        let tables = self.backup_tables(store, &moment, &mut report)?;
-        let values = self.backup_values(store, &moment, &mut report)?;
-        let log = match moment.has_records() {
-            true => Some(self.backup_log(store, &moment, number)?),
+        let tables = self.backup_tables(store, &live, &mut report)?;
+        let values = self.backup_values(store, &live, &mut report)?;
+        let log = match live.has_records() {
+            true => Some(self.backup_log(store, &live, number)?),
             false => None,
         };
         if let Some(log) = log {
@@ -126,7 +126,7 @@ impl<E: Env> Core<E> {
             store.sync_dir(&store.tables_dir())?;
         }
         store.sync_dir(&store.logs_dir())?;
-        self.write_manifest(store, number, &moment, log, (tables, values))?;
+        self.write_manifest(store, number, &live, log, (tables, values))?;
         self.env.reached("lsm.backup");
         if report.tables_new < report.tables {
             self.env.reached("lsm.backup_shared");
@@ -138,12 +138,12 @@ impl<E: Env> Core<E> {
         &self,
         store: &Store<'_, E>,
         number: u64,
-        moment: &LiveFiles<E>,
+        live: &LiveFiles<E>,
         log: Option<LogFile>,
         (tables, values): (Vec<TableFile>, Vec<TableFile>),
     ) -> Result<()> {
-        let (created, seq, manifest_no) = (self.env.wall().0, moment.seq, moment.next_file);
-        let manifest = Manifest { created, seq, log, tables, values, manifest_no, state: moment.as_edit() };
+        let (created, seq, manifest_no) = (self.env.wall().0, live.seq, live.next_file);
+        let manifest = Manifest { created, seq, log, tables, values, manifest_no, state: live.as_edit() };
         let path = store.manifest_path(number);
         let key = FileKey::create(&self.env, self.options.encryption.as_ref(), FileKind::Manifest, manifest_no);
         let bytes = manifest.encode(number, key.as_ref());
@@ -153,22 +153,22 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns the checksums of the tables for the planted bug `backup_manifest_first`, which writes the manifest before the tables.
-    fn checksums(&self, moment: &LiveFiles<E>) -> Result<Vec<TableFile>> {
+    fn checksums(&self, live: &LiveFiles<E>) -> Result<Vec<TableFile>> {
         let file = |table: &Arc<Table<E>>| {
             let (file_no, bytes) = (table.info().file_no, table.info().file_bytes);
             Ok(TableFile { file_no, bytes, crc: checksum(&self.env, table.path(), bytes)? })
         };
-        let mut tables: Vec<TableFile> = moment.tables().map(file).collect::<Result<_>>()?;
+        let mut tables: Vec<TableFile> = live.tables().map(file).collect::<Result<_>>()?;
         tables.sort_unstable();
         Ok(tables)
     }
 
-    fn value_checksums(&self, moment: &LiveFiles<E>) -> Result<Vec<TableFile>> {
+    fn value_checksums(&self, live: &LiveFiles<E>) -> Result<Vec<TableFile>> {
         let file = |file: &Arc<ValueFile<E>>| {
             let (file_no, bytes) = (file.info().file_no, file.info().file_bytes);
             Ok(TableFile { file_no, bytes, crc: checksum(&self.env, file.path(), bytes)? })
         };
-        let mut files: Vec<TableFile> = moment.values().map(file).collect::<Result<_>>()?;
+        let mut files: Vec<TableFile> = live.values().map(file).collect::<Result<_>>()?;
         files.sort_unstable();
         Ok(files)
     }
@@ -177,18 +177,18 @@ impl<E: Env> Core<E> {
     fn backup_values(
         &self,
         store: &Store<'_, E>,
-        moment: &LiveFiles<E>,
+        live: &LiveFiles<E>,
         report: &mut BackupReport,
     ) -> Result<Vec<TableFile>> {
         let there = store.values()?;
-        let files = self.value_checksums(moment)?;
+        let files = self.value_checksums(live)?;
         for file in &files {
             self.check_open()?;
             report.bytes += file.bytes;
             if there.contains(file) {
                 continue;
             }
-            let source = moment.values().find(|source| source.info().file_no == file.file_no);
+            let source = live.values().find(|source| source.info().file_no == file.file_no);
             self.copy_values(store, source.expect("the checksum is of one of them"), file)?;
             report.bytes_new += file.bytes;
         }
@@ -218,12 +218,12 @@ impl<E: Env> Core<E> {
     fn backup_tables(
         &self,
         store: &Store<'_, E>,
-        moment: &LiveFiles<E>,
+        live: &LiveFiles<E>,
         report: &mut BackupReport,
     ) -> Result<Vec<TableFile>> {
         let there = store.tables()?;
         let mut tables = Vec::new();
-        for table in moment.tables() {
+        for table in live.tables() {
             self.check_open()?;
             let (file_no, bytes) = (table.info().file_no, table.info().file_bytes);
             // If the directory has no table with this number, the copy yields the checksum.
@@ -268,9 +268,9 @@ impl<E: Env> Core<E> {
         Ok(file)
     }
 
-    fn backup_log(&self, store: &Store<'_, E>, moment: &LiveFiles<E>, number: u64) -> Result<LogFile> {
+    fn backup_log(&self, store: &Store<'_, E>, live: &LiveFiles<E>, number: u64) -> Result<LogFile> {
         let mut log = LogWriter::create(store, number, self.options.encryption.as_ref())?;
-        moment.records(&mut |frame| {
+        live.records(&mut |frame| {
             self.check_open()?;
             log.add(frame.payload)
         })?;

@@ -27,7 +27,7 @@ impl<'a, E: Env> Dirs<'a, E> {
         if let Some(ColdStorage { dir, .. }) = &cold {
             let entries = env.disk().list(dir).map_err(|error| match error.kind() {
                 io::ErrorKind::NotFound => Error::invalid_argument(format_args!(
-                    "the cold directory {} of {main} is not there: mount its disk, or give the place where it is now. If it is lost, remove \
+                    "the cold directory {} of {main} is not there: mount its disk, or give the path where it is now. If it is lost, remove \
                      {main}/COLD and run the repair again: it saves the rest",
                     dir.display(),
                     main = main.display()

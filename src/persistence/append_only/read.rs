@@ -65,8 +65,8 @@ impl<'p, F: DiskFile> Reader<'p, F> {
         self.step_with(&mut |_| ())
     }
 
-    /// As [`step`](Self::step), and passes the lines of the remarks before the command to `remark`.
-    pub(super) fn step_with(&mut self, remark: &mut dyn FnMut(&[u8])) -> Result<Step> {
+    /// As [`step`](Self::step), and passes the lines of the annotations before the command to `annotate`.
+    pub(super) fn step_with(&mut self, annotate: &mut dyn FnMut(&[u8])) -> Result<Step> {
         loop {
             self.last = self.next;
             match parse(&self.buffer[self.next..], &mut self.args) {
@@ -76,7 +76,7 @@ impl<'p, F: DiskFile> Reader<'p, F> {
                 }
                 Ok(Found::Remark(bytes)) => {
                     self.next += bytes;
-                    remark(&self.buffer[self.last..self.next]);
+                    annotate(&self.buffer[self.last..self.next]);
                 }
                 Ok(Found::Part(_)) if self.offset() >= self.file_bytes => return Ok(Step::End),
                 Ok(Found::Part(needs)) if needs > self.file_bytes - self.offset() => return self.torn(),

@@ -63,7 +63,7 @@ pub trait Replay {
     /// Is called behind each transaction, and behind each command outside of one.
     fn end_batch(&mut self) {}
 
-    /// Takes a remark: a line that begins with `#`, with its end.
+    /// Takes an annotation: a line that begins with `#`, with its end.
     fn remark(&mut self, _line: &[u8]) {}
 }
 
@@ -96,20 +96,20 @@ pub(super) fn len<D: Disk>(disk: &D, path: &Path) -> Result<Option<u64>> {
 }
 
 impl Files {
-    /// Finds the files of the log at `place`.
+    /// Finds the files of the log at `paths`.
     ///
     /// # Errors
     /// [`Persistence`](crate::ErrorKind::Persistence): the manifest is malformed, or a file in it is missing.
-    pub fn find<E: Env>(env: &E, place: &LogPaths) -> Result<Files> {
-        let (disk, path) = (env.disk(), place.manifest());
-        let old = len(disk, &place.old_file())?;
-        let as_base = Part { name: place.file_name.clone(), number: 1 };
+    pub fn find<E: Env>(env: &E, paths: &LogPaths) -> Result<Files> {
+        let (disk, path) = (env.disk(), paths.manifest());
+        let old = len(disk, &paths.old_file())?;
+        let as_base = Part { name: paths.file_name.clone(), number: 1 };
         let upgraded = Manifest { base: Some(as_base), ..Manifest::default() };
         let manifest = match read_file(disk, &path) {
             Ok(bytes) => Manifest::decode(&path, &bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if old.is_none() {
-                    no_strangers(disk, place)?;
+                    no_strangers(disk, paths)?;
                 }
                 Manifest::default()
             }
@@ -122,9 +122,9 @@ impl Files {
         // The manifest is written before the file is moved.
         let is_old = manifest.base == upgraded.base
             && old.is_some()
-            && len(disk, &place.dir().join(&place.file_name))?.is_none();
+            && len(disk, &paths.dir().join(&paths.file_name))?.is_none();
         let files = Files { manifest, is_old };
-        for part in files.paths(place) {
+        for part in files.paths(paths) {
             if len(disk, &part)?.is_none() {
                 let what = format_args!("it names {}, which is missing", part.display());
                 return Err(Error::persistence(&path, 0, what));
@@ -139,11 +139,11 @@ impl Files {
     }
 
     /// Lists the files with the data, in order.
-    pub fn paths(&self, place: &LogPaths) -> Vec<PathBuf> {
+    pub fn paths(&self, paths: &LogPaths) -> Vec<PathBuf> {
         let base = self.manifest.base.as_ref();
         let path = |part: &Part| match self.is_old && base == Some(part) {
-            true => place.old_file(),
-            false => place.dir().join(&part.name),
+            true => paths.old_file(),
+            false => paths.dir().join(&part.name),
         };
         self.manifest.parts().map(path).collect()
     }
@@ -153,10 +153,10 @@ impl Files {
     /// # Errors
     /// [`Persistence`](crate::ErrorKind::Persistence) with file and offset: damage, or a command that `replay` refuses. Unless
     /// `takes_torn`, a torn tail is also an error. Errors of the disk are returned too. `replay` keeps the content before the error.
-    pub fn load<E: Env>(&self, env: &E, place: &LogPaths, takes_torn: bool, replay: &mut dyn Replay) -> Result<Loaded> {
-        let paths = self.paths(place);
+    pub fn load<E: Env>(&self, env: &E, paths: &LogPaths, takes_torn: bool, replay: &mut dyn Replay) -> Result<Loaded> {
+        let parts = self.paths(paths);
         let mut loaded = Loaded::default();
-        for (number, path) in paths.iter().enumerate() {
+        for (number, path) in parts.iter().enumerate() {
             let bytes = len(env.disk(), path)?.unwrap_or(0);
             let Some(torn) = load_file(env.disk(), path, bytes, replay, &mut loaded.commands)? else {
                 loaded.bytes += bytes;
@@ -167,7 +167,7 @@ impl Files {
                 let what = format_args!("{advice}; aof-load-truncated yes loads what is before it, and cuts it off");
                 return Err(Error::persistence(path, torn, what));
             }
-            for behind in &paths[number + 1..] {
+            for behind in &parts[number + 1..] {
                 if len(env.disk(), behind)?.is_some_and(|bytes| bytes > 0) {
                     let what = format_args!("{advice}, and {} goes on behind it", behind.display());
                     return Err(Error::persistence(path, torn, what));
@@ -181,19 +181,19 @@ impl Files {
 }
 
 /// Refuses a directory with log files that no manifest names, since they would be overwritten.
-fn no_strangers<D: Disk>(disk: &D, place: &LogPaths) -> Result<()> {
-    let dir = place.dir();
+fn no_strangers<D: Disk>(disk: &D, paths: &LogPaths) -> Result<()> {
+    let dir = paths.dir();
     let entries = match disk.list(&dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries.map_err(|error| Error::io("list", &dir, error))?,
     };
-    let is_part = |name: &str| name.starts_with(&place.file_name) && !name.ends_with(".tmp");
+    let is_part = |name: &str| name.starts_with(&paths.file_name) && !name.ends_with(".tmp");
     match entries.iter().find(|entry| entry.bytes > 0 && entry.name.to_str().is_some_and(is_part)) {
         None => Ok(()),
         Some(entry) => {
             let what =
                 format_args!("it is missing, and {} is there; move it away to begin a new log", entry.name.display());
-            Err(Error::persistence(&place.manifest(), 0, what))
+            Err(Error::persistence(&paths.manifest(), 0, what))
         }
     }
 }

@@ -8,18 +8,18 @@
 //! | kind | bytes | reply |
 //! |---|---|---|
 //! | 1 join | text: a random number in hexadecimal, a space, the sender's address | the lines of its file `MEMBER` |
-//! | 2 forget | the name of a node | the revision of the roster (8) |
+//! | 2 forget | the name of a node | the revision of the metadata (8) |
 //! | 3 setting | text: a name, and a space and the value unless it is removed | the same |
 //! | 4 libraries | the revision (8) of the libraries that are changed, then an [entry](crate::cluster::format) | the same |
-//! | 5 keys | the number of a moment (16), 1 to compress (1), groups (4 each, from 0) | several: see [`KeysReply`] |
+//! | 5 keys | the number of a cut (16), 1 to compress (1), groups (4 each, from 0) | several: see [`KeysReply`] |
 //! | 6 invite | text: the sender's address | nothing |
-//! | 7 users | the revision (8) of the users that are changed, 0 if none are shared yet, then the lines of an ACL file | the revision of the roster (8) |
-//! | 8 lease | a node (8), and the revision of the roster (8) whose users, functions and settings it has | the same |
-//! | 9 roster | the revision (8) of the sender's libraries | an entry with the keys of the roster, and of the libraries if they are later |
-//! | 10 relay | a request, which the receiver passes on to the leader of the roster's group | the leader's reply |
-//! | 11 together | requests of the kinds 3 and 7, each with its length in front (4): all are carried out, or none | the revision of the roster (8) |
+//! | 7 users | the revision (8) of the users that are changed, 0 if none are shared yet, then the lines of an ACL file | the revision of the metadata (8) |
+//! | 8 lease | a node (8), and the revision of the metadata (8) whose users, functions and settings it has | the same |
+//! | 9 metadata | the revision (8) of the sender's libraries | an entry with the keys of the metadata, and of the libraries if they are later |
+//! | 10 relay | a request, which the receiver passes on to the leader of the meta group | the leader's reply |
+//! | 11 together | requests of the kinds 3 and 7, each with its length in front (4): all are carried out, or none | the revision of the metadata (8) |
 //!
-//! Send the kinds from 8 on only to nodes that speak version 6.
+//! Send the kinds from 8 on only to nodes of protocol version 6.
 //!
 //! Example: the refusal `no` is `01 6e6f`.
 
@@ -30,24 +30,24 @@ use ::bytes::Bytes;
 /// The kinds of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestKind {
-    /// Takes the sender into the cluster.
+    /// Admits the sender to the cluster.
     Join = 1,
-    /// Lets a node go.
+    /// Removes a node.
     Forget = 2,
     /// Changes a setting of all nodes.
     Setting = 3,
     /// Changes the libraries of functions.
     Libraries = 4,
-    /// Asks for the keys of some groups at a moment, for a backup.
+    /// Asks for the keys of some groups at a consistent cut, for a backup.
     Keys = 5,
     /// Asks a server that is in no cluster yet to join that of the sender.
     Invite = 6,
     /// Replaces the users of all nodes.
     Users = 7,
-    /// Asks for the latest revision of the roster. No later change is acknowledged before the node has it, or some seconds have passed.
+    /// Asks for the latest revision of the metadata. No later change is acknowledged before the node has it, or some seconds have passed.
     Lease = 8,
-    /// Asks for the receiver's copy of the roster.
-    Roster = 9,
+    /// Asks for the receiver's copy of the metadata.
+    Metadata = 9,
     /// Passes a request on to a leader that the sender cannot reach.
     Relay = 10,
     /// Makes several changes at once.
@@ -72,9 +72,9 @@ pub fn encode_request(kind: RequestKind, data: &[u8]) -> Vec<u8> {
 
 /// Reads REQUEST. Returns `None` for an unknown kind.
 pub fn decode_request(body: &[u8]) -> Option<(RequestKind, &[u8])> {
-    use RequestKind::{Forget, Invite, Join, Keys, Lease, Libraries, Relay, Roster, Setting, Together, Users};
+    use RequestKind::{Forget, Invite, Join, Keys, Lease, Libraries, Metadata, Relay, Setting, Together, Users};
     let (kind, data) = body.split_first()?;
-    let all = [Join, Forget, Setting, Libraries, Keys, Invite, Users, Lease, Roster, Relay, Together];
+    let all = [Join, Forget, Setting, Libraries, Keys, Invite, Users, Lease, Metadata, Relay, Together];
     let known = all.into_iter().find(|known| *known as u8 == *kind);
     known.map(|kind| (kind, data))
 }

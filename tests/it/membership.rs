@@ -1,5 +1,5 @@
-//! The life of a cluster's operator: a fourth node joins three, one is let go, one dies for good and is replaced. Clients write all the time,
-//! and lose nothing that was acknowledged.
+//! The life of a cluster's operator: a fourth node joins three, one is removed, one dies for good and is replaced. Clients write all the
+//! time, and lose nothing that was acknowledged.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::net::SocketAddr;
@@ -50,7 +50,7 @@ fn nodes_join_leave_and_are_replaced_under_load() {
         until(|| leads(&mut raw, fourth));
         more();
 
-        // The directory of a node that is let go serves nobody any more.
+        // The directory of a node that is removed serves nobody any more.
         let first = name(cluster.node(0));
         raw.ask(&format!("CLUSTER FORGET {first}"), "+OK\r\n");
         let gone = cluster.nodes[0].take().expect("it runs").wait();
@@ -85,7 +85,7 @@ fn nodes_join_leave_and_are_replaced_under_load() {
     }
 }
 
-/// Waits until the cluster has a roster, and a value.
+/// Waits until the cluster has its metadata, and a value.
 fn found(cluster: &Cluster) {
     let (mut admin, mut client) = (cluster.node(0).connect(), Client::new(&cluster.addresses));
     until(|| (admin.line_after("ACL SETUSER app on") == "+OK\r\n").then_some(()));

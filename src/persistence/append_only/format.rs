@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! *3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$5\r\nvalue\r\n      a command: how many arguments, then each with its length
-//! #TS:1700000000\r\n                                   a remark between commands, which readers skip
+//! #TS:1700000000\r\n                                   an annotation between commands, which readers skip
 //! ```
 //!
 //! Numbers are decimal, without a sign. Only the lengths protect the bytes. If the last command is incomplete, the log was cut off there.
@@ -19,7 +19,7 @@ use std::ops::Range;
 const DIGITS_MAX: usize = 10;
 const ARGS_MAX: u64 = i32::MAX as u64;
 const ARGUMENT_BYTES_MAX: u64 = u32::MAX as u64;
-const REMARK_BYTES_MAX: usize = 1024;
+const ANNOTATION_BYTES_MAX: usize = 1024;
 
 /// Appends a command.
 pub fn put_command<A: AsRef<[u8]>>(out: &mut Vec<u8>, args: &[A]) {
@@ -27,7 +27,7 @@ pub fn put_command<A: AsRef<[u8]>>(out: &mut Vec<u8>, args: &[A]) {
     args.iter().for_each(|arg| put_argument(out, arg.as_ref()));
 }
 
-/// Adds a remark that the commands behind it were written in this second since 1970.
+/// Adds an annotation that the commands behind it were written in this second since 1970.
 pub fn put_date(out: &mut Vec<u8>, seconds: u64) {
     out.extend_from_slice(format!("#TS:{seconds}\r\n").as_bytes());
 }
@@ -78,10 +78,10 @@ pub fn parse(bytes: &[u8], args: &mut Vec<Range<usize>>) -> Result<Found, Wrong>
     args.clear();
     let short = |needs: usize| Ok(Found::Part((needs as u64).max(bytes.len() as u64 + 1)));
     if bytes.first() == Some(&b'#') {
-        return match bytes.iter().take(REMARK_BYTES_MAX).position(|&byte| byte == b'\n') {
+        return match bytes.iter().take(ANNOTATION_BYTES_MAX).position(|&byte| byte == b'\n') {
             Some(end) => Ok(Found::Remark(end + 1)),
-            None if bytes.len() < REMARK_BYTES_MAX => short(0),
-            None => Err(Wrong { at: 0, expected: "a remark that ends" }),
+            None if bytes.len() < ANNOTATION_BYTES_MAX => short(0),
+            None => Err(Wrong { at: 0, expected: "an annotation that ends" }),
         };
     }
     let Some((count, mut at)) = number(bytes, 0, b'*', ARGS_MAX)? else { return short(0) };
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_command_is_told_with_its_place() {
+    fn what_is_no_command_is_told_with_its_position() {
         let wrong = |bytes: &[u8]| parse(bytes, &mut Vec::new()).unwrap_err().at;
         assert_eq!(wrong(b"!3\r\n"), 0);
         assert_eq!(wrong(b"\0\0\0"), 0);

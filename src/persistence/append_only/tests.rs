@@ -36,7 +36,7 @@ impl Replay for Data {
     }
 }
 
-fn place(dir: &Path) -> LogPaths {
+fn paths(dir: &Path) -> LogPaths {
     LogPaths { data_dir: dir.to_path_buf(), dir_name: "appendonlydir".into(), file_name: "appendonly.aof".into() }
 }
 
@@ -67,15 +67,15 @@ fn dir_of(increments: &[&str], cut: usize) -> TempDir {
 }
 
 fn load(dir: &Path, takes_torn: bool) -> Result<(Data, Files, Loaded)> {
-    let (place, mut data) = (place(dir), Data::default());
-    let files = Files::find(&StdEnv, &place)?;
-    let loaded = files.load(&StdEnv, &place, takes_torn, &mut data)?;
+    let (paths, mut data) = (paths(dir), Data::default());
+    let files = Files::find(&StdEnv, &paths)?;
+    let loaded = files.load(&StdEnv, &paths, takes_torn, &mut data)?;
     Ok((data, files, loaded))
 }
 
 fn open(dir: &Path) -> (Data, CommandLog<StdEnv>) {
     let (data, files, loaded) = load(dir, true).unwrap();
-    (data, CommandLog::open(StdEnv, place(dir), files, &loaded).unwrap())
+    (data, CommandLog::open(StdEnv, paths(dir), files, &loaded).unwrap())
 }
 
 fn append(log: &CommandLog<StdEnv>, db: u32, commands: &str) {
@@ -126,7 +126,7 @@ fn a_torn_end_is_left_out_then_cut_off() {
 }
 
 #[test]
-fn damage_is_refused_with_its_place_and_touches_nothing() {
+fn damage_is_refused_with_its_position_and_touches_nothing() {
     let dir = |change: fn(&mut Vec<u8>)| {
         let dir = dir_of(&["SET a 1;SET bb 22;SET c 3;SET d 4"], 0);
         let path = dir.path().join("appendonlydir/appendonly.aof.1.incr.aof");
@@ -200,7 +200,7 @@ fn batches_are_whole_and_find_their_databases() {
     append(&log, 0, "SET c 3");
     log.append(std::iter::empty()).unwrap();
     log.sync().unwrap();
-    assert_eq!(CommandLog::begin(StdEnv, place(dir.path())).unwrap_err().kind(), &ErrorKind::Locked);
+    assert_eq!(CommandLog::begin(StdEnv, paths(dir.path())).unwrap_err().kind(), &ErrorKind::Locked);
     drop(log);
     let written = fs::read(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).unwrap();
     let expected = "SELECT 3;SET a 1;MULTI;SET a 2;SELECT 0;SET b 2;EXEC;SET c 3";
@@ -219,7 +219,7 @@ fn a_log_with_dates_is_loaded_like_any_other() {
     drop(log);
     let files = snapshot(dir.path());
     let dated = files.values().filter(|bytes| bytes.starts_with(b"#TS:")).count();
-    assert_eq!(dated, 1, "the remark precedes the commands of its second");
+    assert_eq!(dated, 1, "the annotation precedes the commands of its second");
     let (data, _) = open(dir.path());
     assert_eq!((value(&data, "a").unwrap(), value(&data, "b").unwrap()), ("1".to_owned(), "2".to_owned()));
 }
@@ -270,7 +270,7 @@ fn a_log_that_begins_late_is_named_with_its_base() {
     let (_, log) = open(dir.path());
     append(&log, 0, "SET old 1");
     drop(log);
-    let (log, switched) = CommandLog::begin(StdEnv, place(dir.path())).unwrap();
+    let (log, switched) = CommandLog::begin(StdEnv, paths(dir.path())).unwrap();
     append(&log, 0, "SET b 2");
     assert_eq!(
         value(&load(dir.path(), false).unwrap().0, "old").as_deref(),
@@ -287,13 +287,13 @@ fn a_log_that_begins_late_is_named_with_its_base() {
 #[test]
 fn a_first_log_that_was_cut_short_is_begun_again() {
     let dir = tempfile::tempdir().unwrap();
-    let (log, switched) = CommandLog::begin(StdEnv, place(dir.path())).unwrap();
+    let (log, switched) = CommandLog::begin(StdEnv, paths(dir.path())).unwrap();
     fs::write(&switched.base, bytes_of("SET a 1")).unwrap();
     // The base has its final name, but the manifest does not name it yet.
     fs::rename(&switched.base, dir.path().join("appendonlydir/appendonly.aof.1.base.aof")).unwrap();
     drop(log);
     assert!(load(dir.path(), false).unwrap().1.is_empty());
-    let (log, switched) = CommandLog::begin(StdEnv, place(dir.path())).unwrap();
+    let (log, switched) = CommandLog::begin(StdEnv, paths(dir.path())).unwrap();
     fs::write(&switched.base, bytes_of("SET b 2")).unwrap();
     log.finish(switched, false).unwrap();
     drop(log);
@@ -305,7 +305,7 @@ fn a_first_log_that_was_cut_short_is_begun_again() {
 #[test]
 fn after_a_failed_write_appends_go_on_when_there_is_room() {
     let (dir, env) = (tempfile::tempdir().unwrap(), Faulty::default());
-    let log = CommandLog::open(env.clone(), place(dir.path()), Files::default(), &Loaded::default()).unwrap();
+    let log = CommandLog::open(env.clone(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
     let set = |key: &str| log.append([(0, &bytes_of(&format!("SET {key} 1"))[..])].into_iter());
     set("a").unwrap();
     env.faults().writes.store(true, Ordering::SeqCst);
@@ -328,7 +328,7 @@ fn after_a_failed_write_appends_go_on_when_there_is_room() {
 #[test]
 fn a_failed_sync_stops_the_log_until_it_was_written_anew() {
     let (dir, env) = (tempfile::tempdir().unwrap(), Faulty::default());
-    let log = CommandLog::open(env.clone(), place(dir.path()), Files::default(), &Loaded::default()).unwrap();
+    let log = CommandLog::open(env.clone(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
     let set = |key: &str| log.append([(0, &bytes_of(&format!("SET {key} 1"))[..])].into_iter());
     let keys =
         || load(dir.path(), true).map(|(data, ..)| data.strings.into_keys().map(|(_, key)| key).collect::<Vec<_>>());
@@ -390,20 +390,20 @@ fn a_key_that_never_begins_is_not_in_the_base() {
 
 /// The disk refused the position of a replica during a rewrite. The old files went all the same, and no later sync wrote the position.
 #[test]
-fn remarks_survive_a_rewrite_on_a_failing_disk() {
+fn annotations_survive_a_rewrite_on_a_failing_disk() {
     let (dir, env) = (dir_of(&["SET a 1"], 0), Faulty::default());
     let (_, files, loaded) = load(dir.path(), false).unwrap();
-    let log = CommandLog::open(env.clone(), place(dir.path()), files, &loaded).unwrap();
+    let log = CommandLog::open(env.clone(), paths(dir.path()), files, &loaded).unwrap();
     let switched = log.switch(log.prepare().unwrap()).unwrap();
-    log.defer_remarks(|out| out.extend_from_slice(b"#REACHED:9:0\r\n"));
+    log.defer_annotations(|out| out.extend_from_slice(b"#REACHED:9:0\r\n"));
     fs::write(&switched.base, bytes_of("SET a 1")).unwrap();
     env.faults().writes.store(true, Ordering::Relaxed);
     let refused = log.finish(switched, false).unwrap_err().to_string();
-    assert!(refused.contains("2.incr.aof"), "the rewrite stops at the remarks: {refused}");
+    assert!(refused.contains("2.incr.aof"), "the rewrite stops at the annotations: {refused}");
     assert_eq!(*log.sync().unwrap_err().kind(), ErrorKind::NoSpace);
     env.faults().writes.store(false, Ordering::Relaxed);
     log.sync().unwrap();
-    let read = |name: &str| fs::read(place(dir.path()).dir().join(name)).unwrap();
+    let read = |name: &str| fs::read(paths(dir.path()).dir().join(name)).unwrap();
     assert_eq!(read("appendonly.aof.1.incr.aof"), bytes_of("SET a 1"));
     assert_eq!(read("appendonly.aof.2.incr.aof"), b"#REACHED:9:0\r\n");
 }

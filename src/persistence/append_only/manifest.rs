@@ -189,7 +189,7 @@ mod tests {
         let names: Vec<&str> = manifest.parts().map(|part| part.name.as_str()).collect();
         assert_eq!(names, ["a.2.base.rdb", "a.2.incr.aof", "a.3.incr.aof"]);
         assert_eq!(manifest.encode(), text.as_bytes());
-        assert_eq!(decode(&format!("# remark\n{text}")).unwrap(), manifest);
+        assert_eq!(decode(&format!("# annotation\n{text}")).unwrap(), manifest);
     }
 
     #[test]

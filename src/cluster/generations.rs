@@ -1,15 +1,15 @@
 //! Selects the copy of a group's data that the engine serves, and sends or receives copies for other nodes.
 //!
-//! Every engine key begins with the number of a life, see [`mod@format`](super::format). The log names the current life of each group. All
-//! others are remains of snapshots, complete or not, and are dropped. Tables may still contain keys of a dropped life, so its number is not
-//! used again while they may.
+//! Every engine key begins with the number of a generation, see [`mod@format`](super::format). The log names the current generation of each
+//! group. All others are remains of snapshots, complete or not, and are dropped. Tables may still contain keys of a dropped generation, so
+//! its number is not used again while they may.
 
-use super::format::{self, Applied, LIFE_BYTES, Write};
+use super::format::{self, Applied, GENERATION_BYTES, Write};
 use super::replica::ReplicaStore;
 use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::{Durability, Engine, Snapshot, WriteBatch, WriteOptions};
-use crate::raft::{EntryId, GroupId, Life, SnapshotReader};
+use crate::raft::{EntryId, Generation, GroupId, SnapshotReader};
 use ::bytes::Bytes;
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -26,46 +26,47 @@ pub(super) struct Received {
     parts: u64,
 }
 
-/// The highest number that a life of any group has had on this node.
+/// The highest number that a generation of any group has had on this node.
 pub(super) struct Numbers(AtomicU32);
 
 impl Numbers {
     /// Finds the highest number in `engine`, of a node with `groups` groups.
     pub(super) fn of<E: Env>(engine: &Engine<E>, groups: usize) -> Result<Numbers> {
-        let last = engine.iter().next_back().transpose()?.and_then(|last| format::life_of(&last.key));
-        let first = Life::first_of(GroupId::at(groups - 1));
+        let last = engine.iter().next_back().transpose()?.and_then(|last| format::generation_of(&last.key));
+        let first = Generation::first_of(GroupId::at(groups - 1));
         Ok(Numbers(last.map_or(first, |last| last.max(first)).0.into()))
     }
 
-    fn next(&self) -> Life {
-        Life(self.0.fetch_add(1, Ordering::Relaxed) + 1)
+    fn next(&self) -> Generation {
+        Generation(self.0.fetch_add(1, Ordering::Relaxed) + 1)
     }
 }
 
-/// Drops the data of all lives except `lives`: copies that never became current, or are out of date.
-pub(super) fn keep_only<E: Env>(engine: &Engine<E>, mut lives: Vec<Life>) -> Result<()> {
-    lives.sort_unstable();
-    let ends = std::iter::once(Vec::new()).chain(lives.iter().map(|life| format::engine_end(*life)));
-    let begins = lives.iter().map(|life| Some(format::engine_key(*life, b""))).chain(std::iter::once(None));
+/// Drops the data of all generations except `generations`: copies that never became current, or are out of date.
+pub(super) fn keep_only<E: Env>(engine: &Engine<E>, mut generations: Vec<Generation>) -> Result<()> {
+    generations.sort_unstable();
+    let ends = std::iter::once(Vec::new()).chain(generations.iter().map(|generation| format::engine_end(*generation)));
+    let begins =
+        generations.iter().map(|generation| Some(format::engine_key(*generation, b""))).chain(std::iter::once(None));
     ends.zip(begins).try_for_each(|(from, to)| drop_keys(engine, from, to))
 }
 
-/// A snapshot of a life, for another node.
-struct HeldLife<E: Env> {
+/// A snapshot of a generation, for another node.
+struct GenerationReader<E: Env> {
     data: Snapshot<E>,
-    life: Life,
+    generation: Generation,
     part_bytes: usize,
     /// A planted bug.
     loses_joints: bool,
 }
 
-impl<E: Env> SnapshotReader for HeldLife<E> {
+impl<E: Env> SnapshotReader for GenerationReader<E> {
     fn read(&self, from: &[u8]) -> Result<Bytes> {
         let mut part = format::begin_entry();
-        let entries = self.data.range(format::engine_key(self.life, from)..format::engine_end(self.life));
+        let entries = self.data.range(format::engine_key(self.generation, from)..format::engine_end(self.generation));
         for entry in entries.skip(usize::from(self.loses_joints && !from.is_empty())) {
             let entry = entry?;
-            format::put_write(&mut part, Write::Put(&entry.key[LIFE_BYTES..], &entry.value));
+            format::put_write(&mut part, Write::Put(&entry.key[GENERATION_BYTES..], &entry.value));
             if part.len() >= self.part_bytes {
                 break;
             }
@@ -90,72 +91,72 @@ fn drop_keys<E: Env>(engine: &Engine<E>, from: Vec<u8>, to: Option<Vec<u8>>) -> 
 }
 
 impl<E: Env> ReplicaStore<E> {
-    /// Returns the current life; see [`mod@format`](super::format) for its keys.
-    pub fn life(&self) -> Life {
-        Life(self.life.load(Ordering::Acquire))
+    /// Returns the current generation; see [`mod@format`](super::format) for its keys.
+    pub fn generation(&self) -> Generation {
+        Generation(self.generation.load(Ordering::Acquire))
     }
 
-    /// Returns a life that no group has used.
-    pub(super) fn next_life(&self) -> Life {
+    /// Returns a generation that no group has used.
+    pub(super) fn next_generation(&self) -> Generation {
         self.numbers.next()
     }
 
-    /// Switches to `life`, and drops the data of the previous one.
-    pub(super) fn begin_life(&self, life: Life) -> Result<()> {
-        self.numbers.0.fetch_max(life.0, Ordering::Relaxed);
-        let before = self.life();
+    /// Switches to `generation`, and drops the data of the previous one.
+    pub(super) fn begin_generation(&self, generation: Generation) -> Result<()> {
+        self.numbers.0.fetch_max(generation.0, Ordering::Relaxed);
+        let before = self.generation();
         if !self.engine.env().planted("raft_old_life_applied") {
-            self.life.store(life.0, Ordering::Release);
+            self.generation.store(generation.0, Ordering::Release);
         }
-        if before == life {
+        if before == generation {
             return Ok(());
         }
-        match self.forget_life(before) {
+        match self.forget_generation(before) {
             // The disk is full: the next start of the node drops the rest.
             Err(error) if error.is_transient() => Ok(()),
             forgotten => forgotten,
         }
     }
 
-    /// Drops a life that is not current.
-    pub(super) fn forget_life(&self, life: Life) -> Result<()> {
-        self.received.lock().remove(&life);
-        drop_keys(&self.engine, format::engine_key(life, b""), Some(format::engine_end(life)))
+    /// Drops a generation that is not current.
+    pub(super) fn forget_generation(&self, generation: Generation) -> Result<()> {
+        self.received.lock().remove(&generation);
+        drop_keys(&self.engine, format::engine_key(generation, b""), Some(format::engine_end(generation)))
     }
 
     /// Takes a snapshot of the current data.
-    pub(super) fn hold_life(&self) -> impl SnapshotReader + use<E> {
+    pub(super) fn hold_generation(&self) -> impl SnapshotReader + use<E> {
         let env = self.engine.env();
         let part_bytes = env.limit("cluster.part_bytes", PART_BYTES) as usize;
         let loses_joints = env.planted("raft_part_begins_late");
-        HeldLife { data: self.engine.snapshot(), life: self.life(), part_bytes, loses_joints }
+        GenerationReader { data: self.engine.snapshot(), generation: self.generation(), part_bytes, loses_joints }
     }
 
-    /// Adds a part of a snapshot to `life`. Returns where the next part begins. After the last, empty one all parts are durable.
-    pub(super) fn restore_part(&self, life: Life, part: &[u8]) -> Result<Option<Bytes>> {
+    /// Adds a part of a snapshot to `generation`. Returns where the next part begins. After the last, empty one all parts are durable.
+    pub(super) fn restore_part(&self, generation: Generation, part: &[u8]) -> Result<Option<Bytes>> {
         let mut entries = Vec::new();
         for write in format::writes(part) {
             match write {
-                Some(Write::Put(key, value)) => entries.push((format::engine_key(life, key), value.to_vec())),
+                Some(Write::Put(key, value)) => entries.push((format::engine_key(generation, key), value.to_vec())),
                 _ => return Err(self.damaged("a part of a snapshot that a later version has written")),
             }
         }
         // The smallest key after the last one.
-        let next: Option<Bytes> = entries.last().map(|(key, _)| [&key[LIFE_BYTES..], &[0]].concat().into());
-        let mut received = self.received.lock().remove(&life).unwrap_or_default();
+        let next: Option<Bytes> = entries.last().map(|(key, _)| [&key[GENERATION_BYTES..], &[0]].concat().into());
+        let mut received = self.received.lock().remove(&generation).unwrap_or_default();
         received.entries.append(&mut entries);
         received.parts += 1;
         if next.is_some() && received.parts < PARTS_AT_ONCE {
-            self.received.lock().insert(life, received);
+            self.received.lock().insert(generation, received);
         } else {
             self.engine.ingest(received.entries)?;
         }
         Ok(next)
     }
 
-    /// Returns the last entry applied to `life`.
-    pub(super) fn applied_to(&self, life: Life) -> Result<EntryId> {
-        let Some(Applied { last, members }) = self.read_applied(life)? else { return Ok(EntryId::default()) };
+    /// Returns the last entry applied to `generation`.
+    pub(super) fn applied_to(&self, generation: Generation) -> Result<EntryId> {
+        let Some(Applied { last, members }) = self.read_applied(generation)? else { return Ok(EntryId::default()) };
         let (nodes, own) = (members.roles().len() as u64, self.nodes);
         if nodes != own && own != 0 && members.changed_at() == 0 {
             let dir = self.engine.path().display();
@@ -167,13 +168,13 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     /// As [`applied_to`](Self::applied_to), in a cluster of any size.
-    pub(super) fn marked(&self, life: Life) -> Result<EntryId> {
-        Ok(self.read_applied(life)?.map_or(EntryId::default(), |applied| applied.last))
+    pub(super) fn marked(&self, generation: Generation) -> Result<EntryId> {
+        Ok(self.read_applied(generation)?.map_or(EntryId::default(), |applied| applied.last))
     }
 
-    /// Reads the applied index of `life`, and the members.
-    pub(super) fn read_applied(&self, life: Life) -> Result<Option<Applied>> {
-        let Some(stored) = self.engine.get(format::applied_key(life))? else { return Ok(None) };
+    /// Reads the applied index of `generation`, and the members.
+    pub(super) fn read_applied(&self, generation: Generation) -> Result<Option<Applied>> {
+        let Some(stored) = self.engine.get(format::applied_key(generation))? else { return Ok(None) };
         let applied = Applied::decode(&stored);
         applied.map(Some).ok_or_else(|| self.damaged("unknown record of what was applied"))
     }
@@ -198,10 +199,10 @@ mod tests {
         ReplicaStore::all(&engine, 1, 0, 3).unwrap().remove(0)
     }
 
-    /// Returns all data of `life`, except its applied index.
-    fn keys(store: &ReplicaStore<TestEnv>, life: Life) -> Keys {
-        let all = store.engine.range(format::engine_key(life, b"")..format::engine_end(life));
-        let all = all.map(|entry| entry.map(|entry| (entry.key[LIFE_BYTES..].to_vec(), entry.value.to_vec())));
+    /// Returns all data of `generation`, except its applied index.
+    fn keys(store: &ReplicaStore<TestEnv>, generation: Generation) -> Keys {
+        let all = store.engine.range(format::engine_key(generation, b"")..format::engine_end(generation));
+        let all = all.map(|entry| entry.map(|entry| (entry.key[GENERATION_BYTES..].to_vec(), entry.value.to_vec())));
         all.collect::<Result<Keys>>().unwrap().into_iter().filter(|(key, _)| key[0] != 0).collect()
     }
 
@@ -224,7 +225,7 @@ mod tests {
         let env = TestEnv::below();
         bug.into_iter().for_each(|bug| env.plant(bug));
         let store = open(&env);
-        store.switch_to(Life::FIRST).unwrap();
+        store.switch_to(Generation::FIRST).unwrap();
         (100..400).all(|index| {
             apply(&store, index);
             let durable = store.durable();
@@ -232,13 +233,13 @@ mod tests {
                 return true;
             }
             let left = open(&env.fork_durable());
-            left.switch_to(Life::FIRST).unwrap();
-            let applied = left.applied(Life::FIRST).unwrap().index;
+            left.switch_to(Generation::FIRST).unwrap();
+            let applied = left.applied(Generation::FIRST).unwrap().index;
             assert!(
                 durable <= applied.max(100) && applied <= index,
                 "{durable} is sure, {applied} of {index} is there"
             );
-            keys(&left, Life::FIRST) == model(100..=applied)
+            keys(&left, Generation::FIRST) == model(100..=applied)
         })
     }
 
@@ -253,13 +254,13 @@ mod tests {
         let env = TestEnv::below();
         bug.into_iter().for_each(|bug| env.plant(bug));
         let store = open(&env);
-        store.switch_to(Life::FIRST).unwrap();
+        store.switch_to(Generation::FIRST).unwrap();
         (100..400).all(|index| {
-            let members = Members::from_roles(Members::founders(3).roles(), index).unwrap();
+            let members = Members::from_roles(Members::initial(3).roles(), index).unwrap();
             let mut data = format::begin_entry();
             format::put_write(&mut data, Write::Put(b"key", &[1; 200]));
             store.apply_with(&[Entry { mark: EntryId { index, term: 2 }, data: data.into() }], &members).unwrap();
-            let left = open(&env.fork_durable()).read_applied(Life::FIRST).unwrap();
+            let left = open(&env.fork_durable()).read_applied(Generation::FIRST).unwrap();
             left.is_none_or(|left| left.members.changed_at() == left.last.index)
         })
     }
@@ -275,33 +276,34 @@ mod tests {
         let (from, env) = (open(&TestEnv::below()), TestEnv::below());
         bug.into_iter().for_each(|bug| env.plant(bug));
         let to = open(&env);
-        from.switch_to(Life::FIRST).unwrap();
-        to.switch_to(Life::FIRST).unwrap();
+        from.switch_to(Generation::FIRST).unwrap();
+        to.switch_to(Generation::FIRST).unwrap();
         (100..150).for_each(|index| apply(&to, index));
         (100..300).for_each(|index| apply(&from, index));
         let held = from.hold();
         (300..320).for_each(|index| apply(&from, index));
-        let (abandoned, life) = (to.new_life(), to.new_life());
+        let (abandoned, generation) = (to.new_life(), to.new_life());
         to.restore(abandoned, &held.read(b"").unwrap()).unwrap();
         let mut next = Some(Bytes::new());
         while let Some(from) = next {
-            next = to.restore(life, &held.read(&from).unwrap()).unwrap();
+            next = to.restore(generation, &held.read(&from).unwrap()).unwrap();
         }
-        assert_eq!(to.applied(life).unwrap(), EntryId { index: 299, term: 2 });
+        assert_eq!(to.applied(generation).unwrap(), EntryId { index: 299, term: 2 });
         // A crash before the log names the copy leaves the old data, and one after it the new data.
-        for (named, last) in [(Life::FIRST, 149), (life, 299)] {
+        for (named, last) in [(Generation::FIRST, 149), (generation, 299)] {
             let crashed = open(&env.fork_durable());
             crashed.switch_to(named).unwrap();
             keep_only(&crashed.engine, vec![named]).unwrap();
             let applied = crashed.applied(named).unwrap().index;
-            assert!(applied <= last && (named == Life::FIRST || applied == last));
+            assert!(applied <= last && (named == Generation::FIRST || applied == last));
             assert_eq!(crashed.engine.iter().count(), keys(&crashed, named).len() + usize::from(applied > 0));
-            assert!(crashed.new_life() > life, "what was dropped may come back");
+            assert!(crashed.new_life() > generation, "what was dropped may come back");
         }
-        to.switch_to(life).unwrap();
+        to.switch_to(generation).unwrap();
         to.forget(abandoned).unwrap();
         (300..320).for_each(|index| apply(&to, index));
-        keys(&to, life) == keys(&from, Life::FIRST) && to.engine.iter().count() == from.engine.iter().count()
+        keys(&to, generation) == keys(&from, Generation::FIRST)
+            && to.engine.iter().count() == from.engine.iter().count()
     }
 
     #[test]

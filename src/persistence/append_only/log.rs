@@ -46,7 +46,7 @@ pub type LoggedCommand<'a> = (u32, &'a [u8]);
 /// A log of commands in a directory; see the module.
 pub struct CommandLog<E: Env> {
     env: E,
-    place: LogPaths,
+    paths: LogPaths,
     writing: Mutex<E, Writing<E>>,
     /// The files; locked while they change.
     manifest: Mutex<E, Manifest>,
@@ -63,10 +63,10 @@ struct Writing<E: Env> {
     stopped: Option<(u64, Error)>,
     /// The database of the last command in the file.
     selected: Option<u32>,
-    /// Whether remarks tell when commands were written, and the second that the last one names.
+    /// Whether annotations tell when commands were written, and the second that the last one names.
     is_dated: bool,
     dated_seconds: u64,
-    /// Remarks that go in front of the next append, and whether there ever were any.
+    /// Annotations that go in front of the next append, and whether there ever were any.
     deferred: Vec<u8>,
     has_deferred: bool,
     room: Vec<u8>,
@@ -105,7 +105,7 @@ pub struct Switched {
 
 impl<E: Env> fmt::Debug for CommandLog<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("CommandLog").field("dir", &self.place.dir()).finish_non_exhaustive()
+        f.debug_struct("CommandLog").field("dir", &self.paths.dir()).finish_non_exhaustive()
     }
 }
 
@@ -115,10 +115,10 @@ impl<E: Env> CommandLog<E> {
     ///
     /// # Errors
     /// The disk fails.
-    pub fn open(env: E, place: LogPaths, files: Files, loaded: &Loaded) -> Result<CommandLog<E>> {
-        let (disk, dir) = (env.disk(), place.dir());
+    pub fn open(env: E, paths: LogPaths, files: Files, loaded: &Loaded) -> Result<CommandLog<E>> {
+        let (disk, dir) = (env.disk(), paths.dir());
         let lock = take_dir(&env, &dir)?;
-        let base = files.paths(&place).into_iter().next().filter(|_| files.manifest.base.is_some());
+        let base = files.paths(&paths).into_iter().next().filter(|_| files.manifest.base.is_some());
         let Files { mut manifest, is_old } = files;
         for part in &manifest.history {
             // The manifest still names them until its next change.
@@ -134,7 +134,7 @@ impl<E: Env> CommandLog<E> {
         }
         let is_first = manifest.increments.is_empty();
         if is_first {
-            manifest.increments.push(place.increment(manifest.base.as_ref().map_or(1, |base| base.number)));
+            manifest.increments.push(paths.increment(manifest.base.as_ref().map_or(1, |base| base.number)));
         }
         let path = dir.join(&manifest.increments.last().expect("there is one").name);
         let file = match renew_last(&env, &dir, &manifest, &whole) {
@@ -145,15 +145,15 @@ impl<E: Env> CommandLog<E> {
             renewed => renewed.and_then(|()| AppendFile::open(&env, &path, whole(&path)?)),
         }?;
         if is_first || is_old {
-            write_manifest(&env, &place, &manifest)?;
+            write_manifest(&env, &paths, &manifest)?;
         }
         if is_old {
-            let (from, to) = (place.old_file(), dir.join(&place.file_name));
-            let moved = disk.rename(&from, &to).and_then(|()| disk.sync_dir(&place.data_dir));
+            let (from, to) = (paths.old_file(), dir.join(&paths.file_name));
+            let moved = disk.rename(&from, &to).and_then(|()| disk.sync_dir(&paths.data_dir));
             let moved = moved.and_then(|()| disk.sync_dir(&dir));
             moved.map_err(|error| Error::io("take over", &from, error))?;
         }
-        let log = CommandLog::new(env.clone(), place, manifest, file, lock);
+        let log = CommandLog::new(env.clone(), paths, manifest, file, lock);
         log.earlier_bytes.store(loaded.bytes - log.writing.lock().file.bytes(), Ordering::Relaxed);
         Ok(log)
     }
@@ -163,30 +163,30 @@ impl<E: Env> CommandLog<E> {
     ///
     /// # Errors
     /// The disk fails, or the existing manifest is malformed.
-    pub fn begin(env: E, place: LogPaths) -> Result<(CommandLog<E>, Switched)> {
-        let (dir, manifest) = (place.dir(), place.manifest());
+    pub fn begin(env: E, paths: LogPaths) -> Result<(CommandLog<E>, Switched)> {
+        let (dir, manifest) = (paths.dir(), paths.manifest());
         let lock = take_dir(&env, &dir)?;
         let mut manifest = match crate::env::read_file(env.disk(), &manifest) {
             Ok(bytes) => Manifest::decode(&manifest, &bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 if !env.planted("cmdlog_begins_unnamed") {
-                    write_manifest(&env, &place, &Manifest { history: place.first_parts(), ..Manifest::default() })?;
+                    write_manifest(&env, &paths, &Manifest { history: paths.first_parts(), ..Manifest::default() })?;
                 }
                 Manifest::default()
             }
             Err(error) => return Err(Error::io("read", &manifest, error)),
         };
-        let part = place.increment(manifest.next_number());
+        let part = paths.increment(manifest.next_number());
         let path = dir.join(format!("{}{TEMPORARY}", part.name));
         let file = AppendFile::open(&env, &path, 0)?;
-        let switched = Switched { number: part.number, base: place.temporary_base(part.number) };
+        let switched = Switched { number: part.number, base: paths.temporary_base(part.number) };
         manifest.increments.push(part);
-        Ok((CommandLog::new(env.clone(), place, manifest, file, lock), switched))
+        Ok((CommandLog::new(env.clone(), paths, manifest, file, lock), switched))
     }
 
     fn new(
         env: E,
-        place: LogPaths,
+        paths: LogPaths,
         manifest: Manifest,
         file: AppendFile<E>,
         lock: <E::Disk as Disk>::DirLock,
@@ -210,11 +210,11 @@ impl<E: Env> CommandLog<E> {
             earlier_bytes: AtomicU64::new(0),
             _lock: lock,
             env,
-            place,
+            paths,
         }
     }
 
-    /// Says whether remarks are to tell in which second commands were written (`aof-timestamp-enabled`).
+    /// Says whether annotations are to tell in which second commands were written (`aof-timestamp-enabled`).
     pub fn set_dated(&self, is_dated: bool) {
         self.writing.lock().is_dated = is_dated;
     }
@@ -230,13 +230,13 @@ impl<E: Env> CommandLog<E> {
         self.append_behind(|_| (), entries)
     }
 
-    /// As [`append`](Self::append). `remark` adds lines that stand directly before the first command or `MULTI`.
+    /// As [`append`](Self::append). `annotate` adds lines that stand directly before the first command or `MULTI`.
     ///
     /// # Errors
     /// As [`append`](Self::append).
     pub fn append_behind<'a>(
         &self,
-        remark: impl FnOnce(&mut Vec<u8>),
+        annotate: impl FnOnce(&mut Vec<u8>),
         entries: impl Iterator<Item = LoggedCommand<'a>>,
     ) -> Result<()> {
         let mut entries = entries.peekable();
@@ -259,7 +259,7 @@ impl<E: Env> CommandLog<E> {
             }
         }
         select(room, first);
-        remark(room);
+        annotate(room);
         let begins = room.len();
         let (mut count, pieces) = (0, self.env.planted("cmdlog_batch_in_pieces"));
         while let Some((wanted, command)) = entries.next() {
@@ -277,21 +277,21 @@ impl<E: Env> CommandLog<E> {
         writing.write(db)
     }
 
-    /// Appends the deferred remarks, and the lines that `remark` adds.
+    /// Appends the deferred annotations, and the lines that `annotate` adds.
     ///
     /// # Errors
-    /// As [`append`](Self::append). The deferred remarks stay.
-    pub fn append_remarks(&self, remark: impl FnOnce(&mut Vec<u8>)) -> Result<()> {
+    /// As [`append`](Self::append). The deferred annotations stay.
+    pub fn append_annotations(&self, annotate: impl FnOnce(&mut Vec<u8>)) -> Result<()> {
         let writing = &mut *self.writing.lock();
         writing.check()?;
-        remark(&mut writing.room);
+        annotate(&mut writing.room);
         if writing.room.is_empty() && writing.deferred.is_empty() { Ok(()) } else { writing.write(writing.selected) }
     }
 
-    /// Keeps the lines that `remark` adds for the next append that succeeds. They stand in front of it.
-    pub fn defer_remarks(&self, remark: impl FnOnce(&mut Vec<u8>)) {
+    /// Keeps the lines that `annotate` adds for the next append that succeeds. They stand in front of it.
+    pub fn defer_annotations(&self, annotate: impl FnOnce(&mut Vec<u8>)) {
         let mut writing = self.writing.lock();
-        remark(&mut writing.deferred);
+        annotate(&mut writing.deferred);
         writing.has_deferred = true;
     }
 
@@ -320,18 +320,18 @@ impl<E: Env> CommandLog<E> {
     /// Makes everything appended or deferred before the call durable.
     ///
     /// # Errors
-    /// The device refused the deferred remarks, or the sync failed. After a failed sync, appends fail until the log is rewritten.
+    /// The device refused the deferred annotations, or the sync failed. After a failed sync, appends fail until the log is rewritten.
     pub fn sync(&self) -> Result<()> {
-        let (remarked, sync, number) = {
+        let (annotated, sync, number) = {
             let writing = &mut *self.writing.lock();
             writing.check()?;
-            let remarked = if writing.deferred.is_empty() { Ok(()) } else { writing.write(writing.selected) };
-            (remarked, writing.file.sync(), writing.number)
+            let annotated = if writing.deferred.is_empty() { Ok(()) } else { writing.write(writing.selected) };
+            (annotated, writing.file.sync(), writing.number)
         };
         let synced = sync().inspect_err(|error| {
             self.writing.lock().stopped.get_or_insert_with(|| (number, error.clone()));
         });
-        synced.and(remarked)
+        synced.and(annotated)
     }
 
     /// Syncs an increment before the next one follows, unless its end is unknown and it will be removed.
@@ -351,12 +351,12 @@ impl<E: Env> CommandLog<E> {
     /// The disk fails, and the log is unchanged.
     pub fn prepare(&self) -> Result<Prepared<E>> {
         let mut manifest = self.manifest.lock();
-        let part = self.place.increment(manifest.next_number());
-        let file = AppendFile::open(&self.env, &self.place.dir().join(&part.name), 0)?;
+        let part = self.paths.increment(manifest.next_number());
+        let file = AppendFile::open(&self.env, &self.paths.dir().join(&part.name), 0)?;
         let number = part.number;
         let mut next = manifest.clone();
         next.increments.push(part);
-        write_manifest(&self.env, &self.place, &next)?;
+        write_manifest(&self.env, &self.paths, &next)?;
         *manifest = next;
         // Sync now, so that little is left for the sync that blocks all writers.
         self.sync_last()?;
@@ -371,13 +371,13 @@ impl<E: Env> CommandLog<E> {
     pub fn switch(&self, prepared: Prepared<E>) -> Result<Switched> {
         self.sync_last()?;
         let mut writing = self.writing.lock();
-        // Remarks that are left belong to a file with an unknown end. Nothing is appended until that file is removed.
+        // Annotations that are left belong to a file with an unknown end. Nothing is appended until that file is removed.
         writing.deferred.clear();
         let before = std::mem::replace(&mut writing.file, prepared.file);
         writing.number = prepared.number;
         writing.selected = None;
         self.earlier_bytes.fetch_add(before.bytes(), Ordering::Relaxed);
-        Ok(Switched { number: prepared.number, base: self.place.temporary_base(prepared.number) })
+        Ok(Switched { number: prepared.number, base: self.paths.temporary_base(prepared.number) })
     }
 
     /// Replaces all files before the increment with the new base, which must be complete and durable. `is_snapshot` means that it is an RDB
@@ -386,18 +386,18 @@ impl<E: Env> CommandLog<E> {
     /// # Errors
     /// The disk fails. The log is in its state before or after the call.
     pub fn finish(&self, switched: Switched, is_snapshot: bool) -> Result<()> {
-        let (disk, dir) = (self.env.disk(), self.place.dir());
-        // The new increment repeats the remarks of the earlier files, which must stay until it has them durably.
+        let (disk, dir) = (self.env.disk(), self.paths.dir());
+        // The new increment repeats the annotations of the earlier files, which must stay until it has them durably.
         if self.writing.lock().has_deferred {
             self.sync_last().inspect_err(|_| self.give_up(&switched))?;
         }
         let mut manifest = self.manifest.lock();
         let number = Manifest { increments: Vec::new(), ..manifest.clone() }.next_number();
         let kind = if is_snapshot { "rdb" } else { "aof" };
-        let base = self.place.base(number, kind);
+        let base = self.paths.base(number, kind);
         let to = dir.join(&base.name);
         if self.env.planted("cmdlog_manifest_first") {
-            write_manifest(&self.env, &self.place, &Manifest { base: Some(base.clone()), ..manifest.clone() })?;
+            write_manifest(&self.env, &self.paths, &Manifest { base: Some(base.clone()), ..manifest.clone() })?;
         }
         disk.rename(&switched.base, &to).map_err(|error| Error::io("name", &to, error))?;
         let mut next = Manifest { base: Some(base), ..Manifest::default() };
@@ -417,16 +417,16 @@ impl<E: Env> CommandLog<E> {
             }
         }
         disk.sync_dir(&dir).map_err(|error| Error::io("sync directory", &dir, error))?;
-        write_manifest(&self.env, &self.place, &next)?;
+        write_manifest(&self.env, &self.paths, &next)?;
         self.earlier_bytes.store(len(disk, &to)?.unwrap_or(0), Ordering::Relaxed);
         // If a file cannot be removed, the next open tries again.
         next.history.retain(|part| remove(&self.env, &dir.join(&part.name)).is_err());
         *manifest = next;
-        write_manifest(&self.env, &self.place, &manifest)?;
+        write_manifest(&self.env, &self.paths, &manifest)?;
         // The increment with the unknown end was removed.
         let resumes = self.writing.lock().stopped.take_if(|(number, _)| *number < switched.number).is_some();
         if resumes && self.writing.lock().has_deferred {
-            // Ignore the result: the rewrite is done, and the next append or sync repeats the remarks.
+            // Ignore the result: the rewrite is done, and the next append or sync repeats the annotations.
             let _ = self.sync();
         }
         Ok(())
@@ -553,12 +553,24 @@ fn remove<E: Env>(env: &E, path: &Path) -> Result<()> {
     }
 }
 
-fn write_manifest<E: Env>(env: &E, place: &LogPaths, manifest: &Manifest) -> Result<()> {
-    let (disk, path, bytes) = (env.disk(), place.manifest(), manifest.encode());
+fn write_manifest<E: Env>(env: &E, paths: &LogPaths, manifest: &Manifest) -> Result<()> {
+    let (disk, path, bytes) = (env.disk(), paths.manifest(), manifest.encode());
     let written = if env.planted("cmdlog_names_unsettled") {
         write_beside(disk, &path, &bytes, |_| Ok(())).and_then(|temporary| disk.rename(&temporary, &path))
     } else {
         write_file_atomic(disk, &path, &bytes)
     };
     written.map_err(|error| Error::io("write", &path, error))
+}
+
+/// Names of the first release.
+#[doc(hidden)]
+impl<E: Env> CommandLog<E> {
+    pub fn append_remarks(&self, annotate: impl FnOnce(&mut Vec<u8>)) -> Result<()> {
+        self.append_annotations(annotate)
+    }
+
+    pub fn defer_remarks(&self, annotate: impl FnOnce(&mut Vec<u8>)) {
+        self.defer_annotations(annotate);
+    }
 }

@@ -1,20 +1,20 @@
-//! Format of the roster, as store keys of its group. Numbers are little-endian, and texts have their length in front (2).
+//! Format of the cluster metadata, as store keys of the meta group. Numbers are little-endian, and texts have their length in front (2).
 //!
 //! | key | value |
 //! |---|---|
 //! | `00 "roster"` | version (4), cluster (8), next node (2), revision (8), highest count of a replica (8), revision of the libraries (8) |
-//! | `00 "rosternode"`, node (2) | token (8), standing (1: 1 in, 2 leaves, 3 gone), since in ms (8), texts: name, address |
-//! | `00 "rostergroup"`, group (4) | preferred leader (2), number of wished replicas (1), each (8), number of former ones (1), each (8) |
+//! | `00 "rosternode"`, node (2) | token (8), state (1: 1 active, 2 draining, 3 removed), since in ms (8), texts: name, address |
+//! | `00 "rostergroup"`, group (4) | preferred leader (2), number of target replicas (1), each (8), number of former ones (1), each (8) |
 //! | `00 "rostersetting"`, name | its value, as text without a length |
 //! | `00 "rosterusers"`, if the nodes share their users | revision of their last change (8), then the lines of an ACL file |
 //!
-//! **Validity.** Groups have the numbers from 1 on, without a gap. Each has a wished replica on its preferred leader, and replicas on known
+//! **Validity.** Groups have the numbers from 1 on, without a gap. Each has a target replica on its preferred leader, and replicas on known
 //! nodes only. Any other value was written by a later version, or is damage that a
 //! checksum has missed. Later versions may append fields to the first three kinds of values.
 //!
 //! Example: group 1 with the preferred leader 2 and replicas of the nodes 1 and 2 is `0200 02 0100000000000000 0200000000000000 00`.
 
-use super::{Member, Placement, Roster, SharedUsers, Standing};
+use super::{ClusterMetadata, Member, NodeState, Placement, SharedUsers};
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::env::NodeId;
 use crate::raft::ReplicaId;
@@ -46,39 +46,39 @@ fn number_of(node: NodeId) -> u16 {
     u16::try_from(node.0).expect("numbers of nodes have 16 bits")
 }
 
-/// Returns the keys and values of a roster, in the order of the keys.
-pub fn encode(roster: &Roster) -> BTreeMap<Vec<u8>, Vec<u8>> {
+/// Returns the keys and values of the metadata, in the order of the keys.
+pub fn encode(metadata: &ClusterMetadata) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut head = Vec::new();
-    put_u32(&mut head, roster.version);
-    put_u64(&mut head, roster.cluster);
-    put_u16(&mut head, roster.next_node);
-    [roster.revision, roster.count_max, roster.libraries].iter().for_each(|number| put_u64(&mut head, *number));
+    put_u32(&mut head, metadata.version);
+    put_u64(&mut head, metadata.cluster);
+    put_u16(&mut head, metadata.next_node);
+    [metadata.revision, metadata.count_max, metadata.libraries].iter().for_each(|number| put_u64(&mut head, *number));
     let node = |(node, member): (&NodeId, &Member)| {
         let mut value = Vec::new();
         put_u64(&mut value, member.token);
         value.push(match member.standing {
-            Standing::In => 1,
-            Standing::Leaves => 2,
-            Standing::Gone => 3,
+            NodeState::Active => 1,
+            NodeState::Draining => 2,
+            NodeState::Removed => 3,
         });
         put_u64(&mut value, member.since_ms);
         put_text(&mut value, &member.name);
         put_text(&mut value, &member.address);
         ([NODE, &number_of(*node).to_le_bytes()].concat(), value)
     };
-    let group = |(number, wish): (u32, &Placement)| {
+    let group = |(number, placement): (u32, &Placement)| {
         let mut value = Vec::new();
-        put_u16(&mut value, number_of(wish.home));
-        for replicas in [&wish.replicas, &wish.former] {
+        put_u16(&mut value, number_of(placement.home));
+        for replicas in [&placement.replicas, &placement.former] {
             value.push(u8::try_from(replicas.len()).expect("a few replicas"));
             replicas.iter().for_each(|replica| put_u64(&mut value, replica.0));
         }
         ([GROUP, &number.to_le_bytes()].concat(), value)
     };
-    let (nodes, groups) = (roster.nodes.iter().map(node), (1..).zip(&roster.groups).map(group));
+    let (nodes, groups) = (metadata.nodes.iter().map(node), (1..).zip(&metadata.groups).map(group));
     let settings =
-        roster.settings.iter().map(|(name, value)| ([SETTING, name.as_bytes()].concat(), value.clone().into()));
-    let users = roster.users.as_ref().map(|users| (USERS.to_vec(), encode_users(users)));
+        metadata.settings.iter().map(|(name, value)| ([SETTING, name.as_bytes()].concat(), value.clone().into()));
+    let users = metadata.users.as_ref().map(|users| (USERS.to_vec(), encode_users(users)));
     std::iter::once((HEAD.to_vec(), head)).chain(nodes).chain(groups).chain(settings).chain(users).collect()
 }
 
@@ -93,8 +93,8 @@ pub fn decode_users(value: &[u8]) -> Option<SharedUsers> {
     Some(SharedUsers { revision: from.u64()?, lines: from.rest().to_vec() })
 }
 
-/// Reads a roster from its keys and values. Returns `None` if one of them is malformed or missing.
-pub fn decode<'e>(entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> Option<Roster> {
+/// Reads the metadata from its keys and values. Returns `None` if one of them is malformed or missing.
+pub fn decode<'e>(entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> Option<ClusterMetadata> {
     let (mut head, mut nodes, mut groups, mut settings) = (None, BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     let mut users = None;
     for (key, value) in entries {
@@ -102,7 +102,7 @@ pub fn decode<'e>(entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> Option
         if let Some(node) = key.strip_prefix(NODE) {
             nodes.insert(NodeId(u16::from_le_bytes(node.try_into().ok()?).into()), take_member(&mut from)?);
         } else if let Some(group) = key.strip_prefix(GROUP) {
-            groups.insert(u32::from_le_bytes(group.try_into().ok()?), take_wish(&mut from)?);
+            groups.insert(u32::from_le_bytes(group.try_into().ok()?), take_placement(&mut from)?);
         } else if let Some(name) = key.strip_prefix(SETTING) {
             settings.insert(String::from_utf8(name.to_vec()).ok()?, String::from_utf8(value.to_vec()).ok()?);
         } else if key == USERS {
@@ -116,9 +116,11 @@ pub fn decode<'e>(entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> Option
     let (version, cluster, next_node, revision, count_max, libraries) = head?;
     let has_all = groups.keys().copied().eq(1..=groups.len().max(1) as u32);
     let groups: Vec<Placement> = groups.into_values().collect();
-    let is_valid = |wish: &Placement| wish.is_on(wish.home) && wish.nodes().all(|node| nodes.contains_key(&node));
+    let is_valid = |placement: &Placement| {
+        placement.is_on(placement.home) && placement.nodes().all(|node| nodes.contains_key(&node))
+    };
     let is_valid = has_all && groups.iter().all(is_valid);
-    is_valid.then_some(Roster {
+    is_valid.then_some(ClusterMetadata {
         version,
         cluster,
         revision,
@@ -135,15 +137,15 @@ pub fn decode<'e>(entries: impl Iterator<Item = (&'e [u8], &'e [u8])>) -> Option
 fn take_member(from: &mut Decoder<'_>) -> Option<Member> {
     let token = from.u64()?;
     let standing = match from.u8()? {
-        1 => Standing::In,
-        2 => Standing::Leaves,
-        3 => Standing::Gone,
+        1 => NodeState::Active,
+        2 => NodeState::Draining,
+        3 => NodeState::Removed,
         _ => return None,
     };
     Some(Member { token, standing, since_ms: from.u64()?, name: take_text(from)?, address: take_text(from)? })
 }
 
-fn take_wish(from: &mut Decoder<'_>) -> Option<Placement> {
+fn take_placement(from: &mut Decoder<'_>) -> Option<Placement> {
     let home = NodeId(from.u16()?.into());
     let mut replicas = || (0..from.u8()?).map(|_| from.u64().map(ReplicaId)).collect::<Option<BTreeSet<_>>>();
     Some(Placement { home, replicas: replicas()?, former: replicas()? })
@@ -157,19 +159,19 @@ mod tests {
     use crate::raft::GroupId;
     use proptest::prelude::*;
 
-    fn read(entries: &BTreeMap<Vec<u8>, Vec<u8>>) -> Option<Roster> {
+    fn read(entries: &BTreeMap<Vec<u8>, Vec<u8>>) -> Option<ClusterMetadata> {
         decode(entries.iter().map(|(key, value)| (&key[..], &value[..])))
     }
 
     #[test]
-    fn a_roster_comes_back() {
-        let mut roster = Roster::found(4, 9, members(3), 32);
-        roster.change(&Change::Wish { group: GroupId(7), home: NodeId(3), nodes: [NodeId(2), NodeId(3)].into() });
-        roster.note_libraries();
-        roster.set_users(b"user default on nopass\n".to_vec());
-        roster.nodes.get_mut(&NodeId(2)).unwrap().standing = Standing::Gone;
-        let mut entries = encode(&roster);
-        assert_eq!(read(&entries), Some(roster));
+    fn metadata_comes_back() {
+        let mut metadata = ClusterMetadata::bootstrap(4, 9, members(3), 32);
+        metadata.change(&Change::Wish { group: GroupId(7), home: NodeId(3), nodes: [NodeId(2), NodeId(3)].into() });
+        metadata.note_libraries();
+        metadata.set_users(b"user default on nopass\n".to_vec());
+        metadata.nodes.get_mut(&NodeId(2)).unwrap().standing = NodeState::Removed;
+        let mut entries = encode(&metadata);
+        assert_eq!(read(&entries), Some(metadata));
         assert!(entries.keys().all(|key| KEYS.0 <= &key[..] && &key[..] < KEYS.1));
         entries.remove(&[GROUP, &7u32.to_le_bytes()].concat());
         assert_eq!(read(&entries), None, "a group is missing");
@@ -178,9 +180,9 @@ mod tests {
 
     #[test]
     fn the_example_is_what_is_written() {
-        let mut roster = Roster::found(4, 9, members(2), 1);
-        roster.groups[0].home = NodeId(2);
-        let value = &encode(&roster)[&[GROUP, &1u32.to_le_bytes()].concat()];
+        let mut metadata = ClusterMetadata::bootstrap(4, 9, members(2), 1);
+        metadata.groups[0].home = NodeId(2);
+        let value = &encode(&metadata)[&[GROUP, &1u32.to_le_bytes()].concat()];
         let hex: String = value.iter().map(|byte| format!("{byte:02x}")).collect();
         assert_eq!(hex, "0200 02 0100000000000000 0200000000000000 00".replace(' ', ""));
     }

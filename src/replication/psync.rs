@@ -22,7 +22,7 @@
 //!
 //! Source: `syncWithMaster` and `readSyncBulkPayload` in `replication.c` of Redis 7.0.
 
-use super::aof::format::put_command;
+use crate::persistence::append_only::format::put_command;
 
 /// The longest line of a master. Errors are the longest ones.
 const LINE_BYTES_MAX: usize = 4 << 10;

@@ -1,7 +1,7 @@
 //! `GEOADD`, and the commands that return the position of members: `GEOPOS`, `GEOHASH`, `GEODIST`.
 
 use super::area::distance;
-use super::{grid, place, reply_distance, reply_place, unit};
+use super::{grid, parse_point, reply_distance, reply_point, unit};
 use crate::command::zset::{AddOptions, Zset, add};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::resp::Encoder;
@@ -23,7 +23,7 @@ pub(super) fn geoadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
     }
     let members = members
         .iter()
-        .map(|[longitude, latitude, name]| Ok((grid::score(place(longitude, latitude)?), *name)))
+        .map(|[longitude, latitude, name]| Ok((grid::score(parse_point(longitude, latitude)?), *name)))
         .collect::<Result<Vec<_>, Failure>>()?;
     add(ctx, args[1], options, &members, out)
 }
@@ -40,7 +40,7 @@ fn each(
     out.array(args.len() - 2);
     for name in &args[2..] {
         match zset.as_ref().map_or(Ok(None), |zset| zset.score(name))? {
-            Some(score) => tell(grid::place(score), out),
+            Some(score) => tell(grid::point_of(score), out),
             None => absent(out),
         }
     }
@@ -48,11 +48,11 @@ fn each(
 }
 
 pub(super) fn geopos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    each(ctx, args, out, Encoder::null_array, reply_place)
+    each(ctx, args, out, Encoder::null_array, reply_point)
 }
 
 pub(super) fn geohash(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    each(ctx, args, out, Encoder::null, |place, out| out.bulk(grid::letters(place).as_bytes()))
+    each(ctx, args, out, Encoder::null, |point, out| out.bulk(grid::letters(point).as_bytes()))
 }
 
 pub(super) fn geodist(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
@@ -64,7 +64,7 @@ pub(super) fn geodist(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> O
     let zset = Zset::open(ctx, args[1])?;
     let score = |name| zset.as_ref().map_or(Ok(None), |zset| zset.score(name));
     match (score(args[2])?, score(args[3])?) {
-        (Some(a), Some(b)) => reply_distance(distance(grid::place(a), grid::place(b)) / unit, out),
+        (Some(a), Some(b)) => reply_distance(distance(grid::point_of(a), grid::point_of(b)) / unit, out),
         _ => out.null(),
     }
     Ok(())

@@ -1,39 +1,40 @@
-//! [`Roster`]: the nodes of a cluster, and the replicas that each group should have.
+//! [`ClusterMetadata`]: the nodes of a cluster, and the replicas that each group should have.
 //!
-//! It is data of a replicated group of its own. So all nodes agree on each number, on the nodes that are gone, and on the replicas of each
-//! group. The roster only records wishes: the leader of a group [brings](crate::raft::Node::wish) its members there step by step. Nothing is
-//! half done when a node dies in between.
+//! It is the data of a Raft group of its own, the meta group. So all nodes agree on each number, on the removed nodes, and on the replicas
+//! of each group. The meta group records each group's target membership, and that group's leader [applies](crate::raft::Node::set_target)
+//! it step by step. Nothing is half done when a node dies in between.
 //!
 //! | file | content |
 //! |---|---|
-//! | `plan`, `homes` | choose the next wish: replace lost copies, empty leaving nodes, spread copies and leaders |
-//! | `follow` | a node acts on its copy of the roster |
+//! | `plan`, `leaders` | choose the next target: replace lost copies, empty draining nodes, spread copies and leaders |
+//! | `follow` | a node acts on its copy of the metadata |
 //! | [`mod@format`], [`stored`] | the keys and values that the group stores |
 //!
-//! **Invariants:** the number of a node is given once, even if its owner never comes. So is that of a replica (D7). A node that is gone
-//! stays on the roster, so that its old directory is refused by name. The roster names a replica until its group has done without it (D16).
+//! **Invariants:** the number of a node is given once, even if its owner never comes. So is that of a replica (D7). A removed node
+//! stays in the metadata, so that its old directory is refused by name. The metadata names a replica until its group has done without it
+//! (D16).
 //!
-//! **The roster's own group** has a voter on every node. That survives as many deaths as three or five voters would, and no vote has to move
+//! **The meta group** has a voter on every node. That survives as many deaths as three or five voters would, and no vote has to move
 //! when a node dies. Its entries are rare, so their cost does not matter. Nodes serve only while this group has a majority. So a dead node
 //! whose copies are made anew becomes a learner, and the others survive one more death.
 
 mod follow;
 pub mod format;
-mod homes;
+mod leaders;
 mod plan;
 pub mod stored;
 
 pub use plan::{Change, NodeReport, Seen, plan};
 
 use crate::env::NodeId;
-use crate::raft::{GroupId, ReplicaId, Wish};
+use crate::raft::{GroupId, ReplicaId, TargetMembership};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most nodes of a cluster, without those that are gone.
+/// The most nodes of a cluster, without the removed ones.
 pub const NODES_MAX: usize = 16;
 /// The fewest nodes that go on when one of them stops.
 pub const NODES_MIN: usize = 3;
-/// The name of the [setting](Roster::settings) for the number of replicas of each group.
+/// The name of the [setting](ClusterMetadata::settings) for the number of replicas of each group.
 pub const COPIES: &str = "cluster-copies";
 
 /// The replicas that a group should have.
@@ -41,47 +42,47 @@ pub const COPIES: &str = "cluster-copies";
 pub struct Placement {
     /// The preferred leader, one of the nodes with a replica.
     pub home: NodeId,
-    /// The wished replicas, each on another node.
+    /// The target replicas, each on another node.
     pub replicas: BTreeSet<ReplicaId>,
-    /// Replicas of earlier wishes that may still be members. Their nodes keep the data.
+    /// Replicas of earlier targets that may still be members. Their nodes keep the data.
     pub former: BTreeSet<ReplicaId>,
 }
 
 impl Placement {
-    /// Lists the nodes with a wished replica.
+    /// Lists the nodes with a target replica.
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.replicas.iter().map(|replica| replica.node())
     }
 
-    /// Returns whether `node` has a wished replica.
+    /// Returns whether `node` has a target replica.
     pub fn is_on(&self, node: NodeId) -> bool {
-        self.nodes().any(|wished| wished == node)
+        self.nodes().any(|other| other == node)
     }
 
-    /// Returns the replica that `node` has to keep: a wished one, or a former one.
+    /// Returns the replica that `node` has to keep: one of the target, or a former one.
     pub fn kept_by(&self, node: NodeId) -> Option<ReplicaId> {
         self.replicas.iter().chain(&self.former).copied().find(|replica| replica.node() == node)
     }
 }
 
-/// The part of a node in its cluster.
+/// The state of a node in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum NodeState {
     /// It has replicas, or gets some.
-    In,
-    /// Its replicas move to other nodes, and then it is gone.
-    Leaves,
+    Active,
+    /// Its replicas move to other nodes, and then it is removed.
+    Draining,
     /// It was forgotten or replaced. Its data is out of date.
-    Gone,
+    Removed,
 }
 
-/// A node on the roster.
+/// A node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     /// The random number with which it asked to join, 0 for one of the first nodes.
     pub token: u64,
-    /// Its part in the cluster.
-    pub standing: Standing,
+    /// Its state.
+    pub standing: NodeState,
     /// The time of the last change of that, in milliseconds since 1970.
     pub since_ms: u64,
     /// The name for clients: 40 hexadecimal digits.
@@ -104,28 +105,28 @@ pub struct Candidate {
 /// The users that all nodes of a cluster let in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SharedUsers {
-    /// The [revision](Roster::revision) with which they changed last.
+    /// The [revision](ClusterMetadata::revision) with which they changed last.
     pub revision: u64,
     /// The users, as the lines of an ACL file.
     pub lines: Vec<u8>,
 }
 
-/// The nodes and the wishes of a cluster, see the module.
+/// The nodes of a cluster and the target membership of its groups, see the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Roster {
+pub struct ClusterMetadata {
     /// The version of messages and entries that all nodes understand. It only grows.
     pub version: u32,
     /// The random number of the cluster.
     pub cluster: u64,
-    /// Counts the changes of the roster.
+    /// Counts the changes of the metadata.
     pub revision: u64,
     /// All nodes that were ever there.
     pub nodes: BTreeMap<NodeId, Member>,
-    /// The wish of each group, by its [place](GroupId::place). The last one is the group of the roster itself.
+    /// The placement of each group, by its [index](GroupId::index). The last one is the meta group.
     pub groups: Vec<Placement>,
     /// The settings that hold for all nodes, by name.
     pub settings: BTreeMap<String, String>,
-    /// The revision with which the libraries of functions changed last. They lie beside the roster.
+    /// The revision with which the libraries of functions changed last. They lie beside the metadata.
     pub libraries: u64,
     /// The users of all nodes; `None` while each node has those of its own settings.
     pub users: Option<SharedUsers>,
@@ -134,25 +135,25 @@ pub struct Roster {
     count_max: u64,
 }
 
-impl Roster {
-    /// Writes the first roster of a cluster whose nodes have the numbers from 1 on. Each has a replica of the `groups` groups of slots, and of
-    /// the roster's own group. The groups keep as many copies, three at least.
+impl ClusterMetadata {
+    /// Writes the first metadata of a cluster whose nodes have the numbers from 1 on. Each has a replica of the `groups` groups of slots,
+    /// and of the meta group. The groups keep as many copies, three at least.
     ///
     /// # Panics
     /// There are more than [`NODES_MAX`] nodes.
-    pub fn found(version: u32, cluster: u64, nodes: Vec<Member>, groups: usize) -> Roster {
+    pub fn bootstrap(version: u32, cluster: u64, nodes: Vec<Member>, groups: usize) -> ClusterMetadata {
         assert!((1..=NODES_MAX).contains(&nodes.len()), "{} nodes", nodes.len());
         let count = nodes.len();
-        let wish = |place| Placement {
-            home: NodeId(1 + (place * count / groups) as u64),
+        let target = |index| Placement {
+            home: NodeId(1 + (index * count / groups) as u64),
             replicas: (1..=count as u64).map(ReplicaId).collect(),
             former: BTreeSet::new(),
         };
-        Roster {
+        ClusterMetadata {
             version,
             cluster,
             revision: 1,
-            groups: (0..groups).chain([0]).map(wish).collect(),
+            groups: (0..groups).chain([0]).map(target).collect(),
             nodes: (1..).map(NodeId).zip(nodes).collect(),
             settings: [(COPIES.to_owned(), count.max(NODES_MIN).to_string())].into(),
             libraries: 0,
@@ -170,7 +171,7 @@ impl Roster {
 
     /// Estimates how many copies of groups are still to be made: those that the nodes lack of an even share.
     pub fn copies_to_come(&self) -> usize {
-        let groups = &self.groups[..self.own_group()];
+        let groups = &self.groups[..self.meta_group()];
         let share = (groups.len() * self.copies()).checked_div(self.staying().count()).unwrap_or(0);
         let count = |node| groups.iter().filter(|placement| placement.is_on(node)).count();
         self.staying().map(|node| share.saturating_sub(count(node))).sum()
@@ -185,7 +186,7 @@ impl Roster {
         self.revision += u64::from(before.as_deref() != value);
     }
 
-    /// Records the address of a node, if it is on the roster.
+    /// Records the address of a node, if it is known.
     #[doc(hidden)]
     pub fn set_address(&mut self, node: NodeId, address: String) {
         if let Some(member) = self.nodes.get_mut(&node).filter(|member| member.address != address) {
@@ -206,32 +207,35 @@ impl Roster {
         self.users = Some(SharedUsers { revision: self.revision, lines });
     }
 
-    /// Returns the wish for the group at `place`, the preferred leader first.
-    fn wish(&self, place: usize) -> Wish {
-        let Placement { home, replicas, .. } = &self.groups[place];
+    /// Returns the target for the group at `index`, the preferred leader first.
+    fn target(&self, index: usize) -> TargetMembership {
+        let Placement { home, replicas, .. } = &self.groups[index];
         let mut voters: Vec<ReplicaId> = replicas.iter().copied().collect();
         voters.sort_by_key(|replica| replica.node() != *home);
-        Wish { voters, learners: Vec::new(), count_max: Some(self.count_max) }
+        TargetMembership { voters, learners: Vec::new(), count_max: Some(self.count_max) }
     }
 
-    /// Returns the [place](GroupId::place) of the roster's own group.
-    pub fn own_group(&self) -> usize {
+    /// Returns the [index](GroupId::index) of the meta group.
+    pub fn meta_group(&self) -> usize {
         self.groups.len() - 1
     }
 
-    /// Lists the nodes that are not gone.
+    /// Lists the nodes that are not removed.
     pub fn present(&self) -> impl Iterator<Item = (NodeId, &Member)> {
-        self.nodes.iter().filter(|(_, member)| member.standing != Standing::Gone).map(|(node, member)| (*node, member))
+        self.nodes
+            .iter()
+            .filter(|(_, member)| member.standing != NodeState::Removed)
+            .map(|(node, member)| (*node, member))
     }
 
-    /// Returns whether a node is on the roster, and not gone.
+    /// Returns whether a node is known, and not removed.
     pub fn has(&self, node: NodeId) -> bool {
         self.present().any(|(present, _)| present == node)
     }
 
     /// Lists the nodes that stay.
     pub fn staying(&self) -> impl Iterator<Item = NodeId> {
-        self.present().filter(|(_, member)| member.standing == Standing::In).map(|(node, _)| node)
+        self.present().filter(|(_, member)| member.standing == NodeState::Active).map(|(node, _)| node)
     }
 
     /// Adds a node, and returns its number. It takes the place of a dead node with the same address, which `is_dead` tells.
@@ -247,7 +251,7 @@ impl Roster {
         let Candidate { token, name, address } = candidate;
         if let Some((node, member)) = self.nodes.iter().find(|(_, member)| member.token == token && token != 0) {
             return match member.standing {
-                Standing::Gone => {
+                NodeState::Removed => {
                     Err(format!("{address} was forgotten before it had joined: start it with an empty --dir"))
                 }
                 _ => Ok(*node),
@@ -263,38 +267,40 @@ impl Roster {
             return Err(format!("the cluster has {NODES_MAX} nodes, which is the most: forget one first"));
         }
         if let Some(before) = before {
-            self.set_standing(before, Standing::Gone, now_ms);
+            self.set_state(before, NodeState::Removed, now_ms);
         }
         let node = NodeId(self.next_node.into());
         self.next_node += 1;
-        self.nodes.insert(node, Member { token, standing: Standing::In, since_ms: now_ms, name, address });
+        self.nodes.insert(node, Member { token, standing: NodeState::Active, since_ms: now_ms, name, address });
         self.revision += 1;
         Ok(node)
     }
 
-    /// Lets a node go: a dead one at once, a living one once its replicas have moved to other nodes.
+    /// Removes a node: a dead one at once, a living one once its replicas have moved to other nodes.
     ///
     /// # Errors
     /// Too few nodes would stay. The text says so to the operator.
     pub fn forget(&mut self, node: NodeId, now_ms: u64, is_dead: bool) -> Result<(), String> {
-        let standing = self.nodes.get(&node).map(|member| member.standing);
-        let left = self.staying().count() - usize::from(standing == Some(Standing::In));
-        match standing {
-            None => return Err(format!("node {node} is not on the roster")),
-            Some(Standing::In) if left < NODES_MIN => {
+        let state = self.nodes.get(&node).map(|member| member.standing);
+        let left = self.staying().count() - usize::from(state == Some(NodeState::Active));
+        match state {
+            None => return Err(format!("node {node} is not in the cluster metadata")),
+            Some(NodeState::Active) if left < NODES_MIN => {
                 let left = if left == 2 { "two nodes".to_owned() } else { format!("{left} node") };
                 return Err(format!("{left} would be left, which stop when one does: add one first"));
             }
-            Some(Standing::In | Standing::Leaves) if is_dead => self.set_standing(node, Standing::Gone, now_ms),
-            Some(Standing::In) => self.set_standing(node, Standing::Leaves, now_ms),
-            Some(Standing::Leaves | Standing::Gone) => {}
+            Some(NodeState::Active | NodeState::Draining) if is_dead => {
+                self.set_state(node, NodeState::Removed, now_ms)
+            }
+            Some(NodeState::Active) => self.set_state(node, NodeState::Draining, now_ms),
+            Some(NodeState::Draining | NodeState::Removed) => {}
         }
         Ok(())
     }
 
-    fn set_standing(&mut self, node: NodeId, standing: Standing, now_ms: u64) {
-        let member = self.nodes.get_mut(&node).expect("a node on the roster");
-        (member.standing, member.since_ms) = (standing, now_ms);
+    fn set_state(&mut self, node: NodeId, state: NodeState, now_ms: u64) {
+        let member = self.nodes.get_mut(&node).expect("a known node");
+        (member.standing, member.since_ms) = (state, now_ms);
         self.revision += 1;
     }
 
@@ -306,21 +312,21 @@ impl Roster {
         match change {
             Change::Wish { group, home, nodes } => {
                 assert!(nodes.contains(home), "{change:?}");
-                let before = self.groups[group.place()].clone();
+                let before = self.groups[group.index()].clone();
                 let replica = |node: &NodeId| before.kept_by(*node).unwrap_or_else(|| self.new_replica(*group, *node));
                 let replicas: BTreeSet<ReplicaId> = nodes.iter().map(replica).collect();
                 let former = &(&before.replicas | &before.former) - &replicas;
-                self.groups[group.place()] = Placement { home: *home, replicas, former };
+                self.groups[group.index()] = Placement { home: *home, replicas, former };
             }
-            Change::Release(group) => self.groups[group.place()].former.clear(),
-            Change::LetGo { node, now_ms } => return self.set_standing(*node, Standing::Gone, *now_ms),
+            Change::Release(group) => self.groups[group.index()].former.clear(),
+            Change::LetGo { node, now_ms } => return self.set_state(*node, NodeState::Removed, *now_ms),
         }
         self.revision += 1;
     }
 
     fn new_replica(&mut self, group: GroupId, node: NodeId) -> ReplicaId {
-        if group.place() == self.own_group() {
-            // A node learns numbers from the roster, so the one for the roster itself is fixed. It joins that group once.
+        if group.index() == self.meta_group() {
+            // A node learns numbers from the metadata, so its number in the meta group is fixed. It joins that group once.
             return ReplicaId::new(node, 0);
         }
         self.count_max += 1;
@@ -335,7 +341,7 @@ mod tests {
     pub(super) fn members(count: u64) -> Vec<Member> {
         let member = |number| Member {
             token: 0,
-            standing: Standing::In,
+            standing: NodeState::Active,
             since_ms: 0,
             name: format!("{number:040}"),
             address: format!("db{number}:6379"),
@@ -349,48 +355,48 @@ mod tests {
 
     #[test]
     fn a_number_is_given_once() {
-        let mut roster = Roster::found(4, 9, members(3), 32);
+        let mut metadata = ClusterMetadata::bootstrap(4, 9, members(3), 32);
         let is_dead = |node| node == NodeId(2);
-        assert_eq!(roster.join(candidate("db4:6379", 7), 5, is_dead), Ok(NodeId(4)));
-        assert_eq!(roster.join(candidate("db4:6379", 7), 6, is_dead), Ok(NodeId(4)), "the answer was lost");
-        let refused = roster.join(candidate("db1:6379", 8), 6, is_dead).unwrap_err();
+        assert_eq!(metadata.join(candidate("db4:6379", 7), 5, is_dead), Ok(NodeId(4)));
+        assert_eq!(metadata.join(candidate("db4:6379", 7), 6, is_dead), Ok(NodeId(4)), "the answer was lost");
+        let refused = metadata.join(candidate("db1:6379", 8), 6, is_dead).unwrap_err();
         assert_eq!(refused, "db1:6379 is node 1 of this cluster, and runs: stop it first, or use another port");
-        assert_eq!(roster.join(candidate("db2:6379", 9), 7, is_dead), Ok(NodeId(5)), "it replaces the dead one");
-        assert_eq!((roster.nodes[&NodeId(2)].standing, roster.nodes[&NodeId(2)].since_ms), (Standing::Gone, 7));
-        assert!(!roster.has(NodeId(2)) && roster.has(NodeId(5)));
+        assert_eq!(metadata.join(candidate("db2:6379", 9), 7, is_dead), Ok(NodeId(5)), "it replaces the dead one");
+        assert_eq!((metadata.nodes[&NodeId(2)].standing, metadata.nodes[&NodeId(2)].since_ms), (NodeState::Removed, 7));
+        assert!(!metadata.has(NodeId(2)) && metadata.has(NodeId(5)));
         for token in 10..22 {
-            roster.join(candidate(&format!("db{token}:6379"), token), 8, is_dead).unwrap();
+            metadata.join(candidate(&format!("db{token}:6379"), token), 8, is_dead).unwrap();
         }
-        assert!(roster.join(candidate("db99:6379", 99), 8, is_dead).unwrap_err().contains("16 nodes"));
+        assert!(metadata.join(candidate("db99:6379", 99), 8, is_dead).unwrap_err().contains("16 nodes"));
     }
 
     #[test]
     fn a_replica_keeps_its_number_until_it_is_released() {
-        let (mut roster, group) = (Roster::found(4, 9, members(4), 32), GroupId(7));
-        let wish = |roster: &mut Roster, nodes: [u64; 3]| {
-            roster.change(&Change::Wish { group, home: NodeId(1), nodes: nodes.map(NodeId).into() });
-            roster.groups[group.place()].kept_by(NodeId(4))
+        let (mut metadata, group) = (ClusterMetadata::bootstrap(4, 9, members(4), 32), GroupId(7));
+        let target = |metadata: &mut ClusterMetadata, nodes: [u64; 3]| {
+            metadata.change(&Change::Wish { group, home: NodeId(1), nodes: nodes.map(NodeId).into() });
+            metadata.groups[group.index()].kept_by(NodeId(4))
         };
-        assert_eq!(wish(&mut roster, [1, 2, 3]), Some(ReplicaId(4)), "it may still be a member");
-        assert_eq!(wish(&mut roster, [1, 2, 4]), Some(ReplicaId(4)));
-        wish(&mut roster, [1, 2, 3]);
-        roster.change(&Change::Release(group));
-        assert_eq!(roster.groups[group.place()].kept_by(NodeId(4)), None);
-        assert_eq!(wish(&mut roster, [1, 2, 4]), Some(ReplicaId::new(NodeId(4), 1)));
+        assert_eq!(target(&mut metadata, [1, 2, 3]), Some(ReplicaId(4)), "it may still be a member");
+        assert_eq!(target(&mut metadata, [1, 2, 4]), Some(ReplicaId(4)));
+        target(&mut metadata, [1, 2, 3]);
+        metadata.change(&Change::Release(group));
+        assert_eq!(metadata.groups[group.index()].kept_by(NodeId(4)), None);
+        assert_eq!(target(&mut metadata, [1, 2, 4]), Some(ReplicaId::new(NodeId(4), 1)));
     }
 
     #[test]
     fn three_nodes_stay() {
-        let mut roster = Roster::found(4, 9, members(3), 32);
+        let mut metadata = ClusterMetadata::bootstrap(4, 9, members(3), 32);
         let refused = "two nodes would be left, which stop when one does: add one first";
-        assert_eq!(roster.forget(NodeId(1), 5, false).unwrap_err(), refused);
-        assert_eq!(roster.forget(NodeId(1), 5, true).unwrap_err(), refused);
-        roster.join(candidate("db4:6379", 7), 5, |_| false).unwrap();
-        roster.forget(NodeId(1), 6, false).unwrap();
-        assert_eq!(roster.nodes[&NodeId(1)].standing, Standing::Leaves);
-        assert!(roster.forget(NodeId(2), 6, true).is_err());
-        roster.forget(NodeId(1), 8, true).unwrap();
-        assert_eq!(roster.nodes[&NodeId(1)].standing, Standing::Gone, "it died while it left");
-        assert!(roster.forget(NodeId(9), 8, true).is_err());
+        assert_eq!(metadata.forget(NodeId(1), 5, false).unwrap_err(), refused);
+        assert_eq!(metadata.forget(NodeId(1), 5, true).unwrap_err(), refused);
+        metadata.join(candidate("db4:6379", 7), 5, |_| false).unwrap();
+        metadata.forget(NodeId(1), 6, false).unwrap();
+        assert_eq!(metadata.nodes[&NodeId(1)].standing, NodeState::Draining);
+        assert!(metadata.forget(NodeId(2), 6, true).is_err());
+        metadata.forget(NodeId(1), 8, true).unwrap();
+        assert_eq!(metadata.nodes[&NodeId(1)].standing, NodeState::Removed, "it died while it left");
+        assert!(metadata.forget(NodeId(9), 8, true).is_err());
     }
 }

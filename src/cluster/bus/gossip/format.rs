@@ -7,7 +7,7 @@
 //! | 2, ... | the sender's address as in a list of nodes. The host `0.0.0.0` stands for the one from which it connects |
 //! | 1 | number of proofs; each (16) shows that the sender knows a password |
 //!
-//! [`Gossip`] follows the [`Status`] for a node that speaks 6:
+//! [`Gossip`] follows the [`Status`] for a node of protocol version 6:
 //!
 //! | size | field |
 //! |---|---|

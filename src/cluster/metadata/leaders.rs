@@ -11,7 +11,7 @@ use crate::raft::GroupId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Returns a group and its next preferred leader; none if `nodes` are as even as the replicas allow.
-pub(super) fn next_home(groups: &[Placement], nodes: &BTreeSet<NodeId>) -> Option<(GroupId, NodeId)> {
+pub(super) fn next_preferred(groups: &[Placement], nodes: &BTreeSet<NodeId>) -> Option<(GroupId, NodeId)> {
     let led_by = |node: &NodeId| (*node, groups.iter().filter(|placement| placement.home == *node).count());
     let counts: BTreeMap<NodeId, usize> = nodes.iter().map(led_by).collect();
     let levels: BTreeSet<usize> = counts.values().copied().collect();

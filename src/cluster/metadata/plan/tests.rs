@@ -1,4 +1,4 @@
-//! The plan from told and from random rosters.
+//! The plan from given and from random metadata.
 
 use super::super::COPIES;
 use super::super::tests::{candidate, members};
@@ -35,9 +35,9 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-/// A roster with the nodes' reports.
+/// Cluster metadata with the nodes' reports.
 struct World {
-    roster: Roster,
+    metadata: ClusterMetadata,
     seen: Seen,
     /// Nodes take turns among so many zones; 0 for none.
     zones: u64,
@@ -45,7 +45,8 @@ struct World {
 
 impl World {
     fn new(nodes: u64, zones: u64) -> World {
-        let mut world = World { roster: Roster::found(4, 9, members(nodes), GROUPS), seen: Seen::default(), zones };
+        let mut world =
+            World { metadata: ClusterMetadata::bootstrap(4, 9, members(nodes), GROUPS), seen: Seen::default(), zones };
         (1..=nodes).for_each(|node| world.revive(NodeId(node)));
         world
     }
@@ -58,25 +59,25 @@ impl World {
 
     /// Follows the plan by a step, and returns whether there was one.
     fn step(&mut self) -> bool {
-        let Some(change) = plan(&self.roster, &self.seen) else { return false };
+        let Some(change) = plan(&self.metadata, &self.seen) else { return false };
         match &change {
             Change::Wish { group, nodes, .. } => self.judge(*group, nodes),
             Change::Release(group) => assert!(!self.seen.unsettled.contains(group), "they may still vote"),
             Change::LetGo { .. } => {}
         }
-        self.roster.change(&change);
+        self.metadata.change(&change);
         true
     }
 
     fn judge(&mut self, group: GroupId, nodes: &BTreeSet<NodeId>) {
-        let before: BTreeSet<NodeId> = self.roster.groups[group.place()].nodes().collect();
+        let before: BTreeSet<NodeId> = self.metadata.groups[group.index()].nodes().collect();
         let answers = |node: &NodeId| self.seen.answering.contains_key(node);
         assert!(nodes.len() >= NODES_MIN && nodes.difference(&before).all(answers), "{before:?} becomes {nodes:?}");
-        for dropped in before.difference(nodes).filter(|node| answers(node) && self.roster.has(**node)) {
+        for dropped in before.difference(nodes).filter(|node| answers(node) && self.metadata.has(**node)) {
             assert!(!self.seen.unsettled.contains(&group), "one change at a time");
-            if group.place() == GROUPS {
-                let is_empty = self.roster.groups[..GROUPS].iter().all(|other| other.kept_by(*dropped).is_none());
-                assert!(is_empty, "it has to follow the roster until it is empty");
+            if group.index() == GROUPS {
+                let is_empty = self.metadata.groups[..GROUPS].iter().all(|other| other.kept_by(*dropped).is_none());
+                assert!(is_empty, "it has to follow the metadata until it is empty");
             } else {
                 assert!(nodes.iter().all(answers), "{before:?} becomes {nodes:?}");
             }
@@ -87,23 +88,23 @@ impl World {
     }
 
     fn join(&mut self, address: &str) {
-        let (token, answering) = (self.roster.nodes.len() as u64 + 1, &self.seen.answering);
-        if let Ok(node) = self.roster.join(candidate(address, token), 5, |node| !answering.contains_key(&node)) {
+        let (token, answering) = (self.metadata.nodes.len() as u64 + 1, &self.seen.answering);
+        if let Ok(node) = self.metadata.join(candidate(address, token), 5, |node| !answering.contains_key(&node)) {
             self.revive(node);
         }
     }
 
     fn play(&mut self, event: Event) {
         match event {
-            Event::Join => self.join(&format!("new{}:1", self.roster.nodes.len())),
+            Event::Join => self.join(&format!("new{}:1", self.metadata.nodes.len())),
             Event::Replace(node) => {
-                if let Some(address) = self.roster.nodes.get(&NodeId(node)).map(|member| member.address.clone()) {
+                if let Some(address) = self.metadata.nodes.get(&NodeId(node)).map(|member| member.address.clone()) {
                     self.join(&address);
                 }
             }
             Event::Forget(node) => {
                 let is_dead = !self.seen.answering.contains_key(&NodeId(node));
-                let _ = self.roster.forget(NodeId(node), 5, is_dead);
+                let _ = self.metadata.forget(NodeId(node), 5, is_dead);
             }
             Event::Die(node) => drop(self.seen.answering.remove(&NodeId(node))),
             Event::Lose(node) => {
@@ -111,7 +112,7 @@ impl World {
                 self.seen.lost.insert(NodeId(node));
             }
             Event::Revive(node) => self.revive(NodeId(node)),
-            Event::Copies(copies) => self.roster.set(COPIES, Some(&copies.to_string())),
+            Event::Copies(copies) => self.metadata.set(COPIES, Some(&copies.to_string())),
             Event::Steps(steps) => {
                 (0..steps).take_while(|_| self.step()).for_each(drop);
                 self.seen.unsettled.clear();
@@ -127,11 +128,11 @@ impl World {
                 return;
             }
         }
-        panic!("it does not end: {:?}", self.roster);
+        panic!("it does not end: {:?}", self.metadata);
     }
 
     fn count(&self, holds: impl Fn(&Placement) -> bool) -> usize {
-        self.roster.groups[..GROUPS].iter().filter(|placement| holds(placement)).count()
+        self.metadata.groups[..GROUPS].iter().filter(|placement| holds(placement)).count()
     }
 
     fn copies_at(&self, node: u64) -> usize {
@@ -139,16 +140,16 @@ impl World {
     }
 
     fn check(&self) {
-        let (roster, staying) = (&self.roster, self.roster.staying().collect::<BTreeSet<NodeId>>());
-        assert_eq!(roster.present().count(), staying.len(), "leaving nodes are gone");
-        assert!(roster.groups[GROUPS].nodes().eq(staying.iter().copied()));
+        let (metadata, staying) = (&self.metadata, self.metadata.staying().collect::<BTreeSet<NodeId>>());
+        assert_eq!(metadata.present().count(), staying.len(), "leaving nodes are gone");
+        assert!(metadata.groups[GROUPS].nodes().eq(staying.iter().copied()));
         let zones_of = |nodes: &mut dyn Iterator<Item = NodeId>| {
             nodes.map(|node| node.0.checked_rem(self.zones).unwrap_or(node.0)).collect::<BTreeSet<_>>().len()
         };
-        let zones = zones_of(&mut staying.iter().copied()).min(roster.copies());
-        for placement in &roster.groups[..GROUPS] {
+        let zones = zones_of(&mut staying.iter().copied()).min(metadata.copies());
+        for placement in &metadata.groups[..GROUPS] {
             assert!(placement.former.is_empty() && placement.nodes().all(|node| staying.contains(&node)));
-            assert_eq!((placement.replicas.len(), zones_of(&mut placement.nodes())), (roster.copies(), zones));
+            assert_eq!((placement.replicas.len(), zones_of(&mut placement.nodes())), (metadata.copies(), zones));
         }
         let spread = |count: &dyn Fn(NodeId) -> usize| {
             let counts: Vec<usize> = staying.iter().copied().map(count).collect();
@@ -162,32 +163,32 @@ impl World {
 #[test]
 fn a_fourth_node_takes_its_share_of_copies_and_leaders() {
     let mut world = World::new(3, 0);
-    assert_eq!(plan(&world.roster, &world.seen), None, "three nodes are even");
+    assert_eq!(plan(&world.metadata, &world.seen), None, "three nodes are even");
     world.play(Event::Join);
     assert!((0..AT_ONCE).all(|_| world.step()) && !world.step(), "a few groups at a time");
     world.finish();
     world.check();
     assert_eq!([1, 2, 3, 4].map(|node| world.copies_at(node)), [24; 4]);
-    assert_eq!(world.roster.count_max, 24, "no copy was made in vain");
+    assert_eq!(world.metadata.count_max, 24, "no copy was made in vain");
 }
 
 #[test]
-fn five_founders_keep_five_copies_until_fewer_are_set() {
+fn five_initial_nodes_keep_five_copies_until_fewer_are_set() {
     let mut world = World::new(5, 0);
-    assert_eq!((plan(&world.roster, &world.seen), world.roster.copies()), (None, 5));
+    assert_eq!((plan(&world.metadata, &world.seen), world.metadata.copies()), (None, 5));
     world.play(Event::Copies(3));
     world.finish();
     world.check();
-    assert_eq!(world.roster.count_max, 0, "copies were only dropped");
+    assert_eq!(world.metadata.count_max, 0, "copies were only dropped");
 }
 
 #[test]
 fn a_dead_node_gives_way_to_its_successor_in_one_step() {
     let mut world = World::new(3, 0);
     world.play(Event::Lose(2));
-    assert_eq!(plan(&world.roster, &world.seen), None, "it may come back, and no other node can take its copies");
+    assert_eq!(plan(&world.metadata, &world.seen), None, "it may come back, and no other node can take its copies");
     world.play(Event::Replace(2));
-    while let Some(Change::Wish { nodes, .. }) = plan(&world.roster, &world.seen) {
+    while let Some(Change::Wish { nodes, .. }) = plan(&world.metadata, &world.seen) {
         assert_eq!(nodes, [1, 3, 4].map(NodeId).into());
         world.step();
     }
@@ -206,7 +207,7 @@ fn a_replacement_is_waited_for_and_no_copy_is_made_twice() {
     world.play(Event::Revive(5));
     world.finish();
     world.check();
-    assert_eq!(world.roster.count_max, 24 + 24);
+    assert_eq!(world.metadata.count_max, 24 + 24);
 }
 
 #[test]
@@ -225,14 +226,14 @@ fn the_copies_of_a_silent_node_are_made_anew_after_a_while() {
 #[test]
 fn a_copy_whose_target_dies_returns_to_its_source() {
     let mut world = World::new(3, 0);
-    let before = world.roster.groups.clone();
+    let before = world.metadata.groups.clone();
     world.play(Event::Join);
     while world.step() {}
     world.play(Event::Die(4));
     world.play(Event::Forget(4));
     while world.step() {}
     let replicas = |groups: &[Placement]| groups.iter().map(|placement| placement.replicas.clone()).collect::<Vec<_>>();
-    assert_eq!(replicas(&world.roster.groups), replicas(&before), "no group has to settle first");
+    assert_eq!(replicas(&world.metadata.groups), replicas(&before), "no group has to settle first");
 }
 
 #[test]
@@ -252,14 +253,14 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(crate::base::test_scale::scaled(24, 400) as u32))]
 
     #[test]
-    fn the_plan_ends_even_from_any_roster(
+    fn the_plan_ends_even_from_any_metadata(
         nodes in 3u64..8,
         zones in prop_oneof![Just(0), 1u64..5],
         events in proptest::collection::vec(event(), 0..40),
     ) {
         let mut world = World::new(nodes, zones);
         events.into_iter().for_each(|event| world.play(event));
-        world.roster.nodes.clone().into_keys().for_each(|node| world.revive(node));
+        world.metadata.nodes.clone().into_keys().for_each(|node| world.revive(node));
         world.finish();
         world.check();
     }

@@ -1,24 +1,24 @@
-//! [`plan`]: chooses the next change of the roster, from the latest reports of the nodes.
+//! [`plan`]: chooses the next change of the metadata, from the latest reports of the nodes.
 //!
-//! It is a pure function, which the leader of the roster's group calls again and again. The first rule that applies decides:
+//! It is a pure function, which the leader of the meta group calls again and again. The first rule that applies decides:
 //!
-//! 1. a group whose members are as wished releases its former replicas, and a leaving node without replicas is let go;
-//! 2. a new node gets a copy of the roster. A leaving node gives that copy up last, since it needs it to follow the wishes;
-//! 3. a copy on a node that is gone, or was silent for too long, is made on another node. A node that has just joined is waited for, since it
-//!    may be the replacement;
-//! 4. a group with too few copies gets one more, a leaving node gives one away, and a group with too many drops one;
+//! 1. a group whose members match the target releases its former replicas, and a draining node without replicas is removed;
+//! 2. a new node gets a copy of the metadata. A draining node gives that copy up last, since it needs it to follow the targets;
+//! 3. a copy on a node that is removed, or was silent for too long, is made on another node. A node that has just joined is waited for,
+//!    since it may be the replacement;
+//! 4. a group with too few copies gets one more, a draining node gives one away, and a group with too many drops one;
 //! 5. a copy that shares its zone with another one moves to a zone without one;
 //! 6. while a node has two copies more than another one, one of them moves;
-//! 7. the preferred leaders are [spread](super::homes).
+//! 7. the preferred leaders are [spread](super::leaders).
 //!
-//! The target of a copy is a node that answers and has twice the space for it: in a zone without a copy if there is one, and the emptiest
-//! such node. Load plays no part, since the groups have equally many slots. [Some](AT_ONCE) groups change at a time.
+//! The destination of a copy is a node that answers and has twice the space for it: in a zone without a copy if there is one, and the
+//! emptiest such node. Load plays no part, since the groups have equally many slots. [Some](AT_ONCE) groups change at a time.
 //!
-//! **Invariants**, tested from random rosters: the changes end. A group gives up a copy on a node that answers only if all its other nodes
+//! **Invariants**, tested from random metadata: the changes end. A group gives up a copy on a node that answers only if all its other nodes
 //! answer. At the end each group has its copies on nodes that stay, in as many zones as possible. Without zones, copies and leaders are even.
 
-use super::homes::next_home;
-use super::{NODES_MIN, Placement, Roster, Standing};
+use super::leaders::next_preferred;
+use super::{ClusterMetadata, NODES_MIN, NodeState, Placement};
 use crate::env::NodeId;
 use crate::raft::GroupId;
 use std::cmp::Reverse;
@@ -39,7 +39,7 @@ pub struct Seen {
     pub answering: BTreeMap<NodeId, NodeReport>,
     /// The nodes that were silent for so long that their copies are made anew.
     pub lost: BTreeSet<NodeId>,
-    /// The groups whose members are not known to be as wished.
+    /// The groups whose members are not known to match the target.
     pub unsettled: BTreeSet<GroupId>,
 }
 
@@ -54,7 +54,7 @@ pub struct NodeReport {
     pub free_bytes: u64,
 }
 
-/// A change of the roster; [`Roster::change`] records it.
+/// A change of the metadata; [`ClusterMetadata::change`] records it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     /// A group gets other replicas, or another preferred leader.
@@ -68,7 +68,7 @@ pub enum Change {
     },
     /// The former replicas of a group are no members any more, so their nodes may drop them.
     Release(GroupId),
-    /// A leaving node has no replicas any more.
+    /// A draining node has no replicas any more.
     LetGo {
         /// The node.
         node: NodeId,
@@ -78,16 +78,16 @@ pub enum Change {
 }
 
 /// Returns the next change; none if all is as it should be, or has to wait.
-pub fn plan(roster: &Roster, seen: &Seen) -> Option<Change> {
-    let planner = Planner::new(roster, seen);
+pub fn plan(metadata: &ClusterMetadata, seen: &Seen) -> Option<Change> {
+    let planner = Planner::new(metadata, seen);
     let has_turn = seen.unsettled.len() < AT_ONCE;
     let each = |rule: fn(&Planner<'_>, &Placement) -> Option<Move>| {
         let mut settled = planner.groups().filter(|(group, _)| has_turn && planner.is_settled(*group));
-        settled.find_map(|(group, placement)| Some(planner.wish(group, rule(&planner, placement)?)))
+        settled.find_map(|(group, placement)| Some(planner.retarget(group, rule(&planner, placement)?)))
     };
     planner
         .release()
-        .or_else(|| planner.own_group())
+        .or_else(|| planner.meta_group())
         .or_else(|| planner.replace_lost(has_turn))
         .or_else(|| each(|planner, placement| planner.add_missing(placement)))
         .or_else(|| each(|planner, placement| planner.drop_extra(placement)))
@@ -104,7 +104,7 @@ struct Move {
 }
 
 struct Planner<'p> {
-    roster: &'p Roster,
+    metadata: &'p ClusterMetadata,
     seen: &'p Seen,
     staying: BTreeSet<NodeId>,
     /// The nodes that stay and answer.
@@ -114,18 +114,18 @@ struct Planner<'p> {
 }
 
 impl<'p> Planner<'p> {
-    fn new(roster: &'p Roster, seen: &'p Seen) -> Planner<'p> {
-        let staying: BTreeSet<NodeId> = roster.staying().collect();
+    fn new(metadata: &'p ClusterMetadata, seen: &'p Seen) -> Planner<'p> {
+        let staying: BTreeSet<NodeId> = metadata.staying().collect();
         let ready = staying.iter().copied().filter(|node| seen.answering.contains_key(node)).collect();
-        let mut counts: BTreeMap<NodeId, usize> = roster.nodes.keys().map(|node| (*node, 0)).collect();
-        let with_slots = &roster.groups[..roster.own_group()];
+        let mut counts: BTreeMap<NodeId, usize> = metadata.nodes.keys().map(|node| (*node, 0)).collect();
+        let with_slots = &metadata.groups[..metadata.meta_group()];
         with_slots.iter().flat_map(Placement::nodes).for_each(|node| *counts.entry(node).or_default() += 1);
-        Planner { roster, seen, staying, ready, counts }
+        Planner { metadata, seen, staying, ready, counts }
     }
 
     /// Lists the groups of slots.
     fn groups(&self) -> impl Iterator<Item = (GroupId, &'p Placement)> + use<'p> {
-        (0..self.roster.own_group()).map(GroupId::at).zip(&self.roster.groups)
+        (0..self.metadata.meta_group()).map(GroupId::at).zip(&self.metadata.groups)
     }
 
     fn is_settled(&self, group: GroupId) -> bool {
@@ -145,7 +145,7 @@ impl<'p> Planner<'p> {
     }
 
     /// Returns the best node for a further copy of a group, which takes the place of the one at `leaving`.
-    fn target(&self, placement: &Placement, leaving: Option<NodeId>) -> Option<NodeId> {
+    fn destination(&self, placement: &Placement, leaving: Option<NodeId>) -> Option<NodeId> {
         let bytes = |node| Some(self.seen.answering.get(&node)?.used_bytes / self.counts[&node] as u64);
         // A node that gets or drops copies reports bytes that do not match their number, so take the median.
         let mut sizes: Vec<u64> = placement.nodes().filter_map(bytes).collect();
@@ -156,9 +156,9 @@ impl<'p> Planner<'p> {
         self.ready.iter().copied().filter(fits).min_by_key(rank)
     }
 
-    /// Returns the wish after a move. A preferred leader that gives its copy up hands the group to the node that leads the fewest.
-    fn wish(&self, group: GroupId, Move { from, to }: Move) -> Change {
-        let placement = &self.roster.groups[group.place()];
+    /// Returns the target after a move. A preferred leader that gives its copy up hands the group to the node that leads the fewest.
+    fn retarget(&self, group: GroupId, Move { from, to }: Move) -> Change {
+        let placement = &self.metadata.groups[group.index()];
         let nodes: BTreeSet<NodeId> = placement.nodes().filter(|node| Some(*node) != from).chain(to).collect();
         let led_by = |node: NodeId| self.groups().filter(|(_, placement)| placement.home == node).count();
         let rank = |node: &NodeId| (*node != placement.home, !self.ready.contains(node), led_by(*node));
@@ -166,43 +166,43 @@ impl<'p> Planner<'p> {
     }
 
     fn release(&self) -> Option<Change> {
-        let all = || (0..).map(GroupId::at).zip(&self.roster.groups);
+        let all = || (0..).map(GroupId::at).zip(&self.metadata.groups);
         let settled = all().find(|(group, placement)| self.is_settled(*group) && !placement.former.is_empty());
-        let mut leaving = self.roster.present().filter(|(_, member)| member.standing == Standing::Leaves);
+        let mut leaving = self.metadata.present().filter(|(_, member)| member.standing == NodeState::Draining);
         let empty = leaving.find(|(node, _)| all().all(|(_, placement)| placement.kept_by(*node).is_none()));
-        let let_go = empty.map(|(node, _)| Change::LetGo { node, now_ms: self.seen.now_ms });
-        settled.map(|(group, _)| Change::Release(group)).or(let_go)
+        let removal = empty.map(|(node, _)| Change::LetGo { node, now_ms: self.seen.now_ms });
+        settled.map(|(group, _)| Change::Release(group)).or(removal)
     }
 
-    fn own_group(&self) -> Option<Change> {
-        let group = GroupId::at(self.roster.own_group());
-        let placement = &self.roster.groups[group.place()];
+    fn meta_group(&self) -> Option<Change> {
+        let group = GroupId::at(self.metadata.meta_group());
+        let placement = &self.metadata.groups[group.index()];
         let to = self.ready.iter().copied().find(|node| !placement.is_on(*node));
         let is_spare = placement.replicas.len() + usize::from(to.is_some()) > NODES_MIN;
-        if let Some(gone) = placement.nodes().find(|node| is_spare && !self.roster.has(*node)) {
-            return Some(self.wish(group, Move { from: Some(gone), to }));
+        if let Some(gone) = placement.nodes().find(|node| is_spare && !self.metadata.has(*node)) {
+            return Some(self.retarget(group, Move { from: Some(gone), to }));
         }
         let is_empty = |node: &NodeId| self.groups().all(|(_, placement)| placement.kept_by(*node).is_none());
         let may_go = |node: &NodeId| is_spare && to.is_none() && !self.staying.contains(node) && is_empty(node);
         // The others must remain a majority that answers.
         let ready = placement.nodes().filter(|node| self.ready.contains(node)).count();
         let from = placement.nodes().find(may_go).filter(|_| 2 * ready >= placement.replicas.len());
-        (self.is_settled(group) && from.or(to).is_some()).then(|| self.wish(group, Move { from, to }))
+        (self.is_settled(group) && from.or(to).is_some()).then(|| self.retarget(group, Move { from, to }))
     }
 
     /// Replaces a copy that is lost. A change under way does not have to end first: it may wait for that very copy.
     fn replace_lost(&self, has_turn: bool) -> Option<Change> {
-        let starts = |node: &NodeId| self.seen.now_ms < self.roster.nodes[node].since_ms.saturating_add(START_MS);
+        let starts = |node: &NodeId| self.seen.now_ms < self.metadata.nodes[node].since_ms.saturating_add(START_MS);
         if self.staying.difference(&self.ready).any(|node| self.counts[node] == 0 && starts(node)) {
             return None;
         }
         let mut groups = self.groups().filter(|(group, _)| has_turn || !self.is_settled(*group));
         groups.find_map(|(group, placement)| {
-            let is_lost = |node: &NodeId| !self.roster.has(*node) || self.seen.lost.contains(node);
+            let is_lost = |node: &NodeId| !self.metadata.has(*node) || self.seen.lost.contains(node);
             let from = placement.nodes().find(is_lost);
-            let is_extra = placement.replicas.len() > self.roster.copies().max(1);
-            let to = if is_extra { None } else { Some(self.target(placement, Some(from?))?) };
-            from.map(|_| self.wish(group, Move { from, to }))
+            let is_extra = placement.replicas.len() > self.metadata.copies().max(1);
+            let to = if is_extra { None } else { Some(self.destination(placement, Some(from?))?) };
+            from.map(|_| self.retarget(group, Move { from, to }))
         })
     }
 
@@ -210,8 +210,8 @@ impl<'p> Planner<'p> {
         let staying = placement.nodes().filter(|node| self.staying.contains(node)).count();
         let leaves = |node: &NodeId| !self.staying.contains(node) && self.is_whole_without(placement, *node);
         let from = placement.nodes().find(leaves);
-        let has_lost = placement.nodes().any(|node| !self.roster.has(node));
-        let to = self.target(placement, from).filter(|_| staying < self.roster.copies() && !has_lost);
+        let has_lost = placement.nodes().any(|node| !self.metadata.has(node));
+        let to = self.destination(placement, from).filter(|_| staying < self.metadata.copies() && !has_lost);
         to.map(|_| Move { from, to })
     }
 
@@ -222,13 +222,13 @@ impl<'p> Planner<'p> {
         };
         let from = placement.nodes().max_by_key(rank).filter(|node| self.is_whole_without(placement, *node))?;
         let left = placement.nodes().filter(|node| *node != from && self.staying.contains(node)).count();
-        (left >= self.roster.copies().max(1)).then_some(Move { from: Some(from), to: None })
+        (left >= self.metadata.copies().max(1)).then_some(Move { from: Some(from), to: None })
     }
 
     fn spread_zones(&self, placement: &Placement) -> Option<Move> {
         let sharing = placement.nodes().filter(|node| self.shares_zone(placement, *node, None));
         let from = sharing.max_by_key(|node| self.counts[node]).filter(|node| self.is_whole_without(placement, *node));
-        let to = self.target(placement, Some(from?)).filter(|to| !self.shares_zone(placement, *to, from));
+        let to = self.destination(placement, Some(from?)).filter(|to| !self.shares_zone(placement, *to, from));
         to.map(|_| Move { from, to })
     }
 
@@ -237,21 +237,21 @@ impl<'p> Planner<'p> {
         let settled = self.groups().filter(|(group, _)| self.is_settled(*group));
         let copies = settled.flat_map(|(group, placement)| placement.nodes().map(move |from| (group, placement, from)));
         let moves = copies.filter_map(|(group, placement, from)| {
-            let to = self.target(placement, Some(from)).filter(|to| self.counts[to] + 2 <= self.counts[&from])?;
+            let to = self.destination(placement, Some(from)).filter(|to| self.counts[to] + 2 <= self.counts[&from])?;
             let keeps_zones = !self.shares_zone(placement, to, Some(from)) || self.shares_zone(placement, from, None);
             let may_move = keeps_zones && self.ready.contains(&from) && self.is_whole_without(placement, from);
             // A group whose leader keeps its copy moves without a pause.
             let rank = (Reverse(self.counts[&from]), self.counts[&to], placement.home == from);
             may_move.then_some((rank, group, from, to))
         });
-        moves.min().map(|(_, group, from, to)| self.wish(group, Move { from: Some(from), to: Some(to) }))
+        moves.min().map(|(_, group, from, to)| self.retarget(group, Move { from: Some(from), to: Some(to) }))
     }
 
     fn spread_leaders(&self) -> Option<Change> {
-        // The roster's own group costs its leader nothing.
-        let groups = &self.roster.groups[..self.roster.own_group()];
-        let (group, home) = next_home(groups, &self.ready).filter(|_| self.seen.unsettled.is_empty())?;
-        Some(Change::Wish { group, home, nodes: groups[group.place()].nodes().collect() })
+        // The meta group costs its leader nothing.
+        let groups = &self.metadata.groups[..self.metadata.meta_group()];
+        let (group, home) = next_preferred(groups, &self.ready).filter(|_| self.seen.unsettled.is_empty())?;
+        Some(Change::Wish { group, home, nodes: groups[group.index()].nodes().collect() })
     }
 }
 

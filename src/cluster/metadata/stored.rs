@@ -1,15 +1,15 @@
-//! Reads and writes the roster in the [store](Store) of its group.
+//! Reads and writes the cluster metadata in the [store](Store) of the meta group.
 
-use super::{Roster, format};
+use super::{ClusterMetadata, format};
 use crate::base::{Error, Result};
 use crate::command::store::Store;
 use crate::lsm::WriteBatch;
 
-/// Reads the roster; none if the cluster has none yet.
+/// Reads the metadata; none if the cluster has none yet.
 ///
 /// # Errors
 /// The store fails, or a later version has written something that this one does not know.
-pub fn read(store: &dyn Store) -> Result<Option<Roster>> {
+pub fn read(store: &dyn Store) -> Result<Option<ClusterMetadata>> {
     let (mut walk, mut entries) = (store.walk(format::KEYS.0, format::KEYS.1, false)?, Vec::new());
     while let Some(key) = walk.key() {
         entries.push((key.to_vec(), walk.value()?.to_vec()));
@@ -18,17 +18,22 @@ pub fn read(store: &dyn Store) -> Result<Option<Roster>> {
     if entries.is_empty() {
         return Ok(None);
     }
-    let roster = format::decode(entries.iter().map(|(key, value)| (&key[..], &value[..])));
+    let metadata = format::decode(entries.iter().map(|(key, value)| (&key[..], &value[..])));
     let unknown =
-        || Error::invalid_argument("a later version has written the roster of this cluster: start a newer aikv");
-    roster.map(Some).ok_or_else(unknown)
+        || Error::invalid_argument("a later version has written the metadata of this cluster: start a newer aikv");
+    metadata.map(Some).ok_or_else(unknown)
 }
 
 /// Writes the changes from `before` to `after`, in one batch with `writes`.
 ///
 /// # Errors
 /// The store fails.
-pub fn write(store: &dyn Store, before: Option<&Roster>, after: &Roster, mut writes: WriteBatch) -> Result<()> {
+pub fn write(
+    store: &dyn Store,
+    before: Option<&ClusterMetadata>,
+    after: &ClusterMetadata,
+    mut writes: WriteBatch,
+) -> Result<()> {
     let (known, entries) = (before.map(format::encode).unwrap_or_default(), format::encode(after));
     let changed = entries.iter().filter(|(key, value)| known.get(*key) != Some(value));
     changed.for_each(|(key, value)| writes.put(key, value));
@@ -39,7 +44,7 @@ pub fn write(store: &dyn Store, before: Option<&Roster>, after: &Roster, mut wri
 #[cfg(test)]
 mod tests {
     use super::super::tests::members;
-    use super::super::{COPIES, Standing};
+    use super::super::{COPIES, NodeState};
     use super::*;
     use crate::command::store::MemoryStore;
     use crate::env::{NodeId, StdEnv};
@@ -48,11 +53,11 @@ mod tests {
     fn only_changes_are_written() {
         let store = MemoryStore::<StdEnv>::new();
         assert_eq!(read(&store).unwrap(), None);
-        let first = Roster::found(4, 9, members(3), 32);
+        let first = ClusterMetadata::bootstrap(4, 9, members(3), 32);
         write(&store, None, &first, WriteBatch::new()).unwrap();
         assert_eq!(read(&store).unwrap().as_ref(), Some(&first));
         let mut next = first.clone();
-        next.nodes.get_mut(&NodeId(2)).unwrap().standing = Standing::Leaves;
+        next.nodes.get_mut(&NodeId(2)).unwrap().standing = NodeState::Draining;
         next.set(COPIES, None);
         write(&store, Some(&first), &next, WriteBatch::new()).unwrap();
         assert_eq!(read(&store).unwrap(), Some(next));

@@ -1,4 +1,4 @@
-//! [`found`]: creates the log of the node that has the data with which a cluster begins.
+//! [`bootstrap()`]: creates the log of the node that has the data with which a cluster begins.
 //!
 //! Such a log begins behind an entry that stands for the data. Its index is drawn, so that two nodes with different data never take them for
 //! the same: see [`RecoveringReplica`](super::recovering::RecoveringReplica). No log has what precedes that entry, so all other nodes get a
@@ -25,7 +25,7 @@ pub fn first_entry<E: Env>(env: &E) -> EntryId {
 ///
 /// # Errors
 /// The device fails.
-pub fn found<E: Env>(
+pub fn bootstrap<E: Env>(
     env: &E,
     dir: &Path,
     member: NodeConfig,
@@ -34,7 +34,7 @@ pub fn found<E: Env>(
     first: EntryId,
 ) -> Result<()> {
     let replica = ReplicaId::new(member.number, 0);
-    let shape = LogConfig { replica, joins: false, groups, later: 0, lanes: 1, bytes_max: member.log_bytes };
-    let (log, _) = NodeLog::open_with(env, dir, shape, keys, Some(first))?;
+    let log_config = LogConfig { replica, joins: false, groups, later: 0, workers: 1, bytes_max: member.log_bytes };
+    let (log, _) = NodeLog::open_with(env, dir, log_config, keys, Some(first))?;
     log.close()
 }

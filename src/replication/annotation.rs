@@ -1,9 +1,10 @@
-//! [`Remark`]: the position in a stream, as lines between the commands of an append-only file.
+//! [`Annotation`]: the position in a stream, as lines between the commands of an append-only file.
 //!
-//! Data in memory loses the records of [`place`](super::place) with its process. The command log repeats each change of them as a remark,
-//! and [`RemarkedPlace`] computes them again while the log is loaded. Redis and releases without replication skip remarks.
+//! Data in memory loses the records of [`position`](super::position) with its process. The command log repeats each change of them as an
+//! annotation, and [`AnnotatedPosition`] computes them again while the log is loaded. Redis and releases without replication skip
+//! annotations.
 //!
-//! | remark | meaning |
+//! | annotation | meaning |
 //! |---|---|
 //! | `#PLACE:90:0` | with the next command or transaction the data is at offset 90, where the stream has selected database 0 |
 //! | `#REACHED:90:0` | the data is at this position; the last bytes of the stream have changed nothing |
@@ -12,18 +13,18 @@
 //! | `#REPLACED` | all data was replaced, and this log lacks the new data |
 //!
 //! **Invariant:** a log gives a position only if its commands lead to exactly the data of that position. A command without `#PLACE`, as other
-//! programs append it, makes the position unknown. Behind `#REPLACED` no remark counts, until a rewrite removes that file.
+//! programs append it, makes the position unknown. Behind `#REPLACED` no annotation counts, until a rewrite removes that file.
 
-use super::place::{FORMER_IDS_MAX, parse_master};
+use super::position::{FORMER_IDS_MAX, parse_master};
 use super::{FormerId, History, ReplicationId, StreamPosition};
 use crate::resp::decimal;
 
-/// The longest name of a master's host. A remark with it fits the line of 1,024 bytes that Redis reads.
+/// The longest name of a master's host. An annotation with it fits the line of 1,024 bytes that Redis reads.
 pub const HOST_BYTES_MAX: usize = 255;
 
 /// A line of a command log about the stream; see the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Remark {
+pub enum Annotation {
     /// The position behind the next batch.
     Place(StreamPosition),
     /// The position now.
@@ -34,30 +35,30 @@ pub enum Remark {
     Replaced,
 }
 
-impl Remark {
+impl Annotation {
     /// Appends the line.
     pub fn put(&self, out: &mut Vec<u8>) {
         match self {
-            Remark::Place(position) => put_position(out, b"#PLACE", position),
-            Remark::Reached(position) => put_position(out, b"#REACHED", position),
-            Remark::History(history) => {
+            Annotation::Place(position) => put_position(out, b"#PLACE", position),
+            Annotation::Reached(position) => put_position(out, b"#REACHED", position),
+            Annotation::History(history) => {
                 out.extend_from_slice(b"#HISTORY:");
                 history.iter().for_each(|history| put_history(out, history));
             }
-            Remark::Replaced => out.extend_from_slice(b"#REPLACED"),
+            Annotation::Replaced => out.extend_from_slice(b"#REPLACED"),
         }
         out.extend_from_slice(b"\r\n");
     }
 
-    /// Reads a line with its end. Returns `None` for other remarks, and for malformed ones.
-    pub fn parse(line: &[u8]) -> Option<Remark> {
+    /// Reads a line with its end. Returns `None` for other annotations, and for malformed ones.
+    pub fn parse(line: &[u8]) -> Option<Annotation> {
         let line = std::str::from_utf8(line).ok()?.strip_suffix("\r\n")?;
         match line.split_once(':') {
-            Some(("#PLACE", text)) => parse_position(text).map(Remark::Place),
-            Some(("#REACHED", text)) => parse_position(text).map(Remark::Reached),
+            Some(("#PLACE", text)) => parse_position(text).map(Annotation::Place),
+            Some(("#REACHED", text)) => parse_position(text).map(Annotation::Reached),
             // A history that cannot be read must not leave the earlier one in force.
-            Some(("#HISTORY", text)) => Some(Remark::History(parse_history(text))),
-            _ => (line == "#REPLACED").then_some(Remark::Replaced),
+            Some(("#HISTORY", text)) => Some(Annotation::History(parse_history(text))),
+            _ => (line == "#REPLACED").then_some(Annotation::Replaced),
         }
     }
 }
@@ -101,9 +102,9 @@ fn parse_history(text: &str) -> Option<History> {
     (former.len() <= FORMER_IDS_MAX).then_some(History { id, former, master })
 }
 
-/// Follows the remarks of a log that is being loaded.
+/// Follows the annotations of a log that is being loaded.
 #[derive(Debug, Default)]
-pub struct RemarkedPlace {
+pub struct AnnotatedPosition {
     history: Option<History>,
     position: Option<StreamPosition>,
     /// The position behind the next batch.
@@ -111,23 +112,23 @@ pub struct RemarkedPlace {
     is_replaced: bool,
 }
 
-impl RemarkedPlace {
-    /// Takes the next remark.
-    pub fn remark(&mut self, line: &[u8]) {
+impl AnnotatedPosition {
+    /// Takes the next annotation.
+    pub fn annotate(&mut self, line: &[u8]) {
         self.announced = None;
-        match Remark::parse(line) {
-            Some(Remark::Place(position)) => self.announced = Some(position),
-            Some(Remark::Reached(position)) => self.position = Some(position),
-            Some(Remark::History(None)) => (self.history, self.position) = (None, None),
-            Some(Remark::History(history)) => self.history = history,
-            Some(Remark::Replaced) => self.is_replaced = true,
+        match Annotation::parse(line) {
+            Some(Annotation::Place(position)) => self.announced = Some(position),
+            Some(Annotation::Reached(position)) => self.position = Some(position),
+            Some(Annotation::History(None)) => (self.history, self.position) = (None, None),
+            Some(Annotation::History(history)) => self.history = history,
+            Some(Annotation::Replaced) => self.is_replaced = true,
             None => {}
         }
     }
 
     /// Records that a command or a transaction is loaded. A `SELECT` alone has no data.
     pub fn end_batch(&mut self, has_data: bool) {
-        // A crash may cut a batch off and leave its remark. The next process begins with a `SELECT`, which voids that remark.
+        // A crash may cut a batch off and leave its annotation. The next process begins with a `SELECT`, which voids that annotation.
         let announced = self.announced.take();
         if has_data {
             self.position = announced;
@@ -150,9 +151,9 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn line(remark: &Remark) -> String {
+    fn line(annotation: &Annotation) -> String {
         let mut out = Vec::new();
-        remark.put(&mut out);
+        annotation.put(&mut out);
         String::from_utf8(out).unwrap()
     }
 
@@ -161,15 +162,15 @@ mod tests {
         let position = StreamPosition { offset: 90, database: 3 };
         let former = vec![FormerId { id: ReplicationId([0xbb; 20]), end: 9 }];
         let history = History { id: ReplicationId([0xaa; 20]), former, master: Some(("::1".to_owned(), 6379)) };
-        for (remark, text) in [
-            (Remark::Place(position), "#PLACE:90:3".to_owned()),
-            (Remark::Reached(position), "#REACHED:90:3".to_owned()),
-            (Remark::History(Some(history)), format!("#HISTORY:{},{}=9 ::1 6379", "a".repeat(40), "b".repeat(40))),
-            (Remark::History(None), "#HISTORY:".to_owned()),
-            (Remark::Replaced, "#REPLACED".to_owned()),
+        for (annotation, text) in [
+            (Annotation::Place(position), "#PLACE:90:3".to_owned()),
+            (Annotation::Reached(position), "#REACHED:90:3".to_owned()),
+            (Annotation::History(Some(history)), format!("#HISTORY:{},{}=9 ::1 6379", "a".repeat(40), "b".repeat(40))),
+            (Annotation::History(None), "#HISTORY:".to_owned()),
+            (Annotation::Replaced, "#REPLACED".to_owned()),
         ] {
-            assert_eq!(line(&remark), format!("{text}\r\n"));
-            assert_eq!(Remark::parse(line(&remark).as_bytes()), Some(remark));
+            assert_eq!(line(&annotation), format!("{text}\r\n"));
+            assert_eq!(Annotation::parse(line(&annotation).as_bytes()), Some(annotation));
         }
     }
 
@@ -177,21 +178,21 @@ mod tests {
     fn longest_history_fits_a_line_of_redis() {
         let former = vec![FormerId { id: ReplicationId([1; 20]), end: u64::MAX }; FORMER_IDS_MAX];
         let master = Some(("h".repeat(HOST_BYTES_MAX), u16::MAX));
-        let remark = Remark::History(Some(History { id: ReplicationId([2; 20]), former, master }));
-        assert!(line(&remark).len() < 1024);
-        assert_eq!(Remark::parse(line(&remark).as_bytes()), Some(remark));
+        let annotation = Annotation::History(Some(History { id: ReplicationId([2; 20]), former, master }));
+        assert!(line(&annotation).len() < 1024);
+        assert_eq!(Annotation::parse(line(&annotation).as_bytes()), Some(annotation));
     }
 
-    /// Returns the offset behind a log that begins at offset 1. Its words are remarks, `SELECT` and other commands.
+    /// Returns the offset behind a log that begins at offset 1. Its words are annotations, `SELECT` and other commands.
     fn offset_behind(log: &str) -> Option<u64> {
-        let mut place = RemarkedPlace::default();
+        let mut annotated = AnnotatedPosition::default();
         for word in format!("#HISTORY:{} #REACHED:1:0 {log}", "a".repeat(40)).split_whitespace() {
             match word.starts_with('#') {
-                true => place.remark(format!("{word}\r\n").as_bytes()),
-                false => place.end_batch(word != "SELECT"),
+                true => annotated.annotate(format!("{word}\r\n").as_bytes()),
+                false => annotated.end_batch(word != "SELECT"),
             }
         }
-        Some(place.finish()?.1?.offset)
+        Some(annotated.finish()?.1?.offset)
     }
 
     #[test]
@@ -214,8 +215,8 @@ mod tests {
     proptest! {
         #[test]
         fn parser_survives_anything(name in "#(PLACE|REACHED|HISTORY):", text in "[0-9a-f:,= ]{0,100}") {
-            if let Some(remark) = Remark::parse(format!("{name}{text}\r\n").as_bytes()) {
-                prop_assert!(Remark::parse(line(&remark).as_bytes()).is_some());
+            if let Some(annotation) = Annotation::parse(format!("{name}{text}\r\n").as_bytes()) {
+                prop_assert!(Annotation::parse(line(&annotation).as_bytes()).is_some());
             }
         }
     }

@@ -1,10 +1,10 @@
-//! [`Founding`]: writes the data with which a cluster begins, at one of its nodes.
+//! [`Bootstrap`]: writes the data with which a cluster begins, at one of its nodes.
 //!
 //! ```text
 //! begin -> databases over the store of each group are filled -> finish: flush, then the log, which begins behind that data
 //! ```
 //!
-//! The engine has no log of its own, so all data goes to tables. The other nodes get it as snapshots, see [`raft::found`].
+//! The engine has no log of its own, so all data goes to tables. The other nodes get it as snapshots, see [`raft::bootstrap()`].
 //!
 //! **Invariant:** a directory with a log has all data, also after a power loss. One without a log is no cluster, and is made anew.
 //!
@@ -12,7 +12,7 @@
 
 use super::format;
 use super::frozen::Frozen;
-use super::lives::buffered;
+use super::generations::buffered;
 use super::node::LOG_DIR;
 use super::replica::Pending;
 use super::walk::MergedWalk;
@@ -22,12 +22,12 @@ use crate::command::store::{Position, Store, Walk};
 use crate::env::{Disk, Env};
 use crate::log::KeyRing;
 use crate::lsm::{Durability, Engine, Options, Value, WriteBatch};
-use crate::raft::{self, GroupId, Life, NodeConfig};
+use crate::raft::{self, Generation, GroupId, NodeConfig};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The data of a cluster that does not exist yet; see the module.
-pub struct Founding<E: Env> {
+pub struct Bootstrap<E: Env> {
     env: E,
     dir: PathBuf,
     engine: Engine<E>,
@@ -38,24 +38,24 @@ pub struct Founding<E: Env> {
 /// The store of one group.
 struct GroupStore<E: Env> {
     engine: Engine<E>,
-    life: Life,
+    generation: Generation,
 }
 
-impl<E: Env> Founding<E> {
+impl<E: Env> Bootstrap<E> {
     /// Creates an engine in the empty directory `dir`.
     ///
     /// # Errors
     /// The directory is in use, or the device fails.
-    pub fn begin(env: E, dir: &Path, options: Options, groups: usize) -> Result<Founding<E>> {
+    pub fn begin(env: E, dir: &Path, options: Options, groups: usize) -> Result<Bootstrap<E>> {
         let keys = options.encryption.clone();
         let options = Options { wal: false, durability: Durability::Buffered, error_if_exists: true, ..options };
         let engine = Engine::open_in(env.clone(), dir, options)?;
-        Ok(Founding { env, dir: dir.to_path_buf(), engine, groups, keys })
+        Ok(Bootstrap { env, dir: dir.to_path_buf(), engine, groups, keys })
     }
 
     /// Returns the store of a group.
     pub fn store(&self, group: usize) -> Arc<dyn Store> {
-        Arc::new(GroupStore { engine: self.engine.clone(), life: Life::first_of(GroupId::at(group)) })
+        Arc::new(GroupStore { engine: self.engine.clone(), generation: Generation::first_of(GroupId::at(group)) })
     }
 
     /// Makes the data durable, and the directory that of node `member`.
@@ -70,8 +70,8 @@ impl<E: Env> Founding<E> {
     fn commit(&self, member: NodeConfig) -> Result<()> {
         let (first, mut batch) = (raft::first_entry(&self.env), WriteBatch::new());
         for group in 0..self.groups {
-            let life = Life::first_of(GroupId::at(group));
-            batch.put(format::applied_key(life), format::encode_applied(first, member.nodes));
+            let generation = Generation::first_of(GroupId::at(group));
+            batch.put(format::applied_key(generation), format::encode_applied(first, member.nodes));
         }
         self.engine.write_opt(batch, buffered())?;
         if !self.env.planted("cluster_load_not_flushed") {
@@ -80,29 +80,30 @@ impl<E: Env> Founding<E> {
         let log_dir = self.dir.join(LOG_DIR);
         let made = self.env.disk().create_dir_all(&log_dir);
         made.map_err(|error| Error::io("create", &log_dir, error))?;
-        raft::found(&self.env, &log_dir, member, self.groups, self.keys.clone(), first)
+        raft::bootstrap(&self.env, &log_dir, member, self.groups, self.keys.clone(), first)
     }
 }
 
 impl<E: Env> Store for GroupStore<E> {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
-        self.engine.get(format::engine_key(self.life, key))
+        self.engine.get(format::engine_key(self.generation, key))
     }
 
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
-        let stored = self.engine.scan(format::engine_key(self.life, from), format::engine_key(self.life, to));
-        Ok(Box::new(MergedWalk::begin((self.life, stored.into_cursor()?), Vec::new(), Vec::new(), backward)?))
+        let stored =
+            self.engine.scan(format::engine_key(self.generation, from), format::engine_key(self.generation, to));
+        Ok(Box::new(MergedWalk::begin((self.generation, stored.into_cursor()?), Vec::new(), Vec::new(), backward)?))
     }
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
         writes.accepted()?;
-        let (mut batch, key) = (WriteBatch::new(), |key: &[u8]| format::engine_key(self.life, key));
+        let (mut batch, key) = (WriteBatch::new(), |key: &[u8]| format::engine_key(self.generation, key));
         for write in writes.iter() {
             match write.kind {
                 ValueKind::Put => batch.put(key(write.key), write.value),
                 ValueKind::Delete => batch.delete(key(write.key)),
                 ValueKind::RangeDelete if write.value.is_empty() => {
-                    batch.delete_range(key(write.key)..format::engine_end(self.life));
+                    batch.delete_range(key(write.key)..format::engine_end(self.generation));
                 }
                 ValueKind::RangeDelete => batch.delete_range(key(write.key)..key(write.value)),
                 kind => unreachable!("databases do not write {kind:?}"),
@@ -113,7 +114,7 @@ impl<E: Env> Store for GroupStore<E> {
         Ok(Position::default())
     }
 
-    /// Returns at once. [`Founding::finish`] makes everything durable.
+    /// Returns at once. [`Bootstrap::finish`] makes everything durable.
     fn sync_to(&self, _: Position) -> Result<()> {
         Ok(())
     }
@@ -123,7 +124,7 @@ impl<E: Env> Store for GroupStore<E> {
     }
 
     fn freeze(&self) -> Result<Arc<dyn Store>> {
-        Ok(Arc::new(Frozen { data: self.engine.snapshot(), life: self.life, pending: Pending::default() }))
+        Ok(Arc::new(Frozen { data: self.engine.snapshot(), generation: self.generation, pending: Pending::default() }))
     }
 
     fn persistent(&self) -> bool {
@@ -138,25 +139,25 @@ mod tests {
     use crate::log::test_env::TestEnv;
     use crate::raft::StoppedLog;
 
-    /// Returns whether a power loss right after a cluster was founded leaves all data.
+    /// Returns whether a power loss right after the bootstrap leaves all data.
     fn has_all(bug: Option<&'static str>) -> bool {
         let (env, dir) = (TestEnv::below(), Path::new("db"));
         bug.into_iter().for_each(|bug| env.plant(bug));
-        let founding = Founding::begin(env.clone(), dir, Options::default(), 2).unwrap();
+        let bootstrap = Bootstrap::begin(env.clone(), dir, Options::default(), 2).unwrap();
         for group in 0..2 {
             let mut writes = WriteBatch::new();
             writes.put("key", format!("of {group}"));
-            founding.store(group).write(&mut writes).unwrap();
+            bootstrap.store(group).write(&mut writes).unwrap();
         }
         let is_cluster = |env: &TestEnv| StoppedLog::open(env, &dir.join(LOG_DIR)).is_ok();
         assert!(!is_cluster(&env.fork_durable()));
-        founding.commit(NodeConfig { number: NodeId(1), nodes: 3, lanes: 1, log_bytes: 1 << 20 }).unwrap();
+        bootstrap.commit(NodeConfig { number: NodeId(1), nodes: 3, lanes: 1, log_bytes: 1 << 20 }).unwrap();
         let left = env.fork_durable();
         assert!(is_cluster(&left));
         let options = Options { wal: false, durability: Durability::Buffered, ..Options::default() };
         let engine = Engine::open_in(left, dir, options).unwrap();
         (0..2).all(|group| {
-            let store = GroupStore { engine: engine.clone(), life: Life::first_of(GroupId::at(group)) };
+            let store = GroupStore { engine: engine.clone(), generation: Generation::first_of(GroupId::at(group)) };
             store.get(b"key").unwrap().is_some_and(|value| *value == *format!("of {group}").as_bytes())
         })
     }

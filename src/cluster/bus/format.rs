@@ -1,0 +1,503 @@
+//! Format of the frames between nodes.
+//!
+//! A connection carries frames, little-endian:
+//!
+//! | size | field |
+//! |---|---|
+//! | 4 | length of the body, at most 128 MiB |
+//! | 4 | CRC-32C of what follows |
+//! | 1 | kind: 1 HELLO, 3 RAFT, 4 STATUS, 5 ASK, 6 TOLD, 7 PUBLISHED, 8 CLIENT, 9 REQUEST, 10 REPLY; others are reserved, and end the connection |
+//! | 7 | 0 |
+//! | ... | body |
+//!
+//! HELLO is the first frame in both directions: version of the protocol (4, is 1), 1 if the sender's log is new and nobody relies on it,
+//! else 0 (4), number of the sender (8), a hash (8) of the list of nodes as the sender was given it, the identity (8) of the sender's log,
+//! the one (8) that it knows the receiver's log to have, 0 if it knows none, and what the sender's clock shows (8), in milliseconds since
+//! 1970. A node refuses a peer with another list of nodes. It also refuses a peer that returns with another log, unless that log is new.
+//!
+//! Later releases append these fields to the 48 bytes, at most 1 KiB in all:
+//!
+//! | size | field |
+//! |---|---|
+//! | 4 | its protocol version: 2 knows PUBLISHED, 3 also STATUS and connections for clients, 4 also ASK and TOLD, 5 also requests, 6 also gossip and leases. Without this it is 1 |
+//! | 4 | the [`Purpose`] of the connection: 0 Raft, 1 a request, 2 a client's connection |
+//! | 8 | the number of the cluster, 0 for a node that has no cluster metadata yet |
+//! | 8 | the sender's last [`Start`] |
+//! | 8 | the last start that it has met the receiver with, 0 for none |
+//!
+//! The connecting node sends messages. The other one sends only keep-alives, as the connecting one does while it has no messages. A
+//! keep-alive is a RAFT without body.
+//!
+//! STATUS is a keep-alive of the node that accepted the connection, to a node of protocol version 3 or later. Later releases may append
+//! fields:
+//!
+//! | size | field |
+//! |---|---|
+//! | 8 | the sender's clock, in milliseconds since 1970 |
+//! | 2, 2, 2, 2 | its ports: for clients, for clients with TLS, for nodes, for the node itself; 0 for none |
+//! | 2, ... each | length and text: its IP address, its host name, the version of its program; empty if unknown |
+//! | 8 | the revision of the metadata that it has applied, 0 for none |
+//! | 4 | number of groups that it leads; each: group (4), term (8), 1 if the members match the target of that revision, else 0 (1), copies (1) |
+//! | 8, 8 | bytes of its data, free bytes on its disk |
+//! | 2, ... | length and text: its availability zone |
+//! | 1 | number of settings that have to agree; each: length (2) and name, CRC-32 of the value (4) |
+//!
+//! CLIENT passes a client's connection on to the leader. The connecting node sends it behind its HELLO: flags (1; bit 0: the client came by
+//! TLS), then the client's address and the local one, each as length (2) and text. The leader answers with a CLIENT of one byte: 1 accepts,
+//! 0 says that it does not lead. From then on both directions carry the bytes of the client's connection, without frames.
+//!
+//! REQUEST and REPLY have [a format of their own](super::request::format), and so have the [fields](super::gossip::format) that version 6
+//! appends to HELLO and STATUS.
+//!
+//! PUBLISHED is a message of a client for listeners of a channel, at any node: 0 (1), length of the channel (4), channel, message.
+//!
+//! ASK is a question to a node, and TOLD the answer, which goes back on the other connection:
+//!
+//! | size | field |
+//! |---|---|
+//! | 8 | number of the question |
+//! | 1 | ASK: 5 mark a [consistent cut](crate::cluster::cut), 7 release its replies, 8 drop its snapshots. TOLD: 0 done |
+//! | ... | ASK: the number of the cut (16). TOLD: the groups (4 each, from 0) in which it is marked |
+//!
+//! The body of RAFT is a list of [Raft messages](crate::raft::wire::format).
+
+use crate::base::checksum::crc32c;
+use crate::base::coding::{Decoder, put_u32, put_u64};
+use crate::env::NodeId;
+use crate::raft::GroupId;
+use std::collections::BTreeMap;
+
+/// Names of the first release.
+#[doc(hidden)]
+pub use self::{decode_published as decode_news, encode_published as encode_news};
+
+/// Length of a frame's head.
+pub const FRAME_HEAD_BYTES: usize = 16;
+/// The longest body.
+pub const BODY_BYTES_MAX: usize = 128 << 20;
+/// The version of the protocol.
+pub const VERSION: u32 = 1;
+
+/// The kinds of frames.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FrameKind {
+    /// Identifies the sender.
+    Hello = 1,
+    /// Raft messages.
+    Raft = 3,
+    /// The sender's clock and addresses. Send it only to nodes of [protocol version](Greeting::speaks) 3.
+    Status = 4,
+    /// A question to the receiver. Send it only to nodes of [protocol version](Greeting::speaks) 4.
+    Ask = 5,
+    /// The answer to a question.
+    Told = 6,
+    /// A message of a client for listeners of a channel. Send it only to nodes of [protocol version](Greeting::speaks) 2.
+    Published = 7,
+    /// Passes the connection of a client on.
+    Client = 8,
+    /// A request for the whole cluster. Send it only to nodes of [protocol version](Greeting::speaks) 5.
+    Request = 9,
+    /// The reply to a request. A removed node gets one without a request.
+    Reply = 10,
+}
+
+/// Returns the head of a frame with `body`.
+///
+/// # Panics
+/// It is longer than [`BODY_BYTES_MAX`].
+pub fn frame_head(kind: FrameKind, body: &[u8]) -> [u8; FRAME_HEAD_BYTES] {
+    assert!(body.len() <= BODY_BYTES_MAX, "a frame of {} bytes", body.len());
+    let checked = [kind as u8, 0, 0, 0, 0, 0, 0, 0];
+    let mut head = Vec::with_capacity(FRAME_HEAD_BYTES);
+    put_u32(&mut head, body.len() as u32);
+    put_u32(&mut head, crc32c(&[], &[&checked, body]));
+    head.extend_from_slice(&checked);
+    head.try_into().expect("the sizes of the fields")
+}
+
+/// Reads the head of a frame: its kind and the length of its body. Returns `None` if it is malformed.
+pub fn decode_frame_head(head: &[u8; FRAME_HEAD_BYTES]) -> Option<(FrameKind, usize)> {
+    let kind = match head[8..] {
+        [1, 0, 0, 0, 0, 0, 0, 0] => FrameKind::Hello,
+        [3, 0, 0, 0, 0, 0, 0, 0] => FrameKind::Raft,
+        [4, 0, 0, 0, 0, 0, 0, 0] => FrameKind::Status,
+        [5, 0, 0, 0, 0, 0, 0, 0] => FrameKind::Ask,
+        [6, 0, 0, 0, 0, 0, 0, 0] => FrameKind::Told,
+        [7, 0, 0, 0, 0, 0, 0, 0] => FrameKind::Published,
+        [8, 0, 0, 0, 0, 0, 0, 0] => FrameKind::Client,
+        [9, 0, 0, 0, 0, 0, 0, 0] => FrameKind::Request,
+        [10, 0, 0, 0, 0, 0, 0, 0] => FrameKind::Reply,
+        _ => return None,
+    };
+    let len = Decoder::new(head).u32()? as usize;
+    (len <= BODY_BYTES_MAX).then_some((kind, len))
+}
+
+/// Returns whether `body` matches the checksum in `head`.
+pub fn is_intact(head: &[u8; FRAME_HEAD_BYTES], body: &[u8]) -> bool {
+    crate::base::coding::get_u32(head, 4) == Some(crc32c(&[], &[&head[8..], body]))
+}
+
+/// Identifies the sender at the start of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Hello {
+    /// The version of the protocol that the sender uses.
+    pub version: u32,
+    /// The sender's number.
+    pub node: NodeId,
+    /// Hash of the list of nodes in the sender's settings.
+    pub list: u64,
+    /// The identity of the sender's log.
+    pub identity: u64,
+    /// Whether the log is so new that no node relies on it.
+    pub is_new: bool,
+    /// The identity of the receiver's log when the two first met; 0 if they have not.
+    pub receiver: u64,
+    /// The sender's clock, in milliseconds since 1970.
+    pub clock_ms: u64,
+}
+
+impl Hello {
+    /// Returns the body of the frame.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_u32(&mut out, self.version);
+        put_u32(&mut out, self.is_new.into());
+        put_u64(&mut out, self.node.0);
+        put_u64(&mut out, self.list);
+        put_u64(&mut out, self.identity);
+        put_u64(&mut out, self.receiver);
+        put_u64(&mut out, self.clock_ms);
+        out
+    }
+
+    /// Reads the body. Later versions may add fields at its end.
+    pub fn decode(body: &[u8]) -> Option<Hello> {
+        let mut from = Decoder::new(body);
+        let (version, is_new, node) = (from.u32()?, from.u32()? == 1, from.u64()?);
+        let (list, identity, receiver, clock_ms) = (from.u64()?, from.u64()?, from.u64()?, from.u64()?);
+        Some(Hello { version, node: NodeId(node), list, identity, is_new, receiver, clock_ms })
+    }
+}
+
+/// One start of a node: the count of its starts, and 32 random bits. A directory restored from an older copy lacks the latest starts, so
+/// other nodes detect it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Start(pub u64);
+
+impl Start {
+    /// Returns the start after this one.
+    pub fn next(self, chance: u64) -> Start {
+        Start((self.count() + 1) << 32 | chance >> 32)
+    }
+
+    /// Returns the number of starts, including this one.
+    pub fn count(self) -> u64 {
+        self.0 >> 32
+    }
+}
+
+const HELLO_BYTES: usize = 48;
+/// The length of a [`Hello`] with its [`Greeting`].
+pub(super) const GREETED_BYTES: usize = HELLO_BYTES + 32;
+
+/// The purpose of a connection between nodes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Purpose {
+    /// It carries Raft messages and published messages.
+    #[default]
+    Raft = 0,
+    /// It carries requests and their replies.
+    Request = 1,
+    /// It carries the bytes of a client that is passed on.
+    Client = 2,
+}
+
+/// The fields after a [`Hello`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Greeting {
+    /// The version of the messages that the sender understands.
+    pub speaks: u32,
+    /// The purpose of the connection.
+    pub purpose: Purpose,
+    /// The number of the sender's cluster, 0 if it has no cluster metadata yet.
+    pub cluster: u64,
+    /// The sender's last start, 0 if it has none.
+    pub start: Start,
+    /// The last start of the receiver that the sender knows, 0 for none.
+    pub met: Start,
+}
+
+impl Greeting {
+    /// The value for a program that sends no greeting.
+    pub const SILENT: Greeting =
+        Greeting { speaks: 1, purpose: Purpose::Raft, cluster: 0, start: Start(0), met: Start(0) };
+    /// The protocol version of this program.
+    pub const PROTOCOL_VERSION: u32 = 6;
+
+    /// Appends the fields to a [`Hello`].
+    pub fn put(&self, hello: &mut Vec<u8>) {
+        assert_eq!(hello.len(), HELLO_BYTES, "it stands behind a hello");
+        put_u32(hello, self.speaks);
+        put_u32(hello, self.purpose as u32);
+        [self.cluster, self.start.0, self.met.0].iter().for_each(|number| put_u64(hello, *number));
+    }
+
+    /// Reads the fields after the [`Hello`] in `body`.
+    pub fn decode(body: &[u8]) -> Greeting {
+        let read = || {
+            let mut from = Decoder::new(body.get(HELLO_BYTES..)?);
+            let (speaks, purpose, cluster) = (from.u32()?, from.u32()?, from.u64()?);
+            let purposes = [Purpose::Raft, Purpose::Request, Purpose::Client];
+            let purpose = purposes.into_iter().find(|known| *known as u32 == purpose).unwrap_or_default();
+            Some(Greeting { speaks, purpose, cluster, start: Start(from.u64()?), met: Start(from.u64()?) })
+        };
+        read().unwrap_or(Greeting::SILENT)
+    }
+}
+
+/// The clock and the addresses of a node, as it tells them to others.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Status {
+    /// The sender's clock, in milliseconds since 1970.
+    pub clock_ms: u64,
+    /// Its port for clients; 0 for none.
+    pub port: u16,
+    /// Its port for clients that use TLS; 0 for none.
+    pub tls_port: u16,
+    /// Its port for other nodes.
+    pub link_port: u16,
+    /// Its port for those who ask the node itself; 0 for none.
+    pub node_port: u16,
+    /// Its IP address for clients; empty if it does not know one.
+    pub ip: String,
+    /// Its host name; empty for none.
+    pub hostname: String,
+    /// The version of its program.
+    pub program: String,
+    /// The revision of the metadata that it has applied, 0 for none.
+    pub roster: u64,
+    /// The groups that it leads.
+    pub leads: Vec<LedGroup>,
+    /// The bytes of its data.
+    pub used_bytes: u64,
+    /// The free bytes on its disk.
+    pub free_bytes: u64,
+    /// Its availability zone; empty for none.
+    pub zone: String,
+    /// Checksums of the settings that all nodes should have alike, by name. The first 255 are sent.
+    pub settings: BTreeMap<String, u32>,
+}
+
+/// A group that the sender of a [`Status`] leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LedGroup {
+    /// The number of the group.
+    pub group: GroupId,
+    /// The leader's term.
+    pub term: u64,
+    /// Whether the members match the target in the sender's metadata.
+    pub is_settled: bool,
+    /// The voters that the sender reaches, itself included.
+    pub copies: u8,
+}
+
+impl Status {
+    /// Returns the body of the frame.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        put_u64(&mut out, self.clock_ms);
+        let ports = [self.port, self.tls_port, self.link_port, self.node_port];
+        ports.iter().for_each(|port| out.extend_from_slice(&port.to_le_bytes()));
+        [&self.ip, &self.hostname, &self.program].iter().for_each(|text| put_text(&mut out, text));
+        put_u64(&mut out, self.roster);
+        put_u32(&mut out, self.leads.len() as u32);
+        for led in &self.leads {
+            put_u32(&mut out, led.group.0);
+            put_u64(&mut out, led.term);
+            out.extend_from_slice(&[led.is_settled.into(), led.copies]);
+        }
+        [self.used_bytes, self.free_bytes].iter().for_each(|bytes| put_u64(&mut out, *bytes));
+        put_text(&mut out, &self.zone);
+        let count = u8::try_from(self.settings.len()).unwrap_or(u8::MAX);
+        out.push(count);
+        for (name, checksum) in self.settings.iter().take(count.into()) {
+            put_text(&mut out, name);
+            put_u32(&mut out, *checksum);
+        }
+        out
+    }
+
+    /// Reads the body. Returns `None` if it is malformed.
+    pub fn decode(body: &[u8]) -> Option<Status> {
+        Status::take(&mut Decoder::new(body))
+    }
+
+    pub(super) fn take(from: &mut Decoder<'_>) -> Option<Status> {
+        let clock_ms = from.u64()?;
+        let (port, tls_port, link_port, node_port) = (from.u16()?, from.u16()?, from.u16()?, from.u16()?);
+        let (ip, hostname, program) = (take_text(from)?, take_text(from)?, take_text(from)?);
+        let mut status =
+            Status { clock_ms, port, tls_port, link_port, node_port, ip, hostname, program, ..Status::default() };
+        if !from.is_empty() {
+            status.roster = from.u64()?;
+            for _ in 0..from.u32()? {
+                let (group, term, is_settled) = (GroupId(from.u32()?), from.u64()?, from.u8()? == 1);
+                status.leads.push(LedGroup { group, term, is_settled, copies: from.u8()? });
+            }
+            (status.used_bytes, status.free_bytes, status.zone) = (from.u64()?, from.u64()?, take_text(from)?);
+        }
+        for _ in 0..from.u8().unwrap_or(0) {
+            status.settings.insert(take_text(from)?, from.u32()?);
+        }
+        Some(status)
+    }
+}
+
+/// A client whose connection another node passes on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PassedClient {
+    /// Whether the client uses TLS.
+    pub has_tls: bool,
+    /// The client's address.
+    pub peer: String,
+    /// The address that it has connected to.
+    pub local: String,
+    /// Whether a receiver that does not lead may pass it on to the leader, since the sender cannot reach that one.
+    pub may_detour: bool,
+}
+
+impl PassedClient {
+    /// Returns the body of the frame.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = vec![u8::from(self.has_tls) | u8::from(self.may_detour) << 1];
+        [&self.peer, &self.local].iter().for_each(|text| put_text(&mut out, text));
+        out
+    }
+
+    /// Reads the body. Returns `None` if it is malformed.
+    pub fn decode(body: &[u8]) -> Option<PassedClient> {
+        let mut from = Decoder::new(body);
+        let flags = from.u8()?;
+        let (has_tls, may_detour) = (flags & 1 != 0, flags & 2 != 0);
+        Some(PassedClient { has_tls, peer: take_text(&mut from)?, local: take_text(&mut from)?, may_detour })
+    }
+}
+
+/// The longest text in a frame, in bytes.
+const TEXT_BYTES_MAX: usize = 255;
+
+/// Appends a text, cut off at [`TEXT_BYTES_MAX`].
+pub(super) fn put_text(out: &mut Vec<u8>, text: &str) {
+    let text = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
+    out.extend_from_slice(&(text.len() as u16).to_le_bytes());
+    out.extend_from_slice(text.as_bytes());
+}
+
+/// Reads a text without control characters.
+pub(super) fn take_text(from: &mut Decoder<'_>) -> Option<String> {
+    let len = usize::from(from.u16()?);
+    let text = std::str::from_utf8(from.take(len)?).ok()?;
+    (len <= TEXT_BYTES_MAX && !text.contains(char::is_control)).then(|| text.to_owned())
+}
+
+/// Returns the body of ASK or TOLD: the number of the question, its kind or the outcome, and data.
+pub fn encode_ask(number: u64, kind: u8, data: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    put_u64(&mut out, number);
+    out.push(kind);
+    out.extend_from_slice(data);
+    out
+}
+
+/// Reads ASK or TOLD. Returns `None` if it is malformed.
+pub fn decode_ask(body: &[u8]) -> Option<(u64, u8, &[u8])> {
+    let mut from = Decoder::new(body);
+    Some((from.u64()?, from.u8()?, from.rest()))
+}
+
+/// Returns the body of PUBLISHED.
+///
+/// # Panics
+/// The channel has 4 GiB.
+pub fn encode_published(channel: &[u8], message: &[u8]) -> Vec<u8> {
+    let mut out = vec![0];
+    put_u32(&mut out, u32::try_from(channel.len()).expect("a channel below 4 GiB"));
+    out.extend_from_slice(channel);
+    out.extend_from_slice(message);
+    out
+}
+
+/// Reads PUBLISHED: channel and message. Returns `None` for an unknown kind.
+pub fn decode_published(body: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut from = Decoder::new(body);
+    let (kind, len) = (from.u8()?, from.u32()? as usize);
+    let channel = from.take(len)?;
+    (kind == 0).then_some((channel, from.rest()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn a_changed_frame_is_noticed() {
+        let hello =
+            Hello { version: VERSION, node: NodeId(3), list: 99, identity: 7, is_new: true, receiver: 0, clock_ms: 1 };
+        let mut body = hello.encode();
+        let head = frame_head(FrameKind::Hello, &body);
+        assert_eq!(decode_frame_head(&head), Some((FrameKind::Hello, body.len())));
+        assert!(is_intact(&head, &body));
+        assert_eq!(Hello::decode(&body), Some(hello));
+        body[8] ^= 1;
+        assert!(!is_intact(&head, &body));
+    }
+
+    #[test]
+    fn a_released_program_greets_and_is_greeted() {
+        let hello =
+            Hello { version: VERSION, node: NodeId(3), list: 9, identity: 7, is_new: false, receiver: 0, clock_ms: 1 };
+        let mut body = hello.encode();
+        assert_eq!(Greeting::decode(&body), Greeting::SILENT);
+        let (purpose, start) = (Purpose::Client, Start(7).next(u64::MAX));
+        let greeting = Greeting { speaks: 2, purpose, cluster: 5, start, met: Start(9) };
+        greeting.put(&mut body);
+        // Released programs ignore the fields after the `Hello`.
+        assert_eq!((Hello::decode(&body), Greeting::decode(&body)), (Some(hello), greeting));
+        assert_eq!((greeting.start.count(), greeting.start.0 as u32), (1, u32::MAX));
+        assert_eq!(decode_published(&encode_published(b"room", b"hi")), Some((&b"room"[..], &b"hi"[..])));
+        assert_eq!(decode_published(&[1, 0, 0, 0, 0]), None);
+        assert_eq!(decode_ask(&encode_ask(9, 5, b"id")), Some((9, 5, &b"id"[..])));
+        assert_eq!(decode_ask(&[0; 8]), None);
+    }
+
+    #[test]
+    fn a_status_arrives_as_it_was_sent() {
+        let (ip, hostname, program) = ("10.0.0.1".to_owned(), "db1".to_owned(), "0.1.0".to_owned());
+        let (port, link_port, node_port) = (6379, 16_379, 26_379);
+        let leads = vec![LedGroup { group: GroupId(3), term: 5, is_settled: true, copies: 3 }];
+        let earlier = Status { clock_ms: 7, port, link_port, node_port, ip, hostname, program, ..Status::default() };
+        let (zone, settings) = ("a".to_owned(), [("b".to_owned(), 11)].into());
+        let status = Status { roster: 8, leads, used_bytes: 9, free_bytes: 10, zone, settings, ..earlier.clone() };
+        let body = status.encode();
+        assert_eq!(Status::decode(&[&body[..], b"later"].concat()), Some(status.clone()));
+        assert_eq!(Status::decode(&body[..body.len() - 1]), None);
+        // Earlier versions end with the texts.
+        assert_eq!(Status::decode(&body[..body.len() - 53]), Some(earlier));
+        let peer = "10.0.0.9:4711".to_owned();
+        for (has_tls, may_detour) in [(true, false), (false, true)] {
+            let client = PassedClient { has_tls, peer: peer.clone(), local: String::new(), may_detour };
+            assert_eq!(PassedClient::decode(&client.encode()), Some(client));
+        }
+        let forged = PassedClient { peer: "a\r\nb".to_owned(), ..PassedClient::default() };
+        assert_eq!(PassedClient::decode(&forged.encode()), None, "it would forge lines of CLIENT LIST");
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_refused_or_read(bytes in proptest::collection::vec(any::<u8>(), 0..120)) {
+            let _ = (Status::decode(&bytes), PassedClient::decode(&bytes));
+        }
+    }
+}
