@@ -9,6 +9,7 @@
 use crate::chooser::Salted;
 use serde::{Deserialize, Serialize};
 use std::fmt;
+use std::ops::Range;
 
 /// The number of a step, which identifies its writes.
 pub type StepId = u32;
@@ -112,6 +113,25 @@ pub trait Work: Clone + 'static {
             steps.insert(at, Step::Reopen(Self::End::default()));
         }
     }
+}
+
+/// Draws a step for each of `ids`. One in `reopen_one_in` is a barrier that `end` draws; `op` draws each other one, for one of `clients` clients.
+pub(super) fn draw<Op, End>(
+    random: &mut Salted,
+    ids: Range<StepId>,
+    clients: u64,
+    reopen_one_in: u64,
+    end: impl Fn(&mut Salted) -> End,
+    mut op: impl FnMut(&mut Salted, u64) -> Op,
+) -> Vec<Step<Op, End>> {
+    let step = |id| {
+        if random.below(reopen_one_in) == 1 {
+            return Step::Reopen(end(random));
+        }
+        let client = random.below(clients);
+        Step::Client { id, client: client as u8, op: op(random, client) }
+    };
+    ids.map(step).collect()
 }
 
 /// The steps between two barriers.

@@ -2,9 +2,10 @@
 //!
 //! Every seed disables some kinds of operations completely and weighs the others at random.
 
-use super::case::{AofOptions, Bound, End, Follower, LogPosition, ManifestOutcome, Op, Step, Strategy, Wait, Workload};
+use super::case::{AofOptions, Bound, End, Follower, LogPosition, ManifestOutcome, Op, Strategy, Wait, Workload};
 use super::record::RECORD_BYTES_MIN;
 use crate::chooser::Salted;
+use crate::profile::steps;
 
 /// The kinds of operations, in the order of their weights.
 const KINDS: usize = 15;
@@ -30,16 +31,9 @@ pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
     let reopen_one_in = [8, 25, 100, u64::MAX][random.below(4) as usize];
     let readers = if clients > 1 { random.below(clients) } else { 0 };
     let tamper_one_in = [4, 12, u64::MAX, u64::MAX][random.below(4) as usize];
-    let mut steps = Vec::with_capacity(count as usize);
-    for id in 0..count {
-        if random.below(reopen_one_in) == 1 {
-            steps.push(Step::Reopen(end(&mut random, tamper_one_in)));
-            continue;
-        }
-        let client = random.below(clients);
-        let op = op(&mut random, &mix, client < readers);
-        steps.push(Step::Client { id: id as u32 + 1, client: client as u8, op });
-    }
+    let end = |random: &mut Salted| end(random, tamper_one_in);
+    let op = |random: &mut Salted, client| op(random, &mix, client < readers);
+    let steps = steps::draw(&mut random, 1..count as u32 + 1, clients, reopen_one_in, end, op);
     let followers = (0..[0, 0, 1, 2][random.below(4) as usize]).map(|_| Follower {
         from: position(&mut random, &mix),
         written: random.below(100) < mix.written_percent,

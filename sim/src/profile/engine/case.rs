@@ -1,6 +1,7 @@
 //! The workload of the process under test: options, keys and a flat list of steps. It is plain data, so all of it can shrink.
 
 use super::value::{Filter, KeyId, KeyShape, Keys, VALUE_BYTES_MIN};
+use crate::chooser::Salted;
 use crate::profile::steps::{self, Ending, Work};
 use aidb::KeyRing;
 use aidb::lsm::merge::Append;
@@ -178,6 +179,12 @@ pub struct End {
     pub close: bool,
     /// Whether the machine loses power before the next start.
     pub power_loss: bool,
+}
+
+impl End {
+    pub(in crate::profile) fn draw(random: &mut Salted) -> End {
+        End { close: random.below(3) != 0, power_loss: random.below(2) == 0 }
+    }
 }
 
 impl Ending for End {

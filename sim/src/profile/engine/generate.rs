@@ -6,6 +6,7 @@
 use super::case::{End, EngineOptions, Level, Op, Scan, Step, Walk, Workload, Write};
 use super::value::{KeyId, KeyShape, StepId, VALUE_BYTES_MIN};
 use crate::chooser::Salted;
+use crate::profile::steps;
 use crate::profile::steps::Work;
 
 /// The size of the generated workloads.
@@ -37,8 +38,7 @@ struct Mix {
 /// Builds the workload of `seed`.
 pub(super) fn workload(seed: u64, size: Size) -> Workload {
     let mut random = Salted::new(seed ^ 0x776f_726b_6c6f_6164);
-    let key_shape = [KeyShape::Short, KeyShape::Short, KeyShape::LongPrefix, KeyShape::Grouped, KeyShape::Binary]
-        [random.below(5) as usize];
+    let key_shape = KeyShape::draw(&mut random);
     let keys = [4, 12, 40, 40, 120, 300][random.below(6) as usize];
     let options = options(&mut random, seed);
     let mix = mix(&mut random, keys, options.memtable_bytes as u64);
@@ -46,17 +46,8 @@ pub(super) fn workload(seed: u64, size: Size) -> Workload {
     let count = 10 + random.below(size.steps_max);
     let reopen_one_in = [10, 40, 200, u64::MAX][random.below(4) as usize];
     let readers = if clients > 1 { random.below(clients) } else { 0 };
-    let mut steps = Vec::with_capacity(count as usize);
-    for id in 0..count {
-        if random.below(reopen_one_in) == 1 {
-            let end = End { close: random.below(3) != 0, power_loss: random.below(2) == 0 };
-            steps.push(Step::Reopen(end));
-            continue;
-        }
-        let client = random.below(clients);
-        let op = op(&mut random, &mix, client < readers);
-        steps.push(Step::Client { id: id as u32, client: client as u8, op });
-    }
+    let op = |random: &mut Salted, client| op(random, &mix, client < readers);
+    let steps = steps::draw(&mut random, 0..count as u32, clients, reopen_one_in, End::draw, op);
     let mut workload = Workload { options, key_shape, keys: keys as KeyId, steps };
     make_merges(&mut workload, seed);
     delete_ranges(&mut workload.steps, &mix, seed);

@@ -11,6 +11,7 @@
 //! An operand of a merge has the same form, with the highest bit of the length set. Merging appends. So a merged value shows its base and
 //! its operands, in order.
 
+use crate::chooser::Salted;
 pub use crate::profile::steps::StepId;
 use aidb::base::coding::{Decoder, put_u32, put_u64};
 use aidb::base::hash::hash64;
@@ -85,6 +86,13 @@ pub enum KeyShape {
     Grouped,
     /// One to six bytes out of 0x00, 0x01, 0x7f, 0xfe and 0xff, where keys are prefixes of one another.
     Binary,
+}
+
+impl KeyShape {
+    pub(in crate::profile) fn draw(random: &mut Salted) -> KeyShape {
+        use KeyShape::{Binary, Grouped, LongPrefix, Short};
+        [Short, Short, LongPrefix, Grouped, Binary][random.below(5) as usize]
+    }
 }
 
 /// The sorted keys of a run.

@@ -1,11 +1,12 @@
 //! Builds a workload from a seed: few keys of each type, so that batches conflict, and long collections, so that all encodings occur.
 
-use super::case::{DATABASES, Op, Step, Storage, Workload};
+use super::case::{DATABASES, Op, Storage, Workload};
 use super::commands::{any_key, commands, waiting};
 use super::habits::Habit;
 use crate::chooser::Salted;
 use crate::profile::engine::case::End;
 use crate::profile::engine::generate::options;
+use crate::profile::steps;
 use crate::roll;
 
 /// The kinds of operations, in the order of their weights: batch, exec, maintain, clock, sync, flush, compact, sleep, wait, save,
@@ -55,20 +56,11 @@ pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
     }
     let count = 10 + random.below(steps_max);
     let reopen_one_in = [15, 60, u64::MAX, u64::MAX][random.below(4) as usize];
-    let mut steps = Vec::with_capacity(count as usize);
-    for id in 0..count {
-        if random.below(reopen_one_in) == 1 {
-            let end = End { close: random.below(3) != 0, power_loss: random.below(2) == 0 };
-            steps.push(Step::Reopen(end));
-            continue;
-        }
-        let client = random.below(clients) as u8;
-        let op = match &mut habit {
-            Some(habit) if random.below(20) > 0 => habit.op(&mut random),
-            _ => op(&mut random, &mix),
-        };
-        steps.push(Step::Client { id: id as u32, client, op });
-    }
+    let op = |random: &mut Salted, _| match &mut habit {
+        Some(habit) if random.below(20) > 0 => habit.op(random),
+        _ => op(random, &mix),
+    };
+    let steps = steps::draw(&mut random, 0..count as u32, clients, reopen_one_in, End::draw, op);
     Workload { storage, options, steps }
 }
 

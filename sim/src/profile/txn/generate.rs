@@ -6,6 +6,7 @@ use crate::chooser::Salted;
 use crate::profile::engine::case::{End, Level, Scan, Walk, Write};
 use crate::profile::engine::generate::options;
 use crate::profile::engine::value::{KeyId, KeyShape, VALUE_BYTES_MIN};
+use crate::profile::steps;
 
 /// The kinds of operations of a client, in the order of their weights: transaction, batch, audit, flush, compact, persist, sleep.
 const OPS: [u64; 7] = [60, 10, 6, 4, 1, 3, 4];
@@ -28,25 +29,15 @@ struct Mix {
 /// Builds the workload of `seed`, with `steps_max` steps at most.
 pub(super) fn workload(seed: u64, steps_max: u64) -> Workload {
     let mut random = Salted::new(seed ^ 0x74_7861_6374);
-    let key_shape = [KeyShape::Short, KeyShape::Short, KeyShape::LongPrefix, KeyShape::Grouped, KeyShape::Binary]
-        [random.below(5) as usize];
+    let key_shape = KeyShape::draw(&mut random);
     let keys = [6, 9, 16, 16, 30, 60][random.below(6) as usize];
     let options = options(&mut random, seed);
     let mix = mix(&mut random, keys);
     let clients = [1, 2, 2, 3, 3, 4, 6][random.below(7) as usize];
     let count = 10 + random.below(steps_max);
     let reopen_one_in = [15, 60, u64::MAX, u64::MAX][random.below(4) as usize];
-    let mut steps = Vec::with_capacity(count as usize);
-    for id in 0..count {
-        if random.below(reopen_one_in) == 1 {
-            let end = End { close: random.below(3) != 0, power_loss: random.below(2) == 0 };
-            steps.push(Step::Reopen(end));
-            continue;
-        }
-        let client = random.below(clients) as u8;
-        let op = op(&mut random, &mix);
-        steps.push(Step::Client { id: id as u32, client, op });
-    }
+    let mut steps =
+        steps::draw(&mut random, 0..count as u32, clients, reopen_one_in, End::draw, |random, _| op(random, &mix));
     count_instead(seed, &mut steps);
     Workload { options, key_shape, keys: keys as KeyId, steps }
 }
