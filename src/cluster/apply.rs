@@ -10,6 +10,7 @@ use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::env::Env;
 use crate::lsm::WriteBatch;
+use crate::planted;
 use crate::raft::{Entry, EntryId, Generation, LeaderTerm, Members, SnapshotReader, StateMachine};
 use ::bytes::Bytes;
 use std::collections::VecDeque;
@@ -41,15 +42,15 @@ impl<E: Env> ReplicaStore<E> {
         let mut batch = WriteBatch::new();
         entries.iter().try_for_each(|entry| self.add(&mut batch, entry))?;
         let Some(last) = entries.last().map(|entry| entry.mark) else { return Ok(()) };
-        if self.engine.env().planted("raft_applied_apart") {
+        planted!(self.engine.env(), "raft_applied_apart" => {
             self.engine.write_opt(std::mem::take(&mut batch), buffered())?;
-        }
+        });
         let unchanged =
             || Ok::<_, Error>(self.members(self.generation())?.unwrap_or_else(|| Members::initial(self.nodes)));
-        if members.changed_at() == last.index && self.engine.env().planted("raft_members_apart_from_applied") {
+        planted!(self.engine.env(), "raft_members_apart_from_applied" => if members.changed_at() == last.index {
             batch.put(format::applied_key(self.generation()), Applied { last, members: unchanged()? }.encode());
             self.engine.write_opt(std::mem::take(&mut batch), buffered())?;
-        }
+        });
         let members = if members.changed_at() > last.index { unchanged()? } else { members.clone() };
         batch.put(format::applied_key(self.generation()), Applied { last, members }.encode());
         let commit = self.engine.write_opt(batch, buffered())?;
@@ -132,8 +133,9 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
         entries = &entries[entries.partition_point(|entry| entry.mark.index <= applied)..];
         let cut = |entry: &Entry| format::decode_cut(&entry.data);
         while let Some((at, id)) = entries.iter().enumerate().find_map(|(at, entry)| Some((at, cut(entry)?))) {
-            let is_divided = !self.engine.env().planted("cluster_moment_in_batch");
-            let (before, behind) = entries.split_at(if is_divided { at + 1 } else { entries.len() });
+            let end = at + 1;
+            planted!(self.engine.env(), "cluster_moment_in_batch" => let end = entries.len());
+            let (before, behind) = entries.split_at(end);
             self.apply_batch(before, members)?;
             self.cuts.reached(self.group, id, self.is_leading(), || self.applied_data());
             entries = behind;

@@ -22,7 +22,8 @@ use crate::command::store::{Position, Store, Walk};
 use crate::env::{Disk, Env};
 use crate::log::KeyRing;
 use crate::lsm::{Durability, Engine, Options, Value, WriteBatch};
-use crate::raft::{self, Generation, GroupId, NodeConfig};
+use crate::planted;
+use crate::raft::{self, EntryId, Generation, GroupId, NodeConfig};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -74,9 +75,12 @@ impl<E: Env> Bootstrap<E> {
             batch.put(format::applied_key(generation), format::encode_applied(first, member.nodes));
         }
         self.engine.write_opt(batch, buffered())?;
-        if !self.env.planted("cluster_load_not_flushed") {
-            self.engine.flush()?;
-        }
+        planted!(self.env, "cluster_load_not_flushed" => return self.create_log(member, first));
+        self.engine.flush()?;
+        self.create_log(member, first)
+    }
+
+    fn create_log(&self, member: NodeConfig, first: EntryId) -> Result<()> {
         let log_dir = self.dir.join(LOG_DIR);
         let made = self.env.disk().create_dir_all(&log_dir);
         made.map_err(|error| Error::io("create", &log_dir, error))?;

@@ -25,6 +25,7 @@
 use super::Node;
 use crate::command::store::Store;
 use crate::env::{Env, Mono, Mutex};
+use crate::planted;
 use crate::raft::{Confirmation, OnConfirmed};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -179,7 +180,8 @@ impl<E: Env> Node<E> {
     /// Returns until when the replies of a group are held back; `None` if they may leave.
     pub fn holds_replies(&self, group: usize) -> Option<Mono> {
         let cuts = self.cuts();
-        if !cuts.holds.load(Ordering::Acquire) || cuts.env.planted("cluster_moment_not_held") {
+        planted!(cuts.env, "cluster_moment_not_held" => return None);
+        if !cuts.holds.load(Ordering::Acquire) {
             return None;
         }
         let now = cuts.env.now();

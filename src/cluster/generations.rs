@@ -9,6 +9,7 @@ use super::replica::ReplicaStore;
 use crate::base::Result;
 use crate::env::Env;
 use crate::lsm::{Durability, Engine, Snapshot, WriteBatch, WriteOptions};
+use crate::planted;
 use crate::raft::{EntryId, Generation, GroupId, SnapshotReader};
 use ::bytes::Bytes;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -56,15 +57,16 @@ struct GenerationReader<E: Env> {
     data: Snapshot<E>,
     generation: Generation,
     part_bytes: usize,
-    /// A planted bug.
-    loses_joints: bool,
+    env: E,
 }
 
 impl<E: Env> SnapshotReader for GenerationReader<E> {
     fn read(&self, from: &[u8]) -> Result<Bytes> {
         let mut part = format::begin_entry();
-        let entries = self.data.range(format::engine_key(self.generation, from)..format::engine_end(self.generation));
-        for entry in entries.skip(usize::from(self.loses_joints && !from.is_empty())) {
+        let mut entries =
+            self.data.range(format::engine_key(self.generation, from)..format::engine_end(self.generation));
+        planted!(self.env, "raft_part_begins_late" => if !from.is_empty() { entries.next(); });
+        for entry in &mut entries {
             let entry = entry?;
             format::put_write(&mut part, Write::Put(&entry.key[GENERATION_BYTES..], &entry.value));
             if part.len() >= self.part_bytes {
@@ -105,9 +107,8 @@ impl<E: Env> ReplicaStore<E> {
     pub(super) fn begin_generation(&self, generation: Generation) -> Result<()> {
         self.numbers.0.fetch_max(generation.0, Ordering::Relaxed);
         let before = self.generation();
-        if !self.engine.env().planted("raft_old_life_applied") {
-            self.generation.store(generation.0, Ordering::Release);
-        }
+        self.generation.store(generation.0, Ordering::Release);
+        planted!(self.engine.env(), "raft_old_life_applied" => self.generation.store(before.0, Ordering::Release));
         if before == generation {
             return Ok(());
         }
@@ -128,8 +129,7 @@ impl<E: Env> ReplicaStore<E> {
     pub(super) fn hold_generation(&self) -> impl SnapshotReader + use<E> {
         let env = self.engine.env();
         let part_bytes = env.limit("cluster.part_bytes", PART_BYTES) as usize;
-        let loses_joints = env.planted("raft_part_begins_late");
-        GenerationReader { data: self.engine.snapshot(), generation: self.generation(), part_bytes, loses_joints }
+        GenerationReader { data: self.engine.snapshot(), generation: self.generation(), part_bytes, env: env.clone() }
     }
 
     /// Adds a part of a snapshot to `generation`. Returns where the next part begins. After the last, empty one all parts are durable.

@@ -28,6 +28,7 @@ use crate::base::{Error, Result};
 use crate::command::store::{MemoryStore, Position, Store, Walk};
 use crate::env::{Env, Mutex, RwLock};
 use crate::lsm::{Engine, Value, WriteBatch};
+use crate::planted;
 use crate::raft::{Entry, Generation, GroupId, LeaderTerm, not_leader};
 use ::bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque, btree_map};
@@ -234,11 +235,9 @@ impl<E: Env> ReplicaStore<E> {
     }
 
     fn begin_phase(&self, pending: &mut Pending, phase: Phase) {
-        let planted = |name| self.engine.env().planted(name);
-        match planted("raft_unknown_repeated") {
-            false if !planted("raft_pending_survives_lead") => pending.begin(phase),
-            repeats => pending.begin_with_old(phase, repeats),
-        }
+        planted!(self.engine.env(), "raft_unknown_repeated" => return pending.begin_with_old(phase, true));
+        planted!(self.engine.env(), "raft_pending_survives_lead" => return pending.begin_with_old(phase, false));
+        pending.begin(phase);
     }
 
     /// Shows the data of `generation` with the writes of `entries` on top, for a stopped node. They never reach the engine.

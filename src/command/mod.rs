@@ -127,28 +127,36 @@ pub const COMMANDS: &[&[Command]] = &[
 /// and in kept cases.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cmd_count_outside_stripe", "a batch counts its keys where others do, whose lock it does not hold"),
-    ("cmd_due_field_shown", "a field whose time has come is seen until it is removed in passing"),
     ("cmd_due_fields_forgotten", "maintenance that leaves some expired fields of a hash does not come back for them"),
     ("cmd_elements_written_first", "elements are in the store before the rest of their batch"),
-    ("cmd_epoch_reused", "a flushed database gets an epoch that another one has"),
-    ("cmd_expired_written_to", "a write takes a key whose time has come for alive"),
-    ("cmd_expiry_unlogged", "the command log does not hear that a key has expired"),
-    ("cmd_fence_count_lost", "a page of a sorted set that is split counts one entry less than it has"),
     ("cmd_flush_keeps_range", "what a flush leaves behind is not deleted"),
     ("cmd_id_before_mark", "ids are given out before the store has a bound above them"),
     ("cmd_leaver_served", "a client that has left is served until it is out of the queues of its keys"),
-    ("cmd_list_end_stale", "the end of a list that is kept in memory has an element that was replaced"),
-    ("cmd_open_page_stale", "a page of a sorted set that is kept in memory for its end does not get new entries"),
-    ("cmd_page_copied_short", "a worn page of a sorted set is copied without its first entry"),
     ("cmd_refusal_untold", "what was replied stands although the store refused the batch"),
     ("cmd_reply_before_sync", "a write is called durable before it is"),
-    ("cmd_sample_stale", "a random draw takes a member that was kept in memory and has left the set since"),
     ("cmd_served_wake_nobody", "a key that a served client has filled is served to nobody"),
-    ("cmd_stretch_miscounted", "an element that is pushed into an uneven stretch of a list is not counted there"),
     ("cmd_waiter_jumps_queue", "who waits for a key comes before those that were there"),
     ("cmd_waiter_lost", "who waits joins the queue when others have had the key already"),
     ("cmd_watch_after_unlock", "a watch is raised when others have had the key already"),
 ];
+
+/// As [`PLANTED_BUGS`], for the code of commands. That code is compiled once for all environments, so only a build with debug assertions
+/// has these bugs.
+pub const HANDLER_PLANTED_BUGS: &[(&str, &str)] = &[
+    ("cmd_due_field_shown", "a field whose time has come is seen until it is removed in passing"),
+    ("cmd_epoch_reused", "a flushed database gets an epoch that another one has"),
+    ("cmd_expired_written_to", "a write takes a key whose time has come for alive"),
+    ("cmd_expiry_unlogged", "the command log does not hear that a key has expired"),
+    ("cmd_fence_count_lost", "a page of a sorted set that is split counts one entry less than it has"),
+    ("cmd_list_end_stale", "the end of a list that is kept in memory has an element that was replaced"),
+    ("cmd_open_page_stale", "a page of a sorted set that is kept in memory for its end does not get new entries"),
+    ("cmd_page_copied_short", "a worn page of a sorted set is copied without its first entry"),
+    ("cmd_sample_stale", "a random draw takes a member that was kept in memory and has left the set since"),
+    ("cmd_stretch_miscounted", "an element that is pushed into an uneven stretch of a list is not counted there"),
+];
+
+/// Whether this build has the [`HANDLER_PLANTED_BUGS`].
+pub const HAS_HANDLER_BUGS: bool = cfg!(any(test, debug_assertions));
 
 /// Bugs of databases that follow a master, each with its effect. Scenarios of the simulator find them.
 pub const FOLLOW_PLANTED_BUGS: &[(&str, &str)] = &[

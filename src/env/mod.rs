@@ -66,6 +66,11 @@ pub trait Env: Clone + Send + Sync + 'static {
     /// The file system.
     type Disk: Disk;
 
+    /// Whether a test can switch [planted bugs](Env::planted) on. Code that asks through a virtual call checks this first, so that the
+    /// compiler removes its bugs.
+    #[doc(hidden)]
+    const HAS_PLANTED_BUGS: bool = true;
+
     /// Returns the disk.
     fn disk(&self) -> &Self::Disk;
 

@@ -62,6 +62,8 @@ impl Env for StdEnv {
     type Join = StdJoin;
     type Disk = StdDisk;
 
+    const HAS_PLANTED_BUGS: bool = cfg!(any(test, debug_assertions));
+
     fn disk(&self) -> &StdDisk {
         &StdDisk
     }

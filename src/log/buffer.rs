@@ -28,6 +28,7 @@ use super::types::{Append, Appended, Find, LogOptions, Lsn};
 use crate::base::checksum::crc32c;
 use crate::base::{Error, Result};
 use crate::env::{Env, Mono};
+use crate::planted;
 use std::time::Duration;
 
 /// Payload of a MARK.
@@ -511,9 +512,9 @@ impl LogBuffer {
             self.ts = ts;
         }
         let lsn = self.end;
-        let claim = if env.planted("aof_marks_never_advance") { 0 } else { durable };
         assert!(durable <= lsn, "nothing is durable before it is appended");
-        let back = (lsn - claim) / ALIGN;
+        let back = (lsn - durable) / ALIGN;
+        planted!(env, "aof_marks_never_advance" => let back = lsn / ALIGN);
         let header = FrameHeader {
             payload_crc: 0,
             len: u32::try_from(len).unwrap_or_else(|_| unreachable!("bounded by the caller")),
@@ -530,7 +531,7 @@ impl LogBuffer {
         self.grow_to(lsn + size, append);
         self.claimed = self.claimed.max(durable);
         if let Some(index) = &mut self.index {
-            let lsn = if env.planted("aof_index_points_past") { self.end } else { lsn };
+            planted!(env, "aof_index_points_past" => let lsn = self.end);
             let Append { kind, count, .. } = *append;
             index.note(&Noted { lsn, kind, count, len: header.len, first_id, ts: self.ts });
         }

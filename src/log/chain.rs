@@ -18,6 +18,7 @@ use super::segment::{SealedSegment, Segments};
 use super::types::{Find, Lsn};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
+use crate::planted;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -190,8 +191,8 @@ impl<E: Env> SegmentChain<E> for LocalChain<E> {
     }
 
     fn visible(&self, visibility: Visibility) -> Result<Lsn> {
+        planted!(self.0.env(), "aof_reader_past_durable" => return Ok(self.0.written()));
         Ok(match visibility {
-            Visibility::Durable if self.0.env().planted("aof_reader_past_durable") => self.0.written(),
             Visibility::Durable => self.0.durable(),
             Visibility::Written => self.0.written(),
         })
@@ -314,6 +315,7 @@ impl<E: Env> Segments<E> {
     /// Returns true if a dropped segment's file may be overwritten: no reader has it open (R11).
     pub(super) fn may_recycle(&mut self, number: u64) -> bool {
         let read = self.readers.remove(&number).is_some_and(|reader| reader.strong_count() > 0);
-        !read || self.env.planted("aof_recycle_under_reader")
+        planted!(self.env, "aof_recycle_under_reader" => return true);
+        !read
     }
 }

@@ -33,6 +33,7 @@ use super::types::{Append, Appended, Find, Frame, LogOptions, LogStats, Lsn, Rec
 use crate::base::checksum::{Crc64, crc32c};
 use crate::base::{Error, ErrorKind, Result, report_panic};
 use crate::env::{Disk, Env, Mutex};
+use crate::planted;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -584,8 +585,9 @@ impl<E: Env> Log<E> {
     /// The roll has failed, in this thread or in another one. Readers never see the frames that were written during it.
     pub(super) fn finish_roll(&self) -> Result<()> {
         self.0.end_roll()?;
-        let is_unfinished = || self.0.io.lock().next.is_some() && !self.0.env.planted("aof_tail_after_failed_roll");
-        self.poisoned().filter(|_| is_unfinished()).map_or(Ok(()), Err)
+        let failure = self.poisoned().filter(|_| self.0.io.lock().next.is_some());
+        planted!(self.0.env, "aof_tail_after_failed_roll" => return Ok(()));
+        failure.map_or(Ok(()), Err)
     }
 
     /// Returns the environment.

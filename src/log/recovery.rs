@@ -47,6 +47,7 @@ use super::types::{Frame, LogOptions, Lsn, RecoveryReport};
 use crate::base::checksum::{Crc64, crc32c};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
+use crate::planted;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -260,7 +261,9 @@ impl<E: Env> Opening<'_, E> {
     fn check_chain(&self, chain: &[Found<E>]) -> Result<()> {
         for pair in chain.windows(2) {
             let (before, after) = (&pair[0].segment.header, &pair[1].segment.header);
-            if after.segment_no != before.segment_no + 1 && !self.env.planted("aof_gap_ignored") {
+            let has_gap = after.segment_no != before.segment_no + 1;
+            planted!(self.env, "aof_gap_ignored" => let has_gap = false);
+            if has_gap {
                 let path = self.dir.join(segment_name(before.segment_no + 1));
                 return Err(Error::corruption(&path, 0, "the segment is missing, and a later one exists"));
             }
@@ -295,7 +298,8 @@ impl<E: Env> Opening<'_, E> {
             is_unsynced: false,
             readers: Default::default(),
         };
-        for (number, bytes) in listing.spares.iter().filter(|_| !self.env.planted("aof_spares_forgotten")) {
+        for (number, bytes) in &listing.spares {
+            planted!(self.env, "aof_spares_forgotten" => continue);
             let path = self.dir.join(spare_name(*number));
             let opened = self.env.disk().open(&path, OpenMode::Read);
             let header = opened.and_then(|file| read_header(&file)).map_err(|error| Error::io("read", &path, error))?.0;
@@ -334,8 +338,8 @@ impl<E: Env> Opening<'_, E> {
                     deliver(lsn, &header, payload, replay)?;
                 }
                 Step::End => return Ok(()),
-                Step::Bad(_) if self.env.planted("aof_gap_ignored") => return Ok(()),
                 Step::Bad(fault) => {
+                    planted!(self.env, "aof_gap_ignored" => return Ok(()));
                     return Err(found.damage(reader.lsn(), format_args!("frame {fault}, and a later segment exists")));
                 }
             }
@@ -371,7 +375,9 @@ impl<E: Env> Opening<'_, E> {
         }
         let segment = &last.segment;
         let behind = scan_behind(self.env, last.source(), header, last.file_bytes, end)?;
-        if behind.durable > end && !self.env.planted("aof_marks_ignored") {
+        let was_durable = behind.durable > end;
+        planted!(self.env, "aof_marks_ignored" => let was_durable = false);
+        if was_durable {
             self.env.reached("aof.damage_below_mark");
             let witness = segment.offset(behind.witness);
             let what = format_args!("frame {fault}, and the one at offset {witness} says that it was durable");
@@ -441,7 +447,7 @@ impl<E: Env> Opening<'_, E> {
             claimed,
             content_end: seen.content_end.max(segment.base_lsn).min(end),
         };
-        if self.env.planted("aof_append_after_torn_tail") {
+        planted!(self.env, "aof_append_after_torn_tail" => {
             let full = Error::io("copy", &last.segment.path, std::io::ErrorKind::StorageFull.into());
             rewrite(segments, &last.segment, (seen.durable, end), full)?;
             let segment =
@@ -449,8 +455,9 @@ impl<E: Env> Opening<'_, E> {
             let crc = Crc64::new();
             let made = PreparedSegment { segment, file_bytes: last.file_bytes, end_lsn: end, crc };
             return Ok((made, position(*old, end, seen.durable)));
-        }
-        let copy_from = if self.env.planted("aof_no_tail_rewrite") { end } else { seen.durable };
+        });
+        let copy_from = seen.durable;
+        planted!(self.env, "aof_no_tail_rewrite" => let copy_from = end);
         let (next_id, ts) = self.first_behind(last, copy_from, end, seen)?;
         let from_copy = Seen { next_id, ts, ..*seen };
         let header = self.successor(old, copy_from, &from_copy, copy_from < end);

@@ -16,6 +16,7 @@ use super::segment::{SegmentFile, Segments, frame_location};
 use crate::base::checksum::crc32c;
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
+use crate::planted;
 use std::io;
 use std::path::Path;
 
@@ -37,9 +38,9 @@ pub(super) fn rewrite<E: Env>(
     if from == end {
         return Ok(());
     }
-    if segments.env.planted("aof_rewrite_unsaved") {
+    planted!(segments.env, "aof_rewrite_unsaved" => {
         return each_piece(segment, (from, end), PIECE_BYTES_MAX, |_, _| Ok(()));
-    }
+    });
     let spare = segments.spares.iter().copied().max_by_key(|(_, bytes)| *bytes);
     let Some((number, bytes)) = spare.filter(|(_, bytes)| *bytes >= BEFORE_PIECE + ALIGN) else { return Err(full) };
     // The spare may be new, so its name must become durable first.

@@ -34,6 +34,7 @@ use super::types::Lsn;
 use crate::base::checksum::{Crc64, crc32c};
 use crate::base::{Error, ErrorKind, Result, report_panic};
 use crate::env::{DiskFile, Env, MutexGuard, SyncKind};
+use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -150,7 +151,7 @@ impl<E: Env> LogInner<E> {
             self.segments.lock()
         } else {
             self.write_end(&mut self.io.lock())?;
-            self.sync(&ended.segment, ended.reach, FlushCause::Roll, "aof_roll_without_sync")?;
+            self.sync(&ended.segment, ended.reach, FlushCause::Roll)?;
             self.begin(&ended.next)?;
             self.enter(&ended.segment)?
         };
@@ -302,12 +303,12 @@ impl<E: Env> LogInner<E> {
             crc.update(&io.batch.bytes);
         }
         next.carried.extend_from_slice(&io.batch.bytes);
-        if self.env.planted("aof_carried_in_memory_only") {
+        planted!(self.env, "aof_carried_in_memory_only" => {
             io.records += std::mem::take(&mut io.batch.records);
             io.written += io.batch.bytes.len() as u64;
             io.batch.bytes.clear();
             return Ok(());
-        }
+        });
         reseal(&self.env, &mut io.batch.bytes, io.written, &io.active.header);
         self.write_batch(io)
     }

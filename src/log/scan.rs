@@ -12,6 +12,7 @@ use super::read::ReadAt;
 use super::segment::frame_location;
 use crate::base::Result;
 use crate::env::Env;
+use crate::planted;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -185,13 +186,11 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         }
         let offset = offset_of(&self.header, lsn);
         let location = frame_location(&self.env, &self.header, lsn);
-        let unchecked = self.env.planted("aof_no_crc");
         let range = self.window.get(offset, FRAME_BYTES)?;
         let bytes = &self.window.bytes[range];
-        let decoded = match unchecked {
-            true => FrameHeader::decode_unchecked(bytes).map_err(|_| Fault::Blank),
-            false => FrameHeader::decode(bytes, &location),
-        };
+        let decoded = FrameHeader::decode(bytes, &location);
+        planted!(self.env, "aof_no_crc" => let decoded =
+            FrameHeader::decode_unchecked(bytes).map_err(|_| Fault::Blank));
         let header = match decoded {
             Ok(header) => header,
             Err(fault) => return Ok(Some(Err(fault))),
@@ -209,7 +208,9 @@ impl<E: Env, R: ReadAt> FrameReader<E, R> {
         // Header and payload are requested together, so that most frames are read once.
         let frame = self.window.get(offset, FRAME_BYTES + header.stored_bytes() as usize)?;
         let stored = (frame.start + FRAME_BYTES).min(frame.end)..frame.end;
-        if !unchecked && !header.payload_is_good(&self.window.bytes[stored.clone()]) {
+        let is_good = header.payload_is_good(&self.window.bytes[stored.clone()]);
+        planted!(self.env, "aof_no_crc" => let is_good = true);
+        if !is_good {
             return Ok(Some(Err(Fault::PayloadChecksum)));
         }
         let mut payload = stored.start..(stored.start + header.len as usize).min(stored.end);

@@ -24,6 +24,7 @@ use super::types::{Lsn, SegmentInfo};
 use crate::base::checksum::Crc64;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, settle_full, write_zeros};
+use crate::planted;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -53,7 +54,8 @@ type FileOf<E> = <<E as Env>::Disk as Disk>::File;
 
 /// Returns the location of the frame at `lsn` in the segment of `header`.
 pub(crate) fn frame_location<E: Env>(env: &E, header: &SegmentHeader, lsn: u64) -> FrameLocation {
-    if env.planted("aof_no_lsn_in_crc") { FrameLocation::default() } else { header.location(lsn) }
+    planted!(env, "aof_no_lsn_in_crc" => return FrameLocation::default());
+    header.location(lsn)
 }
 
 /// Returns sixteen random bytes.
@@ -105,9 +107,9 @@ impl<E: Env> SegmentFile<E> {
 
     /// Returns the result of a write. If the bytes are complete in the file, the write counts as successful.
     fn settle(&self, env: &E, bytes: &[u8], offset: u64, written: io::Result<()>) -> Result<()> {
-        let is_trusted = env.planted("aof_refused_frame_whole");
-        let settled = if is_trusted { written } else { settle_full(&*self.file, bytes, offset, written) };
-        settled.map_err(|error| Error::io("write", &self.path, error))
+        let failed = |error| Error::io("write", &self.path, error);
+        planted!(env, "aof_refused_frame_whole" => return written.map_err(failed));
+        settle_full(&*self.file, bytes, offset, written).map_err(failed)
     }
 
     /// Grows the file of `file_bytes` to at least `need` bytes, and somewhat more if there is space, up to `limit`. Returns its new length.
@@ -481,7 +483,8 @@ impl<E: Env> Segments<E> {
 
     /// Makes the name of a new segment durable.
     pub(super) fn sync_name(&mut self) -> Result<()> {
-        if self.env.planted("aof_no_dir_sync_on_roll") { Ok(()) } else { self.sync_dir() }
+        planted!(self.env, "aof_no_dir_sync_on_roll" => return Ok(()));
+        self.sync_dir()
     }
 
     /// Truncates the file of the last closed segment to its end, because frames carried during the roll made it longer. A failure leaves
@@ -546,7 +549,8 @@ impl<E: Env> Segments<E> {
                 lengthened => lengthened?,
             }
         }
-        while self.spares.len() < RESERVES && !self.env.planted("aof_no_reserve") {
+        planted!(self.env, "aof_no_reserve" => return Ok(()));
+        while self.spares.len() < RESERVES {
             if !self.add_reserve()? {
                 break;
             }
@@ -602,7 +606,8 @@ impl<E: Env> Segments<E> {
             self.sync_dir()?;
         }
         let Some(oldest) = self.closed.front() else { return Ok(false) };
-        let end = if self.env.planted("aof_truncate_too_far") { oldest.base_lsn + 1 } else { oldest.end_lsn };
+        let end = oldest.end_lsn;
+        planted!(self.env, "aof_truncate_too_far" => let end = oldest.base_lsn + 1);
         if end > lsn {
             return Ok(false);
         }
@@ -632,7 +637,8 @@ impl<E: Env> Segments<E> {
     }
 
     fn sync_dropped(&mut self) -> Result<()> {
-        if self.env.planted("aof_recycle_before_dir_sync") { Ok(()) } else { self.sync_dir() }
+        planted!(self.env, "aof_recycle_before_dir_sync" => return Ok(()));
+        self.sync_dir()
     }
 
     /// Removes surplus spares, which crashes can leave. Once a log is encrypted, also removes spares of unencrypted segments.

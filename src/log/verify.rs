@@ -21,6 +21,7 @@ use super::segment::frame_location;
 use crate::base::checksum::{Crc64, crc32c, locate_crc32c, locate_crc64};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env};
+use crate::planted;
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -479,7 +480,8 @@ impl<'a, E: Env> Check<'a, E> {
     /// Returns true if no later frame records the one at `lsn` as durable, and the file was not cut to its end, as a close does.
     fn may_be_unfinished(&self, lsn: u64, header: &FrameHeader) -> Result<bool> {
         let (end, file_bytes) = (lsn + header.frame_bytes(), self.file.bytes());
-        if self.offset(end) >= file_bytes || self.env.planted("aof_torn_byte_is_damage") {
+        planted!(self.env, "aof_torn_byte_is_damage" => return Ok(false));
+        if self.offset(end) >= file_bytes {
             return Ok(false);
         }
         Ok(scan_behind(self.env, self.file, self.header, file_bytes, end)?.durable <= lsn)

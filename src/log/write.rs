@@ -19,6 +19,7 @@ use super::segment::{BLOCK_BYTES, MARK_BYTES, SegmentFile, ahead_bytes_min};
 use super::types::{Append, Appended};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{DiskFile, Env, SyncKind};
+use crate::planted;
 use std::sync::atomic::Ordering;
 
 /// If a sync covers this many bytes, or this many are not durable yet, the space ahead is only allocated. Zeros save each sync a change of
@@ -240,12 +241,12 @@ impl<E: Env> LogInner<E> {
             return error;
         }
         self.env.reached("aof.refused");
-        if self.env.planted("aof_refusal_drops_batch") {
+        planted!(self.env, "aof_refusal_drops_batch" => {
             let mut io = self.io.lock();
             io.batch.bytes.clear();
             self.stage.lock().take(&self.env, &mut io.batch);
             io.batch.bytes.clear();
-        }
+        });
         error
     }
 
@@ -326,8 +327,8 @@ impl<E: Env> LogInner<E> {
 
     /// Publishes the end of the last frame that is written whole.
     pub(super) fn advance_written(&self, io: &ActiveSegment<E>) {
-        let is_inside = io.partial.contains(&io.written) && !self.env.planted("aof_written_inside_frame");
-        let written = if is_inside { io.partial.start } else { io.written };
+        let written = if io.partial.contains(&io.written) { io.partial.start } else { io.written };
+        planted!(self.env, "aof_written_inside_frame" => let written = io.written);
         if self.written.fetch_max(written, Ordering::AcqRel) < written {
             self.watch.notify();
         }
@@ -376,9 +377,9 @@ impl<E: Env> LogInner<E> {
 
     pub(super) fn drain(&self, io: &mut ActiveSegment<E>, target: u64) -> Result<()> {
         // A failed roll leaves frames in a segment that has no name.
-        if !self.env.planted("aof_drain_after_failed_roll") {
-            self.check()?;
-        }
+        let healthy = self.check();
+        planted!(self.env, "aof_drain_after_failed_roll" => let healthy = Ok(()));
+        healthy?;
         assert!(io.next.is_none(), "a roll has ended before its frames count as written");
         while io.written < target {
             self.check()?;
@@ -420,10 +421,17 @@ impl<E: Env> LogInner<E> {
 
     /// Leads a group: writes and syncs everything appended so far.
     pub(super) fn lead(&self, cause: FlushCause) -> Result<()> {
-        // Planted bug: the next segment is the active one, so nothing seems to be missing.
-        let is_early = self.env.planted("aof_sync_beside_roll") && self.io.lock().next.is_none();
-        let mut rolling = (!is_early).then(|| self.rolling.lock());
-        let settled = rolling.as_mut().map_or(Ok(()), |rolling| self.settle(rolling));
+        planted!(self.env, "aof_sync_beside_roll" => if self.io.lock().next.is_none() {
+            // The next segment is the active one, so nothing seems to be missing.
+            return self.lead_settled((), Ok(()), cause);
+        });
+        let mut rolling = self.rolling.lock();
+        let settled = self.settle(&mut rolling);
+        self.lead_settled(rolling, settled, cause)
+    }
+
+    /// Leads a group once the last roll is `settled`. The guard `rolling` is held until the group is written.
+    fn lead_settled(&self, rolling: impl Sized, settled: Result<()>, cause: FlushCause) -> Result<()> {
         let mut io = self.io.lock();
         let served = self.group.close();
         let target = self.end.load(Ordering::Acquire);
@@ -434,19 +442,13 @@ impl<E: Env> LogInner<E> {
             self.env.reached("aof.group");
         }
         let begun = self.env.now();
-        let led = drained.and_then(|()| self.sync(&active, target, cause, "aof_ack_before_sync"));
+        let led = drained.and_then(|()| self.sync(&active, target, cause));
         self.group.end(served, self.env.now().since(begun));
         led
     }
 
-    /// Makes everything before `target` durable, which ends in `file`. `skip` names the planted bug that omits the sync.
-    pub(super) fn sync(
-        &self,
-        file: &SegmentFile<E>,
-        target: SyncTarget,
-        cause: FlushCause,
-        skip: &'static str,
-    ) -> Result<()> {
+    /// Makes everything before `target` durable, which ends in `file`.
+    pub(super) fn sync(&self, file: &SegmentFile<E>, target: SyncTarget, cause: FlushCause) -> Result<()> {
         let mut reached = self.syncing.lock();
         self.check()?;
         if reached.lsn >= target.lsn {
@@ -454,28 +456,30 @@ impl<E: Env> LogInner<E> {
             self.env.reached("aof.sync_overtaken");
             return Ok(());
         }
-        let begun = self.env.now();
-        let mut synced = Ok(());
-        if !self.env.planted(skip) {
+        let sync = || {
+            planted!(self.env, "aof_ack_before_sync" => if cause != FlushCause::Roll { return Ok(()) });
+            planted!(self.env, "aof_roll_without_sync" => if cause == FlushCause::Roll { return Ok(()) });
             count(&self.stats.syncs, 1);
-            synced = file.file.sync(SyncKind::Data);
-        }
-        let ok = synced.is_ok() || self.env.planted("aof_ignore_sync_error");
+            file.file.sync(SyncKind::Data)
+        };
+        let begun = self.env.now();
+        let synced = sync();
+        planted!(self.env, "aof_ignore_sync_error" => let synced = Ok(()));
         self.flushes.record(&FlushSample {
             cause,
-            ok,
+            ok: synced.is_ok(),
             records: target.records - reached.records,
             bytes: target.lsn - reached.lsn,
             time: self.env.now().since(begun),
         });
-        if let (Err(error), false) = (synced, ok) {
+        if let Err(error) = synced {
             return Err(self.fail(Error::io("sync", &file.path, error)));
         }
         let bytes = target.lsn - reached.lsn;
         self.sync_bytes.store((3 * self.sync_bytes.load(Ordering::Relaxed) + bytes) / 4, Ordering::Relaxed);
         *reached = target;
-        let late = self.env.planted("aof_ack_later_appends");
-        let durable = if late { self.end.load(Ordering::Acquire) } else { target.lsn };
+        let durable = target.lsn;
+        planted!(self.env, "aof_ack_later_appends" => let durable = self.end.load(Ordering::Acquire));
         let before = self.durable.fetch_max(durable, Ordering::AcqRel);
         assert!(before <= durable && durable <= self.end.load(Ordering::Acquire), "what is durable was appended");
         self.watch.notify();

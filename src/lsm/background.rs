@@ -14,6 +14,7 @@ use super::state::{Core, State};
 use super::tree::{ImmutableMemtable, Tree, TreeState};
 use crate::base::{Error, ErrorKind, Result, report_panic};
 use crate::env::{Env, EnvCondvar, MutexGuard};
+use crate::planted;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -218,8 +219,8 @@ impl<E: Env> Core<E> {
                     .iter()
                     .map(|(tree, version)| picker::PickerInput::new(&self.env, tree, version))
                     .collect();
-                let nothing = RunningCompactions::default();
-                let busy = if self.env.planted("compactions_share_inputs") { &nothing } else { &state.busy };
+                let busy = &state.busy;
+                planted!(self.env, "compactions_share_inputs" => let busy = &RunningCompactions::default());
                 due = picker::pick(&trees, busy, oldest);
                 if due.is_none() && idle {
                     due = picker::pick_idle(&trees, busy, oldest);

@@ -39,6 +39,7 @@ use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, ErrorKind, Result, report_panic};
 use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex, MutexGuard};
 use crate::log::{Append, FrameKind, Lsn};
+use crate::planted;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Deref;
 use std::sync::Arc;
@@ -475,10 +476,9 @@ impl<E: Env> Core<E> {
         let through = commits().any(|commit| commit.durability == Durability::Os);
         let (begin, lsn) = self.append_record((first, operations), &own.batch, group, through)?;
         self.tell_log_thread(leader, lsn);
-        let early = self.env.planted("visible_before_batch_complete");
-        if early {
+        planted!(self.env, "visible_before_batch_complete" => {
             self.visible.store(before.0 + operations, Ordering::Release);
-        }
+        });
         let position = CommitPosition { lsn: begin, seq: before };
         // Without a log and without space, a large batch joins the memtable that could not be switched.
         let is_empty = |keyspace| leader.trees.get(&keyspace).is_some_and(|of| of.memtable.entries.is_empty());

@@ -24,6 +24,7 @@ use crate::base::Result;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::env::{Env, EnvCondvar, EnvJoin, StdEnv};
 use crate::log::Lsn;
+use crate::planted;
 use std::ops::{RangeBounds, RangeInclusive};
 use std::path::Path;
 use std::sync::Arc;
@@ -540,7 +541,8 @@ impl<E: Env> Core<E> {
             let current = load();
             self.env.race_point();
             let seq = self.visible();
-            if tree.ingests() == ingests || self.env.planted("ingest_between_reads") {
+            planted!(self.env, "ingest_between_reads" => return (current, seq));
+            if tree.ingests() == ingests {
                 return (current, seq);
             }
         }
@@ -567,17 +569,23 @@ impl<E: Env> Core<E> {
         }
         // Read this first, because later commits may be in a memtable that `current` lacks.
         let sees = held.map_or_else(|| self.visible(), |held| held.at().seq);
-        let early = self.env.planted("iterator_moment_first").then(|| self.at());
+        let open = |current, at| {
+            let view = ReadView { notes: tree.notes(sees), ..ReadView::at(at, tree.merger()) };
+            DbIterator::new(Box::new(SuperSource(current)), view, bounds)
+        };
+        planted!(self.env, "iterator_moment_first" => if held.is_none() {
+            let at = self.at();
+            self.env.race_point();
+            return open(self.newest(tree, || tree.current()).0, at);
+        });
         self.env.race_point();
-        let (current, at) = match held {
-            Some(held) => (held.current(tree), held.at()),
+        match held {
+            Some(held) => open(held.current(tree), held.at()),
             None => {
                 let (current, seq) = self.newest(tree, || tree.current());
-                (current, early.unwrap_or_else(|| ReadPoint { seq, time: self.clock.now(&self.env) }))
+                open(current, ReadPoint { seq, time: self.clock.now(&self.env) })
             }
-        };
-        let view = ReadView { notes: tree.notes(sees), ..ReadView::at(at, tree.merger()) };
-        DbIterator::new(Box::new(SuperSource(current)), view, bounds)
+        }
     }
 
     /// Flushes and compacts the keys within `bounds`.

@@ -23,6 +23,7 @@ use super::tree::{ImmutableMemtable, Tree};
 use super::values::Separator;
 use crate::base::Result;
 use crate::env::{Env, Mono};
+use crate::planted;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -48,22 +49,22 @@ impl<E: Env> Core<E> {
         let (entries, end) = (count_entries(full), full.last().expect("a flush is of something").end);
         let _span =
             tracing::debug_span!("flush", keyspace = tree.name, entries, table = tracing::field::Empty).entered();
-        if self.env.planted("wal_deleted_before_flush_installed") {
+        planted!(self.env, "wal_deleted_before_flush_installed" => {
             self.check_log_result(self.log.sync_to(end.lsn))?;
             self.check_log_result(self.log.truncate_before(end.lsn))?;
-        }
+        });
         self.check_log_result(self.log.sync_to(end.lsn))?;
         if full.len() > 1 {
             self.env.reached("lsm.flush_together");
             self.make_room_in_manifest()?;
         }
-        if self.env.planted("immutable_dropped_before_install") {
+        planted!(self.env, "immutable_dropped_before_install" => {
             let mut state = self.state.lock();
             if let Some(changed) = state.trees.get_mut(&tree.id) {
                 changed.immutables.retain(|queued| !full.iter().any(|full| Arc::ptr_eq(queued, full)));
             }
             self.publish(&mut state, tree.id);
-        }
+        });
         let number = self.new_file_number();
         tracing::Span::current().record("table", number);
         let mut values = Separator::new(self, tree.options(), Arc::default());
@@ -164,7 +165,7 @@ impl<E: Env> Core<E> {
         rewrite.finish(|entry| add(&mut builder, values, &mut hidden, entry))?;
         builder.set_hidden_bytes(hidden.take());
         assert_eq!(seen, count_entries(full), "the flush saw every entry");
-        builder.add_ranges(kept.take_before(None, false).0);
+        builder.add_ranges(kept.take_before(None).0);
         if builder.entries() == 0 {
             self.env.reached("lsm.range_tombstone_alone");
         }

@@ -20,6 +20,7 @@ use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::Env;
+use crate::planted;
 
 /// Keys, and the results so far.
 struct Many<'k> {
@@ -116,9 +117,9 @@ impl<E: Env> Core<E> {
     ) -> Result<Vec<Option<Value>>> {
         self.check_open()?;
         tree.check_there()?;
-        if self.env.planted("multi_get_not_at_once") {
+        planted!(self.env, "multi_get_not_at_once" => {
             return keys.iter().map(|key| self.get_at(tree, key.as_ref(), held)).collect();
-        }
+        });
         let at = held.map(Snapshot::at);
         let (current, seq) = match held {
             Some(held) => (SwapGuard::Counted(held.current(tree)), held.at().seq),

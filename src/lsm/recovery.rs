@@ -49,6 +49,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Condvar, Disk, Env, Mutex};
 use crate::log::types::JOINED_BYTES;
 use crate::log::{Frame, Log, LogOptions, Lsn, RecoveryReport};
+use crate::planted;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -73,10 +74,8 @@ pub(super) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Result<Core<
     for (keyspace, tree) in &durable.trees {
         versions.insert(*keyspace, found.open_tree(&env, &options, &cache, tree, &Known::default())?);
     }
-    let mut manifest_no = durable.next_file.max(found.next_number());
-    if env.planted("file_number_reused") {
-        manifest_no = durable.next_file;
-    }
+    let manifest_no = durable.next_file.max(found.next_number());
+    planted!(env, "file_number_reused" => let manifest_no = durable.next_file);
     let live: BTreeSet<_> = durable.trees.values().flat_map(ReplayedTree::files).collect();
     let (log, mut replayed) = replay_log(&env, dir, &options, &durable)?;
     let trees = replayed.join(&env, durable.trees, versions, &options);
@@ -96,9 +95,7 @@ pub(super) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Result<Core<
         settled: Some(replayed.last_seq),
         trees: whole(&trees),
     };
-    if env.planted("orphans_deleted_before_manifest_switch") {
-        found.remove_orphans(&env, &live, manifest_no);
-    }
+    planted!(env, "orphans_deleted_before_manifest_switch" => found.remove_orphans(&env, &live, manifest_no));
     pair.as_ref().map_or(Ok(()), |pair| pair.settle(&env))?;
     let space = SpaceMonitor::open(&env, dir);
     let keys = options.encryption.as_ref();
@@ -112,10 +109,8 @@ pub(super) fn open<E: Env>(env: E, dir: &Path, options: Options) -> Result<Core<
     };
     space.reserve.cover(manifest.bytes());
     space.reserve.fill();
-    let mut last_seq = replayed.last_seq;
-    if env.planted("seq_reused_after_recovery") {
-        last_seq = durable.position.seq;
-    }
+    let last_seq = replayed.last_seq;
+    planted!(env, "seq_reused_after_recovery" => let last_seq = durable.position.seq);
     let dir_locks = pair.into_iter().map(|pair| pair.lock).chain([dir_lock]).collect();
     let had_records = replayed.last_seq > durable.position.seq;
     let log_end = if had_records { log.position().0 } else { durable.position.lsn };
@@ -502,13 +497,15 @@ fn check_range(wal_dir: &Path, report: &RecoveryReport, wal_lsn: Lsn) -> Result<
 impl Replayed {
     /// Begins after the data in the tables of `durable`.
     pub(super) fn new<E: Env>(env: &E, durable: &ManifestContents) -> Replayed {
-        let by_default =
-            env.planted("keyspace_replayed_from_another").then(|| durable.trees[&DEFAULT_KEYSPACE].flushed);
-        let memtables = |tree: &ReplayedTree| ReplayedMemtables {
-            flushed: by_default.unwrap_or(tree.flushed),
-            newest: tree.tables.values().map(|(_, info)| info.seq_max).max().unwrap_or_default(),
-            merges: tree.merge_operator.is_some(),
-            ..ReplayedMemtables::default()
+        let memtables = |tree: &ReplayedTree| {
+            let flushed = tree.flushed;
+            planted!(env, "keyspace_replayed_from_another" => let flushed = durable.trees[&DEFAULT_KEYSPACE].flushed);
+            ReplayedMemtables {
+                flushed,
+                newest: tree.tables.values().map(|(_, info)| info.seq_max).max().unwrap_or_default(),
+                merges: tree.merge_operator.is_some(),
+                ..ReplayedMemtables::default()
+            }
         };
         Replayed {
             trees: durable.trees.iter().map(|(keyspace, tree)| (*keyspace, memtables(tree))).collect(),
@@ -526,7 +523,8 @@ impl Replayed {
 
     /// Inserts the operations in a frame of the log that tables do not hold.
     pub(super) fn apply<E: Env>(&mut self, env: &E, frame: Frame<'_>, options: &Options, wal_dir: &Path) -> Result<()> {
-        if frame.end <= self.from || (frame.lsn < self.from && env.planted("wal_shared_frame_skipped")) {
+        planted!(env, "wal_shared_frame_skipped" => if frame.lsn < self.from { return Ok(()) });
+        if frame.end <= self.from {
             return Ok(());
         }
         for record in records_of(frame) {
@@ -577,8 +575,8 @@ impl Replayed {
                 // The MANIFEST of earlier versions may lack the clock. It showed the same as the wall clock then.
                 self.clock.get_or_insert(Reading::begin(frame.ts));
             }
-            let forgotten = operation.kind == ValueKind::RangeDelete && env.planted("range_delete_not_replayed");
-            if self.last_seq > tree.flushed && !forgotten {
+            planted!(env, "range_delete_not_replayed" => if operation.kind == ValueKind::RangeDelete { continue });
+            if self.last_seq > tree.flushed {
                 let full = tree.full.len();
                 let memtable = tree.memtable(env, begin, options);
                 memtable.entries.insert(operation.key, Tag::new(self.last_seq, operation.kind), operation.value);

@@ -18,6 +18,7 @@ use super::version::SuperVersion;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::env::{Env, Mutex, StdEnv};
+use crate::planted;
 use std::collections::BTreeMap;
 use std::ops::RangeBounds;
 use std::sync::Arc;
@@ -177,9 +178,14 @@ pub struct Snapshot<E: Env = StdEnv> {
 impl<E: Env> Snapshot<E> {
     pub(super) fn new(engine: Engine<E>) -> Snapshot<E> {
         let core = engine.own();
-        let early = core.env.planted("snapshot_moment_first").then(|| core.at());
+        planted!(core.env, "snapshot_moment_first" => {
+            let early = core.at();
+            core.env.race_point();
+            let (at, held) = core.snapshots.register(|| early);
+            return Snapshot { tree: Arc::clone(&core.tree), engine, at, held };
+        });
         core.env.race_point();
-        let (at, held) = core.snapshots.register(|| early.unwrap_or_else(|| core.at()));
+        let (at, held) = core.snapshots.register(|| core.at());
         let tree = Arc::clone(&core.tree);
         Snapshot { engine, tree, at, held }
     }

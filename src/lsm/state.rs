@@ -28,6 +28,7 @@ use crate::base::key::SeqNum;
 use crate::base::{Error, Result, report_panic};
 use crate::env::{Condvar, Disk, Env, EnvCondvar, Mutex, MutexGuard};
 use crate::log::{Log, Lsn};
+use crate::planted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -405,9 +406,7 @@ impl<E: Env> Core<E> {
             return running.map(|()| false);
         }
         let position = self.log_needed_after(&change, manifest.position());
-        if self.env.planted("value_file_removed_early") {
-            self.remove_values_early(&change);
-        }
+        planted!(self.env, "value_file_removed_early" => self.remove_values_early(&change));
         let (clock, wall) = self.clock.to_record(&self.env);
         let edit = VersionEdit {
             next_file: Some(self.next_file.load(Ordering::Relaxed)),
@@ -441,10 +440,9 @@ impl<E: Env> Core<E> {
         state.obsolete_values.extend(unused.map(Arc::clone));
         for full in flushed {
             changed.flushed = full.end.seq;
-            if !self.env.planted("immutable_dropped_before_install") {
-                let flushed = changed.immutables.pop_front().expect("the memtable was queued");
-                assert!(Arc::ptr_eq(&flushed, full), "memtables are flushed in order");
-            }
+            planted!(self.env, "immutable_dropped_before_install" => continue);
+            let flushed = changed.immutables.pop_front().expect("the memtable was queued");
+            assert!(Arc::ptr_eq(&flushed, full), "memtables are flushed in order");
         }
         // Do this here, not later: another thread may immediately make such a table obsolete, and its number pending.
         let numbers = added.iter().map(|(_, table)| table.info().file_no);
@@ -455,14 +453,15 @@ impl<E: Env> Core<E> {
             let (number, bytes) = (table.info().file_no, table.info().file_bytes);
             self.events.tell(|| Event::TableCreated { number, level: *level, bytes });
         }
+        planted!(self.env, "filter_under_snapshot" => return self.publish(state, tree.id));
         match filtered_after {
-            Some(after) if !self.env.planted("filter_under_snapshot") => {
+            Some(after) => {
                 let before = tree.current();
                 if self.snapshots.filtered(*after, tree.id, &before, || self.publish(state, tree.id)) {
                     self.env.reached("lsm.filter_beside_snapshot");
                 }
             }
-            _ => self.publish(state, tree.id),
+            None => self.publish(state, tree.id),
         }
     }
 
@@ -505,9 +504,7 @@ impl<E: Env> Core<E> {
             true => tree.begin_after(full),
             false => tree.begin(),
         };
-        if self.env.planted("keyspace_log_given_back_early") {
-            return Some(full.end);
-        }
+        planted!(self.env, "keyspace_log_given_back_early" => return Some(full.end));
         state.trees.values().filter_map(begin).chain([full.end]).min()
     }
 

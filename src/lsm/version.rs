@@ -26,6 +26,7 @@ use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::Env;
+use crate::planted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -84,9 +85,7 @@ impl<E: Env> Version<E> {
     pub(super) fn sorted(env: &E, mut levels: Vec<Vec<Arc<Table<E>>>>) -> Version<E> {
         let (top, below) = levels.split_first_mut().expect("there are levels");
         top.sort_by_key(|table| std::cmp::Reverse(table.info().seq_max));
-        if env.planted("l0_newest_order_wrong") {
-            top.reverse();
-        }
+        planted!(env, "l0_newest_order_wrong" => top.reverse());
         for level in below {
             level.sort_by(|a, b| a.info().low().cmp(b.info().low()));
         }
@@ -114,9 +113,9 @@ impl<E: Env> Version<E> {
 
     /// Returns two tables that violate the rules of their level.
     pub(super) fn overlap(&self, env: &E) -> Option<(usize, u64, u64)> {
-        let skip_top = env.planted("l0_newest_order_wrong");
-        let newest_first = self.levels[0].iter().enumerate().filter(|_| !skip_top);
-        let top = newest_first.flat_map(|(at, newer)| self.levels[0][at + 1..].iter().map(move |older| [newer, older]));
+        let top = &self.levels[0][..];
+        planted!(env, "l0_newest_order_wrong" => let top = &top[..0]);
+        let top = top.iter().enumerate().flat_map(|(at, newer)| top[at + 1..].iter().map(move |older| [newer, older]));
         let mixed = |[newer, older]: &[&Arc<Table<E>>; 2]| {
             newer.info().seq_min <= older.info().seq_max && newer.info().meets(older.info())
         };

@@ -20,6 +20,7 @@ use super::manifest::format::VersionEdit;
 use super::state::Core;
 use crate::base::Result;
 use crate::env::Env;
+use crate::planted;
 use std::sync::atomic::Ordering;
 
 /// A log with less than this, or less than an eighth of a segment, is not trimmed, because the syncs would cost more.
@@ -99,6 +100,7 @@ impl<E: Env> Core<E> {
 
     /// Returns true if all memtables are empty. Writes in progress are not counted.
     fn is_all_in_tables(&self) -> bool {
-        self.env.planted("log_rested_too_early") || self.state.lock().trees.values().all(|of| of.begin().is_none())
+        planted!(self.env, "log_rested_too_early" => return true);
+        self.state.lock().trees.values().all(|of| of.begin().is_none())
     }
 }

@@ -48,6 +48,7 @@ use crate::base::hash::hash64;
 use crate::base::{Error, Result};
 use crate::env::{Env, NodeId};
 use crate::log::Lsn;
+use crate::planted;
 use ::raft::eraftpb as proto;
 use ::raft::{
     Config, GetEntriesContext, Progress, ProgressState, RaftState, RawNode, Ready, SnapshotStatus, StateRole, Storage,
@@ -109,8 +110,6 @@ pub(super) struct RaftCore<E: Env> {
     patience: u64,
     /// Set from the end of the leader's process until the next election.
     succession: Option<Succession>,
-    /// A planted bug.
-    leads_early: bool,
 }
 
 /// A ready state of the crate whose frame is not durable yet.
@@ -195,10 +194,9 @@ impl<E: Env> RaftCore<E> {
         }
         let lacks_data = first > BASE.index && applied < first;
         let applied = applied.max(first);
-        let leads_early = log.planted("raft_leads_before_applied");
         let initial = Members::initial(nodes);
         let newcomer = log.is_new().then(|| RecoveringReplica::new(own, initial.all(), seed));
-        let (is_alone, joins) = (members.all().eq([own]), members.is_empty());
+        let is_alone = members.all().eq([own]);
         let config = Config {
             id: own.0,
             applied,
@@ -234,13 +232,14 @@ impl<E: Env> RaftCore<E> {
             greetings: Vec::new(),
             patience: 0,
             succession: None,
-            leads_early,
         };
-        let bug = if joins { "raft_empty_replica_votes" } else { "raft_wiped_node_votes" };
         // A crash may have come between the first snapshot and the state that ends the recovery. The replica may be a voter by now.
-        let has_snapshot =
-            nodes == 0 && core.members().contains(own) && !core.log().planted("raft_restored_replica_abstains");
-        if is_alone || has_snapshot || core.log().planted(bug) {
+        let has_snapshot = nodes == 0 && core.members().contains(own);
+        planted!(core.log(), "raft_restored_replica_abstains" => let has_snapshot = false);
+        let may_vote = is_alone || has_snapshot;
+        planted!(core.log(), "raft_empty_replica_votes" => let may_vote = may_vote || core.members().is_empty());
+        planted!(core.log(), "raft_wiped_node_votes" => let may_vote = may_vote || !core.members().is_empty());
+        if may_vote {
             core.join();
         }
         core.set_timeout();
@@ -446,8 +445,8 @@ impl<E: Env> RaftCore<E> {
 
     /// Returns the index of the snapshot that `replica` was offered and has not confirmed yet.
     fn offered(&self, replica: ReplicaId) -> Option<u64> {
-        let forgets = self.node.store().log.planted("raft_snapshot_awaited_for_ever");
-        let progress = self.node.raft.prs().get(replica.0).filter(|_| self.awaits_snapshot(replica) && !forgets);
+        planted!(self.node.store().log, "raft_snapshot_awaited_for_ever" => return None);
+        let progress = self.node.raft.prs().get(replica.0).filter(|_| self.awaits_snapshot(replica));
         progress.map(|progress| progress.pending_snapshot)
     }
 
@@ -459,7 +458,9 @@ impl<E: Env> RaftCore<E> {
     /// Returns the term that the node leads, once it has applied everything before that term.
     pub(super) fn lead(&self) -> Option<u64> {
         let raft = &self.node.raft;
-        let ready = (raft.apply_to_current_term() || self.leads_early) && !self.waits();
+        let has_applied = raft.apply_to_current_term();
+        planted!(self.node.store().log, "raft_leads_before_applied" => let has_applied = true);
+        let ready = has_applied && !self.waits();
         (self.is_leader() && ready).then_some(raft.term)
     }
 
@@ -663,8 +664,8 @@ impl<E: Env> RaftCore<E> {
         let knows = |replica: &ReplicaId| {
             raft.prs().get(replica.0).is_some_and(|progress| progress.committed_index >= changed_at)
         };
-        let is_known =
-            self.is_majority(self.others().filter(knows)) || self.node.store().log.planted("raft_change_before_known");
+        let is_known = self.is_majority(self.others().filter(knows));
+        planted!(self.node.store().log, "raft_change_before_known" => let is_known = true);
         is_known && !raft.has_pending_conf()
     }
 
@@ -732,9 +733,11 @@ impl<E: Env> RaftCore<E> {
         }
         let promised = (has_voted || self.passes_change(now.commit, &entries)).then_some(now);
         let promised = promised.or_else(|| joins.then_some(before));
-        let promised = promised.map(|hard| self.with_planted(hard));
-        let rests_on_nothing = promised.is_none() && !ready.must_sync();
-        if rests_on_nothing || promised.is_some() && self.node.store().log.planted("raft_vote_before_sync") {
+        planted!(self.node.store().log, "raft_vote_not_logged" => let promised =
+            promised.map(|hard| HardState { vote: 0, ..hard }));
+        let may_send = promised.is_none() && !ready.must_sync();
+        planted!(self.node.store().log, "raft_vote_before_sync" => let may_send = may_send || promised.is_some());
+        if may_send {
             ready.take_persisted_messages().into_iter().for_each(|message| self.send(message, send));
         }
         let snapshot = ready.snapshot().get_metadata();
@@ -766,9 +769,7 @@ impl<E: Env> RaftCore<E> {
     /// does not show it. The state then goes into the same frame (D8): this replica may be about to confirm a later change.
     fn passes_change(&self, committed: u64, entries: &[Entry]) -> bool {
         let log = &self.node.store().log;
-        if log.planted("raft_member_commit_not_synced") {
-            return false;
-        }
+        planted!(log, "raft_member_commit_not_synced" => return false);
         let is_passed = |index: u64| index <= committed;
         log.entries().next_change(log.hard_state().commit).is_some_and(is_passed)
             || entries.iter().any(|entry| is_change(&entry.data) && is_passed(entry.mark.index))
@@ -802,15 +803,9 @@ impl<E: Env> RaftCore<E> {
     fn release(&mut self) -> Vec<Entry> {
         let log = &self.node.store().log;
         let change = log.entries().next_change(log.hard_state().commit);
-        let change = change.filter(|_| !log.planted("raft_member_commit_not_synced"));
+        planted!(log, "raft_member_commit_not_synced" => let change = None);
         let count = self.committed.partition_point(|entry| change.is_none_or(|change| entry.mark.index < change));
         self.committed.drain(..count).collect()
-    }
-
-    /// Alters a vote as a planted bug demands.
-    fn with_planted(&self, promised: HardState) -> HardState {
-        let forgets_vote = self.node.store().log.planted("raft_vote_not_logged");
-        if forgets_vote { HardState { vote: 0, ..promised } } else { promised }
     }
 
     /// Returns the applied index.

@@ -26,6 +26,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Env, Mutex, NodeId};
 use crate::log::Lsn;
 use crate::log::notifier::Notifier;
+use crate::planted;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -224,7 +225,7 @@ impl<E: Env> GroupDriver<E> {
     /// As [`RaftCore::new`].
     pub(super) fn renew(&mut self, replica: ReplicaId, frame: &mut Vec<u8>) -> Result<()> {
         let group = self.group.clone();
-        let replica = if group.env.planted("raft_replica_number_reused") { self.core.own() } else { replica };
+        planted!(group.env, "raft_replica_number_reused" => let replica = self.core.own());
         self.end();
         group.snapshots.withdraw();
         group.snapshots.end(false);
@@ -373,8 +374,8 @@ impl<E: Env> GroupDriver<E> {
             self.copying.remove(&silent);
         }
         self.copying.retain(|replica, _| !core.is_close(*replica));
-        let planted = self.group.env.planted("raft_cut_to_applied");
-        let durable = if planted { core.applied_to() } else { self.group.machine.durable() };
+        let durable = self.group.machine.durable();
+        planted!(self.group.env, "raft_cut_to_applied" => let durable = core.applied_to());
         let wants_flush = core.log().bytes_from(durable + 1) > bytes_max / 2;
         let lacked = core.match_index_min().filter(|_| bytes <= bytes_max);
         // Keep the entries that nearly caught-up followers still need.
@@ -454,10 +455,10 @@ impl<E: Env> GroupDriver<E> {
             std::mem::take(&mut self.late).into_iter().partition(|(of, _)| *of == lead);
         late.into_iter().for_each(|(_, answer)| answer(Confirmation::Lost));
         if !asked.is_empty() {
-            if !proposed && self.group.env.planted("raft_read_without_proof") {
+            planted!(self.group.env, "raft_read_without_proof" => if !proposed {
                 asked.into_iter().for_each(|(_, answer)| answer(Confirmation::Reached));
                 return Ok(());
-            }
+            });
             let proof = (!proposed).then(|| self.core.read_index());
             let answers = asked.into_iter().map(|(_, answer)| answer).collect();
             self.asked.push(PendingConfirms { lead, entry: self.proposed, proof, answers });
@@ -541,11 +542,11 @@ impl<E: Env> GroupDriver<E> {
 
     /// Applies committed entries, and answers the requests that are complete.
     fn finish(&mut self, settled: Committed) -> Result<()> {
-        let counts_old = self.group.env.planted("raft_old_proof_counts");
         for (context, index) in settled.proofs {
-            let is_proved =
-                |of: &&mut PendingConfirms| of.proof == Some(context) || counts_old && of.proof > Some(context);
-            for asked in self.asked.iter_mut().filter(is_proved) {
+            planted!(self.group.env, "raft_old_proof_counts" => for asked in &mut self.asked {
+                asked.proof = asked.proof.map(|proof| proof.min(context));
+            });
+            for asked in self.asked.iter_mut().filter(|asked| asked.proof == Some(context)) {
                 asked.proof = None;
                 asked.entry = asked.entry.max(index);
             }
@@ -567,10 +568,9 @@ impl<E: Env> GroupDriver<E> {
             self.apply()?;
         }
         let applied = self.core.applied_to();
-        let early = self.group.env.planted("raft_reply_before_commit");
-        // Planted bug: the entry before is committed, and this one is on its way.
-        let reached = applied + u64::from(self.group.env.planted("raft_reply_with_earlier_entry"));
-        let is_over = |of: &PendingConfirms| of.proof.is_none() && (of.entry <= reached || early);
+        planted!(self.group.env, "raft_reply_with_earlier_entry" => let applied = applied + 1);
+        planted!(self.group.env, "raft_reply_before_commit" => let applied = u64::MAX);
+        let is_over = |of: &PendingConfirms| of.proof.is_none() && of.entry <= applied;
         let (over, waiting): (Vec<_>, Vec<_>) = std::mem::take(&mut self.asked).into_iter().partition(is_over);
         self.asked = waiting;
         for asked in over {

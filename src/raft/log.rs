@@ -22,7 +22,8 @@ use crate::base::{Error, Result};
 use crate::env::{Env, Mutex};
 use crate::log::format::FrameKind;
 use crate::log::read::{ReadAt, SegmentReader};
-use crate::log::{Append, KeyRing, Log, LogOptions, Lsn};
+use crate::log::{Append, Appended, KeyRing, Log, LogOptions, Lsn};
+use crate::planted;
 use ::bytes::Bytes;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -125,8 +126,7 @@ impl<E: Env> NodeLog<E> {
         base: Option<EntryId>,
     ) -> Result<(NodeLog<E>, Vec<GroupLog<E>>)> {
         let base = base.unwrap_or(if log_config.joins { EntryId::default() } else { BASE });
-        let ignores_replaced = env.planted("raft_replaced_suffix_kept");
-        let mut replays = Replays::new(&log_config, dir, ignores_replaced);
+        let mut replays = Replays::new(env, &log_config, dir);
         let segment_bytes = LogOptions::default().segment_bytes.min(log_config.bytes_max / FILES).max(FILE_BYTES_MIN);
         let segment_bytes = segment_bytes.next_multiple_of(4096);
         let options = LogOptions { segment_bytes, keys, ..LogOptions::default() };
@@ -225,26 +225,35 @@ impl<E: Env> NodeLog<E> {
         if frame.is_empty() {
             return Ok(Lsn(0));
         }
-        self.append(frame, !self.env.planted("raft_ack_before_sync"))
+        let appended = self.append(frame)?;
+        planted!(self.env, "raft_ack_before_sync" => return Ok(appended.lsn));
+        self.sync(appended)
     }
 
     /// As [`write`](Self::write), for a frame of [tombstones](GroupLog::successor).
     pub(super) fn write_tombstones(&self, frame: &[u8]) -> Result<Lsn> {
-        self.append(frame, !self.env.planted("raft_tombstone_not_synced"))
+        let appended = self.append(frame)?;
+        planted!(self.env, "raft_tombstone_not_synced" => return Ok(appended.lsn));
+        self.sync(appended)
     }
 
-    fn append(&self, frame: &[u8], syncs: bool) -> Result<Lsn> {
+    /// As [`write`](Self::write), for a frame of new bases.
+    fn write_bases(&self, frame: &[u8]) -> Result<Lsn> {
+        let appended = self.append(frame)?;
+        planted!(self.env, "raft_rewrite_not_synced" => return Ok(appended.lsn));
+        self.sync(appended)
+    }
+
+    fn append(&self, frame: &[u8]) -> Result<Appended> {
         let append = Append { kind: FrameKind::Data, count: 1, first_id: Some(0), tag: 1, parts: &[frame] };
         // Write all of it or nothing if space runs out.
-        let appended = self.log.append_alone(&append)?;
-        if !syncs {
-            return Ok(appended.lsn);
-        }
-        match self.log.sync_to(appended.end) {
-            Err(_) if self.env.planted("raft_sync_error_ignored") => {}
-            synced => synced?,
-        }
-        Ok(appended.lsn)
+        self.log.append_alone(&append)
+    }
+
+    fn sync(&self, appended: Appended) -> Result<Lsn> {
+        let synced = self.log.sync_to(appended.end);
+        planted!(self.env, "raft_sync_error_ignored" => return Ok(appended.lsn));
+        synced.map(|()| appended.lsn)
     }
 
     /// Drops the entries of the `groups` of `worker`, each up to its index. It does so only if that frees a file, and there is space to
@@ -267,12 +276,11 @@ impl<E: Env> NodeLog<E> {
             return Ok(());
         }
         let mut frame = Vec::new();
-        let skips_quiet = self.env.planted("raft_cut_past_quiet_group");
-        let is_written =
-            |(group, index): &(&mut GroupLog<E>, u64)| !skips_quiet || group.entries.location(*index).is_some();
-        let staged = groups.iter_mut().filter(|group| is_written(group));
-        staged.for_each(|(group, index)| group.stage_base(&mut frame, *index));
-        let lsn = match self.append(&frame, !self.env.planted("raft_rewrite_not_synced")) {
+        for (group, index) in &mut groups {
+            planted!(self.env, "raft_cut_past_quiet_group" => if group.entries.location(*index).is_none() { continue });
+            group.stage_base(&mut frame, *index);
+        }
+        let lsn = match self.write_bases(&frame) {
             Err(error) if error.is_transient() => {
                 groups.iter_mut().for_each(|(group, _)| group.take_back());
                 return Ok(());

@@ -13,7 +13,9 @@
 
 use super::group::GroupDriver;
 use super::members::{MemberChange, TargetMembership};
+use super::types::ReplicaId;
 use crate::env::Env;
+use crate::planted;
 use std::sync::atomic::Ordering;
 
 impl<E: Env> GroupDriver<E> {
@@ -36,14 +38,15 @@ impl<E: Env> GroupDriver<E> {
         if is_settled || !is_known || !leads || self.leaving.is_some() || !has_room || target.is_older_than(members) {
             return;
         }
-        let promotes_early = self.group.env.planted("raft_learner_promoted_early");
-        let is_whole = |replica| members.votes(replica) || core.is_close(replica) || promotes_early;
+        let is_whole = |replica: &ReplicaId| members.votes(*replica) || core.is_close(*replica);
         let change = if members.is_joint() {
             members.votes(core.own()).then(MemberChange::end_of_joint)
         } else if let Some(missing) = target.missing(members) {
             Some(MemberChange::learner(missing))
         } else {
-            let may_vote = target.voters.iter().all(|replica| is_whole(*replica)) && core.are_there(&target.voters);
+            let are_whole = target.voters.iter().all(is_whole);
+            planted!(self.group.env, "raft_learner_promoted_early" => let are_whole = true);
+            let may_vote = are_whole && core.are_there(&target.voters);
             may_vote.then(|| target.change(members))
         };
         if let Some(change) = change {

@@ -7,12 +7,14 @@ use super::format::{self, Record, State};
 use super::log::LogConfig;
 use super::types::{Entry, EntryId, ReplicaId};
 use crate::base::{Error, Result};
-use crate::env::NodeId;
+use crate::env::{Env, NodeId};
 use crate::log::Lsn;
+use crate::planted;
 use std::path::Path;
 
 /// All groups of a node.
-pub(super) struct Replays<'a> {
+pub(super) struct Replays<'a, E: Env> {
+    env: &'a E,
     node: NodeId,
     dir: &'a Path,
     groups: Vec<Replay>,
@@ -26,14 +28,12 @@ struct Replay {
     state: Option<State>,
     /// None before the first record.
     entries: Option<EntryIndex>,
-    /// A planted bug.
-    ignores_replaced: bool,
 }
 
-impl<'a> Replays<'a> {
-    pub(super) fn new(log_config: &LogConfig, dir: &'a Path, ignores_replaced: bool) -> Replays<'a> {
-        let groups = (0..log_config.groups).map(|_| Replay { ignores_replaced, ..Replay::default() }).collect();
-        Replays { node: log_config.replica.node(), dir, groups, later: log_config.later }
+impl<'a, E: Env> Replays<'a, E> {
+    pub(super) fn new(env: &'a E, log_config: &LogConfig, dir: &'a Path) -> Replays<'a, E> {
+        let groups = (0..log_config.groups).map(|_| Replay::default()).collect();
+        Replays { env, node: log_config.replica.node(), dir, groups, later: log_config.later }
     }
 
     pub(super) fn frame(&mut self, lsn: Lsn, payload: &[u8]) -> Result<()> {
@@ -57,6 +57,9 @@ impl<'a> Replays<'a> {
                 }
                 Record::Entries { before, entries } => {
                     let known = group.entries(before).ok_or_else(|| damaged("entries that do not continue the log"))?;
+                    let kept = before.index;
+                    planted!(self.env, "raft_replaced_suffix_kept" => let kept = known.last().index);
+                    known.truncate_from(kept + 1);
                     for (index, (term, range)) in (before.index + 1..).zip(entries) {
                         let entry = Entry { mark: EntryId { index, term }, data: format::copy(payload, &range) };
                         if index > known.last().index {
@@ -103,19 +106,13 @@ impl Replay {
         }
     }
 
-    /// Returns the entries up to `before`; none if `before` is missing but should exist.
+    /// Returns the entries, which contain `before`; none if `before` is missing but should exist.
     fn entries(&mut self, before: EntryId) -> Option<&mut EntryIndex> {
         let is_gone = self.state.is_some_and(|state| state.base.index > before.index);
         let entries = self.entries.get_or_insert_with(|| EntryIndex::new(before));
         if before.index < entries.base().index && !is_gone {
             *entries = EntryIndex::new(before);
         }
-        if entries.term(before.index) != Some(before.term) {
-            return None;
-        }
-        if !self.ignores_replaced || before.index == entries.last().index {
-            entries.truncate_from(before.index + 1);
-        }
-        Some(entries)
+        (entries.term(before.index) == Some(before.term)).then_some(entries)
     }
 }

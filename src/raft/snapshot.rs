@@ -22,6 +22,7 @@ use super::types::{EntryId, Generation, GroupId, ReplicaId};
 use super::wire::format::{Message, MessageKind, put_message};
 use crate::base::{Error, Result};
 use crate::env::{Env, Mono, Mutex, Net};
+use crate::planted;
 use ::bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -194,10 +195,8 @@ impl<E: Env> Snapshots<E> {
                 given.heard_at = self.env.now();
                 given.data.clone()
             });
-        let Some(mut data) = data else { return };
-        if self.env.planted("raft_snapshot_beside_index") {
-            data = self.machine.hold();
-        }
+        let Some(data) = data else { return };
+        planted!(self.env, "raft_snapshot_beside_index" => let data = self.machine.hold());
         match data.read(&pull.context) {
             Ok(part) => self.send(&answer(pull, MessageKind::SnapshotChunk, pull.context.clone(), part)),
             Err(error) => tracing::error!(%error, "cannot read what another node lacks"),
@@ -234,11 +233,13 @@ impl<E: Env> Snapshots<E> {
     /// Stores a part. Returns where the next one begins, or none at the end.
     fn take_part(&self, taken: &IncomingSnapshot, part: &[u8]) -> Result<Option<Bytes>> {
         if let Some(next) = self.machine.restore(taken.generation, part)? {
-            return Ok(Some(next).filter(|_| !self.env.planted("raft_life_named_early")));
+            planted!(self.env, "raft_life_named_early" => return Ok(None));
+            return Ok(Some(next));
         }
         let (found, offered) =
             (self.machine.applied(taken.generation)?, EntryId { index: taken.offer.index, term: taken.offer.log_term });
-        if found != offered && !self.env.planted("raft_snapshot_beside_index") {
+        planted!(self.env, "raft_snapshot_beside_index" => let found = offered);
+        if found != offered {
             let what = format_args!("a snapshot of {offered:?} was offered, and this is one of {found:?}");
             return Err(Error::invalid_argument(what));
         }

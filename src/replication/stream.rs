@@ -27,6 +27,7 @@ use super::framing::{StreamCommand, put_commands};
 use super::{History, ReplicationId, StreamPosition};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Condvar, Env, EnvCondvar, Mutex};
+use crate::planted;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -150,6 +151,12 @@ impl<E: Env> Stream<E> {
             disk_start: AtomicU64::new(u64::MAX),
             has_failed_write: AtomicBool::new(false),
         }
+    }
+
+    /// Returns whether a planted bug is switched on.
+    #[inline(always)]
+    fn planted(&self, name: &'static str) -> bool {
+        E::HAS_PLANTED_BUGS && (self.planted)(name)
     }
 
     /// Keeps older bytes on disk, in the backlog that `open` returns, from the next [`prepare`](Self::prepare) on.
@@ -357,7 +364,7 @@ impl Inner {
     }
 
     /// Drops bytes that nobody needs, and cuts off readers that lag too far behind. Readers may get older bytes from disk if there are any.
-    fn trim(&mut self, has_disk: bool, ignores_readers: bool) {
+    fn trim(&mut self, has_disk: bool) {
         let end = self.backlog.end();
         if end - self.backlog.start() <= self.backlog_bytes {
             return;
@@ -369,9 +376,14 @@ impl Inner {
             let lag_bytes_max = self.lag_bytes_max.max(self.backlog_bytes);
             self.readers.retain(|_, reached| end - *reached <= lag_bytes_max);
         }
-        let needed = self.readers.values().copied().min().filter(|_| !ignores_readers).unwrap_or(end);
+        let needed = self.readers.values().copied().min().unwrap_or(end);
+        self.drop_before(needed.min(end - self.backlog_bytes));
+    }
+
+    /// Drops bytes before `offset`, which no reader needs.
+    fn drop_before(&mut self, offset: u64) {
         let start = self.backlog.start();
-        self.backlog.trim(needed.min(end - self.backlog_bytes));
+        self.backlog.trim(offset);
         let dropped = start..self.backlog.start();
         assert!(!self.readers.values().any(|reached| dropped.contains(reached)), "a reader keeps its next bytes");
     }
@@ -438,11 +450,11 @@ impl<E: Env> Turn<'_, E> {
             self.append_to_disk(id, position.offset, &appended);
             inner = self.stream.inner.lock();
         }
-        if (self.stream.planted)("repl_shown_early") {
+        planted!(self.stream, "repl_shown_early" => {
             inner.position = next;
             drop(inner);
             self.stream.tell();
-        }
+        });
         next
     }
 
@@ -476,7 +488,11 @@ impl<E: Env> Turn<'_, E> {
         }
         let mut inner = self.stream.inner.lock();
         inner.position = next;
-        inner.trim(self.stream.has_disk(), (self.stream.planted)("repl_cut_under_feed"));
+        inner.trim(self.stream.has_disk());
+        planted!(self.stream, "repl_cut_under_feed" => if !self.stream.has_disk() {
+            let offset = inner.backlog.end().saturating_sub(inner.backlog_bytes).max(inner.backlog.start());
+            inner.drop_before(offset);
+        });
         self.stream.written.store(next.offset, Ordering::Release);
         drop(inner);
         self.stream.tell();

@@ -131,7 +131,10 @@ impl Profile {
             Profile::Engine => [log_bugs(), aidb::lsm::PLANTED_BUGS.to_vec()].concat(),
             Profile::Aof => [log_bugs(), aidb::aof::STORE_PLANTED_BUGS.to_vec()].concat(),
             Profile::Txn => aidb::lsm::TXN_PLANTED_BUGS.to_vec(),
-            Profile::Redis => [aidb::command::PLANTED_BUGS, aidb::persistence::PLANTED_BUGS].concat(),
+            Profile::Redis => {
+                let handlers = if aidb::command::HAS_HANDLER_BUGS { aidb::command::HANDLER_PLANTED_BUGS } else { &[] };
+                [aidb::command::PLANTED_BUGS, handlers, aidb::persistence::PLANTED_BUGS].concat()
+            }
             Profile::Cluster => cluster::planted_bugs(),
             Profile::Replica => replica::planted_bugs(),
             Profile::Node => node::planted_bugs(),

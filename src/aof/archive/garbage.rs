@@ -18,6 +18,7 @@ use super::upload::{Archiver, Progress, log_prefix, moved, with_status};
 use crate::aof::manifest::{Attempt, AttemptStatus, Edit, ManifestState, SegmentEntry, SegmentStatus};
 use crate::base::Result;
 use crate::env::Env;
+use crate::planted;
 
 /// Returns the entries of segments whose records are all below the first id, oldest first.
 fn expired(state: &ManifestState) -> impl Iterator<Item = &SegmentEntry> {
@@ -43,10 +44,10 @@ impl<E: Env> Archiver<E> {
             }
             edits
         })?;
-        if !self.env.planted("aof_archive_expired_goes_on") {
-            numbers.iter().for_each(|number| self.forget_upload(*number));
-        }
-        Ok(if numbers.is_empty() { Progress::Idle } else { Progress::Worked })
+        let progress = if numbers.is_empty() { Progress::Idle } else { Progress::Worked };
+        planted!(self.env, "aof_archive_expired_goes_on" => return Ok(progress));
+        numbers.iter().for_each(|number| self.forget_upload(*number));
+        Ok(progress)
     }
 
     /// Deletes the object of the oldest segment that is no longer kept.
@@ -58,7 +59,8 @@ impl<E: Env> Archiver<E> {
         let oldest = self.manifest.with(|state| state.entries.values().next().filter(is_due).cloned());
         let Some(entry) = oldest else { return Ok(Progress::Idle) };
         let is_free = self.remote.close(entry.number);
-        if !is_free && !self.env.planted("aof_archive_remote_deleted_under_reader") {
+        planted!(self.env, "aof_archive_remote_deleted_under_reader" => let is_free = true);
+        if !is_free {
             return Ok(Progress::Idle);
         }
         if !entry.archived_key.is_empty() {
@@ -81,20 +83,21 @@ impl<E: Env> Archiver<E> {
         let Some((key, attempt, is_archived)) = self.manifest.with(|state| self.due(state)) else {
             return Ok(Progress::Idle);
         };
-        assert!(
-            !is_archived || self.env.planted("aof_archive_key_reused"),
-            "an attempt that was given up is not what a segment is archived as"
-        );
-        let forget = self.env.planted("aof_archive_attempt_forgotten");
-        let delete =
-            |archiver: &mut Self| archiver.check_identity().and_then(|()| archiver.remote.storage().delete(&key));
-        if !forget && let Err(error) = delete(self) {
+        planted!(self.env, "aof_archive_key_reused" => let is_archived = false);
+        assert!(!is_archived, "an attempt that was given up is not what a segment is archived as");
+        planted!(self.env, "aof_archive_attempt_forgotten" => {
+            self.removals.succeeded();
+            self.stats.collected += 1;
+            self.manifest.commit(&[Edit::DropAttempt(key.clone())])?;
+            self.again.remove(&key);
+            return Ok(Progress::Worked);
+        });
+        if let Err(error) = self.check_identity().and_then(|()| self.remote.storage().delete(&key)) {
             return self.removals.failed(&self.env, error, self.options.attempts_max);
         }
         self.removals.succeeded();
         self.stats.collected += 1;
         let edit = match attempt.status {
-            _ if forget => Edit::DropAttempt(key.clone()),
             AttemptStatus::Collected => Edit::DropAttempt(key.clone()),
             _ => moved(&key, &attempt, AttemptStatus::Collected),
         };

@@ -33,6 +33,7 @@ use crate::env::{Disk, Env};
 use crate::log::handle::Log;
 use crate::log::names::{Listing, MANIFEST_DIR, segment_name, upload_name};
 use crate::log::{KeyRing, Lsn, SegmentInfo};
+use crate::planted;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -189,7 +190,8 @@ impl<E: Env> Prepared<E> {
     /// Refuses local segments that end elsewhere than their entries say. A lost write can bring back an earlier header of the successor.
     fn check_ends(&self, env: &E, segments: &[SegmentInfo]) -> Result<()> {
         let state = self.manifest.state();
-        for next in segments.iter().skip(1).filter(|_| !env.planted("aof_entry_end_unchecked")) {
+        planted!(env, "aof_entry_end_unchecked" => return Ok(()));
+        for next in segments.iter().skip(1) {
             let Some(entry) = state.entries.get(&(next.number - 1)) else { continue };
             if (entry.end_lsn, entry.next_id) != (next.base_lsn, next.base_id) {
                 let what = format!(
@@ -255,7 +257,8 @@ impl<E: Env> Prepared<E> {
         }
         // Segments without records leave no gap in the ids, but a cursor needs them to reach the later ones.
         let has_gap = oldest.base_id > state.first_id && last.is_some_and(|entry| entry.number + 1 < oldest.number);
-        if has_gap && !env.planted("aof_empty_gap_ignored") {
+        planted!(env, "aof_empty_gap_ignored" => return Ok(()));
+        if has_gap {
             let error = self.lost(oldest.number - 1, "the segment is missing, and the manifest has no entry for it");
             return Err(with_way_out(&self.dir.join(MANIFEST_DIR), error));
         }

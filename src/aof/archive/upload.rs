@@ -31,6 +31,7 @@ use crate::env::{Env, Mono};
 use crate::log::handle::Log;
 use crate::log::names::upload_name;
 use crate::log::{KeyRing, LogError, Lsn, SegmentInfo};
+use crate::planted;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -388,7 +389,8 @@ impl<E: Env> Archiver<E> {
     /// Returns a key that was never used.
     fn new_key(&self, number: u64) -> String {
         let prefix = log_prefix(&self.options.prefix, &self.manifest.with(|state| state.log_id));
-        let attempt = if self.env.planted("aof_archive_key_reused") { 0 } else { self.env.rand_u64() };
+        planted!(self.env, "aof_archive_key_reused" => return format!("{prefix}{number:020}-{:016x}.seg", 0));
+        let attempt = self.env.rand_u64();
         format!("{prefix}{number:020}-{attempt:016x}.seg")
     }
 
@@ -416,16 +418,17 @@ impl<E: Env> Archiver<E> {
             Stage::Intended(key) => {
                 let put = self.remote.storage().put_new(&key, &upload.object);
                 upload.stage = Stage::Put { key: key.clone(), checked: 0, crc: Crc64::new() };
+                planted!(self.env, "aof_archive_timeout_is_success" => if put.is_err() {
+                    self.upload = Some(Upload { stage: Stage::Verified(key), ..upload });
+                    return Ok(Progress::Worked);
+                });
                 if let Err(error) = put {
-                    if !self.env.planted("aof_archive_timeout_is_success") {
-                        return self.give_up(upload, &key, error);
-                    }
-                    upload.stage = Stage::Verified(key);
-                } else if self.env.planted("aof_archive_local_deleted_before_commit") {
-                    self.log.truncate_before(upload.entry.end_lsn)?;
-                } else if self.env.planted("aof_archive_without_verify") {
-                    upload.stage = Stage::Verified(key);
+                    return self.give_up(upload, &key, error);
                 }
+                planted!(self.env, "aof_archive_local_deleted_before_commit" => {
+                    self.log.truncate_before(upload.entry.end_lsn)?;
+                });
+                planted!(self.env, "aof_archive_without_verify" => upload.stage = Stage::Verified(key));
                 self.upload = Some(upload);
             }
             Stage::Put { key, checked, crc } => {
@@ -453,9 +456,7 @@ impl<E: Env> Archiver<E> {
 
     /// Records that the segment is archived.
     fn archived(&mut self, upload: Upload<E>, key: String) -> Result<Progress> {
-        if self.env.planted("aof_archive_collect_unlisted") {
-            self.collect_unlisted()?;
-        }
+        planted!(self.env, "aof_archive_collect_unlisted" => self.collect_unlisted()?);
         let mut edits = vec![with_status(&upload.entry, SegmentStatus::Archived)];
         let is_live = |attempt: &Attempt| attempt.status == AttemptStatus::Live;
         if self.manifest.with(|state| state.attempts.get(&key).is_some_and(is_live)) {

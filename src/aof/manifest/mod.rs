@@ -35,6 +35,7 @@ use crate::log::names::{MANIFEST_DIR, segment_name};
 use crate::log::types::{Append, LogOptions, Lsn};
 use crate::log::verify;
 use crate::log::verify::VerifyReport;
+use crate::planted;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -293,9 +294,8 @@ impl<E: Env> Manifest<E> {
     fn append(&self, kind: FrameKind, payload: &[u8]) -> Result<Lsn> {
         let append = Append { kind, count: 1, first_id: Some(0), tag: 0, parts: &[payload] };
         let appended = self.log.append_alone(&append)?;
-        if !self.env.planted("aof_manifest_not_synced") {
-            self.log.sync_to(appended.end)?;
-        }
+        planted!(self.env, "aof_manifest_not_synced" => return Ok(appended.lsn));
+        self.log.sync_to(appended.end)?;
         Ok(appended.lsn)
     }
 

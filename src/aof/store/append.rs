@@ -12,6 +12,7 @@ use crate::env::Env;
 use crate::log::LogError;
 use crate::log::format::FrameKind;
 use crate::log::types::{Append, Appended};
+use crate::planted;
 use std::ops::Range;
 
 /// Batches with smaller records on average are joined first, because a checksum of many small parts costs more than the copy.
@@ -141,10 +142,9 @@ impl<E: Env> Aof<E> {
         if fence < *highest {
             return Err(LogError::Fenced { fence, highest: *highest }.into());
         }
+        planted!(shared.env, "aof_fence_not_persisted" => *highest = fence);
         if fence > *highest {
-            if !shared.env.planted("aof_fence_not_persisted") {
-                shared.commit(Edit::Fence(fence))?;
-            }
+            shared.commit(Edit::Fence(fence))?;
             *highest = fence;
         }
         let appended = shared.append_one(Some(next_id), 0, record)?;

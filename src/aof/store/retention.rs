@@ -19,6 +19,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::Env;
 use crate::log::LogError;
 use crate::log::chain::SegmentQuery;
+use crate::planted;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
@@ -137,20 +138,23 @@ impl<E: Env> Shared<E> {
 
     fn advance_first_with(&self, keeping: &RetentionState, id: u64) -> Result<u64> {
         let bound = keeping.pins.values().copied().min().unwrap_or(u64::MAX);
-        let bound = if self.env.planted("aof_truncate_ignores_pins") { u64::MAX } else { bound };
+        planted!(self.env, "aof_truncate_ignores_pins" => let bound = u64::MAX);
         let (to, first) = (id.min(bound), self.first_id.load(Ordering::Acquire));
         if to <= first {
             return Ok(first);
         }
         assert!(to <= self.durable_id(), "only durable records are forgotten");
-        if !self.env.planted("aof_truncation_not_persisted") {
-            self.commit(Edit::FirstId(to))?;
-        }
+        self.persist_first_id(to)?;
         self.first_id.store(to, Ordering::Release);
         self.drop_local(to)?;
         // The background thread deletes objects in the archive.
         self.background.kick();
         Ok(to)
+    }
+
+    fn persist_first_id(&self, id: u64) -> Result<()> {
+        planted!(self.env, "aof_truncation_not_persisted" => return Ok(()));
+        self.commit(Edit::FirstId(id))
     }
 
     /// Drops the local segments that end before record `first`.
@@ -177,7 +181,7 @@ impl<E: Env> Shared<E> {
         let mut keep_from = 0;
         if let Some(age) = age {
             let age = u64::try_from(age.as_micros()).unwrap_or(u64::MAX);
-            let log = if self.env.planted("aof_ttl_uses_wall_only") { wall } else { log };
+            planted!(self.env, "aof_ttl_uses_wall_only" => let log = wall);
             let (now, ages) = (Times { wall, log }, &keeping.ages);
             let has_records = segments.last().is_some_and(|active| active.records > 0);
             if has_records && ages.is_past(self.log.last_ts(), age, now) {

@@ -8,6 +8,7 @@
 use super::{ClusterMetadata, NODES_MIN};
 use crate::cluster::Node;
 use crate::env::{Env, NodeId};
+use crate::planted;
 use crate::raft::{ReplicaId, TargetMembership};
 use std::collections::BTreeMap;
 
@@ -21,7 +22,6 @@ impl<E: Env> Node<E> {
     /// Does the same while some nodes are `silent`. Each has true if it is lost: silent for so long that its copies are made anew.
     #[doc(hidden)]
     pub fn follow_metadata_without(&self, metadata: &ClusterMetadata, silent: &BTreeMap<NodeId, bool>) {
-        let drops_early = self.engine().env().planted("cluster_copy_dropped_early");
         for (group, placement) in metadata.groups.iter().enumerate().take(self.groups()) {
             self.set_target(
                 group,
@@ -32,7 +32,10 @@ impl<E: Env> Node<E> {
                 },
             );
             let own = self.replica(group);
-            match placement.kept_by(own.node()).filter(|_| !drops_early || placement.is_on(own.node())) {
+            let kept = placement.kept_by(own.node());
+            planted!(self.engine().env(), "cluster_copy_dropped_early" => let kept =
+                kept.filter(|_| placement.is_on(own.node())));
+            match kept {
                 Some(kept) => self.renew(group, kept),
                 // A node that joins gets the metadata before its copy names it there, and one that is removed ends anyway.
                 None if group == metadata.meta_group() => {}

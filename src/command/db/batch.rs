@@ -17,9 +17,10 @@ use crate::command::Failure;
 use crate::command::format::{self as keys, Header, Zone};
 use crate::command::registry::{REACHES, READONLY, Spec, WRITE};
 use crate::command::slot::{SLOTS, slot};
-use crate::command::store::{Position, Store};
+use crate::command::store::Position;
 use crate::env::{Env, MutexGuard};
 use crate::lsm::WriteBatch;
+use crate::planted;
 use crate::replication::StreamPosition;
 use crate::replication::position::POSITION_KEY;
 use crate::resp::Encoder;
@@ -249,16 +250,9 @@ impl<'d, E: Env> Batch<'d, E> {
 
     /// Reverts the changes of the running command.
     pub(super) fn undo(&mut self) {
-        let store = &self.databases.store;
-        if store.planted("cmd_undo_keeps_elements") {
-            self.plan.work.elements.begin_command();
-        }
-        if store.planted("cmd_expired_keeps_elements") {
-            self.plan.work.elements.forget_expired();
-        }
-        if store.planted("cmd_directory_outlives_undo") {
-            self.plan.work.companions.begin_command();
-        }
+        planted!(self.databases, "cmd_undo_keeps_elements" => self.plan.work.elements.begin_command());
+        planted!(self.databases, "cmd_expired_keeps_elements" => self.plan.work.elements.forget_expired());
+        planted!(self.databases, "cmd_directory_outlives_undo" => self.plan.work.companions.begin_command());
         self.plan.work.undo();
     }
 
@@ -293,7 +287,9 @@ impl<'d, E: Env> Batch<'d, E> {
 
     /// Starts a command: later undos keep all earlier changes.
     pub(super) fn begin_command(&mut self) {
-        if self.plan.work.layout.is_some() && !self.databases.store.planted("cmd_swap_back_unwatched") {
+        let has_layout = self.plan.work.layout.is_some();
+        planted!(self.databases, "cmd_swap_back_unwatched" => let has_layout = false);
+        if has_layout {
             self.note_exchanged();
         }
         self.plan.work.begin_command();
@@ -352,8 +348,9 @@ impl<'d, E: Env> Batch<'d, E> {
         let work = &mut self.plan.work;
         let is_still = || work.has_run && !work.writes_data && self.databases.stands_still(self.context.now_ms);
         // Neither a read nor maintenance of a replica may remove an expired key.
-        let bug = if work.has_run { "repl_read_expires" } else { "repl_maintains" };
-        let is_foreign = work.refusal == Refusal::Follows && !self.databases.store.planted(bug);
+        let is_foreign = work.refusal == Refusal::Follows;
+        planted!(self.databases, "repl_read_expires" => let is_foreign = is_foreign && !work.has_run);
+        planted!(self.databases, "repl_maintains" => let is_foreign = is_foreign && work.has_run);
         if work.changed && (work.only_looks || is_foreign || self.stream_position.is_none() && is_still()) {
             // Keep the expired keys in the store: this batch removed them only for its own reads.
             (work.changed, work.layout) = (false, None);
@@ -364,7 +361,7 @@ impl<'d, E: Env> Batch<'d, E> {
             return Ok(Commit::default());
         }
         self.databases.begin_uses(self.context.now_ms);
-        let collected = collect(&*self.databases.store, &mut self.plan.work);
+        let collected = collect(self.databases, &mut self.plan.work);
         if self.plan.work.writes.is_empty() && self.plan.work.layout.is_none() {
             // A later command, or a served client, has removed the new data again.
             stats.changes.fetch_add(tally.changed, Ordering::Relaxed);
@@ -400,10 +397,9 @@ impl<'d, E: Env> Batch<'d, E> {
             Err(error) => {
                 self.plan.work.changes.clear();
                 self.plan.work.messages.clear();
-                let mut failure = CommitFailure { error, replies: std::mem::take(&mut self.plan.work.replies) };
-                if self.databases.store.planted("cmd_refusal_untold") {
-                    failure.replies.clear();
-                }
+                let replies = std::mem::take(&mut self.plan.work.replies);
+                planted!(self.databases, "cmd_refusal_untold" => let replies = Default::default());
+                let failure = CommitFailure { error, replies };
                 self.deliver(Some(&failure.to_string()));
                 Err(failure)
             }
@@ -413,12 +409,12 @@ impl<'d, E: Env> Batch<'d, E> {
     /// Adds the position in the stream, so that one write has both the data and the position.
     fn put_position(&mut self) {
         let Some(position) = self.stream_position else { return };
-        if self.databases.store.planted("repl_place_apart") {
+        planted!(self.databases, "repl_place_apart" => {
             let mut writes = WriteBatch::new();
             writes.put(POSITION_KEY, position.encode());
             let _ = self.databases.store.write(&mut writes);
             return;
-        }
+        });
         self.plan.work.writes.put(POSITION_KEY, position.encode());
     }
 
@@ -427,10 +423,10 @@ impl<'d, E: Env> Batch<'d, E> {
         if self.databases.interesting.load(Ordering::Acquire) == 0 {
             return;
         }
-        if self.databases.store.planted("cmd_watch_after_unlock") {
+        planted!(self.databases, "cmd_watch_after_unlock" => {
             self.stripes.clear();
             self.lock();
-        }
+        });
         for at in 0..self.changes() {
             let Some(change) = self.plan.work.changes.get(at) else { break };
             if !change.modifies {
@@ -438,8 +434,8 @@ impl<'d, E: Env> Batch<'d, E> {
             }
             let stripe = stripe(keys::key_hash(change.key));
             if let Ok(held) = self.plan.locks.stripes.binary_search(&stripe) {
-                let expired =
-                    change.class == Class::Expired && !self.databases.store.planted("cmd_watch_raises_itself");
+                let expired = change.class == Class::Expired;
+                planted!(self.databases, "cmd_watch_raises_itself" => let expired = false);
                 self.stripes[held].interests.raise(change.db, change.key, expired);
             }
         }
@@ -483,8 +479,8 @@ impl<'d, E: Env> Batch<'d, E> {
         if work.deltas.is_empty() {
             return self.databases.write(&mut work.writes, &work.logged);
         }
-        let elsewhere = self.databases.store.planted("cmd_count_outside_stripe");
-        let stripe = if elsewhere { 0 } else { self.plan.locks.stripes[0] };
+        let stripe = self.plan.locks.stripes[0];
+        planted!(self.databases, "cmd_count_outside_stripe" => let stripe = 0);
         let counts = &mut self.stripes[0].counts;
         counts.retain(|count| state.of_epoch(count.epoch).is_some());
         let position = write_counts(self.databases, counts, stripe, work)?;
@@ -504,7 +500,8 @@ impl<'d, E: Env> Batch<'d, E> {
         let made = (state.next_epoch..layout.next_epoch)
             .filter(|epoch| work.entries.iter().any(|entry| entry.epoch == *epoch));
         for epoch in state.dbs.iter().map(|db| db.epoch).chain(made) {
-            if !layout.epochs.contains(&epoch) && !self.databases.store.planted("cmd_flush_keeps_range") {
+            planted!(self.databases, "cmd_flush_keeps_range" => continue);
+            if !layout.epochs.contains(&epoch) {
                 delete_epoch(&mut work.writes, epoch);
             }
         }
@@ -549,16 +546,12 @@ pub(super) struct Totals {
 }
 
 /// Converts changed keys and elements into store operations.
-pub(super) fn collect(store: &dyn Store, work: &mut BatchOverlay) -> Totals {
+pub(super) fn collect<E: Env>(databases: &Databases<E>, work: &mut BatchOverlay) -> Totals {
     let BatchOverlay { entries, keys: names, elements, writes, raw, .. } = work;
     // Range deletions come first, so that they hide no new data of this batch.
     elements.write_to(writes);
-    if store.planted("cmd_range_last") {
-        elements.write_ranges_to(writes);
-    }
-    if store.planted("cmd_elements_written_first") {
-        let _ = store.write(writes);
-    }
+    planted!(databases, "cmd_range_last" => elements.write_ranges_to(writes));
+    planted!(databases, "cmd_elements_written_first" => _ = databases.store.write(writes));
     let mut collected = Totals { changes: 0, due: u64::MAX };
     for entry in entries {
         let key = entry.key(names);

@@ -19,6 +19,7 @@ use crate::command::format::key_hash;
 use crate::command::registry::{Keys, Spec};
 use crate::command::{CommandFn, Failure};
 use crate::env::{Env, Mutex, MutexGuard};
+use crate::planted;
 use crate::resp::{Encoder, Protocol};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -164,8 +165,10 @@ impl<E: Env> Databases<E> {
 
     /// Removes a waiter from its queues. Returns false if it has been served: its reply has arrived, or will soon.
     pub fn leave(&self, waiter: &Arc<BlockedClient<E>>) -> bool {
-        let waits = self.store.planted("cmd_leaver_served");
-        let waited = std::mem::replace(&mut *waiter.waits.lock(), waits);
+        let mut waits = waiter.waits.lock();
+        let waited = std::mem::take(&mut *waits);
+        planted!(self, "cmd_leaver_served" => *waits = true);
+        drop(waits);
         for &at in &waiter.keys {
             let key = &waiter.args[at];
             let _state = self.state.read();
@@ -213,11 +216,10 @@ impl<E: Env> Batch<'_, E> {
             deliver: request.deliver,
             waits: Mutex::<E, _>::new(true),
         });
-        if self.databases.store.planted("cmd_waiter_lost") {
+        planted!(self.databases, "cmd_waiter_lost" => {
             self.stripes.clear();
             self.lock();
-        }
-        let jumps = self.databases.store.planted("cmd_waiter_jumps_queue");
+        });
         for (number, &at) in waiter.keys.iter().enumerate() {
             let key = &waiter.args[at];
             if waiter.keys[..number].iter().any(|&earlier| waiter.args[earlier] == *key) {
@@ -225,9 +227,9 @@ impl<E: Env> Batch<'_, E> {
             }
             let databases = self.databases;
             let interests = &mut self.stripe_mut(key).interests;
-            interests.change(databases, waiter.db, key, |key| match jumps {
-                false => key.waiters.push_back(waiter.clone()),
-                true => key.waiters.push_front(waiter.clone()),
+            interests.change(databases, waiter.db, key, |key| {
+                planted!(databases, "cmd_waiter_jumps_queue" => return key.waiters.push_front(waiter.clone()));
+                key.waiters.push_back(waiter.clone());
             });
         }
         waiter
@@ -247,14 +249,13 @@ impl<E: Env> Batch<'_, E> {
         if self.databases.interesting.load(Ordering::Acquire) == 0 {
             return;
         }
-        let (mut at, first) = (from, self.changes());
-        let wakes_nobody = self.databases.store.planted("cmd_served_wake_nobody");
-        while let Some(change) = self.plan.work.changes.get(at).filter(|_| !wakes_nobody || at < first) {
+        let mut at = from;
+        planted!(self.databases, "cmd_served_wake_nobody" => {
+            (from..self.changes()).for_each(|at| _ = self.serve_change(at));
+            at = self.changes();
+        });
+        while self.serve_change(at) {
             at += 1;
-            if !matches!(change.class, Class::New | Class::Missed) {
-                let (db, key) = (change.db, change.key.to_vec());
-                self.serve_key(db, &key);
-            }
         }
         if self.plan.work.layout.is_some() {
             for db in 0..self.ctx(0).db_count() {
@@ -262,6 +263,16 @@ impl<E: Env> Batch<'_, E> {
                 awaited.iter().for_each(|key| self.serve_key(db, key));
             }
         }
+    }
+
+    /// Serves the clients blocked on the key of change number `at`. Returns false if there is no such change.
+    fn serve_change(&mut self, at: usize) -> bool {
+        let Some(change) = self.plan.work.changes.get(at) else { return false };
+        if !matches!(change.class, Class::New | Class::Missed) {
+            let (db, key) = (change.db, change.key.to_vec());
+            self.serve_key(db, &key);
+        }
+        true
     }
 
     fn serve_key(&mut self, db: usize, key: &[u8]) {

@@ -28,6 +28,7 @@ use crate::command::limits::{Limit, Limits};
 use crate::command::store::Store;
 use crate::command::string::{self, format::WHOLE_BYTES_MAX};
 use crate::lsm::Value;
+use crate::planted;
 use std::any::Any;
 use std::ops::Range;
 
@@ -154,9 +155,10 @@ impl<'c> Ctx<'c> {
         self.store.in_memory().is_some()
     }
 
-    /// Returns whether a [planted bug](crate::command::PLANTED_BUGS) is switched on.
+    /// Returns whether a [planted bug](crate::command::HANDLER_PLANTED_BUGS) is switched on; never without debug assertions.
+    #[inline(always)]
     pub fn planted(&self, name: &'static str) -> bool {
-        self.store.planted(name)
+        crate::command::HAS_HANDLER_BUGS && self.store.planted(name)
     }
 
     /// Returns the next random number of this command, which follows from the batch's seed.
@@ -233,7 +235,7 @@ impl<'c> Ctx<'c> {
             },
         };
         let header = match header {
-            Some(header) if header.expired(self.now_ms) && !self.takes_for_alive() => {
+            Some(header) if self.has_expired(&header) => {
                 self.expire(&key)?;
                 None
             }
@@ -433,9 +435,8 @@ impl<'c> Ctx<'c> {
         }
         let layout = self.work.layout.get_or_insert_with(|| self.state.layout());
         layout.epochs[self.db] = layout.next_epoch;
-        if !self.store.planted("cmd_epoch_reused") {
-            layout.next_epoch = layout.next_epoch.checked_add(1).expect("four thousand million flushes");
-        }
+        layout.next_epoch = layout.next_epoch.checked_add(1).expect("four thousand million flushes");
+        planted!(self, "cmd_epoch_reused" => self.work.layout.iter_mut().for_each(|layout| layout.next_epoch -= 1));
         self.work.changed = true;
         self.select(self.db);
     }
@@ -592,9 +593,10 @@ impl<'c> Ctx<'c> {
         self.work.find(self.epoch, key).filter(|&at| !matches!(self.work.entries[at].now, KeyState::Unchanged))
     }
 
-    #[cold]
-    fn takes_for_alive(&self) -> bool {
-        !self.reading && self.store.planted("cmd_expired_written_to")
+    #[inline]
+    fn has_expired(&self, header: &Header) -> bool {
+        planted!(self, "cmd_expired_written_to" => if !self.reading { return false });
+        header.expired(self.now_ms)
     }
 
     /// Removes an expired key.
@@ -605,12 +607,15 @@ impl<'c> Ctx<'c> {
             self.work.elements.expire_range(low, high);
         }
         self.work.tally.expired += 1;
-        if !self.store.planted("cmd_expiry_unlogged") {
-            self.work.logged.expired(self.db, key.bytes);
-        }
+        self.log_expiry(key);
         self.note(key.bytes, Class::Expired, "expired");
         self.work.expire(at);
         Ok(())
+    }
+
+    fn log_expiry(&mut self, key: &Key<'_>) {
+        planted!(self, "cmd_expiry_unlogged" => return);
+        self.work.logged.expired(self.db, key.bytes);
     }
 
     /// Reads a record from the store.
@@ -621,7 +626,8 @@ impl<'c> Ctx<'c> {
         }
         self.work.raw.clear();
         format::put_record_key(&mut self.work.raw, self.epoch, key.position, key.bytes);
-        let ahead = self.work.ahead.take(&self.work.raw, || self.store.planted("cmd_read_ahead_misplaced"));
+        planted!(self, "cmd_read_ahead_misplaced" => self.work.ahead.misplace(&self.work.raw));
+        let ahead = self.work.ahead.take(&self.work.raw);
         let found = match self.uses.filter(|_| !self.looks) {
             _ if let Some(found) = ahead => found,
             Some(uses) => {
@@ -681,7 +687,7 @@ impl<'c> Ctx<'c> {
     fn stage_record(&mut self, key: &Key<'_>, now: KeyState) -> Result<Option<Header>, Failure> {
         let at = self.entry(key)?;
         let mut old = self.work.entries[at].header();
-        if old.is_some_and(|old| old.expired(self.now_ms)) && !self.takes_for_alive() {
+        if old.is_some_and(|old| self.has_expired(&old)) {
             self.expire(key)?;
             old = None;
         }

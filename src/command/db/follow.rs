@@ -28,6 +28,7 @@ use crate::command::{COMMANDS, CommandFn, Failure, dump, propagation};
 use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::persistence::rdb;
+use crate::planted;
 use crate::replication::position::{HISTORY_KEY, ORDER_KEY, POSITION_KEY, decode_order, encode_order};
 use crate::replication::{History, ReplicationId, StreamPosition};
 use crate::resp::{Encoder, Protocol};
@@ -128,15 +129,14 @@ impl<'d, E: Env> Follower<'d, E> {
         if !self.databases.stream.is_on() {
             return;
         }
-        match self.env.planted("repl_reframed") {
-            true => self.relayed.extend(bytes.iter().map(u8::to_ascii_lowercase)),
-            false => self.relayed.extend_from_slice(bytes),
-        }
+        planted!(self.env, "repl_reframed" => return self.relayed.extend(bytes.iter().map(u8::to_ascii_lowercase)));
+        self.relayed.extend_from_slice(bytes);
     }
 
     /// Returns whether a batch may end here: the stream is not within a transaction.
     pub fn may_commit(&self) -> bool {
-        !self.is_in_transaction || self.env.planted("repl_place_in_multi")
+        planted!(self.env, "repl_place_in_multi" => return true);
+        !self.is_in_transaction
     }
 
     /// Returns whether no command waits for [`commit`](Self::commit).

@@ -15,6 +15,7 @@ use crate::command::limits::Limits;
 use crate::command::store::Store;
 use crate::env::{Env, Mutex};
 use crate::lsm::WriteBatch;
+use crate::planted;
 use std::any::Any;
 use std::sync::atomic::Ordering;
 
@@ -49,7 +50,9 @@ impl<E: Env> BatchServices for Databases<E> {
         let mut numbers = self.ids.0.lock();
         if numbers.next == numbers.bound {
             let bound = numbers.bound + self.store.limit("cmd.ids_reserved", RESERVED);
-            if self.store.persistent() && !self.store.planted("cmd_id_before_mark") {
+            let is_stored = self.store.persistent();
+            planted!(self, "cmd_id_before_mark" => let is_stored = false);
+            if is_stored {
                 let mut writes = WriteBatch::new();
                 writes.put(IDS_KEY, encode_bound(bound));
                 self.store.write(&mut writes)?;

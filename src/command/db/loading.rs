@@ -18,6 +18,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::command::slot::SLOTS;
 use crate::env::Env;
 use crate::lsm::WriteBatch;
+use crate::planted;
 use crate::replication::{Annotation, History, ReplicationId, StreamPosition};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -132,7 +133,7 @@ impl<E: Env> Loading<'_, E> {
 
     /// Returns whether a planted bug is switched on.
     pub(in crate::command) fn planted(&self, name: &'static str) -> bool {
-        self.databases.store.planted(name)
+        self.databases.planted(name)
     }
 
     /// Keeps keys and fields that have expired, from now on.
@@ -145,7 +146,7 @@ impl<E: Env> Loading<'_, E> {
     /// # Errors
     /// The store fails, and the load has failed.
     pub fn write(&mut self) -> Result<()> {
-        let collected = batch::collect(&*self.databases.store, &mut self.work);
+        let collected = batch::collect(self.databases, &mut self.work);
         if !self.work.writes.is_empty() {
             write_in_opening(self.databases, self.opening, &mut self.work.writes)?;
         }
@@ -189,7 +190,9 @@ impl<E: Env> Loading<'_, E> {
         }
         batch.plan.work.refusal = Refusal::None;
         // The loaded file lacks expired keys, and the command log has to lack them too, so log their removal.
-        if self.databases.command_log().is_some_and(|log| !log.planted("cmdlog_load_unlogged")) {
+        let is_logged = self.databases.command_log().is_some();
+        planted!(self.databases, "cmdlog_load_unlogged" => let is_logged = false);
+        if is_logged {
             self.databases.remove_all_due(&mut batch)?;
         }
         let epochs = self.state.dbs.iter().map(|db| db.epoch).collect();
@@ -201,8 +204,9 @@ impl<E: Env> Loading<'_, E> {
         let (position, history) = stream.unzip();
         put_records(&mut batch.plan.work.writes, history.as_ref(), position);
         let is_annotated = history.is_some() || self.databases.follows();
+        planted!(self.databases, "repl_log_outlives_copy" => let is_annotated = false);
         let committed = batch.commit_telling(|_| {
-            if is_annotated && !self.databases.store.planted("repl_log_outlives_copy") {
+            if is_annotated {
                 self.databases.log_annotations([Annotation::Replaced]);
             }
             // Clients write as soon as the locks are free, and replicas have to get that.

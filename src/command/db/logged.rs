@@ -19,6 +19,7 @@ use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::persistence::append_only::format::put_command;
 use crate::persistence::append_only::{CommandLog, LoggedCommand};
+use crate::planted;
 use crate::replication::{Annotation, StreamCommand, StreamPosition};
 use crate::resp::Encoder;
 use std::ops::Range;
@@ -237,9 +238,9 @@ impl<E: Env> Databases<E> {
             return Ok(());
         }
         let Some(log) = &*self.log.read() else { return Ok(()) };
+        planted!(log, "repl_place_unlogged" => if position.is_some() && logged.is_empty() { return Ok(()) });
         match position {
             None => log.append(logged.entries()),
-            Some(_) if logged.is_empty() && log.planted("repl_place_unlogged") => Ok(()),
             Some(position) if logged.is_empty() => log.append_annotations(|out| Annotation::Reached(position).put(out)),
             Some(position) => log.append_behind(|out| Annotation::Place(position).put(out), logged.entries()),
         }

@@ -9,6 +9,7 @@ use crate::base::Result;
 use crate::command::format::Zone;
 use crate::command::{Failure, hash};
 use crate::env::Env;
+use crate::planted;
 
 /// The result of one call.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,7 +48,9 @@ impl<E: Env> Databases<E> {
         let mut done = Maintained::default();
         self.delete_leftovers();
         self.delete_abandoned_copies(plan)?;
-        if self.follows() && !self.store.planted("repl_maintains") {
+        let follows = self.follows();
+        planted!(self, "repl_maintains" => let follows = false);
+        if follows {
             // The master removes expired keys, and its stream says so.
             return Ok(done);
         }
@@ -57,10 +60,10 @@ impl<E: Env> Databases<E> {
         }
         let Some(from) = self.due.begin_look(context.now_ms) else { return Ok(done) };
         // The epochs are read once, because a swap may move one to a database that was searched already.
-        let is_stable = !self.store.planted("cmd_due_swapped_away");
-        let epochs = is_stable.then(|| self.state.read().layout().epochs);
+        let epochs = self.state.read().layout().epochs;
         for (db, zone) in (0..self.count()).flat_map(|db| [(db, Zone::Expiry), (db, Zone::Fields)]) {
-            let epoch = epochs.as_ref().map_or_else(|| self.state.read().dbs[db].epoch, |epochs| epochs[db]);
+            let epoch = epochs[db];
+            planted!(self, "cmd_due_swapped_away" => let epoch = self.state.read().dbs[db].epoch);
             match self.remove_due(plan, context, DueScan { zone, db, epoch, from, limit }) {
                 Ok(removed) => {
                     plan.changes().for_each(|change| tell(&change));
@@ -129,7 +132,9 @@ impl<E: Env> Databases<E> {
         // A consumer blocked on the key gets an error when the key is gone.
         batch.serve(0);
         batch.commit().map_err(|failure| failure.error().clone())?;
-        if fields >= look.limit && !self.store.planted("cmd_due_fields_forgotten") {
+        let has_more = fields >= look.limit;
+        planted!(self, "cmd_due_fields_forgotten" => let has_more = false);
+        if has_more {
             // More fields of the hash may have the same time, and no writer reports them again.
             self.due.sooner(look.from);
         }

@@ -450,6 +450,12 @@ impl<E: Env> Databases<E> {
         })
     }
 
+    /// Returns whether a [planted bug](super::PLANTED_BUGS) is switched on.
+    #[inline(always)]
+    pub(super) fn planted(&self, name: &'static str) -> bool {
+        E::HAS_PLANTED_BUGS && self.store.planted(name)
+    }
+
     /// Acquires the locks of `plan` and starts a batch. Blocks while another batch holds one of them.
     pub fn begin<'d>(&'d self, plan: &'d mut Plan, context: Context) -> Batch<'d, E> {
         let held = self.hold_in_line(plan);

@@ -40,11 +40,18 @@ impl ReadAhead {
     }
 
     /// Takes the result of the read of store key `raw`, and drops those before it. Returns `None` if the key was not read ahead.
-    /// `takes_any` is a planted bug.
     #[inline]
-    pub(super) fn take(&mut self, raw: &[u8], takes_any: impl Fn() -> bool) -> Option<Option<Value>> {
-        let at = self.records.iter().position(|(range, _)| self.raw[range.clone()] == *raw || takes_any())?;
+    pub(super) fn take(&mut self, raw: &[u8]) -> Option<Option<Value>> {
+        let at = self.records.iter().position(|(range, _)| self.raw[range.clone()] == *raw)?;
         self.records.drain(..=at).next_back().map(|(_, record)| record)
+    }
+
+    /// Makes the next record that of store key `raw`, for a planted bug.
+    pub(super) fn misplace(&mut self, raw: &[u8]) {
+        if let Some((range, _)) = self.records.front_mut() {
+            *range = self.raw.len()..self.raw.len() + raw.len();
+            self.raw.extend_from_slice(raw);
+        }
     }
 }
 

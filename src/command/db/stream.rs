@@ -16,6 +16,7 @@ use crate::command::store::Position;
 use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::persistence::append_only::format::put_command;
+use crate::planted;
 use crate::replication::position::{HISTORY_KEY, POSITION_KEY};
 use crate::replication::{Annotation, History, Reader, ReplicationId, Stream, StreamPosition, Turn};
 use std::sync::Arc;
@@ -142,9 +143,8 @@ impl<E: Env> Databases<E> {
     ) -> (StreamPosition, History) {
         match known.filter(|(position, _)| position.offset > 0) {
             Some((position, mut history)) => {
-                if !self.store.planted("repl_id_kept") {
-                    history.succeed(id, position.offset);
-                }
+                planted!(self, "repl_id_kept" => return (position, History { master: None, ..history }));
+                history.succeed(id, position.offset);
                 (position, History { master: None, ..history })
             }
             None => (StreamPosition { offset: FIRST_OFFSET, database: 0 }, History::new(id)),
@@ -265,15 +265,20 @@ impl<E: Env> Databases<E> {
     /// The store fails, or there is no stream.
     pub fn copy_for_replica(&self) -> Result<ReplicaCopy<E>> {
         let state = self.state.read();
-        let early = match self.store.planted("repl_copy_beside_place") {
-            true => Some(self.snapshot_of(&state, 0)?),
-            false => None,
-        };
+        planted!(self, "repl_copy_beside_place" => {
+            let early = self.snapshot_of(&state, 0)?;
+            return self.copy_in_turn(|| Ok(early));
+        });
+        self.copy_in_turn(|| self.snapshot_of(&state, 0))
+    }
+
+    /// Calls `snapshot` while no writer has the stream, and adds the position.
+    fn copy_in_turn(&self, snapshot: impl FnOnce() -> Result<DatabaseSnapshot>) -> Result<ReplicaCopy<E>> {
         let turn = self.stream.turn();
         if !self.stream.is_on() {
             return Err(Error::closed());
         }
-        let snapshot = early.map_or_else(|| self.snapshot_of(&state, 0), Ok)?;
+        let snapshot = snapshot()?;
         let (history, position) = turn.state();
         Ok(ReplicaCopy { moment: snapshot, id: history.id, position, reader: turn.reader(&self.stream) })
     }

@@ -13,6 +13,7 @@ use super::{Context, Databases, Plan};
 use crate::base::Result;
 use crate::command::Failure;
 use crate::env::Env;
+use crate::planted;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -164,8 +165,8 @@ impl<E: Env> Databases<E> {
         // Watching a key removes nothing, even if the key has expired.
         batch.plan.work.only_looks = true;
         // The batch may hold several locks, if a client is blocked on the key: serving it may need others.
-        let elsewhere = self.store.planted("cmd_watch_under_first_lock");
-        let guarded = if elsewhere { &mut *batch.stripes[0] } else { batch.stripe_mut(key) };
+        let guarded = batch.stripe_mut(key);
+        planted!(self, "cmd_watch_under_first_lock" => let guarded = &mut *batch.stripes[0]);
         guarded.interests.change(self, db, key, |key| key.watches.push((watch.clone(), header.is_some())));
         let watched = WatchedKey { db, key: key.to_vec(), expiry: header.and_then(|header| header.expiry) };
         batch.commit().map_err(|failure| failure.error().clone())?;

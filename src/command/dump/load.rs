@@ -12,6 +12,7 @@ use crate::command::slot::{part_of, slot};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::persistence::rdb::{Input, open, read_beside, read_front, read_opened};
 use crate::persistence::value::{Content, Head, Piece, PieceError, PieceResult};
+use crate::planted;
 use crate::replication::{History, ReplicationId, StreamPosition};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -300,17 +301,25 @@ pub(in crate::command) fn library_name(code: &[u8]) -> Option<&[u8]> {
     line.split(|&byte| byte == b' ').find_map(|word| word.strip_prefix(b"name=")).filter(|name| !name.is_empty())
 }
 
+impl<E: Env> Loader<'_, E> {
+    /// Returns whether a planted bug is switched on.
+    #[inline(always)]
+    fn planted(&self, name: &'static str) -> bool {
+        E::HAS_PLANTED_BUGS && self.parts.iter().flatten().any(|part| part.planted(name))
+    }
+}
+
 impl<E: Env> Content for Loader<'_, E> {
     fn about(&mut self, name: &[u8], value: &[u8]) -> PieceResult {
         let number = || parse_integer(value).and_then(|number| u64::try_from(number).ok());
         match name {
-            b"repl-stream-db" if self.parts.iter().flatten().any(|part| part.planted("repl_stream_db_lost")) => {}
             // It is -1 if the stream begins with a SELECT.
             b"repl-stream-db" => self.position.database = number().and_then(|db| u32::try_from(db).ok()).unwrap_or(0),
             b"repl-offset" => self.position.offset = number().unwrap_or(0),
             b"repl-id" => self.stream = ReplicationId::parse(value),
             _ => {}
         }
+        planted!(self, "repl_stream_db_lost" => self.position.database = 0);
         if self.origin == Origin::File && self.stream.is_some() {
             self.now_ms = 0;
             self.parts.iter_mut().flatten().for_each(Loading::keep_expired);

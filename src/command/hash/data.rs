@@ -8,6 +8,7 @@ use crate::command::db::{Class, Ctx};
 use crate::command::format::{Encoding, Header, Kind};
 use crate::command::limits::Limit;
 use crate::command::{Failure, Outcome};
+use crate::planted;
 use std::ops::Deref;
 
 /// An open hash. A command first changes fields, then records the event, and then [saves](Hash::save) the hash.
@@ -118,7 +119,8 @@ pub(in crate::command) fn value_of(ctx: &mut Ctx<'_>, key: &[u8], field: &[u8]) 
 /// Opens the table of a hash without its expired fields.
 pub(super) fn open_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Table<'k>>, Failure> {
     let Some(table) = Table::open(ctx, key, Kind::Hash)? else { return Ok(None) };
-    if table.header().fields.is_none_or(|next| next > ctx.now_ms) || ctx.planted("cmd_due_field_shown") {
+    planted!(ctx, "cmd_due_field_shown" => return Ok(Some(table)));
+    if table.header().fields.is_none_or(|next| next > ctx.now_ms) {
         return Ok(Some(table));
     }
     remove_due(ctx, key, table, usize::MAX)?;

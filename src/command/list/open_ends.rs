@@ -7,6 +7,7 @@
 
 use super::span::End;
 use crate::command::db::{Companion, Ctx};
+use crate::planted;
 use std::collections::VecDeque;
 
 /// The most elements to keep of an end, and their most bytes.
@@ -50,9 +51,8 @@ impl OpenEnds {
 
     /// Drops the kept elements of list `id`, because others are about to change.
     pub(super) fn forget(ctx: &mut Ctx<'_>, id: u64) {
-        if !ctx.planted("cmd_list_end_stale") {
-            drop(ctx.take_companion(id));
-        }
+        planted!(ctx, "cmd_list_end_stale" => return);
+        drop(ctx.take_companion(id));
     }
 
     /// Returns the approximate memory in bytes.

@@ -11,6 +11,7 @@ use super::format::{ElementPosition, ListLimits, POSITION_START, Payload};
 use crate::command::Failure;
 use crate::command::db::{Ctx, damaged};
 use crate::lsm::Value;
+use crate::planted;
 use std::ops::ControlFlow;
 
 /// An end of a list.
@@ -89,9 +90,10 @@ impl Span {
         if self.uneven > 0
             && position / self.limits.stretch == stretch
             && let Some(count) = self.count(ctx, stretch)?
-            && !ctx.planted("cmd_stretch_miscounted")
         {
-            self.put_count(ctx, stretch, count + 1);
+            let count = count + 1;
+            planted!(ctx, "cmd_stretch_miscounted" => let count = count - 1);
+            self.put_count(ctx, stretch, count);
         }
         let raw = self.key(ctx, ElementPosition::at(position));
         ctx.put_element(&raw, item);

@@ -15,6 +15,7 @@ use super::{Found, Table, element};
 use crate::command::db::{Companion, Ctx};
 use crate::command::member_table::format::SORT_KEY_AT;
 use crate::command::{Failure, Outcome};
+use crate::planted;
 use std::collections::BTreeSet;
 
 /// The members of a long stretch, on average.
@@ -137,8 +138,9 @@ impl Table<'_> {
     /// Returns a sample with at least one member.
     fn sample(&self, ctx: &mut Ctx<'_>, id: u64, chances: &mut Chances) -> Result<Box<Sample>, Failure> {
         let is_valid = |sample: &Sample, ctx: &Ctx<'_>| {
+            planted!(ctx, "cmd_sample_stale" => return true);
             // The counter stops at its maximum, and says nothing there.
-            sample.removed == self.removed && self.removed < u32::MAX || ctx.planted("cmd_sample_stale")
+            sample.removed == self.removed && self.removed < u32::MAX
         };
         let mut sample = match ctx.take_companion(id) {
             Some(Companion::Sample(sample)) if is_valid(&sample, ctx) => sample,

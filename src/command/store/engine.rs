@@ -7,6 +7,7 @@ use super::{FixedStore, Position, Store, Walk};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::{CommitInfo, Cursor, Durability, Engine, ReadOnly, Snapshot, Value, WriteBatch, WriteOptions};
+use crate::planted;
 use std::sync::Arc;
 
 /// The engine keeps the memory of a write. The caller gets new memory of the same size for its next one, up to this many bytes.
@@ -53,9 +54,7 @@ impl<E: Env> Store for EngineStore<E> {
     }
 
     fn sync_to(&self, position: Position) -> Result<()> {
-        if self.planted("cmd_reply_before_sync") {
-            return Ok(());
-        }
+        planted!(self.engine.env(), "cmd_reply_before_sync" => return Ok(()));
         let mut end = CommitInfo::default().lsn;
         end.0 = position.0;
         self.engine.sync_to(end)

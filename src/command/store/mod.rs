@@ -109,7 +109,7 @@ pub trait Store: Send + Sync {
         usual
     }
 
-    /// Returns whether a [planted bug](super::PLANTED_BUGS) is switched on. Only a simulation can do that.
+    /// Returns whether a [planted bug](super::PLANTED_BUGS) is switched on. Only a test can do that.
     fn planted(&self, _name: &'static str) -> bool {
         false
     }

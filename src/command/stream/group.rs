@@ -13,6 +13,7 @@ use super::id::Id;
 use super::logged::Done;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::{Failure, Outcome};
+use crate::planted;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -104,8 +105,8 @@ impl<'g> Group<'g> {
         })?;
         self.keys.round(&self.head).iter().for_each(|(low, high)| ctx.delete_elements(low, high));
         (self.head.round, self.head.removed) = (next, 0);
-        let lost = usize::from(ctx.planted("cmd_group_rewritten_short"));
-        for (id, pending) in left.into_iter().skip(lost) {
+        planted!(ctx, "cmd_group_rewritten_short" => let left = left.into_iter().skip(1).collect());
+        for (id, pending) in left {
             if let Some(owner) = pending.owner() {
                 let number = self.consumer(ctx, owner)?.ok_or_else(ownerless)?.number;
                 ctx.put_element(&self.keys.owned(&self.head, number, id), Vec::new());

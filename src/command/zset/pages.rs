@@ -30,6 +30,7 @@ use super::open::{OpenPage, PageEntry};
 use super::span::Span;
 use crate::command::db::{Companion, damaged};
 use crate::command::{Ctx, Failure};
+use crate::planted;
 use std::cmp::{max, min};
 use std::ops::ControlFlow;
 
@@ -145,7 +146,8 @@ impl Pages {
         if sort_key >= end {
             return Ok(count + u64::from(page.live));
         }
-        let start = if ctx.planted("cmd_page_start_ignored") { FIRST } else { directory.start(at) }.to_vec();
+        let start = directory.start(at).to_vec();
+        planted!(ctx, "cmd_page_start_ignored" => let start = FIRST.to_vec());
         let (from, to) = (self.keys.entry(page.number, &start), self.keys.entry(page.number, sort_key));
         let mut walk = ctx.elements(&from, &to, false)?;
         while walk.next()?.is_some() {
@@ -282,9 +284,11 @@ impl Pages {
         let page = self.directory().get(at).1;
         ctx.put_element(&self.keys.entry(page.number, &sort_key), format::long(name).to_vec());
         self.set(ctx, at, Page { live: page.live + 1, ..page });
-        if !ctx.planted("cmd_open_page_stale") {
-            self.directory().kept_of(page.number).for_each(|open| open.insert(&sort_key, format::long(name)));
-        }
+        planted!(ctx, "cmd_open_page_stale" => {
+            self.put_member(ctx, score, name);
+            return Ok(());
+        });
+        self.directory().kept_of(page.number).for_each(|open| open.insert(&sort_key, format::long(name)));
         self.put_member(ctx, score, name);
         Ok(())
     }
@@ -354,8 +358,9 @@ impl Pages {
             self.vacate(ctx, page.number, &middle);
             let live = self.move_to(ctx, number, &entries[half..]);
             self.set(ctx, at, Page { live, ..new });
-            let lost = u32::from(ctx.planted("cmd_fence_count_lost"));
-            self.insert_fence(ctx, at, &middle, Page { live: half as u32 - lost, ..page });
+            let lower = Page { live: half as u32, ..page };
+            planted!(ctx, "cmd_fence_count_lost" => let lower = Page { live: lower.live - 1, ..lower });
+            self.insert_fence(ctx, at, &middle, lower);
         }
         Ok(self.directory().find(sort_key))
     }
@@ -428,8 +433,8 @@ impl Pages {
         let entries = self.read(ctx, at, page)?;
         self.vacate(ctx, page.number, FIRST);
         let number = self.new_page()?;
-        let short = usize::from(ctx.planted("cmd_page_copied_short"));
-        let live = self.move_to(ctx, number, &entries[short..]);
+        planted!(ctx, "cmd_page_copied_short" => let entries = entries[1..].to_vec());
+        let live = self.move_to(ctx, number, &entries);
         self.set(ctx, at, Page { number, live, dead: 0 });
         Ok(())
     }

@@ -19,6 +19,7 @@ use crate::lsm::ranges::{Edge, Fragments};
 use crate::lsm::table::Table;
 use crate::lsm::ttl::ReadPoint;
 use crate::lsm::version::{Version, overlapping};
+use crate::planted;
 use std::sync::Arc;
 
 /// Maximal number of key ranges under range tombstones that are checked for a table or memtable. With more of them, each is small.
@@ -50,13 +51,14 @@ fn is_expired<E: Env>(of: &PickerInput<'_, E>, level: usize, table: &Arc<Table<E
     let mut below = level + 1..of.version.levels().len();
     let is_older = |other: &Arc<Table<E>>| other.info().seq_max < info.seq_max && other.info().meets(info);
     // Operands in other tables need the expiry time of their base, so keep the table if there are merges.
-    of.tree.merged_by().is_none()
+    let has_expired = of.tree.merged_by().is_none()
         && expiries.last <= oldest.time
         && info.seq_max <= oldest.seq
-        && expiries.count + info.tombstones == info.entries
-        && (of.env.planted("expired_table_hides_nothing")
-            || (below.all(|level| of.version.overlapping(level, info.low(), info.high()).is_empty())
-                && (level > 0 || !of.version.levels()[0].iter().any(is_older))))
+        && expiries.count + info.tombstones == info.entries;
+    planted!(of.env, "expired_table_hides_nothing" => return has_expired);
+    has_expired
+        && below.all(|level| of.version.overlapping(level, info.low(), info.high()).is_empty())
+        && (level > 0 || !of.version.levels()[0].iter().any(is_older))
 }
 
 /// Returns the tables by age, newest first: each run of level 0, then each lower level.
@@ -125,7 +127,7 @@ fn is_mostly_covered<E: Env>(above: &[Arc<Table<E>>], table: &Arc<Table<E>>, old
 /// Returns the approximate number of bytes in tables that can go once the range tombstones of the newer `memtable` are in a table.
 pub(in crate::lsm) fn hidden_bytes<E: Env>(version: &Version<E>, memtable: &AnyMemtable) -> u64 {
     let sets = memtable.ranges();
-    let (ranges, _) = Fragments::of_all(sets.iter().map(|set| &**set)).take_before(None, false);
+    let (ranges, _) = Fragments::of_all(sets.iter().map(|set| &**set)).take_before(None);
     let by_age = by_age(version);
     let under = |range: &Fragment| {
         let tables = by_age.iter().flat_map(|(_, tables)| overlapping(tables, &range.begin, Edge::of_end(&range.end)));

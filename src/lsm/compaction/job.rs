@@ -25,6 +25,7 @@ use crate::lsm::table::{Table, TableBuilder, TableInfo};
 use crate::lsm::timings::Timed;
 use crate::lsm::values::Separator;
 use crate::lsm::version::LevelIterator;
+use crate::planted;
 use std::sync::Arc;
 
 /// Entries between two checks whether the engine is closing.
@@ -51,9 +52,9 @@ impl<E: Env> Core<E> {
             bytes: compaction.inputs().map(|(_, table)| table.info().file_bytes).sum(),
         });
         let compacted = self.run_compaction(compaction, begun);
-        if self.env.planted("event_end_forgotten") && compaction.work != Work::Rewrite {
+        planted!(self.env, "event_end_forgotten" => if compaction.work != Work::Rewrite {
             return compacted.map(|_| ());
-        }
+        });
         self.events.tell(|| {
             let Compacted { bytes_read, bytes_written } = compacted.as_ref().copied().unwrap_or_default();
             let (duration, error) = (self.env.now().since(begun), compacted.as_ref().err().cloned());
@@ -122,10 +123,10 @@ impl<E: Env> Core<E> {
         let added = done.into_iter().map(|table| (compaction.output_level, table)).collect();
         let obsolete: Vec<_> = compaction.inputs().map(|(_, table)| Arc::clone(table)).collect();
         // If the installation fails, the MANIFEST may still name the outputs. Keep both outputs and inputs then.
-        if self.env.planted("cold_tables_removed_early") {
+        planted!(self.env, "cold_tables_removed_early" => {
             let cold = obsolete.iter().filter(|table| table.info().is_cold);
             cold.for_each(|table| drop(self.env.disk().remove(table.path())));
-        }
+        });
         let change = Change { values, filtered_after, ..self.change(compaction, added) };
         if !self.install(change, |state| state.obsolete.extend(obsolete))? {
             return Ok(Compacted::default());
@@ -222,15 +223,13 @@ impl<'a, E: Env> Outputs<'a, E> {
 
     fn write_all(&mut self) -> Result<Option<SeqNum>> {
         let (core, compaction) = (self.core, self.compaction);
-        let mut readers = core.readers();
-        if core.env.planted("compaction_ignores_snapshots") {
-            readers.drain(..readers.len() - 1);
-        }
-        let early = core.env.planted("compaction_drops_tombstone_early");
+        let readers = core.readers();
+        planted!(core.env, "compaction_ignores_snapshots" => let readers = readers[readers.len() - 1..].to_vec());
         let ranges = self.ranges(&readers.iter().map(|at| at.seq).collect::<Vec<_>>());
-        if core.env.planted("range_delete_ignores_snapshots") && ranges.is_some() {
-            readers.drain(..readers.len() - 1);
-        }
+        planted!(core.env, "range_delete_ignores_snapshots" => let readers = match ranges {
+            Some(_) => readers[readers.len() - 1..].to_vec(),
+            None => readers,
+        });
         let filter = self.options.compaction_filter.clone();
         let after = core.snapshots.newest();
         let filtering = filter.map(|filter| Filtering { filter, level: compaction.output_level, after });
@@ -252,7 +251,10 @@ impl<'a, E: Env> Outputs<'a, E> {
                 core.env.yield_point();
             }
             let key = iter.key();
-            let bottom = || early || compaction.is_bottom_for(key);
+            let bottom = || {
+                planted!(core.env, "compaction_drops_tombstone_early" => return true);
+                compaction.is_bottom_for(key)
+            };
             rewrite.add((key, iter.tag(), iter.value()), bottom, |entry| {
                 written += 1;
                 self.add(entry)
@@ -273,7 +275,9 @@ impl<'a, E: Env> Outputs<'a, E> {
 
     /// Writes an entry. Starts a new table if the key is new and the current table is large enough.
     fn add(&mut self, (key, tag, value): Read<'_>) -> Result<()> {
-        if key != self.last_key.as_slice() || self.core.env.planted("compaction_splits_user_key") {
+        let is_new_key = key != self.last_key.as_slice();
+        planted!(self.core.env, "compaction_splits_user_key" => let is_new_key = true);
+        if is_new_key {
             self.cut_before(key)?;
             self.last_key.clear();
             self.last_key.extend_from_slice(key);
@@ -301,8 +305,10 @@ impl<'a, E: Env> Outputs<'a, E> {
         let own = RangeTombstones::joined(sets.map(|set| &**set));
         let others = compaction.ranges_beside();
         let Some(set) = own else { return RangeTombstones::joined(others.map(|set| &**set)) };
-        let early = self.core.env.planted("range_tombstone_dropped_early");
-        let is_bottom = |low: &[u8], end: &[u8]| early || compaction.is_bottom_between(low, Edge::of_end(end));
+        let is_bottom = |low: &[u8], end: &[u8]| {
+            planted!(self.core.env, "range_tombstone_dropped_early" => return true);
+            compaction.is_bottom_between(low, Edge::of_end(end))
+        };
         self.fragments = Fragments::kept(&set, readers, is_bottom);
         if self.fragments.is_empty() {
             self.core.env.reached("lsm.range_tombstone_gone");
@@ -363,7 +369,8 @@ impl<'a, E: Env> Outputs<'a, E> {
     fn finish_table(&mut self, next: Option<&[u8]>) -> Result<()> {
         let Some(mut builder) = self.builder.take() else { return Ok(()) };
         let core = self.core;
-        let (before, is_cut) = self.fragments.take_before(next, core.env.planted("range_tombstone_cut_short"));
+        let (before, is_cut) = self.fragments.take_before(next);
+        planted!(core.env, "range_tombstone_cut_short" => if is_cut { self.fragments.lose_first() });
         builder.add_ranges(before);
         builder.set_hidden_bytes(self.hidden.take());
         if is_cut {
@@ -382,9 +389,8 @@ impl<E: Env> Core<E> {
     ///
     /// A failure poisons the engine: the lost names may belong to tables that another thread is about to install.
     pub(in crate::lsm) fn sync_dir(&self, is_cold: bool) -> Result<()> {
-        if self.env.planted("table_dir_not_synced") || (is_cold && self.env.planted("cold_dir_not_synced")) {
-            return Ok(());
-        }
+        planted!(self.env, "table_dir_not_synced" => return Ok(()));
+        planted!(self.env, "cold_dir_not_synced" => if is_cold { return Ok(()) });
         let dir = self.table_dir(is_cold);
         self.env.disk().sync_dir(dir).map_err(|error| {
             // If no file descriptor was available, no sync was attempted, so nothing is lost.

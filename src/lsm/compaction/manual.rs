@@ -28,6 +28,7 @@ use crate::lsm::table::TableInfo;
 use crate::lsm::tree::{CommitPosition, Tree, TreeState};
 use crate::lsm::values::Urgency;
 use crate::lsm::version::Version;
+use crate::planted;
 use std::sync::Arc;
 
 impl<E: Env> Core<E> {
@@ -105,13 +106,14 @@ impl<E: Env> Core<E> {
 
     /// Returns a test for tables of the last level that must be rewritten. They may hold obsolete entries, lie in the wrong directory, or
     /// use another encryption key than new tables.
-    fn dirty(&self, tree: &Tree<E>) -> impl Fn(&TableInfo) -> bool + use<E> {
+    fn dirty<'a>(&'a self, tree: &Tree<E>) -> impl Fn(&TableInfo) -> bool + use<'a, E> {
         let all = self.clock.is_used() || tree.options().compaction_filter.is_some();
         let levels = tree.current().version.levels().len();
         let is_cold = self.options.is_cold(levels - 1, levels);
-        let (key_id, any_key) = (self.key_id(), self.env.planted("encryption_last_level_kept"));
         move |info| {
-            let is_placed = info.is_cold == is_cold && (any_key || info.key_id == key_id);
+            let has_key = info.key_id == self.key_id();
+            planted!(self.env, "encryption_last_level_kept" => let has_key = true);
+            let is_placed = info.is_cold == is_cold && has_key;
             all || info.tombstones > 0 || info.ranges.is_some() || !is_placed
         }
     }
@@ -168,14 +170,13 @@ impl<E: Env> Core<E> {
             self.compact_claimed(tree, |of, busy| {
                 let tables = &of.version.levels()[level];
                 let meant: Vec<_> = tables.iter().filter(|table| bounds.meet(table.info())).cloned().collect();
-                match meant.is_empty() {
-                    true => Claim::Nothing,
-                    // Tables that stay in level 0 must be newer than those that leave it.
-                    false if level == 0 && !self.env.planted("range_splits_level_0") => {
-                        picker::build(of, 0, picker::parts_with(of, &meant), busy).into()
-                    }
-                    false => picker::build(of, level, meant, busy).into(),
+                if meant.is_empty() {
+                    return Claim::Nothing;
                 }
+                planted!(self.env, "range_splits_level_0" => return picker::build(of, level, meant, busy).into());
+                // Tables that stay in level 0 must be newer than those that leave it.
+                let meant = if level == 0 { picker::parts_with(of, &meant) } else { meant };
+                picker::build(of, level, meant, busy).into()
             })?;
         }
         let version = Arc::clone(&tree.current().version);

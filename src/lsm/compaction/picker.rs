@@ -36,6 +36,7 @@ use crate::lsm::tree::Tree;
 use crate::lsm::ttl::ReadPoint;
 use crate::lsm::values::Urgency;
 use crate::lsm::version::Version;
+use crate::planted;
 use std::sync::Arc;
 
 /// Percentage of tombstones in a table that triggers a compaction: in general, and in an idle engine.
@@ -209,9 +210,7 @@ impl<'a, E: Env> PickerInput<'a, E> {
 
     /// Returns the level that `level` is compacted into.
     fn output_of(&self, level: usize) -> usize {
-        if self.env.planted("compaction_skips_level") {
-            return self.shape.size_output_of(level);
-        }
+        planted!(self.env, "compaction_skips_level" => return self.shape.size_output_of(level));
         self.shape.output_of(level)
     }
 }
@@ -292,7 +291,9 @@ pub(in crate::lsm) fn build<E: Env>(
     if inputs().any(|table| busy.has(table.info().file_no)) || busy.writes(of.tree.id, output_level, inputs()) {
         return None;
     }
-    if level == 0 && !of.env.planted("range_splits_level_0") {
+    let is_top = level == 0;
+    planted!(of.env, "range_splits_level_0" => let is_top = false);
+    if is_top {
         check_newer_stays(version, &upper);
     }
     let upper = (level, upper);

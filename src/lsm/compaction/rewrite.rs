@@ -26,6 +26,7 @@ use crate::lsm::ttl::format::EXPIRY_BYTES;
 use crate::lsm::ttl::{self, Expiry, Operand, ReadPoint, forget_expired, join_alike};
 use crate::lsm::value::Value;
 use crate::lsm::values::ValueFiles;
+use crate::planted;
 use std::cell::Cell;
 use std::sync::Arc;
 
@@ -84,11 +85,8 @@ impl<'a, E: Env> Rewrite<'a, E> {
         filtering: Option<Filtering>,
         values: Arc<ValueFiles<E>>,
     ) -> Rewrite<'a, E> {
-        let mut times: Vec<u64> = readers.iter().map(|at| at.time).collect();
-        if env.planted("ttl_dropped_under_snapshot") {
-            let latest = times[times.len() - 1];
-            times.fill(latest);
-        }
+        let times: Vec<u64> = readers.iter().map(|at| at.time).collect();
+        planted!(env, "ttl_dropped_under_snapshot" => let times = vec![times[times.len() - 1]; times.len()]);
         let retention = Retention::new(readers.into_iter().map(|at| at.seq).collect(), ranges);
         let (has_filtered, run) = (Cell::new(false), OperandRun::default());
         let below = Box::new(|_: &[u8], _: &[Operand]| Expiry::until(u64::MAX));
@@ -143,11 +141,12 @@ impl<'a, E: Env> Rewrite<'a, E> {
         }
         let decision = self.retention.judge(key, tag, || bottom);
         let same_key = key == self.run.key;
-        let same_stripe = stripe == self.run.stripe || self.env.planted("merge_across_snapshot");
+        let same_stripe = stripe == self.run.stripe;
+        planted!(self.env, "merge_across_snapshot" => let same_stripe = true);
         let is_long = self.run.bytes as u64 > self.env.limit("lsm.merge_run", RUN_BYTES_MAX);
         if !(same_key && same_stripe) || is_long {
-            let more = same_key && !(is_long && self.env.planted("merge_run_cut_taken_for_whole"));
-            self.end_run(more, out)?;
+            planted!(self.env, "merge_run_cut_taken_for_whole" => let same_key = same_key && !is_long);
+            self.end_run(same_key, out)?;
         }
         match (decision, tag.kind()) {
             (RetainDecision::Hidden, _) => return Ok(()),
@@ -269,13 +268,12 @@ impl<'a, E: Env> Rewrite<'a, E> {
     /// Merges the run onto `base` and writes the result. Returns false if the operator cannot merge them.
     fn become_put(&mut self, base: Option<&[u8]>, bottom: bool, out: Out<'_>) -> Result<bool> {
         let OperandRun { key, operands: run, stripe, .. } = &self.run;
-        let mut operands: Vec<&[u8]> = run.iter().rev().map(|operand| &operand.value[..]).collect();
-        if self.env.planted("merge_operand_lost") && operands.len() > 1 {
-            operands.pop();
-        }
-        if self.env.planted("merge_operand_twice") {
-            operands.push(operands[0]);
-        }
+        let operands: Vec<&[u8]> = run.iter().rev().map(|operand| &operand.value[..]).collect();
+        planted!(self.env, "merge_operand_lost" => let operands = match operands.len() {
+            0 | 1 => operands,
+            len => operands[..len - 1].to_vec(),
+        });
+        planted!(self.env, "merge_operand_twice" => let operands = [&operands[..], &operands[..1]].concat());
         let Some(merged) = self.merger.try_full(key, base, &operands) else { return Ok(false) };
         self.env.reached("lsm.merge_combined");
         self.emit((key, Tag::new(run[0].seq, ValueKind::Put), &merged), *stripe, bottom, out)?;

@@ -41,6 +41,7 @@ pub use format::{KEY_HEADER_BYTES, KeyHeader};
 use crate::base::Result;
 use crate::env::Env;
 use crate::log::crypt::{KeyScope, Purpose, SegmentKey, current_key, find_key};
+use crate::planted;
 use std::path::Path;
 
 /// Bytes of the tag behind each sealed piece.
@@ -86,14 +87,16 @@ fn scope(kind: FileKind, file_no: u64, key_id: u32, salt: [u8; 16]) -> KeyScope 
     KeyScope { purpose: kind.purpose(), key_id, log_id: [0; 16], segment_no: file_no, epoch: 0, salt }
 }
 
+fn new_salt<E: Env>(env: &E) -> [u8; 16] {
+    planted!(env, "encryption_salt_reused" => return [0; 16]);
+    crate::log::random_bytes(env)
+}
+
 impl FileKey {
     /// Creates the key of a new file from the current key of the ring. Returns `None` if the file stays plain.
     pub fn create<E: Env>(env: &E, keys: Option<&KeyRing>, kind: FileKind, file_no: u64) -> Option<FileKey> {
         let ring = keys?;
-        let mut salt = [0; 16];
-        if !env.planted("encryption_salt_reused") {
-            salt = crate::log::random_bytes(env);
-        }
+        let salt = new_salt(env);
         let key = current_key(ring, &scope(kind, file_no, ring.current(), salt))?;
         let header = KeyHeader { key_id: ring.current(), check: key.check(), salt };
         Some(FileKey { key, header })

@@ -19,6 +19,7 @@ use crate::base::key::SeqNum;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, read_file, settle_full, write_beside, write_zeros};
 use crate::log::Lsn;
+use crate::planted;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -178,24 +179,30 @@ impl<E: Env> Manifest<E> {
         let mut bytes = Vec::new();
         put_record(&mut bytes, self.file_no, self.end, edit, self.key.as_ref());
         self.make_room(bytes.len() as u64)?;
-        let mut written = self.file.write_at(&bytes, self.end);
-        if !self.env.planted("manifest_refused_edit_whole") {
-            written = settle_full(&self.file, &bytes, self.end, written);
-        }
-        if let Err(error) = written {
+        if let Err(error) = self.write_record(&bytes) {
             let error = self.refuse("write", error);
             self.is_spoilt = !self.has_failed();
             return Err(error);
         }
-        if !self.env.planted("manifest_not_synced")
-            && let Err(error) = self.file.sync(SyncKind::Data)
-        {
+        if let Err(error) = self.sync_records() {
             return Err(self.fail(Error::io("sync", &self.path, error)));
         }
         self.end += bytes.len() as u64;
         self.position = (edit.last_seq.unwrap_or(self.position.0), edit.wal_lsn.unwrap_or(self.position.1));
         self.settled = edit.settled.or(self.settled);
         Ok(())
+    }
+
+    /// Writes a record at the end. If its bytes are complete in the file, the write counts as successful.
+    fn write_record(&self, bytes: &[u8]) -> std::io::Result<()> {
+        let written = self.file.write_at(bytes, self.end);
+        planted!(self.env, "manifest_refused_edit_whole" => return written);
+        settle_full(&self.file, bytes, self.end, written)
+    }
+
+    fn sync_records(&self) -> std::io::Result<()> {
+        planted!(self.env, "manifest_not_synced" => return Ok(()));
+        self.file.sync(SyncKind::Data)
     }
 
     /// Extends the file so that it has space for a record of `bytes`.
@@ -262,9 +269,8 @@ impl<E: Env> Prepared<E> {
         let Prepared { manifest, dir, current } = self;
         let path = dir.join(CURRENT);
         manifest.env.disk().rename(&current, &path).map_err(|error| Error::io("replace", &path, error))?;
-        if !manifest.env.planted("current_rename_without_dir_sync") {
-            sync_dir(&manifest.env, &dir)?;
-        }
+        planted!(manifest.env, "current_rename_without_dir_sync" => return Ok(manifest));
+        sync_dir(&manifest.env, &dir)?;
         Ok(manifest)
     }
 }
@@ -276,9 +282,7 @@ fn sync_dir<E: Env>(env: &E, dir: &Path) -> Result<()> {
 /// Writes and syncs the contents of the new file at `path`.
 fn write_whole<E: Env>(env: &E, path: &Path, file: &<E::Disk as Disk>::File, bytes: &[u8]) -> Result<()> {
     file.write_at(bytes, 0).map_err(|error| Error::io("write", path, error))?;
-    if env.planted("manifest_not_synced") {
-        return Ok(());
-    }
+    planted!(env, "manifest_not_synced" => return Ok(()));
     file.sync(SyncKind::All).map_err(|error| Error::io("sync", path, error))
 }
 

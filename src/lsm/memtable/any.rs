@@ -10,6 +10,7 @@ use super::{Memtable, SkipList, SortedBatch, WideTable};
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::Env;
 use crate::lsm::ranges::{MemoryRanges, RangeTombstones, Rewritten};
+use crate::planted;
 use std::sync::Arc;
 
 /// The data structure of a memtable.
@@ -54,12 +55,12 @@ enum Entries {
 impl AnyMemtable {
     /// Creates an empty memtable with a filter for `bytes` of entries.
     pub fn new<E: Env>(env: &E, kind: MemtableKind, bytes: usize) -> AnyMemtable {
-        let planted = Planted {
-            stops_at_leaf_end: env.planted("memtable_lookup_stops_at_leaf_end"),
-            prefix_too_long: env.planted("memtable_prefix_too_long"),
-            covered_shown_backward: env.planted("range_covered_shown_backward"),
-            chooses_once: false,
-        };
+        let planted = Planted::default();
+        planted!(env, "memtable_lookup_stops_at_leaf_end" => let planted =
+            Planted { stops_at_leaf_end: true, ..planted });
+        planted!(env, "memtable_prefix_too_long" => let planted = Planted { prefix_too_long: true, ..planted });
+        planted!(env, "range_covered_shown_backward" => let planted =
+            Planted { covered_shown_backward: true, ..planted });
         let filter = Some(MemtableFilter::deferred(bytes));
         let entries = match kind {
             MemtableKind::Wide => Entries::Wide(Arc::new(WideTable::build(filter, planted))),

@@ -19,6 +19,7 @@ use crate::base::key::SeqNum;
 use crate::env::{Disk, Env};
 use crate::lsm::db::Engine;
 use crate::lsm::state::Core;
+use crate::planted;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -93,12 +94,14 @@ impl<E: Env> Engine<E> {
 impl<E: Env> Core<E> {
     fn fill_checkpoint(&self, fresh: &EngineDirBuilder<'_, E>) -> Result<CheckpointReport> {
         let live = self.live_files()?;
-        if self.env.planted("checkpoint_current_first") {
+        planted!(self.env, "checkpoint_current_first" => {
             fresh.finish(live.next_file, &live.as_edit())?;
             return self.link_tables(&live, fresh);
-        }
+        });
         let mut report = self.link_tables(&live, fresh)?;
-        if live.has_records() && !self.env.planted("checkpoint_without_log") {
+        let has_records = live.has_records();
+        planted!(self.env, "checkpoint_without_log" => let has_records = false);
+        if has_records {
             fresh.write_log(self.options.wal_segment_bytes, |take| {
                 live.records(&mut |frame| {
                     report.records += 1;

@@ -15,6 +15,7 @@ use crate::log::{Append, Frame, Log, LogOptions, Lsn};
 use crate::lsm::crypt::KeyRing;
 use crate::lsm::manifest::Manifest;
 use crate::lsm::manifest::format::VersionEdit;
+use crate::planted;
 use std::io;
 use std::path::Path;
 
@@ -79,9 +80,7 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
     }
 
     fn mark_incomplete(&self) -> Result<()> {
-        if self.env.planted("checkpoint_current_first") {
-            return Ok(());
-        }
+        planted!(self.env, "checkpoint_current_first" => return Ok(()));
         let path = self.dir.join(INCOMPLETE);
         write_file_atomic(self.env.disk(), &path, INCOMPLETE_TEXT).map_err(|error| Error::io("write", &path, error))
     }

@@ -2,6 +2,7 @@
 
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
+use crate::planted;
 use std::io;
 use std::path::Path;
 
@@ -47,9 +48,7 @@ pub(super) fn copy<E: Env>(env: &E, from: &Path, to: &Path, bytes: u64, see: &mu
         at += piece.len() as u64;
         Ok(())
     })?;
-    if env.planted("checkpoint_copy_not_synced") {
-        return Ok(());
-    }
+    planted!(env, "checkpoint_copy_not_synced" => return Ok(()));
     target.sync(SyncKind::All).map_err(|error| Error::io("sync", to, error))
 }
 

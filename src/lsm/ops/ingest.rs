@@ -38,6 +38,7 @@ use crate::lsm::table::{Table, TableBuilder, TableInfo};
 use crate::lsm::tree::Tree;
 use crate::lsm::values::{Separator, ValueFile};
 use crate::lsm::version::Version;
+use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -135,9 +136,7 @@ impl<E: Env> Core<E> {
     }
 
     fn try_install(&self, tree: &Arc<Tree<E>>, bounds: &Bounds, staged: Written<'_, E>) -> Result<Step<E>> {
-        if !self.env.planted("ingest_over_memtable") && tree.current().memtables_meet(bounds)? {
-            self.flush_and_wait(Some(tree.id))?;
-        }
+        self.flush_overlap(tree, bounds)?;
         self.env.race_point();
         self.hold_off_for_ingest()?;
         let install = || self.run_as_leader(|leader| self.install_led(leader, tree, bounds, staged));
@@ -146,11 +145,18 @@ impl<E: Env> Core<E> {
         step
     }
 
+    /// Flushes the memtables of `tree` if they have keys within `bounds`.
+    fn flush_overlap(&self, tree: &Tree<E>, bounds: &Bounds) -> Result<()> {
+        planted!(self.env, "ingest_over_memtable" => return Ok(()));
+        if tree.current().memtables_meet(bounds)? {
+            self.flush_and_wait(Some(tree.id))?;
+        }
+        Ok(())
+    }
+
     /// Waits until `tree` may flush another memtable. Compactions continue, because flushes of other writers may have filled level 0.
     fn wait_for_flush_room(&self, tree: &Tree<E>) -> Result<()> {
         let mut state = self.state.lock();
-        // Planted bug: every ingest that retries wakes the others, which retry too.
-        let restless = self.env.planted("ingests_wake_each_other");
         while state.trees.contains_key(&tree.id) && !self.has_room(&state, tree.id) {
             self.check_open()?;
             let error = [&state.poisoned, &state.flush_error, &state.compaction_error].into_iter().flatten().next();
@@ -158,9 +164,7 @@ impl<E: Env> Core<E> {
                 return Err(error.clone());
             }
             self.progress.wait(&mut state);
-            if restless {
-                break;
-            }
+            planted!(self.env, "ingests_wake_each_other" => break);
         }
         Ok(())
     }
@@ -201,8 +205,9 @@ impl<E: Env> Core<E> {
         let mut current = tree.current();
         let in_top = tables.iter().any(|table| lowest_level(&current.version, table.info(), &self.options) == 0);
         let in_memory = current.has_memtables() && (in_top || current.memtables_meet(bounds)?);
-        let in_memory = in_memory && !self.env.planted("ingest_checked_early");
-        if in_memory && !self.env.planted("ingest_over_memtable") {
+        planted!(self.env, "ingest_checked_early" => let in_memory = false);
+        planted!(self.env, "ingest_over_memtable" => let in_memory = false);
+        if in_memory {
             if !self.has_room(&self.state.lock(), tree.id) {
                 return Ok(Step::NoRoom(tables));
             }
@@ -225,10 +230,7 @@ impl<E: Env> Core<E> {
         let (end, seq) = (self.append_nothing(SeqNum(before.0 + 1), count)?, SeqNum(before.0 + count));
         let show = || self.show_ingested(tree, seq);
         leader.is_settled = false;
-        if !self.env.planted("ingest_sequence_reused") {
-            leader.last_seq = seq;
-            leader.recent.forget(seq);
-        }
+        self.use_numbers(leader, seq);
         // Use the version from the time of the memtable check. Tables flushed since then are older than these and share no key.
         let place = |(number, table): (u64, Table<E>)| {
             let level = lowest_level(&current.version, table.info(), &self.options);
@@ -246,9 +248,7 @@ impl<E: Env> Core<E> {
         };
         tree.dead.announce(seq);
         tree.dead.forget();
-        if self.env.planted("ingest_seen_early") {
-            show();
-        }
+        planted!(self.env, "ingest_seen_early" => show());
         // Advance the visible sequence number once the tables are in place, but before another thread can lock the MANIFEST and read both.
         let installed = self.sync_ingest(end).and_then(|()| self.install(change, |_| show()));
         show();
@@ -259,10 +259,15 @@ impl<E: Env> Core<E> {
         }
     }
 
+    /// Records that an ingest has the sequence numbers up to `seq`.
+    fn use_numbers(&self, leader: &mut Leader<E>, seq: SeqNum) {
+        planted!(self.env, "ingest_sequence_reused" => return);
+        leader.last_seq = seq;
+        leader.recent.forget(seq);
+    }
+
     fn sync_ingest(&self, end: Lsn) -> Result<()> {
-        if self.env.planted("ingest_log_not_synced") {
-            return Ok(());
-        }
+        planted!(self.env, "ingest_log_not_synced" => return Ok(()));
         self.check_log_result(self.log.sync_to(end))
     }
 

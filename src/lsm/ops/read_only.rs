@@ -36,6 +36,7 @@ use crate::lsm::ttl::{Clock, ReadPoint};
 use crate::lsm::value::Value;
 use crate::lsm::values::ValueFile;
 use crate::lsm::version::{ReplayedTree, SuperSource, SuperVersion};
+use crate::planted;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::RangeBounds;
@@ -414,7 +415,8 @@ impl<E: Env> ScanContext<'_, E> {
                 return Ok(seen);
             }
             let after = self.in_force();
-            let is_same = before.as_ref() == Some(&after) || self.env.planted("read_only_looks_once");
+            let is_same = before.as_ref() == Some(&after);
+            planted!(self.env, "read_only_looks_once" => let is_same = true);
             has_changed |= before.is_some() && !is_same;
             before = Some(after);
             let error = match looked {
@@ -463,15 +465,12 @@ impl<E: Env> ScanContext<'_, E> {
             let version = found.open_tree(self.env, self.options, self.cache, tree, &known)?;
             versions.insert(*keyspace, version);
         }
-        if self.env.planted("read_only_removes_orphans") {
+        planted!(self.env, "read_only_removes_orphans" => {
             let live = durable.trees.values().flat_map(ReplayedTree::files).collect();
             found.remove_orphans(self.env, &live, read_current(self.env, self.dir)?);
-        }
+        });
         let mut replayed = Replayed::new(self.env, &durable);
-        let mut log = None;
-        if !self.env.planted("read_only_without_log") {
-            log = replay(self.env, self.dir, self.options, &durable, &mut replayed)?;
-        }
+        let log = replay(self.env, self.dir, self.options, &durable, &mut replayed)?;
         let trees = replayed.join(self.env, std::mem::take(&mut durable.trees), versions, self.options);
         let trees: BTreeMap<_, _> = trees.into_iter().map(|(keyspace, state)| (keyspace, state.tree)).collect();
         let named = trees.values().filter(|tree| tree.id != DEFAULT_KEYSPACE);
@@ -496,6 +495,7 @@ pub(super) fn replay<E: Env>(
     durable: &ManifestContents,
     replayed: &mut Replayed,
 ) -> Result<Option<(ReadOnlyChain<E>, Lsn)>> {
+    planted!(env, "read_only_without_log" => return Ok(None));
     let wal_dir = dir.join(WAL_DIR);
     let listed = env.disk().list(&wal_dir);
     // A checkpoint that was never opened for writing has no log.

@@ -59,9 +59,8 @@ impl Fragments {
         self.0.is_empty()
     }
 
-    /// Takes the fragments before `key`, or all, and returns whether one was cut. With `short` a planted bug loses the rest of a cut
-    /// fragment.
-    pub(in crate::lsm) fn take_before(&mut self, key: Option<&[u8]>, short: bool) -> (Vec<Fragment>, bool) {
+    /// Takes the fragments before `key`, or all, and returns whether one was cut.
+    pub(in crate::lsm) fn take_before(&mut self, key: Option<&[u8]>) -> (Vec<Fragment>, bool) {
         let Some(key) = key else { return (std::mem::take(&mut self.0).into(), false) };
         let mut taken = Vec::new();
         while let Some(next) = self.0.pop_front_if(|next| next.begin.as_slice() < key) {
@@ -69,13 +68,16 @@ impl Fragments {
                 taken.push(next);
                 continue;
             }
-            if !short {
-                self.0.push_front(Fragment { begin: key.to_vec(), ..next.clone() });
-            }
+            self.0.push_front(Fragment { begin: key.to_vec(), ..next.clone() });
             taken.push(Fragment { end: key.to_vec(), ..next });
             return (taken, true);
         }
         (taken, false)
+    }
+
+    /// Drops the first fragment, for a planted bug.
+    pub(in crate::lsm) fn lose_first(&mut self) {
+        self.0.pop_front();
     }
 }
 
@@ -108,14 +110,14 @@ mod tests {
             let mut low = Vec::new();
             for cut in cuts {
                 let cut = vec![b'a' + cut];
-                for fragment in fragments.take_before(Some(&cut), false).0 {
+                for fragment in fragments.take_before(Some(&cut)).0 {
                     prop_assert!(fragment.begin >= low && ends_behind(&cut, &fragment.begin));
                     prop_assert!(!fragment.end.is_empty() && fragment.end <= cut);
                     written.push(fragment);
                 }
                 low = cut;
             }
-            written.extend(fragments.take_before(None, false).0);
+            written.extend(fragments.take_before(None).0);
             prop_assert!(fragments.is_empty());
             let kept = as_tombstones(&written);
             for key in universe() {
@@ -131,7 +133,7 @@ mod tests {
     fn what_all_readers_see_goes_at_the_bottom_only() {
         let set = RangeTombstones::new(vec![tombstone(b"a", b"d", 3), tombstone(b"b", b"e", 7)]);
         let kept = |seqs: &[u64], bottom: fn(&[u8], &[u8]) -> bool| {
-            as_tombstones(&Fragments::kept(&set, &readers(seqs), bottom).take_before(None, false).0)
+            as_tombstones(&Fragments::kept(&set, &readers(seqs), bottom).take_before(None).0)
         };
         assert_eq!(kept(&[9], |_, _| true), []);
         assert_eq!(kept(&[9], |_, _| false), [tombstone(b"a", b"b", 3), tombstone(b"b", b"e", 7)]);

@@ -29,6 +29,7 @@ use crate::lsm::ranges::format::{self as ranges, Fragment};
 use crate::lsm::ttl::expiries::Sample;
 use crate::lsm::ttl::format::decode;
 use crate::lsm::values::Uses;
+use crate::planted;
 use std::mem::take;
 use std::path::{Path, PathBuf};
 
@@ -96,7 +97,8 @@ impl<E: Env> TableBuilder<E> {
 
     fn open(env: &E, path: &Path, file_no: u64, options: TableOptions, mode: OpenMode) -> Result<TableBuilder<E>> {
         options.check();
-        let keys = options.encryption.as_ref().filter(|_| !env.planted("encryption_table_plain"));
+        let keys = options.encryption.as_ref();
+        planted!(env, "encryption_table_plain" => let keys = None);
         let key = FileKey::create(env, keys, FileKind::Table, file_no);
         let file = env.disk().open(path, mode).map_err(|error| Error::io("create", path, error))?;
         Ok(TableBuilder {
@@ -313,11 +315,10 @@ impl<E: Env> TableBuilder<E> {
         if self.is_reused {
             self.file.truncate(self.offset()).map_err(|error| Error::io("cut", &self.path, error))?;
         }
-        if !self.env.planted("table_not_synced") {
-            self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.path, error))?;
-        }
-        let ranges = RangeInfo::of(&self.ranges);
-        Ok(footer.info(self.offset(), key_id, parts, ranges))
+        let info = footer.info(self.offset(), key_id, parts, RangeInfo::of(&self.ranges));
+        planted!(self.env, "table_not_synced" => return Ok(info));
+        self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.path, error))?;
+        Ok(info)
     }
 
     /// Closes and removes the file.

@@ -24,6 +24,7 @@ use crate::lsm::ranges::{RangeTombstones, set_of};
 use crate::lsm::ttl::expiries::{Expiries, Sample};
 use crate::lsm::value::Value;
 use crate::lsm::values::Uses;
+use crate::planted;
 use bytes::Bytes;
 use std::fmt;
 use std::io;
@@ -374,8 +375,10 @@ fn read_into(file: &impl DiskFile, path: &Path, stretch: BlockHandle, bytes: &mu
 
 /// Returns the seal for the blocks of table `file_no`.
 fn seal_of<'a, E: Env>(env: &E, file_no: u64, key: Option<&'a FileKey>) -> Seal<'a> {
-    let unchecked = if key.is_some() { "encryption_tag_unchecked" } else { "block_crc_unchecked" };
-    Seal { checks: !env.planted(unchecked), ..Seal::new(file_no, key) }
+    let seal = Seal::new(file_no, key);
+    planted!(env, "encryption_tag_unchecked" => if key.is_some() { return Seal { checks: false, ..seal } });
+    planted!(env, "block_crc_unchecked" => if key.is_none() { return Seal { checks: false, ..seal } });
+    seal
 }
 
 /// Reads and checks the footer. Returns it with its offset.

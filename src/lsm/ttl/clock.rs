@@ -17,6 +17,7 @@
 
 use crate::base::Result;
 use crate::env::Env;
+use crate::planted;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// If the wall clock has advanced further since the last reading, it may have been wrong then, or be wrong now.
@@ -150,9 +151,7 @@ impl Clock {
 
     #[cold]
     fn read<E: Env>(&self, env: &E) -> u64 {
-        if env.planted("ttl_clock_goes_back") {
-            return env.wall().0;
-        }
+        planted!(env, "ttl_clock_goes_back" => return env.wall().0);
         self.origin.load(Ordering::Acquire).wrapping_add(uptime(env))
     }
 }

@@ -11,6 +11,7 @@ use crate::base::Result;
 use crate::base::key::SeqNum;
 use crate::env::Env;
 use crate::lsm::tree::Tree;
+use crate::planted;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -125,9 +126,8 @@ impl<E: Env> HeldLocks<E> {
                 None => {
                     self.held.remove(&key);
                     self.bytes -= key.key.len() + LOCK_BYTES;
-                    if !self.table.env.planted("txn_rollback_keeps_lock") {
-                        self.table.unlock(self.number, &key, None);
-                    }
+                    planted!(self.table.env, "txn_rollback_keeps_lock" => continue);
+                    self.table.unlock(self.number, &key, None);
                 }
             }
         }

@@ -16,6 +16,7 @@ use crate::base::hash::hash64;
 use crate::base::{Error, Result};
 use crate::env::{Condvar, Env, EnvCondvar, Mutex, MutexGuard};
 use crate::lsm::tree::Tree;
+use crate::planted;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -194,9 +195,9 @@ impl<E: Env> LockTable<E> {
         let lock =
             stripe.entry(Arc::clone(key)).or_insert_with(|| Lock { holders: Vec::new(), queue: VecDeque::new() });
         let upgrades = lock.held_by(me).is_some();
-        let mut free = lock.is_free(me, mode) && (upgrades || lock.queue.is_empty());
-        free |= self.env.planted("txn_lock_not_taken");
-        free |= upgrades && self.env.planted("txn_upgrade_ignores_readers");
+        let free = lock.is_free(me, mode) && (upgrades || lock.queue.is_empty());
+        planted!(self.env, "txn_lock_not_taken" => let free = true);
+        planted!(self.env, "txn_upgrade_ignores_readers" => let free = free || upgrades);
         if free {
             if upgrades {
                 self.env.reached("txn.upgrade");
@@ -208,9 +209,7 @@ impl<E: Env> LockTable<E> {
 
     /// Returns true if `me` is part of a cycle of waiting transactions. The graph is locked and contains `me`.
     fn closes_a_circle(&self, waiting: &BTreeMap<u64, Arc<LockKey>>, me: u64) -> bool {
-        if self.env.planted("txn_deadlock_unseen") {
-            return false;
-        }
+        planted!(self.env, "txn_deadlock_unseen" => return false);
         let (mut seen, mut next) = (BTreeSet::new(), vec![me]);
         while let Some(transaction) = next.pop() {
             let Some(key) = waiting.get(&transaction) else { continue };

@@ -44,7 +44,7 @@ use self::locks::Mode;
 use super::batch::format::Operation;
 use super::commit::{Batch, PendingCommit};
 use super::db::{CommitInfo, Engine};
-use super::db_iter::{Bounds, DbIterator, OWN, ReadView, Source};
+use super::db_iter::{Bounds, DbIterator, OWN, ReadObserver, ReadView, Source};
 use super::internal_iterator::MergingIterator;
 use super::keyspace::Keyspace;
 use super::options::Durability;
@@ -58,6 +58,7 @@ use super::version::SuperVersion;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::base::{Error, Result};
 use crate::env::{Env, Mutex, StdEnv};
+use crate::planted;
 use held_locks::{HeldLocks, LOCK_BYTES};
 use own_hints::OwnHints;
 use read_set::{ReadSet, Recorded};
@@ -522,7 +523,7 @@ impl<E: Env> Transaction<E> {
     /// # Durability
     /// As [`Engine::write_opt`].
     pub fn commit_with(self, durability: Durability) -> Result<CommitInfo> {
-        let Transaction { engine, snapshot, writes, reads, mut holdings, .. } = self;
+        let Transaction { engine, snapshot, writes, reads, holdings, .. } = self;
         let core = engine.own();
         let has_locked = holdings.as_ref().is_some_and(|holdings| holdings.reads().next().is_some());
         if writes.len() == 0 && !has_locked {
@@ -543,9 +544,12 @@ impl<E: Env> Transaction<E> {
             return Ok(CommitInfo { seq, lsn: core.log.end() });
         }
         let batch = writes.into_batch(&core.identity)?;
-        if core.env.planted("txn_lock_released_early") {
-            holdings = None;
-        }
+        planted!(core.env, "txn_lock_released_early" => {
+            drop(holdings);
+            let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check })?;
+            drop((checking, snapshot));
+            return core.make_durable(info, durability).map(|()| info);
+        });
         let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check })?;
         drop((checking, holdings, snapshot));
         core.make_durable(info, durability)?;
@@ -647,9 +651,8 @@ impl<E: Env> Transaction<E> {
             return core.get_at(tree, key, None);
         }
         let value = core.get_at(tree, key, Some(&self.snapshot))?;
-        if value.is_some() || !core.env.planted("txn_misses_unrecorded") {
-            self.reads.lock().cover(tree, key, Edge::Through(key))?;
-        }
+        planted!(core.env, "txn_misses_unrecorded" => if value.is_none() { return Ok(None) });
+        self.reads.lock().cover(tree, key, Edge::Through(key))?;
         Ok(value)
     }
 
@@ -714,8 +717,9 @@ impl<E: Env> Transaction<E> {
             Ok(tree) => tree,
             Err(error) => return DbIterator::failed(error, bounds),
         };
-        let forgets_end = core.env.planted("txn_range_end_unrecorded");
-        let recorder = Arc::new(Recorded { reads: Arc::clone(&self.reads), tree: Arc::clone(tree), forgets_end });
+        let recorder: Arc<dyn ReadObserver> =
+            Arc::new(Recorded { reads: Arc::clone(&self.reads), tree: Arc::clone(tree) });
+        planted!(core.env, "txn_range_end_unrecorded" => let recorder = read_set::without_ends(recorder));
         let merger = if self.writes.merges(tree.id) { tree.given_merger() } else { tree.merger() };
         let (at, writes) = (self.snapshot.at(), self.writes.view(tree.id));
         let mut notes = tree.notes(at.seq);

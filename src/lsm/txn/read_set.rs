@@ -254,17 +254,23 @@ impl<E: Env> ReadSet<E> {
 pub(super) struct Recorded<E: Env> {
     pub(super) reads: Arc<Mutex<E, ReadSet<E>>>,
     pub(super) tree: Arc<Tree<E>>,
-    /// Planted bug: omits the gap behind the last entry.
-    pub(super) forgets_end: bool,
 }
 
 impl<E: Env> ReadObserver for Recorded<E> {
     fn passed(&self, low: &[u8], edge: Edge<'_>) -> Result<()> {
-        if self.forgets_end && !matches!(edge, Edge::Through(_)) {
-            return Ok(());
-        }
         self.reads.lock().cover(&self.tree, low, edge)
     }
+}
+
+/// Wraps `recorder` so that it misses the gap after the last entry, for a planted bug.
+pub(super) fn without_ends(recorder: Arc<dyn ReadObserver>) -> Arc<dyn ReadObserver> {
+    struct WithoutEnds(Arc<dyn ReadObserver>);
+    impl ReadObserver for WithoutEnds {
+        fn passed(&self, low: &[u8], edge: Edge<'_>) -> Result<()> {
+            if matches!(edge, Edge::Through(_)) { self.0.passed(low, edge) } else { Ok(()) }
+        }
+    }
+    Arc::new(WithoutEnds(recorder))
 }
 
 #[cfg(test)]

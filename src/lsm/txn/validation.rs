@@ -31,6 +31,7 @@ use crate::lsm::state::Core;
 use crate::lsm::table::{Table, TableInfo};
 use crate::lsm::tree::Tree;
 use crate::lsm::version::{LevelIterator, SuperVersion};
+use crate::planted;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -58,10 +59,12 @@ impl<E: Env> Validation<E> {
         check.check_there()?;
         check.run(core)?;
         for (tree, key, since) in holdings.into_iter().flat_map(HeldLocks::reads) {
-            if !core.env.planted("txn_validation_skipped") {
-                tree.check_there()?;
-                ChangeScan { core, tree, current: tree.current(), since }.check_key(key)?;
-            }
+            planted!(core.env, "txn_validation_skipped" => {
+                check.reads.note(tree, key);
+                continue;
+            });
+            tree.check_there()?;
+            ChangeScan { core, tree, current: tree.current(), since }.check_key(key)?;
             check.reads.note(tree, key);
         }
         check.since = now;
@@ -76,13 +79,14 @@ impl<E: Env> Validation<E> {
     /// Fails if a read has changed since the last check. The leader calls this, so the result is final.
     pub(in crate::lsm) fn run_last(&self, core: &Core<E>, recent: &RecentCommits) -> Result<()> {
         self.check_there()?;
-        if core.env.planted("txn_validation_skipped") || core.env.planted("txn_second_check_skipped") {
-            return Ok(());
-        }
+        planted!(core.env, "txn_validation_skipped" => return Ok(()));
+        planted!(core.env, "txn_second_check_skipped" => return Ok(()));
         match recent.since(self.since) {
             Some(written) => self.compare(core, "txn.conflict_recent", written),
-            None if core.env.planted("txn_recent_cut_unseen") => Ok(()),
-            None => self.run(core),
+            None => {
+                planted!(core.env, "txn_recent_cut_unseen" => return Ok(()));
+                self.run(core)
+            }
         }
     }
 
@@ -92,7 +96,8 @@ impl<E: Env> Validation<E> {
     }
 
     fn run(&self, core: &Core<E>) -> Result<()> {
-        if core.visible() == self.since || core.env.planted("txn_validation_skipped") {
+        planted!(core.env, "txn_validation_skipped" => return Ok(()));
+        if core.visible() == self.since {
             return Ok(());
         }
         for (tree, ranges) in self.reads.trees.values() {
@@ -114,9 +119,7 @@ impl<E: Env> Validation<E> {
         core: &Core<E>,
         batches: impl Iterator<Item = &'a WriteBatch>,
     ) -> Result<()> {
-        if core.env.planted("txn_group_unchecked") {
-            return Ok(());
-        }
+        planted!(core.env, "txn_group_unchecked" => return Ok(()));
         let operations = batches.flat_map(WriteBatch::iter);
         self.compare(core, "txn.conflict_group", operations.map(|operation| Touched::by(&operation)))
     }
@@ -155,13 +158,12 @@ impl<E: Env> ChangeScan<'_, E> {
     }
 
     fn check_range(&self, low: &[u8], edge: Edge<'_>) -> Result<()> {
-        if self.core.env.planted("txn_ranges_unchecked") {
-            return Ok(());
-        }
-        let looked_at = !self.core.env.planted("txn_range_deletes_unchecked");
+        planted!(self.core.env, "txn_ranges_unchecked" => return Ok(()));
         let in_memory = self.memtables().flat_map(AnyMemtable::ranges);
         let in_tables = self.tables().filter_map(|(_, table)| table.ranges()).cloned();
-        if looked_at && in_memory.chain(in_tables).any(|ranges| ranges.newest_between(low, edge) > self.since) {
+        let is_deleted = in_memory.chain(in_tables).any(|ranges| ranges.newest_between(low, edge) > self.since);
+        planted!(self.core.env, "txn_range_deletes_unchecked" => let is_deleted = false);
+        if is_deleted {
             self.core.env.reached("txn.conflict_range");
             return Err(conflict(low, self.tree));
         }
@@ -180,10 +182,8 @@ impl<E: Env> ChangeScan<'_, E> {
     /// Returns the sequence number of the newest entry of `key`, or of a range tombstone over it. Searches only sources that may hold data
     /// newer than `since`. Returns 0 if they have neither.
     fn newest(&self, key: &[u8]) -> Result<SeqNum> {
-        let covered_at = match self.core.env.planted("txn_range_deletes_unchecked") {
-            true => SeqNum(0),
-            false => SeqNum::MAX,
-        };
+        let covered_at = SeqNum::MAX;
+        planted!(self.core.env, "txn_range_deletes_unchecked" => let covered_at = SeqNum(0));
         for memtable in self.memtables() {
             let entry = memtable.get(key, SeqNum::MAX).map_or(SeqNum(0), |(tag, _)| tag.seq());
             let newest = entry.max(memtable.cover(key, covered_at));
@@ -226,8 +226,9 @@ impl<E: Env> ChangeScan<'_, E> {
 
     /// Returns the tables that hold entries newer than `since`, with their level. For any one key the newest table comes first.
     fn tables(&self) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
-        let looked_at = !self.core.env.planted("txn_tables_unchecked");
-        self.current.version.tables().filter(move |(_, table)| looked_at && table.info().seq_max > self.since)
+        let since = self.since;
+        planted!(self.core.env, "txn_tables_unchecked" => let since = SeqNum::MAX);
+        self.current.version.tables().filter(move |(_, table)| table.info().seq_max > since)
     }
 }
 

@@ -16,6 +16,7 @@ use crate::lsm::crypt::{FileKey, FileKind, KeyRing};
 use crate::lsm::table::Compression;
 use crate::lsm::table::format::{Damage, Seal};
 use crate::lsm::value::Value;
+use crate::planted;
 use bytes::Bytes;
 use std::fmt;
 use std::io;
@@ -156,7 +157,8 @@ impl<E: Env> ValueFile<E> {
         };
         let damaged = |damage: Damage| Error::corruption(&self.path, offset, damage);
         let (stored_key, value) = decode_payload(&payload).map_err(damaged)?;
-        if stored_key != key && !self.env.planted("value_of_another_key") {
+        planted!(self.env, "value_of_another_key" => let stored_key = key);
+        if stored_key != key {
             return Err(damaged("the value there is that of another key"));
         }
         Ok(Value::from_block(&payload, value))
@@ -187,8 +189,8 @@ impl<E: Env> ValueFile<E> {
     }
 
     fn unseal(&self, stretch: Vec<u8>, at: u64) -> Result<Bytes> {
-        let checks = !self.env.planted("block_crc_unchecked");
-        let seal = Seal { checks, ..Seal::new(self.info.file_no, self.key.as_ref()) };
+        let seal = Seal::new(self.info.file_no, self.key.as_ref());
+        planted!(self.env, "block_crc_unchecked" => let seal = Seal { checks: false, ..seal });
         seal.unseal_owned(stretch, at).map_err(|damage| Error::corruption(&self.path, at, damage))
     }
 
@@ -307,10 +309,10 @@ impl<E: Env> ValueFileWriter<E> {
         let footer = Footer { records: self.records, end: self.bytes() };
         footer.encode(&mut self.buffer, self.file_no);
         self.write_out()?;
-        if !self.env.planted("value_file_not_synced") {
-            self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.path, error))?;
-        }
-        Ok(ValueFileInfo { file_no: self.file_no, file_bytes: self.buffer_offset, records: self.records })
+        let info = ValueFileInfo { file_no: self.file_no, file_bytes: self.buffer_offset, records: self.records };
+        planted!(self.env, "value_file_not_synced" => return Ok(info));
+        self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.path, error))?;
+        Ok(info)
     }
 
     fn write_out(&mut self) -> Result<()> {

@@ -45,6 +45,7 @@ use super::value::Value;
 use crate::base::key::{Tag, ValueKind};
 use crate::base::{Error, Result};
 use crate::env::Env;
+use crate::planted;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -155,12 +156,13 @@ impl<E: Env> ValueFiles<E> {
             of.used.records = of.used.records.saturating_add(used.records);
             of.used.bytes = of.used.bytes.saturating_add(used.bytes);
         }
-        let times = if env.planted("value_garbage_counted_twice") { 2 } else { 1 };
         for used in removed.flat_map(|table| &table.values) {
             // A planted bug may have removed the file.
             let Some(of) = files.get_mut(&used.file_no) else { continue };
-            of.used.records = of.used.records.saturating_sub(times * used.records);
-            of.used.bytes = of.used.bytes.saturating_sub(times * used.bytes);
+            planted!(env, "value_garbage_counted_twice" => let used =
+                &ValueUse { records: 2 * used.records, bytes: 2 * used.bytes, ..*used });
+            of.used.records = of.used.records.saturating_sub(used.records);
+            of.used.bytes = of.used.bytes.saturating_sub(used.bytes);
         }
         files.retain(|_, of| of.used.records > 0);
         let too_much = files.values().find(|of| {

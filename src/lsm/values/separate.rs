@@ -14,6 +14,7 @@ use crate::lsm::compaction::Read;
 use crate::lsm::options::Options;
 use crate::lsm::state::Core;
 use crate::lsm::ttl::format::EXPIRY_BYTES;
+use crate::planted;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -95,11 +96,10 @@ impl<'a, E: Env> Separator<'a, E> {
         if self.writer.as_ref().is_some_and(|writer| writer.bytes() >= file_bytes_max) {
             self.finish()?;
         }
-        let mut reference = self.writer()?.add(key, value)?;
-        if self.core.env.planted("value_of_another_key") {
-            reference =
-                self.last.replace(reference).filter(|last| last.file_no == reference.file_no).unwrap_or(reference);
-        }
+        let reference = self.writer()?.add(key, value)?;
+        planted!(self.core.env, "value_of_another_key" => let reference = {
+            self.last.replace(reference).filter(|last| last.file_no == reference.file_no).unwrap_or(reference)
+        });
         self.stored.clear();
         self.stored.extend_from_slice(expiry);
         reference.encode(&mut self.stored);

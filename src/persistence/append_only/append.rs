@@ -9,6 +9,7 @@
 
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind};
+use crate::planted;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -122,9 +123,8 @@ impl<E: Env> AppendFile<E> {
 
 /// Truncates the file to `bytes`, durably; see the module.
 fn cut<E: Env>(env: &E, file: &<E::Disk as Disk>::File, bytes: u64) -> io::Result<()> {
-    if !env.planted("cmdlog_cut_before_sync") {
-        file.sync(SyncKind::Data)?;
-    }
+    planted!(env, "cmdlog_cut_before_sync" => return file.truncate(bytes).and_then(|()| file.sync(SyncKind::All)));
+    file.sync(SyncKind::Data)?;
     file.truncate(bytes)?;
     file.sync(SyncKind::All)
 }

@@ -30,6 +30,7 @@ use super::load::{Files, Loaded, LogPaths, len};
 use super::manifest::{Manifest, Part};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, SyncKind, write_beside, write_file_atomic};
+use crate::planted;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -124,7 +125,8 @@ impl<E: Env> CommandLog<E> {
             // The manifest still names them until its next change.
             remove(&env, &dir.join(&part.name))?;
         }
-        let torn = loaded.torn.as_ref().filter(|_| !env.planted("cmdlog_tail_kept"));
+        let torn = loaded.torn.as_ref();
+        planted!(env, "cmdlog_tail_kept" => let torn = None);
         let whole = |path: &Path| match torn {
             Some((torn, at)) if torn == path => Ok(*at),
             _ => Ok(len(disk, path)?.unwrap_or(0)),
@@ -169,9 +171,7 @@ impl<E: Env> CommandLog<E> {
         let mut manifest = match crate::env::read_file(env.disk(), &manifest) {
             Ok(bytes) => Manifest::decode(&manifest, &bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                if !env.planted("cmdlog_begins_unnamed") {
-                    write_manifest(&env, &paths, &Manifest { history: paths.first_parts(), ..Manifest::default() })?;
-                }
+                name_first_parts(&env, &paths)?;
                 Manifest::default()
             }
             Err(error) => return Err(Error::io("read", &manifest, error)),
@@ -261,9 +261,16 @@ impl<E: Env> CommandLog<E> {
         select(room, first);
         annotate(room);
         let begins = room.len();
-        let (mut count, pieces) = (0, self.env.planted("cmdlog_batch_in_pieces"));
+        planted!(self.env, "cmdlog_batch_in_pieces" => {
+            for (wanted, command) in entries {
+                select(room, wanted);
+                room.extend_from_slice(command);
+            }
+            return writing.write(db);
+        });
+        let mut count = 0;
         while let Some((wanted, command)) = entries.next() {
-            if count == 0 && !pieces && entries.peek().is_some() {
+            if count == 0 && entries.peek().is_some() {
                 put_command(room, &["MULTI"]);
             }
             select(room, wanted);
@@ -271,7 +278,7 @@ impl<E: Env> CommandLog<E> {
             count += 1;
         }
         assert!(room.len() > begins, "a command has bytes");
-        if count > 1 && !pieces {
+        if count > 1 {
             put_command(room, &["EXEC"]);
         }
         writing.write(db)
@@ -396,9 +403,9 @@ impl<E: Env> CommandLog<E> {
         let kind = if is_snapshot { "rdb" } else { "aof" };
         let base = self.paths.base(number, kind);
         let to = dir.join(&base.name);
-        if self.env.planted("cmdlog_manifest_first") {
+        planted!(self.env, "cmdlog_manifest_first" => {
             write_manifest(&self.env, &self.paths, &Manifest { base: Some(base.clone()), ..manifest.clone() })?;
-        }
+        });
         disk.rename(&switched.base, &to).map_err(|error| Error::io("name", &to, error))?;
         let mut next = Manifest { base: Some(base), ..Manifest::default() };
         for part in manifest.base.iter().chain(&manifest.history) {
@@ -500,15 +507,18 @@ fn take_dir<E: Env>(env: &E, dir: &Path) -> Result<<E::Disk as Disk>::DirLock> {
         io::ErrorKind::WouldBlock => Error::locked_by(dir, &error),
         _ => Error::io("lock", dir, error),
     })?;
-    if !env.planted("cmdlog_names_unsettled") {
-        // An earlier process may have died before its last manifest was durable. Files are removed according to that manifest, so sync it
-        // first.
-        disk.sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))?;
-    }
+    settle_names(env, dir)?;
     let entries = disk.list(dir).map_err(|error| Error::io("list", dir, error))?;
     let left = entries.iter().filter(|entry| entry.name.to_string_lossy().ends_with(TEMPORARY));
     left.map(|entry| dir.join(&entry.name)).try_for_each(|path| remove(env, &path))?;
     Ok(lock)
+}
+
+/// Syncs the log's directory. An earlier process may have died before its last manifest was durable, and files are removed according to
+/// that manifest.
+fn settle_names<E: Env>(env: &E, dir: &Path) -> Result<()> {
+    planted!(env, "cmdlog_names_unsettled" => return Ok(()));
+    env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))
 }
 
 /// Replaces the last non-empty increment with a durable copy of its valid part, whose length `whole` returns. It is not truncated in place,
@@ -522,9 +532,7 @@ fn renew_last<E: Env>(env: &E, dir: &Path, manifest: &Manifest, whole: &dyn Fn(&
             continue;
         }
         let bytes = whole(&path)?;
-        if env.planted("cmdlog_tail_not_renewed") {
-            return Ok(());
-        }
+        planted!(env, "cmdlog_tail_not_renewed" => return Ok(()));
         let temporary = dir.join(format!("{}{TEMPORARY}", part.name));
         let copy = || {
             let (from, to) = (disk.open(&path, OpenMode::Read)?, disk.open(&temporary, OpenMode::CreateNew)?);
@@ -553,14 +561,20 @@ fn remove<E: Env>(env: &E, path: &Path) -> Result<()> {
     }
 }
 
+/// Writes a manifest that has the files of a first log as its history, so that those of an interrupted start are known.
+fn name_first_parts<E: Env>(env: &E, paths: &LogPaths) -> Result<()> {
+    planted!(env, "cmdlog_begins_unnamed" => return Ok(()));
+    write_manifest(env, paths, &Manifest { history: paths.first_parts(), ..Manifest::default() })
+}
+
 fn write_manifest<E: Env>(env: &E, paths: &LogPaths, manifest: &Manifest) -> Result<()> {
     let (disk, path, bytes) = (env.disk(), paths.manifest(), manifest.encode());
-    let written = if env.planted("cmdlog_names_unsettled") {
-        write_beside(disk, &path, &bytes, |_| Ok(())).and_then(|temporary| disk.rename(&temporary, &path))
-    } else {
-        write_file_atomic(disk, &path, &bytes)
-    };
-    written.map_err(|error| Error::io("write", &path, error))
+    let failed = |error| Error::io("write", &path, error);
+    planted!(env, "cmdlog_names_unsettled" => {
+        let temporary = write_beside(disk, &path, &bytes, |_| Ok(())).map_err(failed)?;
+        return disk.rename(&temporary, &path).map_err(failed);
+    });
+    write_file_atomic(disk, &path, &bytes).map_err(failed)
 }
 
 /// Names of the first release.

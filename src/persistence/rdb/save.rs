@@ -7,6 +7,7 @@ use crate::base::coding::put_u64;
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
 use crate::persistence::value::Shape;
+use crate::planted;
 use std::path::{Path, PathBuf};
 
 /// The size of a write.
@@ -161,17 +162,18 @@ impl<E: Env> TargetFile<E> {
         Ok(())
     }
 
+    fn sync(&self) -> Result<()> {
+        planted!(self.env, "rdb_named_before_sync" => return Ok(()));
+        self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.temporary, error))
+    }
+
     fn finish(&mut self) -> Result<()> {
         let disk = self.env.disk();
-        if !self.env.planted("rdb_named_before_sync") {
-            self.file.sync(SyncKind::All).map_err(|error| Error::io("sync", &self.temporary, error))?;
-        }
+        self.sync()?;
         disk.rename(&self.temporary, &self.path).map_err(|error| Error::io("rename", &self.temporary, error))?;
         self.finished = true;
         let dir = self.path.parent().unwrap_or(&self.path);
-        if self.env.planted("rdb_dir_not_synced") {
-            return Ok(());
-        }
+        planted!(self.env, "rdb_dir_not_synced" => return Ok(()));
         disk.sync_dir(dir).map_err(|error| Error::io("sync", dir, error))
     }
 }

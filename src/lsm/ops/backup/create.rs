@@ -22,6 +22,7 @@ use crate::lsm::ops::files::{copy, read_pieces};
 use crate::lsm::state::Core;
 use crate::lsm::table::Table;
 use crate::lsm::values::ValueFile;
+use crate::planted;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
@@ -106,11 +107,11 @@ impl<E: Env> Core<E> {
         let number = number.ok_or_else(|| Error::invalid_argument("numbers of backups are used up"))?;
         let live = self.live_files()?;
         let mut report = BackupReport { number, seq: live.seq, ..BackupReport::default() };
-        if self.env.planted("backup_manifest_first") {
+        planted!(self.env, "backup_manifest_first" => {
             let tables = self.checksums(&live)?;
             let values = self.value_checksums(&live)?;
             self.write_manifest(store, number, &live, None, (tables, values))?;
-        }
+        });
         let tables = self.backup_tables(store, &live, &mut report)?;
         let values = self.backup_values(store, &live, &mut report)?;
         let log = match live.has_records() {
@@ -122,9 +123,7 @@ impl<E: Env> Core<E> {
             report.bytes += log.bytes;
             report.bytes_new += log.bytes;
         }
-        if !self.env.planted("backup_table_not_synced") {
-            store.sync_dir(&store.tables_dir())?;
-        }
+        self.sync_tables(store)?;
         store.sync_dir(&store.logs_dir())?;
         self.write_manifest(store, number, &live, log, (tables, values))?;
         self.env.reached("lsm.backup");
@@ -132,6 +131,11 @@ impl<E: Env> Core<E> {
             self.env.reached("lsm.backup_shared");
         }
         Ok(report)
+    }
+
+    fn sync_tables(&self, store: &Store<'_, E>) -> Result<()> {
+        planted!(self.env, "backup_table_not_synced" => return Ok(()));
+        store.sync_dir(&store.tables_dir())
     }
 
     fn write_manifest(

@@ -24,6 +24,7 @@ use crate::lsm::table::{Table, TableInfo};
 use crate::lsm::tree::{CommitPosition, DEFAULT_KEYSPACE};
 use crate::lsm::ttl::Reading;
 use crate::lsm::version::{ReplayedTree, Version};
+use crate::planted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
@@ -110,12 +111,13 @@ impl DamageScan {
         let manifests: Vec<u64> = kinds.iter().filter_map(|kind| kind.manifest()).collect();
         let mut state = State::read(env, dir, &manifests, options.encryption.as_ref(), report)?;
         let tables: BTreeSet<u64> = kinds.iter().filter_map(|kind| kind.table()).collect();
-        if env.planted("repair_counts_unfinished_manifest") {
+        planted!(env, "repair_counts_unfinished_manifest" => {
             state.manifest = manifests.iter().copied().max().unwrap_or_default();
-        }
+        });
         if state.exact && lacks_its_end(env, dir, options, &state, &tables) {
             report.notes.push(LACKS_ITS_END.into());
-            state.exact = env.planted("repair_trusts_damaged_manifest");
+            state.exact = false;
+            planted!(env, "repair_trusts_damaged_manifest" => state.exact = true);
         }
         let set_aside: Vec<_> =
             dirs.all().flat_map(|dir| env.disk().list(&dir.join(LOST_DIR)).unwrap_or_default()).collect();
@@ -235,9 +237,7 @@ impl DamageScan {
         for number in tables.iter().filter(|number| !state.removed.contains(number)) {
             let named = state.durable.iter().flat_map(|durable| &durable.trees);
             let of = named.filter(|(_, tree)| tree.tables.contains_key(number)).map(|(keyspace, _)| *keyspace).next();
-            if of.is_none() && env.planted("salvage_takes_named_tables_only") {
-                continue;
-            }
+            planted!(env, "salvage_takes_named_tables_only" => if of.is_none() { continue });
             let path = dirs.table(*number);
             let good = check_table(env, &path, *number, None, options, report)?;
             let mut salvage = Salvage::open(env, &path, *number, options.encryption.as_ref())?;

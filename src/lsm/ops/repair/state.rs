@@ -13,6 +13,7 @@ use crate::lsm::manifest::decode;
 use crate::lsm::manifest::format::{Part, VersionEdit, decode_current, parts, salvaged_key_header};
 use crate::lsm::recovery::ManifestContents;
 use crate::lsm::version::Edits;
+use crate::planted;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -74,7 +75,8 @@ impl State {
             is_newest = false;
         }
         state.current_is_bad = true;
-        state.exact = env.planted("repair_trusts_damaged_manifest") && state.durable.is_some();
+        state.exact = false;
+        planted!(env, "repair_trusts_damaged_manifest" => state.exact = state.durable.is_some());
         Ok(state)
     }
 
@@ -147,9 +149,8 @@ fn removed<E: Env>(env: &E, edits: &[VersionEdit]) -> BTreeSet<u64> {
         }
         for (_, info) in &tree.added {
             there.insert(info.file_no);
-            if !env.planted("salvage_forgets_moved_tables") {
-                removed.remove(&info.file_no);
-            }
+            planted!(env, "salvage_forgets_moved_tables" => continue);
+            removed.remove(&info.file_no);
         }
         if tree.dropped {
             removed.append(there);

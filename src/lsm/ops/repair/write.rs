@@ -30,6 +30,7 @@ use crate::lsm::table::salvage::Salvage;
 use crate::lsm::table::{Table, TableBuilder, TableInfo};
 use crate::lsm::tree::DEFAULT_KEYSPACE;
 use crate::lsm::ttl::Reading;
+use crate::planted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -95,9 +96,7 @@ pub(super) fn write<E: Env>(
     };
     work.dirs.all().try_for_each(|dir| work.sync_dir(dir))?;
     work.keep_current(manifest_no)?;
-    if env.planted("repair_moves_log_first") && !log_is_good {
-        work.set_log_aside(manifest_no)?;
-    }
+    planted!(env, "repair_moves_log_first" => if !log_is_good { work.set_log_aside(manifest_no)? });
     drop(Manifest::create(env, dir, manifest_no, &edit, options.encryption.as_ref())?);
     work.remove_temporary();
     work.set_aside(&live, manifest_no)?;
@@ -301,7 +300,7 @@ impl<E: Env> Work<'_, E> {
             if let Some((tag, value)) = kept {
                 let full = builder.take_if(|builder| !same_key && builder.estimated_bytes() >= table_bytes);
                 if let Some(mut full) = full {
-                    full.add_ranges(left.take_before(Some(key), false).0);
+                    full.add_ranges(left.take_before(Some(key)).0);
                     added.push((level, self.finish(full)?));
                 }
                 let into = match &mut builder {
@@ -316,7 +315,7 @@ impl<E: Env> Work<'_, E> {
             builder = Some(self.builder(keyspace, tree, level)?);
         }
         if let Some(mut last) = builder {
-            last.add_ranges(left.take_before(None, false).0);
+            last.add_ranges(left.take_before(None).0);
             added.push((level, self.finish(last)?));
         }
         added.iter().for_each(|(_, info)| self.wrote(info));
