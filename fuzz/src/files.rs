@@ -75,7 +75,8 @@ pub fn damaged(input: &[u8]) {
 
 fn damage(env: &MemoryEnv, dir: &Path, [file, high, low, bits, how]: [u8; 5]) {
     let list = |dir: PathBuf| {
-        env.disk().list(&dir).expect("memory is readable").into_iter().map(move |entry| dir.join(entry.name))
+        let entries = env.disk().list(&dir).expect("memory is readable").into_iter();
+        entries.filter(|entry| !entry.is_dir).map(move |entry| dir.join(entry.name))
     };
     let is_read = |path: &PathBuf| !path.ends_with("RESERVE") && path.extension().is_none_or(|kind| kind != "spare");
     let paths: Vec<PathBuf> = list(dir.to_path_buf()).chain(list(dir.join("wal"))).filter(is_read).collect();

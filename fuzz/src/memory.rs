@@ -1,26 +1,24 @@
 //! [`MemoryEnv`]: the operating system's threads and locks over a disk in memory, for targets that open whole files.
 //!
-//! It has no faults, which are the simulator's task. It is fast, and gives every input its own directory.
+//! It has no faults, which are the simulator's task. The disk is one of the library's directories in memory, so every input has its own.
 
-use aidb::env::{DirEntry, Disk, DiskFile, Env, Mono, Mutex, OpenMode, StdEnv, SyncKind, Wall};
-use std::collections::BTreeMap;
-use std::io::{Error, ErrorKind, Result};
+use aidb::env::{DirEntry, Disk, Env, Mono, Mutex, OpenMode, StdDirLock, StdDisk, StdEnv, StdFile, Wall};
+use aidb::env::{new_dir_in_memory, read_file, write_file_atomic};
+use std::io::Result;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-
-type Bytes = Arc<Mutex<StdEnv, Vec<u8>>>;
 
 /// An environment with files in memory; clones share them, and the time that was [skipped](Self::skip).
 #[derive(Clone, Default)]
 pub struct MemoryEnv(MemoryDisk, Arc<Mutex<StdEnv, Duration>>);
 
-/// Files by path. Directories exist implicitly through paths.
-#[derive(Clone, Default)]
-pub struct MemoryDisk(Arc<Mutex<StdEnv, BTreeMap<PathBuf, Bytes>>>);
-
-/// An open file.
-pub struct MemoryFile(Bytes);
+/// A directory in memory, as the root of all paths. Its files go with the last clone.
+#[derive(Clone)]
+pub struct MemoryDisk {
+    root: PathBuf,
+    _lock: Arc<StdDirLock>,
+}
 
 impl MemoryEnv {
     /// Advances the monotonic clock.
@@ -30,12 +28,13 @@ impl MemoryEnv {
 
     /// Returns the content of the file `path`.
     pub fn get(&self, path: &Path) -> Result<Vec<u8>> {
-        Ok(self.0.find(path)?.lock().clone())
+        read_file(&self.0, path)
     }
 
-    /// Sets the content of the file `path` to `bytes`.
+    /// Sets the content of the file `path` to `bytes`, and creates its directory.
     pub fn put(&self, path: &Path, bytes: Vec<u8>) {
-        self.0.0.lock().insert(path.to_path_buf(), Arc::new(Mutex::<StdEnv, _>::new(bytes)));
+        self.0.create_dir_all(path.parent().expect("a file")).expect("in memory");
+        write_file_atomic(&self.0, path, &bytes).expect("in memory");
     }
 }
 
@@ -71,102 +70,58 @@ impl Env for MemoryEnv {
     }
 }
 
+impl Default for MemoryDisk {
+    fn default() -> MemoryDisk {
+        let root = new_dir_in_memory();
+        StdDisk.create_dir_all(&root).expect("in memory");
+        MemoryDisk { _lock: Arc::new(StdDisk.lock_dir(&root).expect("a new directory")), root }
+    }
+}
+
 impl MemoryDisk {
-    fn find(&self, path: &Path) -> Result<Bytes> {
-        self.0.lock().get(path).cloned().ok_or_else(|| ErrorKind::NotFound.into())
+    fn at(&self, path: &Path) -> PathBuf {
+        self.root.join(path.strip_prefix("/").unwrap_or(path))
     }
 }
 
 impl Disk for MemoryDisk {
-    type File = MemoryFile;
+    type File = StdFile;
     type DirLock = ();
 
-    fn open(&self, path: &Path, mode: OpenMode) -> Result<MemoryFile> {
-        if mode != OpenMode::CreateNew {
-            return self.find(path).map(MemoryFile);
-        }
-        let mut files = self.0.lock();
-        if files.contains_key(path) {
-            return Err(ErrorKind::AlreadyExists.into());
-        }
-        let bytes = files.entry(path.to_path_buf()).or_default();
-        Ok(MemoryFile(Arc::clone(bytes)))
+    fn open(&self, path: &Path, mode: OpenMode) -> Result<StdFile> {
+        StdDisk.open(&self.at(path), mode)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<()> {
-        let mut files = self.0.lock();
-        let bytes = files.remove(from).ok_or(ErrorKind::NotFound)?;
-        files.insert(to.to_path_buf(), bytes);
-        Ok(())
+        StdDisk.rename(&self.at(from), &self.at(to))
     }
 
     fn link(&self, from: &Path, to: &Path) -> Result<()> {
-        let bytes = self.find(from)?;
-        self.0.lock().insert(to.to_path_buf(), bytes);
-        Ok(())
+        StdDisk.link(&self.at(from), &self.at(to))
     }
 
     fn remove(&self, path: &Path) -> Result<()> {
-        self.0.lock().remove(path).map(drop).ok_or_else(|| ErrorKind::NotFound.into())
+        StdDisk.remove(&self.at(path))
     }
 
     fn list(&self, dir: &Path) -> Result<Vec<DirEntry>> {
-        let files = self.0.lock();
-        let inside = files.iter().filter(|(path, _)| path.parent() == Some(dir));
-        let entry = |(path, bytes): (&PathBuf, &Bytes)| {
-            let name = path.file_name().ok_or_else(|| Error::from(ErrorKind::InvalidInput))?.to_os_string();
-            Ok(DirEntry { name, is_dir: false, bytes: bytes.lock().len() as u64 })
-        };
-        inside.map(entry).collect()
+        StdDisk.list(&self.at(dir))
     }
 
-    fn create_dir_all(&self, _: &Path) -> Result<()> {
-        Ok(())
+    fn create_dir_all(&self, dir: &Path) -> Result<()> {
+        StdDisk.create_dir_all(&self.at(dir))
     }
 
     fn sync_dir(&self, _: &Path) -> Result<()> {
         Ok(())
     }
 
+    /// Takes no lock: its release would remove the files, and targets open a directory again.
     fn lock_dir(&self, _: &Path) -> Result<()> {
         Ok(())
     }
 
     fn free_space(&self, _: &Path) -> Result<u64> {
         Ok(1 << 40)
-    }
-}
-
-impl DiskFile for MemoryFile {
-    fn write_at(&self, bytes: &[u8], offset: u64) -> Result<()> {
-        let mut content = self.0.lock();
-        let start = usize::try_from(offset).map_err(Error::other)?;
-        let end = start + bytes.len();
-        if content.len() < end {
-            content.resize(end, 0);
-        }
-        content[start..end].copy_from_slice(bytes);
-        Ok(())
-    }
-
-    fn read_at(&self, bytes: &mut [u8], offset: u64) -> Result<usize> {
-        let content = self.0.lock();
-        let start = usize::try_from(offset).unwrap_or(usize::MAX).min(content.len());
-        let count = bytes.len().min(content.len() - start);
-        bytes[..count].copy_from_slice(&content[start..start + count]);
-        Ok(count)
-    }
-
-    fn sync(&self, _: SyncKind) -> Result<()> {
-        Ok(())
-    }
-
-    fn truncate(&self, bytes: u64) -> Result<()> {
-        self.0.lock().resize(usize::try_from(bytes).map_err(Error::other)?, 0);
-        Ok(())
-    }
-
-    fn len(&self) -> Result<u64> {
-        Ok(self.0.lock().len() as u64)
     }
 }

@@ -16,22 +16,6 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_millis(100);
 const GROUP: GroupId = GroupId(1);
 const CONFIG: NodeConfig = NodeConfig { number: NodeId(1), nodes: 3, lanes: 1, log_bytes: 64 << 10 };
-const KINDS: [MessageKind; 14] = [
-    MessageKind::AppendEntries,
-    MessageKind::AppendEntriesReply,
-    MessageKind::RequestVote,
-    MessageKind::RequestVoteReply,
-    MessageKind::Heartbeat,
-    MessageKind::HeartbeatReply,
-    MessageKind::PreVote,
-    MessageKind::PreVoteReply,
-    MessageKind::TimeoutNow,
-    MessageKind::InstallSnapshot,
-    MessageKind::FetchSnapshot,
-    MessageKind::SnapshotChunk,
-    MessageKind::RecoveryRequest,
-    MessageKind::RecoveryReply,
-];
 
 /// The messages that the node has sent.
 #[derive(Default)]
@@ -78,7 +62,7 @@ fn take_message(decoder: &mut Decoder<'_>) -> Option<Message> {
         Some(Entry { mark, data: Bytes::copy_from_slice(decoder.slice()?) })
     });
     Some(Message {
-        kind: KINDS[usize::from(kind) % KINDS.len()],
+        kind: MessageKind::ALL[usize::from(kind) % MessageKind::ALL.len()],
         from: NodeId(2 + u64::from(from % 3)),
         to: CONFIG.number,
         refuses: refuses & 1 == 1,
@@ -93,14 +77,6 @@ fn take_message(decoder: &mut Decoder<'_>) -> Option<Message> {
         context,
         data,
     })
-}
-
-/// Returns whether a node can have sent `message`: terms begin at 1, and never fall within a log. Raft trusts the other nodes, and the crate
-/// `raft` panics on some messages that break this.
-fn has_possible_terms(message: &Message) -> bool {
-    let before = (message.kind == MessageKind::AppendEntries).then_some(message.log_term);
-    let entries = message.entries.iter().map(|entry| entry.mark.term);
-    [1].into_iter().chain(before).chain(entries).chain([message.term]).is_sorted()
 }
 
 /// Passes the messages of `input` to node 1 of a new cluster of three, one in each tick.
@@ -124,7 +100,8 @@ pub fn node(input: &[u8]) {
         assert!(deliver(&Message { context: question.context, ..answer }));
     }
     let mut decoder = Decoder::new(input);
-    while take_message(&mut decoder).is_some_and(|message| !has_possible_terms(&message) || deliver(&message)) {
+    // The crate `raft` takes a message of term 0 for a local one, and panics on some. Raft trusts the other nodes to send none.
+    while take_message(&mut decoder).is_some_and(|message| message.term == 0 || deliver(&message)) {
         env.skip(TICK);
         let (applied, last) = node.progress(GROUP);
         assert!(applied <= last, "entry {applied} is applied, and the log ends with {last}");

@@ -39,7 +39,8 @@ pub use disk::write_file_atomic_as;
 pub use disk::{DirEntry, Disk, DiskFile, OpenMode, SyncKind, read_file, write_file_atomic, write_zeros};
 pub(crate) use disk::{insist, settle_full, write_beside};
 pub use disks::{StdDirLock, StdDisk, StdFile};
-pub(crate) use memory::new_dir as new_dir_in_memory;
+#[doc(hidden)]
+pub use memory::new_dir as new_dir_in_memory;
 pub use net::{Net, NodeId};
 pub use pool::is_out_of_files;
 pub use sync::{Condvar, EnvCondvar, EnvJoin, Mutex, MutexGuard, RwLock};

@@ -67,7 +67,8 @@ pub enum MessageKind {
 }
 
 impl MessageKind {
-    const ALL: [MessageKind; 14] = [
+    /// Every kind.
+    pub const ALL: [MessageKind; 14] = [
         MessageKind::AppendEntries,
         MessageKind::AppendEntriesReply,
         MessageKind::RequestVote,
