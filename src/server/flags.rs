@@ -7,11 +7,10 @@
 
 use std::fmt::Write as _;
 
-use super::acl;
-use super::config::Config;
-use super::file::{self, source, words};
-use super::parameters::{Effect, PARAMETERS, Parameter, nearest, unknown};
 use crate::env::Env;
+use crate::server::config::Config;
+use crate::server::config::file::{self, source, words};
+use crate::server::config::parameters::{Effect, PARAMETERS, Parameter, nearest, unknown};
 
 /// Flags that are no settings.
 const DIRECTIVES: [&str; 4] = ["config", "include", "rename-command", "user"];
@@ -77,7 +76,7 @@ pub fn parse<E: Env>(env: &E, arguments: &[String]) -> Result<Invocation, String
     };
     apply(env, &mut config, &flags)?;
     config.validate()?;
-    if is_streamed && super::starts_in_background(&config) {
+    if is_streamed && crate::server::starts_in_background(&config) {
         return Err("daemonize: the process in the background cannot read a pipe again; write the settings to a file"
             .to_owned());
     }
@@ -175,7 +174,7 @@ fn set_user(config: &mut Config, values: &[String]) -> Result<(), String> {
     let (name, rules) = words.split_first().ok_or("a name is missing")?;
     let all_channels = config.gives_all_channels();
     config.users.remove(*name);
-    acl::file::add(&mut config.users, name, rules, all_channels)
+    crate::server::auth::file::add(&mut config.users, name, rules, all_channels)
 }
 
 fn version() -> String {

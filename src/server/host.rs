@@ -16,8 +16,8 @@ use std::{fmt, io};
 
 use tokio::sync::{Notify, oneshot};
 
-pub(super) use crate::runtime::Runtime;
-pub(super) use crate::{Host, HostEnv};
+pub(crate) use crate::runtime::Runtime;
+pub(crate) use crate::{Host, HostEnv};
 
 /// A mutual exclusion lock.
 pub(super) type Mutex<T> = crate::env::Mutex<HostEnv, T>;
@@ -31,7 +31,7 @@ const FOREVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
 
 /// A reading of the clock of timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Instant(<Host as Runtime>::Instant);
+pub(crate) struct Instant(<Host as Runtime>::Instant);
 
 impl Instant {
     pub(super) fn now() -> Instant {
@@ -206,4 +206,9 @@ impl Changes {
             changed.await;
         }
     }
+}
+
+/// Runs long or blocking work without blocking other sessions.
+pub(super) fn run_blocking<R>(work: impl FnOnce() -> R) -> R {
+    Host::block_in_place(work)
 }

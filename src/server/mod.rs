@@ -14,49 +14,31 @@
 //!
 //! **API boundary:** the server reaches tasks, timers and sockets only through `host.rs`.
 
-pub mod acl;
-mod activation;
-pub mod allocator;
-mod append_only;
-mod backend;
-mod blocking;
+pub mod auth;
 pub mod clients;
 mod cluster;
+mod commands;
 pub mod config;
-mod daemon;
-mod endpoints;
-mod file;
+mod cron;
 pub mod flags;
 mod host;
-mod housekeeping;
-mod latency;
-mod listener;
-mod loading;
-mod maxmemory;
-mod monitors;
-mod notify;
-mod output_limits;
-pub mod parameters;
-mod pause;
-mod pubsub;
-mod renamed_commands;
-mod replayed;
-mod replica;
-mod request;
-mod save;
+mod metrics;
+mod net;
+mod os;
+mod replication;
 mod script;
 mod session;
-mod slowlog;
-pub mod stats;
-mod syncer;
-mod syslog;
-mod system_memory;
+mod storage;
+mod table;
 mod tls;
-mod tracking;
-mod unix_socket;
-mod unmet;
+mod user;
 
-pub use daemon::{begin_log, log_to_stderr, start_in_background, starts_in_background};
+#[doc(hidden)]
+pub use auth as acl;
+pub use config::parameters;
+pub use metrics::stats;
+pub use os::allocator;
+pub use os::daemon::{begin_log, log_to_stderr, start_in_background, starts_in_background};
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -71,36 +53,39 @@ use crate::command::eviction::MaxMemory;
 use crate::command::{Change, Plan};
 use crate::env::{Env, Mono, MutexGuard};
 use crate::runtime::Signal;
-pub use crate::runtime::{Listener, Network};
-use acl::Users;
-use activation::Passed;
-use backend::Backend;
-use clients::Clients;
+use auth::Users;
+use clients::monitors::Monitors;
+use clients::pause::Pause;
+use clients::pubsub::{ChannelKind, Message, PubSub, Untold};
+use clients::tracking::Tracking;
+use clients::{Clients, notify};
 use cluster::{Cluster, Idle};
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-pub use cluster::{ClusterSecrets, Links, Members, PeerIdentities, rewrite_joining};
 use config::{AppendFsync, Config, EngineKind};
-use daemon::Service;
-use endpoints::{Bound, Endpoints};
 use host::{Host, HostEnv, Mutex, Runtime, timeout, unblock};
-use latency::LatencyLog;
-use loading::Loading;
-use monitors::Monitors;
-use pause::Pause;
-use pubsub::{ChannelKind, Message, PubSub, Untold};
-use renamed_commands::CommandNames;
-use replica::{Failover, Feeds, PendingShutdown, Replication};
-use save::Saves;
+use metrics::latency::LatencyLog;
+use metrics::slowlog::SlowLog;
+use metrics::stats::Stats;
+use net::endpoints::{self, Bound, Endpoints};
+use net::listener;
+use net::unix_socket::{self, Local};
+use os::activation::Passed;
+use os::daemon::{self, Service};
+use os::system_memory;
+use replication::{Failover, Feeds, PendingShutdown, Replication};
 use script::Scripts;
-use slowlog::SlowLog;
-use stats::Stats;
-use syncer::Syncer;
+use storage::backend::Backend;
+use storage::loading::Loading;
+use storage::save::{self, Saves};
+use storage::syncer::Syncer;
+use table::names::CommandNames;
 use tls::Tls;
-use tracking::Tracking;
-use unix_socket::Local;
+
+pub use crate::runtime::{Listener, Network};
+#[cfg(target_os = "linux")]
+pub use cluster::{ClusterSecrets, Links, Members, PeerIdentities, rewrite_joining};
 
 /// A name of the first release.
-#[cfg(all(feature = "cluster", target_os = "linux"))]
+#[cfg(target_os = "linux")]
 #[doc(hidden)]
 pub use cluster::PeerIdentities as Known;
 
@@ -258,7 +243,7 @@ impl Server {
     fn open_at(mut config: Config, addresses: Vec<SocketAddr>) -> Result<Arc<Server>, String> {
         let env = HostEnv;
         let names = Arc::new(CommandNames::new(&config.renamed)?);
-        cluster::belongings::check(&config)?;
+        cluster::data_dir_check::check(&config)?;
         let cluster = Cluster::open(env, &mut config)?;
         let backend = Backend::open(env, &config, cluster.as_deref())?;
         let started_seconds = env.wall().0 / 1_000_000;
@@ -273,7 +258,7 @@ impl Server {
         let syncer = Syncer::start(&env, sync).map_err(|error| format!("cannot start a thread: {error}"))?;
         let run_id = cluster::random_name();
         let clients = Arc::new(Clients::default());
-        let own_users = acl::file::at_start(&env, &config)?;
+        let own_users = auth::file::at_start(&env, &config)?;
         let kept_users = cluster.as_ref().map_or(Ok(None), |cluster| cluster.kept_users(&config))?;
         let users = Arc::new(Users::new(kept_users.unwrap_or(own_users)));
         let server = Arc::new(Server {
@@ -339,8 +324,8 @@ impl Server {
         let writer = self.lock_config();
         self.adopt(Config::clone(&self.config()));
         drop(writer);
-        Host::spawn("housekeeping", housekeeping::run(self.clone()));
-        Host::spawn("replica", replica::run(self.clone()));
+        Host::spawn("housekeeping", cron::run(self.clone()));
+        Host::spawn("replica", replication::run(self.clone()));
         Host::spawn("shutdown", end_orderly(self.clone()));
         Ok(())
     }

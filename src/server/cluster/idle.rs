@@ -1,7 +1,7 @@
 //! [`Idle`]: a server with `cluster-enabled yes` that is in no cluster yet, as `redis-cli --cluster create` and `add-node` expect one.
 //!
 //! It has no data, and answers only the commands with which tools look at it and introduce it to another server. That begins a
-//! [meeting](super::meeting). Afterwards the process opens its node as a second [`Server`], which takes the ports over. The tools keep their
+//! [meeting](super::membership::bootstrap). Afterwards the process opens its node as a second [`Server`], which takes the ports over. The tools keep their
 //! connections to the idle one, so that goes on answering `CLUSTER` for the node.
 //!
 //! **Invariant:** it reports the new cluster only once all groups have their copies. So `redis-cli --cluster create` returns no earlier, and no
@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::{Cluster, ListedNode, Peer, Report, random_name};
+use super::node_list::ListedNode;
+use super::{Cluster, Peer, Report, random_name};
 use crate::server::Server;
 use crate::server::config::Config;
 use crate::server::host::timeout;
@@ -28,7 +29,7 @@ const SERVED_BEFORE: [&str; 5] = ["config|get", "function|dump", "function|list"
 const INTRODUCTIONS_MAX: usize = 16;
 
 /// The state of an idle server; see the module.
-pub(in crate::server) struct Idle {
+pub(crate) struct Idle {
     name: String,
     /// Whether it was given slots. Tools wait until all servers report the same ones, which is then not yet the case.
     has_slots: AtomicBool,
@@ -37,10 +38,10 @@ pub(in crate::server) struct Idle {
 }
 
 /// The addresses that `CLUSTER MEET` has named.
-pub(in crate::server) struct Introductions(pub(super) mpsc::Receiver<ListedNode>);
+pub(crate) struct Introductions(pub(super) mpsc::Receiver<ListedNode>);
 
 impl Idle {
-    pub(in crate::server) fn new() -> (Idle, Introductions) {
+    pub(crate) fn new() -> (Idle, Introductions) {
         let (meet, met) = mpsc::channel(INTRODUCTIONS_MAX);
         (
             Idle { name: random_name(), has_slots: AtomicBool::new(false), meet, node: OnceLock::new() },
@@ -49,7 +50,7 @@ impl Idle {
     }
 
     /// Returns the settings of the idle server, from those of the node. It keeps nothing in files.
-    pub(in crate::server) fn settings(config: &Config) -> Result<Config, String> {
+    pub(crate) fn settings(config: &Config) -> Result<Config, String> {
         let mut idle = config.clone();
         let changes =
             [("cluster-enabled", "no"), ("engine", "memory"), ("save", ""), ("appendonly", "no"), ("unixsocket", "")];
@@ -58,27 +59,27 @@ impl Idle {
     }
 
     /// Returns whether the command with this full name is answered.
-    pub(in crate::server) fn serves(&self, name: &str) -> bool {
+    pub(crate) fn serves(&self, name: &str) -> bool {
         let container = name.split('|').next().unwrap_or(name);
         SERVED.contains(&container) || self.node().is_none() && SERVED_BEFORE.contains(&name)
     }
 
     /// Returns the cluster of the node that this process has become.
-    pub(in crate::server) fn node(&self) -> Option<&Arc<Cluster>> {
+    pub(crate) fn node(&self) -> Option<&Arc<Cluster>> {
         self.node.get()?.cluster.as_ref()
     }
 
-    pub(super) fn give_slots(&self) {
+    pub(crate) fn give_slots(&self) {
         self.has_slots.store(true, Ordering::Relaxed);
     }
 
     /// Begins to join the cluster of the server at `address`.
-    pub(super) fn meet(&self, address: ListedNode) -> Result<(), String> {
+    pub(crate) fn meet(&self, address: ListedNode) -> Result<(), String> {
         self.meet.try_send(address).map_err(|_| "this server has too many others to meet: try again".to_owned())
     }
 
     /// Returns the state of the complete cluster, and until then that of this server alone. The client has connected to the address `local`.
-    pub(super) fn report(&self, config: &Config, local: &str) -> Report {
+    pub(crate) fn report(&self, config: &Config, local: &str) -> Report {
         if let Some(cluster) = self.node().filter(|cluster| cluster.is_complete()) {
             return cluster.report();
         }
@@ -98,7 +99,7 @@ impl Idle {
 }
 
 /// Lets an idle `server` answer for the `node` that has replaced it, and stops it when its last client is gone.
-pub(in crate::server) async fn retire(server: Arc<Server>, node: Arc<Server>, mut left: Introductions) {
+pub(crate) async fn retire(server: Arc<Server>, node: Arc<Server>, mut left: Introductions) {
     let Some(idle) = server.idle.get() else { return };
     let _ = idle.node.set(node);
     left.0.close();
@@ -116,7 +117,7 @@ pub(in crate::server) async fn retire(server: Arc<Server>, node: Arc<Server>, mu
 /// Returns the port at which a server without a list of nodes listens for others; 0 if there is none.
 pub(super) fn link_port(config: &Config) -> u16 {
     match u16::try_from(config.number("cluster-port")) {
-        Ok(0) | Err(_) => config.port.checked_add(super::members::PORT_OFFSET).unwrap_or_default(),
+        Ok(0) | Err(_) => config.port.checked_add(super::node_list::PORT_OFFSET).unwrap_or_default(),
         Ok(port) => port,
     }
 }

@@ -22,84 +22,30 @@
 //! | `command`, `sentinel` | `CLUSTER`, `READONLY` and `READWRITE`; `SENTINEL` |
 //! | `unsupported` | replaces all this in builds without clusters: other systems than Linux have no library for Raft |
 
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod agreement;
-pub(super) mod belongings;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod changes;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod clock;
-pub(super) mod command;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod forward;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod frame;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod handshake;
+mod backup;
+pub(crate) mod bus;
+pub(crate) mod data_dir_check;
 mod idle;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod join;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod keeper;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod lease;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod link;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod load;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod meeting;
-#[cfg_attr(
-    not(all(feature = "cluster", target_os = "linux")),
-    expect(dead_code, reason = "a list is only checked there")
-)]
-pub(super) mod members;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod moment;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod node;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod passwords;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod peer_ids;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod place;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod remote_keys;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
+mod membership;
+mod metadata;
+pub(crate) mod node;
+pub(crate) mod node_list;
 mod report;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod request;
-pub(super) mod sentinel;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod shared;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod starts;
-#[cfg(all(test, debug_assertions, feature = "cluster", target_os = "linux"))]
-mod tests;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod tls;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod transport;
-#[cfg(not(all(feature = "cluster", target_os = "linux")))]
-mod unsupported;
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-mod users;
 
 use std::ops::RangeInclusive;
 
 use crate::command::slot::slots_of;
 use crate::env::Env;
 use crate::server::host::HostEnv;
-use members::ListedNode;
 
-pub(super) use idle::{Idle, retire};
-#[cfg(not(all(feature = "cluster", target_os = "linux")))]
-pub(super) use unsupported::{Cluster, Copied, LeadPin, LeaderTerm, serve_client};
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-pub(super) use {crate::raft::LeadPin, crate::raft::LeaderTerm, forward::serve_client, node::Cluster, node::Copied};
-#[cfg(all(feature = "cluster", target_os = "linux"))]
-pub use {join::rewrite_joining, link::Links, members::Members, peer_ids::PeerIdentities, tls::ClusterSecrets};
+pub(crate) use crate::raft::{LeadPin, LeaderTerm};
+pub use bus::link::Links;
+pub use bus::peer_ids::PeerIdentities;
+pub use bus::tls::ClusterSecrets;
+pub(crate) use idle::{Idle, retire};
+pub use membership::join::rewrite_joining;
+pub(crate) use node::{Cluster, Copied};
+pub use node_list::Members;
 
 /// The directory of a node's data, in that of the server.
 const DIR: &str = "cluster";
@@ -115,8 +61,8 @@ pub(super) const UNKNOWN: &str =
 
 /// Whether a node knows that its users, functions and common settings are the latest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(all(feature = "cluster", target_os = "linux")), expect(dead_code, reason = "there are no clusters"))]
-pub(super) enum LeaseState {
+#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "there are no clusters"))]
+pub(crate) enum LeaseState {
     Held,
     /// It does not, and clients wait until it does.
     Awaited,
@@ -126,56 +72,56 @@ pub(super) enum LeaseState {
 
 /// The state of the cluster, as a node knows it.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Report {
+pub(crate) struct Report {
     /// All nodes, by their numbers.
-    nodes: Vec<Peer>,
+    pub(crate) nodes: Vec<Peer>,
     /// The index of this node.
-    own: usize,
+    pub(crate) own: usize,
     /// The index of the leader of each group of slots.
-    leaders: Vec<Option<usize>>,
+    pub(crate) leaders: Vec<Option<usize>>,
     /// The largest term of all groups.
-    term: u64,
+    pub(crate) term: u64,
     /// The last index of the log, summed over all groups, and the same for applied entries.
-    entries: u64,
-    applied: u64,
+    pub(crate) entries: u64,
+    pub(crate) applied: u64,
     /// The milliseconds added to this node's clock, see `clock`.
-    clock_correction_ms: i64,
+    pub(crate) clock_correction_ms: i64,
     /// The node refuses clients, since its users and functions may be out of date.
-    lacks_lease: bool,
+    pub(crate) lacks_lease: bool,
 }
 
 /// The state of the copies, and of the whole cluster in words.
 #[derive(Debug, Default)]
-struct Health {
-    status: String,
+pub(crate) struct Health {
+    pub(crate) status: String,
     /// How many copies each group should have, and how many of all copies are incomplete or do not answer.
-    copies: usize,
-    copies_missing: usize,
+    pub(crate) copies: usize,
+    pub(crate) copies_missing: usize,
     /// The groups of which this node has a copy.
-    groups_here: usize,
+    pub(crate) groups_here: usize,
     /// The settings in which another node differs from this one.
-    differing: Vec<String>,
-    sent: Traffic,
-    received: Traffic,
+    pub(crate) differing: Vec<String>,
+    pub(crate) sent: Traffic,
+    pub(crate) received: Traffic,
 }
 
 /// The messages on the links to other nodes in one direction, since the start.
 #[derive(Clone, Copy, Debug, Default)]
-struct Traffic {
-    messages: u64,
-    bytes: u64,
+pub(crate) struct Traffic {
+    pub(crate) messages: u64,
+    pub(crate) bytes: u64,
 }
 
 impl Report {
     /// Lists the slots of each node, without those that no node serves.
-    fn ranges(&self) -> Vec<(RangeInclusive<u16>, usize)> {
+    pub(crate) fn ranges(&self) -> Vec<(RangeInclusive<u16>, usize)> {
         self.ranges_with(None)
     }
 
     /// Lists where clients of this node should send requests. Slots without a leader point to this node, where commands wait for the
     /// election, since clients give up on a cluster that lacks slots. A node without a majority does not claim them, so that clients ask
     /// another one.
-    fn routes(&self) -> Vec<(RangeInclusive<u16>, usize)> {
+    pub(crate) fn routes(&self) -> Vec<(RangeInclusive<u16>, usize)> {
         self.ranges_with(self.has_majority().then_some(self.own))
     }
 
@@ -196,54 +142,54 @@ impl Report {
     }
 
     /// Returns whether this node is connected to a majority, itself included.
-    fn has_majority(&self) -> bool {
+    pub(crate) fn has_majority(&self) -> bool {
         self.nodes.iter().filter(|node| node.connected).count() * 2 > self.nodes.len()
     }
 
     /// Lists the slots of one node.
-    fn ranges_of(&self, node: usize) -> impl Iterator<Item = RangeInclusive<u16>> {
+    pub(crate) fn ranges_of(&self, node: usize) -> impl Iterator<Item = RangeInclusive<u16>> {
         self.ranges().into_iter().filter(move |(_, leader)| *leader == node).map(|(range, _)| range)
     }
 }
 
 /// A node as clients see it.
 #[derive(Clone, Debug, Default)]
-struct Peer {
-    name: String,
+pub(crate) struct Peer {
+    pub(crate) name: String,
     /// Where clients are sent to; `None` stands for the host that they have connected to.
-    host: Option<String>,
+    pub(crate) host: Option<String>,
     /// Its IP address; empty if it is not known.
-    ip: String,
+    pub(crate) ip: String,
     /// Its host name; empty for none.
-    hostname: String,
-    port: u16,
+    pub(crate) hostname: String,
+    pub(crate) port: u16,
     /// The port for clients that use TLS; 0 for none.
-    tls_port: u16,
+    pub(crate) tls_port: u16,
     /// The port for other nodes.
-    link_port: u16,
+    pub(crate) link_port: u16,
     /// The port of the node itself; 0 for none.
-    node_port: u16,
-    connected: bool,
+    pub(crate) node_port: u16,
+    pub(crate) connected: bool,
     /// Only other nodes are connected to it.
-    is_behind_broken_link: bool,
+    pub(crate) is_behind_broken_link: bool,
     /// The time of the connection to it, in milliseconds since 1970.
-    since_ms: u64,
+    pub(crate) since_ms: u64,
 }
 
 impl Peer {
     /// Returns the port for clients that connect with TLS, or without it.
-    fn port_for(&self, has_tls: bool) -> u16 {
+    pub(crate) fn port_for(&self, has_tls: bool) -> u16 {
         if has_tls && self.tls_port != 0 { self.tls_port } else { self.port }
     }
 
     /// Returns where to send a client, as Redis writes it. Clients take everything before the last colon as the host, also for IPv6.
-    #[cfg(any(test, all(feature = "cluster", target_os = "linux")))]
+    #[cfg(any(test, target_os = "linux"))]
     fn endpoint(&self, has_tls: bool) -> String {
         format!("{}:{}", self.host.as_deref().unwrap_or_default(), self.port_for(has_tls))
     }
 
     /// Returns its IP address, or its name if that is not known.
-    fn address(&self) -> &str {
+    pub(crate) fn address(&self) -> &str {
         if self.ip.is_empty() { &self.hostname } else { &self.ip }
     }
 }

@@ -13,17 +13,17 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::super::pubsub::ChannelKind;
-use super::keeper::Keeper;
-use super::lease::Lease;
-use super::link::Links;
-use super::load::load;
-use super::members::{Members, many_groups};
-use super::moment::Marks;
-use super::peer_ids::PeerIdentities;
-use super::place::Place;
-use super::transport::{Guard, Sockets};
-use super::{DIR, forward, join, sentinel};
+use super::DIR;
+use super::backup::cut::Marks;
+use super::bus::link::Links;
+use super::bus::peer_ids::PeerIdentities;
+use super::bus::transport::{Guard, Sockets};
+use super::membership::addresses::Place;
+use super::membership::join;
+use super::membership::load::load;
+use super::membership::reconciler::Keeper;
+use super::metadata::lease::Lease;
+use super::node_list::{Members, many_groups};
 use crate::base::ErrorKind;
 use crate::cluster::Node;
 use crate::command::Databases;
@@ -35,11 +35,13 @@ use crate::lsm::Engine;
 use crate::raft::{Confirmation, GroupId, LeadPin, LeaderTerm, NodeConfig};
 use crate::runtime::Listener;
 use crate::server::Server;
-use crate::server::backend::engine_options;
+use crate::server::clients::pubsub::ChannelKind;
 use crate::server::clients::{Client, Route, call};
+use crate::server::commands::sentinel;
 use crate::server::config::{AppendFsync, Config};
 use crate::server::host::{Changes, Host, HostEnv, Instant, Mutex, Runtime, sleep, timeout, unblock};
-use crate::server::listener;
+use crate::server::net::{forward, listener};
+use crate::server::storage::backend::engine_options;
 
 /// How long a request waits for an election.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
@@ -59,9 +61,9 @@ const GROUPS_FILE: &str = "GROUPS";
 const NODE_PORT_OFFSET: u16 = 20_000;
 
 /// This server's part in a cluster, see the module.
-pub(in crate::server) struct Cluster {
+pub(crate) struct Cluster {
     pub(super) node: Arc<Node<HostEnv>>,
-    pub(super) links: Arc<Links>,
+    pub(crate) links: Arc<Links>,
     /// The number of this node.
     pub(super) number: NodeId,
     groups: usize,
@@ -92,7 +94,7 @@ pub(in crate::server) struct Cluster {
 }
 
 /// Writes whose copies are counted: the last entry of each group that this node leads.
-pub(in crate::server) struct Copied(Vec<(usize, u64)>);
+pub(crate) struct Copied(Vec<(usize, u64)>);
 
 /// A state in words that is logged once it is stable for a moment, since nodes and groups change one after the other.
 #[derive(Default)]
@@ -176,7 +178,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The list is wrong, the address for other nodes is taken, or the data cannot be opened. The text says which, and the way out.
-    pub(in crate::server) fn open(env: HostEnv, config: &mut Config) -> Result<Option<Arc<Cluster>>, String> {
+    pub(crate) fn open(env: HostEnv, config: &mut Config) -> Result<Option<Arc<Cluster>>, String> {
         if !Members::are_in(config)? {
             return Ok(None);
         }
@@ -252,22 +254,22 @@ impl Cluster {
     }
 
     /// Returns whether one node leads all slots, and clients see a single server.
-    pub(in crate::server) fn has_one_group(&self) -> bool {
+    pub(crate) fn has_one_group(&self) -> bool {
         self.groups == 1
     }
 
     /// Returns the number of groups of slots. Each has a leader and a store.
-    pub(in crate::server) fn groups(&self) -> usize {
+    pub(crate) fn groups(&self) -> usize {
         self.groups
     }
 
     /// Returns the store below the databases of a group.
-    pub(in crate::server) fn store(&self, group: usize) -> Arc<dyn Store> {
+    pub(crate) fn store(&self, group: usize) -> Arc<dyn Store> {
         self.node.store(group).clone()
     }
 
     /// Returns the engine below the stores, for its statistics.
-    pub(in crate::server) fn engine(&self) -> &Engine<HostEnv> {
+    pub(crate) fn engine(&self) -> &Engine<HostEnv> {
         self.node.engine()
     }
 
@@ -275,7 +277,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The system cannot start another thread.
-    pub(in crate::server) fn start(
+    pub(crate) fn start(
         self: &Arc<Self>,
         server: &Arc<Server>,
         mut databases: Vec<Arc<Databases<HostEnv>>>,
@@ -329,51 +331,51 @@ impl Cluster {
     }
 
     /// Returns how a client has reached this node.
-    pub(super) fn route(&self, server: &Server, client: &Client) -> Route {
+    pub(crate) fn route(&self, server: &Server, client: &Client) -> Route {
         let port = client.local.rsplit(':').next().and_then(|port| port.parse::<u64>().ok()).filter(|port| *port != 0);
         let is_at_node = self.has_one_group() && port == Some(self.node_port.into());
         Route { has_tls: port == Some(server.config().number("tls-port")), is_passed_on: false, is_at_node }
     }
 
     /// Returns another node that leads all slots and takes clients of this one.
-    pub(super) fn leader_elsewhere(&self) -> Option<NodeId> {
+    pub(crate) fn leader_elsewhere(&self) -> Option<NodeId> {
         self.leader(0).filter(|leader| *leader != self.number && self.links.takes_clients(*leader))
     }
 
     /// Returns the other nodes that take clients of this one.
-    pub(super) fn others_for_clients(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn others_for_clients(&self) -> impl Iterator<Item = NodeId> {
         self.links.members().others().filter(|node| self.links.takes_clients(*node))
     }
 
     /// Completes when a leadership of the only group ends.
-    pub(super) async fn lead_ends(&self, lead: LeaderTerm) {
+    pub(crate) async fn lead_ends(&self, lead: LeaderTerm) {
         self.changes.until(|| !self.holds(0, lead)).await;
     }
 
     /// Completes when there is no connection to `node` any more; never without a node.
-    pub(super) async fn is_cut_off(&self, node: Option<NodeId>) {
+    pub(crate) async fn is_cut_off(&self, node: Option<NodeId>) {
         let Some(node) = node else { return std::future::pending().await };
         self.changes.until(|| !self.links.is_up(node)).await;
     }
 
     /// Returns whether this node still has a leadership, even while it transfers it.
-    pub(in crate::server) fn holds(&self, group: usize, lead: LeaderTerm) -> bool {
+    pub(crate) fn holds(&self, group: usize, lead: LeaderTerm) -> bool {
         self.node.holds(group, lead)
     }
 
     /// Transfers all leaderships to other nodes, which then serve the clients of this one.
-    pub(in crate::server) async fn leave(self: &Arc<Self>) {
+    pub(crate) async fn leave(self: &Arc<Self>) {
         let node = self.node.clone();
         let _ = unblock("leave", move || node.leave()).await;
     }
 
     /// Ends the connections to the other nodes, and all tasks of this one. Call it after [`close`](Self::close).
-    pub(in crate::server) async fn disconnect(&self) {
+    pub(crate) async fn disconnect(&self) {
         self.links.close().await;
     }
 
     /// Returns the time of the cluster, in milliseconds since 1970.
-    pub(in crate::server) fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         if HostEnv.planted("cluster_own_clock") {
             return HostEnv.wall().millis();
         }
@@ -428,7 +430,7 @@ impl Cluster {
     }
 
     /// Returns why the node had to stop, if it had to. A node that was let go while it ran has not failed.
-    pub(in crate::server) fn failure(&self) -> Option<String> {
+    pub(crate) fn failure(&self) -> Option<String> {
         if self.is_replaced() {
             return Some(
                 "the other nodes have a cluster already: start this server again, and it joins them".to_owned(),
@@ -470,12 +472,12 @@ impl Cluster {
     }
 
     /// Returns the term in which this node serves a group, if it does.
-    pub(in crate::server) fn lead(&self, group: usize) -> Option<LeaderTerm> {
+    pub(crate) fn lead(&self, group: usize) -> Option<LeaderTerm> {
         self.node.lead(group)
     }
 
     /// As [`lead`](Self::lead). No transfer ends that leadership while the pin lives.
-    pub(in crate::server) fn pin_lead(&self, group: usize) -> Option<(LeaderTerm, LeadPin)> {
+    pub(crate) fn pin_lead(&self, group: usize) -> Option<(LeaderTerm, LeadPin)> {
         self.node.pin_lead(group)
     }
 
@@ -495,12 +497,12 @@ impl Cluster {
     }
 
     /// Returns whether a group has a reachable leader.
-    pub(in crate::server) fn is_led(&self, group: usize) -> bool {
+    pub(crate) fn is_led(&self, group: usize) -> bool {
         self.leader(group).is_some()
     }
 
     /// Lists the groups without a reachable leader.
-    pub(in crate::server) fn leaderless(&self) -> Vec<usize> {
+    pub(crate) fn leaderless(&self) -> Vec<usize> {
         (0..self.groups()).filter(|group| !self.is_led(*group)).collect()
     }
 
@@ -512,7 +514,7 @@ impl Cluster {
     }
 
     /// Returns the leader of a group, if it is this node or connected to it.
-    pub(super) fn reached_leader(&self, group: usize) -> Option<NodeId> {
+    pub(crate) fn reached_leader(&self, group: usize) -> Option<NodeId> {
         match self.lead(group) {
             Some(_) => Some(self.number),
             None if self.has_replica(group) => self.node.leader(group).filter(|leader| self.links.is_up(*leader)),
@@ -529,7 +531,7 @@ impl Cluster {
 
     /// Returns the redirect error for a slot. It may name this node, if that has just begun to lead. A client with TLS is sent to a TLS
     /// port.
-    pub(in crate::server) fn moved(&self, slot: u16, has_tls: bool) -> String {
+    pub(crate) fn moved(&self, slot: u16, has_tls: bool) -> String {
         let members = self.links.members();
         match self.leader(part_of(slot, self.groups())).filter(|leader| members.has(*leader)) {
             Some(leader) => format!("MOVED {slot} {}", self.peer(&members, leader).endpoint(has_tls)),
@@ -538,13 +540,13 @@ impl Cluster {
     }
 
     /// As [`moved`](Self::moved), if another node leads the slot.
-    pub(in crate::server) fn elsewhere(&self, slot: u16, has_tls: bool) -> Option<String> {
+    pub(crate) fn elsewhere(&self, slot: u16, has_tls: bool) -> Option<String> {
         let leader = self.leader(part_of(slot, self.groups()));
         leader.filter(|leader| *leader != self.number).map(|_| self.moved(slot, has_tls))
     }
 
     /// Sends a published message to the other nodes.
-    pub(in crate::server) fn spread(&self, channel: &[u8], text: &[u8]) {
+    pub(crate) fn spread(&self, channel: &[u8], text: &[u8]) {
         // With one group of slots, all clients are at the leader.
         if !self.has_one_group() {
             self.links.spread(channel, text);
@@ -552,28 +554,28 @@ impl Cluster {
     }
 
     /// Returns the last entry of each group that this node leads, to count its copies.
-    pub(in crate::server) fn written(&self) -> Copied {
+    pub(crate) fn written(&self) -> Copied {
         let led = (0..self.groups()).filter(|group| self.node.lead(*group).is_some());
         Copied(led.map(|group| (group, self.node.progress(group).1)).collect())
     }
 
     /// Returns how many other nodes have the writes so far. At least those of a majority have all committed writes; more count if they have
     /// everything in `written`.
-    pub(in crate::server) fn copies(&self, written: &Copied) -> usize {
+    pub(crate) fn copies(&self, written: &Copied) -> usize {
         let majority = |group: usize| self.node.members(group).voters().count() / 2;
         let copies = written.0.iter().map(|(group, last)| self.node.copies(*group, *last).max(majority(*group))).min();
         copies.unwrap_or_else(|| self.roster().map_or(self.links.members().len(), |roster| roster.copies()) / 2)
     }
 
     /// Completes when `wanted` other nodes have everything in `written`.
-    pub(in crate::server) async fn copied(&self, written: &Copied, wanted: usize) {
+    pub(crate) async fn copied(&self, written: &Copied, wanted: usize) {
         while self.copies(written) < wanted {
             sleep(COPY_PAUSE).await;
         }
     }
 
     /// Waits until each of `groups` has a leader. Returns false after a timeout, or once this node has lost its majority.
-    pub(in crate::server) async fn wait_for_leaders(&self, groups: &[usize]) -> bool {
+    pub(crate) async fn wait_for_leaders(&self, groups: &[usize]) -> bool {
         let (had_majority, are_led) = (self.has_majority(), || groups.iter().all(|group| self.is_led(*group)));
         // Ignore the result: a leader behind a broken link counts after some time, without a change.
         let _ = timeout(ELECTION_TIME, self.changes.until(|| are_led() || had_majority && !self.has_majority())).await;
@@ -588,7 +590,7 @@ impl Cluster {
 
     /// Waits until all earlier writes under these leaderships commit, and the reads before them are confirmed. Returns the groups for which
     /// this fails.
-    pub(in crate::server) async fn confirm_writes(&self, leads: &[(usize, LeaderTerm)]) -> Vec<usize> {
+    pub(crate) async fn confirm_writes(&self, leads: &[(usize, LeaderTerm)]) -> Vec<usize> {
         let ask = |(group, lead): &(usize, LeaderTerm)| {
             let (sender, fate) = oneshot::channel();
             // The session may have ended meanwhile, and its receiver with it.
@@ -619,7 +621,7 @@ impl Cluster {
     ///
     /// # Errors
     /// The device fails.
-    pub(in crate::server) fn close(&self) -> crate::base::Result<()> {
+    pub(crate) fn close(&self) -> crate::base::Result<()> {
         self.node.close()
     }
 }

@@ -1,8 +1,8 @@
 //! The state of the cluster, as this node sees it: in words for the log, and as a [`Report`] for commands.
 
-use super::clock::Reading;
-use super::members::Members;
+use super::bus::clock::Reading;
 use super::node::Cluster;
+use super::node_list::Members;
 use super::{Health, LeaseState, Peer, Report};
 use crate::cluster::roster::{Roster, Standing};
 use crate::env::NodeId;
@@ -13,7 +13,7 @@ use crate::server::config::Config;
 
 impl Cluster {
     /// Returns the state of the cluster.
-    pub(in crate::server) fn report(&self) -> Report {
+    pub(crate) fn report(&self) -> Report {
         let (applied, entries) = (0..self.groups())
             .map(|group| self.node.progress(group))
             .fold((0, 0), |sum, (applied, last)| (sum.0 + applied, sum.1 + last));
@@ -32,7 +32,7 @@ impl Cluster {
     }
 
     /// Returns the figures and words that only `CLUSTER INFO` shows.
-    pub(super) fn health(&self) -> Health {
+    pub(crate) fn health(&self) -> Health {
         let (members, roster, reports) = (self.links.members(), self.roster(), self.reports());
         let copies = roster.as_ref().map_or(members.len(), |roster| roster.copies());
         let answering = |group: usize| match &roster {
@@ -91,7 +91,7 @@ impl Cluster {
     }
 
     /// Returns the leader of the only group, and the state of all nodes.
-    pub(super) fn master(&self) -> (Option<usize>, Report) {
+    pub(crate) fn master(&self) -> (Option<usize>, Report) {
         let report = self.report();
         (report.leaders.first().copied().flatten(), report)
     }

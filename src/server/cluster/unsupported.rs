@@ -4,43 +4,42 @@ use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::idle::Introductions;
-use super::members::Members;
-use super::{Health, LeaseState, ListedNode, Report};
+use crate::server::idle::Introductions;
+use crate::server::members::Members;
+use crate::server::{Health, LeaseState, ListedNode, Report, Server, session};
 use crate::base::Result;
 use crate::command::Databases;
 use crate::command::store::Store;
 use crate::lsm::{Engine, WriteBatch};
 use crate::persistence::rdb::SaveOptions;
-use crate::server::acl::UserSet;
+use crate::server::auth::UserSet;
 use crate::server::clients::Registration;
 use crate::server::config::Config;
 use crate::server::host::HostEnv;
-use crate::server::save::View;
-use crate::server::{Server, session};
+use crate::server::storage::save::View;
 
 /// A leadership; none exists here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::server) enum LeaderTerm {}
+pub(crate) enum LeaderTerm {}
 
 /// A pin of a leadership; none exists here.
 #[derive(Clone, Debug)]
-pub(in crate::server) enum LeadPin {}
+pub(crate) enum LeadPin {}
 
 /// Writes to count copies of; none exist here.
-pub(in crate::server) enum Copied {}
+pub(crate) enum Copied {}
 
 /// A meeting of an idle server; none exists here.
-pub(in crate::server) enum Meeting {}
+pub(crate) enum Meeting {}
 
 impl Meeting {
-    pub(in crate::server) async fn hold(self, _: &Config, _: &mut Introductions) -> Result<(), String> {
+    pub(crate) async fn hold(self, _: &Config, _: &mut Introductions) -> Result<(), String> {
         match self {}
     }
 }
 
 /// Serves a new client.
-pub(in crate::server) async fn serve_client<IO>(server: Arc<Server>, registration: Registration, io: IO)
+pub(crate) async fn serve_client<IO>(server: Arc<Server>, registration: Registration, io: IO)
 where
     IO: AsyncRead + AsyncWrite + Send + Unpin,
 {
@@ -48,71 +47,71 @@ where
 }
 
 /// A node of a cluster; none exists here. The version for Linux documents each function.
-pub(in crate::server) enum Cluster {}
+pub(crate) enum Cluster {}
 
 impl Cluster {
-    pub(in crate::server) fn open(_: HostEnv, config: &mut Config) -> Result<Option<Arc<Cluster>>, String> {
+    pub(crate) fn open(_: HostEnv, config: &mut Config) -> Result<Option<Arc<Cluster>>, String> {
         match Members::are_in(config)? {
             true => Err("cluster-nodes: this build has no clusters, which need Linux".to_owned()),
             false => Ok(None),
         }
     }
 
-    pub(in crate::server) fn load_at_start(_: HostEnv, _: &Config) -> Result<(), String> {
+    pub(crate) fn load_at_start(_: HostEnv, _: &Config) -> Result<(), String> {
         Ok(())
     }
 
-    pub(in crate::server) fn has_one_group(&self) -> bool {
+    pub(crate) fn has_one_group(&self) -> bool {
         match *self {}
     }
 
-    pub(in crate::server) fn holds(&self, _: usize, _: LeaderTerm) -> bool {
+    pub(crate) fn holds(&self, _: usize, _: LeaderTerm) -> bool {
         match *self {}
     }
 
-    pub(in crate::server) fn now_ms(&self) -> u64 {
+    pub(crate) fn now_ms(&self) -> u64 {
         match *self {}
     }
 
-    pub(in crate::server) async fn disconnect(&self) {
+    pub(crate) async fn disconnect(&self) {
         match *self {}
     }
 
-    pub(in crate::server) fn is_replaced(&self) -> bool {
+    pub(crate) fn is_replaced(&self) -> bool {
         match *self {}
     }
 
-    pub(in crate::server) fn lease_state(&self) -> LeaseState {
+    pub(crate) fn lease_state(&self) -> LeaseState {
         match *self {}
     }
 
-    pub(in crate::server) async fn wait_for_lease(&self) {
+    pub(crate) async fn wait_for_lease(&self) {
         match *self {}
     }
 
-    pub(in crate::server) fn pin_lead(&self, _: usize) -> Option<(LeaderTerm, LeadPin)> {
+    pub(crate) fn pin_lead(&self, _: usize) -> Option<(LeaderTerm, LeadPin)> {
         match *self {}
     }
 
-    pub(in crate::server) async fn wait_for_name(_: &Config) {}
+    pub(crate) async fn wait_for_name(_: &Config) {}
 
-    pub(in crate::server) async fn leave(self: &Arc<Self>) {
+    pub(crate) async fn leave(self: &Arc<Self>) {
         match **self {}
     }
 
-    pub(in crate::server) fn groups(&self) -> usize {
+    pub(crate) fn groups(&self) -> usize {
         match *self {}
     }
 
-    pub(in crate::server) fn store(&self, _: usize) -> Arc<dyn Store> {
+    pub(crate) fn store(&self, _: usize) -> Arc<dyn Store> {
         match *self {}
     }
 
-    pub(in crate::server) fn engine(&self) -> &Engine<HostEnv> {
+    pub(crate) fn engine(&self) -> &Engine<HostEnv> {
         match *self {}
     }
 
-    pub(in crate::server) fn start(&self, _: &Arc<Server>, _: Vec<Arc<Databases<HostEnv>>>) -> Result<(), String> {
+    pub(crate) fn start(&self, _: &Arc<Server>, _: Vec<Arc<Databases<HostEnv>>>) -> Result<(), String> {
         match *self {}
     }
 
@@ -120,11 +119,11 @@ impl Cluster {
         match *self {}
     }
 
-    pub(in crate::server) fn meeting(_: &Config) -> Result<Option<Meeting>, String> {
+    pub(crate) fn meeting(_: &Config) -> Result<Option<Meeting>, String> {
         Ok(None)
     }
 
-    pub(in crate::server) fn forget(&self, _: &[u8]) -> Result<(), String> {
+    pub(crate) fn forget(&self, _: &[u8]) -> Result<(), String> {
         match *self {}
     }
 
@@ -132,38 +131,38 @@ impl Cluster {
         match *self {}
     }
 
-    pub(in crate::server) fn is_leaving(&self) -> bool {
+    pub(crate) fn is_leaving(&self) -> bool {
         match *self {}
     }
 
-    pub(in crate::server) fn share_setting(&self, _: &str, _: Option<&str>) -> Result<(), String> {
+    pub(crate) fn share_setting(&self, _: &str, _: Option<&str>) -> Result<(), String> {
         match *self {}
     }
 
-    pub(in crate::server) fn common_among(&self, _: &[(&str, &str)], _: &Config) -> Vec<(&'static str, String)> {
+    pub(crate) fn common_among(&self, _: &[(&str, &str)], _: &Config) -> Vec<(&'static str, String)> {
         match *self {}
     }
 
-    pub(in crate::server) fn share_settings(&self, _: &[(&str, String)]) -> Result<(), String> {
+    pub(crate) fn share_settings(&self, _: &[(&str, String)]) -> Result<(), String> {
         match *self {}
     }
 
-    pub(in crate::server) fn share_libraries(
+    pub(crate) fn share_libraries(
         &self,
         _: &dyn Fn() -> Result<WriteBatch, Vec<u8>>,
     ) -> Result<(), Vec<u8>> {
         match *self {}
     }
 
-    pub(in crate::server) fn kept_users(&self, _: &Config) -> Result<Option<UserSet>, String> {
+    pub(crate) fn kept_users(&self, _: &Config) -> Result<Option<UserSet>, String> {
         match *self {}
     }
 
-    pub(in crate::server) fn has_shared_users(&self) -> bool {
+    pub(crate) fn has_shared_users(&self) -> bool {
         match *self {}
     }
 
-    pub(in crate::server) fn share_users(
+    pub(crate) fn share_users(
         &self,
         _: &[(&str, String)],
         _: impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, Vec<u8>>,
@@ -179,67 +178,67 @@ impl Cluster {
         match *self {}
     }
 
-    pub(in crate::server) fn report(&self) -> Report {
+    pub(crate) fn report(&self) -> Report {
         match *self {}
     }
 
-    pub(in crate::server) fn lead(&self, _: usize) -> Option<LeaderTerm> {
+    pub(crate) fn lead(&self, _: usize) -> Option<LeaderTerm> {
         match *self {}
     }
 
-    pub(in crate::server) fn is_led(&self, _: usize) -> bool {
+    pub(crate) fn is_led(&self, _: usize) -> bool {
         match *self {}
     }
 
-    pub(in crate::server) fn moved(&self, _: u16, _: bool) -> String {
+    pub(crate) fn moved(&self, _: u16, _: bool) -> String {
         match *self {}
     }
 
-    pub(in crate::server) fn elsewhere(&self, _: u16, _: bool) -> Option<String> {
+    pub(crate) fn elsewhere(&self, _: u16, _: bool) -> Option<String> {
         match *self {}
     }
 
-    pub(in crate::server) fn spread(&self, _: &[u8], _: &[u8]) {
+    pub(crate) fn spread(&self, _: &[u8], _: &[u8]) {
         match *self {}
     }
 
-    pub(in crate::server) fn written(&self) -> Copied {
+    pub(crate) fn written(&self) -> Copied {
         match *self {}
     }
 
-    pub(in crate::server) fn copies(&self, _: &Copied) -> usize {
+    pub(crate) fn copies(&self, _: &Copied) -> usize {
         match *self {}
     }
 
-    pub(in crate::server) async fn copied(&self, _: &Copied, _: usize) {
+    pub(crate) async fn copied(&self, _: &Copied, _: usize) {
         match *self {}
     }
 
-    pub(in crate::server) async fn wait_for_leaders(&self, _: &[usize]) -> bool {
+    pub(crate) async fn wait_for_leaders(&self, _: &[usize]) -> bool {
         match *self {}
     }
 
-    pub(in crate::server) fn leaderless(&self) -> Vec<usize> {
+    pub(crate) fn leaderless(&self) -> Vec<usize> {
         match *self {}
     }
 
-    pub(in crate::server) async fn confirm_writes(&self, _: &[(usize, LeaderTerm)]) -> Vec<usize> {
+    pub(crate) async fn confirm_writes(&self, _: &[(usize, LeaderTerm)]) -> Vec<usize> {
         match *self {}
     }
 
-    pub(in crate::server) fn check_moments(&self) -> Result<(), String> {
+    pub(crate) fn check_moments(&self) -> Result<(), String> {
         match *self {}
     }
 
-    pub(in crate::server) async fn moment(&self, _: SaveOptions) -> Result<View, String> {
+    pub(crate) async fn moment(&self, _: SaveOptions) -> Result<View, String> {
         match *self {}
     }
 
-    pub(in crate::server) fn failure(&self) -> Option<String> {
+    pub(crate) fn failure(&self) -> Option<String> {
         match *self {}
     }
 
-    pub(in crate::server) fn close(&self) -> Result<()> {
+    pub(crate) fn close(&self) -> Result<()> {
         match *self {}
     }
 }

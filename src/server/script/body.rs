@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::sha1;
-use crate::server::file::words::split;
+use crate::server::config::file::words::split;
 
 const EVALUATED_MAX: usize = 500;
 /// The flags that scripts and functions may have.
@@ -18,10 +18,10 @@ pub(super) const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "n
 
 /// A parsed script.
 #[derive(Debug)]
-pub(super) struct Body {
-    pub(super) digest: String,
+pub(crate) struct Body {
+    pub(crate) digest: String,
     /// The text without the `#!` line. The end of that line stays, so that line numbers are unchanged.
-    pub(super) code: Vec<u8>,
+    pub(crate) code: Vec<u8>,
     /// Whether the script may write; `None` if it has no `#!` line.
     pub(super) writes: Option<bool>,
     /// Whether its flags allow it to run when memory is used up.
@@ -33,7 +33,7 @@ impl Body {
     ///
     /// # Errors
     /// The `#!` line is invalid. The error is the text of the reply.
-    pub(super) fn parse(text: &[u8]) -> Result<Body, Vec<u8>> {
+    pub(crate) fn parse(text: &[u8]) -> Result<Body, Vec<u8>> {
         let digest = sha1::hex(text);
         if !text.starts_with(b"#!") {
             return Ok(Body { digest, code: text.to_vec(), writes: None, allows_oom: false });
@@ -72,7 +72,7 @@ struct Cached {
 
 /// The cache of scripts; see the module.
 #[derive(Debug, Default)]
-pub(super) struct Bodies {
+pub(crate) struct Bodies {
     by_digest: BTreeMap<String, Cached>,
     /// Evaluated scripts, by their last use.
     evaluated: BTreeMap<u64, String>,
@@ -86,7 +86,7 @@ impl Bodies {
     }
 
     /// Finds a script by its digest, in upper or lower case.
-    pub(super) fn get(&mut self, digest: &[u8]) -> Option<Arc<Body>> {
+    pub(crate) fn get(&mut self, digest: &[u8]) -> Option<Arc<Body>> {
         let digest = std::str::from_utf8(digest).ok()?.to_ascii_lowercase();
         let cached = self.by_digest.get_mut(&digest)?;
         if let Some(used) = &mut cached.used {
@@ -99,7 +99,7 @@ impl Bodies {
     }
 
     /// Adds a script to the cache. `stays` is set for a loaded script, which is not evicted.
-    pub(super) fn keep(&mut self, body: &Arc<Body>, stays: bool) {
+    pub(crate) fn keep(&mut self, body: &Arc<Body>, stays: bool) {
         match self.by_digest.get(&body.digest) {
             Some(Cached { used: Some(used), .. }) if stays => drop(self.evaluated.remove(used)),
             Some(_) => return,

@@ -24,7 +24,7 @@ use crate::command::store::Store;
 use crate::env::{Env, Mono};
 use crate::lsm::WriteBatch;
 use crate::server::cluster::Cluster;
-use crate::server::file::words::split;
+use crate::server::config::file::words::split;
 use crate::server::host::{HostEnv, Mutex};
 
 /// The time limit for a library to register its functions.
@@ -35,27 +35,27 @@ const REPEAT_TIME: Duration = Duration::from_secs(10);
 
 /// A function of a library.
 #[derive(Debug)]
-pub(super) struct Function {
-    pub(super) name: Vec<u8>,
-    pub(super) description: Option<Vec<u8>>,
+pub(crate) struct Function {
+    pub(crate) name: Vec<u8>,
+    pub(crate) description: Option<Vec<u8>>,
     /// Its flags, in the order of [`FLAGS`].
-    pub(super) flags: Vec<&'static str>,
+    pub(crate) flags: Vec<&'static str>,
     pub(super) writes: bool,
 }
 
 /// A library.
 #[derive(Debug)]
-pub(super) struct Library {
-    pub(super) name: Vec<u8>,
+pub(crate) struct Library {
+    pub(crate) name: Vec<u8>,
     /// The whole text, including the line that names the library.
-    pub(super) text: Vec<u8>,
-    pub(super) functions: Vec<Function>,
+    pub(crate) text: Vec<u8>,
+    pub(crate) functions: Vec<Function>,
 }
 
 /// An immutable set of all libraries of a server.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Libraries {
-    pub(super) by_name: BTreeMap<Vec<u8>, Arc<Library>>,
+pub(crate) struct Libraries {
+    pub(crate) by_name: BTreeMap<Vec<u8>, Arc<Library>>,
     /// Whether all nodes of a cluster have these libraries, so that a change may arrive at each of them.
     is_shared: bool,
     /// The libraries that were deleted lately, with the time.
@@ -65,7 +65,7 @@ pub(super) struct Libraries {
 }
 
 /// A change of the libraries. It may be tried several times.
-pub(super) type Edit<'e> = dyn Fn(&mut Libraries) -> Result<(), Vec<u8>> + 'e;
+pub(crate) type Edit<'e> = dyn Fn(&mut Libraries) -> Result<(), Vec<u8>> + 'e;
 
 /// The functions that a library registers, each with its code.
 type Registered = Vec<(Function, Callback)>;
@@ -78,12 +78,12 @@ impl Libraries {
     }
 
     /// Returns whether another library has the name of `library`.
-    pub(super) fn has_namesake(&self, library: &Library) -> bool {
+    pub(crate) fn has_namesake(&self, library: &Library) -> bool {
         self.by_name.get(&library.name).is_some_and(|other| !self.is_shared || other.text != library.text)
     }
 
     /// Adds a library. If `replaces` is set, it may replace one with the same name.
-    pub(super) fn add(&mut self, library: &Arc<Library>, replaces: bool) -> Result<(), Vec<u8>> {
+    pub(crate) fn add(&mut self, library: &Arc<Library>, replaces: bool) -> Result<(), Vec<u8>> {
         if !replaces && self.has_namesake(library) {
             return Err([b"ERR Library '", &library.name[..], b"' already exists"].concat());
         }
@@ -99,7 +99,7 @@ impl Libraries {
     }
 
     /// Removes a library.
-    pub(super) fn delete(&mut self, name: &[u8]) -> Result<(), Vec<u8>> {
+    pub(crate) fn delete(&mut self, name: &[u8]) -> Result<(), Vec<u8>> {
         let is_repeated = self.is_shared && self.deleted.get(name).is_some_and(|at| is_recent(*at));
         if self.by_name.remove(name).is_some() || is_repeated { Ok(()) } else { Err(b"ERR Library not found".to_vec()) }
     }
@@ -127,7 +127,7 @@ fn is_recent(time: Mono) -> bool {
 
 impl Scripts {
     /// Returns the current libraries.
-    pub(super) fn libraries(&self) -> Arc<Libraries> {
+    pub(crate) fn libraries(&self) -> Arc<Libraries> {
         self.libraries.lock().clone()
     }
 
@@ -135,17 +135,17 @@ impl Scripts {
     ///
     /// # Errors
     /// The store fails.
-    pub(in crate::server) fn open(&self, databases: &Databases<HostEnv>) -> crate::base::Result<()> {
+    pub(crate) fn open(&self, databases: &Databases<HostEnv>) -> crate::base::Result<()> {
         self.read(databases.store())
     }
 
     /// Returns the error of a library that failed to load when the store was read last.
-    pub(in crate::server) fn load_failure(&self) -> Option<String> {
+    pub(crate) fn load_failure(&self) -> Option<String> {
         self.libraries().failure.clone()
     }
 
     /// As [`open`](Self::open), from any store.
-    pub(in crate::server) fn read(&self, store: &dyn Store) -> crate::base::Result<()> {
+    pub(crate) fn read(&self, store: &dyn Store) -> crate::base::Result<()> {
         let (low, high) = function_keys();
         let mut libraries = Libraries::default();
         let mut walk = store.walk(&low, &high, false)?;
@@ -173,7 +173,7 @@ impl Scripts {
     }
 
     /// Changes the libraries of all nodes of a cluster.
-    pub(super) fn change_shared(&self, cluster: &Cluster, change: &Edit<'_>) -> Result<(), Vec<u8>> {
+    pub(crate) fn change_shared(&self, cluster: &Cluster, change: &Edit<'_>) -> Result<(), Vec<u8>> {
         cluster.share_libraries(&|| {
             let current = self.libraries();
             let mut next = Libraries { is_shared: true, ..Libraries::clone(&current) };
@@ -183,7 +183,7 @@ impl Scripts {
     }
 
     /// Changes the libraries in memory and in the store, or neither.
-    pub(super) fn change(&self, databases: &Databases<HostEnv>, change: &Edit<'_>) -> Result<(), Vec<u8>> {
+    pub(crate) fn change(&self, databases: &Databases<HostEnv>, change: &Edit<'_>) -> Result<(), Vec<u8>> {
         let mut current = self.libraries.lock();
         let mut next = Libraries::clone(&current);
         change(&mut next)?;
@@ -199,7 +199,7 @@ impl Scripts {
     }
 
     /// Parses a library, and runs it to collect its functions.
-    pub(super) fn read_library(&self, text: &[u8]) -> Result<Arc<Library>, Vec<u8>> {
+    pub(crate) fn read_library(&self, text: &[u8]) -> Result<Arc<Library>, Vec<u8>> {
         let (name, code) = parse(text)?;
         let vm = self.vm().map_err(|error| format!("ERR no Lua state for the library: {error}").into_bytes())?;
         vm.begin(0, Some(LOAD_MAX));

@@ -19,13 +19,12 @@
 //! see [`Databases::hold_long`](crate::command::Databases::hold_long). Those clients wait for at most `busy-reply-threshold`, and then get
 //! the error BUSY. `SCRIPT KILL` can end a script even after it has written, because none of its changes is stored yet.
 
-pub(super) mod admin;
 mod api;
 mod bits;
-mod body;
+pub(crate) mod body;
 mod host;
 mod json;
-mod library;
+pub(crate) mod library;
 mod msgpack;
 mod pack;
 mod reply;
@@ -38,11 +37,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use super::Server;
-use super::clients::Client;
-use super::renamed_commands::CommandNames;
 use crate::env::{Env, Mono};
+use crate::server::Server;
+use crate::server::clients::Client;
 use crate::server::host::{HostEnv, Mutex};
+use crate::server::table::names::CommandNames;
 use body::{Bodies, Body};
 use library::Libraries;
 use vm::{Control, End, Vm};
@@ -51,16 +50,16 @@ use vm::{Control, End, Vm};
 const IDLE_MAX: usize = 64;
 
 /// The state that all scripts of a server share.
-pub(super) struct Scripts {
+pub(crate) struct Scripts {
     server: OnceLock<Weak<Server>>,
     /// The names by which scripts call commands.
     names: OnceLock<Arc<CommandNames>>,
     /// The client under which scripts call session commands.
     client: Arc<Client>,
-    bodies: Mutex<Bodies>,
+    pub(crate) bodies: Mutex<Bodies>,
     libraries: Mutex<Arc<Libraries>>,
-    idle: Mutex<Vec<Vm>>,
-    running: Mutex<Vec<Arc<Running>>>,
+    pub(crate) idle: Mutex<Vec<Vm>>,
+    pub(crate) running: Mutex<Vec<Arc<Running>>>,
     /// `busy-reply-threshold` in milliseconds.
     threshold_ms: AtomicU64,
 }
@@ -83,13 +82,13 @@ pub(super) struct Known {
 
 /// A long-running script.
 #[derive(Debug)]
-pub(super) struct Running {
+pub(crate) struct Running {
     /// The digest of the script, or the name of the function.
-    name: String,
+    pub(crate) name: String,
     /// The request that runs it.
-    request: Vec<Vec<u8>>,
+    pub(crate) request: Vec<Vec<u8>>,
     is_function: bool,
-    since: Mono,
+    pub(crate) since: Mono,
     control: Arc<Control>,
 }
 
@@ -126,7 +125,7 @@ impl Scripts {
     }
 
     /// Ends all long-running scripts, or functions if `functions` is set. The error explains why there is none.
-    fn kill(&self, functions: bool) -> Result<(), &'static str> {
+    pub(crate) fn kill(&self, functions: bool) -> Result<(), &'static str> {
         let running = self.running.lock();
         if running.is_empty() {
             return Err("NOTBUSY No scripts in execution right now.");
@@ -165,7 +164,7 @@ impl Scripts {
     }
 
     /// Returns an idle state, or a new one.
-    fn vm(&self) -> mlua::Result<Vm> {
+    pub(crate) fn vm(&self) -> mlua::Result<Vm> {
         let idle = self.idle.lock().pop();
         idle.map_or_else(Vm::new, Ok)
     }
@@ -190,7 +189,7 @@ impl Scripts {
     }
 
     /// Returns a clean state to the pool.
-    fn keep(&self, vm: Vm) {
+    pub(crate) fn keep(&self, vm: Vm) {
         let mut idle = self.idle.lock();
         if idle.len() < IDLE_MAX && vm.is_light() {
             idle.push(vm);

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use mlua::{Function, Lua, MultiValue, Value};
 
-use super::super::pubsub::ChannelKind;
 use super::body::Body;
 use super::host::Host;
 use super::vm::{End, ErrorReply, Ran, ScriptLine, Vm, raise, text_of};
@@ -22,10 +21,12 @@ use crate::command::registry::{
 use crate::command::{self, Failure, Outcome};
 use crate::env::Env;
 use crate::resp::{Encoder, Protocol, spell};
-use crate::server::acl::Principal;
+use crate::server::auth::Principal;
+use crate::server::clients::pause::tells_others;
+use crate::server::clients::pubsub::ChannelKind;
+use crate::server::commands::{COMMANDS as ALL, Handler, SessionState, observe};
 use crate::server::host::HostEnv;
-use crate::server::pause::tells_others;
-use crate::server::session::{COMMANDS as ALL, Dispatch, Handler, Registered, SessionState, observe};
+use crate::server::table::request::{Dispatch, Registered};
 
 type Command = registry::Command<command::CommandFn>;
 
@@ -33,7 +34,7 @@ const FLAGS: u32 = NOSCRIPT | STALE | SKIP_MONITOR | NO_MANDATORY_KEYS | REACHES
 const KEYS: Keys = Keys::Counted(2);
 
 #[rustfmt::skip]
-pub(in crate::server) const COMMANDS: &[Command] = &[
+pub(crate) const COMMANDS: &[Command] = &[
     Command::new("eval", |ctx, args, out| eval(ctx, args, out, false), "script numkeys [key]+ [arg]+", KEYS, FLAGS)
         .docs(SCRIPTING, "2.6.0", "that of the script", "Runs a script.").key_flags(&["RW access update"]),
     Command::new("evalsha", |ctx, args, out| evalsha(ctx, args, out, false), "sha1 numkeys [key]+ [arg]+", KEYS, FLAGS)

@@ -9,11 +9,11 @@ use crate::env::{Env, StdEnv};
 use crate::persistence::aof::{CommandLog, Files, Loaded, LogPaths, Replay, load_aof};
 use crate::resp::Protocol;
 use crate::server::Server;
-use crate::server::acl::Principal;
-use crate::server::backend::CommandRun;
+use crate::server::auth::Principal;
+use crate::server::commands::{COMMANDS, SessionState};
 use crate::server::config::Config;
-use crate::server::request::Request;
-use crate::server::session::{COMMANDS, Dispatch, SessionState};
+use crate::server::storage::backend::CommandRun;
+use crate::server::table::request::{Dispatch, Request};
 
 /// A client without a socket.
 struct Client {

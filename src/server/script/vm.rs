@@ -47,7 +47,7 @@ pub(super) enum End {
 
 /// The state of a running script that its host functions and other threads access.
 #[derive(Debug)]
-pub(in crate::server) struct Control {
+pub(crate) struct Control {
     end: AtomicU8,
     /// The script's position when it was ended.
     place: Mutex<Option<ScriptLine>>,
@@ -278,7 +278,7 @@ pub(super) fn text_at(lua: &Lua, args: &[Value], at: usize, name: &str) -> Resul
 pub(super) type Functions = BTreeMap<Vec<u8>, Function>;
 
 /// A Lua state; see the module.
-pub(super) struct Vm {
+pub(crate) struct Vm {
     pub(super) lua: Lua,
     pub(super) control: Arc<Control>,
     /// Where `redis.call` finds the command that runs the script.
@@ -343,7 +343,7 @@ impl Vm {
     }
 
     /// Returns the compiled script, from the cache if possible.
-    pub(super) fn script(&mut self, digest: &str, code: &[u8]) -> Result<Function, String> {
+    pub(crate) fn script(&mut self, digest: &str, code: &[u8]) -> Result<Function, String> {
         if let Some(function) = self.compiled.get(digest) {
             return Ok(function.clone());
         }

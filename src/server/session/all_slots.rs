@@ -12,15 +12,15 @@
 
 use std::time::Duration;
 
-use super::super::pubsub::Untold;
 use crate::base::hash::scatter;
 use crate::command::Plan;
 use crate::command::number::parse_cursor;
 use crate::resp::Encoder;
 use crate::server::Server;
-use crate::server::backend::CommandRun;
-use crate::server::request::Request;
-use crate::server::session::state::SessionState;
+use crate::server::clients::pubsub::Untold;
+use crate::server::commands::SessionState;
+use crate::server::storage::backend::CommandRun;
+use crate::server::table::request::Request;
 
 /// Executes a request in `groups`, in ascending order, and appends one reply. Returns true if data was written.
 pub(super) fn execute(

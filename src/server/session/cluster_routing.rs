@@ -25,19 +25,18 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::super::pubsub::{Message, Untold};
 use crate::command::Change;
 use crate::command::registry::{ADMIN, Spec, WHOLE, WRITE};
 use crate::command::slot::{SLOTS, part_of, slot, slots_of};
 use crate::env::Env;
 use crate::resp::Encoder;
 use crate::server::Server;
-use crate::server::backend::BlockedRequest;
+use crate::server::clients::pubsub::{Message, Untold};
 use crate::server::cluster::{Cluster, LeadPin, LeaderTerm, LeaseState, UNKNOWN};
+use crate::server::commands::{Flow, SessionState, integer, transaction};
 use crate::server::host::{Host, HostEnv, Runtime};
-use crate::server::request::{Dispatch, LeaderBinding, Registered, Request};
-use crate::server::session::state::{Flow, SessionState, integer};
-use crate::server::session::transaction;
+use crate::server::storage::backend::BlockedRequest;
+use crate::server::table::request::{Dispatch, LeaderBinding, Registered, Request};
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// Commands between databases. A cluster has only one database.
@@ -525,7 +524,7 @@ impl PendingReplies {
 }
 
 /// Events of changes that no client has requested, such as expiry. They are held until the changes are committed.
-pub(in crate::server) struct Unasked<'s> {
+pub(crate) struct Unasked<'s> {
     server: &'s Server,
     leads: Vec<(usize, LeaderTerm)>,
     untold: Untold,
@@ -533,7 +532,7 @@ pub(in crate::server) struct Unasked<'s> {
 
 impl Unasked<'_> {
     /// Must be called before the changes.
-    pub(in crate::server) fn begin(server: &Server) -> Unasked<'_> {
+    pub(crate) fn begin(server: &Server) -> Unasked<'_> {
         let lead = |cluster: &Arc<Cluster>| {
             (0..cluster.groups()).filter_map(|group| Some((group, cluster.lead(group)?))).collect()
         };
@@ -541,7 +540,7 @@ impl Unasked<'_> {
     }
 
     /// Announces a change, in a cluster once it is committed.
-    pub(in crate::server) fn note(&mut self, change: &Change<'_>) {
+    pub(crate) fn note(&mut self, change: &Change<'_>) {
         if self.server.cluster.is_none() {
             return self.server.changed(change);
         }
@@ -550,7 +549,7 @@ impl Unasked<'_> {
     }
 
     /// Waits until the changes are committed, then announces them. Blocks the thread.
-    pub(in crate::server) fn confirm(mut self) {
+    pub(crate) fn confirm(mut self) {
         let Some(cluster) = self.server.cluster.as_ref().filter(|_| self.untold.groups().next().is_some()) else {
             return;
         };
@@ -589,7 +588,7 @@ impl LeaderBinding {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::server::session::COMMANDS;
+    use crate::server::commands::COMMANDS;
 
     fn place(request: &str, before: SlotScope) -> Result<SlotScope, RouteError> {
         let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();

@@ -10,10 +10,8 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::super::blocking::{LONG, prefetch, run_blocking};
-use super::cluster_routing;
-use super::cluster_routing::{PendingReplies, RouteError, RoutedRequests};
-use super::{COMMANDS, all_slots, observe, subscribe, transaction};
+use super::all_slots;
+use super::cluster_routing::{self, PendingReplies, RouteError, RoutedRequests};
 use crate::base::Error;
 use crate::command::db::{Called, Eviction};
 use crate::command::registry::NO_AUTH;
@@ -21,14 +19,17 @@ use crate::command::{Failure, Plan};
 use crate::env::Env;
 use crate::resp::{Encoder, Parser};
 use crate::server::Server;
-use crate::server::acl::Access;
-use crate::server::backend::{BlockedRequest, CommandRun, Ran};
-use crate::server::pause::changes_data;
-use crate::server::request::{BATCH_BYTES_MAX, Dispatch, Registered, Request};
-use crate::server::save::Task;
-use crate::server::session::observe::Execution;
-use crate::server::session::state::{Flow, Replies, SessionState};
-use crate::server::stats::Calls;
+use crate::server::auth::Access;
+use crate::server::clients::pause::changes_data;
+use crate::server::commands::observe::{self, Execution};
+use crate::server::commands::state::Replies;
+use crate::server::commands::{COMMANDS, Flow, SessionState, subscribe, transaction};
+use crate::server::host::run_blocking;
+use crate::server::metrics::stats::Calls;
+use crate::server::storage::backend::{BlockedRequest, CommandRun, Ran};
+use crate::server::storage::blocking::{LONG, prefetch};
+use crate::server::storage::save::Task;
+use crate::server::table::request::{BATCH_BYTES_MAX, Dispatch, Registered, Request};
 
 /// The largest argument list kept between batches: 128 KiB.
 const ARGS_KEPT_MAX: usize = 8192;

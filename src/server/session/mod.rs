@@ -20,30 +20,11 @@
 //! - A batch of requests ends at [`BATCH_BYTES_MAX`] of input or output, so that one connection cannot occupy a thread for long.
 //! - Before a session waits for a device, another thread takes over the other sessions; see `blocking`.
 
-mod admin;
 mod all_slots;
-mod client;
 mod cluster_routing;
-mod commands;
-mod config;
-mod connection;
-mod debug;
-mod describe;
 mod execute;
-mod info;
-mod latency;
-mod memory;
-pub(super) mod observe;
-mod save;
-mod state;
-mod subscribe;
-mod tracking;
-mod transaction;
 mod upkeep;
-mod wait;
-pub(super) use cluster_routing::Unasked;
-pub(super) use commands::{COMMANDS, Command, Dispatch, Handler, Registered};
-pub(super) use state::{Flow, SYNTAX, SessionState, integer};
+pub(crate) use cluster_routing::Unasked;
 
 use std::future::poll_fn;
 use std::io;
@@ -55,19 +36,20 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 
-use super::Server;
-use super::acl::Principal;
-use super::backend::BlockedRequest;
-use super::clients::{Registration, call};
-use super::replica::feed::{self, FeedRequest};
-use super::request::BATCH_BYTES_MAX;
-use super::save::Task;
 use crate::env::Env;
 use crate::resp::{Limits, Parser, ProtocolError};
+use crate::server::Server;
+use crate::server::auth::Principal;
+use crate::server::clients::{Registration, call};
+use crate::server::commands::wait::Copies;
+use crate::server::commands::{Flow, SessionState, observe, subscribe, transaction};
 use crate::server::host::{HostEnv, Instant, sleep_until, timeout, unblock};
+use crate::server::replication::master::sender::{self, FeedRequest};
+use crate::server::storage::backend::BlockedRequest;
+use crate::server::storage::save::Task;
+use crate::server::table::request::BATCH_BYTES_MAX;
 use execute::{Done, Executor};
 use upkeep::Upkeep;
-use wait::Copies;
 
 /// The most requests in one batch.
 const BATCH_REQUESTS_MAX: usize = 4096;
@@ -114,7 +96,7 @@ where
         session.consume();
         let (server, state) = (&session.server, &session.state);
         let input = std::mem::take(&mut session.input);
-        feed::serve(server, state, request, input, (&mut reader, &mut writer)).await;
+        sender::serve(server, state, request, input, (&mut reader, &mut writer)).await;
     }
     session.leave();
     // Ignore the result: the peer may have disconnected, or may not read the end of a TLS connection.

@@ -4,13 +4,13 @@ use super::*;
 use crate::server::config::Config;
 
 /// A session whose requests the test executes.
-pub(in crate::server) struct Talk {
+pub(crate) struct Talk {
     server: Arc<Server>,
     state: SessionState,
     _registration: Registration,
 }
 
-pub(in crate::server) fn server() -> Arc<Server> {
+pub(crate) fn server() -> Arc<Server> {
     let mut config = Config::default();
     config.set("engine", "memory").unwrap();
     config.set("port", "0").unwrap();
@@ -18,7 +18,7 @@ pub(in crate::server) fn server() -> Arc<Server> {
 }
 
 impl Talk {
-    pub(in crate::server) fn begin(server: &Arc<Server>) -> Talk {
+    pub(crate) fn begin(server: &Arc<Server>) -> Talk {
         let registration = server.clients.register("peer".into(), "here".into(), server.env.now(), 10).unwrap();
         let state = SessionState::new(
             registration.client.clone(),
@@ -29,7 +29,7 @@ impl Talk {
     }
 
     /// Executes the requests, one per line, as one batch; returns all output for the client.
-    pub(in crate::server) fn say(&mut self, lines: &str) -> String {
+    pub(crate) fn say(&mut self, lines: &str) -> String {
         let mut input = (lines.replace('\n', "\r\n") + "\r\n").into_bytes();
         let (mut parser, mut executor, mut next) = (Parser::new(Limits::default()), Executor::default(), 0);
         parser.parse(&mut input, 100, BATCH_BYTES_MAX).unwrap();
@@ -150,7 +150,7 @@ async fn any_stream_can_carry_a_session() {
 }
 
 /// Asks for a value of `len` bytes over TLS. Returns whether the reply arrives whole.
-#[cfg(all(feature = "cluster", target_os = "linux"))]
+#[cfg(target_os = "linux")]
 async fn arrives_over_tls(server: &Arc<Server>, len: usize) -> bool {
     /// Far more turns of all tasks than a reply takes.
     const TURNS_MAX: usize = 10_000;
@@ -185,7 +185,7 @@ async fn arrives_over_tls(server: &Arc<Server>, len: usize) -> bool {
 
 /// A TLS stream takes more bytes than its peer has room for, and passes them on only when it is flushed.
 #[tokio::test]
-#[cfg(all(feature = "cluster", target_os = "linux"))]
+#[cfg(target_os = "linux")]
 async fn replies_of_all_sizes_arrive_over_tls() {
     let server = server();
     let mut writer = Talk::begin(&server);

@@ -4,14 +4,13 @@
 //! rustls has nine suites, all of them AEAD with forward secrecy. A word selects those of its kind: `HIGH` and `DEFAULT` all, `AES256` some,
 //! a full name one. As in OpenSSL, `A+B` selects suites of both kinds, and `!A` or `-A` removes some. Words about order have no effect.
 
-use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring;
 use rustls::crypto::ring::cipher_suite::{
     TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,
     TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256, TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256,
     TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384, TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256, TLS13_AES_128_GCM_SHA256,
     TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256,
 };
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 

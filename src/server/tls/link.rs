@@ -3,10 +3,9 @@
 //! As in Redis, the master's certificate has to be signed by a CA of `tls-ca-cert-file`, and its name is not checked: masters change, and
 //! `REPLICAOF` often has an address.
 
-use std::fmt;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::{fmt, io};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, verify_server_cert_signed_by_trust_anchor};
@@ -24,7 +23,7 @@ use crate::server::Server;
 use crate::server::host::{Host, Runtime, TcpStream, resolve};
 
 /// The bytes of a connection, encrypted or not.
-pub(in crate::server) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
@@ -33,7 +32,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 ///
 /// # Errors
 /// The server cannot be reached, or the handshake failed; the text gives the reason.
-pub(in crate::server) async fn connect(server: &Server, host: &str, port: u16) -> io::Result<Box<dyn Stream>> {
+pub(crate) async fn connect(server: &Server, host: &str, port: u16) -> io::Result<Box<dyn Stream>> {
     let source = server.config().text("bind-source-addr");
     let (stream, address) = connect_from(&source, host, port).await?;
     let Some(config) = server.tls.context().client.clone() else { return Ok(Box::new(stream)) };

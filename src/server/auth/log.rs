@@ -1,0 +1,143 @@
+//! `ACL LOG`: what was refused lately, newest first. Equal events of a minute share an entry.
+//!
+//! **Invariant:** an entry names a command, a key or a channel, never a password.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use crate::server::host::Mutex;
+
+/// Events within this time join the entry of an equal one.
+const JOIN_MS: u64 = 60_000;
+/// The newest entries, among which an equal one is searched.
+const SEARCHED: usize = 10;
+
+/// The kind of a refusal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reason {
+    Auth,
+    Command,
+    Key,
+    Channel,
+}
+
+impl Reason {
+    pub(crate) fn name(self) -> &'static str {
+        ["auth", "command", "key", "channel"][self as usize]
+    }
+}
+
+/// Where a command was refused: `toplevel`, `multi` or `lua`.
+pub(crate) type Context = &'static str;
+
+/// A refused request.
+#[derive(Clone, Debug)]
+pub(crate) struct Event {
+    pub(crate) reason: Reason,
+    pub(crate) context: Context,
+    pub(crate) object: Vec<u8>,
+    pub(crate) user: Vec<u8>,
+    /// The client as `CLIENT LIST` shows it.
+    pub(crate) client: String,
+}
+
+/// Equal events.
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    pub(crate) id: u64,
+    pub(crate) count: u64,
+    pub(crate) event: Event,
+    /// The times of the first and the last event, in milliseconds since 1970.
+    pub(crate) first_ms: u64,
+    pub(crate) last_ms: u64,
+}
+
+/// The log; see the module.
+#[derive(Debug)]
+pub(crate) struct AclLog {
+    entries: Mutex<(u64, VecDeque<Entry>)>,
+    /// `acllog-max-len`.
+    entries_max: AtomicUsize,
+    /// The number of refusals for each [`Reason`], for `INFO`.
+    counts: [AtomicU64; 4],
+}
+
+impl Default for AclLog {
+    fn default() -> AclLog {
+        AclLog {
+            entries: Mutex::new((0, VecDeque::new())),
+            entries_max: AtomicUsize::new(128),
+            counts: Default::default(),
+        }
+    }
+}
+
+impl AclLog {
+    /// Sets the number of entries to keep from the next event on.
+    pub(super) fn set_entries_max(&self, max: usize) {
+        self.entries_max.store(max, Ordering::Relaxed);
+    }
+
+    /// Returns how often something was refused, by [`Reason`].
+    pub(crate) fn counts(&self) -> [u64; 4] {
+        self.counts.each_ref().map(|count| count.load(Ordering::Relaxed))
+    }
+
+    /// Sets the counters back to zero, for `CONFIG RESETSTAT`.
+    pub(crate) fn reset_counts(&self) {
+        self.counts.iter().for_each(|count| count.store(0, Ordering::Relaxed));
+    }
+
+    pub(super) fn note(&self, event: Event, now_ms: u64) {
+        self.counts[event.reason as usize].fetch_add(1, Ordering::Relaxed);
+        let (next_id, entries) = &mut *self.entries.lock();
+        let is_equal = |entry: &Entry| {
+            let known = &entry.event;
+            (known.reason, known.context, &known.object, &known.user)
+                == (event.reason, event.context, &event.object, &event.user)
+                && now_ms.saturating_sub(entry.last_ms) <= JOIN_MS
+        };
+        let entry = match entries.iter().take(SEARCHED).position(is_equal).and_then(|at| entries.remove(at)) {
+            Some(known) => Entry { count: known.count + 1, event, last_ms: now_ms, ..known },
+            None => {
+                let id = *next_id;
+                *next_id += 1;
+                Entry { id, count: 1, event, first_ms: now_ms, last_ms: now_ms }
+            }
+        };
+        entries.push_front(entry);
+        entries.truncate(self.entries_max.load(Ordering::Relaxed));
+    }
+
+    /// Returns the newest entries.
+    pub(crate) fn newest(&self, count: usize) -> Vec<Entry> {
+        self.entries.lock().1.iter().take(count).cloned().collect()
+    }
+
+    pub(crate) fn reset(&self) {
+        self.entries.lock().1.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_events_of_a_minute_share_an_entry() {
+        let log = AclLog::default();
+        let note = |object: &str, now_ms| {
+            let (object, user) = (object.as_bytes().to_vec(), b"reader".to_vec());
+            log.note(Event { reason: Reason::Key, context: "toplevel", object, user, client: String::new() }, now_ms);
+        };
+        for (object, now_ms) in [("a", 1000), ("b", 2000), ("a", 60_000), ("a", 130_000)] {
+            note(object, now_ms);
+        }
+        let entries: Vec<_> = log.newest(9).into_iter().map(|entry| (entry.id, entry.count, entry.first_ms)).collect();
+        assert_eq!(entries, [(2, 1, 130_000), (0, 2, 1000), (1, 1, 2000)]);
+        log.set_entries_max(1);
+        note("c", 130_000);
+        assert_eq!(log.newest(9).len(), 1);
+        assert_eq!(log.counts(), [0, 0, 5, 0]);
+    }
+}

@@ -1,0 +1,194 @@
+//! [`Principal`]: the user as whom a client is logged in, and what that user may do.
+//!
+//! A principal is immutable. After a change of the users its session [renews](Principal::renewed) it before the next command. Commands of
+//! the floor below ask it through [`Rights`].
+
+use std::sync::Arc;
+
+use super::log::{Context, Event, Reason};
+use super::users::Users;
+use crate::command::db::Rights;
+use crate::command::registry::{NO_AUTH, Spec};
+use crate::env::Env;
+use crate::server::clients::Client;
+use crate::server::commands::COMMANDS;
+use crate::server::host::HostEnv;
+use crate::server::user::User;
+use crate::server::user::selector::Denial;
+
+/// The extent of a client's rights.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Access {
+    /// Only the commands to log in.
+    Stranger,
+    /// Everything. Commands are not checked.
+    Full,
+    /// Everything that the rules of its user permit.
+    Limited,
+}
+
+/// A client with its user; see the module.
+#[derive(Clone, Debug)]
+pub(crate) struct Principal {
+    users: Arc<Users>,
+    client: Arc<Client>,
+    pub(crate) user: Arc<User>,
+    pub(crate) access: Access,
+    /// The generation of the users when `access` was determined.
+    generation: u64,
+}
+
+impl Principal {
+    /// Creates the principal of a new connection: the user `default`, if that needs no password.
+    pub(crate) fn new(users: &Arc<Users>, client: Arc<Client>) -> Principal {
+        let generation = users.generation();
+        let user = users.default_user();
+        let access = if user.is_open() { access_of(&user) } else { Access::Stranger };
+        Principal { users: users.clone(), client, user, access, generation }
+    }
+
+    /// Creates a principal that may do everything, for commands that were checked before.
+    pub(crate) fn unlimited(users: &Arc<Users>, client: Arc<Client>) -> Principal {
+        Principal { access: Access::Full, ..Principal::new(users, client) }
+    }
+
+    /// Shows the user to other clients, in `CLIENT LIST`.
+    pub(crate) fn introduce(&self) {
+        self.client.notes(|notes| notes.user = String::from_utf8_lossy(&self.user.name).into_owned());
+    }
+
+    /// Logs the client in. Returns `None` if the name or the password is wrong, or the user is off.
+    pub(crate) fn logged_in(&self, name: &[u8], password: &[u8]) -> Option<Principal> {
+        let generation = self.users.generation();
+        let user = self.users.get(name).filter(|user| user.accepts(password))?;
+        Some(Principal { access: access_of(&user), user, generation, ..self.clone() })
+    }
+
+    /// Logs the client in as the user that its certificate names. If that user is missing or off, the client stays `default`, as in Redis.
+    pub(crate) fn certified(self) -> Principal {
+        let Some(name) = self.client.certified_user().map(str::as_bytes) else { return self };
+        let generation = self.users.generation();
+        let Some(user) = self.users.get(name).filter(|user| user.is_on) else {
+            self.note_event(Reason::Auth, "toplevel", b"certificate", name);
+            return self;
+        };
+        Principal { access: access_of(&user), user, generation, ..self }
+    }
+
+    /// Returns true unless the users have changed since.
+    #[inline]
+    pub(crate) fn is_current(&self) -> bool {
+        self.generation == self.users.generation() || HostEnv.planted("acl_old_rights")
+    }
+
+    /// Returns the principal with the rights that its user has now; `None` if the user was deleted.
+    pub(crate) fn renewed(&self) -> Option<Principal> {
+        if self.access == Access::Stranger {
+            return Some(Principal::new(&self.users, self.client.clone()));
+        }
+        let generation = self.users.generation();
+        let user = self.users.get(&self.user.name).filter(|user| user.id == self.user.id)?;
+        Some(Principal { access: access_of(&user), user, generation, ..self.clone() })
+    }
+
+    /// Checks a request, whose number of arguments fits the command.
+    #[inline]
+    pub(crate) fn check(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
+        match self.access {
+            Access::Full => Ok(()),
+            Access::Limited => self.user.check(command, args),
+            Access::Stranger if command.has(NO_AUTH) => Ok(()),
+            Access::Stranger => Err(Denial::Command),
+        }
+    }
+
+    /// Checks a request with the rights that the user has at this moment.
+    pub(crate) fn check_now(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
+        if self.is_current() {
+            return self.check(command, args);
+        }
+        self.renewed().map_or(Err(Denial::Command), |renewed| renewed.check(command, args))
+    }
+
+    /// Returns whether the user still exists, and may send a request that has made the connection a feed or a monitor.
+    pub(crate) fn may_still(&self, request: &[&[u8]]) -> bool {
+        COMMANDS.get(request[0]).is_some_and(|command| self.check_now(command, request).is_ok())
+    }
+
+    /// Returns true if the client may subscribe to a channel, or to a pattern of channels.
+    pub(crate) fn permits_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.access == Access::Full || self.user.permits_channel(name, is_pattern)
+    }
+
+    /// Shows the running command to `ACL LOG`. Other readers see it after the batch.
+    pub(crate) fn begin_command(&self, name: &'static str) {
+        self.client.notes(|notes| notes.command = name);
+    }
+
+    /// Adds a refused request to `ACL LOG`.
+    pub(crate) fn note(&self, denial: Denial, context: Context, command: &Spec, args: &[&[u8]]) {
+        let (reason, object) = match denial {
+            Denial::Command => (Reason::Command, command.name.as_bytes()),
+            Denial::Key(at) => (Reason::Key, args[at]),
+            Denial::Channel(at) => (Reason::Channel, args[at]),
+        };
+        self.note_event(reason, context, object, &self.user.name);
+    }
+
+    /// Adds a failed attempt to log in as `user` to `ACL LOG`.
+    pub(crate) fn note_login(&self, command: &[u8], user: &[u8]) {
+        self.begin_command(if command.eq_ignore_ascii_case(b"hello") { "hello" } else { "auth" });
+        self.note_event(Reason::Auth, "toplevel", command, user);
+    }
+
+    fn note_event(&self, reason: Reason, context: Context, object: &[u8], user: &[u8]) {
+        let (object, user, client) = (object.to_vec(), user.to_vec(), self.client.describe(HostEnv.now()));
+        self.users.log.note(Event { reason, context, object, user, client }, HostEnv.wall().millis());
+    }
+}
+
+fn access_of(user: &User) -> Access {
+    if user.is_all() { Access::Full } else { Access::Limited }
+}
+
+impl Denial {
+    /// Returns the reply to a refused request, which names neither key nor channel.
+    pub(crate) fn reply(self, user: &User, command: &Spec) -> Vec<u8> {
+        match self {
+            Denial::Command => [b"NOPERM ", &self.explain(user, command, &[])[..]].concat(),
+            Denial::Key(_) => b"NOPERM No permissions to access a key".to_vec(),
+            Denial::Channel(_) => b"NOPERM No permissions to access a channel".to_vec(),
+        }
+    }
+
+    /// Returns the reason with the key or channel, for `ACL DRYRUN`.
+    pub(crate) fn explain(self, user: &User, command: &Spec, args: &[&[u8]]) -> Vec<u8> {
+        let (verb, object, kind): (&[u8], &[u8], &[u8]) = match self {
+            Denial::Command => (b"run", command.name.as_bytes(), b"command"),
+            Denial::Key(at) => (b"access", args[at], b"key"),
+            Denial::Channel(at) => (b"access", args[at], b"channel"),
+        };
+        [b"User ", &user.name[..], b" has no permissions to ", verb, b" the '", object, b"' ", kind].concat()
+    }
+}
+
+impl Rights for Principal {
+    fn check_call(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Vec<u8>> {
+        self.check_now(command, args).map_err(|denial| {
+            self.note(denial, "lua", command, args);
+            let reply = denial.reply(&self.user, command);
+            [b"ERR ACL failure in script: ", reply.strip_prefix(b"NOPERM ").unwrap_or(&reply)].concat()
+        })
+    }
+
+    fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
+        self.check_now(command, args).is_ok() || HostEnv.planted("acl_waits_on")
+    }
+
+    fn reads_all_keys(&self, args: &[&[u8]]) -> bool {
+        let command = COMMANDS.get(args[0]);
+        self.access == Access::Full
+            || command.is_some_and(|command| self.user.reads_all_keys(command, args))
+            || HostEnv.planted("acl_sort_free")
+    }
+}

@@ -1,0 +1,194 @@
+//! [`Users`]: all users of a server, and how sessions learn of changes.
+//!
+//! A set of users never changes. `ACL SETUSER` and its like build the next one from a copy and put it in place, so a refused change has no
+//! effect. Each change raises the generation. A session compares it before each batch, which costs one read of an atomic number.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use super::log::AclLog;
+use crate::env::Env;
+use crate::server::host::{HostEnv, Mutex};
+use crate::server::user::rules::Refusal;
+use crate::server::user::{DEFAULT, User};
+
+/// All users by name. There is always a user `default`.
+pub(crate) type UserSet = BTreeMap<Vec<u8>, Arc<User>>;
+
+/// The users of a server; see the module.
+#[derive(Debug)]
+pub(crate) struct Users {
+    current: Mutex<Arc<UserSet>>,
+    generation: AtomicU64,
+    /// Whether new clients need no password.
+    is_open: AtomicBool,
+    /// `acl-pubsub-default`: whether new users have all channels.
+    all_channels: AtomicBool,
+    last_id: AtomicU64,
+    pub(crate) log: AclLog,
+}
+
+impl Users {
+    /// Begins with `first`, which has a user `default`.
+    pub(crate) fn new(first: UserSet) -> Users {
+        let users = Users {
+            current: Mutex::new(Arc::default()),
+            generation: AtomicU64::new(0),
+            is_open: AtomicBool::new(true),
+            all_channels: AtomicBool::new(false),
+            last_id: AtomicU64::new(0),
+            log: AclLog::default(),
+        };
+        users.replace(first);
+        users
+    }
+
+    /// Applies `acl-pubsub-default` and `acllog-max-len`.
+    pub(crate) fn configure(&self, all_channels: bool, log_entries_max: usize) {
+        self.all_channels.store(all_channels, Ordering::Relaxed);
+        self.log.set_entries_max(log_entries_max);
+    }
+
+    pub(crate) fn has_all_channels(&self) -> bool {
+        self.all_channels.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if new clients are the user `default` without a password.
+    #[inline]
+    pub(crate) fn is_open(&self) -> bool {
+        self.is_open.load(Ordering::Acquire)
+    }
+
+    /// Returns true if the user `default` needs a password, and `password` is one.
+    pub(crate) fn requires(&self, password: &str) -> bool {
+        let user = self.default_user();
+        !user.needs_no_password && user.accepts(password.as_bytes())
+    }
+
+    /// Returns the number of changes so far.
+    #[inline]
+    pub(super) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Returns all users.
+    pub(crate) fn all(&self) -> Arc<UserSet> {
+        self.current.lock().clone()
+    }
+
+    /// Finds a user by name.
+    pub(crate) fn get(&self, name: &[u8]) -> Option<Arc<User>> {
+        self.current.lock().get(name).cloned()
+    }
+
+    /// Returns the user `default`.
+    pub(crate) fn default_user(&self) -> Arc<User> {
+        self.get(DEFAULT).expect("the user default is never deleted")
+    }
+
+    /// Changes the users, or none of them if `change` fails.
+    fn change<R, F>(&self, change: impl FnOnce(&mut UserSet) -> Result<R, F>) -> Result<R, F> {
+        let mut current = self.current.lock();
+        let mut next = UserSet::clone(&current);
+        let result = change(&mut next)?;
+        self.is_open.store(next.get(DEFAULT).is_some_and(|user| user.is_open()), Ordering::Release);
+        *current = Arc::new(next);
+        self.generation.fetch_add(1, Ordering::AcqRel);
+        Ok(result)
+    }
+
+    fn new_id(&self) -> u64 {
+        self.last_id.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Applies rules to a user, which is created if there is none of that name.
+    ///
+    /// # Errors
+    /// A rule is refused. No rule has an effect then.
+    pub(crate) fn set(&self, name: &[u8], rules: &[&[u8]]) -> Result<(), Refusal> {
+        let all_channels = self.has_all_channels();
+        if HostEnv.planted("acl_half_set") {
+            let applied =
+                (1..=rules.len()).take_while(|count| self.try_set(name, &rules[..*count], all_channels).is_ok());
+            _ = applied.count();
+        }
+        self.try_set(name, rules, all_channels)
+    }
+
+    fn try_set(&self, name: &[u8], rules: &[&[u8]], all_channels: bool) -> Result<(), Refusal> {
+        self.change(|users| {
+            let mut user = match users.get(name) {
+                Some(user) => User::clone(user),
+                None => User { id: self.new_id(), ..User::new(name, all_channels) },
+            };
+            user.apply_all(rules, all_channels)?;
+            users.insert(name.to_vec(), Arc::new(user));
+            Ok(())
+        })
+    }
+
+    /// Sets the password of `default`, as `requirepass` does.
+    pub(crate) fn set_default_password(&self, password: &str) {
+        let Ok(()) = self.change::<_, Infallible>(|users| {
+            let mut user = User::clone(&users[DEFAULT]);
+            user.set_password(password);
+            users.insert(DEFAULT.to_vec(), Arc::new(user));
+            Ok(())
+        });
+    }
+
+    /// Deletes users, and returns how many there were.
+    pub(crate) fn delete(&self, names: &[&[u8]]) -> usize {
+        let Ok(deleted) = self
+            .change::<_, Infallible>(|users| Ok(names.iter().filter(|name| users.remove(**name).is_some()).count()));
+        deleted
+    }
+
+    /// Replaces all users. Those that keep their names are the same users to their clients.
+    ///
+    /// # Panics
+    /// There is no user `default`.
+    pub(crate) fn replace(&self, users: UserSet) {
+        self.replace_keeping(users, |_, _| true);
+    }
+
+    /// As [`replace`](Self::replace), but the clients of a user whose rules or passwords differ lose their connections.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "there are no clusters"))]
+    pub(crate) fn replace_and_log_out(&self, users: UserSet) {
+        self.replace_keeping(users, |known, user| known.describe() == user.describe());
+    }
+
+    /// Replaces all users. A user keeps the identity of its namesake if `is_same` says so.
+    fn replace_keeping(&self, users: UserSet, is_same: impl Fn(&User, &User) -> bool) {
+        assert!(users.contains_key(DEFAULT), "there is always a user default");
+        let Ok(()) = self.change::<_, Infallible>(|current| {
+            let next = users.into_iter().map(|(name, user)| {
+                let same = current.get(&name).filter(|known| is_same(known, &user));
+                let id = same.map_or_else(|| self.new_id(), |known| known.id);
+                (name, Arc::new(User { id, ..User::clone(&user) }))
+            });
+            *current = next.collect();
+            Ok(())
+        });
+    }
+}
+
+/// Lists the hashes of the passwords of all users who may add a node to a cluster, or of all users if none may. Returns `None` if one of
+/// these users needs no password.
+#[cfg(target_os = "linux")]
+pub(crate) fn admin_hashes(users: &UserSet) -> Option<Vec<crate::server::user::Hash>> {
+    let request: [&[u8]; 4] = [b"cluster", b"meet", b"host", b"1"];
+    let meet = crate::server::commands::COMMANDS.get(request[0]).and_then(|cluster| cluster.called(&request).ok());
+    let is_admin = |user: &&Arc<User>| meet.is_some_and(|meet| user.check(meet, &request).is_ok());
+    let (admins, others): (Vec<_>, Vec<_>) = users.values().filter(|user| user.is_on).partition(is_admin);
+    let users = if admins.is_empty() { others } else { admins };
+    let are_locked = users.iter().all(|user| !user.needs_no_password);
+    are_locked.then(|| users.iter().flat_map(|user| user.passwords.clone()).collect())
+}
+
+/// Returns a set with the user `default` alone, who has all rights and the password of `requirepass`.
+pub(crate) fn default_alone(password: &str) -> UserSet {
+    UserSet::from([(DEFAULT.to_vec(), Arc::new(User::default_with(password)))])
+}

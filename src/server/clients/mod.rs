@@ -1,0 +1,540 @@
+//! The registry of connected clients, behind `CLIENT LIST`, `CLIENT KILL`, `maxclients` and the orderly shutdown.
+//!
+//! Every session holds an `Arc<Client>` for its life and updates its notes once for each batch of requests. Other sessions and the
+//! housekeeping task read those notes. They end a session through [`Client::kill`], or send it messages through its
+//! [outbox](Client::post). The session reacts where it waits for its peer, never in the middle of a command.
+//!
+//! **Invariants:** identifiers grow and are never reused. A client is registered exactly as long as its session runs:
+//! [`Registration`] removes it when dropped.
+
+pub(crate) mod monitors;
+pub(crate) mod notify;
+pub(crate) mod pause;
+pub(crate) mod pubsub;
+pub(crate) mod tracking;
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+
+use crate::env::{Env, Mono};
+use crate::resp::Protocol;
+use crate::server::config::output_limits::OutputLimit;
+use crate::server::host::{HostEnv, Mutex};
+
+/// Names of the first release.
+#[doc(hidden)]
+pub use self::ClientInfo as Notes;
+
+/// The state of a session that others can read.
+#[derive(Clone, Debug, Default)]
+pub struct ClientInfo {
+    /// Name given with `CLIENT SETNAME`.
+    pub name: String,
+    /// Library given with `CLIENT SETINFO LIB-NAME`.
+    pub lib_name: String,
+    /// Version given with `CLIENT SETINFO LIB-VER`.
+    pub lib_version: String,
+    /// Name of its user.
+    pub user: String,
+    /// Selected database.
+    pub db: usize,
+    /// Protocol in use.
+    pub protocol: Protocol,
+    /// Name of the last command executed.
+    pub command: &'static str,
+    /// When it was executed.
+    pub active: Mono,
+    /// Bytes in the read buffer.
+    pub input_bytes: usize,
+    /// Other memory for input and output buffers, in bytes.
+    pub buffer_bytes: usize,
+    /// Whether `CLIENT NO-EVICT` is on.
+    pub no_evict: bool,
+    /// Whether `CLIENT NO-TOUCH` is on.
+    pub no_touch: bool,
+    /// Channels, patterns and shard channels subscribed to.
+    pub subscriptions: [usize; 3],
+    /// Keys watched by `WATCH`.
+    pub watched: usize,
+    /// Commands queued by `MULTI`.
+    pub queued: Option<usize>,
+    /// Whether it is blocked on a key.
+    pub blocked: bool,
+    /// Whether it runs `MONITOR`.
+    pub monitors: bool,
+    /// Whether it is a replica that gets the stream of changes.
+    pub is_replica: bool,
+    /// Whether `CLIENT TRACKING` is on.
+    pub tracks: bool,
+    /// Whether it tracks by prefix (`BCAST`).
+    pub tracks_prefixes: bool,
+    /// The client that receives its invalidations instead; 0 for none.
+    pub tracking_redirect: u64,
+    /// Whether that client has disconnected.
+    pub tracking_broken: bool,
+}
+
+impl ClientInfo {
+    /// Returns true if it is idle because it waits for messages or a blocked command.
+    pub(super) fn waits(&self) -> bool {
+        self.blocked || self.monitors || self.is_replica || self.listens()
+    }
+
+    /// Returns true if it is subscribed to channels.
+    pub(super) fn listens(&self) -> bool {
+        self.subscriptions != [0; 3]
+    }
+}
+
+/// How a client has reached this server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Route {
+    /// It uses TLS.
+    pub has_tls: bool,
+    /// Another node of the cluster forwards its connection.
+    pub is_passed_on: bool,
+    /// It has connected to `cluster-sentinel-port`, where a node answers for itself.
+    pub is_at_node: bool,
+}
+
+/// One connection, as other sessions see it.
+#[derive(Debug)]
+pub struct Client {
+    /// Its identifier, unique for the life of the process.
+    pub id: u64,
+    /// The peer's address.
+    pub peer: String,
+    /// The server's address.
+    pub local: String,
+    /// When it connected.
+    pub since: Mono,
+    notes: Mutex<ClientInfo>,
+    outbox: Mutex<Outbox>,
+    outbox_limit: Arc<OutboxLimit>,
+    calls: AtomicU8,
+    wake: Notify,
+    route: OnceLock<Route>,
+    /// The name of a user in its certificate.
+    certified_user: OnceLock<String>,
+    /// Whether it waits for the end of a pause, or for copies of its writes.
+    is_held: AtomicBool,
+}
+
+/// The limit for the outboxes of all clients.
+#[derive(Debug, Default)]
+struct OutboxLimit {
+    /// Bytes of messages that may wait for a client; 0 disables the limit.
+    bytes_max: AtomicU64,
+    /// Clients closed because they exceeded it.
+    overflows: AtomicU64,
+}
+
+/// Messages for a client that are not replies to its requests.
+#[derive(Debug, Default)]
+struct Outbox {
+    frames: Vec<Bytes>,
+    bytes: u64,
+    /// Messages that go in front of the reply to a blocked command. `None` unless such a reply is waiting to be written.
+    before_reply: Option<usize>,
+    /// For how many seconds the messages have exceeded the soft limit.
+    seconds: u64,
+}
+
+/// Requests from other sessions to a session, as bits.
+pub mod call {
+    /// End after the replies to requests that were read.
+    pub const DRAIN: u8 = 1;
+    /// End at once, even if the peer does not read its replies.
+    pub const KILL: u8 = 2;
+    /// The outbox holds messages.
+    pub const MAIL: u8 = 4;
+    /// Unblock from a key, as if the timeout had expired.
+    pub const UNBLOCK: u8 = 8;
+    /// Unblock from a key, with an error.
+    pub const UNBLOCK_ERROR: u8 = 16;
+    /// Unblock from a key if another node leads its slot.
+    pub const LEAD: u8 = 32;
+    /// Unsubscribe from shard channels whose slots another node leads.
+    pub const SHARD: u8 = 64;
+    /// Check again whether the client may wait for its key, and listen to its channels.
+    pub const ACCESS: u8 = 128;
+}
+
+impl Client {
+    /// Creates an unregistered client, under which scripts call commands.
+    pub(super) fn guest() -> Arc<Client> {
+        Arc::new(Client::new(0, String::new(), String::new(), Mono(0), Arc::default()))
+    }
+
+    fn new(id: u64, peer: String, local: String, now: Mono, outbox_limit: Arc<OutboxLimit>) -> Client {
+        Client {
+            id,
+            peer,
+            local,
+            since: now,
+            notes: Mutex::new(ClientInfo { active: now, ..ClientInfo::default() }),
+            outbox: Mutex::new(Outbox::default()),
+            outbox_limit,
+            calls: AtomicU8::new(0),
+            wake: Notify::new(),
+            route: OnceLock::new(),
+            certified_user: OnceLock::new(),
+            is_held: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns true if the client is on this machine: at a loopback address or a Unix socket.
+    pub fn is_local(&self) -> bool {
+        !self.route().is_passed_on && self.is_at_loopback()
+    }
+
+    fn is_at_loopback(&self) -> bool {
+        self.uses_socket() || self.peer.parse::<SocketAddr>().is_ok_and(|peer| peer.ip().to_canonical().is_loopback())
+    }
+
+    /// Returns how the client has reached this server.
+    pub fn route(&self) -> Route {
+        self.route.get().copied().unwrap_or_default()
+    }
+
+    /// Records how the client has reached this server. Only the first call has an effect.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only nodes ask for it"))]
+    pub(super) fn set_route(&self, route: Route) {
+        let _ = self.route.set(route);
+    }
+
+    /// Returns the name of the user in its certificate.
+    pub(super) fn certified_user(&self) -> Option<&str> {
+        self.certified_user.get().map(String::as_str)
+    }
+
+    /// Records that name, before the session begins.
+    pub(super) fn set_certified_user(&self, name: String) {
+        let _ = self.certified_user.set(name);
+    }
+
+    /// Records whether it waits for the end of a pause, or for copies of its writes.
+    pub(super) fn set_held(&self, is_held: bool) {
+        self.is_held.store(is_held, Ordering::Relaxed);
+    }
+
+    /// Returns whether a request waits: for a key, for the end of a pause, or for copies.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.is_held.load(Ordering::Relaxed) || self.notes(|notes| notes.blocked)
+    }
+
+    /// Returns whether it asks this node of a cluster for itself.
+    pub(super) fn is_at_node(&self) -> bool {
+        self.route().is_at_node
+    }
+
+    /// Returns whether it uses TLS.
+    pub(super) fn has_tls(&self) -> bool {
+        self.route().has_tls
+    }
+
+    /// Returns true if it is connected through a Unix socket.
+    fn uses_socket(&self) -> bool {
+        self.peer.starts_with('/')
+    }
+
+    /// Runs `look` on the notes, to read or change them.
+    pub fn notes<R>(&self, look: impl FnOnce(&mut ClientInfo) -> R) -> R {
+        look(&mut self.notes.lock())
+    }
+
+    /// Ends the session at the next point where it waits for its peer.
+    pub fn kill(&self) {
+        self.call(call::KILL | call::DRAIN);
+    }
+
+    /// Ends the session once it has replied to the requests that it has read.
+    pub fn drain(&self) {
+        self.call(call::DRAIN);
+    }
+
+    /// Sends the session requests, as bits of [`call`].
+    pub fn call(&self, what: u8) {
+        self.calls.fetch_or(what, Ordering::AcqRel);
+        self.wake.notify_one();
+    }
+
+    /// Puts a message into the outbox. The session sends it after the replies that it has written by then.
+    pub fn post(&self, frame: Bytes) {
+        let mut outbox = self.outbox.lock();
+        outbox.bytes += frame.len() as u64;
+        let bytes_max = self.outbox_limit.bytes_max.load(Ordering::Relaxed);
+        if bytes_max != 0 && outbox.bytes > bytes_max && !HostEnv.planted("srv_outbox_unbounded") {
+            *outbox = Outbox::default();
+            drop(outbox);
+            return self.give_up();
+        }
+        outbox.frames.push(frame);
+        drop(outbox);
+        self.call(call::MAIL);
+    }
+
+    /// Puts the message that `encode` returns, if any, into the outbox. The notes are locked meanwhile, so that the protocol cannot change.
+    /// A session that changes its notes and then [collects](Self::collect) has all earlier messages.
+    pub(super) fn post_as(&self, encode: impl FnOnce(&mut ClientInfo) -> Option<Bytes>) {
+        self.notes(|notes| {
+            if let Some(frame) = encode(notes) {
+                self.post(frame);
+            }
+        });
+    }
+
+    /// Records that a key has delivered the reply to a blocked command. Later messages go after that reply.
+    pub(super) fn reply_given(&self) {
+        let mut outbox = self.outbox.lock();
+        outbox.before_reply = Some(outbox.frames.len());
+    }
+
+    /// Records that this reply is written, so that later messages may follow.
+    pub(super) fn reply_written(&self) {
+        let mut outbox = self.outbox.lock();
+        outbox.before_reply = None;
+        if !outbox.frames.is_empty() {
+            drop(outbox);
+            self.call(call::MAIL);
+        }
+    }
+
+    /// Ends the session if its messages have exceeded the soft limit for too long. Must be called once a second.
+    pub(super) fn look_at_outbox(&self, limit: OutputLimit) {
+        let mut outbox = self.outbox.lock();
+        outbox.seconds = if limit.soft != 0 && outbox.bytes > limit.soft { outbox.seconds + 1 } else { 0 };
+        if outbox.seconds > limit.seconds {
+            *outbox = Outbox::default();
+            drop(outbox);
+            self.give_up();
+        }
+    }
+
+    /// Ends the session, because too much output waits for it.
+    pub(super) fn give_up(&self) {
+        let id = self.id;
+        self.outbox_limit.overflows.fetch_add(1, Ordering::Relaxed);
+        tracing::warn!("client {id} closed: it does not take its output as it comes; see client-output-buffer-limit");
+        self.kill();
+    }
+
+    /// Returns the memory of the client's buffers in bytes, for input and for unsent messages.
+    pub fn held_bytes(&self) -> u64 {
+        let noted = self.notes(|notes| (notes.input_bytes + notes.buffer_bytes) as u64);
+        noted + self.outbox.lock().bytes
+    }
+
+    /// Empties the outbox, except for messages that follow a reply that is not written yet.
+    pub fn collect(&self) -> Vec<Bytes> {
+        self.withdraw(call::MAIL);
+        let mut outbox = self.outbox.lock();
+        let Some(before) = outbox.before_reply else { return std::mem::take(&mut *outbox).frames };
+        outbox.before_reply = Some(0);
+        let frames: Vec<Bytes> = outbox.frames.drain(..before).collect();
+        outbox.bytes -= frames.iter().map(|frame| frame.len() as u64).sum::<u64>();
+        frames
+    }
+
+    /// Returns the pending requests among the bits `of`.
+    #[inline]
+    pub fn called(&self, of: u8) -> u8 {
+        self.calls.load(Ordering::Acquire) & of
+    }
+
+    /// Clears the bits `what`.
+    pub fn withdraw(&self, what: u8) {
+        self.calls.fetch_and(!what, Ordering::AcqRel);
+    }
+
+    /// Completes when one of the bits `of` is set.
+    pub async fn calls(&self, of: u8) {
+        while self.called(of) == 0 {
+            self.wake.notified().await;
+        }
+    }
+
+    /// Describes the client as a line of `CLIENT LIST`, without the line end.
+    pub fn describe(&self, now: Mono) -> String {
+        let notes = self.notes.lock().clone();
+        let mut flags = String::new();
+        for (set, flag) in [
+            (notes.is_replica, 'S'),
+            (notes.monitors, 'O'),
+            (notes.listens(), 'P'),
+            (notes.queued.is_some(), 'x'),
+            (self.is_blocked(), 'b'),
+            (notes.tracks, 't'),
+            (notes.tracking_broken, 'R'),
+            (notes.tracks_prefixes, 'B'),
+            (self.uses_socket(), 'U'),
+            (notes.no_evict, 'e'),
+            (notes.no_touch, 'T'),
+        ] {
+            if set {
+                flags.push(flag);
+            }
+        }
+        if flags.is_empty() {
+            flags.push('N');
+        }
+        let mut line = String::with_capacity(320);
+        let _ = write!(
+            line,
+            "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={flags} db={} sub={} psub={} ssub={} multi={} watch={} \
+             qbuf={} qbuf-free=0 argv-mem=0 multi-mem=0 rbs={} rbp=0 obl=0 oll=0 omem=0 tot-mem={} events=r cmd={} \
+             user={} redir={} resp={} lib-name={} lib-ver={}",
+            self.id,
+            self.peer,
+            self.local,
+            notes.name,
+            now.since(self.since).as_secs(),
+            now.since(notes.active).as_secs(),
+            notes.db,
+            notes.subscriptions[0],
+            notes.subscriptions[1],
+            notes.subscriptions[2],
+            notes.queued.map_or(-1, |queued| queued as i64),
+            notes.watched,
+            notes.input_bytes,
+            notes.buffer_bytes,
+            notes.input_bytes + notes.buffer_bytes,
+            if notes.command.is_empty() { "NULL" } else { notes.command },
+            notes.user,
+            if notes.tracks { notes.tracking_redirect as i64 } else { -1 },
+            if notes.protocol == Protocol::Resp3 { 3 } else { 2 },
+            notes.lib_name,
+            notes.lib_version,
+        );
+        line
+    }
+}
+
+/// All connections.
+#[derive(Debug, Default)]
+pub struct Clients {
+    all: Mutex<BTreeMap<u64, Arc<Client>>>,
+    count: AtomicUsize,
+    next_id: AtomicU64,
+    outbox_limit: Arc<OutboxLimit>,
+    /// Signalled when a client disconnects.
+    left: Notify,
+}
+
+impl Clients {
+    /// Registers a connection, unless there are `clients_max` already.
+    pub fn register(
+        self: &Arc<Self>,
+        peer: String,
+        local: String,
+        now: Mono,
+        clients_max: usize,
+    ) -> Option<Registration> {
+        let count = self.count.fetch_add(1, Ordering::AcqRel);
+        if count >= clients_max {
+            self.count.fetch_sub(1, Ordering::AcqRel);
+            return None;
+        }
+        let id = self.next_id.fetch_add(1, Ordering::Relaxed) + 1;
+        let client = Arc::new(Client::new(id, peer, local, now, self.outbox_limit.clone()));
+        self.all.lock().insert(client.id, client.clone());
+        Some(Registration { clients: self.clone(), client })
+    }
+
+    /// Returns the number of connections.
+    pub fn len(&self) -> usize {
+        self.count.load(Ordering::Acquire)
+    }
+
+    /// Returns true if no client is connected.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns every connection, oldest first.
+    pub fn all(&self) -> Vec<Arc<Client>> {
+        self.all.lock().values().cloned().collect()
+    }
+
+    /// Sets how many bytes of messages may wait for a client; 0 disables the limit.
+    pub(super) fn set_outbox_bytes_max(&self, bytes_max: u64) {
+        self.outbox_limit.bytes_max.store(bytes_max, Ordering::Relaxed);
+    }
+
+    /// Returns how many clients were closed because they did not read their messages.
+    pub(super) fn output_overflows(&self) -> u64 {
+        self.outbox_limit.overflows.load(Ordering::Relaxed)
+    }
+
+    /// Returns a connection by its identifier.
+    pub fn get(&self, id: u64) -> Option<Arc<Client>> {
+        self.all.lock().get(&id).cloned()
+    }
+
+    /// Completes when a client has disconnected since the last call.
+    pub async fn left(&self) {
+        self.left.notified().await;
+    }
+}
+
+/// Keeps a client registered.
+#[derive(Debug)]
+pub struct Registration {
+    clients: Arc<Clients>,
+    /// The registered client.
+    pub client: Arc<Client>,
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let removed = self.clients.all.lock().remove(&self.client.id);
+        assert!(removed.is_some(), "client {} was registered once", self.client.id);
+        self.clients.count.fetch_sub(1, Ordering::AcqRel);
+        self.clients.left.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_registry_is_bounded_and_forgets_who_left() {
+        let clients = Arc::new(Clients::default());
+        let join = || clients.register("p".into(), "l".into(), Mono(0), 2);
+        let first = join().unwrap();
+        let second = join().unwrap();
+        assert!(join().is_none());
+        assert_eq!((first.client.id, second.client.id), (1, 2));
+        drop(first);
+        assert_eq!(clients.all().len(), 1);
+        assert_eq!(join().unwrap().client.id, 3);
+    }
+
+    #[test]
+    fn messages_behind_a_reply_wait_for_it() {
+        let client = Client::guest();
+        client.post(Bytes::from_static(b"a"));
+        client.reply_given();
+        client.post(Bytes::from_static(b"b"));
+        assert_eq!((client.collect().concat(), client.collect().concat()), (b"a".to_vec(), Vec::new()));
+        client.reply_written();
+        assert_eq!((client.called(call::MAIL), client.collect().concat()), (call::MAIL, b"b".to_vec()));
+        assert_eq!(client.held_bytes(), 0);
+    }
+
+    #[test]
+    fn the_line_names_what_tools_parse() {
+        let clients = Arc::new(Clients::default());
+        let one = clients.register("1.2.3.4:5".into(), "l".into(), Mono(0), 1).unwrap();
+        one.client.notes(|notes| notes.name = "me".into());
+        let line = one.client.describe(Mono(3_000_000_000));
+        assert!(line.starts_with("id=1 addr=1.2.3.4:5 laddr=l fd=-1 name=me age=3 idle=3 flags=N db=0 "), "{line}");
+    }
+}

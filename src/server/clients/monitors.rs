@@ -1,0 +1,86 @@
+//! [`Monitors`]: clients that receive every command (`MONITOR`).
+//!
+//! Without such clients it costs only the check of a counter.
+
+use std::fmt::Write as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+
+use super::Client;
+use crate::env::Wall;
+use crate::server::host::Mutex;
+
+/// The monitoring clients.
+#[derive(Debug, Default)]
+pub(crate) struct Monitors {
+    clients: Mutex<Vec<Arc<Client>>>,
+    count: AtomicUsize,
+}
+
+impl Monitors {
+    /// Starts to send every command to `client`.
+    pub(crate) fn join(&self, client: &Arc<Client>) {
+        let mut clients = self.clients.lock();
+        if !clients.iter().any(|other| other.id == client.id) {
+            clients.push(client.clone());
+        }
+        self.count.store(clients.len(), Ordering::Release);
+    }
+
+    /// Stops sending commands to `client`.
+    pub(crate) fn leave(&self, client: &Client) {
+        if self.is_empty() {
+            return;
+        }
+        let mut clients = self.clients.lock();
+        clients.retain(|other| other.id != client.id);
+        self.count.store(clients.len(), Ordering::Release);
+    }
+
+    /// Returns true if no client monitors.
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.count.load(Ordering::Acquire) == 0
+    }
+
+    /// Sends a command of the client at `peer` to all monitoring clients.
+    pub(crate) fn show(&self, at: Wall, db: usize, peer: &str, args: &[&[u8]]) {
+        let mut line = format!("+{}.{:06} [{db} {peer}]", at.0 / 1_000_000, at.0 % 1_000_000);
+        args.iter().for_each(|arg| quote(&mut line, arg));
+        line.push_str("\r\n");
+        let frame = Bytes::from(line);
+        self.clients.lock().iter().for_each(|client| client.post(frame.clone()));
+    }
+}
+
+/// Appends an argument in quotes, escaped so that it stays on one line.
+pub(crate) fn quote(line: &mut String, arg: &[u8]) {
+    line.push_str(" \"");
+    for byte in arg {
+        let _ = match byte {
+            b'"' | b'\\' => write!(line, "\\{}", char::from(*byte)),
+            b'\n' => line.write_str("\\n"),
+            b'\r' => line.write_str("\\r"),
+            b'\t' => line.write_str("\\t"),
+            7 => line.write_str("\\a"),
+            8 => line.write_str("\\b"),
+            b' '..=b'~' => line.write_char(char::from(*byte)),
+            _ => write!(line, "\\x{byte:02x}"),
+        };
+    }
+    line.push('"');
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn whatever_an_argument_holds_stays_on_its_line() {
+        let mut line = String::new();
+        quote(&mut line, b"a \"b\"\\\r\n\t\x07\x08\0\xff");
+        assert_eq!(line, r#" "a \"b\"\\\r\n\t\a\b\x00\xff""#);
+    }
+}

@@ -1,0 +1,169 @@
+//! [`PubSub`]: the subscriptions of all clients, and the delivery of messages.
+//!
+//! Sessions subscribe and publish here. A message is encoded once for each protocol and shared by all outboxes. One lock is held while a
+//! message is put into the outboxes, so that all subscribers see the messages of all publishers in one order.
+//!
+//! **Invariant:** the hub lists a client exactly where its session has subscribed. When the session ends, it leaves all channels.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Client;
+use crate::command::{self, glob};
+use crate::resp::{Encoder, Protocol};
+use crate::server::host::Mutex;
+
+/// The kinds of subscriptions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ChannelKind {
+    /// One channel, by name.
+    Channel = 0,
+    /// All channels that match a pattern.
+    Pattern = 1,
+    /// A shard channel, which belongs to a slot of a cluster.
+    Shard = 2,
+}
+
+impl ChannelKind {
+    /// Returns the kind of the channel that a script's message goes to.
+    pub(crate) fn of(message: &command::Message) -> ChannelKind {
+        if message.shard { ChannelKind::Shard } else { ChannelKind::Channel }
+    }
+}
+
+/// A published message.
+#[derive(Clone, Debug)]
+pub(crate) struct Message {
+    pub(crate) kind: ChannelKind,
+    pub(crate) channel: Vec<u8>,
+    pub(crate) text: Vec<u8>,
+}
+
+impl From<command::Message> for Message {
+    fn from(message: command::Message) -> Message {
+        Message { kind: ChannelKind::of(&message), channel: message.channel, text: message.text }
+    }
+}
+
+/// Messages about writes that are not committed yet, each with the group of slots that commits the write.
+#[derive(Debug, Default)]
+pub(crate) struct Untold(Vec<(usize, bool, Message)>);
+
+impl Untold {
+    /// Adds messages published by scripts and transactions.
+    pub(crate) fn messages(&mut self, group: usize, messages: impl Iterator<Item = Message>) {
+        self.0.extend(messages.map(|message| (group, false, message)));
+    }
+
+    /// Moves all messages of `other` to the end of this list.
+    pub(crate) fn append(&mut self, other: &mut Untold) {
+        self.0.append(&mut other.0);
+    }
+
+    /// Adds a keyspace event, which only subscribers of this node receive.
+    pub(crate) fn event(&mut self, group: usize, channel: &[u8], text: &[u8]) {
+        let message = Message { kind: ChannelKind::Channel, channel: channel.to_vec(), text: text.to_vec() };
+        self.0.push((group, true, message));
+    }
+
+    /// Lists the groups whose commits the messages wait for.
+    pub(crate) fn groups(&self) -> impl Iterator<Item = usize> + '_ {
+        self.0.iter().map(|(group, ..)| *group)
+    }
+
+    /// Takes all messages, and drops those of groups that are `lost`: the fate of their writes is unknown.
+    pub(crate) fn take<'l>(&mut self, lost: &'l [usize]) -> impl Iterator<Item = (bool, Message)> + use<'l> {
+        let all = std::mem::take(&mut self.0).into_iter();
+        all.filter(|(group, ..)| !lost.contains(group)).map(|(_, is_event, message)| (is_event, message))
+    }
+}
+
+type Listeners = BTreeMap<Vec<u8>, Vec<Arc<Client>>>;
+
+/// Subscriptions of all clients; see the module.
+#[derive(Debug, Default)]
+pub(crate) struct PubSub {
+    by_kind: Mutex<[Listeners; 3]>,
+}
+
+/// One message, encoded for each protocol when it is first needed.
+struct Frames<'a> {
+    parts: &'a [&'a [u8]],
+    encoded: [Option<Bytes>; 2],
+}
+
+impl Frames<'_> {
+    fn post(&mut self, client: &Client) {
+        client.post_as(|notes| {
+            let frame = self.encoded[usize::from(notes.protocol == Protocol::Resp3)].get_or_insert_with(|| {
+                let mut out = Encoder::new(notes.protocol);
+                out.push(self.parts.len());
+                self.parts.iter().for_each(|part| out.bulk(part));
+                Bytes::copy_from_slice(out.bytes())
+            });
+            Some(frame.clone())
+        });
+    }
+}
+
+impl PubSub {
+    /// Subscribes a client.
+    pub(crate) fn subscribe(&self, kind: ChannelKind, name: &[u8], client: &Arc<Client>) {
+        self.by_kind.lock()[kind as usize].entry(name.to_vec()).or_default().push(client.clone());
+    }
+
+    /// Unsubscribes a client.
+    pub(crate) fn unsubscribe(&self, kind: ChannelKind, name: &[u8], client: &Client) {
+        let listeners = &mut self.by_kind.lock()[kind as usize];
+        if let Some(clients) = listeners.get_mut(name) {
+            clients.retain(|other| other.id != client.id);
+            if clients.is_empty() {
+                listeners.remove(name);
+            }
+        }
+    }
+
+    /// Sends a message to the subscribers; returns their number.
+    pub(crate) fn publish(&self, kind: ChannelKind, channel: &[u8], message: &[u8]) -> usize {
+        let by_kind = self.by_kind.lock();
+        let mut receivers = 0;
+        if let Some(clients) = by_kind[kind as usize].get(channel) {
+            let word: &[u8] = if kind == ChannelKind::Shard { b"smessage" } else { b"message" };
+            let mut frames = Frames { parts: &[word, channel, message], encoded: [None, None] };
+            clients.iter().for_each(|client| frames.post(client));
+            receivers += clients.len();
+        }
+        if kind == ChannelKind::Channel {
+            for (pattern, clients) in by_kind[ChannelKind::Pattern as usize].iter() {
+                if glob::matches(pattern, channel) {
+                    let mut frames = Frames { parts: &[b"pmessage", pattern, channel, message], encoded: [None, None] };
+                    clients.iter().for_each(|client| frames.post(client));
+                    receivers += clients.len();
+                }
+            }
+        }
+        receivers
+    }
+
+    /// Returns how many subscribers would receive a message.
+    pub(crate) fn receivers(&self, kind: ChannelKind, channel: &[u8]) -> usize {
+        let by_kind = self.by_kind.lock();
+        let named = by_kind[kind as usize].get(channel).map_or(0, Vec::len);
+        let matching =
+            by_kind[ChannelKind::Pattern as usize].iter().filter(|(pattern, _)| glob::matches(pattern, channel));
+        named + if kind == ChannelKind::Channel { matching.map(|(_, clients)| clients.len()).sum() } else { 0 }
+    }
+
+    /// Lists the names that have subscribers, limited to those that match `pattern`.
+    pub(crate) fn names(&self, kind: ChannelKind, pattern: Option<&[u8]>) -> Vec<Vec<u8>> {
+        let matches = |name: &&Vec<u8>| pattern.is_none_or(|pattern| glob::matches(pattern, name));
+        self.by_kind.lock()[kind as usize].keys().filter(matches).cloned().collect()
+    }
+
+    /// Returns the number of subscribers of `name`.
+    pub(crate) fn listeners(&self, kind: ChannelKind, name: &[u8]) -> usize {
+        self.by_kind.lock()[kind as usize].get(name).map_or(0, Vec::len)
+    }
+}

@@ -1,0 +1,327 @@
+//! [`Tracking`]: notifies clients of changed keys, so that they can cache what they have read (`CLIENT TRACKING`).
+//!
+//! By default a client is notified once of each key that it has read, when that key changes. With prefixes it is notified of all keys that
+//! begin with one of them. A session records the keys that it has read before it releases their locks, so that it misses no change.
+//! Invalidations go through the outbox, after the replies that the session has written. An invalidation therefore never arrives before the
+//! reply that it makes stale.
+//!
+//! One table serves all databases, as in Redis: a change in one database also notifies readers of the same key in another.
+//!
+//! **Limits:** the table holds `tracking-table-max-keys` keys. Beyond that, keys are evicted and their readers notified as if the keys had
+//! changed.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+
+use super::{Client, Clients};
+use crate::command::Plan;
+use crate::resp::{Encoder, Protocol};
+use crate::server::host::Mutex;
+
+/// The tracking options of a client.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TrackingOptions {
+    /// The client that receives the invalidations instead; 0 for none.
+    pub(crate) redirect: u64,
+    /// Whether it is notified by prefix instead of by keys that it has read.
+    pub(crate) broadcast: bool,
+    /// The prefixes of the keys to notify it of; if empty, all keys.
+    pub(crate) prefixes: Vec<Vec<u8>>,
+    /// Whether its own changes are excluded.
+    pub(crate) no_loop: bool,
+}
+
+#[derive(Debug)]
+struct Tracker {
+    client: Arc<Client>,
+    wishes: TrackingOptions,
+    /// Whether the client that receives the invalidations has disconnected.
+    broken: bool,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    trackers: BTreeMap<u64, Tracker>,
+    /// The clients that have read each key since its last change. Disconnected clients may remain in it.
+    readers: BTreeMap<Vec<u8>, Vec<u64>>,
+    /// The clients that track each prefix.
+    prefixes: BTreeMap<Vec<u8>, Vec<u64>>,
+    /// The key evicted last.
+    evicted: Vec<u8>,
+}
+
+/// The tracking clients and their keys; see the module.
+#[derive(Debug)]
+pub(crate) struct Tracking {
+    /// The number of tracking clients. While it is 0, changes skip the table.
+    count: AtomicUsize,
+    keys_max: AtomicUsize,
+    table: Mutex<Table>,
+    clients: Arc<Clients>,
+}
+
+/// Sizes of the table, for `INFO`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sizes {
+    pub(crate) clients: usize,
+    pub(crate) keys: usize,
+    /// Pairs of a key and a client that has read it.
+    pub(crate) items: usize,
+    pub(crate) prefixes: usize,
+}
+
+impl Tracking {
+    pub(crate) fn new(clients: Arc<Clients>) -> Tracking {
+        let table = Mutex::new(Table::default());
+        Tracking { count: AtomicUsize::new(0), keys_max: AtomicUsize::new(0), table, clients }
+    }
+
+    /// Returns a client by its identifier.
+    pub(crate) fn client(&self, id: u64) -> Option<Arc<Client>> {
+        self.clients.get(id)
+    }
+
+    /// Sets how many keys the table holds at most; 0 disables the limit.
+    pub(crate) fn set_keys_max(&self, keys_max: usize) {
+        self.keys_max.store(keys_max, Ordering::Relaxed);
+        if self.is_on() {
+            self.bound(&mut self.table.lock());
+        }
+    }
+
+    /// Returns true if a client tracks keys.
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.count.load(Ordering::Acquire) != 0
+    }
+
+    /// Starts tracking for a client, or changes its options.
+    pub(crate) fn begin(&self, client: &Arc<Client>, wishes: &TrackingOptions) {
+        let mut table = self.table.lock();
+        table.leave_prefixes(client.id);
+        for prefix in &wishes.prefixes {
+            table.prefixes.entry(prefix.clone()).or_default().push(client.id);
+        }
+        let tracker = Tracker { client: client.clone(), wishes: wishes.clone(), broken: false };
+        table.trackers.insert(client.id, tracker);
+        self.count.store(table.trackers.len(), Ordering::Release);
+    }
+
+    /// Ends tracking for a client.
+    pub(crate) fn end(&self, id: u64) {
+        if !self.is_on() {
+            return;
+        }
+        let mut table = self.table.lock();
+        table.leave_prefixes(id);
+        table.trackers.remove(&id);
+        if table.trackers.is_empty() {
+            *table = Table::default();
+        }
+        self.count.store(table.trackers.len(), Ordering::Release);
+    }
+
+    /// Returns true if the client that receives the invalidations of client `id` has disconnected.
+    pub(crate) fn is_broken(&self, id: u64) -> bool {
+        self.table.lock().trackers.get(&id).is_some_and(|tracker| tracker.broken)
+    }
+
+    /// Records that client `id` has read `keys`. Must be called under their locks.
+    pub(crate) fn read(&self, id: u64, keys: Vec<Vec<u8>>) {
+        if keys.is_empty() {
+            return;
+        }
+        let mut table = self.table.lock();
+        for key in keys {
+            let readers = table.readers.entry(key).or_default();
+            if !readers.contains(&id) {
+                readers.push(id);
+            }
+        }
+        self.bound(&mut table);
+    }
+
+    /// Evicts keys beyond the limit, and notifies their readers.
+    fn bound(&self, table: &mut Table) {
+        let keys_max = self.keys_max.load(Ordering::Relaxed);
+        while keys_max != 0 && table.readers.len() > keys_max {
+            // Evict in the order of names, which reaches every key in turn.
+            let behind = (Bound::Excluded(&table.evicted), Bound::Unbounded);
+            let next = table.readers.range::<Vec<u8>, _>(behind).next().or(table.readers.first_key_value());
+            let Some(key) = next.map(|(key, _)| key.clone()) else { break };
+            table.tell_readers(&self.clients, &key, None);
+            table.evicted = key;
+        }
+    }
+
+    /// Notifies clients of the changes of a batch of client `author`. Must be called under the batch's locks: clients that the batch
+    /// unblocks read their keys later, and are notified of the next change.
+    #[inline]
+    pub(crate) fn committed(&self, plan: &Plan, author: u64) {
+        if self.is_on() {
+            self.changed(Some(author), plan.changes().filter(|change| change.modifies).map(|change| change.key));
+            if plan.exchanged() {
+                self.flushed();
+            }
+        }
+    }
+
+    /// Notifies clients that `keys` have changed. `author` is the client that changed them, if there is one.
+    pub(crate) fn changed<'k>(&self, author: Option<u64>, keys: impl Iterator<Item = &'k [u8]>) {
+        let mut keys: Vec<&[u8]> = keys.collect();
+        if keys.is_empty() {
+            return;
+        }
+        keys.sort_unstable();
+        keys.dedup();
+        let mut table = self.table.lock();
+        keys.iter().for_each(|key| table.tell_readers(&self.clients, key, author));
+        if table.prefixes.is_empty() {
+            return;
+        }
+        let listeners: Vec<(Vec<u8>, Vec<u64>)> =
+            table.prefixes.iter().map(|(prefix, ids)| (prefix.clone(), ids.clone())).collect();
+        for (prefix, ids) in listeners {
+            let first = keys.partition_point(|key| *key < &prefix[..]);
+            let fitting = keys[first..].iter().take_while(|key| key.starts_with(&prefix)).count();
+            let fitting = &keys[first..first + fitting];
+            for id in ids.iter().filter(|_| !fitting.is_empty()) {
+                table.tell(&self.clients, *id, Some(fitting), author);
+            }
+        }
+    }
+
+    /// Notifies all tracking clients that every key may have changed.
+    pub(crate) fn flushed(&self) {
+        if !self.is_on() {
+            return;
+        }
+        let mut table = self.table.lock();
+        table.readers.clear();
+        let ids: Vec<u64> = table.trackers.keys().copied().collect();
+        ids.iter().for_each(|id| table.tell(&self.clients, *id, None, None));
+    }
+
+    pub(crate) fn sizes(&self) -> Sizes {
+        let table = self.table.lock();
+        Sizes {
+            clients: table.trackers.len(),
+            keys: table.readers.len(),
+            items: table.readers.values().map(Vec::len).sum(),
+            prefixes: table.prefixes.len(),
+        }
+    }
+}
+
+impl Table {
+    fn leave_prefixes(&mut self, id: u64) {
+        self.prefixes.retain(|_, ids| {
+            ids.retain(|other| *other != id);
+            !ids.is_empty()
+        });
+    }
+
+    /// Notifies the readers of `key` of its change, and removes them from the table.
+    fn tell_readers(&mut self, clients: &Clients, key: &[u8], author: Option<u64>) {
+        for id in self.readers.remove(key).unwrap_or_default() {
+            self.tell(clients, id, Some(&[key]), author);
+        }
+    }
+
+    /// Notifies a client that `keys` have changed, or all keys.
+    fn tell(&mut self, clients: &Clients, id: u64, keys: Option<&[&[u8]]>, author: Option<u64>) {
+        let Some(tracker) = self.trackers.get_mut(&id) else { return };
+        if tracker.wishes.no_loop && author == Some(id) {
+            return;
+        }
+        let redirect = tracker.wishes.redirect;
+        if redirect == 0 {
+            return post(&tracker.client, keys, false);
+        }
+        if let Some(target) = clients.get(redirect) {
+            return post(&target, keys, true);
+        }
+        if std::mem::replace(&mut tracker.broken, true) {
+            return;
+        }
+        tracker.client.post_as(|notes| {
+            notes.tracking_broken = true;
+            let mut out = Encoder::new(notes.protocol);
+            out.push(2);
+            out.bulk(b"tracking-redir-broken");
+            out.integer(redirect as i64);
+            (notes.protocol == Protocol::Resp3).then(|| Bytes::copy_from_slice(out.bytes()))
+        });
+    }
+}
+
+/// Puts the invalidation of `keys`, or of all keys, into the outbox of `target`. A RESP2 client receives only those of other clients, as
+/// messages, and only while it is subscribed to a channel.
+fn post(target: &Client, keys: Option<&[&[u8]]>, for_others: bool) {
+    target.post_as(|notes| {
+        let mut out = Encoder::new(notes.protocol);
+        match notes.protocol {
+            Protocol::Resp3 => {
+                out.push(2);
+                out.bulk(b"invalidate");
+            }
+            Protocol::Resp2 if for_others && notes.listens() => {
+                out.array(3);
+                out.bulk(b"message");
+                out.bulk(b"__redis__:invalidate");
+            }
+            Protocol::Resp2 => return None,
+        }
+        match keys {
+            None => out.null(),
+            Some(keys) => {
+                out.array(keys.len());
+                keys.iter().for_each(|key| out.bulk(key));
+            }
+        }
+        Some(Bytes::copy_from_slice(out.bytes()))
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the messages for a client as text.
+    fn told(client: &Client) -> String {
+        let frames: Vec<u8> = client.collect().concat();
+        String::from_utf8(frames).unwrap().replace("\r\n", " ")
+    }
+
+    #[test]
+    fn the_table_is_bounded_and_each_key_that_goes_is_told() {
+        let clients = Arc::new(Clients::default());
+        let tracking = Tracking::new(clients.clone());
+        let reader = clients.register("p".into(), "l".into(), crate::env::Mono(0), 9).unwrap().client.clone();
+        reader.notes(|notes| notes.protocol = Protocol::Resp3);
+        tracking.set_keys_max(2);
+        tracking.begin(&reader, &TrackingOptions::default());
+        let key = |name: &str| name.as_bytes().to_vec();
+        tracking.read(reader.id, vec![key("a"), key("b"), key("a")]);
+        assert_eq!((tracking.sizes().keys, told(&reader)), (2, String::new()));
+        tracking.read(reader.id, vec![key("c"), key("d")]);
+        assert_eq!(told(&reader), ">2 $10 invalidate *1 $1 a >2 $10 invalidate *1 $1 b ");
+        tracking.read(reader.id, vec![key("a")]);
+        assert_eq!(told(&reader), ">2 $10 invalidate *1 $1 c ", "the others have their turn first");
+        tracking.set_keys_max(1);
+        assert_eq!((tracking.sizes().keys, told(&reader)), (1, ">2 $10 invalidate *1 $1 d ".into()), "at once");
+        tracking.set_keys_max(2);
+        tracking.read(reader.id, vec![key("d")]);
+        tracking.changed(None, [&b"d"[..], b"d", b"x"].into_iter());
+        tracking.changed(None, std::iter::once(&b"d"[..]));
+        assert_eq!(told(&reader), ">2 $10 invalidate *1 $1 d ", "once, until it is read again");
+        tracking.flushed();
+        assert_eq!((told(&reader), tracking.sizes().items), (">2 $10 invalidate _ ".into(), 0));
+        tracking.end(reader.id);
+        assert_eq!((tracking.sizes(), tracking.is_on()), (Sizes::default(), false));
+    }
+}

@@ -1,0 +1,221 @@
+//! Backups: asks all nodes for one moment of all slots, see [`cluster::moment`](crate::cluster::moment).
+//!
+//! The node that saves reads the groups that it has itself. The leaders of the others keep a snapshot for it, see `remote_keys`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use crate::base::coding::{Decoder, get_u64, put_u32, put_u64};
+use crate::cluster::moment::{MARK_TIME, MomentId};
+use crate::command::db::DatabaseSnapshot;
+use crate::env::{Env, Mono, NodeId};
+use crate::persistence::rdb::SaveOptions;
+use crate::raft::LeaderTerm;
+use crate::raft::wire::format::{FrameKind, decode_ask, encode_ask};
+use crate::server::cluster::node::Cluster;
+use crate::server::host::{HostEnv, Mutex, sleep, timeout};
+use crate::server::storage::save::View;
+
+/// The kinds of questions.
+const MARK: u8 = 5;
+const RELEASE: u8 = 7;
+const FORGET: u8 = 8;
+/// The outcome of a question that was carried out.
+const DONE: u8 = 0;
+
+const ATTEMPTS: usize = 10;
+/// The pause before another attempt. An election may be under way.
+const PAUSE: Duration = Duration::from_millis(250);
+/// How long this node may take until it has applied the moment in its groups. It gets the others from their leaders.
+const CATCH_UP_TIME: Duration = Duration::from_secs(2);
+/// The pause between two checks of that.
+const LOOK: Duration = Duration::from_millis(5);
+
+/// The node that has marked a moment in each group, and keeps its snapshot.
+type Markers = BTreeMap<usize, NodeId>;
+
+/// The moment for which this node asks.
+#[derive(Default)]
+pub(crate) struct Marks {
+    /// Its number, the time until which marks count, and the marks so far.
+    marked: Mutex<Option<(MomentId, Mono, Markers)>>,
+    was_marked: Notify,
+    was_released: Notify,
+}
+
+impl Marks {
+    fn note(&self, number: u64, node: NodeId, groups: Vec<usize>) {
+        // After that time, another group may have let its replies go (D15).
+        let counts =
+            |(id, until, _): &&mut (MomentId, Mono, Markers)| number_of(id) == number && HostEnv.now() < *until;
+        if let Some((.., marked)) = self.marked.lock().as_mut().filter(counts) {
+            marked.extend(groups.into_iter().map(|group| (group, node)));
+            self.was_marked.notify_waiters();
+        }
+    }
+
+    /// Returns the markers of the first `groups` groups, once all are marked.
+    fn all(&self, groups: usize) -> Option<Markers> {
+        let marked = self.marked.lock();
+        (0..groups).map(|group| Some((group, *marked.as_ref()?.2.get(&group)?))).collect()
+    }
+}
+
+/// Draws the number of a moment.
+fn draw() -> MomentId {
+    let mut id = Vec::new();
+    (0..2).for_each(|_| put_u64(&mut id, HostEnv.rand_u64()));
+    id.try_into().expect("16 bytes")
+}
+
+/// Returns the number of the questions about a moment.
+fn number_of(id: &MomentId) -> u64 {
+    get_u64(id, 0).expect("16 bytes")
+}
+
+pub(super) fn encode_groups(groups: &[usize]) -> Vec<u8> {
+    let mut out = Vec::new();
+    groups.iter().for_each(|group| put_u32(&mut out, *group as u32));
+    out
+}
+
+pub(super) fn decode_groups(data: &[u8]) -> Vec<usize> {
+    let mut from = Decoder::new(data);
+    std::iter::from_fn(|| from.u32()).map(|group| group as usize).collect()
+}
+
+impl Cluster {
+    /// Handles a question of another node, or its answer. Returns false if it is not understood.
+    pub(crate) fn hear_ask(self: &Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
+        let Some((number, what, data)) = decode_ask(body) else { return false };
+        match (kind, what, MomentId::try_from(data)) {
+            (FrameKind::Ask, MARK, Ok(id)) => {
+                let cluster = self.clone();
+                self.node.want_moment(id);
+                self.node.mark_moment(id, move |groups| {
+                    cluster.links.ask(from, FrameKind::Told, encode_ask(number, DONE, &encode_groups(&groups)));
+                });
+            }
+            (FrameKind::Ask, RELEASE, Ok(id)) => self.release_replies(id),
+            (FrameKind::Ask, FORGET, Ok(id)) => self.node.forget_moment(id),
+            (FrameKind::Told, DONE, _) => self.marks.note(number, from, decode_groups(data)),
+            _ => return false,
+        }
+        true
+    }
+
+    fn release_replies(&self, id: MomentId) {
+        self.node.release_replies(id);
+        self.marks.was_released.notify_waiters();
+    }
+
+    /// Waits while replies of these groups are held back.
+    pub(crate) async fn replies_may_leave(&self, leads: &[(usize, LeaderTerm)]) {
+        let held = || leads.iter().filter_map(|(group, _)| self.node.holds_replies(*group)).max();
+        while held().is_some() {
+            let released = self.marks.was_released.notified();
+            tokio::pin!(released);
+            released.as_mut().enable();
+            if let Some(until) = held() {
+                // Ignore the result: the loop looks again.
+                let _ = timeout(until.since(HostEnv.now()), released).await;
+            }
+        }
+    }
+
+    /// Checks that all connected nodes can take part in a moment.
+    ///
+    /// # Errors
+    /// One cannot. The error is the text of the reply.
+    pub(crate) fn check_moments(&self) -> Result<(), String> {
+        let members = self.links.members();
+        let older = members.others().find(|node| self.links.is_up(*node) && !self.links.takes_questions(*node));
+        older.map_or(Ok(()), |node| {
+            let node = members.node(node);
+            Err(format!("ERR {node} runs an older aikv, which has no backups of a cluster: upgrade all nodes first"))
+        })
+    }
+
+    /// Takes a view of all groups at one moment, for a file with these `options`.
+    ///
+    /// # Errors
+    /// The nodes do not agree on one, or a leader cannot be reached. The text gives the reason.
+    pub(crate) async fn moment(&self, options: SaveOptions) -> Result<View, String> {
+        let groups: Vec<usize> = (0..self.groups()).collect();
+        for _ in 0..ATTEMPTS {
+            if !self.wait_for_leaders(&groups).await {
+                let count = self.leaderless().len();
+                return Err(format!("{count} of {} groups of slots have no leader", groups.len()));
+            }
+            let (id, began) = (draw(), HostEnv.now());
+            self.node.want_moment(id);
+            let markers = self.mark(id).await;
+            self.ask_others(RELEASE, id);
+            self.release_replies(id);
+            let mut view = None;
+            if let Some(markers) = markers {
+                let held = HostEnv.now().since(began).as_secs_f64() * 1000.0;
+                tracing::info!("all groups of slots have a common moment: replies were held for {held:.1} ms");
+                view = Some(self.view(id, markers, options).await);
+            }
+            self.ask_others(FORGET, id);
+            self.node.forget_moment(id);
+            match view {
+                Some(view) => return view,
+                None => sleep(PAUSE).await,
+            }
+        }
+        Err(format!("the nodes did not agree on a moment within {} ms", MARK_TIME.as_millis()))
+    }
+
+    fn ask_others(&self, kind: u8, id: MomentId) {
+        let ask = |node| self.links.ask(node, FrameKind::Ask, encode_ask(number_of(&id), kind, &id));
+        self.links.members().others().for_each(ask);
+    }
+
+    /// Asks all leaders to mark a moment. Returns them, if all groups were marked in time.
+    async fn mark(&self, id: MomentId) -> Option<Markers> {
+        let (marks, own) = (self.marks.clone(), self.number);
+        *marks.marked.lock() = Some((id, HostEnv.now().after(MARK_TIME), Markers::new()));
+        self.ask_others(MARK, id);
+        self.node.mark_moment(id, move |groups| marks.note(number_of(&id), own, groups));
+        let all = async {
+            loop {
+                let marked = self.marks.was_marked.notified();
+                if let Some(markers) = self.marks.all(self.groups()) {
+                    return markers;
+                }
+                marked.await;
+            }
+        };
+        timeout(MARK_TIME, all).await.ok()
+    }
+
+    /// Collects the snapshots of a moment: from this node's replicas, and else from the nodes that have marked it.
+    async fn view(&self, id: MomentId, mut missing: Markers, options: SaveOptions) -> Result<View, String> {
+        // The roster's group has the libraries of functions.
+        let mut stores = vec![self.node.store(self.roster_group()).applied_data()];
+        let until = HostEnv.now().after(CATCH_UP_TIME);
+        loop {
+            missing.retain(|group, _| self.node.take_moment(id, *group).map(|store| stores.push(store)).is_none());
+            if HostEnv.now() >= until || !missing.keys().any(|group| self.has_replica(*group)) {
+                break;
+            }
+            sleep(LOOK).await;
+        }
+        let now_ms = self.now_ms();
+        let moments = stores.into_iter().map(|store| DatabaseSnapshot::of(store, now_ms));
+        let moments = moments.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+        let mut view = View { moments, remote: Vec::new() };
+        for node in self.links.members().all() {
+            let groups: Vec<usize> = missing.extract_if(.., |_, marker| *marker == node).map(|(at, _)| at).collect();
+            if !groups.is_empty() {
+                view.remote.push(Box::new(self.ask_for_keys(node, id, &groups, options).await?));
+            }
+        }
+        if missing.is_empty() { Ok(view) } else { Err("a node has left the cluster meanwhile: save again".to_owned()) }
+    }
+}

@@ -1,0 +1,127 @@
+//! Keys for a backup from groups that the saving node has no replica of.
+//!
+//! ```text
+//! the node that saves   asks each leader for its groups -> gets the summaries -> writes its own keys -> appends those of each leader
+//! a leader              takes its snapshots of the moment -> a thread encodes their keys, as fast as the other node reads them
+//! ```
+//!
+//! The snapshots live as long as the connection. If that breaks, the backup fails, and the file from before stays.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use super::cut::{decode_groups, encode_groups};
+use crate::base::{Error, Result};
+use crate::cluster::moment::MomentId;
+use crate::command::db::DatabaseSnapshot;
+use crate::command::dump::{KeySummary, RemoteKeys, encode_keys};
+use crate::command::store::Store;
+use crate::env::{Env, NodeId};
+use crate::persistence::rdb::SaveOptions;
+use crate::raft::wire::request::format::{KeysReply, Outcome, RequestKind};
+use crate::server::cluster::bus::request::Requester;
+use crate::server::cluster::node::Cluster;
+use crate::server::host::{Host, HostEnv, Runtime};
+
+/// The most bytes of keys in one reply.
+const PART_BYTES: usize = 1 << 20;
+
+/// The keys that another node sends.
+pub(super) struct NodeKeys {
+    address: String,
+    summary: KeySummary,
+    requester: Requester,
+    runtime: Host,
+}
+
+/// Returns the bytes of a reply of the node at `address`, or the reason why there are none.
+fn bytes_of(reply: std::io::Result<Outcome>, address: &str) -> Result<bytes::Bytes, String> {
+    let why = match reply {
+        Ok(Outcome::Done(bytes)) => return Ok(bytes),
+        Ok(Outcome::Refused(why)) => why,
+        Ok(Outcome::Elsewhere(_)) => "it does not know this node yet".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(format!("{address} has stopped sending its keys: {why}"))
+}
+
+impl RemoteKeys for NodeKeys {
+    fn summary(&self) -> KeySummary {
+        self.summary
+    }
+
+    fn read(&mut self, out: &mut Vec<u8>) -> Result<Option<u64>> {
+        let reply = self.runtime.block_on(self.requester.reply());
+        match KeysReply::decode(&bytes_of(reply, &self.address).map_err(Error::timed_out)?) {
+            Some(KeysReply::Part(bytes)) => out.extend_from_slice(bytes),
+            Some(KeysReply::End(keys)) => return Ok(Some(keys)),
+            _ => return Err(Error::invalid_argument(format_args!("{} sends unknown replies", self.address))),
+        }
+        Ok(None)
+    }
+}
+
+impl Cluster {
+    /// Asks `node` for the keys of `groups` at a moment.
+    pub(super) async fn ask_for_keys(
+        &self,
+        node: NodeId,
+        id: MomentId,
+        groups: &[usize],
+        options: SaveOptions,
+    ) -> Result<NodeKeys, String> {
+        let address = self.links.members().node(node).to_string();
+        let request = [&id[..], &[options.compresses.into()], &encode_groups(groups)].concat();
+        let connected = self.links.requester(node).await;
+        let mut requester = connected.map_err(|error| format!("cannot reach {address} for its keys: {error}"))?;
+        let first = bytes_of(requester.ask(RequestKind::Keys, &request).await, &address)?;
+        let Some(KeysReply::Summary(keys, expires, expires_fields)) = KeysReply::decode(&first) else {
+            return Err(format!("{address} sends unknown replies"));
+        };
+        let summary = KeySummary { keys, expires, expires_fields };
+        Ok(NodeKeys { address, summary, requester, runtime: Host::current() })
+    }
+
+    /// Answers a request for keys.
+    pub(crate) async fn send_keys(&self, request: &[u8], to: mpsc::Sender<Outcome>) {
+        let taken = request.split_first_chunk().and_then(|(id, rest): (&MomentId, _)| {
+            let (compresses, groups) = rest.split_first()?;
+            let stores = decode_groups(groups).into_iter().map(|group| self.node.take_moment(*id, group));
+            Some((stores.collect::<Option<Vec<_>>>()?, *compresses == 1))
+        });
+        let (now_ms, replies, runtime) = (self.now_ms(), to.clone(), Host::current());
+        let reply = move |outcome| runtime.block_on(replies.send(outcome)).map_err(|_| Error::closed());
+        let started = taken.ok_or("it no longer has the moment".to_owned()).and_then(|(stores, compresses)| {
+            let send = move || {
+                let options = SaveOptions { compresses, ..SaveOptions::default() };
+                if let Err(error) = encode(stores, now_ms, options, reply.clone()) {
+                    // Ignore the result: the other node may be gone.
+                    let _ = reply(Outcome::Refused(error.to_string()));
+                }
+            };
+            HostEnv.spawn("aikv-save-keys", send).map_err(|error| format!("it cannot start a thread: {error}"))
+        });
+        if let Some(why) = started.err() {
+            let _ = to.send(Outcome::Refused(why)).await;
+        }
+    }
+}
+
+/// Sends the summary and the keys of `stores`. Blocks while the other node does not read.
+fn encode(
+    stores: Vec<Arc<dyn Store>>,
+    now_ms: u64,
+    options: SaveOptions,
+    reply: impl Fn(Outcome) -> Result<()> + Clone + Send + 'static,
+) -> Result<()> {
+    let send = move |keys: KeysReply<'_>| reply(Outcome::Done(keys.encode().into()));
+    let moments = stores.into_iter().map(|store| DatabaseSnapshot::of(store, now_ms)).collect::<Result<Vec<_>>>()?;
+    let KeySummary { keys, expires, expires_fields } = KeySummary::of(&moments)?;
+    send(KeysReply::Summary(keys, expires, expires_fields))?;
+    let send_part = send.clone();
+    let send_bytes = move |bytes: &[u8]| bytes.chunks(PART_BYTES).try_for_each(|part| send_part(KeysReply::Part(part)));
+    let (last, keys) = encode_keys::<HostEnv>(&moments, options, Box::new(send_bytes.clone()))?;
+    send_bytes(&last)?;
+    send(KeysReply::End(keys))
+}

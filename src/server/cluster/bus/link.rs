@@ -1,0 +1,850 @@
+//! [`Links`]: the connections between nodes, one each way, over TCP.
+//!
+//! Each node connects to every other one and sends. It receives on the connections that the others make. Both sides first send a HELLO,
+//! so that nodes with different lists never talk, and a node that has lost its log is refused: see `handshake`. Each connection has a task.
+//! [`Net::send`] only puts a message into the outbox of its receiver.
+//!
+//! **Silence** is the only sign that a peer has lost power or the network is broken. So both ends send a keep-alive, a message without
+//! content, every [`BEAT`]. An end that receives nothing for two seconds closes the connection. The accepting end sends its STATUS
+//! instead, to nodes that understand it. A refused connection shows that a process has ended, so its groups need not wait for a timeout.
+//!
+//! **Gossip** in each STATUS names the leaders and the addresses that the sender reaches. So a node knows them behind a broken link too.
+//!
+//! `tests/front/links` runs three nodes on a simulated network. The links see it only as a [`Network`].
+//!
+//! **News** are messages that clients publish, for listeners at other nodes. They are sent when no Raft message waits, at most once, and
+//! only to nodes that understand them.
+//!
+//! **Connections of clients** for the leader begin as the others do, and then carry the client's bytes: see `forward`. Connections for
+//! requests are in `request`.
+//!
+//! **The nodes change** while the links run, see [`Links::change_members`]. A node that is gone is told so, and ends.
+//!
+//! **Limits:** while [`OUTBOX_BYTES_MAX`] wait for a node, further messages to it are dropped, and Raft repeats them. A message is as long
+//! as an entry at most. The memory for it grows as its bytes arrive.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf, join, split};
+use tokio::sync::Notify;
+
+use super::clock::{Clocks, Reading};
+use super::frame::{HELLO_TIME, Meter, Outbox, frame, read_frame, read_hello, write_frame};
+use super::peer_ids::PeerIdentities;
+use super::request::serve_requests;
+use super::transport::{Guard, Wire, broken, reason};
+use crate::env::{Env, Net, NodeId, RwLock};
+use crate::raft::GroupId;
+use crate::raft::wire::format::{
+    BODY_BYTES_MAX, FrameKind, LedGroup, PassedClient, Purpose, Status, decode_news, encode_news,
+};
+use crate::raft::wire::gossip::format::{Gossip, GroupView};
+use crate::raft::wire::request::format::Outcome;
+use crate::runtime::Network;
+use crate::server::cluster::node::Cluster;
+use crate::server::cluster::node_list::{ListedNode, Members};
+use crate::server::host::{HostEnv, Instant, Mutex, Task, sleep, timeout, timeout_at};
+
+/// The most bytes that wait for a node.
+const OUTBOX_BYTES_MAX: usize = 16 << 20;
+/// The most bytes of news that wait for a node.
+const NEWS_BYTES_MAX: usize = 8 << 20;
+/// The first version that has news.
+const SPEAKS_NEWS: u32 = 2;
+/// The first version that has STATUS, and connections for clients.
+pub(super) const SPEAKS_STATUS: u32 = 3;
+/// The first version that has questions.
+const SPEAKS_ASK: u32 = 4;
+/// The first version that has requests, and a roster.
+pub(crate) const SPEAKS_REQUESTS: u32 = 5;
+/// The first version that has gossip and leases.
+pub(crate) const SPEAKS_GOSSIP: u32 = 6;
+/// How long a starting node waits for the hello of all others. One of them may know that its directory is an older copy.
+const GREETING_TIME: Duration = Duration::from_secs(1);
+/// The pause between attempts to connect, at first and at most.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How long a name may take to be looked up. The first of several name servers may be down.
+const LOOK_UP_TIME: Duration = Duration::from_secs(15);
+/// How long a node must be out of reach before the reports of others about it count. By then they have noticed its death too.
+const HEARSAY_TIME: Duration = Duration::from_secs(1);
+/// The longest wait for the tasks to end.
+const CLOSE_TIME: Duration = Duration::from_secs(5);
+/// The interval of keep-alives on an idle connection.
+const BEAT: Duration = Duration::from_millis(500);
+/// The longest STATUS or CLIENT.
+const STATUS_BYTES_MAX: usize = 16 << 10;
+
+/// The connections of a node to all others on its list.
+///
+/// [`Net::send`] never waits. Messages sent without a connection are lost, and so may be those sent before one broke. Each message arrives
+/// whole and in the order of its connection. It comes from the node that it names, and that node still has its data. A peer that is silent
+/// for two seconds counts as gone, and the links connect to it again.
+pub struct Links {
+    members: RwLock<HostEnv, Arc<Members>>,
+    peers: RwLock<HostEnv, BTreeMap<NodeId, Arc<Peer>>>,
+    /// Wakes the task that connects to new nodes.
+    members_changed: Notify,
+    /// The number of the cluster, 0 without a roster.
+    cluster: AtomicU64,
+    dismissal: OnceLock<Dismissal>,
+    /// The node that the links belong to.
+    owner: OnceLock<Weak<Cluster>>,
+    /// The running tasks; `None` once the links are closed.
+    tasks: Mutex<Option<Vec<Task>>>,
+    /// Set once the node's own log is open.
+    known: OnceLock<PeerIdentities>,
+    /// The warnings logged so far.
+    told: Mutex<BTreeSet<String>>,
+    /// The nodes that have sent their hello since the start, and the time until which this one waits for the others.
+    greeted: Mutex<BTreeSet<NodeId>>,
+    /// Wakes its waiters in order, so that a simulated run repeats.
+    was_greeted: Notify,
+    greeting_ends: OnceLock<Instant>,
+    /// Another node has met a later state of this one's directory.
+    pub(super) is_outdated: AtomicBool,
+    news: OnceLock<Box<Hear>>,
+    asked: OnceLock<Box<HearAsk>>,
+    pub(super) guard: Guard,
+    pub(crate) clocks: Clocks,
+    /// The state that this node tells others.
+    own: Mutex<(Status, Gossip)>,
+    /// Sends it at once, since other nodes wait for it.
+    own_changed: Notify,
+    clients: OnceLock<Box<Admit>>,
+    /// Count Raft messages, questions and news, without keep-alives.
+    pub(crate) sent: Meter,
+    pub(crate) received: Meter,
+}
+
+/// The word that this node does not belong to the cluster any more.
+pub(crate) struct Dismissal {
+    /// The text for the operator.
+    pub(crate) why: String,
+    /// Whether the node was let go while it ran. Otherwise it was started with a directory that is out of date.
+    pub(crate) is_orderly: bool,
+}
+
+/// Receives the channel and the message of news.
+type Hear = dyn Fn(&[u8], &[u8]) + Send + Sync;
+/// Receives a question or an answer of a node, and returns whether it was understood.
+type HearAsk = dyn Fn(NodeId, FrameKind, &[u8]) -> bool + Send + Sync;
+/// Returns the function that serves a client whose connection another node passes on, or `None` if this node does not lead.
+type Admit = dyn Fn(NodeId, PassedClient) -> Option<Box<dyn FnOnce(Wire) + Send>> + Send + Sync;
+
+/// The connection to another node.
+#[derive(Default)]
+struct Peer {
+    outbox: Mutex<Outbox>,
+    filled: Notify,
+    pub(crate) connected: AtomicBool,
+    /// The version of the messages that the node understands.
+    speaks: AtomicU32,
+    pub(crate) since_ms: AtomicU64,
+    /// Its last report.
+    status: Mutex<Option<Status>>,
+    /// Ends the connection, since the node is gone.
+    is_gone: Notify,
+    /// The gossip of its last report on the present connection, and the time of that report.
+    gossip: Mutex<Option<(Gossip, Instant)>>,
+    /// The time at which the last connection broke.
+    lost_at: Mutex<Option<Instant>>,
+    /// Ends the pause before the next attempt to connect.
+    retry: Notify,
+    /// A task keeps the connection.
+    has_task: AtomicBool,
+}
+
+impl Peer {
+    /// Sends the messages in the outbox, and keep-alives while it is empty, until the connection breaks.
+    async fn write_to(&self, writer: &mut (impl AsyncWriteExt + Unpin), sent: &Meter) -> io::Result<()> {
+        loop {
+            let (news, messages) = {
+                let mut outbox = self.outbox.lock();
+                (outbox.take_news(), std::mem::take(&mut outbox.messages))
+            };
+            let is_idle = messages.is_empty() && news.is_empty();
+            for news in news {
+                write_frame(writer, FrameKind::News, &news).await?;
+                sent.count(&news);
+            }
+            for (kind, message) in messages {
+                write_frame(writer, kind, &message).await?;
+                sent.count(&message);
+                self.outbox.lock().bytes -= message.len();
+            }
+            writer.flush().await?;
+            if is_idle && timeout(BEAT, self.filled.notified()).await.is_err() {
+                write_frame(writer, FrameKind::Raft, &[]).await?;
+            }
+        }
+    }
+}
+
+impl Net for Links {
+    fn send(&self, to: NodeId, message: Bytes) {
+        self.post(to, FrameKind::Raft, message);
+    }
+}
+
+impl Links {
+    /// Puts a message into the outbox of a node.
+    fn post(&self, to: NodeId, kind: FrameKind, message: Bytes) {
+        let Some(peer) = self.peer(to) else { return };
+        let mut outbox = peer.outbox.lock();
+        let is_there = peer.connected.load(Ordering::Relaxed) && !self.is_outdated();
+        if is_there && outbox.bytes < OUTBOX_BYTES_MAX {
+            outbox.bytes += message.len();
+            outbox.messages.push_back((kind, message));
+            peer.filled.notify_one();
+        }
+    }
+
+    /// Sends a question to a node, or an answer. It may get lost.
+    pub(crate) fn ask(&self, to: NodeId, kind: FrameKind, body: Vec<u8>) {
+        if self.takes_questions(to) {
+            self.post(to, kind, body.into());
+        }
+    }
+
+    /// Returns whether `node` understands questions.
+    pub(crate) fn takes_questions(&self, node: NodeId) -> bool {
+        self.speaks(node) >= SPEAKS_ASK
+    }
+
+    /// Sets the receiver of questions and answers. It returns whether it has understood one. Call it before [`start`](Self::start).
+    pub(crate) fn on_ask(&self, hear: impl Fn(NodeId, FrameKind, &[u8]) -> bool + Send + Sync + 'static) {
+        assert!(self.asked.set(Box::new(hear)).is_ok(), "one hears them");
+    }
+
+    /// Creates the links of a node to the others on its list; [`start`](Self::start) connects them.
+    pub fn new(members: Members) -> Arc<Links> {
+        Links::guarded(members, Guard::default())
+    }
+
+    /// As [`new`](Self::new), for nodes that prove a secret to each other.
+    pub(crate) fn guarded(members: Members, guard: Guard) -> Arc<Links> {
+        let peers = members.others().map(|node| (node, Arc::default())).collect();
+        Arc::new(Links {
+            members: RwLock::<HostEnv, _>::new(Arc::new(members)),
+            peers: RwLock::<HostEnv, _>::new(peers),
+            members_changed: Notify::new(),
+            cluster: AtomicU64::new(0),
+            dismissal: OnceLock::new(),
+            owner: OnceLock::new(),
+            tasks: Mutex::new(Some(Vec::new())),
+            known: OnceLock::new(),
+            told: Mutex::default(),
+            greeted: Mutex::default(),
+            was_greeted: Notify::new(),
+            greeting_ends: OnceLock::new(),
+            is_outdated: AtomicBool::new(false),
+            news: OnceLock::new(),
+            asked: OnceLock::new(),
+            guard,
+            clocks: Clocks::new(Reading::now()),
+            own: Mutex::default(),
+            own_changed: Notify::new(),
+            clients: OnceLock::new(),
+            sent: Meter::default(),
+            received: Meter::default(),
+        })
+    }
+
+    /// Returns whether this node's directory is an older copy: another node has met a later state of it. Then nothing is sent any more.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.is_outdated.load(Ordering::Acquire)
+    }
+
+    /// Returns why the cluster has let this node go, if it has.
+    pub(crate) fn dismissal(&self) -> Option<&Dismissal> {
+        self.dismissal.get()
+    }
+
+    /// Returns the nodes of the cluster.
+    pub(crate) fn members(&self) -> Arc<Members> {
+        self.members.read().clone()
+    }
+
+    /// Returns the number of the cluster; 0 if it has no roster yet.
+    pub(crate) fn cluster(&self) -> u64 {
+        self.cluster.load(Ordering::Relaxed)
+    }
+
+    /// Records the number of the cluster.
+    pub(crate) fn set_cluster(&self, cluster: u64) {
+        self.cluster.store(cluster, Ordering::Relaxed);
+    }
+
+    /// Replaces the nodes of the cluster. The links connect to these, and no longer to others.
+    pub(crate) fn change_members(&self, change: impl FnOnce(&Members) -> Members) {
+        let mut members = self.members.write();
+        *members = Arc::new(change(&members));
+        let mut peers = self.peers.write();
+        peers.extract_if(.., |node, _| !members.has(*node)).for_each(|(_, peer)| peer.is_gone.notify_one());
+        for node in members.others() {
+            peers.entry(node).or_default();
+        }
+        self.members_changed.notify_one();
+    }
+
+    /// Records where a node listens now.
+    pub(super) fn relocate(&self, node: NodeId, address: ListedNode) {
+        let has_moved = |members: &Members| members.has(node) && *members.node(node) != address;
+        if has_moved(&self.members()) {
+            tracing::info!("node {node} is at {address} now");
+            self.change_members(
+                |now| if has_moved(now) { now.with_address(node, address.clone()) } else { now.clone() },
+            );
+            self.retry(node);
+        }
+    }
+
+    /// Connects to a node without further pause, unless there is a connection.
+    fn retry(&self, node: NodeId) {
+        self.peer(node).filter(|_| !self.is_up(node)).iter().for_each(|peer| peer.retry.notify_one());
+    }
+
+    /// Sets the node that answers requests, and hears of other nodes that have ended. Call it before [`start`](Self::start).
+    pub(crate) fn belong_to(&self, cluster: &Arc<Cluster>) {
+        assert!(self.owner.set(Arc::downgrade(cluster)).is_ok(), "links have one node");
+    }
+
+    pub(super) fn owner(&self) -> Option<Arc<Cluster>> {
+        self.owner.get()?.upgrade()
+    }
+
+    /// Starts a task that ends when the links are [closed](Self::close).
+    pub(crate) fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        if let Some(tasks) = &mut *self.tasks.lock() {
+            tasks.retain(|task| !task.is_finished());
+            tasks.push(Task::spawn(name, task));
+        }
+    }
+
+    /// Ends all tasks and connections. A task that outlived the runtime would panic at its next timer.
+    pub(crate) async fn close(&self) {
+        let (tasks, until) = (self.tasks.lock().take().unwrap_or_default(), Instant::now() + CLOSE_TIME);
+        tasks.iter().for_each(Task::abort);
+        while !tasks.iter().all(Task::is_finished) && Instant::now() < until {
+            sleep(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Sets the receiver of news from other nodes. Call it before [`start`](Self::start).
+    pub(crate) fn on_news(&self, hear: impl Fn(&[u8], &[u8]) + Send + Sync + 'static) {
+        assert!(self.news.set(Box::new(hear)).is_ok(), "one hears them");
+    }
+
+    /// Sets who serves clients whose connections other nodes pass on. Call it before [`start`](Self::start).
+    pub(crate) fn on_client(
+        &self,
+        admit: impl Fn(NodeId, PassedClient) -> Option<Box<dyn FnOnce(Wire) + Send>> + Send + Sync + 'static,
+    ) {
+        assert!(self.clients.set(Box::new(admit)).is_ok(), "one serves them");
+    }
+
+    /// Sets the state that other nodes learn from this one. `now` is called under a lock, so that no older state replaces a newer one.
+    pub(crate) fn announce(&self, now: impl FnOnce() -> (Status, Gossip)) {
+        let mut own = self.own.lock();
+        let before = std::mem::replace(&mut *own, now());
+        if (before.0.roster, &before.0.leads, &before.1) != (own.0.roster, &own.0.leads, &own.1) {
+            self.own_changed.notify_waiters();
+        }
+    }
+
+    /// Returns the first value that `find` takes from the gossip of a connected node.
+    fn find_in_gossip<T>(&self, find: impl Fn(NodeId, &Gossip) -> Option<T>) -> Option<T> {
+        self.peers.read().iter().find_map(|(node, peer)| find(*node, &peer.gossip.lock().as_ref()?.0))
+    }
+
+    /// Returns a group as a connected node sees it.
+    pub(crate) fn view_of(&self, node: NodeId, group: GroupId) -> Option<GroupView> {
+        self.peer(node)?.gossip.lock().as_ref()?.0.groups.get(&group).cloned()
+    }
+
+    /// Returns a connected node that reaches the leader of `group` in `term_min` or later, and that leader, which this node does not reach.
+    pub(crate) fn detour_to_leader(&self, group: GroupId, term_min: u64) -> Option<(NodeId, NodeId)> {
+        let way = |node, gossip: &Gossip| {
+            Some((node, gossip.groups.get(&group).filter(|view| view.term >= term_min)?.leader))
+        };
+        self.find_in_gossip(way).filter(|(_, leader)| self.is_out_of_reach(*leader))
+    }
+
+    /// Returns whether only other nodes reach `node`.
+    pub(crate) fn is_behind_broken_link(&self, node: NodeId) -> bool {
+        self.is_out_of_reach(node) && self.find_in_gossip(|_, gossip| gossip.addresses.get(&node).map(drop)).is_some()
+    }
+
+    fn is_out_of_reach(&self, node: NodeId) -> bool {
+        let is_long = |peer: Arc<Peer>| peer.lost_at.lock().is_none_or(|at| at.elapsed() >= HEARSAY_TIME);
+        !self.is_up(node) && self.peer(node).is_some_and(is_long)
+    }
+
+    /// Returns whether a connected node has sent a report after `time`.
+    pub(crate) fn has_reported_since(&self, node: NodeId, time: Instant) -> bool {
+        self.peer(node).is_some_and(|peer| peer.gossip.lock().as_ref().is_some_and(|(_, at)| *at > time))
+    }
+
+    /// Returns the connected node that reports to lead `group`, in the latest term.
+    pub(crate) fn reported_leader(&self, group: GroupId) -> Option<NodeId> {
+        let term = |peer: &Peer| Some(peer.status.lock().as_ref()?.leads.iter().find(|led| led.group == group)?.term);
+        let peers = self.peers.read();
+        let connected = peers.iter().filter(|(_, peer)| peer.connected.load(Ordering::Acquire));
+        connected.filter_map(|(node, peer)| Some((term(peer)?, *node))).max().map(|(_, node)| node)
+    }
+
+    /// Returns the last report of a node; `None` if it has sent none.
+    pub(crate) fn status(&self, node: NodeId) -> Option<Status> {
+        self.peer(node)?.status.lock().clone()
+    }
+
+    /// Sends news to all connected nodes that understand them.
+    pub(crate) fn spread(&self, channel: &[u8], message: &[u8]) {
+        let mut encoded = None;
+        for peer in self.peers.read().values() {
+            let is_there = peer.connected.load(Ordering::Acquire);
+            if !is_there || peer.speaks.load(Ordering::Relaxed) < SPEAKS_NEWS {
+                continue;
+            }
+            let news: &Bytes = encoded.get_or_insert_with(|| encode_news(channel, message).into());
+            let mut outbox = peer.outbox.lock();
+            if news.len() <= BODY_BYTES_MAX && outbox.news_bytes < NEWS_BYTES_MAX {
+                outbox.news_bytes += news.len();
+                outbox.news.push_back(news.clone());
+                peer.filled.notify_one();
+            }
+        }
+    }
+
+    fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
+        self.peers.read().get(&node).cloned()
+    }
+
+    /// Returns whether there is a connection to `node`.
+    pub fn is_up(&self, node: NodeId) -> bool {
+        self.peers.read().get(&node).is_some_and(|peer| peer.connected.load(Ordering::Acquire))
+    }
+
+    /// Returns when the connection to a node was made, in milliseconds since 1970.
+    pub(crate) fn since_ms(&self, node: NodeId) -> u64 {
+        self.peer(node).map_or(0, |peer| peer.since_ms.load(Ordering::Relaxed))
+    }
+
+    /// Connects to all other nodes, and again whenever a connection breaks. `known` has the identities of their logs. `receive` gets each
+    /// message, and returns whether it was valid. `changed` is called when a connection opens or closes, or a node reports other
+    /// leaderships. Call this in a tokio runtime; the
+    /// links end with it.
+    ///
+    /// # Panics
+    /// The links have started before.
+    pub fn start<N: Network>(
+        self: &Arc<Self>,
+        network: N,
+        known: PeerIdentities,
+        receive: impl Fn(&[u8]) -> bool + Clone + Send + Sync + 'static,
+        changed: impl Fn() + Clone + Send + Sync + 'static,
+    ) {
+        assert!(self.known.set(known).is_ok(), "links start once");
+        let _ = self.greeting_ends.set(Instant::now() + GREETING_TIME);
+        let network = Arc::new(network);
+        self.spawn("connect", self.clone().connect_to_all(network.clone(), changed));
+        let links = self.clone();
+        self.spawn("accept", async move {
+            loop {
+                match network.accept().await {
+                    Ok((stream, peer)) => {
+                        network.prepare(&stream, Duration::ZERO);
+                        let ends = (peer, network.address_of(&stream).ok());
+                        links.spawn("link", links.clone().listen_to(Box::new(stream), ends, receive.clone()));
+                    }
+                    Err(_) => sleep(PAUSE_MIN).await,
+                }
+            }
+        });
+    }
+
+    pub(super) fn known(&self) -> &PeerIdentities {
+        self.known.get().expect("links have started")
+    }
+
+    /// Connects to each node of the cluster, and to those that join it later.
+    async fn connect_to_all<N: Network>(
+        self: Arc<Self>,
+        network: Arc<N>,
+        changed: impl Fn() + Clone + Send + Sync + 'static,
+    ) {
+        loop {
+            let peers = self.peers.read().clone();
+            for (node, peer) in peers.into_iter().filter(|(_, peer)| !peer.has_task.swap(true, Ordering::Relaxed)) {
+                self.spawn("link", self.clone().keep_connected(network.clone(), (node, peer), changed.clone()));
+            }
+            self.members_changed.notified().await;
+        }
+    }
+
+    /// Records that a node has sent its hello.
+    pub(super) fn note_greeted(&self, node: NodeId) {
+        if self.greeted.lock().insert(node) {
+            self.was_greeted.notify_waiters();
+        }
+    }
+
+    /// Waits until all other nodes have sent their hello, or the time is over.
+    async fn hear_all(&self) {
+        let until = *self.greeting_ends.get().expect("links have started");
+        let all = async {
+            loop {
+                let greeted = self.was_greeted.notified();
+                if self.greeted.lock().len() >= self.members().len() - 1 {
+                    return;
+                }
+                greeted.await;
+            }
+        };
+        // Ignore the result: a node that is down sends no hello.
+        let _ = timeout_at(until, all).await;
+    }
+
+    /// Connects to a node again and again, until it is gone.
+    async fn keep_connected<N: Network>(
+        self: Arc<Self>,
+        network: Arc<N>,
+        (node, peer): (NodeId, Arc<Peer>),
+        changed: impl Fn(),
+    ) {
+        let mut pause = PAUSE_MIN;
+        while self.peer(node).is_some_and(|now| Arc::ptr_eq(&now, &peer)) {
+            let began = Instant::now();
+            let result = tokio::select! {
+                biased;
+                () = peer.is_gone.notified() => Ok(()),
+                result = self.talk_to(&*network, node, &peer, &changed) => result,
+            };
+            if peer.connected.load(Ordering::Acquire) {
+                *peer.lost_at.lock() = Some(Instant::now());
+                peer.connected.store(false, Ordering::Release);
+                *peer.outbox.lock() = Outbox::default();
+                peer.status.lock().iter_mut().for_each(|status| status.leads.clear());
+                *peer.gossip.lock() = None;
+                self.clocks.forget(node);
+                // The next attempt shows whether the process has ended.
+                pause = if began.elapsed() > PAUSE_MAX { Duration::ZERO } else { PAUSE_MIN };
+                changed();
+            }
+            if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+                self.owner().iter().for_each(|cluster| cluster.node.node_ended(node));
+            }
+            let members = self.members();
+            if members.has(node) {
+                self.tell(result, format!("cannot talk to the node at {}", members.node(node)));
+            }
+            // Ignore the result: either is a reason to try again.
+            let _ = timeout(pause, peer.retry.notified()).await;
+            pause = (pause * 2).clamp(PAUSE_MIN / 2, PAUSE_MAX);
+        }
+    }
+
+    /// Connects to a node, and proves the common secret. Returns the address that has answered too.
+    pub(super) async fn connect<N: Network>(&self, network: &N, node: NodeId) -> io::Result<(Wire, IpAddr)> {
+        let members = self.members();
+        if !members.has(node) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        connect(network, &self.guard, members.node(node)).await
+    }
+
+    /// Logs why a peer was refused.
+    fn tell(&self, result: io::Result<()>, what: String) {
+        if let Err(error) = result
+            && let Some(reason) = reason(&error)
+        {
+            self.warn(format!("{what}: {reason}"));
+        }
+    }
+
+    /// Logs a warning, unless the same text was logged before.
+    pub(crate) fn warn(&self, text: String) {
+        if self.told.lock().insert(text.clone()) {
+            tracing::warn!("{text}");
+        }
+    }
+
+    /// Connects, and sends the hello and then messages until the connection breaks.
+    async fn talk_to<N: Network>(&self, network: &N, node: NodeId, peer: &Peer, changed: &impl Fn()) -> io::Result<()> {
+        let (wire, ip) = self.connect(network, node).await?;
+        let (reader, writer) = split(wire);
+        let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::with_capacity(64 << 10, writer));
+        write_frame(&mut writer, FrameKind::Hello, &self.handshake(node, Purpose::Raft).encode()).await?;
+        writer.flush().await?;
+        let answer = read_hello(&mut reader).await?;
+        if answer.greeting.cluster != 0 {
+            // The list of this node may differ from that of the first nodes.
+            self.members().address(node).iter().for_each(|address| self.has_met_cluster(address));
+        }
+        if self.check(&answer, ip)? != node {
+            return Err(broken("another node listens there"));
+        }
+        self.hear_all().await;
+        peer.speaks.store(answer.greeting.speaks, Ordering::Relaxed);
+        peer.since_ms.store(clock_ms(), Ordering::Relaxed);
+        peer.connected.store(true, Ordering::Release);
+        changed();
+        tokio::select! {
+            biased;
+            end = self.hear_status(node, peer, &mut reader, changed) => end,
+            end = peer.write_to(&mut writer, &self.sent) => end,
+        }
+    }
+
+    /// Receives the reports of another node until the connection breaks. It sends messages on its own connection only.
+    async fn hear_status(
+        &self,
+        node: NodeId,
+        peer: &Peer,
+        reader: &mut BufReader<ReadHalf<Wire>>,
+        changed: &impl Fn(),
+    ) -> io::Result<()> {
+        let (mut body, mut has_reported) = (Vec::new(), false);
+        loop {
+            body.clear();
+            match read_frame(reader, &mut body, STATUS_BYTES_MAX).await? {
+                FrameKind::Raft if body.is_empty() => {}
+                FrameKind::Status => {
+                    let report = Gossip::decode(&body).ok_or_else(|| broken("a report that is not understood"))?;
+                    has_reported = true;
+                    if self.note_report(node, peer, report) {
+                        changed();
+                    }
+                }
+                FrameKind::Reply if let Some(Outcome::Refused(why)) = Outcome::decode(&body) => {
+                    self.members().address(node).iter().for_each(|address| self.has_met_cluster(address));
+                    let _ = self.dismissal.set(Dismissal { why, is_orderly: has_reported });
+                    changed();
+                }
+                _ => return Err(broken("a message that is not understood")),
+            }
+        }
+    }
+
+    /// Records the report of a node. Returns whether it names other leaders than the last one.
+    fn note_report(&self, node: NodeId, peer: &Peer, (status, gossip): (Status, Gossip)) -> bool {
+        if let Some(warning) = self.clocks.note(node, status.clock_ms, gossip.time_ms, Reading::now()) {
+            tracing::warn!("{warning}");
+        }
+        let members = self.members();
+        if status.roster != 0 {
+            members.address(node).iter().for_each(|address| self.has_met_cluster(address));
+        }
+        for (other, address) in
+            gossip.addresses.iter().filter(|(other, _)| **other != members.own && !self.is_up(**other))
+        {
+            ListedNode::parse(address).into_iter().for_each(|address| self.relocate(*other, address));
+        }
+        let terms = |leads: &[LedGroup]| leads.iter().map(|led| (led.group, led.term)).collect::<Vec<_>>();
+        let (now, groups) = (terms(&status.leads), gossip.groups.clone());
+        let before = peer.status.lock().replace(status).map(|before| terms(&before.leads));
+        let heard = peer.gossip.lock().replace((gossip, Instant::now())).map(|(before, _)| before.groups);
+        before.unwrap_or_default() != now || heard.unwrap_or_default() != groups
+    }
+
+    /// Receives the messages of another node until the connection breaks or a message is malformed. `from` has connected to `local`.
+    async fn listen_to(
+        self: Arc<Self>,
+        stream: Wire,
+        (from, local): (SocketAddr, Option<SocketAddr>),
+        receive: impl Fn(&[u8]) -> bool,
+    ) {
+        let result = match self.guard.accept(stream, from.ip()).await {
+            Ok(wire) => self.hear(wire, (from.ip(), local), receive).await,
+            Err(error) => Err(error),
+        };
+        self.tell(result, format!("refused a connection from {}", from.ip()));
+    }
+
+    async fn hear(
+        &self,
+        wire: Wire,
+        (from, local): (IpAddr, Option<SocketAddr>),
+        receive: impl Fn(&[u8]) -> bool,
+    ) -> io::Result<()> {
+        let (reader, mut writer) = split(wire);
+        let mut reader = BufReader::with_capacity(64 << 10, reader);
+        let other = read_hello(&mut reader).await?;
+        let (greeting, is_trusted) = (other.greeting, self.trusts(&other));
+        // This reply tells the connecting node why it is refused.
+        write_frame(&mut writer, FrameKind::Hello, &self.reply_to(&other, is_trusted).encode()).await?;
+        if let Some(why) = self.farewell(&other.hello).filter(|_| greeting.speaks >= SPEAKS_REQUESTS) {
+            write_frame(&mut writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
+        }
+        writer.flush().await?;
+        if greeting.purpose == Purpose::Request
+            && let Some(cluster) = self.owner()
+        {
+            return serve_requests(&cluster, || is_trusted.then(|| self.caller(&other)), &mut reader, &mut writer)
+                .await;
+        }
+        let node = self.check(&other, from)?;
+        if greeting.purpose == Purpose::Client {
+            return self.admit_client(node, reader, writer).await;
+        }
+        if let Some(local) = local {
+            // A node that has moved learns its own address this way.
+            let members = self.members();
+            self.relocate(members.own, members.node(members.own).clone().seen_at(local.ip()));
+        }
+        self.retry(node);
+        self.hear_all().await;
+        tokio::select! {
+            // Otherwise no keep-alive would be sent while there is always more to read.
+            biased;
+            end = self.beat(node, &mut writer, greeting.speaks) => end,
+            end = self.hand_over(node, &mut reader, receive) => end,
+        }
+    }
+
+    /// Sends keep-alives, with the state of this node if the other one understands it. Ends when the cluster lets the other node go.
+    async fn beat(&self, node: NodeId, writer: &mut WriteHalf<Wire>, speaks: u32) -> io::Result<()> {
+        loop {
+            let changed = self.own_changed.notified();
+            if let Some(why) = self.members().farewell(node) {
+                if speaks >= SPEAKS_REQUESTS {
+                    write_frame(writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
+                }
+                return writer.flush().await;
+            }
+            if speaks >= SPEAKS_STATUS {
+                let (status, gossip) = self.own.lock().clone();
+                let mut body = Status { clock_ms: clock_ms(), ..status }.encode();
+                if speaks >= SPEAKS_GOSSIP {
+                    Gossip { time_ms: self.clocks.agreed_ms(), ..gossip }.put(&mut body);
+                }
+                write_frame(writer, FrameKind::Status, &body).await?;
+            } else {
+                write_frame(writer, FrameKind::Raft, &[]).await?;
+            }
+            writer.flush().await?;
+            // Ignore the result: either is a reason to send.
+            let _ = timeout(BEAT, changed).await;
+        }
+    }
+
+    /// Serves a client whose connection `from` passes on, if this node leads.
+    async fn admit_client(
+        &self,
+        from: NodeId,
+        mut reader: BufReader<ReadHalf<Wire>>,
+        mut writer: WriteHalf<Wire>,
+    ) -> io::Result<()> {
+        let mut body = Vec::new();
+        let kind = timeout(HELLO_TIME, read_frame(&mut reader, &mut body, STATUS_BYTES_MAX)).await??;
+        let client = PassedClient::decode(&body).filter(|_| kind == FrameKind::Client);
+        let client = client.ok_or_else(|| broken("a client that is not understood"))?;
+        let serve = self.clients.get().and_then(|admit| admit(from, client));
+        write_frame(&mut writer, FrameKind::Client, &[u8::from(serve.is_some())]).await?;
+        writer.flush().await?;
+        if let Some(serve) = serve {
+            serve(Box::new(join(reader, writer)));
+        }
+        Ok(())
+    }
+
+    /// Opens a connection to `node` that carries the bytes of a client. Returns `None` if that node does not lead.
+    ///
+    /// # Errors
+    /// The node cannot be reached, or refuses this one.
+    pub(crate) async fn pass_on<N: Network>(
+        &self,
+        network: &N,
+        node: NodeId,
+        client: &PassedClient,
+    ) -> io::Result<Option<Wire>> {
+        let (wire, ip) = self.connect(network, node).await?;
+        let (reader, mut writer) = split(wire);
+        let mut reader = BufReader::with_capacity(16 << 10, reader);
+        let hello = [
+            &frame(FrameKind::Hello, &self.handshake(node, Purpose::Client).encode())[..],
+            &frame(FrameKind::Client, &client.encode()),
+        ];
+        writer.write_all(&hello.concat()).await?;
+        writer.flush().await?;
+        if self.check(&read_hello(&mut reader).await?, ip)? != node {
+            return Err(broken("another node listens there"));
+        }
+        let mut body = Vec::new();
+        let kind = timeout(HELLO_TIME, read_frame(&mut reader, &mut body, STATUS_BYTES_MAX)).await??;
+        let is_admitted = kind == FrameKind::Client && body == [1];
+        Ok(is_admitted.then(|| -> Wire { Box::new(join(reader, writer)) }))
+    }
+
+    /// Returns the version of messages that a connected node understands; 0 for any other.
+    pub(crate) fn speaks(&self, node: NodeId) -> u32 {
+        let peer = self.peer(node).filter(|peer| peer.connected.load(Ordering::Acquire));
+        peer.map_or(0, |peer| peer.speaks.load(Ordering::Relaxed))
+    }
+
+    /// Returns whether `node` serves clients whose connections are passed on.
+    pub(crate) fn takes_clients(&self, node: NodeId) -> bool {
+        self.speaks(node) >= SPEAKS_STATUS
+    }
+
+    /// Passes messages of `node` to `receive`, and all others to their receivers.
+    async fn hand_over(
+        &self,
+        node: NodeId,
+        reader: &mut BufReader<impl AsyncRead + Unpin>,
+        receive: impl Fn(&[u8]) -> bool,
+    ) -> io::Result<()> {
+        let mut body = Vec::new();
+        loop {
+            let kind = read_frame(reader, &mut body, BODY_BYTES_MAX).await?;
+            let is_understood = match kind {
+                _ if self.is_outdated() => false,
+                FrameKind::Hello | FrameKind::Status | FrameKind::Client | FrameKind::Request | FrameKind::Reply => {
+                    false
+                }
+                FrameKind::Raft => receive(&body),
+                FrameKind::Ask | FrameKind::Told => self.asked.get().is_some_and(|hear| hear(node, kind, &body)),
+                FrameKind::News => decode_news(&body).is_some_and(|(channel, message)| {
+                    self.news.get().into_iter().for_each(|hear| hear(channel, message));
+                    true
+                }),
+            };
+            if !is_understood {
+                return Err(broken("a message that is not understood"));
+            }
+            if !body.is_empty() {
+                self.received.count(&body);
+            }
+            body.clear();
+            body.shrink_to(1 << 20);
+        }
+    }
+}
+
+/// Connects to a node at the first of its addresses that answers, and proves the common secret. Returns that address too.
+pub(crate) async fn connect<N: Network>(network: &N, guard: &Guard, listed: &ListedNode) -> io::Result<(Wire, IpAddr)> {
+    let found = timeout(LOOK_UP_TIME, network.look_up(&listed.host, listed.link_port)).await?;
+    let mut failure = io::Error::from(io::ErrorKind::NotFound);
+    for address in found.map_err(|error| broken(format!("its name is not known ({error})")))? {
+        match timeout(HELLO_TIME, network.connect(address)).await {
+            Ok(Ok(stream)) => {
+                network.prepare(&stream, Duration::ZERO);
+                return Ok((guard.connect(Box::new(stream)).await?, address.ip()));
+            }
+            Ok(Err(error)) => failure = error,
+            Err(_) => failure = io::ErrorKind::TimedOut.into(),
+        }
+    }
+    Err(failure)
+}
+
+pub(crate) fn clock_ms() -> u64 {
+    HostEnv.wall().0 / 1000
+}

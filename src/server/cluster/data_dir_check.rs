@@ -1,0 +1,154 @@
+//! Checks at startup that a directory belongs to this kind of server: a single one, or a node of a cluster.
+//!
+//! Both kinds of data may lie in the same directory. One flag more or less would then start an empty server beside the old data, so that
+//! start is refused before anything changes. Released versions have created directories with both kinds. Such a directory is served as the
+//! flags say, and the log names the data that is not shown.
+
+use std::path::{Path, PathBuf};
+
+use super::DIR;
+use crate::command::db::format::function_keys;
+use crate::command::format::Zone;
+use crate::env::{Disk, Env, OpenMode};
+use crate::lsm::Engine;
+use crate::server::config::{Config, EngineKind};
+use crate::server::host::HostEnv;
+use crate::server::storage::backend::engine_options;
+
+fn exists(path: &Path) -> bool {
+    let opened = HostEnv.disk().open(path, OpenMode::Read);
+    !matches!(opened, Err(error) if error.kind() == std::io::ErrorKind::NotFound)
+}
+
+/// Returns whether the engine of a single server has keys or functions. An unreadable one may have some.
+fn has_keys(config: &Config) -> bool {
+    if !exists(&config.data_dir.join("CURRENT")) {
+        return false;
+    }
+    let Ok(options) = engine_options(&HostEnv, config) else { return true };
+    let Ok(engine) = Engine::open_read_only_in(HostEnv, &config.data_dir, options) else { return true };
+    let (first, end) = function_keys();
+    engine.range([Zone::Record as u8]..).next().is_some() || engine.scan(first, end).next().is_some()
+}
+
+/// The directory of the cluster's log, in that of a node's data.
+const LOG_DIR: &str = "raft";
+
+/// Returns the files that a single server with its data in memory loads at startup.
+fn files(config: &Config) -> Option<PathBuf> {
+    let files = [config.dump_path(), config.data_dir.join(config.text("appenddirname"))];
+    files.into_iter().find(|path| exists(path))
+}
+
+/// Returns whether `dir` directly contains a node's data: an engine, and the log of the cluster.
+fn is_node(dir: &Path) -> bool {
+    exists(&dir.join("CURRENT")) && HostEnv.disk().list(&dir.join(LOG_DIR)).is_ok_and(|files| !files.is_empty())
+}
+
+/// Refuses to start a node on the data of a single server, or the other way round.
+///
+/// # Errors
+/// The start would hide existing data. The text names that data, and the way out.
+pub(crate) fn check(config: &Config) -> Result<(), String> {
+    let (dir, has_node) = (config.data_dir.display(), exists(&config.data_dir.join(DIR).join("CURRENT")));
+    if is_node(&config.data_dir) {
+        return Err(format!("{dir} is a part of the directory of a node of a cluster: --dir names the one above it"));
+    }
+    if config.is_in_cluster() {
+        let (keys, files) = (has_keys(config).then(|| config.data_dir.clone()), files(config));
+        return match keys.clone().or(files) {
+            Some(data) if !has_node && config.text("cluster-load").is_empty() => {
+                let data = data.display();
+                Err(format!("{data} has the data of a single server: --cluster-load {data} takes it into a cluster"))
+            }
+            _ if keys.is_some() => {
+                tracing::warn!(
+                    "{dir} has the data of a single server too, which a node does not show: see `aidb export`"
+                );
+                Ok(())
+            }
+            _ => Ok(()),
+        };
+    }
+    let has_own = match config.engine {
+        EngineKind::Aidb => has_keys(config),
+        EngineKind::Memory => files(config).is_some(),
+    };
+    match (has_node, has_own) {
+        (true, false) => Err(format!(
+            "{dir} has the data of a node of a cluster: start it with its --cluster-nodes, or choose another --dir; `aidb export dump.rdb \
+             --data-dir {dir}` copies the data to a file"
+        )),
+        (true, true) => {
+            let node = config.data_dir.join(DIR);
+            let node = node.display();
+            tracing::warn!(
+                "{node} has the data of a node of a cluster, which this server does not show: see `aidb export`"
+            );
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Databases, EngineStore};
+    use crate::lsm::{Options, WriteBatch};
+    use std::sync::Arc;
+
+    fn config(dir: &Path, node: bool) -> Config {
+        let mut config = Config::default();
+        config.set("dir", dir.to_str().unwrap()).unwrap();
+        if node {
+            config.set("cluster-nodes", "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003").unwrap();
+        }
+        config
+    }
+
+    /// Creates the data of a single server, with or without a key.
+    fn serve(dir: &Path, has_key: bool) {
+        let engine = Engine::open_in(HostEnv, dir, Options::default()).unwrap();
+        Databases::<HostEnv>::open(Arc::new(EngineStore::new(engine.clone())), 1).unwrap();
+        let mut writes = WriteBatch::new();
+        writes.put(if has_key { b"\x01key" } else { b"\x00own" }, "value");
+        engine.write(writes).unwrap();
+        engine.close().unwrap();
+    }
+
+    #[test]
+    fn data_is_not_hidden_by_a_flag() {
+        let dir = tempfile::tempdir().unwrap();
+        let check = |node| check(&config(dir.path(), node));
+        assert_eq!((check(false), check(true)), (Ok(()), Ok(())));
+        serve(dir.path(), false);
+        assert_eq!(check(true), Ok(()), "nothing is lost with an empty server");
+        serve(dir.path(), true);
+        assert!(check(true).unwrap_err().contains("the data of a single server"));
+        assert_eq!(check(false), Ok(()));
+
+        let node = tempfile::tempdir().unwrap();
+        serve(&node.path().join(DIR), true);
+        let refused = super::check(&config(node.path(), false)).unwrap_err();
+        assert!(refused.contains("a node of a cluster") && refused.contains("--cluster-nodes"), "{refused}");
+        assert_eq!(super::check(&config(node.path(), true)), Ok(()));
+        HostEnv.disk().create_dir_all(&node.path().join(DIR).join(LOG_DIR)).unwrap();
+        crate::env::write_file_atomic(HostEnv.disk(), &node.path().join(DIR).join(LOG_DIR).join("1"), b"log").unwrap();
+        for is_node in [false, true] {
+            let refused = super::check(&config(&node.path().join(DIR), is_node)).unwrap_err();
+            assert!(refused.contains("the one above it"), "{refused}");
+        }
+        // Released versions allowed both in one directory.
+        serve(&dir.path().join(DIR), true);
+        assert_eq!((check(false), check(true)), (Ok(()), Ok(())));
+    }
+
+    #[test]
+    fn files_of_a_server_in_memory_are_its_data() {
+        let dir = tempfile::tempdir().unwrap();
+        crate::env::write_file_atomic(HostEnv.disk(), &dir.path().join("dump.rdb"), b"REDIS0011").unwrap();
+        let refused = check(&config(dir.path(), true)).unwrap_err();
+        assert!(refused.contains("dump.rdb"), "{refused}");
+    }
+}

@@ -1,0 +1,146 @@
+//! Meetings: an [idle](crate::server::cluster::idle) server joins a cluster, or founds one.
+//!
+//! | an idle server | does |
+//! |---|---|
+//! | gets `CLUSTER MEET` from a client | asks that server to take it in |
+//! | is invited by a node that got `CLUSTER MEET` | the same |
+//! | is asked to take another server in | founds a cluster of one. The other server asks again, and joins |
+//!
+//! Two servers may ask each other at the same time, and a server may be told to meet itself. The lower random number then founds the
+//! cluster. A meeting that fails leaves the server idle, and the log says why. The outcome is a file in the directory, see `join`.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+
+use bytes::Bytes;
+use tokio::io::{AsyncWriteExt, BufReader};
+
+use super::join::{self, Admission, Applicant, own_address, read_application};
+use crate::env::NodeId;
+use crate::raft::wire::format::FrameKind;
+use crate::raft::wire::request::format::{Outcome, RequestKind};
+use crate::runtime::Listener;
+use crate::server::cluster::DIR;
+use crate::server::cluster::bus::frame::{HELLO_TIME, read_hello, write_frame};
+use crate::server::cluster::bus::passwords::UNPROVEN;
+use crate::server::cluster::bus::request::read_request;
+use crate::server::cluster::bus::transport::{Guard, Sockets, reason};
+use crate::server::cluster::idle::{Introductions, link_port};
+use crate::server::cluster::node::Cluster;
+use crate::server::cluster::node_list::{ListedNode, Members};
+use crate::server::config::Config;
+use crate::server::host::{TcpStream, timeout};
+
+/// The next step of an idle server, after another one has connected to it.
+enum Next {
+    Stay,
+    Join(ListedNode),
+    /// Found a cluster under this address.
+    Found(ListedNode),
+}
+
+/// An attempt to join a cluster.
+type Attempt<'a> = Pin<Box<dyn Future<Output = Result<Admission, String>> + Send + 'a>>;
+
+/// The port and the secret with which an idle server waits for others.
+pub(crate) struct Meeting {
+    listener: Sockets,
+    guard: Guard,
+}
+
+impl Cluster {
+    /// Returns the meeting that a server with these settings waits for; none unless it is idle.
+    ///
+    /// # Errors
+    /// The directory has other data, the secret cannot be read, or the port for nodes is taken.
+    pub(crate) fn meeting(config: &Config) -> Result<Option<Meeting>, String> {
+        let has_way = ["cluster-nodes", "cluster-join"].iter().any(|name| !config.text(name).is_empty());
+        if !config.is_in_cluster() || has_way || join::has_cluster(&config.data_dir.join(DIR)) {
+            return Ok(None);
+        }
+        crate::server::cluster::data_dir_check::check(config)?;
+        let port = Some(link_port(config)).filter(|port| *port != 0 && config.port != 0);
+        let port = port.ok_or("cluster-enabled: nodes need a --port from 1 to 55535, or a --cluster-port")?;
+        let listener = Sockets::bind(&config.bind, port);
+        let listener = listener.map_err(|why| format!("{why}, where other nodes connect: see --cluster-port"))?;
+        Ok(Some(Meeting { listener, guard: Guard::of(config)? }))
+    }
+}
+
+impl Meeting {
+    /// Waits until this server has a cluster, and records that in its directory.
+    ///
+    /// # Errors
+    /// The directory cannot be written.
+    pub(crate) async fn hold(self, config: &Config, named: &mut Introductions) -> Result<(), String> {
+        let (dir, applicant) = (config.data_dir.join(DIR), Applicant::new(config, &self.guard)?);
+        let mut joining: Option<(ListedNode, Attempt<'_>)> = None;
+        loop {
+            let seed = joining.as_ref().map(|(seed, _)| seed.clone());
+            let next = tokio::select! {
+                biased;
+                Some(joined) = async { Some(joining.as_mut()?.1.as_mut().await) } => match joined {
+                    Ok(admission) => return admission.write(&dir),
+                    Err(why) => {
+                        tracing::error!("this server stays without a cluster: {why}");
+                        joining = None;
+                        Next::Stay
+                    }
+                },
+                Some(address) = named.0.recv(), if seed.is_none() => Next::Join(address),
+                Ok(accepted) = self.listener.accept() => {
+                    let from = accepted.1.ip();
+                    hear(&applicant, seed.as_ref(), &self.listener, accepted).await.unwrap_or_else(|error| {
+                        reason(&error).into_iter().for_each(|why| tracing::warn!("refused a connection from {from}: {why}"));
+                        Next::Stay
+                    })
+                }
+            };
+            match next {
+                Next::Stay => {}
+                Next::Join(seed) => joining = Some((seed.clone(), Box::pin(applicant.join_at(seed)))),
+                Next::Found(own) => return join::found(&dir, &own),
+            }
+        }
+    }
+}
+
+/// Answers the request of another server. `seed` is the server that this one has asked to take it in.
+async fn hear(
+    applicant: &Applicant<'_>,
+    seed: Option<&ListedNode>,
+    listener: &Sockets,
+    (stream, from): (TcpStream, SocketAddr),
+) -> io::Result<Next> {
+    let reached = listener.address_of(&stream)?.ip();
+    let mut wire = BufReader::new(applicant.guard.accept(Box::new(stream), from.ip()).await?);
+    let other = read_hello(&mut wire).await?;
+    let is_trusted =
+        !applicant.guard.accepts_plain() || applicant.passwords.admit(&other.hello, &other.credentials.proofs);
+    let mut own = applicant.hello();
+    own.credentials.proofs.clear();
+    write_frame(&mut wire, FrameKind::Hello, &own.encode()).await?;
+    wire.flush().await?;
+    let (kind, data) = timeout(HELLO_TIME, read_request(&mut wire)).await??;
+    let address_for = |other: ListedNode| {
+        let own = own_address(applicant.config, reached)?;
+        Members::founding(vec![own.clone(), other], NodeId(1)).check_reach(applicant.config).map(|()| own)
+    };
+    let (invitation, again) = (std::str::from_utf8(&data).ok().map(ListedNode::parse), Outcome::Elsewhere(NodeId(0)));
+    let answered = match (kind, read_application(&data), invitation) {
+        (RequestKind::Join, ..) if !is_trusted => Err(UNPROVEN.to_owned()),
+        (RequestKind::Join, Some((token, other)), _)
+            if seed.is_none_or(|seed| *seed == other && applicant.token <= token) =>
+        {
+            address_for(other).map(|own| (again, Next::Found(own)))
+        }
+        (RequestKind::Invite, _, Some(Ok(other))) if seed.is_none() => {
+            address_for(other.clone()).map(|_| (Outcome::Done(Bytes::new()), Next::Join(other)))
+        }
+        _ => Ok((again, Next::Stay)),
+    };
+    let (outcome, next) = answered.unwrap_or_else(|why| (Outcome::Refused(why), Next::Stay));
+    write_frame(&mut wire, FrameKind::Reply, &outcome.encode()).await?;
+    wire.flush().await.map(|()| next)
+}

@@ -1,0 +1,415 @@
+//! Changes of the roster that operators and other servers ask for: nodes join and are forgotten, settings, libraries and users change.
+//!
+//! ```text
+//! any node -> leader of the roster's group -> one change at a time -> reply once it is committed, and no node acts on the old state
+//! ```
+//!
+//! A request is repeated when the leader changes, so each may be carried out twice without harm. Behind a broken link a third node relays it.
+//!
+//! **Invariants:**
+//! - A dead node is let go only if each of its groups has a majority of voters without it, all of which have reported since the request.
+//!   It may be the only way back to a majority there. **Tripped by** `cluster_forget_trusts_leader`.
+//! - A refusal is true: a majority has confirmed the leader that refuses, or no leader got the request. Any other failure says that the
+//!   outcome is unknown.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use super::join::read_application;
+use crate::base::coding::{get_u64, put_u64};
+use crate::cluster::roster::{Candidate, Roster, Standing, stored};
+use crate::env::{Env, NodeId};
+use crate::lsm::WriteBatch;
+use crate::raft::wire::request::format::{Outcome, RequestKind, decode_request, decode_together, encode_request};
+use crate::raft::{GroupId, LeaderTerm};
+use crate::server::cluster::bus::link::SPEAKS_GOSSIP;
+use crate::server::cluster::bus::passwords::UNPROVEN;
+use crate::server::cluster::bus::request::Requester;
+use crate::server::cluster::bus::transport::reason;
+use crate::server::cluster::metadata::{shared, users};
+use crate::server::cluster::node::Cluster;
+use crate::server::cluster::node_list::ListedNode;
+use crate::server::cluster::{LeaseState, UNKNOWN, random_name};
+use crate::server::host::{Host, HostEnv, Instant, Runtime, run_blocking, sleep};
+
+/// How long a request waits for elections.
+const ELECTIONS_TIME: Duration = Duration::from_secs(6);
+/// How long its reply then waits until this node follows the change, and until connected nodes without leases do.
+const FOLLOW_TIME: Duration = Duration::from_secs(5);
+const OTHERS_TIME: Duration = Duration::from_secs(1);
+/// How long a node that was just admitted may take to connect, before another one can take its address.
+const FIRST_CONTACT_MS: u64 = 3000;
+/// The pause between two attempts.
+const PAUSE: Duration = Duration::from_millis(20);
+const NOT_UNDERSTOOD: &str = "a request that is not understood";
+const NOT_UPGRADED: &str = "all nodes have to run a version that knows this: see CLUSTER INFO";
+
+/// The reason why the roster stays as it is.
+pub(crate) enum Unchanged {
+    /// Another node leads its group, or no node does.
+    NotLeader,
+    /// The change was written, and no majority has confirmed it. It may still take effect.
+    Unknown,
+    /// An election may soon allow the change. Otherwise the text tells the operator why it is refused.
+    Waits(String),
+    /// The text tells the operator why.
+    Refused(String),
+}
+
+impl Unchanged {
+    pub(crate) fn not_understood() -> Unchanged {
+        Unchanged::Refused(NOT_UNDERSTOOD.to_owned())
+    }
+}
+
+/// The way of a request to the leader of the roster's group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Way {
+    Here,
+    To(NodeId),
+    /// This node relays it.
+    Through(NodeId),
+}
+
+/// A change that is committed.
+pub(super) struct Changed<R> {
+    result: R,
+    roster: Roster,
+    lead: LeaderTerm,
+}
+
+/// Applies a request that changes settings, libraries or users.
+fn share(roster: &mut Roster, writes: &mut WriteBatch, kind: RequestKind, data: &[u8]) -> Result<(), Unchanged> {
+    match kind {
+        RequestKind::Setting => shared::set(roster, data),
+        RequestKind::Libraries => shared::store(roster, writes, data),
+        RequestKind::Users => users::store(roster, data),
+        _ => Err(Unchanged::not_understood()),
+    }
+}
+
+impl Cluster {
+    /// Changes the roster, if this node leads its group, and waits until the change is committed. `change` may add writes beside it. A
+    /// request has arrived at `asked`; a step of the plan has none.
+    pub(super) async fn change_roster<R>(
+        &self,
+        asked: Option<Instant>,
+        change: impl FnOnce(&mut Roster, &mut WriteBatch) -> Result<R, Unchanged>,
+    ) -> Result<Changed<R>, Unchanged> {
+        let _alone = self.keeper.changing.lock().await;
+        let group = self.roster_group();
+        let (lead, _pin) = self.node.pin_lead(group).ok_or(Unchanged::NotLeader)?;
+        // From here on the store has committed state only, and a leader without a majority has written nothing.
+        if asked.is_some() && !self.confirm_writes(&[(group, lead)]).await.is_empty() {
+            return Err(Unchanged::NotLeader);
+        }
+        let store = &**self.node.store(group);
+        let before = stored::read(store).ok().flatten().filter(|_| self.node.holds(group, lead));
+        let before = before.ok_or(Unchanged::NotLeader)?;
+        let (mut after, mut writes) = (before.clone(), WriteBatch::new());
+        let result = change(&mut after, &mut writes)?;
+        before
+            .present()
+            .filter(|(node, _)| !after.has(*node))
+            .try_for_each(|(node, _)| self.may_go(&after, node, asked.unwrap_or_else(Instant::now)))?;
+        if after != before {
+            stored::write(store, Some(&before), &after, writes).map_err(|error| match error.kind() {
+                crate::ErrorKind::NotLeader => Unchanged::NotLeader,
+                _ => Unchanged::Refused(error.to_string()),
+            })?;
+            if !self.confirm_writes(&[(group, lead)]).await.is_empty() {
+                return Err(Unchanged::Unknown);
+            }
+        }
+        Ok(Changed { result, roster: after, lead })
+    }
+
+    /// Checks that all groups of a node work without it, by the reports since `asked`.
+    fn may_go(&self, roster: &Roster, node: NodeId, asked: Instant) -> Result<(), Unchanged> {
+        let answers = |voter: NodeId| voter == self.number || self.links.has_reported_since(voter, asked);
+        let has_majority = |voters: &Vec<NodeId>| {
+            voters.is_empty()
+                || voters.iter().filter(|voter| roster.has(**voter) && answers(**voter)).count() > voters.len() / 2
+        };
+        let works = |group: usize| {
+            if HostEnv.planted("cluster_forget_trusts_leader") {
+                return self.is_led(group);
+            }
+            let leader = self.reached_leader(group).filter(|leader| answers(*leader));
+            leader
+                .and_then(|leader| self.voters(roster, group, leader))
+                .is_some_and(|sets| sets.iter().all(has_majority))
+        };
+        let kept = (0..roster.groups.len()).filter(|group| roster.groups[*group].kept_by(node).is_some());
+        let needing: Vec<usize> = kept.filter(|group| !works(*group)).collect();
+        let groups = match needing.iter().filter(|group| **group != roster.own_group()).count() {
+            _ if needing.is_empty() => return Ok(()),
+            0 => "the list of nodes has".to_owned(),
+            count => format!("{count} groups of slots have"),
+        };
+        Err(Unchanged::Waits(format!(
+            "{groups} no majority without {}: start it or another of their nodes again; `aidb export` saves the data of the survivors",
+            roster.nodes[&node].address
+        )))
+    }
+
+    /// Lists the voters of a group as its `leader` has them, and the former ones in a joint state. Each needs a majority.
+    fn voters(&self, roster: &Roster, group: usize, leader: NodeId) -> Option<[Vec<NodeId>; 2]> {
+        if leader != self.number && self.links.speaks(leader) >= SPEAKS_GOSSIP {
+            let view = self.links.view_of(leader, GroupId::at(group)).filter(|view| view.leader == leader)?;
+            return Some([view.voters, view.former_voters]);
+        }
+        if leader == self.number || self.has_replica(group) {
+            return Some(self.own_voters(group));
+        }
+        // A released version does not report its voters. They are as wished once the group has no former replicas.
+        let placement = &roster.groups[group];
+        placement.former.is_empty().then(|| [placement.nodes().collect(), Vec::new()])
+    }
+
+    /// Returns whether no connected node reaches `node`.
+    fn is_dead(&self, node: NodeId) -> bool {
+        !self.answers(node) && !self.links.is_behind_broken_link(node)
+    }
+
+    /// Takes a server into the cluster. Returns the lines of its file `MEMBER`.
+    async fn take_in(&self, request: &[u8], asked: Instant) -> Result<Vec<u8>, Unchanged> {
+        let (token, address) = read_application(request).ok_or_else(Unchanged::not_understood)?;
+        let candidate = Candidate { token, name: random_name(), address: address.to_string() };
+        let joined = self.change_roster(Some(asked), |roster, _| {
+            self.note_addresses(roster);
+            // The node that was at this address may have ended a moment ago.
+            let is_taken = roster.present().any(|(_, member)| member.address == candidate.address);
+            let refusal = if is_taken { Unchanged::Waits } else { Unchanged::Refused };
+            // A request of an earlier process at this address may still wait for its turn.
+            let (now_ms, nodes) = (self.now_ms(), roster.nodes.clone());
+            let is_settled = |node| now_ms.abs_diff(nodes[&node].since_ms) >= FIRST_CONTACT_MS;
+            roster.join(candidate, now_ms, |node| is_settled(node) && self.is_dead(node)).map_err(refusal)
+        });
+        let Changed { result: own, roster, .. } = joined.await?;
+        Ok(self.links.members().follow(&roster).admission(own, roster.cluster).text().into())
+    }
+
+    /// Records in `roster` the addresses of the connected nodes that have moved.
+    pub(super) fn note_addresses(&self, roster: &mut Roster) {
+        let members = self.links.members();
+        for node in members.all().filter(|node| self.answers(*node)) {
+            let address = members.node(node);
+            if address.ip().is_none_or(|ip| !ip.is_unspecified()) {
+                roster.set_address(node, address.to_string());
+            }
+        }
+    }
+
+    /// Lets the node go that clients know by this name.
+    fn let_go(&self, roster: &mut Roster, name: &[u8]) -> Result<(), Unchanged> {
+        let found = roster.nodes.iter().find(|(_, member)| member.name.as_bytes() == name).map(|(node, _)| *node);
+        let node =
+            found.ok_or_else(|| Unchanged::Refused(format!("Unknown node {}", String::from_utf8_lossy(name))))?;
+        roster.forget(node, self.now_ms(), self.is_dead(node)).map_err(Unchanged::Refused)
+    }
+
+    /// Carries a request out, if this node leads the roster's group. Returns the bytes of its reply.
+    async fn carry_out(&self, kind: RequestKind, data: &[u8], asked: Instant) -> Result<Vec<u8>, Unchanged> {
+        let revision = match kind {
+            RequestKind::Join => return self.take_in(data, asked).await,
+            RequestKind::Lease => self.grant_lease(data).await?,
+            RequestKind::Forget => {
+                self.change_roster(Some(asked), |roster, _| self.let_go(roster, data)).await?.roster.revision
+            }
+            _ => {
+                let parts =
+                    if kind == RequestKind::Together { decode_together(data) } else { Some(vec![(kind, data)]) };
+                let parts = parts.ok_or_else(Unchanged::not_understood)?;
+                let changed = self.change_roster(Some(asked), |roster, writes| {
+                    parts.into_iter().try_for_each(|(kind, data)| share(roster, writes, kind, data))
+                });
+                // Also without a change: it may repeat one that is not acknowledged yet.
+                let Changed { roster, lead, .. } = changed.await?;
+                self.outlast_leases(&roster, lead).await;
+                roster.revision
+            }
+        };
+        let mut reply = Vec::new();
+        put_u64(&mut reply, revision);
+        Ok(reply)
+    }
+
+    /// Returns the way to the leader of the roster's group, if there is one.
+    pub(crate) fn way_to_roster(&self) -> Option<Way> {
+        let (group, id) = (self.roster_group(), GroupId::at(self.roster_group()));
+        match self.reached_leader(group).or_else(|| self.links.reported_leader(id)) {
+            Some(leader) if leader == self.number => Some(Way::Here),
+            Some(leader) => Some(Way::To(leader)),
+            None => self.links.detour_to_leader(id, self.node.term(group)).map(|(relay, _)| Way::Through(relay)),
+        }
+    }
+
+    /// Sends a request on one way. Returns `None` if no leader has decided. `is_open` is set if one may carry it out all the same.
+    /// `connection` is kept for the next request.
+    pub(crate) async fn ask_once(
+        &self,
+        way: Way,
+        kind: RequestKind,
+        data: &[u8],
+        connection: &mut Option<(NodeId, Requester)>,
+        is_open: &mut bool,
+    ) -> Option<Outcome> {
+        let (Way::To(node) | Way::Through(node)) = way else { return self.decide_here(kind, data, is_open).await };
+        let mut requester = match connection.take().filter(|(to, _)| *to == node) {
+            Some((_, requester)) => requester,
+            None => self.links.requester(node).await.ok()?,
+        };
+        let (relayed, is_released) = (encode_request(kind, data), requester.other.greeting.speaks < SPEAKS_GOSSIP);
+        let (kind, data) = match kind {
+            _ if way == Way::Through(node) => (RequestKind::Relay, &relayed[..]),
+            // An empty change returns the confirmed revision too.
+            RequestKind::Lease if is_released => (RequestKind::Users, &[][..]),
+            RequestKind::Together if is_released => return Some(Outcome::Refused(NOT_UPGRADED.to_owned())),
+            _ => (kind, data),
+        };
+        let outcome = requester.ask(kind, data).await.ok();
+        *connection = outcome.is_some().then_some((node, requester));
+        let decided = outcome.filter(|outcome| !matches!(outcome, Outcome::Elsewhere(_)));
+        *is_open |= decided.is_none();
+        decided
+    }
+
+    /// As [`ask_once`](Self::ask_once), at this node. A request that an election may allow waits for that.
+    async fn decide_here(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Option<Outcome> {
+        let asked = Instant::now();
+        loop {
+            match self.carry_out(kind, data, asked).await {
+                Ok(reply) => return Some(Outcome::Done(reply.into())),
+                Err(Unchanged::Waits(_)) if asked.elapsed() < ELECTIONS_TIME => sleep(PAUSE).await,
+                Err(Unchanged::Refused(why) | Unchanged::Waits(why)) => return Some(Outcome::Refused(why)),
+                Err(Unchanged::NotLeader) => return None,
+                Err(Unchanged::Unknown) => {
+                    *is_open = true;
+                    return None;
+                }
+            }
+        }
+    }
+
+    /// Repeats a request until a leader has decided, or the time for elections is over.
+    async fn decide(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Option<Outcome> {
+        let until = Instant::now() + ELECTIONS_TIME;
+        loop {
+            if let Some(way) = self.way_to_roster()
+                && let Some(outcome) = self.ask_once(way, kind, data, &mut None, is_open).await
+            {
+                return Some(outcome);
+            }
+            if Instant::now() >= until {
+                return None;
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Passes a request of another node on to the leader, if this node reaches it.
+    async fn relay(&self, request: &[u8]) -> Option<Outcome> {
+        let way = self.way_to_roster().filter(|way| !matches!(way, Way::Through(_)))?;
+        let (kind, data) = decode_request(request)?;
+        self.ask_once(way, kind, data, &mut None, &mut false).await
+    }
+
+    /// Answers a request of another node. A server outside the cluster has the number 0, and may only ask to join. A server without the
+    /// password has no number.
+    pub(crate) fn answer(
+        self: &Arc<Self>,
+        from: Option<NodeId>,
+        kind: RequestKind,
+        data: Bytes,
+        to: mpsc::Sender<Outcome>,
+    ) {
+        let cluster = self.clone();
+        self.links.spawn("request", async move {
+            let is_outsider = from.is_none_or(|from| from == NodeId(0));
+            let outcome = match kind {
+                RequestKind::Invite if is_outsider => {
+                    Some(Outcome::Refused("it belongs to another cluster".to_owned()))
+                }
+                RequestKind::Invite => Some(Outcome::Done(Bytes::new())),
+                // The passwords of this node may be out of date.
+                RequestKind::Join if is_outsider && cluster.lease_state() != LeaseState::Held => None,
+                RequestKind::Join if from.is_none() => Some(Outcome::Refused(UNPROVEN.to_owned())),
+                RequestKind::Join if is_outsider => cluster.decide(kind, &data, &mut false).await,
+                // It may have joined a moment ago, and asks again.
+                _ if is_outsider => None,
+                RequestKind::Keys => return cluster.send_keys(&data, to).await,
+                RequestKind::Roster => run_blocking(|| cluster.copy_of_roster(&data)),
+                RequestKind::Relay => cluster.relay(&data).await,
+                _ => cluster.decide_here(kind, &data, &mut false).await,
+            };
+            // Ignore the result: the connection may have ended.
+            let _ = to.send(outcome.unwrap_or(Outcome::Elsewhere(NodeId(0)))).await;
+        });
+    }
+
+    /// Changes the roster for a client of this node. Blocks until this node follows the change. `is_open` is set if an attempt may have
+    /// taken effect although it has failed.
+    ///
+    /// # Errors
+    /// The text tells the operator why the change is refused, or that its outcome is unknown.
+    pub(crate) fn ask_roster(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Result<(), String> {
+        let asked = async {
+            let mut was_sent = false;
+            let outcome = self.decide(kind, data, &mut was_sent).await;
+            *is_open |= was_sent && !data.is_empty() && !HostEnv.planted("cluster_open_outcome_refused");
+            let revision = match outcome {
+                Some(Outcome::Done(reply)) => get_u64(&reply, 0).ok_or(NOT_UNDERSTOOD)?,
+                Some(Outcome::Refused(why)) => return Err(why),
+                _ if *is_open => return Err(UNKNOWN.to_owned()),
+                _ if !self.node.has_begun(self.roster_group()) => return Err(NOT_UPGRADED.to_owned()),
+                _ => return Err("a majority of the nodes has to run: see CLUSTER INFO".to_owned()),
+            };
+            let is_late =
+                |node| self.links.is_up(node) && self.links.status(node).is_some_and(|of| of.roster < revision);
+            let began = Instant::now();
+            while self.known_revision() < revision && began.elapsed() < FOLLOW_TIME
+                || self.links.members().others().any(is_late) && began.elapsed() < OTHERS_TIME
+            {
+                sleep(PAUSE).await;
+            }
+            Ok(())
+        };
+        run_blocking(|| Host::current().block_on(asked))
+    }
+
+    /// Lets a node go, for an operator. Blocks until that is decided.
+    ///
+    /// # Errors
+    /// The text tells the operator why it stays.
+    pub(crate) fn forget(&self, name: &[u8]) -> Result<(), String> {
+        self.ask_roster(RequestKind::Forget, name, &mut false)
+    }
+
+    /// Returns whether the cluster lets this node go.
+    pub(crate) fn is_leaving(&self) -> bool {
+        let own = self.known_roster().and_then(|roster| roster.nodes.get(&self.number).map(|member| member.standing));
+        own.is_some_and(|standing| standing != Standing::In)
+    }
+
+    /// Asks the idle server at `address` to join this cluster. A node of the cluster is found there from now on. Blocks until it has agreed.
+    ///
+    /// # Errors
+    /// It cannot be reached, or refuses; the text says why.
+    pub(crate) fn invite(&self, address: &ListedNode) -> Result<(), String> {
+        let own = self.links.members().node(self.number).to_string();
+        let invited = async { self.links.requester_at(address).await?.ask(RequestKind::Invite, own.as_bytes()).await };
+        match run_blocking(|| Host::current().block_on(invited)) {
+            Ok(Outcome::Done(_)) => Ok(()),
+            Ok(Outcome::Refused(why)) => Err(format!("{address} does not join: {why}")),
+            Ok(Outcome::Elsewhere(_)) => Err(format!("{address} is about to join a cluster already")),
+            Err(error) => {
+                let why = reason(&error).unwrap_or(error.to_string());
+                Err(format!("cannot reach {address}: {why}; start it with an empty --dir and --cluster-enabled yes"))
+            }
+        }
+    }
+}

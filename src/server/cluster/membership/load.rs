@@ -1,0 +1,245 @@
+//! `cluster-load`: founds a cluster with the data of a single server.
+//!
+//! ```text
+//! DIR/cluster.new   is filled from an engine, an RDB file or an append-only file, as one part for each group of slots
+//!   `-> DIR/cluster   by one rename, once all of it is durable: from then on there is a cluster
+//! ```
+//!
+//! The source is only read. A load that ends early leaves no cluster, and the next start begins it anew. The other nodes of the list start
+//! with empty directories, and get the data as snapshots: see [`Founding`].
+//!
+//! **Limits:** the data of an append-only file has to fit into memory, since its commands are executed there first.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::{Error, ErrorKind, Result};
+use crate::cluster::Founding;
+use crate::command::db::format::function_keys;
+use crate::command::db::{Common, DatabaseSnapshot};
+use crate::command::dump::{self, Loaded, Source};
+use crate::command::slot::slots_of;
+use crate::command::store::{StoppedEngine, Store};
+use crate::command::{Context, Databases, MemoryStore, Replayer};
+use crate::env::{Disk, Env, OpenMode};
+use crate::lsm::{Engine, WriteBatch};
+use crate::persistence::aof::{Files, LogPaths};
+use crate::raft::NodeConfig;
+use crate::server::cluster::node::{Cluster, groups_in, note_groups};
+use crate::server::cluster::node_list::Members;
+use crate::server::cluster::{DIR, data_dir_check};
+use crate::server::config::{Config, parameters};
+use crate::server::host::HostEnv;
+use crate::server::storage::backend::engine_options;
+
+/// The directory that is being filled, in that of the server.
+const NEW_DIR: &str = "cluster.new";
+/// The interval of the messages about a long load.
+const TELL: Duration = Duration::from_secs(5);
+/// Databases that an append-only file may use.
+const DATABASES: usize = 16;
+
+/// The data that `cluster-load` names.
+enum Found {
+    File(PathBuf),
+    Databases {
+        moment: DatabaseSnapshot,
+        /// Keeps a server from starting on the directory that is read.
+        _lock: Option<<<HostEnv as Env>::Disk as Disk>::DirLock>,
+    },
+}
+
+fn exists(path: &Path) -> bool {
+    HostEnv.disk().open(path, OpenMode::Read).is_ok()
+}
+
+impl Cluster {
+    /// Loads the data that `cluster-load` names, unless there is a cluster already. A program calls it before it handles signals, so that a
+    /// signal ends a long load.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub(crate) fn load_at_start(env: HostEnv, config: &Config) -> Result<(), String> {
+        if config.text("cluster-load").is_empty() || super::join::has_cluster(&config.data_dir.join(DIR)) {
+            return Ok(());
+        }
+        data_dir_check::check(config)?;
+        // The name of this machine may come later.
+        let Ok(Some(members)) = Members::of(config) else { return Ok(()) };
+        members.check_reach(config)?;
+        load(env, config, &members)
+    }
+}
+
+/// Loads the data that `cluster-load` names, unless there is a cluster already.
+///
+/// # Errors
+/// The data cannot be loaded. Nothing has changed, and the text says what to do.
+pub(crate) fn load(env: HostEnv, config: &Config, members: &Members) -> Result<(), String> {
+    let (source, dir) = (config.text("cluster-load"), config.data_dir.join(DIR));
+    if source.is_empty() || exists(&dir.join("CURRENT")) {
+        return Ok(());
+    }
+    let groups = groups_in(&dir, config)?;
+    let loaded = found(env, config, members, groups, Path::new(&source))
+        .map_err(|why| format!("cluster-load: {why}; nothing was changed there, and there is no cluster yet"))?;
+    let expired = if loaded.expired > 0 { format!(", {} had expired", loaded.expired) } else { String::new() };
+    tracing::info!("this cluster begins with {} keys from {source}{expired}", loaded.keys);
+    Ok(())
+}
+
+/// Creates the data of this node.
+fn found(env: HostEnv, config: &Config, members: &Members, groups: usize, source: &Path) -> Result<Loaded, String> {
+    let source = open(env, config, source)?;
+    let (new, dir) = (config.data_dir.join(NEW_DIR), config.data_dir.join(DIR));
+    let explain = |error: Error| error.to_string();
+    clear(env, &new, &[]).map_err(explain)?;
+    note_groups(&new, groups)?;
+    let founding = Founding::begin(env, &new, engine_options(&env, config)?, groups + 1).map_err(explain)?;
+    let loaded = fill(env, config, &founding, groups, &source).map_err(explain)?;
+    let log_bytes = config.number("cluster-log-bytes");
+    let member = NodeConfig { number: members.own, nodes: members.len() as u64, lanes: 1, log_bytes };
+    founding.finish(member).map_err(explain)?;
+    let renamed = env.disk().rename(&new, &dir).and_then(|()| env.disk().sync_dir(&config.data_dir));
+    renamed.map_err(|error| format!("cannot rename {} to {}: {error}", new.display(), dir.display()))?;
+    Ok(loaded)
+}
+
+/// Deletes the files of a node that has never served, except those named in `kept`.
+pub(super) fn clear(env: HostEnv, dir: &Path, kept: &[&str]) -> Result<()> {
+    let disk = env.disk();
+    disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
+    let lock = disk.lock_dir(dir).map_err(|error| Error::io("lock", dir, error))?;
+    let mut dirs = vec![dir.to_path_buf()];
+    while let Some(dir) = dirs.pop() {
+        for entry in disk.list(&dir).map_err(|error| Error::io("list", &dir, error))? {
+            let path = dir.join(&entry.name);
+            if entry.is_dir {
+                dirs.push(path);
+            } else if entry.name != "LOCK" && kept.iter().all(|kept| entry.name != *kept) {
+                disk.remove(&path).map_err(|error| Error::io("remove", &path, error))?;
+            }
+        }
+        disk.sync_dir(&dir).map_err(|error| Error::io("sync", &dir, error))?;
+    }
+    drop(lock);
+    Ok(())
+}
+
+/// Loads the data into the databases of all groups.
+fn fill(env: HostEnv, config: &Config, founding: &Founding<HostEnv>, groups: usize, source: &Found) -> Result<Loaded> {
+    let (common, count) = (Arc::<Common>::default(), if groups > 1 { 1 } else { config.databases });
+    let open = |group| Databases::open_part(founding.store(group), count, common.clone(), slots_of(group, groups));
+    let databases: Vec<Databases<HostEnv>> = (0..groups).map(open).collect::<Result<_>>()?;
+    let limits = databases[0].limits();
+    parameters::LIMITS.iter().for_each(|(name, limit)| limits.set(*limit, config.number(name)));
+    let (mut told_at, context) = (env.now(), Context { now_ms: env.wall().millis(), seed: env.rand_u64() });
+    let mut progress = |done: u64, all: u64| {
+        if env.now().since(told_at) >= TELL {
+            told_at = env.now();
+            tracing::info!("cluster-load: {}% is loaded", done * 100 / all.max(1));
+        }
+    };
+    let source = match source {
+        Found::File(path) => Source::File(path),
+        Found::Databases { moment, .. } => Source::Databases(moment),
+    };
+    let loaded = dump::load_parts(&env, &databases, source, context, &mut progress)?;
+    if groups > 1 {
+        move_libraries(&*founding.store(0), &*founding.store(groups))?;
+    }
+    Ok(loaded)
+}
+
+/// Moves the libraries of functions from the first group, where a load puts them, to the roster's group, which all nodes have.
+fn move_libraries(from: &dyn Store, to: &dyn Store) -> Result<()> {
+    let ((low, high), mut puts, mut deletes) = (function_keys(), WriteBatch::new(), WriteBatch::new());
+    let mut walk = from.walk(&low, &high, false)?;
+    while let Some(key) = walk.key().map(<[u8]>::to_vec) {
+        puts.put(&key, walk.value()?);
+        deletes.delete(key);
+        walk.next()?;
+    }
+    to.write(&mut puts).and_then(|_| from.write(&mut deletes)).map(drop)
+}
+
+/// Finds the data at `path`, and opens it for reading.
+fn open(env: HostEnv, config: &Config, path: &Path) -> Result<Found, String> {
+    let name = path.display();
+    let Ok(entries) = env.disk().list(path) else {
+        return match exists(path) {
+            true => Ok(Found::File(path.to_path_buf())),
+            false => Err(format!("{name}: there is no such file or directory")),
+        };
+    };
+    if exists(&path.join("CURRENT")) {
+        return open_engine(env, config, path);
+    }
+    if exists(&path.join(DIR).join("CURRENT")) {
+        return Err(format!(
+            "{name} has the data of a node of a cluster: `aidb export dump.rdb --data-dir {name}` copies it to a file, which can be loaded"
+        ));
+    }
+    let is_log = |dir: &Path| env.disk().list(dir).is_ok_and(|files| manifest(&files).is_some());
+    let (log, dump) = (path.join(config.text("appenddirname")), path.join(&config.dbfilename));
+    match (manifest(&entries).is_some(), is_log(&log), exists(&dump)) {
+        (true, ..) => open_log(env, path),
+        (_, true, false) => open_log(env, &log),
+        (_, false, true) => Ok(Found::File(dump)),
+        (_, true, true) => {
+            Err(format!("{} and {} are both there: name the one that counts", log.display(), dump.display()))
+        }
+        _ => Err(format!(
+            "{name} has no data: expected is the directory of a stopped server, an RDB file, or an append-only directory"
+        )),
+    }
+}
+
+/// Returns the name of an append-only file, if its manifest is among `entries`.
+fn manifest(entries: &[crate::env::DirEntry]) -> Option<&str> {
+    entries.iter().filter_map(|entry| entry.name.to_str()?.strip_suffix(".manifest")).max()
+}
+
+/// Opens the data of a stopped server on disk, without a change to it.
+fn open_engine(env: HostEnv, config: &Config, dir: &Path) -> Result<Found, String> {
+    let name = dir.display();
+    let lock = match env.disk().lock_dir(dir) {
+        Ok(lock) => Some(lock),
+        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
+            return Err(format!("{name} is in use by another process: stop that server first"));
+        }
+        // A backup may be on a disk that is read-only.
+        Err(_) => None,
+    };
+    let opened = Engine::open_read_only_in(env, dir, engine_options(&env, config)?);
+    let moment = opened.and_then(|engine| DatabaseSnapshot::of(Arc::new(StoppedEngine(engine)), env.wall().millis()));
+    let moment = moment.map_err(|error| match error.kind() {
+        ErrorKind::Key => format!("{error}; key-file names the file with the keys"),
+        _ => format!("cannot read {name}: {error}"),
+    })?;
+    Ok(Found::Databases { moment, _lock: lock })
+}
+
+/// Executes the commands of an append-only directory in memory.
+fn open_log(env: HostEnv, dir: &Path) -> Result<Found, String> {
+    let dir = env.disk().absolute(dir);
+    let files = env.disk().list(&dir).map_err(|error| format!("cannot list {}: {error}", dir.display()))?;
+    let place = LogPaths {
+        data_dir: dir.parent().unwrap_or(&dir).to_path_buf(),
+        dir_name: dir.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+        file_name: manifest(&files).unwrap_or_default().to_owned(),
+    };
+    let loaded = (|| {
+        let databases = Databases::open(Arc::new(MemoryStore::<HostEnv>::new()), DATABASES)?;
+        let now_ms = env.wall().millis();
+        let mut replayer = Replayer::new(env, &databases, now_ms);
+        let loaded = Files::find(&env, &place)?.load(&env, &place, true, &mut replayer)?;
+        if let Some((path, at)) = loaded.torn {
+            let path = path.display();
+            tracing::warn!("{path} ends within a command or a transaction, at offset {at}: that is left out");
+        }
+        databases.freeze(now_ms)
+    })();
+    loaded.map(|moment| Found::Databases { moment, _lock: None }).map_err(|error: Error| error.to_string())
+}

@@ -1,0 +1,59 @@
+//! Finds the settings in which the nodes of a cluster differ, although clients expect the same of each.
+//!
+//! Settings are each node's own. A difference shows only when a slot gets another leader, often long after the mistake. So each node reports
+//! a checksum of these settings in its STATUS, and the log and `CLUSTER INFO` name those that differ. Nothing is refused for it: during a
+//! rolling change the nodes have to differ.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::env::NodeId;
+use crate::server::Server;
+use crate::server::cluster::node::Cluster;
+use crate::server::config::parameters::LIMITS;
+
+/// The settings that have to agree, beside the limits of encodings and the users.
+const AGREED: [&str; 6] = [
+    "cluster-keyspace-events",
+    "databases",
+    "masterauth",
+    "masteruser",
+    "notify-keyspace-events",
+    "proto-max-bulk-len",
+];
+/// The name for all users, with the password of `default`.
+const USERS: &str = "users-or-requirepass";
+
+impl Cluster {
+    /// Returns the checksums of this node's settings, by name. Users that the cluster shares need none.
+    pub(crate) fn setting_checksums(&self, server: &Server) -> BTreeMap<String, u32> {
+        let config = server.config();
+        let names = AGREED.into_iter().chain(LIMITS.iter().map(|(name, _)| *name));
+        let settings = names.map(|name| (name, config.text(name).into_bytes()));
+        let users =
+            (!self.has_shared_users()).then(|| (USERS, crate::server::auth::file::format_lines(&server.users.all())));
+        settings.chain(users).map(|(name, value)| (name.to_owned(), crc32fast::hash(&value))).collect()
+    }
+
+    /// Lists the settings in which connected nodes differ from this one, each with those nodes.
+    pub(crate) fn differing_settings(&self) -> BTreeMap<String, BTreeSet<NodeId>> {
+        let (mut reports, mut differing) = (self.reports(), BTreeMap::<_, BTreeSet<_>>::new());
+        let own = reports.remove(&self.number).unwrap_or_default().settings;
+        for (node, status) in reports {
+            let differs = |(name, checksum): &(String, u32)| own.get(name).is_some_and(|own| own != checksum);
+            for (name, _) in status.settings.into_iter().filter(differs) {
+                differing.entry(name).or_default().insert(node);
+            }
+        }
+        differing
+    }
+
+    /// Describes the differences for the log; empty if there are none.
+    pub(crate) fn disagreement(&self) -> String {
+        let members = self.links.members();
+        let words = |(name, nodes): (String, BTreeSet<NodeId>)| {
+            let nodes = nodes.into_iter().filter(|node| members.has(*node)).map(|node| members.node(node).to_string());
+            format!("{name} at {}", nodes.collect::<Vec<_>>().join(" and "))
+        };
+        self.differing_settings().into_iter().map(words).collect::<Vec<_>>().join("; ")
+    }
+}

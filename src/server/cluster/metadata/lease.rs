@@ -1,0 +1,176 @@
+//! [`Lease`]: the time for which a node knows that its users, functions and common settings are the latest.
+//!
+//! They lie in the roster, and a node may serve its slots while its copy of that is late. So each node asks the leader of the roster's group
+//! for the latest revision, twice a second. Once the node has that revision, it holds a lease for [`LEASE_TIME`] from its request on.
+//! Without a lease its clients wait, and are then refused.
+//!
+//! **Invariant:** once a change is acknowledged, each node has it or holds no lease. The leader delays its reply until every node has
+//! reported the revision, or its lease has run out. A new leader assumes that all nodes got a lease when its term began.
+//! **Tripped by** `cluster_serves_without_lease` and `cluster_acknowledged_before_leases`.
+//!
+//! Behind a broken link a third node relays the requests, and a node fetches the roster from any node that has a later one.
+//!
+//! **Limits:** the monotonic clocks of two nodes must differ by less than a tenth in their rates. A leader of a released version grants
+//! leases, but does not wait for them.
+//!
+//! Source: Gray and Cheriton, "Leases: An Efficient Fault-Tolerant Mechanism for Distributed File Cache Consistency".
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::base::coding::{get_u64, put_u64};
+use crate::cluster::roster::{Roster, stored};
+use crate::env::{Env, Mono, NodeId};
+use crate::raft::LeaderTerm;
+use crate::raft::wire::request::format::{Outcome, RequestKind};
+use crate::server::cluster::LeaseState;
+use crate::server::cluster::membership::changes::Unchanged;
+use crate::server::cluster::node::Cluster;
+use crate::server::host::{Changes, HostEnv, Mutex, sleep, timeout};
+
+/// The length of a lease. It outlasts an election in the roster's group.
+const LEASE_TIME: Duration = Duration::from_secs(4);
+/// The same for the leader, whose clock may be faster.
+const GRANT_TIME: Duration = Duration::from_millis(4400);
+/// The pause after a renewal, and after a failed attempt.
+const RENEW_PAUSE: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_millis(20);
+/// How long clients wait for a lease while the node is connected to a majority, and how long otherwise.
+const PATIENCE: Duration = Duration::from_secs(5);
+const PATIENCE_ALONE: Duration = Duration::from_secs(2);
+
+/// The lease of this node, and those that it has granted.
+#[derive(Default)]
+pub(crate) struct Lease {
+    /// Its end, in nanoseconds of the monotonic clock.
+    until: AtomicU64,
+    /// The time since which clients wait for the next one.
+    missed_at: Mutex<Option<Mono>>,
+    /// Announces a renewal, and a later roster.
+    pub(crate) changes: Changes,
+    grants: Mutex<Grants>,
+}
+
+#[derive(Default)]
+struct Grants {
+    /// The latest term in which this node has led the roster's group, and when it noticed that.
+    term: (LeaderTerm, Mono),
+    /// The last request of each node: its arrival, and the revision that the node had.
+    requests: BTreeMap<NodeId, (Mono, u64)>,
+}
+
+impl Grants {
+    /// Returns a time after which no earlier leader has granted a lease.
+    fn since(&mut self, lead: LeaderTerm) -> Mono {
+        if self.term.0 < lead {
+            self.term = (lead, HostEnv.now());
+        }
+        self.term.1
+    }
+}
+
+impl Cluster {
+    /// Returns whether this node may act on its users, functions and common settings now.
+    pub(crate) fn lease_state(&self) -> LeaseState {
+        let now = HostEnv.now();
+        if now.0 < self.lease.until.load(Ordering::Acquire) || HostEnv.planted("cluster_serves_without_lease") {
+            return LeaseState::Held;
+        }
+        if self.links.cluster() == 0 && !self.node.has_begun(self.roster_group()) {
+            // No roster exists before all of the first nodes have begun its group.
+            return LeaseState::Held;
+        }
+        let patience = if self.has_majority() { PATIENCE } else { PATIENCE_ALONE };
+        let missed_at = *self.lease.missed_at.lock().get_or_insert(now);
+        if now.since(missed_at) < patience { LeaseState::Awaited } else { LeaseState::Missing }
+    }
+
+    /// Waits until this node holds a lease, or its clients have waited long enough.
+    pub(crate) async fn wait_for_lease(&self) {
+        let is_over = || self.lease_state() != LeaseState::Awaited;
+        while timeout(RENEW_PAUSE / 5, self.lease.changes.until(is_over)).await.is_err() {}
+    }
+
+    /// Renews the lease of this node again and again.
+    pub(crate) async fn keep_lease(self: Arc<Self>) {
+        let (mut connection, mut had_majority) = (None, false);
+        loop {
+            if !std::mem::replace(&mut had_majority, self.has_majority()) && had_majority {
+                *self.lease.missed_at.lock() = None;
+            }
+            // The patience of clients begins with the end of the lease, not with the first of them.
+            self.lease_state();
+            let (began, way, mut request) = (HostEnv.now(), self.way_to_roster(), Vec::new());
+            [self.number.0, self.known_revision()].iter().for_each(|number| put_u64(&mut request, *number));
+            let asked = async { self.ask_once(way?, RequestKind::Lease, &request, &mut connection, &mut false).await };
+            let outcome = tokio::select! {
+                biased;
+                () = self.changes.until(|| self.way_to_roster() != way) => None,
+                outcome = timeout(LEASE_TIME, asked) => outcome.ok().flatten(),
+            };
+            let revision = if let Some(Outcome::Done(reply)) = outcome { get_u64(&reply, 0) } else { None };
+            let has_latest = async |revision| {
+                timeout(LEASE_TIME, self.lease.changes.until(|| self.known_revision() >= revision)).await
+            };
+            match revision {
+                Some(revision) if has_latest(revision).await.is_ok() => {
+                    self.lease.until.store(began.after(LEASE_TIME).0, Ordering::Release);
+                    *self.lease.missed_at.lock() = None;
+                    self.lease.changes.notify();
+                    sleep(RENEW_PAUSE.saturating_sub(HostEnv.now().since(began))).await;
+                }
+                _ => sleep(if way.is_some() { PAUSE } else { 2 * PAUSE }).await,
+            }
+        }
+    }
+
+    /// Grants a lease, if this node leads the roster's group. Returns the revision that the other node must have.
+    pub(crate) async fn grant_lease(&self, request: &[u8]) -> Result<u64, Unchanged> {
+        let (node, revision) = get_u64(request, 0).zip(get_u64(request, 8)).ok_or_else(Unchanged::not_understood)?;
+        let group = self.roster_group();
+        let (lead, _pin) = self.node.pin_lead(group).ok_or(Unchanged::NotLeader)?;
+        {
+            // A change that this lease misses has to find it here.
+            let mut grants = self.lease.grants.lock();
+            grants.since(lead);
+            grants.requests.insert(NodeId(node), (HostEnv.now(), revision));
+        }
+        let roster = stored::read(&**self.node.store(group)).ok().flatten().ok_or(Unchanged::NotLeader)?;
+        let is_confirmed = self.confirm_writes(&[(group, lead)]).await.is_empty();
+        is_confirmed.then_some(roster.revision).ok_or(Unchanged::NotLeader)
+    }
+
+    /// Waits until no node holds a lease on a roster before `roster`, which was committed under `lead`.
+    pub(crate) async fn outlast_leases(&self, roster: &Roster, lead: LeaderTerm) {
+        if HostEnv.planted("cluster_acknowledged_before_leases") {
+            return;
+        }
+        let (committed_at, since) = (HostEnv.now(), self.lease.grants.lock().since(lead));
+        loop {
+            let requests = self.lease.grants.lock().requests.clone();
+            let may_hold = |node: &NodeId| {
+                let (asked_at, revision) = requests.get(node).copied().unwrap_or_default();
+                let reported = match *node == self.number {
+                    true => self.known_revision(),
+                    false => self.links.status(*node).map_or(0, |status| status.roster),
+                };
+                let granted_at = asked_at.max(since).min(committed_at);
+                revision.max(reported) < roster.revision && HostEnv.now().since(granted_at) < GRANT_TIME
+            };
+            // A node that is gone may not know it yet.
+            let was_here = |node: &&NodeId| {
+                roster.has(**node) || requests.contains_key(node) || self.has_just_gone(roster, **node)
+            };
+            if !roster.nodes.keys().filter(was_here).any(may_hold) {
+                return;
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    fn has_just_gone(&self, roster: &Roster, node: NodeId) -> bool {
+        u128::from(self.now_ms().saturating_sub(roster.nodes[&node].since_ms)) < 4 * GRANT_TIME.as_millis()
+    }
+}

@@ -1,0 +1,185 @@
+//! Settings and libraries of functions that hold for all nodes. They lie in the roster's group, and any node may change them.
+//!
+//! A node changes the libraries by compare-and-set: it names the revision that it has based its change on. So the leader of the roster's
+//! group runs no Lua, and two libraries never get a function of the same name. With one group of slots the libraries lie in that group.
+
+use crate::base::coding::{Decoder, put_u64};
+use crate::base::key::ValueKind;
+use crate::cluster::format::{Write, begin_entry, put_write, writes};
+use crate::cluster::roster::{COPIES, Roster};
+use crate::command::db::format::function_keys;
+use crate::command::store::Store;
+use crate::lsm::WriteBatch;
+use crate::raft::wire::request::format::{RequestKind, encode_together};
+use crate::server::Server;
+use crate::server::cluster::UNKNOWN;
+use crate::server::cluster::bus::request::REQUEST_BYTES_MAX;
+use crate::server::cluster::membership::changes::Unchanged;
+use crate::server::cluster::node::Cluster;
+use crate::server::config::Config;
+
+/// The seconds of silence after which the copies of a node are made anew.
+pub(crate) const REPLACE_AFTER: &str = "cluster-replace-after";
+/// The settings for which the roster's value counts, and `CONFIG SET` changes it.
+pub(crate) const SETTINGS: [&str; 2] = [COPIES, REPLACE_AFTER];
+/// With one group of slots, `CONFIG SET` changes this one for all nodes too: applications set it, and expect it after a failover.
+const EVENTS: &str = "notify-keyspace-events";
+/// The refusal of a change that is based on an older state.
+pub(super) const CONFLICT: &str = "another node has made a change meanwhile";
+/// How often a node bases a change on a newer state.
+const ATTEMPTS: usize = 16;
+
+impl Cluster {
+    /// Lists the settings that `CONFIG SET` changes for all nodes.
+    fn common_settings(&self) -> impl Iterator<Item = &'static str> {
+        SETTINGS.into_iter().chain(self.has_one_group().then_some(EVENTS))
+    }
+
+    /// Sets a setting of all nodes, or removes it. Blocks until that is committed.
+    ///
+    /// # Errors
+    /// The text tells the operator why it stays as it is.
+    pub(crate) fn share_setting(&self, name: &str, value: Option<&str>) -> Result<(), String> {
+        let request = value.map_or(name.to_owned(), |value| format!("{name} {value}"));
+        self.ask_roster(RequestKind::Setting, request.as_bytes(), &mut false)
+    }
+
+    /// Lists those of the `changed` settings that `CONFIG SET` changes for all nodes, with their values in `next`.
+    pub(crate) fn common_among(&self, changed: &[(&str, &str)], next: &Config) -> Vec<(&'static str, String)> {
+        let is_changed = |common: &&str| changed.iter().any(|(name, _)| name.eq_ignore_ascii_case(common));
+        self.common_settings().filter(is_changed).map(|name| (name, next.text(name))).collect()
+    }
+
+    /// Sets all of these settings for all nodes, or none. Blocks until that is committed.
+    ///
+    /// # Errors
+    /// As [`share_setting`](Self::share_setting).
+    pub(crate) fn share_settings(&self, settings: &[(&str, String)]) -> Result<(), String> {
+        together(None, settings).map_or(Ok(()), |(kind, request)| self.ask_roster(kind, &request, &mut false))
+    }
+
+    /// Changes the roster by compare-and-set. `request` returns the request that leads from this node's copy to the next state, or `None`
+    /// if nothing is to change. It is called again if another node was faster. The `settings` change together with it. Blocks until the
+    /// change is committed.
+    ///
+    /// # Errors
+    /// `request` fails, or the cluster takes no change. The error is the text of the reply.
+    pub(super) fn compare_and_set(
+        &self,
+        kind: RequestKind,
+        settings: &[(&str, String)],
+        mut request: impl FnMut(&Roster) -> Result<Option<Vec<u8>>, Vec<u8>>,
+    ) -> Result<(), Vec<u8>> {
+        let (refusal, mut is_open) = (|why: &str| format!("ERR {why}").into_bytes(), false);
+        let mut attempt = |is_open: &mut bool| {
+            // An empty request changes nothing, and brings this node's copy up to date.
+            self.ask_roster(kind, &[], is_open).map_err(|why| refusal(&why))?;
+            let roster =
+                self.known_roster().ok_or_else(|| refusal("this node has no copy of the roster yet: try again"))?;
+            let Some((kind, request)) = together(request(&roster)?.map(|request| (kind, request)), settings) else {
+                return Ok(true);
+            };
+            if request.len() >= REQUEST_BYTES_MAX - 1 {
+                return Err(refusal(&format!("a cluster takes changes of {} MiB at most", REQUEST_BYTES_MAX >> 20)));
+            }
+            match self.ask_roster(kind, &request, is_open) {
+                Err(why) if why == CONFLICT => Ok(false),
+                done => done.map(|()| true).map_err(|why| refusal(&why)),
+            }
+        };
+        let decided = (0..ATTEMPTS).map(|_| attempt(&mut is_open)).find(|done| *done != Ok(false));
+        let decided = decided.unwrap_or_else(|| Err(refusal("other nodes make such changes all the time: try again")));
+        // The conflict may have been with an earlier attempt of this very change.
+        decided.map(drop).map_err(|why| if is_open { refusal(UNKNOWN) } else { why })
+    }
+
+    /// Changes the libraries of all nodes. `change` returns the writes that lead from this node's libraries to the next ones.
+    ///
+    /// # Errors
+    /// As [`compare_and_set`](Self::compare_and_set).
+    pub(crate) fn share_libraries(&self, change: &dyn Fn() -> Result<WriteBatch, Vec<u8>>) -> Result<(), Vec<u8>> {
+        self.compare_and_set(RequestKind::Libraries, &[], |roster| {
+            let (batch, mut request) = (change()?, Vec::new());
+            put_u64(&mut request, roster.libraries);
+            request.extend(begin_entry());
+            for write in batch.iter() {
+                let is_put = write.kind == ValueKind::Put;
+                put_write(
+                    &mut request,
+                    if is_put { Write::Put(write.key, write.value) } else { Write::Delete(write.key) },
+                );
+            }
+            Ok((!batch.is_empty()).then_some(request))
+        })
+    }
+
+    /// Takes over the settings, users and libraries of a new roster, which lies in `data`.
+    pub(crate) fn adopt_shared(&self, before: Option<&Roster>, roster: &Roster, data: &dyn Store) -> crate::Result<()> {
+        let Some(server) = self.server() else { return Ok(()) };
+        server.adopt_order(self, |name| roster.settings.get(name).map(String::as_str));
+        roster.users.iter().for_each(|users| self.adopt_users(&server, users));
+        let config = server.config();
+        for (name, value) in self.settings_in(roster) {
+            if before.is_none() && config.given(name).is_some_and(|given| given != value) {
+                tracing::warn!(
+                    "{name} is {value} in this cluster, whatever this node was started with: see CONFIG SET"
+                );
+            }
+        }
+        self.adopt_settings(&server, roster);
+        if !self.has_one_group() && before.is_none_or(|before| before.libraries != roster.libraries) {
+            server.scripts.read(data)?;
+        }
+        Ok(())
+    }
+
+    /// Lists the common settings that have a value in a roster.
+    fn settings_in<'r>(&self, roster: &'r Roster) -> impl Iterator<Item = (&'static str, &'r str)> {
+        self.common_settings().filter_map(|name| Some((name, roster.settings.get(name)?.as_str())))
+    }
+
+    /// Gives this node the common settings of a roster.
+    fn adopt_settings(&self, server: &Server, roster: &Roster) {
+        let config = server.config();
+        for (name, value) in self.settings_in(roster) {
+            if config.text(name) != value && config.changed(&[(name, value)]).is_ok() {
+                server.note_setting(name, value);
+            }
+        }
+    }
+}
+
+/// Returns one request that has `first` and sets all `settings`; none if there is nothing to ask for.
+fn together(first: Option<(RequestKind, Vec<u8>)>, settings: &[(&str, String)]) -> Option<(RequestKind, Vec<u8>)> {
+    let settings = settings.iter().map(|(name, value)| (RequestKind::Setting, format!("{name} {value}").into_bytes()));
+    let mut requests: Vec<_> = first.into_iter().chain(settings).collect();
+    if requests.len() > 1 { Some((RequestKind::Together, encode_together(&requests))) } else { requests.pop() }
+}
+
+/// Carries out a request to change a setting.
+pub(crate) fn set(roster: &mut Roster, request: &[u8]) -> Result<(), Unchanged> {
+    let text = std::str::from_utf8(request).map_err(|_| Unchanged::not_understood())?;
+    let (name, value) = text.split_once(' ').map_or((text, None), |(name, value)| (name, Some(value)));
+    roster.set(name, value);
+    Ok(())
+}
+
+/// Carries out a request to change the libraries. An empty one changes nothing.
+pub(crate) fn store(roster: &mut Roster, batch: &mut WriteBatch, request: &[u8]) -> Result<(), Unchanged> {
+    let mut from = Decoder::new(request);
+    let Some(base) = from.u64() else { return Ok(()) };
+    if base != roster.libraries {
+        return Err(Unchanged::Refused(CONFLICT.to_owned()));
+    }
+    let (low, high) = function_keys();
+    let is_library = |key: &[u8]| (&low[..]..&high[..]).contains(&key);
+    for write in writes(from.rest()) {
+        match write {
+            Some(Write::Put(key, value)) if is_library(key) => batch.put(key, value),
+            Some(Write::Delete(key)) if is_library(key) => batch.delete(key),
+            _ => return Err(Unchanged::not_understood()),
+        }
+    }
+    roster.note_libraries();
+    Ok(())
+}

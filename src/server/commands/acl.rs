@@ -1,0 +1,261 @@
+//! The subcommands of `ACL`.
+
+use std::sync::Arc;
+
+use super::{COMMANDS as ALL, Command, Flow, SessionState, integer};
+use crate::command::registry::{ADMIN, Flags, Keys, LOADING, NOSCRIPT, SERVER, STALE, category_names, help};
+use crate::env::Env;
+use crate::resp::Encoder;
+use crate::server::Server;
+use crate::server::auth::file::is_name;
+use crate::server::auth::log::Entry;
+use crate::server::storage::save::Task;
+use crate::server::user::commands::category_of;
+use crate::server::user::selector::Selector;
+use crate::server::user::{DEFAULT, User, hex};
+
+const FLAGS: Flags = NOSCRIPT | LOADING | STALE;
+/// The most bits of a generated password.
+const PASSWORD_BITS_MAX: i64 = 4096;
+
+#[rustfmt::skip]
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::container("acl", SUBCOMMANDS).docs(SERVER, "6.0.0", "", "Manages users and what each may do."),
+];
+
+#[rustfmt::skip]
+const SUBCOMMANDS: &[Command] = &[
+    Command::new("acl|cat", cat, "[category]", Keys::NONE, FLAGS)
+        .docs(SERVER, "6.0.0", "O(commands)", "Lists the categories, or the commands of one."),
+    Command::new("acl|deluser", delete_user, "(username)+", Keys::NONE, ADMIN | FLAGS)
+        .docs(SERVER, "6.0.0", "O(users given)", "Deletes users, and ends their connections.")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+    Command::new("acl|dryrun", dry_run, "username command [arg]+", Keys::NONE, ADMIN | FLAGS)
+        .docs(SERVER, "7.0.0", "O(1)", "Checks whether a user may send a request, without executing it."),
+    Command::new("acl|genpass", generate_password, "[bits:integer]", Keys::NONE, FLAGS)
+        .docs(SERVER, "6.0.0", "O(1)", "Returns a random password of 256 bits, or of the number given."),
+    Command::new("acl|getuser", get_user, "username", Keys::NONE, ADMIN | FLAGS)
+        .docs(SERVER, "6.0.0", "O(rules)", "Returns the rules of a user by kind."),
+    Command::new("acl|help", |_, state, _| { help(&mut state.out, SUBCOMMANDS); Flow::Continue }, "", Keys::NONE, LOADING | STALE)
+        .docs(SERVER, "6.0.0", "O(1)", "Lists the subcommands."),
+    Command::new("acl|list", list, "", Keys::NONE, ADMIN | FLAGS)
+        .docs(SERVER, "6.0.0", "O(users)", "Returns every user as a line of an ACL file."),
+    Command::new("acl|load", |server, state, _| run(server, state, Task::LoadUsers), "", Keys::NONE, ADMIN | FLAGS)
+        .docs(SERVER, "6.0.0", "O(users)", "Replaces the users by those of the ACL file."),
+    Command::new("acl|log", log, "[count:integer|RESET]", Keys::NONE, ADMIN | FLAGS)
+        .docs(SERVER, "6.0.0", "O(entries)", "Lists refused requests, newest first, or removes them from the log."),
+    Command::new("acl|save", |server, state, _| run(server, state, Task::SaveUsers), "", Keys::NONE, ADMIN | FLAGS)
+        .docs(SERVER, "6.0.0", "O(users)", "Writes the users to the ACL file.")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+    Command::new("acl|setuser", set_user, "username [rule]+", Keys::NONE, ADMIN | FLAGS)
+        .docs(SERVER, "6.0.0", "O(rules)", "Creates a user, or changes its rules.")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+    Command::new("acl|users", users, "", Keys::NONE, ADMIN | FLAGS).docs(SERVER, "6.0.0", "O(users)", "Lists the names of all users."),
+    Command::new("acl|whoami", who_am_i, "", Keys::NONE, FLAGS)
+        .docs(SERVER, "6.0.0", "O(1)", "Returns the name of the connection's user."),
+];
+
+/// Replies to more arguments than a subcommand takes.
+fn refuse_arguments(state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let name = String::from_utf8_lossy(args[1]).into_owned();
+    state.refuse(format!("ERR unknown subcommand or wrong number of arguments for '{name}'. Try ACL HELP."))
+}
+
+fn cat(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let names: Vec<&str> = match args[2..] {
+        [] => category_names(u32::MAX).collect(),
+        [name] => {
+            let category = std::str::from_utf8(name).ok().and_then(|name| category_of(&name.to_ascii_lowercase()));
+            let Some(category) = category else {
+                return state.refuse([b"ERR Unknown category '", name, b"'"].concat());
+            };
+            let every = ALL.all().iter().flat_map(|command| std::iter::once(command).chain(&command.subcommands));
+            every.filter(|command| command.categories() & category != 0).map(|command| command.name).collect()
+        }
+        _ => return refuse_arguments(state, args),
+    };
+    state.out.array(names.len());
+    names.iter().for_each(|name| state.out.bulk(name.as_bytes()));
+    Flow::Continue
+}
+
+fn set_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if !is_name(args[2]) {
+        return state.refuse("ERR Usernames can't contain spaces or null characters");
+    }
+    match server.change_users(&args[2..], |users| users.set(args[2], &args[3..]).map_err(|refusal| refusal.reply())) {
+        Ok(()) => state.ok(),
+        Err(text) => state.refuse(text),
+    }
+}
+
+fn delete_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if args[2..].contains(&DEFAULT) {
+        return state.refuse("ERR The 'default' user cannot be removed");
+    }
+    let mut deleted = 0;
+    let changed = server.change_users(&[], |users| {
+        deleted = users.delete(&args[2..]);
+        Ok(())
+    });
+    if let Err(text) = changed {
+        return state.refuse(text);
+    }
+    state.out.integer(deleted as i64);
+    // The client may have deleted its own user. It still gets the reply.
+    if state.principal.renewed().is_none() { Flow::Close } else { Flow::Continue }
+}
+
+fn dry_run(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let (name, request) = (args[2], &args[3..]);
+    let Some(user) = server.users.get(name) else {
+        return state.refuse([b"ERR User '", name, b"' not found"].concat());
+    };
+    let command = match ALL.get(request[0]).map(|command| command.called(request)) {
+        Some(Ok(command)) => command,
+        Some(Err(text)) if text.starts_with(b"ERR wrong number") => return state.refuse(text),
+        _ => return state.refuse([b"ERR Command '", request[0], b"' not found"].concat()),
+    };
+    match user.check(command, request) {
+        Ok(()) => return state.ok(),
+        Err(denial) => state.out.bulk(&denial.explain(&user, command, request)),
+    }
+    Flow::Continue
+}
+
+fn generate_password(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let bits = match args[2..] {
+        [] => 256,
+        [bits] => match integer(bits) {
+            None => return state.refuse("ERR value is not an integer or out of range"),
+            Some(bits @ 1..=PASSWORD_BITS_MAX) => bits,
+            Some(_) => {
+                return state.refuse(format!(
+                    "ERR ACL GENPASS argument must be the number of bits for the output password, a positive number up to \
+                     {PASSWORD_BITS_MAX}"
+                ));
+            }
+        },
+        _ => return refuse_arguments(state, args),
+    };
+    let digits = usize::try_from(bits).expect("a positive number").div_ceil(4);
+    let mut password = String::with_capacity(digits + 16);
+    while password.len() < digits {
+        password += &format!("{:016x}", server.env.rand_u64());
+    }
+    state.out.bulk(&password.as_bytes()[..digits]);
+    Flow::Continue
+}
+
+fn get_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let out = &mut state.out;
+    let Some(user) = server.users.get(args[2]) else {
+        out.null();
+        return Flow::Continue;
+    };
+    let flags = user.flags();
+    out.map(6);
+    out.bulk(b"flags");
+    out.set(flags.len());
+    flags.iter().for_each(|flag| out.bulk(flag.as_bytes()));
+    out.bulk(b"passwords");
+    out.array(user.passwords.len());
+    user.passwords.iter().for_each(|hash| out.bulk(hex(hash).as_bytes()));
+    put_selector(out, &user.selectors[0]);
+    out.bulk(b"selectors");
+    out.array(user.selectors.len() - 1);
+    for selector in &user.selectors[1..] {
+        out.map(3);
+        put_selector(out, selector);
+    }
+    Flow::Continue
+}
+
+fn put_selector(out: &mut Encoder, selector: &Selector) {
+    let rules = [
+        (&b"commands"[..], selector.commands.describe().into_bytes()),
+        (b"keys", selector.describe_keys()),
+        (b"channels", selector.describe_channels()),
+    ];
+    for (kind, rules) in rules {
+        out.bulk(kind);
+        out.bulk(&rules);
+    }
+}
+
+fn list(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let users = server.users.all();
+    state.out.array(users.len());
+    let line = |user: &Arc<User>| [b"user ", &user.name[..], b" ", &user.describe()].concat();
+    users.values().for_each(|user| state.out.bulk(&line(user)));
+    Flow::Continue
+}
+
+fn users(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let users = server.users.all();
+    state.out.array(users.len());
+    users.keys().for_each(|name| state.out.bulk(name));
+    Flow::Continue
+}
+
+fn who_am_i(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    state.out.bulk(&state.principal.user.name);
+    Flow::Continue
+}
+
+/// Begins a task that waits for the disk. Within a transaction the reply must keep its place, so the task is not deferred there.
+fn run(server: &Server, state: &mut SessionState, task: Task) -> Flow {
+    if state.messages.is_none() {
+        return Flow::Run(task);
+    }
+    match server.carry_out(task) {
+        Ok(()) => state.ok(),
+        Err(text) => state.refuse(text),
+    }
+}
+
+fn log(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let count = match args[2..] {
+        [] => 10,
+        [word] if word.eq_ignore_ascii_case(b"reset") => {
+            server.users.log.reset();
+            return state.ok();
+        }
+        [count] => match integer(count) {
+            Some(count) => usize::try_from(count).unwrap_or(0),
+            None => return state.refuse("ERR value is not an integer or out of range"),
+        },
+        _ => return refuse_arguments(state, args),
+    };
+    let (entries, now_ms) = (server.users.log.newest(count), server.env.wall().millis());
+    state.out.array(entries.len());
+    entries.iter().for_each(|entry| put_entry(&mut state.out, entry, now_ms));
+    Flow::Continue
+}
+
+fn put_entry(out: &mut Encoder, entry: &Entry, now_ms: u64) {
+    let event = &entry.event;
+    out.map(10);
+    out.bulk(b"count");
+    out.integer(entry.count as i64);
+    let texts = [
+        (&b"reason"[..], event.reason.name().as_bytes()),
+        (b"context", event.context.as_bytes()),
+        (b"object", &event.object),
+        (b"username", &event.user),
+    ];
+    for (name, text) in texts {
+        out.bulk(name);
+        out.bulk(text);
+    }
+    out.bulk(b"age-seconds");
+    out.double(now_ms.saturating_sub(entry.last_ms) as f64 / 1000.0);
+    out.bulk(b"client-info");
+    out.bulk(event.client.as_bytes());
+    let numbers =
+        [("entry-id", entry.id), ("timestamp-created", entry.first_ms), ("timestamp-last-updated", entry.last_ms)];
+    for (name, number) in numbers {
+        out.bulk(name.as_bytes());
+        out.integer(number as i64);
+    }
+}

@@ -1,0 +1,81 @@
+//! The commands about the server as a whole: TIME, SHUTDOWN, LOLWUT, MODULE.
+
+use super::{Command, Flow, SYNTAX, SessionState, integer};
+use crate::command::registry::{
+    ADMIN, ALLOW_BUSY, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, READONLY, SERVER, STALE, help,
+};
+use crate::env::Env;
+use crate::server::storage::save::Task;
+use crate::server::{REDIS_VERSION, Server};
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("lolwut", lolwut, "[VERSION version:integer]", Keys::NONE, READONLY | FAST)
+        .docs(SERVER, "5.0.0", "O(1)", "Tells the version, as a greeting."),
+    Command::container("module", MODULE)
+        .docs(SERVER, "4.0.0", "", "Tells about modules, of which this server has none."),
+    Command::new("time", time, "", Keys::NONE, LOADING | STALE | FAST)
+        .docs(SERVER, "2.6.0", "O(1)", "Tells the server's clock: seconds since 1970, and microseconds.")
+        .tips(&["nondeterministic_output"]),
+    Command::new("shutdown", shutdown, "[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]", Keys::NONE,
+        ADMIN | NOSCRIPT | LOADING | STALE | NO_MULTI | ALLOW_BUSY)
+        .docs(SERVER, "1.0.0", "O(1)", "Syncs the data and ends the server."),
+];
+
+#[rustfmt::skip]
+const MODULE: &[Command] = &[
+    Command::new("module|help", |_, state, _| { help(&mut state.out, MODULE); Flow::Continue }, "", Keys::NONE, LOADING | STALE)
+        .docs(SERVER, "5.0.0", "O(1)", "Lists these."),
+    Command::new("module|list", |_, state, _| { state.out.array(0); Flow::Continue }, "", Keys::NONE, ADMIN | NOSCRIPT)
+        .docs(SERVER, "4.0.0", "O(1)", "Lists the modules that are loaded: none.").tips(&["nondeterministic_output_order"]),
+];
+
+/// For some versions Redis draws a picture above this line.
+fn lolwut(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if let [_, name, version, ..] = args
+        && name.eq_ignore_ascii_case(b"version")
+        && integer(version).is_none()
+    {
+        return state.refuse("ERR value is not an integer or out of range");
+    }
+    state.out.verbatim("txt", format!("Redis ver. {REDIS_VERSION}\n").as_bytes());
+    Flow::Continue
+}
+
+fn time(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let micros = server.env.wall().0;
+    state.out.array(2);
+    state.out.bulk((micros / 1_000_000).to_string().as_bytes());
+    state.out.bulk((micros % 1_000_000).to_string().as_bytes());
+    Flow::Continue
+}
+
+fn shutdown(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    const KNOWN: [&[u8]; 5] = [b"save", b"nosave", b"now", b"force", b"abort"];
+    let given = |word: &[u8]| args[1..].iter().any(|option| option.eq_ignore_ascii_case(word));
+    let all_known = args[1..].iter().all(|option| KNOWN.iter().any(|known| option.eq_ignore_ascii_case(known)));
+    if !all_known || given(b"save") && given(b"nosave") || given(b"abort") && args.len() > 2 {
+        return state.refuse(SYNTAX);
+    }
+    if given(b"abort") {
+        return match server.pending_shutdown.abort() {
+            true => state.ok(),
+            false => state.refuse("ERR No shutdown in progress."),
+        };
+    }
+    if state.client.route().is_passed_on {
+        return state.refuse(
+            "ERR SHUTDOWN would end another node than the one you have connected to: see cluster-sentinel-port",
+        );
+    }
+    if given(b"save") || given(b"nosave") {
+        server.save_at_end(given(b"save"));
+    }
+    // As in Redis, a successful shutdown sends no reply and closes the connection.
+    let waits = !given(b"now");
+    if server.saves_at_end() || waits && server.has_lagging_replicas() {
+        return Flow::Run(Task::Shutdown { force: given(b"force"), waits });
+    }
+    server.stop();
+    Flow::Close
+}

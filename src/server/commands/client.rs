@@ -1,0 +1,344 @@
+//! `CLIENT`: names, lists and closes connections.
+
+use std::sync::Arc;
+
+use super::state::Replies;
+use super::{Command, Flow, SYNTAX, SessionState, integer, tracking};
+use crate::command::registry::{ADMIN, CONNECTION, Flags, Keys, LOADING, NOSCRIPT, STALE, help};
+use crate::env::{Env, Mono};
+use crate::server::Server;
+use crate::server::clients::pause::Whom;
+use crate::server::clients::{Client, call};
+
+const FLAGS: Flags = NOSCRIPT | LOADING | STALE;
+const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    Command::container("client", SUBCOMMANDS)
+        .docs(CONNECTION, "2.4.0", "", "Names, lists and ends connections."),
+];
+
+#[rustfmt::skip]
+const SUBCOMMANDS: &[Command] = &[
+    Command::new("client|caching", tracking::caching, "YES|NO", Keys::NONE, FLAGS)
+        .docs(CONNECTION, "6.0.0", "O(1)", "Says whether changes of what the next command reads are told."),
+    Command::new("client|capa", |_, state, _| state.ok(), "(capability)+", Keys::NONE, FLAGS)
+        .docs(CONNECTION, "8.0.0", "O(1)", "Names abilities of the client; none of them has an effect."),
+    Command::new("client|getname", get_name, "", Keys::NONE, FLAGS)
+        .docs(CONNECTION, "2.6.9", "O(1)", "Tells the name of this connection."),
+    Command::new("client|getredir", tracking::redirect, "", Keys::NONE, FLAGS)
+        .docs(CONNECTION, "6.0.0", "O(1)", "Tells which connection hears of changes instead of this one."),
+    Command::new("client|help", subcommands, "", Keys::NONE, LOADING | STALE)
+        .docs(CONNECTION, "5.0.0", "O(1)", "Lists these."),
+    Command::new("client|id", id, "", Keys::NONE, FLAGS)
+        .docs(CONNECTION, "5.0.0", "O(1)", "Tells the number of this connection."),
+    Command::new("client|info", info, "", Keys::NONE, FLAGS)
+        .docs(CONNECTION, "6.2.0", "O(1)", "Describes this connection.").tips(NONDETERMINISTIC),
+    Command::new("client|kill", kill, "(ip-port | (ID client-id | TYPE NORMAL|MASTER|SLAVE|REPLICA|PUBSUB | USER username \
+        | ADDR ip-port | LADDR ip-port | SKIPME yes-no | MAXAGE maxage)+)", Keys::NONE, ADMIN | FLAGS)
+        .docs(CONNECTION, "2.4.0", "O(connections)", "Ends the connections that fit."),
+    Command::new("client|list", list, "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID (client-id)+]",
+        Keys::NONE, ADMIN | FLAGS)
+        .docs(CONNECTION, "2.4.0", "O(connections)", "Describes connections, a line each.").tips(NONDETERMINISTIC),
+    Command::new("client|no-evict", no_evict, "ON|OFF", Keys::NONE, ADMIN | FLAGS)
+        .docs(CONNECTION, "7.0.0", "O(1)", "Spares this connection when memory runs out."),
+    Command::new("client|no-touch", no_touch, "ON|OFF", Keys::NONE, FLAGS)
+        .docs(CONNECTION, "7.2.0", "O(1)", "Leaves untouched when keys were last used."),
+    Command::new("client|pause", pause, "timeout:integer [WRITE|ALL]", Keys::NONE, ADMIN | FLAGS)
+        .docs(CONNECTION, "3.0.0", "O(1)", "Lets all clients wait, or those that write, for some milliseconds."),
+    Command::new("client|reply", reply, "ON|OFF|SKIP", Keys::NONE, FLAGS)
+        .docs(CONNECTION, "3.2.0", "O(1)", "Switches replies off and on, or drops the next one."),
+    Command::new("client|setinfo", set_info, "(LIB-NAME libname | LIB-VER libver)", Keys::NONE, FLAGS)
+        .docs(CONNECTION, "7.2.0", "O(1)", "Notes the client's library or its version.")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+    Command::new("client|tracking", tracking::track, "ON|OFF [REDIRECT client-id] [PREFIX prefix]+ [BCAST] [OPTIN] [OPTOUT] \
+        [NOLOOP]", Keys::NONE, FLAGS)
+        .docs(CONNECTION, "6.0.0", "O(prefixes)", "Tells this connection of changes of keys that it has read."),
+    Command::new("client|trackinginfo", tracking::info, "", Keys::NONE, FLAGS)
+        .docs(CONNECTION, "6.2.0", "O(1)", "Tells how this connection hears of changes."),
+    Command::new("client|unblock", unblock, "client-id [TIMEOUT|ERROR]", Keys::NONE, ADMIN | FLAGS)
+        .docs(CONNECTION, "5.0.0", "O(connections)", "Ends the waiting of a connection for a key."),
+    Command::new("client|unpause", unpause, "", Keys::NONE, ADMIN | FLAGS)
+        .docs(CONNECTION, "6.2.0", "O(connections)", "Ends a pause."),
+    Command::new("client|setname", rename, "connection-name", Keys::NONE, FLAGS)
+        .docs(CONNECTION, "2.6.9", "O(1)", "Names this connection."),
+];
+
+fn subcommands(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    help(&mut state.out, SUBCOMMANDS);
+    Flow::Continue
+}
+
+/// Updates the notes of this connection before `CLIENT LIST` reads them. Otherwise they are updated after each batch.
+fn note(server: &Server, state: &mut SessionState, command: &'static str) {
+    state.client.notes(|notes| {
+        (notes.db, notes.protocol, notes.command, notes.active) =
+            (state.db, state.out.protocol, command, server.env.now());
+    });
+}
+
+fn id(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    state.out.integer(i64::try_from(state.client.id).unwrap_or(i64::MAX));
+    Flow::Continue
+}
+
+fn get_name(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    match state.client.notes(|notes| notes.name.clone()) {
+        name if name.is_empty() => state.out.null(),
+        name => state.out.bulk(name.as_bytes()),
+    }
+    Flow::Continue
+}
+
+fn rename(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if set_name(state, args[2]) { state.ok() } else { Flow::Continue }
+}
+
+fn unblock(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let how = match args.get(3) {
+        None => call::UNBLOCK,
+        Some(word) if word.eq_ignore_ascii_case(b"timeout") => call::UNBLOCK,
+        Some(word) if word.eq_ignore_ascii_case(b"error") => call::UNBLOCK_ERROR,
+        Some(_) => return state.refuse("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
+    };
+    let Some(id) = integer(args[2]) else { return state.refuse("ERR value is not an integer or out of range") };
+    let waits =
+        |client: &&Arc<Client>| Some(client.id) == u64::try_from(id).ok() && client.notes(|notes| notes.blocked);
+    let client = server.clients.all().iter().find(waits).cloned();
+    client.iter().for_each(|client| client.call(how));
+    state.out.integer(i64::from(client.is_some()));
+    Flow::Continue
+}
+
+fn pause(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let Some(millis) = integer(args[2]) else {
+        return state.refuse("ERR timeout is not an integer or out of range");
+    };
+    let Ok(millis) = u64::try_from(millis) else { return state.refuse("ERR timeout is negative") };
+    let whom = match args.get(3) {
+        None => Whom::All,
+        Some(word) if word.eq_ignore_ascii_case(b"all") => Whom::All,
+        Some(word) if word.eq_ignore_ascii_case(b"write") => Whom::Writers,
+        Some(_) => return state.refuse("ERR CLIENT PAUSE mode must be WRITE or ALL"),
+    };
+    let until = Mono(server.env.now().0.saturating_add(millis.saturating_mul(1_000_000)));
+    server.pause.begin(&server.env, whom, until);
+    let rest = server.pause.rest(&server.env).as_millis() as u64;
+    server.backend.databases().stand_still(server.now_ms().saturating_add(rest));
+    state.ok()
+}
+
+fn unpause(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    server.pause.end();
+    server.backend.databases().stand_still(0);
+    state.ok()
+}
+
+fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    note(server, state, "client|info");
+    let line = state.client.describe(server.env.now()) + "\n";
+    state.out.verbatim("txt", line.as_bytes());
+    Flow::Continue
+}
+
+/// Sets the connection's name. If the name is invalid, replies with an error and returns false.
+pub(crate) fn set_name(state: &mut SessionState, name: &[u8]) -> bool {
+    let Some(name) = plain(name) else {
+        state.out.error("ERR Client names cannot contain spaces, newlines or special characters.");
+        return false;
+    };
+    state.client.notes(|notes| notes.name = name.to_owned());
+    true
+}
+
+/// Returns the text if it holds only printable ASCII without spaces, as client names require.
+fn plain(text: &[u8]) -> Option<&str> {
+    let text = std::str::from_utf8(text).ok()?;
+    text.bytes().all(|byte| byte.is_ascii_graphic()).then_some(text)
+}
+
+fn set_info(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let option = args[2].to_ascii_lowercase();
+    let (is_name, label) = match option.as_slice() {
+        b"lib-name" => (true, "lib-name"),
+        b"lib-ver" => (false, "lib-ver"),
+        _ => return state.refuse([&b"ERR Unrecognized option '"[..], args[2], b"'"].concat()),
+    };
+    let Some(value) = plain(args[3]) else {
+        return state.refuse(format!("ERR {label} cannot contain spaces, newlines or special characters."));
+    };
+    state.client.notes(|notes| {
+        let field = if is_name { &mut notes.lib_name } else { &mut notes.lib_version };
+        *field = value.to_owned();
+    });
+    state.ok()
+}
+
+fn no_evict(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    switch(state, args[2], |client, on| client.notes(|notes| notes.no_evict = on))
+}
+
+fn no_touch(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let flow = switch(state, args[2], |client, on| client.notes(|notes| notes.no_touch = on));
+    state.only_looks = state.client.notes(|notes| notes.no_touch);
+    flow
+}
+
+fn switch(state: &mut SessionState, word: &[u8], set: impl Fn(&Client, bool)) -> Flow {
+    match word.to_ascii_lowercase().as_slice() {
+        b"on" => set(&state.client, true),
+        b"off" => set(&state.client, false),
+        _ => return state.refuse(SYNTAX),
+    }
+    state.ok()
+}
+
+fn reply(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    match args[2].to_ascii_lowercase().as_slice() {
+        b"on" => {
+            state.replies = Replies::On;
+            if state.client.notes(|notes| notes.monitors) {
+                server.monitors.join(&state.client);
+            }
+            return state.ok();
+        }
+        b"off" => {
+            state.replies = Replies::Off;
+            server.monitors.leave(&state.client);
+        }
+        b"skip" if state.replies == Replies::Off => {}
+        b"skip" => state.replies = Replies::SkipNext,
+        _ => return state.refuse(SYNTAX),
+    }
+    Flow::Continue
+}
+
+/// Returns the test for a type of clients: replicas, subscribers, or all others. A server connects to its master, so no client is one.
+fn type_of(word: &[u8]) -> Result<fn(&Client) -> bool, Vec<u8>> {
+    match word.to_ascii_lowercase().as_slice() {
+        b"normal" => Ok(|client| !client.notes(|notes| notes.listens() || notes.is_replica)),
+        b"pubsub" => Ok(|client| client.notes(|notes| notes.listens())),
+        b"replica" | b"slave" => Ok(|client| client.notes(|notes| notes.is_replica)),
+        b"master" | b"primary" => Ok(|_| false),
+        _ => Err(unknown_type(word)),
+    }
+}
+
+fn unknown_type(word: &[u8]) -> Vec<u8> {
+    [&b"ERR Unknown client type '"[..], word, b"'"].concat()
+}
+
+fn list(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let mut wanted: Option<Vec<u64>> = None;
+    let mut is_of_type: fn(&Client) -> bool = |_| true;
+    match &args[2..] {
+        [] => {}
+        [option, word] if option.eq_ignore_ascii_case(b"type") => match type_of(word) {
+            Ok(found) => is_of_type = found,
+            Err(text) => return state.refuse(text),
+        },
+        [option, ids @ ..] if option.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
+            let ids = ids.iter().map(|id| integer(id).and_then(|id| u64::try_from(id).ok()));
+            match ids.collect::<Option<Vec<u64>>>() {
+                Some(ids) => wanted = Some(ids),
+                None => return state.refuse("ERR Invalid client ID"),
+            }
+        }
+        _ => return state.refuse(SYNTAX),
+    }
+    note(server, state, "client|list");
+    let now = server.env.now();
+    let mut text = String::new();
+    for client in server.clients.all() {
+        if is_of_type(&client) && wanted.as_ref().is_none_or(|ids| ids.contains(&client.id)) {
+            text += &client.describe(now);
+            text.push('\n');
+        }
+    }
+    state.out.verbatim("txt", text.as_bytes());
+    Flow::Continue
+}
+
+struct Filter<'a> {
+    id: Option<u64>,
+    addr: Option<&'a [u8]>,
+    laddr: Option<&'a [u8]>,
+    is_of_type: fn(&Client) -> bool,
+    user: Option<&'a [u8]>,
+    /// The least age of the connection, in seconds.
+    age_min: u64,
+    spare_me: bool,
+}
+
+impl<'a> Filter<'a> {
+    /// Parses the options of `CLIENT KILL`. The error is the reply.
+    fn parse(server: &Server, options: &[&'a [u8]]) -> Result<Filter<'a>, Vec<u8>> {
+        let mut filter =
+            Filter { id: None, addr: None, laddr: None, is_of_type: |_| true, user: None, age_min: 0, spare_me: true };
+        for pair in options.chunks(2) {
+            let [option, value] = pair else { return Err(SYNTAX.into()) };
+            match option.to_ascii_lowercase().as_slice() {
+                b"id" => {
+                    let id = integer(value).and_then(|id| u64::try_from(id).ok()).filter(|&id| id > 0);
+                    filter.id = Some(id.ok_or("ERR client-id should be greater than 0")?);
+                }
+                b"addr" => filter.addr = Some(value),
+                b"laddr" => filter.laddr = Some(value),
+                b"type" => filter.is_of_type = type_of(value)?,
+                b"maxage" => {
+                    let age = integer(value).ok_or("ERR maxage is not an integer or out of range")?;
+                    let age = u64::try_from(age).ok().filter(|&age| age > 0);
+                    filter.age_min = age.ok_or("ERR maxage should be greater than 0")?;
+                }
+                b"user" if server.users.get(value).is_some() => filter.user = Some(value),
+                b"user" => return Err([&b"ERR No such user '"[..], value, b"'"].concat()),
+                b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.spare_me = true,
+                b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.spare_me = false,
+                _ => return Err(SYNTAX.into()),
+            }
+        }
+        Ok(filter)
+    }
+}
+
+fn kill(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if let [_, _, addr] = args {
+        let found = server.clients.all().into_iter().find(|client| client.peer.as_bytes() == *addr);
+        let Some(client) = found else { return state.refuse("ERR No such client") };
+        state.out.ok();
+        return end(state, &client);
+    }
+    let filter = match Filter::parse(server, &args[2..]) {
+        Ok(filter) => filter,
+        Err(text) => return state.refuse(text),
+    };
+    let mut count = 0;
+    let mut flow = Flow::Continue;
+    for client in server.clients.all() {
+        let chosen = filter.id.is_none_or(|id| id == client.id)
+            && filter.addr.is_none_or(|addr| addr == client.peer.as_bytes())
+            && filter.laddr.is_none_or(|laddr| laddr == client.local.as_bytes())
+            && !(filter.spare_me && client.id == state.client.id)
+            && (filter.is_of_type)(&client)
+            && filter.user.is_none_or(|user| client.notes(|notes| notes.user.as_bytes() == user))
+            && server.env.now().since(client.since).as_secs() >= filter.age_min;
+        if chosen {
+            count += 1;
+            if end(state, &client) == Flow::Close {
+                flow = Flow::Close;
+            }
+        }
+    }
+    state.out.integer(count);
+    flow
+}
+
+/// Closes a client: another one at once, this connection after the reply.
+fn end(state: &SessionState, client: &Client) -> Flow {
+    if client.id == state.client.id {
+        return Flow::Close;
+    }
+    client.kill();
+    Flow::Continue
+}

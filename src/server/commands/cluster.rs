@@ -1,0 +1,394 @@
+//! `CLUSTER`, `READONLY` and `READWRITE`.
+//!
+//! To clients, each node is a master with the slots of the groups that it leads. The replies are those of Redis 7.0.
+
+use std::fmt::Write as _;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use super::{Command, Flow, SessionState, integer};
+use crate::command::registry::{ADMIN, CLUSTER, FAST, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE, acl, help};
+use crate::command::slot::{SLOTS, part_of, slot};
+use crate::server::Server;
+use crate::server::cluster::node_list::ListedNode;
+use crate::server::cluster::{Cluster, Health, Report};
+
+const DISABLED: &str = "ERR This instance has cluster support disabled";
+
+#[rustfmt::skip]
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::container("cluster", SUBCOMMANDS).docs(CLUSTER, "3.0.0", "", "Holds what concerns the cluster."),
+    Command::new("readonly", no_effect, "", Keys::NONE, LOADING | STALE | FAST)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: every node reads what is true.")
+        .categories(acl::CONNECTION),
+    Command::new("readwrite", no_effect, "", Keys::NONE, LOADING | STALE | FAST)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: every node reads what is true.")
+        .categories(acl::CONNECTION),
+];
+
+#[rustfmt::skip]
+const SUBCOMMANDS: &[Command] = &[
+    Command::new("cluster|addslots", add_slots, "(slot:integer)+", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect on a server that is in no cluster yet: the nodes share the slots by themselves."),
+    Command::new("cluster|addslotsrange", add_slots, "(start-slot:integer end-slot:integer)+", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+        .docs(CLUSTER, "7.0.0", "O(1)", "As CLUSTER ADDSLOTS."),
+    Command::new("cluster|countkeysinslot", |server, state, args| keys_in_slot(server, state, args, false), "slot:integer", Keys::NONE, STALE)
+        .docs(CLUSTER, "3.0.0", "O(keys in the slot)", "Counts the keys of a slot."),
+    Command::new("cluster|failover", keeps_leaders, "[FORCE|TAKEOVER]", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Is refused: leaders change by themselves."),
+    Command::new("cluster|forget", forget, "node-id", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Lets a node go: a dead one at once, a living one once others have its data."),
+    Command::new("cluster|getkeysinslot", |server, state, args| keys_in_slot(server, state, args, true), "slot:integer count:integer",
+        Keys::NONE, STALE)
+        .docs(CLUSTER, "3.0.0", "O(count)", "Lists keys of a slot.").tips(&["nondeterministic_output"]),
+    Command::new("cluster|help", help_cluster, "", Keys::NONE, LOADING | STALE)
+        .docs(CLUSTER, "5.0.0", "O(1)", "Lists these."),
+    Command::new("cluster|info", info, "", Keys::NONE, STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Tells whether the cluster works, and its size.")
+        .tips(&["nondeterministic_output"]),
+    Command::new("cluster|keyslot", keyslot, "key:string", Keys::NONE, STALE)
+        .docs(CLUSTER, "3.0.0", "O(bytes)", "Tells the slot of a key."),
+    Command::new("cluster|links", links, "", Keys::NONE, STALE)
+        .docs(CLUSTER, "7.0.0", "O(nodes)", "Tells the connections to other nodes.")
+        .tips(&["nondeterministic_output"]),
+    Command::new("cluster|meet", meet, "ip port:integer [cluster-bus-port:integer]", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Makes two servers nodes of one cluster. One of them must be in none yet."),
+    Command::new("cluster|myid", myid, "", Keys::NONE, STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Tells the name of this node."),
+    Command::new("cluster|myshardid", myid, "", Keys::NONE, STALE)
+        .docs(CLUSTER, "7.2.0", "O(1)", "Tells the name of this node's shard, which is its own.")
+        .tips(&["nondeterministic_output"]),
+    Command::new("cluster|nodes", nodes, "", Keys::NONE, STALE)
+        .docs(CLUSTER, "3.0.0", "O(nodes)", "Tells all nodes as text, and the slots of each.")
+        .tips(&["nondeterministic_output"]),
+    Command::new("cluster|replicas", replicas, "node-id", Keys::NONE, ADMIN | STALE)
+        .docs(CLUSTER, "5.0.0", "O(1)", "Lists the replicas of a node. There are none: each node leads slots.")
+        .tips(&["nondeterministic_output"]),
+    Command::new("cluster|replicate", no_effect, "node-id", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: each node has copies of slots that others lead."),
+    Command::new("cluster|reset", reset, "[HARD|SOFT]", Keys::NONE, ADMIN | NOSCRIPT | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect on a node that the cluster lets go, and is refused on others.").arity(-2),
+    Command::new("cluster|set-config-epoch", no_effect, "config-epoch:integer", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: the nodes count their elections by themselves."),
+    Command::new("cluster|setslot", keeps_slots, "slot:integer (IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE)", Keys::NONE,
+        ADMIN | NO_ASYNC_LOADING | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "Is refused: slots stay in their groups."),
+    Command::new("cluster|shards", shards, "", Keys::NONE, STALE)
+        .docs(CLUSTER, "7.0.0", "O(nodes)", "Tells each node with its slots.")
+        .tips(&["nondeterministic_output"]),
+    Command::new("cluster|slaves", replicas, "node-id", Keys::NONE, ADMIN | STALE)
+        .docs(CLUSTER, "3.0.0", "O(1)", "As CLUSTER REPLICAS.").tips(&["nondeterministic_output"]),
+    Command::new("cluster|slots", slots, "", Keys::NONE, STALE)
+        .docs(CLUSTER, "3.0.0", "O(nodes)", "Tells where to send requests for which slots.")
+        .tips(&["nondeterministic_output"]),
+];
+
+/// Returns the cluster of this server, or of the node that an idle server has become.
+fn cluster_of(server: &Server) -> Option<&Arc<Cluster>> {
+    server.cluster.as_ref().or_else(|| server.idle.get()?.node())
+}
+
+/// Returns the state of the cluster. With one group of slots, only the port of the node itself shows that there is a cluster.
+fn of(server: &Server, state: &mut SessionState) -> Option<Report> {
+    if let Some(idle) = server.idle.get() {
+        return Some(idle.report(&server.config(), &state.client.local));
+    }
+    let cluster = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group() || state.client.is_at_node());
+    if cluster.is_none() {
+        state.out.error(DISABLED);
+    }
+    cluster.map(|cluster| cluster.report())
+}
+
+fn no_effect(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    if of(server, state).is_some() {
+        state.out.ok();
+    }
+    Flow::Continue
+}
+
+fn keeps_leaders(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    refuse(server, state, "ERR leaders change by themselves: SHUTDOWN hands over what a node leads")
+}
+
+/// Makes a change that may wait for other nodes, and replies.
+fn change(server: &Server, state: &mut SessionState, change: impl FnOnce() -> Result<(), String>) -> Flow {
+    if of(server, state).is_none() {
+        return Flow::Continue;
+    }
+    if state.messages.is_some() {
+        return state.refuse("ERR changes of the cluster are not for transactions and scripts");
+    }
+    match change() {
+        Ok(()) => state.ok(),
+        Err(why) => state.refuse(format!("ERR {why}")),
+    }
+}
+
+fn meet(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    change(server, state, || {
+        let (host, port) = (String::from_utf8_lossy(args[2]), |at: usize| u64::try_from(integer(args.get(at)?)?).ok());
+        let ports = port(3).filter(|_| args.len() == 4 || args.len() == 5 && port(4).is_some());
+        let address = ports.and_then(|first| ListedNode::at(&host, first, port(4)).ok());
+        let invalid = || format!("Invalid node address specified: {host}:{}", String::from_utf8_lossy(args[3]));
+        let address = address.ok_or_else(invalid)?;
+        match (cluster_of(server), server.idle.get()) {
+            (Some(cluster), _) => cluster.invite(&address),
+            (None, idle) => idle.map_or(Ok(()), |idle| idle.meet(address)),
+        }
+    })
+}
+
+fn forget(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let unknown = || Err(format!("Unknown node {}", String::from_utf8_lossy(args[2])));
+    change(server, state, || cluster_of(server).map_or_else(unknown, |cluster| cluster.forget(args[2])))
+}
+
+fn reset(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    change(server, state, || match cluster_of(server).is_none_or(|cluster| cluster.is_leaving()) {
+        true => Ok(()),
+        false => {
+            Err("this node has copies of slots: CLUSTER FORGET with its ID moves them away, and ends it".to_owned())
+        }
+    })
+}
+
+fn add_slots(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    match server.idle.get().filter(|idle| idle.node().is_none()) {
+        Some(idle) => {
+            idle.give_slots();
+            state.ok()
+        }
+        None => keeps_slots(server, state, args),
+    }
+}
+
+fn keeps_slots(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    refuse(
+        server,
+        state,
+        "ERR slots stay in their groups, which the nodes share evenly: see CLUSTER INFO; CLUSTER FORGET empties a node",
+    )
+}
+
+/// Refuses a change that this cluster does not know.
+fn refuse(server: &Server, state: &mut SessionState, text: &str) -> Flow {
+    match of(server, state) {
+        Some(_) => state.refuse(text),
+        None => Flow::Continue,
+    }
+}
+
+fn help_cluster(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    help(&mut state.out, SUBCOMMANDS);
+    Flow::Continue
+}
+
+fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let Some(report) = of(server, state) else { return Flow::Continue };
+    let served: u16 = report.ranges().iter().map(|(range, _)| range.end() - range.start() + 1).sum();
+    let led = |node: usize| report.leaders.iter().filter(|leader| **leader == Some(node)).count();
+    let masters = (0..report.nodes.len()).filter(|node| led(*node) > 0).count();
+    let connected = report.nodes.iter().filter(|node| node.connected).count();
+    let mut text = String::new();
+    let mut field = |name: &str, value: &dyn std::fmt::Display| {
+        let _ = write!(text, "{name}:{value}\r\n");
+    };
+    field("cluster_enabled", &1);
+    field("cluster_state", &if served == SLOTS && !report.lacks_lease { "ok" } else { "fail" });
+    field("cluster_slots_assigned", &SLOTS);
+    field("cluster_slots_ok", &served);
+    field("cluster_slots_pfail", &0);
+    field("cluster_slots_fail", &(SLOTS - served));
+    field("cluster_known_nodes", &report.nodes.len());
+    field("cluster_size", &masters);
+    field("cluster_current_epoch", &report.term);
+    field("cluster_my_epoch", &report.term);
+    let idle =
+        || Health { status: "this server is in no cluster yet, see CLUSTER MEET".to_owned(), ..Health::default() };
+    let health = cluster_of(server).map_or_else(idle, |cluster| cluster.health());
+    field("cluster_stats_messages_sent", &health.sent.messages);
+    field("cluster_stats_messages_received", &health.received.messages);
+    field("cluster_stats_bytes_sent", &health.sent.bytes);
+    field("cluster_stats_bytes_received", &health.received.bytes);
+    field("aidb_cluster_status", &health.status);
+    field("aidb_cluster_nodes_connected", &connected);
+    field("aidb_cluster_groups", &report.leaders.len());
+    field("aidb_cluster_copies", &health.copies);
+    field("aidb_cluster_copies_missing", &health.copies_missing);
+    field("aidb_cluster_groups_here", &health.groups_here);
+    field("aidb_cluster_groups_led_here", &led(report.own));
+    field("aidb_cluster_groups_without_leader", &report.leaders.iter().filter(|leader| leader.is_none()).count());
+    field("aidb_cluster_log_entries", &report.entries);
+    field("aidb_cluster_log_applied", &report.applied);
+    field("aidb_cluster_clock_correction_ms", &report.clock_correction_ms);
+    field("aidb_cluster_settings_differing", &health.differing.len());
+    field("aidb_cluster_settings_differing_names", &health.differing.join(","));
+    state.out.verbatim("txt", text.as_bytes());
+    Flow::Continue
+}
+
+fn keyslot(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if of(server, state).is_some() {
+        state.out.integer(slot(args[2]).into());
+    }
+    Flow::Continue
+}
+
+fn myid(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    if let Some(report) = of(server, state) {
+        state.out.bulk(report.nodes[report.own].name.as_bytes());
+    }
+    Flow::Continue
+}
+
+fn replicas(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let Some(report) = of(server, state) else { return Flow::Continue };
+    if report.nodes.iter().all(|node| node.name.as_bytes() != args[2]) {
+        return state.refuse([b"ERR Unknown node ", args[2]].concat());
+    }
+    state.out.array(0);
+    Flow::Continue
+}
+
+fn links(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let Some(report) = of(server, state) else { return Flow::Continue };
+    let others = report.nodes.iter().enumerate().filter(|(at, node)| *at != report.own && node.connected);
+    let links: Vec<_> = others.flat_map(|(_, node)| [("to", node), ("from", node)]).collect();
+    let out = &mut state.out;
+    out.array(links.len());
+    for (direction, node) in links {
+        out.map(6);
+        for (name, text) in [("direction", direction), ("node", &node.name)] {
+            out.bulk(name.as_bytes());
+            out.bulk(text.as_bytes());
+        }
+        out.bulk(b"create-time");
+        out.integer(i64::try_from(node.since_ms).unwrap_or(i64::MAX));
+        out.bulk(b"events");
+        out.bulk(if direction == "to" { b"rw" } else { b"r" });
+        for name in ["send-buffer-allocated", "send-buffer-used"] {
+            out.bulk(name.as_bytes());
+            out.integer(0);
+        }
+    }
+    Flow::Continue
+}
+
+fn nodes(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let Some(report) = of(server, state) else { return Flow::Continue };
+    let mut text = String::new();
+    for (at, node) in report.nodes.iter().enumerate() {
+        let flags = match (at == report.own, node.connected || node.is_behind_broken_link) {
+            (true, _) => "myself,master",
+            (false, true) => "master",
+            // A node without a majority may itself be cut off, so it reports a suspicion only.
+            (false, false) if report.has_majority() => "master,fail",
+            (false, false) => "master,fail?",
+        };
+        let link = if node.connected { "connected" } else { "disconnected" };
+        let slots: String = report.ranges_of(at).map(|range| format!(" {}-{}", range.start(), range.end())).collect();
+        let (name, address, term) = (&node.name, node.address(), report.term);
+        let (port, link_port) = (node.port_for(state.client.has_tls()), node.link_port);
+        let hostname = if node.hostname.is_empty() { String::new() } else { format!(",{}", node.hostname) };
+        let _ = writeln!(text, "{name} {address}:{port}@{link_port}{hostname} {flags} - 0 0 {term} {link}{slots}");
+    }
+    state.out.verbatim("txt", text.as_bytes());
+    Flow::Continue
+}
+
+fn slots(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let Some(report) = of(server, state) else { return Flow::Continue };
+    let (has_tls, out, ranges) = (state.client.has_tls(), &mut state.out, report.routes());
+    out.array(ranges.len());
+    for (range, node) in ranges {
+        let node = &report.nodes[node];
+        out.array(3);
+        out.integer((*range.start()).into());
+        out.integer((*range.end()).into());
+        out.array(4);
+        match &node.host {
+            Some(host) => out.bulk(host.as_bytes()),
+            None => out.null(),
+        }
+        out.integer(node.port_for(has_tls).into());
+        out.bulk(node.name.as_bytes());
+        // The names of the node besides the one that clients are sent to.
+        let others = [("ip", &node.ip), ("hostname", &node.hostname)];
+        let others = others.into_iter().filter(|(_, name)| !name.is_empty() && node.host.as_ref() != Some(name));
+        let others: Vec<_> = others.flat_map(|(kind, name)| [kind, &**name]).collect();
+        out.array(others.len());
+        others.iter().for_each(|text| out.bulk(text.as_bytes()));
+    }
+    Flow::Continue
+}
+
+fn shards(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let Some(report) = of(server, state) else { return Flow::Continue };
+    let out = &mut state.out;
+    out.array(report.nodes.len());
+    for (at, node) in report.nodes.iter().enumerate() {
+        let ranges: Vec<_> = report.ranges_of(at).collect();
+        out.map(2);
+        out.bulk(b"slots");
+        out.array(2 * ranges.len());
+        ranges.iter().flat_map(|range| [*range.start(), *range.end()]).for_each(|slot| out.integer(slot.into()));
+        out.bulk(b"nodes");
+        out.array(1);
+        let endpoint = node.host.as_deref().unwrap_or("?");
+        let texts = [("id", &*node.name), ("ip", node.address()), ("endpoint", endpoint), ("hostname", &node.hostname)];
+        let texts = texts.into_iter().filter(|(name, text)| *name != "hostname" || !text.is_empty());
+        let texts: Vec<_> = texts.chain([("role", "master")]).collect();
+        let ports = [("port", node.port), ("tls-port", node.tls_port)].into_iter().filter(|(_, port)| *port != 0);
+        let numbers: Vec<_> = ports.chain([("replication-offset", 0)]).collect();
+        out.map(texts.len() + numbers.len() + 1);
+        for (name, text) in texts {
+            out.bulk(name.as_bytes());
+            out.bulk(text.as_bytes());
+        }
+        for (name, number) in numbers {
+            out.bulk(name.as_bytes());
+            out.integer(number.into());
+        }
+        out.bulk(b"health");
+        out.bulk(if node.connected || node.is_behind_broken_link { b"online" } else { b"fail" });
+    }
+    Flow::Continue
+}
+
+/// `COUNTKEYSINSLOT`, and `GETKEYSINSLOT` if it `lists` them.
+fn keys_in_slot(server: &Server, state: &mut SessionState, args: &[&[u8]], lists: bool) -> Flow {
+    if server.cluster.as_ref().is_none_or(|cluster| cluster.has_one_group()) {
+        return state.refuse(DISABLED);
+    }
+    if state.messages.is_some() {
+        return state.refuse("ERR CLUSTER tells no keys within transactions and scripts");
+    }
+    let slot = integer(args[2]).and_then(|slot| u16::try_from(slot).ok()).filter(|slot| *slot < SLOTS);
+    let count = if lists { integer(args[3]).and_then(|count| usize::try_from(count).ok()) } else { Some(usize::MAX) };
+    let Some((slot, count)) = slot.zip(count) else {
+        return state.refuse(if lists { "ERR Invalid slot or number of keys" } else { "ERR Invalid slot" });
+    };
+    let (context, mut found, mut keys) = (state.context(server), 0, Vec::new());
+    let walked = server.backend.patiently(part_of(slot, server.backend.groups().len()), |databases| {
+        databases.walk_slot(context, 0, slot, &mut |key| {
+            if found == count {
+                return ControlFlow::Break(());
+            }
+            found += 1;
+            if lists {
+                keys.push(key.to_vec());
+            }
+            ControlFlow::Continue(())
+        })
+    });
+    match walked {
+        Err(failure) => state.out.error(failure.text().as_bytes()),
+        Ok(()) if lists => {
+            state.out.array(keys.len());
+            keys.iter().for_each(|key| state.out.bulk(key));
+        }
+        Ok(()) => state.out.integer(found as i64),
+    }
+    Flow::Continue
+}

@@ -1,0 +1,148 @@
+//! `LATENCY`: slow events, and how long commands take.
+
+use super::{COMMANDS as ALL, Command, Flow, SessionState};
+use crate::command::registry::{ADMIN, Flags, Keys, LOADING, NOSCRIPT, SERVER, STALE, help};
+use crate::env::Env;
+use crate::server::Server;
+
+const FLAGS: Flags = ADMIN | NOSCRIPT | LOADING | STALE;
+const TIPS: &[&str] = &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"];
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    Command::container("latency", SUBCOMMANDS)
+        .docs(SERVER, "2.8.13", "", "Tells what took long."),
+];
+
+#[rustfmt::skip]
+const SUBCOMMANDS: &[Command] = &[
+    Command::new("latency|doctor", doctor, "", Keys::NONE, FLAGS)
+        .docs(SERVER, "2.8.13", "O(1)", "Explains what took long, and what to do.").tips(TIPS),
+    Command::new("latency|graph", graph, "event", Keys::NONE, FLAGS)
+        .docs(SERVER, "2.8.13", "O(1)", "Draws when an event took how long.").tips(TIPS),
+    Command::new("latency|help", subcommands, "", Keys::NONE, LOADING | STALE)
+        .docs(SERVER, "2.8.13", "O(1)", "Lists these."),
+    Command::new("latency|histogram", histogram, "[command]+", Keys::NONE, FLAGS)
+        .docs(SERVER, "7.0.0", "O(commands)", "Tells how many calls of commands took how long.").tips(TIPS),
+    Command::new("latency|history", history, "event", Keys::NONE, FLAGS)
+        .docs(SERVER, "2.8.13", "O(1)", "Tells when an event took how long.").tips(TIPS),
+    Command::new("latency|latest", latest, "", Keys::NONE, FLAGS)
+        .docs(SERVER, "2.8.13", "O(1)", "Tells for each event when it took long last, and how long at worst.").tips(TIPS),
+    Command::new("latency|reset", reset, "[event]+", Keys::NONE, FLAGS)
+        .docs(SERVER, "2.8.13", "O(1)", "Forgets events, or all of them.")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+];
+
+fn subcommands(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    help(&mut state.out, SUBCOMMANDS);
+    Flow::Continue
+}
+
+fn latest(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let events = server.latency.events();
+    state.out.array(events.len());
+    for (name, event) in events {
+        let Some(last) = event.samples.back() else { continue };
+        state.out.array(4);
+        state.out.bulk(name.as_bytes());
+        for number in [last.at, last.millis, event.millis_max] {
+            state.out.integer(number as i64);
+        }
+    }
+    Flow::Continue
+}
+
+fn history(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let events = server.latency.events();
+    let event = events.iter().find(|(name, _)| args[2].eq_ignore_ascii_case(name.as_bytes()));
+    let samples = event.map(|(_, event)| event.samples.clone()).unwrap_or_default();
+    state.out.array(samples.len());
+    for sample in samples {
+        state.out.array(2);
+        state.out.integer(sample.at as i64);
+        state.out.integer(sample.millis as i64);
+    }
+    Flow::Continue
+}
+
+fn graph(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let events = server.latency.events();
+    match events.iter().find(|(name, _)| args[2].eq_ignore_ascii_case(name.as_bytes())) {
+        None => state.refuse([&b"ERR No samples available for event '"[..], args[2], b"'"].concat()),
+        Some((name, event)) => {
+            let text = event.graph(name, server.env.wall().0 / 1_000_000);
+            state.out.verbatim("txt", text.as_bytes());
+            Flow::Continue
+        }
+    }
+}
+
+fn reset(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    state.out.integer(server.latency.reset(&args[2..]) as i64);
+    Flow::Continue
+}
+
+fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let (threshold, events) = (server.latency.threshold(), server.latency.events());
+    let mut text = match threshold {
+        0 => {
+            "Nothing is watched: CONFIG SET latency-monitor-threshold 100 notes what takes 100 milliseconds and more.\n"
+                .to_owned()
+        }
+        _ if events.is_empty() => format!("Nothing has taken {threshold} milliseconds since the last reset.\n"),
+        _ => format!("Since the last reset these have taken {threshold} milliseconds and more:\n"),
+    };
+    for (name, event) in &events {
+        let count = event.samples.len();
+        let mean = event.samples.iter().map(|sample| sample.millis).sum::<u64>() / count.max(1) as u64;
+        text += &format!("- {name}: in {count} seconds, {mean} ms on average, {} ms at worst. ", event.millis_max);
+        text += match *name {
+            "expire-cycle" => "Many keys expire at once: give them times that differ a little.\n",
+            "fsync" => {
+                "The device takes long to make writes durable: see whether another program writes there too. With appendfsync \
+                 everysec no client waits for it.\n"
+            }
+            "write-stall" => {
+                "Writes waited until the storage had merged its files: the device is slower than the writes. A larger \
+                 memtable-bytes helps with short bursts.\n"
+            }
+            "fast-command" => {
+                "Such commands are fast by themselves: look whether the machine is short of processor time.\n"
+            }
+            _ => "SLOWLOG GET shows which commands: one of them may touch many elements.\n",
+        };
+    }
+    if let Some(copy) = server.copy_under_way() {
+        text += &format!("{copy} is being written now, which takes time of processor and device from clients.\n");
+    }
+    state.out.verbatim("txt", text.as_bytes());
+    Flow::Continue
+}
+
+/// Writes the histograms of the named commands, where a container stands for all its subcommands. Commands without calls are omitted.
+fn histogram(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let mut calls = server.stats.calls();
+    calls.retain(|_, calls| calls.histogram.calls() > 0);
+    if args.len() > 2 {
+        let named: Vec<&str> = args[2..].iter().filter_map(|name| ALL.find(name)).map(|command| command.name).collect();
+        calls.retain(|name, _| {
+            let container = name.split('|').next().unwrap_or_default();
+            named.iter().any(|named| named == name || *named == container)
+        });
+    }
+    state.out.map(calls.len());
+    for (name, calls) in calls {
+        state.out.bulk(name.as_bytes());
+        state.out.map(2);
+        state.out.bulk(b"calls");
+        state.out.integer(calls.histogram.calls() as i64);
+        state.out.bulk(b"histogram_usec");
+        let steps = calls.histogram.steps();
+        state.out.map(steps.len());
+        for (microseconds, count) in steps {
+            state.out.integer(microseconds as i64);
+            state.out.integer(count as i64);
+        }
+    }
+    Flow::Continue
+}

@@ -1,0 +1,122 @@
+//! `MEMORY` subcommands about the whole server. `MEMORY USAGE` is a data command.
+
+use super::info::resident_bytes;
+use super::{COMMANDS as ALL, Command, Flow, SessionState};
+use crate::command::registry::{Keys, LOADING, SERVER, STALE, help_lines};
+use crate::server::Server;
+use crate::server::os::allocator::{self, Figures};
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("memory|doctor", doctor, "", Keys::NONE, 0)
+        .docs(SERVER, "4.0.0", "O(1)", "Says whether the use of memory is as it should be.")
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
+    Command::new("memory|help", subcommands, "", Keys::NONE, LOADING | STALE)
+        .docs(SERVER, "4.0.0", "O(1)", "Lists these."),
+    Command::new("memory|malloc-stats", malloc_stats, "", Keys::NONE, 0)
+        .docs(SERVER, "4.0.0", "O(1)", "Tells the figures of the allocator, if it has any.")
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
+    Command::new("memory|purge", |_, state, _| state.ok(), "", Keys::NONE, 0)
+        .docs(SERVER, "4.0.0", "O(1)", "Does nothing: the allocator gives memory back by itself.")
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+    Command::new("memory|stats", stats, "", Keys::NONE, 0)
+        .docs(SERVER, "4.0.0", "O(clients)", "Tells what memory is used for.")
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
+];
+
+fn subcommands(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let all = ALL.get(b"memory").map(|memory| &memory.subcommands[..]).unwrap_or_default();
+    let usage = |name: &str, syntax: &str| format!("{} {syntax}", name["memory|".len()..].to_uppercase());
+    let lines: Vec<(String, &str)> =
+        all.iter().map(|sub| (usage(sub.name, sub.syntax).trim_end().to_owned(), sub.summary)).collect();
+    help_lines(&mut state.out, "memory", lines.iter().map(|(usage, summary)| (usage.as_str(), *summary)));
+    Flow::Continue
+}
+
+fn malloc_stats(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let Some(Figures { allocated, active, resident, retained }) = allocator::figures() else {
+        state.out.bulk(b"Stats not supported for the current allocator");
+        return Flow::Continue;
+    };
+    let name = allocator::name();
+    let text =
+        format!("{name}: allocated {allocated}, active {active}, resident {resident}, retained {retained} bytes\n");
+    state.out.verbatim("txt", text.as_bytes());
+    Flow::Continue
+}
+
+fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let (used, peak) = (server.note_memory_peak(), server.stats.memory_peak.get());
+    let mut text = String::new();
+    if peak > used.total() + used.total() / 2 && peak > 64 << 20 {
+        text +=
+            "- Much more memory was in use at the peak than is now. That is no problem, unless it was a surprise.\n";
+    }
+    if used.buffers > used.total() / 4 && used.buffers > 64 << 20 {
+        text += "- Clients have much of it for input and output: CLIENT LIST names them in `tot-mem`.\n";
+    }
+    if let Some(copy) = server.copy_under_way() {
+        text += &format!(
+            "- {copy} is being written: until its end, values that change meanwhile are kept as they were too.\n"
+        );
+    }
+    if text.is_empty() {
+        text += "Nothing is wrong with the use of memory.\n";
+    }
+    state.out.verbatim("txt", text.as_bytes());
+    Flow::Continue
+}
+
+fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let (used, peak) = (server.note_memory_peak(), server.stats.memory_peak.get());
+    let resident = resident_bytes(server).unwrap_or(used.total());
+    let keys: u64 = server.backend.keyspace().iter().map(|(keys, _)| keys).sum();
+    let pages = || Figures { allocated: used.total(), active: resident, resident, retained: 0 };
+    let allocator = allocator::figures().unwrap_or_else(pages);
+    let over = |a: u64, b: u64| a as i64 - b as i64;
+    let whole = [
+        ("peak.allocated", peak),
+        ("total.allocated", used.total()),
+        ("startup.allocated", 0),
+        ("replication.backlog", 0),
+        ("clients.slaves", 0),
+        ("clients.normal", used.buffers),
+        ("cluster.links", 0),
+        ("aof.buffer", 0),
+        ("lua.caches", used.lua),
+        ("functions.caches", 0),
+        ("overhead.total", used.buffers + used.lua),
+        ("keys.count", keys),
+        ("keys.bytes-per-key", used.data.checked_div(keys).unwrap_or(0)),
+        ("dataset.bytes", used.data),
+        ("allocator.allocated", allocator.allocated),
+        ("allocator.active", allocator.active),
+        ("allocator.resident", allocator.resident),
+    ];
+    let percent = |part: u64, of: u64| 100.0 * part as f64 / of.max(1) as f64;
+    let signed = [
+        ("allocator-fragmentation.bytes", over(allocator.active, allocator.allocated)),
+        ("allocator-rss.bytes", over(allocator.resident, allocator.active)),
+        ("rss-overhead.bytes", over(resident, allocator.resident)),
+        ("fragmentation.bytes", over(resident, used.total())),
+    ];
+    let ratio = |a: u64, b: u64| a as f64 / b.max(1) as f64;
+    let broken = [
+        ("dataset.percentage", percent(used.data, used.total())),
+        ("peak.percentage", percent(used.total(), peak)),
+        ("allocator-fragmentation.ratio", ratio(allocator.active, allocator.allocated)),
+        ("allocator-rss.ratio", ratio(allocator.resident, allocator.active)),
+        ("rss-overhead.ratio", ratio(resident, allocator.resident)),
+        ("fragmentation", ratio(resident, used.total())),
+    ];
+    state.out.map(whole.len() + signed.len() + broken.len());
+    for (name, number) in whole.map(|(name, number)| (name, number as i64)).into_iter().chain(signed) {
+        state.out.bulk(name.as_bytes());
+        state.out.integer(number);
+    }
+    for (name, number) in broken {
+        state.out.bulk(name.as_bytes());
+        state.out.double(number);
+    }
+    Flow::Continue
+}

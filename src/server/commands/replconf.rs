@@ -1,0 +1,121 @@
+//! The commands of replicas: `REPLCONF`, `PSYNC` and `SYNC`.
+
+use super::{Command, Flow, SYNTAX, SessionState, integer};
+use crate::command::dump::SnapshotParts;
+use crate::command::registry::{
+    ADMIN, ALLOW_BUSY, Flags, Keys, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE,
+};
+use crate::replication::ReplicationId;
+use crate::server::Server;
+use crate::server::replication::master::sender::FeedRequest;
+use crate::server::replication::replica::status::LinkState;
+
+const COPY: Flags = ADMIN | NO_ASYNC_LOADING | NO_MULTI | NOSCRIPT;
+const ADDRESS_BYTES_MAX: usize = 255;
+
+#[rustfmt::skip]
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("psync", psync, "replicationid offset:integer", Keys::NONE, COPY)
+        .docs(SERVER, "2.8.0", "", "Copies the data, or what is missing of it, and then all changes. Replicas use it.").arity(-3),
+    Command::new("replconf", replconf, "", Keys::NONE, ADMIN | NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
+        .docs(SERVER, "3.0.0", "O(1)", "Tells the properties of a replica. Replicas use it.").arity(-1),
+    Command::new("sync", sync, "", Keys::NONE, COPY)
+        .docs(SERVER, "1.0.0", "", "Copies the data, and then all changes. Old replicas use it."),
+];
+
+/// Returns the reason why this server cannot serve a replica now, which has the data at `known` already.
+fn refusal(server: &Server, known: Option<(ReplicationId, u64)>) -> Option<&'static str> {
+    if server.cluster.is_some() {
+        return Some(
+            "ERR the nodes of a cluster copy each other; other servers cannot copy one. BGSAVE on any node saves all slots",
+        );
+    }
+    let is_down = server.replication.role().is_some_and(|(_, link, _)| link != LinkState::Up);
+    // After a power loss this server may have less than its replica, until its own master has sent that again.
+    let stream = server.backend.databases().stream();
+    let lags = |(id, offset)| offset > stream.written() && stream.report().history.id == id;
+    let waits = is_down || server.backend.databases().follows() && known.is_some_and(lags);
+    waits.then_some("NOMASTERLINK Can't SYNC while not connected with my master")
+}
+
+fn sync(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    match refusal(server, None) {
+        Some(text) => state.refuse(text),
+        None => Flow::Feed(FeedRequest { known: None, is_sync: true }),
+    }
+}
+
+/// Makes this server the master, as its master asks. Both must have the same stream.
+fn promote(server: &Server, known: Option<(ReplicationId, u64)>) -> Result<(), String> {
+    let databases = server.backend.databases();
+    if !databases.follows() {
+        return Err("ERR PSYNC FAILOVER can't be sent to a master.".to_owned());
+    }
+    if known.is_none_or(|(id, _)| id != databases.stream().report().history.id) {
+        return Err("ERR PSYNC FAILOVER replid must match my replid.".to_owned());
+    }
+    server.follow(None).map(drop)
+}
+
+fn psync(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let Some(next) = integer(args[2]) else { return state.refuse("ERR value is not an integer or out of range") };
+    let offset = u64::try_from(next).ok().and_then(|next| next.checked_sub(1));
+    let known = ReplicationId::parse(args[1]).zip(offset);
+    if args.get(3).is_some_and(|word| word.eq_ignore_ascii_case(b"failover"))
+        && let Err(text) = promote(server, known)
+    {
+        return state.refuse(text);
+    }
+    match refusal(server, known) {
+        Some(text) => state.refuse(text),
+        None => Flow::Feed(FeedRequest { known, is_sync: false }),
+    }
+}
+
+fn replconf(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let (pairs, rest) = args[1..].as_chunks::<2>();
+    if !rest.is_empty() {
+        return state.refuse(SYNTAX);
+    }
+    for [option, value] in pairs {
+        let replica = &mut state.replica;
+        match option.to_ascii_lowercase().as_slice() {
+            b"listening-port" => match integer(value).and_then(|port| u16::try_from(port).ok()) {
+                Some(port) => replica.port = port,
+                None => return state.refuse("ERR value is not an integer or out of range"),
+            },
+            b"ip-address" if value.len() > ADDRESS_BYTES_MAX => {
+                let text =
+                    format!("ERR REPLCONF ip-address provided by replica instance is too long: {} bytes", value.len());
+                return state.refuse(text);
+            }
+            b"ip-address" => {
+                let is_plain = |c: &char| c.is_ascii_graphic() && *c != ',' && *c != '=';
+                replica.address = String::from_utf8_lossy(value).chars().filter(is_plain).collect();
+            }
+            b"capa" => {
+                replica.takes_eof |= value.eq_ignore_ascii_case(b"eof");
+                replica.knows_ids |= value.eq_ignore_ascii_case(b"psync2");
+            }
+            b"version" => replica.is_valkey = value.split(|byte| *byte == b'.').next().and_then(integer) >= Some(9),
+            // A replica acknowledges without a reply. Before PSYNC that has no meaning.
+            b"ack" | b"fack" | b"getack" => return Flow::Continue,
+            b"rdb-only" => match integer(value) {
+                Some(only) => replica.wants_snapshot_only = only == 1,
+                None => return state.refuse("ERR value is not an integer or out of range"),
+            },
+            b"rdb-filter-only" => {
+                let mut parts = SnapshotParts { keys: false, functions: false };
+                for word in value.split(|byte| *byte == b' ').filter(|word| !word.is_empty()) {
+                    if !word.eq_ignore_ascii_case(b"functions") {
+                        return state.refuse([&b"ERR Unsupported rdb-filter-only option: "[..], word].concat());
+                    }
+                    parts.functions = true;
+                }
+                replica.parts = parts;
+            }
+            _ => return state.refuse([&b"ERR Unrecognized REPLCONF option: "[..], option].concat()),
+        }
+    }
+    state.ok()
+}

@@ -1,0 +1,83 @@
+//! `REPLICAOF` and its older name `SLAVEOF`, and `ROLE`.
+
+use super::{Command, Flow, SessionState, integer};
+use crate::command::registry::{ADMIN, FAST, Flags, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, SERVER, STALE, acl};
+use crate::replication::remark::HOST_BYTES_MAX;
+use crate::server::Server;
+use crate::server::replication::replica::state::Master;
+
+const FOLLOW: Flags = ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE;
+
+#[rustfmt::skip]
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::new("replicaof", replicaof, "(host port | NO ONE)", Keys::NONE, FOLLOW)
+        .docs(SERVER, "5.0.0", "O(1)", "Copies another server and follows its changes, or with NO ONE follows none any more."),
+    Command::new("role", role, "", Keys::NONE, NOSCRIPT | LOADING | STALE | FAST)
+        .docs(SERVER, "2.8.12", "O(1)", "Tells whether the server is a master or follows one, and how far.")
+        .categories(acl::ADMIN | acl::DANGEROUS),
+    Command::new("slaveof", replicaof, "(host port | NO ONE)", Keys::NONE, FOLLOW)
+        .docs(SERVER, "1.0.0", "O(1)", "Does what REPLICAOF does.").deprecated("5.0.0", "REPLICAOF"),
+];
+
+fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if server.failover.is_on() {
+        return state.refuse("ERR REPLICAOF not allowed while failing over.");
+    }
+    let master = match read_master(args[1], args[2]) {
+        Ok(master) => master,
+        Err(text) => return state.refuse(text),
+    };
+    let followed = match &server.cluster {
+        Some(cluster) => server.order(cluster, master.as_ref()).map(|()| true),
+        None => server.follow(master.clone()),
+    };
+    match followed {
+        Ok(false) if master.is_some() => {
+            state.out.simple("OK Already connected to specified master");
+            Flow::Continue
+        }
+        Ok(_) => state.ok(),
+        Err(text) => state.refuse(text),
+    }
+}
+
+/// Reads the arguments of `REPLICAOF`. The error is the text of the reply.
+fn read_master(host: &[u8], port: &[u8]) -> Result<Option<Master>, &'static str> {
+    if host.eq_ignore_ascii_case(b"no") && port.eq_ignore_ascii_case(b"one") {
+        return Ok(None);
+    }
+    let port = integer(port).and_then(|port| u16::try_from(port).ok()).ok_or("ERR Invalid master port")?;
+    let host = String::from_utf8_lossy(host).into_owned();
+    if !(1..=HOST_BYTES_MAX).contains(&host.len()) || host.contains(|c: char| c.is_whitespace() || c.is_control()) {
+        return Err("ERR Invalid master host");
+    }
+    Ok(Some((host, port)))
+}
+
+fn role(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let out = &mut state.out;
+    match server.replication.role() {
+        Some(((host, port), link, offset)) => {
+            out.array(5);
+            out.bulk(b"slave");
+            out.bulk(host.as_bytes());
+            out.integer(i64::from(port));
+            out.bulk(link.word().as_bytes());
+            out.integer(offset);
+        }
+        None => {
+            out.array(3);
+            out.bulk(b"master");
+            out.integer(server.backend.databases().stream().written() as i64);
+            let replicas = server.feeds.positions();
+            out.array(replicas.len());
+            for (address, port, offset) in replicas {
+                out.array(3);
+                out.bulk(address.as_bytes());
+                out.bulk(port.to_string().as_bytes());
+                out.bulk(offset.to_string().as_bytes());
+            }
+        }
+    }
+    Flow::Continue
+}

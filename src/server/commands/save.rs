@@ -1,0 +1,47 @@
+//! `SAVE`, `BGSAVE`, `LASTSAVE` and `BGREWRITEAOF`.
+
+use super::{Command, Flow, SYNTAX, SessionState};
+use crate::command::registry::{ADMIN, FAST, Keys, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE, acl};
+use crate::server::Server;
+use crate::server::storage::save::Task;
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("bgrewriteaof", rewrite, "", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
+        .docs(SERVER, "1.0.0", "O(1)", "Writes the append-only file anew, in the background."),
+    Command::new("bgsave", bgsave, "[SCHEDULE]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
+        .docs(SERVER, "1.0.0", "O(1)", "Begins to write all databases to the RDB file."),
+    Command::new("lastsave", lastsave, "", Keys::NONE, LOADING | STALE | FAST)
+        .docs(SERVER, "1.0.0", "O(1)", "Tells when the RDB file was written, in seconds since 1970.")
+        .categories(acl::ADMIN | acl::DANGEROUS).tips(&["nondeterministic_output"]),
+    Command::new("save", save, "", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI)
+        .docs(SERVER, "1.0.0", "O(keys)", "Writes all databases to the RDB file."),
+];
+
+fn rewrite(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    if !server.backend.appending().rewrite() {
+        return state.refuse("ERR Background append only file rewriting already in progress");
+    }
+    state.out.simple("Background append only file rewriting started");
+    Flow::Continue
+}
+
+fn save(_: &Server, _: &mut SessionState, _: &[&[u8]]) -> Flow {
+    Flow::Run(Task::Save)
+}
+
+fn bgsave(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if args.get(1).is_some_and(|option| args.len() > 2 || !option.eq_ignore_ascii_case(b"schedule")) {
+        return state.refuse(SYNTAX);
+    }
+    match server.save_in_background(state.messages.is_some()) {
+        Ok(()) => state.out.simple("Background saving started"),
+        Err(text) => state.out.error(text),
+    }
+    Flow::Continue
+}
+
+fn lastsave(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    state.out.integer(server.saves.progress().last_seconds as i64);
+    Flow::Continue
+}

@@ -1,0 +1,299 @@
+//! SCRIPT and FUNCTION: manage scripts and functions, and end those that run long.
+//!
+//! Source: `script.c` and `functions.c` of Redis 7.4, for replies and error texts.
+
+use std::sync::Arc;
+
+use super::{Command, Flow, SessionState};
+use crate::command::glob;
+use crate::command::registry::{ALLOW_BUSY, DENYOOM, Keys, LOADING, NOSCRIPT, SCRIPTING, STALE, WRITE, help};
+use crate::env::Env;
+use crate::persistence::rdb;
+use crate::server::Server;
+use crate::server::host::HostEnv;
+use crate::server::script::body::Body;
+use crate::server::script::library::{Edit, Library};
+
+#[rustfmt::skip]
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::container("script", SCRIPT).docs(SCRIPTING, "2.6.0", "", "Holds what concerns scripts."),
+    Command::container("function", FUNCTION).docs(SCRIPTING, "7.0.0", "", "Holds what concerns functions."),
+];
+
+#[rustfmt::skip]
+const SCRIPT: &[Command] = &[
+    Command::new("script|exists", exists, "(sha1)+", Keys::NONE, NOSCRIPT)
+        .docs(SCRIPTING, "2.6.0", "O(digests)", "Tells which scripts are known, by their digests.")
+        .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"]),
+    Command::new("script|flush", flush_scripts, "[ASYNC|SYNC]", Keys::NONE, NOSCRIPT)
+        .docs(SCRIPTING, "2.6.0", "O(scripts)", "Forgets all scripts.").arity(-2)
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+    Command::new("script|help", help_scripts, "", Keys::NONE, LOADING | STALE)
+        .docs(SCRIPTING, "5.0.0", "O(1)", "Lists these."),
+    Command::new("script|kill", kill_script, "", Keys::NONE, NOSCRIPT | ALLOW_BUSY)
+        .docs(SCRIPTING, "2.6.0", "O(1)", "Ends the script that runs long; nothing that it did is kept.")
+        .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
+    Command::new("script|load", load_script, "script", Keys::NONE, NOSCRIPT | STALE)
+        .docs(SCRIPTING, "2.6.0", "O(bytes)", "Makes a script known and tells its digest.")
+        .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
+];
+
+#[rustfmt::skip]
+const FUNCTION: &[Command] = &[
+    Command::new("function|delete", delete, "library-name", Keys::NONE, WRITE | NOSCRIPT)
+        .docs(SCRIPTING, "7.0.0", "O(1)", "Removes a library.")
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+    Command::new("function|dump", dump, "", Keys::NONE, NOSCRIPT)
+        .docs(SCRIPTING, "7.0.0", "O(bytes)", "Tells all libraries as one string, for `FUNCTION RESTORE`."),
+    Command::new("function|flush", flush_functions, "[ASYNC|SYNC]", Keys::NONE, WRITE | NOSCRIPT)
+        .docs(SCRIPTING, "7.0.0", "O(libraries)", "Removes all libraries.").arity(-2)
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+    Command::new("function|help", help_functions, "", Keys::NONE, LOADING | STALE)
+        .docs(SCRIPTING, "7.0.0", "O(1)", "Lists these."),
+    Command::new("function|kill", kill_function, "", Keys::NONE, NOSCRIPT | ALLOW_BUSY)
+        .docs(SCRIPTING, "7.0.0", "O(1)", "Ends the function that runs long; nothing that it did is kept.")
+        .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
+    Command::new("function|list", list, "[LIBRARYNAME library-name-pattern] [WITHCODE]", Keys::NONE, NOSCRIPT)
+        .docs(SCRIPTING, "7.0.0", "O(functions)", "Tells the libraries and their functions.").arity(-2)
+        .tips(&["nondeterministic_output_order"]),
+    Command::new("function|load", load_library, "[REPLACE] function-code", Keys::NONE, WRITE | DENYOOM | NOSCRIPT)
+        .docs(SCRIPTING, "7.0.0", "O(bytes)", "Adds a library.")
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+    Command::new("function|restore", restore, "serialized-value [FLUSH|APPEND|REPLACE]", Keys::NONE,
+        WRITE | DENYOOM | NOSCRIPT)
+        .docs(SCRIPTING, "7.0.0", "O(bytes)", "Adds the libraries of a string that `FUNCTION DUMP` told.")
+        .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
+    Command::new("function|stats", stats, "", Keys::NONE, NOSCRIPT | ALLOW_BUSY)
+        .docs(SCRIPTING, "7.0.0", "O(1)", "Tells what runs long, and how many functions there are.")
+        .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
+];
+
+fn exists(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    state.out.array(args.len() - 2);
+    let mut bodies = server.scripts.bodies.lock();
+    args[2..].iter().for_each(|digest| state.out.integer(bodies.get(digest).is_some().into()));
+    Flow::Continue
+}
+
+/// Checks the options of a flush. SYNC and ASYNC have the same effect: the flush is complete before the reply.
+fn is_flush(args: &[&[u8]]) -> bool {
+    match args {
+        [_, _] => true,
+        [_, _, how] => how.eq_ignore_ascii_case(b"sync") || how.eq_ignore_ascii_case(b"async"),
+        _ => false,
+    }
+}
+
+fn flush_scripts(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if !is_flush(args) {
+        return state.refuse("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
+    }
+    *server.scripts.bodies.lock() = Default::default();
+    server.scripts.idle.lock().clear();
+    state.ok()
+}
+
+fn help_scripts(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    help(&mut state.out, SCRIPT);
+    Flow::Continue
+}
+
+fn kill(server: &Server, state: &mut SessionState, functions: bool) -> Flow {
+    match server.scripts.kill(functions) {
+        Ok(()) => state.ok(),
+        Err(why) => state.refuse(why),
+    }
+}
+
+fn kill_script(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    kill(server, state, false)
+}
+
+fn load_script(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let body = match Body::parse(args[2]) {
+        Ok(body) => Arc::new(body),
+        Err(text) => return state.refuse(text),
+    };
+    let compiled = server.scripts.vm().map_err(|error| error.to_string()).and_then(|mut vm| {
+        let compiled = vm.script(&body.digest, &body.code).map(drop);
+        server.scripts.keep(vm);
+        compiled
+    });
+    if let Err(why) = compiled {
+        return state.refuse(format!("ERR Error compiling script (new function): {why}"));
+    }
+    server.scripts.bodies.lock().keep(&body, true);
+    state.out.bulk(body.digest.as_bytes());
+    Flow::Continue
+}
+
+/// Changes the libraries and replies.
+fn change(server: &Server, state: &mut SessionState, change: &Edit<'_>) -> Result<(), Flow> {
+    if let Some(cluster) = server.cluster.as_ref().filter(|_| server.is_divided()) {
+        return server.scripts.change_shared(cluster, change).map_err(|text| state.refuse(text));
+    }
+    let changed = server.scripts.change(server.backend.databases(), change);
+    changed.map_err(|text| state.refuse(text))?;
+    state.wrote = true;
+    Ok(())
+}
+
+fn load_library(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let (code, options) = args[2..].split_last().expect("the row asks for it");
+    if let Some(unknown) = options.iter().find(|option| !option.eq_ignore_ascii_case(b"replace")) {
+        return state.refuse([b"ERR Unknown option given: ", *unknown].concat());
+    }
+    let library = match server.scripts.read_library(code) {
+        Ok(library) => library,
+        Err(text) => return state.refuse(text),
+    };
+    match change(server, state, &|libraries| libraries.add(&library, !options.is_empty())) {
+        Ok(()) => state.out.bulk(&library.name),
+        Err(flow) => return flow,
+    }
+    Flow::Continue
+}
+
+fn delete(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let removed = change(server, state, &|libraries| libraries.delete(args[2]));
+    removed.map_or_else(|flow| flow, |()| state.ok())
+}
+
+fn flush_functions(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if !is_flush(args) {
+        return state.refuse("ERR FUNCTION FLUSH only supports SYNC|ASYNC option");
+    }
+    let flushed = change(server, state, &|libraries| {
+        libraries.by_name.clear();
+        Ok(())
+    });
+    flushed.map_or_else(|flow| flow, |()| state.ok())
+}
+
+fn help_functions(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    help(&mut state.out, FUNCTION);
+    Flow::Continue
+}
+
+fn kill_function(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    kill(server, state, true)
+}
+
+fn dump(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let mut payload = Vec::new();
+    server.scripts.libraries().by_name.values().for_each(|library| rdb::put_library(&mut payload, &library.text));
+    rdb::end_payload(&mut payload);
+    state.out.bulk(&payload);
+    Flow::Continue
+}
+
+fn restore(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let is = |word: &[u8]| args.get(3).is_some_and(|policy| policy.eq_ignore_ascii_case(word));
+    let (flush, replace) = (is(b"flush"), is(b"replace"));
+    if args.len() > 4 || args.len() == 4 && !(flush || replace || is(b"append")) {
+        return state.refuse("ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.");
+    }
+    if !rdb::is_whole(args[2]) {
+        return state.refuse("ERR DUMP payload version or checksum are wrong");
+    }
+    let Ok(texts) = rdb::read_libraries(args[2]) else { return state.refuse("ERR given type is not a function") };
+    let read: Result<Vec<Arc<Library>>, Vec<u8>> = texts.iter().map(|text| server.scripts.read_library(text)).collect();
+    let added = match read {
+        Err(text) => return state.refuse(text),
+        Ok(added) => added,
+    };
+    let restored = change(server, state, &|libraries| {
+        if flush {
+            libraries.by_name.clear();
+        }
+        added.iter().try_for_each(|library| {
+            if !replace && libraries.has_namesake(library) {
+                return Err([b"ERR Library ", &library.name[..], b" already exists"].concat());
+            }
+            libraries.add(library, replace)
+        })
+    });
+    restored.map_or_else(|flow| flow, |()| state.ok())
+}
+
+fn list(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let (mut pattern, mut with_code) = (None, false);
+    let mut rest = &args[2..];
+    while let [option, tail @ ..] = rest {
+        rest = tail;
+        if !with_code && option.eq_ignore_ascii_case(b"withcode") {
+            with_code = true;
+        } else if pattern.is_none() && option.eq_ignore_ascii_case(b"libraryname") {
+            let [given, tail @ ..] = tail else { return state.refuse("ERR library name argument was not given") };
+            (pattern, rest) = (Some(given.to_ascii_lowercase()), tail);
+        } else {
+            return state.refuse([b"ERR Unknown argument ", *option].concat());
+        }
+    }
+    let libraries = server.scripts.libraries();
+    let wanted = |library: &&Arc<Library>| {
+        let name = library.name.to_ascii_lowercase();
+        pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, &name))
+    };
+    let shown: Vec<&Arc<Library>> = libraries.by_name.values().filter(wanted).collect();
+    state.out.array(shown.len());
+    shown.iter().for_each(|library| describe(state, library, with_code));
+    Flow::Continue
+}
+
+fn describe(state: &mut SessionState, library: &Library, with_code: bool) {
+    let out = &mut state.out;
+    out.map(if with_code { 4 } else { 3 });
+    for (key, value) in [(&b"library_name"[..], &library.name[..]), (b"engine", b"LUA")] {
+        out.bulk(key);
+        out.bulk(value);
+    }
+    out.bulk(b"functions");
+    out.array(library.functions.len());
+    for function in &library.functions {
+        out.map(3);
+        out.bulk(b"name");
+        out.bulk(&function.name);
+        out.bulk(b"description");
+        match &function.description {
+            Some(text) => out.bulk(text),
+            None => out.null(),
+        }
+        out.bulk(b"flags");
+        out.set(function.flags.len());
+        function.flags.iter().for_each(|flag| out.simple(flag));
+    }
+    if with_code {
+        out.bulk(b"library_code");
+        out.bulk(&library.text);
+    }
+}
+
+fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let out = &mut state.out;
+    out.map(2);
+    out.bulk(b"running_script");
+    match server.scripts.running.lock().first() {
+        None => out.null(),
+        Some(run) => {
+            out.map(3);
+            out.bulk(b"name");
+            out.bulk(run.name.as_bytes());
+            out.bulk(b"command");
+            out.array(run.request.len());
+            run.request.iter().for_each(|arg| out.bulk(arg));
+            out.bulk(b"duration_ms");
+            out.integer(HostEnv.now().since(run.since).as_millis() as i64);
+        }
+    }
+    let libraries = server.scripts.libraries();
+    out.bulk(b"engines");
+    out.map(1);
+    out.bulk(b"LUA");
+    out.map(2);
+    out.bulk(b"libraries_count");
+    out.integer(libraries.by_name.len() as i64);
+    out.bulk(b"functions_count");
+    out.integer(libraries.by_name.values().map(|library| library.functions.len()).sum::<usize>() as i64);
+    Flow::Continue
+}

@@ -1,0 +1,198 @@
+//! `SENTINEL`: answers clients that find the leader as they find a master with Redis Sentinel.
+//!
+//! Each node of a cluster with one group of slots answers at its `cluster-sentinel-port`. The master is the leader, and the other nodes are
+//! the other Sentinels. There are no replicas to read from. Each name of a master stands for the cluster; lists call it [`MASTER`].
+//!
+//! Clients that listen to `+switch-master` there hear of a new leader.
+
+use super::{Command, Flow, SessionState};
+use crate::command::registry::{CLUSTER, Keys, LOADING, NOSCRIPT, STALE, help};
+use crate::server::Server;
+use crate::server::clients::pubsub::ChannelKind;
+use crate::server::cluster::{Peer, Report};
+
+/// The name in lists. It is the one in the examples of Redis, and the default of many clients.
+const MASTER: &str = "mymaster";
+const SWITCHED: &[u8] = b"+switch-master";
+/// How long a node is silent before it counts as down, in milliseconds.
+const DOWN_AFTER_MS: u64 = 2000;
+const FLAGS: u32 = NOSCRIPT | LOADING | STALE;
+
+#[rustfmt::skip]
+pub(crate) const COMMANDS: &[Command] = &[
+    Command::container("sentinel", SUBCOMMANDS).docs(CLUSTER, "2.8.4", "", "Tells clients of Redis Sentinel which node leads."),
+];
+
+#[rustfmt::skip]
+const SUBCOMMANDS: &[Command] = &[
+    Command::new("sentinel|ckquorum", quorum, "master-name", Keys::NONE, FLAGS)
+        .docs(CLUSTER, "2.8.4", "O(nodes)", "Tells whether a majority of the nodes runs."),
+    Command::new("sentinel|get-master-addr-by-name", address, "master-name", Keys::NONE, FLAGS)
+        .docs(CLUSTER, "2.8.4", "O(1)", "Tells the address and the port of the leader."),
+    Command::new("sentinel|help", help_sentinel, "", Keys::NONE, FLAGS)
+        .docs(CLUSTER, "6.2.0", "O(1)", "Lists these."),
+    Command::new("sentinel|master", master, "master-name", Keys::NONE, FLAGS)
+        .docs(CLUSTER, "2.8.4", "O(nodes)", "Tells the state of the leader."),
+    Command::new("sentinel|masters", masters, "", Keys::NONE, FLAGS)
+        .docs(CLUSTER, "2.8.4", "O(nodes)", "Tells the state of the leader, in a list."),
+    Command::new("sentinel|myid", myid, "", Keys::NONE, FLAGS)
+        .docs(CLUSTER, "6.2.0", "O(1)", "Tells the name of this node."),
+    Command::new("sentinel|replicas", replicas, "master-name", Keys::NONE, FLAGS)
+        .docs(CLUSTER, "5.0.0", "O(1)", "Lists replicas to read from: none."),
+    Command::new("sentinel|sentinels", sentinels, "master-name", Keys::NONE, FLAGS)
+        .docs(CLUSTER, "2.8.4", "O(nodes)", "Lists the other nodes."),
+    Command::new("sentinel|slaves", replicas, "master-name", Keys::NONE, FLAGS)
+        .docs(CLUSTER, "2.8.0", "O(1)", "As SENTINEL REPLICAS."),
+];
+
+/// Returns the state of the cluster, and the leader if there is one. Other ports than that of a node know no such command.
+fn of(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Option<(Option<Peer>, Report)> {
+    let cluster = server.cluster.as_ref().filter(|_| state.client.is_at_node());
+    let Some(cluster) = cluster else {
+        state.out.error(SessionState::unknown_command(args));
+        return None;
+    };
+    let (leader, report) = cluster.master();
+    Some((leader.map(|leader| report.nodes[leader].clone()), report))
+}
+
+fn help_sentinel(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    help(&mut state.out, SUBCOMMANDS);
+    Flow::Continue
+}
+
+fn address(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    match of(server, state, args) {
+        Some((Some(leader), _)) => {
+            state.out.array(2);
+            state.out.bulk(leader.address().as_bytes());
+            state.out.bulk(leader.port.to_string().as_bytes());
+        }
+        Some((None, _)) => state.out.null_array(),
+        None => {}
+    }
+    Flow::Continue
+}
+
+/// Writes fields as a map of texts.
+fn put(state: &mut SessionState, fields: &[(&str, &str)]) {
+    state.out.map(fields.len());
+    for (name, value) in fields {
+        state.out.bulk(name.as_bytes());
+        state.out.bulk(value.as_bytes());
+    }
+}
+
+fn put_master(state: &mut SessionState, (leader, report): &(Option<Peer>, Report)) {
+    let unknown = Peer::default();
+    let flags = if leader.is_some() { "master" } else { "master,s_down,o_down,disconnected" };
+    let leader = leader.as_ref().unwrap_or(&unknown);
+    let nodes = report.nodes.len();
+    let down_after = DOWN_AFTER_MS.to_string();
+    put(
+        state,
+        &[
+            ("name", MASTER),
+            ("ip", leader.address()),
+            ("port", &leader.port.to_string()),
+            ("runid", &leader.name),
+            ("flags", flags),
+            ("link-pending-commands", "0"),
+            ("link-refcount", "1"),
+            ("last-ping-sent", "0"),
+            ("last-ok-ping-reply", "0"),
+            ("last-ping-reply", "0"),
+            ("down-after-milliseconds", &down_after),
+            ("info-refresh", "0"),
+            ("role-reported", "master"),
+            ("role-reported-time", "0"),
+            ("config-epoch", &report.term.to_string()),
+            ("num-slaves", "0"),
+            ("num-other-sentinels", &(nodes - 1).to_string()),
+            ("quorum", &(nodes / 2 + 1).to_string()),
+            ("failover-timeout", &down_after),
+            ("parallel-syncs", "1"),
+        ],
+    );
+}
+
+fn master(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if let Some(found) = of(server, state, args) {
+        put_master(state, &found);
+    }
+    Flow::Continue
+}
+
+fn masters(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if let Some(found) = of(server, state, args) {
+        state.out.array(1);
+        put_master(state, &found);
+    }
+    Flow::Continue
+}
+
+fn replicas(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if of(server, state, args).is_some() {
+        state.out.array(0);
+    }
+    Flow::Continue
+}
+
+fn sentinels(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let Some((_, report)) = of(server, state, args) else { return Flow::Continue };
+    let others: Vec<&Peer> =
+        report.nodes.iter().enumerate().filter(|(at, _)| *at != report.own).map(|(_, node)| node).collect();
+    state.out.array(others.len());
+    for node in others {
+        let flags = if node.connected { "sentinel" } else { "sentinel,s_down,disconnected" };
+        put(
+            state,
+            &[
+                ("name", &node.name),
+                ("ip", node.address()),
+                ("port", &node.node_port.to_string()),
+                ("runid", &node.name),
+                ("flags", flags),
+                ("link-pending-commands", "0"),
+                ("link-refcount", "1"),
+                ("last-ping-sent", "0"),
+                ("last-ok-ping-reply", "0"),
+                ("last-ping-reply", "0"),
+                ("down-after-milliseconds", &DOWN_AFTER_MS.to_string()),
+                ("last-hello-message", "0"),
+                ("voted-leader", "?"),
+                ("voted-leader-epoch", "0"),
+            ],
+        );
+    }
+    Flow::Continue
+}
+
+fn quorum(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let Some((_, report)) = of(server, state, args) else { return Flow::Continue };
+    let usable = report.nodes.iter().filter(|node| node.connected).count();
+    if report.has_majority() {
+        state.out.simple(&format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached"));
+    } else {
+        state
+            .out
+            .error(format!("NOQUORUM {usable} usable Sentinels. Not enough available Sentinels to reach the majority"));
+    }
+    Flow::Continue
+}
+
+fn myid(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if let Some((_, report)) = of(server, state, args) {
+        state.out.bulk(report.nodes[report.own].name.as_bytes());
+    }
+    Flow::Continue
+}
+
+/// Tells clients that listen for it that another node leads.
+#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "there are no clusters"))]
+pub(crate) fn tell_switch(server: &Server, report: &Report, before: Option<usize>, leader: usize) {
+    let Some(before) = before.filter(|before| *before != leader) else { return };
+    let [before, now] = [before, leader].map(|node| &report.nodes[node]);
+    let text = format!("{MASTER} {} {} {} {}", before.address(), before.port, now.address(), now.port);
+    server.hub.publish(ChannelKind::Channel, SWITCHED, text.as_bytes());
+}

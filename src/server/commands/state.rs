@@ -1,0 +1,250 @@
+//! The state of one connection between requests, and the replies that all commands share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::subscribe::Subscriptions;
+use super::tracking::ClientTracking;
+use super::transaction::{Queue, Watching};
+use super::wait::Wanted;
+use crate::command::Context;
+use crate::resp::{Encoder, Protocol};
+use crate::server::Server;
+use crate::server::auth::{Access, Principal};
+use crate::server::clients::pubsub::{Message, Untold};
+use crate::server::clients::{Client, call};
+use crate::server::metrics::slowlog::SlowCommand;
+use crate::server::replication::ReplicaOptions;
+use crate::server::replication::master::sender::FeedRequest;
+use crate::server::storage::save::Task;
+
+/// The error reply to invalid options.
+pub(crate) const SYNTAX: &str = "ERR syntax error";
+
+/// Whether replies are sent (`CLIENT REPLY`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Replies {
+    /// All of them.
+    On,
+    /// None until switched on again.
+    Off,
+    /// All but the reply to the next command.
+    SkipNext,
+}
+
+/// The state of a session.
+#[derive(Debug)]
+pub(crate) struct SessionState {
+    /// The client, as other sessions see it.
+    pub(crate) client: Arc<Client>,
+    /// Selected database.
+    pub(crate) db: usize,
+    /// The user of the client, and its rights.
+    pub(crate) principal: Arc<Principal>,
+    /// Whether replies are sent.
+    pub(crate) replies: Replies,
+    /// Replies not sent yet.
+    pub(crate) out: Encoder,
+    /// Where the reply to the running command begins in `out`. Messages go in front of it.
+    pub(crate) reply_at: usize,
+    /// Whether its commands leave the access time of keys unchanged (`CLIENT NO-TOUCH`).
+    pub(crate) only_looks: bool,
+    /// Requests queued by MULTI.
+    pub(crate) queue: Option<Queue>,
+    /// Keys that the next EXEC depends on.
+    pub(crate) watching: Watching,
+    /// Channels and patterns it is subscribed to.
+    pub(crate) subscriptions: Subscriptions,
+    /// Its tracking options (`CLIENT TRACKING`).
+    pub(crate) tracks: ClientTracking,
+    /// Messages to publish once the running transaction is stored.
+    pub(crate) messages: Option<Vec<Message>>,
+    /// In a cluster, messages of a transaction that is not committed yet.
+    pub(crate) untold: Untold,
+    /// The slow command that blocks the client: its arguments and its log entry.
+    pub(crate) slow: Option<(Vec<Vec<u8>>, SlowCommand)>,
+    /// The seed of the next batch.
+    seed: u64,
+    /// Whether a session command has written data, so that its reply may have to wait for a sync.
+    pub(crate) wrote: bool,
+    /// Groups of slots whose election the session has awaited in vain.
+    pub(crate) leaderless: Vec<usize>,
+    /// The group of slots of the running session command.
+    pub(crate) group: usize,
+    /// Whether the reply to the running command must wait until everything written so far is on disk.
+    pub(crate) syncs: bool,
+    /// The offset in the stream to replicas behind the last write of this session.
+    pub(crate) written_offset: u64,
+    /// The properties of the client, if it is a replica.
+    pub(crate) replica: ReplicaOptions,
+}
+
+/// The next action of a session after a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Flow {
+    /// Execute the next command.
+    Continue,
+    /// Send the replies and close the connection.
+    Close,
+    /// Send the replies after a pause.
+    Sleep(Duration),
+    /// Run this task, then reply.
+    Run(Task),
+    /// Wait until other nodes or replicas have the writes, then reply.
+    Copy(Wanted),
+    /// Send the client, a replica, all changes from now on.
+    Feed(FeedRequest),
+    /// Retry the request after an election in this group of slots, or after a timeout.
+    Elect(usize),
+    /// Retry the request once this node holds a lease, or after a timeout.
+    Lease,
+}
+
+impl SessionState {
+    pub(crate) fn new(client: Arc<Client>, principal: Principal, seed: u64) -> SessionState {
+        principal.introduce();
+        SessionState {
+            client,
+            db: 0,
+            principal: Arc::new(principal),
+            replies: Replies::On,
+            out: Encoder::new(Protocol::Resp2),
+            reply_at: 0,
+            only_looks: false,
+            queue: None,
+            watching: Watching::default(),
+            subscriptions: Subscriptions::default(),
+            tracks: ClientTracking::default(),
+            messages: None,
+            untold: Untold::default(),
+            slow: None,
+            seed,
+            wrote: false,
+            leaderless: Vec::new(),
+            group: 0,
+            syncs: false,
+            written_offset: 0,
+            replica: ReplicaOptions::default(),
+        }
+    }
+
+    /// Returns true if the client has to log in first.
+    pub(crate) fn is_stranger(&self) -> bool {
+        self.principal.access == Access::Stranger
+    }
+
+    /// Makes the client another user.
+    pub(crate) fn become_principal(&mut self, principal: Principal) {
+        principal.introduce();
+        self.principal = Arc::new(principal);
+    }
+
+    /// Adopts changes of the users. Returns false if the client's user was deleted.
+    #[inline]
+    pub(crate) fn renew_rights(&mut self) -> bool {
+        if self.principal.is_current() {
+            return true;
+        }
+        let renewed = self.principal.renewed();
+        renewed.map(|principal| self.become_principal(principal)).is_some()
+    }
+
+    /// Begins another reply, after the pending messages.
+    pub(crate) fn begin_reply(&mut self) {
+        self.reply_at = self.out.len();
+        self.gather();
+    }
+
+    /// Puts pending messages in front of the reply to the running command. A command that ends subscriptions or tracking must first end
+    /// them, then call this, and then reply.
+    pub(crate) fn gather(&mut self) {
+        if self.client.called(call::MAIL) != 0 {
+            let mail = self.client.collect().concat();
+            self.tell(|out| out.raw(&mail));
+        }
+    }
+
+    /// Writes a message in front of the reply to the running command, even if the client wants no replies.
+    pub(crate) fn tell(&mut self, write: impl FnOnce(&mut Encoder)) {
+        let (at, len) = (self.reply_at, self.out.len());
+        self.out.before(at, write);
+        self.reply_at += self.out.len() - len;
+    }
+
+    /// Returns the time and the seed for the next batch.
+    pub(crate) fn context(&mut self, server: &Server) -> Context {
+        self.seed = Context { now_ms: 0, seed: self.seed }.next().seed;
+        Context { now_ms: server.now_ms(), seed: self.seed }
+    }
+
+    /// Records that a write of this session is stored, for `WAIT`.
+    #[inline]
+    pub(crate) fn note_write(&mut self, server: &Server) {
+        self.written_offset = server.backend.databases().stream().written();
+    }
+
+    /// Returns whether the session command that has just run wrote data, and records that write.
+    pub(crate) fn take_wrote(&mut self, server: &Server) -> bool {
+        if self.wrote {
+            self.note_write(server);
+        }
+        std::mem::take(&mut self.wrote)
+    }
+
+    /// Replies `OK`.
+    pub(crate) fn ok(&mut self) -> Flow {
+        self.out.ok();
+        Flow::Continue
+    }
+
+    /// Replies with an error.
+    pub(crate) fn refuse(&mut self, text: impl AsRef<[u8]>) -> Flow {
+        self.out.error(text);
+        Flow::Continue
+    }
+
+    /// Returns the error text for an unknown command.
+    pub(crate) fn unknown_command(args: &[&[u8]]) -> Vec<u8> {
+        let mut text = b"ERR unknown command '".to_vec();
+        text.extend_from_slice(c_string(args[0], 128));
+        text.extend_from_slice(b"', with args beginning with: ");
+        let mut shown = Vec::new();
+        for argument in &args[1..] {
+            if shown.len() >= 128 {
+                break;
+            }
+            let room = 128 - shown.len();
+            shown.push(b'\'');
+            shown.extend_from_slice(c_string(argument, room));
+            shown.extend_from_slice(b"' ");
+        }
+        text.extend_from_slice(&shown);
+        text
+    }
+}
+
+/// Returns at most `bytes_max` bytes, up to the first NUL, as C's formatting does.
+fn c_string(bytes: &[u8], bytes_max: usize) -> &[u8] {
+    let bytes = &bytes[..bytes.len().min(bytes_max)];
+    bytes.split(|&byte| byte == 0).next().unwrap_or_default()
+}
+
+/// Parses a decimal integer strictly, as Redis does: no plus sign, spaces or leading zeros.
+pub(crate) fn integer(text: &[u8]) -> Option<i64> {
+    let parsed: i64 = std::str::from_utf8(text).ok()?.parse().ok()?;
+    (parsed.to_string().as_bytes() == text).then_some(parsed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_command_is_quoted_within_bounds() {
+        let text = SessionState::unknown_command(&[b"foo", b"a", b"b\r\nc"]);
+        assert_eq!(text, b"ERR unknown command 'foo', with args beginning with: 'a' 'b\r\nc' ");
+        let long = [b'x'; 500];
+        assert!(SessionState::unknown_command(&[&long, &long, &long]).len() < 400);
+        assert_eq!([integer(b"-12"), integer(b"+1"), integer(b"01"), integer(b"")], [Some(-12), None, None, None]);
+    }
+}

@@ -1,0 +1,275 @@
+//! The commands for publishers and subscribers: SUBSCRIBE and its variants, PUBLISH, PUBSUB.
+//!
+//! Source: `pubsub.c` of Redis 7.0, for the replies.
+
+use std::collections::BTreeSet;
+
+use super::state::Replies;
+use super::{Command, Flow, SessionState};
+use crate::command::registry::{FAST, Keys, LOADING, MESSAGES, NOSCRIPT, PUBSUB, STALE, acl, help};
+use crate::command::slot::slot;
+use crate::resp::{Encoder, Protocol};
+use crate::server::Server;
+use crate::server::clients::pubsub::{ChannelKind, Message};
+
+const LISTEN: u32 = PUBSUB | NOSCRIPT | LOADING | STALE;
+const LOOK: u32 = PUBSUB | LOADING | STALE;
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("subscribe", subscribe, "(channel)+", Keys::NONE, LISTEN)
+        .docs(MESSAGES, "2.0.0", "O(channels)", "Listens to channels."),
+    Command::new("unsubscribe", unsubscribe, "[channel]+", Keys::NONE, LISTEN)
+        .docs(MESSAGES, "2.0.0", "O(channels)", "Ends listening to channels, or to all."),
+    Command::new("psubscribe", psubscribe, "(pattern)+", Keys::NONE, LISTEN)
+        .docs(MESSAGES, "2.0.0", "O(patterns)", "Listens to all channels that match patterns."),
+    Command::new("punsubscribe", punsubscribe, "[pattern]+", Keys::NONE, LISTEN)
+        .docs(MESSAGES, "2.0.0", "O(patterns)", "Ends listening to patterns, or to all."),
+    Command::new("ssubscribe", ssubscribe, "(shardchannel)+", Keys::ALL, LISTEN)
+        .docs(MESSAGES, "7.0.0", "O(channels)", "Listens to channels of a slot.").key_flags(&["not_key"]),
+    Command::new("sunsubscribe", sunsubscribe, "[shardchannel]+", Keys::ALL, LISTEN)
+        .docs(MESSAGES, "7.0.0", "O(channels)", "Ends listening to channels of a slot, or to all.")
+        .key_flags(&["not_key"]),
+    Command::new("publish", publish, "channel message", Keys::NONE, LOOK | FAST)
+        .docs(MESSAGES, "2.0.0", "O(listeners and patterns)", "Sends a message to who listens to a channel."),
+    Command::new("spublish", spublish, "shardchannel message", Keys::FIRST, LOOK | FAST)
+        .docs(MESSAGES, "7.0.0", "O(listeners)", "Sends a message to who listens to a channel of a slot.")
+        .key_flags(&["not_key"]),
+    Command::container("pubsub", SUBCOMMANDS).docs(MESSAGES, "2.8.0", "", "Tells who listens to what."),
+];
+
+#[rustfmt::skip]
+const SUBCOMMANDS: &[Command] = &[
+    Command::new("pubsub|channels", channels, "[pattern]", Keys::NONE, LOOK)
+        .docs(MESSAGES, "2.8.0", "O(channels)", "Lists channels that somebody listens to.").arity(-2),
+    Command::new("pubsub|help", subcommands, "", Keys::NONE, LOADING | STALE)
+        .docs(MESSAGES, "6.2.0", "O(1)", "Lists these.").categories(acl::SLOW),
+    Command::new("pubsub|numpat", numpat, "", Keys::NONE, LOOK)
+        .docs(MESSAGES, "2.8.0", "O(1)", "Counts the patterns that somebody listens to."),
+    Command::new("pubsub|numsub", numsub, "[channel]+", Keys::NONE, LOOK)
+        .docs(MESSAGES, "2.8.0", "O(channels asked for)", "Counts who listens to each channel.").arity(-2),
+    Command::new("pubsub|shardchannels", shard_channels, "[pattern]", Keys::NONE, LOOK)
+        .docs(MESSAGES, "7.0.0", "O(channels)", "Lists channels of slots that somebody listens to.").arity(-2),
+    Command::new("pubsub|shardnumsub", shard_numsub, "[shardchannel]+", Keys::NONE, LOOK)
+        .docs(MESSAGES, "7.0.0", "O(channels asked for)", "Counts who listens to each channel of a slot.").arity(-2),
+];
+
+/// The subscriptions of a session, by kind.
+#[derive(Debug, Default)]
+pub(crate) struct Subscriptions([BTreeSet<Vec<u8>>; 3]);
+
+impl Subscriptions {
+    /// Returns the number of subscriptions of each kind.
+    pub(crate) fn counts(&self) -> [usize; 3] {
+        [0, 1, 2].map(|kind| self.0[kind].len())
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.counts() == [0; 3]
+    }
+}
+
+/// Returns the count for a reply: channels and patterns together, or shard channels.
+fn count(state: &SessionState, kind: ChannelKind) -> i64 {
+    let [channels, patterns, shard] = state.subscriptions.counts();
+    (if kind == ChannelKind::Shard { shard } else { channels + patterns }) as i64
+}
+
+/// Confirms a changed subscription. Clients that want no replies get it too, because they expect it like a message.
+fn confirm(state: &mut SessionState, word: &str, name: Option<&[u8]>, count: i64) {
+    let write = |out: &mut Encoder| {
+        out.push(3);
+        out.bulk(word.as_bytes());
+        match name {
+            Some(name) => out.bulk(name),
+            None => out.null(),
+        }
+        out.integer(count);
+    };
+    if state.replies == Replies::On { write(&mut state.out) } else { state.tell(write) }
+}
+
+fn join(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &str, names: &[&[u8]]) -> Flow {
+    for name in names {
+        if state.subscriptions.0[kind as usize].insert(name.to_vec()) {
+            server.hub.subscribe(kind, name, &state.client);
+        }
+        confirm(state, word, Some(name), count(state, kind));
+    }
+    note(state);
+    Flow::Continue
+}
+
+fn leave(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &str, names: &[&[u8]]) -> Flow {
+    let all: Vec<Vec<u8>> = match names {
+        [] => state.subscriptions.0[kind as usize].iter().cloned().collect(),
+        names => names.iter().map(|name| name.to_vec()).collect(),
+    };
+    let leave = |name: &Vec<u8>| {
+        if state.subscriptions.0[kind as usize].remove(name) {
+            server.hub.unsubscribe(kind, name, &state.client);
+        }
+        count(state, kind)
+    };
+    let counts: Vec<i64> = all.iter().map(leave).collect();
+    note(state);
+    state.gather();
+    for (name, count) in all.iter().zip(counts) {
+        confirm(state, word, Some(name), count);
+    }
+    if all.is_empty() {
+        confirm(state, word, None, count(state, kind));
+    }
+    Flow::Continue
+}
+
+fn note(state: &SessionState) {
+    let counts = state.subscriptions.counts();
+    let protocol = state.out.protocol;
+    state.client.notes(|notes| (notes.subscriptions, notes.protocol) = (counts, protocol));
+}
+
+/// Returns true if the client still has the right to all its subscriptions.
+pub(crate) fn are_permitted(state: &SessionState) -> bool {
+    let kinds = [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard];
+    kinds.into_iter().all(|kind| {
+        let mut names = state.subscriptions.0[kind as usize].iter();
+        names.all(|name| state.principal.permits_channel(name, matches!(kind, ChannelKind::Pattern)))
+    })
+}
+
+/// Ends all subscriptions of a session without a confirmation.
+pub(crate) fn leave_all(server: &Server, state: &mut SessionState) {
+    for kind in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard] {
+        for name in std::mem::take(&mut state.subscriptions.0[kind as usize]) {
+            server.hub.unsubscribe(kind, &name, &state.client);
+        }
+    }
+    note(state);
+}
+
+/// Unsubscribes from shard channels whose slots another node leads, and notifies the client, as Redis does. The client then subscribes
+/// there.
+pub(crate) fn leave_moved(server: &Server, state: &mut SessionState) {
+    let Some(cluster) = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group()) else { return };
+    let shard = state.subscriptions.0[ChannelKind::Shard as usize].iter();
+    let moved: Vec<Vec<u8>> =
+        shard.filter(|name| cluster.elsewhere(slot(name), state.client.has_tls()).is_some()).cloned().collect();
+    if !moved.is_empty() {
+        let names: Vec<&[u8]> = moved.iter().map(Vec::as_slice).collect();
+        leave(server, state, ChannelKind::Shard, "sunsubscribe", &names);
+    }
+}
+
+/// Returns the reason for refusing a command while a RESP2 session is subscribed. The client could mistake its reply for a message.
+pub(crate) fn refusal(state: &SessionState, name: &str) -> Option<String> {
+    const ALLOWED: [&str; 9] = [
+        "ping",
+        "subscribe",
+        "unsubscribe",
+        "psubscribe",
+        "punsubscribe",
+        "ssubscribe",
+        "sunsubscribe",
+        "quit",
+        "reset",
+    ];
+    let listens = state.out.protocol == Protocol::Resp2 && !state.subscriptions.is_empty();
+    (listens && !ALLOWED.contains(&name)).then(|| {
+        format!(
+            "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this \
+             context"
+        )
+    })
+}
+
+fn subscribe(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    join(server, state, ChannelKind::Channel, "subscribe", &args[1..])
+}
+
+fn unsubscribe(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    leave(server, state, ChannelKind::Channel, "unsubscribe", &args[1..])
+}
+
+fn psubscribe(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    join(server, state, ChannelKind::Pattern, "psubscribe", &args[1..])
+}
+
+fn punsubscribe(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    leave(server, state, ChannelKind::Pattern, "punsubscribe", &args[1..])
+}
+
+fn ssubscribe(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    join(server, state, ChannelKind::Shard, "ssubscribe", &args[1..])
+}
+
+fn sunsubscribe(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    leave(server, state, ChannelKind::Shard, "sunsubscribe", &args[1..])
+}
+
+/// Publishes a message. Within a transaction, holds it until the transaction is stored.
+fn send(server: &Server, state: &mut SessionState, kind: ChannelKind, args: &[&[u8]]) -> Flow {
+    let receivers = match &mut state.messages {
+        None => server.publish(kind, args[1], args[2]),
+        Some(messages) => {
+            messages.push(Message { kind, channel: args[1].to_vec(), text: args[2].to_vec() });
+            server.hub.receivers(kind, args[1])
+        }
+    };
+    state.out.integer(receivers as i64);
+    Flow::Continue
+}
+
+fn publish(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    send(server, state, ChannelKind::Channel, args)
+}
+
+fn spublish(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    send(server, state, ChannelKind::Shard, args)
+}
+
+fn subcommands(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    help(&mut state.out, SUBCOMMANDS);
+    Flow::Continue
+}
+
+fn list(server: &Server, state: &mut SessionState, kind: ChannelKind, args: &[&[u8]]) -> Flow {
+    if args.len() > 3 {
+        let name = String::from_utf8_lossy(args[1]).to_lowercase();
+        return state.refuse(format!("ERR wrong number of arguments for 'pubsub|{name}' command"));
+    }
+    let names = server.hub.names(kind, args.get(2).copied());
+    state.out.array(names.len());
+    names.iter().for_each(|name| state.out.bulk(name));
+    Flow::Continue
+}
+
+fn channels(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    list(server, state, ChannelKind::Channel, args)
+}
+
+fn shard_channels(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    list(server, state, ChannelKind::Shard, args)
+}
+
+fn numpat(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    state.out.integer(server.hub.names(ChannelKind::Pattern, None).len() as i64);
+    Flow::Continue
+}
+
+fn count_each(server: &Server, state: &mut SessionState, kind: ChannelKind, names: &[&[u8]]) -> Flow {
+    state.out.array(names.len() * 2);
+    for name in names {
+        state.out.bulk(name);
+        state.out.integer(server.hub.listeners(kind, name) as i64);
+    }
+    Flow::Continue
+}
+
+fn numsub(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    count_each(server, state, ChannelKind::Channel, &args[2..])
+}
+
+fn shard_numsub(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    count_each(server, state, ChannelKind::Shard, &args[2..])
+}

@@ -1,0 +1,238 @@
+//! `CLIENT TRACKING` and related commands: select the keys whose changes this connection is notified of, so that it can cache them.
+//!
+//! Source: `tracking.c` and `networking.c` of Redis 7.0, for the texts and the valid combinations.
+
+use super::{Flow, SYNTAX, SessionState, integer};
+use crate::server::Server;
+use crate::server::clients::tracking::TrackingOptions;
+use crate::server::table::request::Registered;
+
+/// The commands whose reads are tracked.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Choice {
+    #[default]
+    All,
+    /// Commands after `CLIENT CACHING YES`.
+    OptIn,
+    /// All commands except those after `CLIENT CACHING NO`.
+    OptOut,
+}
+
+/// The tracking state of a session.
+#[derive(Debug, Default)]
+pub(crate) struct ClientTracking {
+    /// Its options, if tracking is on.
+    on: Option<(TrackingOptions, Choice)>,
+    /// Whether `CLIENT CACHING` makes an exception for the next command.
+    is_exception: bool,
+}
+
+impl ClientTracking {
+    /// Returns true if the reads of the next command are tracked.
+    #[inline]
+    pub(crate) fn notes_reads(&self) -> bool {
+        match &self.on {
+            None => false,
+            Some((wishes, choice)) => !wishes.broadcast && (*choice == Choice::OptIn) == self.is_exception,
+        }
+    }
+
+    /// Returns true if an exception applies to the next command alone.
+    #[inline]
+    pub(crate) fn is_for_one(&self) -> bool {
+        self.is_exception
+    }
+
+    /// Ends the exception after its command, or after its transaction.
+    #[inline]
+    pub(crate) fn command_ended(&mut self, command: Option<&Registered>, is_queued: bool) {
+        if self.is_exception && !is_queued && !command.is_some_and(|command| command.name.starts_with("client|")) {
+            self.is_exception = false;
+        }
+    }
+}
+
+/// Ends the tracking of a session.
+pub(crate) fn leave(server: &Server, state: &mut SessionState) {
+    if std::mem::take(&mut state.tracks).on.is_some() {
+        server.tracking.end(state.client.id);
+        note(state);
+    }
+}
+
+/// Updates the notes that other sessions read.
+fn note(state: &SessionState) {
+    let wishes = state.tracks.on.as_ref().map(|(wishes, _)| wishes);
+    let protocol = state.out.protocol;
+    state.client.notes(|notes| {
+        notes.protocol = protocol;
+        notes.tracks = wishes.is_some();
+        notes.tracks_prefixes = wishes.is_some_and(|wishes| wishes.broadcast);
+        notes.tracking_redirect = wishes.map_or(0, |wishes| wishes.redirect);
+        notes.tracking_broken = false;
+    });
+}
+
+/// Parses the options of `CLIENT TRACKING`. The error is the reply.
+fn options(server: &Server, args: &[&[u8]]) -> Result<(TrackingOptions, Choice), &'static str> {
+    let (mut wishes, mut opt_in, mut opt_out) = (TrackingOptions::default(), false, false);
+    let mut rest = args;
+    while let [option, tail @ ..] = rest {
+        rest = match (option.to_ascii_lowercase().as_slice(), tail) {
+            (b"redirect", [id, tail @ ..]) => {
+                if wishes.redirect != 0 {
+                    return Err("ERR A client can only redirect to a single other client");
+                }
+                let id = integer(id).ok_or("ERR value is not an integer or out of range")?;
+                let target = u64::try_from(id).ok().and_then(|id| server.clients.get(id));
+                wishes.redirect = target.ok_or("ERR The client ID you want redirect to does not exist")?.id;
+                tail
+            }
+            (b"prefix", [prefix, tail @ ..]) => {
+                wishes.prefixes.push(prefix.to_vec());
+                tail
+            }
+            (b"bcast", tail) => {
+                wishes.broadcast = true;
+                tail
+            }
+            (b"optin", tail) => {
+                opt_in = true;
+                tail
+            }
+            (b"optout", tail) => {
+                opt_out = true;
+                tail
+            }
+            (b"noloop", tail) => {
+                wishes.no_loop = true;
+                tail
+            }
+            _ => return Err(SYNTAX),
+        };
+    }
+    if !wishes.broadcast && !wishes.prefixes.is_empty() {
+        return Err("ERR PREFIX option requires BCAST mode to be enabled");
+    }
+    if wishes.broadcast && (opt_in || opt_out) {
+        return Err("ERR OPTIN and OPTOUT are not compatible with BCAST");
+    }
+    match (opt_in, opt_out) {
+        (true, true) => Err("ERR You can't use both OPTIN mode and OPTOUT mode"),
+        (true, false) => Ok((wishes, Choice::OptIn)),
+        (false, true) => Ok((wishes, Choice::OptOut)),
+        (false, false) => Ok((wishes, Choice::All)),
+    }
+}
+
+/// Returns an error that names two overlapping prefixes, if there are any.
+fn overlap(old: &[Vec<u8>], new: &[Vec<u8>]) -> Option<Vec<u8>> {
+    let meet = |one: &[u8], other: &[u8]| one.starts_with(other) || other.starts_with(one);
+    let text = |one: &[u8], kind: &[u8], other: &[u8]| {
+        let rest = b"'. Prefixes for a single client must not overlap.";
+        [&b"ERR Prefix '"[..], one, b"' overlaps with ", kind, b" prefix '", other, rest].concat()
+    };
+    for (at, one) in new.iter().enumerate() {
+        if let Some(other) = old.iter().find(|other| *other != one && meet(one, other)) {
+            return Some(text(one, b"an existing", other));
+        }
+        if let Some(other) = new[at + 1..].iter().find(|other| meet(one, other)) {
+            return Some(text(one, b"another provided", other));
+        }
+    }
+    None
+}
+
+pub(super) fn track(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let (mut wishes, choice) = match options(server, &args[3..]) {
+        Ok(options) => options,
+        Err(text) => return state.refuse(text),
+    };
+    match args[2].to_ascii_lowercase().as_slice() {
+        b"on" => {}
+        b"off" => {
+            leave(server, state);
+            state.gather();
+            return state.ok();
+        }
+        _ => return state.refuse(SYNTAX),
+    }
+    if let Some((before, chosen)) = &state.tracks.on {
+        if before.broadcast != wishes.broadcast {
+            return state.refuse(
+                "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it \
+                 with a different mode.",
+            );
+        }
+        if matches!((chosen, choice), (Choice::OptIn, Choice::OptOut) | (Choice::OptOut, Choice::OptIn)) {
+            return state.refuse(
+                "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then re-enabling it \
+                 with a different mode.",
+            );
+        }
+        if let Some(text) = overlap(&before.prefixes, &wishes.prefixes) {
+            return state.refuse(text);
+        }
+        let more = before.prefixes.iter().filter(|prefix| !wishes.prefixes.contains(prefix)).cloned();
+        wishes.prefixes = more.collect::<Vec<_>>().into_iter().chain(wishes.prefixes).collect();
+    } else if let Some(text) = overlap(&[], &wishes.prefixes) {
+        return state.refuse(text);
+    }
+    if wishes.broadcast && args[3..].iter().all(|arg| !arg.eq_ignore_ascii_case(b"prefix")) {
+        wishes.prefixes.push(Vec::new());
+    }
+    server.tracking.begin(&state.client, &wishes);
+    state.tracks = ClientTracking { on: Some((wishes, choice)), is_exception: false };
+    note(state);
+    state.ok()
+}
+
+pub(super) fn caching(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let Some((_, choice)) = &state.tracks.on else {
+        return state.refuse(
+            "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled",
+        );
+    };
+    let (needed, refusal) = match args[2].to_ascii_lowercase().as_slice() {
+        b"yes" => (Choice::OptIn, "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode."),
+        b"no" => (Choice::OptOut, "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode."),
+        _ => return state.refuse(SYNTAX),
+    };
+    if *choice != needed {
+        return state.refuse(refusal);
+    }
+    state.tracks.is_exception = true;
+    state.ok()
+}
+
+pub(super) fn redirect(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    state.out.integer(state.tracks.on.as_ref().map_or(-1, |(wishes, _)| wishes.redirect as i64));
+    Flow::Continue
+}
+
+pub(super) fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let SessionState { tracks, out, client, .. } = state;
+    let mut flags = vec![if tracks.on.is_some() { "on" } else { "off" }];
+    if let Some((wishes, choice)) = &tracks.on {
+        flags.extend(wishes.broadcast.then_some("bcast"));
+        let (chosen, exception) = match choice {
+            Choice::All => (None, None),
+            Choice::OptIn => (Some("optin"), Some("caching-yes")),
+            Choice::OptOut => (Some("optout"), Some("caching-no")),
+        };
+        flags.extend(chosen.into_iter().chain(exception.filter(|_| tracks.is_exception)));
+        flags.extend(wishes.no_loop.then_some("noloop"));
+        flags.extend(server.tracking.is_broken(client.id).then_some("broken_redirect"));
+    }
+    out.map(3);
+    out.bulk(b"flags");
+    out.set(flags.len());
+    flags.iter().for_each(|flag| out.bulk(flag.as_bytes()));
+    out.bulk(b"redirect");
+    out.integer(tracks.on.as_ref().map_or(-1, |(wishes, _)| wishes.redirect as i64));
+    out.bulk(b"prefixes");
+    let prefixes = tracks.on.as_ref().map_or(&[][..], |(wishes, _)| &wishes.prefixes);
+    out.array(prefixes.len());
+    prefixes.iter().for_each(|prefix| out.bulk(prefix));
+    Flow::Continue
+}

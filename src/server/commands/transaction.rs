@@ -1,0 +1,364 @@
+//! Transactions: MULTI queues requests, EXEC executes them as one batch, and WATCH makes EXEC depend on unchanged keys.
+//!
+//! EXEC locks all keys, including watched ones, checks whether a watched key has changed, and writes everything at once. Other clients see
+//! all of it or nothing, also after a crash. Session commands run in order among the others. As in Redis, a command that fails does not
+//! undo the others. If the storage refuses the batch, the whole transaction fails.
+//!
+//! Source: `multi.c` of Redis 7.0, for the error texts.
+
+use std::sync::Arc;
+
+use super::observe::{self, Execution};
+use super::{Command, Flow, SessionState};
+use crate::command::db::{Called, Eviction, Executed, WatchFlag, WatchedKey};
+use crate::command::registry::{
+    ALLOW_BUSY, DENYOOM, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, REACHES, SKIP_SLOWLOG, STALE, TRANSACTIONS, WRITE,
+};
+use crate::command::slot::slot;
+use crate::command::{Context, Databases, Failure, Plan};
+use crate::env::Env;
+use crate::server::Server;
+use crate::server::clients::pause::changes_data;
+use crate::server::clients::pubsub::Message;
+use crate::server::host::HostEnv;
+use crate::server::metrics::stats::Calls;
+use crate::server::script::Scripts;
+use crate::server::storage::backend::retry_until_done;
+use crate::server::storage::save::Task;
+use crate::server::table::request::{Dispatch, Registered};
+use crate::server::user::selector::Denial;
+
+const FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY;
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("multi", multi, "", Keys::NONE, FLAGS)
+        .docs(TRANSACTIONS, "1.2.0", "O(1)", "Begins to queue commands."),
+    Command::new("exec", exec, "", Keys::NONE, NOSCRIPT | LOADING | STALE | SKIP_SLOWLOG)
+        .docs(TRANSACTIONS, "1.2.0", "that of the commands", "Executes the queued commands at once."),
+    Command::new("discard", discard, "", Keys::NONE, FLAGS)
+        .docs(TRANSACTIONS, "2.0.0", "O(commands)", "Forgets the queued commands."),
+    Command::new("watch", watch, "(key)+", Keys::ALL, FLAGS)
+        .docs(TRANSACTIONS, "2.2.0", "O(keys)", "Lets the next transaction depend on keys that stay as they are.")
+        .key_flags(&["RO"]),
+    Command::new("unwatch", unwatch, "", Keys::NONE, FLAGS)
+        .docs(TRANSACTIONS, "2.2.0", "O(keys)", "Forgets the watched keys."),
+];
+
+/// Requests queued for EXEC.
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    requests: Vec<(&'static Registered, Vec<Vec<u8>>)>,
+    /// Whether a request was refused, so that EXEC refuses too.
+    broken: bool,
+}
+
+impl Queue {
+    /// Returns the number of queued requests.
+    pub(crate) fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// Lists the requests.
+    pub(crate) fn requests(&self) -> impl Iterator<Item = (&'static Registered, Vec<&[u8]>)> {
+        self.requests.iter().map(|(command, args)| (*command, args.iter().map(Vec::as_slice).collect()))
+    }
+
+    /// Returns true if a request changes data.
+    pub(crate) fn changes_data(&self, scripts: &Scripts) -> bool {
+        self.requests().any(|(command, args)| changes_data(scripts, command, &args))
+    }
+}
+
+/// Keys that the next EXEC depends on.
+#[derive(Debug, Default)]
+pub(crate) struct Watching {
+    watch: Arc<WatchFlag>,
+    keys: Vec<WatchedKey>,
+    /// The group of slots of the keys.
+    group: usize,
+}
+
+impl Watching {
+    /// Returns the slot of the keys. In a cluster they all belong to one slot.
+    pub(crate) fn slot(&self) -> Option<u16> {
+        self.keys.first().map(|watched| slot(&watched.key))
+    }
+}
+
+/// Returns true if a command is executed at once while a transaction is queued.
+pub(crate) fn is_about(command: &Registered) -> bool {
+    matches!(command.name, "exec" | "discard" | "multi" | "watch" | "quit" | "reset")
+}
+
+/// Queues a request, or refuses it. Returns false if it must be executed at once.
+pub(crate) fn queue(
+    server: &Server,
+    state: &mut SessionState,
+    command: Result<&'static Registered, Vec<u8>>,
+    args: &[&[u8]],
+) -> bool {
+    let context = state.context(server);
+    let Some(queue) = &mut state.queue else { return false };
+    match command {
+        Ok(command) if is_about(command) => return false,
+        Ok(command) if command.has(NO_MULTI) => {
+            queue.broken = true;
+            state.out.error("ERR Command not allowed inside a transaction");
+        }
+        Ok(command)
+            if server.backend.databases().lacks_replicas() && server.scripts.declares_writes(command.name, args) =>
+        {
+            queue.broken = true;
+            state.out.error(Failure::LACKS_REPLICAS.text().as_bytes());
+        }
+        Ok(command) if server.is_full_for(context, command, args) => {
+            queue.broken = true;
+            state.out.error(Failure::OUT_OF_MEMORY.text().as_bytes());
+        }
+        Ok(command) => {
+            queue.requests.push((command, args.iter().map(|arg| arg.to_vec()).collect()));
+            state.out.simple("QUEUED");
+        }
+        Err(text) => {
+            queue.broken = true;
+            state.out.error(text);
+        }
+    }
+    true
+}
+
+fn multi(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    if state.queue.is_some() {
+        return state.refuse("ERR MULTI calls can not be nested");
+    }
+    state.queue = Some(Queue::default());
+    state.ok()
+}
+
+fn discard(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    if state.queue.take().is_none() {
+        return state.refuse("ERR DISCARD without MULTI");
+    }
+    forget(server, state);
+    state.ok()
+}
+
+fn watch(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if state.queue.is_some() {
+        return state.refuse("ERR WATCH inside MULTI is not allowed");
+    }
+    for key in &args[1..] {
+        let context = state.context(server);
+        let watching = &mut state.watching;
+        if watching.keys.iter().any(|watched| watched.db == state.db && watched.key == *key) {
+            continue;
+        }
+        watching.group = state.group;
+        let watch =
+            |databases: &Databases<HostEnv>| databases.watch(&mut Plan::new(), context, state.db, key, &watching.watch);
+        match server.backend.patiently(state.group, watch) {
+            Ok(watched) => {
+                watching.keys.push(watched);
+                let count = watching.keys.len();
+                state.client.notes(|notes| notes.watched = count);
+            }
+            Err(error) => return state.refuse(Failure::Store(error).text().as_bytes()),
+        }
+    }
+    state.ok()
+}
+
+/// Discards the queued commands and the watched keys.
+pub(crate) fn abandon(server: &Server, state: &mut SessionState) {
+    state.queue = None;
+    forget(server, state);
+}
+
+fn unwatch(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    forget(server, state);
+    state.ok()
+}
+
+/// Ends the watches of a session.
+pub(crate) fn forget(server: &Server, state: &mut SessionState) {
+    let Watching { watch, keys, group } = std::mem::take(&mut state.watching);
+    if !keys.is_empty() {
+        state.client.notes(|notes| notes.watched = 0);
+        server.backend.patiently(group, |databases| databases.unwatch(&keys, &watch));
+    }
+}
+
+fn exec(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
+    let Some(queue) = state.queue.take() else { return state.refuse("ERR EXEC without MULTI") };
+    if queue.broken {
+        forget(server, state);
+        return state.refuse("EXECABORT Transaction discarded because of previous errors.");
+    }
+    let flow = execute(server, state, &queue);
+    forget(server, state);
+    flow
+}
+
+fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
+    let requests: Vec<(&'static Registered, Vec<&[u8]>)> =
+        queue.requests.iter().map(|(command, args)| (*command, args.iter().map(Vec::as_slice).collect())).collect();
+    let mut plan = Plan::new();
+    plan.note_reads(state.tracks.notes_reads());
+    plan.only_looks(state.only_looks);
+    plan.add_watched(&state.watching.keys);
+    plan.guard(state.principal.clone());
+    for (command, args) in &requests {
+        if matches!(command.run, Dispatch::Data(_)) {
+            plan.add(command, args);
+            if command.has(REACHES) {
+                plan.add_all();
+            }
+        }
+    }
+    if let Some(refusal) = server.backend.groups()[state.group].write_refusal()
+        && requests
+            .iter()
+            .any(|(command, args)| command.has(WRITE) || server.scripts.declares_writes(command.name, args))
+    {
+        return state.refuse(format!("EXECABORT Transaction discarded because of: {}", refusal.text()));
+    }
+    let context = state.context(server);
+    let room = server.evict_before(context, requests.iter().map(|(command, args)| (&***command, &args[..])));
+    if room.made == Eviction::Nothing && requests.iter().any(|(command, _)| command.has(DENYOOM)) {
+        return state.refuse(format!("EXECABORT Transaction discarded because of: {}", Failure::OUT_OF_MEMORY.text()));
+    }
+    let flow = retry_until_done(&mut plan, |plan| attempt(server, state, &requests, plan, context));
+    server.evict_after(context, room);
+    let flushes = requests.iter().any(|(command, _)| command.name == "flushall");
+    if flow == Flow::Continue && server.has_to_save(&plan, flushes) { Flow::Run(Task::Emptied) } else { flow }
+}
+
+/// Executes the requests of a transaction. Returns `None`, with nothing changed, if a script among them needs all databases or more time.
+fn attempt(
+    server: &Server,
+    state: &mut SessionState,
+    requests: &[(&'static Registered, Vec<&[u8]>)],
+    plan: &mut Plan,
+    context: Context,
+) -> Option<Flow> {
+    let held = match server.backend.hold(state.group, plan) {
+        Ok(held) => held,
+        Err(text) => return Some(state.refuse(text)),
+    };
+    state.gather();
+    let mut batch = server.backend.groups()[state.group].begin_with(held, plan, context);
+    // Memory for the whole transaction was checked before, so do not stop halfway.
+    batch.admit_all();
+    batch.begin_transaction();
+    if !batch.unchanged(&state.watching.keys, &state.watching.watch) {
+        state.out.null_array();
+        return Some(Flow::Continue);
+    }
+    let (db, mut flow) = (state.db, Flow::Continue);
+    state.out.array(requests.len());
+    state.messages = Some(Vec::new());
+    let (mut calls, mut called) = (Vec::new(), Vec::new());
+    for (command, args) in requests {
+        let (errors, began) = (state.out.errors(), server.env.now());
+        match command.run {
+            _ if is_refused(state, command, args) => {}
+            Dispatch::Data(run) => {
+                if batch.execute(state.db, run, command, args, &mut state.out) == Executed::Unlocked {
+                    state.out.truncate(state.reply_at);
+                    (state.db, state.messages) = (db, None);
+                    return None;
+                }
+                if let Some(messages) = &mut state.messages {
+                    messages.extend(batch.take_messages().into_iter().map(Message::from));
+                }
+            }
+            Dispatch::Session(run) => match run(server, state, args) {
+                Flow::Continue => {}
+                Flow::Sleep(pause) => server.env.sleep(pause),
+                other => flow = other,
+            },
+        }
+        let mut one = Calls::default();
+        one.count(state.out.errors() > errors, server.env.now().since(began), server.stats.histograms());
+        calls.push((command.name, one));
+        called.push(batch.take_called());
+    }
+    note(server, state, requests, &calls, &called);
+    batch.serve_after(0, calls.iter().map(|(_, calls)| calls.time).sum());
+    let messages = state.messages.take().unwrap_or_default();
+    server.tracking.read(state.client.id, batch.take_reads());
+    match batch.commit_telling(|plan| server.announce(plan, state.client.id)) {
+        Ok(commit) => {
+            if commit.position.is_some() {
+                state.wrote = true;
+                server.write_succeeded();
+            }
+            server.committed(plan, (state.group, &mut state.untold));
+            publish(server, state, messages);
+        }
+        Err(failure) => {
+            server.write_failed(failure.error());
+            state.out.truncate(state.reply_at);
+            state.out.error(failure.to_string());
+        }
+    }
+    Some(flow)
+}
+
+/// Checks the rights to a queued command again. Returns true if the client has lost them, with the error as the reply.
+fn is_refused(state: &mut SessionState, command: &Registered, args: &[&[u8]]) -> bool {
+    let Err(denial) = state.principal.check_now(command, args) else { return false };
+    if HostEnv.planted("acl_exec_free") {
+        return false;
+    }
+    state.principal.begin_command("exec");
+    state.principal.note(denial, "multi", command, args);
+    state.out.error(refusal(denial));
+    true
+}
+
+/// Returns the reply for a queued command that the client may no longer send.
+fn refusal(denial: Denial) -> String {
+    let reason = match denial {
+        Denial::Command => "no permission to execute the command or subcommand",
+        Denial::Key(_) => "no permission to touch the specified keys",
+        Denial::Channel(_) => "no permission to access one of the channels used as arguments to the command",
+    };
+    format!(
+        "NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. This command is no \
+         longer allowed for the following reason: {reason}"
+    )
+}
+
+/// Counts the commands of a transaction, and reports them to `MONITOR` and `SLOWLOG`.
+fn note(
+    server: &Server,
+    state: &mut SessionState,
+    requests: &[(&'static Registered, Vec<&[u8]>)],
+    calls: &[(&'static str, Calls)],
+    called: &[Vec<Called>],
+) {
+    for ((&(command, ref args), (_, calls)), called) in requests.iter().zip(calls).zip(called) {
+        observe::executed(server, state, &Execution { command, args, took: calls.time, called, waits: false });
+    }
+    server.stats.count(state.client.id, calls, Vec::new());
+}
+
+/// Publishes the messages of a transaction, in a cluster once it is committed.
+fn publish(server: &Server, state: &mut SessionState, messages: Vec<Message>) {
+    if server.cluster.is_some() {
+        return state.untold.messages(state.group, messages.into_iter());
+    }
+    for Message { kind, channel, text } in messages {
+        server.publish(kind, &channel, &text);
+    }
+}
+
+/// Returns the command that a request calls. The error is the reply if there is none.
+pub(crate) fn find(server: &Server, args: &[&[u8]]) -> Result<&'static Registered, Vec<u8>> {
+    match server.names.get(args[0]) {
+        Some(command) => command.called(args),
+        None => Err(SessionState::unknown_command(args)),
+    }
+}

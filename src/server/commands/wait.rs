@@ -1,0 +1,181 @@
+//! `WAIT` and `WAITAOF`: wait until the writes of a session are replicated or on disk.
+//!
+//! A master asks its replicas for an acknowledgement, and counts those that have the last write of the session. A server that has had no
+//! replica replies at once, whatever the timeout. `WAITAOF` syncs everything written so far before its reply, under any `appendfsync`, and
+//! counts replicas that have the write on disk.
+//!
+//! In a cluster both count the nodes, without the leader, that have the write on disk. When the reply to a write leaves, a majority has
+//! that write. `WAIT` and `WAITAOF` wait for further nodes until the timeout.
+
+use std::time::Duration;
+
+use super::{Command, Flow, SessionState, integer};
+use crate::command::registry::{BLOCKING, GENERIC, Keys, acl};
+use crate::resp::Encoder;
+use crate::server::Server;
+use crate::server::cluster::Copied;
+use crate::server::host::{Instant, timeout_at};
+
+const TIPS: &[&str] = &["request_policy:all_shards", "response_policy:agg_min"];
+const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
+
+#[rustfmt::skip]
+pub(super) const COMMANDS: &[Command] = &[
+    Command::new("wait", wait, "numreplicas:integer timeout:integer", Keys::NONE, BLOCKING)
+        .docs(GENERIC, "3.0.0", "O(1)", "Tells how many replicas have what the session has written.")
+        .categories(acl::CONNECTION).tips(TIPS),
+    Command::new("waitaof", waitaof, "numlocal:integer numreplicas:integer timeout:integer", Keys::NONE, BLOCKING)
+        .docs(GENERIC, "7.2.0", "O(1)", "Waits until the disk has what the session has written.")
+        .categories(acl::CONNECTION).tips(TIPS),
+];
+
+/// The number of copies that a client wants, and its timeout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Wanted {
+    copies: usize,
+    /// The timeout; zero waits forever.
+    timeout: Duration,
+    /// The copies on the local disk, if the reply begins with them (`WAITAOF`).
+    own: Option<bool>,
+    /// The offset behind the last write of the session, in the stream to replicas.
+    offset: u64,
+}
+
+/// A client that waits for copies of its writes.
+pub(crate) struct Copies {
+    wanted: Wanted,
+    /// In a cluster, the writes committed so far.
+    written: Option<Copied>,
+    until: Option<Instant>,
+}
+
+impl Wanted {
+    /// Begins to wait for copies of the writes committed so far.
+    pub(crate) fn begin(self, server: &Server) -> Copies {
+        let until = (!self.timeout.is_zero()).then(|| Instant::now() + self.timeout);
+        Copies { wanted: self, written: server.cluster.as_ref().map(|cluster| cluster.written()), until }
+    }
+
+    fn reply(self, copies: usize, out: &mut Encoder) {
+        if let Some(own) = self.own {
+            out.array(2);
+            out.integer(i64::from(own));
+        }
+        out.integer(copies as i64);
+    }
+
+    /// Returns the number of replicas that have the last write.
+    fn replicas(self, server: &Server) -> usize {
+        server.feeds.count(self.offset, self.own.is_some())
+    }
+}
+
+impl Copies {
+    /// Completes when there are enough copies, or at the timeout.
+    pub(crate) async fn over(&self, server: &Server) {
+        let Wanted { copies, offset, own, .. } = self.wanted;
+        let copied = async {
+            match server.cluster.as_ref().zip(self.written.as_ref()) {
+                Some((cluster, written)) => cluster.copied(written, copies).await,
+                None => server.feeds.reached(offset, own.is_some(), copies).await,
+            }
+        };
+        match self.until {
+            // On timeout the reply still has the number of copies.
+            Some(until) => _ = timeout_at(until, copied).await,
+            None => copied.await,
+        }
+    }
+
+    /// Replies with the number of copies.
+    pub(crate) fn reply(&self, server: &Server, out: &mut Encoder) {
+        let copies = match server.cluster.as_ref().zip(self.written.as_ref()) {
+            Some((cluster, written)) => cluster.copies(written),
+            None => self.wanted.replicas(server),
+        };
+        self.wanted.reply(copies, out);
+    }
+}
+
+/// Returns the offset that a replica must reach to have the last write of a session. The write may belong to an earlier stream with
+/// greater offsets; the copy of each replica has it then.
+fn last_write(server: &Server, state: &SessionState) -> u64 {
+    let stream = server.backend.databases().stream();
+    if stream.is_on() { state.written_offset.min(stream.written()) } else { 0 }
+}
+
+/// Replies with the number of copies once there are enough. Within transactions and scripts it replies at once.
+fn count_copies(server: &Server, state: &mut SessionState, wanted: Wanted) -> Flow {
+    let (databases, may_wait) = (server.backend.databases(), state.messages.is_none());
+    let copies = match &server.cluster {
+        Some(_) if may_wait => return Flow::Copy(wanted),
+        #[cfg_attr(not(target_os = "linux"), expect(unreachable_code, reason = "there are no clusters"))]
+        Some(cluster) => cluster.copies(&cluster.written()),
+        None => wanted.replicas(server),
+    };
+    // The first replica may have connected a moment ago, before the stream begins.
+    let has_replicas = databases.stream().is_on() || !server.feeds.is_empty();
+    if copies < wanted.copies && may_wait && has_replicas {
+        if let Err(error) = databases.tell(&["REPLCONF", "GETACK", "*"]) {
+            server.write_failed(&error);
+        }
+        return Flow::Copy(wanted);
+    }
+    wanted.reply(copies, &mut state.out);
+    Flow::Continue
+}
+
+/// Parses a timeout in milliseconds.
+fn timeout(text: &[u8]) -> Result<Duration, &'static str> {
+    match integer(text) {
+        None => Err("ERR timeout is not an integer or out of range"),
+        Some(timeout) => u64::try_from(timeout).map(Duration::from_millis).map_err(|_| "ERR timeout is negative"),
+    }
+}
+
+fn wait(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    if server.backend.databases().follows() {
+        return state.refuse(
+            "ERR WAIT cannot be used with replica instances. Please also note that since Redis 4.0 if a replica is configured \
+             to be writable (which is not the default) writes to replicas are just local and are not propagated.",
+        );
+    }
+    let Some(copies) = integer(args[1]) else { return state.refuse(NOT_INTEGER) };
+    match timeout(args[2]) {
+        Err(text) => state.refuse(text),
+        Ok(timeout) => {
+            let copies = usize::try_from(copies).unwrap_or_default();
+            count_copies(server, state, Wanted { copies, timeout, own: None, offset: last_write(server, state) })
+        }
+    }
+}
+
+fn waitaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    let Some(local) = integer(args[1]) else { return state.refuse(NOT_INTEGER) };
+    if !(0..=1).contains(&local) {
+        return state.refuse("ERR value is out of range, value must between 0 and 1");
+    }
+    let Some(copies) = integer(args[2]) else { return state.refuse(NOT_INTEGER) };
+    let Ok(copies) = usize::try_from(copies) else {
+        return state.refuse("ERR value is out of range, must be positive");
+    };
+    let timeout = match timeout(args[3]) {
+        Ok(timeout) => timeout,
+        Err(text) => return state.refuse(text),
+    };
+    if server.backend.databases().follows() {
+        return state.refuse(
+            "ERR WAITAOF cannot be used with replica instances. Please also note that writes to replicas are just local and are \
+             not propagated.",
+        );
+    }
+    if server.cluster.is_some() {
+        return count_copies(server, state, Wanted { copies, timeout, own: Some(true), offset: 0 });
+    }
+    let is_stored = server.config().logs_writes();
+    if local > 0 && !is_stored {
+        return state.refuse("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.");
+    }
+    state.syncs = is_stored;
+    count_copies(server, state, Wanted { copies, timeout, own: Some(is_stored), offset: last_write(server, state) })
+}

@@ -1,0 +1,156 @@
+//! Converts a settings file to lines of UTF-8.
+//!
+//! Editors save texts with a byte order mark, in UTF-16, and with lines that end with CR LF or a lone CR. All of these are accepted. Some
+//! characters end a line only in some programs, and NUL ends the text in others. They are refused, and the error names their line.
+//!
+//! **Invariant:** each line that an editor shows is read as one line. A comment therefore never hides the setting below it.
+
+use std::borrow::Cow;
+
+/// The byte order mark that Windows editors put at the start of UTF-8 text.
+pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// Characters that look like a blank or a quote, or are invisible, but have no such meaning for a program.
+const LOOKALIKES: [(char, &str); 16] = [
+    ('\u{a0}', "a no-break space"),
+    ('\u{2007}', "a figure space"),
+    ('\u{202f}', "a narrow no-break space"),
+    ('\u{3000}', "an ideographic space"),
+    ('\u{2002}', "an en space"),
+    ('\u{2003}', "an em space"),
+    ('\u{2009}', "a thin space"),
+    ('\u{200b}', "a zero-width space"),
+    ('\u{200c}', "a zero-width non-joiner"),
+    ('\u{200d}', "a zero-width joiner"),
+    ('\u{2060}', "a word joiner"),
+    ('\u{feff}', "a byte order mark"),
+    ('\u{201c}', "a curly quote"),
+    ('\u{201d}', "a curly quote"),
+    ('\u{2018}', "a curly quote"),
+    ('\u{2019}', "a curly quote"),
+];
+
+/// Returns the text of a file. Its lines end with LF or CR LF.
+///
+/// # Errors
+/// The encoding is not supported, or a character ends a line only in some programs. The message names the line.
+pub(crate) fn lines(bytes: &[u8]) -> Result<Cow<'_, [u8]>, String> {
+    let text = match bytes {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
+            return Err("this is UTF-32 text: save it as UTF-8".to_owned());
+        }
+        [0xff, 0xfe, units @ ..] => Cow::Owned(from_utf16(units, |[low, high]| (low, high))?),
+        [0xfe, 0xff, units @ ..] => Cow::Owned(from_utf16(units, |[high, low]| (low, high))?),
+        _ => Cow::Borrowed(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes)),
+    };
+    let text = with_line_feeds(text);
+    for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
+        if let Some(found) = odd_end(line) {
+            return Err(format!("line {}: there is {found}; save the file as plain text in UTF-8", number + 1));
+        }
+    }
+    Ok(text)
+}
+
+fn from_utf16(bytes: &[u8], low_and_high: fn([u8; 2]) -> (u8, u8)) -> Result<Vec<u8>, String> {
+    let (pairs, odd) = bytes.as_chunks::<2>();
+    let units: Vec<u16> = pairs
+        .iter()
+        .map(|pair| low_and_high(*pair))
+        .map(|(low, high)| u16::from(low) | (u16::from(high) << 8))
+        .collect();
+    let text = String::from_utf16(&units).ok().filter(|_| odd.is_empty());
+    text.map(String::into_bytes).ok_or_else(|| "this begins as UTF-16 text and is damaged: save it as UTF-8".to_owned())
+}
+
+/// Replaces each CR without a following LF by LF.
+fn with_line_feeds(mut text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
+    let is_lone = |text: &[u8], at: usize| text[at] == b'\r' && text.get(at + 1) != Some(&b'\n');
+    if (0..text.len()).any(|at| is_lone(&text, at)) {
+        let text = text.to_mut();
+        (0..text.len()).filter(|at| is_lone(text, *at)).collect::<Vec<_>>().into_iter().for_each(|at| text[at] = b'\n');
+    }
+    text
+}
+
+/// Names a character within a line at which other programs end the line or the text.
+fn odd_end(line: &[u8]) -> Option<&'static str> {
+    if line.contains(&0) {
+        return Some("a NUL byte");
+    }
+    let line = line.trim_ascii_end();
+    let has = |wanted: &[u8]| line.windows(wanted.len() + 1).any(|found| found.starts_with(wanted));
+    let ends: [(&[u8], &str); 5] = [
+        (b"\x0b", "a vertical tab"),
+        (b"\x0c", "a form feed"),
+        ("\u{85}".as_bytes(), "a next-line character (U+0085)"),
+        ("\u{2028}".as_bytes(), "a line separator (U+2028)"),
+        ("\u{2029}".as_bytes(), "a paragraph separator (U+2029)"),
+    ];
+    ends.into_iter().find(|(end, _)| has(end)).map(|(_, name)| name)
+}
+
+/// Names a character outside plain quotes that looks like a blank or a quote. Text pasted from a web page often has such characters.
+pub(super) fn lookalike(line: &[u8]) -> Option<String> {
+    let mut quote = None;
+    for character in String::from_utf8_lossy(line).chars() {
+        match (quote, character) {
+            (None, '"' | '\'') => quote = Some(character),
+            (Some(open), _) if open == character => quote = None,
+            (None, _) => {
+                let known = LOOKALIKES.iter().find(|(known, _)| *known == character);
+                if let Some((_, name)) = known {
+                    let code = u32::from(character);
+                    return Some(format!(
+                        "there is {name} (U+{code:04X}): type a plain one, or put the value in plain quotes if it belongs there"
+                    ));
+                }
+            }
+            _ => {}
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_are_read_however_they_were_saved() {
+        let text = "# ä\nport 1\n";
+        let utf16 = |unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
+            "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(unit).collect()
+        };
+        let marked = [BYTE_ORDER_MARK, text.as_bytes()].concat();
+        let lone = text.replace('\n', "\r").into_bytes();
+        for saved in [utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), marked, lone, text.as_bytes().to_vec()] {
+            assert_eq!(lines(&saved).unwrap(), text.as_bytes(), "{saved:?}");
+        }
+        assert_eq!(lines(b"a\r\nb\r\n").unwrap(), &b"a\r\nb\r\n"[..], "these are left as they are");
+        assert_eq!(lines(b"# latin \xe4\n\x0c\n").unwrap(), &b"# latin \xe4\n\x0c\n"[..]);
+    }
+
+    #[test]
+    fn what_may_hide_a_line_is_named() {
+        for (saved, expected) in [
+            (&b"a\n# b\0requirepass x"[..], "line 2: there is a NUL byte"),
+            (b"# b\x0brequirepass x", "a vertical tab"),
+            ("# b\u{2028}requirepass x".as_bytes(), "a line separator"),
+            (b"p\0o\0r\0t\0", "line 1: there is a NUL byte"),
+            (b"\xff\xfep\0o", "is damaged"),
+            (b"\xff\xfe\0\0p\0\0\0", "UTF-32"),
+        ] {
+            let why = lines(saved).unwrap_err();
+            assert!(why.contains(expected) && why.contains("UTF-8"), "{why}");
+        }
+    }
+
+    #[test]
+    fn lookalikes_count_outside_of_quotes() {
+        assert!(lookalike("port\u{a0}1".as_bytes()).unwrap().contains("a no-break space (U+00A0)"));
+        assert!(lookalike("requirepass \u{201c}x\u{201d}".as_bytes()).unwrap().contains("curly quote"));
+        assert_eq!(lookalike("requirepass \"it's\u{a0}\"".as_bytes()), None);
+        assert_eq!(lookalike(b"port 1"), None);
+    }
+}

@@ -1,0 +1,264 @@
+//! A `redis.conf`: one directive on each line, with words separated by blanks. Comments have their own lines, and `include` adds other
+//! files.
+//!
+//! Missing settings have the defaults of Redis ([`Config::like_redis`]). `save` and `client-output-buffer-limit` may occur several times
+//! and are combined. For every other directive, the last occurrence applies.
+//!
+//! **Rewriting** keeps each line whose value is current, and replaces the others in place. Missing settings are appended at the end.
+//! Included files are not changed.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use super::{plain, source, words};
+use crate::command::glob;
+use crate::env::{Disk, Env};
+use crate::server::clients::monitors::quote;
+use crate::server::config::Config;
+use crate::server::config::parameters::{PARAMETERS, Parameter, unknown};
+
+/// The deepest nesting of includes. More is taken for a cycle.
+const DEPTH_MAX: usize = 16;
+/// Directives whose value consists of all words after the name.
+const OF_MANY_WORDS: [&str; 9] = [
+    "bind",
+    "client-output-buffer-limit",
+    "latency-tracking-info-percentiles",
+    "maxmemory-clients",
+    "oom-score-adj-values",
+    "replicaof",
+    "save",
+    "shutdown-on-sigint",
+    "shutdown-on-sigterm",
+];
+/// The comment before the directives that a rewrite appends.
+const ADDED: &[u8] = b"# Written by CONFIG REWRITE\n";
+
+/// Parses the settings in `bytes`, the content of the file `name`.
+///
+/// # Errors
+/// A line is wrong. The message names it and the solution.
+pub(super) fn settings<E: Env>(env: &E, bytes: &[u8], name: &str) -> Result<Config, String> {
+    let mut reader = Reader { env, config: Config::like_redis(), has_saves: false, users: Vec::new() };
+    reader.read(bytes, name, 0)?;
+    reader.finish()
+}
+
+/// Adds the settings of the files that `pattern` names.
+///
+/// # Errors
+/// As for [`settings`], or a file cannot be read.
+pub(crate) fn include<E: Env>(env: &E, config: &mut Config, pattern: &str) -> Result<(), String> {
+    let mut reader = Reader { env, config: config.clone(), has_saves: false, users: Vec::new() };
+    reader.include(&[pattern.to_owned()], 0, &|why| why)?;
+    *config = reader.finish()?;
+    Ok(())
+}
+
+struct Reader<'e, E: Env> {
+    env: &'e E,
+    config: Config,
+    /// Whether a line has defined save points, which replace the default ones.
+    has_saves: bool,
+    /// The place of each `user` line, whether its file is included, and its words. They depend on settings that may follow.
+    users: Vec<(String, bool, Vec<String>)>,
+}
+
+impl<E: Env> Reader<'_, E> {
+    fn read(&mut self, bytes: &[u8], name: &str, depth: usize) -> Result<(), String> {
+        for (number, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
+            let here = |why: String| format!("{name}: line {}: {why}", number + 1);
+            let words = directive(line).map_err(here)?;
+            let Some((directive, values)) = words.split_first() else { continue };
+            if directive.eq_ignore_ascii_case("user") {
+                self.users.push((format!("{name}: line {}", number + 1), depth > 0, values.to_vec()));
+                continue;
+            }
+            if !directive.eq_ignore_ascii_case("include") {
+                self.apply(&directive.to_ascii_lowercase(), values).map_err(here)?;
+                continue;
+            }
+            self.include(values, depth, &here)?;
+        }
+        Ok(())
+    }
+
+    /// Reads the files of an `include`. `here` adds the place of that line to an error.
+    fn include(&mut self, values: &[String], depth: usize, here: &dyn Fn(String) -> String) -> Result<(), String> {
+        for path in self.included(values, depth).map_err(here)? {
+            let file = path.display().to_string();
+            let bytes =
+                source::read_regular(self.env, &path).map_err(|error| here(format!("include {file}: {error}")))?;
+            let bytes = plain::lines(&bytes).map_err(|why| format!("{file}: {why}"))?;
+            self.read(&bytes, &file, depth + 1)?;
+        }
+        Ok(())
+    }
+
+    /// Adds the users, and returns the settings.
+    fn finish(self) -> Result<Config, String> {
+        let Reader { mut config, users, .. } = self;
+        let all_channels = config.gives_all_channels();
+        for (place, is_included, words) in users {
+            let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
+            let (user, rules) = words.split_first().ok_or_else(|| format!("{place}: user: a name is missing"))?;
+            crate::server::auth::file::add(&mut config.users, user, rules, all_channels)
+                .map_err(|why| format!("{place}: {why}"))?;
+            if is_included {
+                config.included_users.insert(user.to_vec(), config.users[*user].clone());
+            }
+        }
+        Ok(config)
+    }
+
+    fn apply(&mut self, name: &str, values: &[String]) -> Result<(), String> {
+        match name {
+            "loadmodule" => {
+                return Err("loadmodule: modules of Redis cannot be loaded here; take the line out".to_owned());
+            }
+            "rename-command" => {
+                let [old, new] = values else {
+                    return Err("rename-command takes a command and its new name".to_owned());
+                };
+                self.config.renamed.push((old.clone(), new.clone()));
+                return Ok(());
+            }
+            _ => {}
+        }
+        let parameter = Parameter::find(name).ok_or_else(|| unknown(name))?;
+        let mut value = match values {
+            [] => return Err(format!("{name}: a value is missing; nothing is written \"\"")),
+            [value] => value.clone(),
+            values if OF_MANY_WORDS.contains(&parameter.name) => values.join(" "),
+            _ => {
+                return Err(format!(
+                    "{name} takes one value: one with blanks is written in quotes, a comment on a line of its own"
+                ));
+            }
+        };
+        if parameter.name == "save" && std::mem::replace(&mut self.has_saves, true) && !value.is_empty() {
+            value = format!("{} {value}", self.config.get(parameter));
+        }
+        self.config.set(parameter.name, value.trim_start()).map_err(|why| format!("{name}: {why}"))
+    }
+
+    /// Lists the files that an `include` names. The last part of its path may contain `*`, `?` and `[..]`.
+    fn included(&self, values: &[String], depth: usize) -> Result<Vec<PathBuf>, String> {
+        let [pattern] = values else { return Err("include takes the name of one file".to_owned()) };
+        if depth == DEPTH_MAX {
+            return Err(format!("include {pattern}: the files include each other in a circle"));
+        }
+        let path = Path::new(pattern);
+        let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
+        if !name.contains(['*', '?', '[']) {
+            return Ok(vec![path.to_path_buf()]);
+        }
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let entries = self.env.disk().list(dir).map_err(|error| format!("include {pattern}: {error}"))?;
+        let fits = entries.iter().filter(|entry| {
+            let entry_name = entry.name.to_string_lossy();
+            !entry.is_dir && glob::matches(name.as_bytes(), entry_name.as_bytes())
+        });
+        Ok(fits.map(|entry| dir.join(&entry.name)).collect())
+    }
+}
+
+/// Splits a line into words. An empty line or a comment has none.
+fn directive(line: &[u8]) -> Result<Vec<String>, String> {
+    if line.trim_ascii_start().starts_with(b"#") {
+        return Ok(Vec::new());
+    }
+    if let Some(why) = plain::lookalike(line) {
+        return Err(why);
+    }
+    let text = |word| String::from_utf8(word).map_err(|_| "this is not UTF-8 text".to_owned());
+    words::split(line)?.into_iter().map(text).collect()
+}
+
+/// Returns the content of the file `old`, updated to the settings of `config`.
+///
+/// # Errors
+/// As for [`settings`], if the file has changed since it was read.
+pub(super) fn rewritten<E: Env>(env: &E, old: &[u8], name: &str, config: &Config) -> Result<Vec<u8>, String> {
+    let before = settings(env, old, name)?;
+    let differs = |other: &Config, parameter: &Parameter| other.get(parameter) != config.get(parameter);
+    let (mut new, mut written) = (Vec::with_capacity(old.len()), BTreeSet::new());
+    let mut has_includes = false;
+    let has_other_users = before.own_users() != config.users;
+    for line in old.split_inclusive(|byte| *byte == b'\n') {
+        let words = directive(line).unwrap_or_default();
+        has_includes |= words.first().is_some_and(|name| name.eq_ignore_ascii_case("include"));
+        if has_other_users && words.first().is_some_and(|name| name.eq_ignore_ascii_case("user")) {
+            if written.insert("user") {
+                put_users(&mut new, config);
+            }
+            continue;
+        }
+        match words.first().and_then(|name| Parameter::find(name)).filter(|parameter| differs(&before, parameter)) {
+            None => new.extend_from_slice(line),
+            // A master needs no such line, and old releases of Redis would refuse it.
+            Some(parameter) if parameter.name == "replicaof" && config.get(parameter).is_empty() => {}
+            Some(parameter) if written.insert(parameter.name) => put(&mut new, parameter, &config.get(parameter)),
+            // The first occurrence already has the new value, so drop this line.
+            Some(_) => {}
+        }
+    }
+    let after = settings(env, &new, name)?;
+    let mut missing = PARAMETERS.iter().filter(|parameter| differs(&after, parameter)).peekable();
+    let lacks_users = has_other_users && !written.contains("user");
+    if missing.peek().is_some() || lacks_users {
+        if !new.is_empty() && !new.ends_with(b"\n") {
+            new.push(b'\n');
+        }
+        if !old.windows(ADDED.len()).any(|window| window == ADDED) {
+            new.extend_from_slice(ADDED);
+        }
+    }
+    for parameter in missing {
+        let value = config.get(parameter);
+        if parameter.name == "save" && has_includes && !value.is_empty() {
+            // Save points of an included file would be combined with these.
+            put(&mut new, parameter, "");
+        }
+        put(&mut new, parameter, &value);
+    }
+    if lacks_users {
+        put_users(&mut new, config);
+    }
+    Ok(new)
+}
+
+/// Appends a line for each user.
+fn put_users(file: &mut Vec<u8>, config: &Config) {
+    for user in config.users.values() {
+        let mut line = "user".to_owned();
+        crate::server::auth::file::put_word(&mut line, &user.name);
+        file.extend_from_slice(format!("{line} {}\n", crate::server::auth::file::quoted_rules(user)).as_bytes());
+    }
+}
+
+/// Appends the lines for one setting.
+fn put(file: &mut Vec<u8>, parameter: &Parameter, value: &str) {
+    let words: Vec<&str> = value.split_whitespace().collect();
+    let lines = match parameter.name {
+        "replicaof" if words.is_empty() => vec![vec!["no", "one"]],
+        _ if words.is_empty() => vec![vec![value]],
+        "save" => words.chunks(2).map(<[&str]>::to_vec).collect(),
+        "client-output-buffer-limit" => words.chunks(4).map(<[&str]>::to_vec).collect(),
+        name if OF_MANY_WORDS.contains(&name) => vec![words],
+        _ => vec![vec![value]],
+    };
+    for words in lines {
+        let mut line = parameter.name.to_owned();
+        for word in words {
+            if !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"'\\#".contains(&byte)) {
+                line.push(' ');
+                line += word;
+            } else {
+                quote(&mut line, word.as_bytes());
+            }
+        }
+        line.push('\n');
+        file.extend_from_slice(line.as_bytes());
+    }
+}

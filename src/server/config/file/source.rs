@@ -1,0 +1,45 @@
+//! The sources of an operator's settings: regular files, pipes, and the standard input.
+//!
+//! **Invariant:** a pipe is read to its end, or refused. It has the length 0, so it would otherwise pass for an empty file, and the server
+//! would start without its passwords.
+
+use std::io::{self, Read};
+use std::path::Path;
+
+use rustix::fs::{FileType, Mode, OFlags, open, stat};
+
+use crate::env::{Env, read_file};
+
+/// The name of the standard input.
+pub(crate) const STDIN: &str = "-";
+
+fn is_pipe(path: &Path) -> bool {
+    stat(path).is_ok_and(|found| matches!(FileType::from_raw_mode(found.st_mode), FileType::Fifo | FileType::Socket))
+}
+
+/// Returns whether the settings under this name can be read only once.
+pub(crate) fn is_stream(name: &str) -> bool {
+    name == STDIN || is_pipe(Path::new(name))
+}
+
+/// Reads a [stream](is_stream) to its end.
+pub(super) fn read_stream(name: &str) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if name == STDIN {
+        io::stdin().read_to_end(&mut bytes)?;
+    } else {
+        std::fs::File::from(open(name, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?).read_to_end(&mut bytes)?;
+    }
+    Ok(bytes)
+}
+
+/// Reads a file that the server may have to read again later.
+///
+/// # Errors
+/// It is a pipe, or cannot be read.
+pub(crate) fn read_regular<E: Env>(env: &E, path: &Path) -> io::Result<Vec<u8>> {
+    if is_pipe(path) {
+        return Err(io::Error::other("it is a pipe, which can be read only once: write it to a file"));
+    }
+    read_file(env.disk(), path)
+}

@@ -1,0 +1,276 @@
+//! Tests settings files of both formats: accepted and refused content, and rewriting.
+
+use std::fs;
+
+use super::*;
+use crate::env::StdEnv;
+
+/// The directives of Debian's package of Redis 7.0, with some comments.
+const DEBIAN: &str = r#"# A comment.
+bind 127.0.0.1 -::1
+protected-mode yes
+port 6379
+tcp-backlog 511
+timeout 0
+tcp-keepalive 300
+
+daemonize yes
+pidfile /run/redis/redis-server.pid
+loglevel notice
+logfile /var/log/redis/redis-server.log
+databases 16
+always-show-logo no
+set-proc-title yes
+proc-title-template "{title} {listen-addr} {server-mode}"
+stop-writes-on-bgsave-error yes
+rdbcompression yes
+rdbchecksum yes
+dbfilename dump.rdb
+rdb-del-sync-files no
+dir /var/lib/redis
+replica-serve-stale-data yes
+replica-read-only yes
+repl-diskless-sync yes
+repl-diskless-sync-delay 5
+repl-diskless-sync-max-replicas 0
+repl-diskless-load disabled
+repl-disable-tcp-nodelay no
+replica-priority 100
+acllog-max-len 128
+lazyfree-lazy-eviction no
+lazyfree-lazy-expire no
+lazyfree-lazy-server-del no
+replica-lazy-flush no
+lazyfree-lazy-user-del no
+lazyfree-lazy-user-flush no
+oom-score-adj no
+oom-score-adj-values 0 200 800
+disable-thp yes
+appendonly no
+appendfilename "appendonly.aof"
+appenddirname "appendonlydir"
+appendfsync everysec
+no-appendfsync-on-rewrite no
+auto-aof-rewrite-percentage 100
+auto-aof-rewrite-min-size 64mb
+aof-load-truncated yes
+aof-use-rdb-preamble yes
+aof-timestamp-enabled no
+ 
+slowlog-log-slower-than 10000
+slowlog-max-len 128
+latency-monitor-threshold 0
+notify-keyspace-events ""
+hash-max-listpack-entries 512
+hash-max-listpack-value 64
+list-max-listpack-size -2
+list-compress-depth 0
+set-max-intset-entries 512
+zset-max-listpack-entries 128
+zset-max-listpack-value 64
+hll-sparse-max-bytes 3000
+stream-node-max-bytes 4096
+stream-node-max-entries 100
+activerehashing yes
+client-output-buffer-limit normal 0 0 0
+client-output-buffer-limit replica 256mb 64mb 60
+client-output-buffer-limit pubsub 32mb 8mb 60
+hz 10
+dynamic-hz yes
+aof-rewrite-incremental-fsync yes
+rdb-save-incremental-fsync yes
+jemalloc-bg-thread yes
+"#;
+
+struct File(tempfile::TempDir);
+
+impl File {
+    fn new(text: impl AsRef<[u8]>) -> File {
+        let file = File(tempfile::tempdir().unwrap());
+        fs::write(file.path(), text).unwrap();
+        file
+    }
+
+    fn path(&self) -> PathBuf {
+        self.0.path().join("settings")
+    }
+
+    fn read(&self) -> Result<Config, String> {
+        read(&StdEnv, self.path().to_str().unwrap())
+    }
+
+    /// Changes settings, rewrites the file, and returns its content.
+    fn changed(&self, changes: &[(&str, &str)]) -> String {
+        let config = self.read().unwrap().changed(changes).unwrap();
+        rewrite(&StdEnv, &config).unwrap();
+        fs::read_to_string(self.path()).unwrap()
+    }
+}
+
+fn refusal(text: &str) -> String {
+    File::new(text).read().unwrap_err()
+}
+
+#[test]
+fn the_file_of_a_package_is_taken_whole() {
+    let file = File::new(DEBIAN);
+    let config = file.read().unwrap();
+    let get = |name: &str| config.text(name);
+    assert_eq!((get("daemonize"), get("dir"), get("engine")), ("yes".into(), "/var/lib/redis".into(), "memory".into()));
+    assert_eq!(get("save"), "3600 1 300 100 60 10000", "without a word on it, as in Redis");
+    assert_eq!(get("proc-title-template"), "{title} {listen-addr} {server-mode}");
+    assert_eq!(get("auto-aof-rewrite-min-size"), "67108864");
+    let limits = "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60";
+    assert_eq!((get("client-output-buffer-limit"), get("slave-priority")), (limits.into(), "100".into()));
+    assert!(config.without_effect().any(|name| name == "disable-thp"));
+    assert_eq!(file.changed(&[]), DEBIAN, "nothing has changed, so nothing is written otherwise");
+}
+
+#[test]
+fn names_of_redis_8_and_valkey_are_taken() {
+    let text = "primaryauth secret\narray-slice-size 4096\nshutdown-on-sigterm nosave now\nnotify-keyspace-events KEAo";
+    let config = File::new(text).read().unwrap();
+    assert_eq!((config.text("masterauth"), config.text("shutdown-on-sigterm")), ("secret".into(), "nosave now".into()));
+    assert_eq!(config.remarks(), ["notify-keyspace-events: the classes o have no events here"]);
+}
+
+#[test]
+fn the_file_of_a_promoted_replica_names_no_master() {
+    let promoted = |file: &File| {
+        let mut config = file.read().unwrap();
+        config.set("replicaof", "").unwrap();
+        rewrite(&StdEnv, &config).unwrap();
+        fs::read_to_string(file.path()).unwrap()
+    };
+    let file = File::new("slaveof 127.0.0.1 7000\nport 7001\n");
+    assert_eq!(promoted(&file), "port 7001\n");
+    let included = file.0.path().join("other.conf");
+    fs::write(&included, "replicaof 127.0.0.1 7000").unwrap();
+    fs::write(file.path(), format!("include {}\n", included.display())).unwrap();
+    assert!(promoted(&file).ends_with("\nreplicaof no one\n"));
+}
+
+#[test]
+fn lines_add_up_and_files_include_others() {
+    let file = File::new("\u{feff}SAVE 900 1\r\nsave 60 100\r\nrequirepass \"a b\\x21\"\r\ninclude ");
+    fs::write(file.0.path().join("one.conf"), "port 7001\nmaxclients 5").unwrap();
+    fs::write(file.0.path().join("two.conf"), "port 7002").unwrap();
+    let text = fs::read_to_string(file.path()).unwrap() + file.0.path().join("*.conf").to_str().unwrap();
+    fs::write(file.path(), text + "\r\n").unwrap();
+    let config = file.read().unwrap();
+    assert_eq!((config.text("save"), config.port, config.maxclients), ("900 1 60 100".into(), 7002, 5));
+    assert_eq!(config.requirepass.reveal(), "a b!");
+    assert_eq!(File::new("save 900 1\nsave \"\"").read().unwrap().text("save"), "");
+}
+
+#[test]
+fn a_password_counts_however_its_file_was_saved() {
+    for text in ["# of the shop\nrequirepass \"x y\"\n", "# of the shop\n[server]\nrequirepass = 'x y'\n"] {
+        let utf16 = "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
+        let saved = [text.replace('\n', "\r"), text.replace('\n', "\r\n"), format!("\u{feff}{text}")];
+        for saved in saved.map(String::into_bytes).into_iter().chain([utf16, text.trim_end().as_bytes().to_vec()]) {
+            let file = File::new(&saved);
+            assert_eq!(file.read().unwrap().requirepass.reveal(), "x y", "{saved:?}");
+            file.changed(&[("timeout", "5")]);
+            let again = file.read().unwrap();
+            assert_eq!((again.requirepass.reveal(), again.timeout_seconds), ("x y", 5), "{saved:?}");
+        }
+    }
+    for text in ["port\u{a0}1", "[server]\nport =\u{a0}1"] {
+        assert!(refusal(text).contains("a no-break space (U+00A0)"), "{}", refusal(text));
+    }
+    let remarks = |text: &str| File::new(text).read().unwrap().remarks();
+    assert!(
+        remarks("# shop\n\n")[0].ends_with("settings: there are no settings in it") && remarks("port 1").is_empty()
+    );
+    let latin = File::new(b"[server]\n# \xe4\nport = 1").read().unwrap_err();
+    assert!(latin.ends_with(": line 2 is not UTF-8 text: save the file as UTF-8"), "{latin}");
+    assert!(refusal("# shop\0requirepass x\n").contains(": line 1: there is a NUL byte"));
+}
+
+#[test]
+fn what_is_wrong_is_named_with_its_line_and_the_way_out() {
+    for (text, expected) in [
+        ("port 1\n\nprot 1", ": line 3: there is no setting \"prot\"; did you mean \"port\"?"),
+        ("port 1 # here", "port takes one value"),
+        ("port", "port: a value is missing"),
+        ("requirepass \"x", "a quote has no end"),
+        ("port 70000", "port: argument must be between 0 and 65535"),
+        ("rdma-port 6380", "rdma-port: not supported: there is no RDMA"),
+        ("rename-command FLUSHALL", "takes a command and its new name"),
+        ("loadmodule x.so", "take the line out"),
+        ("include /no/such/file", "include /no/such/file: "),
+    ] {
+        assert!(refusal(text).contains(expected), "{text}: {}", refusal(text));
+    }
+    let file = File::new("");
+    fs::write(file.path(), format!("include {}", file.path().display())).unwrap();
+    assert!(file.read().unwrap_err().contains("in a circle"));
+}
+
+#[test]
+fn a_rewrite_keeps_comments_and_order() {
+    let file = File::new("# one\nport 6379\n\nsave 900 1\nsave 60 1\n# two\ntimeout 0\nrequirepass old\n# end");
+    let changes = [("timeout", "5"), ("save", "3600 1 60 10"), ("requirepass", "a \"b"), ("maxclients", "7")];
+    let expected = "# one\nport 6379\n\nsave 3600 1\nsave 60 10\n# two\ntimeout 5\nrequirepass \"a \\\"b\"\n# end\n\
+                    # Written by CONFIG REWRITE\nmaxclients 7\n";
+    assert_eq!(file.changed(&changes), expected);
+    assert_eq!(file.changed(&[]), expected, "once more changes nothing");
+    assert!(file.changed(&[("maxclients", "8"), ("hz", "20")]).ends_with("REWRITE\nmaxclients 8\nhz 20\n"));
+}
+
+#[test]
+fn a_rewrite_leaves_included_users_to_their_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let (main, shared) = (dir.path().join("redis.conf"), dir.path().join("shared.conf"));
+    fs::write(&shared, "user app on nopass\nsave 5 5\n").unwrap();
+    fs::write(&main, format!("include {}\n", shared.display())).unwrap();
+    let start = || read(&StdEnv, main.to_str().unwrap()).unwrap();
+    let mut config = start();
+    crate::server::auth::file::add(&mut config.users, b"own", &[b"on"], false).unwrap();
+    config.set("save", "7 7").unwrap();
+    rewrite(&StdEnv, &config).unwrap();
+    assert_eq!((start().text("save"), &start().users), ("7 7".to_owned(), &config.users));
+
+    config.users.remove(&b"app"[..]);
+    config.set("replicaof", "db2 6379").unwrap();
+    assert!(rewrite(&StdEnv, &config).unwrap_err().contains("change app there"));
+    assert_eq!(start().text("replicaof"), "db2 6379", "the role is written all the same");
+    assert!(!fs::read_to_string(&main).unwrap().contains("user app"));
+}
+
+#[test]
+fn a_rewritten_toml_file_keeps_comments_and_order() {
+    let file = File::new("# one\n[server]\nport = 6380 # two\ntimeout = 0x1 # three\n\n[storage]\ndata_dir = \"x\"");
+    let changes = [("timeout", "5"), ("requirepass", "a \"b"), ("appendfsync", "no"), ("latency-tracking", "no")];
+    let again = "# one\n[server]\nport = 6380 # two\ntimeout = 5 # three\nrequirepass = 'a \"b'\n\n[storage]\n\
+                 data_dir = \"x\"\nappendfsync = \"no\"\n\n[compat]\nlatency_tracking = false\n";
+    assert_eq!(file.changed(&changes), again);
+    assert_eq!(File::new("[server]\n# none\n").changed(&[("timeout", "5")]), "[server]\ntimeout = 5\n# none\n");
+    assert_eq!(File::new("").changed(&[("timeout", "5")]), "# Written by CONFIG REWRITE\ntimeout 5\n");
+}
+
+#[test]
+fn a_file_that_has_become_something_else_stays_as_it_is() {
+    let file = File::new("port 6379\n");
+    let config = file.read().unwrap();
+    fs::write(file.path(), "no settings").unwrap();
+    let text = rewrite(&StdEnv, &config).unwrap_err();
+    assert!(text.starts_with("ERR Rewriting config file: ") && text.contains("line 1"), "{text}");
+    assert_eq!(fs::read_to_string(file.path()).unwrap(), "no settings");
+    assert_eq!(rewrite(&StdEnv, &Config::default()).unwrap_err(), "ERR The server is running without a config file");
+}
+
+#[cfg(unix)]
+#[test]
+fn a_rewritten_file_is_as_secret_as_before() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let file = File::new("requirepass x\n");
+    fs::set_permissions(file.path(), fs::Permissions::from_mode(0o600)).unwrap();
+    let link = file.0.path().join("link");
+    std::os::unix::fs::symlink(file.path(), &link).unwrap();
+    let config = read(&StdEnv, link.to_str().unwrap()).unwrap().changed(&[("timeout", "5")]).unwrap();
+    rewrite(&StdEnv, &config).unwrap();
+    assert_eq!(fs::metadata(file.path()).unwrap().permissions().mode() & 0o777, 0o600);
+    assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
+}

@@ -1,0 +1,202 @@
+//! A settings file in TOML, with a key for each setting in its section.
+//!
+//! **Rewriting** replaces only the bytes of changed values, and adds missing keys after the last key of their section. Comments and order
+//! are preserved.
+
+use std::ops::Range;
+
+use toml::de::{DeTable, DeValue};
+
+use super::{plain, words};
+use crate::server::config::Config;
+use crate::server::config::parameters::{PARAMETERS, Parameter, SettingKind, nearest};
+use crate::server::user::User;
+
+/// The section with the users.
+const USERS: &str = "users";
+
+impl Config {
+    /// Applies a TOML document; `origin` names it in errors.
+    ///
+    /// # Errors
+    /// The text is not TOML, has an unknown section or key, or a value is refused. The message names it.
+    pub fn apply_toml(&mut self, text: &str, origin: &str) -> Result<(), String> {
+        let document: toml::Table = text.parse().map_err(|error| {
+            let settings = text.lines().filter(|line| !line.trim_start().starts_with('#'));
+            let cause = { settings }.map(str::as_bytes).find_map(plain::lookalike);
+            format!("{origin}: {error}{}", cause.unwrap_or_default())
+        })?;
+        for (section, value) in document.iter().filter(|(section, _)| *section != USERS) {
+            let in_section = PARAMETERS.iter().filter(|parameter| parameter.section == section);
+            let known: Vec<&str> = in_section.map(|parameter| parameter.toml_key()).collect();
+            let toml::Value::Table(table) = value else {
+                return Err(format!(
+                    "{origin}: \"{section}\" stands outside a section; put it under [server] or [storage]"
+                ));
+            };
+            if known.is_empty() {
+                return Err(format!(
+                    "{origin}: unknown section [{section}]; there are [server], [storage], [cluster], [compat] and [users]"
+                ));
+            }
+            for (key, value) in table {
+                let parameter = parameter_of(section, key).ok_or_else(|| {
+                    let hint =
+                        nearest(key, &known).map(|name| format!("; did you mean \"{name}\"?")).unwrap_or_default();
+                    format!("{origin}: unknown key \"{key}\" in [{section}]{hint} Keys there: {}", known.join(", "))
+                })?;
+                let value =
+                    toml_text(value).ok_or(format!("{origin}: [{section}] {key}: a plain value is expected"))?;
+                self.set(parameter.name, &value).map_err(|why| format!("{origin}: [{section}] {key}: {why}"))?;
+            }
+        }
+        self.apply_users(&document).map_err(|why| format!("{origin}: [users] {why}"))
+    }
+
+    /// Applies the section of the users: a key for each, with its rules. It comes last, because it depends on other settings.
+    fn apply_users(&mut self, document: &toml::Table) -> Result<(), String> {
+        let all_channels = self.gives_all_channels();
+        let users = match document.get(USERS) {
+            None => return Ok(()),
+            Some(toml::Value::Table(users)) => users,
+            Some(_) => return Err("is a section, with a line for each user".to_owned()),
+        };
+        for (name, rules) in users {
+            let rules =
+                toml_text(rules).ok_or_else(|| format!("{name}: rules are a text, such as \"on nopass ~* +@read\""))?;
+            let rules = words::split(rules.as_bytes()).map_err(|why| format!("{name}: {why}"))?;
+            let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
+            crate::server::auth::file::add(&mut self.users, name.as_bytes(), &rules, all_channels)?;
+        }
+        Ok(())
+    }
+}
+
+fn toml_text(value: &toml::Value) -> Option<String> {
+    match value {
+        toml::Value::String(text) => Some(text.clone()),
+        toml::Value::Integer(number) => Some(number.to_string()),
+        toml::Value::Boolean(value) => Some((if *value { "yes" } else { "no" }).to_owned()),
+        toml::Value::Array(items) => {
+            items.iter().map(toml_text).collect::<Option<Vec<_>>>().map(|items| items.join(" "))
+        }
+        toml::Value::Float(_) | toml::Value::Datetime(_) | toml::Value::Table(_) => None,
+    }
+}
+
+/// Finds the parameter `key` of `section`. `_` and `-` are equivalent.
+fn parameter_of(section: &str, key: &str) -> Option<&'static Parameter> {
+    let key = key.replace('_', "-");
+    let named = PARAMETERS.iter().find(|parameter| parameter.toml_key().replace('_', "-") == key);
+    named
+        .or_else(|| Parameter::find(&key).filter(|parameter| parameter.toml_key() == parameter.name))
+        .filter(|parameter| parameter.section == section)
+}
+
+/// Returns the content of the file `old`, updated to the settings of `config`.
+///
+/// # Errors
+/// The file is no longer valid, because it has changed since it was read.
+pub(super) fn rewritten(old: &str, name: &str, config: &Config) -> Result<String, String> {
+    let mut before = Config::default();
+    before.apply_toml(old, name)?;
+    let document = DeTable::parse(old).map_err(|error| format!("{name}: {error}"))?;
+    let mut edits: Vec<(Range<usize>, String)> = Vec::new();
+    let mut ends: Vec<(&str, usize)> = Vec::new();
+    let mut written = Vec::new();
+    for (section, value) in document.get_ref() {
+        let DeValue::Table(table) = value.get_ref() else { continue };
+        if section.get_ref() == USERS && before.users != config.users {
+            table.iter().for_each(|(name, rules)| {
+                ends.push((USERS, rules.span().end));
+                edits.extend(edit_user(old, config, (name.get_ref(), name.span()), rules.span()));
+            });
+        }
+        for (key, value) in table {
+            let Some(parameter) = parameter_of(section.get_ref(), key.get_ref()) else { continue };
+            written.push(parameter.name);
+            ends.push((parameter.section, value.span().end));
+            if before.get(parameter) != config.get(parameter) {
+                edits.push((value.span(), literal(parameter, &config.get(parameter))));
+            }
+        }
+    }
+    let differs = |parameter: &&Parameter| before.get(parameter) != config.get(parameter);
+    let missing = PARAMETERS.iter().filter(|parameter| !written.contains(&parameter.name)).filter(differs);
+    let mut new_sections = String::new();
+    for section in ["server", "storage", "cluster", "compat", USERS] {
+        let of_section = missing.clone().filter(|parameter| parameter.section == section);
+        let line = |parameter: &Parameter| {
+            let key = parameter.toml_key().replace('-', "_");
+            format!("{key} = {}\n", literal(parameter, &config.get(parameter)))
+        };
+        let lines: String = match section {
+            USERS => new_users(&before, config),
+            _ => of_section.map(line).collect(),
+        };
+        let last = ends.iter().filter(|(name, _)| *name == section).map(|(_, end)| *end).max();
+        match last.or_else(|| header_end(old, section)) {
+            _ if lines.is_empty() => {}
+            Some(end) => {
+                let at = old[end..].find('\n').map_or(old.len(), |line_end| end + line_end + 1);
+                let ended = if old[..at].ends_with('\n') { "" } else { "\n" };
+                edits.push((at..at, format!("{ended}{lines}")));
+            }
+            None => new_sections += &format!("\n[{section}]\n{lines}"),
+        }
+    }
+    // Apply edits from the end, so that earlier offsets stay valid.
+    edits.sort_by_key(|(place, _)| place.start);
+    let mut new = old.to_owned();
+    edits.iter().rev().for_each(|(place, text)| new.replace_range(place.clone(), text));
+    if !new_sections.is_empty() && !new.is_empty() && !new.ends_with('\n') {
+        new.push('\n');
+    }
+    Ok(new + &new_sections)
+}
+
+/// Returns the edit for a user in the file: other rules, or the removal of its line.
+fn edit_user(
+    old: &str,
+    config: &Config,
+    (name, key): (&str, Range<usize>),
+    rules: Range<usize>,
+) -> Option<(Range<usize>, String)> {
+    match config.users.get(name.as_bytes()) {
+        Some(user) => Some((rules, rules_literal(user))),
+        None => {
+            let end = old[rules.end..].find('\n').map_or(old.len(), |line_end| rules.end + line_end + 1);
+            Some((key.start..end, String::new()))
+        }
+    }
+}
+
+/// Returns lines for the users that the file lacks.
+fn new_users(before: &Config, config: &Config) -> String {
+    let new = config.users.values().filter(|user| !before.users.contains_key(&user.name));
+    let name = |user: &User| toml::Value::String(String::from_utf8_lossy(&user.name).into_owned());
+    new.map(|user| format!("{} = {}\n", name(user), rules_literal(user))).collect()
+}
+
+fn rules_literal(user: &User) -> String {
+    toml::Value::String(crate::server::auth::file::quoted_rules(user)).to_string()
+}
+
+/// Returns the offset after the header of a section that has no keys.
+fn header_end(text: &str, section: &str) -> Option<usize> {
+    let header = format!("[{section}]");
+    let mut at = 0;
+    text.split_inclusive('\n').find_map(|line| {
+        at += line.len();
+        line.trim_start().starts_with(&header).then_some(at - usize::from(line.ends_with('\n')))
+    })
+}
+
+/// Formats a value as a TOML literal.
+fn literal(parameter: &Parameter, value: &str) -> String {
+    match parameter.kind {
+        SettingKind::Flag => (value.eq_ignore_ascii_case("yes")).to_string(),
+        SettingKind::Number { .. } | SettingKind::Bytes { .. } => value.to_owned(),
+        SettingKind::Word(_) | SettingKind::Text => toml::Value::String(value.to_owned()).to_string(),
+    }
+}

@@ -1,0 +1,86 @@
+//! [`OutputLimits`]: the limits for unsent output, by class of client (`client-output-buffer-limit`).
+//!
+//! The text form has groups of four words: the class, the hard limit in bytes, the soft limit in bytes, and the seconds for the soft limit.
+//! A client is closed at once beyond the hard limit, and after these seconds beyond the soft limit. 0 disables a limit. Classes that a text
+//! does not name keep their limits.
+
+use std::fmt;
+
+use super::parameters::bytes_of;
+
+const CLASSES: [&str; 3] = ["normal", "slave", "pubsub"];
+
+/// The limits of one class.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct OutputLimit {
+    /// Bytes beyond which the client is closed at once.
+    pub(crate) hard: u64,
+    /// Bytes beyond which the client is closed after `seconds`.
+    pub(crate) soft: u64,
+    pub(crate) seconds: u64,
+}
+
+/// The limits of each class; see the module.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct OutputLimits([OutputLimit; 3]);
+
+impl OutputLimits {
+    /// Parses a text. Classes that it does not name have no limits.
+    pub(super) fn parse(text: &str) -> Option<OutputLimits> {
+        OutputLimits::default().and(text)
+    }
+
+    /// Returns these limits with the changes of `text`.
+    pub(super) fn and(mut self, text: &str) -> Option<OutputLimits> {
+        let words: Vec<&str> = text.split_whitespace().collect();
+        let (groups, rest) = words.as_chunks::<4>();
+        for [class, hard, soft, seconds] in groups {
+            let class = if class.eq_ignore_ascii_case("replica") { "slave" } else { class };
+            let at = CLASSES.iter().position(|known| known.eq_ignore_ascii_case(class))?;
+            let size = |text: &str| u64::try_from(bytes_of(text)?).ok();
+            self.0[at] = OutputLimit { hard: size(hard)?, soft: size(soft)?, seconds: seconds.parse().ok()? };
+        }
+        rest.is_empty().then_some(self)
+    }
+
+    /// Returns the limit for clients that are neither replicas nor subscribers.
+    pub(crate) fn of_others(&self) -> OutputLimit {
+        self.0[0]
+    }
+
+    /// Returns the limit for replicas.
+    pub(crate) fn of_replicas(&self) -> OutputLimit {
+        self.0[1]
+    }
+
+    /// Returns the limit for clients that receive messages.
+    pub(crate) fn of_listeners(&self) -> OutputLimit {
+        self.0[2]
+    }
+}
+
+impl fmt::Display for OutputLimits {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (at, (class, limit)) in CLASSES.iter().zip(&self.0).enumerate() {
+            let gap = if at == 0 { "" } else { " " };
+            write!(f, "{gap}{class} {} {} {}", limit.hard, limit.soft, limit.seconds)?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_not_named_stays() {
+        let limits = OutputLimits::parse("normal 0 0 0 slave 256mb 64mb 60 pubsub 32mb 8mb 60").unwrap();
+        assert_eq!(limits.to_string(), "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60");
+        let changed = limits.and("Replica 1 2 3").unwrap();
+        assert_eq!(changed.to_string(), "normal 0 0 0 slave 1 2 3 pubsub 33554432 8388608 60");
+        for wrong in ["normal 0 0", "strange 0 0 0", "pubsub 1 -1 0", "pubsub 1 1 x"] {
+            assert_eq!(limits.and(wrong), None, "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Periodic work: expires keys, enforces `maxmemory`, runs `everysec` syncs and save points, closes idle clients, and measures rates.
+//!
+//! It is one task. Work that may block on a device runs on a blocking thread. Expiry has a thread of its own, which goes on until no
+//! expired key is left: at a fixed rate, busy clients would create such keys faster than they are removed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::base::ErrorKind;
+use crate::command::Context;
+use crate::env::Env;
+use crate::server::Server;
+use crate::server::config::EngineKind;
+use crate::server::host::{Host, Interval, Runtime};
+use crate::server::session::Unasked;
+
+const TICK: Duration = Duration::from_millis(100);
+const TICKS_PER_SECOND: u64 = 10;
+/// The most keys that one maintenance step removes. A full step is followed by another one.
+const STEP_KEYS_MAX: usize = 200;
+
+/// Runs until the server stops.
+pub(super) async fn run(server: Arc<Server>) {
+    let [looking, expiring] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
+    let mut timer = Interval::new(TICK);
+    let mut before = [0; 3];
+    for tick in 0_u64.. {
+        tokio::select! {
+            biased;
+            () = server.stopping() => return,
+            () = timer.tick() => {}
+        }
+        start_unless_running("maintain", &server, &looking, move |server| look_around(server, tick));
+        start_unless_running("expire", &server, &expiring, expire);
+        if tick % TICKS_PER_SECOND == 0 {
+            let stats = &server.stats;
+            let now = [&stats.commands, &stats.input_bytes, &stats.output_bytes].map(|counter| counter.get());
+            let rates = [&stats.commands_per_second, &stats.input_bytes_per_second, &stats.output_bytes_per_second];
+            for (rate, (now, before)) in rates.iter().zip(now.iter().zip(before)) {
+                rate.set(now.saturating_sub(before));
+            }
+            before = now;
+            if server.syncs_every_second() && !leaves_disk_to_rewrite(&server) || server.syncer.is_failing() {
+                server.syncer.tick();
+            }
+            server.backend.appending().tend();
+            close_clients(&server);
+            server.look_at_save_points();
+        }
+    }
+}
+
+/// Runs `work` on a blocking thread, unless that of an earlier tick still runs.
+fn start_unless_running(
+    name: &'static str,
+    server: &Arc<Server>,
+    is_running: &Arc<AtomicBool>,
+    work: impl FnOnce(&Arc<Server>) + Send + 'static,
+) {
+    if !is_running.swap(true, Ordering::AcqRel) {
+        let (server, is_running) = (server.clone(), is_running.clone());
+        Host::spawn_blocking(name, move || {
+            work(&server);
+            is_running.store(false, Ordering::Release);
+        });
+    }
+}
+
+/// Does the periodic work that may wait for a lock or a device.
+fn look_around(server: &Arc<Server>, tick: u64) {
+    if tick.is_multiple_of(TICKS_PER_SECOND) {
+        server.look_at_replicas(tick / TICKS_PER_SECOND);
+        server.probe_writes();
+        server.note_memory_peak();
+        note_stalls(server);
+        server.tls.renew(server);
+    }
+    server.look_at_memory();
+    server.look_at_failover();
+    server.sync_for_replicas();
+}
+
+/// Records how long writes have waited for the storage in the last second.
+fn note_stalls(server: &Server) {
+    let (stalled, before) = (server.backend.stall_time(), server.stats.stalled_nanos.get());
+    server.stats.stalled_nanos.set(stalled.as_nanos() as u64);
+    server.latency.note("write-stall", stalled.saturating_sub(Duration::from_nanos(before)));
+}
+
+/// Returns true if syncs are suspended during a rewrite of the append-only file (`no-appendfsync-on-rewrite`).
+fn leaves_disk_to_rewrite(server: &Server) -> bool {
+    let config = server.config();
+    config.engine == EngineKind::Memory
+        && config.text("no-appendfsync-on-rewrite").eq_ignore_ascii_case("yes")
+        && server.backend.appending().report().writing.is_some()
+}
+
+/// Removes expired keys until none is left. Each step locks only its own keys.
+fn expire(server: &Arc<Server>) {
+    while server.active_expire() && !server.pause.holds_data(&server.env) {
+        let began = server.env.now();
+        let context = Context { now_ms: server.now_ms(), seed: server.env.rand_u64() };
+        let mut unasked = Unasked::begin(server);
+        let maintained = server.backend.maintain(context, STEP_KEYS_MAX, &mut |change| unasked.note(change));
+        unasked.confirm();
+        let took = server.env.now().since(began);
+        server.stats.expire_nanos.add(took.as_nanos() as u64);
+        server.latency.note("expire-cycle", took);
+        match maintained {
+            Ok(true) if !server.stopping.load(Ordering::Acquire) => await_majority(server),
+            Ok(_) => return,
+            // The orderly shutdown may have closed the data meanwhile.
+            Err(error) if error.kind() == &ErrorKind::Closed => return,
+            Err(error) => return server.write_failed(&error),
+        }
+    }
+}
+
+/// In a cluster, waits until the writes so far are committed. Pending writes take memory, and delay those of clients.
+fn await_majority(server: &Server) {
+    let Some(cluster) = &server.cluster else { return };
+    let leads: Vec<_> = (0..cluster.groups()).filter_map(|group| Some((group, cluster.lead(group)?))).collect();
+    Host::current().block_on(cluster.confirm_writes(&leads));
+}
+
+/// Closes the clients with the largest buffers until all buffers fit into `bytes_max` (`maxmemory-clients`); 0 disables the limit.
+fn bound_buffers(server: &Server, bytes_max: u64) {
+    if bytes_max == 0 {
+        return;
+    }
+    let clients = server.clients.all().into_iter().filter(|client| !client.notes(|notes| notes.no_evict));
+    let mut holding: Vec<_> = clients.map(|client| (client.held_bytes(), client)).collect();
+    let mut sum: u64 = holding.iter().map(|(bytes, _)| bytes).sum();
+    holding.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+    for (bytes, client) in holding {
+        if sum <= bytes_max {
+            return;
+        }
+        tracing::warn!("client {} closed: its buffers take {bytes} bytes; see maxmemory-clients", client.id);
+        client.kill();
+        sum -= bytes;
+    }
+}
+
+/// Closes clients that are idle, or do not read their messages.
+fn close_clients(server: &Server) {
+    let config = server.config();
+    let messages = config.output_limits().of_listeners();
+    server.clients.all().iter().for_each(|client| client.look_at_outbox(messages));
+    bound_buffers(server, config.client_bytes_max());
+    let limit = config.timeout_seconds;
+    if limit == 0 {
+        return;
+    }
+    let now = server.env.now();
+    for client in server.clients.all() {
+        let (active, waits) = client.notes(|notes| (notes.active, notes.waits()));
+        if !waits && !client.is_blocked() && now.since(active).as_secs() > limit {
+            client.kill();
+        }
+    }
+}

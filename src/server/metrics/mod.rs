@@ -1,0 +1,5 @@
+//! Counters, latencies and slow commands, as `INFO`, `LATENCY` and `SLOWLOG` show them.
+
+pub(crate) mod latency;
+pub(crate) mod slowlog;
+pub mod stats;

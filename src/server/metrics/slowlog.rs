@@ -1,0 +1,139 @@
+//! [`SlowLog`]: the latest slow commands, for `SLOWLOG`.
+//!
+//! A command's time is its execution time, without waiting for locks, storage or the peer. An entry keeps at most [`ARGS_MAX`] arguments
+//! of [`ARG_BYTES_MAX`] bytes each, and no password.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
+use std::time::Duration;
+
+use crate::env::Wall;
+use crate::server::host::Mutex;
+
+/// Arguments kept of a command. If there are more, the last one gives their number.
+const ARGS_MAX: usize = 32;
+/// Bytes kept of each argument.
+const ARG_BYTES_MAX: usize = 128;
+
+/// One slow command.
+#[derive(Clone, Debug)]
+pub(crate) struct SlowCommand {
+    pub(crate) id: u64,
+    /// Seconds since 1970.
+    pub(crate) at: u64,
+    pub(crate) took: Duration,
+    pub(crate) args: Vec<Vec<u8>>,
+    pub(crate) peer: String,
+    pub(crate) name: String,
+}
+
+impl SlowCommand {
+    /// Creates the entry of a command that ended `at` a moment. [`SlowLog::note`] adds the number and the arguments.
+    pub(crate) fn new(at: Wall, took: Duration, peer: String, name: String) -> SlowCommand {
+        SlowCommand { id: 0, at: at.0 / 1_000_000, took, args: Vec::new(), peer, name }
+    }
+}
+
+/// The slow commands, newest first.
+#[derive(Debug)]
+pub(crate) struct SlowLog {
+    /// Commands that take at least this time are slow, in microseconds. A negative value disables the log.
+    slower_than: AtomicI64,
+    entries_max: AtomicUsize,
+    kept: Mutex<Kept>,
+}
+
+#[derive(Debug, Default)]
+struct Kept {
+    entries: VecDeque<SlowCommand>,
+    next_id: u64,
+}
+
+impl Default for SlowLog {
+    fn default() -> SlowLog {
+        SlowLog { slower_than: AtomicI64::new(-1), entries_max: AtomicUsize::new(0), kept: Mutex::new(Kept::default()) }
+    }
+}
+
+impl SlowLog {
+    /// Changes the threshold and the number of entries to keep.
+    pub(crate) fn set(&self, slower_than: i64, entries_max: usize) {
+        self.slower_than.store(slower_than, Ordering::Relaxed);
+        self.entries_max.store(entries_max, Ordering::Relaxed);
+    }
+
+    /// Returns true if a command that `took` so long must be recorded.
+    #[inline]
+    pub(crate) fn wants(&self, took: Duration) -> bool {
+        let slower_than = self.slower_than.load(Ordering::Relaxed);
+        u128::try_from(slower_than).is_ok_and(|slower_than| took.as_micros() >= slower_than)
+    }
+
+    /// Records a command with its arguments, and numbers the entry.
+    pub(crate) fn note(&self, args: &[&[u8]], entry: SlowCommand) {
+        let entries_max = self.entries_max.load(Ordering::Relaxed);
+        let mut kept = self.kept.lock();
+        let id = kept.next_id;
+        kept.next_id += 1;
+        kept.entries.push_front(SlowCommand { id, args: shortened(args), ..entry });
+        kept.entries.truncate(entries_max);
+    }
+
+    /// Returns the newest `count` entries.
+    pub(crate) fn newest(&self, count: usize) -> Vec<SlowCommand> {
+        self.kept.lock().entries.iter().take(count).cloned().collect()
+    }
+
+    /// Returns the number of entries.
+    pub(crate) fn len(&self) -> usize {
+        self.kept.lock().entries.len()
+    }
+
+    /// Deletes all entries.
+    pub(crate) fn reset(&self) {
+        self.kept.lock().entries.clear();
+    }
+}
+
+/// Shortens arguments to the kept size.
+fn shortened(args: &[&[u8]]) -> Vec<Vec<u8>> {
+    let shown = if args.len() > ARGS_MAX { ARGS_MAX - 1 } else { args.len() };
+    let short = |arg: &&[u8]| match arg.len().checked_sub(ARG_BYTES_MAX) {
+        None | Some(0) => arg.to_vec(),
+        Some(more) => [&arg[..ARG_BYTES_MAX], format!("... ({more} more bytes)").as_bytes()].concat(),
+    };
+    let mut kept: Vec<Vec<u8>> = args[..shown].iter().map(short).collect();
+    if shown < args.len() {
+        kept.push(format!("... ({} more arguments)", args.len() - shown).into_bytes());
+    }
+    kept
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(took: Duration) -> SlowCommand {
+        SlowCommand::new(Wall(1_000_000), took, "peer".into(), String::new())
+    }
+
+    #[test]
+    fn the_newest_are_kept_and_cut_short() {
+        let log = SlowLog::default();
+        assert!(!log.wants(Duration::from_secs(9)), "nothing is slow until somebody says what is");
+        log.set(10, 2);
+        assert!(log.wants(Duration::from_micros(10)) && !log.wants(Duration::from_micros(9)));
+        for number in 0..3u8 {
+            log.note(&[b"get", &[number]], entry(Duration::from_micros(10)));
+        }
+        let ids: Vec<u64> = log.newest(10).iter().map(|entry| entry.id).collect();
+        assert_eq!((ids, log.len()), (vec![2, 1], 2));
+        log.reset();
+        let long = [b'x'; 200];
+        log.note(&[&long[..]; 40], entry(Duration::ZERO));
+        let kept = &log.newest(1)[0];
+        assert_eq!((kept.id, kept.args.len()), (3, 32));
+        assert!(kept.args[0].ends_with(b"x... (72 more bytes)"));
+        assert_eq!(kept.args[31], b"... (9 more arguments)");
+    }
+}

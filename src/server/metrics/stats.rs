@@ -1,0 +1,179 @@
+//! Counters for `INFO`. Sessions update them once for each batch, and no behaviour depends on them.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::latency::Histogram;
+use crate::server::host::Mutex;
+
+/// A counter for statistics only.
+#[derive(Debug, Default)]
+pub struct Counter(AtomicU64);
+
+impl Counter {
+    /// Adds `n`.
+    #[inline]
+    pub fn add(&self, n: u64) {
+        self.0.fetch_add(n, Ordering::Relaxed);
+    }
+
+    /// Returns the value.
+    pub fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Sets the value; zero resets it.
+    pub fn set(&self, value: u64) {
+        self.0.store(value, Ordering::Relaxed);
+    }
+}
+
+/// The counters of the server.
+#[derive(Debug, Default)]
+pub struct Stats {
+    /// Connections accepted.
+    pub connections: Counter,
+    /// Connections refused, because of `maxclients` or protected mode.
+    pub rejected: Counter,
+    /// Commands executed.
+    pub commands: Counter,
+    /// Batches of requests executed.
+    pub batches: Counter,
+    /// Error replies sent.
+    pub errors: Counter,
+    /// Bytes received.
+    pub input_bytes: Counter,
+    /// Bytes sent.
+    pub output_bytes: Counter,
+    /// Commands in the last full second.
+    pub commands_per_second: Counter,
+    /// Commits that the storage refused.
+    pub write_failures: Counter,
+    /// Bytes received in the last full second.
+    pub input_bytes_per_second: Counter,
+    /// Bytes sent in the last full second.
+    pub output_bytes_per_second: Counter,
+    /// Reads from connections that returned data.
+    pub reads: Counter,
+    /// Writes to connections.
+    pub writes: Counter,
+    /// Connections closed because their input exceeded `client-query-buffer-limit`.
+    pub input_overflows: Counter,
+    /// Time that writes had waited for the storage a second ago, in nanoseconds.
+    pub stalled_nanos: Counter,
+    /// Time spent on removing expired keys, in nanoseconds.
+    pub expire_nanos: Counter,
+    /// Peak of memory in use, in bytes.
+    pub memory_peak: Counter,
+    by_name: [Mutex<ByName>; SHARDS],
+    histograms: AtomicBool,
+}
+
+/// Tables of counts by name. Each session uses one of them, which reduces contention.
+const SHARDS: usize = 16;
+
+#[derive(Debug, Default)]
+struct ByName {
+    calls: BTreeMap<&'static str, Calls>,
+    errors: BTreeMap<String, u64>,
+}
+
+/// Counts of one command's calls, by outcome.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Calls {
+    /// Executed calls, successful or not.
+    pub calls: u64,
+    /// Calls refused before execution.
+    pub rejected: u64,
+    /// Calls answered with an error.
+    pub failed: u64,
+    /// Execution time. The commands of a batch share its time evenly.
+    pub time: Duration,
+    /// Calls by duration.
+    pub histogram: Histogram,
+}
+
+impl Calls {
+    /// Counts an executed call.
+    #[inline]
+    pub(crate) fn count(&mut self, failed: bool, time: Duration, in_histogram: bool) {
+        self.calls += 1;
+        self.failed += u64::from(failed);
+        self.time += time;
+        if in_histogram {
+            self.histogram.count(time);
+        }
+    }
+
+    /// Adds the counts of `other`.
+    pub fn add(&mut self, other: Calls) {
+        self.calls += other.calls;
+        self.rejected += other.rejected;
+        self.failed += other.failed;
+        self.time += other.time;
+        self.histogram.add(&other.histogram);
+    }
+}
+
+impl Stats {
+    /// Sets whether calls are counted by duration.
+    pub(crate) fn set_histograms(&self, on: bool) {
+        self.histograms.store(on, Ordering::Relaxed);
+    }
+
+    /// Returns whether calls are counted by duration.
+    #[inline]
+    pub(crate) fn histograms(&self) -> bool {
+        self.histograms.load(Ordering::Relaxed)
+    }
+
+    /// Adds the calls of a batch of client `id`, and the codes of its error replies.
+    pub fn count(&self, id: u64, calls: &[(&'static str, Calls)], errors: Vec<(String, u64)>) {
+        let mut by_name = self.by_name[id as usize % SHARDS].lock();
+        calls.iter().for_each(|(name, calls)| by_name.calls.entry(name).or_default().add(*calls));
+        errors.into_iter().for_each(|(code, count)| *by_name.errors.entry(code).or_default() += count);
+    }
+
+    /// Returns the calls since the last reset, by command.
+    pub fn calls(&self) -> BTreeMap<&'static str, Calls> {
+        let mut sum: BTreeMap<&'static str, Calls> = BTreeMap::new();
+        for by_name in &self.by_name {
+            by_name.lock().calls.iter().for_each(|(name, calls)| sum.entry(name).or_default().add(*calls));
+        }
+        sum
+    }
+
+    /// Returns the number of error replies since the last reset, by error code.
+    pub fn error_codes(&self) -> BTreeMap<String, u64> {
+        let mut sum = BTreeMap::new();
+        for by_name in &self.by_name {
+            by_name.lock().errors.iter().for_each(|(code, count)| *sum.entry(code.clone()).or_default() += count);
+        }
+        sum
+    }
+
+    /// Sets every counter to zero (`CONFIG RESETSTAT`).
+    pub fn reset(&self) {
+        let all = [
+            &self.connections,
+            &self.rejected,
+            &self.commands,
+            &self.batches,
+            &self.errors,
+            &self.input_bytes,
+            &self.output_bytes,
+            &self.commands_per_second,
+            &self.write_failures,
+            &self.reads,
+            &self.writes,
+            &self.input_overflows,
+            &self.expire_nanos,
+            &self.memory_peak,
+        ];
+        for counter in all {
+            counter.set(0);
+        }
+        self.by_name.iter().for_each(|by_name| *by_name.lock() = ByName::default());
+    }
+}

@@ -1,0 +1,268 @@
+//! The addresses that the server listens on: `port` and `tls-port` at each address of `bind`.
+//!
+//! [`bind`] opens their sockets at the start. `CONFIG SET` of one of these settings changes them while the server runs. Addresses that
+//! stay keep their sockets, and connections stay open.
+//!
+//! **Invariant:** after a refused change the server listens on all addresses that it had before. So new sockets are bound first, and old
+//! ones are closed then. Only where both overlap, as `*` and `127.0.0.1` do, the old ones are closed earlier, and opened again if the change
+//! fails.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use super::listener;
+use crate::env::Env;
+use crate::runtime::{ListenOptions, Listener};
+use crate::server::Server;
+use crate::server::config::Config;
+use crate::server::host::{Host, HostEnv, Mutex, Runtime, Task, TcpListener, run_blocking};
+
+/// The most pauses of a millisecond until the sockets of ended tasks are closed.
+const PAUSES_MAX: usize = 1000;
+
+/// An address that the settings ask for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Endpoint {
+    address: SocketAddr,
+    is_tls: bool,
+    /// An IPv6 socket for all addresses would also claim the IPv4 addresses, which have a socket of their own.
+    only_v6: bool,
+    /// The address may be absent on this machine.
+    is_optional: bool,
+}
+
+/// A socket that listens.
+pub(crate) struct Bound {
+    endpoint: Endpoint,
+    listener: TcpListener,
+}
+
+impl Bound {
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
+        Listener::local_addr(&self.listener).ok()
+    }
+}
+
+/// Why an address cannot be bound.
+struct Refusal {
+    text: String,
+    is_in_use: bool,
+}
+
+impl From<String> for Refusal {
+    fn from(text: String) -> Refusal {
+        Refusal { text, is_in_use: false }
+    }
+}
+
+/// Lists the addresses of the settings.
+fn endpoints(config: &Config) -> Result<Vec<Endpoint>, String> {
+    let tls_port = u16::try_from(config.number("tls-port")).unwrap_or_default();
+    // With port 0 the system chooses a port, unless clients have another way in.
+    let has_plain = config.port != 0 || tls_port == 0 && config.text("unixsocket").is_empty();
+    let ports = [(config.port, false, has_plain), (tls_port, true, tls_port != 0)];
+    let claims_v4 = config.bind.iter().any(|name| ["*", "0.0.0.0"].contains(&name.trim_start_matches('-')));
+    let mut all = Vec::new();
+    for name in &config.bind {
+        let host = match name.trim_start_matches('-') {
+            "*" => "0.0.0.0",
+            "::*" => "::",
+            "localhost" => "127.0.0.1",
+            host => host,
+        };
+        let ip: std::net::IpAddr =
+            host.parse().map_err(|_| format!("--bind {host}: not an IP address; for example 127.0.0.1, ::1 or *"))?;
+        for (port, is_tls, _) in ports.into_iter().filter(|(.., is_wanted)| *is_wanted) {
+            let address = SocketAddr::new(ip, port);
+            let (only_v6, is_optional) = (address.is_ipv6() && claims_v4, name.starts_with('-'));
+            all.push(Endpoint { address, is_tls, only_v6, is_optional });
+        }
+    }
+    // Plain addresses come first: `INFO` and the line for users name the first one.
+    all.sort_by_key(|endpoint| endpoint.is_tls);
+    Ok(all)
+}
+
+/// Binds all configured addresses. Sockets that systemd has `passed` take their place.
+///
+/// # Errors
+/// An address cannot be bound; the text names it and the way out.
+pub(crate) fn bind(config: &Config, passed: Vec<TcpListener>) -> Result<Vec<Bound>, String> {
+    let is_tls = |address: SocketAddr| u64::from(address.port()) == config.number("tls-port");
+    let addressed = passed.into_iter().filter_map(|listener| Some((Listener::local_addr(&listener).ok()?, listener)));
+    let of_passed = |(address, listener)| {
+        let endpoint = Endpoint { address, is_tls: is_tls(address), only_v6: false, is_optional: false };
+        Bound { endpoint, listener }
+    };
+    let mut bound: Vec<Bound> = addressed.map(of_passed).collect();
+    let mut wanted = endpoints(config)?;
+    wanted.retain(|wanted| !bound.iter().any(|passed| passed.endpoint.is_tls == wanted.is_tls));
+    bound.extend(bind_all(&wanted, config, false).map_err(|refusal| refusal.text)?);
+    if bound.is_empty() && !wanted.is_empty() {
+        return Err(format!("none of the addresses {} can be bound; see --bind", config.bind.join(" ")));
+    }
+    Ok(bound)
+}
+
+/// Binds `wanted`, without optional addresses that cannot be bound. With `tells_overlap` an optional address that is in use is an error too.
+fn bind_all(wanted: &[Endpoint], config: &Config, tells_overlap: bool) -> Result<Vec<Bound>, Refusal> {
+    let mut all = Vec::new();
+    for endpoint in wanted {
+        match bind_one(*endpoint, config) {
+            Ok(listener) => all.push(Bound { endpoint: *endpoint, listener }),
+            Err(refusal) if endpoint.is_optional && !(tells_overlap && refusal.is_in_use) => {}
+            Err(refusal) => return Err(refusal),
+        }
+    }
+    Ok(all)
+}
+
+fn bind_one(endpoint: Endpoint, config: &Config) -> Result<TcpListener, Refusal> {
+    let address = endpoint.address;
+    let setting = if endpoint.is_tls { "tls-port" } else { "port" };
+    let options = ListenOptions { backlog: config.tcp_backlog, only_v6: endpoint.only_v6 };
+    let listener = Host::listen(address, options).map_err(|error| Refusal {
+        text: match error.kind() {
+            io::ErrorKind::AddrInUse => {
+                format!(
+                    "{address} is already in use: another server listens there; stop it or choose another --{setting}"
+                )
+            }
+            io::ErrorKind::PermissionDenied => {
+                format!("no permission to listen on {address}; choose a --{setting} above 1023")
+            }
+            _ => format!("cannot listen on {address}: {error}"),
+        },
+        is_in_use: error.kind() == io::ErrorKind::AddrInUse,
+    })?;
+    set_mark(&listener, config.number("socket-mark-id"))?;
+    Ok(listener)
+}
+
+/// Marks the packets of a socket and of its connections for the firewall and routing rules of the system.
+fn set_mark(listener: &TcpListener, mark: u64) -> Result<(), String> {
+    if mark == 0 {
+        return Ok(());
+    }
+    let marked = Host::set_mark(listener, u32::try_from(mark).unwrap_or_default());
+    marked.map_err(|error| format!("socket-mark-id {mark}: {error}; this takes Linux and the capability CAP_NET_ADMIN"))
+}
+
+/// The endpoints of a running server.
+#[derive(Default)]
+pub(crate) struct Endpoints(Mutex<Option<Open>>);
+
+struct Open {
+    server: Weak<Server>,
+    serving: Vec<Serving>,
+}
+
+/// An endpoint, and the task that accepts its connections.
+struct Serving {
+    endpoint: Endpoint,
+    address: SocketAddr,
+    accepting: Task,
+}
+
+impl Serving {
+    fn start(server: &Arc<Server>, bound: Bound) -> Option<Serving> {
+        let Bound { endpoint, listener } = bound;
+        let address = Listener::local_addr(&listener).ok()?;
+        let accepting = if endpoint.is_tls {
+            Task::spawn("accept", listener::accept(server.clone(), listener, super::tls::welcome))
+        } else {
+            Task::spawn("accept", listener::accept(server.clone(), listener, listener::welcome))
+        };
+        Some(Serving { endpoint, address, accepting })
+    }
+
+    /// Returns whether this is the socket of `wanted`. The system may have chosen its port.
+    fn serves(&self, wanted: &Endpoint) -> bool {
+        self.endpoint == *wanted || Endpoint { address: self.address, ..self.endpoint } == *wanted
+    }
+}
+
+impl Endpoints {
+    /// Accepts connections for `server` at its initial addresses.
+    pub(crate) fn open(&self, server: &Arc<Server>, bound: Vec<Bound>) {
+        let serving = bound.into_iter().filter_map(|bound| Serving::start(server, bound)).collect();
+        *self.0.lock() = Some(Open { server: Arc::downgrade(server), serving });
+    }
+
+    /// Stops accepting connections, and frees the addresses.
+    pub(crate) fn close(&self) {
+        let open = self.0.lock().take();
+        open.into_iter().for_each(|mut open| close(&mut open.serving));
+    }
+
+    /// Returns the first address, if the server has bound one, and whether it speaks TLS.
+    pub(crate) fn first(&self) -> Option<(SocketAddr, bool)> {
+        self.0.lock().as_ref()?.serving.first().map(|first| (first.address, first.endpoint.is_tls))
+    }
+
+    /// Returns the addresses in words for users.
+    pub(crate) fn names(&self) -> Vec<String> {
+        let open = self.0.lock();
+        let name = |known: &Serving| format!("{}{}", known.address, if known.endpoint.is_tls { " (TLS)" } else { "" });
+        open.iter().flat_map(|open| open.serving.iter().map(name)).collect()
+    }
+
+    /// Listens on the addresses of `next`, if they differ from those of `before`.
+    ///
+    /// # Errors
+    /// An address cannot be bound. The server then listens on the old ones.
+    pub(crate) fn change(&self, before: &Config, next: &Config) -> Result<(), String> {
+        let wanted = endpoints(next)?;
+        if wanted == endpoints(before)? {
+            return Ok(());
+        }
+        if before.number("tls-port") != 0 && wanted.iter().any(|wanted| wanted.address.port() == 0) {
+            // Port 0 would now stand for any free port, which nobody has asked for.
+            return Err("clients would have no port: set port as well".to_owned());
+        }
+        let mut open = self.0.lock();
+        let Some((Some(server), serving)) = open.as_mut().map(|open| (open.server.upgrade(), &mut open.serving)) else {
+            return Err("the program around this server has given it its addresses".to_owned());
+        };
+        let missing: Vec<Endpoint> =
+            wanted.iter().filter(|wanted| !serving.iter().any(|known| known.serves(wanted))).copied().collect();
+        let (mut kept, mut old): (Vec<_>, Vec<_>) =
+            serving.drain(..).partition(|known| wanted.iter().any(|wanted| known.serves(wanted)));
+        let old_endpoints: Vec<Endpoint> =
+            old.iter().map(|known| Endpoint { address: known.address, ..known.endpoint }).collect();
+        let mut bound = bind_all(&missing, next, !old.is_empty());
+        if bound.as_ref().is_err_and(|refusal| refusal.is_in_use) && !old.is_empty() {
+            close(&mut old);
+            bound = bind_all(&missing, next, false);
+        }
+        let start = |bound: Vec<Bound>| bound.into_iter().filter_map(|bound| Serving::start(&server, bound));
+        let result = match bound {
+            Ok(bound) => {
+                kept.extend(start(bound));
+                close(&mut old);
+                Ok(())
+            }
+            Err(refusal) => {
+                if old.is_empty() {
+                    kept.extend(start(bind_all(&old_endpoints, before, false).unwrap_or_default()));
+                }
+                kept.append(&mut old);
+                Err(refusal.text)
+            }
+        };
+        kept.sort_by_key(|known| known.endpoint.is_tls);
+        *serving = kept;
+        result
+    }
+}
+
+/// Ends the tasks, and waits until another thread has closed their sockets.
+fn close(old: &mut Vec<Serving>) {
+    const PAUSE: Duration = Duration::from_millis(1);
+    old.iter().for_each(|known| known.accepting.abort());
+    let is_open = || old.iter().any(|known| !known.accepting.is_finished());
+    run_blocking(|| (0..PAUSES_MAX).take_while(|_| is_open()).for_each(|_| HostEnv.sleep(PAUSE)));
+    old.clear();
+}

@@ -1,0 +1,303 @@
+//! Serves clients at any node of a cluster with one group of slots. To them it looks like a single server.
+//!
+//! A session runs at the leader. Another node forwards the whole connection from its first request on:
+//!
+//! ```text
+//! client -> node, waits for the first bytes -> it leads: session here
+//!                                           -> another one leads: link to it, session there, bytes go both ways
+//! ```
+//!
+//! So order, transactions, subscriptions, tracking and blocked commands stay in one place. When the leadership ends, its sessions end behind
+//! the replies that are sure, as after a failover in Redis. The clients connect again. Meanwhile a new connection waits for a leader, for
+//! `cluster-wait` at most. Then it gets an error that clients retry, and is closed.
+//!
+//! A node may have lost the connection to the leader alone. It then takes a detour: a third node passes its clients on.
+//!
+//! **Invariant:** a session belongs to one leadership. If it went on in a later one, it would have missed messages and invalidations.
+//! **Tripped by** `cluster_passed_on_late`.
+//!
+//! **Invariant:** a node that leaves the cluster passes on the replies to all requests that it has forwarded. **Tripped by**
+//! `cluster_departure_drops_replies`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
+
+use super::replayed::Replayed;
+use crate::env::{Env, NodeId};
+use crate::raft::LeaderTerm;
+use crate::raft::wire::format::PassedClient;
+use crate::server::clients::{Client, Registration, Route, call};
+use crate::server::cluster::bus::transport::{Sockets, Wire};
+use crate::server::cluster::node::Cluster;
+use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout_at};
+use crate::server::{Server, session};
+
+/// The size of the first read.
+const FIRST_BYTES: usize = 4 << 10;
+/// The size of a read while bytes are forwarded.
+const COPY_BYTES: usize = 16 << 10;
+/// The pause between two attempts to find the leader. It may not know yet that it leads.
+const PAUSE: Duration = Duration::from_millis(20);
+/// How long a client waits for a leader before it tries a detour, and then between two of them. Most elections are over by then.
+const DETOUR_PAUSE: Duration = Duration::from_secs(1);
+/// Separates the local address of a passed client from the user in its certificate.
+const BEFORE_USER: &str = " certificate=";
+const USER_BYTES_MAX: usize = 180;
+/// How long the last replies of a leader may take to arrive after its link has ended.
+const LAST_REPLIES_TIME: Duration = Duration::from_millis(100);
+/// How long a session may take for its last replies when the node that forwards them has left the cluster.
+const DEPARTURE_TIME: Duration = Duration::from_secs(2);
+const NO_LEADER: &[u8] = b"-LOADING the nodes have no leader yet: try again\r\n";
+
+/// Serves a new client: at the leader if the cluster has one group of slots, and otherwise here.
+pub(crate) async fn serve_client<IO>(server: Arc<Server>, registration: Registration, io: IO)
+where
+    IO: AsyncRead + AsyncWrite + Send + Unpin,
+{
+    let Some(cluster) = server.cluster.clone() else { return session::serve(server, registration, io).await };
+    let client = registration.client.clone();
+    let route = cluster.route(&server, &client);
+    client.set_route(route);
+    if !cluster.has_one_group() || route.is_at_node {
+        return session::serve(server, registration, io).await;
+    }
+    let Some((first, mut io)) = first_bytes(&client, io).await else { return };
+    let Some(local) = local_with_user(&client) else { return };
+    let peer = client.peer.clone();
+    let passed = PassedClient { has_tls: route.has_tls, peer, local, may_detour: false };
+    let until = Instant::now() + Duration::from_secs(server.config().number("cluster-wait"));
+    let found = tokio::select! {
+        biased;
+        () = client.calls(call::KILL | call::DRAIN) => return,
+        found = timeout_at(until, find_leader(&cluster, &passed)) => found,
+    };
+    match found {
+        Ok(Leader::Here(lead)) => {
+            serve_under(server, cluster, lead, registration, Replayed::new(first, io), None).await
+        }
+        Ok(Leader::There(node, wire)) => forward(&cluster, &client, (first, io), (node, wire)).await,
+        Err(_) => {
+            // Ignore the result: the client may be gone.
+            let _ = io.write_all(NO_LEADER).await;
+            let _ = io.shutdown().await;
+        }
+    }
+}
+
+/// Returns the local address of a client for the leader, followed by the user that its certificate names. Returns `None` if a frame cannot
+/// carry that name: the client would get the rights of another user.
+fn local_with_user(client: &Client) -> Option<String> {
+    let Some(user) = client.certified_user() else { return Some(client.local.clone()) };
+    let fits = user.len() <= USER_BYTES_MAX && !user.contains(char::is_control);
+    if !fits {
+        tracing::warn!(
+            "client {} closed: the name in its certificate is no text of up to {USER_BYTES_MAX} bytes",
+            client.id
+        );
+    }
+    fits.then(|| format!("{}{BEFORE_USER}{user}", client.local))
+}
+
+/// Waits until a client sends something. Returns `None` if its connection ends before.
+async fn first_bytes<IO: AsyncRead + Unpin>(client: &Client, mut io: IO) -> Option<(Vec<u8>, IO)> {
+    let mut first = Vec::with_capacity(FIRST_BYTES);
+    let read = tokio::select! {
+        biased;
+        () = client.calls(call::KILL | call::DRAIN) => return None,
+        read = io.read_buf(&mut first) => read,
+    };
+    matches!(read, Ok(1..)).then_some((first, io))
+}
+
+/// The node that serves a client.
+enum Leader {
+    Here(LeaderTerm),
+    There(NodeId, Wire),
+}
+
+/// Repeats the attempt to reach the leader until it accepts the client.
+async fn find_leader(cluster: &Cluster, client: &PassedClient) -> Leader {
+    let network = Sockets::default();
+    let mut next_detour = Instant::now() + DETOUR_PAUSE;
+    loop {
+        if let Some(lead) = cluster.lead(0) {
+            return Leader::Here(lead);
+        }
+        if let Some(node) = cluster.leader_elsewhere()
+            && let Ok(Some(wire)) = cluster.links.pass_on(&network, node, client).await
+        {
+            return Leader::There(node, wire);
+        }
+        if Instant::now() >= next_detour || cluster.is_led(0) && cluster.reached_leader(0).is_none() {
+            next_detour = Instant::now() + DETOUR_PAUSE;
+            let client = PassedClient { may_detour: true, ..client.clone() };
+            for node in cluster.others_for_clients() {
+                if let Ok(Some(wire)) = cluster.links.pass_on(&network, node, &client).await {
+                    return Leader::There(node, wire);
+                }
+            }
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+/// Runs a session until it ends, or this leadership does. `from` is the node that forwards the connection.
+async fn serve_under<IO>(
+    server: Arc<Server>,
+    cluster: Arc<Cluster>,
+    lead: LeaderTerm,
+    registration: Registration,
+    io: IO,
+    from: Option<NodeId>,
+) where
+    IO: AsyncRead + AsyncWrite + Unpin,
+{
+    let client = registration.client.clone();
+    let session = session::serve(server, registration, io);
+    tokio::pin!(session);
+    tokio::select! {
+        biased;
+        () = &mut session => return,
+        () = cluster.lead_ends(lead), if !HostEnv.planted("cluster_passed_on_late") => {}
+        () = cluster.is_cut_off(from) => {}
+    }
+    // A node that was removed has lost its link, and still passes the last replies on.
+    client.drain();
+    let is_gone = async {
+        cluster.is_cut_off(from).await;
+        if !HostEnv.planted("cluster_departure_drops_replies") {
+            sleep(DEPARTURE_TIME).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = is_gone => client.kill(),
+        () = &mut session => return,
+    }
+    session.await;
+}
+
+/// Returns the function that serves a client of another node, if this node leads, or passes it on to the leader, if it may.
+pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) -> Option<Box<dyn FnOnce(Wire) + Send>> {
+    // Without a connection in the other direction, the session would end at once.
+    let cluster = server.cluster.clone().filter(|cluster| cluster.has_one_group() && cluster.links.is_up(from))?;
+    let lead = cluster.lead(0);
+    let leader = cluster.leader_elsewhere().filter(|leader| client.may_detour && *leader != from);
+    if lead.is_none() && leader.is_none() {
+        return None;
+    }
+    let server = server.clone();
+    Some(Box::new(move |mut wire| {
+        let PassedClient { has_tls, peer, local, .. } = client.clone();
+        let (local, user) = local.split_once(BEFORE_USER).map_or((&*local, None), |(local, user)| (local, Some(user)));
+        let registered = server.clients.register(peer, local.to_owned(), server.env.now(), server.config().maxclients);
+        server.stats.connections.add(1);
+        let Some(registration) = registered else {
+            server.stats.rejected.add(1);
+            Host::spawn("refuse", async move { _ = wire.write_all(super::listener::TOO_MANY).await });
+            return;
+        };
+        user.into_iter().for_each(|user| registration.client.set_certified_user(user.to_owned()));
+        registration.client.set_route(Route { has_tls, is_passed_on: true, is_at_node: false });
+        match (lead, leader) {
+            (Some(lead), _) => {
+                Host::spawn("session", serve_under(server, cluster, lead, registration, wire, Some(from)))
+            }
+            (None, Some(leader)) => {
+                let client = PassedClient { may_detour: false, ..client };
+                Host::spawn("forward", pass_further(cluster, registration, client, (from, wire), leader));
+            }
+            (None, None) => {}
+        }
+    }))
+}
+
+/// Passes a client of the node `from` on to the leader. If that fails, the connection ends, and the client connects again.
+async fn pass_further(
+    cluster: Arc<Cluster>,
+    registration: Registration,
+    client: PassedClient,
+    (from, io): (NodeId, Wire),
+    leader: NodeId,
+) {
+    if let Ok(Some(wire)) = cluster.links.pass_on(&Sockets::default(), leader, &client).await {
+        tokio::select! {
+            biased;
+            () = forward(&cluster, &registration.client, (Vec::new(), io), (leader, wire)) => {}
+            () = cluster.is_cut_off(Some(from)) => {}
+        }
+    }
+}
+
+/// Copies the bytes of a client to the leader, and those of the leader to the client.
+async fn forward<IO>(cluster: &Cluster, client: &Client, (first, io): (Vec<u8>, IO), (node, wire): (NodeId, Wire))
+where
+    IO: AsyncRead + AsyncWrite + Unpin,
+{
+    let ((mut from_client, mut to_client), (mut from_leader, mut to_leader)) = (split(io), split(wire));
+    let up = async {
+        let sent = async {
+            to_leader.write_all(&first).await?;
+            to_leader.flush().await?;
+            drop(first);
+            let mut buffer = Vec::with_capacity(COPY_BYTES);
+            loop {
+                let read = tokio::select! {
+                    biased;
+                    // This node stops: the leader executes the requests that it has, and then ends the connection.
+                    () = client.calls(call::DRAIN) => 0,
+                    read = from_client.read_buf(&mut buffer) => read?,
+                };
+                if read == 0 {
+                    return std::io::Result::Ok(());
+                }
+                client.notes(|notes| notes.active = HostEnv.now());
+                pass(&mut buffer, &mut to_leader).await?;
+            }
+        };
+        // Ignore the results: the leader may still send replies, also if it reads no more.
+        let _ = sent.await;
+        let _ = to_leader.shutdown().await;
+        std::future::pending().await
+    };
+    let is_silent = || async {
+        cluster.is_cut_off(Some(node)).await;
+        sleep(LAST_REPLIES_TIME).await;
+        if cluster.links.dismissal().is_some() {
+            sleep(DEPARTURE_TIME).await;
+        }
+    };
+    let down = async {
+        let mut buffer = Vec::with_capacity(COPY_BYTES);
+        loop {
+            // Replies that have arrived are passed on, also after the leader has ended.
+            let read = tokio::select! {
+                biased;
+                read = from_leader.read_buf(&mut buffer) => read,
+                () = is_silent() => return,
+            };
+            if !matches!(read, Ok(1..)) || pass(&mut buffer, &mut to_client).await.is_err() {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        () = down => {}
+        () = up => {}
+        () = client.calls(call::KILL) => {}
+    }
+    let _ = to_client.shutdown().await;
+}
+
+/// Writes the bytes in `buffer`, and empties it.
+async fn pass(buffer: &mut Vec<u8>, to: &mut (impl AsyncWrite + Unpin)) -> std::io::Result<()> {
+    to.write_all(buffer).await?;
+    buffer.clear();
+    to.flush().await
+}
+
+#[cfg(all(test, debug_assertions))]
+mod tests;

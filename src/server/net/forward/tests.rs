@@ -1,0 +1,151 @@
+//! Three servers in one process, with one group of slots. Each test runs with and without the planted bug that it has to notice.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::{TcpListener, TcpStream};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::runtime::{Builder, Runtime};
+
+use crate::env::{NodeId, plant};
+use crate::server::Server;
+use crate::server::cluster::bus::clock::Reading;
+use crate::server::cluster::bus::link::clock_ms;
+use crate::server::cluster::{Cluster, LeaseState};
+use crate::server::config::Config;
+
+/// Only a failing test waits this long.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// The servers, and the threads of their sessions, which have the bug.
+struct Nodes {
+    servers: Vec<Arc<Server>>,
+    runtime: Runtime,
+    _dir: tempfile::TempDir,
+}
+
+fn until<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        if let Some(done) = attempt() {
+            return done;
+        }
+        assert!(began.elapsed() < PATIENCE, "it takes too long");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+fn cluster(server: &Server) -> &Cluster {
+    server.cluster.as_ref().unwrap()
+}
+
+impl Nodes {
+    /// Starts the servers on nine ports from `first` on, or on later ones if those are taken.
+    fn start(first: u16, bug: &'static str) -> Nodes {
+        let mut builder = Builder::new_multi_thread();
+        let runtime = builder.worker_threads(2).enable_all().on_thread_start(move || plant(bug)).build().unwrap();
+        let are_free = |first: &u16| (*first..first + 9).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
+        let first = (first..first + 200).step_by(9).find(are_free).unwrap();
+        let list = [0, 3, 6].map(|at| format!("127.0.0.1:{}@{}", first + at, first + at + 1)).join(",");
+        let (dir, _entered) = (tempfile::tempdir().unwrap(), runtime.enter());
+        let start = |port: u16| {
+            let (mut config, own) = (Config::default(), dir.path().join(port.to_string()));
+            let (port, node_port) = (port.to_string(), (port + 2).to_string());
+            let names =
+                ["dir", "port", "cluster-sentinel-port", "cluster-nodes", "cluster-groups", "notify-keyspace-events"];
+            let values = [own.to_str().unwrap(), &port, &node_port, &list, "1", "KA"];
+            names.into_iter().zip(values).for_each(|(name, value)| config.set(name, value).unwrap());
+            Server::start(config).unwrap()
+        };
+        let servers = [0, 3, 6].map(|at| start(first + at)).into();
+        drop(_entered);
+        Nodes { servers, runtime, _dir: dir }
+    }
+
+    /// Waits until a node leads, and all know it.
+    fn leader(&self) -> &Arc<Server> {
+        let is_known = || {
+            let serves =
+                |node: &Cluster| node.is_led(0) && node.roster().is_some() && node.lease_state() == LeaseState::Held;
+            self.servers.iter().all(|server| serves(cluster(server)))
+        };
+        until(|| self.servers.iter().find(|server| cluster(server).lead(0).is_some() && is_known()))
+    }
+
+    fn other_than(&self, server: &Arc<Server>) -> impl Iterator<Item = &Arc<Server>> {
+        self.servers.iter().filter(move |other| !Arc::ptr_eq(other, server))
+    }
+}
+
+impl Drop for Nodes {
+    fn drop(&mut self) {
+        self.servers.iter().for_each(|server| server.stop());
+        self.servers.iter().for_each(|server| self.runtime.block_on(server.stopped()));
+    }
+}
+
+struct Client(BufReader<TcpStream>);
+
+impl Client {
+    fn of(server: &Server) -> Client {
+        let stream = TcpStream::connect(server.addresses()[0]).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        Client(BufReader::new(stream))
+    }
+
+    /// Sends requests, and returns the lines up to the one that ends with `last`, or up to the end of the connection.
+    fn ask(&mut self, requests: &str, last: &str) -> String {
+        // Ignore the results: the connection may have ended, which the lines show.
+        let (_, mut lines) = (write!(self.0.get_mut(), "{requests}\r\n"), String::new());
+        while self.0.read_line(&mut lines).is_ok_and(|count| count > 0) && !lines.trim_end().ends_with(last) {}
+        lines
+    }
+}
+
+#[test]
+fn a_session_that_was_passed_on_ends_with_its_leadership() {
+    for bug in ["", "cluster_passed_on_late"] {
+        let nodes = Nodes::start(23_000, bug);
+        let leader = nodes.leader();
+        let mut listener = Client::of(nodes.other_than(leader).next().unwrap());
+        assert!(listener.ask("SUBSCRIBE news", ":1").contains("subscribe"));
+        until(|| {
+            cluster(leader).node.leave();
+            nodes.other_than(leader).find(|server| cluster(server).lead(0).is_some())
+        });
+        // The next leader publishes to its own sessions, so one that went on here would miss messages.
+        if bug.is_empty() {
+            until(|| leader.clients.is_empty().then_some(()));
+        }
+        assert_eq!(listener.ask("PING still", "still").contains("still"), !bug.is_empty());
+    }
+}
+
+#[test]
+fn a_write_without_a_majority_has_no_event() {
+    for bug in ["", "cluster_event_before_commit"] {
+        let nodes = Nodes::start(23_200, bug);
+        let leader = nodes.leader();
+        let (mut listener, mut writer) = (Client::of(leader), Client::of(leader));
+        assert!(listener.ask("SUBSCRIBE __keyspace@0__:key", ":1").contains("subscribe"));
+        assert_eq!(writer.ask("PING", "PONG"), "+PONG\r\n");
+        nodes.other_than(leader).for_each(|server| cluster(server).node.halt());
+        assert_eq!(writer.ask("SET key value", "OK"), "", "the outcome is unknown");
+        assert_eq!(listener.ask("PING", "set").contains("set"), !bug.is_empty());
+    }
+}
+
+#[test]
+fn keys_expire_by_the_clock_of_the_majority() {
+    const HOUR_MS: u64 = 3_600_000;
+    let nodes = Nodes::start(23_400, "");
+    let server = nodes.leader();
+    for (bug, behind_ms) in [("", HOUR_MS), ("cluster_own_clock", 0)] {
+        plant(bug);
+        // This clock is an hour ahead of most others, so that its locks would end early.
+        let note = |node| cluster(server).links.clocks.note(NodeId(node), clock_ms() - HOUR_MS, 0, Reading::now());
+        (4..9).for_each(|node| drop(note(node)));
+        assert!(server.now_ms().abs_diff(clock_ms() - behind_ms) < HOUR_MS / 2);
+    }
+}

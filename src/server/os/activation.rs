@@ -1,0 +1,46 @@
+//! Sockets that systemd has opened for the server, as `ListenStream=` of a socket unit says.
+//!
+//! A TCP socket takes the place of `bind` and `port`, or of `tls-port` if it has that number. A Unix socket takes the place of `unixsocket`.
+//! systemd keeps them open while the server starts again, so no connection is refused meanwhile.
+//!
+//! Source: `sd_listen_fds` of systemd.
+
+use std::io;
+
+use listenfd::ListenFd;
+use tokio::net::UnixListener;
+
+use crate::server::host::{Host, Runtime, TcpListener};
+
+/// The sockets; see the module.
+#[derive(Default)]
+pub(crate) struct Passed {
+    pub(crate) tcp: Vec<TcpListener>,
+    pub(crate) unix: Vec<UnixListener>,
+}
+
+impl Passed {
+    /// Takes the sockets that `LISTEN_FDS` counts. Later calls return none.
+    ///
+    /// # Errors
+    /// One of them does not listen for connections.
+    pub(crate) fn take() -> Result<Passed, String> {
+        let (mut sockets, mut passed) = (ListenFd::from_env(), Passed::default());
+        for index in 0..sockets.len() {
+            passed.add(&mut sockets, index).map_err(|error| {
+                format!("LISTEN_FDS: socket {index} cannot be used: {error}; a socket unit needs ListenStream= and Accept=no")
+            })?;
+        }
+        Ok(passed)
+    }
+
+    fn add(&mut self, sockets: &mut ListenFd, index: usize) -> io::Result<()> {
+        if let Ok(Some(socket)) = sockets.take_unix_listener(index) {
+            socket.set_nonblocking(true)?;
+            self.unix.push(UnixListener::from_std(socket)?);
+        } else if let Some(socket) = sockets.take_tcp_listener(index)? {
+            self.tcp.push(Host::inherit(socket.into())?);
+        }
+        Ok(())
+    }
+}

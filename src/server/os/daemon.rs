@@ -1,0 +1,230 @@
+//! The server as a system service: its log, its pid file, running in the background, and messages to the supervisor.
+//!
+//! Settings: `loglevel` and `logfile` (for the system's log see [`syslog`](super::syslog)), `daemonize`, `pidfile`, `supervised`.
+//!
+//! **In the background** the server runs as another process. [`start_in_background`] starts this program again, and waits until the new
+//! process serves clients or has reported an error. The new process then moves to a session of its own. The caller therefore knows whether
+//! the server runs.
+
+use std::ffi::{OsStr, OsString};
+use std::io::{IsTerminal as _, Read as _, Write as _};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::OnceLock;
+
+use rustix::fs::{Mode, OFlags};
+use tracing::level_filters::LevelFilter;
+use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::reload;
+use tracing_subscriber::util::SubscriberInitExt;
+
+use super::syslog::Syslog;
+use crate::env::{Disk, DiskFile, Env, OpenMode, write_file_atomic};
+use crate::server::config::Config;
+use crate::server::host::{HostEnv, Mutex};
+
+/// The environment variable that marks the background process.
+const MARK: &str = "AIKV_IN_BACKGROUND";
+/// The environment variable with the supervisor's socket.
+const SUPERVISOR: &str = "NOTIFY_SOCKET";
+
+/// Changes the log level; set once the log exists.
+static SET_LEVEL: OnceLock<Box<dyn Fn(LevelFilter) + Send + Sync>> = OnceLock::new();
+
+/// A log file that is reopened for each line. After the file was moved away, the next line creates a new one.
+struct LogFile {
+    path: PathBuf,
+    writing: Mutex<()>,
+}
+
+impl LogFile {
+    fn append(&self, line: &[u8]) -> std::io::Result<()> {
+        let _alone = self.writing.lock();
+        let disk = HostEnv.disk();
+        let file = match disk.open(&self.path, OpenMode::ReadWrite) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => disk.open(&self.path, OpenMode::CreateNew)?,
+            opened => opened?,
+        };
+        file.write_at(line, file.len()?)
+    }
+}
+
+/// Writes lines to a [`LogFile`].
+struct Line<'f>(&'f LogFile);
+
+impl std::io::Write for Line<'_> {
+    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+        // Ignore the result: a log that cannot be written, as on a full disk, must not stop the server.
+        let _ = self.0.append(line);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> std::io::Result<()> {
+        Ok(())
+    }
+}
+
+impl<'f> MakeWriter<'f> for LogFile {
+    type Writer = Line<'f>;
+
+    fn make_writer(&'f self) -> Line<'f> {
+        Line(self)
+    }
+}
+
+fn filter(level: &str) -> LevelFilter {
+    match level {
+        "debug" => LevelFilter::TRACE,
+        "verbose" => LevelFilter::DEBUG,
+        "notice" => LevelFilter::INFO,
+        "warning" => LevelFilter::WARN,
+        _ => LevelFilter::ERROR,
+    }
+}
+
+fn begin(level: &str, writer: BoxMakeWriter, colours: bool, syslog: Option<Syslog>) {
+    let (filter, handle) = reload::Layer::new(filter(level));
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_target(false).with_ansi(colours);
+    // The system's log has its own times and levels.
+    let copies = syslog.map(|syslog| {
+        let copies = tracing_subscriber::fmt::layer().with_writer(syslog).with_target(false).with_ansi(false);
+        copies.without_time().with_level(false)
+    });
+    if tracing_subscriber::registry().with(filter).with(lines).with(copies).try_init().is_ok() {
+        let _ = SET_LEVEL.set(Box::new(move |level| drop(handle.reload(level))));
+    }
+}
+
+/// Sends the log of this process to standard error, with a level of the setting `loglevel`. It is coloured only on a terminal.
+pub fn log_to_stderr(level: &str) {
+    begin_on_stderr(level, None);
+}
+
+fn begin_on_stderr(level: &str, syslog: Option<Syslog>) {
+    begin(level, BoxMakeWriter::new(std::io::stderr), std::io::stderr().is_terminal(), syslog);
+}
+
+/// Starts the log of this process according to the settings.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn begin_log(config: &Config) -> Result<(), String> {
+    let (name, syslog) = (config.text("logfile"), Syslog::of(config)?);
+    if name.is_empty() {
+        begin_on_stderr(&config.loglevel, syslog);
+        return Ok(());
+    }
+    let file = LogFile { path: HostEnv.disk().absolute(Path::new(&name)), writing: Mutex::new(()) };
+    file.append(b"").map_err(|error| format!("cannot write the log to {name}: {error}; see logfile"))?;
+    begin(&config.loglevel, BoxMakeWriter::new(file), false, syslog);
+    Ok(())
+}
+
+/// Changes the log level.
+pub(crate) fn set_log_level(level: &str) {
+    if let Some(set) = SET_LEVEL.get() {
+        set(filter(level));
+    }
+}
+
+/// Returns true if this process must start another one in the background and then exit. A supervisor watches the process that it has
+/// started, so that one stays in the foreground.
+pub fn starts_in_background(config: &Config) -> bool {
+    config.text("daemonize").eq_ignore_ascii_case("yes") && !is_in_background() && supervisor(config).is_none()
+}
+
+/// Returns the socket of the supervisor, if there is one and the settings ask to notify it.
+fn supervisor(config: &Config) -> Option<OsString> {
+    let is_supervised = ["systemd", "auto"].contains(&config.text("supervised").to_ascii_lowercase().as_str());
+    std::env::var_os(SUPERVISOR).filter(|_| is_supervised)
+}
+
+fn is_in_background() -> bool {
+    std::env::var_os(MARK).is_some()
+}
+
+/// Starts this program in the background with the same arguments. Returns whether it serves clients; if not, it has reported the reason.
+///
+/// # Errors
+/// The process cannot be started.
+pub fn start_in_background(arguments: &[String]) -> Result<bool, String> {
+    let failed = |error: std::io::Error| format!("cannot go to the background: {error}; see daemonize");
+    let mut command = Command::new(std::env::current_exe().map_err(failed)?);
+    command.args(arguments).env(MARK, "yes").stdin(Stdio::null()).stdout(Stdio::piped());
+    let mut server = command.spawn().map_err(failed)?;
+    let mut told = Vec::new();
+    if let Some(mut output) = server.stdout.take() {
+        output.read_to_end(&mut told).map_err(failed)?;
+    }
+    let _ = std::io::stdout().write_all(&told);
+    // A running server prints its addresses and then closes its output. Without any output it has failed.
+    if told.is_empty() { server.wait().map_err(failed).map(|_| false) } else { Ok(true) }
+}
+
+/// Informs the system that the server runs: writes the pid file, which is removed on drop, and notifies the supervisor.
+pub(crate) struct Service {
+    pid_file: Option<PathBuf>,
+    supervisor: Option<OsString>,
+}
+
+impl Service {
+    /// Must be called when the server accepts clients and has printed its addresses.
+    pub(crate) fn begin(config: &Config) -> Service {
+        let name = config.text("pidfile");
+        let path = (!name.is_empty()).then(|| HostEnv.disk().absolute(Path::new(&name)));
+        let pid_file = path.filter(|path| {
+            let written = write_file_atomic(HostEnv.disk(), path, format!("{}\n", std::process::id()).as_bytes());
+            written.inspect_err(|error| tracing::warn!("cannot write the pidfile {name}: {error}")).is_ok()
+        });
+        let service = Service { pid_file, supervisor: supervisor(config) };
+        service.tell("READY=1\nSTATUS=Ready to accept connections\n");
+        if is_in_background() {
+            leave_terminal();
+        }
+        service
+    }
+
+    /// Notifies the supervisor that the server is stopping.
+    pub(crate) fn stopping(&self) {
+        self.tell("STOPPING=1\n");
+    }
+
+    fn tell(&self, text: &str) {
+        let Some(name) = &self.supervisor else { return };
+        if let Err(error) = send(name, text) {
+            tracing::warn!("cannot tell the supervisor at {}: {error}", name.display());
+        }
+    }
+}
+
+impl Drop for Service {
+    fn drop(&mut self) {
+        if let Some(path) = &self.pid_file {
+            // Ignore the result: the file may be gone already.
+            let _ = HostEnv.disk().remove(path);
+        }
+    }
+}
+
+/// Sends a message to the socket `name`. A leading `@` marks an abstract socket, which has no file.
+fn send(name: &OsStr, text: &str) -> std::io::Result<usize> {
+    use std::os::unix::net::{SocketAddr, UnixDatagram};
+    let address = match name.as_encoded_bytes().strip_prefix(b"@") {
+        #[cfg(target_os = "linux")]
+        Some(hidden) => <SocketAddr as std::os::linux::net::SocketAddrExt>::from_abstract_name(hidden)?,
+        _ => SocketAddr::from_pathname(name)?,
+    };
+    UnixDatagram::unbound()?.send_to_addr(text.as_bytes(), &address)
+}
+
+/// Detaches the process from its terminal, and closes its output for callers that wait for the end of it.
+fn leave_terminal() {
+    // Ignore failures: they mean that there is no terminal.
+    let _ = rustix::process::setsid();
+    if let Ok(nothing) = rustix::fs::open("/dev/null", OFlags::RDWR, Mode::empty()) {
+        let _ = rustix::stdio::dup2_stderr(&nothing);
+        let _ = rustix::stdio::dup2_stdout(&nothing);
+    }
+}

@@ -1,0 +1,116 @@
+//! [`Syslog`]: a copy of the log for the system's log daemon (`syslog-enabled`, `syslog-ident`, `syslog-facility`).
+//!
+//! Each line is a datagram to the daemon's socket, `<priority>ident[pid]: text`. The daemon adds the time.
+//!
+//! **Invariant:** logging never waits. While the daemon is stopped or overloaded, its lines are lost, and `logfile` has them.
+//!
+//! Source: RFC 3164, section 4.1.
+
+use std::io;
+use std::os::unix::net::UnixDatagram;
+use std::path::{Path, PathBuf};
+
+use tracing::{Level, Metadata};
+use tracing_subscriber::fmt::MakeWriter;
+
+use crate::server::config::Config;
+
+/// The socket of the log daemon.
+const DAEMON: &str = "/dev/log";
+/// The numbers of the facilities `user` and `local0`.
+const USER: u8 = 1;
+const LOCAL0: u8 = 16;
+/// The severity of a line without a level: informational.
+const INFORMATIONAL: u8 = 6;
+
+/// Sends lines to the log daemon.
+pub(super) struct Syslog {
+    socket: UnixDatagram,
+    daemon: PathBuf,
+    facility: u8,
+    ident: String,
+}
+
+impl Syslog {
+    /// Returns the writer that the settings ask for, if `syslog-enabled` is on.
+    ///
+    /// # Errors
+    /// The system has no sockets left.
+    pub(super) fn of(config: &Config) -> Result<Option<Syslog>, String> {
+        if !config.text("syslog-enabled").eq_ignore_ascii_case("yes") {
+            return Ok(None);
+        }
+        let syslog = Syslog::to(Path::new(DAEMON), &config.text("syslog-ident"), &config.text("syslog-facility"));
+        syslog.map(Some).map_err(|error| format!("cannot write to the system's log: {error}; see syslog-enabled"))
+    }
+
+    fn to(daemon: &Path, ident: &str, facility: &str) -> io::Result<Syslog> {
+        let number = facility.to_ascii_lowercase().strip_prefix("local").and_then(|number| number.parse::<u8>().ok());
+        let facility = number.map_or(USER, |number| LOCAL0 + number);
+        let socket = UnixDatagram::unbound()?;
+        socket.set_nonblocking(true)?;
+        Ok(Syslog { socket, daemon: daemon.to_owned(), facility, ident: format!("{ident}[{}]", std::process::id()) })
+    }
+}
+
+/// Writes one line.
+pub(super) struct Line<'s> {
+    syslog: &'s Syslog,
+    severity: u8,
+}
+
+impl io::Write for Line<'_> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let Syslog { socket, daemon, facility, ident } = self.syslog;
+        let mut datagram = format!("<{}>{ident}: ", facility * 8 + self.severity).into_bytes();
+        datagram.extend_from_slice(line.trim_ascii());
+        // Ignore the result; see the module.
+        let _ = socket.send_to(&datagram, daemon);
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl<'s> MakeWriter<'s> for Syslog {
+    type Writer = Line<'s>;
+
+    fn make_writer(&'s self) -> Line<'s> {
+        Line { syslog: self, severity: INFORMATIONAL }
+    }
+
+    fn make_writer_for(&'s self, line: &Metadata<'_>) -> Line<'s> {
+        let severity = match *line.level() {
+            Level::ERROR => 3,
+            Level::WARN => 4,
+            Level::INFO => INFORMATIONAL,
+            _ => 7,
+        };
+        Line { syslog: self, severity }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn the_daemon_gets_priority_name_and_text() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let syslog = Syslog::to(&path, "redis", "local3").unwrap();
+        let line = |text: &str| syslog.make_writer().write_all(text.as_bytes()).unwrap();
+        line("nobody listens yet\n");
+        let daemon = UnixDatagram::bind(&path).unwrap();
+        line("ready\n");
+        let mut received = [0; 100];
+        let len = daemon.recv(&mut received).unwrap();
+        let expected = format!("<158>redis[{}]: ready", std::process::id());
+        assert_eq!(std::str::from_utf8(&received[..len]), Ok(&*expected));
+        assert_eq!(Syslog::to(&path, "redis", "user").unwrap().facility, USER);
+    }
+}

@@ -1,0 +1,456 @@
+//! [`Feeds`]: the replicas of this server, how far each has come, and the figures about them.
+//!
+//! The session of a replica registers a [`Feed`] and updates it. `WAIT`, `min-replicas-to-write`, `INFO` and `ROLE` read it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
+
+use tokio::sync::Notify;
+
+use crate::command::dump::SnapshotParts;
+use crate::env::{Env, Mono};
+use crate::log::LogOptions;
+use crate::replication::{DiskBacklog, ReplicationId};
+use crate::server::Server;
+use crate::server::clients::Client;
+use crate::server::clients::pubsub::ChannelKind;
+use crate::server::config::output_limits::OutputLimit;
+use crate::server::config::{Config, EngineKind};
+use crate::server::host::{HostEnv, Mutex};
+use crate::server::metrics::stats::Counter;
+use crate::server::storage::backend::keys;
+
+/// The properties that a replica has told with `REPLCONF`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct ReplicaOptions {
+    /// The port at which clients reach it.
+    pub(crate) port: u16,
+    /// The address at which clients reach it, if it differs from that of the connection.
+    pub(crate) address: String,
+    /// Whether it takes a snapshot whose length is unknown at first.
+    pub(crate) takes_eof: bool,
+    /// Whether it knows that the id of a stream may change.
+    pub(crate) knows_ids: bool,
+    /// Whether it has named a version of Valkey from 9 on, and so reads the snapshots of that server.
+    pub(crate) is_valkey: bool,
+    /// Whether it wants a snapshot without the stream behind it.
+    pub(crate) wants_snapshot_only: bool,
+    pub(crate) parts: SnapshotParts,
+}
+
+impl Default for ReplicaOptions {
+    fn default() -> Self {
+        ReplicaOptions {
+            port: 0,
+            address: String::new(),
+            takes_eof: false,
+            knows_ids: false,
+            is_valkey: false,
+            wants_snapshot_only: false,
+            parts: SnapshotParts { keys: true, functions: true },
+        }
+    }
+}
+
+/// The state of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub(super) enum FeedPhase {
+    /// Its snapshot is being prepared.
+    Waits,
+    Copies,
+    /// It follows the stream.
+    Online,
+}
+
+/// One replica.
+#[derive(Debug)]
+pub(super) struct Feed {
+    client: Arc<Client>,
+    port: u16,
+    address: String,
+    phase: AtomicU8,
+    /// The offset that it has acknowledged, and the one that survives a power loss there. Both are 0 until it has loaded its copy.
+    acked: AtomicU64,
+    synced: AtomicU64,
+    /// When it last sent something.
+    pub(super) heard: AtomicU64,
+    /// Whether it has acknowledged anything.
+    has_acked: AtomicBool,
+    /// The offset up to which the stream was sent to it.
+    pub(super) sent: AtomicU64,
+    lag: Mutex<Lag>,
+}
+
+/// How far a replica has fallen behind, for `client-output-buffer-limit`.
+#[derive(Debug, Default)]
+struct Lag {
+    /// The fewest bytes that have waited for it. They do not count: a replica may begin far behind, with bytes of the backlog.
+    least_bytes: Option<u64>,
+    /// For how many seconds the other bytes have exceeded the soft limit.
+    seconds: u64,
+}
+
+impl Lag {
+    /// Returns whether the replica has to be closed, now that `bytes` wait for it. Limits below `floor` count as that. Must be called once a
+    /// second.
+    fn exceeds(&mut self, bytes: u64, limit: OutputLimit, floor: u64) -> bool {
+        let grown = bytes - *self.least_bytes.insert(self.least_bytes.unwrap_or(bytes).min(bytes));
+        let is_over = |bytes_max: u64| bytes_max != 0 && grown > bytes_max.max(floor);
+        self.seconds = if is_over(limit.soft) { self.seconds + 1 } else { 0 };
+        is_over(limit.hard) || self.seconds > limit.seconds
+    }
+}
+
+/// The replicas of a server; see the module.
+#[derive(Default)]
+pub(crate) struct Feeds {
+    all: Mutex<BTreeMap<u64, Arc<Feed>>>,
+    /// Signalled when the stream has new bytes.
+    pub(super) news: Notify,
+    /// Signalled when a replica has acknowledged something.
+    acked: Notify,
+    /// When the last replica left; `None` while there is one.
+    idle_since: Mutex<Option<Mono>>,
+    /// Snapshots sent, and replicas that went on without one, or could not.
+    pub(crate) full: Counter,
+    pub(crate) partial: Counter,
+    pub(crate) refused: Counter,
+}
+
+impl Feed {
+    pub(super) fn phase(&self) -> FeedPhase {
+        match self.phase.load(Ordering::Relaxed) {
+            0 => FeedPhase::Waits,
+            1 => FeedPhase::Copies,
+            _ => FeedPhase::Online,
+        }
+    }
+
+    pub(super) fn set_phase(&self, phase: FeedPhase) {
+        self.phase.store(phase as u8, Ordering::Relaxed);
+    }
+
+    /// Returns the address of its connection, for messages.
+    pub(super) fn name(&self) -> &str {
+        &self.client.peer
+    }
+
+    /// Returns the address for clients.
+    fn address(&self) -> String {
+        match self.address.is_empty() {
+            false => self.address.clone(),
+            true => self.client.peer.rsplit_once(':').map_or("", |(host, _)| host).trim_matches(['[', ']']).to_owned(),
+        }
+    }
+
+    fn silent_seconds(&self, now: Mono) -> u64 {
+        now.since(Mono(self.heard.load(Ordering::Relaxed))).as_secs()
+    }
+}
+
+/// Keeps a replica registered.
+pub(super) struct FeedRegistration<'f> {
+    feeds: &'f Feeds,
+    pub(super) feed: Arc<Feed>,
+}
+
+impl Drop for FeedRegistration<'_> {
+    fn drop(&mut self) {
+        let mut all = self.feeds.all.lock();
+        all.remove(&self.feed.client.id);
+        drop(all);
+        self.feeds.acked.notify_waiters();
+    }
+}
+
+impl Feeds {
+    /// Registers a replica.
+    pub(super) fn add(&self, client: Arc<Client>, options: &ReplicaOptions) -> FeedRegistration<'_> {
+        let feed = Arc::new(Feed {
+            port: options.port,
+            address: options.address.clone(),
+            phase: AtomicU8::new(FeedPhase::Waits as u8),
+            acked: AtomicU64::new(0),
+            synced: AtomicU64::new(0),
+            heard: AtomicU64::new(HostEnv.now().0),
+            has_acked: AtomicBool::new(false),
+            sent: AtomicU64::new(0),
+            lag: Mutex::default(),
+            client,
+        });
+        let mut all = self.all.lock();
+        all.insert(feed.client.id, feed.clone());
+        drop(all);
+        FeedRegistration { feeds: self, feed }
+    }
+
+    /// Returns since when there has been no replica, as far as earlier calls have seen. Must be called once a second.
+    fn idle_since(&self, now: Mono) -> Option<Mono> {
+        let is_idle = self.is_empty();
+        let mut since = self.idle_since.lock();
+        *since = is_idle.then(|| since.unwrap_or(now));
+        *since
+    }
+
+    /// Returns whether no replica is connected, not even one that copies.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.all.lock().is_empty()
+    }
+
+    fn online(&self) -> Vec<Arc<Feed>> {
+        self.all.lock().values().filter(|feed| feed.phase() == FeedPhase::Online).cloned().collect()
+    }
+
+    /// Records that a replica follows the stream. Its acknowledgements count from now on, the earlier ones too.
+    pub(super) fn note_online(&self, feed: &Feed) {
+        feed.set_phase(FeedPhase::Online);
+        self.acked.notify_waiters();
+    }
+
+    /// Records an acknowledgement.
+    pub(super) fn note_acked(&self, feed: &Feed, acked: u64, synced: Option<u64>) {
+        feed.acked.fetch_max(acked, Ordering::Relaxed);
+        feed.synced.fetch_max(synced.unwrap_or(0), Ordering::Relaxed);
+        feed.has_acked.store(true, Ordering::Release);
+        self.acked.notify_waiters();
+    }
+
+    /// Completes once the replica has acknowledged something.
+    pub(super) async fn first_ack(&self, feed: &Feed) {
+        loop {
+            let acked = self.acked.notified();
+            tokio::pin!(acked);
+            acked.as_mut().enable();
+            if feed.has_acked.load(Ordering::Acquire) {
+                return;
+            }
+            acked.await;
+        }
+    }
+
+    /// Counts the replicas that have acknowledged `offset`, or have it on disk if `synced` is set. Offset 0 stands for the data from before
+    /// the stream, which a replica has once it has loaded its copy.
+    pub(crate) fn count(&self, offset: u64, synced: bool) -> usize {
+        let reached = |feed: &&Arc<Feed>| {
+            let counter = if synced { &feed.synced } else { &feed.acked };
+            counter.load(Ordering::Relaxed) >= offset.max(1)
+        };
+        self.online().iter().filter(reached).count()
+    }
+
+    /// Completes once `wanted` replicas have acknowledged `offset`.
+    pub(crate) async fn reached(&self, offset: u64, synced: bool, wanted: usize) {
+        loop {
+            let acked = self.acked.notified();
+            tokio::pin!(acked);
+            acked.as_mut().enable();
+            if self.count(offset, synced) >= wanted {
+                return;
+            }
+            acked.await;
+        }
+    }
+
+    /// Returns address, port and acknowledged offset of each replica that follows the stream.
+    pub(crate) fn positions(&self) -> Vec<(String, u16, u64)> {
+        let position = |feed: &Arc<Feed>| (feed.address(), feed.port, feed.acked.load(Ordering::Relaxed));
+        self.online().iter().map(position).collect()
+    }
+
+    /// Counts the replicas, copying ones included, that have not acknowledged `offset` yet.
+    pub(super) fn lagging(&self, offset: u64) -> usize {
+        self.all.lock().values().filter(|feed| feed.acked.load(Ordering::Relaxed) < offset).count()
+    }
+
+    /// Returns how many replicas have sent an acknowledgement within the last `lag_seconds_max`.
+    fn count_good(&self, now: Mono, lag_seconds_max: u64) -> u64 {
+        self.online().iter().filter(|feed| feed.silent_seconds(now) <= lag_seconds_max).count() as u64
+    }
+}
+
+impl Server {
+    /// Applies changed settings to the stream.
+    pub(crate) fn adopt_for_replicas(&self, config: &Config, syncs_always: bool) {
+        let stream = self.backend.databases().stream();
+        stream.set_limits(config.number("repl-backlog-size"), config.output_limits().of_replicas().hard);
+        stream.set_shows_synced(syncs_always);
+        self.judge_replicas(config);
+    }
+
+    /// Refuses writes while fewer replicas than `min-replicas-to-write` follow closely.
+    fn judge_replicas(&self, config: &Config) {
+        let (wanted, lag_max) = (config.number("min-replicas-to-write"), config.number("min-replicas-max-lag"));
+        let lacks = wanted > 0 && lag_max > 0 && self.feeds.count_good(self.env.now(), lag_max) < wanted;
+        self.backend.databases().set_lacks_replicas(lacks && self.cluster.is_none());
+    }
+
+    /// Closes the replicas that have fallen too far behind. They go on from the backlog if it reaches back that far.
+    fn close_lagging_replicas(&self, config: &Config) {
+        let (limit, floor) = (config.output_limits().of_replicas(), config.number("repl-backlog-size"));
+        let written = self.backend.databases().stream().written();
+        for feed in self.feeds.online() {
+            let waiting = written.saturating_sub(feed.sent.load(Ordering::Relaxed));
+            if feed.lag.lock().exceeds(waiting, limit, floor) {
+                feed.client.give_up();
+            }
+        }
+    }
+
+    /// Connects the stream with the sessions of replicas, and with its backlog on disk. Must be called before the stream begins.
+    ///
+    /// # Errors
+    /// The key file cannot be read.
+    pub(crate) fn prepare_stream(self: &Arc<Self>) -> Result<(), String> {
+        let (databases, server, config) = (self.backend.databases(), Arc::downgrade(self), self.config());
+        if config.logs_writes() && self.cluster.is_none() {
+            // Servers with their data in memory may share a directory, and each holds the lock of its append-only file.
+            let dir = config.data_dir.join(match config.engine {
+                EngineKind::Aidb => "replication/backlog".to_owned(),
+                EngineKind::Memory => format!("replication/backlog-{}", config.text("appenddirname")),
+            });
+            let options = LogOptions { keys: keys(&self.env, &config.key_file)?, ..LogOptions::default() };
+            let server = server.clone();
+            databases.stream().keep_on_disk(move || {
+                let bytes_max = server.upgrade().map_or(0, |server| server.config().number("repl-backlog-disk-size"));
+                DiskBacklog::open(HostEnv, &dir, bytes_max, options.clone())
+            });
+        }
+        databases.stream().on_news(move || {
+            if let Some(server) = server.upgrade() {
+                server.feeds.news.notify_waiters();
+            }
+        });
+        Ok(())
+    }
+
+    /// Goes on with the stream that the data belongs to, if there is one, so that replicas need no new copy.
+    ///
+    /// # Errors
+    /// The storage fails.
+    pub(crate) fn lead_at_start(&self) -> Result<(), String> {
+        let databases = self.backend.databases();
+        if self.cluster.is_none()
+            && !databases.follows()
+            && databases.has_stream().map_err(|error| error.to_string())?
+        {
+            databases.lead(self.new_stream_id()).map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn new_stream_id(&self) -> ReplicationId {
+        ReplicationId::random(|| self.env.rand_u64())
+    }
+
+    /// Sends a `PING` to replicas when it is due, and ends the stream long after the last one has left. Must be called once a second.
+    pub(crate) fn look_at_replicas(&self, second: u64) {
+        let databases = self.backend.databases();
+        let config = self.config();
+        self.judge_replicas(&config);
+        self.close_lagging_replicas(&config);
+        databases.stream().resize_disk(config.number("repl-backlog-disk-size"));
+        databases.stream().trim_disk();
+        if !databases.stream().is_on() || databases.follows() {
+            return;
+        }
+        let ttl = config.number("repl-backlog-ttl");
+        let done = match self.feeds.idle_since(self.env.now()) {
+            Some(since) if ttl > 0 && self.env.now().since(since).as_secs() >= ttl => databases.end_stream(),
+            Some(_) => Ok(()),
+            None if second.is_multiple_of(config.number("repl-ping-replica-period").max(1)) => {
+                databases.tell(&["PING"])
+            }
+            None => Ok(()),
+        };
+        if let Err(error) = done {
+            self.write_failed(&error);
+        }
+    }
+
+    /// Passes a message to the subscribers of replicas.
+    pub(crate) fn publish_to_replicas(&self, kind: ChannelKind, channel: &[u8], text: &[u8]) {
+        let command: &[u8] = if kind == ChannelKind::Shard { b"SPUBLISH" } else { b"PUBLISH" };
+        if let Err(error) = self.backend.databases().tell(&[command, channel, text]) {
+            self.write_failed(&error);
+        }
+        self.sync_for_replicas();
+    }
+
+    /// Requests a sync if replicas wait for one. Under `appendfsync always` only the writes of clients sync by themselves, and `PING`,
+    /// messages and expiries would stay behind.
+    pub(crate) fn sync_for_replicas(&self) {
+        if self.env.planted("server_stream_unsynced") {
+            return;
+        }
+        if self.syncs_always() && self.backend.databases().stream().awaits_sync() {
+            self.syncer.tick();
+        }
+    }
+
+    /// Writes the fields of `INFO replication` about replicas.
+    pub(crate) fn tell_of_replicas(&self, field: &mut dyn FnMut(&str, String)) {
+        let (now, config) = (self.env.now(), self.config());
+        let feeds: Vec<Arc<Feed>> = self.feeds.all.lock().values().cloned().collect();
+        field("connected_slaves", feeds.len().to_string());
+        if config.number("min-replicas-to-write") > 0 {
+            let good = self.feeds.count_good(now, config.number("min-replicas-max-lag"));
+            field("min_slaves_good_slaves", good.to_string());
+        }
+        for (number, feed) in feeds.iter().enumerate() {
+            let state = match feed.phase() {
+                FeedPhase::Waits => "wait_bgsave",
+                FeedPhase::Copies => "send_bulk",
+                FeedPhase::Online => "online",
+            };
+            let lag = if feed.phase() == FeedPhase::Online { feed.silent_seconds(now) } else { 0 };
+            let (address, port, acked) = (feed.address(), feed.port, feed.acked.load(Ordering::Relaxed));
+            let text = format!("ip={address},port={port},state={state},offset={acked},lag={lag}");
+            field(&format!("slave{number}"), text);
+        }
+        field("master_failover_state", self.failover.word().to_owned());
+        let databases = self.backend.databases();
+        let stream = databases.stream();
+        if !stream.is_on() {
+            let followed = databases.stream_state().ok().flatten();
+            let offset = if followed.is_some() { self.replication.applied() } else { 0 };
+            field("master_replid", followed.map_or(self.run_id().to_owned(), |(_, history)| history.id.to_string()));
+            field("master_replid2", "0".repeat(40));
+            field("master_repl_offset", offset.to_string());
+            field("second_repl_offset", "-1".to_owned());
+            field("repl_backlog_active", "0".to_owned());
+            field("repl_backlog_size", config.text("repl-backlog-size"));
+            field("repl_backlog_first_byte_offset", "0".to_owned());
+            field("repl_backlog_histlen", "0".to_owned());
+            return;
+        }
+        let report = stream.report();
+        let former = report.history.former.first();
+        field("master_replid", report.history.id.to_string());
+        field("master_replid2", former.map_or("0".repeat(40), |former| former.id.to_string()));
+        field("master_repl_offset", report.position.offset.to_string());
+        field("second_repl_offset", former.map_or("-1".to_owned(), |former| (former.end + 1).to_string()));
+        field("repl_backlog_active", "1".to_owned());
+        field("repl_backlog_size", config.text("repl-backlog-size"));
+        field("repl_backlog_first_byte_offset", (report.backlog_start + 1).to_string());
+        field("repl_backlog_histlen", (report.position.offset - report.backlog_start).to_string());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_bytes_that_pile_up_count_towards_the_limits() {
+        let limit = OutputLimit { hard: 100, soft: 10, seconds: 2 };
+        let closed_at = |waiting: &[u64], floor| {
+            let mut lag = Lag::default();
+            waiting.iter().position(|bytes| lag.exceeds(*bytes, limit, floor))
+        };
+        assert_eq!(closed_at(&[900, 800, 700, 600, 0, 101], 0), Some(5));
+        assert_eq!(closed_at(&[0, 50, 50, 5, 50, 50, 50], 0), Some(6));
+        assert_eq!(closed_at(&[0, 500, 500, 500, 501], 500), Some(4));
+    }
+}

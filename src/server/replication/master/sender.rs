@@ -1,0 +1,316 @@
+//! A session that has become the feed of a replica: it sends a snapshot if necessary, then the stream.
+//!
+//! ```text
+//! PSYNC <known id> <next offset>    +CONTINUE [<id>]             the stream goes on
+//! PSYNC ? -1                        +FULLRESYNC <id> <offset>    then a snapshot of exactly this offset, then the stream
+//! SYNC                              a snapshot, then the stream
+//! ```
+//!
+//! The snapshot goes out as it is read from a frozen view of the data. No file is written, and no other replica waits for it. A replica that
+//! has to know the length first (without `capa eof`) gets it from a first pass over the same view. A snapshot alone, as for
+//! `redis-cli --rdb`, begins no stream.
+//!
+//! A copy ends early when the backlog no longer has the bytes behind it, or when the disk becomes full: its view keeps old data on the disk.
+//!
+//! One task receives acknowledgements and sends at the same time. A replica without `capa eof` gets the stream at once. Others look for the
+//! mark behind the snapshot in their last read, so the stream waits for their first acknowledgement.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::sync::mpsc;
+
+use super::replicas::{Feed, FeedPhase, ReplicaOptions};
+use crate::base::{Error, Result};
+use crate::command::db::{DatabaseSnapshot, ReplicaCopy};
+use crate::command::dump;
+use crate::command::number::parse_integer;
+use crate::env::{Env, Mono};
+use crate::replication::{Reader, ReplicationId, StreamPosition};
+use crate::resp::{Limits, Parser};
+use crate::server::Server;
+use crate::server::auth::Principal;
+use crate::server::clients::{Client, call};
+use crate::server::commands::SessionState;
+use crate::server::host::{Host, HostEnv, Runtime, sleep, timeout, unblock};
+
+/// The most bytes of the stream in one write.
+const WRITE_BYTES_MAX: usize = 256 << 10;
+const READ_BYTES: usize = 4 << 10;
+/// Pieces of a snapshot that wait for the connection.
+const PIECES_MAX: usize = 4;
+/// The interval of signs of life while a snapshot is prepared, and of looks at the clock.
+const BEAT: Duration = Duration::from_secs(1);
+
+/// The request that makes a session a feed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct FeedRequest {
+    /// The stream that the replica has a part of, and the offset of its data.
+    pub(crate) known: Option<(ReplicationId, u64)>,
+    /// Whether it was `SYNC`, whose reply begins with the snapshot.
+    pub(crate) is_sync: bool,
+}
+
+/// Serves a replica until either side closes the connection. `input` has bytes that were read already.
+pub(crate) async fn serve<IO: AsyncRead + AsyncWrite>(
+    server: &Arc<Server>,
+    state: &SessionState,
+    request: FeedRequest,
+    input: Vec<u8>,
+    (reader, writer): (&mut ReadHalf<IO>, &mut WriteHalf<IO>),
+) {
+    let (client, options) = (&*state.client, &state.replica);
+    let registration = server.feeds.add(state.client.clone(), options);
+    let feed = &registration.feed;
+    client.notes(|notes| notes.is_replica = true);
+    let mut sender = Sender { server, client, feed, options, writer };
+    let why = tokio::select! {
+        biased;
+        ended = dismissal(client, &state.principal, request) => match ended {
+            Some(why) => why.to_owned(),
+            None => return,
+        },
+        ended = receive(server, feed, reader, input) => ended,
+        ended = sender.run(request) => match ended {
+            Ok(()) => return,
+            Err(why) => why,
+        },
+    };
+    tracing::info!("replica {} is disconnected: {why}", client.peer);
+}
+
+/// Completes when another session ends this one, or with the reason when its user has lost the right to copy.
+async fn dismissal(client: &Client, principal: &Principal, request: FeedRequest) -> Option<&'static str> {
+    let command: &[&[u8]] = if request.is_sync { &[b"sync"] } else { &[b"psync", b"?", b"-1"] };
+    while client.called(call::KILL | call::DRAIN) == 0 {
+        client.withdraw(call::ACCESS);
+        if !principal.may_still(command) {
+            return Some("its user was deleted, or may no longer copy the data");
+        }
+        client.calls(call::KILL | call::DRAIN | call::ACCESS).await;
+    }
+    None
+}
+
+/// Receives acknowledgements until the replica closes the connection; returns the reason.
+async fn receive<IO: AsyncRead>(server: &Server, feed: &Feed, reader: &mut ReadHalf<IO>, mut input: Vec<u8>) -> String {
+    let mut parser = Parser::new(Limits::default());
+    loop {
+        let parsed = parser.parse(&mut input, usize::MAX, usize::MAX);
+        for number in 0..parser.len() {
+            let args: Vec<&[u8]> = parser.request(number, &input).iter().collect();
+            if let [name, options @ ..] = &args[..]
+                && name.eq_ignore_ascii_case(b"replconf")
+            {
+                acknowledge(server, feed, options);
+            }
+        }
+        let consumed = parser.consume();
+        input.drain(..consumed);
+        if let Err((_, error)) = parsed {
+            return error.to_string();
+        }
+        input.reserve(READ_BYTES);
+        match reader.read_buf(&mut input).await {
+            Ok(read) if read > 0 => feed.heard.store(server.env.now().0, Ordering::Relaxed),
+            Ok(_) => return "it has closed the connection".to_owned(),
+            Err(error) => return error.to_string(),
+        }
+    }
+}
+
+/// Reads `ACK <offset> [FACK <offset>]`.
+fn acknowledge(server: &Server, feed: &Feed, options: &[&[u8]]) {
+    let offset = |name: &str| {
+        let pair = options.chunks_exact(2).find(|pair| pair[0].eq_ignore_ascii_case(name.as_bytes()))?;
+        u64::try_from(parse_integer(pair[1])?).ok()
+    };
+    if let Some(acked) = offset("ack") {
+        server.feeds.note_acked(feed, acked, offset("fack"));
+    }
+}
+
+/// Runs work that waits for the storage.
+async fn on_thread<R: Send + 'static>(work: impl FnOnce() -> Result<R> + Send + 'static) -> Result<R, String> {
+    let done = unblock("feed", work).await;
+    done.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+}
+
+/// Sends to a replica.
+struct Sender<'s, IO> {
+    server: &'s Arc<Server>,
+    client: &'s Client,
+    feed: &'s Feed,
+    options: &'s ReplicaOptions,
+    writer: &'s mut WriteHalf<IO>,
+}
+
+impl<IO: AsyncWrite> Sender<'_, IO> {
+    /// Sends until the stream ends for this replica.
+    async fn run(&mut self, request: FeedRequest) -> Result<(), String> {
+        let (databases, id) = (self.server.backend.databases().clone(), self.server.new_stream_id());
+        if self.options.wants_snapshot_only && !databases.stream().is_on() {
+            let moment = on_thread(move || databases.freeze(0)).await?;
+            return self.send_snapshot(request, moment, (id, StreamPosition::default()), None).await;
+        }
+        let leading = databases.clone();
+        on_thread(move || leading.lead(id)).await?;
+        let resumed = request.known.and_then(|(id, offset)| databases.stream().resume(id, offset));
+        let feeds = &self.server.feeds;
+        let reader = match resumed {
+            Some((id, reader)) => {
+                feeds.partial.add(1);
+                let id = if self.options.knows_ids { format!(" {id}") } else { String::new() };
+                self.send(format!("+CONTINUE{id}\r\n").as_bytes()).await?;
+                tracing::info!("replica {} goes on at offset {}", self.feed.name(), reader.offset());
+                // Its request has named this offset. A copy, by contrast, counts only once the replica has loaded it and says so.
+                feeds.note_acked(self.feed, reader.offset(), None);
+                reader
+            }
+            None => {
+                feeds.refused.add(u64::from(request.known.is_some()));
+                let Some(reader) = self.copy(request).await? else { return Ok(()) };
+                reader
+            }
+        };
+        self.feed.sent.store(reader.offset(), Ordering::Relaxed);
+        feeds.note_online(self.feed);
+        self.follow(reader).await
+    }
+
+    /// Sends bytes. The replica has to take some of them within `repl-timeout`.
+    async fn send(&mut self, mut bytes: &[u8]) -> Result<(), String> {
+        let silence_max = Duration::from_secs(self.server.config().number("repl-timeout"));
+        while !bytes.is_empty() {
+            let written = timeout(silence_max, self.writer.write(bytes)).await.map_err(|_| "it reads nothing")?;
+            match written.map_err(|error| error.to_string())? {
+                0 => return Err("it has closed the connection".to_owned()),
+                written => bytes = &bytes[written..],
+            }
+        }
+        let flushed = timeout(silence_max, self.writer.flush()).await.map_err(|_| "it reads nothing")?;
+        flushed.map_err(|error| error.to_string())
+    }
+
+    /// Sends a snapshot. Returns the reader of the stream behind it, if the replica wants that.
+    async fn copy(&mut self, request: FeedRequest) -> Result<Option<Reader<HostEnv>>, String> {
+        let databases = self.server.backend.databases().clone();
+        let ReplicaCopy { moment, id, position, reader } = on_thread(move || databases.copy_for_replica()).await?;
+        let reader = (!self.options.wants_snapshot_only).then_some(reader);
+        self.send_snapshot(request, moment, (id, position), reader.as_ref()).await?;
+        if reader.is_some() && self.options.takes_eof {
+            // It sends empty lines while it loads the snapshot.
+            while timeout(BEAT, self.server.feeds.first_ack(self.feed)).await.is_err() {
+                self.check_silence()?;
+            }
+        }
+        Ok(reader)
+    }
+
+    /// Sends the data at a position of a stream. `reader` has the bytes behind it.
+    async fn send_snapshot(
+        &mut self,
+        request: FeedRequest,
+        moment: DatabaseSnapshot,
+        (id, position): (ReplicationId, StreamPosition),
+        reader: Option<&Reader<HostEnv>>,
+    ) -> Result<(), String> {
+        let (server, began) = (self.server.clone(), self.server.env.now());
+        server.feeds.full.add(1);
+        let was_refusing = server.refuses_writes.load(Ordering::Relaxed);
+        if !request.is_sync {
+            self.send(format!("+FULLRESYNC {id} {}\r\n", position.offset).as_bytes()).await?;
+        }
+        let (moment, parts, created) = (Arc::new(moment), self.options.parts, server.env.wall().millis() / 1000);
+        let is_valkey = self.options.is_valkey;
+        let write =
+            move |sink| dump::save_for_replica_as::<HostEnv>(&moment, parts, is_valkey, (id, position), created, sink);
+        let mark = server.new_stream_id().to_string();
+        if self.options.takes_eof {
+            self.send(format!("$EOF:{mark}\r\n").as_bytes()).await?;
+        } else {
+            let measure = write.clone();
+            let length = on_thread(move || measure(Box::new(|_: &[u8]| Ok(()))));
+            let length = self.await_alive(length).await?;
+            self.send(format!("${length}\r\n").as_bytes()).await?;
+        }
+        self.feed.set_phase(FeedPhase::Copies);
+        let (pieces, mut received) = mpsc::channel::<Vec<u8>>(PIECES_MAX);
+        let runtime = Host::current();
+        let sink = move |bytes: &[u8]| runtime.block_on(pieces.send(bytes.to_vec())).map_err(|_| Error::closed());
+        let written = unblock("snapshot", move || write(Box::new(sink)));
+        while let Some(piece) = received.recv().await {
+            if reader.is_some_and(Reader::is_cut_off) {
+                return Err("the backlog cannot keep the writes during its copy; see repl-backlog-disk-size and client-output-buffer-limit".to_owned());
+            }
+            if !was_refusing && server.refuses_writes.load(Ordering::Relaxed) {
+                return Err("its copy keeps old data on the disk, which has begun to refuse writes".to_owned());
+            }
+            self.send(&piece).await?;
+        }
+        let bytes = written.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        if self.options.takes_eof {
+            self.send(mark.as_bytes()).await?;
+        }
+        let seconds = server.env.now().since(began).as_secs_f64();
+        tracing::info!(
+            "replica {} has a copy: {bytes} bytes in {seconds:.1} s, at offset {}",
+            self.feed.name(),
+            position.offset
+        );
+        Ok(())
+    }
+
+    /// Waits for `work`, and sends an empty line each second meanwhile.
+    async fn await_alive<R>(&mut self, work: impl Future<Output = Result<R, String>>) -> Result<R, String> {
+        tokio::pin!(work);
+        loop {
+            tokio::select! {
+                biased;
+                done = &mut work => return done,
+                () = sleep(BEAT) => {}
+            }
+            self.send(b"\n").await?;
+        }
+    }
+
+    /// Sends the stream as it grows.
+    async fn follow(&mut self, mut reader: Reader<HostEnv>) -> Result<(), String> {
+        let server = self.server.clone();
+        let mut bytes = Vec::new();
+        loop {
+            let news = server.feeds.news.notified();
+            tokio::pin!(news);
+            news.as_mut().enable();
+            bytes.clear();
+            let has_news = reader.read(&mut bytes, WRITE_BYTES_MAX);
+            if has_news.map_err(|_| "the stream has changed, or it lags too far behind; it has to ask again")? {
+                while self.client.called(call::ACCESS) != 0 {
+                    // These bytes may be younger than a change of its rights, so those are checked first.
+                    Host::yield_now().await;
+                }
+                self.send(&bytes).await?;
+                self.feed.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+                server.stats.output_bytes.add(bytes.len() as u64);
+                continue;
+            }
+            tokio::select! {
+                biased;
+                () = news => {}
+                () = sleep(BEAT) => {}
+            }
+            self.check_silence()?;
+        }
+    }
+
+    /// Fails if the replica has sent nothing for `repl-timeout`.
+    fn check_silence(&self) -> Result<(), String> {
+        let silence = self.server.env.now().since(Mono(self.feed.heard.load(Ordering::Relaxed))).as_secs();
+        if silence > self.server.config().number("repl-timeout") {
+            return Err(format!("it has been silent for {silence} s"));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,71 @@
+//! The wait of a shutdown for replicas: each gets all data first, for at most `shutdown-timeout`. `SHUTDOWN ABORT` ends the wait.
+//!
+//! Writers are suspended meanwhile, so that the replicas can catch up and no client gets a reply to a write that they lack.
+
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Duration;
+
+use crate::env::Env;
+use crate::server::Server;
+use crate::server::clients::pause::Whom;
+
+const NONE: u8 = 0;
+const WAITS: u8 = 1;
+const ABORTED: u8 = 2;
+/// The pause between two looks at the acknowledgements.
+const PAUSE: Duration = Duration::from_millis(5);
+
+/// The state of a shutdown that waits for replicas.
+#[derive(Debug, Default)]
+pub(crate) struct PendingShutdown(AtomicU8);
+
+impl PendingShutdown {
+    /// Ends the wait, and with it the shutdown. Returns false if none waits.
+    pub(crate) fn abort(&self) -> bool {
+        self.0.compare_exchange(WAITS, ABORTED, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    }
+}
+
+impl Server {
+    /// Returns whether a shutdown has to wait for a replica.
+    pub(crate) fn has_lagging_replicas(&self) -> bool {
+        let databases = self.backend.databases();
+        databases.stream().is_on() && !databases.follows() && !self.feeds.is_empty()
+    }
+
+    /// Waits until every replica has all data. Blocks.
+    ///
+    /// # Errors
+    /// `SHUTDOWN ABORT` has ended the wait. The error is the text of the reply.
+    pub(crate) fn await_replicas(&self) -> Result<(), String> {
+        let (databases, pending) = (self.backend.databases(), &self.pending_shutdown.0);
+        let seconds = self.config().number("shutdown-timeout");
+        if seconds == 0 || !self.has_lagging_replicas() {
+            return Ok(());
+        }
+        let until = self.env.now().after(Duration::from_secs(seconds));
+        self.pause.begin(&self.env, Whom::Writers, until);
+        pending.store(WAITS, Ordering::Release);
+        // Ignore the result: without the question the replicas acknowledge within a second.
+        let _ = databases.tell(&["REPLCONF", "GETACK", "*"]);
+        while pending.load(Ordering::Acquire) == WAITS {
+            let lagging = self.feeds.lagging(databases.stream().written());
+            if lagging == 0 {
+                break;
+            }
+            if self.env.now() >= until {
+                tracing::warn!("{lagging} replicas lack the last writes after {seconds} s; see shutdown-timeout");
+                break;
+            }
+            self.env.sleep(PAUSE);
+        }
+        if pending.swap(NONE, Ordering::AcqRel) == ABORTED {
+            self.pause.end();
+            tracing::info!("the shutdown is aborted");
+            return Err("ERR Errors trying to SHUTDOWN. Check logs.".to_owned());
+        }
+        // Writes that wait now are refused, since replicas would not get them.
+        databases.refuse_writes(true);
+        Ok(())
+    }
+}

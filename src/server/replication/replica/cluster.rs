@@ -1,0 +1,182 @@
+//! A cluster that follows a master: each node fills the groups of slots that it leads.
+//!
+//! ```text
+//! REPLICAOF at any node -> an order in the roster -> each leader writes it into its groups -> links for those groups
+//! ```
+//!
+//! A group keeps the order and its position in the stream with its data, so its next leader goes on from there. A node opens a further link
+//! when it gains groups, so that a copy for them does not stop the others. Links that have caught up are merged again.
+//!
+//! **Invariants**
+//! - One link at a time writes to a group: each link begins a new term of its databases.
+//! - A group never returns to an earlier order, also under a leader whose roster is behind.
+//!
+//! **Limits:** the clocks of the nodes number the orders. Of two that are given at the same moment, groups may obey different ones until the
+//! next.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::link::keep_link;
+use super::state::{Master, parse_master, tell_master};
+use super::status::{LinkMember, LinkState, LinkStatus};
+use crate::base::ErrorKind;
+use crate::env::{Env, Mono};
+use crate::server::Server;
+use crate::server::cluster::Cluster;
+use crate::server::host::{Task, sleep, unblock};
+
+/// The name of the order among the settings of the roster. Its value is the number, then host and port if there is a master.
+const SETTING: &str = "replicaof";
+/// The interval of the looks at the groups, while there is a master and without one.
+const LOOK: Duration = Duration::from_millis(10);
+const LOOK_IDLE: Duration = Duration::from_millis(50);
+/// Groups get a link once their number has been the same for so long. Elections of several groups end one after the other.
+const SETTLE: Duration = Duration::from_millis(100);
+/// Links are merged while none has more bytes to apply. The backlog of the master has to reach back so far.
+const MERGE_BYTES_MAX: u64 = 64 << 10;
+
+/// A link of this node, which ends when it is dropped.
+struct RunningLink {
+    status: Arc<LinkStatus>,
+    task: Task,
+}
+
+impl Drop for RunningLink {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// The links of this node.
+#[derive(Default)]
+struct GroupLinks {
+    links: Vec<RunningLink>,
+    /// The groups that wait for a link, and since when.
+    waiting: (Vec<LinkMember>, Mono),
+}
+
+/// Keeps links for the groups that this node leads, until the server stops.
+pub(super) async fn run(server: Arc<Server>, cluster: Arc<Cluster>) {
+    let mut links = GroupLinks::default();
+    loop {
+        let (number, master) = server.replication.current();
+        let pause = if master.is_some() { LOOK } else { LOOK_IDLE };
+        if number > 0 {
+            let (server, cluster) = (server.clone(), cluster.clone());
+            let look = move || {
+                links.look(&server, &cluster, number, master);
+                links
+            };
+            let Ok(looked) = unblock("follow", look).await else { return };
+            links = looked;
+        }
+        tokio::select! {
+            biased;
+            () = server.stopping() => return,
+            () = server.replication.term_over(number) => {}
+            () = sleep(pause) => {}
+        }
+    }
+}
+
+impl GroupLinks {
+    /// Brings the links in line with order `number` and with the groups that this node leads.
+    fn look(&mut self, server: &Arc<Server>, cluster: &Cluster, number: u64, master: Option<Master>) {
+        let (obeying, are_all) = server.obey(cluster, number, master.as_ref());
+        let Some(master) = master else { return self.links.clear() };
+        let now = server.env.now();
+        self.links.retain(|link| {
+            let members = link.status.members.lock().clone();
+            let is_over = |member: &&LinkMember| server.backend.groups()[member.group].term() != member.term;
+            let over: Vec<&LinkMember> = members.iter().filter(is_over).collect();
+            let mut members = link.status.members.lock();
+            members.retain(|member| !over.contains(&member));
+            !members.is_empty()
+        });
+        let is_close = |link: &RunningLink| {
+            let [received, applied] =
+                [&link.status.received, &link.status.applied].map(|at| at.load(Ordering::Relaxed));
+            link.status.state() == LinkState::Up && received.saturating_sub(applied) <= MERGE_BYTES_MAX
+        };
+        let merges = self.links.len() > 1 && self.links.iter().all(is_close);
+        if merges {
+            self.links.clear();
+        }
+        let is_filled = |member: &LinkMember| self.links.iter().any(|link| link.status.members.lock().contains(member));
+        let waiting: Vec<LinkMember> = obeying.into_iter().filter(|member| !is_filled(member)).collect();
+        if waiting != self.waiting.0 {
+            self.waiting = (waiting, now);
+        }
+        if !self.waiting.0.is_empty() && (merges || now.since(self.waiting.1) >= SETTLE) {
+            let members = std::mem::take(&mut self.waiting.0);
+            self.links.push(open(server, members, master));
+        }
+        let are_all = are_all && self.waiting.0.is_empty() && cluster.leaderless().is_empty();
+        let links = self.links.iter().map(|link| link.status.clone()).collect::<Vec<_>>();
+        server.replication.set_links(number, links, are_all && !self.links.is_empty(), now);
+    }
+}
+
+/// Opens a link for groups. Earlier links write nothing to them any more.
+fn open(server: &Arc<Server>, groups: Vec<LinkMember>, master: Master) -> RunningLink {
+    let begin =
+        |LinkMember { group, term }| Some(LinkMember { group, term: server.backend.groups()[group].next_term(term)? });
+    let status = Arc::new(LinkStatus::new(groups.into_iter().filter_map(begin).collect()));
+    let (server, kept) = (server.clone(), status.clone());
+    let task = Task::spawn("link", async move { keep_link(&server, &kept, &master).await });
+    RunningLink { status, task }
+}
+
+impl Server {
+    /// Orders all nodes to follow a master, or none. Blocks until that is committed, and the nodes that run have obeyed.
+    ///
+    /// # Errors
+    /// The cluster takes no change. The error is the text of the reply.
+    pub(crate) fn order(&self, cluster: &Cluster, master: Option<&Master>) -> Result<(), String> {
+        let number = self.now_ms().max(self.replication.current().0 + 1);
+        let order = master.map_or(number.to_string(), |(host, port)| format!("{number} {host} {port}"));
+        cluster.share_setting(SETTING, Some(&order)).map_err(|why| format!("ERR {why}"))
+    }
+
+    /// Obeys the order among the settings of a new roster, in the groups that this node leads.
+    #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "there are no clusters"))]
+    pub(crate) fn adopt_order<'s>(&self, cluster: &Cluster, setting: impl Fn(&str) -> Option<&'s str>) {
+        let Some(order) = setting(SETTING) else { return };
+        let (number, master) = order.split_once(' ').unwrap_or((order, ""));
+        let (number, master, before) =
+            (number.parse().unwrap_or(0), parse_master(master), self.replication.current().1);
+        if self.replication.begin(number, master.clone(), self.env.now()) {
+            if master != before {
+                tell_master(master.as_ref());
+            }
+            self.obey(cluster, number, master.as_ref());
+        }
+    }
+
+    /// Writes an order into the groups that this node leads. Returns those that are under it, and whether these are all.
+    fn obey(&self, cluster: &Cluster, number: u64, master: Option<&Master>) -> (Vec<LinkMember>, bool) {
+        let (mut obeying, mut are_all, mut begins) = (Vec::new(), true, false);
+        for (group, databases) in self.backend.groups().iter().enumerate() {
+            let Some(lead) = cluster.lead(group) else { continue };
+            let (term, followed) = (databases.term(), databases.follows());
+            // The term belongs to the leadership only if that has lasted.
+            let obeyed =
+                if cluster.lead(group) == Some(lead) { databases.obey(term, number, master) } else { Ok(None) };
+            match obeyed {
+                Ok(Some(term)) => obeying.push(LinkMember { group, term }),
+                Err(error) if *error.kind() != ErrorKind::Closed => {
+                    self.write_failed(&error);
+                    are_all = false;
+                }
+                _ => are_all = false,
+            }
+            begins |= !followed && databases.follows();
+        }
+        if begins {
+            self.unblock_writers();
+        }
+        (obeying, are_all)
+    }
+}

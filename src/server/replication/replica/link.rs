@@ -1,0 +1,375 @@
+//! A link to the master: one task that connects, reads, and acknowledges.
+//!
+//! It reads into the spool, from which a thread applies ([`apply`](super::apply)). It tries again after a failure, at first soon and then
+//! every few seconds, and looks the name of the master up each time.
+//!
+//! **Acknowledgements** go out each second, and when the master asks. While a snapshot arrives or is loaded, an empty line or an
+//! acknowledgement of offset 0 shows that this server is alive. The latter also makes a master send the stream that it holds back behind a
+//! snapshot without a length.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::oneshot;
+
+use super::apply::Applier;
+use super::spool::Spool;
+use super::state::Master;
+use super::status::{LinkMember, LinkState, LinkStatus};
+use crate::command::replica::{self, AnnouncedCopy};
+use crate::env::{Env, Mono};
+use crate::persistence::aof::format::put_command;
+use crate::persistence::psync::{Greeting, Handshake, ID_BYTES, Outcome, SnapshotEnd};
+use crate::replication::{History, ReplicationId, StreamPosition};
+use crate::server::host::{Host, Interval, Runtime, sleep, timeout, unblock};
+use crate::server::{Server, tls};
+
+/// The pause between two attempts, at first and at most.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The pause after a copy that has failed.
+const PAUSE_AFTER_COPY: Duration = Duration::from_secs(10);
+/// The pause after a snapshot that cannot be loaded. The next one is no better, unless somebody has changed the master's data.
+const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(180);
+/// The pause after a copy that has found no space, unless a new setting allows to make some.
+const PAUSE_WITHOUT_SPACE: Duration = Duration::from_secs(30);
+/// The interval of acknowledgements.
+const BEAT: Duration = Duration::from_secs(1);
+const READ_BYTES: usize = 256 << 10;
+const NO_SLOTS: &str = "other nodes lead the slots of this link now";
+
+/// Follows the masters that `REPLICAOF` chooses, until the server stops.
+pub(crate) async fn run(server: Arc<Server>) {
+    if let Some(cluster) = server.cluster.clone() {
+        return super::cluster::run(server, cluster).await;
+    }
+    loop {
+        let (term, master) = server.replication.current();
+        let follow = async {
+            let Some(master) = &master else { return std::future::pending().await };
+            keep_link(&server, &server.replication.only_link(term, server.env.now()), master).await
+        };
+        tokio::select! {
+            biased;
+            () = server.stopping() => return,
+            () = server.replication.term_over(term) => {}
+            never = follow => match never {},
+        }
+    }
+}
+
+/// Connects to a master again and again.
+pub(super) async fn keep_link(server: &Arc<Server>, status: &Arc<LinkStatus>, master: &Master) -> Infallible {
+    let (waiting, members) = (server.clone(), status.clone());
+    // A client's last write may still be under way.
+    let await_batches = move || members.targets(&waiting).iter().for_each(|target| target.databases.await_batches());
+    let _ = unblock("link", await_batches).await;
+    let mut pause = PAUSE_MIN;
+    loop {
+        let Err(why) = Link { server, status, master }.run().await;
+        let state = status.state();
+        status.set_state(LinkState::Down);
+        let before = std::mem::replace(&mut status.phase.lock().error, why.clone());
+        let lacks_space = status.lacks_space.swap(false, Ordering::Relaxed);
+        match state {
+            _ if lacks_space => pause = PAUSE_WITHOUT_SPACE,
+            // A command that cannot be applied fails again, and its error stays.
+            LinkState::Up if before.is_empty() => pause = PAUSE_MIN,
+            // Copies are expensive for the master.
+            _ if status.has_refused_copy.swap(false, Ordering::Relaxed) => pause = PAUSE_AFTER_REFUSAL,
+            LinkState::Copying => pause = PAUSE_AFTER_COPY,
+            _ => {}
+        }
+        if why != before {
+            tracing::warn!("no link to the master {}:{}: {why}; it is tried again in {pause:?}", master.0, master.1);
+        }
+        if lacks_space {
+            await_space(server).await;
+        } else {
+            sleep(pause).await;
+        }
+        pause = (pause * 2).min(PAUSE_MAX);
+    }
+}
+
+/// Waits before another copy fills the disk again.
+async fn await_space(server: &Server) {
+    let flushed = server.flushes_before_copy();
+    for _ in 0..PAUSE_WITHOUT_SPACE.as_secs() {
+        sleep(BEAT).await;
+        if !flushed && server.flushes_before_copy() {
+            return;
+        }
+    }
+}
+
+/// One connection to a master.
+struct Link<'l> {
+    server: &'l Arc<Server>,
+    status: &'l Arc<LinkStatus>,
+    master: &'l Master,
+}
+
+/// Ends the thread that applies when the connection ends.
+struct Closing(Arc<Spool>);
+
+impl Drop for Closing {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+/// The part of the conversation behind the handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// A snapshot arrives. Its last bytes are known, or its remaining length.
+    Snapshot(SnapshotEnd),
+    Stream,
+}
+
+impl Link<'_> {
+    /// Returns how long the master may be silent.
+    fn silence_max(&self) -> Duration {
+        Duration::from_secs(self.server.config().number("repl-timeout"))
+    }
+
+    /// Connects, and copies the master until the connection breaks.
+    async fn run(&self) -> Result<Infallible, String> {
+        self.status.set_state(LinkState::Connecting);
+        let mut targets = self.status.targets(self.server);
+        if targets.is_empty() {
+            return Err(NO_SLOTS.to_owned());
+        }
+        let known = replica::common_state(&mut targets).map_err(|error| error.to_string())?;
+        self.status.keep(&targets);
+        let known = known.filter(|_| !self.status.wants_copy.load(Ordering::Relaxed));
+        known.iter().for_each(|(position, _)| self.status.set_offsets(position.offset, position.offset));
+        let (host, port) = self.master;
+        let connected = timeout(self.silence_max(), tls::connect(self.server, host, *port)).await;
+        let mut stream = connected.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())?;
+        self.status.set_state(LinkState::Handshake);
+        let mut input = Vec::with_capacity(READ_BYTES);
+        let parse = |id: String| ReplicationId::parse(id.as_bytes()).ok_or("it names no stream");
+        let copy = match self.shake_hands(&mut stream, &mut input, known.as_ref()).await? {
+            Outcome::Continue { id } => {
+                let known = known.ok_or("it continues a stream that was not asked for")?;
+                self.server.env.reached("server.stream_resumed");
+                tracing::info!("going on with the stream of {host}:{port} at offset {}", known.0.offset);
+                replica::go_on(&mut targets, known, id.map(parse).transpose()?).map_err(|error| error.to_string())?;
+                self.status.keep(&targets);
+                None
+            }
+            Outcome::Copy { id, offset, end } => {
+                self.status.begin_copy(if let SnapshotEnd::After(bytes) = end { Some(bytes) } else { None });
+                // The master must not take the old data for its own.
+                self.status.set_offsets(offset, 0);
+                self.server.env.reached("server.full_copy");
+                tracing::info!("copying all data of the master {host}:{port}");
+                let history = History { master: Some(self.master.clone()), ..History::new(parse(id)?) };
+                Some(AnnouncedCopy { history, offset, end })
+            }
+        };
+        self.apply(stream, input, targets.iter().map(LinkMember::of).collect(), copy).await
+    }
+
+    /// Passes the stream to a thread that applies it. Returns once the connection has broken and the thread has ended, so that the next one
+    /// begins behind its last command.
+    async fn apply(
+        &self,
+        stream: impl AsyncRead + AsyncWrite,
+        input: Vec<u8>,
+        members: Vec<LinkMember>,
+        copy: Option<AnnouncedCopy>,
+    ) -> Result<Infallible, String> {
+        let config = self.server.config();
+        let is_plain = config.key_file.as_os_str().is_empty();
+        let name = format!("replication/spool-{}", members.first().ok_or(NO_SLOTS)?.group);
+        let spool = Arc::new(Spool::new(is_plain.then(|| config.data_dir.join(name))));
+        let phase = copy.as_ref().map_or(Phase::Stream, |copy| Phase::Snapshot(copy.end));
+        let closing = Closing(spool.clone());
+        let (ended, mut end) = oneshot::channel();
+        let (server, status, runtime) = (self.server.clone(), self.status.clone(), Host::current());
+        let applier = Applier { server, status, spool: spool.clone(), runtime };
+        let run = move || drop(ended.send(applier.run(&members, copy)));
+        self.server.env.spawn("aikv-replica", run).map_err(|error| format!("cannot start a thread: {error}"))?;
+        let mut transfer = Transfer {
+            server: self.server,
+            status: self.status,
+            spool: &spool,
+            phase,
+            silence_max: self.silence_max(),
+        };
+        tokio::select! {
+            biased;
+            ended = &mut end => {
+                ended.map_err(|_| "the thread that applies has died")??;
+                Err(NO_SLOTS.to_owned())
+            }
+            broken = transfer.run(stream, input) => {
+                if transfer.phase != Phase::Stream {
+                    // The rest of the snapshot will never arrive.
+                    spool.clear();
+                }
+                drop(closing);
+                if self.server.holds_stream() {
+                    // The thread applies the rest only after the pause.
+                    self.status.set_state(LinkState::Down);
+                }
+                let _ = end.await;
+                broken
+            }
+        }
+    }
+
+    async fn shake_hands(
+        &self,
+        stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        input: &mut Vec<u8>,
+        known: Option<&(StreamPosition, History)>,
+    ) -> Result<Outcome, String> {
+        let config = self.server.config();
+        let speaks_tls = config.text("tls-replication").eq_ignore_ascii_case("yes");
+        // Sentinel and the master connect to this port as this server connects to them.
+        let ports = [config.number("replica-announce-port"), if speaks_tls { config.number("tls-port") } else { 0 }];
+        let promotes = self.server.failover.is_in_progress();
+        let mut handshake = Handshake::new(Greeting {
+            user: config.text("masteruser"),
+            password: config.text("masterauth"),
+            port: ports.into_iter().find(|port| *port > 0).map_or(self.server.port(), |port| port as u16),
+            address: config.text("replica-announce-ip"),
+            promotes,
+            known: known.map(|known @ (position, history)| match promotes {
+                true => (history.id.to_string(), position.offset + 1),
+                false => replica::wanted(known),
+            }),
+        });
+        loop {
+            send(stream, &handshake.take_output()).await.map_err(|error| error.to_string())?;
+            let read = timeout(self.silence_max(), stream.read_buf(input)).await;
+            if read.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())? == 0 {
+                return Err("it closed the connection".to_owned());
+            }
+            self.status.heard.store(self.server.env.now().0, Ordering::Relaxed);
+            let (consumed, outcome) = handshake.receive(input)?;
+            input.drain(..consumed);
+            if let Some(outcome) = outcome {
+                return Ok(outcome);
+            }
+        }
+    }
+}
+
+/// Passes bytes to the spool, and acknowledges.
+struct Transfer<'t> {
+    server: &'t Server,
+    status: &'t LinkStatus,
+    spool: &'t Spool,
+    phase: Phase,
+    silence_max: Duration,
+}
+
+impl Transfer<'_> {
+    async fn run(&mut self, stream: impl AsyncRead + AsyncWrite, mut input: Vec<u8>) -> Result<Infallible, String> {
+        let (mut reader, mut writer) = tokio::io::split(stream);
+        let (server, status, spool) = (self.server, self.status, self.spool);
+        let mut beat = Interval::new(BEAT);
+        let mut tail = Vec::new();
+        self.take(&input, &mut tail);
+        let syncing = keep_synced(server, status);
+        tokio::pin!(syncing);
+        loop {
+            input.clear();
+            let has_space = spool.has_space();
+            let acknowledges = tokio::select! {
+                // Reading comes last, since a busy master always has more to read.
+                biased;
+                () = spool.space(), if !has_space => false,
+                () = status.acknowledge.notified() => true,
+                () = beat.tick() => {
+                    let silence = server.env.now().since(Mono(status.heard.load(Ordering::Relaxed)));
+                    if silence > self.silence_max && has_space {
+                        return Err(format!("it has been silent for {} s", silence.as_secs()));
+                    }
+                    true
+                }
+                () = &mut syncing => false,
+                read = reader.read_buf(&mut input), if has_space => {
+                    if read.map_err(|error| error.to_string())? == 0 {
+                        return Err("it closed the connection".to_owned());
+                    }
+                    self.take(&input, &mut tail)
+                }
+            };
+            if acknowledges {
+                let sent = timeout(self.silence_max, send(&mut writer, &self.acknowledgement())).await;
+                sent.map_err(|_| "it reads nothing")?.map_err(|error| error.to_string())?;
+            }
+        }
+    }
+
+    /// Passes bytes on. Returns whether the master has to be told that its snapshot has arrived.
+    fn take(&mut self, bytes: &[u8], tail: &mut Vec<u8>) -> bool {
+        if bytes.is_empty() {
+            return false;
+        }
+        let status = self.status;
+        status.heard.store(self.server.env.now().0, Ordering::Relaxed);
+        self.spool.push(bytes);
+        let count = bytes.len() as u64;
+        match &mut self.phase {
+            Phase::Stream => {
+                status.received.fetch_add(count, Ordering::Relaxed);
+                return false;
+            }
+            Phase::Snapshot(SnapshotEnd::After(left)) if count < *left => *left -= count,
+            Phase::Snapshot(SnapshotEnd::After(left)) => {
+                status.received.fetch_add(count - *left, Ordering::Relaxed);
+                self.phase = Phase::Stream;
+            }
+            Phase::Snapshot(SnapshotEnd::Before(mark)) => {
+                // The master sends nothing behind the mark before it gets an acknowledgement.
+                tail.extend_from_slice(&bytes[bytes.len().saturating_sub(ID_BYTES)..]);
+                tail.drain(..tail.len().saturating_sub(ID_BYTES));
+                if tail == mark {
+                    self.phase = Phase::Stream;
+                }
+            }
+        }
+        status.copied_bytes.fetch_add(count, Ordering::Relaxed);
+        self.phase == Phase::Stream
+    }
+
+    fn acknowledgement(&self) -> Vec<u8> {
+        if self.phase != Phase::Stream {
+            return b"\n".to_vec();
+        }
+        let read = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed).to_string();
+        let status = self.status;
+        let (applied, durable) = (read(&status.applied), read(&status.durable));
+        let mut out = Vec::new();
+        let words = ["REPLCONF", "ACK", &applied, "FACK", &durable];
+        put_command(&mut out, if self.server.config().logs_writes() { &words } else { &words[..3] });
+        out
+    }
+}
+
+/// Sends bytes at once. A stream over TLS would keep them until it is flushed.
+async fn send(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::Result<()> {
+    writer.write_all(bytes).await?;
+    writer.flush().await
+}
+
+/// Syncs the applied data each second, so that the master learns how much survives a power loss.
+async fn keep_synced(server: &Server, status: &LinkStatus) {
+    loop {
+        sleep(BEAT).await;
+        let applied = status.applied.load(Ordering::Relaxed);
+        let syncs = server.syncs_every_second() || server.syncs_always();
+        if syncs && applied != status.durable.load(Ordering::Relaxed) && server.syncer.synced().await.is_ok() {
+            status.durable.store(applied, Ordering::Relaxed);
+        }
+    }
+}

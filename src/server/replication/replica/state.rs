@@ -1,0 +1,321 @@
+//! [`Replication`]: the master that this server follows, and the links to it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use super::status::{LinkMember, LinkPhase, LinkState, LinkStatus};
+use crate::command::Failure;
+use crate::command::registry::{STALE, WRITE};
+use crate::env::{Env, Mono};
+use crate::replication::ReplicationId;
+use crate::server::Server;
+use crate::server::clients::call;
+use crate::server::commands::COMMANDS;
+use crate::server::config::Config;
+use crate::server::host::Mutex;
+use crate::server::storage::loading;
+use crate::server::table::request::Registered;
+
+/// A diverged replica copies all data anew, but not more often than this.
+const REPAIR_PAUSE: Duration = Duration::from_secs(3600);
+
+const MASTER_DOWN: &[u8] = b"MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
+
+/// Host and port of a master.
+pub(crate) type Master = (String, u16);
+
+#[derive(Debug, Default)]
+struct Following {
+    /// Grows with each change of the master.
+    term: u64,
+    master: Option<Master>,
+    links: Vec<Arc<LinkStatus>>,
+    /// Since when some slots have no link; `None` while the links fill all that they should.
+    partial_since: Option<Mono>,
+    repaired: Option<Mono>,
+    /// Whether an earlier link was up, since this server last had no master.
+    was_up: bool,
+}
+
+impl Following {
+    /// Returns whether this replica has ever had the stream of a master.
+    fn was_linked(&self) -> bool {
+        self.was_up || self.links.iter().any(|link| link.phase.lock().was_up)
+    }
+
+    /// Returns the link that is furthest behind, and its phase. That is down while some slots have no link.
+    fn slowest(&self) -> (Arc<LinkStatus>, LinkPhase) {
+        let link = self.links.iter().min_by_key(|link| (link.state(), link.applied.load(Ordering::Relaxed)));
+        let link = link.cloned().unwrap_or_default();
+        let phase = link.phase.lock().clone();
+        match self.partial_since {
+            Some(down_since) => (link, LinkPhase { state: LinkState::Down, down_since, ..phase }),
+            None => (link, phase),
+        }
+    }
+}
+
+/// The master and the links to it; see the module.
+#[derive(Default)]
+pub(crate) struct Replication {
+    following: Mutex<Following>,
+    changed: Notify,
+    /// Whether there is a master, for each command.
+    has_master: AtomicBool,
+    /// Commands that have failed here and not at the master.
+    pub(super) unexpected: AtomicU64,
+    /// Whether clients may not read while the link is down (`replica-serve-stale-data`).
+    hides_stale: AtomicBool,
+    /// Whether the data was deleted to make space for a copy, which is not complete yet.
+    pub(super) is_emptied: AtomicBool,
+}
+
+impl Replication {
+    /// Returns the term, and its master.
+    pub(super) fn current(&self) -> (u64, Option<Master>) {
+        let following = self.following.lock();
+        (following.term, following.master.clone())
+    }
+
+    /// Completes when `term` is over.
+    pub(super) async fn term_over(&self, term: u64) {
+        loop {
+            let changed = self.changed.notified();
+            tokio::pin!(changed);
+            changed.as_mut().enable();
+            if self.following.lock().term != term {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Begins a term without a link, unless it or a later one has begun. Returns whether it did.
+    pub(super) fn begin(&self, term: u64, master: Option<Master>, now: Mono) -> bool {
+        let mut following = self.following.lock();
+        if term <= following.term {
+            return false;
+        }
+        self.has_master.store(master.is_some(), Ordering::Relaxed);
+        self.is_emptied.fetch_and(master.is_some(), Ordering::Relaxed);
+        let (repaired, was_up) = (following.repaired, master.is_some() && following.was_linked());
+        *following = Following { term, master, links: Vec::new(), partial_since: Some(now), repaired, was_up };
+        drop(following);
+        self.changed.notify_waiters();
+        true
+    }
+
+    /// Records the links of `term`, unless it is over, and whether they fill all slots that they should.
+    pub(super) fn set_links(&self, term: u64, links: Vec<Arc<LinkStatus>>, are_all: bool, now: Mono) {
+        let mut following = self.following.lock();
+        if following.term == term {
+            following.was_up = following.was_linked();
+            following.links = links;
+            following.partial_since = Some(following.partial_since.unwrap_or(now)).filter(|_| !are_all);
+        }
+    }
+
+    /// Records the only link of a single server, which fills its databases during `term`.
+    pub(super) fn only_link(&self, term: u64, now: Mono) -> Arc<LinkStatus> {
+        let link = Arc::new(LinkStatus::new(vec![LinkMember { group: 0, term }]));
+        self.set_links(term, vec![link.clone()], true, now);
+        link
+    }
+
+    /// Returns whether the data may be copied anew because it differs from the master's. That is rare, so a copy an hour is enough.
+    pub(super) fn begin_repair(&self, now: Mono) -> bool {
+        let mut following = self.following.lock();
+        let is_due = following.repaired.is_none_or(|repaired| now.since(repaired) >= REPAIR_PAUSE);
+        if is_due {
+            following.repaired = Some(now);
+        }
+        is_due
+    }
+
+    /// Applies changed settings.
+    pub(crate) fn adopt(&self, config: &Config) {
+        let serves = config.text("replica-serve-stale-data").eq_ignore_ascii_case("yes");
+        self.hides_stale.store(!serves, Ordering::Relaxed);
+    }
+
+    /// Returns whether clients may not read now, since the data may be old or is missing.
+    #[inline]
+    pub(crate) fn hides_data(&self) -> bool {
+        (self.hides_stale.load(Ordering::Relaxed) || self.is_emptied.load(Ordering::Relaxed))
+            && self.role().is_some_and(|(_, link, _)| link != LinkState::Up)
+    }
+
+    /// Returns how many commands have failed here and not at the master.
+    pub(crate) fn unexpected_errors(&self) -> u64 {
+        self.unexpected.load(Ordering::Relaxed)
+    }
+
+    /// Returns the master, the state of the link, and the offset of the applied data; `None` for a master.
+    pub(crate) fn role(&self) -> Option<(Master, LinkState, i64)> {
+        let following = self.following.lock();
+        let master = following.master.clone()?;
+        let (link, phase) = following.slowest();
+        let offset = if phase.state == LinkState::Up { link.applied.load(Ordering::Relaxed) as i64 } else { -1 };
+        Some((master, phase.state, offset))
+    }
+
+    /// Returns the offset of the applied data.
+    pub(crate) fn applied(&self) -> u64 {
+        self.following.lock().slowest().0.applied.load(Ordering::Relaxed)
+    }
+
+    /// Writes the fields of `INFO replication` that only a replica has. Returns false for a master.
+    pub(crate) fn tell(&self, server: &Server, field: &mut dyn FnMut(&str, String)) -> bool {
+        let following = self.following.lock();
+        let Some((host, port)) = &following.master else { return false };
+        let (link, phase) = following.slowest();
+        let (now, config) = (server.env.now(), server.config());
+        let is_up = phase.state == LinkState::Up;
+        let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let heard = match phase.state {
+            LinkState::Up | LinkState::Copying => now.since(Mono(read(&link.heard))).as_secs() as i64,
+            _ => -1,
+        };
+        let is_yes = |name| u8::from(config.text(name).eq_ignore_ascii_case("yes"));
+        let is_copying = phase.state == LinkState::Copying;
+        field("role", "slave".to_owned());
+        field("master_host", host.clone());
+        field("master_port", port.to_string());
+        field("master_link_status", if is_up { "up" } else { "down" }.to_owned());
+        field("master_last_io_seconds_ago", heard.to_string());
+        field("master_sync_in_progress", u8::from(is_copying).to_string());
+        field("slave_read_repl_offset", read(&link.received).to_string());
+        field("slave_repl_offset", read(&link.applied).to_string());
+        if is_copying {
+            let (all, copied) = (phase.copy_bytes.unwrap_or(0), read(&link.copied_bytes));
+            field("master_sync_total_bytes", all.to_string());
+            field("master_sync_read_bytes", copied.to_string());
+            field("master_sync_left_bytes", all.saturating_sub(copied).to_string());
+            let part = if all == 0 { 0.0 } else { copied as f64 * 100.0 / all as f64 };
+            field("master_sync_perc", format!("{part:.2}"));
+            field("master_sync_last_io_seconds_ago", heard.to_string());
+        }
+        if !is_up {
+            let seconds = if following.was_linked() { now.since(phase.down_since).as_secs() as i64 } else { -1 };
+            field("master_link_down_since_seconds", seconds.to_string());
+        }
+        if !is_up && !phase.error.is_empty() {
+            field("master_link_error", phase.error.replace(char::is_control, " "));
+        }
+        field("slave_priority", config.text("replica-priority"));
+        field("slave_read_only", "1".to_owned());
+        field("replica_announced", is_yes("replica-announced").to_string());
+        true
+    }
+}
+
+impl Server {
+    /// Returns whether this server follows a master, or its cluster does.
+    #[inline]
+    pub(crate) fn follows(&self) -> bool {
+        self.replication.has_master.load(Ordering::Relaxed) || self.backend.databases().follows()
+    }
+
+    /// Returns whether the data is deleted before a full copy (`repl-diskless-load`).
+    pub(super) fn flushes_before_copy(&self) -> bool {
+        self.cluster.is_none() && self.config().flushes_before_load()
+    }
+
+    /// Returns whether a pause holds back the writes of the master. The pause of a failover waits for the link, so it holds back none.
+    pub(super) fn holds_stream(&self) -> bool {
+        self.pause.holds_data(&self.env) && !self.failover.is_on()
+    }
+
+    /// Returns the command if a replica may execute it now.
+    ///
+    /// # Errors
+    /// It writes, or the data may be old and `replica-serve-stale-data` is off. The error is the text of the reply.
+    pub(crate) fn admit_on_replica(&self, command: &'static Registered) -> Result<&'static Registered, Vec<u8>> {
+        if command.has(WRITE) && self.follows() {
+            return Err(Failure::READ_ONLY.text().as_bytes().to_vec());
+        }
+        if command.has(WRITE) && self.backend.databases().lacks_replicas() {
+            return Err(Failure::LACKS_REPLICAS.text().as_bytes().to_vec());
+        }
+        if !command.has(STALE) && self.replication.hides_data() {
+            let is_emptied = self.replication.is_emptied.load(Ordering::Relaxed);
+            return Err(if is_emptied { loading::REFUSAL } else { MASTER_DOWN }.to_vec());
+        }
+        Ok(command)
+    }
+
+    /// Follows a master from now on, or none. Returns false if nothing has changed.
+    ///
+    /// # Errors
+    /// The storage refuses the change. The error is the text of the reply.
+    pub(crate) fn follow(&self, master: Option<Master>) -> Result<bool, String> {
+        if self.replication.current().1 == master {
+            return Ok(false);
+        }
+        let databases = self.backend.databases();
+        let id = ReplicationId::random(|| self.env.rand_u64());
+        let term = databases.follow(master.clone(), id).map_err(|error| Failure::Store(error).text().into_owned())?;
+        let setting = master.as_ref().map(|(host, port)| format!("{host} {port}")).unwrap_or_default();
+        tell_master(master.as_ref());
+        self.note_setting("replicaof", &setting);
+        self.replication.begin(term, master, self.env.now());
+        if !setting.is_empty() {
+            self.unblock_writers();
+        }
+        Ok(true)
+    }
+
+    /// Follows the master of the settings, or the one that the data names if there is no settings file. Called once the data is loaded.
+    ///
+    /// # Errors
+    /// The setting `replicaof` is malformed, or the storage fails.
+    pub(crate) fn follow_at_start(&self) -> Result<(), String> {
+        if self.cluster.is_some() {
+            return Ok(());
+        }
+        let config = self.config();
+        let history = self.backend.databases().stream_history().map_err(|error| error.to_string())?;
+        let (is_known, known) = (history.is_some(), history.and_then(|history| history.master));
+        let master = match config.text("replicaof") {
+            text if !text.is_empty() => Some(parse_master(&text).ok_or("replicaof: expected are a host and a port")?),
+            _ if config.origin.is_none() => known,
+            _ => None,
+        };
+        if master.is_some() || is_known {
+            let id = ReplicationId::random(|| self.env.rand_u64());
+            let term = self.backend.databases().follow(master.clone(), id).map_err(|error| error.to_string())?;
+            let setting = master.as_ref().map(|(host, port)| format!("{host} {port}")).unwrap_or_default();
+            self.note_setting("replicaof", &setting);
+            self.replication.begin(term, master, self.env.now());
+        }
+        Ok(())
+    }
+
+    /// Ends the waiting of clients whose commands write: no client may write here any more.
+    pub(super) fn unblock_writers(&self) {
+        for client in self.clients.all() {
+            let waits = client.notes(|notes| notes.blocked.then_some(notes.command));
+            if waits.and_then(|command| COMMANDS.find(command.as_bytes())).is_some_and(|command| command.has(WRITE)) {
+                client.call(call::UNBLOCK_ERROR);
+            }
+        }
+    }
+}
+
+/// Logs that the master has changed.
+pub(super) fn tell_master(master: Option<&Master>) {
+    match master {
+        Some((host, port)) => tracing::info!("following the master {host}:{port}"),
+        None => tracing::info!("following no master any more: clients may write"),
+    }
+}
+
+/// Parses the setting `replicaof`: a host and a port.
+pub(crate) fn parse_master(text: &str) -> Option<Master> {
+    let words: Vec<&str> = text.split_ascii_whitespace().collect();
+    let [host, port] = words[..] else { return None };
+    port.parse().ok().map(|port| (host.to_owned(), port))
+}

@@ -1,0 +1,140 @@
+//! [`LinkStatus`]: the groups of slots that one link to a master fills, and how far it has come.
+//!
+//! A single server has one link, with one member. A node of a cluster has links for the groups that it leads.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use tokio::sync::Notify;
+
+use crate::command::replica::Target;
+use crate::env::{Env, Mono};
+use crate::server::Server;
+use crate::server::host::{HostEnv, Mutex};
+
+/// The state of the link to a master, in the order in which it passes them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum LinkState {
+    /// There is no connection.
+    #[default]
+    Down,
+    Connecting,
+    Handshake,
+    /// All data is being copied.
+    Copying,
+    /// The stream arrives.
+    Up,
+}
+
+impl LinkState {
+    /// Returns the word for it in the reply of `ROLE`.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            LinkState::Down => "connect",
+            LinkState::Connecting => "connecting",
+            LinkState::Handshake => "handshake",
+            LinkState::Copying => "sync",
+            LinkState::Up => "connected",
+        }
+    }
+}
+
+/// A group of slots that a link fills, and the term of its databases in which it does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LinkMember {
+    pub(super) group: usize,
+    pub(super) term: u64,
+}
+
+impl LinkMember {
+    pub(super) fn target(self, server: &Server) -> Target<'_, HostEnv> {
+        Target { group: self.group, databases: &server.backend.groups()[self.group], term: self.term }
+    }
+
+    pub(super) fn of(target: &Target<'_, HostEnv>) -> LinkMember {
+        LinkMember { group: target.group, term: target.term }
+    }
+}
+
+/// The state of a link, with the details that `INFO` shows.
+#[derive(Clone, Debug, Default)]
+pub(super) struct LinkPhase {
+    pub(super) state: LinkState,
+    /// When the stream last stopped, or the link began.
+    pub(super) down_since: Mono,
+    /// Whether the stream has ever arrived.
+    pub(super) was_up: bool,
+    /// The length of the snapshot that is being copied, if it is known.
+    pub(super) copy_bytes: Option<u64>,
+    /// The reason why the last connection has ended, until the stream goes on.
+    pub(super) error: String,
+}
+
+/// One link to a master; see the module.
+#[derive(Debug, Default)]
+pub(super) struct LinkStatus {
+    pub(super) members: Mutex<Vec<LinkMember>>,
+    pub(super) phase: Mutex<LinkPhase>,
+    /// When the master last sent something.
+    pub(super) heard: AtomicU64,
+    /// Bytes of the snapshot that have arrived.
+    pub(super) copied_bytes: AtomicU64,
+    /// The offset up to which the stream has arrived, has been applied, and survives a power loss.
+    pub(super) received: AtomicU64,
+    pub(super) applied: AtomicU64,
+    pub(super) durable: AtomicU64,
+    /// Signalled when the master asks for an acknowledgement, or when there is news to acknowledge.
+    pub(super) acknowledge: Notify,
+    /// Whether the next handshake asks for a copy.
+    pub(super) wants_copy: AtomicBool,
+    /// Whether the last snapshot had data that cannot be loaded.
+    pub(super) has_refused_copy: AtomicBool,
+    /// Whether the next command of the stream could not be applied.
+    pub(super) has_stopped: AtomicBool,
+    /// Whether the last copy has failed on a full disk.
+    pub(super) lacks_space: AtomicBool,
+}
+
+impl LinkStatus {
+    /// Creates the status of a link that begins now.
+    pub(super) fn new(members: Vec<LinkMember>) -> LinkStatus {
+        let phase = Mutex::new(LinkPhase { down_since: HostEnv.now(), ..LinkPhase::default() });
+        LinkStatus { members: Mutex::new(members), phase, ..LinkStatus::default() }
+    }
+
+    pub(super) fn state(&self) -> LinkState {
+        self.phase.lock().state
+    }
+
+    pub(super) fn set_state(&self, state: LinkState) {
+        let mut phase = self.phase.lock();
+        if phase.state == LinkState::Up && state != LinkState::Up {
+            phase.down_since = HostEnv.now();
+        }
+        phase.was_up |= state == LinkState::Up;
+        phase.state = state;
+    }
+
+    /// Records the offset from which the stream arrives, and that of the data. An acknowledgement may follow at once.
+    pub(super) fn set_offsets(&self, received: u64, applied: u64) {
+        self.received.store(received, Ordering::Relaxed);
+        self.applied.store(applied, Ordering::Relaxed);
+        self.durable.store(0, Ordering::Relaxed);
+    }
+
+    /// Records that a copy begins, whose length may be known.
+    pub(super) fn begin_copy(&self, bytes: Option<u64>) {
+        self.copied_bytes.store(0, Ordering::Relaxed);
+        self.set_state(LinkState::Copying);
+        self.phase.lock().copy_bytes = bytes;
+    }
+
+    /// Lists the databases of the members.
+    pub(super) fn targets<'s>(&self, server: &'s Server) -> Vec<Target<'s, HostEnv>> {
+        self.members.lock().iter().map(|member| member.target(server)).collect()
+    }
+
+    /// Removes the members that are not among `targets`. Another link has to fill them.
+    pub(super) fn keep(&self, targets: &[Target<'_, HostEnv>]) {
+        self.members.lock().retain(|member| targets.iter().any(|target| LinkMember::of(target) == *member));
+    }
+}

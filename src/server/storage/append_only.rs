@@ -1,0 +1,327 @@
+//! The append-only file of a server that keeps its data in memory: loaded at start, appended to by the databases, rewritten as it grows.
+//!
+//! Without `appendonly`, `BGREWRITEAOF` writes a file for other servers to load, and then closes it. It does the same for data on disk,
+//! which has a log of its own.
+//!
+//! Callers such as [`AppendOnlyLog::adopt`] and [`rewrite`](Appending::rewrite) only record a request and return. One background thread
+//! carries out the recorded requests one after another, and ends when none is left.
+//!
+//! After a failed sync the log accepts no commands until it is rewritten. The server retries the rewrite each minute.
+//!
+//! **Invariant:** the log either holds all data of the databases or does not exist. A log that begins while there is data gets its name
+//! once that data is in it.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::base::{Error, Result};
+use crate::command::Databases;
+use crate::command::append_only::{self, LoadedLog};
+use crate::env::{Disk, DiskFile, Env, Mono, OpenMode};
+use crate::persistence::aof::{Files, LogPaths};
+use crate::server::config::{Config, EngineKind};
+use crate::server::host::{HostEnv, Mutex};
+
+/// The interval of the checks whether another rewrite has ended.
+const TURN: Duration = Duration::from_millis(10);
+/// The delay before a failed rewrite is retried.
+const RETRY: Duration = Duration::from_secs(60);
+
+/// The settings of the log, for data in memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Settings {
+    on: bool,
+    /// Whether the base file is an RDB file.
+    has_snapshot: bool,
+    /// Growth since the last rewrite that starts the next one, in percent; 0 disables automatic rewrites.
+    growth: u64,
+    /// The least size for an automatic rewrite, in bytes.
+    bytes_min: u64,
+    /// Whether the log has the times of its commands (`aof-timestamp-enabled`).
+    is_dated: bool,
+}
+
+/// Pending requests, and the state of the last rewrite.
+#[derive(Default)]
+struct Work {
+    settings: Settings,
+    /// A rewrite was requested.
+    asked: bool,
+    /// A thread is running, or the data is not loaded yet. `writing_since` is when the current write began.
+    busy: bool,
+    writing_since: Option<Mono>,
+    /// When the last attempt failed; `None` after a success.
+    failed: Option<Mono>,
+    /// Size of the log after it was loaded or rewritten, in bytes.
+    bytes_then: u64,
+    report: Report,
+}
+
+/// Figures about rewrites, for `INFO`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Report {
+    /// How long the current rewrite has been running, if there is one.
+    pub(crate) writing: Option<Duration>,
+    /// How long the last rewrite took.
+    pub(crate) last: Option<Duration>,
+    /// The number of successful rewrites.
+    pub(crate) count: u64,
+    /// Failures since the last success.
+    pub(crate) failures: u64,
+    /// Size of the log in bytes: the current one, and the one after the last load or rewrite.
+    pub(crate) bytes: Option<(u64, u64)>,
+}
+
+/// Maintains the append-only file of databases in memory; see the module.
+pub(crate) struct AppendOnlyLog {
+    env: HostEnv,
+    place: LogPaths,
+    databases: Arc<Databases<HostEnv>>,
+    work: Mutex<Work>,
+}
+
+/// A job of the background thread.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Job {
+    /// Create a log for databases that may hold data.
+    Begin,
+    /// Rewrite the log.
+    Rewrite,
+    /// Close the log.
+    End,
+}
+
+impl Settings {
+    fn of(config: &Config) -> Settings {
+        let is_yes = |name| config.text(name).eq_ignore_ascii_case("yes");
+        Settings {
+            on: config.engine == EngineKind::Memory && config.logs_writes(),
+            has_snapshot: is_yes("aof-use-rdb-preamble"),
+            growth: config.number("auto-aof-rewrite-percentage"),
+            bytes_min: config.number("auto-aof-rewrite-min-size"),
+            is_dated: is_yes("aof-timestamp-enabled"),
+        }
+    }
+}
+
+impl AppendOnlyLog {
+    /// Prepares the log for the empty `databases`. Nothing is written before [`begin_if_missing`](Self::begin_if_missing).
+    pub(super) fn new(env: HostEnv, config: &Config, databases: Arc<Databases<HostEnv>>) -> Arc<AppendOnlyLog> {
+        let data_dir = env.disk().absolute(&config.data_dir);
+        let place =
+            LogPaths { data_dir, dir_name: config.text("appenddirname"), file_name: config.text("appendfilename") };
+        let work = Work { settings: Settings::of(config), busy: true, ..Work::default() };
+        Arc::new(AppendOnlyLog { env, place, databases, work: Mutex::new(work) })
+    }
+
+    /// Loads the log into the databases, if `appendonly` is on, and attaches it for further commands.
+    ///
+    /// # Errors
+    /// The log cannot be loaded; no file was touched.
+    pub(super) fn load_at_start(&self, config: &Config) -> Result<(), String> {
+        if !Settings::of(config).on {
+            return Ok(());
+        }
+        let takes_torn = config.text("aof-load-truncated").eq_ignore_ascii_case("yes");
+        self.load(takes_torn).map_err(|error| error.to_string())
+    }
+
+    /// Creates the log if `appendonly` is on and no log exists. The log begins with the data that a snapshot has loaded.
+    ///
+    /// # Errors
+    /// The disk failed.
+    pub(crate) fn begin_if_missing(&self) -> Result<(), String> {
+        let settings = self.work.lock().settings;
+        if settings.on && self.databases.command_log().is_none() {
+            self.work.lock().bytes_then = self.begin(settings).map_err(|error| error.to_string())?;
+        }
+        self.work.lock().busy = false;
+        Ok(())
+    }
+
+    /// Returns the path of a log that exists and holds data, but was not loaded.
+    pub(super) fn left_out(&self) -> Option<PathBuf> {
+        let files = Files::find(&self.env, &self.place).ok().filter(|_| self.check_names().is_ok())?;
+        let holds = |path: &PathBuf| {
+            let opened = self.env.disk().open(path, OpenMode::Read);
+            opened.and_then(|file| file.len()).is_ok_and(|bytes| bytes > 0)
+        };
+        files.paths(&self.place).into_iter().rev().find(holds)
+    }
+
+    /// Refuses names that contain a path.
+    fn check_names(&self) -> Result<()> {
+        let is_plain = |name: &str| !name.is_empty() && !name.contains('/') && !name.starts_with('.');
+        match [&self.place.dir_name, &self.place.file_name].into_iter().find(|name| !is_plain(name)) {
+            None => Ok(()),
+            Some(name) => Err(Error::invalid_argument(format_args!(
+                "{name:?}: appenddirname and appendfilename are names without a path"
+            ))),
+        }
+    }
+
+    fn load(&self, takes_torn: bool) -> Result<()> {
+        self.check_names()?;
+        let AppendOnlyLog { env, place, databases, .. } = self;
+        let Some(LoadedLog { files, needs_rewrite }) = append_only::load(env, databases, place, takes_torn)? else {
+            return Ok(());
+        };
+        if let Some((path, at)) = &files.torn {
+            let path = path.display();
+            tracing::warn!("{path} ends within a command or a transaction: what begins at offset {at} is cut off");
+        }
+        HostEnv.reached("server.append_only_loaded");
+        tracing::info!("{} commands loaded from {}", files.commands, place.dir().display());
+        let mut work = self.work.lock();
+        work.bytes_then = files.bytes;
+        work.asked |= needs_rewrite;
+        Ok(())
+    }
+
+    /// Applies changed settings.
+    pub(crate) fn adopt(self: &Arc<Self>, config: &Config) {
+        let settings = Settings::of(config);
+        if let Some(log) = self.databases.command_log() {
+            log.set_dated(settings.is_dated);
+        }
+        self.note(|work| {
+            if work.settings.on != settings.on {
+                work.failed = None;
+            }
+            work.settings = settings;
+        });
+    }
+
+    /// Starts a rewrite in the background. Returns false if one is running or requested.
+    pub(crate) fn rewrite(self: &Arc<Self>) -> bool {
+        let mut is_new = false;
+        self.note(|work| {
+            is_new = work.writing_since.is_none() && !work.asked;
+            work.asked |= is_new;
+        });
+        is_new
+    }
+
+    /// Rewrites the log on this thread, after a rewrite that is running.
+    ///
+    /// # Errors
+    /// The log could not be written. A later attempt follows in the background.
+    pub(crate) fn rewrite_now(&self) -> Result<(), String> {
+        loop {
+            let mut work = self.work.lock();
+            if !work.busy {
+                (work.busy, work.asked, work.failed) = (true, true, None);
+                break;
+            }
+            drop(work);
+            self.env.sleep(TURN);
+        }
+        self.run();
+        let mut work = self.work.lock();
+        work.asked |= work.failed.is_some();
+        if work.failed.is_none() { Ok(()) } else { Err("cannot write the append-only file, see the log".to_owned()) }
+    }
+
+    /// Requests a rewrite if the log has grown enough, and retries after a failure. Must be called each second.
+    pub(crate) fn tend(self: &Arc<Self>) {
+        let log = self.databases.command_log();
+        self.note(|work| {
+            let Settings { growth, bytes_min, .. } = work.settings;
+            let (bytes, is_stopped) = log.map_or((0, false), |log| (log.bytes(), log.is_stopped()));
+            let limit = work.bytes_then.max(1).saturating_mul(100 + growth) / 100;
+            let has_grown = growth > 0 && bytes > bytes_min && bytes >= limit;
+            work.asked |= (has_grown || is_stopped) && self.may_try(work);
+        });
+    }
+
+    /// Returns the figures for `INFO`.
+    pub(crate) fn report(&self) -> Report {
+        let bytes = self.databases.command_log().map(|log| log.bytes());
+        let work = self.work.lock();
+        Report {
+            writing: work.writing_since.map(|since| self.env.now().since(since)),
+            bytes: bytes.map(|bytes| (bytes, work.bytes_then)),
+            ..work.report
+        }
+    }
+
+    fn may_try(&self, work: &Work) -> bool {
+        work.failed.is_none_or(|failed| self.env.now().since(failed) >= RETRY)
+    }
+
+    fn next_job(&self, work: &Work) -> Option<Job> {
+        match (work.settings.on, self.databases.command_log().is_some()) {
+            (false, true) => Some(Job::End),
+            (true, false) if self.may_try(work) => Some(Job::Begin),
+            (_, false) if work.asked => Some(Job::Begin),
+            (_, true) if work.asked => Some(Job::Rewrite),
+            _ => None,
+        }
+    }
+
+    /// Changes the pending requests, and starts the thread if there is a job.
+    fn note(self: &Arc<Self>, change: impl FnOnce(&mut Work)) {
+        let mut work = self.work.lock();
+        change(&mut work);
+        let Some(job) = self.next_job(&work).filter(|_| !work.busy) else { return };
+        work.busy = true;
+        work.writing_since = (job != Job::End).then(|| self.env.now());
+        let appending = self.clone();
+        if let Err(error) = self.env.spawn("aikv-aof", move || appending.run()) {
+            (work.busy, work.writing_since, work.failed) = (false, None, Some(self.env.now()));
+            tracing::error!("cannot start a thread for the append-only file: {error}");
+        }
+    }
+
+    /// Carries out pending jobs until none is left.
+    fn run(&self) {
+        loop {
+            let (job, settings) = {
+                let mut work = self.work.lock();
+                let Some(job) = self.next_job(&work) else {
+                    (work.busy, work.writing_since) = (false, None);
+                    return;
+                };
+                work.asked = false;
+                work.writing_since = (job != Job::End).then(|| self.env.now());
+                (job, work.settings)
+            };
+            let done = match job {
+                Job::Begin => self.begin(settings),
+                Job::Rewrite => append_only::rewrite(&self.env, &self.databases, settings.has_snapshot),
+                Job::End => self.end(),
+            };
+            let now = self.env.now();
+            let mut work = self.work.lock();
+            let took = work.writing_since.take().map(|since| now.since(since));
+            match done {
+                Ok(bytes) => {
+                    work.failed = None;
+                    work.bytes_then = bytes;
+                    if took.is_some() {
+                        work.report = Report { last: took, count: work.report.count + 1, ..Report::default() };
+                    }
+                }
+                Err(error) => {
+                    tracing::error!("cannot write the append-only file anew: {error}");
+                    work.failed = Some(now);
+                    work.report.failures += 1;
+                }
+            }
+        }
+    }
+
+    /// Creates a log for databases that may hold data; returns its size in bytes.
+    fn begin(&self, Settings { has_snapshot, is_dated, .. }: Settings) -> Result<u64> {
+        self.check_names()?;
+        append_only::begin(&self.env, &self.databases, &self.place, has_snapshot, is_dated)
+    }
+
+    fn end(&self) -> Result<u64> {
+        match self.databases.change_log(Option::take) {
+            Some(log) => log.sync().map(|()| log.bytes()),
+            None => Ok(0),
+        }
+    }
+}

@@ -1,0 +1,557 @@
+//! The data behind the sessions: the command layer over one of the two stores, chosen at start.
+//!
+//! Sessions use one type, [`Backend`]. Each session keeps a [`Plan`], the working memory of the command layer, and reuses it for all its
+//! runs. In a cluster each group of slots has its own databases and its own store.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::append_only::AppendOnlyLog;
+use super::blocking::prefetch::Prefetcher;
+use super::blocking::store::YieldingStore;
+use crate::base::{Error, ErrorKind, Result};
+use crate::command::db::{self, BlockedClient, Called, CommitFailure, Common, EmptyReply, Executed, KeyLocks, Rights};
+use crate::command::registry::{REACHES, Spec, WRITE};
+use crate::command::slot::{part_of, slot, slots_of};
+use crate::command::store::Store;
+use crate::command::{self, Batch, Change, Context, Databases, EngineStore, MemoryStore, Plan};
+use crate::env::{Disk, Env, OpenMode, read_file, take_device_reads};
+use crate::lsm::crypt::KeyRing;
+use crate::lsm::{Engine, Options};
+use crate::resp::{Encoder, Protocol};
+use crate::server::auth::{Access, Principal};
+use crate::server::clients::tracking::Tracking;
+use crate::server::clients::{Client, call};
+use crate::server::cluster::{Cluster, LeadPin};
+use crate::server::config::{Config, EngineKind};
+use crate::server::host::{HostEnv, Mutex, run_blocking};
+use crate::server::os::system_memory;
+use crate::server::script::Scripts;
+use crate::server::table::request::{BATCH_BYTES_MAX, Dispatch, LeaderBinding, Request};
+
+/// All databases, over the chosen store. Clones share the same data.
+#[derive(Clone)]
+pub(crate) struct Backend {
+    /// The databases of each group of slots. Outside a cluster there is one group.
+    groups: Arc<[Arc<Databases<HostEnv>>]>,
+    /// The engine, unless the data is in memory.
+    engine: Option<Arc<EngineStore<HostEnv>>>,
+    appending: Arc<AppendOnlyLog>,
+    pub(crate) scripts: Arc<Scripts>,
+    pub(crate) prefetcher: Arc<Prefetcher>,
+}
+
+/// The pause between two attempts to take locks that a script may hold.
+const PAUSE: Duration = Duration::from_millis(1);
+/// Attempts without a pause. Locks are usually held for microseconds, unless their holder blocks or runs long.
+const TRIES_AT_ONCE: usize = 20;
+/// Attempts before the reply blames a script. Locks that are held briefly are free by then.
+const TRIES_MIN: usize = 20;
+
+/// Repeats `attempt` until it succeeds. An attempt that needs more locks or more time changes nothing and returns `None`; the next one gets
+/// them.
+pub(crate) fn retry_until_done<R>(plan: &mut Plan, mut attempt: impl FnMut(&mut Plan) -> Option<R>) -> R {
+    loop {
+        let done = if plan.has_time() { run_blocking(|| attempt(plan)) } else { attempt(plan) };
+        if let Some(done) = done {
+            return done;
+        }
+        plan.widen();
+    }
+}
+
+/// Consecutive data commands that are executed as one batch.
+pub(crate) struct CommandRun<'a> {
+    /// The commands, all known and with a valid number of arguments.
+    pub(crate) requests: &'a [Request],
+    /// The flat list of arguments, of which each request has a range.
+    pub(crate) args: &'a [&'a [u8]],
+    /// The group that serves their slots.
+    pub(crate) group: usize,
+    /// The selected database.
+    pub(crate) db: usize,
+    /// The time that the commands see, and the seed of their random choices.
+    pub(crate) context: Context,
+    /// Collects the positions of replies to writes, if the caller needs them.
+    pub(crate) writes: Option<&'a mut Vec<Range<usize>>>,
+    /// Collects the execution time of each request, without locks and storage.
+    pub(crate) times: &'a mut Vec<Duration>,
+    /// Whether a blocking command may block the client.
+    pub(crate) may_wait: bool,
+    /// The client's identifier.
+    pub(crate) client: u64,
+    /// The client whose messages go in front of the replies, if they arrived before the data was read.
+    pub(crate) listener: Option<&'a Client>,
+    /// Clients to notify of changed keys.
+    pub(crate) tracking: &'a Arc<Tracking>,
+    /// Announces the changes, under the locks.
+    pub(crate) announce: &'a dyn Fn(&Plan),
+    /// Whether the client tracks the keys that it reads.
+    pub(crate) notes_reads: bool,
+    /// Whether to execute commands although memory is used up, because keys are being evicted.
+    pub(crate) admits_all: bool,
+    /// The client's rights; `None` if the requests come from the server itself or were checked already.
+    pub(crate) principal: Option<&'a Arc<Principal>>,
+}
+
+impl CommandRun<'_> {
+    /// Puts pending messages in front of the replies, so that a client that reads a value has received all earlier invalidations. Returns
+    /// where the replies begin.
+    fn gather(&self, out: &mut Encoder) -> usize {
+        if let Some(client) = self.listener.filter(|client| client.called(call::MAIL) != 0) {
+            client.collect().iter().for_each(|frame| out.raw(frame));
+        }
+        out.len()
+    }
+}
+
+/// The result of a run.
+pub(crate) struct Ran {
+    /// Where its replies begin in the output.
+    pub(crate) start: usize,
+    /// The number of executed requests. It is less than all when the output grew large. It is 0 if the rights have changed meanwhile.
+    pub(crate) requests: usize,
+    /// Whether the run wrote data.
+    pub(crate) wrote: bool,
+    /// Why the store refused the writes. All of them are then answered with an error.
+    pub(crate) failure: Option<Error>,
+    /// Indexes of the requests that were answered with an error.
+    pub(crate) failed: Vec<usize>,
+    /// Commands that its scripts called, each with the index of the request.
+    pub(crate) called: Vec<(usize, Called)>,
+    /// Set if the last request found nothing and blocks its client.
+    pub(crate) waiting: Option<BlockedRequest>,
+}
+
+/// A client that is blocked on a key.
+pub(crate) struct BlockedRequest {
+    waiter: Arc<BlockedClient<HostEnv>>,
+    /// The group that serves the key.
+    group: usize,
+    /// The leadership under which the client is blocked, in a cluster.
+    pub(crate) bond: Option<LeaderBinding>,
+    /// Keeps that leadership from being transferred before the client has left the key, or has its reply.
+    pub(crate) pin: Option<LeadPin>,
+    /// Receives the reply, or the reason why there is none.
+    pub(crate) reply: oneshot::Receiver<Result<Vec<u8>, String>>,
+    /// The timeout, and the reply when it expires.
+    pub(crate) empty: EmptyReply,
+}
+
+impl BlockedRequest {
+    /// Returns the time after which the request has to be repeated, if time alone may give it data.
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        self.waiter.retry_after()
+    }
+}
+
+/// Reads the encryption keys, if a key file is configured.
+pub(crate) fn keys(env: &HostEnv, file: &Path) -> Result<Option<KeyRing>, String> {
+    if file.as_os_str().is_empty() {
+        return Ok(None);
+    }
+    let name = file.display();
+    let text = read_file(env.disk(), file).map_err(|error| format!("cannot read key-file {name}: {error}"))?;
+    let text = String::from_utf8(text).map_err(|_| format!("key-file {name} is not text"))?;
+    KeyRing::parse(&text).map(Some).map_err(|error| format!("key-file {name}: {error}"))
+}
+
+/// Returns the options to open the engine with.
+pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, String> {
+    let (memtable_bytes, block_cache_bytes) = config.engine_bytes(system_memory::allowed_bytes(env));
+    let encryption = keys(env, &config.key_file)?;
+    Ok(Options { memtable_bytes, block_cache_bytes, encryption, ..Options::default() })
+}
+
+fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEnv>, String> {
+    let dir = &config.data_dir;
+    let options = engine_options(&env, config)?;
+    let created = env.disk().create_dir_all(dir);
+    created.map_err(|error| format!("cannot create the directory {}: {error}", dir.display()))?;
+    Engine::open_in(env, dir, options).map_err(|error| unopened(config, &error))
+}
+
+/// Explains why the data cannot be opened, and how to solve that.
+fn unopened(config: &Config, error: &Error) -> String {
+    let dir = config.data_dir.display();
+    match error.kind() {
+        ErrorKind::Locked => format!("{dir} is in use by another process: stop it, or choose another --dir"),
+        ErrorKind::Key => {
+            format!("cannot open the data in {dir}: {error}; key-file names the file with the keys")
+        }
+        _ => format!("cannot open the data in {dir}: {error}"),
+    }
+}
+
+type Reply = Result<Vec<u8>, String>;
+
+/// Creates the channel that delivers a reply to a blocked session. If the client tracks its reads, `reads` are the keys that the reply
+/// reads.
+fn mailbox(run: &CommandRun<'_>, reads: Vec<Vec<u8>>) -> (db::ReplyCallback, oneshot::Receiver<Reply>) {
+    let (sender, reply) = oneshot::channel();
+    let sender = Mutex::new(Some((sender, reads)));
+    let (tracking, id, client) = (run.tracking.clone(), run.client, run.tracking.client(run.client));
+    let deliver = move |reply| {
+        let Some((sender, reads)) = sender.lock().take() else { return };
+        if let Some(client) = &client {
+            client.reply_given();
+        }
+        tracking.read(id, reads);
+        // The session may have ended meanwhile.
+        let _ = sender.send(reply);
+    };
+    (Box::new(deliver), reply)
+}
+
+/// Blocks the client of a request that found nothing.
+fn block(
+    run: &CommandRun<'_>,
+    batch: &mut Batch<'_, HostEnv>,
+    request: &Request,
+    protocol: Protocol,
+    empty: EmptyReply,
+) -> BlockedRequest {
+    let (deliver, reply) = mailbox(run, batch.take_awaited());
+    let rights = run.principal.map(|principal| principal.clone() as Arc<dyn Rights>);
+    let ((command, spec), args) = (data_command(request), &run.args[request.args.clone()]);
+    let request = db::Request { db: run.db, run: command, spec, args, protocol, deliver };
+    BlockedRequest {
+        waiter: batch.wait_with_rights(request, empty, rights),
+        group: run.group,
+        bond: None,
+        pin: None,
+        reply,
+        empty,
+    }
+}
+
+/// Returns the function of a request in a run, and its specification.
+fn data_command(request: &Request) -> (command::CommandFn, &'static Spec) {
+    match request.command {
+        Some(found) => match found.run {
+            Dispatch::Data(run) => (run, found),
+            Dispatch::Session(_) => unreachable!("{} is the session's", found.name),
+        },
+        None => unreachable!("a run holds known commands"),
+    }
+}
+
+/// Takes the locks of a plan if they are free or become free within [`TRIES_AT_ONCE`] attempts.
+fn hold_soon<'d>(databases: &'d Databases<HostEnv>, plan: &mut Plan) -> Option<KeyLocks<'d, HostEnv>> {
+    (0..TRIES_AT_ONCE).find_map(|_| {
+        let held = databases.try_hold(plan);
+        if held.is_none() {
+            HostEnv.relax();
+        }
+        held
+    })
+}
+
+impl Backend {
+    /// Opens the data that `config` names, or the data of a node of a `cluster`. The caller must then call [`load`](Self::load).
+    pub(crate) fn open(env: HostEnv, config: &Config, cluster: Option<&Cluster>) -> Result<Backend, String> {
+        let explain = |error: Error| unopened(config, &error);
+        let engine = match config.engine {
+            _ if let Some(cluster) = cluster => Some(Arc::new(EngineStore::new(cluster.engine().clone()))),
+            EngineKind::Memory => None,
+            EngineKind::Aidb => Some(Arc::new(EngineStore::new(open_engine(env, config)?))),
+        };
+        let store = |group: usize| -> Arc<dyn Store> {
+            match (cluster, &engine) {
+                (Some(cluster), _) => cluster.store(group),
+                (None, Some(store)) => store.clone(),
+                (None, None) => Arc::new(MemoryStore::<HostEnv>::new()),
+            }
+        };
+        if engine.is_none() && env.disk().open(&config.data_dir.join("CURRENT"), OpenMode::Read).is_ok() {
+            let dir = config.data_dir.display();
+            tracing::warn!("{dir} holds data on disk too, which this server does not use: see --engine aidb");
+        }
+        let (count, common) = (cluster.map_or(1, Cluster::groups), Arc::<Common>::default());
+        let open = |group: usize| {
+            let store = Arc::new(YieldingStore(store(group)));
+            Databases::open_part(store, config.databases, common.clone(), slots_of(group, count)).map(Arc::new)
+        };
+        let groups: Arc<[_]> = (0..count).map(open).collect::<Result<_>>().map_err(explain)?;
+        let databases = &groups[0];
+        let appending = AppendOnlyLog::new(env, config, databases.clone());
+        Ok(Backend { groups, engine, appending, scripts: Arc::new(Scripts::new()), prefetcher: Arc::default() })
+    }
+
+    /// Loads the append-only file of data in memory, and the libraries of functions, which that file holds too.
+    ///
+    /// # Errors
+    /// One of them cannot be loaded. The message has the reason and the solution.
+    pub(crate) fn load(&self, config: &Config) -> Result<(), String> {
+        self.appending.load_at_start(config)?;
+        let databases = self.databases();
+        self.scripts.open(databases).map_err(|error| unopened(config, &error))?;
+        databases.attach(self.scripts.clone());
+        Ok(())
+    }
+
+    /// Takes the locks of a group that a plan needs. While a long script holds them, the caller waits for a limited time, without
+    /// blocking other sessions.
+    ///
+    /// # Errors
+    /// The locks cannot be taken. The error is the text of the reply.
+    pub(crate) fn hold(&self, group: usize, plan: &mut Plan) -> Result<KeyLocks<'_, HostEnv>, &'static str> {
+        let (databases, mut tries, mut busy) = (&self.groups[group], 0, None);
+        let mut again = || {
+            HostEnv.sleep(PAUSE);
+            tries += 1;
+            busy = self.scripts.busy().filter(|_| tries >= TRIES_MIN);
+            busy.is_none()
+        };
+        let held = if plan.has_time() {
+            databases.hold_long(plan, again)
+        } else if let Some(held) = hold_soon(databases, plan) {
+            Some(held)
+        } else {
+            run_blocking(|| {
+                loop {
+                    if let Some(held) = databases.hold(plan) {
+                        return Some(held);
+                    }
+                    if !again() {
+                        return None;
+                    }
+                }
+            })
+        };
+        held.ok_or_else(|| busy.unwrap_or("BUSY Redis is busy running a script."))
+    }
+
+    /// Runs `work`, which takes locks of a group. If a script may hold them for long, other sessions continue meanwhile.
+    pub(crate) fn patiently<R>(&self, group: usize, work: impl FnOnce(&Databases<HostEnv>) -> R) -> R {
+        let databases = &self.groups[group];
+        if databases.is_busy() { run_blocking(|| work(databases)) } else { work(databases) }
+    }
+
+    /// Executes a run as one batch and appends its replies to `out`.
+    pub(crate) fn execute(&self, plan: &mut Plan, mut run: CommandRun<'_>, out: &mut Encoder) -> Ran {
+        plan.clear();
+        plan.note_reads(run.notes_reads);
+        for request in run.requests {
+            let spec = data_command(request).1;
+            plan.add(spec, &run.args[request.args.clone()]);
+            if let Some(principal) = run.principal.filter(|_| spec.has(REACHES)) {
+                if principal.access == Access::Limited {
+                    principal.begin_command(spec.name);
+                }
+                plan.guard(principal.clone());
+            }
+        }
+        let ran = retry_until_done(plan, |plan| self.attempt(plan, &mut run, out));
+        self.prefetcher.note(take_device_reads(), 0);
+        ran
+    }
+
+    /// Prefetches the records of `keys` in database `db`, while other sessions run.
+    pub(crate) async fn prefetch(&self, db: usize, keys: &[&[u8]]) {
+        self.prefetcher.fetch(keys, |key| self.groups[self.group_of(key)].prefetch(db, key)).await;
+    }
+
+    /// Executes a run. Returns `None`, with nothing changed, if its first request needs more locks or more time.
+    fn attempt(&self, plan: &mut Plan, run: &mut CommandRun<'_>, out: &mut Encoder) -> Option<Ran> {
+        let noted = run.writes.as_ref().map_or(0, |writes| writes.len());
+        let (start, failed, called) = (out.len(), Vec::new(), Vec::new());
+        let mut ran = Ran { start, requests: 0, wrote: false, failure: None, failed, called, waiting: None };
+        let held = match self.hold(run.group, plan) {
+            Ok(held) => held,
+            Err(text) => {
+                out.error(text);
+                run.times.push(Duration::ZERO);
+                return Some(Ran { requests: 1, failed: vec![0], ..ran });
+            }
+        };
+        ran.start = run.gather(out);
+        let mut batch = self.groups[run.group].begin_with(held, plan, run.context);
+        if run.principal.is_some_and(|principal| !principal.is_current()) {
+            return Some(ran);
+        }
+        if run.admits_all {
+            batch.admit_all();
+        }
+        let mut before = HostEnv.now();
+        for request in run.requests {
+            let (start, changes, errors) = (out.len(), batch.changes(), out.errors());
+            let (command, spec) = data_command(request);
+            let args = &run.args[request.args.clone()];
+            if ran.requests > 0 && !batch.admits(spec, args) {
+                // The request may fit once the earlier ones are stored.
+                break;
+            }
+            let came = batch.execute(run.db, command, spec, args, out);
+            if came == Executed::Unlocked {
+                if ran.requests > 0 {
+                    break;
+                }
+                return None;
+            }
+            ran.called.extend(batch.take_called().into_iter().map(|called| (ran.requests, called)));
+            let now = HostEnv.now();
+            batch.serve_after(changes, now.since(before));
+            run.times.push(now.since(before));
+            before = now;
+            if out.errors() > errors {
+                ran.failed.push(ran.requests);
+            }
+            ran.requests += 1;
+            if let Executed::Empty(empty) = came
+                && run.may_wait
+            {
+                out.truncate(start);
+                ran.waiting = Some(block(run, &mut batch, request, out.protocol, empty));
+                break;
+            }
+            if let Some(writes) = &mut run.writes
+                && spec.flags & (WRITE | REACHES) != 0
+            {
+                writes.push(start..out.len());
+            }
+            if out.len() >= BATCH_BYTES_MAX {
+                break;
+            }
+        }
+        run.tracking.read(run.client, batch.take_reads());
+        match batch.commit_telling(run.announce) {
+            Ok(commit) => ran.wrote = commit.position.is_some(),
+            Err(failure) => self.take_back(&failure, (run, &mut ran, noted), out),
+        }
+        Some(ran)
+    }
+
+    /// Replaces the replies of a run that was not stored by errors. `noted` is the number of writes recorded before the run.
+    fn take_back(
+        &self,
+        failure: &CommitFailure,
+        (run, ran, noted): (&mut CommandRun<'_>, &mut Ran, usize),
+        out: &mut Encoder,
+    ) {
+        failure.rewrite(out);
+        if let Some(writes) = &mut run.writes {
+            // Their replies are errors, at other positions.
+            writes.truncate(noted);
+        }
+        if let Some(waiting) = ran.waiting.take() {
+            self.groups[waiting.group].leave(&waiting.waiter);
+            out.error(failure.to_string());
+        }
+        ran.failure = Some(failure.error().clone());
+    }
+
+    /// Unblocks a client. Returns false if its reply has been or is being delivered.
+    pub(crate) fn leave(&self, waiting: &BlockedRequest) -> bool {
+        self.patiently(waiting.group, |databases| databases.leave(&waiting.waiter))
+    }
+
+    /// Returns the databases of a server outside a cluster. In a cluster it returns those of the first group, which shares limits and
+    /// counters with the others.
+    pub(crate) fn databases(&self) -> &Arc<Databases<HostEnv>> {
+        &self.groups[0]
+    }
+
+    /// Returns the databases of each group of slots.
+    pub(crate) fn groups(&self) -> &[Arc<Databases<HostEnv>>] {
+        &self.groups
+    }
+
+    /// Returns the index of the group that serves a key.
+    pub(crate) fn group_of(&self, key: &[u8]) -> usize {
+        part_of(slot(key), self.groups.len())
+    }
+
+    /// Makes everything committed so far survive a power loss.
+    pub(crate) fn sync(&self) -> Result<()> {
+        self.groups.iter().try_for_each(|databases| databases.sync())
+    }
+
+    /// Checks whether the storage accepts writes; see [`Databases::try_write`].
+    pub(crate) fn try_write(&self) -> Result<bool> {
+        self.groups.iter().try_fold(true, |tried, databases| match databases.try_write() {
+            // Another node leads the group.
+            Err(error) if *error.kind() == ErrorKind::NotLeader => Ok(tried),
+            now => Ok(now? && tried),
+        })
+    }
+
+    /// Removes some of the expired keys of each group; returns whether more are left.
+    pub(crate) fn maintain(
+        &self,
+        context: Context,
+        keys_max: usize,
+        tell: &mut dyn FnMut(&Change<'_>),
+    ) -> Result<bool> {
+        let (mut plan, mut more) = (Plan::new(), false);
+        for databases in &*self.groups {
+            match databases.maintain(&mut plan, context, keys_max, tell) {
+                Ok(done) => more |= done.more,
+                // Another node leads the group and removes these keys.
+                Err(error) if *error.kind() == ErrorKind::NotLeader => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(more)
+    }
+
+    /// Returns the event counters of the command layer.
+    pub(crate) fn stats(&self) -> &crate::command::db::Stats {
+        self.databases().stats()
+    }
+
+    /// Applies the memory limits of `config` to the engine, if the data is on disk.
+    pub(crate) fn resize(&self, env: &HostEnv, config: &Config) -> Result<()> {
+        let Some(store) = &self.engine else { return Ok(()) };
+        let (memtable_bytes, block_cache_bytes) = config.engine_bytes(system_memory::allowed_bytes(env));
+        store.engine().set_memory(memtable_bytes, block_cache_bytes)
+    }
+
+    /// Removes deleted data from the disk, and waits for that.
+    pub(crate) fn free_deleted_space(&self) -> Result<()> {
+        self.engine.as_ref().map_or(Ok(()), |store| store.engine().force_compaction())
+    }
+
+    /// Returns the bytes of the engine's log, if the data is on disk.
+    pub(crate) fn log_bytes(&self) -> Option<u64> {
+        self.engine.as_ref().map(|store| store.engine().statistics().wal.bytes)
+    }
+
+    /// Returns how long writes have waited for compactions and flushes since the start.
+    pub(crate) fn stall_time(&self) -> Duration {
+        let statistics = self.engine.as_ref().map(|store| store.engine().statistics());
+        statistics.map_or(Duration::ZERO, |statistics| statistics.stall_delay_time + statistics.stall_stop_time)
+    }
+
+    /// Returns the memory that the data takes, or that the engine uses, in bytes.
+    pub(super) fn held_bytes(&self) -> u64 {
+        match &self.engine {
+            Some(store) => store.engine().statistics().memory_bytes(),
+            None => self.databases().store().in_memory().map_or(0, |memory| memory.held_bytes() as u64),
+        }
+    }
+
+    /// Returns the number of keys of each database, and of keys with an expiry. In a cluster it counts the keys that this node serves.
+    pub(crate) fn keyspace(&self) -> Vec<(u64, u64)> {
+        let size = |db| {
+            let sizes = self.groups.iter().map(|databases| databases.size(db));
+            sizes.fold((0, 0), |sum, (keys, expires)| (sum.0 + keys, sum.1 + expires))
+        };
+        (0..self.databases().count()).map(size).collect()
+    }
+
+    /// Returns the append-only file.
+    pub(crate) fn appending(&self) -> &Arc<AppendOnlyLog> {
+        &self.appending
+    }
+
+    /// Syncs and closes the data. No command may be executed afterwards.
+    pub(crate) fn close(&self) -> Result<()> {
+        self.sync()?;
+        self.engine.as_ref().map_or(Ok(()), |store| store.engine().close())
+    }
+}

@@ -1,0 +1,80 @@
+//! Runs blocking and long work so that other sessions continue on another thread.
+//!
+//! Sessions share the threads of a runtime. Before a session blocks its thread, another thread takes over the other sessions. The blocked
+//! session then finishes its work beside them:
+//!
+//! ```text
+//! waits for the disk, for time or for another thread   the environment calls it: see `set_wait_hook`
+//! waits for keys that another batch has                `Backend::hold`
+//! reads many entries, or writes much at once           `YieldingStore`
+//! a script                                             begins again with time: `retry_until_done`
+//! ```
+//!
+//! Reads that wait for the disk therefore run in parallel, one for each session, and no work is repeated for them. While they are frequent,
+//! sessions avoid most of these waits ([`prefetch`]).
+//!
+//! **Tried, and no better:** a runtime with one thread for each core, whose sessions stay there. It uses as much processor time, because
+//! each thread sleeps and wakes for fewer requests.
+
+use std::time::Duration;
+
+pub(crate) mod prefetch;
+pub(super) mod store;
+
+/// How long a session may block others.
+pub(crate) const LONG: Duration = Duration::from_millis(1);
+
+#[cfg(test)]
+mod tests {
+    use super::store::YieldingStore;
+    use super::*;
+    use crate::command::MemoryStore;
+    use crate::command::store::Store as _;
+    use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv};
+    use crate::lsm::WriteBatch;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    /// Runs `work` in one session until a second session has run, in a runtime with a single thread.
+    fn beside_another(work: impl Fn(&AtomicBool) + Send + 'static) {
+        let seen = Arc::new(AtomicBool::new(false));
+        let others = seen.clone();
+        let first = async move {
+            let second = tokio::spawn(async move { others.store(true, Ordering::SeqCst) });
+            work(&seen);
+            second.await
+        };
+        Host::run(1, async { tokio::spawn(first).await }).unwrap().unwrap().unwrap();
+    }
+
+    #[test]
+    fn who_waits_or_goes_on_for_long_holds_up_nobody() {
+        let until = |seen: &AtomicBool| {
+            while !seen.load(Ordering::SeqCst) {
+                std::hint::spin_loop();
+            }
+        };
+        beside_another(move |seen| {
+            Host::yield_thread();
+            until(seen);
+        });
+        beside_another(move |seen| run_blocking(|| until(seen)));
+        beside_another(|seen| {
+            let (lock, changed) = (Mutex::<StdEnv, _>::new(()), Condvar::<StdEnv>::default());
+            while !seen.load(Ordering::SeqCst) {
+                changed.wait_for(&mut lock.lock(), LONG);
+            }
+        });
+        beside_another(|seen| {
+            let store = MemoryStore::<StdEnv>::new();
+            let mut writes = WriteBatch::new();
+            (0..1000_u32).for_each(|key| writes.put(key.to_be_bytes(), b""));
+            store.write(&mut writes).unwrap();
+            let store = YieldingStore(Arc::new(store));
+            let mut walk = store.walk(&[0], &[1], false).unwrap();
+            while !seen.load(Ordering::SeqCst) {
+                walk.seek(&[0]).unwrap();
+            }
+        });
+    }
+}

@@ -1,0 +1,132 @@
+//! [`Prefetcher`]: starts the reads of the device that requests will need, before they are executed.
+//!
+//! A read that waits for the device moves all other sessions to another thread, which costs more than the read. So while such reads are
+//! frequent, a session first asks the device for the records of its keys, and lets other sessions run. By its next turn the records are in
+//! the page cache. The reads of a pipeline, and of all sessions of a thread, reach the device together.
+//!
+//! A prefetch is a hint. It takes no lock of a key and returns no data, so it changes no reply. When a record has not arrived after
+//! [`TURNS_MAX`] turns, the server has little else to do, and the command waits for it as usual.
+//!
+//! **Credit.** A prefetch of a record in memory is a wasted lookup. Each key therefore takes one unit of a credit, and each read that needed
+//! the device adds [`CREDIT_OF_READ`]. Without credit, sessions skip the prefetch.
+//!
+//! The page cache holds the reads in flight, so they need neither io_uring, which many containers forbid, nor buffers of their own.
+//!
+//! **Limits:** the first [`KEYS_MAX`] keys of a batch. Elements of large collections are read by their commands.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use crate::env::Env;
+use crate::server::host::{Host, HostEnv, Runtime};
+
+/// The most turns that a session gives to others while it waits for its records.
+const TURNS_MAX: usize = 8;
+/// The number of wasted prefetches that cost about as much as one move to another thread.
+const CREDIT_OF_READ: u32 = 32;
+/// The most keys of one batch that are prefetched, and the most credit.
+pub(crate) const KEYS_MAX: usize = 1024;
+/// The most keys in one turn. Starting a read takes some microseconds.
+const KEYS_OF_TURN: usize = 64;
+
+/// Decides whether sessions prefetch; see the module.
+#[derive(Debug, Default)]
+pub(crate) struct Prefetcher {
+    credit: AtomicU32,
+}
+
+impl Prefetcher {
+    /// Returns whether sessions should prefetch.
+    #[inline]
+    pub(crate) fn is_on(&self) -> bool {
+        self.credit.load(Ordering::Relaxed) > 0
+    }
+
+    /// Records that `reads` reads needed the device, and that `keys` keys were prefetched.
+    #[inline]
+    pub(crate) fn note(&self, reads: u32, keys: u32) {
+        if reads > 0 || keys > 0 {
+            // Sessions may overwrite each other's update, which an estimate can bear.
+            let credit = self.credit.load(Ordering::Relaxed).saturating_add(reads.saturating_mul(CREDIT_OF_READ));
+            self.credit.store(credit.saturating_sub(keys).min(KEYS_MAX as u32), Ordering::Relaxed);
+        }
+    }
+
+    /// Prefetches `keys`, and lets other sessions run meanwhile. `prefetch` returns true for a key whose record is in memory.
+    pub(crate) async fn fetch<K>(&self, keys: &[K], prefetch: impl Fn(&K) -> bool) {
+        let mut missing = Vec::new();
+        for (turn, keys) in keys.chunks(KEYS_OF_TURN).enumerate() {
+            if turn > 0 {
+                Host::yield_now().await;
+            }
+            missing.extend(keys.iter().filter(|key| !prefetch(key)));
+        }
+        self.note(missing.len() as u32, keys.len() as u32);
+        for _ in 0..TURNS_MAX {
+            if missing.is_empty() {
+                break;
+            }
+            if !HostEnv.planted("srv_prefetch_keeps_turn") {
+                Host::yield_now().await;
+            }
+            // The device answers about in order, so stop at the first record that is still missing.
+            let arrived = missing.iter().take_while(|key| prefetch(key)).count();
+            missing.drain(..arrived);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::{Cell, RefCell};
+
+    #[test]
+    fn sessions_prefetch_only_while_enough_reads_need_the_device() {
+        let prefetcher = Prefetcher::default();
+        assert!(!prefetcher.is_on());
+        prefetcher.note(1, 0);
+        prefetcher.note(0, CREDIT_OF_READ - 1);
+        assert!(prefetcher.is_on());
+        prefetcher.note(0, 1);
+        assert!(!prefetcher.is_on());
+        prefetcher.note(u32::MAX, 0);
+        prefetcher.note(0, KEYS_MAX as u32);
+        assert!(!prefetcher.is_on(), "a long time of cold reads is soon forgotten");
+    }
+
+    /// Prefetches three keys from a device that answers during the turn of another task. Returns the probes and their results.
+    async fn probes_beside_a_device() -> Vec<(u8, bool)> {
+        let (prefetcher, has_answered, probes) = (Prefetcher::default(), Cell::new(false), RefCell::new(Vec::new()));
+        let prefetch = |key: &u8| {
+            let is_there = *key == 2 || has_answered.get();
+            probes.borrow_mut().push((*key, is_there));
+            is_there
+        };
+        tokio::join!(biased; prefetcher.fetch(&[1, 2, 3], prefetch), async { has_answered.set(true) });
+        assert!(prefetcher.is_on());
+        probes.take()
+    }
+
+    #[tokio::test]
+    async fn all_reads_start_before_the_session_gives_way() {
+        let expected = [(1, false), (2, true), (3, false), (1, true), (3, true)];
+        assert_eq!(probes_beside_a_device().await, expected);
+        #[cfg(debug_assertions)]
+        {
+            crate::env::plant("srv_prefetch_keeps_turn");
+            assert_ne!(probes_beside_a_device().await, expected);
+            crate::env::plant("");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_device_that_never_answers_is_left_to_the_command() {
+        let probes = Cell::new(0);
+        let never = |(): &()| {
+            probes.set(probes.get() + 1);
+            false
+        };
+        Prefetcher::default().fetch(&[(); 100], never).await;
+        assert_eq!(probes.get(), 100 + TURNS_MAX);
+    }
+}

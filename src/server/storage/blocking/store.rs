@@ -1,0 +1,144 @@
+//! [`YieldingStore`]: the storage as sessions see it. Long commands do not block other sessions.
+//!
+//! Long commands read many entries or large ones, or write much at once. An iteration therefore checks the clock regularly. After [`LONG`]
+//! it moves other sessions to another thread, and again after twice that time.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::LONG;
+use crate::base::Result;
+use crate::base::key::ValueKind;
+use crate::command::store::{InMemory, Position, Store, Walk};
+use crate::env::{Env, Mono};
+use crate::lsm::{Value, WriteBatch};
+use crate::server::host::{Host, HostEnv, Runtime, run_blocking};
+
+/// Entries between two checks of the clock.
+const STEPS: u32 = 256;
+/// Size from which a write takes long, in bytes.
+const MANY_BYTES: usize = 256 << 10;
+/// Size from which processing a value takes long, in bytes.
+const VALUE_BYTES: usize = 1 << 20;
+
+/// A store that lets other sessions run during long work; see the module.
+pub(crate) struct YieldingStore(pub(crate) Arc<dyn Store>);
+
+struct GivingWalk<'s> {
+    walk: Box<dyn Walk + 's>,
+    steps: u32,
+    /// The time of the first check of the clock, after [`STEPS`] entries.
+    since: Option<Mono>,
+    /// How long the iteration runs before it lets others run again.
+    pause: Duration,
+}
+
+impl GivingWalk<'_> {
+    #[inline]
+    fn step(&mut self) {
+        self.steps = self.steps.wrapping_add(1);
+        if self.steps.is_multiple_of(STEPS) {
+            self.look();
+        }
+    }
+
+    #[cold]
+    fn look(&mut self) {
+        let now = HostEnv.now();
+        if now.since(*self.since.get_or_insert(now)) >= self.pause {
+            Host::yield_thread();
+            self.pause *= 2;
+            self.since = None;
+        }
+    }
+}
+
+impl Walk for GivingWalk<'_> {
+    fn key(&self) -> Option<&[u8]> {
+        self.walk.key()
+    }
+
+    fn value(&self) -> Result<&[u8]> {
+        self.walk.value()
+    }
+
+    fn next(&mut self) -> Result<()> {
+        self.step();
+        self.walk.next()
+    }
+
+    fn seek(&mut self, key: &[u8]) -> Result<()> {
+        self.step();
+        self.walk.seek(key)
+    }
+}
+
+/// Lets other sessions run if a command has read a large value.
+#[inline]
+fn look_at(value: &Option<Value>) {
+    if value.as_ref().is_some_and(|value| value.len() >= VALUE_BYTES) {
+        Host::yield_thread();
+    }
+}
+
+impl YieldingStore {
+    /// Returns true if a write takes long: a large batch, or in memory a range deletion, which may free many entries.
+    fn takes_long(&self, writes: &WriteBatch) -> bool {
+        let frees = || writes.iter().any(|operation| operation.kind == ValueKind::RangeDelete);
+        writes.bytes() >= MANY_BYTES || self.0.in_memory().is_some() && frees()
+    }
+}
+
+impl Store for YieldingStore {
+    fn get(&self, key: &[u8]) -> Result<Option<Value>> {
+        self.0.get(key).inspect(look_at)
+    }
+
+    fn get_touched(&self, key: &[u8], touch: &dyn Fn(u32) -> u32) -> Result<Option<Value>> {
+        self.0.get_touched(key, touch).inspect(look_at)
+    }
+
+    fn get_many(&self, keys: &[&[u8]], touch: &dyn Fn(usize, u32) -> u32) -> Result<Vec<Option<Value>>> {
+        self.0.get_many(keys, touch).inspect(|values| values.iter().for_each(look_at))
+    }
+
+    fn prefetch(&self, key: &[u8]) -> bool {
+        self.0.prefetch(key)
+    }
+
+    fn in_memory(&self) -> Option<&dyn InMemory> {
+        self.0.in_memory()
+    }
+
+    fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
+        Ok(Box::new(GivingWalk { walk: self.0.walk(from, to, backward)?, steps: 0, since: None, pause: LONG }))
+    }
+
+    fn horizon(&self, from: &[u8], to: &[u8], live_max: usize, dead_max: usize) -> Result<Option<Vec<u8>>> {
+        self.0.horizon(from, to, live_max, dead_max)
+    }
+
+    fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
+        if self.takes_long(writes) { run_blocking(|| self.0.write(writes)) } else { self.0.write(writes) }
+    }
+
+    fn sync_to(&self, position: Position) -> Result<()> {
+        self.0.sync_to(position)
+    }
+
+    fn sync(&self) -> Result<()> {
+        self.0.sync()
+    }
+
+    fn freeze(&self) -> Result<Arc<dyn Store>> {
+        self.0.freeze()
+    }
+
+    fn persistent(&self) -> bool {
+        self.0.persistent()
+    }
+
+    fn planted(&self, name: &'static str) -> bool {
+        self.0.planted(name)
+    }
+}

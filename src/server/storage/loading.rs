@@ -1,0 +1,140 @@
+//! The state of a server that loads its data into memory. It already answers clients.
+//!
+//! As in Redis, commands that need no data work, and others get the error `LOADING`. Connections first wait for [`UNTOLD`]. Most loads are
+//! complete by then, so clients need not retry.
+//!
+//! **Invariant:** partly loaded data is never saved, logged or changed. A shutdown during the load therefore leaves all files unchanged.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use crate::command::registry::LOADING;
+use crate::env::Env;
+use crate::server::host::{HostEnv, sleep};
+use crate::server::table::request::Registered;
+
+/// How long connections wait for the data before the server answers without it.
+const UNTOLD: Duration = Duration::from_millis(100);
+pub(crate) const REFUSAL: &[u8] = b"LOADING Redis is loading the dataset in memory";
+
+/// The progress of the load; see the module.
+pub(crate) struct Loading {
+    /// Whether the server answers clients during the load.
+    answers: bool,
+    /// When the load began, in seconds since 1970.
+    pub(crate) began_seconds: u64,
+    read_bytes: AtomicU64,
+    all_bytes: AtomicU64,
+    is_over: AtomicBool,
+    over: Notify,
+}
+
+impl Loading {
+    /// Begins a load. `answers` tells whether the server answers clients meanwhile.
+    pub(crate) fn begin(env: &HostEnv, answers: bool) -> Loading {
+        Loading {
+            answers,
+            began_seconds: env.wall().0 / 1_000_000,
+            read_bytes: AtomicU64::new(0),
+            all_bytes: AtomicU64::new(0),
+            is_over: AtomicBool::new(false),
+            over: Notify::new(),
+        }
+    }
+
+    /// Records how many bytes of a file were read, and its size.
+    pub(crate) fn note(&self, read_bytes: u64, all_bytes: u64) {
+        self.read_bytes.store(read_bytes, Ordering::Relaxed);
+        self.all_bytes.store(all_bytes, Ordering::Relaxed);
+    }
+
+    /// Returns the bytes read and the size of the file.
+    pub(crate) fn progress(&self) -> (u64, u64) {
+        (self.read_bytes.load(Ordering::Relaxed), self.all_bytes.load(Ordering::Relaxed))
+    }
+
+    /// Marks the load as complete.
+    pub(crate) fn end(&self) {
+        self.is_over.store(true, Ordering::Release);
+        self.over.notify_waiters();
+    }
+
+    #[inline]
+    pub(crate) fn is_over(&self) -> bool {
+        self.is_over.load(Ordering::Acquire)
+    }
+
+    /// Completes when the server may answer clients.
+    pub(crate) async fn answers(&self) {
+        let over = self.over.notified();
+        tokio::pin!(over);
+        over.as_mut().enable();
+        if self.is_over() {
+            return;
+        }
+        tokio::select! {
+            biased;
+            () = over => {}
+            () = sleep(UNTOLD), if self.answers => {}
+        }
+    }
+
+    /// Returns the command if it may be executed now.
+    ///
+    /// # Errors
+    /// The command needs the data. The error is the text of the reply.
+    pub(crate) fn admit(&self, command: &'static Registered) -> Result<&'static Registered, Vec<u8>> {
+        // DEBUG has subcommands that load and save data.
+        let needs_none = command.has(LOADING) && command.name != "debug";
+        if self.is_over() || needs_none { Ok(command) } else { Err(REFUSAL.to_vec()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::env::{Disk, Env, StdEnv};
+    use crate::runtime::Runtime;
+    use crate::server::Server;
+    use crate::server::config::Config;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+
+    async fn ask(client: &mut TcpStream, line: &str) -> String {
+        client.write_all(format!("{line}\r\n").as_bytes()).await.unwrap();
+        let mut reply = vec![0; 64 << 10];
+        let length = client.read(&mut reply).await.unwrap();
+        String::from_utf8_lossy(&reply[..length]).into_owned()
+    }
+
+    #[test]
+    fn clients_are_answered_while_data_is_loaded_and_nothing_is_saved() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = Config::default();
+        let place = dir.path().to_str().unwrap();
+        for (name, value) in [("port", "0"), ("engine", "memory"), ("save", "900 1"), ("dir", place)] {
+            config.set(name, value).unwrap();
+        }
+        let ran = crate::Host::run(2, async {
+            let server = Server::open(config).unwrap();
+            let client = &mut TcpStream::connect(server.addresses()[0]).await.unwrap();
+            for line in ["PING", "GET a", "SAVE", "EVAL 'return 1' 0", "DEBUG RELOAD"] {
+                assert!(ask(client, line).await.starts_with("-LOADING "), "{line}");
+            }
+            for line in ["SELECT 0", "CONFIG SET timeout 0 appendonly yes", "MULTI"] {
+                assert_eq!(ask(client, line).await, "+OK\r\n", "{line}");
+            }
+            assert!(ask(client, "SET a 1").await.starts_with("-LOADING "));
+            assert!(ask(client, "EXEC").await.starts_with("-EXECABORT "));
+            assert!(ask(client, "INFO persistence").await.contains("\r\nloading:1\r\n"));
+            assert!(!server.saves_at_end() && StdEnv.disk().list(dir.path()).unwrap().is_empty());
+            let server = server.loaded().unwrap();
+            assert_eq!(ask(client, "PING").await, "+PONG\r\n");
+            assert!(ask(client, "INFO persistence").await.contains("\r\nloading:0\r\n") && server.saves_at_end());
+            server.stop();
+            server.stopped().await;
+        });
+        ran.unwrap();
+    }
+}

@@ -1,0 +1,113 @@
+//! The server's part of `maxmemory`: counts memory besides the data, and decides when to evict keys.
+//!
+//! Before commands that take memory, keys are evicted until their arguments fit. After commands that have written, keys are evicted until
+//! the limit holds again. Whenever a reply leaves, the limit therefore holds, if the policy allows eviction. For the eviction itself see
+//! [`Databases::make_room`](crate::command::Databases::make_room).
+
+use crate::command::Context;
+use crate::command::db::{Eviction, bytes_of};
+use crate::command::registry::{DENYOOM, REACHES, Spec};
+use crate::env::Env;
+use crate::server::Server;
+
+/// The most input to make room for at once, in bytes. The rest of a long pipeline follows when the first part is stored.
+const COMING_BYTES_MAX: u64 = 64 << 10;
+
+/// The memory in use before some commands.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Before {
+    /// The result of making room for them.
+    pub(crate) made: Eviction,
+    counted_bytes: u64,
+}
+
+/// Memory in use, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct UsedMemory {
+    /// The data, or what the engine holds of it in memory.
+    pub(crate) data: u64,
+    /// Buffers of clients.
+    pub(crate) buffers: u64,
+    /// Lua states.
+    pub(crate) lua: u64,
+}
+
+impl UsedMemory {
+    pub(crate) fn total(self) -> u64 {
+        self.data + self.buffers + self.lua
+    }
+}
+
+impl Server {
+    /// Evicts keys to make room for requests before they are executed.
+    pub(crate) fn evict_before<'a>(
+        &self,
+        context: Context,
+        requests: impl Iterator<Item = (&'a Spec, &'a [&'a [u8]])>,
+    ) -> Before {
+        let databases = self.backend.databases();
+        if !databases.is_limited() {
+            return Before { made: Eviction::Enough, counted_bytes: 0 };
+        }
+        let mut coming = 0;
+        // Scripts call commands that take memory.
+        for (_, args) in requests.filter(|(spec, _)| spec.flags & (DENYOOM | REACHES) != 0) {
+            let bytes = bytes_of(args);
+            if coming > 0 && coming + bytes > COMING_BYTES_MAX {
+                break;
+            }
+            coming += bytes;
+        }
+        let made = if coming == 0 { Eviction::Enough } else { self.make_room(context, coming, coming) };
+        Before { made, counted_bytes: databases.counted_bytes() }
+    }
+
+    /// If the limit is exceeded, evicts as many bytes as the commands have added.
+    pub(crate) fn evict_after(&self, context: Context, before: Before) {
+        let databases = self.backend.databases();
+        if !databases.fits_memory(0) {
+            let taken = databases.counted_bytes().saturating_sub(before.counted_bytes);
+            self.make_room(context.next(), 0, taken);
+        }
+    }
+
+    /// Returns true if a command needs memory and no room can be made for it.
+    pub(crate) fn is_full_for(&self, context: Context, command: &Spec, args: &[&[u8]]) -> bool {
+        command.has(DENYOOM) && self.evict_before(context, std::iter::once((command, args))).made == Eviction::Nothing
+    }
+
+    fn make_room(&self, context: Context, coming: u64, bytes_max: u64) -> Eviction {
+        if self.pause.holds_data(&self.env) {
+            // During a pause no key may be evicted.
+            return Eviction::Enough;
+        }
+        let databases = self.backend.databases();
+        let made = databases.evict_to_fit(context, coming, bytes_max, &mut |change| self.changed(change));
+        // Ignore a failure of the log: the next commands meet the same failure and report it.
+        made.unwrap_or(Eviction::Some)
+    }
+
+    /// Returns the memory in use.
+    pub(super) fn used_memory(&self) -> UsedMemory {
+        let buffers = self.clients.all().iter().map(|client| client.held_bytes()).sum();
+        UsedMemory { data: self.backend.held_bytes(), buffers, lua: self.scripts.held_bytes() as u64 }
+    }
+
+    /// Updates the peak of memory in use, and returns the current figures.
+    pub(crate) fn note_memory_peak(&self) -> UsedMemory {
+        let used = self.used_memory();
+        self.stats.memory_peak.set(self.stats.memory_peak.get().max(used.total()));
+        used
+    }
+
+    /// Counts the memory besides the data, and evicts keys until the limit holds. Called periodically.
+    pub(crate) fn look_at_memory(&self) {
+        let databases = self.backend.databases();
+        if databases.is_limited() {
+            let used = self.note_memory_peak();
+            databases.set_bytes_beside(used.buffers + used.lua);
+            let context = Context { now_ms: self.now_ms(), seed: self.env.rand_u64() };
+            self.make_room(context, 0, u64::MAX);
+        }
+    }
+}

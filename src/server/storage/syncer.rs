@@ -1,0 +1,164 @@
+//! The thread that syncs writes, so that one sync serves many sessions and blocks none of their threads.
+//!
+//! Under `appendfsync always`, a session that has committed writes awaits [`Syncer::synced`] before it sends the replies. Its thread is not
+//! blocked. The syncer takes all waiting sessions, runs one sync for them, and wakes them. During a sync the next group gathers. Under
+//! `everysec` the housekeeping task calls [`Syncer::tick`] each second.
+//!
+//! **Invariants:** the sync that answers a session *began* after its request, so it covers the session's commits. After a failed sync every
+//! waiting session gets the error, and no reply claims success. [`Syncer::stop`] answers all waiting sessions first.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use tokio::sync::oneshot;
+
+use crate::base::{Error, Result};
+use crate::env::{Condvar, Env, EnvCondvar, EnvJoin};
+use crate::server::host::{HostEnv, Mutex};
+
+/// Syncs writes for sessions; see the module.
+pub(crate) struct Syncer {
+    state: Mutex<State>,
+    changed: Condvar<HostEnv>,
+    thread: Mutex<Option<<HostEnv as Env>::Join>>,
+    syncs: AtomicU64,
+    failures: AtomicU64,
+    /// Whether the last sync failed.
+    is_failing: AtomicBool,
+}
+
+#[derive(Default)]
+struct State {
+    waiting: Vec<oneshot::Sender<Result<()>>>,
+    tick: bool,
+    stop: bool,
+}
+
+impl Syncer {
+    /// Starts the thread; `sync` makes everything committed so far durable.
+    ///
+    /// # Errors
+    /// The system cannot create the thread.
+    pub(crate) fn start(env: &HostEnv, sync: impl Fn() -> Result<()> + Send + 'static) -> std::io::Result<Arc<Syncer>> {
+        let syncer = Arc::new(Syncer {
+            state: Mutex::new(State::default()),
+            changed: Condvar::<HostEnv>::default(),
+            thread: Mutex::new(None),
+            syncs: AtomicU64::new(0),
+            failures: AtomicU64::new(0),
+            is_failing: AtomicBool::new(false),
+        });
+        let worker = syncer.clone();
+        let thread = env.spawn("aikv-syncer", move || worker.run(&sync))?;
+        *syncer.thread.lock() = Some(thread);
+        Ok(syncer)
+    }
+
+    /// Waits until everything committed before this call is durable.
+    ///
+    /// # Errors
+    /// The sync failed. The state on the device is unknown.
+    pub(crate) async fn synced(&self) -> Result<()> {
+        let (sender, receiver) = oneshot::channel();
+        {
+            let mut state = self.state.lock();
+            if state.stop {
+                return Err(Error::closed());
+            }
+            state.waiting.push(sender);
+        }
+        self.changed.notify_one();
+        receiver.await.unwrap_or_else(|_| Err(Error::closed()))
+    }
+
+    /// Requests a sync without waiting for it.
+    pub(crate) fn tick(&self) {
+        self.state.lock().tick = true;
+        self.changed.notify_one();
+    }
+
+    /// Returns the number of syncs, and how many of them failed.
+    pub(crate) fn counts(&self) -> (u64, u64) {
+        (self.syncs.load(Ordering::Relaxed), self.failures.load(Ordering::Relaxed))
+    }
+
+    /// Returns whether the last sync failed.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.is_failing.load(Ordering::Relaxed)
+    }
+
+    /// Answers all waiting sessions, then ends the thread.
+    pub(crate) fn stop(&self) {
+        self.state.lock().stop = true;
+        self.changed.notify_one();
+        let thread = self.thread.lock().take();
+        if let Some(thread) = thread {
+            assert!(thread.join(), "the syncer's thread does not panic");
+        }
+    }
+
+    fn run(&self, sync: &dyn Fn() -> Result<()>) {
+        let mut state = self.state.lock();
+        loop {
+            if !state.waiting.is_empty() || state.tick {
+                let group = std::mem::take(&mut state.waiting);
+                state.tick = false;
+                drop(state);
+                let outcome = sync();
+                self.syncs.fetch_add(1, Ordering::Relaxed);
+                let has_failed = self.is_failing.swap(outcome.is_err(), Ordering::Relaxed);
+                match &outcome {
+                    Ok(()) if has_failed => tracing::warn!("writes are durable again"),
+                    Ok(()) => {}
+                    Err(error) => {
+                        self.failures.fetch_add(1, Ordering::Relaxed);
+                        // Log only the first of consecutive failures.
+                        if !has_failed {
+                            tracing::error!("cannot make writes durable: {error}");
+                        }
+                    }
+                }
+                for waiter in group {
+                    // The session may have ended meanwhile.
+                    let _ = waiter.send(outcome.clone());
+                }
+                state = self.state.lock();
+            } else if state.stop {
+                return;
+            } else {
+                self.changed.wait(&mut state);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn on_runtime<R>(future: impl Future<Output = R>) -> R {
+        tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
+    }
+
+    #[test]
+    fn one_sync_serves_a_group_and_failures_reach_everybody() {
+        let failing = Arc::new(AtomicU64::new(0));
+        let seen = failing.clone();
+        let syncer = Syncer::start(&HostEnv, move || match seen.load(Ordering::SeqCst) {
+            0 => Ok(()),
+            _ => Err(Error::closed()),
+        })
+        .unwrap();
+        on_runtime(async {
+            for _ in 0..3 {
+                assert!(syncer.synced().await.is_ok());
+            }
+            failing.store(1, Ordering::SeqCst);
+            let (a, b) = tokio::join!(syncer.synced(), syncer.synced());
+            assert!(a.is_err() && b.is_err());
+        });
+        syncer.stop();
+        assert!(on_runtime(syncer.synced()).is_err());
+        assert_eq!(syncer.counts().0 - syncer.counts().1, 3);
+    }
+}

@@ -1,0 +1,74 @@
+//! [`CommandNames`]: the names by which clients and scripts call commands. `rename-command` in a `redis.conf` changes or removes a name.
+//!
+//! Once found, a renamed command continues under its original name, which logs and statistics use.
+
+use std::collections::BTreeMap;
+
+use super::request::Registered;
+use crate::server::commands::COMMANDS;
+
+/// The names that differ from the registry; see the module.
+#[derive(Debug, Default)]
+pub(crate) struct CommandNames(BTreeMap<Vec<u8>, Option<&'static Registered>>);
+
+impl CommandNames {
+    /// Renames commands. Each pair has the original name and the new one; an empty new name disables the command.
+    ///
+    /// # Errors
+    /// There is no such command, or another command has the new name.
+    pub(crate) fn new(renamed: &[(String, String)]) -> Result<CommandNames, String> {
+        let mut names = CommandNames::default();
+        for (old, new) in renamed {
+            let wrong = |why: &str| format!("rename-command {old} {new:?}: {why}");
+            let command = names.get(old.as_bytes()).ok_or_else(|| wrong("there is no such command"))?;
+            names.0.insert(old.to_ascii_lowercase().into_bytes(), None);
+            if !new.is_empty() {
+                if names.get(new.as_bytes()).is_some() {
+                    return Err(wrong("another command has that name"));
+                }
+                names.0.insert(new.to_ascii_lowercase().into_bytes(), Some(command));
+            }
+        }
+        Ok(names)
+    }
+
+    /// Finds a command by the name that clients use.
+    #[inline]
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&'static Registered> {
+        if self.0.is_empty() {
+            return COMMANDS.get(name);
+        }
+        self.0.get(&name.to_ascii_lowercase()).copied().unwrap_or_else(|| COMMANDS.get(name))
+    }
+
+    /// As [`get`](Self::get) for a request; replaces the name in the request by the original one.
+    #[inline]
+    pub(crate) fn find(&self, args: &mut [&[u8]]) -> Option<&'static Registered> {
+        let command = self.get(args[0]);
+        if let Some(command) = command.filter(|_| !self.0.is_empty()) {
+            args[0] = command.name.as_bytes();
+        }
+        command
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renamed_command_has_its_new_name_alone() {
+        let renamed = |pairs: &[(&str, &str)]| {
+            let pairs: Vec<_> = pairs.iter().map(|(old, new)| ((*old).to_owned(), (*new).to_owned())).collect();
+            CommandNames::new(&pairs)
+        };
+        let names = renamed(&[("FLUSHALL", ""), ("CONFIG", "Guarded"), ("get", "config")]).unwrap();
+        let called = |name: &[u8]| names.get(name).map(|command| command.name);
+        assert_eq!([called(b"flushall"), called(b"GET"), called(b"set")], [None, None, Some("set")]);
+        assert_eq!([called(b"guarded"), called(b"config")], [Some("config"), Some("get")]);
+        let mut request: [&[u8]; 2] = [b"GUARDED", b"get"];
+        assert!(names.find(&mut request).is_some() && request[0] == b"config");
+        assert!(renamed(&[("nothing", "")]).unwrap_err().contains("no such command"));
+        assert!(renamed(&[("get", "set")]).unwrap_err().contains("another command has that name"));
+    }
+}

@@ -1,0 +1,260 @@
+//! TLS of the server: the port `tls-port`, links to a master, and the certificates of both.
+//!
+//! Replicas connect to their master with [`connect`], which encrypts the link if `tls-replication` says so. The nodes of a cluster have
+//! keys of their own: see `ClusterSecrets`.
+//!
+//! | file | content |
+//! |---|---|
+//! | `files` | certificates and keys, read from the files of the settings |
+//! | `ciphers` | TLS versions and cipher suites |
+//! | `clients` | the check of a client's certificate |
+//! | `port` | handshakes of clients |
+//! | `user` | the user that the certificate of a client names |
+//! | `link` | connections to a master |
+//!
+//! **Renewed files** replace the [`Context`] in use. `CONFIG SET` of any TLS setting reads all files again, and so does
+//! [`Tls::renew`] every `tls-auto-reload-interval`. Connections keep the context of their handshake.
+//!
+//! **Invariant:** a context is complete, and its files fit each other. Files that do not fit leave the one in use unchanged, so that
+//! certificate and key can be replaced one after the other.
+
+mod ciphers;
+mod clients;
+mod files;
+mod link;
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::crypto::CryptoProvider;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{
+    ClientHello, NoServerSessionStorage, ResolvesServerCert, ServerSessionMemoryCache, WebPkiClientVerifier,
+};
+use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
+use tokio::sync::Semaphore;
+
+use crate::env::{Env, Mono};
+use crate::server::Server;
+use crate::server::config::Config;
+use crate::server::host::{HostEnv, Mutex};
+use clients::ClientCheck;
+use files::{Authorities, Identity, Summary};
+
+pub(crate) use link::connect;
+
+/// The most handshakes at a time, so that they finish in time when all clients come back at once.
+const HANDSHAKES_MAX: usize = 256;
+
+/// The most sessions that are kept for clients that come back, which take some 300 bytes each. Redis keeps any number with 0.
+const SESSIONS_MAX: usize = 1 << 17;
+
+/// The TLS state of a server.
+pub(super) struct Tls {
+    context: Mutex<Arc<Context>>,
+    pub(crate) handshakes: Semaphore,
+    renewal: Mutex<Renewal>,
+}
+
+/// The last attempt to take renewed files.
+#[derive(Default)]
+struct Renewal {
+    at: Mono,
+    /// Why the files could not be used. It is logged once.
+    failure: Option<String>,
+}
+
+/// The configurations of new connections. Both are absent without `tls-port` and `tls-replication`.
+#[derive(Default)]
+pub(super) struct Context {
+    pub(crate) server: Option<Arc<ServerConfig>>,
+    client: Option<Arc<ClientConfig>>,
+    certificates: Certificates,
+}
+
+/// The certificates of a context.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Certificates {
+    server: Option<Summary>,
+    client: Option<Summary>,
+    authorities: Option<Summary>,
+}
+
+impl Default for Tls {
+    fn default() -> Tls {
+        Tls { context: Mutex::default(), handshakes: Semaphore::new(HANDSHAKES_MAX), renewal: Mutex::default() }
+    }
+}
+
+impl Context {
+    /// Reads the files of the settings.
+    ///
+    /// # Errors
+    /// A file is missing or does not work. The text names it and the way out.
+    pub(super) fn load(config: &Config) -> Result<Context, String> {
+        let (has_port, has_links) = (config.number("tls-port") != 0, is_yes(config, "tls-replication"));
+        if !has_port && !has_links {
+            return Ok(Context::default());
+        }
+        let provider = Arc::new(ciphers::provider(config)?);
+        let versions = ciphers::versions(config)?;
+        let authorities = files::authorities(config)?;
+        let server = files::identity(config, "tls-cert-file", "tls-key-file", authorities.as_ref())?;
+        let client = files::identity(config, "tls-client-cert-file", "tls-client-key-file", authorities.as_ref())?;
+        let mut context = Context {
+            certificates: Certificates {
+                server: server.as_ref().map(|identity| identity.summary.clone()),
+                client: client.as_ref().map(|identity| identity.summary.clone()),
+                authorities: authorities.as_ref().map(|authorities| authorities.summary.clone()),
+            },
+            ..Context::default()
+        };
+        if has_links {
+            let own = client.as_ref().or(server.as_ref());
+            context.client = Some(link::config(&provider, &versions, own, authorities.as_ref())?);
+        }
+        if has_port {
+            let own =
+                server.ok_or("tls-port needs tls-cert-file and tls-key-file, the server's certificate and its key")?;
+            context.server = Some(server_config(config, &provider, &versions, own, authorities.as_ref())?);
+        }
+        Ok(context)
+    }
+}
+
+impl Tls {
+    /// Uses `context` for new connections. `CONFIG SET` calls it after the settings have changed, so that [`renew`](Self::renew) never brings
+    /// back a context of older settings.
+    pub(super) fn adopt(&self, context: Context) {
+        *self.context.lock() = Arc::new(context);
+    }
+
+    pub(crate) fn context(&self) -> Arc<Context> {
+        self.context.lock().clone()
+    }
+
+    /// Takes renewed files, if `tls-auto-reload-interval` has passed. Blocks on the disk.
+    pub(super) fn renew(&self, server: &Server) {
+        // The context comes first, so that the settings are no older than it.
+        let (context, config) = (self.context(), server.config());
+        let (now, interval) = (HostEnv.now(), Duration::from_secs(config.number("tls-auto-reload-interval")));
+        let is_off = context.server.is_none() && context.client.is_none();
+        let mut renewal = self.renewal.lock();
+        if is_off || interval.is_zero() || now.since(renewal.at) < interval {
+            return;
+        }
+        renewal.at = now;
+        let failure = match Context::load(&config) {
+            Ok(next) if next.certificates == context.certificates => None,
+            Ok(next) => {
+                let mut current = self.context.lock();
+                // Otherwise `CONFIG SET` has read the files meanwhile, and maybe under other settings.
+                if Arc::ptr_eq(&current, &context) {
+                    *current = Arc::new(next);
+                    tracing::info!("TLS: new connections use the renewed files");
+                }
+                None
+            }
+            Err(why) => Some(why),
+        };
+        if let Some(why) = failure.as_ref().filter(|why| renewal.failure.as_ref() != Some(why)) {
+            tracing::warn!("TLS: the files read before stay in use: {why}");
+        }
+        renewal.failure = failure;
+    }
+
+    /// Returns the certificates in use: their names in `INFO`, serial numbers, and the seconds until they expire.
+    pub(super) fn certificates(&self) -> Vec<(&'static str, String, u64)> {
+        let Certificates { server, client, authorities } = self.context().certificates.clone();
+        let now = files::now_seconds();
+        let named = [("server", server), ("client", client), ("ca", authorities)];
+        let known = named.into_iter().filter_map(|(name, summary)| Some((name, summary?)));
+        known.map(|(name, summary)| (name, summary.serial, summary.ends.saturating_sub(now))).collect()
+    }
+}
+
+/// Explains why a handshake failed.
+pub(crate) fn reason(error: &io::Error) -> String {
+    let text = error.to_string();
+    let known = [
+        ("UnsupportedCertVersion", "its certificate has version 1: make it anew with `openssl x509 -req -extfile`"),
+        ("CaUsedAsEndEntity", "its certificate is marked as a CA: if it is trusted, add it to tls-ca-cert-file"),
+        (
+            "UnsupportedSignatureAlgorithm",
+            "its chain has an unsupported key or signature: use RSA, P-256, P-384 or Ed25519, and no SHA-1",
+        ),
+    ];
+    known.iter().find(|(name, _)| text.contains(name)).map_or(text, |(_, reason)| (*reason).to_owned())
+}
+
+fn is_yes(config: &Config, name: &str) -> bool {
+    config.text(name).eq_ignore_ascii_case("yes")
+}
+
+/// Returns the flags with which `redis-cli` connects to the TLS port.
+pub(super) fn client_flags(config: &Config) -> String {
+    let named = [("--cacert", "tls-ca-cert-file"), ("--cacertdir", "tls-ca-cert-dir")];
+    let named = named.map(|(flag, setting)| (flag, config.text(setting)));
+    let authorities = named.iter().find(|(_, path)| !path.is_empty()).map(|(flag, path)| format!(" {flag} {path}"));
+    let own = if config.text("tls-auth-clients").eq_ignore_ascii_case("yes") { " --cert FILE --key FILE" } else { "" };
+    format!(" --tls{}{own}", authorities.unwrap_or_default())
+}
+
+/// Shows one certificate to all clients. The resolvers of rustls refuse certificates of version 1, which Redis serves.
+#[derive(Debug)]
+struct OneCertificate(Arc<CertifiedKey>);
+
+impl ResolvesServerCert for OneCertificate {
+    fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.0.clone())
+    }
+}
+
+fn server_config(
+    config: &Config,
+    provider: &Arc<CryptoProvider>,
+    versions: &[&'static SupportedProtocolVersion],
+    own: Identity,
+    authorities: Option<&Authorities>,
+) -> Result<Arc<ServerConfig>, String> {
+    let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
+    let builder = builder.map_err(|error| format!("tls-protocols and the ciphers do not fit: {error}"))?;
+    let verifier = client_verifier(config, provider, authorities)?;
+    let mut server = builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(OneCertificate(own.key)));
+    server.ignore_client_order = is_yes(config, "tls-prefer-server-ciphers");
+    if is_yes(config, "tls-session-caching") {
+        let sessions = match config.number("tls-session-cache-size") {
+            0 => SESSIONS_MAX,
+            sessions => usize::try_from(sessions).unwrap_or(SESSIONS_MAX).min(SESSIONS_MAX),
+        };
+        server.session_storage = ServerSessionMemoryCache::new(sessions);
+    } else {
+        server.session_storage = Arc::new(NoServerSessionStorage {});
+        server.send_tls13_tickets = 0;
+    }
+    Ok(Arc::new(server))
+}
+
+/// Returns the check of client certificates that `tls-auth-clients` asks for.
+fn client_verifier(
+    config: &Config,
+    provider: &Arc<CryptoProvider>,
+    authorities: Option<&Authorities>,
+) -> Result<Arc<dyn ClientCertVerifier>, String> {
+    let checks = config.text("tls-auth-clients").to_ascii_lowercase();
+    if checks == "no" {
+        return Ok(WebPkiClientVerifier::no_client_auth());
+    }
+    let authorities = authorities.ok_or_else(|| {
+        format!(
+            "tls-auth-clients {checks} checks the certificates of clients: set tls-ca-cert-file or tls-ca-cert-dir to \
+             those of their CA, or set tls-auth-clients to no"
+        )
+    })?;
+    let verifier = WebPkiClientVerifier::builder_with_provider(authorities.roots.clone(), provider.clone());
+    let verifier = if checks == "optional" { verifier.allow_unauthenticated() } else { verifier };
+    let by_chain = verifier.build().map_err(|error| format!("tls-ca-cert-file: {error}"))?;
+    Ok(Arc::new(ClientCheck { by_chain, listed: authorities.certificates.clone() }))
+}

@@ -1,0 +1,141 @@
+//! [`CommandSet`]: the commands that a selector permits, and the rules that it was made of.
+//!
+//! A bit for each command and subcommand answers a request. The rules are kept as well, because `ACL LIST` shows them and a later version of
+//! the server applies them to its own commands.
+
+use super::absent;
+use super::rules::RuleError;
+use crate::command::registry::{Categories, Spec, category_names};
+use crate::server::commands::COMMANDS;
+use crate::server::table::request::Registered;
+
+/// The permitted commands of a selector.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CommandSet {
+    /// A bit for each [`Spec::id`].
+    bits: Vec<u64>,
+    /// Whether every command is permitted. The bits need not be read then.
+    all: bool,
+    /// Whether the rules begin with `+@all` instead of `-@all`.
+    from_all: bool,
+    /// Permitted first arguments of commands that are not permitted as a whole.
+    first_args: Vec<(u16, Vec<u8>)>,
+    /// The later rules in lower case, each with its sign.
+    rules: Vec<String>,
+}
+
+impl CommandSet {
+    /// Returns true if it permits every command.
+    pub(super) fn is_all(&self) -> bool {
+        self.all
+    }
+
+    /// Permits all commands, or none.
+    pub(super) fn set_all(&mut self, permit: bool) {
+        let bits = if permit { vec![u64::MAX; words()] } else { Vec::new() };
+        *self = CommandSet { bits, all: permit, from_all: permit, ..CommandSet::default() };
+    }
+
+    /// Returns true if a request may call `command`.
+    #[inline]
+    pub(super) fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
+        let id = command.id;
+        self.all || self.bits.get(usize::from(id / 64)).is_some_and(|word| word >> (id % 64) & 1 == 1) || {
+            let first = args.get(1);
+            first.is_some_and(|first| {
+                self.first_args.iter().any(|(of, permitted)| *of == id && permitted.eq_ignore_ascii_case(first))
+            })
+        }
+    }
+
+    /// Applies a rule such as `get`, `config|get`, `select|0` or `@read`. Only lower and upper case ASCII names exist.
+    ///
+    /// # Errors
+    /// There is no such command or category, or the rule is malformed.
+    pub(super) fn apply(&mut self, rule: &[u8], permit: bool) -> Result<(), RuleError> {
+        let rule = std::str::from_utf8(rule).map_err(|_| RuleError::Unknown)?.to_ascii_lowercase();
+        if let Some(category) = rule.strip_prefix('@') {
+            if category == "all" {
+                self.set_all(permit);
+                return Ok(());
+            }
+            let category = category_of(category).or(absent::is_category(category).then_some(0));
+            let category = category.ok_or(RuleError::Unknown)?;
+            COMMANDS.all().iter().for_each(|command| self.set_category(command, category, permit));
+        } else if let Some(command) = COMMANDS.find(rule.as_bytes()) {
+            self.set(command, permit);
+        } else if !absent::is_command(&rule) {
+            self.permit_first_argument(&rule, permit)?;
+        }
+        self.note(&rule, permit);
+        Ok(())
+    }
+
+    /// Applies a rule such as `select|0`.
+    fn permit_first_argument(&mut self, rule: &str, permit: bool) -> Result<(), RuleError> {
+        let (name, first) = rule.rsplit_once('|').filter(|_| permit).ok_or(RuleError::Unknown)?;
+        let command = COMMANDS.find(name.as_bytes()).ok_or(RuleError::Unknown)?;
+        if name.contains('|') {
+            return Err(RuleError::FirstArgumentOfSubcommand);
+        }
+        if first.is_empty() {
+            return Err(RuleError::Syntax);
+        }
+        if !command.subcommands.is_empty() {
+            return Err(RuleError::Unknown);
+        }
+        let first = (command.id, first.as_bytes().to_vec());
+        if !self.first_args.contains(&first) {
+            self.first_args.push(first);
+        }
+        Ok(())
+    }
+
+    fn set_category(&mut self, command: &Registered, category: Categories, permit: bool) {
+        if command.categories() & category != 0 {
+            self.set(command, permit);
+        }
+        command.subcommands.iter().for_each(|sub| self.set_category(sub, category, permit));
+    }
+
+    /// Permits or forbids a command with its subcommands.
+    fn set(&mut self, command: &Registered, permit: bool) {
+        self.all &= permit;
+        self.bits.resize(words(), 0);
+        let (word, bit) = (usize::from(command.id / 64), 1 << (command.id % 64));
+        if permit {
+            self.bits[word] |= bit
+        } else {
+            self.bits[word] &= !bit
+        }
+        self.first_args.retain(|(of, _)| *of != command.id);
+        command.subcommands.iter().for_each(|sub| self.set(sub, permit));
+    }
+
+    /// Adds a rule to the list. It replaces earlier ones on the same command and its subcommands.
+    fn note(&mut self, rule: &str, permit: bool) {
+        let replaces =
+            |other: &str| other[1..].strip_prefix(rule).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'));
+        self.rules.retain(|other| !replaces(other));
+        self.rules.push(format!("{}{rule}", if permit { '+' } else { '-' }));
+    }
+
+    /// Returns the rules in the order in which they apply.
+    pub(crate) fn describe(&self) -> String {
+        let mut text = (if self.from_all { "+@all" } else { "-@all" }).to_owned();
+        self.rules.iter().for_each(|rule| text = format!("{text} {rule}"));
+        text
+    }
+}
+
+/// The words of a bit set of all commands.
+fn words() -> usize {
+    let last = COMMANDS.all().last().map_or(0, |command| command.subcommands.last().map_or(command.id, |sub| sub.id));
+    usize::from(last) / 64 + 1
+}
+
+/// Finds a category by its name, without the `@`.
+pub(crate) fn category_of(name: &str) -> Option<Categories> {
+    let mut all = (0..Categories::BITS).map(|bit| 1 << bit);
+    all.find(|category| category_names(*category).next() == Some(name))
+}

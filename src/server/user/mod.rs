@@ -1,0 +1,146 @@
+//! [`User`]: a name, passwords, and selectors.
+//!
+//! **Invariant:** passwords are kept as SHA-256, and compared in constant time. No output of this file has a password, and `Debug` not even
+//! a hash.
+
+mod absent;
+pub(crate) mod commands;
+mod pattern;
+pub(crate) mod rules;
+pub(crate) mod selector;
+
+use std::fmt;
+use std::sync::Arc;
+
+use sha2::{Digest, Sha256};
+
+use crate::command::registry::Spec;
+use selector::{Denial, Selector};
+
+/// The SHA-256 of a password.
+pub(super) type Hash = [u8; 32];
+
+/// The user of clients that have not logged in as another one.
+pub(crate) const DEFAULT: &[u8] = b"default";
+
+/// A user with its rights. It is replaced as a whole when its rules change.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct User {
+    pub(crate) name: Vec<u8>,
+    /// Distinguishes it from a deleted user of the same name.
+    pub(super) id: u64,
+    pub(super) is_on: bool,
+    /// Whether every password is right.
+    pub(super) needs_no_password: bool,
+    /// Has no effect here, where `RESTORE` checks every payload.
+    pub(super) sanitizes: bool,
+    pub(super) passwords: Vec<Hash>,
+    /// The root selector, then those in parentheses. There is always a root selector.
+    pub(super) selectors: Vec<Selector>,
+}
+
+impl fmt::Debug for User {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("User").field("name", &String::from_utf8_lossy(&self.name)).finish_non_exhaustive()
+    }
+}
+
+/// Returns the hash under which a password is kept.
+pub(super) fn hash(password: &[u8]) -> Hash {
+    Sha256::digest(password).into()
+}
+
+/// Returns a hash in hexadecimal digits.
+pub(super) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+impl User {
+    /// Creates a user that may not log in and has no rights, except for all channels if `all_channels` is set.
+    pub(crate) fn new(name: &[u8], all_channels: bool) -> User {
+        let selectors = vec![Selector::new(all_channels)];
+        User { name: name.to_vec(), sanitizes: true, selectors, ..User::default() }
+    }
+
+    /// Creates the user `default` of a server without users: it has all rights, and the password of `requirepass`, if that is set.
+    pub(crate) fn default_with(password: &str) -> User {
+        let mut user = User { is_on: true, selectors: vec![Selector::all()], ..User::new(DEFAULT, true) };
+        user.set_password(password);
+        user
+    }
+
+    /// Replaces all passwords by `password`, as `requirepass` does. An empty one means that none is needed.
+    pub(super) fn set_password(&mut self, password: &str) {
+        self.needs_no_password = password.is_empty();
+        self.passwords = if password.is_empty() { Vec::new() } else { vec![hash(password.as_bytes())] };
+    }
+
+    /// Returns true if a client is this user without logging in, provided that it is `default`.
+    pub(super) fn is_open(&self) -> bool {
+        self.is_on && self.needs_no_password
+    }
+
+    /// Returns true if a client may log in with `password`. The time depends on the number of passwords only.
+    pub(super) fn accepts(&self, password: &[u8]) -> bool {
+        let given = hash(password);
+        let differs = |known: &Hash| known.iter().zip(&given).fold(0, |all, (a, b)| all | (a ^ b)) != 0;
+        let matches = self.passwords.iter().fold(false, |found, known| found | !differs(known));
+        self.is_on && (self.needs_no_password || matches)
+    }
+
+    /// Returns true if it may do everything.
+    pub(super) fn is_all(&self) -> bool {
+        self.selectors.iter().any(Selector::is_all)
+    }
+
+    /// Checks a request, whose number of arguments fits the command.
+    #[inline]
+    pub(crate) fn check(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
+        let mut denial = match self.selectors[0].check(command, args) {
+            Ok(()) => return Ok(()),
+            Err(denial) => denial,
+        };
+        for selector in &self.selectors[1..] {
+            match selector.check(command, args) {
+                Ok(()) => return Ok(()),
+                Err(other) => denial = denial.max(other),
+            }
+        }
+        Err(denial)
+    }
+
+    /// Returns true if one selector permits a request, and also to read every key.
+    pub(super) fn reads_all_keys(&self, command: &Spec, args: &[&[u8]]) -> bool {
+        self.selectors.iter().any(|selector| selector.reads_all_keys() && selector.check(command, args).is_ok())
+    }
+
+    /// Returns true if a selector permits to subscribe to a channel, or to a pattern of channels.
+    pub(super) fn permits_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.selectors.iter().any(|selector| selector.permits_channel(name, is_pattern))
+    }
+
+    /// Returns the user without its identity, as it is in settings.
+    pub(super) fn without_id(&self) -> Arc<User> {
+        Arc::new(User { id: 0, ..self.clone() })
+    }
+
+    /// Lists its properties other than passwords and rights.
+    pub(super) fn flags(&self) -> Vec<&'static str> {
+        let mut flags = vec![if self.is_on { "on" } else { "off" }];
+        flags.extend(self.needs_no_password.then_some("nopass"));
+        flags.push(if self.sanitizes { "sanitize-payload" } else { "skip-sanitize-payload" });
+        flags
+    }
+
+    /// Returns the rules that make a new user equal to this one.
+    pub(crate) fn describe(&self) -> Vec<u8> {
+        let mut text = self.flags().join(" ").into_bytes();
+        self.passwords.iter().for_each(|hash| text.extend_from_slice(format!(" #{}", hex(hash)).as_bytes()));
+        for (number, selector) in self.selectors.iter().enumerate() {
+            text.extend_from_slice(if number == 0 { b" " } else { b" (" });
+            text.extend_from_slice(&selector.describe());
+            text.extend_from_slice(if number == 0 { b"" } else { b")" });
+        }
+        text
+    }
+}

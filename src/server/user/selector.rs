@@ -1,0 +1,230 @@
+//! [`Selector`]: a set of commands, with the keys and channels on which they may be used.
+
+use super::commands::CommandSet;
+use super::pattern::Pattern;
+use super::rules::RuleError;
+use crate::command::registry::{NO_AUTH, Spec};
+
+/// The uses of a key by a request, as bits.
+type Uses = u8;
+const READS: Uses = 1;
+const WRITES: Uses = 2;
+
+/// Why a request is refused. A later variant is the more specific one, and is reported if several selectors refuse.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Denial {
+    /// No selector permits the command.
+    Command,
+    /// The argument at this position is a key that the user may not use so.
+    Key(usize),
+    /// The argument at this position is a channel that the user may not use.
+    Channel(usize),
+}
+
+/// Permitted commands, keys and channels. A request needs one selector that permits all of it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Selector {
+    pub(crate) commands: CommandSet,
+    /// Patterns of keys and the permitted uses; `None` permits all keys.
+    keys: Option<Vec<(Uses, Pattern)>>,
+    /// Patterns of channels; `None` permits all channels.
+    channels: Option<Vec<Pattern>>,
+}
+
+impl Selector {
+    /// Creates a selector that permits nothing, except for all channels if `all_channels` is set.
+    pub(super) fn new(all_channels: bool) -> Selector {
+        let channels = if all_channels { None } else { Some(Vec::new()) };
+        Selector { commands: CommandSet::default(), keys: Some(Vec::new()), channels }
+    }
+
+    /// Creates a selector that permits everything.
+    pub(super) fn all() -> Selector {
+        let mut selector = Selector { commands: CommandSet::default(), keys: None, channels: None };
+        selector.commands.set_all(true);
+        selector
+    }
+
+    /// Returns true if it permits everything.
+    pub(super) fn is_all(&self) -> bool {
+        self.commands.is_all() && self.keys.is_none() && self.channels.is_none()
+    }
+
+    /// Checks a request. Its number of arguments fits the command.
+    #[inline]
+    pub(super) fn check(&self, command: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
+        if !command.has(NO_AUTH) && !self.commands.permits(command, args) {
+            return Err(Denial::Command);
+        }
+        if let Some(patterns) = &self.keys {
+            let mut denied = None;
+            command.key_uses(args, &mut |at, uses| {
+                if denied.is_none() && uses_of(uses).is_some_and(|uses| !permits_key(patterns, args[at], uses)) {
+                    denied = Some(at);
+                }
+            });
+            if let Some(at) = denied {
+                return Err(Denial::Key(at));
+            }
+        }
+        match &self.channels {
+            Some(patterns) => check_channels(patterns, command, args),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns true if it permits to read every key.
+    pub(super) fn reads_all_keys(&self) -> bool {
+        let Some(patterns) = &self.keys else { return true };
+        patterns.iter().any(|(permitted, pattern)| permitted & READS != 0 && pattern.text() == b"*")
+    }
+
+    /// Returns true if it permits to subscribe to a channel, or to a pattern of channels.
+    pub(super) fn permits_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.channels.as_ref().is_none_or(|patterns| permits_channel(patterns, name, is_pattern))
+    }
+
+    /// Applies a rule about commands, keys or channels.
+    ///
+    /// # Errors
+    /// The rule is unknown, or has no effect.
+    pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+        match (rule, rule.to_ascii_lowercase().as_slice()) {
+            ([], _) => {}
+            (_, b"allkeys" | b"~*") => self.keys = None,
+            (_, b"resetkeys") => self.keys = Some(Vec::new()),
+            (_, b"allchannels" | b"&*") => self.channels = None,
+            (_, b"resetchannels") => self.channels = Some(Vec::new()),
+            (_, b"allcommands") => self.commands.set_all(true),
+            (_, b"nocommands") => self.commands.set_all(false),
+            (_, b"alldbs") => {}
+            // Ignoring these would give the user more rights than intended.
+            (_, b"resetdbs" | [b'd', b'b', b'=', ..]) => return Err(RuleError::OfDatabases),
+            ([b'~', pattern @ ..], _) => self.add_key(pattern, READS | WRITES)?,
+            ([b'%', rest @ ..], _) => {
+                let (uses, pattern) = parse_uses(rest).ok_or(RuleError::Syntax)?;
+                self.add_key(pattern, uses)?;
+            }
+            ([b'&', pattern @ ..], _) => {
+                let patterns = self.channels.as_mut().ok_or(RuleError::AfterAllChannels)?;
+                let pattern = checked(pattern)?;
+                if !patterns.contains(&pattern) {
+                    patterns.push(pattern);
+                }
+            }
+            ([sign @ (b'+' | b'-'), command @ ..], _) => self.commands.apply(command, *sign == b'+')?,
+            _ => return Err(RuleError::Syntax),
+        }
+        Ok(())
+    }
+
+    fn add_key(&mut self, pattern: &[u8], uses: Uses) -> Result<(), RuleError> {
+        let patterns = self.keys.as_mut().ok_or(RuleError::AfterAllKeys)?;
+        let pattern = checked(pattern)?;
+        match patterns.iter_mut().find(|(_, known)| *known == pattern) {
+            Some((permitted, _)) => *permitted |= uses,
+            None => patterns.push((uses, pattern)),
+        }
+        Ok(())
+    }
+
+    /// Returns the rules for keys, separated by blanks.
+    pub(crate) fn describe_keys(&self) -> Vec<u8> {
+        // `%RW~*` is shown as `~*`, which replaces the patterns before it and permits none behind it.
+        let is_all = |(uses, pattern): &(Uses, Pattern)| *uses == READS | WRITES && pattern.text() == b"*";
+        let patterns = self.keys.as_ref().filter(|patterns| !patterns.iter().any(is_all));
+        let Some(patterns) = patterns else { return b"~*".to_vec() };
+        let rule = |(uses, pattern): &(Uses, Pattern)| {
+            let prefix: &[u8] = match *uses {
+                READS => b"%R~",
+                WRITES => b"%W~",
+                _ => b"~",
+            };
+            [prefix, pattern.text()].concat()
+        };
+        patterns.iter().map(rule).collect::<Vec<_>>().join(&b' ')
+    }
+
+    /// Returns the rules for channels, separated by blanks.
+    pub(crate) fn describe_channels(&self) -> Vec<u8> {
+        let Some(patterns) = &self.channels else { return b"&*".to_vec() };
+        patterns.iter().map(|pattern| [b"&", pattern.text()].concat()).collect::<Vec<_>>().join(&b' ')
+    }
+
+    /// Returns all rules. They restore the selector if it permitted nothing before.
+    pub(super) fn describe(&self) -> Vec<u8> {
+        let (keys, mut channels) = (self.describe_keys(), self.describe_channels());
+        if self.channels.is_some() {
+            // New users may have all channels, if `acl-pubsub-default` says so.
+            channels = [&b"resetchannels "[..], &channels].concat().trim_ascii_end().to_vec();
+        }
+        let parts = [keys, channels, self.commands.describe().into_bytes()];
+        parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(&b' ')
+    }
+}
+
+/// Creates a pattern. It has no blanks, because files separate rules by them.
+fn checked(pattern: &[u8]) -> Result<Pattern, RuleError> {
+    if pattern.iter().any(|byte| byte.is_ascii_whitespace() || matches!(byte, 0 | 11)) {
+        return Err(RuleError::Syntax);
+    }
+    Ok(Pattern::new(pattern))
+}
+
+/// Parses the letters after `%` in `%RW~pattern`.
+fn parse_uses(rest: &[u8]) -> Option<(Uses, &[u8])> {
+    let tilde = rest.iter().position(|&byte| byte == b'~')?;
+    let mut uses = 0;
+    for letter in &rest[..tilde] {
+        let use_of = match letter {
+            b'r' | b'R' => READS,
+            b'w' | b'W' => WRITES,
+            _ => return None,
+        };
+        if uses & use_of != 0 {
+            return None;
+        }
+        uses |= use_of;
+    }
+    (uses != 0).then(|| (uses, &rest[tilde + 1..]))
+}
+
+/// Converts the words of a key spec. `None` means that the argument is a channel.
+#[inline]
+fn uses_of(words: &str) -> Option<Uses> {
+    match words {
+        "RO access" => Some(READS),
+        "RW update" | "OW update" => Some(WRITES),
+        "not_key" => None,
+        words => Some(words.split(' ').fold(0, |uses, word| match word {
+            "access" => uses | READS,
+            "insert" | "update" | "delete" => uses | WRITES,
+            _ => uses,
+        })),
+    }
+}
+
+#[inline]
+fn permits_key(patterns: &[(Uses, Pattern)], key: &[u8], uses: Uses) -> bool {
+    patterns.iter().any(|(permitted, pattern)| permitted & uses == uses && pattern.matches(key))
+}
+
+fn permits_channel(patterns: &[Pattern], name: &[u8], is_pattern: bool) -> bool {
+    // A pattern of channels must be permitted literally: it could match more than any other pattern does.
+    patterns.iter().any(|pattern| if is_pattern { pattern.text() == name } else { pattern.matches(name) })
+}
+
+/// Checks the channels that a request publishes to or subscribes to.
+fn check_channels(patterns: &[Pattern], command: &Spec, args: &[&[u8]]) -> Result<(), Denial> {
+    let (count, is_pattern) = match command.name {
+        "publish" | "spublish" => (1, false),
+        "subscribe" | "ssubscribe" => (args.len() - 1, false),
+        "psubscribe" => (args.len() - 1, true),
+        _ => return Ok(()),
+    };
+    let mut channels = args.iter().enumerate().skip(1).take(count);
+    match channels.find(|(_, name)| !permits_channel(patterns, name, is_pattern)) {
+        Some((at, _)) => Err(Denial::Channel(at)),
+        None => Ok(()),
+    }
+}
