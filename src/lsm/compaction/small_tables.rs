@@ -3,7 +3,7 @@
 //! Tables that overlap nothing move down unchanged. With ascending keys and frequent flushes, no other compaction would ever join them.
 //!
 //! **Invariant:** no input has more than half of the bytes of a merge. So the table of a byte at least doubles with each rewrite, until it
-//! is no longer small.
+//! is no longer small. A merge writes one table, so merges end.
 
 use super::RunningCompactions;
 use super::level_sizes::bytes;
@@ -43,8 +43,8 @@ pub(super) fn find<E: Env, T>(
             let total = bytes(tables);
             let parts = match tables.iter().position(|table| 2 * bytes_of(table) > total) {
                 Some(largest) => [&tables[..largest], &tables[largest + 1..]],
-                // The output would be cut, and its parts might be merged again without end.
-                None if below > Compaction::<E>::grandparent_bytes_max(options) => {
+                // The output is one table, which must not be too large, or overlap too much.
+                None if total > options.table_bytes.saturating_mul(2) || below > Compaction::<E>::grandparent_bytes_max(options) => {
                     tables.split_at(tables.len() / 2).into()
                 }
                 None => match take(level, tables) {

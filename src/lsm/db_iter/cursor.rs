@@ -220,14 +220,8 @@ impl Cursor {
     pub fn seek(&mut self, key: &[u8]) -> Result<()> {
         self.guard(|cursor| {
             let tag = cursor.view.newest();
-            let leapt = cursor.iter.is_covered() && {
-                cursor.passing.begin(key.max(&cursor.bounds.low));
-                cursor.leap_covered()?
-            };
-            if !leapt {
-                cursor.iter.seek(key.max(&cursor.bounds.low), tag)?;
-            }
-            cursor.find_forward(false)?;
+            if cursor.iter.is_covered() { cursor.passing.begin(key.max(&cursor.bounds.low)); }
+if !cursor.leap_covered(false)? { cursor.iter.seek(key.max(&cursor.bounds.low), tag)?; cursor.find_forward(false)?; }
             cursor.record_forward(key.max(&cursor.bounds.low))
         })
     }
@@ -262,13 +256,9 @@ impl Cursor {
             if cursor.direction == Direction::Forward {
                 cursor.key.clear();
                 cursor.key.extend_from_slice(cursor.iter.key());
-                let leapt = cursor.iter.is_covered() && {
-                    cursor.passing.begin_behind(&cursor.key);
-                    cursor.leap_covered()?
-                };
-                if !leapt {
-                    cursor.iter.next()?;
-                }
+                if cursor.iter.is_covered() { cursor.passing.begin_behind(&cursor.key); }
+if cursor.leap_covered(true)? { return cursor.record_forward(&cursor.origin); }
+cursor.iter.next()?;
             } else if cursor.direction == Direction::Merged {
                 // The next movement skips the remaining versions of the key, so the internal cursor need not move here.
             } else if cursor.iter.valid() && cursor.iter.key() >= cursor.bounds.low.as_slice() {
@@ -379,17 +369,24 @@ impl Cursor {
         notes.stretches.around(key, ReadPoint { seq: self.view.seq, time: self.view.time }, notes.sees)
     }
 
-    /// Skips a recorded dead range at the beginning of the current run of dead keys. This is needed with range tombstones, because the
-    /// sources then skip covered keys themselves. Returns false if the cursor has not moved.
-    fn leap_covered(&mut self) -> Result<bool> {
+    /// Skips a recorded dead range at the beginning of the current run of dead keys, and [finds](Self::find_forward) the entry behind it.
+    /// This is needed with range tombstones, because the sources then skip covered keys themselves. Returns false if the cursor has not
+    /// moved.
+    #[inline]
+    fn leap_covered(&mut self, skip: bool) -> Result<bool> {
+        if !self.iter.is_covered() {
+            return Ok(false);
+        }
         self.iter.take_passed_covered();
         let Some(span) = self.stretch_around(self.passing.first()) else { return Ok(false) };
         self.passing.leapt(&span, true);
         if span.1.is_empty() {
-            self.iter.seek_to_last()?;
-            self.iter.next()?;
+            // The sources cannot be moved behind their ends: outside the bounds they omit entries in one direction only.
+            self.valid = false;
+            self.note_passed_forward();
         } else {
             self.iter.seek(&span.1, self.view.newest())?;
+            self.find_forward(skip)?;
         }
         Ok(true)
     }
@@ -405,17 +402,20 @@ impl Cursor {
     /// Moves forward to the first visible entry. With `skip`, ignores versions of `self.key`.
     fn find_forward(&mut self, skip: bool) -> Result<()> {
         self.pass_forward(skip)?;
-        if self.iter.is_covered() {
+self.note_passed_forward();
+Ok(())
+}
+
+/// Records the run of dead keys that a forward movement has passed, if it was long.
+#[inline]
+fn note_passed_forward(&mut self) { if self.iter.is_covered() {
             self.passing.add(self.iter.take_passed_covered());
         }
         if let Some(low) = self.passing.end() {
             let high = if self.valid { self.key().to_vec() } else { self.bounds.high.clone().unwrap_or_default() };
-            self.leave_note((low, high));
-        }
-        Ok(())
-    }
+            self.leave_note((low, high)); } }
 
-    fn pass_forward(&mut self, mut skip: bool) -> Result<()> {
+ fn pass_forward(&mut self, mut skip: bool) -> Result<()> {
         self.direction = Direction::Forward;
         self.valid = false;
         let (mut skips, mut newer) = (0, Newer::default());
