@@ -243,14 +243,14 @@ impl Client {
                 state.node(*node).master = at.checked_sub(1).map(|before| order[if is_chain { before } else { 0 }]);
             }
         });
-        order.iter().for_each(|node| self.assign_role(*node));
+        order.iter().for_each(|node| _ = self.assign_role(*node));
     }
 
-    /// Tells a server whom it is to follow.
-    pub(super) fn assign_role(&mut self, node: u8) {
+    /// Tells a server whom it is to follow. Returns whether it has replied.
+    pub(super) fn assign_role(&mut self, node: u8) -> bool {
         let master =
             self.shared.node(node, |of| of.master).map(|master| format!("{} {PORT}", host_of(&self.shared, master)));
-        self.ask_node(node, format!("REPLICAOF {}", master.as_deref().unwrap_or("NO ONE")));
+        self.ask_node(node, format!("REPLICAOF {}", master.as_deref().unwrap_or("NO ONE"))).reply().is_some()
     }
 }
 
