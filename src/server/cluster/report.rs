@@ -148,8 +148,10 @@ impl Cluster {
 
     /// Describes the change of the nodes that is under way.
     fn change_in_words(&self, roster: &Roster, members: &Members, name: &dyn Fn(NodeId) -> String) -> String {
-        let groups = &roster.groups[..self.groups()];
-        let leaving = roster.present().find(|(node, member)| member.standing == Standing::Leaves && members.has(*node));
+        if let Some(node) = self.late_founders(roster).first() {
+return format!("waiting for {} to take part for the first time, or for CLUSTER FORGET", name(*node));
+}
+let groups = &roster.groups[..self.groups()]; let leaving = roster.present().find(|(node, member)| member.standing == Standing::Leaves && members.has(*node));
         if let Some((node, _)) = leaving {
             let count = groups.iter().filter(|placement| placement.kept_by(node).is_some()).count();
             return format!("{} leaves, {count} groups to go", name(node));

@@ -9,6 +9,9 @@
 //!
 //! **Invariant:** groups never get older wishes than before a crash. They get none until the node has applied the roster's whole log.
 //!
+//! **Invariant:** the members of the groups change only after all first nodes have taken part in each. A first node that has missed the
+//! beginning of a group cannot catch up once its members have changed. Until then the roster has the setting [`BOOTSTRAPPING`].
+//!
 //! **Upgrade:** the group begins once all nodes of the list are connected, and their programs know it. Until then the cluster has no roster,
 //! and its nodes stay the same.
 
@@ -42,6 +45,9 @@ const STEP: Duration = Duration::from_millis(100);
 const LOOK: Duration = Duration::from_secs(1);
 /// How long a node waits for a revision that another node has, before it fetches that.
 const LAG_TIME: Duration = Duration::from_millis(400);
+
+/// The setting of a first roster, until its nodes are known to take part in all groups.
+const BOOTSTRAPPING: &str = "bootstrapping";
 
 /// The state of a node that follows the roster.
 #[derive(Default)]
@@ -191,12 +197,11 @@ impl Cluster {
             run_blocking(|| self.read_roster())?;
             self.keeper.read_at.store(applied, Ordering::Relaxed);
         }
-        if let Some(roster) = self.roster().filter(|_| applied == last || self.revision() > 0) {
-            let is_lost = |node| self.time_until_replaced(&roster, node) == Some(Duration::ZERO);
+        let Some(roster) = self.roster().filter(|_| applied == last || self.revision() > 0) else { return Ok(()) };
+if !roster.settings.contains_key(BOOTSTRAPPING) { let is_lost = |node| self.time_until_replaced(&roster, node) == Some(Duration::ZERO);
             let silent = roster.present().filter(|(node, _)| !self.answers(*node));
-            self.node.follow_roster_without(&roster, &silent.map(|(node, _)| (node, is_lost(node))).collect());
-            self.keeper.revision.store(roster.revision, Ordering::Release);
-        }
+            self.node.follow_roster_without(&roster, &silent.map(|(node, _)| (node, is_lost(node))).collect()); } else if self.node.is_new() { return Ok(()); }
+self.keeper.revision.store(roster.revision, Ordering::Release);
         Ok(())
     }
 
@@ -314,7 +319,15 @@ impl Cluster {
         Some(replace_after(roster)?.saturating_sub(HostEnv.now().since(since)))
     }
 
-    /// Returns whether a node is this one, or connected to it.
+    /// Lists the first nodes that the bootstrap of the cluster waits for.
+pub(crate) fn late_founders(&self, roster: &Roster) -> Vec<NodeId> {
+let (reports, members) = (self.reports(), self.links.members());
+let is_late = |node: &NodeId| reports.get(node).is_none_or(|status| status.roster == 0);
+let founders = (1..=members.founder_count() as u64).map(NodeId).filter(|node| roster.has(*node) && members.has(*node));
+founders.filter(|node| roster.settings.contains_key(BOOTSTRAPPING) && is_late(node)).collect()
+}
+
+/// Returns whether a node is this one, or connected to it.
     pub(crate) fn answers(&self, node: NodeId) -> bool {
         node == self.number || self.links.is_up(node)
     }
@@ -322,12 +335,16 @@ impl Cluster {
     /// Consults the plan, and takes its next step if this node leads the roster's group. Returns whether the next one may follow at once.
     async fn follow_plan(&self, roster: &Roster) -> bool {
         let seen = self.seen(roster);
-        let change: Option<Change> = plan(roster, &seen);
-        let is_complete = change.is_none() && seen.unsettled.is_empty();
+        let is_bootstrapping = roster.settings.contains_key(BOOTSTRAPPING);
+let change: Option<Change> = if is_bootstrapping { None } else { plan(roster, &seen) };
+let is_complete = change.is_none() && seen.unsettled.is_empty() && !is_bootstrapping;
         self.keeper.complete_at.store(if is_complete { roster.revision } else { 0 }, Ordering::Release);
         let mut next = roster.clone();
         self.note_addresses(&mut next);
         change.iter().for_each(|change| next.change(change));
+if is_bootstrapping && self.late_founders(roster).iter().all(|node| seen.lost.contains(node)) {
+next.set(BOOTSTRAPPING, None);
+}
         if next.revision == roster.revision || self.revision() != roster.revision {
             return false;
         }
@@ -352,8 +369,8 @@ impl Cluster {
         };
         let nodes = members.all().map(member).collect();
         let mut roster = Roster::found(SPEAKS_REQUESTS, HostEnv.rand_u64().max(1), nodes, self.groups());
-        let config = server.config();
-        for name in SETTINGS {
+        roster.set(BOOTSTRAPPING, Some("yes").filter(|_| members.len() > 1));
+let config = server.config(); for name in SETTINGS {
             if config.given(name).is_some() || !roster.settings.contains_key(name) {
                 roster.set(name, Some(&config.text(name)));
             }
