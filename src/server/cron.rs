@@ -11,9 +11,8 @@ use crate::base::ErrorKind;
 use crate::command::Context;
 use crate::env::Env;
 use crate::server::Server;
-use crate::server::config::EngineKind;
+use crate::server::config::{EngineKind, setting};
 use crate::server::host::{Host, Interval, Runtime};
-use crate::server::session::Unasked;
 
 const TICK: Duration = Duration::from_millis(100);
 const TICKS_PER_SECOND: u64 = 10;
@@ -28,7 +27,7 @@ pub(super) async fn run(server: Arc<Server>) {
     for tick in 0_u64.. {
         tokio::select! {
             biased;
-            () = server.stopping() => return,
+            () = server.stopping.wait() => return,
             () = timer.tick() => {}
         }
         start_unless_running("maintain", &server, &looking, move |server| look_around(server, tick));
@@ -41,12 +40,12 @@ pub(super) async fn run(server: Arc<Server>) {
                 rate.set(now.saturating_sub(before));
             }
             before = now;
-            if server.syncs_every_second() && !leaves_disk_to_rewrite(&server) || server.syncer.is_failing() {
+            if server.settings.syncs_every_second() && !leaves_disk_to_rewrite(&server) || server.syncer.is_failing() {
                 server.syncer.tick();
             }
             server.backend.appending().tend();
             close_clients(&server);
-            server.look_at_save_points();
+            server.saves.look_at_save_points();
         }
     }
 }
@@ -70,15 +69,15 @@ fn start_unless_running(
 /// Does the periodic work that may wait for a lock or a device.
 fn look_around(server: &Arc<Server>, tick: u64) {
     if tick.is_multiple_of(TICKS_PER_SECOND) {
-        server.look_at_replicas(tick / TICKS_PER_SECOND);
-        server.probe_writes();
-        server.note_memory_peak();
+        server.replication.look_at_replicas(tick / TICKS_PER_SECOND);
+        server.backend.probe_writes();
+        server.memory.note_memory_peak();
         note_stalls(server);
-        server.tls.renew(server);
+        server.tls.renew(&server.settings);
     }
-    server.look_at_memory();
-    server.look_at_failover();
-    server.sync_for_replicas();
+    server.memory.look_at_memory(|| server.now_ms());
+    server.replication.look_at_failover();
+    server.publisher.sync_for_replicas();
 }
 
 /// Records how long writes have waited for the storage in the last second.
@@ -92,36 +91,32 @@ fn note_stalls(server: &Server) {
 fn leaves_disk_to_rewrite(server: &Server) -> bool {
     let config = server.config();
     config.engine == EngineKind::Memory
-        && config.text("no-appendfsync-on-rewrite").eq_ignore_ascii_case("yes")
+        && config.value(setting::NO_APPENDFSYNC_ON_REWRITE)
         && server.backend.appending().report().writing.is_some()
 }
 
 /// Removes expired keys until none is left. Each step locks only its own keys.
 fn expire(server: &Arc<Server>) {
-    while server.active_expire() && !server.pause.holds_data(&server.env) {
+    while server.expires_actively.load(Ordering::Relaxed) && !server.pause.holds_data(&server.env) {
         let began = server.env.now();
         let context = Context { now_ms: server.now_ms(), seed: server.env.rand_u64() };
-        let mut unasked = Unasked::begin(server);
-        let maintained = server.backend.maintain(context, STEP_KEYS_MAX, &mut |change| unasked.note(change));
-        unasked.confirm();
+        let maintained = server.publisher.announcing(|note| server.backend.maintain(context, STEP_KEYS_MAX, note));
         let took = server.env.now().since(began);
         server.stats.expire_nanos.add(took.as_nanos() as u64);
         server.latency.note("expire-cycle", took);
         match maintained {
-            Ok(true) if !server.stopping.load(Ordering::Acquire) => await_majority(server),
+            Ok(true) if !server.stopping.is_set() => await_majority(server),
             Ok(_) => return,
             // The orderly shutdown may have closed the data meanwhile.
             Err(error) if error.kind() == &ErrorKind::Closed => return,
-            Err(error) => return server.write_failed(&error),
+            Err(error) => return server.backend.write_failed(&error),
         }
     }
 }
 
 /// In a cluster, waits until the writes so far are committed. Pending writes take memory, and delay those of clients.
 fn await_majority(server: &Server) {
-    let Some(cluster) = &server.cluster else { return };
-    let leads: Vec<_> = (0..cluster.groups()).filter_map(|group| Some((group, cluster.lead(group)?))).collect();
-    Host::current().block_on(cluster.confirm_writes(&leads));
+    server.cluster.iter().for_each(|cluster| drop(cluster.confirm_blocking(cluster.leads())));
 }
 
 /// Closes the clients with the largest buffers until all buffers fit into `bytes_max` (`maxmemory-clients`); 0 disables the limit.
@@ -146,7 +141,7 @@ fn bound_buffers(server: &Server, bytes_max: u64) {
 /// Closes clients that are idle, or do not read their messages.
 fn close_clients(server: &Server) {
     let config = server.config();
-    let messages = config.output_limits().of_listeners();
+    let messages = config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_listeners();
     server.clients.all().iter().for_each(|client| client.look_at_outbox(messages));
     bound_buffers(server, config.client_bytes_max());
     let limit = config.timeout_seconds;

@@ -8,9 +8,13 @@
 use std::fmt::Write as _;
 
 use crate::env::Env;
-use crate::server::config::Config;
-use crate::server::config::file::{self, source, words};
+use crate::server::commands::COMMANDS;
+use crate::server::config::file::{self, source};
 use crate::server::config::parameters::{Effect, PARAMETERS, Parameter, nearest, unknown};
+use crate::server::config::{Config, setting};
+use crate::server::error::{ServerError, failure};
+use crate::server::user::set::add;
+use crate::server::words;
 
 /// Flags that are no settings.
 const DIRECTIVES: [&str; 4] = ["config", "include", "rename-command", "user"];
@@ -70,7 +74,7 @@ pub fn parse<E: Env>(env: &E, arguments: &[String]) -> Result<Invocation, String
     }
     let is_streamed = file.as_deref().is_some_and(source::is_stream);
     let mut config = match file {
-        Some(file) => file::read(env, &file)?,
+        Some(file) => file::read(env, &COMMANDS, &file)?,
         None if flags.iter().any(|(name, _)| *name == "include") => Config::like_redis(),
         None => Config::default(),
     };
@@ -139,42 +143,42 @@ fn refusal(name: &str) -> String {
 }
 
 /// Applies flags in their order.
-fn apply<E: Env>(env: &E, config: &mut Config, flags: &[(&str, Vec<String>)]) -> Result<(), String> {
+fn apply<E: Env>(env: &E, config: &mut Config, flags: &[(&str, Vec<String>)]) -> Result<(), ServerError> {
     let mut has_saves = false;
     for (name, values) in flags {
         let value = values.join(" ");
         let applied = match *name {
-            "include" => file::include(env, config, &value),
+            "include" => file::include(env, &COMMANDS, config, &value),
             "user" => Ok(()),
             "rename-command" => {
                 let (old, new) =
                     value.split_once(' ').ok_or("--rename-command takes a command and its new name, or \"\"")?;
-                config.renamed.push((old.to_owned(), new.to_owned()));
+                config.sources.renamed.push((old.to_owned(), new.to_owned()));
                 Ok(())
             }
             // Repeated save points are combined, as in Redis.
             "save" if std::mem::replace(&mut has_saves, true) && !value.is_empty() => {
-                config.set(name, &format!("{} {value}", config.text(name)))
+                config.set(name, &format!("{} {value}", config.get(setting::SAVE.parameter))).map_err(ServerError::from)
             }
-            _ => config.set(name, &value),
+            _ => config.set(name, &value).map_err(ServerError::from),
         };
-        applied.map_err(|why| format!("--{name}: {why}"))?;
+        applied.map_err(|why| failure!("--{name}: {why}"))?;
     }
     // Users come last, because they depend on other settings.
     let mut users = flags.iter().filter(|(name, _)| *name == "user");
-    users.try_for_each(|(_, values)| set_user(config, values).map_err(|why| format!("--user: {why}")))
+    users.try_for_each(|(_, values)| set_user(config, values).map_err(|why| why.about("--user")))
 }
 
 /// Defines a user, who replaces one of the file.
-fn set_user(config: &mut Config, values: &[String]) -> Result<(), String> {
+fn set_user(config: &mut Config, values: &[String]) -> Result<(), ServerError> {
     let words: Vec<&[u8]> = match values {
         [line] => line.split_whitespace().map(str::as_bytes).collect(),
         _ => values.iter().map(String::as_bytes).collect(),
     };
     let (name, rules) = words.split_first().ok_or("a name is missing")?;
-    let all_channels = config.gives_all_channels();
-    config.users.remove(*name);
-    crate::server::auth::file::add(&mut config.users, name, rules, all_channels)
+    let context = config.rule_context(&COMMANDS);
+    config.sources.users.remove(*name);
+    add(&mut config.sources.users, name, rules, context)
 }
 
 fn version() -> String {
@@ -212,6 +216,16 @@ fn help() -> String {
     text
 }
 
+impl Config {
+    /// Applies a TOML document; `origin` names it in errors.
+    ///
+    /// # Errors
+    /// The text is not TOML, has an unknown section or key, or a value is refused. The message names it.
+    pub fn apply_toml(&mut self, text: &str, origin: &str) -> Result<(), String> {
+        Ok(self.read_toml(&COMMANDS, text, origin)?)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -244,7 +258,7 @@ mod tests {
         let config =
             parsed(&["--maxclients 9", "--requirepass 'a =b'", "--save 60", "1", "--masterauth", "--x"]).unwrap();
         assert_eq!((config.maxclients, config.requirepass.reveal()), (9, "a =b"));
-        assert_eq!([config.text("save"), config.text("masterauth")], ["60 1", "--x"]);
+        assert_eq!([config.value(setting::SAVE), config.value(setting::MASTERAUTH)], ["60 1", "--x"]);
         for line in [&["--save", "1 1", "--save", "--port", "1"][..], &["--save 1 1", "--save \"\""]] {
             assert!(parsed(line).unwrap().save_points.is_empty(), "{line:?}");
         }
@@ -259,7 +273,10 @@ mod tests {
         crate::env::write_file_atomic(StdEnv.disk(), &path, b"maxclients 5\ntimeout 6\nuser app on\n").unwrap();
         let config = parsed(&["--maxclients", "1", "--include", path.to_str().unwrap(), "--timeout", "2"]).unwrap();
         assert_eq!((config.maxclients, config.timeout_seconds, config.engine_name()), (5, 2, "memory"));
-        assert!(config.included_users.contains_key(&b"app"[..]) && config.users == config.included_users);
+        assert!(
+            config.sources.included_users.contains_key(&b"app"[..])
+                && config.sources.users == config.sources.included_users
+        );
     }
 
     #[test]

@@ -212,3 +212,42 @@ impl Changes {
 pub(super) fn run_blocking<R>(work: impl FnOnce() -> R) -> R {
     Host::block_in_place(work)
 }
+
+/// An event that happens once, such as the beginning of the shutdown.
+#[derive(Default)]
+pub(crate) struct Latch {
+    is_set: AtomicBool,
+    changes: Changes,
+}
+
+impl Latch {
+    pub(crate) fn set(&self) {
+        self.is_set.store(true, Ordering::Release);
+        self.changes.notify();
+    }
+
+    #[inline]
+    pub(crate) fn is_set(&self) -> bool {
+        self.is_set.load(Ordering::Acquire)
+    }
+
+    /// Completes once the event has happened.
+    pub(crate) async fn wait(&self) {
+        self.changes.until(|| self.is_set()).await;
+    }
+}
+
+/// Passes each connection that `accept` yields to `welcome`.
+pub(crate) async fn accept_each<C, F: Future<Output = io::Result<C>>>(
+    accept: impl Fn() -> F,
+    mut welcome: impl FnMut(C),
+) {
+    loop {
+        match accept().await.map(&mut welcome) {
+            Ok(()) => continue,
+            // File descriptors may have run out, or the peer has disconnected. Keep accepting others.
+            Err(error) => tracing::warn!("cannot accept a connection: {error}"),
+        }
+        sleep(Duration::from_millis(20)).await;
+    }
+}

@@ -16,8 +16,8 @@ use super::plan::{Compaction, Work};
 use super::{Below, Filtering, Hidden, LimitedWrites, Read, Rewrite, Writer};
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
-use crate::lsm::events::CompactionReason;
 use crate::env::{Disk, Env, Mono, is_out_of_files};
+use crate::lsm::events::CompactionReason;
 use crate::lsm::events::Event;
 use crate::lsm::options::{CompactionStyle, Options};
 use crate::lsm::ranges::{Edge, Fragments, RangeTombstones};
@@ -337,10 +337,10 @@ impl<'a, E: Env> Outputs<'a, E> {
     /// size on, it also ends where a table of the next level ends. Its later compaction then involves less of that level.
     fn cut_before(&mut self, key: &[u8]) -> Result<()> {
         if self.compaction.reason == CompactionReason::Small {
-// Its picker has bounded the output. Parts of it might be small again, and be merged without end.
-return Ok(());
-}
-let passes_end = self.passes_end(key);
+            // Its picker has bounded the output. Parts of it might be small again, and be merged without end.
+            return Ok(());
+        }
+        let passes_end = self.passes_end(key);
         let Some(builder) = &self.builder else { return Ok(()) };
         let bytes_max = if passes_end { self.options.table_bytes / 2 } else { self.options.table_bytes };
         if builder.estimated_bytes() >= bytes_max || self.overlaps_too_much(builder, key) {

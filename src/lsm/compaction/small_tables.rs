@@ -44,7 +44,9 @@ pub(super) fn find<E: Env, T>(
             let parts = match tables.iter().position(|table| 2 * bytes_of(table) > total) {
                 Some(largest) => [&tables[..largest], &tables[largest + 1..]],
                 // The output is one table, which must not be too large, or overlap too much.
-                None if total > options.table_bytes.saturating_mul(2) || below > Compaction::<E>::grandparent_bytes_max(options) => {
+                None if total > options.table_bytes.saturating_mul(2)
+                    || below > Compaction::<E>::grandparent_bytes_max(options) =>
+                {
                     tables.split_at(tables.len() / 2).into()
                 }
                 None => match take(level, tables) {

@@ -220,8 +220,13 @@ impl Cursor {
     pub fn seek(&mut self, key: &[u8]) -> Result<()> {
         self.guard(|cursor| {
             let tag = cursor.view.newest();
-            if cursor.iter.is_covered() { cursor.passing.begin(key.max(&cursor.bounds.low)); }
-if !cursor.leap_covered(false)? { cursor.iter.seek(key.max(&cursor.bounds.low), tag)?; cursor.find_forward(false)?; }
+            if cursor.iter.is_covered() {
+                cursor.passing.begin(key.max(&cursor.bounds.low));
+            }
+            if !cursor.leap_covered(false)? {
+                cursor.iter.seek(key.max(&cursor.bounds.low), tag)?;
+                cursor.find_forward(false)?;
+            }
             cursor.record_forward(key.max(&cursor.bounds.low))
         })
     }
@@ -256,9 +261,13 @@ if !cursor.leap_covered(false)? { cursor.iter.seek(key.max(&cursor.bounds.low), 
             if cursor.direction == Direction::Forward {
                 cursor.key.clear();
                 cursor.key.extend_from_slice(cursor.iter.key());
-                if cursor.iter.is_covered() { cursor.passing.begin_behind(&cursor.key); }
-if cursor.leap_covered(true)? { return cursor.record_forward(&cursor.origin); }
-cursor.iter.next()?;
+                if cursor.iter.is_covered() {
+                    cursor.passing.begin_behind(&cursor.key);
+                }
+                if cursor.leap_covered(true)? {
+                    return cursor.record_forward(&cursor.origin);
+                }
+                cursor.iter.next()?;
             } else if cursor.direction == Direction::Merged {
                 // The next movement skips the remaining versions of the key, so the internal cursor need not move here.
             } else if cursor.iter.valid() && cursor.iter.key() >= cursor.bounds.low.as_slice() {
@@ -402,20 +411,23 @@ cursor.iter.next()?;
     /// Moves forward to the first visible entry. With `skip`, ignores versions of `self.key`.
     fn find_forward(&mut self, skip: bool) -> Result<()> {
         self.pass_forward(skip)?;
-self.note_passed_forward();
-Ok(())
-}
+        self.note_passed_forward();
+        Ok(())
+    }
 
-/// Records the run of dead keys that a forward movement has passed, if it was long.
-#[inline]
-fn note_passed_forward(&mut self) { if self.iter.is_covered() {
+    /// Records the run of dead keys that a forward movement has passed, if it was long.
+    #[inline]
+    fn note_passed_forward(&mut self) {
+        if self.iter.is_covered() {
             self.passing.add(self.iter.take_passed_covered());
         }
         if let Some(low) = self.passing.end() {
             let high = if self.valid { self.key().to_vec() } else { self.bounds.high.clone().unwrap_or_default() };
-            self.leave_note((low, high)); } }
+            self.leave_note((low, high));
+        }
+    }
 
- fn pass_forward(&mut self, mut skip: bool) -> Result<()> {
+    fn pass_forward(&mut self, mut skip: bool) -> Result<()> {
         self.direction = Direction::Forward;
         self.valid = false;
         let (mut skips, mut newer) = (0, Newer::default());

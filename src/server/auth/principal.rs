@@ -10,8 +10,8 @@ use super::users::Users;
 use crate::command::db::Rights;
 use crate::command::registry::{NO_AUTH, Spec};
 use crate::env::Env;
+use crate::planted;
 use crate::server::clients::Client;
-use crate::server::commands::COMMANDS;
 use crate::server::host::HostEnv;
 use crate::server::user::User;
 use crate::server::user::selector::Denial;
@@ -78,7 +78,8 @@ impl Principal {
     /// Returns true unless the users have changed since.
     #[inline]
     pub(crate) fn is_current(&self) -> bool {
-        self.generation == self.users.generation() || HostEnv.planted("acl_old_rights")
+        planted!(HostEnv, "acl_old_rights" => return true);
+        self.generation == self.users.generation()
     }
 
     /// Returns the principal with the rights that its user has now; `None` if the user was deleted.
@@ -112,7 +113,7 @@ impl Principal {
 
     /// Returns whether the user still exists, and may send a request that has made the connection a feed or a monitor.
     pub(crate) fn may_still(&self, request: &[&[u8]]) -> bool {
-        COMMANDS.get(request[0]).is_some_and(|command| self.check_now(command, request).is_ok())
+        self.users.commands.get(request[0]).is_some_and(|command| self.check_now(command, request).is_ok())
     }
 
     /// Returns true if the client may subscribe to a channel, or to a pattern of channels.
@@ -182,13 +183,13 @@ impl Rights for Principal {
     }
 
     fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
-        self.check_now(command, args).is_ok() || HostEnv.planted("acl_waits_on")
+        planted!(HostEnv, "acl_waits_on" => return true);
+        self.check_now(command, args).is_ok()
     }
 
     fn reads_all_keys(&self, args: &[&[u8]]) -> bool {
-        let command = COMMANDS.get(args[0]);
-        self.access == Access::Full
-            || command.is_some_and(|command| self.user.reads_all_keys(command, args))
-            || HostEnv.planted("acl_sort_free")
+        planted!(HostEnv, "acl_sort_free" => return true);
+        let command = self.users.commands.get(args[0]);
+        self.access == Access::Full || command.is_some_and(|command| self.user.reads_all_keys(command, args))
     }
 }

@@ -3,23 +3,23 @@
 //! A set of users never changes. `ACL SETUSER` and its like build the next one from a copy and put it in place, so a refused change has no
 //! effect. Each change raises the generation. A session compares it before each batch, which costs one read of an atomic number.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::log::AclLog;
 use crate::env::Env;
+use crate::planted;
 use crate::server::host::{HostEnv, Mutex};
-use crate::server::user::rules::Refusal;
+use crate::server::table::CommandTable;
+use crate::server::user::rules::{Refusal, RuleContext};
+use crate::server::user::set::UserSet;
 use crate::server::user::{DEFAULT, User};
-
-/// All users by name. There is always a user `default`.
-pub(crate) type UserSet = BTreeMap<Vec<u8>, Arc<User>>;
 
 /// The users of a server; see the module.
 #[derive(Debug)]
 pub(crate) struct Users {
+    pub(crate) commands: &'static CommandTable,
     current: Mutex<Arc<UserSet>>,
     generation: AtomicU64,
     /// Whether new clients need no password.
@@ -32,8 +32,9 @@ pub(crate) struct Users {
 
 impl Users {
     /// Begins with `first`, which has a user `default`.
-    pub(crate) fn new(first: UserSet) -> Users {
+    pub(crate) fn new(commands: &'static CommandTable, first: UserSet) -> Users {
         let users = Users {
+            commands,
             current: Mutex::new(Arc::default()),
             generation: AtomicU64::new(0),
             is_open: AtomicBool::new(true),
@@ -59,12 +60,6 @@ impl Users {
     #[inline]
     pub(crate) fn is_open(&self) -> bool {
         self.is_open.load(Ordering::Acquire)
-    }
-
-    /// Returns true if the user `default` needs a password, and `password` is one.
-    pub(crate) fn requires(&self, password: &str) -> bool {
-        let user = self.default_user();
-        !user.needs_no_password && user.accepts(password.as_bytes())
     }
 
     /// Returns the number of changes so far.
@@ -109,11 +104,7 @@ impl Users {
     /// A rule is refused. No rule has an effect then.
     pub(crate) fn set(&self, name: &[u8], rules: &[&[u8]]) -> Result<(), Refusal> {
         let all_channels = self.has_all_channels();
-        if HostEnv.planted("acl_half_set") {
-            let applied =
-                (1..=rules.len()).take_while(|count| self.try_set(name, &rules[..*count], all_channels).is_ok());
-            _ = applied.count();
-        }
+        planted!(HostEnv, "acl_half_set" => (1..rules.len()).for_each(|count| drop(self.try_set(name, &rules[..count], all_channels))));
         self.try_set(name, rules, all_channels)
     }
 
@@ -123,7 +114,7 @@ impl Users {
                 Some(user) => User::clone(user),
                 None => User { id: self.new_id(), ..User::new(name, all_channels) },
             };
-            user.apply_all(rules, all_channels)?;
+            user.apply_all(rules, RuleContext { commands: self.commands, all_channels })?;
             users.insert(name.to_vec(), Arc::new(user));
             Ok(())
         })
@@ -173,22 +164,4 @@ impl Users {
             Ok(())
         });
     }
-}
-
-/// Lists the hashes of the passwords of all users who may add a node to a cluster, or of all users if none may. Returns `None` if one of
-/// these users needs no password.
-#[cfg(target_os = "linux")]
-pub(crate) fn admin_hashes(users: &UserSet) -> Option<Vec<crate::server::user::Hash>> {
-    let request: [&[u8]; 4] = [b"cluster", b"meet", b"host", b"1"];
-    let meet = crate::server::commands::COMMANDS.get(request[0]).and_then(|cluster| cluster.called(&request).ok());
-    let is_admin = |user: &&Arc<User>| meet.is_some_and(|meet| user.check(meet, &request).is_ok());
-    let (admins, others): (Vec<_>, Vec<_>) = users.values().filter(|user| user.is_on).partition(is_admin);
-    let users = if admins.is_empty() { others } else { admins };
-    let are_locked = users.iter().all(|user| !user.needs_no_password);
-    are_locked.then(|| users.iter().flat_map(|user| user.passwords.clone()).collect())
-}
-
-/// Returns a set with the user `default` alone, who has all rights and the password of `requirepass`.
-pub(crate) fn default_alone(password: &str) -> UserSet {
-    UserSet::from([(DEFAULT.to_vec(), Arc::new(User::default_with(password)))])
 }

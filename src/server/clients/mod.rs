@@ -23,6 +23,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use crate::env::{Env, Mono};
+use crate::planted;
 use crate::resp::Protocol;
 use crate::server::config::output_limits::OutputLimit;
 use crate::server::host::{HostEnv, Mutex};
@@ -270,7 +271,8 @@ impl Client {
         let mut outbox = self.outbox.lock();
         outbox.bytes += frame.len() as u64;
         let bytes_max = self.outbox_limit.bytes_max.load(Ordering::Relaxed);
-        if bytes_max != 0 && outbox.bytes > bytes_max && !HostEnv.planted("srv_outbox_unbounded") {
+        planted!(HostEnv, "srv_outbox_unbounded" => let bytes_max = 0);
+        if bytes_max != 0 && outbox.bytes > bytes_max {
             *outbox = Outbox::default();
             drop(outbox);
             return self.give_up();
@@ -428,6 +430,11 @@ pub struct Clients {
 }
 
 impl Clients {
+    /// Makes sessions check again whether their clients may wait for keys and listen to channels.
+    pub(crate) fn recheck_rights(&self) {
+        self.all().iter().for_each(|client| client.call(call::ACCESS));
+    }
+
     /// Registers a connection, unless there are `clients_max` already.
     pub fn register(
         self: &Arc<Self>,

@@ -2,7 +2,6 @@
 //!
 //! Without such clients it costs only the check of a counter.
 
-use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -11,6 +10,7 @@ use bytes::Bytes;
 use super::Client;
 use crate::env::Wall;
 use crate::server::host::Mutex;
+use crate::server::words::quote;
 
 /// The monitoring clients.
 #[derive(Debug, Default)]
@@ -53,24 +53,6 @@ impl Monitors {
         let frame = Bytes::from(line);
         self.clients.lock().iter().for_each(|client| client.post(frame.clone()));
     }
-}
-
-/// Appends an argument in quotes, escaped so that it stays on one line.
-pub(crate) fn quote(line: &mut String, arg: &[u8]) {
-    line.push_str(" \"");
-    for byte in arg {
-        let _ = match byte {
-            b'"' | b'\\' => write!(line, "\\{}", char::from(*byte)),
-            b'\n' => line.write_str("\\n"),
-            b'\r' => line.write_str("\\r"),
-            b'\t' => line.write_str("\\t"),
-            7 => line.write_str("\\a"),
-            8 => line.write_str("\\b"),
-            b' '..=b'~' => line.write_char(char::from(*byte)),
-            _ => write!(line, "\\x{byte:02x}"),
-        };
-    }
-    line.push('"');
 }
 
 #[cfg(test)]

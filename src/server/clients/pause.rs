@@ -8,11 +8,8 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use crate::command::registry::WRITE;
 use crate::env::{Env, Mono};
 use crate::server::host::{HostEnv, Mutex, timeout};
-use crate::server::script::Scripts;
-use crate::server::table::request::Registered;
 
 /// The clients that are suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -108,19 +105,6 @@ impl Pause {
             let _ = timeout(until.since(now), ended).await;
         }
     }
-}
-
-/// Returns true if a request changes data, or has another effect that a successor would have to repeat.
-pub(crate) fn changes_data(scripts: &Scripts, command: &Registered, args: &[&[u8]]) -> bool {
-    match command.name {
-        "eval" | "evalsha" | "fcall" => scripts.may_write(command.name, args),
-        _ => command.has(WRITE) || tells_others(command.name),
-    }
-}
-
-/// Returns true if a command that is not a write still publishes a message or caches its result in a value.
-pub(crate) fn tells_others(command: &str) -> bool {
-    matches!(command, "publish" | "spublish" | "pfcount")
 }
 
 #[cfg(test)]

@@ -6,12 +6,13 @@
 
 use std::path::{Path, PathBuf};
 
-use super::DIR;
+use super::node_dir::{NodeDir, NodeFile};
 use crate::command::db::format::function_keys;
 use crate::command::format::Zone;
 use crate::env::{Disk, Env, OpenMode};
 use crate::lsm::Engine;
-use crate::server::config::{Config, EngineKind};
+use crate::server::config::{Config, EngineKind, setting};
+use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 use crate::server::storage::backend::engine_options;
 
@@ -36,7 +37,7 @@ const LOG_DIR: &str = "raft";
 
 /// Returns the files that a single server with its data in memory loads at startup.
 fn files(config: &Config) -> Option<PathBuf> {
-    let files = [config.dump_path(), config.data_dir.join(config.text("appenddirname"))];
+    let files = [config.dump_path(), config.data_dir.join(config.value(setting::APPENDDIRNAME))];
     files.into_iter().find(|path| exists(path))
 }
 
@@ -49,17 +50,18 @@ fn is_node(dir: &Path) -> bool {
 ///
 /// # Errors
 /// The start would hide existing data. The text names that data, and the way out.
-pub(crate) fn check(config: &Config) -> Result<(), String> {
-    let (dir, has_node) = (config.data_dir.display(), exists(&config.data_dir.join(DIR).join("CURRENT")));
+pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
+    let (dir, has_node) =
+        (config.data_dir.display(), exists(&NodeDir::within(&config.data_dir).path(NodeFile::Engine)));
     if is_node(&config.data_dir) {
-        return Err(format!("{dir} is a part of the directory of a node of a cluster: --dir names the one above it"));
+        return Err(failure!("{dir} is a part of the directory of a node of a cluster: --dir names the one above it"));
     }
     if config.is_in_cluster() {
         let (keys, files) = (has_keys(config).then(|| config.data_dir.clone()), files(config));
         return match keys.clone().or(files) {
-            Some(data) if !has_node && config.text("cluster-load").is_empty() => {
+            Some(data) if !has_node && config.value(setting::CLUSTER_LOAD).is_empty() => {
                 let data = data.display();
-                Err(format!("{data} has the data of a single server: --cluster-load {data} takes it into a cluster"))
+                Err(failure!("{data} has the data of a single server: --cluster-load {data} takes it into a cluster"))
             }
             _ if keys.is_some() => {
                 tracing::warn!(
@@ -75,13 +77,13 @@ pub(crate) fn check(config: &Config) -> Result<(), String> {
         EngineKind::Memory => files(config).is_some(),
     };
     match (has_node, has_own) {
-        (true, false) => Err(format!(
+        (true, false) => Err(failure!(
             "{dir} has the data of a node of a cluster: start it with its --cluster-nodes, or choose another --dir; `aidb export dump.rdb \
              --data-dir {dir}` copies the data to a file"
         )),
         (true, true) => {
-            let node = config.data_dir.join(DIR);
-            let node = node.display();
+            let node = NodeDir::within(&config.data_dir);
+
             tracing::warn!(
                 "{node} has the data of a node of a cluster, which this server does not show: see `aidb export`"
             );

@@ -1,7 +1,7 @@
 //! [`Idle`]: a server with `cluster-enabled yes` that is in no cluster yet, as `redis-cli --cluster create` and `add-node` expect one.
 //!
 //! It has no data, and answers only the commands with which tools look at it and introduce it to another server. That begins a
-//! [meeting](super::membership::bootstrap). Afterwards the process opens its node as a second [`Server`], which takes the ports over. The tools keep their
+//! [meeting](super::membership::bootstrap). Afterwards the process opens its node as a second server, which takes the ports over. The tools keep their
 //! connections to the idle one, so that goes on answering `CLUSTER` for the node.
 //!
 //! **Invariant:** it reports the new cluster only once all groups have their copies. So `redis-cli --cluster create` returns no earlier, and no
@@ -9,15 +9,14 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use super::node_list::ListedNode;
-use super::{Cluster, Peer, Report, random_name};
-use crate::server::Server;
-use crate::server::config::Config;
-use crate::server::host::timeout;
+use super::Cluster;
+use super::view::{Peer, Report, random_name};
+use crate::server::config::address::{ListedNode, PORT_OFFSET};
+use crate::server::config::{Config, setting};
+use crate::server::error::{ReplyError, ServerError};
 
 /// The commands that an idle server answers, and the containers whose subcommands it does.
 const SERVED: [&str; 12] =
@@ -34,7 +33,7 @@ pub(crate) struct Idle {
     /// Whether it was given slots. Tools wait until all servers report the same ones, which is then not yet the case.
     has_slots: AtomicBool,
     meet: mpsc::Sender<ListedNode>,
-    node: OnceLock<Arc<Server>>,
+    node: OnceLock<Arc<Cluster>>,
 }
 
 /// The addresses that `CLUSTER MEET` has named.
@@ -50,7 +49,7 @@ impl Idle {
     }
 
     /// Returns the settings of the idle server, from those of the node. It keeps nothing in files.
-    pub(crate) fn settings(config: &Config) -> Result<Config, String> {
+    pub(crate) fn settings(config: &Config) -> Result<Config, ServerError> {
         let mut idle = config.clone();
         let changes =
             [("cluster-enabled", "no"), ("engine", "memory"), ("save", ""), ("appendonly", "no"), ("unixsocket", "")];
@@ -66,16 +65,27 @@ impl Idle {
 
     /// Returns the cluster of the node that this process has become.
     pub(crate) fn node(&self) -> Option<&Arc<Cluster>> {
-        self.node.get()?.cluster.as_ref()
+        self.node.get()
     }
 
     pub(crate) fn give_slots(&self) {
         self.has_slots.store(true, Ordering::Relaxed);
     }
 
+    /// Answers for the `node` that has replaced this server from now on, and invites the servers that were named meanwhile.
+    pub(crate) async fn become_node(&self, node: &Arc<Cluster>, mut left: Introductions) {
+        let _ = self.node.set(node.clone());
+        left.0.close();
+        while let Some(address) = left.0.recv().await {
+            if let Err(why) = node.invite(&address) {
+                tracing::error!("CLUSTER MEET: {}", why.reason());
+            }
+        }
+    }
+
     /// Begins to join the cluster of the server at `address`.
-    pub(crate) fn meet(&self, address: ListedNode) -> Result<(), String> {
-        self.meet.try_send(address).map_err(|_| "this server has too many others to meet: try again".to_owned())
+    pub(crate) fn meet(&self, address: ListedNode) -> Result<(), ReplyError> {
+        self.meet.try_send(address).map_err(|_| "ERR this server has too many others to meet: try again".into())
     }
 
     /// Returns the state of the complete cluster, and until then that of this server alone. The client has connected to the address `local`.
@@ -98,26 +108,10 @@ impl Idle {
     }
 }
 
-/// Lets an idle `server` answer for the `node` that has replaced it, and stops it when its last client is gone.
-pub(crate) async fn retire(server: Arc<Server>, node: Arc<Server>, mut left: Introductions) {
-    let Some(idle) = server.idle.get() else { return };
-    let _ = idle.node.set(node);
-    left.0.close();
-    while let Some(address) = left.0.recv().await {
-        if let Some(Err(why)) = idle.node().map(|cluster| cluster.invite(&address)) {
-            tracing::error!("CLUSTER MEET: {why}");
-        }
-    }
-    while !server.clients.is_empty() {
-        let _ = timeout(Duration::from_secs(1), server.clients.left()).await;
-    }
-    server.stop();
-}
-
 /// Returns the port at which a server without a list of nodes listens for others; 0 if there is none.
 pub(super) fn link_port(config: &Config) -> u16 {
-    match u16::try_from(config.number("cluster-port")) {
-        Ok(0) | Err(_) => config.port.checked_add(super::node_list::PORT_OFFSET).unwrap_or_default(),
-        Ok(port) => port,
+    match config.value(setting::CLUSTER_PORT) {
+        0 => config.port.checked_add(PORT_OFFSET).unwrap_or_default(),
+        port => port,
     }
 }

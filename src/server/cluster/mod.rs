@@ -1,229 +1,44 @@
 //! This server as a node of a cluster: it routes requests to leaders, and holds replies until their writes commit.
 //!
-//! | file | content |
+//! | part | content |
 //! |---|---|
-//! | `members`, `place` | the list of `cluster-nodes`; the addresses of the nodes, which may change |
-//! | `belongings` | checks whether a directory has the data of a node or of a single server |
 //! | `node` | [`Cluster`], between sessions and the node's replica |
-//! | `load` | founds a cluster with the data of a single server |
-//! | `moment`, `remote_keys` | one state of all slots, for backups; the keys that other nodes send for them |
-//! | `report` | the state of the cluster for the log and for commands |
-//! | `link`, `frame` | connections to the other nodes |
-//! | `handshake`, `peer_ids`, `starts`, `passwords` | checks of their identity |
-//! | `keeper`, `changes` | follows the roster of nodes and its plan; changes it on request |
-//! | `shared`, `users` | settings, libraries of functions and users that hold for all nodes |
-//! | `lease` | the time for which a node knows that it has the latest of them |
-//! | `agreement` | finds settings in which the nodes differ |
-//! | `idle`, `meeting` | a server that waits for `CLUSTER MEET`, and how it becomes a node |
-//! | `request`, `join` | requests of one node to another for the whole cluster, such as to join it |
-//! | `transport`, `tls` | sockets and names; the common secret that nodes prove to each other, and the encryption of their connections |
-//! | `clock` | the median of all nodes' clocks, by which keys expire |
-//! | `forward` | passes the connections of clients on to the leader, if there is one group of slots |
-//! | `command`, `sentinel` | `CLUSTER`, `READONLY` and `READWRITE`; `SENTINEL` |
-//! | `unsupported` | replaces all this in builds without clusters: other systems than Linux have no library for Raft |
+//! | `view`, `report` | the state of the cluster for the log and for commands |
+//! | `membership/` | founds a cluster, admits and removes nodes, and reconciles the groups with the cluster metadata |
+//! | `metadata/` | the users, functions and settings that hold for all nodes, and the lease on them |
+//! | `backup/` | one consistent cut of all slots |
+//! | `bus/` | connections to the other nodes, checks of their identity, and their common clock |
+//! | `node_list`, `node_dir` | the nodes with their addresses; the files of this one |
+//! | `idle` | a server that waits for `CLUSTER MEET` |
+//! | `data_dir_check` | whether a directory has the data of a node or of a single server |
+//! | `unsupported` | replaces all this on other systems than Linux, which have no library for Raft |
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::env::NodeId;
+use crate::raft::wire::format::PassedClient;
+use bus::ServeClient;
 
 mod backup;
 pub(crate) mod bus;
 pub(crate) mod data_dir_check;
-mod idle;
-mod membership;
+pub(crate) mod idle;
+pub(crate) mod membership;
 mod metadata;
 pub(crate) mod node;
+mod node_dir;
 pub(crate) mod node_list;
 mod report;
+pub(crate) mod view;
 
-use std::ops::RangeInclusive;
-
-use crate::command::slot::slots_of;
-use crate::env::Env;
-use crate::server::host::HostEnv;
-
-pub(crate) use crate::raft::{LeadPin, LeaderTerm};
-pub use bus::link::Links;
-pub use bus::peer_ids::PeerIdentities;
-pub use bus::tls::ClusterSecrets;
-pub(crate) use idle::{Idle, retire};
-pub use membership::join::rewrite_joining;
 pub(crate) use node::{Cluster, Copied};
-pub use node_list::Members;
 
-/// The directory of a node's data, in that of the server.
-const DIR: &str = "cluster";
+/// The layers above a node, as it calls them.
+pub(crate) trait ClusterEvents: Send + Sync {
+    /// Returns the function that serves a client of another node, if this node leads or may pass it on.
+    fn admit_client(self: Arc<Self>, from: NodeId, client: PassedClient) -> Option<ServeClient>;
 
-/// Draws the name by which clients know a server: 40 hexadecimal digits.
-pub(super) fn random_name() -> String {
-    (0..3).map(|_| format!("{:016x}", HostEnv.rand_u64())).collect::<String>()[..40].to_owned()
-}
-
-/// The end of the error of a change that a leader may have begun.
-pub(super) const UNKNOWN: &str =
-    "the outcome is unknown: the change may still take effect when a majority of the nodes runs";
-
-/// Whether a node knows that its users, functions and common settings are the latest.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "there are no clusters"))]
-pub(crate) enum LeaseState {
-    Held,
-    /// It does not, and clients wait until it does.
-    Awaited,
-    /// It does not, and clients are refused.
-    Missing,
-}
-
-/// The state of the cluster, as a node knows it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Report {
-    /// All nodes, by their numbers.
-    pub(crate) nodes: Vec<Peer>,
-    /// The index of this node.
-    pub(crate) own: usize,
-    /// The index of the leader of each group of slots.
-    pub(crate) leaders: Vec<Option<usize>>,
-    /// The largest term of all groups.
-    pub(crate) term: u64,
-    /// The last index of the log, summed over all groups, and the same for applied entries.
-    pub(crate) entries: u64,
-    pub(crate) applied: u64,
-    /// The milliseconds added to this node's clock, see `clock`.
-    pub(crate) clock_correction_ms: i64,
-    /// The node refuses clients, since its users and functions may be out of date.
-    pub(crate) lacks_lease: bool,
-}
-
-/// The state of the copies, and of the whole cluster in words.
-#[derive(Debug, Default)]
-pub(crate) struct Health {
-    pub(crate) status: String,
-    /// How many copies each group should have, and how many of all copies are incomplete or do not answer.
-    pub(crate) copies: usize,
-    pub(crate) copies_missing: usize,
-    /// The groups of which this node has a copy.
-    pub(crate) groups_here: usize,
-    /// The settings in which another node differs from this one.
-    pub(crate) differing: Vec<String>,
-    pub(crate) sent: Traffic,
-    pub(crate) received: Traffic,
-}
-
-/// The messages on the links to other nodes in one direction, since the start.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Traffic {
-    pub(crate) messages: u64,
-    pub(crate) bytes: u64,
-}
-
-impl Report {
-    /// Lists the slots of each node, without those that no node serves.
-    pub(crate) fn ranges(&self) -> Vec<(RangeInclusive<u16>, usize)> {
-        self.ranges_with(None)
-    }
-
-    /// Lists where clients of this node should send requests. Slots without a leader point to this node, where commands wait for the
-    /// election, since clients give up on a cluster that lacks slots. A node without a majority does not claim them, so that clients ask
-    /// another one.
-    pub(crate) fn routes(&self) -> Vec<(RangeInclusive<u16>, usize)> {
-        self.ranges_with(self.has_majority().then_some(self.own))
-    }
-
-    /// Lists the slots of each node, with adjacent ones as one range. Slots without a leader go to `stand_in`, if there is one.
-    fn ranges_with(&self, stand_in: Option<usize>) -> Vec<(RangeInclusive<u16>, usize)> {
-        let mut ranges: Vec<(RangeInclusive<u16>, usize)> = Vec::new();
-        for (group, leader) in self.leaders.iter().enumerate() {
-            let (slots, Some(leader)) = (slots_of(group, self.leaders.len()), leader.or(stand_in)) else { continue };
-            let last = slots.end - 1;
-            match ranges.last_mut() {
-                Some((range, node)) if *node == leader && *range.end() + 1 == slots.start => {
-                    *range = *range.start()..=last;
-                }
-                _ => ranges.push((slots.start..=last, leader)),
-            }
-        }
-        ranges
-    }
-
-    /// Returns whether this node is connected to a majority, itself included.
-    pub(crate) fn has_majority(&self) -> bool {
-        self.nodes.iter().filter(|node| node.connected).count() * 2 > self.nodes.len()
-    }
-
-    /// Lists the slots of one node.
-    pub(crate) fn ranges_of(&self, node: usize) -> impl Iterator<Item = RangeInclusive<u16>> {
-        self.ranges().into_iter().filter(move |(_, leader)| *leader == node).map(|(range, _)| range)
-    }
-}
-
-/// A node as clients see it.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Peer {
-    pub(crate) name: String,
-    /// Where clients are sent to; `None` stands for the host that they have connected to.
-    pub(crate) host: Option<String>,
-    /// Its IP address; empty if it is not known.
-    pub(crate) ip: String,
-    /// Its host name; empty for none.
-    pub(crate) hostname: String,
-    pub(crate) port: u16,
-    /// The port for clients that use TLS; 0 for none.
-    pub(crate) tls_port: u16,
-    /// The port for other nodes.
-    pub(crate) link_port: u16,
-    /// The port of the node itself; 0 for none.
-    pub(crate) node_port: u16,
-    pub(crate) connected: bool,
-    /// Only other nodes are connected to it.
-    pub(crate) is_behind_broken_link: bool,
-    /// The time of the connection to it, in milliseconds since 1970.
-    pub(crate) since_ms: u64,
-}
-
-impl Peer {
-    /// Returns the port for clients that connect with TLS, or without it.
-    pub(crate) fn port_for(&self, has_tls: bool) -> u16 {
-        if has_tls && self.tls_port != 0 { self.tls_port } else { self.port }
-    }
-
-    /// Returns where to send a client, as Redis writes it. Clients take everything before the last colon as the host, also for IPv6.
-    #[cfg(any(test, target_os = "linux"))]
-    fn endpoint(&self, has_tls: bool) -> String {
-        format!("{}:{}", self.host.as_deref().unwrap_or_default(), self.port_for(has_tls))
-    }
-
-    /// Returns its IP address, or its name if that is not known.
-    pub(crate) fn address(&self) -> &str {
-        if self.ip.is_empty() { &self.hostname } else { &self.ip }
-    }
-}
-
-#[cfg(test)]
-mod report_tests {
-    use super::*;
-
-    #[test]
-    fn neighbouring_slots_of_one_node_are_one_range() {
-        let leaders = [Some(0), Some(0), Some(1), None, Some(1), Some(1), Some(0), Some(0)].to_vec();
-        let report = Report { leaders, ..Report::default() };
-        let ranges = [(0..=4095, 0), (4096..=6143, 1), (8192..=12287, 1), (12288..=16383, 0)];
-        assert_eq!(report.ranges(), ranges);
-        assert_eq!(report.ranges_of(1).collect::<Vec<_>>(), [4096..=6143, 8192..=12287]);
-    }
-
-    #[test]
-    fn addresses_are_written_as_redis_does() {
-        let peer = |host: &str| Peer { host: Some(host.to_owned()), port: 7001, tls_port: 7101, ..Peer::default() };
-        assert_eq!(peer("127.0.0.1").endpoint(false), "127.0.0.1:7001");
-        assert_eq!(peer("::1").endpoint(false), "::1:7001");
-        assert_eq!(peer("db1").endpoint(true), "db1:7101");
-        assert_eq!(Peer { port: 7001, ..Peer::default() }.endpoint(true), ":7001");
-    }
-
-    #[test]
-    fn clients_wait_where_a_majority_chooses_a_leader() {
-        let node = |connected| Peer { connected, ..Peer::default() };
-        let leaders = [Some(0), None, Some(1), None].to_vec();
-        let mut report = Report { leaders, nodes: vec![node(true), node(true), node(false)], ..Report::default() };
-        assert_eq!(report.routes(), [(0..=8191, 0), (8192..=12287, 1), (12288..=16383, 0)]);
-
-        report.nodes[1].connected = false;
-        assert_eq!(report.routes(), report.ranges(), "the others may have a leader");
-    }
+    /// Reports the settings of new cluster metadata, before clients are told that it is in force.
+    fn settings_changed(&self, settings: &BTreeMap<String, String>);
 }

@@ -6,42 +6,51 @@
 //! **The log** names the nodes that this one waits for, the leaders, and the reason for a shutdown. Each message is logged again only after
 //! a change.
 
-use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use bytes::Bytes;
+use tokio::sync::{mpsc, oneshot};
 
-use super::DIR;
+use super::ClusterEvents;
 use super::backup::cut::Marks;
 use super::bus::link::Links;
+use super::bus::passwords::Passwords;
 use super::bus::peer_ids::PeerIdentities;
 use super::bus::transport::{Guard, Sockets};
+use super::bus::{LinkOwner, ServeClient};
 use super::membership::addresses::Place;
 use super::membership::join;
 use super::membership::load::load;
 use super::membership::reconciler::Keeper;
 use super::metadata::lease::Lease;
+use super::node_dir::{NodeDir, NodeFile};
 use super::node_list::{Members, many_groups};
-use crate::base::ErrorKind;
+use super::view::{Parts, SENTINEL_MASTER};
+use crate::base::{Error, ErrorKind};
 use crate::cluster::Node;
 use crate::command::Databases;
 use crate::command::slot::part_of;
 use crate::command::store::Store;
-use crate::env::{Disk, Env, NodeId, OpenMode, write_file_atomic};
+use crate::env::{Env, NodeId};
 use crate::log::KeyRing;
 use crate::lsm::Engine;
+use crate::persistence::rdb::SaveOptions;
+use crate::planted;
+use crate::raft::wire::format::{FrameKind, PassedClient};
+use crate::raft::wire::request::format::{Outcome, RequestKind};
 use crate::raft::{Confirmation, GroupId, LeadPin, LeaderTerm, NodeConfig};
 use crate::runtime::Listener;
-use crate::server::Server;
 use crate::server::clients::pubsub::ChannelKind;
 use crate::server::clients::{Client, Route, call};
-use crate::server::commands::sentinel;
-use crate::server::config::{AppendFsync, Config};
-use crate::server::host::{Changes, Host, HostEnv, Instant, Mutex, Runtime, sleep, timeout, unblock};
-use crate::server::net::{forward, listener};
+use crate::server::config::address::ListedNode;
+use crate::server::config::value::Groups;
+use crate::server::config::{AppendFsync, Config, setting};
+use crate::server::error::{ReplyError, ServerError, failure};
+use crate::server::host::{Changes, Host, HostEnv, Instant, Mutex, Runtime, run_blocking, sleep, timeout, unblock};
 use crate::server::storage::backend::engine_options;
+use crate::server::storage::{Replicated, TakeView};
 
 /// How long a request waits for an election.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
@@ -55,8 +64,6 @@ const FATE_PAUSE: Duration = Duration::from_millis(50);
 const COPY_PAUSE: Duration = Duration::from_millis(5);
 /// The pause between two checks of the cluster's state.
 const LOOK: Duration = Duration::from_secs(1);
-/// The file in a node's directory with the number of groups, if that is 1. It never changes, since each entry belongs to a group.
-const GROUPS_FILE: &str = "GROUPS";
 /// The difference between the port for clients and the default port of the node itself.
 const NODE_PORT_OFFSET: u16 = 20_000;
 
@@ -67,7 +74,7 @@ pub(crate) struct Cluster {
     /// The number of this node.
     pub(super) number: NodeId,
     groups: usize,
-    pub(super) dir: PathBuf,
+    pub(super) dir: NodeDir,
     /// The IP address that the name of this node stands for; empty if it has no name, or that is not known.
     pub(super) own_ip: Mutex<String>,
     /// The port of the node itself; 0 for none.
@@ -79,7 +86,10 @@ pub(crate) struct Cluster {
     node_listener: Mutex<Option<Sockets>>,
     /// Announces changes of leaders and connections.
     pub(super) changes: Changes,
-    server: OnceLock<std::sync::Weak<Server>>,
+    pub(crate) parts: Parts,
+    events: OnceLock<Weak<dyn ClusterEvents>>,
+    /// The runtime of its tasks.
+    runtime: Host,
     /// For each group, the leadership and the term seen last.
     seen: Mutex<Vec<(Option<LeaderTerm>, u64)>>,
     /// The node that led all slots last, if there is one group.
@@ -115,24 +125,21 @@ impl Steady {
 }
 
 /// Returns the number of groups of slots: that of the data in `dir`, or else the configured one.
-pub(super) fn groups_in(dir: &Path, config: &Config) -> Result<usize, String> {
-    let set = if config.text("cluster-groups") == "1" { 1 } else { many_groups() };
-    let exists = |name| HostEnv.disk().open(&dir.join(name), OpenMode::Read).is_ok();
-    if !exists("CURRENT") {
+pub(super) fn groups_in(dir: &NodeDir, config: &Config) -> Result<usize, ServerError> {
+    let set = if config.value(setting::CLUSTER_GROUPS) == Groups::One { 1 } else { many_groups() };
+    if !dir.has(NodeFile::Engine) {
         return Ok(set);
     }
-    let groups = if exists(GROUPS_FILE) { 1 } else { many_groups() };
-    if groups != set && config.given("cluster-groups").is_some() {
-        let dir = dir.display();
-        return Err(format!("cluster-groups: {dir} has a cluster with {groups}, which cannot change: leave it out"));
+    let groups = if dir.has(NodeFile::Groups) { 1 } else { many_groups() };
+    if groups != set && config.given(setting::CLUSTER_GROUPS).is_some() {
+        return Err(failure!("cluster-groups: {dir} has a cluster with {groups}, which cannot change: leave it out"));
     }
     Ok(groups)
 }
 
 /// Returns the nodes of a cluster that this one founds, or has founded.
-fn founders_in(dir: &Path, config: &Config) -> Result<Members, String> {
-    let lacks_list =
-        || format!("{} has the data of one of the first nodes: start it with its --cluster-nodes", dir.display());
+fn founders_in(dir: &NodeDir, config: &Config) -> Result<Members, ServerError> {
+    let lacks_list = || format!("{} has the data of one of the first nodes: start it with its --cluster-nodes", dir);
     let listed = Members::of(config)?.map_or_else(|| join::founder(dir), |members| Ok(Some(members)))?;
     let mut members = listed.ok_or_else(lacks_list)?;
     members.groups = groups_in(dir, config)?;
@@ -140,8 +147,13 @@ fn founders_in(dir: &Path, config: &Config) -> Result<Members, String> {
 }
 
 /// Returns the nodes that the one in `dir` knows, the number of its cluster or 0, and whether it has joined that after its start.
-fn find_members(dir: &Path, config: &Config, guard: &Guard) -> Result<(Members, u64, bool), String> {
-    let admission = join::admission(config, dir, guard)?;
+fn find_members(
+    dir: &NodeDir,
+    config: &Config,
+    guard: &Guard,
+    parts: &Parts,
+) -> Result<(Members, u64, bool), ServerError> {
+    let admission = join::admission(config, dir, guard, parts)?;
     let has_joined = admission.is_some();
     let Some(place) = Place::read(dir)?.or(admission.map(Place::after_joining)) else {
         return Ok((founders_in(dir, config)?, 0, false));
@@ -153,54 +165,55 @@ fn find_members(dir: &Path, config: &Config, guard: &Guard) -> Result<(Members, 
 }
 
 /// Records the number of groups in a new directory.
-pub(super) fn note_groups(dir: &Path, groups: usize) -> Result<(), String> {
-    if groups > 1 || HostEnv.disk().open(&dir.join("CURRENT"), OpenMode::Read).is_ok() {
+pub(super) fn note_groups(dir: &NodeDir, groups: usize) -> Result<(), ServerError> {
+    if groups > 1 || dir.has(NodeFile::Engine) {
         return Ok(());
     }
-    let path = dir.join(GROUPS_FILE);
-    let written = write_file_atomic(HostEnv.disk(), &path, format!("{groups}\n").as_bytes());
-    written.map_err(|error| format!("cannot write {}: {error}", path.display()))
+    Ok(dir.write(NodeFile::Groups, format!("{groups}\n"))?)
 }
 
 /// Binds the port where the node answers for itself.
-fn bind_node_port(config: &Config) -> Result<Sockets, String> {
-    let port = match config.number("cluster-sentinel-port") {
+fn bind_node_port(config: &Config) -> Result<Sockets, ServerError> {
+    let port = match config.value(setting::CLUSTER_SENTINEL_PORT) {
         0 => config.port.checked_add(NODE_PORT_OFFSET),
-        port => u16::try_from(port).ok(),
+        port => Some(port),
     };
     let port = port.ok_or("cluster-sentinel-port: the port + 20000 is above 65535; set another one")?;
-    Sockets::bind(&config.bind, port).map_err(|why| format!("{why}: see --cluster-sentinel-port"))
+    Sockets::bind(&config.bind, port).map_err(|why| failure!("{why}: see --cluster-sentinel-port"))
 }
 
 impl Cluster {
-    /// Opens this node's data, if `config` names the nodes of a cluster. A cluster syncs every write. It has one database, unless it has
+    /// Opens this node's data, if the settings name the nodes of a cluster. A cluster syncs every write. It has one database, unless it has
     /// one group of slots.
     ///
     /// # Errors
     /// The list is wrong, the address for other nodes is taken, or the data cannot be opened. The text says which, and the way out.
-    pub(crate) fn open(env: HostEnv, config: &mut Config) -> Result<Option<Arc<Cluster>>, String> {
-        if !Members::are_in(config)? {
+    pub(crate) fn open(parts: Parts) -> Result<Option<Arc<Cluster>>, ServerError> {
+        let (env, config) = (HostEnv, &*parts.settings.get());
+        if !config.is_in_cluster() {
             return Ok(None);
         }
-        let dir = config.data_dir.join(DIR);
-        let (secret_file, guard) = (config.text("cluster-secret-file"), Guard::of(config)?);
-        let (members, cluster, has_joined) = find_members(&dir, config, &guard)?;
+        let dir = NodeDir::within(&config.data_dir);
+        let (secret_file, guard) = (config.value(setting::CLUSTER_SECRET_FILE), Guard::of(config)?);
+        let (members, cluster, has_joined) = find_members(&dir, config, &guard, &parts)?;
         members.check_reach(config)?;
         let has_one_group = members.groups == 1;
-        config.appendfsync = AppendFsync::Always;
-        if !has_one_group {
-            config.databases = 1;
-        }
+        parts.settings.update(|config| {
+            config.appendfsync = AppendFsync::Always;
+            if !has_one_group {
+                config.databases = 1;
+            }
+        });
         let options = engine_options(&env, config)?;
         if guard.is_open() && !members.are_on_one_machine() {
-            return Err(format!(
+            return Err(failure!(
                 "cluster-secret-file: the first line of {secret_file} is a secret if there are other machines"
             ));
         }
         let listener = Sockets::for_nodes(&members, config)?;
         let node_listener = if has_one_group { Some(bind_node_port(config)?) } else { None };
         let links = Links::guarded(members.clone(), guard);
-        let log_bytes = config.number("cluster-log-bytes");
+        let log_bytes = config.value(setting::CLUSTER_LOG_BYTES);
         if !has_joined {
             load(env, config, &members)?;
         }
@@ -209,15 +222,14 @@ impl Cluster {
         let member = NodeConfig { number: members.own, nodes, lanes: 1, log_bytes };
         links.set_cluster(cluster);
         let keys = options.encryption.clone();
-        let made = env.disk().create_dir_all(&dir);
-        made.map_err(|error| format!("cannot create the directory {}: {error}", dir.display()))?;
+        dir.create()?;
         note_groups(&dir, members.groups)?;
-        let node = Node::open_with_later(env, &dir, options, (members.groups, 1), member, links.clone());
+        let node = Node::open_with_later(env, &dir.0, options, (members.groups, 1), member, links.clone());
         let node = node.map_err(|error| match error.kind() {
             ErrorKind::Locked => {
-                format!("{} is in use by another process: each node needs a --dir of its own", dir.display())
+                format!("{} is in use by another process: each node needs a --dir of its own", dir)
             }
-            _ => format!("cannot open the data of this node in {}: {error}", dir.display()),
+            _ => format!("cannot open the data of this node in {}: {error}", dir),
         })?;
         if has_one_group {
             // A change of the leader ends all connections.
@@ -238,7 +250,9 @@ impl Cluster {
             node_listener: Mutex::new(node_listener),
             last_leader: Mutex::new(None),
             changes: Changes::default(),
-            server: OnceLock::new(),
+            parts,
+            events: OnceLock::new(),
+            runtime: Host::current(),
             seen: Mutex::default(),
             has_told_end: AtomicBool::new(false),
             marks: Arc::default(),
@@ -246,11 +260,6 @@ impl Cluster {
             lease: Lease::default(),
             is_replaced: Mutex::new(false),
         })))
-    }
-
-    /// Returns the server, unless it has ended or not started yet.
-    pub(super) fn server(&self) -> Option<Arc<Server>> {
-        self.server.get()?.upgrade()
     }
 
     /// Returns whether one node leads all slots, and clients see a single server.
@@ -263,88 +272,92 @@ impl Cluster {
         self.groups
     }
 
-    /// Returns the store below the databases of a group.
-    pub(crate) fn store(&self, group: usize) -> Arc<dyn Store> {
-        self.node.store(group).clone()
-    }
-
-    /// Returns the engine below the stores, for its statistics.
-    pub(crate) fn engine(&self) -> &Engine<HostEnv> {
-        self.node.engine()
-    }
-
     /// Starts the node and its connections.
     ///
     /// # Errors
     /// The system cannot start another thread.
     pub(crate) fn start(
         self: &Arc<Self>,
-        server: &Arc<Server>,
+        events: Weak<dyn ClusterEvents>,
         mut databases: Vec<Arc<Databases<HostEnv>>>,
-    ) -> Result<(), String> {
-        let _ = self.server.set(Arc::downgrade(server));
+    ) -> Result<(), ServerError> {
+        let _ = self.events.set(events);
         databases.push(self.roster_databases()?);
-        let (scripts, served) = (server.scripts.clone(), self.has_one_group().then(|| databases[0].clone()));
+        let (scripts, served) = (self.parts.scripts.clone(), self.has_one_group().then(|| databases[0].clone()));
         self.node.before_serving(move |databases| {
             databases.resume_following()?;
             let has_libraries = served.as_ref().is_some_and(|served| std::ptr::eq(databases, &**served));
             if has_libraries { scripts.open(databases) } else { Ok(()) }
         });
-        if self.has_one_group() {
-            let serving = Arc::downgrade(server);
-            self.links.on_client(move |from, client| forward::admit(&serving.upgrade()?, from, client));
-        }
+
         self.announce_state();
         let cluster = self.clone();
         let started = self.node.start(databases, move || cluster.lead_changed());
-        started.map_err(|error| format!("cannot start a thread: {error}"))?;
+        started.map_err(|error| failure!("cannot start a thread: {error}"))?;
         let (node, cluster) = (self.node.clone(), self.clone());
         let listener = self.listener.lock().take().expect("a node starts once");
         // A node without a replica of a group learns its leader from the reports of others.
         let changed = move || cluster.lead_changed();
-        let heard = Arc::downgrade(server);
-        self.links.on_news(move |channel, text| {
-            if let Some(server) = heard.upgrade() {
-                server.hub.publish(ChannelKind::Channel, channel, text);
-            }
-        });
-        let asked = Arc::downgrade(self);
-        self.links
-            .on_ask(move |from, kind, body| asked.upgrade().is_none_or(|cluster| cluster.hear_ask(from, kind, body)));
         let opened = Arc::downgrade(&node);
-        let known = PeerIdentities::open(&self.dir, node.identity(), move || {
+        let known = PeerIdentities::open(&self.dir.0, node.identity(), move || {
             opened.upgrade().is_some_and(|node| node.is_new())
         })?;
-        self.links.belong_to(self);
+        self.links.belong_to(Arc::<Cluster>::downgrade(self));
         self.links.start(listener, known, move |message| node.receive(message), changed);
-        self.warn_of_protected_mode(server);
+        self.warn_of_protected_mode();
         self.links.spawn("status", self.clone().tell());
         self.links.spawn("roster", self.clone().keep_roster());
         self.links.spawn("catch-up", self.clone().catch_up());
         self.links.spawn("lease", self.clone().keep_lease());
-        self.links.spawn("seek", self.clone().seek_nodes(server.config()));
-        self.links.spawn("name", self.clone().follow_own_name(server.config()));
-        if let Some(listener) = self.node_listener.lock().take() {
-            Host::spawn("accept", serve_node_port(server.clone(), listener));
-        }
+        self.links.spawn("seek", self.clone().seek_nodes(self.parts.settings.get()));
+        self.links.spawn("name", self.clone().follow_own_name(self.parts.settings.get()));
         Ok(())
     }
 
+    /// Hands out the sockets at which the node answers for itself, if it has such a port.
+    pub(crate) fn take_node_listener(&self) -> Option<Sockets> {
+        self.node_listener.lock().take()
+    }
+
+    /// Returns the rest of the server, unless it has ended or not started yet.
+    pub(crate) fn events(&self) -> Option<Arc<dyn ClusterEvents>> {
+        self.events.get()?.upgrade()
+    }
+
+    /// Runs `work` as a task of this node, and blocks until it is done. Returns `None` if the node ends before. The calling thread may
+    /// outlive the runtime, so it must not wait for a timer itself.
+    pub(crate) fn block_on<R: Send + 'static>(&self, work: impl Future<Output = R> + Send + 'static) -> Option<R> {
+        let (sender, result) = oneshot::channel();
+        self.runtime.enter(|| self.links.spawn("blocking", async move { _ = sender.send(work.await) }));
+        run_blocking(|| self.runtime.block_on(result)).ok()
+    }
+
+    /// Lists the groups that this node serves, each with its leadership.
+    pub(crate) fn leads(&self) -> Vec<(usize, LeaderTerm)> {
+        (0..self.groups()).filter_map(|group| Some((group, self.lead(group)?))).collect()
+    }
+
+    /// As [`confirm_writes`](Self::confirm_writes), for a thread that may block.
+    pub(crate) fn confirm_blocking(self: &Arc<Self>, leads: Vec<(usize, LeaderTerm)>) -> Vec<usize> {
+        let (cluster, all) = (self.clone(), leads.iter().map(|(group, _)| *group).collect());
+        self.block_on(async move { cluster.confirm_writes(&leads).await }).unwrap_or(all)
+    }
+
     /// Returns how a client has reached this node.
-    pub(crate) fn route(&self, server: &Server, client: &Client) -> Route {
-        let port = client.local.rsplit(':').next().and_then(|port| port.parse::<u64>().ok()).filter(|port| *port != 0);
-        let is_at_node = self.has_one_group() && port == Some(self.node_port.into());
-        Route { has_tls: port == Some(server.config().number("tls-port")), is_passed_on: false, is_at_node }
+    pub(crate) fn route(&self, client: &Client) -> Route {
+        let port = client.local.rsplit(':').next().and_then(|port| port.parse::<u16>().ok()).filter(|port| *port != 0);
+        let is_at_node = self.has_one_group() && port == Some(self.node_port);
+        Route { has_tls: port == Some(self.parts.settings.value(setting::TLS_PORT)), is_passed_on: false, is_at_node }
     }
 
     /// Returns another node that leads all slots and takes clients of this one.
     pub(crate) fn leader_elsewhere(&self) -> Option<NodeId> {
-        self.leader(0).filter(|leader| *leader != self.number && self.links.takes_clients(*leader))
+        self.leader(0).filter(|leader| *leader != self.number && self.links.takes_requests(*leader))
     }
 
     /// Returns the other nodes that take clients of this one.
     pub(crate) fn others_for_clients(&self) -> impl Iterator<Item = NodeId> {
-        self.links.members().others().filter(|node| self.links.takes_clients(*node))
+        self.links.members().others().filter(|node| self.links.takes_requests(*node))
     }
 
     /// Completes when a leadership of the only group ends.
@@ -376,9 +389,7 @@ impl Cluster {
 
     /// Returns the time of the cluster, in milliseconds since 1970.
     pub(crate) fn now_ms(&self) -> u64 {
-        if HostEnv.planted("cluster_own_clock") {
-            return HostEnv.wall().millis();
-        }
+        planted!(HostEnv, "cluster_own_clock" => return HostEnv.wall().millis());
         self.links.clocks.now_ms()
     }
 
@@ -386,13 +397,13 @@ impl Cluster {
     fn lead_changed(&self) {
         self.changes.notify();
         self.announce_state();
-        let Some(server) = self.server() else { return };
+        let Parts { clients, notifier, .. } = &self.parts;
         let now: Vec<_> = (0..self.groups()).map(|group| (self.lead(group), self.node.term(group))).collect();
         if std::mem::replace(&mut *self.seen.lock(), now.clone()) != now {
             // Keys cached by clients may have changed without a notice to them.
-            server.tracking.flushed();
+            notifier.tracking.flushed();
             // Another node may lead the keys that blocked clients wait for, so each session checks that.
-            let blocked = server.clients.all().into_iter().filter(|client| client.notes(|notes| notes.blocked));
+            let blocked = clients.all().into_iter().filter(|client| client.notes(|notes| notes.blocked));
             blocked.for_each(|client| client.call(call::LEAD));
         }
         if self.has_one_group() {
@@ -401,20 +412,28 @@ impl Cluster {
                 let members = self.links.members();
                 if let Some(leader) = members.place(leader) {
                     let before = before.and_then(|before| members.place(before));
-                    sentinel::tell_switch(&server, &self.report(), before, leader);
+                    self.publish_switch(before, leader);
                 }
             }
-            return self.look_at_end(&server);
+            return self.look_at_end();
         }
         // Sessions check whether the slots of their sharded channels have moved.
-        let listeners =
-            server.clients.all().into_iter().filter(|client| client.notes(|notes| notes.subscriptions[2] > 0));
+        let listeners = clients.all().into_iter().filter(|client| client.notes(|notes| notes.subscriptions[2] > 0));
         listeners.for_each(|client| client.call(call::SHARD));
-        self.look_at_end(&server);
+        self.look_at_end();
+    }
+
+    /// Tells clients of Sentinel that another node leads. Both are indexes of the [report](Self::report).
+    fn publish_switch(&self, before: Option<usize>, leader: usize) {
+        let Some(before) = before.filter(|before| *before != leader) else { return };
+        let nodes = self.report().nodes;
+        let Some((before, now)) = nodes.get(before).zip(nodes.get(leader)) else { return };
+        let text = format!("{SENTINEL_MASTER} {} {} {} {}", before.address(), before.port, now.address(), now.port);
+        self.receive_published(b"+switch-master", text.as_bytes());
     }
 
     /// Stops the server if the node has failed, or was let go.
-    fn look_at_end(&self, server: &Server) {
+    fn look_at_end(&self) {
         let (dismissal, failure) = (self.links.dismissal(), self.failure());
         if dismissal.is_none() && failure.is_none()
             || self.is_replaced()
@@ -426,36 +445,32 @@ impl Cluster {
             Some(failure) => tracing::error!("{failure}"),
             None => dismissal.iter().for_each(|dismissal| tracing::info!("{}", dismissal.why)),
         }
-        server.stop();
+        self.parts.stopping.set();
     }
 
     /// Returns why the node had to stop, if it had to. A node that was let go while it ran has not failed.
-    pub(crate) fn failure(&self) -> Option<String> {
+    pub(crate) fn failure(&self) -> Option<ServerError> {
         if self.is_replaced() {
-            return Some(
-                "the other nodes have a cluster already: start this server again, and it joins them".to_owned(),
-            );
+            return Some("the other nodes have a cluster already: start this server again, and it joins them".into());
         }
         if self.links.is_outdated() {
-            let dir = self.dir.display();
-            return Some(format!(
+            let dir = &self.dir;
+            return Some(failure!(
                 "{dir} was put back from an older copy: others have met a later state of this node, and it has forgotten what it \
                  acknowledged since. Start it with an empty --dir: it gets all data from the others"
             ));
         }
         if let Some(dismissal) = self.links.dismissal() {
-            return (!dismissal.is_orderly).then(|| dismissal.why.clone());
+            return (!dismissal.is_orderly).then(|| dismissal.why.as_str().into());
         }
-        self.node.failure().map(|error| format!("this node ends, the others go on without it: {error}"))
+        self.node.failure().map(|error| failure!("this node ends, the others go on without it: {error}"))
     }
 
     /// Logs the leaders, or the nodes that this one waits for, and settings that differ.
     async fn tell(self: Arc<Self>) {
         let (mut status, mut disagreement) = (Steady::default(), Steady::default());
         while !self.node.has_ended() {
-            if let Some(server) = self.server() {
-                self.look_at_end(&server);
-            }
+            self.look_at_end();
             let members = self.links.members();
             if let Some(status) = status.news(self.status(&members, &|node| members.node(node).to_string())) {
                 tracing::info!("{status}");
@@ -626,21 +641,73 @@ impl Cluster {
     }
 }
 
-/// Accepts clients that ask this node for itself.
-async fn serve_node_port(server: Arc<Server>, listener: Sockets) {
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = server.stopping() => return,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((stream, peer)) => {
-                server.stats.connections.add(1);
-                listener::welcome(&server, &listener, stream, peer);
-            }
-            // File descriptors may have run out.
-            Err(_) => sleep(COPY_PAUSE).await,
+impl LinkOwner for Cluster {
+    fn passwords(&self) -> Passwords {
+        Passwords::of(self.parts.users.commands, &self.parts.users.all())
+    }
+
+    fn has_had_election(&self) -> bool {
+        self.node.has_had_election(self.roster_group())
+    }
+
+    fn has_met_cluster(&self, address: &ListedNode) {
+        self.note_roster_at(address);
+    }
+
+    fn node_ended(&self, node: NodeId) {
+        self.node.node_ended(node);
+    }
+
+    fn receive_request(
+        self: Arc<Self>,
+        from: Option<NodeId>,
+        kind: RequestKind,
+        data: Bytes,
+        to: mpsc::Sender<Outcome>,
+    ) {
+        self.answer(from, kind, data, to);
+    }
+
+    fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
+        self.hear_ask(from, kind, body)
+    }
+
+    fn receive_published(&self, channel: &[u8], message: &[u8]) {
+        self.parts.notifier.pubsub.publish(ChannelKind::Channel, channel, message);
+    }
+
+    fn admit_client(&self, from: NodeId, client: PassedClient) -> Option<ServeClient> {
+        self.events()?.admit_client(from, client)
+    }
+}
+
+impl Replicated for Cluster {
+    fn engine(&self) -> &Engine<HostEnv> {
+        self.node.engine()
+    }
+
+    fn stores(&self) -> Vec<Arc<dyn Store>> {
+        (0..self.groups).map(|group| self.node.store(group).clone() as _).collect()
+    }
+
+    fn prepare_view(self: Arc<Self>, options: SaveOptions) -> Result<TakeView, ReplyError> {
+        if !self.has_one_group() {
+            self.check_moments()?;
+            return Ok(Box::new(move |_| {
+                let cluster = self.clone();
+                self.block_on(async move { cluster.moment(options).await })
+                    .ok_or_else(Error::closed)?
+                    .map_err(Error::timed_out)
+            }));
         }
+        // A leader may lose writes that nobody has confirmed.
+        let lead = self.lead(0).ok_or("ERR this node does not lead: it has nothing to save")?;
+        Ok(Box::new(move |freeze| {
+            let view = freeze()?;
+            self.confirm_blocking(vec![(0, lead)])
+                .is_empty()
+                .then_some(view)
+                .ok_or_else(|| Error::conflict("this node leads no more"))
+        }))
     }
 }

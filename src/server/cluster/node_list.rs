@@ -13,37 +13,22 @@
 //! 4. the only one of these with an address of this machine.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::fmt::Write as _;
+use std::net::IpAddr;
 
+use super::node_dir::{NodeDir, NodeFile};
 use crate::base::hash::hash64;
-use crate::env::{Env, NodeId};
-use crate::server::config::Config;
-use crate::server::host::{Host, HostEnv, Runtime};
-
-#[cfg(target_os = "linux")]
-use super::membership::join::Admission;
-#[cfg(target_os = "linux")]
 use crate::cluster::roster::{Member, Roster, Standing};
-#[cfg(target_os = "linux")]
+use crate::env::{Env, NodeId};
 use crate::raft::wire::format::Status;
-
-/// The difference between the port for clients and that for other nodes, unless an entry has both.
-pub(super) const PORT_OFFSET: u16 = 10_000;
+use crate::server::config::address::{ListedNode, bind_ip, parse_nodes};
+use crate::server::config::{Config, setting};
+use crate::server::error::{ServerError, failure};
+use crate::server::host::{Host, HostEnv, Runtime};
 
 /// Returns the number of groups that the slots are divided into, unless they are all in one.
 pub(super) fn many_groups() -> usize {
     HostEnv.limit("cluster_groups", 32) as usize
-}
-
-/// An entry of the list: `HOST:PORT`, or `HOST:PORT@LINK_PORT`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ListedNode {
-    /// An IP address, or a name in lower case.
-    pub(super) host: String,
-    /// The port for clients.
-    pub(super) port: u16,
-    /// The port for other nodes.
-    pub(super) link_port: u16,
 }
 
 /// A node of a cluster.
@@ -76,112 +61,7 @@ struct Machine<'m> {
     has: &'m dyn Fn(IpAddr) -> bool,
 }
 
-impl ListedNode {
-    pub(super) fn parse(text: &str) -> Result<ListedNode, String> {
-        let no_address = || format!("{text} is no address; expected is a list such as db1:6379,db2:6379,db3:6379");
-        let (address, link_port) = text.split_once('@').map_or((text, None), |(address, port)| (address, Some(port)));
-        let (host, port) = address.rsplit_once(':').ok_or_else(no_address)?;
-        let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-        let host = match bare.unwrap_or(host).parse::<IpAddr>() {
-            Ok(ip) if ip.is_ipv6() == bare.is_some() => ip.to_string(),
-            Err(_) if bare.is_none() && is_name(host) => host.to_ascii_lowercase(),
-            _ => return Err(no_address()),
-        };
-        let port: u16 = port.parse().map_err(|_| no_address())?;
-        let link_port = match link_port {
-            Some(link_port) => link_port.parse().ok(),
-            None => port.checked_add(PORT_OFFSET),
-        };
-        let Some(link_port) = link_port.filter(|link_port| port != 0 && *link_port != 0 && *link_port != port) else {
-            let most = u16::MAX - PORT_OFFSET;
-            return Err(format!(
-                "{text}: nodes reach each other at the port + {PORT_OFFSET}; use one from 1 to {most}, or HOST:PORT@PORT_FOR_NODES"
-            ));
-        };
-        Ok(ListedNode { host, port, link_port })
-    }
-
-    /// Returns the entry for a host and its ports; by default the one for nodes follows from that for clients.
-    pub(crate) fn at(host: &str, port: u64, link_port: Option<u64>) -> Result<ListedNode, String> {
-        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-        ListedNode::parse(&format!("{host}:{port}{}", link_port.map(|port| format!("@{port}")).unwrap_or_default()))
-    }
-
-    /// Returns what the entry says of the node's addresses.
-    #[cfg(target_os = "linux")]
-    pub(super) fn status(&self) -> Status {
-        let (ip, hostname) = match self.ip() {
-            Some(_) => (self.host.clone(), String::new()),
-            None => (String::new(), self.host.clone()),
-        };
-        Status { port: self.port, link_port: self.link_port, ip, hostname, ..Status::default() }
-    }
-
-    /// Returns the address, if the entry has no name.
-    pub(super) fn ip(&self) -> Option<IpAddr> {
-        self.host.parse().ok()
-    }
-
-    /// Returns the entry of a node that was seen at `ip`. That replaces an unspecified address.
-    pub(super) fn seen_at(self, ip: IpAddr) -> ListedNode {
-        match self.ip().is_some_and(|own| own.is_unspecified()) {
-            true => ListedNode { host: ip.to_canonical().to_string(), ..self },
-            false => self,
-        }
-    }
-
-    /// Returns whether only this machine reaches the entry.
-    pub(super) fn is_loopback(&self) -> bool {
-        self.ip().map_or(self.host == "localhost", |ip| ip.to_canonical().is_loopback())
-    }
-}
-
-impl std::fmt::Display for ListedNode {
-    /// Writes the entry as it stands in the list. Released versions hash this text.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.ip() {
-            Some(ip) => write!(f, "{}", SocketAddr::new(ip, self.port))?,
-            None => write!(f, "{}:{}", self.host, self.port)?,
-        }
-        match self.port.checked_add(PORT_OFFSET) == Some(self.link_port) {
-            true => Ok(()),
-            false => write!(f, "@{}", self.link_port),
-        }
-    }
-}
-
-/// Returns whether `host` may be the name of a machine.
-fn is_name(host: &str) -> bool {
-    const BYTES_MAX: usize = 253;
-    let is_known = |c: char| c.is_ascii_alphanumeric() || ['-', '_', '.'].contains(&c);
-    // The last part of an IPv4 address has only digits.
-    let has_letter =
-        host.trim_end_matches('.').rsplit('.').next().is_some_and(|last| last.contains(char::is_alphabetic));
-    host.len() <= BYTES_MAX && host.chars().all(is_known) && has_letter && !host.starts_with(['.', '-'])
-}
-
-/// Reads the entries of the setting; none if it is empty.
-pub(super) fn parse_list(config: &Config) -> Result<Vec<ListedNode>, String> {
-    parse_nodes(&config.text("cluster-nodes"))
-}
-
-pub(super) fn parse_nodes(text: &str) -> Result<Vec<ListedNode>, String> {
-    let mut nodes: Vec<ListedNode> = Vec::new();
-    for entry in text.split([',', ' ']).filter(|entry| !entry.is_empty()) {
-        let node = ListedNode::parse(entry)?;
-        if nodes.iter().any(|other| (&other.host, other.port) == (&node.host, node.port)) {
-            return Err(format!("{entry} is there twice"));
-        }
-        nodes.push(node);
-    }
-    match nodes.len() {
-        0 | 1 | 3..=7 => Ok(nodes),
-        count => Err(format!("{count} nodes; a cluster has 1, or 3 to 7, of which a majority has to run")),
-    }
-}
-
 /// Returns the date of a time in milliseconds since 1970, such as `2027-01-31`.
-#[cfg(target_os = "linux")]
 fn day_of(ms: u64) -> String {
     let is_leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
     let (mut day, mut year, mut month) = (ms / 86_400_000, 1970, 1);
@@ -204,32 +84,28 @@ fn look_up(host: &str) -> Vec<IpAddr> {
 }
 
 /// Returns the port at which clients reach this node.
-pub(super) fn own_port(config: &Config) -> u64 {
-    Some(config.number("cluster-announce-port")).filter(|port| *port != 0).unwrap_or(config.port.into())
+pub(super) fn own_port(config: &Config) -> u16 {
+    Some(config.value(setting::CLUSTER_ANNOUNCE_PORT)).filter(|port| *port != 0).unwrap_or(config.port)
 }
 
 /// Lists the IP addresses in the setting `bind`.
-pub(super) fn bound_ips(config: &Config) -> impl Iterator<Item = IpAddr> {
-    config.bind.iter().filter_map(|name| match name.trim_start_matches('-') {
-        "*" => Some([0; 4].into()),
-        "::*" => Some([0; 16].into()),
-        "localhost" => Some([127, 0, 0, 1].into()),
-        ip => ip.parse().ok(),
-    })
+pub(crate) fn bound_ips(config: &Config) -> impl Iterator<Item = IpAddr> {
+    config.bind.iter().filter_map(|entry| bind_ip(entry).ok())
 }
 
 /// Finds this node in the list.
-fn own_of(nodes: &[ListedNode], config: &Config, machine: &Machine<'_>) -> Result<NodeId, String> {
+fn own_of(nodes: &[ListedNode], config: &Config, machine: &Machine<'_>) -> Result<NodeId, ServerError> {
     let port = own_port(config);
-    let announced = ["cluster-announce-ip", "cluster-announce-hostname"].map(|name| config.text(name).to_lowercase());
-    let alike: Vec<usize> = (0..nodes.len()).filter(|at| u64::from(nodes[*at].port) == port).collect();
+    let announced = [setting::CLUSTER_ANNOUNCE_IP, setting::CLUSTER_ANNOUNCE_HOSTNAME]
+        .map(|name| config.value(name).to_lowercase());
+    let alike: Vec<usize> = (0..nodes.len()).filter(|at| nodes[*at].port == port).collect();
     let only = |holds: &dyn Fn(&ListedNode) -> bool| -> Vec<usize> {
         alike.iter().copied().filter(|at| holds(&nodes[*at])).collect()
     };
     let named = only(&|node| announced.contains(&node.host));
     let own = match (&named[..], &alike[..]) {
         ([own], _) | (_, [own]) => *own,
-        (_, []) => return Err(format!("this node is not on the list: no address there has its --port {port}")),
+        (_, []) => return Err(failure!("this node is not on the list: no address there has its --port {port}")),
         _ => {
             let bound: Vec<IpAddr> = bound_ips(config).collect();
             let bound = only(&|node| (machine.addresses_of)(&node.host).iter().any(|ip| bound.contains(ip)));
@@ -238,12 +114,12 @@ fn own_of(nodes: &[ListedNode], config: &Config, machine: &Machine<'_>) -> Resul
                 ([own], _) | (_, [own]) => *own,
                 (_, []) => {
                     let count = alike.len();
-                    return Err(format!(
+                    return Err(failure!(
                         "none of {count} entries with port {port} is of this machine: see --cluster-announce-ip"
                     ));
                 }
                 _ => {
-                    return Err(format!(
+                    return Err(failure!(
                         "several addresses have the port {port} of this node: see --cluster-announce-ip"
                     ));
                 }
@@ -259,14 +135,12 @@ impl Members {
     /// # Errors
     /// The list is invalid, or lacks this server; the text gives the reason.
     pub fn of(config: &Config) -> Result<Option<Members>, String> {
-        let read = parse_list(config).and_then(|nodes| match nodes.is_empty() {
-            true => Ok(None),
-            false => {
-                let own = own_of(&nodes, config, &Machine { addresses_of: &look_up, has: &Host::has_address })?;
-                Ok(Some(Members::founding(nodes, own)))
-            }
-        });
-        read.map_err(|why| format!("cluster-nodes: {why}"))
+        let nodes = config.listed_nodes()?;
+        if nodes.is_empty() {
+            return Ok(None);
+        }
+        let own = own_of(&nodes, config, &Machine { addresses_of: &look_up, has: &Host::has_address });
+        Ok(Some(Members::founding(nodes, own.map_err(|why| format!("cluster-nodes: {why}"))?)))
     }
 
     pub(super) fn founding(founders: Vec<ListedNode>, own: NodeId) -> Members {
@@ -284,8 +158,7 @@ impl Members {
     ///
     /// # Errors
     /// An address is malformed.
-    #[cfg(target_os = "linux")]
-    pub(super) fn joined(admission: &Admission) -> Result<Members, String> {
+    pub(super) fn joined(admission: &Admission) -> Result<Members, ServerError> {
         let Admission { own, groups, list, nodes, .. } = admission;
         let known = |(node, address, name): &(NodeId, String, String)| {
             ListedNode::parse(address).map(|listed| (*node, KnownNode { listed, name: Some(name.clone()) }))
@@ -296,7 +169,6 @@ impl Members {
 
     /// Returns the nodes on the roster, and those that have joined later. This server stays among them even if it is gone. Known nodes keep
     /// their addresses, since the roster hears of a move last.
-    #[cfg(target_os = "linux")]
     pub(super) fn follow(&self, roster: &Roster) -> Members {
         let known = |(node, member): (NodeId, &Member)| {
             let listed = self.address(node).cloned().or_else(|| ListedNode::parse(&member.address).ok())?;
@@ -323,14 +195,12 @@ impl Members {
     }
 
     /// Returns the nodes as the files of a node record them.
-    #[cfg(target_os = "linux")]
     pub(super) fn admission(&self, own: NodeId, cluster: u64) -> Admission {
         let nodes = self.all().map(|node| (node, self.node(node).to_string(), self.name(node))).collect();
         Admission { own, cluster, groups: self.groups, list: self.founders(), nodes }
     }
 
     /// Returns what to tell a node that the cluster has let go.
-    #[cfg(target_os = "linux")]
     pub(super) fn farewell(&self, node: NodeId) -> Option<String> {
         let day = day_of(*self.gone.get(&node)?);
         Some(format!(
@@ -338,46 +208,34 @@ impl Members {
         ))
     }
 
-    /// Returns whether `config` names a cluster, without looking for this server in it.
-    ///
-    /// # Errors
-    /// The list is invalid; the text gives the reason.
-    pub(crate) fn are_in(config: &Config) -> Result<bool, String> {
-        let nodes = parse_list(config).map_err(|why| format!("cluster-nodes: {why}"))?;
-        Ok(!nodes.is_empty() || config.is_in_cluster())
-    }
-
     /// Checks that other machines can reach this one and are let in, if there are any.
     ///
     /// # Errors
     /// They cannot, or nodes could not know each other. The text says what to set.
-    pub(super) fn check_reach(&self, config: &Config) -> Result<(), String> {
+    pub(super) fn check_reach(&self, config: &Config) -> Result<(), ServerError> {
         let own = self.node(self.own);
         let is_open = |node: &&ListedNode| !node.is_loopback();
-        if config.text("cluster-secret-file").is_empty()
+        if config.value(setting::CLUSTER_SECRET_FILE).is_empty()
             && let Some(open) = self.others().map(|node| self.node(node)).find(is_open).or(Some(own).filter(is_open))
         {
             let host = &open.host;
             let is = if *host == own.host { "can be reached from other machines" } else { "is another machine" };
-            return Err(format!("cluster-nodes: {host} {is}: nodes need --cluster-secret-file to know each other"));
+            return Err(failure!("cluster-nodes: {host} {is}: nodes need --cluster-secret-file to know each other"));
         }
         if own.is_loopback() {
             return Ok(());
         }
-        let is_local = |name: &String| {
-            let name = name.trim_start_matches('-');
-            name.parse::<IpAddr>().map_or(name == "localhost", |ip| ip.to_canonical().is_loopback())
-        };
+        let is_local = |entry: &String| bind_ip(entry).is_ok_and(|ip| ip.to_canonical().is_loopback());
         if config.bind.iter().all(is_local) {
             let bind = config.bind.join(" ");
-            return Err(format!("clients are sent to {own}, and this server listens on {bind} alone: add --bind"));
+            return Err(failure!("clients are sent to {own}, and this server listens on {bind} alone: add --bind"));
         }
         // Users may have passwords too.
-        let has_users = !config.users.is_empty() || !config.text("aclfile").is_empty();
+        let has_users = !config.sources.users.is_empty() || !config.value(setting::ACLFILE).is_empty();
         if config.protected_mode && config.requirepass.is_empty() && !has_users {
             return Err("other machines are refused without a password: set --requirepass, the same on all nodes, or \
                         --protected-mode no"
-                .to_owned());
+                .into());
         }
         Ok(())
     }
@@ -429,7 +287,6 @@ impl Members {
     }
 
     /// Returns the index of a node in [`all`](Self::all).
-    #[cfg(target_os = "linux")]
     pub(super) fn place(&self, node: NodeId) -> Option<usize> {
         self.nodes.keys().position(|known| *known == node)
     }
@@ -472,6 +329,73 @@ impl Members {
     }
 }
 
+impl ListedNode {
+    /// Returns what the entry says of the node's addresses.
+    pub(super) fn status(&self) -> Status {
+        let (ip, hostname) = match self.ip() {
+            Some(_) => (self.host.clone(), String::new()),
+            None => (String::new(), self.host.clone()),
+        };
+        Status { port: self.port, link_port: self.link_port, ip, hostname, ..Status::default() }
+    }
+}
+
+/// The place of a node in its cluster, as the file `MEMBER` has it; see `membership::join`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Admission {
+    pub(crate) own: NodeId,
+    pub(crate) cluster: u64,
+    pub(crate) groups: usize,
+    pub(crate) list: String,
+    /// Each with its address and its name.
+    pub(crate) nodes: Vec<(NodeId, String, String)>,
+}
+
+impl Admission {
+    /// Returns the lines of the file.
+    pub(crate) fn text(&self) -> String {
+        let Admission { own, cluster, groups, list, nodes } = self;
+        let mut text = format!("own {own}\ncluster {cluster:016x}\ngroups {groups}\nlist {list}\n");
+        for (node, address, name) in nodes {
+            let _ = writeln!(text, "node {node} {address} {name}");
+        }
+        text
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Admission> {
+        let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        let node = |line: &str| {
+            let mut words = line.split(' ').skip(1).map(str::to_owned);
+            Some((NodeId(words.next()?.parse().ok()?), words.next()?, words.next()?))
+        };
+        let nodes = text.lines().filter(|line| line.starts_with("node ")).map(node).collect::<Option<_>>()?;
+        Some(Admission {
+            own: NodeId(field("own")?.parse().ok()?),
+            cluster: u64::from_str_radix(field("cluster")?, 16).ok()?,
+            groups: field("groups")?.parse().ok()?,
+            list: field("list")?.to_owned(),
+            nodes,
+        })
+    }
+
+    /// Reads the file in the directory of a node's data; none if the node has not joined a cluster, but founded it.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is damaged.
+    pub(crate) fn read(dir: &NodeDir) -> Result<Option<Admission>, ServerError> {
+        dir.read(NodeFile::Member, Admission::parse)
+    }
+
+    /// Writes the file, and creates `dir` first.
+    pub(crate) fn write(&self, dir: &NodeDir) -> Result<(), ServerError> {
+        dir.create()?;
+        dir.write(NodeFile::Member, self.text())?;
+        HostEnv.reached("server.joined");
+        tracing::info!("this server joins a cluster as node {}", self.own);
+        Ok(())
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -490,7 +414,7 @@ mod tests {
             known.as_deref().unwrap_or(host).parse().into_iter().collect()
         };
         let has = |ip: IpAddr| ip.is_loopback() || ip.to_string() == own;
-        let nodes = parse_list(config)?;
+        let nodes = config.listed_nodes()?;
         let own = own_of(&nodes, config, &Machine { addresses_of: &addresses_of, has: &has })?;
         Ok(Members::founding(nodes, own))
     }
@@ -540,7 +464,6 @@ mod tests {
     }
 
     #[test]
-    #[cfg(target_os = "linux")]
     fn the_roster_changes_the_nodes_and_not_the_list() {
         let list = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
         let first = read("10.0.0.1", &config(&[("cluster-nodes", list), ("port", "7001")])).unwrap();

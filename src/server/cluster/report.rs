@@ -3,13 +3,14 @@
 use super::bus::clock::Reading;
 use super::node::Cluster;
 use super::node_list::Members;
-use super::{Health, LeaseState, Peer, Report};
+use super::view::{Health, LeaseState, Peer, Report};
 use crate::cluster::roster::{Roster, Standing};
 use crate::env::NodeId;
 use crate::raft::GroupId;
 use crate::raft::wire::format::Status;
 use crate::raft::wire::gossip::format::{Gossip, GroupView};
-use crate::server::config::Config;
+use crate::server::config::value::EndpointType;
+use crate::server::config::{Config, setting};
 
 impl Cluster {
     /// Returns the state of the cluster.
@@ -59,18 +60,14 @@ impl Cluster {
     /// Returns a node as clients see it: with the addresses that it announces, or those of the list while they are not known.
     pub(super) fn peer(&self, members: &Members, node: NodeId) -> Peer {
         let (is_own, listed) = (node == self.number, members.node(node));
-        let config = self.server().map(|server| server.config());
-        let status = match &config {
-            Some(config) if is_own => Some(self.announced(config)),
-            _ => self.links.status(node),
-        };
+        let config = self.parts.settings.get();
+        let status = if is_own { Some(self.announced(&config)) } else { self.links.status(node) };
         let Status { port, tls_port, link_port, node_port, ip, hostname, .. } =
             status.unwrap_or_else(|| listed.status());
-        let preferred = config.as_ref().and_then(|config| config.given("cluster-preferred-endpoint-type"));
-        let host = match preferred.map(str::to_ascii_lowercase).as_deref() {
-            Some("unknown-endpoint") => None,
-            Some("hostname") => Some(if hostname.is_empty() { "?".to_owned() } else { hostname.clone() }),
-            Some(_) => Some(if ip.is_empty() { listed.host.clone() } else { ip.clone() }),
+        let host = match config.given(setting::CLUSTER_PREFERRED_ENDPOINT_TYPE) {
+            Some(EndpointType::Unknown) => None,
+            Some(EndpointType::Hostname) => Some(if hostname.is_empty() { "?".to_owned() } else { hostname.clone() }),
+            Some(EndpointType::Ip) => Some(if ip.is_empty() { listed.host.clone() } else { ip.clone() }),
             // As the list is written.
             None if listed.ip().is_some() => Some(if ip.is_empty() { listed.host.clone() } else { ip.clone() }),
             None => Some(if hostname.is_empty() { listed.host.clone() } else { hostname.clone() }),
@@ -98,23 +95,22 @@ impl Cluster {
 
     /// Returns the addresses that this node announces under the current settings.
     pub(super) fn announced(&self, config: &Config) -> Status {
-        let port = |name, own: u16| match u16::try_from(config.number(name)) {
-            Ok(0) | Err(_) => own,
-            Ok(port) => port,
+        let port = |name, own: u16| Some(config.value(name)).filter(|port| *port != 0).unwrap_or(own);
+        let text = |name, own: &String| {
+            Some(config.value(name)).filter(|text: &String| !text.is_empty()).unwrap_or(own.clone())
         };
-        let text = |name, own: &String| Some(config.text(name)).filter(|text| !text.is_empty()).unwrap_or(own.clone());
-        let tls_port = u16::try_from(config.number("tls-port")).unwrap_or_default();
+        let tls_port = config.value(setting::TLS_PORT);
         let mut own = self.links.members().node(self.number).status();
         if own.ip.is_empty() {
             own.ip.clone_from(&self.own_ip.lock());
         }
         Status {
-            port: port("cluster-announce-port", own.port),
-            tls_port: port("cluster-announce-tls-port", tls_port),
-            link_port: port("cluster-announce-bus-port", own.link_port),
-            ip: text("cluster-announce-ip", &own.ip),
-            hostname: text("cluster-announce-hostname", &own.hostname),
-            zone: config.text("availability-zone"),
+            port: port(setting::CLUSTER_ANNOUNCE_PORT, own.port),
+            tls_port: port(setting::CLUSTER_ANNOUNCE_TLS_PORT, tls_port),
+            link_port: port(setting::CLUSTER_ANNOUNCE_BUS_PORT, own.link_port),
+            ip: text(setting::CLUSTER_ANNOUNCE_IP, &own.ip),
+            hostname: text(setting::CLUSTER_ANNOUNCE_HOSTNAME, &own.hostname),
+            zone: config.value(setting::AVAILABILITY_ZONE),
             node_port: self.node_port,
             program: env!("CARGO_PKG_VERSION").to_owned(),
             ..own
@@ -122,13 +118,13 @@ impl Cluster {
     }
 
     /// Returns the report of this node to the others.
-    pub(super) fn own_state(&self) -> Option<Status> {
-        Some(self.with_state(self.announced(&self.server()?.config())))
+    pub(super) fn own_state(&self) -> Status {
+        self.with_state(self.announced(&self.parts.settings.get()))
     }
 
     /// Tells the other nodes the addresses of this one, and the groups that it leads.
     pub(super) fn announce_state(&self) {
-        self.links.announce(|| (self.own_state().unwrap_or_default(), self.gossip()));
+        self.links.announce(|| (self.own_state(), self.gossip()));
     }
 
     /// Lists the leaders and the nodes that this one reaches.
@@ -149,9 +145,10 @@ impl Cluster {
     /// Describes the change of the nodes that is under way.
     fn change_in_words(&self, roster: &Roster, members: &Members, name: &dyn Fn(NodeId) -> String) -> String {
         if let Some(node) = self.late_founders(roster).first() {
-return format!("waiting for {} to take part for the first time, or for CLUSTER FORGET", name(*node));
-}
-let groups = &roster.groups[..self.groups()]; let leaving = roster.present().find(|(node, member)| member.standing == Standing::Leaves && members.has(*node));
+            return format!("waiting for {} to take part for the first time, or for CLUSTER FORGET", name(*node));
+        }
+        let groups = &roster.groups[..self.groups()];
+        let leaving = roster.present().find(|(node, member)| member.standing == Standing::Leaves && members.has(*node));
         if let Some((node, _)) = leaving {
             let count = groups.iter().filter(|placement| placement.kept_by(node).is_some()).count();
             return format!("{} leaves, {count} groups to go", name(node));

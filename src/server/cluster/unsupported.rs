@@ -1,244 +1,103 @@
-//! Replaces [`Cluster`] in builds without clusters. `cluster-nodes` is refused there, so no [`Cluster`] ever exists.
+//! Replaces the module `cluster` on systems without a library for Raft. Clusters are refused there, so no [`Cluster`] ever exists.
+
+pub(crate) mod data_dir_check;
+pub(crate) mod idle;
+#[expect(dead_code, reason = "only the check of directories uses it")]
+mod node_dir;
+pub(crate) mod view;
 
 use std::sync::Arc;
 
-use tokio::io::{AsyncRead, AsyncWrite};
-
-use crate::server::idle::Introductions;
-use crate::server::members::Members;
-use crate::server::{Health, LeaseState, ListedNode, Report, Server, session};
-use crate::base::Result;
-use crate::command::Databases;
-use crate::command::store::Store;
-use crate::lsm::{Engine, WriteBatch};
-use crate::persistence::rdb::SaveOptions;
-use crate::server::auth::UserSet;
-use crate::server::clients::Registration;
+use crate::lsm::WriteBatch;
 use crate::server::config::Config;
-use crate::server::host::HostEnv;
-use crate::server::storage::save::View;
+use crate::server::config::address::ListedNode;
+use crate::server::error::{ReplyError, ServerError};
+use crate::server::storage::leadership::{LeadPin, LeaderTerm};
+use crate::server::table::CommandTable;
+use crate::server::user::set::UserSet;
+use idle::Introductions;
+use view::{Health, LeaseState, Parts, Report};
 
-/// A leadership; none exists here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LeaderTerm {}
-
-/// A pin of a leadership; none exists here.
-#[derive(Clone, Debug)]
-pub(crate) enum LeadPin {}
-
-/// Writes to count copies of; none exist here.
+/// Writes to count copies of.
 pub(crate) enum Copied {}
 
-/// A meeting of an idle server; none exists here.
+/// The bootstrap of an idle server.
 pub(crate) enum Meeting {}
 
+/// A node of a cluster. The version for Linux documents each function.
+pub(crate) enum Cluster {}
+
+/// Declares methods of a type without values.
+macro_rules! unreachable_methods {
+    ($($(#[$attribute:meta])* $($word:ident)+ ($($argument:ty),*) -> $result:ty;)*) => {
+        $($(#[$attribute])* pub(crate) $($word)+(&self, $(_: $argument),*) -> $result {
+            match *self {}
+        })*
+    };
+}
+
 impl Meeting {
-    pub(crate) async fn hold(self, _: &Config, _: &mut Introductions) -> Result<(), String> {
-        match self {}
+    unreachable_methods! {
+        async fn hold(&CommandTable, &Config, &mut Introductions) -> Result<(), ServerError>;
     }
 }
 
-/// Serves a new client.
-pub(crate) async fn serve_client<IO>(server: Arc<Server>, registration: Registration, io: IO)
-where
-    IO: AsyncRead + AsyncWrite + Send + Unpin,
-{
-    session::serve(server, registration, io).await;
-}
-
-/// A node of a cluster; none exists here. The version for Linux documents each function.
-pub(crate) enum Cluster {}
-
 impl Cluster {
-    pub(crate) fn open(_: HostEnv, config: &mut Config) -> Result<Option<Arc<Cluster>>, String> {
-        match Members::are_in(config)? {
-            true => Err("cluster-nodes: this build has no clusters, which need Linux".to_owned()),
+    pub(crate) fn open(parts: Parts) -> Result<Option<Arc<Cluster>>, ServerError> {
+        match parts.settings.get().is_in_cluster() {
+            true => Err("cluster-nodes: this build has no clusters, which need Linux".into()),
             false => Ok(None),
         }
     }
 
-    pub(crate) fn load_at_start(_: HostEnv, _: &Config) -> Result<(), String> {
+    pub(crate) fn load_at_start(_: crate::HostEnv, _: &Config) -> Result<(), ServerError> {
         Ok(())
     }
 
-    pub(crate) fn has_one_group(&self) -> bool {
-        match *self {}
-    }
-
-    pub(crate) fn holds(&self, _: usize, _: LeaderTerm) -> bool {
-        match *self {}
-    }
-
-    pub(crate) fn now_ms(&self) -> u64 {
-        match *self {}
-    }
-
-    pub(crate) async fn disconnect(&self) {
-        match *self {}
-    }
-
-    pub(crate) fn is_replaced(&self) -> bool {
-        match *self {}
-    }
-
-    pub(crate) fn lease_state(&self) -> LeaseState {
-        match *self {}
-    }
-
-    pub(crate) async fn wait_for_lease(&self) {
-        match *self {}
-    }
-
-    pub(crate) fn pin_lead(&self, _: usize) -> Option<(LeaderTerm, LeadPin)> {
-        match *self {}
-    }
-
-    pub(crate) async fn wait_for_name(_: &Config) {}
-
-    pub(crate) async fn leave(self: &Arc<Self>) {
-        match **self {}
-    }
-
-    pub(crate) fn groups(&self) -> usize {
-        match *self {}
-    }
-
-    pub(crate) fn store(&self, _: usize) -> Arc<dyn Store> {
-        match *self {}
-    }
-
-    pub(crate) fn engine(&self) -> &Engine<HostEnv> {
-        match *self {}
-    }
-
-    pub(crate) fn start(&self, _: &Arc<Server>, _: Vec<Arc<Databases<HostEnv>>>) -> Result<(), String> {
-        match *self {}
-    }
-
-    pub(super) fn master(&self) -> (Option<usize>, Report) {
-        match *self {}
-    }
-
-    pub(crate) fn meeting(_: &Config) -> Result<Option<Meeting>, String> {
+    pub(crate) fn meeting(_: &Config) -> Result<Option<Meeting>, ServerError> {
         Ok(None)
     }
 
-    pub(crate) fn forget(&self, _: &[u8]) -> Result<(), String> {
-        match *self {}
-    }
+    pub(crate) async fn wait_for_name(_: &CommandTable, _: &Config) {}
 
-    pub(super) fn invite(&self, _: &ListedNode) -> Result<(), String> {
-        match *self {}
-    }
-
-    pub(crate) fn is_leaving(&self) -> bool {
-        match *self {}
-    }
-
-    pub(crate) fn share_setting(&self, _: &str, _: Option<&str>) -> Result<(), String> {
-        match *self {}
-    }
-
-    pub(crate) fn common_among(&self, _: &[(&str, &str)], _: &Config) -> Vec<(&'static str, String)> {
-        match *self {}
-    }
-
-    pub(crate) fn share_settings(&self, _: &[(&str, String)]) -> Result<(), String> {
-        match *self {}
-    }
-
-    pub(crate) fn share_libraries(
-        &self,
-        _: &dyn Fn() -> Result<WriteBatch, Vec<u8>>,
-    ) -> Result<(), Vec<u8>> {
-        match *self {}
-    }
-
-    pub(crate) fn kept_users(&self, _: &Config) -> Result<Option<UserSet>, String> {
-        match *self {}
-    }
-
-    pub(crate) fn has_shared_users(&self) -> bool {
-        match *self {}
-    }
-
-    pub(crate) fn share_users(
-        &self,
-        _: &[(&str, String)],
-        _: impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, Vec<u8>>,
-    ) -> Result<(), Vec<u8>> {
-        match *self {}
-    }
-
-    pub(super) fn health(&self) -> Health {
-        match *self {}
-    }
-
-    pub(super) fn is_complete(&self) -> bool {
-        match *self {}
-    }
-
-    pub(crate) fn report(&self) -> Report {
-        match *self {}
-    }
-
-    pub(crate) fn lead(&self, _: usize) -> Option<LeaderTerm> {
-        match *self {}
-    }
-
-    pub(crate) fn is_led(&self, _: usize) -> bool {
-        match *self {}
-    }
-
-    pub(crate) fn moved(&self, _: u16, _: bool) -> String {
-        match *self {}
-    }
-
-    pub(crate) fn elsewhere(&self, _: u16, _: bool) -> Option<String> {
-        match *self {}
-    }
-
-    pub(crate) fn spread(&self, _: &[u8], _: &[u8]) {
-        match *self {}
-    }
-
-    pub(crate) fn written(&self) -> Copied {
-        match *self {}
-    }
-
-    pub(crate) fn copies(&self, _: &Copied) -> usize {
-        match *self {}
-    }
-
-    pub(crate) async fn copied(&self, _: &Copied, _: usize) {
-        match *self {}
-    }
-
-    pub(crate) async fn wait_for_leaders(&self, _: &[usize]) -> bool {
-        match *self {}
-    }
-
-    pub(crate) fn leaderless(&self) -> Vec<usize> {
-        match *self {}
-    }
-
-    pub(crate) async fn confirm_writes(&self, _: &[(usize, LeaderTerm)]) -> Vec<usize> {
-        match *self {}
-    }
-
-    pub(crate) fn check_moments(&self) -> Result<(), String> {
-        match *self {}
-    }
-
-    pub(crate) async fn moment(&self, _: SaveOptions) -> Result<View, String> {
-        match *self {}
-    }
-
-    pub(crate) fn failure(&self) -> Option<String> {
-        match *self {}
-    }
-
-    pub(crate) fn close(&self) -> Result<()> {
-        match *self {}
+    unreachable_methods! {
+        fn close() -> crate::Result<()>;
+        fn common_among(&[(&str, &str)], &Config) -> Vec<(&'static str, String)>;
+        fn confirm_blocking(Vec<(usize, LeaderTerm)>) -> Vec<usize>;
+        async fn confirm_writes(&[(usize, LeaderTerm)]) -> Vec<usize>;
+        async fn copied(&Copied, usize) -> ();
+        fn copies(&Copied) -> usize;
+        async fn disconnect() -> ();
+        fn elsewhere(u16, bool) -> Option<String>;
+        fn failure() -> Option<ServerError>;
+        fn forget(&[u8]) -> Result<(), ReplyError>;
+        fn groups() -> usize;
+        fn has_one_group() -> bool;
+        fn has_shared_users() -> bool;
+        fn health() -> Health;
+        fn invite(&ListedNode) -> Result<(), ReplyError>;
+        fn is_complete() -> bool;
+        fn is_leaving() -> bool;
+        fn is_led(usize) -> bool;
+        fn is_replaced() -> bool;
+        fn kept_users(&Config) -> Result<Option<UserSet>, ServerError>;
+        fn lead(usize) -> Option<LeaderTerm>;
+        fn leaderless() -> Vec<usize>;
+        fn leads() -> Vec<(usize, LeaderTerm)>;
+        fn lease_state() -> LeaseState;
+        async fn leave() -> ();
+        fn master() -> (Option<usize>, Report);
+        fn moved(u16, bool) -> String;
+        fn now_ms() -> u64;
+        fn pin_lead(usize) -> Option<(LeaderTerm, LeadPin)>;
+        fn report() -> Report;
+        fn share_libraries(&dyn Fn() -> Result<WriteBatch, ReplyError>) -> Result<(), ReplyError>;
+        fn share_setting(&str, Option<&str>) -> Result<(), ReplyError>;
+        fn share_settings(&[(&str, String)]) -> Result<(), ReplyError>;
+        fn share_users(&[(&str, String)], impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, ReplyError>) -> Result<(), ReplyError>;
+        fn spread(&[u8], &[u8]) -> ();
+        async fn wait_for_leaders(&[usize]) -> bool;
+        async fn wait_for_lease() -> ();
+        fn written() -> Copied;
     }
 }

@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use super::change_users::change_users;
+use super::task::{self, Task};
 use super::{COMMANDS as ALL, Command, Flow, SessionState, integer};
 use crate::command::registry::{ADMIN, Flags, Keys, LOADING, NOSCRIPT, SERVER, STALE, category_names, help};
 use crate::env::Env;
 use crate::resp::Encoder;
 use crate::server::Server;
-use crate::server::auth::file::is_name;
 use crate::server::auth::log::Entry;
-use crate::server::storage::save::Task;
 use crate::server::user::commands::category_of;
 use crate::server::user::selector::Selector;
+use crate::server::user::set::is_name;
 use crate::server::user::{DEFAULT, User, hex};
 
 const FLAGS: Flags = NOSCRIPT | LOADING | STALE;
@@ -40,11 +41,11 @@ const SUBCOMMANDS: &[Command] = &[
         .docs(SERVER, "6.0.0", "O(1)", "Lists the subcommands."),
     Command::new("acl|list", list, "", Keys::NONE, ADMIN | FLAGS)
         .docs(SERVER, "6.0.0", "O(users)", "Returns every user as a line of an ACL file."),
-    Command::new("acl|load", |server, state, _| run(server, state, Task::LoadUsers), "", Keys::NONE, ADMIN | FLAGS)
+    Command::new("acl|load", |server, state, _| task::begin(server, state, Task::LoadUsers), "", Keys::NONE, ADMIN | FLAGS)
         .docs(SERVER, "6.0.0", "O(users)", "Replaces the users by those of the ACL file."),
     Command::new("acl|log", log, "[count:integer|RESET]", Keys::NONE, ADMIN | FLAGS)
         .docs(SERVER, "6.0.0", "O(entries)", "Lists refused requests, newest first, or removes them from the log."),
-    Command::new("acl|save", |server, state, _| run(server, state, Task::SaveUsers), "", Keys::NONE, ADMIN | FLAGS)
+    Command::new("acl|save", |server, state, _| task::begin(server, state, Task::SaveUsers), "", Keys::NONE, ADMIN | FLAGS)
         .docs(SERVER, "6.0.0", "O(users)", "Writes the users to the ACL file.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Command::new("acl|setuser", set_user, "username [rule]+", Keys::NONE, ADMIN | FLAGS)
@@ -83,10 +84,9 @@ fn set_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     if !is_name(args[2]) {
         return state.refuse("ERR Usernames can't contain spaces or null characters");
     }
-    match server.change_users(&args[2..], |users| users.set(args[2], &args[3..]).map_err(|refusal| refusal.reply())) {
-        Ok(()) => state.ok(),
-        Err(text) => state.refuse(text),
-    }
+    state.reply(change_users(server, &[], &args[2..], |users| {
+        users.set(args[2], &args[3..]).map_err(|refusal| refusal.reply().into())
+    }))
 }
 
 fn delete_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
@@ -94,12 +94,12 @@ fn delete_user(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
         return state.refuse("ERR The 'default' user cannot be removed");
     }
     let mut deleted = 0;
-    let changed = server.change_users(&[], |users| {
+    let changed = change_users(server, &[], &[], |users| {
         deleted = users.delete(&args[2..]);
         Ok(())
     });
-    if let Err(text) = changed {
-        return state.refuse(text);
+    if let Err(error) = changed {
+        return state.fail(&error);
     }
     state.out.integer(deleted as i64);
     // The client may have deleted its own user. It still gets the reply.
@@ -201,17 +201,6 @@ fn users(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 fn who_am_i(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     state.out.bulk(&state.principal.user.name);
     Flow::Continue
-}
-
-/// Begins a task that waits for the disk. Within a transaction the reply must keep its place, so the task is not deferred there.
-fn run(server: &Server, state: &mut SessionState, task: Task) -> Flow {
-    if state.messages.is_none() {
-        return Flow::Run(task);
-    }
-    match server.carry_out(task) {
-        Ok(()) => state.ok(),
-        Err(text) => state.refuse(text),
-    }
 }
 
 fn log(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {

@@ -1,11 +1,11 @@
 //! The commands about the server as a whole: TIME, SHUTDOWN, LOLWUT, MODULE.
 
+use super::task::Task;
 use super::{Command, Flow, SYNTAX, SessionState, integer};
 use crate::command::registry::{
     ADMIN, ALLOW_BUSY, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, READONLY, SERVER, STALE, help,
 };
 use crate::env::Env;
-use crate::server::storage::save::Task;
 use crate::server::{REDIS_VERSION, Server};
 
 #[rustfmt::skip]
@@ -58,7 +58,7 @@ fn shutdown(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         return state.refuse(SYNTAX);
     }
     if given(b"abort") {
-        return match server.pending_shutdown.abort() {
+        return match server.replication.pending_shutdown.abort() {
             true => state.ok(),
             false => state.refuse("ERR No shutdown in progress."),
         };
@@ -69,11 +69,11 @@ fn shutdown(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         );
     }
     if given(b"save") || given(b"nosave") {
-        server.save_at_end(given(b"save"));
+        server.saves.save_at_end(given(b"save"));
     }
     // As in Redis, a successful shutdown sends no reply and closes the connection.
     let waits = !given(b"now");
-    if server.saves_at_end() || waits && server.has_lagging_replicas() {
+    if server.saves.saves_at_end() || waits && server.replication.has_lagging_replicas() {
         return Flow::Run(Task::Shutdown { force: given(b"force"), waits });
     }
     server.stop();

@@ -10,8 +10,10 @@ use super::{Command, Flow, SessionState, integer};
 use crate::command::registry::{ADMIN, CLUSTER, FAST, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE, acl, help};
 use crate::command::slot::{SLOTS, part_of, slot};
 use crate::server::Server;
-use crate::server::cluster::node_list::ListedNode;
-use crate::server::cluster::{Cluster, Health, Report};
+use crate::server::cluster::Cluster;
+use crate::server::cluster::view::{Health, Report};
+use crate::server::config::address::ListedNode;
+use crate::server::error::ReplyError;
 
 const DISABLED: &str = "ERR This instance has cluster support disabled";
 
@@ -112,7 +114,7 @@ fn keeps_leaders(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow
 }
 
 /// Makes a change that may wait for other nodes, and replies.
-fn change(server: &Server, state: &mut SessionState, change: impl FnOnce() -> Result<(), String>) -> Flow {
+fn change(server: &Server, state: &mut SessionState, change: impl FnOnce() -> Result<(), ReplyError>) -> Flow {
     if of(server, state).is_none() {
         return Flow::Continue;
     }
@@ -121,7 +123,8 @@ fn change(server: &Server, state: &mut SessionState, change: impl FnOnce() -> Re
     }
     match change() {
         Ok(()) => state.ok(),
-        Err(why) => state.refuse(format!("ERR {why}")),
+        // An operator who changes the members gets the error of an unknown outcome too.
+        Err(error) => state.refuse(error),
     }
 }
 
@@ -130,7 +133,7 @@ fn meet(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         let (host, port) = (String::from_utf8_lossy(args[2]), |at: usize| u64::try_from(integer(args.get(at)?)?).ok());
         let ports = port(3).filter(|_| args.len() == 4 || args.len() == 5 && port(4).is_some());
         let address = ports.and_then(|first| ListedNode::at(&host, first, port(4)).ok());
-        let invalid = || format!("Invalid node address specified: {host}:{}", String::from_utf8_lossy(args[3]));
+        let invalid = || format!("ERR Invalid node address specified: {host}:{}", String::from_utf8_lossy(args[3]));
         let address = address.ok_or_else(invalid)?;
         match (cluster_of(server), server.idle.get()) {
             (Some(cluster), _) => cluster.invite(&address),
@@ -140,7 +143,7 @@ fn meet(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 fn forget(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let unknown = || Err(format!("Unknown node {}", String::from_utf8_lossy(args[2])));
+    let unknown = || Err(format!("ERR Unknown node {}", String::from_utf8_lossy(args[2])).into());
     change(server, state, || cluster_of(server).map_or_else(unknown, |cluster| cluster.forget(args[2])))
 }
 
@@ -148,7 +151,7 @@ fn reset(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     change(server, state, || match cluster_of(server).is_none_or(|cluster| cluster.is_leaving()) {
         true => Ok(()),
         false => {
-            Err("this node has copies of slots: CLUSTER FORGET with its ID moves them away, and ends it".to_owned())
+            Err("ERR this node has copies of slots: CLUSTER FORGET with its ID moves them away, and ends it".into())
         }
     })
 }

@@ -1,11 +1,18 @@
 //! `CONFIG GET`, `SET`, `RESETSTAT` and `REWRITE`.
 
+use std::fmt::Display;
+
+use super::change_users::change_users;
+use super::task::{self, Task};
 use super::{Command, Flow, SYNTAX, SessionState};
 use crate::command::glob;
 use crate::command::registry::{ADMIN, Flags, Keys, LOADING, NOSCRIPT, SERVER, STALE, help};
-use crate::server::Server;
+use crate::server::auth::users::Users;
 use crate::server::config::parameters::{OLD_NAMES, PARAMETERS, Parameter};
-use crate::server::storage::save::Task;
+use crate::server::config::{Config, setting};
+use crate::server::error::ReplyError;
+use crate::server::host::run_blocking;
+use crate::server::{Server, tls};
 
 const FLAGS: Flags = ADMIN | NOSCRIPT | LOADING | STALE;
 
@@ -43,14 +50,7 @@ fn reset_stat(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn rewrite(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    if state.messages.is_none() {
-        return Flow::Run(Task::Rewrite);
-    }
-    // Within a transaction the reply must keep its place among the others, so do not defer the task.
-    match server.carry_out(Task::Rewrite) {
-        Ok(()) => state.ok(),
-        Err(text) => state.refuse(text),
-    }
+    task::begin(server, state, Task::Rewrite)
 }
 
 fn get(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
@@ -74,19 +74,75 @@ fn set(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     }
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let changes: Vec<(String, String)> = args[2..].chunks(2).map(|pair| (text(pair[0]), text(pair[1]))).collect();
-    let (config, is_local) = (server.config(), state.client.is_local());
-    if let Some((name, _)) = changes.iter().find(|(name, _)| config.protects(name, is_local)) {
-        let why = "can't set protected config";
-        return state.refuse(format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}"));
-    }
     let changes: Vec<(&str, &str)> = changes.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-    match server.change_config(&changes) {
-        Ok(()) => state.ok(),
-        Err((name, None)) => {
-            state.refuse(format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'"))
-        }
-        Err((name, Some(why))) => {
-            state.refuse(format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}"))
-        }
+    let (config, is_local) = (server.config(), state.client.is_local());
+    match changes.iter().find(|(name, _)| config.protects(name, is_local)) {
+        Some((name, _)) => state.refuse(refusal(name, "can't set protected config")),
+        None => state.reply(change(server, &changes)),
     }
+}
+
+fn refusal(name: &str, why: impl Display) -> ReplyError {
+    ReplyError::because(format_args!("CONFIG SET failed (possibly related to argument '{name}') - {why}"))
+}
+
+/// As [`Config::changed`], with the error as a reply.
+fn changed(config: &Config, changes: &[(&str, &str)]) -> Result<Config, ReplyError> {
+    config.changed(changes).map_err(|(name, why)| match why {
+        Some(why) => refusal(&name, why),
+        None => format!("ERR Unknown option or number of arguments for CONFIG SET - '{name}'").into(),
+    })
+}
+
+/// Changes all of the given settings, or none.
+fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
+    let named =
+        |is: &dyn Fn(&str) -> bool| changes.iter().map(|(name, _)| *name).find(|name| is(&name.to_ascii_lowercase()));
+    let of_tls = named(&|name| name.starts_with("tls-"));
+    let of_network = named(&|name| ["port", "bind", "tls-port"].contains(&name)).or(of_tls);
+    let _alone = of_network.map(|_| run_blocking(|| server.network_writer.lock()));
+    let before = server.config();
+    let next = changed(&before, changes)?;
+    let tls = of_tls.map(|name| tls::Context::load(&next).map_err(|why| refusal(name, why))).transpose()?;
+    // Sockets can be given back, and a change of the cluster cannot, so that comes last.
+    if let Some(name) = of_network {
+        server.endpoints.change(&before, &next).map_err(|why| refusal(name, why))?;
+    }
+    let common = server.cluster.as_ref().map(|cluster| cluster.common_among(changes, &next)).unwrap_or_default();
+    let password = named(&|name| name == setting::REQUIREPASS.name()).map(|_| next.requirepass.reveal());
+    let has_shared_password = share(server, &common, password).map_err(|error| {
+        if let Some(Err(why)) = of_network.map(|_| server.endpoints.change(&next, &before)) {
+            tracing::error!("the server cannot listen where it did before: {why}");
+        }
+        match error {
+            ReplyError::UnknownOutcome => error,
+            _ => refusal(common.first().map_or(setting::REQUIREPASS.name(), |(name, _)| name), error.reason()),
+        }
+    })?;
+    // The common settings come from the roster, which may have later values by now.
+    let is_own = |(name, _): &(&str, &str)| common.iter().all(|(common, _)| !common.eq_ignore_ascii_case(name));
+    let own: Vec<(&str, &str)> = changes.iter().copied().filter(is_own).collect();
+    server.settings.try_update(|before| {
+        let next = changed(before, &own)?;
+        if next.requirepass != before.requirepass && !has_shared_password {
+            server.users.set_default_password(next.requirepass.reveal());
+        }
+        Ok::<_, ReplyError>(next)
+    })?;
+    tls.into_iter().for_each(|tls| server.tls.adopt(tls));
+    Ok(())
+}
+
+/// Passes the `common` settings to all nodes of a cluster, and a new `password` too if they share their users: all or none. Returns
+/// whether the password was among them.
+fn share(server: &Server, common: &[(&str, String)], password: Option<&str>) -> Result<bool, ReplyError> {
+    let Some(cluster) = &server.cluster else { return Ok(false) };
+    let Some(password) = password.filter(|_| cluster.has_shared_users()) else {
+        return cluster.share_settings(common).map(|()| false);
+    };
+    let set_password = |users: &Users| {
+        users.set_default_password(password);
+        Ok(())
+    };
+    change_users(server, common, &[], set_password).map(|()| true)
 }

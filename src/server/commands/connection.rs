@@ -4,9 +4,9 @@ use super::state::Replies;
 use super::{Command, Flow, SYNTAX, SessionState, client, integer, subscribe, tracking, transaction};
 use crate::command::registry::{ALLOW_BUSY, CONNECTION, FAST, Keys, LOADING, NO_AUTH, NOSCRIPT, STALE};
 use crate::resp::Protocol;
-use crate::server::Server;
 use crate::server::auth::Principal;
 use crate::server::user::DEFAULT;
+use crate::server::{REDIS_VERSION, Server};
 
 /// Flags of commands that a client may send before it authenticates.
 const OPENING: u32 = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY;
@@ -94,7 +94,7 @@ fn select(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         let (min, max) = (i32::MIN, i32::MAX);
         return state.refuse(format!("ERR value is out of range, value must between {min} and {max}"));
     }
-    match usize::try_from(index).ok().filter(|&index| index < server.databases_len()) {
+    match usize::try_from(index).ok().filter(|&index| index < server.config().databases) {
         None => state.refuse("ERR DB index is out of range"),
         Some(index) => {
             state.db = index;
@@ -117,7 +117,7 @@ fn authenticate(state: &mut SessionState, command: &[u8], user: &[u8], password:
 
 fn auth(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let granted = match args {
-        [_, _] if !server.password_required() => {
+        [_, _] if server.users.is_open() => {
             return state.refuse(
                 "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
                  configuration is correct?",
@@ -181,7 +181,7 @@ fn hello(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 fn greet(server: &Server, state: &mut SessionState) {
     let out = &mut state.out;
     out.map(7);
-    for (key, value) in [("server", "redis"), ("version", server.redis_version())] {
+    for (key, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
         out.bulk(key.as_bytes());
         out.bulk(value.as_bytes());
     }
@@ -189,7 +189,7 @@ fn greet(server: &Server, state: &mut SessionState) {
     out.integer(if out.protocol == Protocol::Resp3 { 3 } else { 2 });
     out.bulk(b"id");
     out.integer(i64::try_from(state.client.id).unwrap_or(i64::MAX));
-    let role = if server.follows() { "replica" } else { "master" };
+    let role = if server.replication.follows() { "replica" } else { "master" };
     for (key, value) in [("mode", server.mode()), ("role", role)] {
         out.bulk(key.as_bytes());
         out.bulk(value.as_bytes());

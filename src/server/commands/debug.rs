@@ -2,8 +2,10 @@
 //!
 //! Switches for details that only Redis has, such as the memory layout of small values, are accepted without effect.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use super::task::Task;
 use super::{COMMANDS as ALL, Command, Flow, SYNTAX, SessionState, integer};
 use crate::base::Error;
 use crate::command::registry::{ADMIN, Keys, LOADING, NOSCRIPT, SERVER, STALE, SYSCMD, help_lines};
@@ -14,7 +16,6 @@ use crate::server::Server;
 use crate::server::config::DebugCommand;
 use crate::server::host::run_blocking;
 use crate::server::storage::backend::CommandRun;
-use crate::server::storage::save::Task;
 use crate::server::table::request::Request;
 
 /// The longest pause of `DEBUG SLEEP`.
@@ -64,7 +65,7 @@ fn debug(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
             Flow::Sleep(Duration::try_from_secs_f64(seconds).unwrap_or_default().min(SLEEP_MAX))
         }
         (b"set-active-expire", [on]) => {
-            server.set_active_expire(*on != b"0");
+            server.expires_actively.store(*on != b"0", Ordering::Relaxed);
             state.ok()
         }
         (b"error", [text]) => state.refuse(text),
@@ -235,7 +236,7 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
             client,
             listener: None,
             tracking: &server.tracking,
-            announce: &|plan| server.announce(plan, client),
+            announce: &|plan| server.publisher.announce(plan, client),
             notes_reads: false,
             admits_all: true,
             principal: None,
@@ -244,8 +245,8 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
         state.wrote |= ran.wrote;
         done += ran.requests;
         match &ran.failure {
-            Some(error) => server.write_failed(error),
-            None => server.committed(&plan, (group, &mut state.untold)),
+            Some(error) => server.backend.write_failed(error),
+            None => server.publisher.withhold(&plan, group, &mut state.untold),
         }
     }
     out.bytes().to_vec()

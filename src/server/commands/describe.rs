@@ -11,7 +11,7 @@ use crate::command::registry::{
 };
 use crate::resp::Encoder;
 use crate::server::Server;
-use crate::server::table::request::Registered;
+use crate::server::table::Registered;
 
 const FLAGS: Flags = LOADING | STALE;
 const UNORDERED: &[&str] = &["nondeterministic_output_order"];

@@ -11,12 +11,12 @@ use std::time::Duration;
 use super::{Command, Flow, SessionState};
 use crate::command::registry::{Keys, LOADING, SERVER, STALE, acl};
 use crate::env::Env;
-use crate::server::Server;
 use crate::server::clients::ClientInfo;
 use crate::server::clients::pubsub::ChannelKind;
-use crate::server::config::AppendFsync;
+use crate::server::config::setting;
 use crate::server::metrics::stats::Calls;
 use crate::server::os::system_memory;
+use crate::server::{REDIS_VERSION, Server};
 
 mod memory;
 
@@ -80,7 +80,7 @@ pub(super) fn field(text: &mut String, name: &str, value: impl std::fmt::Display
 
 fn server_section(server: &Server, text: &mut String) {
     let uptime = server.uptime().as_secs();
-    field(text, "redis_version", server.redis_version());
+    field(text, "redis_version", REDIS_VERSION);
     field(text, "redis_git_sha1", "00000000");
     field(text, "redis_git_dirty", 0);
     field(text, "redis_build_id", "0000000000000000");
@@ -91,7 +91,7 @@ fn server_section(server: &Server, text: &mut String) {
     field(text, "multiplexing_api", "tokio");
     field(text, "process_id", std::process::id());
     field(text, "process_supervised", "no");
-    field(text, "run_id", server.run_id());
+    field(text, "run_id", &server.run_id);
     field(text, "tcp_port", server.port());
     field(text, "server_time_usec", server.env.wall().0);
     field(text, "uptime_in_seconds", uptime);
@@ -101,7 +101,7 @@ fn server_section(server: &Server, text: &mut String) {
     field(text, "lru_clock", (server.env.wall().0 / 1_000_000) & 0xff_ffff);
     let line = system_memory::text(&server.env, Path::new("/proc/self/cmdline")).unwrap_or_default();
     field(text, "executable", line.split('\0').next().unwrap_or_default());
-    let file = server.config().origin.as_ref().map(|origin| origin.path.display().to_string());
+    let file = server.config().sources.origin.as_ref().map(|origin| origin.path.display().to_string());
     field(text, "config_file", file.unwrap_or_default());
 }
 
@@ -125,7 +125,7 @@ fn clients_section(server: &Server, text: &mut String) {
 }
 
 fn persistence_section(server: &Server, text: &mut String) {
-    let refuses = server.refuses_writes.load(Ordering::Relaxed) || server.syncer.is_failing();
+    let refuses = server.backend.refuses_writes() || server.syncer.is_failing();
     field(text, "loading", u8::from(!server.loading.is_over()));
     field(text, "async_loading", 0);
     if !server.loading.is_over() {
@@ -139,7 +139,7 @@ fn persistence_section(server: &Server, text: &mut String) {
     }
     let (saves, now) = (server.saves.progress(), server.env.now());
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs() as i64);
-    field(text, "rdb_changes_since_last_save", server.unsaved_changes());
+    field(text, "rdb_changes_since_last_save", server.saves.unsaved_changes());
     field(text, "rdb_bgsave_in_progress", u8::from(saves.began.is_some()));
     field(text, "rdb_last_save_time", saves.last_seconds);
     field(text, "rdb_last_bgsave_status", if saves.failed.is_none() { "ok" } else { "err" });
@@ -186,9 +186,9 @@ fn stats_section(server: &Server, text: &mut String) {
     field(text, "instantaneous_input_kbps", kilobytes(stats.input_bytes_per_second.get()));
     field(text, "instantaneous_output_kbps", kilobytes(stats.output_bytes_per_second.get()));
     field(text, "rejected_connections", stats.rejected.get());
-    field(text, "sync_full", server.feeds.full.get());
-    field(text, "sync_partial_ok", server.feeds.partial.get());
-    field(text, "sync_partial_err", server.feeds.refused.get());
+    field(text, "sync_full", server.replication.feeds.full.get());
+    field(text, "sync_partial_ok", server.replication.feeds.partial.get());
+    field(text, "sync_partial_err", server.replication.feeds.refused.get());
     field(text, "expired_subkeys", server.backend.stats().expired_fields.load(Ordering::Relaxed));
     field(text, "expired_keys", server.backend.stats().expired_keys.load(Ordering::Relaxed));
     field(text, "expired_stale_perc", "0.00");
@@ -220,16 +220,16 @@ fn stats_section(server: &Server, text: &mut String) {
     field(text, "evicted_keys", server.backend.stats().evicted_keys.load(Ordering::Relaxed));
     field(text, "keyspace_hits", server.backend.stats().keyspace_hits.load(Ordering::Relaxed));
     field(text, "keyspace_misses", server.backend.stats().keyspace_misses.load(Ordering::Relaxed));
-    field(text, "pubsub_channels", server.hub.names(ChannelKind::Channel, None).len());
-    field(text, "pubsub_patterns", server.hub.names(ChannelKind::Pattern, None).len());
-    field(text, "pubsubshard_channels", server.hub.names(ChannelKind::Shard, None).len());
+    field(text, "pubsub_channels", server.pubsub.names(ChannelKind::Channel, None).len());
+    field(text, "pubsub_patterns", server.pubsub.names(ChannelKind::Pattern, None).len());
+    field(text, "pubsubshard_channels", server.pubsub.names(ChannelKind::Shard, None).len());
     let tracking = server.tracking.sizes();
     field(text, "tracking_total_keys", tracking.keys);
     field(text, "tracking_total_items", tracking.items);
     field(text, "tracking_total_prefixes", tracking.prefixes);
     field(text, "latest_fork_usec", 0);
     field(text, "total_error_replies", stats.errors.get());
-    field(text, "unexpected_error_replies", server.replication.unexpected_errors());
+    field(text, "unexpected_error_replies", server.replication.replica.unexpected_errors());
 }
 
 /// Writes 0 for fields about features that this server lacks; monitoring tools read them by name.
@@ -255,7 +255,7 @@ fn error_section(server: &Server, text: &mut String) {
 }
 
 fn latency_section(server: &Server, text: &mut String) {
-    let percentiles = server.config().text("latency-tracking-info-percentiles");
+    let percentiles = server.config().value(setting::LATENCY_TRACKING_INFO_PERCENTILES);
     for (name, calls) in server.stats.calls().into_iter().filter(|(_, calls)| calls.histogram.calls() > 0) {
         let tell = |percent: &str| {
             let at = calls.histogram.percentile(percent.parse().unwrap_or_default());
@@ -267,10 +267,10 @@ fn latency_section(server: &Server, text: &mut String) {
 }
 
 fn replication_section(server: &Server, text: &mut String) {
-    if !server.replication.tell(server, &mut |name, value| field(text, name, value)) {
+    if !server.replication.replica.tell(&server.replication, &mut |name, value| field(text, name, value)) {
         field(text, "role", "master");
     }
-    server.tell_of_replicas(&mut |name, value| field(text, name, value));
+    server.replication.tell_of_replicas(&server.run_id, &mut |name, value| field(text, name, value));
 }
 
 fn cpu_section(server: &Server, text: &mut String) {
@@ -302,16 +302,11 @@ fn aidb_section(server: &Server, text: &mut String) {
     let (syncs, failures) = server.syncer.counts();
     field(text, "aidb_engine", config.engine_name());
     field(text, "aidb_data_dir", config.data_dir.display());
-    field(
-        text,
-        "aidb_appendfsync",
-        match config.appendfsync {
-            AppendFsync::Always => "always",
-            AppendFsync::EverySecond => "everysec",
-            AppendFsync::No => "no",
-        },
-    );
-    let unmet: Vec<&str> = server.unmet_settings().into_iter().map(|(name, _)| name).collect();
+    field(text, "aidb_appendfsync", config.appendfsync.word());
+    let unmet: Vec<&str> = crate::server::config::unmet::unmet(&server.config(), &server.users.all())
+        .into_iter()
+        .map(|(name, _)| name)
+        .collect();
     field(text, "aidb_settings_without_effect", unmet.join(","));
     field(text, "aidb_batches", server.stats.batches.get());
     field(text, "aidb_write_failures", server.stats.write_failures.get());

@@ -112,7 +112,7 @@ fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
             _ => "SLOWLOG GET shows which commands: one of them may touch many elements.\n",
         };
     }
-    if let Some(copy) = server.copy_under_way() {
+    if let Some(copy) = server.saves.copy_under_way() {
         text += &format!("{copy} is being written now, which takes time of processor and device from clients.\n");
     }
     state.out.verbatim("txt", text.as_bytes());

@@ -46,7 +46,7 @@ fn malloc_stats(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    let (used, peak) = (server.note_memory_peak(), server.stats.memory_peak.get());
+    let (used, peak) = (server.memory.note_memory_peak(), server.stats.memory_peak.get());
     let mut text = String::new();
     if peak > used.total() + used.total() / 2 && peak > 64 << 20 {
         text +=
@@ -55,7 +55,7 @@ fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     if used.buffers > used.total() / 4 && used.buffers > 64 << 20 {
         text += "- Clients have much of it for input and output: CLIENT LIST names them in `tot-mem`.\n";
     }
-    if let Some(copy) = server.copy_under_way() {
+    if let Some(copy) = server.saves.copy_under_way() {
         text += &format!(
             "- {copy} is being written: until its end, values that change meanwhile are kept as they were too.\n"
         );
@@ -68,7 +68,7 @@ fn doctor(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 fn stats(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    let (used, peak) = (server.note_memory_peak(), server.stats.memory_peak.get());
+    let (used, peak) = (server.memory.note_memory_peak(), server.stats.memory_peak.get());
     let resident = resident_bytes(server).unwrap_or(used.total());
     let keys: u64 = server.backend.keyspace().iter().map(|(keys, _)| keys).sum();
     let pages = || Figures { allocated: used.total(), active: resident, resident, retained: 0 };

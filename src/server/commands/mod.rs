@@ -9,6 +9,8 @@ mod config;
 mod connection;
 mod debug;
 mod describe;
+mod failover;
+mod guest;
 mod info;
 mod latency;
 mod memory;
@@ -20,19 +22,21 @@ mod script;
 pub(crate) mod sentinel;
 pub(crate) mod state;
 pub(crate) mod subscribe;
+pub(crate) mod task;
 mod tracking;
 pub(crate) mod transaction;
 pub(crate) mod wait;
 
+use std::cell::RefCell;
 use std::sync::LazyLock;
 
 use crate::command;
-use crate::command::registry::{self, Registry};
+use crate::command::registry::{self, Registry, Spec};
 use crate::server::Server;
-use crate::server::table::request::Dispatch;
+use crate::server::table::{CommandTable, Dispatch, HandlerId};
 
 /// The index of all commands.
-pub(crate) static COMMANDS: LazyLock<Registry<Dispatch>> = LazyLock::new(|| {
+pub(crate) static COMMANDS: LazyLock<Commands> = LazyLock::new(|| {
     let session = [
         acl::COMMANDS,
         admin::COMMANDS,
@@ -50,7 +54,7 @@ pub(crate) static COMMANDS: LazyLock<Registry<Dispatch>> = LazyLock::new(|| {
         script::COMMANDS,
         observe::COMMANDS,
         replica::COMMANDS,
-        crate::server::replication::failover::COMMANDS,
+        failover::COMMANDS,
         replconf::COMMANDS,
         subscribe::COMMANDS,
         transaction::COMMANDS,
@@ -59,8 +63,35 @@ pub(crate) static COMMANDS: LazyLock<Registry<Dispatch>> = LazyLock::new(|| {
     let data = Registry::new(&[])
         .and(command::COMMANDS, Dispatch::Data)
         .and(&[crate::server::script::run::COMMANDS], Dispatch::Data);
-    data.and(&session, Dispatch::Session)
+    let handlers = RefCell::new(Vec::new());
+    let table = data.and(&session, |handler| {
+        let mut handlers = handlers.borrow_mut();
+        handlers.push(handler);
+        Dispatch::Session(HandlerId(handlers.len() - 1))
+    });
+    Commands { table, handlers: handlers.into_inner() }
 });
+
+/// The table of commands, and the functions of its session commands.
+pub(crate) struct Commands {
+    table: CommandTable,
+    handlers: Vec<Handler>,
+}
+
+impl Commands {
+    /// Executes a session command.
+    pub(crate) fn run(&self, id: HandlerId, server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+        self.handlers[id.0](server, state, args)
+    }
+}
+
+impl std::ops::Deref for Commands {
+    type Target = CommandTable;
+
+    fn deref(&self) -> &CommandTable {
+        &self.table
+    }
+}
 
 pub(crate) use state::{Flow, SYNTAX, SessionState, integer};
 
@@ -69,3 +100,12 @@ pub(super) type Handler = fn(&Server, &mut SessionState, &[&[u8]]) -> Flow;
 
 /// The row of a session command.
 pub(super) type Command = registry::Command<Handler>;
+
+/// Finds the function of a data command of the server, which includes scripts.
+pub(crate) fn find_data(args: &[&[u8]]) -> Option<(command::CommandFn, &'static Spec)> {
+    let command = COMMANDS.get(args[0])?.called(args).ok()?;
+    match command.run {
+        Dispatch::Data(run) => Some((run, command)),
+        Dispatch::Session(_) => None,
+    }
+}

@@ -12,7 +12,7 @@ use crate::env::Env;
 use crate::server::Server;
 use crate::server::config::parameters::Parameter;
 use crate::server::metrics::slowlog::SlowCommand;
-use crate::server::table::request::Registered;
+use crate::server::table::Registered;
 
 const FLAGS: Flags = ADMIN | LOADING | STALE;
 

@@ -7,6 +7,7 @@ use crate::command::registry::{
 };
 use crate::replication::ReplicationId;
 use crate::server::Server;
+use crate::server::error::ReplyError;
 use crate::server::replication::master::sender::FeedRequest;
 use crate::server::replication::replica::status::LinkState;
 
@@ -30,7 +31,7 @@ fn refusal(server: &Server, known: Option<(ReplicationId, u64)>) -> Option<&'sta
             "ERR the nodes of a cluster copy each other; other servers cannot copy one. BGSAVE on any node saves all slots",
         );
     }
-    let is_down = server.replication.role().is_some_and(|(_, link, _)| link != LinkState::Up);
+    let is_down = server.replication.replica.role().is_some_and(|(_, link, _)| link != LinkState::Up);
     // After a power loss this server may have less than its replica, until its own master has sent that again.
     let stream = server.backend.databases().stream();
     let lags = |(id, offset)| offset > stream.written() && stream.report().history.id == id;
@@ -46,15 +47,15 @@ fn sync(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 }
 
 /// Makes this server the master, as its master asks. Both must have the same stream.
-fn promote(server: &Server, known: Option<(ReplicationId, u64)>) -> Result<(), String> {
+fn promote(server: &Server, known: Option<(ReplicationId, u64)>) -> Result<(), ReplyError> {
     let databases = server.backend.databases();
     if !databases.follows() {
-        return Err("ERR PSYNC FAILOVER can't be sent to a master.".to_owned());
+        return Err("ERR PSYNC FAILOVER can't be sent to a master.".into());
     }
     if known.is_none_or(|(id, _)| id != databases.stream().report().history.id) {
-        return Err("ERR PSYNC FAILOVER replid must match my replid.".to_owned());
+        return Err("ERR PSYNC FAILOVER replid must match my replid.".into());
     }
-    server.follow(None).map(drop)
+    server.replication.follow(None).map(drop)
 }
 
 fn psync(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {

@@ -4,7 +4,7 @@ use super::{Command, Flow, SessionState, integer};
 use crate::command::registry::{ADMIN, FAST, Flags, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, SERVER, STALE, acl};
 use crate::replication::remark::HOST_BYTES_MAX;
 use crate::server::Server;
-use crate::server::replication::replica::state::Master;
+use crate::server::config::value::Master;
 
 const FOLLOW: Flags = ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE;
 
@@ -20,7 +20,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    if server.failover.is_on() {
+    if server.replication.failover.is_on() {
         return state.refuse("ERR REPLICAOF not allowed while failing over.");
     }
     let master = match read_master(args[1], args[2]) {
@@ -28,16 +28,15 @@ fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow 
         Err(text) => return state.refuse(text),
     };
     let followed = match &server.cluster {
-        Some(cluster) => server.order(cluster, master.as_ref()).map(|()| true),
-        None => server.follow(master.clone()),
+        Some(cluster) => server.replication.order(cluster, master.as_ref()).map(|()| true),
+        None => server.replication.follow(master.clone()),
     };
     match followed {
         Ok(false) if master.is_some() => {
             state.out.simple("OK Already connected to specified master");
             Flow::Continue
         }
-        Ok(_) => state.ok(),
-        Err(text) => state.refuse(text),
+        followed => state.reply(followed.map(drop)),
     }
 }
 
@@ -56,7 +55,7 @@ fn read_master(host: &[u8], port: &[u8]) -> Result<Option<Master>, &'static str>
 
 fn role(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let out = &mut state.out;
-    match server.replication.role() {
+    match server.replication.replica.role() {
         Some(((host, port), link, offset)) => {
             out.array(5);
             out.bulk(b"slave");
@@ -69,7 +68,7 @@ fn role(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
             out.array(3);
             out.bulk(b"master");
             out.integer(server.backend.databases().stream().written() as i64);
-            let replicas = server.feeds.positions();
+            let replicas = server.replication.feeds.positions();
             out.array(replicas.len());
             for (address, port, offset) in replicas {
                 out.array(3);

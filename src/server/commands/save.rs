@@ -1,9 +1,9 @@
 //! `SAVE`, `BGSAVE`, `LASTSAVE` and `BGREWRITEAOF`.
 
+use super::task::Task;
 use super::{Command, Flow, SYNTAX, SessionState};
 use crate::command::registry::{ADMIN, FAST, Keys, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE, acl};
 use crate::server::Server;
-use crate::server::storage::save::Task;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -34,7 +34,7 @@ fn bgsave(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     if args.get(1).is_some_and(|option| args.len() > 2 || !option.eq_ignore_ascii_case(b"schedule")) {
         return state.refuse(SYNTAX);
     }
-    match server.save_in_background(state.messages.is_some()) {
+    match server.saves.save_in_background(state.messages.is_some()) {
         Ok(()) => state.out.simple("Background saving started"),
         Err(text) => state.out.error(text),
     }

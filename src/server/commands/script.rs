@@ -130,7 +130,9 @@ fn load_script(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flo
 /// Changes the libraries and replies.
 fn change(server: &Server, state: &mut SessionState, change: &Edit<'_>) -> Result<(), Flow> {
     if let Some(cluster) = server.cluster.as_ref().filter(|_| server.is_divided()) {
-        return server.scripts.change_shared(cluster, change).map_err(|text| state.refuse(text));
+        return cluster
+            .share_libraries(&|| Ok(server.scripts.shared_change(change)?))
+            .map_err(|error| state.fail(&error));
     }
     let changed = server.scripts.change(server.backend.databases(), change);
     changed.map_err(|text| state.refuse(text))?;

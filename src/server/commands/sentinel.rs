@@ -1,19 +1,15 @@
 //! `SENTINEL`: answers clients that find the leader as they find a master with Redis Sentinel.
 //!
 //! Each node of a cluster with one group of slots answers at its `cluster-sentinel-port`. The master is the leader, and the other nodes are
-//! the other Sentinels. There are no replicas to read from. Each name of a master stands for the cluster; lists call it [`MASTER`].
+//! the other Sentinels. There are no replicas to read from. Each name of a master stands for the cluster; lists call it [`SENTINEL_MASTER`].
 //!
 //! Clients that listen to `+switch-master` there hear of a new leader.
 
 use super::{Command, Flow, SessionState};
 use crate::command::registry::{CLUSTER, Keys, LOADING, NOSCRIPT, STALE, help};
 use crate::server::Server;
-use crate::server::clients::pubsub::ChannelKind;
-use crate::server::cluster::{Peer, Report};
+use crate::server::cluster::view::{Peer, Report, SENTINEL_MASTER};
 
-/// The name in lists. It is the one in the examples of Redis, and the default of many clients.
-const MASTER: &str = "mymaster";
-const SWITCHED: &[u8] = b"+switch-master";
 /// How long a node is silent before it counts as down, in milliseconds.
 const DOWN_AFTER_MS: u64 = 2000;
 const FLAGS: u32 = NOSCRIPT | LOADING | STALE;
@@ -92,7 +88,7 @@ fn put_master(state: &mut SessionState, (leader, report): &(Option<Peer>, Report
     put(
         state,
         &[
-            ("name", MASTER),
+            ("name", SENTINEL_MASTER),
             ("ip", leader.address()),
             ("port", &leader.port.to_string()),
             ("runid", &leader.name),
@@ -186,13 +182,4 @@ fn myid(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
         state.out.bulk(report.nodes[report.own].name.as_bytes());
     }
     Flow::Continue
-}
-
-/// Tells clients that listen for it that another node leads.
-#[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "there are no clusters"))]
-pub(crate) fn tell_switch(server: &Server, report: &Report, before: Option<usize>, leader: usize) {
-    let Some(before) = before.filter(|before| *before != leader) else { return };
-    let [before, now] = [before, leader].map(|node| &report.nodes[node]);
-    let text = format!("{MASTER} {} {} {} {}", before.address(), before.port, now.address(), now.port);
-    server.hub.publish(ChannelKind::Channel, SWITCHED, text.as_bytes());
 }

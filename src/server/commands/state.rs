@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::subscribe::Subscriptions;
+use super::task::Task;
 use super::tracking::ClientTracking;
 use super::transaction::{Queue, Watching};
 use super::wait::Wanted;
@@ -13,10 +14,10 @@ use crate::server::Server;
 use crate::server::auth::{Access, Principal};
 use crate::server::clients::pubsub::{Message, Untold};
 use crate::server::clients::{Client, call};
+use crate::server::error::ReplyError;
 use crate::server::metrics::slowlog::SlowCommand;
-use crate::server::replication::ReplicaOptions;
+use crate::server::replication::master::replicas::ReplicaOptions;
 use crate::server::replication::master::sender::FeedRequest;
-use crate::server::storage::save::Task;
 
 /// The error reply to invalid options.
 pub(crate) const SYNTAX: &str = "ERR syntax error";
@@ -63,6 +64,8 @@ pub(crate) struct SessionState {
     pub(crate) untold: Untold,
     /// The slow command that blocks the client: its arguments and its log entry.
     pub(crate) slow: Option<(Vec<Vec<u8>>, SlowCommand)>,
+    /// Whether the running command has failed with an unknown outcome.
+    has_unknown_outcome: bool,
     /// The seed of the next batch.
     seed: u64,
     /// Whether a session command has written data, so that its reply may have to wait for a sync.
@@ -118,6 +121,7 @@ impl SessionState {
             messages: None,
             untold: Untold::default(),
             slow: None,
+            has_unknown_outcome: false,
             seed,
             wrote: false,
             leaderless: Vec::new(),
@@ -201,6 +205,30 @@ impl SessionState {
     pub(crate) fn refuse(&mut self, text: impl AsRef<[u8]>) -> Flow {
         self.out.error(text);
         Flow::Continue
+    }
+
+    /// Replies with an error. If the outcome of the request is unknown, the session ends instead, as after such a write of data: programs
+    /// take an error for a refusal.
+    pub(crate) fn fail(&mut self, error: &ReplyError) -> Flow {
+        self.has_unknown_outcome |= *error == ReplyError::UnknownOutcome;
+        self.refuse(error)
+    }
+
+    /// Replies `OK`, or [fails](Self::fail).
+    pub(crate) fn reply(&mut self, result: Result<(), ReplyError>) -> Flow {
+        match result {
+            Ok(()) => self.ok(),
+            Err(error) => self.fail(&error),
+        }
+    }
+
+    /// Takes back the reply to a request whose outcome is unknown. Returns true if it has, and the session has to end.
+    pub(crate) fn withdraw_unknown(&mut self) -> bool {
+        if self.has_unknown_outcome {
+            tracing::warn!("client {} closed without a reply: {}", self.client.id, ReplyError::UnknownOutcome.reason());
+            self.out.truncate(self.reply_at);
+        }
+        self.has_unknown_outcome
     }
 
     /// Returns the error text for an unknown command.

@@ -92,7 +92,7 @@ fn confirm(state: &mut SessionState, word: &str, name: Option<&[u8]>, count: i64
 fn join(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &str, names: &[&[u8]]) -> Flow {
     for name in names {
         if state.subscriptions.0[kind as usize].insert(name.to_vec()) {
-            server.hub.subscribe(kind, name, &state.client);
+            server.pubsub.subscribe(kind, name, &state.client);
         }
         confirm(state, word, Some(name), count(state, kind));
     }
@@ -107,7 +107,7 @@ fn leave(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &st
     };
     let leave = |name: &Vec<u8>| {
         if state.subscriptions.0[kind as usize].remove(name) {
-            server.hub.unsubscribe(kind, name, &state.client);
+            server.pubsub.unsubscribe(kind, name, &state.client);
         }
         count(state, kind)
     };
@@ -142,7 +142,7 @@ pub(crate) fn are_permitted(state: &SessionState) -> bool {
 pub(crate) fn leave_all(server: &Server, state: &mut SessionState) {
     for kind in [ChannelKind::Channel, ChannelKind::Pattern, ChannelKind::Shard] {
         for name in std::mem::take(&mut state.subscriptions.0[kind as usize]) {
-            server.hub.unsubscribe(kind, &name, &state.client);
+            server.pubsub.unsubscribe(kind, &name, &state.client);
         }
     }
     note(state);
@@ -210,10 +210,10 @@ fn sunsubscribe(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Fl
 /// Publishes a message. Within a transaction, holds it until the transaction is stored.
 fn send(server: &Server, state: &mut SessionState, kind: ChannelKind, args: &[&[u8]]) -> Flow {
     let receivers = match &mut state.messages {
-        None => server.publish(kind, args[1], args[2]),
+        None => server.publisher.publish(kind, args[1], args[2]),
         Some(messages) => {
             messages.push(Message { kind, channel: args[1].to_vec(), text: args[2].to_vec() });
-            server.hub.receivers(kind, args[1])
+            server.pubsub.receivers(kind, args[1])
         }
     };
     state.out.integer(receivers as i64);
@@ -238,7 +238,7 @@ fn list(server: &Server, state: &mut SessionState, kind: ChannelKind, args: &[&[
         let name = String::from_utf8_lossy(args[1]).to_lowercase();
         return state.refuse(format!("ERR wrong number of arguments for 'pubsub|{name}' command"));
     }
-    let names = server.hub.names(kind, args.get(2).copied());
+    let names = server.pubsub.names(kind, args.get(2).copied());
     state.out.array(names.len());
     names.iter().for_each(|name| state.out.bulk(name));
     Flow::Continue
@@ -253,7 +253,7 @@ fn shard_channels(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> 
 }
 
 fn numpat(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    state.out.integer(server.hub.names(ChannelKind::Pattern, None).len() as i64);
+    state.out.integer(server.pubsub.names(ChannelKind::Pattern, None).len() as i64);
     Flow::Continue
 }
 
@@ -261,7 +261,7 @@ fn count_each(server: &Server, state: &mut SessionState, kind: ChannelKind, name
     state.out.array(names.len() * 2);
     for name in names {
         state.out.bulk(name);
-        state.out.integer(server.hub.listeners(kind, name) as i64);
+        state.out.integer(server.pubsub.listeners(kind, name) as i64);
     }
     Flow::Continue
 }

@@ -5,7 +5,7 @@
 use super::{Flow, SYNTAX, SessionState, integer};
 use crate::server::Server;
 use crate::server::clients::tracking::TrackingOptions;
-use crate::server::table::request::Registered;
+use crate::server::table::Registered;
 
 /// The commands whose reads are tracked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

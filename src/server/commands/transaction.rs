@@ -9,6 +9,7 @@
 use std::sync::Arc;
 
 use super::observe::{self, Execution};
+use super::task::Task;
 use super::{Command, Flow, SessionState};
 use crate::command::db::{Called, Eviction, Executed, WatchFlag, WatchedKey};
 use crate::command::registry::{
@@ -17,15 +18,14 @@ use crate::command::registry::{
 use crate::command::slot::slot;
 use crate::command::{Context, Databases, Failure, Plan};
 use crate::env::Env;
+use crate::planted;
 use crate::server::Server;
-use crate::server::clients::pause::changes_data;
 use crate::server::clients::pubsub::Message;
 use crate::server::host::HostEnv;
 use crate::server::metrics::stats::Calls;
-use crate::server::script::Scripts;
+use crate::server::script::{Scripts, changes_data};
 use crate::server::storage::backend::retry_until_done;
-use crate::server::storage::save::Task;
-use crate::server::table::request::{Dispatch, Registered};
+use crate::server::table::{Dispatch, Registered};
 use crate::server::user::selector::Denial;
 
 const FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY;
@@ -112,7 +112,7 @@ pub(crate) fn queue(
             queue.broken = true;
             state.out.error(Failure::LACKS_REPLICAS.text().as_bytes());
         }
-        Ok(command) if server.is_full_for(context, command, args) => {
+        Ok(command) if server.memory.is_full_for(context, command, args) => {
             queue.broken = true;
             state.out.error(Failure::OUT_OF_MEMORY.text().as_bytes());
         }
@@ -224,14 +224,14 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
         return state.refuse(format!("EXECABORT Transaction discarded because of: {}", refusal.text()));
     }
     let context = state.context(server);
-    let room = server.evict_before(context, requests.iter().map(|(command, args)| (&***command, &args[..])));
+    let room = server.memory.evict_before(context, requests.iter().map(|(command, args)| (&***command, &args[..])));
     if room.made == Eviction::Nothing && requests.iter().any(|(command, _)| command.has(DENYOOM)) {
         return state.refuse(format!("EXECABORT Transaction discarded because of: {}", Failure::OUT_OF_MEMORY.text()));
     }
     let flow = retry_until_done(&mut plan, |plan| attempt(server, state, &requests, plan, context));
-    server.evict_after(context, room);
+    server.memory.evict_after(context, room);
     let flushes = requests.iter().any(|(command, _)| command.name == "flushall");
-    if flow == Flow::Continue && server.has_to_save(&plan, flushes) { Flow::Run(Task::Emptied) } else { flow }
+    if flow == Flow::Continue && server.saves.has_to_save(&plan, flushes) { Flow::Run(Task::Emptied) } else { flow }
 }
 
 /// Executes the requests of a transaction. Returns `None`, with nothing changed, if a script among them needs all databases or more time.
@@ -273,7 +273,7 @@ fn attempt(
                     messages.extend(batch.take_messages().into_iter().map(Message::from));
                 }
             }
-            Dispatch::Session(run) => match run(server, state, args) {
+            Dispatch::Session(handler) => match super::COMMANDS.run(handler, server, state, args) {
                 Flow::Continue => {}
                 Flow::Sleep(pause) => server.env.sleep(pause),
                 other => flow = other,
@@ -288,17 +288,17 @@ fn attempt(
     batch.serve_after(0, calls.iter().map(|(_, calls)| calls.time).sum());
     let messages = state.messages.take().unwrap_or_default();
     server.tracking.read(state.client.id, batch.take_reads());
-    match batch.commit_telling(|plan| server.announce(plan, state.client.id)) {
+    match batch.commit_telling(|plan| server.publisher.announce(plan, state.client.id)) {
         Ok(commit) => {
             if commit.position.is_some() {
                 state.wrote = true;
-                server.write_succeeded();
+                server.backend.write_succeeded();
             }
-            server.committed(plan, (state.group, &mut state.untold));
+            server.publisher.withhold(plan, state.group, &mut state.untold);
             publish(server, state, messages);
         }
         Err(failure) => {
-            server.write_failed(failure.error());
+            server.backend.write_failed(failure.error());
             state.out.truncate(state.reply_at);
             state.out.error(failure.to_string());
         }
@@ -309,9 +309,7 @@ fn attempt(
 /// Checks the rights to a queued command again. Returns true if the client has lost them, with the error as the reply.
 fn is_refused(state: &mut SessionState, command: &Registered, args: &[&[u8]]) -> bool {
     let Err(denial) = state.principal.check_now(command, args) else { return false };
-    if HostEnv.planted("acl_exec_free") {
-        return false;
-    }
+    planted!(HostEnv, "acl_exec_free" => return false);
     state.principal.begin_command("exec");
     state.principal.note(denial, "multi", command, args);
     state.out.error(refusal(denial));
@@ -351,7 +349,7 @@ fn publish(server: &Server, state: &mut SessionState, messages: Vec<Message>) {
         return state.untold.messages(state.group, messages.into_iter());
     }
     for Message { kind, channel, text } in messages {
-        server.publish(kind, &channel, &text);
+        server.publisher.publish(kind, &channel, &text);
     }
 }
 

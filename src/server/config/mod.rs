@@ -9,32 +9,35 @@
 //! output, log line or error.
 //!
 //! There are three kinds of settings:
-//! - Those with an effect are read at start or can change at run time. Some of them are read by name.
+//! - Those with an effect are read at start or can change at run time. They have types, see `setting`.
 //! - *Kept* ones have no effect in AiDb. They are stored and reported, because clients and test suites set them.
 //! - *Fixed* ones belong to features that AiDb lacks, and accept only their default.
 
+pub(crate) mod address;
+pub(crate) mod event_classes;
 pub(crate) mod file;
 pub(crate) mod output_limits;
 pub mod parameters;
-mod unmet;
+pub(crate) mod setting;
+pub(crate) mod settings;
+pub(crate) mod unmet;
+pub(crate) mod value;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
-
 use crate::command::eviction::{By, Frequency, MaxMemory, Policy};
-use crate::server::auth::UserSet;
-use crate::server::clients::notify;
-use crate::server::cluster::node_list::Members;
-use crate::server::replication::parse_master;
+use crate::server::error::ServerError;
+use crate::server::table::CommandTable;
+use crate::server::user::rules::RuleContext;
+use crate::server::user::set::UserSet;
+use address::{ListedNode, parse_nodes};
+use event_classes::EventClasses;
 use file::Origin;
-use output_limits::OutputLimits;
-use parameters::{Effect, Parameter, SettingKind, bytes_of, unknown};
+use parameters::{Effect, Parameter, SettingKind, unknown};
+use value::{BytesOrPart, DefaultChannels, DisklessLoad, Setting, SettingValue};
 
 /// A password, which only [`Secret::reveal`] returns.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -83,21 +86,11 @@ const SERVED: &[(&str, i64, i64)] = &[
     ("proto-max-bulk-len", 1 << 20, 512 << 20),
 ];
 
-const NO_MASTER: &str = "expected are the host and the port of a master: \"10.0.0.1 6379\"";
-
-/// Returns the canonical form of `replicaof`: host and port, or nothing.
-fn master_text(value: &str) -> Result<String, &'static str> {
-    if value.is_empty() || value.eq_ignore_ascii_case("no one") {
-        return Ok(String::new());
-    }
-    parse_master(value).map(|(host, port)| format!("{host} {port}")).ok_or(NO_MASTER)
-}
-
 /// Settings by name. Their values may be secrets too.
 #[derive(Clone, Default)]
-struct Kept(BTreeMap<&'static str, String>);
+struct Given(BTreeMap<&'static str, String>);
 
-impl fmt::Debug for Kept {
+impl fmt::Debug for Given {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.0.keys()).finish()
     }
@@ -207,8 +200,8 @@ pub struct Config {
     pub query_buffer_bytes_max: u64,
     /// The clients that may use `DEBUG`.
     pub debug_command: DebugCommand,
-    /// Event classes of keyspace notifications, as bits of [`notify`](crate::server::clients::notify).
-    pub(super) notify: u32,
+    /// The classes of keyspace events that are published.
+    pub(crate) events: EventClasses,
     /// Execution time from which a command is logged as slow, in microseconds. 0 logs all commands, and a negative value none.
     pub slowlog_slower_than: i64,
     /// The number of slow commands to keep.
@@ -221,59 +214,24 @@ pub struct Config {
     pub block_cache_bytes: usize,
     /// The file with the encryption keys; an empty path disables encryption.
     pub key_file: PathBuf,
-    /// Settings that are read by name, and those without effect.
-    kept: Kept,
+    pub(crate) sources: Sources,
+}
+
+/// The parts of the settings that have no public field.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sources {
+    /// The text of each setting that was given.
+    given: Given,
     /// Numbers used instead of given ones that are out of bounds, by setting.
     replaced: BTreeMap<&'static str, i64>,
     /// Renamed commands, each with its new name. An empty name disables the command.
-    pub(super) renamed: Vec<(String, String)>,
-    /// Users that the settings define. Once the server runs, [`Users`](crate::server::auth::Users) has them.
-    pub(super) users: UserSet,
+    pub(crate) renamed: Vec<(String, String)>,
+    /// The users with which the server starts.
+    pub(crate) users: UserSet,
     /// Those of them that stand in included files.
-    pub(super) included_users: UserSet,
+    pub(crate) included_users: UserSet,
     /// The file that the settings were read from, if there is one.
-    pub(super) origin: Option<Origin>,
-    /// Ends the wait of a server that starts with these settings, and joins a cluster.
-    pub(super) stop_joining: Arc<Notify>,
-}
-
-impl Default for Config {
-    fn default() -> Config {
-        Config {
-            bind: vec!["127.0.0.1".to_owned()],
-            port: 6379,
-            protected_mode: true,
-            maxclients: 10_000,
-            requirepass: Secret::default(),
-            timeout_seconds: 0,
-            tcp_keepalive_seconds: 300,
-            tcp_backlog: 511,
-            threads: 0,
-            engine: EngineKind::Aidb,
-            data_dir: PathBuf::from("data"),
-            dbfilename: "dump.rdb".to_owned(),
-            save_points: Vec::new(),
-            databases: 16,
-            appendfsync: AppendFsync::EverySecond,
-            proto_max_bulk_len: 512 << 20,
-            query_buffer_bytes_max: 1 << 30,
-            debug_command: DebugCommand::No,
-            notify: 0,
-            slowlog_slower_than: 10_000,
-            slowlog_entries_max: 128,
-            loglevel: "notice".to_owned(),
-            memtable_bytes: 64 << 20,
-            block_cache_bytes: 256 << 20,
-            key_file: PathBuf::new(),
-            kept: Kept::default(),
-            replaced: BTreeMap::new(),
-            renamed: Vec::new(),
-            users: UserSet::new(),
-            included_users: UserSet::new(),
-            origin: None,
-            stop_joining: Arc::default(),
-        }
-    }
+    pub(crate) origin: Option<Origin>,
 }
 
 impl Config {
@@ -292,191 +250,115 @@ impl Config {
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
         let parameter = Parameter::find(name).ok_or_else(|| unknown(name))?;
         let given = parameter.check(value)?;
-        check_text(parameter.name, value)?;
         let number = served(parameter.name, given);
-        let number_usize = || usize::try_from(number).expect("the table bounds it");
-        match parameter.name {
-            "bind" => self.bind = value.split_whitespace().map(str::to_owned).collect(),
-            "port" => self.port = u16::try_from(number).expect("the table bounds it"),
-            "protected-mode" => self.protected_mode = is_yes(value),
-            "maxclients" => self.maxclients = number_usize(),
-            "requirepass" => self.requirepass = Secret::new(value),
-            "timeout" => self.timeout_seconds = number.unsigned_abs(),
-            "tcp-keepalive" => self.tcp_keepalive_seconds = number.unsigned_abs(),
-            "tcp-backlog" => self.tcp_backlog = u32::try_from(number).expect("the table bounds it"),
-            "threads" => self.threads = number_usize(),
-            "engine" => self.engine = if is(value, "memory") { EngineKind::Memory } else { EngineKind::Aidb },
-            "dir" => self.data_dir = PathBuf::from(value),
-            "dbfilename" if value.is_empty() || value.contains('/') => {
-                return Err("dbfilename can't be a path, just a filename".to_owned());
+        let text = match parameter.kind {
+            SettingKind::Number { .. } | SettingKind::Bytes { .. } => number.to_string(),
+            SettingKind::Flag | SettingKind::Word(_) => value.to_ascii_lowercase(),
+            // Classes that the value does not name keep their limits.
+            SettingKind::Text if parameter.name == setting::CLIENT_OUTPUT_BUFFER_LIMIT.name() => {
+                format!("{} {value}", self.get(parameter))
             }
-            "dbfilename" => self.dbfilename = value.to_owned(),
-            "save" => self.save_points = SavePoint::parse_all(value).ok_or("Invalid save parameters")?,
-            "databases" => self.databases = number_usize(),
-            "appendfsync" => {
-                self.appendfsync = match value.to_ascii_lowercase().as_str() {
-                    "always" => AppendFsync::Always,
-                    "no" => AppendFsync::No,
-                    _ => AppendFsync::EverySecond,
-                }
-            }
-            "proto-max-bulk-len" => self.proto_max_bulk_len = number,
-            "client-query-buffer-limit" => self.query_buffer_bytes_max = number.unsigned_abs(),
-            "enable-debug-command" => {
-                self.debug_command = match value.to_ascii_lowercase().as_str() {
-                    "yes" => DebugCommand::Yes,
-                    "local" => DebugCommand::Local,
-                    _ => DebugCommand::No,
-                }
-            }
-            "notify-keyspace-events" => {
-                let unknown = || format!("Invalid event class character. Use '{}'.", notify::LETTERS_KNOWN);
-                self.notify = notify::parse(value).ok_or_else(unknown)?;
-            }
-            "slowlog-log-slower-than" => self.slowlog_slower_than = number,
-            "slowlog-max-len" => self.slowlog_entries_max = number_usize(),
-            "loglevel" => self.loglevel = value.to_ascii_lowercase(),
-            "memtable-bytes" => self.memtable_bytes = number_usize(),
-            "block-cache-bytes" => self.block_cache_bytes = number_usize(),
-            "key-file" => self.key_file = PathBuf::from(value),
-            "replicaof" => _ = self.kept.0.insert(parameter.name, master_text(value)?),
-            "maxmemory-clients" => {
-                self.kept.0.insert(parameter.name, bytes_or_part(value)?);
-            }
-            "client-output-buffer-limit" => {
-                let merged = self.output_limits().and(value);
-                let merged =
-                    merged.ok_or("expected are groups of: normal, replica or pubsub, two sizes, and seconds")?;
-                self.kept.0.insert(parameter.name, merged.to_string());
-            }
-            name => {
-                let value = if parameter.is_numeric() { number.to_string() } else { value.to_owned() };
-                self.kept.0.insert(name, value);
-            }
+            SettingKind::Text => value.to_owned(),
+        };
+        if parameter.name == setting::DBFILENAME.name() && (value.is_empty() || value.contains('/')) {
+            return Err("dbfilename can't be a path, just a filename".to_owned());
         }
-        self.note_replaced(parameter.name, given, number);
-        Ok(())
-    }
-
-    fn note_replaced(&mut self, name: &'static str, given: i64, number: i64) {
-        self.replaced.remove(name);
+        self.store(parameter.name, &text)?;
+        self.sources.replaced.remove(parameter.name);
         if number != given {
-            self.replaced.insert(name, number);
+            self.sources.replaced.insert(parameter.name, number);
         }
+        Ok(())
     }
 
     /// Returns the value of `parameter` as `CONFIG GET` shows it.
     pub fn get(&self, parameter: &Parameter) -> String {
-        match parameter.name {
-            "bind" => self.bind.join(" "),
-            "port" => self.port.to_string(),
-            "protected-mode" => yes_no(self.protected_mode),
-            "maxclients" => self.maxclients.to_string(),
-            "requirepass" => self.requirepass.reveal().to_owned(),
-            "timeout" => self.timeout_seconds.to_string(),
-            "tcp-keepalive" => self.tcp_keepalive_seconds.to_string(),
-            "tcp-backlog" => self.tcp_backlog.to_string(),
-            "threads" => self.threads.to_string(),
-            "engine" => self.engine_name().to_owned(),
-            "dir" => self.data_dir.display().to_string(),
-            "dbfilename" => self.dbfilename.clone(),
-            "save" => SavePoint::join(&self.save_points),
-            "databases" => self.databases.to_string(),
-            "appendfsync" => match self.appendfsync {
-                AppendFsync::Always => "always".to_owned(),
-                AppendFsync::EverySecond => "everysec".to_owned(),
-                AppendFsync::No => "no".to_owned(),
-            },
-            "cluster-enabled" => yes_no(self.is_in_cluster()),
-            "appendonly" => self.kept.0.get("appendonly").cloned().unwrap_or(yes_no(self.engine == EngineKind::Aidb)),
-            "proto-max-bulk-len" => self.proto_max_bulk_len.to_string(),
-            "client-query-buffer-limit" => self.query_buffer_bytes_max.to_string(),
-            "enable-debug-command" => match self.debug_command {
-                DebugCommand::No => "no".to_owned(),
-                DebugCommand::Local => "local".to_owned(),
-                DebugCommand::Yes => "yes".to_owned(),
-            },
-            "notify-keyspace-events" => notify::format(self.notify),
-            "slowlog-log-slower-than" => self.slowlog_slower_than.to_string(),
-            "slowlog-max-len" => self.slowlog_entries_max.to_string(),
-            "loglevel" => self.loglevel.clone(),
-            "memtable-bytes" => self.memtable_bytes.to_string(),
-            "block-cache-bytes" => self.block_cache_bytes.to_string(),
-            "key-file" => self.key_file.display().to_string(),
-            name => self.kept.0.get(name).cloned().unwrap_or(parameter.default.to_owned()),
+        match (self.field(parameter.name), self.sources.given.0.get(parameter.name)) {
+            (Some(text), _) => text,
+            _ if parameter.name == setting::CLUSTER_ENABLED.name() => self.is_in_cluster().show(),
+            (_, Some(text)) => text.clone(),
+            _ if parameter.name == setting::APPENDONLY.name() => self.logs_writes().show(),
+            _ => parameter
+                .check(parameter.default)
+                .ok()
+                .filter(|_| matches!(parameter.kind, SettingKind::Bytes { .. }))
+                .map_or_else(|| parameter.default.to_owned(), |bytes| bytes.to_string()),
         }
     }
 
-    /// Returns the value of a setting by name.
-    pub(super) fn text(&self, name: &str) -> String {
-        Parameter::find(name).map(|parameter| self.get(parameter)).unwrap_or_default()
+    /// Returns the value of a setting.
+    pub(crate) fn value<T: SettingValue>(&self, setting: Setting<T>) -> T {
+        self.given(setting).unwrap_or_else(|| setting.default())
     }
 
-    /// Returns the value of a setting that was given, and `None` if it has its default.
-    pub(super) fn given(&self, name: &str) -> Option<&str> {
-        self.kept.0.get(name).map(String::as_str)
+    /// Returns the value of a setting, unless it is left at its default. A setting with a field always has one.
+    pub(crate) fn given<T: SettingValue>(&self, setting: Setting<T>) -> Option<T> {
+        let text = self.field(setting.name()).or_else(|| self.sources.given.0.get(setting.name()).cloned())?;
+        Some(T::parse(&text).expect("a value was parsed when it was set"))
     }
 
-    /// Returns the value of an integer setting by name.
-    pub(super) fn number(&self, name: &str) -> u64 {
-        self.text(name).parse().unwrap_or_default()
+    /// Returns whether a file, a flag or a command has set a parameter.
+    pub(crate) fn has(&self, parameter: &Parameter) -> bool {
+        self.sources.given.0.contains_key(parameter.name)
     }
 
-    /// Returns the limits for unsent output.
-    pub(super) fn output_limits(&self) -> OutputLimits {
-        OutputLimits::parse(&self.text("client-output-buffer-limit")).unwrap_or_default()
+    /// Returns the entries of `cluster-nodes`.
+    ///
+    /// # Errors
+    /// The list is malformed.
+    pub(crate) fn listed_nodes(&self) -> Result<Vec<ListedNode>, ServerError> {
+        parse_nodes(&self.value(setting::CLUSTER_NODES)).map_err(|why| why.about(setting::CLUSTER_NODES))
     }
 
     /// Lists the given settings that have no effect.
     pub(super) fn without_effect(&self) -> impl Iterator<Item = &'static str> {
         let is_kept = |name: &str| Parameter::find(name).is_some_and(|parameter| parameter.effect == Effect::Kept);
-        self.kept.0.keys().copied().filter(move |name| is_kept(name))
+        self.sources.given.0.keys().copied().filter(move |name| is_kept(name))
     }
 
     /// Returns log messages about settings that have another effect than in Redis.
     pub(super) fn remarks(&self) -> Vec<String> {
-        let replaced = self.replaced.iter().map(|(name, number)| {
+        let replaced = self.sources.replaced.iter().map(|(name, number)| {
             format!("{name}: {number} is used, the nearest to what is set that this server can do")
         });
-        let empty = self.origin.as_ref().filter(|origin| origin.was_empty);
+        let empty = self.sources.origin.as_ref().filter(|origin| origin.was_empty);
         let empty = empty.map(|origin| format!("{}: there are no settings in it", origin.path.display()));
-        let silent = Some(notify::silent(self.notify)).filter(|letters| !letters.is_empty());
+        let silent = Some(self.events.silent().show()).filter(|letters| !letters.is_empty());
         let silent = silent.map(|letters| format!("notify-keyspace-events: the classes {letters} have no events here"));
         replaced.chain(empty).chain(silent).collect()
     }
 
     /// Returns the limit for the buffers of all clients together, in bytes; 0 disables it.
-    pub(super) fn client_bytes_max(&self) -> u64 {
-        let limit = self.text("maxmemory-clients");
-        match limit.strip_suffix('%') {
-            Some(part) => self.number("maxmemory") / 100 * part.parse::<u64>().unwrap_or_default(),
-            None => limit.parse().unwrap_or_default(),
+    pub(crate) fn client_bytes_max(&self) -> u64 {
+        match self.value(setting::MAXMEMORY_CLIENTS) {
+            BytesOrPart::Bytes(bytes) => bytes,
+            BytesOrPart::Percent(part) => self.value(setting::MAXMEMORY) / 100 * part,
         }
     }
 
     /// Returns the users that do not stand in included files.
     pub(super) fn own_users(&self) -> UserSet {
-        let mut users = self.users.clone();
-        users.retain(|name, _| !self.included_users.contains_key(name));
+        let mut users = self.sources.users.clone();
+        users.retain(|name, _| !self.sources.included_users.contains_key(name));
         users
     }
 
-    /// Returns whether a replica is to delete its data before a full copy. Valkey and Redis have a word each for that.
-    pub(super) fn flushes_before_load(&self) -> bool {
-        ["flush-before-load", "flushdb"].iter().any(|word| is(&self.text("repl-diskless-load"), word))
+    /// Returns whether a replica is to delete its data before a full copy.
+    pub(crate) fn flushes_before_load(&self) -> bool {
+        matches!(self.value(setting::REPL_DISKLESS_LOAD), DisklessLoad::FlushBeforeLoad | DisklessLoad::Flush)
     }
 
-    /// Returns true if new users have all channels (`acl-pubsub-default`).
-    pub(super) fn gives_all_channels(&self) -> bool {
-        is(&self.text("acl-pubsub-default"), "allchannels")
+    /// Returns how the rules of users are read under these settings.
+    pub(crate) fn rule_context(&self, commands: &'static CommandTable) -> RuleContext {
+        RuleContext { commands, all_channels: self.value(setting::ACL_PUBSUB_DEFAULT) == DefaultChannels::All }
     }
 
     /// Returns true if `enable-protected-configs` forbids a client to change a setting, which names a file or directory.
     pub(super) fn protects(&self, name: &str, is_local: bool) -> bool {
         let leads_to_files = || Parameter::find(name).is_some_and(|found| ["dir", "dbfilename"].contains(&found.name));
-        match self.kept.0.get("enable-protected-configs") {
-            None => false,
-            Some(allowed) if is_yes(allowed) || is(allowed, "local") && is_local => false,
+        match self.given(setting::ENABLE_PROTECTED_CONFIGS) {
+            None | Some(DebugCommand::Yes) => false,
+            Some(DebugCommand::Local) if is_local => false,
             Some(_) => leads_to_files(),
         }
     }
@@ -484,12 +366,12 @@ impl Config {
     /// Returns the memory limit for the data, and the eviction policy.
     pub(super) fn max_memory(&self) -> MaxMemory {
         MaxMemory {
-            bytes: self.number("maxmemory"),
-            policy: Policy::find(&self.text("maxmemory-policy")).unwrap_or_default(),
-            samples: self.number("maxmemory-samples") as usize,
+            bytes: self.value(setting::MAXMEMORY),
+            policy: Policy::find(&self.value(setting::MAXMEMORY_POLICY)).unwrap_or_default(),
+            samples: self.value(setting::MAXMEMORY_SAMPLES),
             frequency: Frequency {
-                log_factor: self.number("lfu-log-factor") as u32,
-                decay_minutes: self.number("lfu-decay-time") as u32,
+                log_factor: self.value(setting::LFU_LOG_FACTOR),
+                decay_minutes: self.value(setting::LFU_DECAY_TIME),
             },
         }
     }
@@ -515,7 +397,7 @@ impl Config {
 
     /// Returns how long clients wait for keys that a script has locked.
     pub fn busy_threshold(&self) -> Duration {
-        Duration::from_millis(self.number("busy-reply-threshold"))
+        Duration::from_millis(self.value(setting::BUSY_REPLY_THRESHOLD))
     }
 
     /// Returns the path of the RDB file.
@@ -525,22 +407,19 @@ impl Config {
 
     /// Returns true if writes are also logged on disk, by the engine or in an append-only file.
     pub(super) fn logs_writes(&self) -> bool {
-        let is_on = || self.kept.0.get("appendonly").is_some_and(|value| is_yes(value));
-        self.engine == EngineKind::Aidb || is_on()
+        self.engine == EngineKind::Aidb || self.value(setting::APPENDONLY)
     }
 
     /// Returns whether this server is a node of a cluster, or waits to become one.
     pub(super) fn is_in_cluster(&self) -> bool {
-        let is_enabled = self.given("cluster-enabled").is_some_and(is_yes);
-        is_enabled || !self.text("cluster-nodes").is_empty() || !self.text("cluster-join").is_empty()
+        self.value(setting::CLUSTER_ENABLED)
+            || !self.value(setting::CLUSTER_NODES).is_empty()
+            || !self.value(setting::CLUSTER_JOIN).is_empty()
     }
 
     /// Returns the name of the storage engine.
     pub fn engine_name(&self) -> &'static str {
-        match self.engine {
-            EngineKind::Aidb => "aidb",
-            EngineKind::Memory => "memory",
-        }
+        self.engine.word()
     }
 
     /// Checks settings that depend on each other.
@@ -551,8 +430,9 @@ impl Config {
         if self.bind.is_empty() {
             return Err("bind: no address given; for example --bind 127.0.0.1".to_owned());
         }
-        let in_cluster = Members::are_in(self)?;
-        if self.text("cluster-nodes").is_empty() && !self.text("cluster-load").is_empty() {
+        self.listed_nodes()?;
+        let in_cluster = self.is_in_cluster();
+        if self.value(setting::CLUSTER_NODES).is_empty() && !self.value(setting::CLUSTER_LOAD).is_empty() {
             return Err("cluster-load: a cluster begins with that data; --cluster-nodes lists its nodes".to_owned());
         }
         if in_cluster && self.engine == EngineKind::Memory {
@@ -561,12 +441,12 @@ impl Config {
                     .to_owned(),
             );
         }
-        if in_cluster && !self.text("replicaof").is_empty() {
+        if in_cluster && self.value(setting::REPLICAOF).is_some() {
             return Err(
                 "replicaof: leave it out; the command REPLICAOF makes a running cluster follow a server".to_owned()
             );
         }
-        if in_cluster && !self.text("bind-source-addr").is_empty() {
+        if in_cluster && self.value(setting::BIND_SOURCE_ADDR).is_some() {
             return Err("bind-source-addr: the system chooses the address from which a node of a cluster connects; \
                         leave it out, and set the route there"
                 .to_owned());
@@ -616,50 +496,10 @@ impl Config {
     }
 }
 
-/// Checks the text of settings that stand for a number or an address.
-fn check_text(name: &str, value: &str) -> Result<(), String> {
-    match name {
-        "unixsocketperm" if !u32::from_str_radix(value, 8).is_ok_and(|mode| mode <= 0o777) => {
-            Err("Invalid octal permissions: for example 770".to_owned())
-        }
-        "bind-source-addr" if !value.is_empty() && value.parse::<IpAddr>().is_err() => {
-            Err("argument must be an IP address of this machine".to_owned())
-        }
-        _ => Ok(()),
-    }
-}
-
 /// Returns the nearest number to `given` that this server supports for a setting.
 fn served(name: &str, given: i64) -> i64 {
     let bounds = SERVED.iter().find(|(served, ..)| *served == name);
     bounds.map_or(given, |(_, min, max)| given.clamp(*min, *max))
-}
-
-/// Checks a size in bytes or a percentage, and returns it in the form of `CONFIG GET`.
-fn bytes_or_part(value: &str) -> Result<String, String> {
-    let part = value.strip_suffix('%').filter(|part| part.parse().is_ok_and(|part: u8| part <= 100));
-    let bytes = bytes_of(value).map(|bytes| bytes.to_string());
-    let limit = bytes.or(part.map(|_| value.to_owned()));
-    limit.ok_or_else(|| "argument must be a memory or percent value, such as 100mb or 5%".to_owned())
-}
-
-fn is(value: &str, word: &str) -> bool {
-    value.eq_ignore_ascii_case(word)
-}
-
-fn is_yes(value: &str) -> bool {
-    is(value, "yes")
-}
-
-fn yes_no(value: bool) -> String {
-    (if value { "yes" } else { "no" }).to_owned()
-}
-
-impl Parameter {
-    /// Returns true when the value is a number (and is shown as one).
-    fn is_numeric(&self) -> bool {
-        matches!(self.kind, SettingKind::Number { .. } | SettingKind::Bytes { .. })
-    }
 }
 
 #[cfg(test)]

@@ -4,9 +4,9 @@
 //! A client is closed at once beyond the hard limit, and after these seconds beyond the soft limit. 0 disables a limit. Classes that a text
 //! does not name keep their limits.
 
-use std::fmt;
-
 use super::parameters::bytes_of;
+use super::value::SettingValue;
+use crate::server::error::ServerError;
 
 const CLASSES: [&str; 3] = ["normal", "slave", "pubsub"];
 
@@ -25,13 +25,8 @@ pub(crate) struct OutputLimit {
 pub(crate) struct OutputLimits([OutputLimit; 3]);
 
 impl OutputLimits {
-    /// Parses a text. Classes that it does not name have no limits.
-    pub(super) fn parse(text: &str) -> Option<OutputLimits> {
-        OutputLimits::default().and(text)
-    }
-
     /// Returns these limits with the changes of `text`.
-    pub(super) fn and(mut self, text: &str) -> Option<OutputLimits> {
+    fn and(mut self, text: &str) -> Option<OutputLimits> {
         let words: Vec<&str> = text.split_whitespace().collect();
         let (groups, rest) = words.as_chunks::<4>();
         for [class, hard, soft, seconds] in groups {
@@ -59,13 +54,18 @@ impl OutputLimits {
     }
 }
 
-impl fmt::Display for OutputLimits {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (at, (class, limit)) in CLASSES.iter().zip(&self.0).enumerate() {
-            let gap = if at == 0 { "" } else { " " };
-            write!(f, "{gap}{class} {} {} {}", limit.hard, limit.soft, limit.seconds)?;
-        }
-        Ok(())
+impl SettingValue for OutputLimits {
+    /// Classes that the text does not name have no limits.
+    fn parse(text: &str) -> Result<OutputLimits, ServerError> {
+        Ok(OutputLimits::default()
+            .and(text)
+            .ok_or("expected are groups of: normal, replica or pubsub, two sizes, and seconds")?)
+    }
+
+    fn show(&self) -> String {
+        let group =
+            |(class, limit): (&&str, &OutputLimit)| format!("{class} {} {} {}", limit.hard, limit.soft, limit.seconds);
+        CLASSES.iter().zip(&self.0).map(group).collect::<Vec<_>>().join(" ")
     }
 }
 

@@ -4,35 +4,23 @@
 //! value differs from the default. Other settings are among them only beside a certain engine, or in a cluster.
 
 use super::parameters::Parameter;
-use super::{Config, EngineKind};
-use crate::server::Server;
+use super::value::{ClientAuth, Supervisor};
+use super::{Config, EngineKind, setting};
+use crate::server::user::DEFAULT;
+use crate::server::user::set::UserSet;
 
 /// A setting that does not hold, with the reason and the way out.
-pub(super) type Unmet = (&'static str, &'static str);
+pub(crate) type Unmet = (&'static str, &'static str);
 
-impl Server {
-    /// Lists the settings that do not hold.
-    pub(crate) fn unmet_settings(&self) -> Vec<Unmet> {
-        let config = self.config();
-        let mut unmet = unmet(&config);
-        if !config.requirepass.is_empty() && !self.users.requires(config.requirepass.reveal()) {
-            unmet.push(("requirepass", "the rules of the user default decide who may log in"));
-        }
-        unmet
-    }
-
-    /// Logs the settings that do not hold, except for those that are `known`.
-    pub(crate) fn warn_of_unmet_settings(&self, known: &[Unmet]) {
-        for (name, why) in self.unmet_settings().into_iter().filter(|unmet| !known.contains(unmet)) {
-            tracing::warn!("{name} has no effect: {why}");
-        }
-    }
-}
-
-fn unmet(config: &Config) -> Vec<Unmet> {
-    let is = |name, word: &str| config.given(name).is_some_and(|value| value.eq_ignore_ascii_case(word));
+/// Lists the settings that do not hold beside these `users`.
+pub(crate) fn unmet(config: &Config, users: &UserSet) -> Vec<Unmet> {
+    let is = |name, word: &str| {
+        Parameter::find(name).is_some_and(|found| config.has(found) && config.get(found).eq_ignore_ascii_case(word))
+    };
+    let password = config.requirepass.reveal();
     let (is_on_disk, is_node) = (config.engine == EngineKind::Aidb, config.is_in_cluster());
-    let names_users = is("tls-auth-clients-user", "CN") || is("tls-auth-clients-user", "URI");
+    let user_field = config.value(setting::TLS_AUTH_CLIENTS_USER).to_ascii_uppercase();
+    let names_users = ["CN", "URI"].contains(&&*user_field);
     let rules = [
         (
             "save",
@@ -46,17 +34,17 @@ fn unmet(config: &Config) -> Vec<Unmet> {
         ),
         (
             "tls-auth-clients-user",
-            config.given("tls-auth-clients-user").is_some() && !names_users && !is("tls-auth-clients-user", "off"),
+            !names_users && user_field != "OFF",
             "the fields of a certificate that name a user are CN and URI",
         ),
         (
             "tls-auth-clients-user",
-            names_users && is("tls-auth-clients", "no"),
+            names_users && config.value(setting::TLS_AUTH_CLIENTS) == ClientAuth::No,
             "clients show no certificate under tls-auth-clients no",
         ),
         (
             "repl-backlog-disk-size",
-            config.given("repl-backlog-disk-size").is_some_and(|bytes| bytes != "0") && !config.logs_writes(),
+            config.given(setting::REPL_BACKLOG_DISK_SIZE).is_some_and(|bytes| bytes != 0) && !config.logs_writes(),
             "data in memory has a backlog on disk only with appendonly yes",
         ),
         (
@@ -66,7 +54,7 @@ fn unmet(config: &Config) -> Vec<Unmet> {
         ),
         (
             "min-replicas-to-write",
-            is_node && config.number("min-replicas-to-write") > 0,
+            is_node && config.value(setting::MIN_REPLICAS_TO_WRITE) > 0,
             "in a cluster each write waits for a majority of its copies",
         ),
         (
@@ -74,7 +62,16 @@ fn unmet(config: &Config) -> Vec<Unmet> {
             is_node && is("cluster-require-full-coverage", "yes"),
             "slots that have a leader are served while others have none",
         ),
-        ("supervised", is("supervised", "upstart"), "only systemd is told when the server is ready"),
+        (
+            "supervised",
+            config.value(setting::SUPERVISED) == Supervisor::Upstart,
+            "only systemd is told when the server is ready",
+        ),
+        (
+            "requirepass",
+            !password.is_empty() && !users[DEFAULT].requires(password),
+            "the rules of the user default decide who may log in",
+        ),
     ];
     let is_changed = |name: &&'static str| Parameter::find(name).is_some_and(|found| !is(name, found.default));
     let kept = config.without_effect().filter(is_changed).filter_map(|name| Some((name, instead(config, name)?)));
@@ -85,7 +82,7 @@ fn unmet(config: &Config) -> Vec<Unmet> {
 fn instead(config: &Config, name: &str) -> Option<&'static str> {
     Some(match name {
         "cluster-require-full-coverage" | "sanitize-dump-payload" => return None,
-        "tls-cluster" if !config.text("cluster-secret-file").is_empty() => return None,
+        "tls-cluster" if !config.value(setting::CLUSTER_SECRET_FILE).is_empty() => return None,
         "tls-cluster" => "cluster-secret-file encrypts the links between nodes",
         "replica-read-only" => "a replica takes no writes",
         "replica-ignore-maxmemory" => "a replica removes only the keys that its master removes",
@@ -102,11 +99,12 @@ fn instead(config: &Config, name: &str) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::user::set::default_alone;
 
     fn names(settings: &[(&str, &str)]) -> Vec<&'static str> {
         let mut config = Config::default();
         settings.iter().for_each(|(name, value)| config.set(name, value).unwrap());
-        unmet(&config).into_iter().map(|(name, _)| name).collect()
+        unmet(&config, &default_alone("")).into_iter().map(|(name, _)| name).collect()
     }
 
     #[test]

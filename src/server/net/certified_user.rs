@@ -10,13 +10,14 @@ use x509_cert::ext::pkix::SubjectAltName;
 use x509_cert::ext::pkix::name::GeneralName;
 
 use crate::server::Server;
+use crate::server::config::setting;
 
 /// Returns the name in a verified certificate; `None` if it has none, or the setting is off.
 ///
 /// # Errors
 /// The certificate cannot be read, so the rights of its client are unknown.
 pub(super) fn named_by(server: &Server, certificate: &[u8]) -> io::Result<Option<String>> {
-    let field = server.config().text("tls-auth-clients-user").to_ascii_uppercase();
+    let field = server.config().value(setting::TLS_AUTH_CLIENTS_USER).to_ascii_uppercase();
     let names = names(certificate, &field)
         .map_err(|error| io::Error::other(format!("the {field} of its certificate cannot be read: {error}")))?;
     let known = names.iter().find(|name| server.users.get(name.as_bytes()).is_some());

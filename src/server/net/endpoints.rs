@@ -16,7 +16,9 @@ use super::listener;
 use crate::env::Env;
 use crate::runtime::{ListenOptions, Listener};
 use crate::server::Server;
-use crate::server::config::Config;
+use crate::server::config::address::bind_ip;
+use crate::server::config::{Config, setting};
+use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Mutex, Runtime, Task, TcpListener, run_blocking};
 
 /// The most pauses of a millisecond until the sockets of ended tasks are closed.
@@ -47,33 +49,26 @@ impl Bound {
 
 /// Why an address cannot be bound.
 struct Refusal {
-    text: String,
+    text: ServerError,
     is_in_use: bool,
 }
 
-impl From<String> for Refusal {
-    fn from(text: String) -> Refusal {
+impl From<ServerError> for Refusal {
+    fn from(text: ServerError) -> Refusal {
         Refusal { text, is_in_use: false }
     }
 }
 
 /// Lists the addresses of the settings.
-fn endpoints(config: &Config) -> Result<Vec<Endpoint>, String> {
-    let tls_port = u16::try_from(config.number("tls-port")).unwrap_or_default();
+fn endpoints(config: &Config) -> Result<Vec<Endpoint>, ServerError> {
+    let tls_port = config.value(setting::TLS_PORT);
     // With port 0 the system chooses a port, unless clients have another way in.
-    let has_plain = config.port != 0 || tls_port == 0 && config.text("unixsocket").is_empty();
+    let has_plain = config.port != 0 || tls_port == 0 && config.value(setting::UNIXSOCKET).is_empty();
     let ports = [(config.port, false, has_plain), (tls_port, true, tls_port != 0)];
     let claims_v4 = config.bind.iter().any(|name| ["*", "0.0.0.0"].contains(&name.trim_start_matches('-')));
     let mut all = Vec::new();
     for name in &config.bind {
-        let host = match name.trim_start_matches('-') {
-            "*" => "0.0.0.0",
-            "::*" => "::",
-            "localhost" => "127.0.0.1",
-            host => host,
-        };
-        let ip: std::net::IpAddr =
-            host.parse().map_err(|_| format!("--bind {host}: not an IP address; for example 127.0.0.1, ::1 or *"))?;
+        let ip = bind_ip(name)?;
         for (port, is_tls, _) in ports.into_iter().filter(|(.., is_wanted)| *is_wanted) {
             let address = SocketAddr::new(ip, port);
             let (only_v6, is_optional) = (address.is_ipv6() && claims_v4, name.starts_with('-'));
@@ -89,8 +84,8 @@ fn endpoints(config: &Config) -> Result<Vec<Endpoint>, String> {
 ///
 /// # Errors
 /// An address cannot be bound; the text names it and the way out.
-pub(crate) fn bind(config: &Config, passed: Vec<TcpListener>) -> Result<Vec<Bound>, String> {
-    let is_tls = |address: SocketAddr| u64::from(address.port()) == config.number("tls-port");
+pub(crate) fn bind(config: &Config, passed: Vec<TcpListener>) -> Result<Vec<Bound>, ServerError> {
+    let is_tls = |address: SocketAddr| address.port() == config.value(setting::TLS_PORT);
     let addressed = passed.into_iter().filter_map(|listener| Some((Listener::local_addr(&listener).ok()?, listener)));
     let of_passed = |(address, listener)| {
         let endpoint = Endpoint { address, is_tls: is_tls(address), only_v6: false, is_optional: false };
@@ -101,7 +96,7 @@ pub(crate) fn bind(config: &Config, passed: Vec<TcpListener>) -> Result<Vec<Boun
     wanted.retain(|wanted| !bound.iter().any(|passed| passed.endpoint.is_tls == wanted.is_tls));
     bound.extend(bind_all(&wanted, config, false).map_err(|refusal| refusal.text)?);
     if bound.is_empty() && !wanted.is_empty() {
-        return Err(format!("none of the addresses {} can be bound; see --bind", config.bind.join(" ")));
+        return Err(failure!("none of the addresses {} can be bound; see --bind", config.bind.join(" ")));
     }
     Ok(bound)
 }
@@ -126,28 +121,29 @@ fn bind_one(endpoint: Endpoint, config: &Config) -> Result<TcpListener, Refusal>
     let listener = Host::listen(address, options).map_err(|error| Refusal {
         text: match error.kind() {
             io::ErrorKind::AddrInUse => {
-                format!(
+                failure!(
                     "{address} is already in use: another server listens there; stop it or choose another --{setting}"
                 )
             }
             io::ErrorKind::PermissionDenied => {
-                format!("no permission to listen on {address}; choose a --{setting} above 1023")
+                failure!("no permission to listen on {address}; choose a --{setting} above 1023")
             }
-            _ => format!("cannot listen on {address}: {error}"),
+            _ => failure!("cannot listen on {address}: {error}"),
         },
         is_in_use: error.kind() == io::ErrorKind::AddrInUse,
     })?;
-    set_mark(&listener, config.number("socket-mark-id"))?;
+    set_mark(&listener, config.value(setting::SOCKET_MARK_ID))?;
     Ok(listener)
 }
 
 /// Marks the packets of a socket and of its connections for the firewall and routing rules of the system.
-fn set_mark(listener: &TcpListener, mark: u64) -> Result<(), String> {
+fn set_mark(listener: &TcpListener, mark: u32) -> Result<(), ServerError> {
     if mark == 0 {
         return Ok(());
     }
-    let marked = Host::set_mark(listener, u32::try_from(mark).unwrap_or_default());
-    marked.map_err(|error| format!("socket-mark-id {mark}: {error}; this takes Linux and the capability CAP_NET_ADMIN"))
+    let marked = Host::set_mark(listener, mark);
+    marked
+        .map_err(|error| failure!("socket-mark-id {mark}: {error}; this takes Linux and the capability CAP_NET_ADMIN"))
 }
 
 /// The endpoints of a running server.
@@ -213,18 +209,18 @@ impl Endpoints {
     ///
     /// # Errors
     /// An address cannot be bound. The server then listens on the old ones.
-    pub(crate) fn change(&self, before: &Config, next: &Config) -> Result<(), String> {
+    pub(crate) fn change(&self, before: &Config, next: &Config) -> Result<(), ServerError> {
         let wanted = endpoints(next)?;
         if wanted == endpoints(before)? {
             return Ok(());
         }
-        if before.number("tls-port") != 0 && wanted.iter().any(|wanted| wanted.address.port() == 0) {
+        if before.value(setting::TLS_PORT) != 0 && wanted.iter().any(|wanted| wanted.address.port() == 0) {
             // Port 0 would now stand for any free port, which nobody has asked for.
-            return Err("clients would have no port: set port as well".to_owned());
+            return Err("clients would have no port: set port as well".into());
         }
         let mut open = self.0.lock();
         let Some((Some(server), serving)) = open.as_mut().map(|open| (open.server.upgrade(), &mut open.serving)) else {
-            return Err("the program around this server has given it its addresses".to_owned());
+            return Err("the program around this server has given it its addresses".into());
         };
         let missing: Vec<Endpoint> =
             wanted.iter().filter(|wanted| !serving.iter().any(|known| known.serves(wanted))).copied().collect();

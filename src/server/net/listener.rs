@@ -5,18 +5,18 @@
 //!
 //! The server uses sockets only through [`Listener`], so that the tests in `tests/front` can run it on simulated networks.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-use super::forward::serve_client;
+use super::node::serve_client;
 use crate::env::Env;
 use crate::runtime::Listener;
 use crate::server::Server;
-use crate::server::host::{Host, Runtime, sleep};
+use crate::server::host::{Host, Runtime, accept_each};
 
 pub(super) const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 const DENIED: &[u8] = b"-DENIED Redis is running in protected mode because protected mode is enabled and no password is \
@@ -36,24 +36,27 @@ pub(crate) async fn accept<L: Listener>(
     listener: L,
     welcome: fn(&Arc<Server>, &L, L::Stream, SocketAddr),
 ) {
-    server.answers().await;
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = server.stopping() => return,
-            accepted = listener.accept() => accepted,
+    accept_for(&server, || listener.accept(), |(stream, peer)| welcome(&server, &listener, stream, peer)).await;
+}
+
+/// Passes each connection that `accept` yields to `welcome`, from the time when the server answers clients until it stops.
+pub(super) async fn accept_for<C, F: Future<Output = io::Result<C>>>(
+    server: &Server,
+    accept: impl Fn() -> F,
+    welcome: impl Fn(C),
+) {
+    let accepting = async {
+        server.loading.answers().await;
+        let count = |connection| {
+            server.stats.connections.add(1);
+            welcome(connection);
         };
-        match accepted {
-            Ok((stream, peer)) => {
-                server.stats.connections.add(1);
-                welcome(&server, &listener, stream, peer);
-            }
-            Err(error) => {
-                // File descriptors may have run out, or the peer has disconnected. Keep accepting others.
-                tracing::warn!("cannot accept a connection: {error}");
-                sleep(Duration::from_millis(20)).await;
-            }
-        }
+        accept_each(accept, count).await;
+    };
+    tokio::select! {
+        biased;
+        () = server.stopping.wait() => {}
+        () = accepting => {}
     }
 }
 
@@ -76,7 +79,7 @@ pub(super) fn admit<L: Listener>(
     peer: SocketAddr,
 ) -> Result<String, &'static [u8]> {
     let config = server.config();
-    if config.protected_mode && !server.password_required() && !is_loopback(peer) {
+    if config.protected_mode && server.users.is_open() && !is_loopback(peer) {
         return Err(DENIED);
     }
     if listener.is_one_too_many(stream) {
@@ -99,7 +102,7 @@ pub(super) fn begin<IO>(
     let registered = server.clients.register(peer, local, server.env.now(), server.config().maxclients);
     match registered {
         None => refused(stream, TOO_MANY),
-        Some(_) if server.stopping.load(Ordering::Acquire) => {}
+        Some(_) if server.stopping.is_set() => {}
         Some(registration) => {
             user.into_iter().for_each(|user| registration.client.set_certified_user(user));
             Host::spawn("session", serve_client(server.clone(), registration, stream));

@@ -2,8 +2,9 @@
 
 mod certified_user;
 pub(crate) mod endpoints;
-pub(crate) mod forward;
 pub(crate) mod listener;
+#[cfg_attr(not(target_os = "linux"), path = "node/unsupported.rs")]
+pub(crate) mod node;
 pub(crate) mod replayed;
 mod tls;
 pub(crate) mod unix_socket;

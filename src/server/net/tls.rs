@@ -37,7 +37,7 @@ pub(crate) fn welcome(server: &Arc<Server>, listener: &TcpListener, stream: TcpS
     Host::spawn("handshake", async move {
         let handshaken = tokio::select! {
             biased;
-            () = server.stopping() => return,
+            () = server.stopping.wait() => return,
             handshaken = handshake(&server, stream) => handshaken,
         };
         match handshaken.and_then(|stream| Ok((certified_user(&server, &stream)?, stream))) {

@@ -3,7 +3,6 @@
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustix::fs::{FileType, Gid, Mode};
 use tokio::net::UnixListener;
@@ -12,8 +11,10 @@ use super::listener;
 use crate::env::{Disk, Env, read_file};
 use crate::runtime::takes_reserved;
 use crate::server::Server;
-use crate::server::config::Config;
-use crate::server::host::{HostEnv, sleep};
+use crate::server::config::value::FileMode;
+use crate::server::config::{Config, setting};
+use crate::server::error::{ServerError, failure};
+use crate::server::host::HostEnv;
 
 /// A Unix socket in use.
 pub(crate) struct Local {
@@ -45,8 +46,8 @@ impl Local {
 ///
 /// # Errors
 /// The path is in use, or the socket cannot be created.
-pub(crate) fn bind(config: &Config) -> Result<Option<Local>, String> {
-    let name = config.text("unixsocket");
+pub(crate) fn bind(config: &Config) -> Result<Option<Local>, ServerError> {
+    let name = config.value(setting::UNIXSOCKET);
     if name.is_empty() {
         return Ok(None);
     }
@@ -55,12 +56,12 @@ pub(crate) fn bind(config: &Config) -> Result<Option<Local>, String> {
     let failed = |error: std::io::Error| format!("cannot listen on {name}: {error}; see unixsocket");
     let listener = UnixListener::bind(&path).map_err(failed)?;
     let local = Local { listener, path, is_own: true };
-    let group = config.text("unixsocketgroup");
+    let group = config.value(setting::UNIXSOCKETGROUP);
     if !group.is_empty() {
         let refused = |error| format!("cannot give {name} to the group {group}: {error}; see unixsocketgroup");
         rustix::fs::chown(&local.path, None, Some(group_id(&group)?)).map_err(refused)?;
     }
-    let mode = u32::from_str_radix(&config.text("unixsocketperm"), 8).unwrap_or_default();
+    let FileMode(mode) = config.value(setting::UNIXSOCKETPERM);
     if mode != 0 {
         rustix::fs::chmod(&local.path, Mode::from_raw_mode(mode)).map_err(|error| failed(error.into()))?;
     }
@@ -68,59 +69,41 @@ pub(crate) fn bind(config: &Config) -> Result<Option<Local>, String> {
 }
 
 /// Finds a group of the system by its name, or takes its number.
-fn group_id(group: &str) -> Result<Gid, String> {
+fn group_id(group: &str) -> Result<Gid, ServerError> {
     const GROUPS: &str = "/etc/group";
     let groups = read_file(HostEnv.disk(), Path::new(GROUPS)).unwrap_or_default();
     let groups = String::from_utf8_lossy(&groups);
     // A line has name, password, number and members.
     let listed = groups.lines().find_map(|line| line.strip_prefix(group)?.strip_prefix(':')?.split(':').nth(1));
     let id = listed.unwrap_or(group).parse().ok().filter(|id| *id != u32::MAX);
-    id.map(Gid::from_raw).ok_or_else(|| format!("unixsocketgroup: {GROUPS} has no group {group}; give its number"))
+    id.map(Gid::from_raw).ok_or_else(|| failure!("unixsocketgroup: {GROUPS} has no group {group}; give its number"))
 }
 
 /// Removes a socket that a killed server has left behind.
-fn make_way(path: &Path) -> Result<(), String> {
+fn make_way(path: &Path) -> Result<(), ServerError> {
     let Ok(found) = rustix::fs::stat(path) else { return Ok(()) };
     let name = path.display();
     if FileType::from_raw_mode(found.st_mode) != FileType::Socket {
-        return Err(format!("cannot listen on {name}: there is a file of another kind; see unixsocket"));
+        return Err(failure!("cannot listen on {name}: there is a file of another kind; see unixsocket"));
     }
     if UnixStream::connect(path).is_ok() {
-        return Err(format!(
+        return Err(failure!(
             "{name} is already in use: another server listens there; stop it or choose another unixsocket"
         ));
     }
-    HostEnv.disk().remove(path).map_err(|error| format!("cannot remove the socket {name}: {error}"))
+    HostEnv.disk().remove(path).map_err(|error| failure!("cannot remove the socket {name}: {error}"))
 }
 
 /// Accepts connections until the server stops.
 pub(crate) async fn accept(server: Arc<Server>, local: Local) {
     let name = format!("{}:0", local.path.display());
-    server.answers().await;
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = server.stopping() => return,
-            accepted = local.listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((stream, _)) => {
-                server.stats.connections.add(1);
-                if takes_reserved(&stream) {
-                    server.stats.rejected.add(1);
-                    let _ = stream.try_write(listener::TOO_MANY);
-                    continue;
-                }
-                listener::begin(&server, stream, (name.clone(), name.clone()), None, |stream, why| {
-                    server.stats.rejected.add(1);
-                    let _ = stream.try_write(why);
-                });
-            }
-            Err(error) => {
-                // File descriptors may have run out. Keep serving the connected clients, and retry.
-                tracing::warn!("cannot accept a connection: {error}");
-                sleep(Duration::from_millis(20)).await;
-            }
-        }
-    }
+    let refuse = |stream: tokio::net::UnixStream, why: &[u8]| {
+        server.stats.rejected.add(1);
+        let _ = stream.try_write(why);
+    };
+    let welcome = |(stream, _)| match takes_reserved(&stream) {
+        true => refuse(stream, listener::TOO_MANY),
+        false => listener::begin(&server, stream, (name.clone(), name.clone()), None, refuse),
+    };
+    listener::accept_for(&server, || local.listener.accept(), welcome).await;
 }

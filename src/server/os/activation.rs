@@ -10,6 +10,7 @@ use std::io;
 use listenfd::ListenFd;
 use tokio::net::UnixListener;
 
+use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, Runtime, TcpListener};
 
 /// The sockets; see the module.
@@ -24,11 +25,11 @@ impl Passed {
     ///
     /// # Errors
     /// One of them does not listen for connections.
-    pub(crate) fn take() -> Result<Passed, String> {
+    pub(crate) fn take() -> Result<Passed, ServerError> {
         let (mut sockets, mut passed) = (ListenFd::from_env(), Passed::default());
         for index in 0..sockets.len() {
             passed.add(&mut sockets, index).map_err(|error| {
-                format!("LISTEN_FDS: socket {index} cannot be used: {error}; a socket unit needs ListenStream= and Accept=no")
+                failure!("LISTEN_FDS: socket {index} cannot be used: {error}; a socket unit needs ListenStream= and Accept=no")
             })?;
         }
         Ok(passed)

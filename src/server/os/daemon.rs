@@ -22,7 +22,8 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use super::syslog::Syslog;
 use crate::env::{Disk, DiskFile, Env, OpenMode, write_file_atomic};
-use crate::server::config::Config;
+use crate::server::config::value::Supervisor;
+use crate::server::config::{Config, setting};
 use crate::server::host::{HostEnv, Mutex};
 
 /// The environment variable that marks the background process.
@@ -111,7 +112,7 @@ fn begin_on_stderr(level: &str, syslog: Option<Syslog>) {
 /// # Errors
 /// The file cannot be written.
 pub fn begin_log(config: &Config) -> Result<(), String> {
-    let (name, syslog) = (config.text("logfile"), Syslog::of(config)?);
+    let (name, syslog) = (config.value(setting::LOGFILE), Syslog::of(config)?);
     if name.is_empty() {
         begin_on_stderr(&config.loglevel, syslog);
         return Ok(());
@@ -132,12 +133,12 @@ pub(crate) fn set_log_level(level: &str) {
 /// Returns true if this process must start another one in the background and then exit. A supervisor watches the process that it has
 /// started, so that one stays in the foreground.
 pub fn starts_in_background(config: &Config) -> bool {
-    config.text("daemonize").eq_ignore_ascii_case("yes") && !is_in_background() && supervisor(config).is_none()
+    config.value(setting::DAEMONIZE) && !is_in_background() && supervisor(config).is_none()
 }
 
 /// Returns the socket of the supervisor, if there is one and the settings ask to notify it.
 fn supervisor(config: &Config) -> Option<OsString> {
-    let is_supervised = ["systemd", "auto"].contains(&config.text("supervised").to_ascii_lowercase().as_str());
+    let is_supervised = matches!(config.value(setting::SUPERVISED), Supervisor::Systemd | Supervisor::Auto);
     std::env::var_os(SUPERVISOR).filter(|_| is_supervised)
 }
 
@@ -172,7 +173,7 @@ pub(crate) struct Service {
 impl Service {
     /// Must be called when the server accepts clients and has printed its addresses.
     pub(crate) fn begin(config: &Config) -> Service {
-        let name = config.text("pidfile");
+        let name = config.value(setting::PIDFILE);
         let path = (!name.is_empty()).then(|| HostEnv.disk().absolute(Path::new(&name)));
         let pid_file = path.filter(|path| {
             let written = write_file_atomic(HostEnv.disk(), path, format!("{}\n", std::process::id()).as_bytes());

@@ -3,5 +3,6 @@
 pub(crate) mod activation;
 pub mod allocator;
 pub(crate) mod daemon;
+pub(crate) mod signals;
 mod syslog;
 pub(crate) mod system_memory;

@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
-use crate::server::config::Config;
+use crate::server::config::{Config, setting};
+use crate::server::error::{ServerError, failure};
 
 /// The socket of the log daemon.
 const DAEMON: &str = "/dev/log";
@@ -36,12 +37,16 @@ impl Syslog {
     ///
     /// # Errors
     /// The system has no sockets left.
-    pub(super) fn of(config: &Config) -> Result<Option<Syslog>, String> {
-        if !config.text("syslog-enabled").eq_ignore_ascii_case("yes") {
+    pub(super) fn of(config: &Config) -> Result<Option<Syslog>, ServerError> {
+        if !config.value(setting::SYSLOG_ENABLED) {
             return Ok(None);
         }
-        let syslog = Syslog::to(Path::new(DAEMON), &config.text("syslog-ident"), &config.text("syslog-facility"));
-        syslog.map(Some).map_err(|error| format!("cannot write to the system's log: {error}; see syslog-enabled"))
+        let syslog = Syslog::to(
+            Path::new(DAEMON),
+            &config.value(setting::SYSLOG_IDENT),
+            &config.value(setting::SYSLOG_FACILITY),
+        );
+        syslog.map(Some).map_err(|error| failure!("cannot write to the system's log: {error}; see syslog-enabled"))
     }
 
     fn to(daemon: &Path, ident: &str, facility: &str) -> io::Result<Syslog> {

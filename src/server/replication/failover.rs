@@ -10,20 +10,11 @@
 
 use std::time::Duration;
 
+use super::Replication;
 use super::replica::status::LinkState;
-use crate::command::registry::{ADMIN, Keys, NOSCRIPT, SERVER, STALE};
 use crate::env::{Env, Mono};
-use crate::server::Server;
 use crate::server::clients::pause::Whom;
-use crate::server::commands::{Command, Flow, SYNTAX, SessionState, integer};
 use crate::server::host::Mutex;
-
-#[rustfmt::skip]
-pub(crate) const COMMANDS: &[Command] = &[
-    Command::new("failover", failover, "[TO host port:integer [FORCE]] [ABORT] [TIMEOUT milliseconds:integer]", Keys::NONE,
-        ADMIN | NOSCRIPT | STALE)
-        .docs(SERVER, "6.2.0", "O(1)", "Makes a replica the master, and this server its replica."),
-];
 
 /// Writers wait this long without `TIMEOUT`.
 const PATIENCE: Duration = Duration::from_secs(24 * 3600);
@@ -32,17 +23,17 @@ const PATIENCE: Duration = Duration::from_secs(24 * 3600);
 enum Step {
     #[default]
     None,
-    WaitingForSync(Plan),
-    InProgress(Plan),
+    WaitingForSync(FailoverPlan),
+    InProgress(FailoverPlan),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Plan {
+pub(crate) struct FailoverPlan {
     /// The replica that becomes the master; `None` for the first that has all data.
-    target: Option<(String, u16)>,
-    until: Option<Mono>,
+    pub(crate) target: Option<(String, u16)>,
+    pub(crate) until: Option<Mono>,
     /// After the timeout the target becomes the master even if it lacks writes.
-    forces: bool,
+    pub(crate) forces: bool,
 }
 
 /// The failover under way, if any; see the module.
@@ -70,53 +61,8 @@ impl Failover {
     }
 }
 
-fn failover(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    if server.cluster.is_some() {
-        return state.refuse("ERR FAILOVER not allowed in cluster mode.");
-    }
-    if let [_, word] = args
-        && word.eq_ignore_ascii_case(b"abort")
-    {
-        return match server.abort_failover("it was aborted") {
-            true => state.ok(),
-            false => state.refuse("ERR No failover in progress."),
-        };
-    }
-    match parse(server, &args[1..]).and_then(|plan| server.begin_failover(plan)) {
-        Ok(()) => state.ok(),
-        Err(text) => state.refuse(text),
-    }
-}
-
-fn parse(server: &Server, mut words: &[&[u8]]) -> Result<Plan, &'static str> {
-    let mut plan = Plan::default();
-    while let [word, rest @ ..] = words {
-        words = match (word.to_ascii_lowercase().as_slice(), rest) {
-            (b"timeout", [millis, rest @ ..]) if plan.until.is_none() => {
-                let millis = integer(millis).ok_or("ERR value is not an integer or out of range")?;
-                let millis = u64::try_from(millis).ok().filter(|millis| *millis > 0);
-                let millis = millis.ok_or("ERR FAILOVER timeout must be greater than 0")?;
-                plan.until = Some(server.env.now().after(Duration::from_millis(millis)));
-                rest
-            }
-            (b"to", [host, port, rest @ ..]) if plan.target.is_none() => {
-                let port = integer(port).and_then(|port| u16::try_from(port).ok());
-                let port = port.ok_or("ERR value is not an integer or out of range")?;
-                plan.target = Some((String::from_utf8_lossy(host).into_owned(), port));
-                rest
-            }
-            (b"force", rest) if !plan.forces => {
-                plan.forces = true;
-                rest
-            }
-            _ => return Err(SYNTAX),
-        };
-    }
-    Ok(plan)
-}
-
-impl Server {
-    fn begin_failover(&self, plan: Plan) -> Result<(), &'static str> {
+impl Replication {
+    pub(crate) fn begin_failover(&self, plan: FailoverPlan) -> Result<(), &'static str> {
         let mut step = self.failover.0.lock();
         let databases = self.backend.databases();
         if *step != Step::None {
@@ -146,7 +92,7 @@ impl Server {
     }
 
     /// Takes a failover back. Returns false if there is none.
-    fn abort_failover(&self, why: &str) -> bool {
+    pub(crate) fn abort_failover(&self, why: &str) -> bool {
         let step = std::mem::take(&mut *self.failover.0.lock());
         if step == Step::None {
             return false;
@@ -164,7 +110,7 @@ impl Server {
     /// Takes the next step of a failover, if there is one. Must be called regularly.
     pub(crate) fn look_at_failover(&self) {
         let step = self.failover.0.lock().clone();
-        let is_late = |plan: &Plan| plan.until.is_some_and(|until| self.env.now() >= until);
+        let is_late = |plan: &FailoverPlan| plan.until.is_some_and(|until| self.env.now() >= until);
         match step {
             Step::None => {}
             Step::WaitingForSync(plan) => {
@@ -179,13 +125,13 @@ impl Server {
                     tracing::info!("failover: {}:{} becomes the master", target.0, target.1);
                     *self.failover.0.lock() = Step::InProgress(plan);
                     if let Err(error) = self.follow(Some(target)) {
-                        self.abort_failover(&error);
+                        self.abort_failover(&error.reason());
                     }
                 } else if is_late(&plan) {
                     self.abort_failover("no replica has got all data in time");
                 }
             }
-            Step::InProgress(_) if self.replication.role().is_some_and(|(_, link, _)| link == LinkState::Up) => {
+            Step::InProgress(_) if self.replica.role().is_some_and(|(_, link, _)| link == LinkState::Up) => {
                 *self.failover.0.lock() = Step::None;
                 self.pause.end();
             }

@@ -1,4 +1,4 @@
-//! Replication with other servers: follows a master, and has replicas.
+//! ReplicaState with other servers: follows a master, and has replicas.
 //!
 //! ```text
 //! command: REPLICAOF -> state: the master, and a new term -> link: a task that connects, reads and acknowledges
@@ -12,25 +12,115 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `feed` | the session of a replica: sends it the data and its changes |
-//! | `feeds` | the replicas of this server |
-//! | `replconf` | the commands that replicas send |
+//! | `master/replicas` | the replicas of this server |
+//! | `master/sender` | the session of a replica: sends it the data and its changes |
+//! | `master/shutdown` | the wait for replicas before the server ends |
 //! | `failover` | a replica becomes the master |
-//! | `shutdown` | the wait for replicas before the server ends |
-//! | `command` | REPLICAOF, SLAVEOF, ROLE |
-//! | `state` | the master and the state of the link, for commands and INFO |
-//! | `cluster` | the links of a node of a cluster, for the groups of slots that it leads |
-//! | `status` | the groups of slots that one link fills, and its progress |
-//! | `link` | the connection to the master |
-//! | `spool` | bytes that have arrived and are not applied yet |
-//! | `apply` | loads the snapshot, and applies the stream |
+//! | `replica/state` | the master and the state of the link, for commands and INFO |
+//! | `replica/cluster` | the links of a node of a cluster, for the groups of slots that it leads |
+//! | `replica/status` | the groups of slots that one link fills, and its progress |
+//! | `replica/link` | the connection to the master |
+//! | `replica/spool` | bytes that have arrived and are not applied yet |
+//! | `replica/apply` | loads the snapshot, and applies the stream |
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use crate::command::db::FindCommand;
+use crate::server::clients::Clients;
+use crate::server::clients::pause::Pause;
+use crate::server::cluster::node::Cluster;
+use crate::server::config::Config;
+use crate::server::config::settings::Settings;
+use crate::server::error::ServerError;
+use crate::server::host::{HostEnv, Latch};
+use crate::server::metrics::stats::Stats;
+use crate::server::publisher::Publisher;
+use crate::server::storage::backend::Backend;
+use crate::server::table::CommandTable;
+use crate::server::tls::Tls;
+use failover::Failover;
+use master::replicas::Feeds;
+use master::shutdown::PendingShutdown;
+use replica::state::ReplicaState;
 
 pub(super) mod failover;
 pub(crate) mod master;
 pub(crate) mod replica;
 
-pub(crate) use failover::Failover;
-pub(crate) use master::replicas::{Feeds, ReplicaOptions};
-pub(crate) use master::shutdown::PendingShutdown;
-pub(crate) use replica::link::run;
-pub(crate) use replica::state::{Replication, parse_master};
+/// Both sides of replication in one server; see the module.
+pub(crate) struct Replication {
+    env: HostEnv,
+    commands: &'static CommandTable,
+    /// Finds a data command in that table.
+    find_data: FindCommand,
+    settings: Arc<Settings>,
+    backend: Arc<Backend>,
+    cluster: Option<Arc<Cluster>>,
+    publisher: Arc<Publisher>,
+    clients: Arc<Clients>,
+    pause: Arc<Pause>,
+    tls: Arc<Tls>,
+    stats: Arc<Stats>,
+    stopping: Arc<Latch>,
+    /// The port at which the server listens.
+    port: AtomicU16,
+    pub(crate) replica: ReplicaState,
+    pub(crate) feeds: Feeds,
+    pub(crate) failover: Failover,
+    pub(crate) pending_shutdown: PendingShutdown,
+}
+
+impl Replication {
+    /// Creates the state of a master without replicas.
+    pub(crate) fn new(
+        find_data: FindCommand,
+        publisher: Arc<Publisher>,
+        clients: Arc<Clients>,
+        pause: Arc<Pause>,
+        tls: Arc<Tls>,
+        stats: Arc<Stats>,
+        stopping: Arc<Latch>,
+    ) -> Replication {
+        Replication {
+            env: HostEnv,
+            commands: publisher.backend.scripts.names.table,
+            find_data,
+            settings: publisher.notifier.settings.clone(),
+            backend: publisher.backend.clone(),
+            cluster: publisher.cluster.clone(),
+            publisher,
+            clients,
+            pause,
+            tls,
+            stats,
+            stopping,
+            port: AtomicU16::new(0),
+            replica: ReplicaState::default(),
+            feeds: Feeds::default(),
+            failover: Failover::default(),
+            pending_shutdown: PendingShutdown::default(),
+        }
+    }
+
+    /// Applies changed settings, under which the server listens at `port`.
+    pub(crate) fn adopt(&self, config: &Config, port: u16) {
+        self.port.store(port, Ordering::Relaxed);
+        self.replica.adopt(config);
+        self.adopt_for_replicas(config);
+    }
+
+    /// Goes on as a master or a replica, once the data is loaded.
+    ///
+    /// # Errors
+    /// The storage fails, or the key file cannot be read.
+    pub(crate) fn resume(self: &Arc<Self>) -> Result<(), ServerError> {
+        self.prepare_stream()?;
+        self.follow_at_start()?;
+        self.lead_at_start()
+    }
+
+    fn config(&self) -> Arc<Config> {
+        self.settings.get()
+    }
+}

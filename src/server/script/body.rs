@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::sha1;
-use crate::server::config::file::words::split;
+use crate::server::words::split;
 
 const EVALUATED_MAX: usize = 500;
 /// The flags that scripts and functions may have.

@@ -24,7 +24,7 @@ type Field = fn(&mut Settings) -> &mut usize;
 
 /// The settings that scripts can change.
 #[derive(Clone, Copy, Debug)]
-struct Settings {
+pub(crate) struct Settings {
     /// Whether an array with more gaps than `sparse_ratio` times its items becomes an object, instead of an error. A ratio of 0 allows any
     /// gaps.
     sparse_converts: bool,

@@ -23,9 +23,8 @@ use crate::command::db::format::{decode_library, encode_library, function_key, f
 use crate::command::store::Store;
 use crate::env::{Env, Mono};
 use crate::lsm::WriteBatch;
-use crate::server::cluster::Cluster;
-use crate::server::config::file::words::split;
 use crate::server::host::{HostEnv, Mutex};
+use crate::server::words::split;
 
 /// The time limit for a library to register its functions.
 const LOAD_MAX: Duration = Duration::from_millis(500);
@@ -172,14 +171,12 @@ impl Scripts {
         Ok(())
     }
 
-    /// Changes the libraries of all nodes of a cluster.
-    pub(crate) fn change_shared(&self, cluster: &Cluster, change: &Edit<'_>) -> Result<(), Vec<u8>> {
-        cluster.share_libraries(&|| {
-            let current = self.libraries();
-            let mut next = Libraries { is_shared: true, ..Libraries::clone(&current) };
-            change(&mut next)?;
-            Ok(current.changes_to(&next).0)
-        })
+    /// Returns the writes of a change of the libraries that all nodes of a cluster have.
+    pub(crate) fn shared_change(&self, change: &Edit<'_>) -> Result<WriteBatch, Vec<u8>> {
+        let current = self.libraries();
+        let mut next = Libraries { is_shared: true, ..Libraries::clone(&current) };
+        change(&mut next)?;
+        Ok(current.changes_to(&next).0)
     }
 
     /// Changes the libraries in memory and in the store, or neither.

@@ -9,7 +9,6 @@
 //! | [`run`] | the commands that run scripts, and `redis.call` |
 //! | [`body`] | the cache of scripts, and the parser of their first line |
 //! | [`library`] | libraries of functions, and how they are stored |
-//! | [`admin`] | SCRIPT and FUNCTION |
 //! | [`vm`] | a Lua state, and how a running script is ended |
 //! | [`host`] | connects `redis.call` with the command that runs the script |
 //! | [`api`], [`reply`] | the table `redis`; replies as Lua values |
@@ -23,7 +22,7 @@ mod api;
 mod bits;
 pub(crate) mod body;
 mod host;
-mod json;
+pub(crate) mod json;
 pub(crate) mod library;
 mod msgpack;
 mod pack;
@@ -37,11 +36,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use crate::command::registry::WRITE;
 use crate::env::{Env, Mono};
-use crate::server::Server;
+use crate::resp::Encoder;
 use crate::server::clients::Client;
+use crate::server::clients::pubsub::Message;
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::table::names::CommandNames;
+use crate::server::table::{HandlerId, Registered};
 use body::{Bodies, Body};
 use library::Libraries;
 use vm::{Control, End, Vm};
@@ -49,11 +51,31 @@ use vm::{Control, End, Vm};
 /// The most idle Lua states to keep.
 const IDLE_MAX: usize = 64;
 
+/// A call of a session command for which there is no session: by a script, or by a master. It has all rights.
+pub(crate) struct GuestCall<'c> {
+    pub(crate) handler: HandlerId,
+    pub(crate) args: &'c [&'c [u8]],
+    pub(crate) client: Arc<Client>,
+    /// The selected database, before and after the call.
+    pub(crate) db: usize,
+    /// Collects the messages that it publishes. With `None` they are published at once.
+    pub(crate) messages: Option<Vec<Message>>,
+    pub(crate) out: &'c mut Encoder,
+}
+
+/// The session commands, as scripts reach them.
+pub(crate) trait SessionCommands: Send + Sync {
+    fn call(&self, call: &mut GuestCall<'_>);
+
+    /// Returns whether `SLOWLOG` or `MONITOR` has to record a command.
+    fn is_observed(&self, command: &Registered, took: Duration) -> bool;
+}
+
 /// The state that all scripts of a server share.
 pub(crate) struct Scripts {
-    server: OnceLock<Weak<Server>>,
+    sessions: OnceLock<Weak<dyn SessionCommands>>,
     /// The names by which scripts call commands.
-    names: OnceLock<Arc<CommandNames>>,
+    pub(crate) names: Arc<CommandNames>,
     /// The client under which scripts call session commands.
     client: Arc<Client>,
     pub(crate) bodies: Mutex<Bodies>,
@@ -93,10 +115,10 @@ pub(crate) struct Running {
 }
 
 impl Scripts {
-    pub(super) fn new() -> Scripts {
+    pub(super) fn new(names: Arc<CommandNames>) -> Scripts {
         Scripts {
-            server: OnceLock::new(),
-            names: OnceLock::new(),
+            sessions: OnceLock::new(),
+            names,
             client: Client::guest(),
             bodies: Mutex::new(Bodies::default()),
             libraries: Mutex::new(Arc::default()),
@@ -107,9 +129,13 @@ impl Scripts {
     }
 
     /// Enables scripts to call session commands.
-    pub(super) fn serve(&self, server: &Arc<Server>) {
-        let _ = self.server.set(Arc::downgrade(server));
-        let _ = self.names.set(server.names.clone());
+    pub(crate) fn connect(&self, sessions: Weak<dyn SessionCommands>) {
+        let _ = self.sessions.set(sessions);
+    }
+
+    /// Returns the session commands, unless the server has ended.
+    pub(crate) fn sessions(&self) -> Option<Arc<dyn SessionCommands>> {
+        self.sessions.get()?.upgrade()
     }
 
     pub(super) fn set_threshold(&self, threshold: Duration) {
@@ -205,6 +231,19 @@ impl Running {
             "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."
         }
     }
+}
+
+/// Returns true if a request changes data, or has another effect that a successor would have to repeat.
+pub(crate) fn changes_data(scripts: &Scripts, command: &Registered, args: &[&[u8]]) -> bool {
+    match command.name {
+        "eval" | "evalsha" | "fcall" => scripts.may_write(command.name, args),
+        _ => command.has(WRITE) || tells_others(command.name),
+    }
+}
+
+/// Returns true if a command that is not a write still publishes a message or caches its result in a value.
+pub(crate) fn tells_others(command: &str) -> bool {
+    matches!(command, "publish" | "spublish" | "pfcount")
 }
 
 #[cfg(test)]

@@ -13,20 +13,18 @@ use mlua::{Function, Lua, MultiValue, Value};
 use super::body::Body;
 use super::host::Host;
 use super::vm::{End, ErrorReply, Ran, ScriptLine, Vm, raise, text_of};
-use super::{Running, Scripts, api, reply, sha1};
+use super::{GuestCall, Running, Scripts, api, reply, sha1, tells_others};
 use crate::command::db::{Called, Ctx, Message};
 use crate::command::registry::{
     self, BLOCKING, Keys, NO_MANDATORY_KEYS, NOSCRIPT, REACHES, READONLY, SCRIPTING, SKIP_MONITOR, STALE, WRITE,
 };
 use crate::command::{self, Failure, Outcome};
 use crate::env::Env;
+use crate::planted;
 use crate::resp::{Encoder, Protocol, spell};
-use crate::server::auth::Principal;
-use crate::server::clients::pause::tells_others;
 use crate::server::clients::pubsub::ChannelKind;
-use crate::server::commands::{COMMANDS as ALL, Handler, SessionState, observe};
 use crate::server::host::HostEnv;
-use crate::server::table::request::{Dispatch, Registered};
+use crate::server::table::{Dispatch, HandlerId, Registered};
 
 type Command = registry::Command<command::CommandFn>;
 
@@ -315,7 +313,7 @@ impl Calls<'_, '_, '_> {
             return refuse("ERR Please specify at least one argument for this redis.acl_check_cmd() call");
         };
         let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-        let command = ALL.get(args[0]).and_then(|command| match args.get(1) {
+        let command = self.scripts.names.table.get(args[0]).and_then(|command| match args.get(1) {
             Some(name) if !command.subcommands.is_empty() => command.subcommand(name),
             _ => Some(command),
         });
@@ -328,11 +326,7 @@ impl Calls<'_, '_, '_> {
     fn execute(&mut self, words: &[Vec<u8>]) -> Result<(), Vec<u8>> {
         let mut args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let unknown = || b"ERR Unknown Redis command called from script".to_vec();
-        let found = match self.scripts.names.get() {
-            Some(names) => names.find(&mut args),
-            None => ALL.get(args[0]),
-        };
-        let found = found.ok_or_else(unknown)?;
+        let found = self.scripts.names.find(&mut args).ok_or_else(unknown)?;
         let command = found.called(&args).map_err(|_| match args.get(1) {
             Some(name) if !found.subcommands.is_empty() && found.subcommand(name).is_none() => unknown(),
             _ => b"ERR Wrong number of args calling Redis command from script".to_vec(),
@@ -340,7 +334,9 @@ impl Calls<'_, '_, '_> {
         if command.has(NOSCRIPT) && !command.has(BLOCKING) {
             return Err(b"ERR This Redis command is not allowed from script".to_vec());
         }
-        if let Some(rights) = self.ctx.rights().filter(|_| !HostEnv.planted("acl_script_free")) {
+        let rights = self.ctx.rights();
+        planted!(HostEnv, "acl_script_free" => let rights = None);
+        if let Some(rights) = rights {
             rights.check_call(command, &args)?;
         }
         if self.reads && (command.has(WRITE) || tells_others(command.name)) {
@@ -354,8 +350,7 @@ impl Calls<'_, '_, '_> {
 
     /// Records a call if `MONITOR` or `SLOWLOG` needs it.
     fn look_at(&mut self, command: &Registered, args: &[&[u8]], (db, took): (usize, Duration)) {
-        let Some(server) = self.scripts.server.get().and_then(std::sync::Weak::upgrade) else { return };
-        if observe::is_seen(&server, command, took) {
+        if self.scripts.sessions().is_some_and(|sessions| sessions.is_observed(command, took)) {
             let args = args.iter().map(|arg| arg.to_vec()).collect();
             self.ctx.note_call(Called { db, command: command.name, args, took });
         }
@@ -377,29 +372,21 @@ impl Calls<'_, '_, '_> {
                 self.replies.bulk((self.ctx.now_ms % 1000 * 1000).to_string().as_bytes());
                 Ok(())
             }
-            Dispatch::Session(run) => self.ask_session(command, run, args),
+            Dispatch::Session(handler) => self.ask_session(command, handler, args),
         }
     }
 
-    /// Runs a session command, with a session state of its own.
-    fn ask_session(&mut self, command: &Registered, run: Handler, args: &[&[u8]]) -> Result<(), Vec<u8>> {
-        let server = self.scripts.server.get().and_then(std::sync::Weak::upgrade);
-        let Some(server) = server else {
-            return Err(format!("ERR {} is not at hand while the server ends", command.name).into_bytes());
-        };
-        // The command was checked already.
-        let principal = Principal::unlimited(&server.users, self.scripts.client.clone());
-        let mut state = SessionState::new(self.scripts.client.clone(), principal, 0);
-        state.db = self.ctx.db();
-        state.messages = Some(Vec::new());
-        std::mem::swap(&mut state.out, &mut self.replies);
-        run(&server, &mut state, args);
-        std::mem::swap(&mut state.out, &mut self.replies);
-        for message in state.messages.take().unwrap_or_default() {
+    /// Runs a session command.
+    fn ask_session(&mut self, command: &Registered, handler: HandlerId, args: &[&[u8]]) -> Result<(), Vec<u8>> {
+        let ends = || format!("ERR {} is not at hand while the server ends", command.name).into_bytes();
+        let (client, db, out) = (self.scripts.client.clone(), self.ctx.db(), &mut self.replies);
+        let mut call = GuestCall { handler, args, client, db, messages: Some(Vec::new()), out };
+        self.scripts.sessions().ok_or_else(ends)?.call(&mut call);
+        for message in call.messages.unwrap_or_default() {
             let shard = message.kind == ChannelKind::Shard;
             self.ctx.publish(Message { shard, channel: message.channel, text: message.text });
         }
-        self.ctx.select(state.db);
+        self.ctx.select(call.db);
         Ok(())
     }
 }

@@ -13,7 +13,8 @@ use crate::server::auth::Principal;
 use crate::server::commands::{COMMANDS, SessionState};
 use crate::server::config::Config;
 use crate::server::storage::backend::CommandRun;
-use crate::server::table::request::{Dispatch, Request};
+use crate::server::table::Dispatch;
+use crate::server::table::request::Request;
 
 /// A client without a socket.
 struct Client {

@@ -84,15 +84,15 @@ fn execute_in(
         client,
         listener: None,
         tracking: &server.tracking,
-        announce: &|plan| server.announce(plan, client),
+        announce: &|plan| server.publisher.announce(plan, client),
         notes_reads: false,
         admits_all: true,
         principal: None,
     };
     let ran = server.backend.execute(plan, run, out);
     match &ran.failure {
-        Some(error) => server.write_failed(error),
-        None => server.committed(plan, (group, untold)),
+        Some(error) => server.backend.write_failed(error),
+        None => server.publisher.withhold(plan, group, untold),
     }
     ran.wrote
 }

@@ -21,22 +21,24 @@
 //!
 //! **Without a lease** the users and functions of this node may be out of date. It then executes only commands that tell its own state.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
 
-use crate::command::Change;
 use crate::command::registry::{ADMIN, Spec, WHOLE, WRITE};
 use crate::command::slot::{SLOTS, part_of, slot, slots_of};
 use crate::env::Env;
+use crate::planted;
 use crate::resp::Encoder;
 use crate::server::Server;
-use crate::server::clients::pubsub::{Message, Untold};
-use crate::server::cluster::{Cluster, LeadPin, LeaderTerm, LeaseState, UNKNOWN};
-use crate::server::commands::{Flow, SessionState, integer, transaction};
-use crate::server::host::{Host, HostEnv, Runtime};
+use crate::server::clients::pubsub::Untold;
+use crate::server::cluster::Cluster;
+use crate::server::cluster::view::LeaseState;
+use crate::server::commands::{SessionState, integer, transaction};
+use crate::server::config::setting;
+use crate::server::host::HostEnv;
 use crate::server::storage::backend::BlockedRequest;
-use crate::server::table::request::{Dispatch, LeaderBinding, Registered, Request};
+use crate::server::storage::leadership::{LeadPin, LeaderBinding, LeaderTerm};
+use crate::server::table::request::Request;
+use crate::server::table::{Dispatch, Registered};
 
 const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
 /// Commands between databases. A cluster has only one database.
@@ -245,7 +247,7 @@ pub(super) fn admit(
     let (Ok(command), false) = (command.as_ref().copied(), has_lease) else { return command };
     let has_own_users = server.cluster.as_ref().is_some_and(|cluster| !cluster.has_shared_users());
     let may_stop = command.name == "shutdown" && (state.client.is_local() || has_own_users);
-    let is_rescue = command.has(ADMIN) && server.config().text("cluster-ignore-users").eq_ignore_ascii_case("yes");
+    let is_rescue = command.has(ADMIN) && server.config().value(setting::CLUSTER_IGNORE_USERS);
     if !needs_lease(command.name) || LOGINS.contains(&command.name) || may_stop || is_rescue {
         return Ok(command);
     }
@@ -254,19 +256,6 @@ pub(super) fn admit(
     }
     // Clients of a single server retry after `LOADING`.
     Err(format!("{} {NO_LEASE}", if server.is_divided() { "CLUSTERDOWN" } else { "LOADING" }).into_bytes())
-}
-
-/// Takes back the error of a change of users, functions or settings that may still take effect, and ends the session, as after a write
-/// of data: programs take an error for a refusal. An operator who changes the members gets the error.
-pub(super) fn close_if_open(flow: Flow, state: &mut SessionState, command: &Registered) -> Flow {
-    let reply = state.out.bytes().get(state.reply_at..).unwrap_or_default();
-    let is_open = reply.starts_with(b"-") && reply.trim_ascii_end().ends_with(UNKNOWN.as_bytes());
-    if !is_open || command.name.starts_with("cluster|") {
-        return flow;
-    }
-    tracing::warn!("client {} closed without a reply to '{}': {UNKNOWN}", state.client.id, command.name);
-    state.out.truncate(state.reply_at);
-    Flow::Close
 }
 
 fn first_slot(cluster: &Cluster, group: usize) -> u16 {
@@ -286,9 +275,7 @@ impl PendingReplies {
             Some((lead, pin)) => {
                 self.leads.push((group, lead));
                 self.pins.push(pin);
-                if HostEnv.planted("cluster_handover_unpinned") {
-                    self.pins.clear();
-                }
+                planted!(HostEnv, "cluster_handover_unpinned" => self.pins.clear());
                 Ok(group)
             }
             None => {
@@ -461,9 +448,7 @@ impl PendingReplies {
         waiting: &mut Option<BlockedRequest>,
     ) -> bool {
         let Some(cluster) = &server.cluster else { return true };
-        if HostEnv.planted("cluster_event_before_commit") {
-            self.untold.take(&[]).for_each(|(_, event)| server.tell_event(event.kind, &event.channel, &event.text));
-        }
+        planted!(HostEnv, "cluster_event_before_commit" => server.publisher.release(&mut self.untold, &[]));
         let lost = if self.replies.is_empty() { Vec::new() } else { cluster.confirm_writes(&self.leads).await };
         self.pins.clear();
         let is_unknown = self.replies.iter().any(|reply| reply.wrote && lost.contains(&reply.group));
@@ -472,12 +457,7 @@ impl PendingReplies {
             // Wait for the new leader, which the replies name.
             cluster.wait_for_leaders(&lost).await;
         }
-        for (is_event, Message { kind, channel, text }) in self.untold.take(&lost) {
-            match is_event {
-                true => server.tell_event(kind, &channel, &text),
-                false => _ = server.publish(kind, &channel, &text),
-            }
-        }
+        server.publisher.release(&mut self.untold, &lost);
         let has_tls = state.client.has_tls();
         let mut goes_on =
             lost.is_empty() || self.correct(&mut state.out, &lost, ends, &|slot| cluster.moved(slot, has_tls));
@@ -520,46 +500,6 @@ impl PendingReplies {
         }
         out.raw(&given[at..]);
         true
-    }
-}
-
-/// Events of changes that no client has requested, such as expiry. They are held until the changes are committed.
-pub(crate) struct Unasked<'s> {
-    server: &'s Server,
-    leads: Vec<(usize, LeaderTerm)>,
-    untold: Untold,
-}
-
-impl Unasked<'_> {
-    /// Must be called before the changes.
-    pub(crate) fn begin(server: &Server) -> Unasked<'_> {
-        let lead = |cluster: &Arc<Cluster>| {
-            (0..cluster.groups()).filter_map(|group| Some((group, cluster.lead(group)?))).collect()
-        };
-        Unasked { server, leads: server.cluster.as_ref().map(lead).unwrap_or_default(), untold: Untold::default() }
-    }
-
-    /// Announces a change, in a cluster once it is committed.
-    pub(crate) fn note(&mut self, change: &Change<'_>) {
-        if self.server.cluster.is_none() {
-            return self.server.changed(change);
-        }
-        let group = self.server.backend.group_of(change.key);
-        self.server.changed_later(change, &mut |channel, text| self.untold.event(group, channel, text));
-    }
-
-    /// Waits until the changes are committed, then announces them. Blocks the thread.
-    pub(crate) fn confirm(mut self) {
-        let Some(cluster) = self.server.cluster.as_ref().filter(|_| self.untold.groups().next().is_some()) else {
-            return;
-        };
-        let concerned: BTreeSet<usize> = self.untold.groups().collect();
-        self.leads.retain(|(group, _)| concerned.contains(group));
-        let mut lost = Host::current().block_on(cluster.confirm_writes(&self.leads));
-        lost.extend(concerned.into_iter().filter(|group| self.leads.iter().all(|(led, _)| led != group)));
-        self.untold.take(&lost).for_each(|(_, Message { kind, channel, text })| {
-            self.server.tell_event(kind, &channel, &text);
-        });
     }
 }
 

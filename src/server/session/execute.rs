@@ -1,5 +1,7 @@
 //! Executes the requests of one read in order, and each run of data commands as one engine batch.
 //!
+//! [`Executor::step`] takes a parsed request through its stages: authorize, route, execute, reply.
+//!
 //! A request is a *session* command (about the connection or the server), a *data* command, or refused (unknown, wrong number of arguments,
 //! not authenticated). Consecutive data commands form a run. Their keys are locked together, and each command sees the changes of those
 //! before it. All changes reach the engine as one batch before any reply of the run is sent.
@@ -10,26 +12,25 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use super::admission::{self, Stopped, Unit};
 use super::all_slots;
-use super::cluster_routing::{self, PendingReplies, RouteError, RoutedRequests};
+use super::cluster_routing::{PendingReplies, RouteError, RoutedRequests};
 use crate::base::Error;
+use crate::command::Plan;
 use crate::command::db::{Called, Eviction};
-use crate::command::registry::NO_AUTH;
-use crate::command::{Failure, Plan};
 use crate::env::Env;
 use crate::resp::{Encoder, Parser};
 use crate::server::Server;
-use crate::server::auth::Access;
-use crate::server::clients::pause::changes_data;
 use crate::server::commands::observe::{self, Execution};
 use crate::server::commands::state::Replies;
-use crate::server::commands::{COMMANDS, Flow, SessionState, subscribe, transaction};
+use crate::server::commands::task::Task;
+use crate::server::commands::{COMMANDS, Flow, SessionState};
 use crate::server::host::run_blocking;
 use crate::server::metrics::stats::Calls;
 use crate::server::storage::backend::{BlockedRequest, CommandRun, Ran};
 use crate::server::storage::blocking::{LONG, prefetch};
-use crate::server::storage::save::Task;
-use crate::server::table::request::{BATCH_BYTES_MAX, Dispatch, Registered, Request};
+use crate::server::table::request::{BATCH_BYTES_MAX, Request, Requests};
+use crate::server::table::{HandlerId, Registered};
 
 /// The largest argument list kept between batches: 128 KiB.
 const ARGS_KEPT_MAX: usize = 8192;
@@ -50,6 +51,22 @@ pub(super) struct Done {
     pub(super) silent: bool,
 }
 
+/// Where authorized requests are executed.
+enum Routed {
+    /// Data commands, in this group of slots.
+    Group(RoutedRequests, usize),
+    /// One data command, in each of these groups.
+    Everywhere(Vec<usize>),
+    Session(SessionCall),
+}
+
+struct SessionCall {
+    command: &'static Registered,
+    handler: HandlerId,
+    /// Whether its reply depends on data of a cluster.
+    awaits_commit: bool,
+}
+
 /// Executes the requests of one session, and reuses its memory for each batch.
 #[derive(Default)]
 pub(super) struct Executor {
@@ -66,12 +83,9 @@ pub(super) struct Executor {
     calls: Vec<(&'static str, Calls)>,
     /// The error replies of the session that the statistics have.
     counted_errors: u64,
-    /// Whether the last single request has passed all checks.
-    is_admitted: bool,
+
     /// Replies that wait for other nodes of a cluster.
     pub(super) owed: PendingReplies,
-    /// The users and functions are known to be the latest, as of the current request.
-    has_lease: bool,
 }
 
 impl Executor {
@@ -98,7 +112,7 @@ impl Executor {
             && !done.paused
             && state.out.len() < BATCH_BYTES_MAX
         {
-            self.step(server, state, &requests[done.next..], &args, &mut done);
+            self.step(server, state, Requests { list: &requests[done.next..], args: &args }, &mut done);
         }
         if let Some(command) = requests[..done.next].last().and_then(|request| request.command) {
             self.last_command = command.name;
@@ -142,68 +156,68 @@ impl Executor {
         *self = Executor { last_command, counted_errors, owed, ..Executor::default() };
     }
 
-    /// Executes the first of the requests `rest`, with the following ones that fit into the same batch.
-    fn step(&mut self, server: &Server, state: &mut SessionState, rest: &[Request], args: &[&[u8]], done: &mut Done) {
-        let free = match server.pause.is_on() {
-            true => rest.iter().take_while(|request| !is_held(server, state, request, args)).count(),
-            false => rest.len(),
-        };
-        let Some(first) = rest[..free].first() else {
-            done.paused = true;
-            return;
-        };
-        // The lease comes before the rights: a node renews it after it has taken over new users.
-        let Some(has_lease) = cluster_routing::has_lease(server, first) else {
-            done.flow = Flow::Lease;
-            return;
-        };
-        self.has_lease = has_lease;
-        state.begin_reply();
-        if !state.renew_rights() {
-            // The user was deleted.
-            done.flow = Flow::Close;
-            return;
-        }
-        let silent = state.replies != Replies::On;
-        done.silent = silent;
-        let plain = has_lease
-            && !state.is_stranger()
-            && state.queue.is_none()
-            && state.subscriptions.is_empty()
-            && server.loading.is_over()
-            && !server.replication.hides_data();
-        let is_next = |request: &&Request| request.is_data() && is_permitted(state, request, args);
-        let mut data = if plain { rest[..free].iter().take_while(is_next).count() } else { 0 };
-        if silent || state.tracks.is_for_one() {
-            data = data.min(1);
-        }
-        if data > 0 {
-            let executed = self.run(server, state, &rest[..data], args, done);
-            if executed == 0 {
-                return;
+    /// Takes the first of the `parsed` requests through its stages, with the following ones that fit into the same batch.
+    fn step(&mut self, server: &Server, state: &mut SessionState, parsed: Requests<'_>, done: &mut Done) {
+        let Some((requests, has_lease)) = admission::admit(server, state, parsed, done) else { return };
+        let (first, errors) = (&requests.list[0], state.out.errors());
+        let routed = admission::authorize(server, state, requests, has_lease)
+            .and_then(|unit| self.route(server, state, requests, unit));
+        let answered = match routed {
+            Ok(Routed::Group(admitted, group)) => self.run_batch(server, state, requests, admitted, group, done),
+            Ok(Routed::Everywhere(groups)) => self.run_everywhere(server, state, requests, &groups),
+            Ok(Routed::Session(call)) => self.run_session(server, state, requests.args_of(first), call, done),
+            Err(Stopped::Answered(flow)) => {
+                let refused = first.command.or_else(|| COMMANDS.get(requests.args_of(first)[0]));
+                if let Some(command) = refused.filter(|_| state.out.errors() > errors) {
+                    self.calls_of(command.name).rejected += 1;
+                }
+                done.flow = flow;
+                1
             }
-            done.next += executed;
-        } else {
-            let (errors, began) = (state.out.errors(), server.env.now());
-            self.is_admitted = false;
-            done.flow = self.single(server, state, first, args, done);
-            if matches!(done.flow, Flow::Elect(_)) {
-                return;
+            Err(Stopped::AwaitsLeader(group)) => {
+                done.flow = Flow::Elect(group);
+                0
             }
-            done.next += 1;
-            if !self.is_admitted && state.out.errors() > errors {
-                let command = first.command.or_else(|| COMMANDS.get(args[first.args.start]));
-                command.into_iter().for_each(|command| self.calls_of(command.name).rejected += 1);
-            } else if let Some(command) = first.command.filter(|command| matches!(command.run, Dispatch::Session(_))) {
-                let pause = if let Flow::Sleep(pause) = done.flow { pause } else { Duration::ZERO };
-                let took = server.env.now().since(began) + pause;
-                self.count(server, command.name, state.out.errors() > errors, took);
-                let args = &args[first.args.clone()];
-                observe::executed(server, state, &Execution { command, args, took, called: &[], waits: false });
-            }
+        };
+        if answered > 0 {
+            done.next += answered;
+            self.reply(state, first, done.silent);
         }
+    }
+
+    /// Finds the groups of slots in which authorized requests are executed.
+    fn route(
+        &mut self,
+        server: &Server,
+        state: &mut SessionState,
+        requests: Requests<'_>,
+        unit: Unit,
+    ) -> Result<Routed, Stopped> {
+        let routed = match unit {
+            Unit::Data(count) => {
+                self.owed.route(server, state, &requests.list[..count], requests.args).and_then(|admitted| {
+                    match admitted.group {
+                        Some(group) => Ok(Routed::Group(admitted, group)),
+                        None => self.owed.admit_everywhere(server, state).map(Routed::Everywhere),
+                    }
+                })
+            }
+            Unit::Session(command, handler) => {
+                let admitted = self.owed.admit_session(server, state, command, requests.args_of(&requests.list[0]));
+                admitted.map(|awaits_commit| Routed::Session(SessionCall { command, handler, awaits_commit }))
+            }
+        };
+        routed.map_err(|refusal| match refusal {
+            RouteError::Reply(text) => Stopped::Answered(state.refuse(text)),
+            RouteError::Later(group) => Stopped::AwaitsLeader(group),
+            RouteError::Ended => Stopped::Answered(Flow::Close),
+        })
+    }
+
+    /// Completes the replies of a step, or removes them if the client wants none.
+    fn reply(&mut self, state: &mut SessionState, first: &Request, is_silent: bool) {
         state.tracks.command_ended(first.command, state.queue.is_some());
-        if silent {
+        if is_silent {
             let start = state.reply_at;
             silence(state, start);
             self.writes.retain(|reply| reply.end <= start);
@@ -211,127 +225,63 @@ impl Executor {
         }
     }
 
-    /// Counts a call.
-    fn count(&mut self, server: &Server, name: &'static str, failed: bool, time: Duration) {
-        self.calls_of(name).count(failed, time, server.stats.histograms());
-    }
-
-    fn calls_of(&mut self, name: &'static str) -> &mut Calls {
-        let at = self.calls.iter().position(|(known, _)| *known == name).unwrap_or_else(|| {
-            self.calls.push((name, Calls::default()));
-            self.calls.len() - 1
-        });
-        &mut self.calls[at].1
-    }
-
-    /// Executes a single request, or replies why it is refused.
-    fn single(
+    /// Executes a session command. Returns 1.
+    fn run_session(
         &mut self,
         server: &Server,
         state: &mut SessionState,
-        request: &Request,
         args: &[&[u8]],
-        done: &mut Done,
-    ) -> Flow {
-        let own = &args[request.args.clone()];
-        let command = request.command.map_or_else(|| transaction::find(server, own), Ok);
-        if state.is_stranger() && !command.as_ref().is_ok_and(|command| command.has(NO_AUTH)) {
-            return match command {
-                Ok(_) => state.refuse("NOAUTH Authentication required."),
-                Err(text) => refuse(state, own, text),
-            };
-        }
-        let admit = |command| server.admit_on_replica(server.loading.admit(authorize(state, command, own)?)?);
-        let command = command.and_then(admit);
-        let command = cluster_routing::admit(server, state, command, self.has_lease);
-        let queued = state.queue.as_ref().and(command.as_ref().ok()).filter(|command| !transaction::is_about(command));
-        let has_tls = state.client.has_tls();
-        let moved = queued.and_then(|command| cluster_routing::refusal_in_queue(server, has_tls, command, own));
-        let command = moved.map_or(command, |text| Err(text.into_bytes()));
-        if state.queue.is_some() && transaction::queue(server, state, command.clone(), own) {
-            return Flow::Continue;
-        }
-        let command = match command {
-            Ok(command) => command,
-            Err(text) => return refuse(state, own, text),
-        };
-        if let Some(text) = subscribe::refusal(state, command.name) {
-            return state.refuse(text);
-        }
-        self.is_admitted = true;
-        match command.run {
-            Dispatch::Data(_) => match self.run(server, state, std::slice::from_ref(request), args, done) {
-                // The rights have changed: check the request again.
-                0 if done.flow == Flow::Continue && state.renew_rights() => {
-                    self.single(server, state, request, args, done)
-                }
-                0 if done.flow == Flow::Continue => Flow::Close,
-                _ => done.flow,
-            },
-            Dispatch::Session(run) => {
-                let context = state.context(server);
-                if server.is_full_for(context, command, own) {
-                    return state.refuse(Failure::OUT_OF_MEMORY.text().as_bytes());
-                }
-                let owes = match self.owed.admit_session(server, state, command, own) {
-                    Ok(owes) => owes,
-                    Err(refusal) => {
-                        put_off(refusal, state, done);
-                        return done.flow;
-                    }
-                };
-                let flow = cluster_routing::close_if_open(run(server, state, own), state, command);
-                let (start, wrote) = (state.reply_at, state.take_wrote(server));
-                self.owed.untold.append(&mut state.untold);
-                if owes {
-                    let admitted = RoutedRequests { requests: 1, group: Some(state.group) };
-                    self.owed.note(start..state.out.len(), admitted, 1, wrote);
-                }
-                if std::mem::take(&mut state.syncs) || wrote && server.syncs_always() {
-                    done.sync = true;
-                    self.writes.push(start..state.out.len());
-                }
-                flow
-            }
-        }
-    }
-
-    /// Executes consecutive data commands as one engine batch; returns how many were executed. It is none if the session has to do something
-    /// else first, or if the rights of the client have changed.
-    fn run(
-        &mut self,
-        server: &Server,
-        state: &mut SessionState,
-        requests: &[Request],
-        args: &[&[u8]],
+        call: SessionCall,
         done: &mut Done,
     ) -> usize {
-        let admitted = match self.owed.route(server, state, requests, args) {
-            Ok(admitted) => admitted,
-            Err(refusal) => return put_off(refusal, state, done),
-        };
-        let Some(group) = admitted.group else { return self.run_everywhere(server, state, &requests[0], args, done) };
-        let requests = &requests[..admitted.requests];
-        let context = state.context(server);
+        let (errors, began) = (state.out.errors(), server.env.now());
+        let flow = COMMANDS.run(call.handler, server, state, args);
+        done.flow = if state.withdraw_unknown() { Flow::Close } else { flow };
+        let (reply, wrote) = (state.reply_at..state.out.len(), state.take_wrote(server));
+        self.owed.untold.append(&mut state.untold);
+        if call.awaits_commit {
+            self.owed.note(reply.clone(), RoutedRequests { requests: 1, group: Some(state.group) }, 1, wrote);
+        }
+        if std::mem::take(&mut state.syncs) || wrote && server.settings.syncs_always() {
+            done.sync = true;
+            self.writes.push(reply);
+        }
+        let pause = if let Flow::Sleep(pause) = done.flow { pause } else { Duration::ZERO };
+        let (command, took) = (call.command, server.env.now().since(began) + pause);
+        self.count(server, command.name, state.out.errors() > errors, took);
+        observe::executed(server, state, &Execution { command, args, took, called: &[], waits: false });
+        1
+    }
+
+    /// Executes the `admitted` data commands as one engine batch of `group`; returns how many were executed. It is none if the rights of the
+    /// client have changed meanwhile.
+    fn run_batch(
+        &mut self,
+        server: &Server,
+        state: &mut SessionState,
+        Requests { list, args }: Requests<'_>,
+        admitted: RoutedRequests,
+        group: usize,
+        done: &mut Done,
+    ) -> usize {
+        let (requests, context) = (&list[..admitted.requests], state.context(server));
         let planned = requests.iter().filter_map(|request| Some((&**request.command?, &args[request.args.clone()])));
-        let room = server.evict_before(context, planned);
-        let always = server.syncs_always();
-        let writes = always.then_some(&mut self.writes);
+        let room = server.memory.evict_before(context, planned);
+        let (always, client) = (server.settings.syncs_always(), state.client.id);
         self.times.clear();
-        let client = state.client.id;
         let run = CommandRun {
             requests,
             args,
             group,
             db: state.db,
             context,
-            writes,
+            writes: always.then_some(&mut self.writes),
             times: &mut self.times,
             may_wait: true,
             client,
             listener: (state.replies == Replies::On).then_some(&*state.client),
             tracking: &server.tracking,
-            announce: &|plan| server.announce(plan, client),
+            announce: &|plan| server.publisher.announce(plan, client),
             notes_reads: state.tracks.notes_reads(),
             admits_all: room.made == Eviction::Some,
             principal: Some(&state.principal),
@@ -347,20 +297,20 @@ impl Executor {
         if let Some(waiting) = &mut done.waiting {
             self.owed.bind(waiting);
         }
-        self.tell(server, state, (requests, args), &mut ran, done.waiting.is_some());
+        self.tell(server, state, Requests { list: requests, args }, &mut ran, done.waiting.is_some());
         match &ran.failure {
-            Some(error) => server.write_failed(error),
+            Some(error) => server.backend.write_failed(error),
             None => {
-                server.committed(&self.plan, (group, &mut self.owed.untold));
-                if server.has_to_save(&self.plan, requests.iter().any(Request::flushes_all)) {
+                server.publisher.withhold(&self.plan, group, &mut self.owed.untold);
+                if server.saves.has_to_save(&self.plan, requests.iter().any(Request::flushes_all)) {
                     done.flow = Flow::Run(Task::Emptied);
                 }
             }
         }
         if ran.wrote {
             state.note_write(server);
-            server.write_succeeded();
-            server.evict_after(context, room);
+            server.backend.write_succeeded();
+            server.memory.evict_after(context, room);
         }
         if self.times.iter().sum::<Duration>() >= LONG {
             // Long commands may leave much memory to free.
@@ -369,12 +319,46 @@ impl Executor {
         ran.requests
     }
 
+    /// Executes the first request in `groups`, which are all that the node leads. Returns 1.
+    fn run_everywhere(
+        &mut self,
+        server: &Server,
+        state: &mut SessionState,
+        requests: Requests<'_>,
+        groups: &[usize],
+    ) -> usize {
+        let (request, start, errors, began) =
+            (&requests.list[0], state.out.len(), state.out.errors(), server.env.now());
+        let wrote =
+            all_slots::execute(server, state, &mut self.plan, request, requests.args, groups, &mut self.owed.untold);
+        self.owed.note_everywhere(&(start..state.out.len()), groups, wrote);
+        if let Some(command) = request.command {
+            let (args, took) = (requests.args_of(request), server.env.now().since(began));
+            self.count(server, command.name, state.out.errors() > errors, took);
+            observe::executed(server, state, &Execution { command, args, took, called: &[], waits: false });
+        }
+        1
+    }
+
+    /// Counts a call.
+    fn count(&mut self, server: &Server, name: &'static str, failed: bool, time: Duration) {
+        self.calls_of(name).count(failed, time, server.stats.histograms());
+    }
+
+    fn calls_of(&mut self, name: &'static str) -> &mut Calls {
+        let at = self.calls.iter().position(|(known, _)| *known == name).unwrap_or_else(|| {
+            self.calls.push((name, Calls::default()));
+            self.calls.len() - 1
+        });
+        &mut self.calls[at].1
+    }
+
     /// Counts the requests of a run, and reports them to `MONITOR` and `SLOWLOG`. `waits` tells whether the last one blocks.
     fn tell(
         &mut self,
         server: &Server,
         state: &mut SessionState,
-        (requests, args): (&[Request], &[&[u8]]),
+        Requests { list: requests, args }: Requests<'_>,
         ran: &mut Ran,
         waits: bool,
     ) {
@@ -390,34 +374,9 @@ impl Executor {
         }
     }
 
-    /// Executes a request that concerns every group of slots that the node leads. Returns 1, or 0 if the request must be retried.
-    fn run_everywhere(
-        &mut self,
-        server: &Server,
-        state: &mut SessionState,
-        request: &Request,
-        args: &[&[u8]],
-        done: &mut Done,
-    ) -> usize {
-        let groups = match self.owed.admit_everywhere(server, state) {
-            Ok(groups) => groups,
-            Err(refusal) => return put_off(refusal, state, done),
-        };
-        let (start, errors, began) = (state.out.len(), state.out.errors(), server.env.now());
-        let wrote = all_slots::execute(server, state, &mut self.plan, request, args, &groups, &mut self.owed.untold);
-        self.owed.note_everywhere(&(start..state.out.len()), &groups, wrote);
-        if let Some(command) = request.command {
-            let took = server.env.now().since(began);
-            self.count(server, command.name, state.out.errors() > errors, took);
-            let args = &args[request.args.clone()];
-            observe::executed(server, state, &Execution { command, args, took, called: &[], waits: false });
-        }
-        1
-    }
-
     /// Replaces the pending replies to writes by an error after a failed sync.
     pub(super) fn deny_writes(&mut self, server: &Server, state: &mut SessionState, error: &Error) {
-        server.write_failed(error);
+        server.backend.write_failed(error);
         replace(&mut state.out, &self.writes, &refusal(error));
         self.writes.clear();
     }
@@ -444,7 +403,9 @@ pub(super) fn keys_to_prefetch<'a>(
     for index in 0..parser.len() {
         args.clear();
         let request = request(server, parser.request(index, input).iter(), &mut args);
-        if let Some(command) = request.command.filter(|_| request.is_data() && is_permitted(state, &request, &args)) {
+        if let Some(command) =
+            request.command.filter(|_| request.is_data() && admission::is_permitted(state, &request, &args))
+        {
             command.key_positions(&args, &mut |at| keys.push(args[at]));
         }
         if keys.len() >= prefetch::KEYS_MAX {
@@ -453,66 +414,6 @@ pub(super) fn keys_to_prefetch<'a>(
         }
     }
     keys
-}
-
-/// Replies to a refused request, or schedules a retry. Returns the number of requests that have their reply.
-fn put_off(refusal: RouteError, state: &mut SessionState, done: &mut Done) -> usize {
-    match refusal {
-        RouteError::Reply(text) => {
-            state.out.error(text);
-            1
-        }
-        RouteError::Later(group) => {
-            done.flow = Flow::Elect(group);
-            0
-        }
-        RouteError::Ended => {
-            done.flow = Flow::Close;
-            1
-        }
-    }
-}
-
-/// Checks the rights of the client. A refusal is logged, and its error is the reply.
-fn authorize(
-    state: &SessionState,
-    command: &'static Registered,
-    args: &[&[u8]],
-) -> Result<&'static Registered, Vec<u8>> {
-    state.principal.check(command, args).map(|()| command).map_err(|denial| {
-        let context = if state.queue.is_some() { "multi" } else { "toplevel" };
-        state.principal.begin_command(command.name);
-        state.principal.note(denial, context, command, args);
-        denial.reply(&state.principal.user, command)
-    })
-}
-
-/// Returns true if the client may send a request.
-#[inline]
-fn is_permitted(state: &SessionState, request: &Request, args: &[&[u8]]) -> bool {
-    let check = |command| state.principal.check(command, &args[request.args.clone()]);
-    state.principal.access == Access::Full || request.command.is_some_and(|command| check(command).is_ok())
-}
-
-/// Returns true if a request has to wait for the end of a pause.
-fn is_held(server: &Server, state: &SessionState, request: &Request, args: &[&[u8]]) -> bool {
-    let scripts = &*server.scripts;
-    server.pause.holds(&server.env, || {
-        let queued = state.queue.as_ref().filter(|_| request.command.is_some_and(|command| command.name == "exec"));
-        queued.is_some_and(|queue| queue.changes_data(scripts))
-            || request.command.is_some_and(|command| changes_data(scripts, command, &args[request.args.clone()]))
-    })
-}
-
-/// Replies with the reason why a request calls no command.
-fn refuse(state: &mut SessionState, args: &[&[u8]], text: Vec<u8>) -> Flow {
-    // A malicious web page may make a browser send requests here. Close the connection before it sends more.
-    if [&b"post"[..], b"host:"].iter().any(|word| args[0].eq_ignore_ascii_case(word)) {
-        tracing::warn!("client {} speaks HTTP: connection closed", state.client.id);
-        state.out.truncate(0);
-        return Flow::Close;
-    }
-    state.refuse(text)
 }
 
 /// Replaces the replies at `places`, in ascending order, by the error `text`.

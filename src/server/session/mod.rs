@@ -20,33 +20,34 @@
 //! - A batch of requests ends at [`BATCH_BYTES_MAX`] of input or output, so that one connection cannot occupy a thread for long.
 //! - Before a session waits for a device, another thread takes over the other sessions; see `blocking`.
 
+mod admission;
 mod all_slots;
 mod cluster_routing;
 mod execute;
 mod upkeep;
-pub(crate) use cluster_routing::Unasked;
 
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 
 use crate::env::Env;
+use crate::planted;
 use crate::resp::{Limits, Parser, ProtocolError};
 use crate::server::Server;
 use crate::server::auth::Principal;
 use crate::server::clients::{Registration, call};
+use crate::server::commands::task::{self, Task};
 use crate::server::commands::wait::Copies;
 use crate::server::commands::{Flow, SessionState, observe, subscribe, transaction};
+use crate::server::error::ReplyError;
 use crate::server::host::{HostEnv, Instant, sleep_until, timeout, unblock};
 use crate::server::replication::master::sender::{self, FeedRequest};
 use crate::server::storage::backend::BlockedRequest;
-use crate::server::storage::save::Task;
 use crate::server::table::request::BATCH_BYTES_MAX;
 use execute::{Done, Executor};
 use upkeep::Upkeep;
@@ -96,7 +97,16 @@ where
         session.consume();
         let (server, state) = (&session.server, &session.state);
         let input = std::mem::take(&mut session.input);
-        sender::serve(server, state, request, input, (&mut reader, &mut writer)).await;
+        sender::serve(
+            &server.replication,
+            &state.client,
+            &state.principal,
+            &state.replica,
+            request,
+            input,
+            (&mut reader, &mut writer),
+        )
+        .await;
     }
     session.leave();
     // Ignore the result: the peer may have disconnected, or may not read the end of a TLS connection.
@@ -181,7 +191,7 @@ impl Session {
                 return;
             }
             self.parser.limits = Limits {
-                bulk_bytes_max: self.server.bulk_bytes_max(),
+                bulk_bytes_max: self.server.settings.bulk_bytes_max(),
                 unauthenticated: self.state.is_stranger(),
                 ..Limits::default()
             };
@@ -254,7 +264,7 @@ impl Session {
             }
             self.hold = BlockedOn::Key(waiting, again.or(deadline));
         }
-        let bytes_max = self.server.fast.reply_bytes_max.load(Ordering::Relaxed);
+        let bytes_max = self.server.settings.reply_bytes_max();
         if bytes_max != 0 && self.state.out.len() as u64 > bytes_max && self.state.subscriptions.is_empty() {
             self.state.out.truncate(0);
             self.state.client.give_up();
@@ -285,14 +295,16 @@ impl Session {
     /// Runs a task that waits for a device on another thread, then replies.
     async fn carry_out(&mut self, task: Task) {
         let server = self.server.clone();
-        let done = unblock("command", move || server.carry_out(task)).await;
+        let done = unblock("command", move || task::carry_out(&server, task)).await;
         match done {
             Ok(Ok(())) if matches!(task, Task::Shutdown { .. }) => self.ending = true,
             _ if task == Task::Emptied => {}
             _ if self.unanswered => {}
-            Ok(Ok(())) => self.state.out.ok(),
-            Ok(Err(text)) => self.state.out.error(text),
-            Err(error) => self.state.out.error(format!("ERR {error}")),
+            done => {
+                self.state.begin_reply();
+                self.state.reply(done.unwrap_or_else(|error| Err(ReplyError::because(error))));
+                self.ending |= self.state.withdraw_unknown();
+            }
         }
         self.executor.count_errors(&self.server, &mut self.state, true);
     }
@@ -328,12 +340,14 @@ impl Session {
             }
         }
         let waits = matches!(self.hold, BlockedOn::Key(..));
-        let planted = |bug| waits && HostEnv.planted(bug);
-        let deaf = planted("srv_waits_deaf");
+        let (reads, takes_mail) = (!self.ending && !self.silent, idle);
+        planted!(HostEnv, "srv_waits_deaf" => let reads = reads && !waits);
+        planted!(HostEnv, "srv_waits_without_mail" => let takes_mail = takes_mail && !waits);
+        planted!(HostEnv, "srv_waits_without_mail" => waits.then(|| self.upkeep = Upkeep::default()));
         let calls = call::KILL
             | call::ACCESS
             | if drains { 0 } else { call::DRAIN }
-            | if idle && !planted("srv_waits_without_mail") { call::MAIL | call::SHARD } else { 0 }
+            | if takes_mail { call::MAIL | call::SHARD } else { 0 }
             | if waits { call::UNBLOCK | call::UNBLOCK_ERROR | call::LEAD } else { 0 };
         self.make_room();
         let room = self.input.capacity() - self.input.len();
@@ -345,10 +359,10 @@ impl Session {
                 Ok(written) => self.note_sent(written),
                 Err(_) => return false,
             },
-            received = reader.read_buf(&mut self.input), if !self.ending && !self.silent && !deaf => read = Some(received.unwrap_or(0)),
+            received = reader.read_buf(&mut self.input), if reads => read = Some(received.unwrap_or(0)),
             () = client.calls(calls) => {}
             reply = self.hold.over(&self.server) => held = Some(reply),
-            () = self.upkeep.due(), if !planted("srv_waits_without_mail") => self.keep_up(),
+            () = self.upkeep.due() => self.keep_up(),
         }
         if let Some(reply) = held
             && (reply.is_some() || !self.repeat())
@@ -419,7 +433,7 @@ impl Session {
         self.server.stats.reads.add(1);
         self.server.stats.input_bytes.add(received as u64);
         let held = self.input.len() + self.parser.memory();
-        if held as u64 > self.server.query_buffer_bytes_max() {
+        if held as u64 > self.server.settings.query_buffer_bytes_max() {
             let id = self.state.client.id;
             tracing::warn!("client {id} closed: its unexecuted input exceeds client-query-buffer-limit");
             self.server.stats.input_overflows.add(1);
@@ -475,8 +489,8 @@ impl Session {
     async fn answer(&mut self, mut waiting: BlockedRequest, reply: Option<Result<Vec<u8>, String>>) {
         let now = self.server.env.now();
         self.state.client.notes(|notes| (notes.blocked, notes.active) = (false, now));
-        let late = reply.is_none() && HostEnv.planted("srv_served_taken_for_late");
-        let served = reply.is_some() || !self.server.backend.leave(&waiting) && !late;
+        let served = reply.is_some() || !self.server.backend.leave(&waiting);
+        planted!(HostEnv, "srv_served_taken_for_late" => let served = reply.is_some());
         let reply = match reply {
             Some(reply) => Some(reply),
             None if served => {
@@ -497,10 +511,10 @@ impl Session {
                     self.ending = true;
                     return;
                 }
-                if self.server.syncs_always()
+                if self.server.settings.syncs_always()
                     && let Err(error) = self.server.syncer.synced().await
                 {
-                    self.server.write_failed(&error);
+                    self.server.backend.write_failed(&error);
                     return self.state.out.error(format!("MISCONF Errors writing to storage: {error}"));
                 }
                 self.state.note_write(&self.server);
@@ -546,7 +560,7 @@ impl Session {
         }
         let text = match moved {
             Some((cluster, bond)) => bond.redirection(cluster, client.has_tls()).await,
-            None if server.follows() => Some(
+            None if server.replication.follows() => Some(
                 "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
                     .to_owned(),
             ),
@@ -633,7 +647,8 @@ fn poll_send<IO: AsyncWrite>(
     if written == 0 && !bytes.is_empty() {
         return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
     }
-    let flushes = written == bytes.len() && !HostEnv.planted("tls_unflushed");
+    let flushes = written == bytes.len();
+    planted!(HostEnv, "tls_unflushed" => let flushes = false);
     *unflushed = flushes && Pin::new(&mut *writer).poll_flush(cx)?.is_pending();
     if *unflushed && bytes.is_empty() { Poll::Pending } else { Poll::Ready(Ok(written)) }
 }

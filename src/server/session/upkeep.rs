@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::{BlockedOn, Session};
 use crate::resp::{Limits, Parser};
+use crate::server::config::setting;
 use crate::server::host::sleep;
 
 const PERIOD: Duration = Duration::from_secs(1);
@@ -49,7 +50,8 @@ impl Session {
             self.upkeep.seconds_over_limit = 0;
             return self.free_memory();
         }
-        let (limit, upkeep) = (self.server.config().output_limits().of_others(), &mut self.upkeep);
+        let (limit, upkeep) =
+            (self.server.config().value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_others(), &mut self.upkeep);
         let is_over = limit.soft != 0 && unsent > limit.soft && self.state.subscriptions.is_empty();
         upkeep.seconds_over_limit = if is_over { upkeep.seconds_over_limit + 1 } else { 0 };
         if upkeep.seconds_over_limit > limit.seconds {

@@ -20,7 +20,8 @@ use crate::command::Databases;
 use crate::command::append_only::{self, LoadedLog};
 use crate::env::{Disk, DiskFile, Env, Mono, OpenMode};
 use crate::persistence::aof::{Files, LogPaths};
-use crate::server::config::{Config, EngineKind};
+use crate::server::config::{Config, EngineKind, setting};
+use crate::server::error::ServerError;
 use crate::server::host::{HostEnv, Mutex};
 
 /// The interval of the checks whether another rewrite has ended.
@@ -94,13 +95,12 @@ enum Job {
 
 impl Settings {
     fn of(config: &Config) -> Settings {
-        let is_yes = |name| config.text(name).eq_ignore_ascii_case("yes");
         Settings {
             on: config.engine == EngineKind::Memory && config.logs_writes(),
-            has_snapshot: is_yes("aof-use-rdb-preamble"),
-            growth: config.number("auto-aof-rewrite-percentage"),
-            bytes_min: config.number("auto-aof-rewrite-min-size"),
-            is_dated: is_yes("aof-timestamp-enabled"),
+            has_snapshot: config.value(setting::AOF_USE_RDB_PREAMBLE),
+            growth: config.value(setting::AUTO_AOF_REWRITE_PERCENTAGE),
+            bytes_min: config.value(setting::AUTO_AOF_REWRITE_MIN_SIZE),
+            is_dated: config.value(setting::AOF_TIMESTAMP_ENABLED),
         }
     }
 }
@@ -109,8 +109,11 @@ impl AppendOnlyLog {
     /// Prepares the log for the empty `databases`. Nothing is written before [`begin_if_missing`](Self::begin_if_missing).
     pub(super) fn new(env: HostEnv, config: &Config, databases: Arc<Databases<HostEnv>>) -> Arc<AppendOnlyLog> {
         let data_dir = env.disk().absolute(&config.data_dir);
-        let place =
-            LogPaths { data_dir, dir_name: config.text("appenddirname"), file_name: config.text("appendfilename") };
+        let place = LogPaths {
+            data_dir,
+            dir_name: config.value(setting::APPENDDIRNAME),
+            file_name: config.value(setting::APPENDFILENAME),
+        };
         let work = Work { settings: Settings::of(config), busy: true, ..Work::default() };
         Arc::new(AppendOnlyLog { env, place, databases, work: Mutex::new(work) })
     }
@@ -119,22 +122,22 @@ impl AppendOnlyLog {
     ///
     /// # Errors
     /// The log cannot be loaded; no file was touched.
-    pub(super) fn load_at_start(&self, config: &Config) -> Result<(), String> {
+    pub(super) fn load_at_start(&self, config: &Config) -> Result<(), ServerError> {
         if !Settings::of(config).on {
             return Ok(());
         }
-        let takes_torn = config.text("aof-load-truncated").eq_ignore_ascii_case("yes");
-        self.load(takes_torn).map_err(|error| error.to_string())
+        let takes_torn = config.value(setting::AOF_LOAD_TRUNCATED);
+        self.load(takes_torn).map_err(ServerError::from)
     }
 
     /// Creates the log if `appendonly` is on and no log exists. The log begins with the data that a snapshot has loaded.
     ///
     /// # Errors
     /// The disk failed.
-    pub(crate) fn begin_if_missing(&self) -> Result<(), String> {
+    pub(crate) fn begin_if_missing(&self) -> Result<(), ServerError> {
         let settings = self.work.lock().settings;
         if settings.on && self.databases.command_log().is_none() {
-            self.work.lock().bytes_then = self.begin(settings).map_err(|error| error.to_string())?;
+            self.work.lock().bytes_then = self.begin(settings)?;
         }
         self.work.lock().busy = false;
         Ok(())
@@ -207,7 +210,7 @@ impl AppendOnlyLog {
     ///
     /// # Errors
     /// The log could not be written. A later attempt follows in the background.
-    pub(crate) fn rewrite_now(&self) -> Result<(), String> {
+    pub(crate) fn rewrite_now(&self) -> Result<(), ServerError> {
         loop {
             let mut work = self.work.lock();
             if !work.busy {
@@ -220,7 +223,7 @@ impl AppendOnlyLog {
         self.run();
         let mut work = self.work.lock();
         work.asked |= work.failed.is_some();
-        if work.failed.is_none() { Ok(()) } else { Err("cannot write the append-only file, see the log".to_owned()) }
+        if work.failed.is_none() { Ok(()) } else { Err("cannot write the append-only file, see the log".into()) }
     }
 
     /// Requests a rewrite if the log has grown enough, and retries after a failure. Must be called each second.

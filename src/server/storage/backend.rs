@@ -6,15 +6,20 @@
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use super::Replicated;
 use super::append_only::AppendOnlyLog;
 use super::blocking::prefetch::Prefetcher;
 use super::blocking::store::YieldingStore;
+use super::leadership::{LeadPin, LeaderBinding};
+use super::syncer::Syncer;
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::{self, BlockedClient, Called, CommitFailure, Common, EmptyReply, Executed, KeyLocks, Rights};
+use crate::command::eviction::MaxMemory;
 use crate::command::registry::{REACHES, Spec, WRITE};
 use crate::command::slot::{part_of, slot, slots_of};
 use crate::command::store::Store;
@@ -26,23 +31,28 @@ use crate::resp::{Encoder, Protocol};
 use crate::server::auth::{Access, Principal};
 use crate::server::clients::tracking::Tracking;
 use crate::server::clients::{Client, call};
-use crate::server::cluster::{Cluster, LeadPin};
-use crate::server::config::{Config, EngineKind};
+use crate::server::config::{Config, EngineKind, setting};
+use crate::server::error::{ServerError, failure};
 use crate::server::host::{HostEnv, Mutex, run_blocking};
+use crate::server::metrics::latency::LatencyLog;
+use crate::server::metrics::stats::Stats;
 use crate::server::os::system_memory;
 use crate::server::script::Scripts;
-use crate::server::table::request::{BATCH_BYTES_MAX, Dispatch, LeaderBinding, Request};
+use crate::server::table::Dispatch;
+use crate::server::table::request::{BATCH_BYTES_MAX, Request};
 
-/// All databases, over the chosen store. Clones share the same data.
-#[derive(Clone)]
+/// All databases, over the chosen store.
 pub(crate) struct Backend {
     /// The databases of each group of slots. Outside a cluster there is one group.
-    groups: Arc<[Arc<Databases<HostEnv>>]>,
+    groups: Vec<Arc<Databases<HostEnv>>>,
     /// The engine, unless the data is in memory.
     engine: Option<Arc<EngineStore<HostEnv>>>,
     appending: Arc<AppendOnlyLog>,
     pub(crate) scripts: Arc<Scripts>,
-    pub(crate) prefetcher: Arc<Prefetcher>,
+    pub(crate) prefetcher: Prefetcher,
+    server_stats: Arc<Stats>,
+    /// Whether the storage refused the last write.
+    refuses_writes: AtomicBool,
 }
 
 /// The pause between two attempts to take locks that a script may hold.
@@ -150,40 +160,40 @@ impl BlockedRequest {
 }
 
 /// Reads the encryption keys, if a key file is configured.
-pub(crate) fn keys(env: &HostEnv, file: &Path) -> Result<Option<KeyRing>, String> {
+pub(crate) fn keys(env: &HostEnv, file: &Path) -> Result<Option<KeyRing>, ServerError> {
     if file.as_os_str().is_empty() {
         return Ok(None);
     }
     let name = file.display();
-    let text = read_file(env.disk(), file).map_err(|error| format!("cannot read key-file {name}: {error}"))?;
-    let text = String::from_utf8(text).map_err(|_| format!("key-file {name} is not text"))?;
-    KeyRing::parse(&text).map(Some).map_err(|error| format!("key-file {name}: {error}"))
+    let text = read_file(env.disk(), file).map_err(|error| failure!("cannot read key-file {name}: {error}"))?;
+    let text = String::from_utf8(text).map_err(|_| failure!("key-file {name} is not text"))?;
+    KeyRing::parse(&text).map(Some).map_err(|error| failure!("key-file {name}: {error}"))
 }
 
 /// Returns the options to open the engine with.
-pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, String> {
+pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, ServerError> {
     let (memtable_bytes, block_cache_bytes) = config.engine_bytes(system_memory::allowed_bytes(env));
     let encryption = keys(env, &config.key_file)?;
     Ok(Options { memtable_bytes, block_cache_bytes, encryption, ..Options::default() })
 }
 
-fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEnv>, String> {
+fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEnv>, ServerError> {
     let dir = &config.data_dir;
     let options = engine_options(&env, config)?;
     let created = env.disk().create_dir_all(dir);
-    created.map_err(|error| format!("cannot create the directory {}: {error}", dir.display()))?;
+    created.map_err(|error| failure!("cannot create the directory {}: {error}", dir.display()))?;
     Engine::open_in(env, dir, options).map_err(|error| unopened(config, &error))
 }
 
 /// Explains why the data cannot be opened, and how to solve that.
-fn unopened(config: &Config, error: &Error) -> String {
+fn unopened(config: &Config, error: &Error) -> ServerError {
     let dir = config.data_dir.display();
     match error.kind() {
-        ErrorKind::Locked => format!("{dir} is in use by another process: stop it, or choose another --dir"),
+        ErrorKind::Locked => failure!("{dir} is in use by another process: stop it, or choose another --dir"),
         ErrorKind::Key => {
-            format!("cannot open the data in {dir}: {error}; key-file names the file with the keys")
+            failure!("cannot open the data in {dir}: {error}; key-file names the file with the keys")
         }
-        _ => format!("cannot open the data in {dir}: {error}"),
+        _ => failure!("cannot open the data in {dir}: {error}"),
     }
 }
 
@@ -253,40 +263,52 @@ fn hold_soon<'d>(databases: &'d Databases<HostEnv>, plan: &mut Plan) -> Option<K
 
 impl Backend {
     /// Opens the data that `config` names, or the data of a node of a `cluster`. The caller must then call [`load`](Self::load).
-    pub(crate) fn open(env: HostEnv, config: &Config, cluster: Option<&Cluster>) -> Result<Backend, String> {
+    pub(crate) fn open(
+        config: &Config,
+        cluster: Option<&dyn Replicated>,
+        scripts: Arc<Scripts>,
+        server_stats: Arc<Stats>,
+    ) -> Result<Backend, ServerError> {
+        let env = HostEnv;
         let explain = |error: Error| unopened(config, &error);
         let engine = match config.engine {
             _ if let Some(cluster) = cluster => Some(Arc::new(EngineStore::new(cluster.engine().clone()))),
             EngineKind::Memory => None,
             EngineKind::Aidb => Some(Arc::new(EngineStore::new(open_engine(env, config)?))),
         };
-        let store = |group: usize| -> Arc<dyn Store> {
-            match (cluster, &engine) {
-                (Some(cluster), _) => cluster.store(group),
-                (None, Some(store)) => store.clone(),
-                (None, None) => Arc::new(MemoryStore::<HostEnv>::new()),
-            }
+        let stores: Vec<Arc<dyn Store>> = match (cluster, &engine) {
+            (Some(cluster), _) => cluster.stores(),
+            (None, Some(store)) => vec![store.clone()],
+            (None, None) => vec![Arc::new(MemoryStore::<HostEnv>::new())],
         };
         if engine.is_none() && env.disk().open(&config.data_dir.join("CURRENT"), OpenMode::Read).is_ok() {
             let dir = config.data_dir.display();
             tracing::warn!("{dir} holds data on disk too, which this server does not use: see --engine aidb");
         }
-        let (count, common) = (cluster.map_or(1, Cluster::groups), Arc::<Common>::default());
+        let (count, common) = (stores.len(), Arc::<Common>::default());
         let open = |group: usize| {
-            let store = Arc::new(YieldingStore(store(group)));
+            let store = Arc::new(YieldingStore(stores[group].clone()));
             Databases::open_part(store, config.databases, common.clone(), slots_of(group, count)).map(Arc::new)
         };
-        let groups: Arc<[_]> = (0..count).map(open).collect::<Result<_>>().map_err(explain)?;
+        let groups: Vec<_> = (0..count).map(open).collect::<Result<_>>().map_err(explain)?;
         let databases = &groups[0];
         let appending = AppendOnlyLog::new(env, config, databases.clone());
-        Ok(Backend { groups, engine, appending, scripts: Arc::new(Scripts::new()), prefetcher: Arc::default() })
+        Ok(Backend {
+            groups,
+            engine,
+            appending,
+            scripts,
+            prefetcher: Prefetcher::default(),
+            server_stats,
+            refuses_writes: AtomicBool::new(false),
+        })
     }
 
     /// Loads the append-only file of data in memory, and the libraries of functions, which that file holds too.
     ///
     /// # Errors
     /// One of them cannot be loaded. The message has the reason and the solution.
-    pub(crate) fn load(&self, config: &Config) -> Result<(), String> {
+    pub(crate) fn load(&self, config: &Config) -> Result<(), ServerError> {
         self.appending.load_at_start(config)?;
         let databases = self.databases();
         self.scripts.open(databases).map_err(|error| unopened(config, &error))?;
@@ -466,6 +488,18 @@ impl Backend {
         part_of(slot(key), self.groups.len())
     }
 
+    /// Starts the thread that syncs the data, and notes in `latency` how long that takes.
+    pub(crate) fn start_syncer(self: &Arc<Self>, latency: Arc<LatencyLog>) -> Result<Arc<Syncer>, ServerError> {
+        let backend = self.clone();
+        let sync = move || {
+            let began = HostEnv.now();
+            let synced = backend.sync();
+            latency.note("fsync", HostEnv.now().since(began));
+            synced
+        };
+        Syncer::start(&HostEnv, sync).map_err(|error| failure!("cannot start a thread: {error}"))
+    }
+
     /// Makes everything committed so far survive a power loss.
     pub(crate) fn sync(&self) -> Result<()> {
         self.groups.iter().try_for_each(|databases| databases.sync())
@@ -480,6 +514,42 @@ impl Backend {
         })
     }
 
+    /// Counts and logs a write that the storage refused. Only the first of consecutive failures is logged, to keep a full disk from filling
+    /// the log.
+    pub(crate) fn write_failed(&self, error: &Error) {
+        if matches!(error.kind(), ErrorKind::NotLeader | ErrorKind::InvalidArgument) {
+            // Either the node has lost its leadership and another node takes writes, or the write was too large.
+            return;
+        }
+        if !self.refuses_writes.swap(true, Ordering::Relaxed) {
+            tracing::error!("the storage refuses writes, reads go on: {error}");
+        }
+        self.server_stats.write_failures.add(1);
+    }
+
+    /// Records that the storage has accepted a write.
+    #[inline]
+    pub(crate) fn write_succeeded(&self) {
+        if self.refuses_writes.load(Ordering::Relaxed) && self.refuses_writes.swap(false, Ordering::Relaxed) {
+            HostEnv.reached("server.writes_again");
+            tracing::warn!("the storage takes writes again");
+        }
+    }
+
+    /// Checks whether the storage accepts writes again after a refused one. Clients may not try it themselves.
+    pub(crate) fn probe_writes(&self) {
+        if self.refuses_writes.load(Ordering::Relaxed)
+            && let Ok(true) = self.try_write()
+        {
+            self.write_succeeded();
+        }
+    }
+
+    /// Returns whether the storage has refused the last write.
+    pub(crate) fn refuses_writes(&self) -> bool {
+        self.refuses_writes.load(Ordering::Relaxed)
+    }
+
     /// Removes some of the expired keys of each group; returns whether more are left.
     pub(crate) fn maintain(
         &self,
@@ -488,7 +558,7 @@ impl Backend {
         tell: &mut dyn FnMut(&Change<'_>),
     ) -> Result<bool> {
         let (mut plan, mut more) = (Plan::new(), false);
-        for databases in &*self.groups {
+        for databases in &self.groups {
             match databases.maintain(&mut plan, context, keys_max, tell) {
                 Ok(done) => more |= done.more,
                 // Another node leads the group and removes these keys.
@@ -502,6 +572,17 @@ impl Backend {
     /// Returns the event counters of the command layer.
     pub(crate) fn stats(&self) -> &crate::command::db::Stats {
         self.databases().stats()
+    }
+
+    /// Applies changed settings. No key is evicted before the data `is_loaded`.
+    pub(crate) fn adopt(&self, config: &Config, is_loaded: bool) {
+        let databases = self.databases();
+        // Most servers want no events of missed and new keys.
+        databases.tell_all(config.events.has(b'm') || config.events.has(b'n'));
+        setting::LIMITS.iter().for_each(|(setting, limit)| databases.limits().set(*limit, config.value(*setting)));
+        databases.set_max_memory(if is_loaded { config.max_memory() } else { MaxMemory::default() });
+        databases.set_collected_bytes_max(config.collected_bytes_max(system_memory::allowed_bytes(&HostEnv)));
+        self.appending.adopt(config);
     }
 
     /// Applies the memory limits of `config` to the engine, if the data is on disk.

@@ -5,15 +5,13 @@
 //!
 //! **Invariant:** partly loaded data is never saved, logged or changed. A shutdown during the load therefore leaves all files unchanged.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-
-use tokio::sync::Notify;
 
 use crate::command::registry::LOADING;
 use crate::env::Env;
-use crate::server::host::{HostEnv, sleep};
-use crate::server::table::request::Registered;
+use crate::server::host::{HostEnv, Latch, sleep};
+use crate::server::table::Registered;
 
 /// How long connections wait for the data before the server answers without it.
 const UNTOLD: Duration = Duration::from_millis(100);
@@ -27,8 +25,7 @@ pub(crate) struct Loading {
     pub(crate) began_seconds: u64,
     read_bytes: AtomicU64,
     all_bytes: AtomicU64,
-    is_over: AtomicBool,
-    over: Notify,
+    over: Latch,
 }
 
 impl Loading {
@@ -39,8 +36,7 @@ impl Loading {
             began_seconds: env.wall().0 / 1_000_000,
             read_bytes: AtomicU64::new(0),
             all_bytes: AtomicU64::new(0),
-            is_over: AtomicBool::new(false),
-            over: Notify::new(),
+            over: Latch::default(),
         }
     }
 
@@ -57,26 +53,19 @@ impl Loading {
 
     /// Marks the load as complete.
     pub(crate) fn end(&self) {
-        self.is_over.store(true, Ordering::Release);
-        self.over.notify_waiters();
+        self.over.set();
     }
 
     #[inline]
     pub(crate) fn is_over(&self) -> bool {
-        self.is_over.load(Ordering::Acquire)
+        self.over.is_set()
     }
 
     /// Completes when the server may answer clients.
     pub(crate) async fn answers(&self) {
-        let over = self.over.notified();
-        tokio::pin!(over);
-        over.as_mut().enable();
-        if self.is_over() {
-            return;
-        }
         tokio::select! {
             biased;
-            () = over => {}
+            () = self.over.wait() => {}
             () = sleep(UNTOLD), if self.answers => {}
         }
     }
@@ -96,7 +85,6 @@ impl Loading {
 mod tests {
     use crate::env::{Disk, Env, StdEnv};
     use crate::runtime::Runtime;
-    use crate::server::Server;
     use crate::server::config::Config;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;

@@ -4,11 +4,18 @@
 //! the limit holds again. Whenever a reply leaves, the limit therefore holds, if the policy allows eviction. For the eviction itself see
 //! [`Databases::make_room`](crate::command::Databases::make_room).
 
+use std::sync::Arc;
+
+use super::backend::Backend;
 use crate::command::Context;
 use crate::command::db::{Eviction, bytes_of};
 use crate::command::registry::{DENYOOM, REACHES, Spec};
 use crate::env::Env;
-use crate::server::Server;
+use crate::server::clients::Clients;
+use crate::server::clients::notify::Notifier;
+use crate::server::clients::pause::Pause;
+use crate::server::host::HostEnv;
+use crate::server::metrics::stats::Stats;
 
 /// The most input to make room for at once, in bytes. The rest of a long pipeline follows when the first part is stored.
 const COMING_BYTES_MAX: u64 = 64 << 10;
@@ -38,7 +45,16 @@ impl UsedMemory {
     }
 }
 
-impl Server {
+/// Keeps the memory of a server within `maxmemory`; see the module.
+pub(crate) struct MemoryLimit {
+    pub(crate) backend: Arc<Backend>,
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) pause: Arc<Pause>,
+    pub(crate) notifier: Notifier,
+    pub(crate) stats: Arc<Stats>,
+}
+
+impl MemoryLimit {
     /// Evicts keys to make room for requests before they are executed.
     pub(crate) fn evict_before<'a>(
         &self,
@@ -77,12 +93,12 @@ impl Server {
     }
 
     fn make_room(&self, context: Context, coming: u64, bytes_max: u64) -> Eviction {
-        if self.pause.holds_data(&self.env) {
+        if self.pause.holds_data(&HostEnv) {
             // During a pause no key may be evicted.
             return Eviction::Enough;
         }
         let databases = self.backend.databases();
-        let made = databases.evict_to_fit(context, coming, bytes_max, &mut |change| self.changed(change));
+        let made = databases.evict_to_fit(context, coming, bytes_max, &mut |change| self.notifier.changed(change));
         // Ignore a failure of the log: the next commands meet the same failure and report it.
         made.unwrap_or(Eviction::Some)
     }
@@ -90,7 +106,7 @@ impl Server {
     /// Returns the memory in use.
     pub(super) fn used_memory(&self) -> UsedMemory {
         let buffers = self.clients.all().iter().map(|client| client.held_bytes()).sum();
-        UsedMemory { data: self.backend.held_bytes(), buffers, lua: self.scripts.held_bytes() as u64 }
+        UsedMemory { data: self.backend.held_bytes(), buffers, lua: self.backend.scripts.held_bytes() as u64 }
     }
 
     /// Updates the peak of memory in use, and returns the current figures.
@@ -101,12 +117,12 @@ impl Server {
     }
 
     /// Counts the memory besides the data, and evicts keys until the limit holds. Called periodically.
-    pub(crate) fn look_at_memory(&self) {
+    pub(crate) fn look_at_memory(&self, now_ms: impl FnOnce() -> u64) {
         let databases = self.backend.databases();
         if databases.is_limited() {
             let used = self.note_memory_peak();
             databases.set_bytes_beside(used.buffers + used.lua);
-            let context = Context { now_ms: self.now_ms(), seed: self.env.rand_u64() };
+            let context = Context { now_ms: now_ms(), seed: HostEnv.rand_u64() };
             self.make_room(context, 0, u64::MAX);
         }
     }

@@ -1,9 +1,38 @@
 //! The data behind the sessions, and its files: snapshots, the append-only file, and syncs.
 
+use std::sync::Arc;
+
+use crate::base::Result;
+use crate::command::store::Store;
+use crate::lsm::Engine;
+use crate::persistence::rdb::SaveOptions;
+use crate::server::error::ReplyError;
+use crate::server::host::HostEnv;
+use save::View;
+
 mod append_only;
 pub(crate) mod backend;
 pub(crate) mod blocking;
+pub(crate) mod leadership;
 pub(crate) mod loading;
-mod maxmemory;
+pub(crate) mod maxmemory;
 pub(crate) mod save;
 pub(crate) mod syncer;
+
+/// Takes the view of a snapshot, and blocks until all data in it is committed. Its argument freezes the data of this server.
+pub(crate) type TakeView = Box<dyn FnOnce(Box<dyn FnOnce() -> Result<View> + Send>) -> Result<View> + Send>;
+
+/// Data that the nodes of a cluster hold together.
+pub(crate) trait Replicated: Send + Sync {
+    /// Returns the engine below the stores, for its statistics.
+    fn engine(&self) -> &Engine<HostEnv>;
+
+    /// Returns the store of each group of slots.
+    fn stores(&self) -> Vec<Arc<dyn Store>>;
+
+    /// Prepares a snapshot with these options. Call it before any data is frozen.
+    ///
+    /// # Errors
+    /// This node cannot save the data.
+    fn prepare_view(self: Arc<Self>, options: SaveOptions) -> Result<TakeView, ReplyError>;
+}

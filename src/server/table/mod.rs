@@ -1,4 +1,26 @@
 //! The table of commands, and requests that are parsed against it.
 
+use crate::command;
+use crate::command::registry::{self, Registry};
+
 pub(crate) mod names;
 pub(crate) mod request;
+
+/// All commands of a server by name. The layer of the handlers builds it.
+pub(crate) type CommandTable = Registry<Dispatch>;
+
+/// A command of either kind.
+pub(crate) type Registered = registry::Registered<Dispatch>;
+
+/// How a command is executed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Dispatch {
+    /// As part of a batch, on data.
+    Data(command::CommandFn),
+    /// By the session.
+    Session(HandlerId),
+}
+
+/// The number of the function that executes a session command.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HandlerId(pub(crate) usize);

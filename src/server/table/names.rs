@@ -4,29 +4,32 @@
 
 use std::collections::BTreeMap;
 
-use super::request::Registered;
-use crate::server::commands::COMMANDS;
+use super::{CommandTable, Registered};
+use crate::server::error::{ServerError, failure};
 
 /// The names that differ from the registry; see the module.
-#[derive(Debug, Default)]
-pub(crate) struct CommandNames(BTreeMap<Vec<u8>, Option<&'static Registered>>);
+#[derive(Debug)]
+pub(crate) struct CommandNames {
+    pub(crate) table: &'static CommandTable,
+    renamed: BTreeMap<Vec<u8>, Option<&'static Registered>>,
+}
 
 impl CommandNames {
     /// Renames commands. Each pair has the original name and the new one; an empty new name disables the command.
     ///
     /// # Errors
     /// There is no such command, or another command has the new name.
-    pub(crate) fn new(renamed: &[(String, String)]) -> Result<CommandNames, String> {
-        let mut names = CommandNames::default();
+    pub(crate) fn new(table: &'static CommandTable, renamed: &[(String, String)]) -> Result<CommandNames, ServerError> {
+        let mut names = CommandNames { table, renamed: BTreeMap::new() };
         for (old, new) in renamed {
-            let wrong = |why: &str| format!("rename-command {old} {new:?}: {why}");
+            let wrong = |why: &str| failure!("rename-command {old} {new:?}: {why}");
             let command = names.get(old.as_bytes()).ok_or_else(|| wrong("there is no such command"))?;
-            names.0.insert(old.to_ascii_lowercase().into_bytes(), None);
+            names.renamed.insert(old.to_ascii_lowercase().into_bytes(), None);
             if !new.is_empty() {
                 if names.get(new.as_bytes()).is_some() {
                     return Err(wrong("another command has that name"));
                 }
-                names.0.insert(new.to_ascii_lowercase().into_bytes(), Some(command));
+                names.renamed.insert(new.to_ascii_lowercase().into_bytes(), Some(command));
             }
         }
         Ok(names)
@@ -35,17 +38,17 @@ impl CommandNames {
     /// Finds a command by the name that clients use.
     #[inline]
     pub(crate) fn get(&self, name: &[u8]) -> Option<&'static Registered> {
-        if self.0.is_empty() {
-            return COMMANDS.get(name);
+        if self.renamed.is_empty() {
+            return self.table.get(name);
         }
-        self.0.get(&name.to_ascii_lowercase()).copied().unwrap_or_else(|| COMMANDS.get(name))
+        self.renamed.get(&name.to_ascii_lowercase()).copied().unwrap_or_else(|| self.table.get(name))
     }
 
     /// As [`get`](Self::get) for a request; replaces the name in the request by the original one.
     #[inline]
     pub(crate) fn find(&self, args: &mut [&[u8]]) -> Option<&'static Registered> {
         let command = self.get(args[0]);
-        if let Some(command) = command.filter(|_| !self.0.is_empty()) {
+        if let Some(command) = command.filter(|_| !self.renamed.is_empty()) {
             args[0] = command.name.as_bytes();
         }
         command

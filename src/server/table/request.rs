@@ -2,24 +2,10 @@
 
 use std::ops::Range;
 
-use crate::command::{self, registry};
-use crate::server::cluster::LeaderTerm;
-use crate::server::commands::Handler;
+use super::{Dispatch, Registered};
 
 /// Bytes of input or output after which a batch of requests ends.
 pub(crate) const BATCH_BYTES_MAX: usize = 1 << 20;
-
-/// A command of either kind.
-pub(crate) type Registered = registry::Registered<Dispatch>;
-
-/// How a command is executed.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Dispatch {
-    /// As part of a batch, on data.
-    Data(command::CommandFn),
-    /// By the session.
-    Session(Handler),
-}
 
 /// A parsed request.
 #[derive(Clone, Debug)]
@@ -40,10 +26,17 @@ impl Request {
     }
 }
 
-/// The leadership under which a client is blocked on a key, and the slot of that key.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LeaderBinding {
-    pub(crate) group: usize,
-    pub(crate) lead: LeaderTerm,
-    pub(crate) slot: u16,
+/// Consecutive requests of one read.
+#[derive(Clone, Copy)]
+pub(crate) struct Requests<'r> {
+    pub(crate) list: &'r [Request],
+    /// The flat list of arguments, of which each request has a range.
+    pub(crate) args: &'r [&'r [u8]],
+}
+
+impl<'r> Requests<'r> {
+    #[inline]
+    pub(crate) fn args_of(self, request: &Request) -> &'r [&'r [u8]] {
+        &self.args[request.args.clone()]
+    }
 }

@@ -14,7 +14,9 @@ use rustls::crypto::{CryptoProvider, ring};
 use rustls::version::{TLS12, TLS13};
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
 
-use crate::server::config::Config;
+use crate::server::config::value::Setting;
+use crate::server::config::{Config, setting};
+use crate::server::error::{ServerError, failure};
 
 /// Words that stand for all suites.
 const ALL: [&str; 7] = ["ALL", "DEFAULT", "HIGH", "ECDHE", "KECDHE", "EECDH", "KEECDH"];
@@ -48,16 +50,20 @@ const OLD_PROTOCOLS: [&str; 4] = ["SSLv2", "SSLv3", "TLSv1", "TLSv1.1"];
 ///
 /// # Errors
 /// None is left of a list; the text names those to choose from.
-pub(super) fn provider(config: &Config) -> Result<CryptoProvider, String> {
-    let mut chosen = selected(config, "tls-ciphersuites", &CIPHERSUITES)?;
-    chosen.extend(selected(config, "tls-ciphers", &CIPHERS)?);
+pub(super) fn provider(config: &Config) -> Result<CryptoProvider, ServerError> {
+    let mut chosen = selected(config, setting::TLS_CIPHERSUITES, &CIPHERSUITES)?;
+    chosen.extend(selected(config, setting::TLS_CIPHERS, &CIPHERS)?);
     Ok(CryptoProvider { cipher_suites: chosen, ..ring::default_provider() })
 }
 
 type Suite = (&'static str, &'static [&'static str], SupportedCipherSuite);
 
-fn selected(config: &Config, setting: &str, suites: &[Suite]) -> Result<Vec<SupportedCipherSuite>, String> {
-    let text = config.text(setting);
+fn selected(
+    config: &Config,
+    setting: Setting<String>,
+    suites: &[Suite],
+) -> Result<Vec<SupportedCipherSuite>, ServerError> {
+    let text = config.value(setting);
     let mut is_chosen = vec![text.trim().is_empty(); suites.len()];
     for word in text.split([':', ',', ' ', ';']).filter(|word| !word.is_empty() && !word.starts_with(['+', '@'])) {
         let (adds, kinds) = word.strip_prefix(['!', '-']).map_or((true, word), |rest| (false, rest));
@@ -74,7 +80,7 @@ fn selected(config: &Config, setting: &str, suites: &[Suite]) -> Result<Vec<Supp
     let chosen: Vec<_> = suites.iter().zip(is_chosen).filter_map(|(suite, chosen)| chosen.then_some(suite.2)).collect();
     if chosen.is_empty() {
         let names: Vec<&str> = suites.iter().map(|(name, ..)| *name).collect();
-        return Err(format!("{setting} \"{text}\" leaves no cipher; choose from {}", names.join(":")));
+        return Err(failure!("{setting} \"{text}\" leaves no cipher; choose from {}", names.join(":")));
     }
     Ok(chosen)
 }
@@ -83,8 +89,8 @@ fn selected(config: &Config, setting: &str, suites: &[Suite]) -> Result<Vec<Supp
 ///
 /// # Errors
 /// A word is no version, or only versions are left that this server does not speak.
-pub(super) fn versions(config: &Config) -> Result<Vec<&'static SupportedProtocolVersion>, String> {
-    let text = config.text("tls-protocols");
+pub(super) fn versions(config: &Config) -> Result<Vec<&'static SupportedProtocolVersion>, ServerError> {
+    let text = config.value(setting::TLS_PROTOCOLS);
     let mut versions = Vec::new();
     for word in text.split([' ', ',']).filter(|word| !word.is_empty()) {
         match word.to_ascii_lowercase().as_str() {
@@ -93,11 +99,11 @@ pub(super) fn versions(config: &Config) -> Result<Vec<&'static SupportedProtocol
             _ if OLD_PROTOCOLS.iter().any(|old| old.eq_ignore_ascii_case(word)) => {
                 tracing::warn!("tls-protocols: {word} is not spoken here, since it is broken");
             }
-            _ => return Err(format!("tls-protocols: {word} is no version; choose from TLSv1.2 and TLSv1.3")),
+            _ => return Err(failure!("tls-protocols: {word} is no version; choose from TLSv1.2 and TLSv1.3")),
         }
     }
     if versions.is_empty() && !text.trim().is_empty() {
-        return Err(format!("tls-protocols \"{text}\" leaves no version; choose from TLSv1.2 and TLSv1.3"));
+        return Err(failure!("tls-protocols \"{text}\" leaves no version; choose from TLSv1.2 and TLSv1.3"));
     }
     Ok(if versions.is_empty() { vec![&TLS13, &TLS12] } else { versions })
 }
@@ -106,7 +112,7 @@ pub(super) fn versions(config: &Config) -> Result<Vec<&'static SupportedProtocol
 mod tests {
     use super::*;
 
-    fn with(setting: &str, value: &str) -> Config {
+    fn with(setting: Setting<String>, value: &str) -> Config {
         let mut config = Config::default();
         config.set(setting, value).unwrap();
         config

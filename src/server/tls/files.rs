@@ -19,7 +19,9 @@ use zeroize::Zeroizing;
 
 use crate::base::hash::hash64;
 use crate::env::{Disk, Env, read_file};
-use crate::server::config::Config;
+use crate::server::config::value::Setting;
+use crate::server::config::{Config, setting};
+use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 
 /// What marks a private key that is protected by a password, in both of its PEM formats.
@@ -91,24 +93,24 @@ impl Listed {
 
 /// A setting that names a file.
 struct Source {
-    setting: &'static str,
+    setting: Setting<String>,
     path: PathBuf,
 }
 
 impl Source {
     /// Returns the file that a setting names, if it names one.
-    fn of(config: &Config, setting: &'static str) -> Option<Source> {
-        let path = PathBuf::from(config.text(setting));
+    fn of(config: &Config, setting: Setting<String>) -> Option<Source> {
+        let path = PathBuf::from(config.value(setting));
         (!path.as_os_str().is_empty()).then_some(Source { setting, path })
     }
 
-    fn read(&self) -> Result<Zeroizing<Vec<u8>>, String> {
+    fn read(&self) -> Result<Zeroizing<Vec<u8>>, ServerError> {
         let read = read_file(HostEnv.disk(), &self.path);
         read.map(Zeroizing::new).map_err(|error| self.wrong(&format!("cannot be read: {error}")))
     }
 
-    fn wrong(&self, why: &str) -> String {
-        format!("{} {} {why}", self.setting, self.path.display())
+    fn wrong(&self, why: &str) -> ServerError {
+        failure!("{} {} {why}", self.setting, self.path.display())
     }
 }
 
@@ -118,15 +120,15 @@ impl Source {
 /// Only one of them is set, or the files cannot be used. The text names the file and the way out.
 pub(super) fn identity(
     config: &Config,
-    certificate: &'static str,
-    key: &'static str,
+    certificate: Setting<String>,
+    key: Setting<String>,
     authorities: Option<&Authorities>,
-) -> Result<Option<Identity>, String> {
+) -> Result<Option<Identity>, ServerError> {
     let (certificate, key) = match (Source::of(config, certificate), Source::of(config, key)) {
         (None, None) => return Ok(None),
         (Some(certificate), Some(key)) => (certificate, key),
-        (Some(_), None) => return Err(format!("{certificate} needs {key}, the private key of the certificate")),
-        (None, Some(_)) => return Err(format!("{key} needs {certificate}, the certificate of the key")),
+        (Some(_), None) => return Err(failure!("{certificate} needs {key}, the private key of the certificate")),
+        (None, Some(_)) => return Err(failure!("{key} needs {certificate}, the certificate of the key")),
     };
     let mut chain = certificates(&certificate)?;
     let first = Certificate::from_der(&chain[0]).map_err(|error| certificate.wrong(&format!("is damaged: {error}")))?;
@@ -146,7 +148,7 @@ pub(super) fn identity(
     Ok(Some(Identity { key: Arc::new(CertifiedKey::new(chain, signing)), summary }))
 }
 
-fn signing_key(source: &Source) -> Result<Arc<dyn rustls::sign::SigningKey>, String> {
+fn signing_key(source: &Source) -> Result<Arc<dyn rustls::sign::SigningKey>, ServerError> {
     let bytes = source.read()?;
     if bytes.windows(ENCRYPTED.len()).any(|window| window == ENCRYPTED) {
         let path = source.path.display();
@@ -166,7 +168,7 @@ fn signing_key(source: &Source) -> Result<Arc<dyn rustls::sign::SigningKey>, Str
 }
 
 /// Reads all certificates of a file; at least one.
-fn certificates(source: &Source) -> Result<Vec<CertificateDer<'static>>, String> {
+fn certificates(source: &Source) -> Result<Vec<CertificateDer<'static>>, ServerError> {
     let bytes = source.read()?;
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     let found = found.map_err(|error| source.wrong(&format!("is damaged: {error}")))?;
@@ -184,8 +186,8 @@ pub(super) fn now_seconds() -> u64 {
 ///
 /// # Errors
 /// A file cannot be read, or there is no certificate that is still valid.
-pub(super) fn authorities(config: &Config) -> Result<Option<Authorities>, String> {
-    let (file, dir) = (Source::of(config, "tls-ca-cert-file"), Source::of(config, "tls-ca-cert-dir"));
+pub(super) fn authorities(config: &Config) -> Result<Option<Authorities>, ServerError> {
+    let (file, dir) = (Source::of(config, setting::TLS_CA_CERT_FILE), Source::of(config, setting::TLS_CA_CERT_DIR));
     let Some(named) = file.as_ref().or(dir.as_ref()) else { return Ok(None) };
     let mut found = file.as_ref().map_or(Ok(Vec::new()), certificates)?;
     if let Some(dir) = &dir {

@@ -18,8 +18,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
 use super::files::{Authorities, Identity, Listed};
-use super::{OneCertificate, reason};
-use crate::server::Server;
+use super::{OneCertificate, Tls, reason};
+use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, Runtime, TcpStream, resolve};
 
 /// The bytes of a connection, encrypted or not.
@@ -28,22 +28,20 @@ pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// Connects to the server at `host`, a name or an address, as the settings say: over TLS if `tls-replication` is on, and from
-/// `bind-source-addr` if that is set. The name is looked up each time. The caller limits the time: dropping the future leaves nothing.
+/// `source` if there is one. The name is looked up each time. The caller limits the time: dropping the future leaves nothing.
 ///
 /// # Errors
 /// The server cannot be reached, or the handshake failed; the text gives the reason.
-pub(crate) async fn connect(server: &Server, host: &str, port: u16) -> io::Result<Box<dyn Stream>> {
-    let source = server.config().text("bind-source-addr");
-    let (stream, address) = connect_from(&source, host, port).await?;
-    let Some(config) = server.tls.context().client.clone() else { return Ok(Box::new(stream)) };
+pub(crate) async fn connect(tls: &Tls, source: Option<IpAddr>, host: &str, port: u16) -> io::Result<Box<dyn Stream>> {
+    let (stream, address) = connect_from(source, host, port).await?;
+    let Some(config) = tls.context().client.clone() else { return Ok(Box::new(stream)) };
     let name = ServerName::try_from(host.to_owned()).unwrap_or(ServerName::IpAddress(address.ip().into()));
     let connected = TlsConnector::from(config).connect(name, stream).await;
     let stream = connected.map_err(|error| io::Error::new(error.kind(), format!("TLS: {}", reason(&error))))?;
     Ok(Box::new(stream))
 }
 
-async fn connect_from(source: &str, host: &str, port: u16) -> io::Result<(TcpStream, SocketAddr)> {
-    let source: Option<IpAddr> = source.parse().ok();
+async fn connect_from(source: Option<IpAddr>, host: &str, port: u16) -> io::Result<(TcpStream, SocketAddr)> {
     let mut failure = io::Error::new(io::ErrorKind::NotFound, format!("{host} has no address"));
     for address in resolve(host, port).await? {
         match Host::connect(address, source).await {
@@ -63,7 +61,7 @@ pub(super) fn config(
     versions: &[&'static SupportedProtocolVersion],
     own: Option<&Identity>,
     authorities: Option<&Authorities>,
-) -> Result<Arc<ClientConfig>, String> {
+) -> Result<Arc<ClientConfig>, ServerError> {
     let authorities = authorities.ok_or(
         "tls-replication needs tls-ca-cert-file or tls-ca-cert-dir, the CA that signs the master's certificate",
     )?;
@@ -73,7 +71,7 @@ pub(super) fn config(
         provider: provider.clone(),
     };
     let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
-    let builder = builder.map_err(|error| format!("tls-protocols and the ciphers do not fit: {error}"))?;
+    let builder = builder.map_err(|error| failure!("tls-protocols and the ciphers do not fit: {error}"))?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let config = match own {
         Some(own) => builder.with_client_cert_resolver(Arc::new(OneCertificate(own.key.clone()))),

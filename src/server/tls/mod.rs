@@ -8,8 +8,6 @@
 //! | `files` | certificates and keys, read from the files of the settings |
 //! | `ciphers` | TLS versions and cipher suites |
 //! | `clients` | the check of a client's certificate |
-//! | `port` | handshakes of clients |
-//! | `user` | the user that the certificate of a client names |
 //! | `link` | connections to a master |
 //!
 //! **Renewed files** replace the [`Context`] in use. `CONFIG SET` of any TLS setting reads all files again, and so does
@@ -25,7 +23,6 @@ mod link;
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rustls::crypto::CryptoProvider;
 use rustls::server::danger::ClientCertVerifier;
@@ -37,8 +34,10 @@ use rustls::{ClientConfig, ServerConfig, SupportedProtocolVersion};
 use tokio::sync::Semaphore;
 
 use crate::env::{Env, Mono};
-use crate::server::Server;
-use crate::server::config::Config;
+use crate::server::config::settings::Settings;
+use crate::server::config::value::ClientAuth;
+use crate::server::config::{Config, setting};
+use crate::server::error::{ServerError, failure};
 use crate::server::host::{HostEnv, Mutex};
 use clients::ClientCheck;
 use files::{Authorities, Identity, Summary};
@@ -63,7 +62,7 @@ pub(super) struct Tls {
 struct Renewal {
     at: Mono,
     /// Why the files could not be used. It is logged once.
-    failure: Option<String>,
+    failure: Option<ServerError>,
 }
 
 /// The configurations of new connections. Both are absent without `tls-port` and `tls-replication`.
@@ -93,16 +92,17 @@ impl Context {
     ///
     /// # Errors
     /// A file is missing or does not work. The text names it and the way out.
-    pub(super) fn load(config: &Config) -> Result<Context, String> {
-        let (has_port, has_links) = (config.number("tls-port") != 0, is_yes(config, "tls-replication"));
+    pub(super) fn load(config: &Config) -> Result<Context, ServerError> {
+        let (has_port, has_links) = (config.value(setting::TLS_PORT) != 0, config.value(setting::TLS_REPLICATION));
         if !has_port && !has_links {
             return Ok(Context::default());
         }
         let provider = Arc::new(ciphers::provider(config)?);
         let versions = ciphers::versions(config)?;
         let authorities = files::authorities(config)?;
-        let server = files::identity(config, "tls-cert-file", "tls-key-file", authorities.as_ref())?;
-        let client = files::identity(config, "tls-client-cert-file", "tls-client-key-file", authorities.as_ref())?;
+        let server = files::identity(config, setting::TLS_CERT_FILE, setting::TLS_KEY_FILE, authorities.as_ref())?;
+        let client =
+            files::identity(config, setting::TLS_CLIENT_CERT_FILE, setting::TLS_CLIENT_KEY_FILE, authorities.as_ref())?;
         let mut context = Context {
             certificates: Certificates {
                 server: server.as_ref().map(|identity| identity.summary.clone()),
@@ -136,10 +136,10 @@ impl Tls {
     }
 
     /// Takes renewed files, if `tls-auto-reload-interval` has passed. Blocks on the disk.
-    pub(super) fn renew(&self, server: &Server) {
+    pub(super) fn renew(&self, settings: &Settings) {
         // The context comes first, so that the settings are no older than it.
-        let (context, config) = (self.context(), server.config());
-        let (now, interval) = (HostEnv.now(), Duration::from_secs(config.number("tls-auto-reload-interval")));
+        let (context, config) = (self.context(), settings.get());
+        let (now, interval) = (HostEnv.now(), config.value(setting::TLS_AUTO_RELOAD_INTERVAL));
         let is_off = context.server.is_none() && context.client.is_none();
         let mut renewal = self.renewal.lock();
         if is_off || interval.is_zero() || now.since(renewal.at) < interval {
@@ -189,16 +189,12 @@ pub(crate) fn reason(error: &io::Error) -> String {
     known.iter().find(|(name, _)| text.contains(name)).map_or(text, |(_, reason)| (*reason).to_owned())
 }
 
-fn is_yes(config: &Config, name: &str) -> bool {
-    config.text(name).eq_ignore_ascii_case("yes")
-}
-
 /// Returns the flags with which `redis-cli` connects to the TLS port.
 pub(super) fn client_flags(config: &Config) -> String {
-    let named = [("--cacert", "tls-ca-cert-file"), ("--cacertdir", "tls-ca-cert-dir")];
-    let named = named.map(|(flag, setting)| (flag, config.text(setting)));
+    let named = [("--cacert", setting::TLS_CA_CERT_FILE), ("--cacertdir", setting::TLS_CA_CERT_DIR)];
+    let named = named.map(|(flag, setting)| (flag, config.value(setting)));
     let authorities = named.iter().find(|(_, path)| !path.is_empty()).map(|(flag, path)| format!(" {flag} {path}"));
-    let own = if config.text("tls-auth-clients").eq_ignore_ascii_case("yes") { " --cert FILE --key FILE" } else { "" };
+    let own = if config.value(setting::TLS_AUTH_CLIENTS) == ClientAuth::Yes { " --cert FILE --key FILE" } else { "" };
     format!(" --tls{}{own}", authorities.unwrap_or_default())
 }
 
@@ -218,16 +214,16 @@ fn server_config(
     versions: &[&'static SupportedProtocolVersion],
     own: Identity,
     authorities: Option<&Authorities>,
-) -> Result<Arc<ServerConfig>, String> {
+) -> Result<Arc<ServerConfig>, ServerError> {
     let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions);
-    let builder = builder.map_err(|error| format!("tls-protocols and the ciphers do not fit: {error}"))?;
+    let builder = builder.map_err(|error| failure!("tls-protocols and the ciphers do not fit: {error}"))?;
     let verifier = client_verifier(config, provider, authorities)?;
     let mut server = builder.with_client_cert_verifier(verifier).with_cert_resolver(Arc::new(OneCertificate(own.key)));
-    server.ignore_client_order = is_yes(config, "tls-prefer-server-ciphers");
-    if is_yes(config, "tls-session-caching") {
-        let sessions = match config.number("tls-session-cache-size") {
+    server.ignore_client_order = config.value(setting::TLS_PREFER_SERVER_CIPHERS);
+    if config.value(setting::TLS_SESSION_CACHING) {
+        let sessions = match config.value(setting::TLS_SESSION_CACHE_SIZE) {
             0 => SESSIONS_MAX,
-            sessions => usize::try_from(sessions).unwrap_or(SESSIONS_MAX).min(SESSIONS_MAX),
+            sessions => sessions.min(SESSIONS_MAX),
         };
         server.session_storage = ServerSessionMemoryCache::new(sessions);
     } else {
@@ -242,19 +238,20 @@ fn client_verifier(
     config: &Config,
     provider: &Arc<CryptoProvider>,
     authorities: Option<&Authorities>,
-) -> Result<Arc<dyn ClientCertVerifier>, String> {
-    let checks = config.text("tls-auth-clients").to_ascii_lowercase();
-    if checks == "no" {
+) -> Result<Arc<dyn ClientCertVerifier>, ServerError> {
+    let checks = config.value(setting::TLS_AUTH_CLIENTS);
+    if checks == ClientAuth::No {
         return Ok(WebPkiClientVerifier::no_client_auth());
     }
     let authorities = authorities.ok_or_else(|| {
+        let word = checks.word();
         format!(
-            "tls-auth-clients {checks} checks the certificates of clients: set tls-ca-cert-file or tls-ca-cert-dir to \
+            "tls-auth-clients {word} checks the certificates of clients: set tls-ca-cert-file or tls-ca-cert-dir to \
              those of their CA, or set tls-auth-clients to no"
         )
     })?;
     let verifier = WebPkiClientVerifier::builder_with_provider(authorities.roots.clone(), provider.clone());
-    let verifier = if checks == "optional" { verifier.allow_unauthenticated() } else { verifier };
-    let by_chain = verifier.build().map_err(|error| format!("tls-ca-cert-file: {error}"))?;
+    let verifier = if checks == ClientAuth::Optional { verifier.allow_unauthenticated() } else { verifier };
+    let by_chain = verifier.build().map_err(|error| failure!("tls-ca-cert-file: {error}"))?;
     Ok(Arc::new(ClientCheck { by_chain, listed: authorities.certificates.clone() }))
 }

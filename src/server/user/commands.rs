@@ -6,14 +6,13 @@
 use super::absent;
 use super::rules::RuleError;
 use crate::command::registry::{Categories, Spec, category_names};
-use crate::server::commands::COMMANDS;
-use crate::server::table::request::Registered;
+use crate::server::table::{CommandTable, Registered};
 
 /// The permitted commands of a selector.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CommandSet {
-    /// A bit for each [`Spec::id`].
-    bits: Vec<u64>,
+    /// A bit for each [`Spec::id`], set if the command is an exception from `from_all`. The last word is not 0.
+    exceptions: Vec<u64>,
     /// Whether every command is permitted. The bits need not be read then.
     all: bool,
     /// Whether the rules begin with `+@all` instead of `-@all`.
@@ -32,15 +31,15 @@ impl CommandSet {
 
     /// Permits all commands, or none.
     pub(super) fn set_all(&mut self, permit: bool) {
-        let bits = if permit { vec![u64::MAX; words()] } else { Vec::new() };
-        *self = CommandSet { bits, all: permit, from_all: permit, ..CommandSet::default() };
+        *self = CommandSet { all: permit, from_all: permit, ..CommandSet::default() };
     }
 
     /// Returns true if a request may call `command`.
     #[inline]
     pub(super) fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
         let id = command.id;
-        self.all || self.bits.get(usize::from(id / 64)).is_some_and(|word| word >> (id % 64) & 1 == 1) || {
+        let is_exception = || self.exceptions.get(usize::from(id / 64)).is_some_and(|word| word >> (id % 64) & 1 == 1);
+        self.all || self.from_all != is_exception() || {
             let first = args.get(1);
             first.is_some_and(|first| {
                 self.first_args.iter().any(|(of, permitted)| *of == id && permitted.eq_ignore_ascii_case(first))
@@ -52,7 +51,7 @@ impl CommandSet {
     ///
     /// # Errors
     /// There is no such command or category, or the rule is malformed.
-    pub(super) fn apply(&mut self, rule: &[u8], permit: bool) -> Result<(), RuleError> {
+    pub(super) fn apply(&mut self, table: &CommandTable, rule: &[u8], permit: bool) -> Result<(), RuleError> {
         let rule = std::str::from_utf8(rule).map_err(|_| RuleError::Unknown)?.to_ascii_lowercase();
         if let Some(category) = rule.strip_prefix('@') {
             if category == "all" {
@@ -61,20 +60,20 @@ impl CommandSet {
             }
             let category = category_of(category).or(absent::is_category(category).then_some(0));
             let category = category.ok_or(RuleError::Unknown)?;
-            COMMANDS.all().iter().for_each(|command| self.set_category(command, category, permit));
-        } else if let Some(command) = COMMANDS.find(rule.as_bytes()) {
+            table.all().iter().for_each(|command| self.set_category(command, category, permit));
+        } else if let Some(command) = table.find(rule.as_bytes()) {
             self.set(command, permit);
         } else if !absent::is_command(&rule) {
-            self.permit_first_argument(&rule, permit)?;
+            self.permit_first_argument(table, &rule, permit)?;
         }
         self.note(&rule, permit);
         Ok(())
     }
 
     /// Applies a rule such as `select|0`.
-    fn permit_first_argument(&mut self, rule: &str, permit: bool) -> Result<(), RuleError> {
+    fn permit_first_argument(&mut self, table: &CommandTable, rule: &str, permit: bool) -> Result<(), RuleError> {
         let (name, first) = rule.rsplit_once('|').filter(|_| permit).ok_or(RuleError::Unknown)?;
-        let command = COMMANDS.find(name.as_bytes()).ok_or(RuleError::Unknown)?;
+        let command = table.find(name.as_bytes()).ok_or(RuleError::Unknown)?;
         if name.contains('|') {
             return Err(RuleError::FirstArgumentOfSubcommand);
         }
@@ -101,13 +100,15 @@ impl CommandSet {
     /// Permits or forbids a command with its subcommands.
     fn set(&mut self, command: &Registered, permit: bool) {
         self.all &= permit;
-        self.bits.resize(words(), 0);
+
         let (word, bit) = (usize::from(command.id / 64), 1 << (command.id % 64));
-        if permit {
-            self.bits[word] |= bit
+        self.exceptions.resize(self.exceptions.len().max(word + 1), 0);
+        if permit == self.from_all {
+            self.exceptions[word] &= !bit
         } else {
-            self.bits[word] &= !bit
+            self.exceptions[word] |= bit
         }
+        while self.exceptions.pop_if(|last| *last == 0).is_some() {}
         self.first_args.retain(|(of, _)| *of != command.id);
         command.subcommands.iter().for_each(|sub| self.set(sub, permit));
     }
@@ -126,12 +127,6 @@ impl CommandSet {
         self.rules.iter().for_each(|rule| text = format!("{text} {rule}"));
         text
     }
-}
-
-/// The words of a bit set of all commands.
-fn words() -> usize {
-    let last = COMMANDS.all().last().map_or(0, |command| command.subcommands.last().map_or(command.id, |sub| sub.id));
-    usize::from(last) / 64 + 1
 }
 
 /// Finds a category by its name, without the `@`.

@@ -8,6 +8,7 @@ pub(crate) mod commands;
 mod pattern;
 pub(crate) mod rules;
 pub(crate) mod selector;
+pub(crate) mod set;
 
 use std::fmt;
 use std::sync::Arc;
@@ -86,6 +87,11 @@ impl User {
         let differs = |known: &Hash| known.iter().zip(&given).fold(0, |all, (a, b)| all | (a ^ b)) != 0;
         let matches = self.passwords.iter().fold(false, |found, known| found | !differs(known));
         self.is_on && (self.needs_no_password || matches)
+    }
+
+    /// Returns true if it needs a password, and `password` is one.
+    pub(crate) fn requires(&self, password: &str) -> bool {
+        !self.needs_no_password && self.accepts(password.as_bytes())
     }
 
     /// Returns true if it may do everything.

@@ -17,6 +17,7 @@
 
 use super::selector::Selector;
 use super::{Hash, User, hash};
+use crate::server::table::CommandTable;
 
 /// Why a rule is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,18 +69,18 @@ pub(crate) enum Refusal {
 }
 
 impl User {
-    /// Applies rules in order. `all_channels` is the setting `acl-pubsub-default`, for new selectors and `reset`.
+    /// Applies rules in order.
     ///
     /// # Errors
     /// The first rule that is refused. The user has the earlier rules then, so callers change a copy.
-    pub(crate) fn apply_all(&mut self, words: &[&[u8]], all_channels: bool) -> Result<(), Refusal> {
+    pub(crate) fn apply_all(&mut self, words: &[&[u8]], context: RuleContext) -> Result<(), Refusal> {
         for rule in join_selectors(words)? {
-            self.apply(&rule, all_channels).map_err(|error| Refusal::Rule(rule, error))?;
+            self.apply(&rule, context).map_err(|error| Refusal::Rule(rule, error))?;
         }
         Ok(())
     }
 
-    fn apply(&mut self, rule: &[u8], all_channels: bool) -> Result<(), RuleError> {
+    fn apply(&mut self, rule: &[u8], context: RuleContext) -> Result<(), RuleError> {
         match (rule, rule.to_ascii_lowercase().as_slice()) {
             ([], _) => {}
             (_, b"on") => self.is_on = true,
@@ -91,25 +92,25 @@ impl User {
             (_, b"clearselectors") => self.selectors.truncate(1),
             (_, b"reset") => {
                 let User { name, id, .. } = std::mem::take(self);
-                *self = User { id, ..User::new(&name, all_channels) };
+                *self = User { id, ..User::new(&name, context.all_channels) };
             }
             ([b'>', password @ ..], _) => self.add_password(hash(password)),
             ([b'#', digits @ ..], _) => self.add_password(parse_hash(digits)?),
             ([b'<', password @ ..], _) => self.remove_password(&hash(password))?,
             ([b'!', digits @ ..], _) => self.remove_password(&parse_hash(digits)?)?,
             ([b'(', inner @ .., b')'], _) => {
-                let mut selector = Selector::new(all_channels);
+                let mut selector = Selector::new(context.all_channels);
                 // No pattern has a blank, so quotes have no meaning here.
                 for rule in inner.split(u8::is_ascii_whitespace) {
                     // In a saved file, this rule would end the selector early.
                     if rule.ends_with(b")") {
                         return Err(RuleError::EndsSelector);
                     }
-                    selector.apply(rule)?;
+                    selector.apply(context.commands, rule)?;
                 }
                 self.selectors.push(selector);
             }
-            _ => self.selectors[0].apply(rule)?,
+            _ => self.selectors[0].apply(context.commands, rule)?,
         }
         Ok(())
     }
@@ -189,4 +190,12 @@ impl Refusal {
             }
         }
     }
+}
+
+/// The commands that rules may name, and the rights with which users begin.
+#[derive(Clone, Copy)]
+pub(crate) struct RuleContext {
+    pub(crate) commands: &'static CommandTable,
+    /// Whether new users, new selectors and `reset` have all channels (`acl-pubsub-default`).
+    pub(crate) all_channels: bool,
 }

@@ -4,6 +4,7 @@ use super::commands::CommandSet;
 use super::pattern::Pattern;
 use super::rules::RuleError;
 use crate::command::registry::{NO_AUTH, Spec};
+use crate::server::table::CommandTable;
 
 /// The uses of a key by a request, as bits.
 type Uses = u8;
@@ -88,7 +89,7 @@ impl Selector {
     ///
     /// # Errors
     /// The rule is unknown, or has no effect.
-    pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+    pub(super) fn apply(&mut self, table: &CommandTable, rule: &[u8]) -> Result<(), RuleError> {
         match (rule, rule.to_ascii_lowercase().as_slice()) {
             ([], _) => {}
             (_, b"allkeys" | b"~*") => self.keys = None,
@@ -112,7 +113,7 @@ impl Selector {
                     patterns.push(pattern);
                 }
             }
-            ([sign @ (b'+' | b'-'), command @ ..], _) => self.commands.apply(command, *sign == b'+')?,
+            ([sign @ (b'+' | b'-'), command @ ..], _) => self.commands.apply(table, command, *sign == b'+')?,
             _ => return Err(RuleError::Syntax),
         }
         Ok(())

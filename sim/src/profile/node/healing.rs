@@ -151,13 +151,14 @@ impl Client {
     fn settle(&mut self) {
         self.persist(|client| {
             if client.shared.topology().has_replicas() && client.shared.may_have_lost() {
-                let unassigned = client.shared.with(|state| state.members()).into_iter().find(|node| !client.assign_role(*node));
-unassigned.map_or(Ok(()), |node| Err(format!("REPLICAOF gets no reply; node {node}")))?;
+                let unassigned =
+                    client.shared.with(|state| state.members()).into_iter().find(|node| !client.assign_role(*node));
+                unassigned.map_or(Ok(()), |node| Err(format!("REPLICAOF gets no reply; node {node}")))?;
             }
             client.welcome_back();
             client.health()?;
             let forgotten = client.shared.with(|state| state.nodes_where(|of| of.is_forgotten && !of.is_retired));
-match forgotten.into_iter().find(|node| !client.knows_no_member(*node)) {
+            match forgotten.into_iter().find(|node| !client.knows_no_member(*node)) {
                 Some(node) => Err(format!("a forgotten node goes on; node {node}")),
                 None => Ok(()),
             }
@@ -189,14 +190,15 @@ match forgotten.into_iter().find(|node| !client.knows_no_member(*node)) {
     }
 
     /// Returns whether all nodes that a forgotten one knows are gone too, so that none can tell it.
-fn knows_no_member(&mut self, node: u8) -> bool {
-let members = self.shared.with(|state| state.nodes_where(|of| !of.is_forgotten && !of.is_retired));
-let names: Option<Vec<String>> = members.into_iter().map(|member| self.ask_node(member, "CLUSTER MYID").text()).collect();
-let known = self.ask_node(node, "CLUSTER NODES").text().filter(|known| known.contains("myself"));
-known.zip(names).is_some_and(|(known, names)| names.iter().all(|name| !known.contains(name)))
-}
+    fn knows_no_member(&mut self, node: u8) -> bool {
+        let members = self.shared.with(|state| state.nodes_where(|of| !of.is_forgotten && !of.is_retired));
+        let names: Option<Vec<String>> =
+            members.into_iter().map(|member| self.ask_node(member, "CLUSTER MYID").text()).collect();
+        let known = self.ask_node(node, "CLUSTER NODES").text().filter(|known| known.contains("myself"));
+        known.zip(names).is_some_and(|(known, names)| names.iter().all(|name| !known.contains(name)))
+    }
 
-/// Counts on a forgotten node again if it has joined under another name. A node without any entry does that, as an empty directory does.
+    /// Counts on a forgotten node again if it has joined under another name. A node without any entry does that, as an empty directory does.
     fn welcome_back(&mut self) {
         for node in self.shared.with(|state| state.nodes_where(|of| of.is_forgotten && !of.is_retired)) {
             let name = self.ask_node(node, "CLUSTER MYID").text();

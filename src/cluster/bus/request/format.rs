@@ -52,6 +52,8 @@ pub enum RequestKind {
     Relay = 10,
     /// Makes several changes at once.
     Together = 11,
+    /// A step of a consistent cut: one byte for the step, then the number of the cut. The reply lists the groups that were marked.
+    Cut = 12,
 }
 
 /// The reply to a request.
@@ -72,9 +74,9 @@ pub fn encode_request(kind: RequestKind, data: &[u8]) -> Vec<u8> {
 
 /// Reads REQUEST. Returns `None` for an unknown kind.
 pub fn decode_request(body: &[u8]) -> Option<(RequestKind, &[u8])> {
-    use RequestKind::{Forget, Invite, Join, Keys, Lease, Libraries, Metadata, Relay, Setting, Together, Users};
+    use RequestKind::{Cut, Forget, Invite, Join, Keys, Lease, Libraries, Metadata, Relay, Setting, Together, Users};
     let (kind, data) = body.split_first()?;
-    let all = [Join, Forget, Setting, Libraries, Keys, Invite, Users, Lease, Metadata, Relay, Together];
+    let all = [Join, Forget, Setting, Libraries, Keys, Invite, Users, Lease, Metadata, Relay, Together, Cut];
     let known = all.into_iter().find(|known| *known as u8 == *kind);
     known.map(|kind| (kind, data))
 }

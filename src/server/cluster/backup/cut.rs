@@ -1,12 +1,13 @@
 //! Backups: asks all nodes for one moment of all slots, see [`cluster::moment`](crate::cluster::moment).
 //!
 //! The node that saves reads the groups that it has itself. The leaders of the others keep a snapshot for it, see `remote_keys`.
+//!
+//! Each step is a request. Nodes of a released version get it as a question on their link instead.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::base::coding::{Decoder, get_u64, put_u32, put_u64};
 use crate::cluster::moment::{MARK_TIME, MomentId};
@@ -15,11 +16,14 @@ use crate::env::{Env, Mono, NodeId};
 use crate::persistence::rdb::SaveOptions;
 use crate::raft::LeaderTerm;
 use crate::raft::wire::format::{FrameKind, decode_ask, encode_ask};
+use crate::raft::wire::request::format::{Outcome, RequestKind};
+use crate::server::cluster::bus::link::SPEAKS_GOSSIP;
 use crate::server::cluster::node::Cluster;
+use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::{HostEnv, Mutex, sleep, timeout};
 use crate::server::storage::save::View;
 
-/// The kinds of questions.
+/// The steps of a cut.
 const MARK: u8 = 5;
 const RELEASE: u8 = 7;
 const FORGET: u8 = 8;
@@ -88,23 +92,39 @@ pub(super) fn decode_groups(data: &[u8]) -> Vec<usize> {
 }
 
 impl Cluster {
-    /// Handles a question of another node, or its answer. Returns false if it is not understood.
-    pub(crate) fn hear_ask(self: &Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
-        let Some((number, what, data)) = decode_ask(body) else { return false };
-        match (kind, what, MomentId::try_from(data)) {
-            (FrameKind::Ask, MARK, Ok(id)) => {
-                let cluster = self.clone();
+    /// Takes a step of a cut for another node. `marked` gets the groups that it has marked. Returns false if the step is unknown.
+    fn take_step(&self, step: u8, id: &[u8], marked: impl FnOnce(Vec<usize>) + Send + 'static) -> bool {
+        match (step, MomentId::try_from(id)) {
+            (MARK, Ok(id)) => {
                 self.node.want_moment(id);
-                self.node.mark_moment(id, move |groups| {
-                    cluster.links.ask(from, FrameKind::Told, encode_ask(number, DONE, &encode_groups(&groups)));
-                });
+                self.node.mark_moment(id, marked);
             }
-            (FrameKind::Ask, RELEASE, Ok(id)) => self.release_replies(id),
-            (FrameKind::Ask, FORGET, Ok(id)) => self.node.forget_moment(id),
-            (FrameKind::Told, DONE, _) => self.marks.note(number, from, decode_groups(data)),
+            (RELEASE, Ok(id)) => self.release_replies(id),
+            (FORGET, Ok(id)) => self.node.forget_moment(id),
             _ => return false,
         }
         true
+    }
+
+    /// Answers a request for a step of a cut; `None` if it is not understood.
+    pub(crate) async fn answer_step(&self, request: &[u8]) -> Option<Outcome> {
+        let ((step, id), (sender, marked)) = (request.split_first()?, oneshot::channel());
+        self.take_step(*step, id, move |groups| _ = sender.send(groups)).then_some(())?;
+        let groups = timeout(MARK_TIME, marked).await.ok().and_then(Result::ok).unwrap_or_default();
+        Some(Outcome::Done(encode_groups(&groups).into()))
+    }
+
+    /// Handles a question of a released version, or its answer. Returns false if it is not understood.
+    pub(crate) fn hear_ask(&self, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
+        let (Some((number, what, data)), links) = (decode_ask(body), self.links.clone()) else { return false };
+        if kind == FrameKind::Told && what == DONE {
+            self.marks.note(number, from, decode_groups(data));
+            return true;
+        }
+        let answer = move |groups: Vec<usize>| {
+            links.ask(from, FrameKind::Told, encode_ask(number, DONE, &encode_groups(&groups)))
+        };
+        kind == FrameKind::Ask && self.take_step(what, data, answer)
     }
 
     fn release_replies(&self, id: MomentId) {
@@ -130,12 +150,13 @@ impl Cluster {
     ///
     /// # Errors
     /// One cannot. The error is the text of the reply.
-    pub(crate) fn check_moments(&self) -> Result<(), String> {
+    pub(crate) fn check_moments(&self) -> Result<(), ReplyError> {
         let members = self.links.members();
-        let older = members.others().find(|node| self.links.is_up(*node) && !self.links.takes_questions(*node));
+        let older = members.others().find(|node| self.links.is_up(*node) && !self.links.takes_requests(*node));
         older.map_or(Ok(()), |node| {
             let node = members.node(node);
-            Err(format!("ERR {node} runs an older aikv, which has no backups of a cluster: upgrade all nodes first"))
+            Err(format!("ERR {node} runs an older aikv, which has no backups of a cluster: upgrade all nodes first")
+                .into())
         })
     }
 
@@ -143,17 +164,19 @@ impl Cluster {
     ///
     /// # Errors
     /// The nodes do not agree on one, or a leader cannot be reached. The text gives the reason.
-    pub(crate) async fn moment(&self, options: SaveOptions) -> Result<View, String> {
+    pub(crate) async fn moment(&self, options: SaveOptions) -> Result<View, ServerError> {
         let groups: Vec<usize> = (0..self.groups()).collect();
         for _ in 0..ATTEMPTS {
             if !self.wait_for_leaders(&groups).await {
                 let count = self.leaderless().len();
-                return Err(format!("{count} of {} groups of slots have no leader", groups.len()));
+                return Err(failure!("{count} of {} groups of slots have no leader", groups.len()));
             }
-            let (id, began) = (draw(), HostEnv.now());
+            let id = draw();
+            let ask_others = self.connect_for(id).await;
+            let began = HostEnv.now();
             self.node.want_moment(id);
-            let markers = self.mark(id).await;
-            self.ask_others(RELEASE, id);
+            let markers = self.mark(id, &ask_others).await;
+            ask_others(RELEASE);
             self.release_replies(id);
             let mut view = None;
             if let Some(markers) = markers {
@@ -161,26 +184,47 @@ impl Cluster {
                 tracing::info!("all groups of slots have a common moment: replies were held for {held:.1} ms");
                 view = Some(self.view(id, markers, options).await);
             }
-            self.ask_others(FORGET, id);
+            ask_others(FORGET);
             self.node.forget_moment(id);
             match view {
                 Some(view) => return view,
                 None => sleep(PAUSE).await,
             }
         }
-        Err(format!("the nodes did not agree on a moment within {} ms", MARK_TIME.as_millis()))
+        Err(failure!("the nodes did not agree on a moment within {} ms", MARK_TIME.as_millis()))
     }
 
-    fn ask_others(&self, kind: u8, id: MomentId) {
-        let ask = |node| self.links.ask(node, FrameKind::Ask, encode_ask(number_of(&id), kind, &id));
-        self.links.members().others().for_each(ask);
+    /// Connects to the other nodes before any reply is held. Returns the function that asks them all for a step of a cut.
+    async fn connect_for(&self, id: MomentId) -> impl Fn(u8) + Sync {
+        let (mut queues, mut released) = (Vec::new(), Vec::new());
+        for node in self.links.members().others() {
+            if self.links.speaks(node) < SPEAKS_GOSSIP {
+                released.push(node);
+            } else if let Ok(mut requester) = self.links.requester(node).await {
+                let ((queue, mut steps), marks) = (mpsc::unbounded_channel(), self.marks.clone());
+                queues.push(queue);
+                self.links.spawn("cut", async move {
+                    while let Some(step) = steps.recv().await {
+                        let reply = requester.ask(RequestKind::Cut, &[&[step][..], &id].concat()).await;
+                        let Ok(Outcome::Done(marked)) = reply else { return };
+                        marks.note(number_of(&id), node, decode_groups(&marked));
+                    }
+                });
+            }
+        }
+        move |step| {
+            queues.iter().for_each(|queue| _ = queue.send(step));
+            released
+                .iter()
+                .for_each(|node| self.links.ask(*node, FrameKind::Ask, encode_ask(number_of(&id), step, &id)));
+        }
     }
 
     /// Asks all leaders to mark a moment. Returns them, if all groups were marked in time.
-    async fn mark(&self, id: MomentId) -> Option<Markers> {
+    async fn mark(&self, id: MomentId, ask_others: &(impl Fn(u8) + Sync)) -> Option<Markers> {
         let (marks, own) = (self.marks.clone(), self.number);
         *marks.marked.lock() = Some((id, HostEnv.now().after(MARK_TIME), Markers::new()));
-        self.ask_others(MARK, id);
+        ask_others(MARK);
         self.node.mark_moment(id, move |groups| marks.note(number_of(&id), own, groups));
         let all = async {
             loop {
@@ -195,7 +239,7 @@ impl Cluster {
     }
 
     /// Collects the snapshots of a moment: from this node's replicas, and else from the nodes that have marked it.
-    async fn view(&self, id: MomentId, mut missing: Markers, options: SaveOptions) -> Result<View, String> {
+    async fn view(&self, id: MomentId, mut missing: Markers, options: SaveOptions) -> Result<View, ServerError> {
         // The roster's group has the libraries of functions.
         let mut stores = vec![self.node.store(self.roster_group()).applied_data()];
         let until = HostEnv.now().after(CATCH_UP_TIME);
@@ -208,7 +252,7 @@ impl Cluster {
         }
         let now_ms = self.now_ms();
         let moments = stores.into_iter().map(|store| DatabaseSnapshot::of(store, now_ms));
-        let moments = moments.collect::<Result<_, _>>().map_err(|error| error.to_string())?;
+        let moments = moments.collect::<Result<_, _>>()?;
         let mut view = View { moments, remote: Vec::new() };
         for node in self.links.members().all() {
             let groups: Vec<usize> = missing.extract_if(.., |_, marker| *marker == node).map(|(at, _)| at).collect();
@@ -216,6 +260,6 @@ impl Cluster {
                 view.remote.push(Box::new(self.ask_for_keys(node, id, &groups, options).await?));
             }
         }
-        if missing.is_empty() { Ok(view) } else { Err("a node has left the cluster meanwhile: save again".to_owned()) }
+        if missing.is_empty() { Ok(view) } else { Err("a node has left the cluster meanwhile: save again".into()) }
     }
 }

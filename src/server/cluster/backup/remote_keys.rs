@@ -22,6 +22,7 @@ use crate::persistence::rdb::SaveOptions;
 use crate::raft::wire::request::format::{KeysReply, Outcome, RequestKind};
 use crate::server::cluster::bus::request::Requester;
 use crate::server::cluster::node::Cluster;
+use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime};
 
 /// The most bytes of keys in one reply.
@@ -36,14 +37,14 @@ pub(super) struct NodeKeys {
 }
 
 /// Returns the bytes of a reply of the node at `address`, or the reason why there are none.
-fn bytes_of(reply: std::io::Result<Outcome>, address: &str) -> Result<bytes::Bytes, String> {
+fn bytes_of(reply: std::io::Result<Outcome>, address: &str) -> Result<bytes::Bytes, ServerError> {
     let why = match reply {
         Ok(Outcome::Done(bytes)) => return Ok(bytes),
         Ok(Outcome::Refused(why)) => why,
         Ok(Outcome::Elsewhere(_)) => "it does not know this node yet".to_owned(),
         Err(error) => error.to_string(),
     };
-    Err(format!("{address} has stopped sending its keys: {why}"))
+    Err(failure!("{address} has stopped sending its keys: {why}"))
 }
 
 impl RemoteKeys for NodeKeys {
@@ -70,14 +71,14 @@ impl Cluster {
         id: MomentId,
         groups: &[usize],
         options: SaveOptions,
-    ) -> Result<NodeKeys, String> {
+    ) -> Result<NodeKeys, ServerError> {
         let address = self.links.members().node(node).to_string();
         let request = [&id[..], &[options.compresses.into()], &encode_groups(groups)].concat();
         let connected = self.links.requester(node).await;
-        let mut requester = connected.map_err(|error| format!("cannot reach {address} for its keys: {error}"))?;
+        let mut requester = connected.map_err(|error| failure!("cannot reach {address} for its keys: {error}"))?;
         let first = bytes_of(requester.ask(RequestKind::Keys, &request).await, &address)?;
         let Some(KeysReply::Summary(keys, expires, expires_fields)) = KeysReply::decode(&first) else {
-            return Err(format!("{address} sends unknown replies"));
+            return Err(failure!("{address} sends unknown replies"));
         };
         let summary = KeySummary { keys, expires, expires_fields };
         Ok(NodeKeys { address, summary, requester, runtime: Host::current() })

@@ -10,11 +10,12 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 
 use super::transport::broken;
 use crate::env::Env;
+use crate::planted;
 use crate::raft::wire::format::{
     FRAME_HEAD_BYTES, FrameKind, Greeting, Hello, decode_frame_head, frame_head, is_intact,
 };
 use crate::raft::wire::gossip::format::Credentials;
-use crate::server::cluster::Traffic;
+use crate::server::cluster::view::Traffic;
 use crate::server::host::{HostEnv, timeout};
 
 /// The most bytes of news that are sent before Raft messages get another turn.
@@ -39,7 +40,9 @@ impl Outbox {
     /// Returns some news, if no Raft messages wait.
     pub(super) fn take_news(&mut self) -> Vec<Bytes> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
-        while (self.messages.is_empty() || HostEnv.planted("cluster_news_first"))
+        let is_free = self.messages.is_empty();
+        planted!(HostEnv, "cluster_news_first" => let is_free = true);
+        while is_free
             && bytes < NEWS_BYTES
             && let Some(news) = self.news.pop_front()
         {

@@ -16,13 +16,14 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
 use super::frame::Handshake;
-use super::link::{Links, SPEAKS_STATUS, clock_ms};
+use super::link::{Links, SPEAKS_REQUESTS, clock_ms};
 use super::passwords::{Passwords, UNPROVEN};
 use super::transport::broken;
 use crate::env::{Env, NodeId};
+use crate::planted;
 use crate::raft::wire::format::{Greeting, Hello, Purpose, VERSION};
 use crate::raft::wire::gossip::format::Credentials;
-use crate::server::cluster::node_list::ListedNode;
+use crate::server::config::address::ListedNode;
 use crate::server::host::{HostEnv, run_blocking};
 
 /// The version in the HELLO to a stranger. Released programs refuse it before they record the rest.
@@ -51,14 +52,13 @@ impl Links {
     }
 
     fn passwords(&self) -> Passwords {
-        let server = self.owner().and_then(|cluster| cluster.server());
-        server.map(|server| Passwords::of(&server.users.all())).unwrap_or_default()
+        self.owner().map(|owner| owner.passwords()).unwrap_or_default()
     }
 
     /// Returns whether the cluster has a roster, or is about to write its first one.
     fn has_roster(&self) -> bool {
-        let is_elected = self.owner().is_some_and(|cluster| cluster.node.has_had_election(cluster.roster_group()));
-        self.cluster() != 0 || is_elected && !HostEnv.planted("cluster_empty_node_stays")
+        planted!(HostEnv, "cluster_empty_node_stays" => return self.cluster() != 0);
+        self.cluster() != 0 || self.owner().is_some_and(|owner| owner.has_had_election())
     }
 
     /// Returns whether another server has proved the secret, a password, or the identity of a node.
@@ -102,7 +102,9 @@ impl Links {
                 "it has met this node with other data: start this one with that --dir, or an empty one",
             ));
         }
-        if self.is_replacement(hello) && !HostEnv.planted("cluster_empty_node_stays") {
+        let is_replacement = self.is_replacement(hello);
+        planted!(HostEnv, "cluster_empty_node_stays" => let is_replacement = false);
+        if is_replacement {
             return Err(broken("it has an empty directory, and has to join as a new node"));
         }
         run_blocking(|| known.check(node, hello.identity, hello.is_new)).map_err(broken)?;
@@ -116,7 +118,7 @@ impl Links {
         address.into_iter().for_each(|address| self.relocate(node, address));
         self.note_greeted(node);
         // Later versions report their clocks all the time.
-        if greeting.speaks < SPEAKS_STATUS
+        if greeting.speaks < SPEAKS_REQUESTS
             && let Some(difference) = difference(clock_ms(), hello.clock_ms)
         {
             self.warn(format!(
@@ -134,8 +136,8 @@ impl Links {
         let is_unknown = hello.version == VERSION && !members.has(node);
         if is_unknown && (greeting.cluster != 0 || members.farewell(node).is_some()) {
             // Without an address, a later attempt finds the node in this node's copy of the roster.
-            let address = address.filter(|_| members.is_later(node) && !HostEnv.planted("cluster_newcomer_refused"));
-            let address = address.ok_or(io::ErrorKind::NotFound)?;
+            planted!(HostEnv, "cluster_newcomer_refused" => return Err(io::ErrorKind::NotFound.into()));
+            let address = address.filter(|_| members.is_later(node)).ok_or(io::ErrorKind::NotFound)?;
             self.change_members(|members| members.with_address(node, address.clone()));
         } else if hello.version != VERSION || !members.others().any(|other| other == node) {
             return Err(broken(format!("it says to be node {node} of version {}", hello.version)));
@@ -143,9 +145,9 @@ impl Links {
         Ok(node)
     }
 
-    /// Records that the node at `address` has a roster; see [`Cluster::note_roster_at`](crate::server::cluster::node::Cluster::note_roster_at).
+    /// Records that the node at `address` has a roster.
     pub(super) fn has_met_cluster(&self, address: &ListedNode) {
-        self.owner().iter().for_each(|cluster| cluster.note_roster_at(address));
+        self.owner().iter().for_each(|owner| owner.has_met_cluster(address));
     }
 
     /// Returns whether a peer has an empty directory in place of one that the roster names.

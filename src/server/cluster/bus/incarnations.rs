@@ -10,20 +10,20 @@
 //! **Limits:** detection needs a running node that has met a later state of the directory.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 
-use crate::env::{Env, NodeId, read_file, write_file_atomic};
+use crate::env::{Env, NodeId};
 use crate::raft::wire::format::Start;
+use crate::server::cluster::node_dir::{NodeDir, NodeFile};
+use crate::server::error::ServerError;
 use crate::server::host::HostEnv;
 
-const FILE: &str = "STARTS";
 const KEPT: usize = 100;
 /// The number of this node in the file.
 const OWN: u64 = 0;
 
 /// The starts of the nodes, see the module.
 pub(super) struct Starts {
-    path: PathBuf,
+    dir: NodeDir,
     own: Vec<Start>,
     met: BTreeMap<u64, Start>,
 }
@@ -41,17 +41,11 @@ impl Starts {
     ///
     /// # Errors
     /// The file cannot be read, or is damaged.
-    pub(super) fn open(dir: &Path) -> Result<Starts, String> {
-        let path = dir.join(FILE);
-        let lines = match read_file(HostEnv.disk(), &path) {
-            Ok(bytes) => String::from_utf8(bytes).ok().and_then(|text| parse(&text)),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Some(Vec::new()),
-            Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
-        };
-        let lines = lines.ok_or_else(|| format!("{} is damaged: it has the starts of the nodes", path.display()))?;
+    pub(super) fn open(dir: &NodeDir) -> Result<Starts, ServerError> {
+        let lines = dir.read(NodeFile::Incarnations, parse)?.unwrap_or_default();
         let (own, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|(node, _)| *node == OWN);
         let own = own.into_iter().map(|(_, start)| start).collect();
-        let mut starts = Starts { path, own, met: others.into_iter().collect() };
+        let mut starts = Starts { dir: dir.clone(), own, met: others.into_iter().collect() };
         starts.own.push(starts.last().next(HostEnv.rand_u64()));
         if !starts.write() {
             // Announce no start that is not on disk.
@@ -102,8 +96,7 @@ impl Starts {
         let own = self.own.iter().map(|start| (OWN, *start));
         let all = own.chain(self.met.iter().map(|(node, start)| (*node, *start)));
         let text: String = all.map(|(node, start)| format!("{node} {:016x}\n", start.0)).collect();
-        let written = write_file_atomic(HostEnv.disk(), &self.path, text.as_bytes());
-        written.inspect_err(|error| tracing::warn!("cannot write {}: {error}", self.path.display())).is_ok()
+        self.dir.write(NodeFile::Incarnations, text).inspect_err(|error| tracing::warn!("{error}")).is_ok()
     }
 }
 
@@ -116,29 +109,29 @@ mod tests {
     fn an_older_copy_lacks_the_start_that_others_have_met() {
         let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let node = NodeId(2);
-        let mut others = Starts::open(other.path()).unwrap();
-        let first = Starts::open(own.path()).unwrap();
+        let mut others = Starts::open(&NodeDir(other.path().into())).unwrap();
+        let first = Starts::open(&NodeDir(own.path().into())).unwrap();
         assert!(others.meet(node, first.last()) && others.meet(node, first.last()));
-        let copy = std::fs::read(own.path().join(FILE)).unwrap();
-        let second = Starts::open(own.path()).unwrap();
+        let copy = std::fs::read(own.path().join(NodeFile::Incarnations.name())).unwrap();
+        let second = Starts::open(&NodeDir(own.path().into())).unwrap();
         assert!(second.has(others.of(node)) && others.meet(node, second.last()));
 
-        std::fs::write(own.path().join(FILE), copy).unwrap();
-        let mut restored = Starts::open(own.path()).unwrap();
-        let mut others = Starts::open(other.path()).unwrap();
+        std::fs::write(own.path().join(NodeFile::Incarnations.name()), copy).unwrap();
+        let mut restored = Starts::open(&NodeDir(own.path().into())).unwrap();
+        let mut others = Starts::open(&NodeDir(other.path().into())).unwrap();
         assert_eq!(restored.last().count(), second.last().count());
         assert!(!restored.has(others.of(node)) && !others.meet(node, restored.last()));
         // Further starts do not change this.
-        restored = Starts::open(own.path()).unwrap();
+        restored = Starts::open(&NodeDir(own.path().into())).unwrap();
         assert!(!restored.has(others.of(node)));
     }
 
     #[test]
     fn a_node_may_have_been_away_for_long() {
         let own = tempfile::tempdir().unwrap();
-        let met = Starts::open(own.path()).unwrap().last();
-        (0..2 * KEPT).for_each(|_| drop(Starts::open(own.path()).unwrap()));
-        let starts = Starts::open(own.path()).unwrap();
+        let met = Starts::open(&NodeDir(own.path().into())).unwrap().last();
+        (0..2 * KEPT).for_each(|_| drop(Starts::open(&NodeDir(own.path().into())).unwrap()));
+        let starts = Starts::open(&NodeDir(own.path().into())).unwrap();
         assert!(starts.has(met) && starts.has(Start::default()));
         assert!(!starts.has(starts.last().next(7)), "it never came to that");
     }

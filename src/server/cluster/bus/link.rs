@@ -34,6 +34,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf, join, split};
 use tokio::sync::Notify;
 
+use super::LinkOwner;
 use super::clock::{Clocks, Reading};
 use super::frame::{HELLO_TIME, Meter, Outbox, frame, read_frame, read_hello, write_frame};
 use super::peer_ids::PeerIdentities;
@@ -47,21 +48,15 @@ use crate::raft::wire::format::{
 use crate::raft::wire::gossip::format::{Gossip, GroupView};
 use crate::raft::wire::request::format::Outcome;
 use crate::runtime::Network;
-use crate::server::cluster::node::Cluster;
-use crate::server::cluster::node_list::{ListedNode, Members};
-use crate::server::host::{HostEnv, Instant, Mutex, Task, sleep, timeout, timeout_at};
+use crate::server::cluster::node_list::Members;
+use crate::server::config::address::ListedNode;
+use crate::server::host::{HostEnv, Instant, Mutex, Task, accept_each, sleep, timeout, timeout_at};
 
 /// The most bytes that wait for a node.
 const OUTBOX_BYTES_MAX: usize = 16 << 20;
 /// The most bytes of news that wait for a node.
 const NEWS_BYTES_MAX: usize = 8 << 20;
-/// The first version that has news.
-const SPEAKS_NEWS: u32 = 2;
-/// The first version that has STATUS, and connections for clients.
-pub(super) const SPEAKS_STATUS: u32 = 3;
-/// The first version that has questions.
-const SPEAKS_ASK: u32 = 4;
-/// The first version that has requests, and a roster.
+/// The first version that has more than Raft messages: STATUS, published messages, clients, questions, requests, and a roster.
 pub(crate) const SPEAKS_REQUESTS: u32 = 5;
 /// The first version that has gossip and leases.
 pub(crate) const SPEAKS_GOSSIP: u32 = 6;
@@ -95,7 +90,7 @@ pub struct Links {
     cluster: AtomicU64,
     dismissal: OnceLock<Dismissal>,
     /// The node that the links belong to.
-    owner: OnceLock<Weak<Cluster>>,
+    owner: OnceLock<Weak<dyn LinkOwner>>,
     /// The running tasks; `None` once the links are closed.
     tasks: Mutex<Option<Vec<Task>>>,
     /// Set once the node's own log is open.
@@ -109,15 +104,14 @@ pub struct Links {
     greeting_ends: OnceLock<Instant>,
     /// Another node has met a later state of this one's directory.
     pub(super) is_outdated: AtomicBool,
-    news: OnceLock<Box<Hear>>,
-    asked: OnceLock<Box<HearAsk>>,
+
     pub(super) guard: Guard,
     pub(crate) clocks: Clocks,
     /// The state that this node tells others.
     own: Mutex<(Status, Gossip)>,
     /// Sends it at once, since other nodes wait for it.
     own_changed: Notify,
-    clients: OnceLock<Box<Admit>>,
+
     /// Count Raft messages, questions and news, without keep-alives.
     pub(crate) sent: Meter,
     pub(crate) received: Meter,
@@ -130,13 +124,6 @@ pub(crate) struct Dismissal {
     /// Whether the node was let go while it ran. Otherwise it was started with a directory that is out of date.
     pub(crate) is_orderly: bool,
 }
-
-/// Receives the channel and the message of news.
-type Hear = dyn Fn(&[u8], &[u8]) + Send + Sync;
-/// Receives a question or an answer of a node, and returns whether it was understood.
-type HearAsk = dyn Fn(NodeId, FrameKind, &[u8]) -> bool + Send + Sync;
-/// Returns the function that serves a client whose connection another node passes on, or `None` if this node does not lead.
-type Admit = dyn Fn(NodeId, PassedClient) -> Option<Box<dyn FnOnce(Wire) + Send>> + Send + Sync;
 
 /// The connection to another node.
 #[derive(Default)]
@@ -208,19 +195,9 @@ impl Links {
 
     /// Sends a question to a node, or an answer. It may get lost.
     pub(crate) fn ask(&self, to: NodeId, kind: FrameKind, body: Vec<u8>) {
-        if self.takes_questions(to) {
+        if self.takes_requests(to) {
             self.post(to, kind, body.into());
         }
-    }
-
-    /// Returns whether `node` understands questions.
-    pub(crate) fn takes_questions(&self, node: NodeId) -> bool {
-        self.speaks(node) >= SPEAKS_ASK
-    }
-
-    /// Sets the receiver of questions and answers. It returns whether it has understood one. Call it before [`start`](Self::start).
-    pub(crate) fn on_ask(&self, hear: impl Fn(NodeId, FrameKind, &[u8]) -> bool + Send + Sync + 'static) {
-        assert!(self.asked.set(Box::new(hear)).is_ok(), "one hears them");
     }
 
     /// Creates the links of a node to the others on its list; [`start`](Self::start) connects them.
@@ -245,13 +222,12 @@ impl Links {
             was_greeted: Notify::new(),
             greeting_ends: OnceLock::new(),
             is_outdated: AtomicBool::new(false),
-            news: OnceLock::new(),
-            asked: OnceLock::new(),
+
             guard,
             clocks: Clocks::new(Reading::now()),
             own: Mutex::default(),
             own_changed: Notify::new(),
-            clients: OnceLock::new(),
+
             sent: Meter::default(),
             received: Meter::default(),
         })
@@ -311,12 +287,12 @@ impl Links {
         self.peer(node).filter(|_| !self.is_up(node)).iter().for_each(|peer| peer.retry.notify_one());
     }
 
-    /// Sets the node that answers requests, and hears of other nodes that have ended. Call it before [`start`](Self::start).
-    pub(crate) fn belong_to(&self, cluster: &Arc<Cluster>) {
-        assert!(self.owner.set(Arc::downgrade(cluster)).is_ok(), "links have one node");
+    /// Sets the node that the links belong to. Call it before [`start`](Self::start).
+    pub(crate) fn belong_to(&self, owner: Weak<dyn LinkOwner>) {
+        assert!(self.owner.set(owner).is_ok(), "links have one node");
     }
 
-    pub(super) fn owner(&self) -> Option<Arc<Cluster>> {
+    pub(super) fn owner(&self) -> Option<Arc<dyn LinkOwner>> {
         self.owner.get()?.upgrade()
     }
 
@@ -335,19 +311,6 @@ impl Links {
         while !tasks.iter().all(Task::is_finished) && Instant::now() < until {
             sleep(Duration::from_millis(1)).await;
         }
-    }
-
-    /// Sets the receiver of news from other nodes. Call it before [`start`](Self::start).
-    pub(crate) fn on_news(&self, hear: impl Fn(&[u8], &[u8]) + Send + Sync + 'static) {
-        assert!(self.news.set(Box::new(hear)).is_ok(), "one hears them");
-    }
-
-    /// Sets who serves clients whose connections other nodes pass on. Call it before [`start`](Self::start).
-    pub(crate) fn on_client(
-        &self,
-        admit: impl Fn(NodeId, PassedClient) -> Option<Box<dyn FnOnce(Wire) + Send>> + Send + Sync + 'static,
-    ) {
-        assert!(self.clients.set(Box::new(admit)).is_ok(), "one serves them");
     }
 
     /// Sets the state that other nodes learn from this one. `now` is called under a lock, so that no older state replaces a newer one.
@@ -410,7 +373,7 @@ impl Links {
         let mut encoded = None;
         for peer in self.peers.read().values() {
             let is_there = peer.connected.load(Ordering::Acquire);
-            if !is_there || peer.speaks.load(Ordering::Relaxed) < SPEAKS_NEWS {
+            if !is_there || peer.speaks.load(Ordering::Relaxed) < SPEAKS_REQUESTS {
                 continue;
             }
             let news: &Bytes = encoded.get_or_insert_with(|| encode_news(channel, message).into());
@@ -457,16 +420,12 @@ impl Links {
         self.spawn("connect", self.clone().connect_to_all(network.clone(), changed));
         let links = self.clone();
         self.spawn("accept", async move {
-            loop {
-                match network.accept().await {
-                    Ok((stream, peer)) => {
-                        network.prepare(&stream, Duration::ZERO);
-                        let ends = (peer, network.address_of(&stream).ok());
-                        links.spawn("link", links.clone().listen_to(Box::new(stream), ends, receive.clone()));
-                    }
-                    Err(_) => sleep(PAUSE_MIN).await,
-                }
-            }
+            let welcome = |(stream, peer)| {
+                network.prepare(&stream, Duration::ZERO);
+                let ends = (peer, network.address_of(&stream).ok());
+                links.spawn("link", links.clone().listen_to(Box::new(stream), ends, receive.clone()));
+            };
+            accept_each(|| network.accept(), welcome).await;
         });
     }
 
@@ -539,7 +498,7 @@ impl Links {
                 changed();
             }
             if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
-                self.owner().iter().for_each(|cluster| cluster.node.node_ended(node));
+                self.owner().iter().for_each(|owner| owner.node_ended(node));
             }
             let members = self.members();
             if members.has(node) {
@@ -570,8 +529,8 @@ impl Links {
     }
 
     /// Logs a warning, unless the same text was logged before.
-    pub(crate) fn warn(&self, text: String) {
-        if self.told.lock().insert(text.clone()) {
+    pub(crate) fn warn(&self, text: impl std::fmt::Display) {
+        if self.told.lock().insert(text.to_string()) {
             tracing::warn!("{text}");
         }
     }
@@ -685,10 +644,9 @@ impl Links {
         }
         writer.flush().await?;
         if greeting.purpose == Purpose::Request
-            && let Some(cluster) = self.owner()
+            && let Some(owner) = self.owner()
         {
-            return serve_requests(&cluster, || is_trusted.then(|| self.caller(&other)), &mut reader, &mut writer)
-                .await;
+            return serve_requests(&owner, || is_trusted.then(|| self.caller(&other)), &mut reader, &mut writer).await;
         }
         let node = self.check(&other, from)?;
         if greeting.purpose == Purpose::Client {
@@ -719,7 +677,7 @@ impl Links {
                 }
                 return writer.flush().await;
             }
-            if speaks >= SPEAKS_STATUS {
+            if speaks >= SPEAKS_REQUESTS {
                 let (status, gossip) = self.own.lock().clone();
                 let mut body = Status { clock_ms: clock_ms(), ..status }.encode();
                 if speaks >= SPEAKS_GOSSIP {
@@ -746,7 +704,7 @@ impl Links {
         let kind = timeout(HELLO_TIME, read_frame(&mut reader, &mut body, STATUS_BYTES_MAX)).await??;
         let client = PassedClient::decode(&body).filter(|_| kind == FrameKind::Client);
         let client = client.ok_or_else(|| broken("a client that is not understood"))?;
-        let serve = self.clients.get().and_then(|admit| admit(from, client));
+        let serve = self.owner().and_then(|owner| owner.admit_client(from, client));
         write_frame(&mut writer, FrameKind::Client, &[u8::from(serve.is_some())]).await?;
         writer.flush().await?;
         if let Some(serve) = serve {
@@ -789,9 +747,9 @@ impl Links {
         peer.map_or(0, |peer| peer.speaks.load(Ordering::Relaxed))
     }
 
-    /// Returns whether `node` serves clients whose connections are passed on.
-    pub(crate) fn takes_clients(&self, node: NodeId) -> bool {
-        self.speaks(node) >= SPEAKS_STATUS
+    /// Returns whether a connected node understands more than Raft messages.
+    pub(crate) fn takes_requests(&self, node: NodeId) -> bool {
+        self.speaks(node) >= SPEAKS_REQUESTS
     }
 
     /// Passes messages of `node` to `receive`, and all others to their receivers.
@@ -810,9 +768,11 @@ impl Links {
                     false
                 }
                 FrameKind::Raft => receive(&body),
-                FrameKind::Ask | FrameKind::Told => self.asked.get().is_some_and(|hear| hear(node, kind, &body)),
+                FrameKind::Ask | FrameKind::Told => {
+                    self.owner().is_some_and(|owner| owner.receive_question(node, kind, &body))
+                }
                 FrameKind::News => decode_news(&body).is_some_and(|(channel, message)| {
-                    self.news.get().into_iter().for_each(|hear| hear(channel, message));
+                    self.owner().iter().for_each(|owner| owner.receive_published(channel, message));
                     true
                 }),
             };

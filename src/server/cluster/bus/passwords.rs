@@ -16,7 +16,8 @@ use sha2::{Digest, Sha256};
 use crate::base::coding::put_u64;
 use crate::raft::wire::format::Hello;
 use crate::raft::wire::gossip::format::Proof;
-use crate::server::auth::UserSet;
+use crate::server::table::CommandTable;
+use crate::server::user::set::{UserSet, admin_hashes};
 
 /// The refusal of a server that proves no password.
 pub(crate) const UNPROVEN: &str = "the cluster has a password: give this server the same --requirepass or users, or all nodes a --cluster-secret-file";
@@ -32,8 +33,8 @@ fn proof(hash: &[u8; 32], sender: &Hello) -> Proof {
 }
 
 impl Passwords {
-    pub(crate) fn of(users: &UserSet) -> Passwords {
-        Passwords(crate::server::auth::admin_hashes(users))
+    pub(crate) fn of(commands: &CommandTable, users: &UserSet) -> Passwords {
+        Passwords(admin_hashes(commands, users))
     }
 
     /// Returns the proofs for a HELLO of this server.
@@ -53,7 +54,7 @@ mod tests {
     use crate::env::NodeId;
 
     fn passwords(lines: &str) -> Passwords {
-        Passwords::of(&crate::server::auth::file::parse_shared(lines.as_bytes()).unwrap())
+        Passwords::of(&parse_shared(lines.as_bytes()).unwrap())
     }
 
     #[test]

@@ -8,18 +8,18 @@
 //! The file `NODES` has a line for each: number, a space, and the identity in 16 hexadecimal digits.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use super::incarnations::Starts;
-use crate::env::{Env, NodeId, read_file, write_file_atomic};
+use crate::env::NodeId;
 use crate::raft::wire::format::Greeting;
-use crate::server::host::{HostEnv, Mutex};
-
-const FILE: &str = "NODES";
+use crate::server::cluster::node_dir::{NodeDir, NodeFile};
+use crate::server::error::ServerError;
+use crate::server::host::Mutex;
 
 /// The identities of the logs of a cluster's nodes, as one of them has met them.
 pub struct PeerIdentities {
-    path: PathBuf,
+    dir: NodeDir,
     /// The identity of this node's log.
     pub(super) own: u64,
     is_new: Box<dyn Fn() -> bool + Send + Sync>,
@@ -46,17 +46,11 @@ impl PeerIdentities {
         own: u64,
         is_new: impl Fn() -> bool + Send + Sync + 'static,
     ) -> Result<PeerIdentities, String> {
-        let path = dir.join(FILE);
-        let others = match read_file(HostEnv.disk(), &path) {
-            Ok(bytes) => String::from_utf8(bytes).ok().and_then(|text| parse(&text)),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Some(BTreeMap::new()),
-            Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
-        };
-        let others =
-            others.ok_or_else(|| format!("{} is damaged: it has the other nodes' identities", path.display()))?;
-        let starts = Starts::open(dir)?;
+        let dir = NodeDir(dir.to_owned());
+        let others = dir.read(NodeFile::Identities, parse)?.unwrap_or_default();
+        let starts = Starts::open(&dir)?;
         let (others, starts) = (Mutex::new(others), Mutex::new(starts));
-        Ok(PeerIdentities { path, own, is_new: Box::new(is_new), others, starts })
+        Ok(PeerIdentities { dir, own, is_new: Box::new(is_new), others, starts })
     }
 
     /// Returns whether no node relies on this node's log yet.
@@ -84,7 +78,7 @@ impl PeerIdentities {
     ///
     /// # Errors
     /// A later state of its directory was seen before.
-    pub(super) fn meet(&self, node: NodeId, greeting: &Greeting) -> Result<(), String> {
+    pub(super) fn meet(&self, node: NodeId, greeting: &Greeting) -> Result<(), ServerError> {
         match self.starts.lock().meet(node, greeting.start) {
             true => Ok(()),
             false => Err("its directory was put back from an older copy: start it with an empty --dir".into()),
@@ -95,7 +89,7 @@ impl PeerIdentities {
     ///
     /// # Errors
     /// It has another log, or the record cannot be written; the text says which.
-    pub(super) fn check(&self, node: NodeId, identity: u64, is_new: bool) -> Result<(), String> {
+    pub(super) fn check(&self, node: NodeId, identity: u64, is_new: bool) -> Result<(), ServerError> {
         let mut others = self.others.lock();
         match others.get(&node.0) {
             Some(known) if *known == identity => return Ok(()),
@@ -109,8 +103,7 @@ impl PeerIdentities {
         let mut next = others.clone();
         next.insert(node.0, identity);
         let text: String = next.iter().map(|(node, identity)| format!("{node} {identity:016x}\n")).collect();
-        write_file_atomic(HostEnv.disk(), &self.path, text.as_bytes())
-            .map_err(|error| format!("cannot write {}: {error}", self.path.display()))?;
+        self.dir.write(NodeFile::Identities, text)?;
         *others = next;
         self.starts.lock().forget(node);
         Ok(())
@@ -133,7 +126,7 @@ mod tests {
         assert!(known.check(NodeId(3), 31, false).unwrap_err().contains("other data"));
         known.check(NodeId(3), 31, true).unwrap();
         assert!(known.check(NodeId(3), 30, false).is_err(), "what was replaced is out of date");
-        write_file_atomic(HostEnv.disk(), &dir.path().join(FILE), b"2 nonsense\n").unwrap();
+        write_file_atomic(HostEnv.disk(), &dir.path().join(NodeFile::Identities.name()), b"2 nonsense\n").unwrap();
         assert!(open().is_err());
     }
 }

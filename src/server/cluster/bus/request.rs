@@ -12,14 +12,14 @@ use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::mpsc;
 
+use super::LinkOwner;
 use super::frame::{Handshake, frame, read_frame, read_hello, write_frame};
 use super::link::{Links, SPEAKS_REQUESTS, connect};
 use super::transport::{Sockets, Wire, broken};
 use crate::env::NodeId;
 use crate::raft::wire::format::{FrameKind, Purpose};
 use crate::raft::wire::request::format::{Outcome, RequestKind, decode_request, encode_request};
-use crate::server::cluster::node::Cluster;
-use crate::server::cluster::node_list::ListedNode;
+use crate::server::config::address::ListedNode;
 use crate::server::host::{sleep, timeout};
 
 /// The longest request or reply.
@@ -38,16 +38,16 @@ pub(crate) async fn read_request(reader: &mut BufReader<impl AsyncRead + Unpin>)
     Ok((kind, Bytes::copy_from_slice(data)))
 }
 
-/// Answers the requests on a connection until it ends. `from` returns their sender, see [`Cluster::answer`].
+/// Answers the requests on a connection until it ends. `from` returns their sender.
 pub(super) async fn serve_requests(
-    cluster: &Arc<Cluster>,
+    owner: &Arc<dyn LinkOwner>,
     from: impl Fn() -> Option<NodeId>,
     reader: &mut BufReader<impl AsyncRead + Unpin>,
     writer: &mut (impl AsyncWrite + Unpin),
 ) -> io::Result<()> {
     loop {
         let ((kind, data), (sender, mut replies)) = (read_request(reader).await?, mpsc::channel(1));
-        cluster.answer(from(), kind, data, sender);
+        owner.clone().receive_request(from(), kind, data, sender);
         loop {
             tokio::select! {
                 biased;

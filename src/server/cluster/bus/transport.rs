@@ -8,7 +8,7 @@
 //! connections are only accepted from this machine, and only if the file has the line `none`.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::task::Poll;
 use std::time::Duration;
@@ -19,7 +19,9 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::tls::ClusterSecrets;
 use crate::runtime::{ListenOptions, Listener, Network};
 use crate::server::cluster::node_list::Members;
-use crate::server::config::Config;
+use crate::server::config::address::bind_ip;
+use crate::server::config::{Config, setting};
+use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, Mutex, Runtime, TcpListener, TcpStream, resolve, run_blocking, timeout};
 use crate::server::net::replayed::Replayed;
 
@@ -39,45 +41,38 @@ impl Sockets {
     ///
     /// # Errors
     /// An address cannot be bound; the text names it.
-    pub(crate) fn for_nodes(members: &Members, config: &Config) -> Result<Sockets, String> {
+    pub(crate) fn for_nodes(members: &Members, config: &Config) -> Result<Sockets, ServerError> {
         let own = members.node(members.own);
-        let port = match config.number("cluster-port") {
+        let port = match config.value(setting::CLUSTER_PORT) {
             0 => own.link_port,
-            port => u16::try_from(port).expect("the table bounds it"),
+            port => port,
         };
         let bound = match own.ip().filter(|_| members.are_on_one_machine()) {
             Some(ip) => Sockets::bind(&[ip.to_string()], port),
             None => Sockets::bind(&config.bind, port),
         };
-        bound.map_err(|why| format!("{why}, where other nodes connect to this one: see --cluster-port"))
+        bound.map_err(|why| failure!("{why}, where other nodes connect to this one: see --cluster-port"))
     }
 
     /// Binds `port` at the addresses of the setting `bind`.
     ///
     /// # Errors
     /// An address cannot be bound, and is not marked as optional.
-    pub(crate) fn bind(addresses: &[String], port: u16) -> Result<Sockets, String> {
+    pub(crate) fn bind(addresses: &[String], port: u16) -> Result<Sockets, ServerError> {
         let mut sockets = Vec::new();
         for name in addresses {
-            let (host, is_optional) = name.strip_prefix('-').map_or((&**name, false), |host| (host, true));
-            let ip = match host {
-                "*" => Ok(IpAddr::V4(Ipv4Addr::UNSPECIFIED)),
-                "::*" => Ok(IpAddr::V6(Ipv6Addr::UNSPECIFIED)),
-                "localhost" => Ok(IpAddr::V4(Ipv4Addr::LOCALHOST)),
-                host => host.parse::<IpAddr>(),
-            };
-            let address = SocketAddr::new(ip.map_err(|_| format!("--bind {name}: not an IP address"))?, port);
+            let (address, is_optional) = (SocketAddr::new(bind_ip(name)?, port), name.starts_with('-'));
             // The IPv4 addresses have sockets of their own.
             match Host::listen(address, ListenOptions { backlog: BACKLOG, only_v6: address.is_ipv6() }) {
                 Ok(socket) => sockets.push(socket),
                 Err(_) if is_optional => {}
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                    return Err(format!("{address} is already in use"));
+                    return Err(failure!("{address} is already in use"));
                 }
-                Err(error) => return Err(format!("cannot listen on {address}: {error}")),
+                Err(error) => return Err(failure!("cannot listen on {address}: {error}")),
             }
         }
-        if sockets.is_empty() { Err(format!("cannot listen on port {port}")) } else { Ok(Sockets(sockets)) }
+        if sockets.is_empty() { Err(failure!("cannot listen on port {port}")) } else { Ok(Sockets(sockets)) }
     }
 }
 
@@ -142,8 +137,8 @@ impl Guard {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub(crate) fn of(config: &Config) -> Result<Guard, String> {
-        let file = config.text("cluster-secret-file");
+    pub(crate) fn of(config: &Config) -> Result<Guard, ServerError> {
+        let file = config.value(setting::CLUSTER_SECRET_FILE);
         if file.is_empty() { Ok(Guard::default()) } else { Guard::open(Path::new(&file)) }
     }
 
@@ -151,8 +146,8 @@ impl Guard {
     ///
     /// # Errors
     /// The file cannot be read, or has no valid secret.
-    pub(super) fn open(file: &Path) -> Result<Guard, String> {
-        let secrets = ClusterSecrets::read(file).map_err(|why| format!("cluster-secret-file: {why}"))?;
+    pub(super) fn open(file: &Path) -> Result<Guard, ServerError> {
+        let secrets = ClusterSecrets::read(file).map_err(|why| failure!("cluster-secret-file: {why}"))?;
         Ok(Guard { file: Some(file.to_owned()), last: Mutex::new(Some(secrets)) })
     }
 

@@ -14,17 +14,18 @@
 //! address.
 
 use std::net::{IpAddr, Ipv4Addr};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::join::{Admission, contacts, own_address, read_in, write_in};
+use super::join::{contacts, own_address};
 use crate::server::cluster::node::Cluster;
-use crate::server::cluster::node_list::{ListedNode, Members, bound_ips, own_port, parse_list, parse_nodes};
-use crate::server::config::Config;
+use crate::server::cluster::node_dir::{NodeDir, NodeFile};
+use crate::server::cluster::node_list::{Admission, Members, bound_ips, own_port};
+use crate::server::config::address::{ListedNode, parse_nodes};
+use crate::server::config::{Config, setting};
+use crate::server::error::ServerError;
 use crate::server::host::{Host, Runtime, resolve, run_blocking, sleep, unblock};
 
-const FILE: &str = "PLACE";
 const HERE: &str = "here";
 /// The pause between two searches for missing nodes, and between two look-ups of this node's name.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -37,14 +38,15 @@ pub(crate) struct Place {
 
 /// Returns whether the settings announce the host of `address`, or the server listens there.
 fn has_host(address: &ListedNode, config: &Config) -> bool {
-    let announced = ["cluster-announce-ip", "cluster-announce-hostname"].map(|name| config.text(name).to_lowercase());
+    let announced = [setting::CLUSTER_ANNOUNCE_IP, setting::CLUSTER_ANNOUNCE_HOSTNAME]
+        .map(|name| config.value(name).to_lowercase());
     let listens = |ip: IpAddr| bound_ips(config).any(|bound| bound == ip || bound.is_unspecified());
     announced.contains(&address.host) || address.ip().is_some_and(|ip| listens(ip) && Host::has_address(ip))
 }
 
 /// Returns whether `address` is one of this machine or of its settings.
 fn is_here(address: &ListedNode, config: &Config) -> bool {
-    u64::from(address.port) == own_port(config) && has_host(address, config)
+    address.port == own_port(config) && has_host(address, config)
 }
 
 impl Place {
@@ -60,8 +62,8 @@ impl Place {
     ///
     /// # Errors
     /// The file cannot be read, or is damaged.
-    pub(crate) fn read(dir: &Path) -> Result<Option<Place>, String> {
-        read_in(dir, FILE, |text| {
+    pub(crate) fn read(dir: &NodeDir) -> Result<Option<Place>, ServerError> {
+        dir.read(NodeFile::Addresses, |text| {
             Some(Place { admission: Admission::parse(text)?, was_here: text.lines().any(|line| line == HERE) })
         })
     }
@@ -70,7 +72,7 @@ impl Place {
     ///
     /// # Errors
     /// An address is malformed.
-    pub(crate) fn members(&self, config: &Config) -> Result<Members, String> {
+    pub(crate) fn members(&self, config: &Config) -> Result<Members, ServerError> {
         let members = Members::joined(&self.admission)?;
         let own = members.address(members.own).ok_or("the directory does not list this node")?;
         let moved = self.new_address(own, config)?;
@@ -78,13 +80,13 @@ impl Place {
     }
 
     /// Returns the address to which this node has moved from `own`, if it has.
-    fn new_address(&self, own: &ListedNode, config: &Config) -> Result<Option<ListedNode>, String> {
+    fn new_address(&self, own: &ListedNode, config: &Config) -> Result<Option<ListedNode>, ServerError> {
         if is_here(own, config) {
             return Ok(None);
         }
         // The operator may have changed the entry of one of the first nodes.
         let (first, listed, at) =
-            (parse_nodes(&self.admission.list)?, parse_list(config)?, self.admission.own.0 as usize - 1);
+            (parse_nodes(&self.admission.list)?, config.listed_nodes()?, self.admission.own.0 as usize - 1);
         let entry = listed.get(at).filter(|entry| listed.len() == first.len() && **entry != first[at]);
         if let Some(entry) = entry.filter(|entry| !self.was_here || entry.ip().is_none() || is_here(entry, config)) {
             return Ok(Some(entry.clone()));
@@ -106,7 +108,7 @@ impl Cluster {
         let is_here = own.ip().is_some_and(|ip| ip.is_unspecified()) || is_here(own, config);
         let text = members.admission(self.number, cluster).text() + if is_here { HERE } else { "" };
         if cluster != 0 && text != *written {
-            match run_blocking(|| write_in(&self.dir, FILE, &text)) {
+            match run_blocking(|| self.dir.write(NodeFile::Addresses, &text)) {
                 Ok(()) => *written = text,
                 Err(why) => self.links.warn(why),
             }

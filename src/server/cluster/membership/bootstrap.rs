@@ -16,21 +16,24 @@ use std::pin::Pin;
 use bytes::Bytes;
 use tokio::io::{AsyncWriteExt, BufReader};
 
-use super::join::{self, Admission, Applicant, own_address, read_application};
+use super::join::{self, Applicant, own_address, read_application};
 use crate::env::NodeId;
 use crate::raft::wire::format::FrameKind;
 use crate::raft::wire::request::format::{Outcome, RequestKind};
 use crate::runtime::Listener;
-use crate::server::cluster::DIR;
 use crate::server::cluster::bus::frame::{HELLO_TIME, read_hello, write_frame};
 use crate::server::cluster::bus::passwords::UNPROVEN;
 use crate::server::cluster::bus::request::read_request;
 use crate::server::cluster::bus::transport::{Guard, Sockets, reason};
 use crate::server::cluster::idle::{Introductions, link_port};
 use crate::server::cluster::node::Cluster;
-use crate::server::cluster::node_list::{ListedNode, Members};
-use crate::server::config::Config;
+use crate::server::cluster::node_dir::NodeDir;
+use crate::server::cluster::node_list::{Admission, Members};
+use crate::server::config::address::ListedNode;
+use crate::server::config::{Config, setting};
+use crate::server::error::{ServerError, failure};
 use crate::server::host::{TcpStream, timeout};
+use crate::server::table::CommandTable;
 
 /// The next step of an idle server, after another one has connected to it.
 enum Next {
@@ -41,7 +44,7 @@ enum Next {
 }
 
 /// An attempt to join a cluster.
-type Attempt<'a> = Pin<Box<dyn Future<Output = Result<Admission, String>> + Send + 'a>>;
+type Attempt<'a> = Pin<Box<dyn Future<Output = Result<Admission, ServerError>> + Send + 'a>>;
 
 /// The port and the secret with which an idle server waits for others.
 pub(crate) struct Meeting {
@@ -54,16 +57,17 @@ impl Cluster {
     ///
     /// # Errors
     /// The directory has other data, the secret cannot be read, or the port for nodes is taken.
-    pub(crate) fn meeting(config: &Config) -> Result<Option<Meeting>, String> {
-        let has_way = ["cluster-nodes", "cluster-join"].iter().any(|name| !config.text(name).is_empty());
-        if !config.is_in_cluster() || has_way || join::has_cluster(&config.data_dir.join(DIR)) {
+    pub(crate) fn meeting(config: &Config) -> Result<Option<Meeting>, ServerError> {
+        let has_way =
+            [setting::CLUSTER_NODES, setting::CLUSTER_JOIN].into_iter().any(|name| !config.value(name).is_empty());
+        if !config.is_in_cluster() || has_way || NodeDir::within(&config.data_dir).has_cluster() {
             return Ok(None);
         }
         crate::server::cluster::data_dir_check::check(config)?;
         let port = Some(link_port(config)).filter(|port| *port != 0 && config.port != 0);
         let port = port.ok_or("cluster-enabled: nodes need a --port from 1 to 55535, or a --cluster-port")?;
         let listener = Sockets::bind(&config.bind, port);
-        let listener = listener.map_err(|why| format!("{why}, where other nodes connect: see --cluster-port"))?;
+        let listener = listener.map_err(|why| failure!("{why}, where other nodes connect: see --cluster-port"))?;
         Ok(Some(Meeting { listener, guard: Guard::of(config)? }))
     }
 }
@@ -73,8 +77,13 @@ impl Meeting {
     ///
     /// # Errors
     /// The directory cannot be written.
-    pub(crate) async fn hold(self, config: &Config, named: &mut Introductions) -> Result<(), String> {
-        let (dir, applicant) = (config.data_dir.join(DIR), Applicant::new(config, &self.guard)?);
+    pub(crate) async fn hold(
+        self,
+        commands: &'static CommandTable,
+        config: &Config,
+        named: &mut Introductions,
+    ) -> Result<(), ServerError> {
+        let (dir, applicant) = (NodeDir::within(&config.data_dir), Applicant::new(commands, config, &self.guard)?);
         let mut joining: Option<(ListedNode, Attempt<'_>)> = None;
         loop {
             let seed = joining.as_ref().map(|(seed, _)| seed.clone());
@@ -129,7 +138,7 @@ async fn hear(
     };
     let (invitation, again) = (std::str::from_utf8(&data).ok().map(ListedNode::parse), Outcome::Elsewhere(NodeId(0)));
     let answered = match (kind, read_application(&data), invitation) {
-        (RequestKind::Join, ..) if !is_trusted => Err(UNPROVEN.to_owned()),
+        (RequestKind::Join, ..) if !is_trusted => Err(UNPROVEN.into()),
         (RequestKind::Join, Some((token, other)), _)
             if seed.is_none_or(|seed| *seed == other && applicant.token <= token) =>
         {
@@ -140,7 +149,7 @@ async fn hear(
         }
         _ => Ok((again, Next::Stay)),
     };
-    let (outcome, next) = answered.unwrap_or_else(|why| (Outcome::Refused(why), Next::Stay));
+    let (outcome, next) = answered.unwrap_or_else(|why| (Outcome::Refused(why.into()), Next::Stay));
     write_frame(&mut wire, FrameKind::Reply, &outcome.encode()).await?;
     wire.flush().await.map(|()| next)
 }

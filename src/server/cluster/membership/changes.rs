@@ -23,6 +23,7 @@ use crate::base::coding::{get_u64, put_u64};
 use crate::cluster::roster::{Candidate, Roster, Standing, stored};
 use crate::env::{Env, NodeId};
 use crate::lsm::WriteBatch;
+use crate::planted;
 use crate::raft::wire::request::format::{Outcome, RequestKind, decode_request, decode_together, encode_request};
 use crate::raft::{GroupId, LeaderTerm};
 use crate::server::cluster::bus::link::SPEAKS_GOSSIP;
@@ -31,9 +32,10 @@ use crate::server::cluster::bus::request::Requester;
 use crate::server::cluster::bus::transport::reason;
 use crate::server::cluster::metadata::{shared, users};
 use crate::server::cluster::node::Cluster;
-use crate::server::cluster::node_list::ListedNode;
-use crate::server::cluster::{LeaseState, UNKNOWN, random_name};
-use crate::server::host::{Host, HostEnv, Instant, Runtime, run_blocking, sleep};
+use crate::server::cluster::view::{LeaseState, random_name};
+use crate::server::config::address::ListedNode;
+use crate::server::error::ReplyError;
+use crate::server::host::{HostEnv, Instant, run_blocking, sleep};
 
 /// How long a request waits for elections.
 const ELECTIONS_TIME: Duration = Duration::from_secs(6);
@@ -135,9 +137,7 @@ impl Cluster {
                 || voters.iter().filter(|voter| roster.has(**voter) && answers(**voter)).count() > voters.len() / 2
         };
         let works = |group: usize| {
-            if HostEnv.planted("cluster_forget_trusts_leader") {
-                return self.is_led(group);
-            }
+            planted!(HostEnv, "cluster_forget_trusts_leader" => return self.is_led(group));
             let leader = self.reached_leader(group).filter(|leader| answers(*leader));
             leader
                 .and_then(|leader| self.voters(roster, group, leader))
@@ -304,7 +304,7 @@ impl Cluster {
             {
                 return Some(outcome);
             }
-            if Instant::now() >= until {
+            if Instant::now() >= until || self.node.has_ended() || self.links.dismissal().is_some() {
                 return None;
             }
             sleep(PAUSE).await;
@@ -344,6 +344,7 @@ impl Cluster {
                 RequestKind::Keys => return cluster.send_keys(&data, to).await,
                 RequestKind::Roster => run_blocking(|| cluster.copy_of_roster(&data)),
                 RequestKind::Relay => cluster.relay(&data).await,
+                RequestKind::Cut => cluster.answer_step(&data).await,
                 _ => cluster.decide_here(kind, &data, &mut false).await,
             };
             // Ignore the result: the connection may have ended.
@@ -355,37 +356,50 @@ impl Cluster {
     /// taken effect although it has failed.
     ///
     /// # Errors
-    /// The text tells the operator why the change is refused, or that its outcome is unknown.
-    pub(crate) fn ask_roster(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Result<(), String> {
-        let asked = async {
+    /// The change is refused, or its outcome is unknown.
+    pub(crate) fn ask_roster(
+        self: &Arc<Self>,
+        kind: RequestKind,
+        data: &[u8],
+        is_open: &mut bool,
+    ) -> Result<(), ReplyError> {
+        let (cluster, request) = (self.clone(), data.to_vec());
+        let asked = self.block_on(async move {
             let mut was_sent = false;
-            let outcome = self.decide(kind, data, &mut was_sent).await;
-            *is_open |= was_sent && !data.is_empty() && !HostEnv.planted("cluster_open_outcome_refused");
-            let revision = match outcome {
-                Some(Outcome::Done(reply)) => get_u64(&reply, 0).ok_or(NOT_UNDERSTOOD)?,
-                Some(Outcome::Refused(why)) => return Err(why),
-                _ if *is_open => return Err(UNKNOWN.to_owned()),
-                _ if !self.node.has_begun(self.roster_group()) => return Err(NOT_UPGRADED.to_owned()),
-                _ => return Err("a majority of the nodes has to run: see CLUSTER INFO".to_owned()),
-            };
-            let is_late =
-                |node| self.links.is_up(node) && self.links.status(node).is_some_and(|of| of.roster < revision);
-            let began = Instant::now();
-            while self.known_revision() < revision && began.elapsed() < FOLLOW_TIME
-                || self.links.members().others().any(is_late) && began.elapsed() < OTHERS_TIME
-            {
-                sleep(PAUSE).await;
+            let outcome = cluster.decide(kind, &request, &mut was_sent).await;
+            planted!(HostEnv, "cluster_open_outcome_refused" => was_sent = false);
+            if let Some(Outcome::Done(reply)) = &outcome {
+                cluster.await_revision(get_u64(reply, 0).unwrap_or(0)).await;
             }
-            Ok(())
-        };
-        run_blocking(|| Host::current().block_on(asked))
+            (outcome, was_sent)
+        });
+        let (outcome, was_sent) = asked.unwrap_or((None, true));
+        *is_open |= was_sent && !data.is_empty();
+        match outcome {
+            Some(Outcome::Done(_)) => Ok(()),
+            Some(Outcome::Refused(why)) => Err(ReplyError::because(why)),
+            _ if *is_open => Err(ReplyError::UnknownOutcome),
+            _ if !self.node.has_begun(self.roster_group()) => Err(ReplyError::because(NOT_UPGRADED)),
+            _ => Err(ReplyError::because("a majority of the nodes has to run: see CLUSTER INFO")),
+        }
+    }
+
+    /// Waits until this node and the connected ones follow a revision, or the time for that is over.
+    async fn await_revision(&self, revision: u64) {
+        let is_late = |node| self.links.is_up(node) && self.links.status(node).is_some_and(|of| of.roster < revision);
+        let began = Instant::now();
+        while self.known_revision() < revision && began.elapsed() < FOLLOW_TIME
+            || self.links.members().others().any(is_late) && began.elapsed() < OTHERS_TIME
+        {
+            sleep(PAUSE).await;
+        }
     }
 
     /// Lets a node go, for an operator. Blocks until that is decided.
     ///
     /// # Errors
     /// The text tells the operator why it stays.
-    pub(crate) fn forget(&self, name: &[u8]) -> Result<(), String> {
+    pub(crate) fn forget(self: &Arc<Self>, name: &[u8]) -> Result<(), ReplyError> {
         self.ask_roster(RequestKind::Forget, name, &mut false)
     }
 
@@ -399,17 +413,18 @@ impl Cluster {
     ///
     /// # Errors
     /// It cannot be reached, or refuses; the text says why.
-    pub(crate) fn invite(&self, address: &ListedNode) -> Result<(), String> {
+    pub(crate) fn invite(&self, address: &ListedNode) -> Result<(), ReplyError> {
         let own = self.links.members().node(self.number).to_string();
-        let invited = async { self.links.requester_at(address).await?.ask(RequestKind::Invite, own.as_bytes()).await };
-        match run_blocking(|| Host::current().block_on(invited)) {
-            Ok(Outcome::Done(_)) => Ok(()),
-            Ok(Outcome::Refused(why)) => Err(format!("{address} does not join: {why}")),
-            Ok(Outcome::Elsewhere(_)) => Err(format!("{address} is about to join a cluster already")),
+        let (links, to) = (self.links.clone(), address.clone());
+        let invited = async move { links.requester_at(&to).await?.ask(RequestKind::Invite, own.as_bytes()).await };
+        Err(ReplyError::because(match self.block_on(invited).ok_or("ERR this node has ended")? {
+            Ok(Outcome::Done(_)) => return Ok(()),
+            Ok(Outcome::Refused(why)) => format!("{address} does not join: {why}"),
+            Ok(Outcome::Elsewhere(_)) => format!("{address} is about to join a cluster already"),
             Err(error) => {
                 let why = reason(&error).unwrap_or(error.to_string());
-                Err(format!("cannot reach {address}: {why}; start it with an empty --dir and --cluster-enabled yes"))
+                format!("cannot reach {address}: {why}; start it with an empty --dir and --cluster-enabled yes")
             }
-        }
+        }))
     }
 }

@@ -26,10 +26,12 @@ use crate::env::{Disk, Env, OpenMode};
 use crate::lsm::{Engine, WriteBatch};
 use crate::persistence::aof::{Files, LogPaths};
 use crate::raft::NodeConfig;
+use crate::server::cluster::data_dir_check;
 use crate::server::cluster::node::{Cluster, groups_in, note_groups};
+use crate::server::cluster::node_dir::{NodeDir, NodeFile};
 use crate::server::cluster::node_list::Members;
-use crate::server::cluster::{DIR, data_dir_check};
-use crate::server::config::{Config, parameters};
+use crate::server::config::{Config, setting};
+use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
 use crate::server::storage::backend::engine_options;
 
@@ -60,8 +62,8 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub(crate) fn load_at_start(env: HostEnv, config: &Config) -> Result<(), String> {
-        if config.text("cluster-load").is_empty() || super::join::has_cluster(&config.data_dir.join(DIR)) {
+    pub(crate) fn load_at_start(env: HostEnv, config: &Config) -> Result<(), ServerError> {
+        if config.value(setting::CLUSTER_LOAD).is_empty() || NodeDir::within(&config.data_dir).has_cluster() {
             return Ok(());
         }
         data_dir_check::check(config)?;
@@ -76,33 +78,39 @@ impl Cluster {
 ///
 /// # Errors
 /// The data cannot be loaded. Nothing has changed, and the text says what to do.
-pub(crate) fn load(env: HostEnv, config: &Config, members: &Members) -> Result<(), String> {
-    let (source, dir) = (config.text("cluster-load"), config.data_dir.join(DIR));
-    if source.is_empty() || exists(&dir.join("CURRENT")) {
+pub(crate) fn load(env: HostEnv, config: &Config, members: &Members) -> Result<(), ServerError> {
+    let (source, dir) = (config.value(setting::CLUSTER_LOAD), NodeDir::within(&config.data_dir));
+    if source.is_empty() || dir.has(NodeFile::Engine) {
         return Ok(());
     }
     let groups = groups_in(&dir, config)?;
     let loaded = found(env, config, members, groups, Path::new(&source))
-        .map_err(|why| format!("cluster-load: {why}; nothing was changed there, and there is no cluster yet"))?;
+        .map_err(|why| failure!("cluster-load: {why}; nothing was changed there, and there is no cluster yet"))?;
     let expired = if loaded.expired > 0 { format!(", {} had expired", loaded.expired) } else { String::new() };
     tracing::info!("this cluster begins with {} keys from {source}{expired}", loaded.keys);
     Ok(())
 }
 
 /// Creates the data of this node.
-fn found(env: HostEnv, config: &Config, members: &Members, groups: usize, source: &Path) -> Result<Loaded, String> {
+fn found(
+    env: HostEnv,
+    config: &Config,
+    members: &Members,
+    groups: usize,
+    source: &Path,
+) -> Result<Loaded, ServerError> {
     let source = open(env, config, source)?;
-    let (new, dir) = (config.data_dir.join(NEW_DIR), config.data_dir.join(DIR));
-    let explain = |error: Error| error.to_string();
-    clear(env, &new, &[]).map_err(explain)?;
-    note_groups(&new, groups)?;
-    let founding = Founding::begin(env, &new, engine_options(&env, config)?, groups + 1).map_err(explain)?;
-    let loaded = fill(env, config, &founding, groups, &source).map_err(explain)?;
-    let log_bytes = config.number("cluster-log-bytes");
+    let (new, dir) = (config.data_dir.join(NEW_DIR), NodeDir::within(&config.data_dir).0);
+
+    clear(env, &new, &[])?;
+    note_groups(&NodeDir(new.clone()), groups)?;
+    let founding = Founding::begin(env, &new, engine_options(&env, config)?, groups + 1)?;
+    let loaded = fill(env, config, &founding, groups, &source)?;
+    let log_bytes = config.value(setting::CLUSTER_LOG_BYTES);
     let member = NodeConfig { number: members.own, nodes: members.len() as u64, lanes: 1, log_bytes };
-    founding.finish(member).map_err(explain)?;
+    founding.finish(member)?;
     let renamed = env.disk().rename(&new, &dir).and_then(|()| env.disk().sync_dir(&config.data_dir));
-    renamed.map_err(|error| format!("cannot rename {} to {}: {error}", new.display(), dir.display()))?;
+    renamed.map_err(|error| failure!("cannot rename {} to {}: {error}", new.display(), dir.display()))?;
     Ok(loaded)
 }
 
@@ -133,7 +141,7 @@ fn fill(env: HostEnv, config: &Config, founding: &Founding<HostEnv>, groups: usi
     let open = |group| Databases::open_part(founding.store(group), count, common.clone(), slots_of(group, groups));
     let databases: Vec<Databases<HostEnv>> = (0..groups).map(open).collect::<Result<_>>()?;
     let limits = databases[0].limits();
-    parameters::LIMITS.iter().for_each(|(name, limit)| limits.set(*limit, config.number(name)));
+    setting::LIMITS.iter().for_each(|(setting, limit)| limits.set(*limit, config.value(*setting)));
     let (mut told_at, context) = (env.now(), Context { now_ms: env.wall().millis(), seed: env.rand_u64() });
     let mut progress = |done: u64, all: u64| {
         if env.now().since(told_at) >= TELL {
@@ -165,32 +173,32 @@ fn move_libraries(from: &dyn Store, to: &dyn Store) -> Result<()> {
 }
 
 /// Finds the data at `path`, and opens it for reading.
-fn open(env: HostEnv, config: &Config, path: &Path) -> Result<Found, String> {
+fn open(env: HostEnv, config: &Config, path: &Path) -> Result<Found, ServerError> {
     let name = path.display();
     let Ok(entries) = env.disk().list(path) else {
         return match exists(path) {
             true => Ok(Found::File(path.to_path_buf())),
-            false => Err(format!("{name}: there is no such file or directory")),
+            false => Err(failure!("{name}: there is no such file or directory")),
         };
     };
     if exists(&path.join("CURRENT")) {
         return open_engine(env, config, path);
     }
-    if exists(&path.join(DIR).join("CURRENT")) {
-        return Err(format!(
+    if NodeDir::within(path).has(NodeFile::Engine) {
+        return Err(failure!(
             "{name} has the data of a node of a cluster: `aidb export dump.rdb --data-dir {name}` copies it to a file, which can be loaded"
         ));
     }
     let is_log = |dir: &Path| env.disk().list(dir).is_ok_and(|files| manifest(&files).is_some());
-    let (log, dump) = (path.join(config.text("appenddirname")), path.join(&config.dbfilename));
+    let (log, dump) = (path.join(config.value(setting::APPENDDIRNAME)), path.join(&config.dbfilename));
     match (manifest(&entries).is_some(), is_log(&log), exists(&dump)) {
         (true, ..) => open_log(env, path),
         (_, true, false) => open_log(env, &log),
         (_, false, true) => Ok(Found::File(dump)),
         (_, true, true) => {
-            Err(format!("{} and {} are both there: name the one that counts", log.display(), dump.display()))
+            Err(failure!("{} and {} are both there: name the one that counts", log.display(), dump.display()))
         }
-        _ => Err(format!(
+        _ => Err(failure!(
             "{name} has no data: expected is the directory of a stopped server, an RDB file, or an append-only directory"
         )),
     }
@@ -202,12 +210,12 @@ fn manifest(entries: &[crate::env::DirEntry]) -> Option<&str> {
 }
 
 /// Opens the data of a stopped server on disk, without a change to it.
-fn open_engine(env: HostEnv, config: &Config, dir: &Path) -> Result<Found, String> {
+fn open_engine(env: HostEnv, config: &Config, dir: &Path) -> Result<Found, ServerError> {
     let name = dir.display();
     let lock = match env.disk().lock_dir(dir) {
         Ok(lock) => Some(lock),
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-            return Err(format!("{name} is in use by another process: stop that server first"));
+            return Err(failure!("{name} is in use by another process: stop that server first"));
         }
         // A backup may be on a disk that is read-only.
         Err(_) => None,
@@ -222,9 +230,9 @@ fn open_engine(env: HostEnv, config: &Config, dir: &Path) -> Result<Found, Strin
 }
 
 /// Executes the commands of an append-only directory in memory.
-fn open_log(env: HostEnv, dir: &Path) -> Result<Found, String> {
+fn open_log(env: HostEnv, dir: &Path) -> Result<Found, ServerError> {
     let dir = env.disk().absolute(dir);
-    let files = env.disk().list(&dir).map_err(|error| format!("cannot list {}: {error}", dir.display()))?;
+    let files = env.disk().list(&dir).map_err(|error| failure!("cannot list {}: {error}", dir.display()))?;
     let place = LogPaths {
         data_dir: dir.parent().unwrap_or(&dir).to_path_buf(),
         dir_name: dir.file_name().unwrap_or_default().to_string_lossy().into_owned(),
@@ -241,5 +249,5 @@ fn open_log(env: HostEnv, dir: &Path) -> Result<Found, String> {
         }
         databases.freeze(now_ms)
     })();
-    loaded.map(|moment| Found::Databases { moment, _lock: None }).map_err(|error: Error| error.to_string())
+    loaded.map(|moment| Found::Databases { moment, _lock: None }).map_err(|error: Error| error.into())
 }

@@ -29,6 +29,7 @@ use crate::command::store::Store;
 use crate::command::{Databases, MemoryStore};
 use crate::env::{Disk, Env, Mono, NodeId};
 use crate::lsm::WriteBatch;
+use crate::planted;
 use crate::raft::GroupId;
 use crate::raft::wire::format::{LedGroup, Status};
 use crate::raft::wire::request::format::{Outcome, RequestKind};
@@ -37,6 +38,7 @@ use crate::server::cluster::bus::link::{SPEAKS_GOSSIP, SPEAKS_REQUESTS};
 use crate::server::cluster::bus::request::REQUEST_BYTES_MAX;
 use crate::server::cluster::metadata::shared::{REPLACE_AFTER, SETTINGS};
 use crate::server::cluster::node::Cluster;
+use crate::server::error::{ServerError, failure};
 use crate::server::host::{HostEnv, Mutex, run_blocking, sleep};
 
 /// The pause while there is nothing to do.
@@ -115,10 +117,10 @@ impl Cluster {
     }
 
     /// Opens the databases of the roster's group. They have no keys: the roster lies beside them.
-    pub(crate) fn roster_databases(&self) -> Result<Arc<Databases<HostEnv>>, String> {
+    pub(crate) fn roster_databases(&self) -> Result<Arc<Databases<HostEnv>>, ServerError> {
         let store = self.node.store(self.roster_group()).clone();
         let opened = Databases::open_part(store, 1, Arc::default(), 0..0);
-        opened.map(Arc::new).map_err(|error| format!("cannot open the roster: {error}"))
+        opened.map(Arc::new).map_err(|error| failure!("cannot open the roster: {error}"))
     }
 
     /// Adds to `status` the revision that this node follows, the groups that it leads, the state of its disk, and its settings.
@@ -144,9 +146,7 @@ impl Cluster {
             if looks {
                 look_at = HostEnv.now().after(LOOK);
                 run_blocking(|| self.measure_disk());
-                if let Some(server) = self.server() {
-                    *self.keeper.settings.lock() = self.setting_checksums(&server);
-                }
+                *self.keeper.settings.lock() = self.setting_checksums();
                 self.node.forget_old_moments();
             }
             self.begin_roster();
@@ -158,8 +158,8 @@ impl Cluster {
                 self.links.clocks.follow_own(Reading::now());
             }
             let has_moved = placed.replace(members.clone()).is_none_or(|placed| !Arc::ptr_eq(&placed, &members));
-            if let Some(server) = self.server().filter(|_| looks || has_moved) {
-                self.keep_place(&server.config(), &mut place);
+            if looks || has_moved {
+                self.keep_place(&self.parts.settings.get(), &mut place);
             }
             self.announce_state();
             let goes_on = match self.roster() {
@@ -173,7 +173,7 @@ impl Cluster {
     }
 
     fn measure_disk(&self) {
-        let (engine, before) = (self.engine(), *self.keeper.disk.lock());
+        let (engine, before) = (self.node.engine(), *self.keeper.disk.lock());
         let free_bytes = HostEnv.disk().free_space(engine.path()).unwrap_or(before.1);
         *self.keeper.disk.lock() = (engine.statistics().total_size, free_bytes);
     }
@@ -198,10 +198,14 @@ impl Cluster {
             self.keeper.read_at.store(applied, Ordering::Relaxed);
         }
         let Some(roster) = self.roster().filter(|_| applied == last || self.revision() > 0) else { return Ok(()) };
-if !roster.settings.contains_key(BOOTSTRAPPING) { let is_lost = |node| self.time_until_replaced(&roster, node) == Some(Duration::ZERO);
+        if !roster.settings.contains_key(BOOTSTRAPPING) {
+            let is_lost = |node| self.time_until_replaced(&roster, node) == Some(Duration::ZERO);
             let silent = roster.present().filter(|(node, _)| !self.answers(*node));
-            self.node.follow_roster_without(&roster, &silent.map(|(node, _)| (node, is_lost(node))).collect()); } else if self.node.is_new() { return Ok(()); }
-self.keeper.revision.store(roster.revision, Ordering::Release);
+            self.node.follow_roster_without(&roster, &silent.map(|(node, _)| (node, is_lost(node))).collect());
+        } else if self.node.is_new() {
+            return Ok(());
+        }
+        self.keeper.revision.store(roster.revision, Ordering::Release);
         Ok(())
     }
 
@@ -244,7 +248,8 @@ self.keeper.revision.store(roster.revision, Ordering::Release);
             let latest = sources.filter_map(|node| Some((self.links.status(node)?.roster, node))).max();
             sleep(LAG_TIME).await;
             let Some((_, node)) = latest.filter(|(revision, _)| *revision > self.known_revision()) else { continue };
-            if self.links.cluster() == 0 && self.node.is_new() || HostEnv.planted("cluster_newcomer_refused") {
+            planted!(HostEnv, "cluster_newcomer_refused" => continue);
+            if self.links.cluster() == 0 && self.node.is_new() {
                 // This node may be about to join under another number.
                 continue;
             }
@@ -291,7 +296,7 @@ self.keeper.revision.store(roster.revision, Ordering::Release);
     /// Returns the reports of this node and of the connected ones.
     pub(crate) fn reports(&self) -> BTreeMap<NodeId, Status> {
         let status = |node| match node == self.number {
-            true => self.own_state(),
+            true => Some(self.own_state()),
             false => self.links.status(node).filter(|_| self.links.is_up(node)),
         };
         self.links.members().all().filter_map(|node| Some((node, status(node)?))).collect()
@@ -320,14 +325,15 @@ self.keeper.revision.store(roster.revision, Ordering::Release);
     }
 
     /// Lists the first nodes that the bootstrap of the cluster waits for.
-pub(crate) fn late_founders(&self, roster: &Roster) -> Vec<NodeId> {
-let (reports, members) = (self.reports(), self.links.members());
-let is_late = |node: &NodeId| reports.get(node).is_none_or(|status| status.roster == 0);
-let founders = (1..=members.founder_count() as u64).map(NodeId).filter(|node| roster.has(*node) && members.has(*node));
-founders.filter(|node| roster.settings.contains_key(BOOTSTRAPPING) && is_late(node)).collect()
-}
+    pub(crate) fn late_founders(&self, roster: &Roster) -> Vec<NodeId> {
+        let (reports, members) = (self.reports(), self.links.members());
+        let is_late = |node: &NodeId| reports.get(node).is_none_or(|status| status.roster == 0);
+        let founders =
+            (1..=members.founder_count() as u64).map(NodeId).filter(|node| roster.has(*node) && members.has(*node));
+        founders.filter(|node| roster.settings.contains_key(BOOTSTRAPPING) && is_late(node)).collect()
+    }
 
-/// Returns whether a node is this one, or connected to it.
+    /// Returns whether a node is this one, or connected to it.
     pub(crate) fn answers(&self, node: NodeId) -> bool {
         node == self.number || self.links.is_up(node)
     }
@@ -336,15 +342,15 @@ founders.filter(|node| roster.settings.contains_key(BOOTSTRAPPING) && is_late(no
     async fn follow_plan(&self, roster: &Roster) -> bool {
         let seen = self.seen(roster);
         let is_bootstrapping = roster.settings.contains_key(BOOTSTRAPPING);
-let change: Option<Change> = if is_bootstrapping { None } else { plan(roster, &seen) };
-let is_complete = change.is_none() && seen.unsettled.is_empty() && !is_bootstrapping;
+        let change: Option<Change> = if is_bootstrapping { None } else { plan(roster, &seen) };
+        let is_complete = change.is_none() && seen.unsettled.is_empty() && !is_bootstrapping;
         self.keeper.complete_at.store(if is_complete { roster.revision } else { 0 }, Ordering::Release);
         let mut next = roster.clone();
         self.note_addresses(&mut next);
         change.iter().for_each(|change| next.change(change));
-if is_bootstrapping && self.late_founders(roster).iter().all(|node| seen.lost.contains(node)) {
-next.set(BOOTSTRAPPING, None);
-}
+        if is_bootstrapping && self.late_founders(roster).iter().all(|node| seen.lost.contains(node)) {
+            next.set(BOOTSTRAPPING, None);
+        }
         if next.revision == roster.revision || self.revision() != roster.revision {
             return false;
         }
@@ -359,7 +365,7 @@ next.set(BOOTSTRAPPING, None);
     async fn found_roster(&self) -> bool {
         let (group, members) = (self.roster_group(), self.links.members());
         let _alone = self.keeper.changing.lock().await;
-        let (Some(lead), Some(server)) = (self.node.lead(group), self.server()) else { return false };
+        let Some(lead) = self.node.lead(group) else { return false };
         let member = |node| Member {
             token: 0,
             standing: Standing::In,
@@ -370,9 +376,10 @@ next.set(BOOTSTRAPPING, None);
         let nodes = members.all().map(member).collect();
         let mut roster = Roster::found(SPEAKS_REQUESTS, HostEnv.rand_u64().max(1), nodes, self.groups());
         roster.set(BOOTSTRAPPING, Some("yes").filter(|_| members.len() > 1));
-let config = server.config(); for name in SETTINGS {
-            if config.given(name).is_some() || !roster.settings.contains_key(name) {
-                roster.set(name, Some(&config.text(name)));
+        let config = self.parts.settings.get();
+        for common in SETTINGS {
+            if config.has(common) || !roster.settings.contains_key(common.name) {
+                roster.set(common.name, Some(&config.get(common)));
             }
         }
         let store = &**self.node.store(group);

@@ -7,30 +7,30 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::env::NodeId;
-use crate::server::Server;
 use crate::server::cluster::node::Cluster;
-use crate::server::config::parameters::LIMITS;
+use crate::server::config::parameters::Parameter;
+use crate::server::config::setting::{self, LIMITS};
+use crate::server::user::set::format_lines;
 
 /// The settings that have to agree, beside the limits of encodings and the users.
-const AGREED: [&str; 6] = [
-    "cluster-keyspace-events",
-    "databases",
-    "masterauth",
-    "masteruser",
-    "notify-keyspace-events",
-    "proto-max-bulk-len",
+const AGREED: [&Parameter; 6] = [
+    setting::CLUSTER_KEYSPACE_EVENTS.parameter,
+    setting::DATABASES.parameter,
+    setting::MASTERAUTH.parameter,
+    setting::MASTERUSER.parameter,
+    setting::NOTIFY_KEYSPACE_EVENTS.parameter,
+    setting::PROTO_MAX_BULK_LEN.parameter,
 ];
 /// The name for all users, with the password of `default`.
 const USERS: &str = "users-or-requirepass";
 
 impl Cluster {
     /// Returns the checksums of this node's settings, by name. Users that the cluster shares need none.
-    pub(crate) fn setting_checksums(&self, server: &Server) -> BTreeMap<String, u32> {
-        let config = server.config();
-        let names = AGREED.into_iter().chain(LIMITS.iter().map(|(name, _)| *name));
-        let settings = names.map(|name| (name, config.text(name).into_bytes()));
-        let users =
-            (!self.has_shared_users()).then(|| (USERS, crate::server::auth::file::format_lines(&server.users.all())));
+    pub(crate) fn setting_checksums(&self) -> BTreeMap<String, u32> {
+        let config = self.parts.settings.get();
+        let names = AGREED.into_iter().chain(LIMITS.iter().map(|(setting, _)| setting.parameter));
+        let settings = names.map(|agreed| (agreed.name, config.get(agreed).into_bytes()));
+        let users = (!self.has_shared_users()).then(|| (USERS, format_lines(&self.parts.users.all())));
         settings.chain(users).map(|(name, value)| (name.to_owned(), crc32fast::hash(&value))).collect()
     }
 

@@ -23,11 +23,12 @@ use std::time::Duration;
 use crate::base::coding::{get_u64, put_u64};
 use crate::cluster::roster::{Roster, stored};
 use crate::env::{Env, Mono, NodeId};
+use crate::planted;
 use crate::raft::LeaderTerm;
 use crate::raft::wire::request::format::{Outcome, RequestKind};
-use crate::server::cluster::LeaseState;
 use crate::server::cluster::membership::changes::Unchanged;
 use crate::server::cluster::node::Cluster;
+use crate::server::cluster::view::LeaseState;
 use crate::server::host::{Changes, HostEnv, Mutex, sleep, timeout};
 
 /// The length of a lease. It outlasts an election in the roster's group.
@@ -75,7 +76,8 @@ impl Cluster {
     /// Returns whether this node may act on its users, functions and common settings now.
     pub(crate) fn lease_state(&self) -> LeaseState {
         let now = HostEnv.now();
-        if now.0 < self.lease.until.load(Ordering::Acquire) || HostEnv.planted("cluster_serves_without_lease") {
+        planted!(HostEnv, "cluster_serves_without_lease" => return LeaseState::Held);
+        if now.0 < self.lease.until.load(Ordering::Acquire) {
             return LeaseState::Held;
         }
         if self.links.cluster() == 0 && !self.node.has_begun(self.roster_group()) {
@@ -144,9 +146,7 @@ impl Cluster {
 
     /// Waits until no node holds a lease on a roster before `roster`, which was committed under `lead`.
     pub(crate) async fn outlast_leases(&self, roster: &Roster, lead: LeaderTerm) {
-        if HostEnv.planted("cluster_acknowledged_before_leases") {
-            return;
-        }
+        planted!(HostEnv, "cluster_acknowledged_before_leases" => return);
         let (committed_at, since) = (HostEnv.now(), self.lease.grants.lock().since(lead));
         loop {
             let requests = self.lease.grants.lock().requests.clone();

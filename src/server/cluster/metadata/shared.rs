@@ -3,27 +3,30 @@
 //! A node changes the libraries by compare-and-set: it names the revision that it has based its change on. So the leader of the roster's
 //! group runs no Lua, and two libraries never get a function of the same name. With one group of slots the libraries lie in that group.
 
+use std::sync::Arc;
+
 use crate::base::coding::{Decoder, put_u64};
 use crate::base::key::ValueKind;
 use crate::cluster::format::{Write, begin_entry, put_write, writes};
-use crate::cluster::roster::{COPIES, Roster};
+use crate::cluster::roster::Roster;
 use crate::command::db::format::function_keys;
 use crate::command::store::Store;
 use crate::lsm::WriteBatch;
 use crate::raft::wire::request::format::{RequestKind, encode_together};
-use crate::server::Server;
-use crate::server::cluster::UNKNOWN;
 use crate::server::cluster::bus::request::REQUEST_BYTES_MAX;
 use crate::server::cluster::membership::changes::Unchanged;
 use crate::server::cluster::node::Cluster;
-use crate::server::config::Config;
+use crate::server::config::parameters::Parameter;
+use crate::server::config::{Config, setting};
+use crate::server::error::ReplyError;
 
 /// The seconds of silence after which the copies of a node are made anew.
-pub(crate) const REPLACE_AFTER: &str = "cluster-replace-after";
+pub(crate) const REPLACE_AFTER: &str = setting::CLUSTER_REPLACE_AFTER.name();
 /// The settings for which the roster's value counts, and `CONFIG SET` changes it.
-pub(crate) const SETTINGS: [&str; 2] = [COPIES, REPLACE_AFTER];
+pub(crate) const SETTINGS: [&Parameter; 2] =
+    [setting::CLUSTER_COPIES.parameter, setting::CLUSTER_REPLACE_AFTER.parameter];
 /// With one group of slots, `CONFIG SET` changes this one for all nodes too: applications set it, and expect it after a failover.
-const EVENTS: &str = "notify-keyspace-events";
+const EVENTS: &Parameter = setting::NOTIFY_KEYSPACE_EVENTS.parameter;
 /// The refusal of a change that is based on an older state.
 pub(super) const CONFLICT: &str = "another node has made a change meanwhile";
 /// How often a node bases a change on a newer state.
@@ -31,7 +34,7 @@ const ATTEMPTS: usize = 16;
 
 impl Cluster {
     /// Lists the settings that `CONFIG SET` changes for all nodes.
-    fn common_settings(&self) -> impl Iterator<Item = &'static str> {
+    fn common_settings(&self) -> impl Iterator<Item = &'static Parameter> {
         SETTINGS.into_iter().chain(self.has_one_group().then_some(EVENTS))
     }
 
@@ -39,22 +42,22 @@ impl Cluster {
     ///
     /// # Errors
     /// The text tells the operator why it stays as it is.
-    pub(crate) fn share_setting(&self, name: &str, value: Option<&str>) -> Result<(), String> {
+    pub(crate) fn share_setting(self: &Arc<Self>, name: &str, value: Option<&str>) -> Result<(), ReplyError> {
         let request = value.map_or(name.to_owned(), |value| format!("{name} {value}"));
         self.ask_roster(RequestKind::Setting, request.as_bytes(), &mut false)
     }
 
     /// Lists those of the `changed` settings that `CONFIG SET` changes for all nodes, with their values in `next`.
     pub(crate) fn common_among(&self, changed: &[(&str, &str)], next: &Config) -> Vec<(&'static str, String)> {
-        let is_changed = |common: &&str| changed.iter().any(|(name, _)| name.eq_ignore_ascii_case(common));
-        self.common_settings().filter(is_changed).map(|name| (name, next.text(name))).collect()
+        let is_changed = |common: &&Parameter| changed.iter().any(|(name, _)| name.eq_ignore_ascii_case(common.name));
+        self.common_settings().filter(is_changed).map(|common| (common.name, next.get(common))).collect()
     }
 
     /// Sets all of these settings for all nodes, or none. Blocks until that is committed.
     ///
     /// # Errors
     /// As [`share_setting`](Self::share_setting).
-    pub(crate) fn share_settings(&self, settings: &[(&str, String)]) -> Result<(), String> {
+    pub(crate) fn share_settings(self: &Arc<Self>, settings: &[(&str, String)]) -> Result<(), ReplyError> {
         together(None, settings).map_or(Ok(()), |(kind, request)| self.ask_roster(kind, &request, &mut false))
     }
 
@@ -65,15 +68,15 @@ impl Cluster {
     /// # Errors
     /// `request` fails, or the cluster takes no change. The error is the text of the reply.
     pub(super) fn compare_and_set(
-        &self,
+        self: &Arc<Self>,
         kind: RequestKind,
         settings: &[(&str, String)],
-        mut request: impl FnMut(&Roster) -> Result<Option<Vec<u8>>, Vec<u8>>,
-    ) -> Result<(), Vec<u8>> {
-        let (refusal, mut is_open) = (|why: &str| format!("ERR {why}").into_bytes(), false);
+        mut request: impl FnMut(&Roster) -> Result<Option<Vec<u8>>, ReplyError>,
+    ) -> Result<(), ReplyError> {
+        let (refusal, mut is_open) = (|why: &str| ReplyError::because(why), false);
         let mut attempt = |is_open: &mut bool| {
             // An empty request changes nothing, and brings this node's copy up to date.
-            self.ask_roster(kind, &[], is_open).map_err(|why| refusal(&why))?;
+            self.ask_roster(kind, &[], is_open)?;
             let roster =
                 self.known_roster().ok_or_else(|| refusal("this node has no copy of the roster yet: try again"))?;
             let Some((kind, request)) = together(request(&roster)?.map(|request| (kind, request)), settings) else {
@@ -83,21 +86,24 @@ impl Cluster {
                 return Err(refusal(&format!("a cluster takes changes of {} MiB at most", REQUEST_BYTES_MAX >> 20)));
             }
             match self.ask_roster(kind, &request, is_open) {
-                Err(why) if why == CONFLICT => Ok(false),
-                done => done.map(|()| true).map_err(|why| refusal(&why)),
+                Err(why) if why == refusal(CONFLICT) => Ok(false),
+                done => done.map(|()| true),
             }
         };
         let decided = (0..ATTEMPTS).map(|_| attempt(&mut is_open)).find(|done| *done != Ok(false));
         let decided = decided.unwrap_or_else(|| Err(refusal("other nodes make such changes all the time: try again")));
         // The conflict may have been with an earlier attempt of this very change.
-        decided.map(drop).map_err(|why| if is_open { refusal(UNKNOWN) } else { why })
+        decided.map(drop).map_err(|why| if is_open { ReplyError::UnknownOutcome } else { why })
     }
 
     /// Changes the libraries of all nodes. `change` returns the writes that lead from this node's libraries to the next ones.
     ///
     /// # Errors
     /// As [`compare_and_set`](Self::compare_and_set).
-    pub(crate) fn share_libraries(&self, change: &dyn Fn() -> Result<WriteBatch, Vec<u8>>) -> Result<(), Vec<u8>> {
+    pub(crate) fn share_libraries(
+        self: &Arc<Self>,
+        change: &dyn Fn() -> Result<WriteBatch, ReplyError>,
+    ) -> Result<(), ReplyError> {
         self.compare_and_set(RequestKind::Libraries, &[], |roster| {
             let (batch, mut request) = (change()?, Vec::new());
             put_u64(&mut request, roster.libraries);
@@ -115,36 +121,32 @@ impl Cluster {
 
     /// Takes over the settings, users and libraries of a new roster, which lies in `data`.
     pub(crate) fn adopt_shared(&self, before: Option<&Roster>, roster: &Roster, data: &dyn Store) -> crate::Result<()> {
-        let Some(server) = self.server() else { return Ok(()) };
-        server.adopt_order(self, |name| roster.settings.get(name).map(String::as_str));
-        roster.users.iter().for_each(|users| self.adopt_users(&server, users));
-        let config = server.config();
-        for (name, value) in self.settings_in(roster) {
-            if before.is_none() && config.given(name).is_some_and(|given| given != value) {
-                tracing::warn!(
-                    "{name} is {value} in this cluster, whatever this node was started with: see CONFIG SET"
-                );
-            }
-        }
-        self.adopt_settings(&server, roster);
+        self.events().iter().for_each(|events| events.settings_changed(&roster.settings));
+        roster.users.iter().for_each(|users| self.adopt_users(users));
+        self.adopt_settings(roster, before.is_none());
         if !self.has_one_group() && before.is_none_or(|before| before.libraries != roster.libraries) {
-            server.scripts.read(data)?;
+            self.parts.scripts.read(data)?;
         }
         Ok(())
     }
 
-    /// Lists the common settings that have a value in a roster.
-    fn settings_in<'r>(&self, roster: &'r Roster) -> impl Iterator<Item = (&'static str, &'r str)> {
-        self.common_settings().filter_map(|name| Some((name, roster.settings.get(name)?.as_str())))
-    }
-
-    /// Gives this node the common settings of a roster.
-    fn adopt_settings(&self, server: &Server, roster: &Roster) {
-        let config = server.config();
-        for (name, value) in self.settings_in(roster) {
-            if config.text(name) != value && config.changed(&[(name, value)]).is_ok() {
-                server.note_setting(name, value);
+    /// Gives this node the common settings of a roster, which may be the first since its start.
+    fn adopt_settings(&self, roster: &Roster, is_first: bool) {
+        let config = self.parts.settings.get();
+        for (common, value) in
+            self.common_settings().filter_map(|common| Some((common, roster.settings.get(common.name)?)))
+        {
+            let name = common.name;
+            if config.get(common) == *value {
+                continue;
             }
+            if is_first && config.has(common) {
+                tracing::warn!(
+                    "{name} is {value} in this cluster, whatever this node was started with: see CONFIG SET"
+                );
+            }
+            // Ignore the result: a later version may know more values.
+            let _ = self.parts.settings.try_update(|config| config.changed(&[(name, value)]));
         }
     }
 }

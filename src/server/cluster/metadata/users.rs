@@ -4,60 +4,51 @@
 //! then on the roster counts. The users are one value, the lines of an ACL file, so a change is never half done.
 //!
 //! **Invariant:** a restart never brings back users that this node has given up. A node accepts clients before it has replayed the roster,
-//! so it keeps the latest users in the file [`FILE`] too, and reads that first. The file has the value as the roster stores it,
+//! so it keeps the latest users in the file `USERS` too, and reads that first. The file has the value as the roster stores it,
 //! [encrypted](crate::cluster::sealed::format) if the data is.
 //!
 //! A node without a [lease](super::lease) lets clients log in by its last users, so that operators see what it waits for. They can do
 //! nothing else, and lose their connections if their user turns out to have changed.
 
-use std::io::ErrorKind;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::shared::CONFLICT;
 use crate::cluster::roster::format::{decode_users, encode_users};
 use crate::cluster::roster::{Roster, SharedUsers};
 use crate::cluster::sealed::format::{seal, unseal};
-use crate::env::{Env, read_file, write_file_atomic};
 use crate::raft::wire::request::format::RequestKind;
-use crate::server::Server;
-use crate::server::auth::UserSet;
-use crate::server::cluster::LeaseState;
 use crate::server::cluster::membership::changes::Unchanged;
 use crate::server::cluster::node::Cluster;
-use crate::server::config::Config;
+use crate::server::cluster::node_dir::NodeFile;
+use crate::server::cluster::view::LeaseState;
+use crate::server::config::{Config, setting};
+use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::HostEnv;
-
-/// The file with the users, in the directory of a node.
-const FILE: &str = "USERS";
-
-/// Returns whether this node lets in the users of its own settings, whatever the cluster has. It is the way back after a lost password.
-fn ignores_users(config: &Config) -> bool {
-    config.text("cluster-ignore-users").eq_ignore_ascii_case("yes")
-}
+use crate::server::user::set::{UserSet, parse_shared};
 
 impl Cluster {
     /// Returns the users of the cluster with which this node has stopped; `None` if those of the settings count.
     ///
     /// # Errors
     /// Their file cannot be read. The text names the way out.
-    pub(crate) fn kept_users(&self, config: &Config) -> Result<Option<UserSet>, String> {
-        if ignores_users(config) {
+    pub(crate) fn kept_users(&self, config: &Config) -> Result<Option<UserSet>, ServerError> {
+        if config.value(setting::CLUSTER_IGNORE_USERS) {
             tracing::warn!(
                 "cluster-ignore-users: this node lets in the users of its settings, not those of the cluster"
             );
             return Ok(None);
         }
-        let path = self.dir.join(FILE);
-        let refusal = |why: String| {
-            format!("cannot read {}: {why}; remove it, and this node gets the users from the others", path.display())
+        let path = self.dir.path(NodeFile::Users);
+        let refusal = |why: ServerError| {
+            failure!("cannot read {}: {why}; remove it, and this node gets the users from the others", path.display())
         };
-        let bytes = match read_file(HostEnv.disk(), &path) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| refusal(error.to_string()))?,
+        let Some(bytes) = self.dir.read_bytes(NodeFile::Users).map_err(|error| refusal(error.into()))? else {
+            return Ok(None);
         };
-        let bytes = unseal(self.keys.as_ref(), &path, &bytes).map_err(|error| refusal(error.to_string()))?;
-        let kept = decode_users(&bytes).ok_or_else(|| refusal("it is cut short".to_owned()))?;
-        let users = crate::server::auth::file::parse_shared(&kept.lines).map_err(refusal)?;
+        let bytes = unseal(self.keys.as_ref(), &path, &bytes).map_err(|error| refusal(error.into()))?;
+        let kept = decode_users(&bytes).ok_or_else(|| refusal("it is cut short".into()))?;
+        let users = parse_shared(self.parts.users.commands, &kept.lines).map_err(refusal)?;
         if self.keys.is_some() {
             // The file may be in the clear, or under a key that is about to be retired.
             self.write_users(&kept);
@@ -78,10 +69,10 @@ impl Cluster {
     /// # Errors
     /// As [`compare_and_set`](Self::compare_and_set).
     pub(crate) fn share_users(
-        &self,
+        self: &Arc<Self>,
         settings: &[(&str, String)],
-        mut change: impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, Vec<u8>>,
-    ) -> Result<(), Vec<u8>> {
+        mut change: impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, ReplyError>,
+    ) -> Result<(), ReplyError> {
         self.compare_and_set(RequestKind::Users, settings, |roster| {
             let before = roster.users.as_ref().map(|users| &users.lines[..]);
             let next = SharedUsers { revision: revision_of(roster), lines: change(before)? };
@@ -90,35 +81,39 @@ impl Cluster {
     }
 
     /// Puts the users of a roster in force, unless this node has later ones. Blocks on the disk.
-    pub(super) fn adopt_users(&self, server: &Server, shared: &SharedUsers) {
-        if shared.revision <= self.keeper.users.load(Ordering::Relaxed) || ignores_users(&server.config()) {
+    pub(super) fn adopt_users(&self, shared: &SharedUsers) {
+        if shared.revision <= self.keeper.users.load(Ordering::Relaxed)
+            || self.parts.settings.value(setting::CLUSTER_IGNORE_USERS)
+        {
             return;
         }
-        let users = match crate::server::auth::file::parse_shared(&shared.lines) {
+        let users = match parse_shared(self.parts.users.commands, &shared.lines) {
             Ok(users) => users,
             Err(why) => return tracing::error!("this node keeps its users: {why}; start a newer aikv"),
         };
         self.write_users(shared);
         match self.lease_state() {
-            LeaseState::Held if self.known_revision() > 0 => server.users.replace(users),
+            LeaseState::Held if self.known_revision() > 0 => self.parts.users.replace(users),
             // The node has let clients in by users that were out of date.
-            _ => server.users.replace_and_log_out(users),
+            _ => self.parts.users.replace_and_log_out(users),
         }
         self.keeper.users.store(shared.revision, Ordering::Relaxed);
-        server.rights_changed();
-        self.warn_of_protected_mode(server);
+        self.parts.clients.recheck_rights();
+        self.warn_of_protected_mode();
     }
 
     fn write_users(&self, users: &SharedUsers) {
-        let (path, bytes) = (self.dir.join(FILE), seal(&HostEnv, self.keys.as_ref(), encode_users(users)));
-        if let Err(error) = write_file_atomic(HostEnv.disk(), &path, &bytes) {
-            tracing::error!("cannot write {}: {error}; a restart begins with older users", path.display());
+        if let Err(error) = self.dir.write(NodeFile::Users, seal(&HostEnv, self.keys.as_ref(), encode_users(users))) {
+            tracing::error!("{error}; a restart begins with older users");
         }
     }
 
     /// Warns if protected mode refuses all clients on other machines, although users have passwords.
-    pub(crate) fn warn_of_protected_mode(&self, server: &Server) {
-        if server.config().protected_mode && server.users.is_open() && !self.links.members().are_on_one_machine() {
+    pub(crate) fn warn_of_protected_mode(&self) {
+        if self.parts.settings.get().protected_mode
+            && self.parts.users.is_open()
+            && !self.links.members().are_on_one_machine()
+        {
             tracing::warn!(
                 "protected mode refuses all clients on other machines, since the user `default` needs no password: give it one, or add \
                  `user default off`, or set --protected-mode no"

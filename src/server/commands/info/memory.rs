@@ -15,7 +15,7 @@ use crate::server::os::allocator::{self, Figures};
 use crate::server::os::system_memory;
 
 pub(crate) fn section(server: &Server, text: &mut String) {
-    let used = server.note_memory_peak();
+    let used = server.memory.note_memory_peak();
     let resident = resident_bytes(server).unwrap_or(used.total());
     let (peak, total) = (server.stats.memory_peak.get(), system_memory::memory_bytes(&server.env).unwrap_or(0));
     let config = server.config();

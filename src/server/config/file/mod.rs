@@ -12,13 +12,15 @@ pub(crate) mod plain;
 mod redis;
 pub(crate) mod source;
 mod toml;
-pub(crate) mod words;
 
 use std::path::{Path, PathBuf};
 
 use super::Config;
 use super::parameters::PARAMETERS;
 use crate::env::{Disk, Env, read_file, write_file_atomic_as};
+use crate::server::error::{ReplyError, ServerError, failure};
+use crate::server::table::CommandTable;
+use crate::server::user::set::{default_alone, with_default};
 
 pub(crate) use redis::include;
 
@@ -47,27 +49,40 @@ impl Format {
         if is_toml { Format::Toml } else { Format::Redis }
     }
 
-    fn settings<E: Env>(self, env: &E, bytes: &[u8], name: &str) -> Result<Config, String> {
+    fn settings<E: Env>(
+        self,
+        env: &E,
+        commands: &'static CommandTable,
+        bytes: &[u8],
+        name: &str,
+    ) -> Result<Config, ServerError> {
         if self == Format::Redis {
-            return redis::settings(env, bytes, name);
+            return redis::settings(env, commands, bytes, name);
         }
         let mut config = Config::default();
-        config.apply_toml(text(bytes, name)?, name)?;
+        config.read_toml(commands, text(bytes, name)?, name)?;
         Ok(config)
     }
 
-    fn rewritten<E: Env>(self, env: &E, old: &[u8], name: &str, config: &Config) -> Result<Vec<u8>, String> {
+    fn rewritten<E: Env>(
+        self,
+        env: &E,
+        commands: &'static CommandTable,
+        old: &[u8],
+        name: &str,
+        config: &Config,
+    ) -> Result<Vec<u8>, ServerError> {
         match self {
-            Format::Redis => redis::rewritten(env, old, name, config),
-            Format::Toml => toml::rewritten(text(old, name)?, name, config).map(String::into_bytes),
+            Format::Redis => redis::rewritten(env, commands, old, name, config),
+            Format::Toml => toml::rewritten(commands, text(old, name)?, name, config).map(String::into_bytes),
         }
     }
 }
 
-fn text<'b>(bytes: &'b [u8], name: &str) -> Result<&'b str, String> {
+fn text<'b>(bytes: &'b [u8], name: &str) -> Result<&'b str, ServerError> {
     std::str::from_utf8(bytes).map_err(|error| {
         let line = 1 + bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count();
-        format!("{name}: line {line} is not UTF-8 text: save the file as UTF-8")
+        failure!("{name}: line {line} is not UTF-8 text: save the file as UTF-8")
     })
 }
 
@@ -75,19 +90,19 @@ fn text<'b>(bytes: &'b [u8], name: &str) -> Result<&'b str, String> {
 ///
 /// # Errors
 /// The file cannot be read, or a setting is wrong. The message names the place and the solution.
-pub(crate) fn read<E: Env>(env: &E, name: &str) -> Result<Config, String> {
+pub(crate) fn read<E: Env>(env: &E, commands: &'static CommandTable, name: &str) -> Result<Config, ServerError> {
     let (path, is_stream) = (Path::new(name), source::is_stream(name));
     let bytes = if is_stream { source::read_stream(name) } else { read_file(env.disk(), path) };
-    let bytes = bytes.map_err(|error| format!("--config: cannot read {name}: {error}"))?;
-    let bytes = plain::lines(&bytes).map_err(|why| format!("{name}: {why}"))?;
+    let bytes = bytes.map_err(|error| failure!("--config: cannot read {name}: {error}"))?;
+    let bytes = plain::lines(&bytes).map_err(|why| failure!("{name}: {why}"))?;
     let format = Format::of(&bytes);
-    let mut config = format.settings(env, &bytes, name)?;
+    let mut config = format.settings(env, commands, &bytes, name)?;
     let mut lines = bytes.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_start);
     let was_empty = lines.all(|line| line.is_empty() || line.starts_with(b"#"));
     if is_stream && was_empty {
-        return Err(format!("--config: no settings have come from {name}; check the program that writes them"));
+        return Err(failure!("--config: no settings have come from {name}; check the program that writes them"));
     }
-    config.origin = (!is_stream).then(|| Origin { path: env.disk().absolute(path), format, was_empty });
+    config.sources.origin = (!is_stream).then(|| Origin { path: env.disk().absolute(path), format, was_empty });
     Ok(config)
 }
 
@@ -110,34 +125,58 @@ pub(crate) fn replace_file<E: Env>(env: &E, path: &Path, bytes: &[u8]) -> std::i
 ///
 /// # Errors
 /// There is no such file, it is no longer valid, or it cannot be written; or an included user has changed. The error is the text of the reply.
-pub(crate) fn rewrite<E: Env>(env: &E, config: &Config) -> Result<(), String> {
-    let Some(origin) = &config.origin else { return Err("ERR The server is running without a config file".to_owned()) };
-    let failed = |why: String| format!("ERR Rewriting config file: {why}");
+pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: &Config) -> Result<(), ReplyError> {
+    let Some(origin) = &config.sources.origin else {
+        return Err("ERR The server is running without a config file".into());
+    };
+    let failed = |why: ServerError| ReplyError::because(why.about("Rewriting config file"));
     let path = &origin.path;
     let name = path.display().to_string();
-    let old = read_file(env.disk(), path).map_err(|error| failed(format!("{name}: {error}")))?;
+    let old = read_file(env.disk(), path).map_err(|error| failed(failure!("{name}: {error}")))?;
     let mark = if old.starts_with(plain::BYTE_ORDER_MARK) { plain::BYTE_ORDER_MARK } else { b"" };
-    let old_text = plain::lines(&old).map_err(|why| failed(format!("{name}: {why}")))?;
-    let before = origin.format.settings(env, &old_text, &name).map_err(failed)?;
-    let (config, unwritten) = &crate::server::auth::file::without_included(config, &before);
-    let new = origin.format.rewritten(env, &old_text, &name, config).map_err(failed)?;
-    let again = origin.format.settings(env, &new, &name).map_err(failed)?;
+    let old_text = plain::lines(&old).map_err(|why| failed(failure!("{name}: {why}")))?;
+    let before = origin.format.settings(env, commands, &old_text, &name).map_err(failed)?;
+    let (config, unwritten) = &without_included(config, &before);
+    let new = origin.format.rewritten(env, commands, &old_text, &name, config).map_err(failed)?;
+    let again = origin.format.settings(env, commands, &new, &name).map_err(failed)?;
     if let Some(lost) = PARAMETERS.iter().find(|parameter| again.get(parameter) != config.get(parameter)) {
-        return Err(failed(format!("{name} has no place for {}: write it there by hand", lost.name)));
+        return Err(failed(failure!("{name} has no place for {}: write it there by hand", lost.name)));
     }
-    if again.own_users() != config.users {
-        return Err(failed(format!("{name} has no place for the users: write them there by hand")));
+    if again.own_users() != config.sources.users {
+        return Err(failed(failure!("{name} has no place for the users: write them there by hand")));
     }
     if *new != *old_text {
-        replace_file(env, path, &[mark, &new].concat()).map_err(|error| failed(format!("{name}: {error}")))?;
+        replace_file(env, path, &[mark, &new].concat()).map_err(|error| failed(failure!("{name}: {error}")))?;
     }
     if unwritten.is_empty() {
         return Ok(());
     }
     let users = unwritten.join(", ");
-    Err(failed(format!(
+    Err(failed(failure!(
         "{name} is written, without the changes of users that an included file has: change {users} there"
     )))
+}
+
+/// Returns `config` with only the users that its own file has to hold, and the names of included users that have changed or were deleted.
+/// `file` has the settings as the files have them now.
+fn without_included(config: &Config, file: &Config) -> (Config, Vec<String>) {
+    let (current, usual) = (
+        with_default(config.sources.users.clone(), config.requirepass.reveal()),
+        default_alone(config.requirepass.reveal()),
+    );
+    let is_written = |name: &Vec<u8>| {
+        current.get(name) == file.sources.included_users.get(name).or(config.sources.included_users.get(name))
+    };
+    let changed = config.sources.included_users.keys().filter(|name| !is_written(name));
+    let changed = changed.map(|name| String::from_utf8_lossy(name).into_owned()).collect();
+    let mut users = config.own_users();
+    users.retain(|name, _| !file.sources.included_users.contains_key(name));
+    if users == usual {
+        users.clear();
+    }
+    let mut own = config.clone();
+    own.sources.users = users;
+    (own, changed)
 }
 
 #[cfg(test)]

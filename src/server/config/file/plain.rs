@@ -7,6 +7,8 @@
 
 use std::borrow::Cow;
 
+use crate::server::error::{ServerError, failure};
+
 /// The byte order mark that Windows editors put at the start of UTF-8 text.
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
@@ -34,10 +36,10 @@ const LOOKALIKES: [(char, &str); 16] = [
 ///
 /// # Errors
 /// The encoding is not supported, or a character ends a line only in some programs. The message names the line.
-pub(crate) fn lines(bytes: &[u8]) -> Result<Cow<'_, [u8]>, String> {
+pub(crate) fn lines(bytes: &[u8]) -> Result<Cow<'_, [u8]>, ServerError> {
     let text = match bytes {
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => {
-            return Err("this is UTF-32 text: save it as UTF-8".to_owned());
+            return Err("this is UTF-32 text: save it as UTF-8".into());
         }
         [0xff, 0xfe, units @ ..] => Cow::Owned(from_utf16(units, |[low, high]| (low, high))?),
         [0xfe, 0xff, units @ ..] => Cow::Owned(from_utf16(units, |[high, low]| (low, high))?),
@@ -46,13 +48,13 @@ pub(crate) fn lines(bytes: &[u8]) -> Result<Cow<'_, [u8]>, String> {
     let text = with_line_feeds(text);
     for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
         if let Some(found) = odd_end(line) {
-            return Err(format!("line {}: there is {found}; save the file as plain text in UTF-8", number + 1));
+            return Err(failure!("line {}: there is {found}; save the file as plain text in UTF-8", number + 1));
         }
     }
     Ok(text)
 }
 
-fn from_utf16(bytes: &[u8], low_and_high: fn([u8; 2]) -> (u8, u8)) -> Result<Vec<u8>, String> {
+fn from_utf16(bytes: &[u8], low_and_high: fn([u8; 2]) -> (u8, u8)) -> Result<Vec<u8>, ServerError> {
     let (pairs, odd) = bytes.as_chunks::<2>();
     let units: Vec<u16> = pairs
         .iter()
@@ -60,7 +62,7 @@ fn from_utf16(bytes: &[u8], low_and_high: fn([u8; 2]) -> (u8, u8)) -> Result<Vec
         .map(|(low, high)| u16::from(low) | (u16::from(high) << 8))
         .collect();
     let text = String::from_utf16(&units).ok().filter(|_| odd.is_empty());
-    text.map(String::into_bytes).ok_or_else(|| "this begins as UTF-16 text and is damaged: save it as UTF-8".to_owned())
+    text.map(String::into_bytes).ok_or_else(|| "this begins as UTF-16 text and is damaged: save it as UTF-8".into())
 }
 
 /// Replaces each CR without a following LF by LF.

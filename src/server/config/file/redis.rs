@@ -10,12 +10,15 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use super::{plain, source, words};
+use super::{plain, source};
 use crate::command::glob;
 use crate::env::{Disk, Env};
-use crate::server::clients::monitors::quote;
 use crate::server::config::Config;
 use crate::server::config::parameters::{PARAMETERS, Parameter, unknown};
+use crate::server::error::{ServerError, failure};
+use crate::server::table::CommandTable;
+use crate::server::user::set::{add, put_word, quoted_rules};
+use crate::server::words::{self, quote};
 
 /// The deepest nesting of includes. More is taken for a cycle.
 const DEPTH_MAX: usize = 16;
@@ -38,8 +41,13 @@ const ADDED: &[u8] = b"# Written by CONFIG REWRITE\n";
 ///
 /// # Errors
 /// A line is wrong. The message names it and the solution.
-pub(super) fn settings<E: Env>(env: &E, bytes: &[u8], name: &str) -> Result<Config, String> {
-    let mut reader = Reader { env, config: Config::like_redis(), has_saves: false, users: Vec::new() };
+pub(super) fn settings<E: Env>(
+    env: &E,
+    commands: &'static CommandTable,
+    bytes: &[u8],
+    name: &str,
+) -> Result<Config, ServerError> {
+    let mut reader = Reader { env, commands, config: Config::like_redis(), has_saves: false, users: Vec::new() };
     reader.read(bytes, name, 0)?;
     reader.finish()
 }
@@ -48,8 +56,13 @@ pub(super) fn settings<E: Env>(env: &E, bytes: &[u8], name: &str) -> Result<Conf
 ///
 /// # Errors
 /// As for [`settings`], or a file cannot be read.
-pub(crate) fn include<E: Env>(env: &E, config: &mut Config, pattern: &str) -> Result<(), String> {
-    let mut reader = Reader { env, config: config.clone(), has_saves: false, users: Vec::new() };
+pub(crate) fn include<E: Env>(
+    env: &E,
+    commands: &'static CommandTable,
+    config: &mut Config,
+    pattern: &str,
+) -> Result<(), ServerError> {
+    let mut reader = Reader { env, commands, config: config.clone(), has_saves: false, users: Vec::new() };
     reader.include(&[pattern.to_owned()], 0, &|why| why)?;
     *config = reader.finish()?;
     Ok(())
@@ -57,6 +70,7 @@ pub(crate) fn include<E: Env>(env: &E, config: &mut Config, pattern: &str) -> Re
 
 struct Reader<'e, E: Env> {
     env: &'e E,
+    commands: &'static CommandTable,
     config: Config,
     /// Whether a line has defined save points, which replace the default ones.
     has_saves: bool,
@@ -65,9 +79,9 @@ struct Reader<'e, E: Env> {
 }
 
 impl<E: Env> Reader<'_, E> {
-    fn read(&mut self, bytes: &[u8], name: &str, depth: usize) -> Result<(), String> {
+    fn read(&mut self, bytes: &[u8], name: &str, depth: usize) -> Result<(), ServerError> {
         for (number, line) in bytes.split(|byte| *byte == b'\n').enumerate() {
-            let here = |why: String| format!("{name}: line {}: {why}", number + 1);
+            let here = |why: ServerError| why.about(format_args!("{name}: line {}", number + 1));
             let words = directive(line).map_err(here)?;
             let Some((directive, values)) = words.split_first() else { continue };
             if directive.eq_ignore_ascii_case("user") {
@@ -84,54 +98,58 @@ impl<E: Env> Reader<'_, E> {
     }
 
     /// Reads the files of an `include`. `here` adds the place of that line to an error.
-    fn include(&mut self, values: &[String], depth: usize, here: &dyn Fn(String) -> String) -> Result<(), String> {
+    fn include(
+        &mut self,
+        values: &[String],
+        depth: usize,
+        here: &dyn Fn(ServerError) -> ServerError,
+    ) -> Result<(), ServerError> {
         for path in self.included(values, depth).map_err(here)? {
             let file = path.display().to_string();
             let bytes =
-                source::read_regular(self.env, &path).map_err(|error| here(format!("include {file}: {error}")))?;
-            let bytes = plain::lines(&bytes).map_err(|why| format!("{file}: {why}"))?;
+                source::read_regular(self.env, &path).map_err(|error| here(failure!("include {file}: {error}")))?;
+            let bytes = plain::lines(&bytes).map_err(|why| failure!("{file}: {why}"))?;
             self.read(&bytes, &file, depth + 1)?;
         }
         Ok(())
     }
 
     /// Adds the users, and returns the settings.
-    fn finish(self) -> Result<Config, String> {
-        let Reader { mut config, users, .. } = self;
-        let all_channels = config.gives_all_channels();
+    fn finish(self) -> Result<Config, ServerError> {
+        let Reader { commands, mut config, users, .. } = self;
+        let context = config.rule_context(commands);
         for (place, is_included, words) in users {
             let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-            let (user, rules) = words.split_first().ok_or_else(|| format!("{place}: user: a name is missing"))?;
-            crate::server::auth::file::add(&mut config.users, user, rules, all_channels)
-                .map_err(|why| format!("{place}: {why}"))?;
+            let (user, rules) = words.split_first().ok_or_else(|| failure!("{place}: user: a name is missing"))?;
+            add(&mut config.sources.users, user, rules, context).map_err(|why| failure!("{place}: {why}"))?;
             if is_included {
-                config.included_users.insert(user.to_vec(), config.users[*user].clone());
+                config.sources.included_users.insert(user.to_vec(), config.sources.users[*user].clone());
             }
         }
         Ok(config)
     }
 
-    fn apply(&mut self, name: &str, values: &[String]) -> Result<(), String> {
+    fn apply(&mut self, name: &str, values: &[String]) -> Result<(), ServerError> {
         match name {
             "loadmodule" => {
-                return Err("loadmodule: modules of Redis cannot be loaded here; take the line out".to_owned());
+                return Err("loadmodule: modules of Redis cannot be loaded here; take the line out".into());
             }
             "rename-command" => {
                 let [old, new] = values else {
-                    return Err("rename-command takes a command and its new name".to_owned());
+                    return Err("rename-command takes a command and its new name".into());
                 };
-                self.config.renamed.push((old.clone(), new.clone()));
+                self.config.sources.renamed.push((old.clone(), new.clone()));
                 return Ok(());
             }
             _ => {}
         }
         let parameter = Parameter::find(name).ok_or_else(|| unknown(name))?;
         let mut value = match values {
-            [] => return Err(format!("{name}: a value is missing; nothing is written \"\"")),
+            [] => return Err(failure!("{name}: a value is missing; nothing is written \"\"")),
             [value] => value.clone(),
             values if OF_MANY_WORDS.contains(&parameter.name) => values.join(" "),
             _ => {
-                return Err(format!(
+                return Err(failure!(
                     "{name} takes one value: one with blanks is written in quotes, a comment on a line of its own"
                 ));
             }
@@ -139,14 +157,14 @@ impl<E: Env> Reader<'_, E> {
         if parameter.name == "save" && std::mem::replace(&mut self.has_saves, true) && !value.is_empty() {
             value = format!("{} {value}", self.config.get(parameter));
         }
-        self.config.set(parameter.name, value.trim_start()).map_err(|why| format!("{name}: {why}"))
+        self.config.set(parameter.name, value.trim_start()).map_err(|why| failure!("{name}: {why}"))
     }
 
     /// Lists the files that an `include` names. The last part of its path may contain `*`, `?` and `[..]`.
-    fn included(&self, values: &[String], depth: usize) -> Result<Vec<PathBuf>, String> {
-        let [pattern] = values else { return Err("include takes the name of one file".to_owned()) };
+    fn included(&self, values: &[String], depth: usize) -> Result<Vec<PathBuf>, ServerError> {
+        let [pattern] = values else { return Err("include takes the name of one file".into()) };
         if depth == DEPTH_MAX {
-            return Err(format!("include {pattern}: the files include each other in a circle"));
+            return Err(failure!("include {pattern}: the files include each other in a circle"));
         }
         let path = Path::new(pattern);
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
@@ -154,7 +172,7 @@ impl<E: Env> Reader<'_, E> {
             return Ok(vec![path.to_path_buf()]);
         }
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let entries = self.env.disk().list(dir).map_err(|error| format!("include {pattern}: {error}"))?;
+        let entries = self.env.disk().list(dir).map_err(|error| failure!("include {pattern}: {error}"))?;
         let fits = entries.iter().filter(|entry| {
             let entry_name = entry.name.to_string_lossy();
             !entry.is_dir && glob::matches(name.as_bytes(), entry_name.as_bytes())
@@ -164,14 +182,14 @@ impl<E: Env> Reader<'_, E> {
 }
 
 /// Splits a line into words. An empty line or a comment has none.
-fn directive(line: &[u8]) -> Result<Vec<String>, String> {
+fn directive(line: &[u8]) -> Result<Vec<String>, ServerError> {
     if line.trim_ascii_start().starts_with(b"#") {
         return Ok(Vec::new());
     }
     if let Some(why) = plain::lookalike(line) {
-        return Err(why);
+        return Err(why.into());
     }
-    let text = |word| String::from_utf8(word).map_err(|_| "this is not UTF-8 text".to_owned());
+    let text = |word| String::from_utf8(word).map_err(|_| "this is not UTF-8 text".into());
     words::split(line)?.into_iter().map(text).collect()
 }
 
@@ -179,12 +197,18 @@ fn directive(line: &[u8]) -> Result<Vec<String>, String> {
 ///
 /// # Errors
 /// As for [`settings`], if the file has changed since it was read.
-pub(super) fn rewritten<E: Env>(env: &E, old: &[u8], name: &str, config: &Config) -> Result<Vec<u8>, String> {
-    let before = settings(env, old, name)?;
+pub(super) fn rewritten<E: Env>(
+    env: &E,
+    commands: &'static CommandTable,
+    old: &[u8],
+    name: &str,
+    config: &Config,
+) -> Result<Vec<u8>, ServerError> {
+    let before = settings(env, commands, old, name)?;
     let differs = |other: &Config, parameter: &Parameter| other.get(parameter) != config.get(parameter);
     let (mut new, mut written) = (Vec::with_capacity(old.len()), BTreeSet::new());
     let mut has_includes = false;
-    let has_other_users = before.own_users() != config.users;
+    let has_other_users = before.own_users() != config.sources.users;
     for line in old.split_inclusive(|byte| *byte == b'\n') {
         let words = directive(line).unwrap_or_default();
         has_includes |= words.first().is_some_and(|name| name.eq_ignore_ascii_case("include"));
@@ -203,7 +227,7 @@ pub(super) fn rewritten<E: Env>(env: &E, old: &[u8], name: &str, config: &Config
             Some(_) => {}
         }
     }
-    let after = settings(env, &new, name)?;
+    let after = settings(env, commands, &new, name)?;
     let mut missing = PARAMETERS.iter().filter(|parameter| differs(&after, parameter)).peekable();
     let lacks_users = has_other_users && !written.contains("user");
     if missing.peek().is_some() || lacks_users {
@@ -230,10 +254,10 @@ pub(super) fn rewritten<E: Env>(env: &E, old: &[u8], name: &str, config: &Config
 
 /// Appends a line for each user.
 fn put_users(file: &mut Vec<u8>, config: &Config) {
-    for user in config.users.values() {
+    for user in config.sources.users.values() {
         let mut line = "user".to_owned();
-        crate::server::auth::file::put_word(&mut line, &user.name);
-        file.extend_from_slice(format!("{line} {}\n", crate::server::auth::file::quoted_rules(user)).as_bytes());
+        put_word(&mut line, &user.name);
+        file.extend_from_slice(format!("{line} {}\n", quoted_rules(user)).as_bytes());
     }
 }
 

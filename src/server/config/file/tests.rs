@@ -130,7 +130,10 @@ fn the_file_of_a_package_is_taken_whole() {
 fn names_of_redis_8_and_valkey_are_taken() {
     let text = "primaryauth secret\narray-slice-size 4096\nshutdown-on-sigterm nosave now\nnotify-keyspace-events KEAo";
     let config = File::new(text).read().unwrap();
-    assert_eq!((config.text("masterauth"), config.text("shutdown-on-sigterm")), ("secret".into(), "nosave now".into()));
+    assert_eq!(
+        (config.value(setting::MASTERAUTH), config.value(setting::SHUTDOWN_ON_SIGTERM)),
+        ("secret".into(), "nosave now".into())
+    );
     assert_eq!(config.remarks(), ["notify-keyspace-events: the classes o have no events here"]);
 }
 
@@ -158,9 +161,9 @@ fn lines_add_up_and_files_include_others() {
     let text = fs::read_to_string(file.path()).unwrap() + file.0.path().join("*.conf").to_str().unwrap();
     fs::write(file.path(), text + "\r\n").unwrap();
     let config = file.read().unwrap();
-    assert_eq!((config.text("save"), config.port, config.maxclients), ("900 1 60 100".into(), 7002, 5));
+    assert_eq!((config.value(setting::SAVE), config.port, config.maxclients), ("900 1 60 100".into(), 7002, 5));
     assert_eq!(config.requirepass.reveal(), "a b!");
-    assert_eq!(File::new("save 900 1\nsave \"\"").read().unwrap().text("save"), "");
+    assert_eq!(File::new("save 900 1\nsave \"\"").read().unwrap().value(setting::SAVE), "");
 }
 
 #[test]
@@ -227,15 +230,15 @@ fn a_rewrite_leaves_included_users_to_their_file() {
     fs::write(&main, format!("include {}\n", shared.display())).unwrap();
     let start = || read(&StdEnv, main.to_str().unwrap()).unwrap();
     let mut config = start();
-    crate::server::auth::file::add(&mut config.users, b"own", &[b"on"], false).unwrap();
+    add(&mut config.sources.users, b"own", &[b"on"], false).unwrap();
     config.set("save", "7 7").unwrap();
     rewrite(&StdEnv, &config).unwrap();
-    assert_eq!((start().text("save"), &start().users), ("7 7".to_owned(), &config.users));
+    assert_eq!((start().value(setting::SAVE), &start().users), ("7 7".to_owned(), &config.sources.users));
 
-    config.users.remove(&b"app"[..]);
+    config.sources.users.remove(&b"app"[..]);
     config.set("replicaof", "db2 6379").unwrap();
     assert!(rewrite(&StdEnv, &config).unwrap_err().contains("change app there"));
-    assert_eq!(start().text("replicaof"), "db2 6379", "the role is written all the same");
+    assert_eq!(start().value(setting::REPLICAOF), "db2 6379", "the role is written all the same");
     assert!(!fs::read_to_string(&main).unwrap().contains("user app"));
 }
 

@@ -7,10 +7,14 @@ use std::ops::Range;
 
 use toml::de::{DeTable, DeValue};
 
-use super::{plain, words};
+use super::plain;
 use crate::server::config::Config;
 use crate::server::config::parameters::{PARAMETERS, Parameter, SettingKind, nearest};
+use crate::server::error::{ServerError, failure};
+use crate::server::table::CommandTable;
 use crate::server::user::User;
+use crate::server::user::set::{add, quoted_rules};
+use crate::server::words;
 
 /// The section with the users.
 const USERS: &str = "users";
@@ -20,7 +24,12 @@ impl Config {
     ///
     /// # Errors
     /// The text is not TOML, has an unknown section or key, or a value is refused. The message names it.
-    pub fn apply_toml(&mut self, text: &str, origin: &str) -> Result<(), String> {
+    pub(crate) fn read_toml(
+        &mut self,
+        commands: &'static CommandTable,
+        text: &str,
+        origin: &str,
+    ) -> Result<(), ServerError> {
         let document: toml::Table = text.parse().map_err(|error| {
             let settings = text.lines().filter(|line| !line.trim_start().starts_with('#'));
             let cause = { settings }.map(str::as_bytes).find_map(plain::lookalike);
@@ -30,12 +39,12 @@ impl Config {
             let in_section = PARAMETERS.iter().filter(|parameter| parameter.section == section);
             let known: Vec<&str> = in_section.map(|parameter| parameter.toml_key()).collect();
             let toml::Value::Table(table) = value else {
-                return Err(format!(
+                return Err(failure!(
                     "{origin}: \"{section}\" stands outside a section; put it under [server] or [storage]"
                 ));
             };
             if known.is_empty() {
-                return Err(format!(
+                return Err(failure!(
                     "{origin}: unknown section [{section}]; there are [server], [storage], [cluster], [compat] and [users]"
                 ));
             }
@@ -47,26 +56,26 @@ impl Config {
                 })?;
                 let value =
                     toml_text(value).ok_or(format!("{origin}: [{section}] {key}: a plain value is expected"))?;
-                self.set(parameter.name, &value).map_err(|why| format!("{origin}: [{section}] {key}: {why}"))?;
+                self.set(parameter.name, &value).map_err(|why| failure!("{origin}: [{section}] {key}: {why}"))?;
             }
         }
-        self.apply_users(&document).map_err(|why| format!("{origin}: [users] {why}"))
+        self.apply_users(commands, &document).map_err(|why| failure!("{origin}: [users] {why}"))
     }
 
     /// Applies the section of the users: a key for each, with its rules. It comes last, because it depends on other settings.
-    fn apply_users(&mut self, document: &toml::Table) -> Result<(), String> {
-        let all_channels = self.gives_all_channels();
+    fn apply_users(&mut self, commands: &'static CommandTable, document: &toml::Table) -> Result<(), ServerError> {
+        let context = self.rule_context(commands);
         let users = match document.get(USERS) {
             None => return Ok(()),
             Some(toml::Value::Table(users)) => users,
-            Some(_) => return Err("is a section, with a line for each user".to_owned()),
+            Some(_) => return Err("is a section, with a line for each user".into()),
         };
         for (name, rules) in users {
-            let rules =
-                toml_text(rules).ok_or_else(|| format!("{name}: rules are a text, such as \"on nopass ~* +@read\""))?;
-            let rules = words::split(rules.as_bytes()).map_err(|why| format!("{name}: {why}"))?;
+            let rules = toml_text(rules)
+                .ok_or_else(|| failure!("{name}: rules are a text, such as \"on nopass ~* +@read\""))?;
+            let rules = words::split(rules.as_bytes()).map_err(|why| failure!("{name}: {why}"))?;
             let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
-            crate::server::auth::file::add(&mut self.users, name.as_bytes(), &rules, all_channels)?;
+            add(&mut self.sources.users, name.as_bytes(), &rules, context)?;
         }
         Ok(())
     }
@@ -97,16 +106,21 @@ fn parameter_of(section: &str, key: &str) -> Option<&'static Parameter> {
 ///
 /// # Errors
 /// The file is no longer valid, because it has changed since it was read.
-pub(super) fn rewritten(old: &str, name: &str, config: &Config) -> Result<String, String> {
+pub(super) fn rewritten(
+    commands: &'static CommandTable,
+    old: &str,
+    name: &str,
+    config: &Config,
+) -> Result<String, ServerError> {
     let mut before = Config::default();
-    before.apply_toml(old, name)?;
-    let document = DeTable::parse(old).map_err(|error| format!("{name}: {error}"))?;
+    before.read_toml(commands, old, name)?;
+    let document = DeTable::parse(old).map_err(|error| failure!("{name}: {error}"))?;
     let mut edits: Vec<(Range<usize>, String)> = Vec::new();
     let mut ends: Vec<(&str, usize)> = Vec::new();
     let mut written = Vec::new();
     for (section, value) in document.get_ref() {
         let DeValue::Table(table) = value.get_ref() else { continue };
-        if section.get_ref() == USERS && before.users != config.users {
+        if section.get_ref() == USERS && before.sources.users != config.sources.users {
             table.iter().for_each(|(name, rules)| {
                 ends.push((USERS, rules.span().end));
                 edits.extend(edit_user(old, config, (name.get_ref(), name.span()), rules.span()));
@@ -162,7 +176,7 @@ fn edit_user(
     (name, key): (&str, Range<usize>),
     rules: Range<usize>,
 ) -> Option<(Range<usize>, String)> {
-    match config.users.get(name.as_bytes()) {
+    match config.sources.users.get(name.as_bytes()) {
         Some(user) => Some((rules, rules_literal(user))),
         None => {
             let end = old[rules.end..].find('\n').map_or(old.len(), |line_end| rules.end + line_end + 1);
@@ -173,13 +187,13 @@ fn edit_user(
 
 /// Returns lines for the users that the file lacks.
 fn new_users(before: &Config, config: &Config) -> String {
-    let new = config.users.values().filter(|user| !before.users.contains_key(&user.name));
+    let new = config.sources.users.values().filter(|user| !before.sources.users.contains_key(&user.name));
     let name = |user: &User| toml::Value::String(String::from_utf8_lossy(&user.name).into_owned());
     new.map(|user| format!("{} = {}\n", name(user), rules_literal(user))).collect()
 }
 
 fn rules_literal(user: &User) -> String {
-    toml::Value::String(crate::server::auth::file::quoted_rules(user)).to_string()
+    toml::Value::String(quoted_rules(user)).to_string()
 }
 
 /// Returns the offset after the header of a section that has no keys.

@@ -3,10 +3,9 @@
 //!
 //! [`OLD_NAMES`] are aliases of settings. As in Redis, both names read and change the same value.
 
-use super::{ANY, Parameter, SettingKind, bytes, fixed, kept, number};
+use super::{ANY, MAX, Parameter, SettingKind, bytes, fixed, kept, number};
 
 const MIN: i64 = i32::MIN as i64;
-const MAX: i64 = i32::MAX as i64;
 
 /// Older names of settings and those of Valkey, each with the current one.
 pub(crate) const OLD_NAMES: &[(&str, &str)] = &[

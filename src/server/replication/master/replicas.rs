@@ -12,13 +12,13 @@ use crate::command::dump::SnapshotParts;
 use crate::env::{Env, Mono};
 use crate::log::LogOptions;
 use crate::replication::{DiskBacklog, ReplicationId};
-use crate::server::Server;
 use crate::server::clients::Client;
-use crate::server::clients::pubsub::ChannelKind;
 use crate::server::config::output_limits::OutputLimit;
-use crate::server::config::{Config, EngineKind};
+use crate::server::config::{Config, EngineKind, setting};
+use crate::server::error::ServerError;
 use crate::server::host::{HostEnv, Mutex};
 use crate::server::metrics::stats::Counter;
+use crate::server::replication::Replication;
 use crate::server::storage::backend::keys;
 
 /// The properties that a replica has told with `REPLCONF`.
@@ -270,25 +270,30 @@ impl Feeds {
     }
 }
 
-impl Server {
+impl Replication {
     /// Applies changed settings to the stream.
-    pub(crate) fn adopt_for_replicas(&self, config: &Config, syncs_always: bool) {
+    pub(crate) fn adopt_for_replicas(&self, config: &Config) {
         let stream = self.backend.databases().stream();
-        stream.set_limits(config.number("repl-backlog-size"), config.output_limits().of_replicas().hard);
-        stream.set_shows_synced(syncs_always);
+        stream.set_limits(
+            config.value(setting::REPL_BACKLOG_SIZE),
+            config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_replicas().hard,
+        );
+        stream.set_shows_synced(self.settings.syncs_always());
         self.judge_replicas(config);
     }
 
     /// Refuses writes while fewer replicas than `min-replicas-to-write` follow closely.
     fn judge_replicas(&self, config: &Config) {
-        let (wanted, lag_max) = (config.number("min-replicas-to-write"), config.number("min-replicas-max-lag"));
+        let (wanted, lag_max) =
+            (config.value(setting::MIN_REPLICAS_TO_WRITE), config.value(setting::MIN_REPLICAS_MAX_LAG));
         let lacks = wanted > 0 && lag_max > 0 && self.feeds.count_good(self.env.now(), lag_max) < wanted;
         self.backend.databases().set_lacks_replicas(lacks && self.cluster.is_none());
     }
 
     /// Closes the replicas that have fallen too far behind. They go on from the backlog if it reaches back that far.
     fn close_lagging_replicas(&self, config: &Config) {
-        let (limit, floor) = (config.output_limits().of_replicas(), config.number("repl-backlog-size"));
+        let (limit, floor) =
+            (config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_replicas(), config.value(setting::REPL_BACKLOG_SIZE));
         let written = self.backend.databases().stream().written();
         for feed in self.feeds.online() {
             let waiting = written.saturating_sub(feed.sent.load(Ordering::Relaxed));
@@ -302,24 +307,26 @@ impl Server {
     ///
     /// # Errors
     /// The key file cannot be read.
-    pub(crate) fn prepare_stream(self: &Arc<Self>) -> Result<(), String> {
-        let (databases, server, config) = (self.backend.databases(), Arc::downgrade(self), self.config());
+    pub(crate) fn prepare_stream(self: &Arc<Self>) -> Result<(), ServerError> {
+        let (databases, replication, config) = (self.backend.databases(), Arc::downgrade(self), self.config());
         if config.logs_writes() && self.cluster.is_none() {
             // Servers with their data in memory may share a directory, and each holds the lock of its append-only file.
             let dir = config.data_dir.join(match config.engine {
                 EngineKind::Aidb => "replication/backlog".to_owned(),
-                EngineKind::Memory => format!("replication/backlog-{}", config.text("appenddirname")),
+                EngineKind::Memory => format!("replication/backlog-{}", config.value(setting::APPENDDIRNAME)),
             });
             let options = LogOptions { keys: keys(&self.env, &config.key_file)?, ..LogOptions::default() };
-            let server = server.clone();
+            let replication = replication.clone();
             databases.stream().keep_on_disk(move || {
-                let bytes_max = server.upgrade().map_or(0, |server| server.config().number("repl-backlog-disk-size"));
+                let bytes_max = replication
+                    .upgrade()
+                    .map_or(0, |replication| replication.config().value(setting::REPL_BACKLOG_DISK_SIZE));
                 DiskBacklog::open(HostEnv, &dir, bytes_max, options.clone())
             });
         }
         databases.stream().on_news(move || {
-            if let Some(server) = server.upgrade() {
-                server.feeds.news.notify_waiters();
+            if let Some(replication) = replication.upgrade() {
+                replication.feeds.news.notify_waiters();
             }
         });
         Ok(())
@@ -329,13 +336,10 @@ impl Server {
     ///
     /// # Errors
     /// The storage fails.
-    pub(crate) fn lead_at_start(&self) -> Result<(), String> {
+    pub(crate) fn lead_at_start(&self) -> Result<(), ServerError> {
         let databases = self.backend.databases();
-        if self.cluster.is_none()
-            && !databases.follows()
-            && databases.has_stream().map_err(|error| error.to_string())?
-        {
-            databases.lead(self.new_stream_id()).map_err(|error| error.to_string())?;
+        if self.cluster.is_none() && !databases.follows() && databases.has_stream()? {
+            databases.lead(self.new_stream_id())?;
         }
         Ok(())
     }
@@ -350,52 +354,32 @@ impl Server {
         let config = self.config();
         self.judge_replicas(&config);
         self.close_lagging_replicas(&config);
-        databases.stream().resize_disk(config.number("repl-backlog-disk-size"));
+        databases.stream().resize_disk(config.value(setting::REPL_BACKLOG_DISK_SIZE));
         databases.stream().trim_disk();
         if !databases.stream().is_on() || databases.follows() {
             return;
         }
-        let ttl = config.number("repl-backlog-ttl");
+        let ttl = config.value(setting::REPL_BACKLOG_TTL);
         let done = match self.feeds.idle_since(self.env.now()) {
             Some(since) if ttl > 0 && self.env.now().since(since).as_secs() >= ttl => databases.end_stream(),
             Some(_) => Ok(()),
-            None if second.is_multiple_of(config.number("repl-ping-replica-period").max(1)) => {
+            None if second.is_multiple_of(config.value(setting::REPL_PING_REPLICA_PERIOD).max(1)) => {
                 databases.tell(&["PING"])
             }
             None => Ok(()),
         };
         if let Err(error) = done {
-            self.write_failed(&error);
-        }
-    }
-
-    /// Passes a message to the subscribers of replicas.
-    pub(crate) fn publish_to_replicas(&self, kind: ChannelKind, channel: &[u8], text: &[u8]) {
-        let command: &[u8] = if kind == ChannelKind::Shard { b"SPUBLISH" } else { b"PUBLISH" };
-        if let Err(error) = self.backend.databases().tell(&[command, channel, text]) {
-            self.write_failed(&error);
-        }
-        self.sync_for_replicas();
-    }
-
-    /// Requests a sync if replicas wait for one. Under `appendfsync always` only the writes of clients sync by themselves, and `PING`,
-    /// messages and expiries would stay behind.
-    pub(crate) fn sync_for_replicas(&self) {
-        if self.env.planted("server_stream_unsynced") {
-            return;
-        }
-        if self.syncs_always() && self.backend.databases().stream().awaits_sync() {
-            self.syncer.tick();
+            self.backend.write_failed(&error);
         }
     }
 
     /// Writes the fields of `INFO replication` about replicas.
-    pub(crate) fn tell_of_replicas(&self, field: &mut dyn FnMut(&str, String)) {
+    pub(crate) fn tell_of_replicas(&self, run_id: &str, field: &mut dyn FnMut(&str, String)) {
         let (now, config) = (self.env.now(), self.config());
         let feeds: Vec<Arc<Feed>> = self.feeds.all.lock().values().cloned().collect();
         field("connected_slaves", feeds.len().to_string());
-        if config.number("min-replicas-to-write") > 0 {
-            let good = self.feeds.count_good(now, config.number("min-replicas-max-lag"));
+        if config.value(setting::MIN_REPLICAS_TO_WRITE) > 0 {
+            let good = self.feeds.count_good(now, config.value(setting::MIN_REPLICAS_MAX_LAG));
             field("min_slaves_good_slaves", good.to_string());
         }
         for (number, feed) in feeds.iter().enumerate() {
@@ -414,13 +398,13 @@ impl Server {
         let stream = databases.stream();
         if !stream.is_on() {
             let followed = databases.stream_state().ok().flatten();
-            let offset = if followed.is_some() { self.replication.applied() } else { 0 };
-            field("master_replid", followed.map_or(self.run_id().to_owned(), |(_, history)| history.id.to_string()));
+            let offset = if followed.is_some() { self.replica.applied() } else { 0 };
+            field("master_replid", followed.map_or(run_id.to_owned(), |(_, history)| history.id.to_string()));
             field("master_replid2", "0".repeat(40));
             field("master_repl_offset", offset.to_string());
             field("second_repl_offset", "-1".to_owned());
             field("repl_backlog_active", "0".to_owned());
-            field("repl_backlog_size", config.text("repl-backlog-size"));
+            field("repl_backlog_size", config.value(setting::REPL_BACKLOG_SIZE).to_string());
             field("repl_backlog_first_byte_offset", "0".to_owned());
             field("repl_backlog_histlen", "0".to_owned());
             return;
@@ -432,7 +416,7 @@ impl Server {
         field("master_repl_offset", report.position.offset.to_string());
         field("second_repl_offset", former.map_or("-1".to_owned(), |former| (former.end + 1).to_string()));
         field("repl_backlog_active", "1".to_owned());
-        field("repl_backlog_size", config.text("repl-backlog-size"));
+        field("repl_backlog_size", config.value(setting::REPL_BACKLOG_SIZE).to_string());
         field("repl_backlog_first_byte_offset", (report.backlog_start + 1).to_string());
         field("repl_backlog_histlen", (report.position.offset - report.backlog_start).to_string());
     }

@@ -30,11 +30,12 @@ use crate::command::number::parse_integer;
 use crate::env::{Env, Mono};
 use crate::replication::{Reader, ReplicationId, StreamPosition};
 use crate::resp::{Limits, Parser};
-use crate::server::Server;
 use crate::server::auth::Principal;
 use crate::server::clients::{Client, call};
-use crate::server::commands::SessionState;
+use crate::server::config::setting;
+use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime, sleep, timeout, unblock};
+use crate::server::replication::Replication;
 
 /// The most bytes of the stream in one write.
 const WRITE_BYTES_MAX: usize = 256 << 10;
@@ -55,28 +56,29 @@ pub(crate) struct FeedRequest {
 
 /// Serves a replica until either side closes the connection. `input` has bytes that were read already.
 pub(crate) async fn serve<IO: AsyncRead + AsyncWrite>(
-    server: &Arc<Server>,
-    state: &SessionState,
+    replication: &Arc<Replication>,
+    client: &Arc<Client>,
+    principal: &Principal,
+    options: &ReplicaOptions,
     request: FeedRequest,
     input: Vec<u8>,
     (reader, writer): (&mut ReadHalf<IO>, &mut WriteHalf<IO>),
 ) {
-    let (client, options) = (&*state.client, &state.replica);
-    let registration = server.feeds.add(state.client.clone(), options);
+    let registration = replication.feeds.add(client.clone(), options);
     let feed = &registration.feed;
     client.notes(|notes| notes.is_replica = true);
-    let mut sender = Sender { server, client, feed, options, writer };
+    let mut sender = Sender { replication, client, feed, options, writer };
     let why = tokio::select! {
         biased;
-        ended = dismissal(client, &state.principal, request) => match ended {
+        ended = dismissal(client, principal, request) => match ended {
             Some(why) => why.to_owned(),
             None => return,
         },
-        ended = receive(server, feed, reader, input) => ended,
+        ended = receive(replication, feed, reader, input) => ended,
         ended = sender.run(request) => match ended {
             Ok(()) => return,
             Err(why) => why,
-        },
+        }.to_string(),
     };
     tracing::info!("replica {} is disconnected: {why}", client.peer);
 }
@@ -95,7 +97,12 @@ async fn dismissal(client: &Client, principal: &Principal, request: FeedRequest)
 }
 
 /// Receives acknowledgements until the replica closes the connection; returns the reason.
-async fn receive<IO: AsyncRead>(server: &Server, feed: &Feed, reader: &mut ReadHalf<IO>, mut input: Vec<u8>) -> String {
+async fn receive<IO: AsyncRead>(
+    replication: &Replication,
+    feed: &Feed,
+    reader: &mut ReadHalf<IO>,
+    mut input: Vec<u8>,
+) -> String {
     let mut parser = Parser::new(Limits::default());
     loop {
         let parsed = parser.parse(&mut input, usize::MAX, usize::MAX);
@@ -104,7 +111,7 @@ async fn receive<IO: AsyncRead>(server: &Server, feed: &Feed, reader: &mut ReadH
             if let [name, options @ ..] = &args[..]
                 && name.eq_ignore_ascii_case(b"replconf")
             {
-                acknowledge(server, feed, options);
+                acknowledge(replication, feed, options);
             }
         }
         let consumed = parser.consume();
@@ -114,7 +121,7 @@ async fn receive<IO: AsyncRead>(server: &Server, feed: &Feed, reader: &mut ReadH
         }
         input.reserve(READ_BYTES);
         match reader.read_buf(&mut input).await {
-            Ok(read) if read > 0 => feed.heard.store(server.env.now().0, Ordering::Relaxed),
+            Ok(read) if read > 0 => feed.heard.store(replication.env.now().0, Ordering::Relaxed),
             Ok(_) => return "it has closed the connection".to_owned(),
             Err(error) => return error.to_string(),
         }
@@ -122,25 +129,25 @@ async fn receive<IO: AsyncRead>(server: &Server, feed: &Feed, reader: &mut ReadH
 }
 
 /// Reads `ACK <offset> [FACK <offset>]`.
-fn acknowledge(server: &Server, feed: &Feed, options: &[&[u8]]) {
+fn acknowledge(replication: &Replication, feed: &Feed, options: &[&[u8]]) {
     let offset = |name: &str| {
         let pair = options.chunks_exact(2).find(|pair| pair[0].eq_ignore_ascii_case(name.as_bytes()))?;
         u64::try_from(parse_integer(pair[1])?).ok()
     };
     if let Some(acked) = offset("ack") {
-        server.feeds.note_acked(feed, acked, offset("fack"));
+        replication.feeds.note_acked(feed, acked, offset("fack"));
     }
 }
 
 /// Runs work that waits for the storage.
-async fn on_thread<R: Send + 'static>(work: impl FnOnce() -> Result<R> + Send + 'static) -> Result<R, String> {
+async fn on_thread<R: Send + 'static>(work: impl FnOnce() -> Result<R> + Send + 'static) -> Result<R, ServerError> {
     let done = unblock("feed", work).await;
-    done.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
+    done?.map_err(ServerError::from)
 }
 
 /// Sends to a replica.
 struct Sender<'s, IO> {
-    server: &'s Arc<Server>,
+    replication: &'s Arc<Replication>,
     client: &'s Client,
     feed: &'s Feed,
     options: &'s ReplicaOptions,
@@ -149,8 +156,8 @@ struct Sender<'s, IO> {
 
 impl<IO: AsyncWrite> Sender<'_, IO> {
     /// Sends until the stream ends for this replica.
-    async fn run(&mut self, request: FeedRequest) -> Result<(), String> {
-        let (databases, id) = (self.server.backend.databases().clone(), self.server.new_stream_id());
+    async fn run(&mut self, request: FeedRequest) -> Result<(), ServerError> {
+        let (databases, id) = (self.replication.backend.databases().clone(), self.replication.new_stream_id());
         if self.options.wants_snapshot_only && !databases.stream().is_on() {
             let moment = on_thread(move || databases.freeze(0)).await?;
             return self.send_snapshot(request, moment, (id, StreamPosition::default()), None).await;
@@ -158,7 +165,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         let leading = databases.clone();
         on_thread(move || leading.lead(id)).await?;
         let resumed = request.known.and_then(|(id, offset)| databases.stream().resume(id, offset));
-        let feeds = &self.server.feeds;
+        let feeds = &self.replication.feeds;
         let reader = match resumed {
             Some((id, reader)) => {
                 feeds.partial.add(1);
@@ -181,28 +188,28 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
     }
 
     /// Sends bytes. The replica has to take some of them within `repl-timeout`.
-    async fn send(&mut self, mut bytes: &[u8]) -> Result<(), String> {
-        let silence_max = Duration::from_secs(self.server.config().number("repl-timeout"));
+    async fn send(&mut self, mut bytes: &[u8]) -> Result<(), ServerError> {
+        let silence_max = self.replication.config().value(setting::REPL_TIMEOUT);
         while !bytes.is_empty() {
             let written = timeout(silence_max, self.writer.write(bytes)).await.map_err(|_| "it reads nothing")?;
-            match written.map_err(|error| error.to_string())? {
-                0 => return Err("it has closed the connection".to_owned()),
+            match written? {
+                0 => return Err("it has closed the connection".into()),
                 written => bytes = &bytes[written..],
             }
         }
         let flushed = timeout(silence_max, self.writer.flush()).await.map_err(|_| "it reads nothing")?;
-        flushed.map_err(|error| error.to_string())
+        flushed.map_err(ServerError::from)
     }
 
     /// Sends a snapshot. Returns the reader of the stream behind it, if the replica wants that.
-    async fn copy(&mut self, request: FeedRequest) -> Result<Option<Reader<HostEnv>>, String> {
-        let databases = self.server.backend.databases().clone();
+    async fn copy(&mut self, request: FeedRequest) -> Result<Option<Reader<HostEnv>>, ServerError> {
+        let databases = self.replication.backend.databases().clone();
         let ReplicaCopy { moment, id, position, reader } = on_thread(move || databases.copy_for_replica()).await?;
         let reader = (!self.options.wants_snapshot_only).then_some(reader);
         self.send_snapshot(request, moment, (id, position), reader.as_ref()).await?;
         if reader.is_some() && self.options.takes_eof {
             // It sends empty lines while it loads the snapshot.
-            while timeout(BEAT, self.server.feeds.first_ack(self.feed)).await.is_err() {
+            while timeout(BEAT, self.replication.feeds.first_ack(self.feed)).await.is_err() {
                 self.check_silence()?;
             }
         }
@@ -216,18 +223,18 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         moment: DatabaseSnapshot,
         (id, position): (ReplicationId, StreamPosition),
         reader: Option<&Reader<HostEnv>>,
-    ) -> Result<(), String> {
-        let (server, began) = (self.server.clone(), self.server.env.now());
-        server.feeds.full.add(1);
-        let was_refusing = server.refuses_writes.load(Ordering::Relaxed);
+    ) -> Result<(), ServerError> {
+        let (replication, began) = (self.replication.clone(), self.replication.env.now());
+        replication.feeds.full.add(1);
+        let was_refusing = replication.backend.refuses_writes();
         if !request.is_sync {
             self.send(format!("+FULLRESYNC {id} {}\r\n", position.offset).as_bytes()).await?;
         }
-        let (moment, parts, created) = (Arc::new(moment), self.options.parts, server.env.wall().millis() / 1000);
+        let (moment, parts, created) = (Arc::new(moment), self.options.parts, replication.env.wall().millis() / 1000);
         let is_valkey = self.options.is_valkey;
         let write =
             move |sink| dump::save_for_replica_as::<HostEnv>(&moment, parts, is_valkey, (id, position), created, sink);
-        let mark = server.new_stream_id().to_string();
+        let mark = replication.new_stream_id().to_string();
         if self.options.takes_eof {
             self.send(format!("$EOF:{mark}\r\n").as_bytes()).await?;
         } else {
@@ -243,18 +250,18 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         let written = unblock("snapshot", move || write(Box::new(sink)));
         while let Some(piece) = received.recv().await {
             if reader.is_some_and(Reader::is_cut_off) {
-                return Err("the backlog cannot keep the writes during its copy; see repl-backlog-disk-size and client-output-buffer-limit".to_owned());
+                return Err("the backlog cannot keep the writes during its copy; see repl-backlog-disk-size and client-output-buffer-limit".into());
             }
-            if !was_refusing && server.refuses_writes.load(Ordering::Relaxed) {
-                return Err("its copy keeps old data on the disk, which has begun to refuse writes".to_owned());
+            if !was_refusing && replication.backend.refuses_writes() {
+                return Err("its copy keeps old data on the disk, which has begun to refuse writes".into());
             }
             self.send(&piece).await?;
         }
-        let bytes = written.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
+        let bytes = written.await??;
         if self.options.takes_eof {
             self.send(mark.as_bytes()).await?;
         }
-        let seconds = server.env.now().since(began).as_secs_f64();
+        let seconds = replication.env.now().since(began).as_secs_f64();
         tracing::info!(
             "replica {} has a copy: {bytes} bytes in {seconds:.1} s, at offset {}",
             self.feed.name(),
@@ -264,7 +271,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
     }
 
     /// Waits for `work`, and sends an empty line each second meanwhile.
-    async fn await_alive<R>(&mut self, work: impl Future<Output = Result<R, String>>) -> Result<R, String> {
+    async fn await_alive<R>(&mut self, work: impl Future<Output = Result<R, ServerError>>) -> Result<R, ServerError> {
         tokio::pin!(work);
         loop {
             tokio::select! {
@@ -277,11 +284,11 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
     }
 
     /// Sends the stream as it grows.
-    async fn follow(&mut self, mut reader: Reader<HostEnv>) -> Result<(), String> {
-        let server = self.server.clone();
+    async fn follow(&mut self, mut reader: Reader<HostEnv>) -> Result<(), ServerError> {
+        let replication = self.replication.clone();
         let mut bytes = Vec::new();
         loop {
-            let news = server.feeds.news.notified();
+            let news = replication.feeds.news.notified();
             tokio::pin!(news);
             news.as_mut().enable();
             bytes.clear();
@@ -293,7 +300,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
                 }
                 self.send(&bytes).await?;
                 self.feed.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
-                server.stats.output_bytes.add(bytes.len() as u64);
+                replication.stats.output_bytes.add(bytes.len() as u64);
                 continue;
             }
             tokio::select! {
@@ -306,10 +313,10 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
     }
 
     /// Fails if the replica has sent nothing for `repl-timeout`.
-    fn check_silence(&self) -> Result<(), String> {
-        let silence = self.server.env.now().since(Mono(self.feed.heard.load(Ordering::Relaxed))).as_secs();
-        if silence > self.server.config().number("repl-timeout") {
-            return Err(format!("it has been silent for {silence} s"));
+    fn check_silence(&self) -> Result<(), ServerError> {
+        let silence = self.replication.env.now().since(Mono(self.feed.heard.load(Ordering::Relaxed))).as_secs();
+        if silence > self.replication.settings.value(setting::REPL_TIMEOUT).as_secs() {
+            return Err(failure!("it has been silent for {silence} s"));
         }
         Ok(())
     }

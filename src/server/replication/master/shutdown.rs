@@ -6,8 +6,10 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
 use crate::env::Env;
-use crate::server::Server;
 use crate::server::clients::pause::Whom;
+use crate::server::config::setting;
+use crate::server::error::ReplyError;
+use crate::server::replication::Replication;
 
 const NONE: u8 = 0;
 const WAITS: u8 = 1;
@@ -26,7 +28,7 @@ impl PendingShutdown {
     }
 }
 
-impl Server {
+impl Replication {
     /// Returns whether a shutdown has to wait for a replica.
     pub(crate) fn has_lagging_replicas(&self) -> bool {
         let databases = self.backend.databases();
@@ -37,9 +39,9 @@ impl Server {
     ///
     /// # Errors
     /// `SHUTDOWN ABORT` has ended the wait. The error is the text of the reply.
-    pub(crate) fn await_replicas(&self) -> Result<(), String> {
+    pub(crate) fn await_replicas(&self) -> Result<(), ReplyError> {
         let (databases, pending) = (self.backend.databases(), &self.pending_shutdown.0);
-        let seconds = self.config().number("shutdown-timeout");
+        let seconds = self.settings.value(setting::SHUTDOWN_TIMEOUT).as_secs();
         if seconds == 0 || !self.has_lagging_replicas() {
             return Ok(());
         }
@@ -62,7 +64,7 @@ impl Server {
         if pending.swap(NONE, Ordering::AcqRel) == ABORTED {
             self.pause.end();
             tracing::info!("the shutdown is aborted");
-            return Err("ERR Errors trying to SHUTDOWN. Check logs.".to_owned());
+            return Err("ERR Errors trying to SHUTDOWN. Check logs.".into());
         }
         // Writes that wait now are refused, since replicas would not get them.
         databases.refuse_writes(true);

@@ -7,19 +7,19 @@ use std::time::Duration;
 use super::spool::Spool;
 use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::base::{Error, ErrorKind};
+use crate::command::Context;
 use crate::command::db::Diverged;
-use crate::command::registry::Spec;
 use crate::command::replica::{AnnouncedCopy, LoadedCopy, StreamApplier, Target, load_copy};
-use crate::command::{self, Context};
 use crate::env::Env;
 use crate::replication::{History, StreamPosition};
-use crate::server::Server;
-use crate::server::auth::Principal;
+use crate::resp::{Encoder, Protocol};
 use crate::server::clients::Client;
-use crate::server::clients::pubsub::{Message, Untold};
-use crate::server::commands::{COMMANDS, SessionState};
+use crate::server::clients::pubsub::Untold;
+use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime};
-use crate::server::table::request::Dispatch;
+use crate::server::replication::Replication;
+use crate::server::script::GuestCall;
+use crate::server::table::Dispatch;
 
 /// In a cluster a load waits for a majority after so many parts of a snapshot, each of 256 KiB at most. Pending writes become one entry, and
 /// a node that applies a large one loses its leaderships.
@@ -31,30 +31,22 @@ const PAUSE_CHECK: Duration = Duration::from_millis(10);
 
 /// Applies the bytes of a spool; see the module.
 pub(super) struct Applier {
-    pub(super) server: Arc<Server>,
+    pub(super) replication: Arc<Replication>,
     pub(super) status: Arc<LinkStatus>,
     pub(super) spool: Arc<Spool>,
     pub(super) runtime: Host,
 }
 
-/// Finds the function of a data command of the server, which includes scripts.
-fn find_data(args: &[&[u8]]) -> Option<(command::CommandFn, &'static Spec)> {
-    let command = COMMANDS.get(args[0])?.called(args).ok()?;
-    match command.run {
-        Dispatch::Data(run) => Some((run, command)),
-        Dispatch::Session(_) => None,
-    }
-}
-
 /// Executes a command of sessions with all rights. The error is the text of the reply.
-fn execute(server: &Server, args: &[&[u8]]) -> Result<(), String> {
-    let command = COMMANDS.get(args[0]).and_then(|command| command.called(args).ok());
-    let Some(Dispatch::Session(run)) = command.map(|command| command.run) else {
+fn execute(replication: &Replication, args: &[&[u8]]) -> Result<(), String> {
+    let command = replication.commands.get(args[0]).and_then(|command| command.called(args).ok());
+    let Some(Dispatch::Session(handler)) = command.map(|command| command.run) else {
         return Err("it is unknown".to_owned());
     };
-    let mut state = SessionState::new(Client::guest(), Principal::unlimited(&server.users, Client::guest()), 0);
-    run(server, &mut state, args);
-    match state.out.bytes().strip_prefix(b"-") {
+    let (sessions, mut out) =
+        (replication.backend.scripts.sessions().ok_or("the server ends")?, Encoder::new(Protocol::Resp2));
+    sessions.call(&mut GuestCall { handler, args, client: Client::guest(), db: 0, messages: None, out: &mut out });
+    match out.bytes().strip_prefix(b"-") {
         Some(text) => Err(String::from_utf8_lossy(text).trim_end().to_owned()),
         None => Ok(()),
     }
@@ -64,12 +56,12 @@ fn execute(server: &Server, args: &[&[u8]]) -> Result<(), String> {
 ///
 /// # Errors
 /// The server stops during the pause.
-fn await_end_of_pause(server: &Server) -> Result<(), Error> {
-    while server.holds_stream() {
-        if server.stopping.load(Ordering::Acquire) {
+fn await_end_of_pause(replication: &Replication) -> Result<(), Error> {
+    while replication.holds_stream() {
+        if replication.stopping.is_set() {
             return Err(Error::closed());
         }
-        server.env.sleep(PAUSE_CHECK);
+        replication.env.sleep(PAUSE_CHECK);
     }
     Ok(())
 }
@@ -79,26 +71,27 @@ impl Applier {
     ///
     /// # Errors
     /// The master has to send the data again, from the last position or all of it. The text gives the reason.
-    pub(super) fn run(&self, members: &[LinkMember], copy: Option<AnnouncedCopy>) -> Result<(), String> {
-        let (server, status) = (&self.server, &self.status);
-        let mut targets: Vec<_> = members.iter().map(|member| member.target(server)).collect();
+    pub(super) fn run(&self, members: &[LinkMember], copy: Option<AnnouncedCopy>) -> Result<(), ServerError> {
+        let (replication, status) = (&self.replication, &self.status);
+        let mut targets: Vec<_> = members.iter().map(|member| member.target(replication)).collect();
         let rest = copy.map(|copy| self.load(&mut targets, copy)).transpose().map_err(|error| self.explain(&error))?;
         if targets.is_empty() {
             return Ok(());
         }
         self.check_libraries()?;
-        if server.cluster.is_none() {
-            server.backend.databases().relay().map_err(|error| error.to_string())?;
+        if replication.cluster.is_none() {
+            replication.backend.databases().relay()?;
         }
-        let applier = StreamApplier::new(&server.env, server.backend.groups().len(), &targets, find_data);
-        let applier = applier.map_err(|error| error.to_string())?;
+        let applier =
+            StreamApplier::new(&replication.env, replication.backend.groups().len(), &targets, replication.find_data);
+        let applier = applier?;
         self.confirm(&targets);
         self.note_applied(applier.offset());
         // A stream that has stopped at a command goes on with that command, so the link is up only once it was applied.
         if !status.has_stopped.swap(false, Ordering::Relaxed) || rest.is_some() {
             status.set_state(LinkState::Up);
         }
-        server.replication.is_emptied.store(false, Ordering::Relaxed);
+        replication.replica.is_emptied.store(false, Ordering::Relaxed);
         status.acknowledge.notify_one();
         let applied = self.apply(&targets, applier, rest.unwrap_or_default());
         status.has_stopped.store(applied.is_err() || status.state() != LinkState::Up, Ordering::Relaxed);
@@ -113,7 +106,7 @@ impl Applier {
             return error.to_string();
         }
         self.status.lacks_space.store(true, Ordering::Relaxed);
-        match self.server.cluster.is_some() || self.server.flushes_before_copy() {
+        match self.replication.cluster.is_some() || self.replication.flushes_before_copy() {
             true => "the disk has no space for the data of the master".to_owned(),
             false => "the disk has no space for the copy beside the old data; `CONFIG SET repl-diskless-load flush-before-load` deletes \
                       the old data first"
@@ -123,45 +116,48 @@ impl Applier {
 
     /// Deletes the data of a target, and frees its space. The empty data still names its master, and belongs to no stream of that one.
     fn flush(&self, target: &Target<'_, HostEnv>, copy: &AnnouncedCopy) -> Result<(), Error> {
-        let server = &self.server;
-        await_end_of_pause(server)?;
+        let replication = &self.replication;
+        await_end_of_pause(replication)?;
         let mut empty = target.databases.begin_loading(Context::default())?;
-        let history = History { master: copy.history.master.clone(), ..History::new(server.new_stream_id()) };
+        let history = History { master: copy.history.master.clone(), ..History::new(replication.new_stream_id()) };
         empty.set_stream(target.term, StreamPosition::default(), history);
-        server.replication.is_emptied.store(true, Ordering::Relaxed);
+        replication.replica.is_emptied.store(true, Ordering::Relaxed);
         if empty.finish_if(&|| true)? {
             tracing::info!("the old data is deleted before the copy; see repl-diskless-load");
-            server.tracking.flushed();
-            server.scripts.open(target.databases)?;
-            server.backend.free_deleted_space()?;
+            replication.publisher.notifier.tracking.flushed();
+            replication.backend.scripts.open(target.databases)?;
+            replication.backend.free_deleted_space()?;
         }
         Ok(())
     }
 
     /// Loads a snapshot, and replaces the data of the targets with it. Returns the bytes of the stream that were read already.
     fn load(&self, targets: &mut Vec<Target<'_, HostEnv>>, copy: AnnouncedCopy) -> Result<Vec<u8>, Error> {
-        let (server, spool, began, offset) = (&self.server, self.spool.clone(), self.server.env.now(), copy.offset);
-        if server.flushes_before_copy() {
+        let (replication, spool, began, offset) =
+            (&self.replication, self.spool.clone(), self.replication.env.now(), copy.offset);
+        if replication.flushes_before_copy() {
             targets.iter().try_for_each(|target| self.flush(target, &copy))?;
         }
-        let (all, mut parts) = (self.status.targets(server), 0_u64);
+        let (all, mut parts) = (self.status.targets(replication), 0_u64);
         let mut tick = || {
             parts += 1;
             if parts.is_multiple_of(PARTS_UNCONFIRMED_MAX) {
                 self.confirm(&all);
             }
         };
-        let groups = server.backend.groups().len();
-        let paused = server.clone();
+        let groups = replication.backend.groups().len();
+        let paused = replication.clone();
         let more = move |to: &mut Vec<u8>| {
             spool.take(to)?;
             await_end_of_pause(&paused).map_err(std::io::Error::other)
         };
         let LoadedCopy { keys, rest } =
-            load_copy(&server.env, (groups, targets), copy, more, &mut tick, &mut |args| self.change_libraries(args))?;
+            load_copy(&replication.env, (groups, targets), copy, more, &mut tick, &mut |args| {
+                self.change_libraries(args)
+            })?;
         if !targets.is_empty() {
             self.replaced()?;
-            let seconds = server.env.now().since(began).as_secs_f64();
+            let seconds = replication.env.now().since(began).as_secs_f64();
             tracing::info!("copied {keys} keys in {seconds:.1} s, at offset {offset}");
         }
         Ok(rest)
@@ -169,15 +165,15 @@ impl Applier {
 
     /// Updates everything that depends on the replaced data.
     fn replaced(&self) -> Result<(), Error> {
-        let server = &self.server;
+        let replication = &self.replication;
         self.status.wants_copy.store(false, Ordering::Relaxed);
-        server.tracking.flushed();
-        if !server.is_divided() {
-            server.scripts.open(server.backend.databases())?;
+        replication.publisher.notifier.tracking.flushed();
+        if !(replication.backend.groups().len() > 1) {
+            replication.backend.scripts.open(replication.backend.databases())?;
         }
-        if server.backend.databases().command_log().is_some() {
+        if replication.backend.databases().command_log().is_some() {
             // The log has the old data, so the stream waits for a new one. Ignore the result: a failure is logged, and retried.
-            let _ = server.backend.appending().rewrite_now();
+            let _ = replication.backend.appending().rewrite_now();
         }
         Ok(())
     }
@@ -188,7 +184,7 @@ impl Applier {
         targets: &[Target<'_, HostEnv>],
         mut applier: StreamApplier<'_, HostEnv>,
         mut buffer: Vec<u8>,
-    ) -> Result<(), String> {
+    ) -> Result<(), ServerError> {
         let (mut others, mut is_first) = (Others::default(), true);
         while !applier.is_over() {
             let mut other = |args: &[&[u8]]| match args[0].eq_ignore_ascii_case(b"function") {
@@ -205,38 +201,36 @@ impl Applier {
                     self.status.phase.lock().error.clear();
                     self.status.set_state(LinkState::Up);
                 }
-                others.run(&self.server, &self.status);
+                others.run(&self.replication, &self.status);
             }
         }
         Ok(())
     }
 
     /// Writes the collected commands.
-    fn commit(&self, targets: &[Target<'_, HostEnv>], applier: &mut StreamApplier<'_, HostEnv>) -> Result<(), String> {
-        let (server, mut untold) = (&self.server, Untold::default());
-        await_end_of_pause(server).map_err(|error| error.to_string())?;
+    fn commit(
+        &self,
+        targets: &[Target<'_, HostEnv>],
+        applier: &mut StreamApplier<'_, HostEnv>,
+    ) -> Result<(), ServerError> {
+        let (replication, mut untold) = (&self.replication, Untold::default());
+        await_end_of_pause(replication)?;
         let applied = applier.commit(&mut |group, plan| {
-            server.announce(plan, 0);
-            server.committed(plan, (group, &mut untold));
+            replication.publisher.announce(plan, 0);
+            replication.publisher.withhold(plan, group, &mut untold);
         });
         let applied = applied.map_err(|error| {
-            if !server.stopping.load(Ordering::Acquire) {
-                server.write_failed(&error);
+            if !replication.stopping.is_set() {
+                replication.backend.write_failed(&error);
             }
             format!("cannot store its data: {error}")
         })?;
         if applier.is_over() {
             return Ok(());
         }
-        for (is_event, Message { kind, channel, text }) in untold.take(&self.confirm(targets)) {
-            _ = if is_event {
-                server.hub.publish(kind, &channel, &text)
-            } else {
-                server.publish(kind, &channel, &text)
-            };
-        }
+        replication.publisher.release(&mut untold, &self.confirm(targets));
         if applied.changes_functions {
-            server.scripts.open(server.backend.databases()).map_err(|error| error.to_string())?;
+            replication.backend.scripts.open(replication.backend.databases())?;
             self.check_libraries()?;
         }
         if let Some(failed) = applied.diverged.first() {
@@ -247,19 +241,21 @@ impl Applier {
     }
 
     /// Ends the link if a library of the master is stored, but cannot be loaded. Only a later copy can bring a better one.
-    fn check_libraries(&self) -> Result<(), String> {
-        let Some(failure) = self.server.scripts.load_failure().filter(|_| !self.server.is_divided()) else {
+    fn check_libraries(&self) -> Result<(), ServerError> {
+        let Some(failure) =
+            self.replication.backend.scripts.load_failure().filter(|_| !(self.replication.backend.groups().len() > 1))
+        else {
             return Ok(());
         };
         self.status.wants_copy.store(true, Ordering::Relaxed);
         self.status.has_refused_copy.store(true, Ordering::Relaxed);
-        Err(format!("{failure}; change or delete it at the master"))
+        Err(failure!("{failure}; change or delete it at the master"))
     }
 
     /// Executes a `FUNCTION` of the master for all nodes of a cluster with several groups. It runs before the position moves, so it may
     /// come twice, and has the same effect then.
     fn change_libraries(&self, args: &[&[u8]]) -> Result<(), String> {
-        if !self.status.targets(&self.server).iter().any(|of| of.group == 0 && of.databases.term() == of.term) {
+        if !self.status.targets(&self.replication).iter().any(|of| of.group == 0 && of.databases.term() == of.term) {
             return Ok(());
         }
         let is = |at: usize, word: &str| args.get(at).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
@@ -270,7 +266,7 @@ impl Applier {
             }
             _ => args,
         };
-        match self.runtime.enter(|| execute(&self.server, repeatable)) {
+        match self.runtime.enter(|| execute(&self.replication, repeatable)) {
             Err(text) if text != "ERR Library not found" => Err(format!("'function' has failed: {text}")),
             _ => Ok(()),
         }
@@ -278,7 +274,7 @@ impl Applier {
 
     fn note_applied(&self, offset: u64) {
         self.status.applied.store(offset, Ordering::Relaxed);
-        if self.server.cluster.is_some() {
+        if self.replication.cluster.is_some() {
             self.status.durable.store(offset, Ordering::Relaxed);
         }
     }
@@ -286,37 +282,37 @@ impl Applier {
     /// In a cluster, waits until a majority has the writes to `targets`. Returns the groups that this node has lost. They leave the link, since
     /// its offsets do not hold for them.
     fn confirm(&self, targets: &[Target<'_, HostEnv>]) -> Vec<usize> {
-        let Some(cluster) = &self.server.cluster else { return Vec::new() };
+        let Some(cluster) = &self.replication.cluster else { return Vec::new() };
         let mut unconfirmed: Vec<usize> = targets.iter().map(|target| target.group).collect();
         loop {
             let leads: Vec<_> = unconfirmed.iter().filter_map(|group| Some((*group, cluster.lead(*group)?))).collect();
             // Look at the terms behind the leaderships: each leadership begins with a new term.
             let is_filled = |group: usize| targets.iter().any(|of| of.group == group && of.databases.term() == of.term);
             let leads: Vec<_> = leads.into_iter().filter(|(group, _)| is_filled(*group)).collect();
-            let lost = self.runtime.block_on(cluster.confirm_writes(&leads));
+            let lost = cluster.confirm_blocking(leads.clone());
             unconfirmed.retain(|group| lost.contains(group) || leads.iter().all(|(led, _)| led != group));
-            if !unconfirmed.iter().any(|group| is_filled(*group)) || self.server.stopping.load(Ordering::Acquire) {
+            if !unconfirmed.iter().any(|group| is_filled(*group)) || self.replication.stopping.is_set() {
                 self.status.members.lock().retain(|member| !unconfirmed.contains(&member.group));
                 return unconfirmed;
             }
-            self.server.env.sleep(CONFIRM_PAUSE);
+            self.replication.env.sleep(CONFIRM_PAUSE);
         }
     }
 
     /// Ends the link at a command that has failed here. If the data differs from the master's, it is copied anew.
-    fn stop_at(&self, failed: &Diverged, offset: u64) -> String {
-        let (Diverged { command, error }, replication) = (failed, &self.server.replication);
+    fn stop_at(&self, failed: &Diverged, offset: u64) -> ServerError {
+        let (Diverged { command, error }, replication) = (failed, &self.replication.replica);
         if !failed.is_of_data() {
-            return format!("'{command}' before offset {offset} cannot be applied: {error}");
+            return failure!("'{command}' before offset {offset} cannot be applied: {error}");
         }
         replication.unexpected.fetch_add(1, Ordering::Relaxed);
         let what =
             format!("the data differs from the master's: '{command}' before offset {offset} has failed: {error}");
-        if !replication.begin_repair(self.server.env.now()) {
-            return format!("{what}; all of it is copied anew an hour after the last time");
+        if !replication.begin_repair(self.replication.env.now()) {
+            return failure!("{what}; all of it is copied anew an hour after the last time");
         }
         self.status.wants_copy.store(true, Ordering::Relaxed);
-        format!("{what}; all of it is copied anew")
+        failure!("{what}; all of it is copied anew")
     }
 }
 
@@ -344,11 +340,11 @@ impl Others {
         Ok(())
     }
 
-    fn run(&mut self, server: &Server, status: &LinkStatus) {
+    fn run(&mut self, replication: &Replication, status: &LinkStatus) {
         for request in self.requests.drain(..) {
             let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
             // Ignore the result: no data depends on a message or on the cache of scripts.
-            let _ = execute(server, &args);
+            let _ = execute(replication, &args);
         }
         if std::mem::take(&mut self.acknowledges) {
             status.acknowledge.notify_one();

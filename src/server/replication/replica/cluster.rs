@@ -14,18 +14,21 @@
 //! **Limits:** the clocks of the nodes number the orders. Of two that are given at the same moment, groups may obey different ones until the
 //! next.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::link::keep_link;
-use super::state::{Master, parse_master, tell_master};
+use super::state::tell_master;
 use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::base::ErrorKind;
 use crate::env::{Env, Mono};
-use crate::server::Server;
 use crate::server::cluster::Cluster;
+use crate::server::config::value::{Master, SettingValue};
+use crate::server::error::ReplyError;
 use crate::server::host::{Task, sleep, unblock};
+use crate::server::replication::Replication;
 
 /// The name of the order among the settings of the roster. Its value is the number, then host and port if there is a master.
 const SETTING: &str = "replicaof";
@@ -58,15 +61,15 @@ struct GroupLinks {
 }
 
 /// Keeps links for the groups that this node leads, until the server stops.
-pub(super) async fn run(server: Arc<Server>, cluster: Arc<Cluster>) {
+pub(super) async fn run(replication: Arc<Replication>, cluster: Arc<Cluster>) {
     let mut links = GroupLinks::default();
     loop {
-        let (number, master) = server.replication.current();
+        let (number, master) = replication.replica.current();
         let pause = if master.is_some() { LOOK } else { LOOK_IDLE };
         if number > 0 {
-            let (server, cluster) = (server.clone(), cluster.clone());
+            let (replication, cluster) = (replication.clone(), cluster.clone());
             let look = move || {
-                links.look(&server, &cluster, number, master);
+                links.look(&replication, &cluster, number, master);
                 links
             };
             let Ok(looked) = unblock("follow", look).await else { return };
@@ -74,8 +77,8 @@ pub(super) async fn run(server: Arc<Server>, cluster: Arc<Cluster>) {
         }
         tokio::select! {
             biased;
-            () = server.stopping() => return,
-            () = server.replication.term_over(number) => {}
+            () = replication.stopping.wait() => return,
+            () = replication.replica.term_over(number) => {}
             () = sleep(pause) => {}
         }
     }
@@ -83,13 +86,13 @@ pub(super) async fn run(server: Arc<Server>, cluster: Arc<Cluster>) {
 
 impl GroupLinks {
     /// Brings the links in line with order `number` and with the groups that this node leads.
-    fn look(&mut self, server: &Arc<Server>, cluster: &Cluster, number: u64, master: Option<Master>) {
-        let (obeying, are_all) = server.obey(cluster, number, master.as_ref());
+    fn look(&mut self, replication: &Arc<Replication>, cluster: &Cluster, number: u64, master: Option<Master>) {
+        let (obeying, are_all) = replication.obey(cluster, number, master.as_ref());
         let Some(master) = master else { return self.links.clear() };
-        let now = server.env.now();
+        let now = replication.env.now();
         self.links.retain(|link| {
             let members = link.status.members.lock().clone();
-            let is_over = |member: &&LinkMember| server.backend.groups()[member.group].term() != member.term;
+            let is_over = |member: &&LinkMember| replication.backend.groups()[member.group].term() != member.term;
             let over: Vec<&LinkMember> = members.iter().filter(is_over).collect();
             let mut members = link.status.members.lock();
             members.retain(|member| !over.contains(&member));
@@ -111,43 +114,44 @@ impl GroupLinks {
         }
         if !self.waiting.0.is_empty() && (merges || now.since(self.waiting.1) >= SETTLE) {
             let members = std::mem::take(&mut self.waiting.0);
-            self.links.push(open(server, members, master));
+            self.links.push(open(replication, members, master));
         }
         let are_all = are_all && self.waiting.0.is_empty() && cluster.leaderless().is_empty();
         let links = self.links.iter().map(|link| link.status.clone()).collect::<Vec<_>>();
-        server.replication.set_links(number, links, are_all && !self.links.is_empty(), now);
+        replication.replica.set_links(number, links, are_all && !self.links.is_empty(), now);
     }
 }
 
 /// Opens a link for groups. Earlier links write nothing to them any more.
-fn open(server: &Arc<Server>, groups: Vec<LinkMember>, master: Master) -> RunningLink {
-    let begin =
-        |LinkMember { group, term }| Some(LinkMember { group, term: server.backend.groups()[group].next_term(term)? });
+fn open(replication: &Arc<Replication>, groups: Vec<LinkMember>, master: Master) -> RunningLink {
+    let begin = |LinkMember { group, term }| {
+        Some(LinkMember { group, term: replication.backend.groups()[group].next_term(term)? })
+    };
     let status = Arc::new(LinkStatus::new(groups.into_iter().filter_map(begin).collect()));
-    let (server, kept) = (server.clone(), status.clone());
-    let task = Task::spawn("link", async move { keep_link(&server, &kept, &master).await });
+    let (replication, kept) = (replication.clone(), status.clone());
+    let task = Task::spawn("link", async move { keep_link(&replication, &kept, &master).await });
     RunningLink { status, task }
 }
 
-impl Server {
+impl Replication {
     /// Orders all nodes to follow a master, or none. Blocks until that is committed, and the nodes that run have obeyed.
     ///
     /// # Errors
     /// The cluster takes no change. The error is the text of the reply.
-    pub(crate) fn order(&self, cluster: &Cluster, master: Option<&Master>) -> Result<(), String> {
-        let number = self.now_ms().max(self.replication.current().0 + 1);
+    pub(crate) fn order(&self, cluster: &Arc<Cluster>, master: Option<&Master>) -> Result<(), ReplyError> {
+        let number = cluster.now_ms().max(self.replica.current().0 + 1);
         let order = master.map_or(number.to_string(), |(host, port)| format!("{number} {host} {port}"));
-        cluster.share_setting(SETTING, Some(&order)).map_err(|why| format!("ERR {why}"))
+        cluster.share_setting(SETTING, Some(&order))
     }
 
     /// Obeys the order among the settings of a new roster, in the groups that this node leads.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "there are no clusters"))]
-    pub(crate) fn adopt_order<'s>(&self, cluster: &Cluster, setting: impl Fn(&str) -> Option<&'s str>) {
-        let Some(order) = setting(SETTING) else { return };
+    pub(crate) fn adopt_order(&self, settings: &BTreeMap<String, String>) {
+        let (Some(cluster), Some(order)) = (&self.cluster, settings.get(SETTING)) else { return };
         let (number, master) = order.split_once(' ').unwrap_or((order, ""));
         let (number, master, before) =
-            (number.parse().unwrap_or(0), parse_master(master), self.replication.current().1);
-        if self.replication.begin(number, master.clone(), self.env.now()) {
+            (number.parse().unwrap_or(0), SettingValue::parse(master).unwrap_or(None), self.replica.current().1);
+        if self.replica.begin(number, master.clone(), self.env.now()) {
             if master != before {
                 tell_master(master.as_ref());
             }
@@ -167,7 +171,7 @@ impl Server {
             match obeyed {
                 Ok(Some(term)) => obeying.push(LinkMember { group, term }),
                 Err(error) if *error.kind() != ErrorKind::Closed => {
-                    self.write_failed(&error);
+                    self.backend.write_failed(&error);
                     are_all = false;
                 }
                 _ => are_all = false,

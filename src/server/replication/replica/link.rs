@@ -17,15 +17,18 @@ use tokio::sync::oneshot;
 
 use super::apply::Applier;
 use super::spool::Spool;
-use super::state::Master;
 use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::command::replica::{self, AnnouncedCopy};
 use crate::env::{Env, Mono};
 use crate::persistence::aof::format::put_command;
 use crate::persistence::psync::{Greeting, Handshake, ID_BYTES, Outcome, SnapshotEnd};
 use crate::replication::{History, ReplicationId, StreamPosition};
+use crate::server::config::setting;
+use crate::server::config::value::Master;
+use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, Interval, Runtime, sleep, timeout, unblock};
-use crate::server::{Server, tls};
+use crate::server::replication::Replication;
+use crate::server::tls;
 
 /// The pause between two attempts, at first and at most.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -42,37 +45,37 @@ const READ_BYTES: usize = 256 << 10;
 const NO_SLOTS: &str = "other nodes lead the slots of this link now";
 
 /// Follows the masters that `REPLICAOF` chooses, until the server stops.
-pub(crate) async fn run(server: Arc<Server>) {
-    if let Some(cluster) = server.cluster.clone() {
-        return super::cluster::run(server, cluster).await;
+pub(crate) async fn run(replication: Arc<Replication>) {
+    if let Some(cluster) = replication.cluster.clone() {
+        return super::cluster::run(replication, cluster).await;
     }
     loop {
-        let (term, master) = server.replication.current();
+        let (term, master) = replication.replica.current();
         let follow = async {
             let Some(master) = &master else { return std::future::pending().await };
-            keep_link(&server, &server.replication.only_link(term, server.env.now()), master).await
+            keep_link(&replication, &replication.replica.only_link(term, replication.env.now()), master).await
         };
         tokio::select! {
             biased;
-            () = server.stopping() => return,
-            () = server.replication.term_over(term) => {}
+            () = replication.stopping.wait() => return,
+            () = replication.replica.term_over(term) => {}
             never = follow => match never {},
         }
     }
 }
 
 /// Connects to a master again and again.
-pub(super) async fn keep_link(server: &Arc<Server>, status: &Arc<LinkStatus>, master: &Master) -> Infallible {
-    let (waiting, members) = (server.clone(), status.clone());
+pub(super) async fn keep_link(replication: &Arc<Replication>, status: &Arc<LinkStatus>, master: &Master) -> Infallible {
+    let (waiting, members) = (replication.clone(), status.clone());
     // A client's last write may still be under way.
     let await_batches = move || members.targets(&waiting).iter().for_each(|target| target.databases.await_batches());
     let _ = unblock("link", await_batches).await;
     let mut pause = PAUSE_MIN;
     loop {
-        let Err(why) = Link { server, status, master }.run().await;
+        let Err(why) = Link { replication, status, master }.run().await.map_err(String::from);
         let state = status.state();
         status.set_state(LinkState::Down);
-        let before = std::mem::replace(&mut status.phase.lock().error, why.clone());
+        let before = std::mem::replace(&mut status.phase.lock().error, why.to_string());
         let lacks_space = status.lacks_space.swap(false, Ordering::Relaxed);
         match state {
             _ if lacks_space => pause = PAUSE_WITHOUT_SPACE,
@@ -87,7 +90,7 @@ pub(super) async fn keep_link(server: &Arc<Server>, status: &Arc<LinkStatus>, ma
             tracing::warn!("no link to the master {}:{}: {why}; it is tried again in {pause:?}", master.0, master.1);
         }
         if lacks_space {
-            await_space(server).await;
+            await_space(replication).await;
         } else {
             sleep(pause).await;
         }
@@ -96,11 +99,11 @@ pub(super) async fn keep_link(server: &Arc<Server>, status: &Arc<LinkStatus>, ma
 }
 
 /// Waits before another copy fills the disk again.
-async fn await_space(server: &Server) {
-    let flushed = server.flushes_before_copy();
+async fn await_space(replication: &Replication) {
+    let flushed = replication.flushes_before_copy();
     for _ in 0..PAUSE_WITHOUT_SPACE.as_secs() {
         sleep(BEAT).await;
-        if !flushed && server.flushes_before_copy() {
+        if !flushed && replication.flushes_before_copy() {
             return;
         }
     }
@@ -108,7 +111,7 @@ async fn await_space(server: &Server) {
 
 /// One connection to a master.
 struct Link<'l> {
-    server: &'l Arc<Server>,
+    replication: &'l Arc<Replication>,
     status: &'l Arc<LinkStatus>,
     master: &'l Master,
 }
@@ -133,32 +136,41 @@ enum Phase {
 impl Link<'_> {
     /// Returns how long the master may be silent.
     fn silence_max(&self) -> Duration {
-        Duration::from_secs(self.server.config().number("repl-timeout"))
+        self.replication.config().value(setting::REPL_TIMEOUT)
     }
 
     /// Connects, and copies the master until the connection breaks.
-    async fn run(&self) -> Result<Infallible, String> {
+    async fn run(&self) -> Result<Infallible, ServerError> {
         self.status.set_state(LinkState::Connecting);
-        let mut targets = self.status.targets(self.server);
+        let mut targets = self.status.targets(self.replication);
         if targets.is_empty() {
-            return Err(NO_SLOTS.to_owned());
+            return Err(NO_SLOTS.into());
         }
-        let known = replica::common_state(&mut targets).map_err(|error| error.to_string())?;
+        let known = replica::common_state(&mut targets)?;
         self.status.keep(&targets);
         let known = known.filter(|_| !self.status.wants_copy.load(Ordering::Relaxed));
         known.iter().for_each(|(position, _)| self.status.set_offsets(position.offset, position.offset));
         let (host, port) = self.master;
-        let connected = timeout(self.silence_max(), tls::connect(self.server, host, *port)).await;
-        let mut stream = connected.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())?;
+        let connected = timeout(
+            self.silence_max(),
+            tls::connect(
+                &self.replication.tls,
+                self.replication.settings.value(setting::BIND_SOURCE_ADDR),
+                host,
+                *port,
+            ),
+        )
+        .await;
+        let mut stream = connected.map_err(|_| "it does not answer")??;
         self.status.set_state(LinkState::Handshake);
         let mut input = Vec::with_capacity(READ_BYTES);
         let parse = |id: String| ReplicationId::parse(id.as_bytes()).ok_or("it names no stream");
         let copy = match self.shake_hands(&mut stream, &mut input, known.as_ref()).await? {
             Outcome::Continue { id } => {
                 let known = known.ok_or("it continues a stream that was not asked for")?;
-                self.server.env.reached("server.stream_resumed");
+                self.replication.env.reached("server.stream_resumed");
                 tracing::info!("going on with the stream of {host}:{port} at offset {}", known.0.offset);
-                replica::go_on(&mut targets, known, id.map(parse).transpose()?).map_err(|error| error.to_string())?;
+                replica::go_on(&mut targets, known, id.map(parse).transpose()?)?;
                 self.status.keep(&targets);
                 None
             }
@@ -166,7 +178,7 @@ impl Link<'_> {
                 self.status.begin_copy(if let SnapshotEnd::After(bytes) = end { Some(bytes) } else { None });
                 // The master must not take the old data for its own.
                 self.status.set_offsets(offset, 0);
-                self.server.env.reached("server.full_copy");
+                self.replication.env.reached("server.full_copy");
                 tracing::info!("copying all data of the master {host}:{port}");
                 let history = History { master: Some(self.master.clone()), ..History::new(parse(id)?) };
                 Some(AnnouncedCopy { history, offset, end })
@@ -183,20 +195,20 @@ impl Link<'_> {
         input: Vec<u8>,
         members: Vec<LinkMember>,
         copy: Option<AnnouncedCopy>,
-    ) -> Result<Infallible, String> {
-        let config = self.server.config();
+    ) -> Result<Infallible, ServerError> {
+        let config = self.replication.config();
         let is_plain = config.key_file.as_os_str().is_empty();
         let name = format!("replication/spool-{}", members.first().ok_or(NO_SLOTS)?.group);
         let spool = Arc::new(Spool::new(is_plain.then(|| config.data_dir.join(name))));
         let phase = copy.as_ref().map_or(Phase::Stream, |copy| Phase::Snapshot(copy.end));
         let closing = Closing(spool.clone());
         let (ended, mut end) = oneshot::channel();
-        let (server, status, runtime) = (self.server.clone(), self.status.clone(), Host::current());
-        let applier = Applier { server, status, spool: spool.clone(), runtime };
+        let (replication, status, runtime) = (self.replication.clone(), self.status.clone(), Host::current());
+        let applier = Applier { replication, status, spool: spool.clone(), runtime };
         let run = move || drop(ended.send(applier.run(&members, copy)));
-        self.server.env.spawn("aikv-replica", run).map_err(|error| format!("cannot start a thread: {error}"))?;
+        self.replication.env.spawn("aikv-replica", run).map_err(|error| failure!("cannot start a thread: {error}"))?;
         let mut transfer = Transfer {
-            server: self.server,
+            replication: self.replication,
             status: self.status,
             spool: &spool,
             phase,
@@ -206,7 +218,7 @@ impl Link<'_> {
             biased;
             ended = &mut end => {
                 ended.map_err(|_| "the thread that applies has died")??;
-                Err(NO_SLOTS.to_owned())
+                Err(NO_SLOTS.into())
             }
             broken = transfer.run(stream, input) => {
                 if transfer.phase != Phase::Stream {
@@ -214,7 +226,7 @@ impl Link<'_> {
                     spool.clear();
                 }
                 drop(closing);
-                if self.server.holds_stream() {
+                if self.replication.holds_stream() {
                     // The thread applies the rest only after the pause.
                     self.status.set_state(LinkState::Down);
                 }
@@ -229,17 +241,20 @@ impl Link<'_> {
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
         input: &mut Vec<u8>,
         known: Option<&(StreamPosition, History)>,
-    ) -> Result<Outcome, String> {
-        let config = self.server.config();
-        let speaks_tls = config.text("tls-replication").eq_ignore_ascii_case("yes");
+    ) -> Result<Outcome, ServerError> {
+        let config = self.replication.config();
+        let speaks_tls = config.value(setting::TLS_REPLICATION);
         // Sentinel and the master connect to this port as this server connects to them.
-        let ports = [config.number("replica-announce-port"), if speaks_tls { config.number("tls-port") } else { 0 }];
-        let promotes = self.server.failover.is_in_progress();
+        let ports = [
+            config.value(setting::REPLICA_ANNOUNCE_PORT),
+            if speaks_tls { config.value(setting::TLS_PORT) } else { 0 },
+        ];
+        let promotes = self.replication.failover.is_in_progress();
         let mut handshake = Handshake::new(Greeting {
-            user: config.text("masteruser"),
-            password: config.text("masterauth"),
-            port: ports.into_iter().find(|port| *port > 0).map_or(self.server.port(), |port| port as u16),
-            address: config.text("replica-announce-ip"),
+            user: config.value(setting::MASTERUSER),
+            password: config.value(setting::MASTERAUTH),
+            port: ports.into_iter().find(|port| *port > 0).unwrap_or(self.replication.port.load(Ordering::Relaxed)),
+            address: config.value(setting::REPLICA_ANNOUNCE_IP),
             promotes,
             known: known.map(|known @ (position, history)| match promotes {
                 true => (history.id.to_string(), position.offset + 1),
@@ -247,12 +262,12 @@ impl Link<'_> {
             }),
         });
         loop {
-            send(stream, &handshake.take_output()).await.map_err(|error| error.to_string())?;
+            send(stream, &handshake.take_output()).await?;
             let read = timeout(self.silence_max(), stream.read_buf(input)).await;
-            if read.map_err(|_| "it does not answer")?.map_err(|error| error.to_string())? == 0 {
-                return Err("it closed the connection".to_owned());
+            if read.map_err(|_| "it does not answer")?? == 0 {
+                return Err("it closed the connection".into());
             }
-            self.status.heard.store(self.server.env.now().0, Ordering::Relaxed);
+            self.status.heard.store(self.replication.env.now().0, Ordering::Relaxed);
             let (consumed, outcome) = handshake.receive(input)?;
             input.drain(..consumed);
             if let Some(outcome) = outcome {
@@ -264,7 +279,7 @@ impl Link<'_> {
 
 /// Passes bytes to the spool, and acknowledges.
 struct Transfer<'t> {
-    server: &'t Server,
+    replication: &'t Replication,
     status: &'t LinkStatus,
     spool: &'t Spool,
     phase: Phase,
@@ -272,13 +287,17 @@ struct Transfer<'t> {
 }
 
 impl Transfer<'_> {
-    async fn run(&mut self, stream: impl AsyncRead + AsyncWrite, mut input: Vec<u8>) -> Result<Infallible, String> {
+    async fn run(
+        &mut self,
+        stream: impl AsyncRead + AsyncWrite,
+        mut input: Vec<u8>,
+    ) -> Result<Infallible, ServerError> {
         let (mut reader, mut writer) = tokio::io::split(stream);
-        let (server, status, spool) = (self.server, self.status, self.spool);
+        let (replication, status, spool) = (self.replication, self.status, self.spool);
         let mut beat = Interval::new(BEAT);
         let mut tail = Vec::new();
         self.take(&input, &mut tail);
-        let syncing = keep_synced(server, status);
+        let syncing = keep_synced(replication, status);
         tokio::pin!(syncing);
         loop {
             input.clear();
@@ -289,23 +308,23 @@ impl Transfer<'_> {
                 () = spool.space(), if !has_space => false,
                 () = status.acknowledge.notified() => true,
                 () = beat.tick() => {
-                    let silence = server.env.now().since(Mono(status.heard.load(Ordering::Relaxed)));
+                    let silence = replication.env.now().since(Mono(status.heard.load(Ordering::Relaxed)));
                     if silence > self.silence_max && has_space {
-                        return Err(format!("it has been silent for {} s", silence.as_secs()));
+                        return Err(failure!("it has been silent for {} s", silence.as_secs()));
                     }
                     true
                 }
                 () = &mut syncing => false,
                 read = reader.read_buf(&mut input), if has_space => {
-                    if read.map_err(|error| error.to_string())? == 0 {
-                        return Err("it closed the connection".to_owned());
+                    if read? == 0 {
+                        return Err("it closed the connection".into());
                     }
                     self.take(&input, &mut tail)
                 }
             };
             if acknowledges {
                 let sent = timeout(self.silence_max, send(&mut writer, &self.acknowledgement())).await;
-                sent.map_err(|_| "it reads nothing")?.map_err(|error| error.to_string())?;
+                sent.map_err(|_| "it reads nothing")??;
             }
         }
     }
@@ -316,7 +335,7 @@ impl Transfer<'_> {
             return false;
         }
         let status = self.status;
-        status.heard.store(self.server.env.now().0, Ordering::Relaxed);
+        status.heard.store(self.replication.env.now().0, Ordering::Relaxed);
         self.spool.push(bytes);
         let count = bytes.len() as u64;
         match &mut self.phase {
@@ -351,7 +370,7 @@ impl Transfer<'_> {
         let (applied, durable) = (read(&status.applied), read(&status.durable));
         let mut out = Vec::new();
         let words = ["REPLCONF", "ACK", &applied, "FACK", &durable];
-        put_command(&mut out, if self.server.config().logs_writes() { &words } else { &words[..3] });
+        put_command(&mut out, if self.replication.config().logs_writes() { &words } else { &words[..3] });
         out
     }
 }
@@ -363,12 +382,15 @@ async fn send(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> std::io::
 }
 
 /// Syncs the applied data each second, so that the master learns how much survives a power loss.
-async fn keep_synced(server: &Server, status: &LinkStatus) {
+async fn keep_synced(replication: &Replication, status: &LinkStatus) {
     loop {
         sleep(BEAT).await;
         let applied = status.applied.load(Ordering::Relaxed);
-        let syncs = server.syncs_every_second() || server.syncs_always();
-        if syncs && applied != status.durable.load(Ordering::Relaxed) && server.syncer.synced().await.is_ok() {
+        let syncs = replication.settings.syncs_every_second() || replication.settings.syncs_always();
+        if syncs
+            && applied != status.durable.load(Ordering::Relaxed)
+            && replication.publisher.syncer.synced().await.is_ok()
+        {
             status.durable.store(applied, Ordering::Relaxed);
         }
     }

@@ -1,4 +1,4 @@
-//! [`Replication`]: the master that this server follows, and the links to it.
+//! [`ReplicaState`]: the master that this server follows, and the links to it.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,21 +11,19 @@ use crate::command::Failure;
 use crate::command::registry::{STALE, WRITE};
 use crate::env::{Env, Mono};
 use crate::replication::ReplicationId;
-use crate::server::Server;
 use crate::server::clients::call;
-use crate::server::commands::COMMANDS;
-use crate::server::config::Config;
+use crate::server::config::value::Master;
+use crate::server::config::{Config, setting};
+use crate::server::error::{ReplyError, ServerError};
 use crate::server::host::Mutex;
+use crate::server::replication::Replication;
 use crate::server::storage::loading;
-use crate::server::table::request::Registered;
+use crate::server::table::Registered;
 
 /// A diverged replica copies all data anew, but not more often than this.
 const REPAIR_PAUSE: Duration = Duration::from_secs(3600);
 
 const MASTER_DOWN: &[u8] = b"MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
-
-/// Host and port of a master.
-pub(crate) type Master = (String, u16);
 
 #[derive(Debug, Default)]
 struct Following {
@@ -60,7 +58,7 @@ impl Following {
 
 /// The master and the links to it; see the module.
 #[derive(Default)]
-pub(crate) struct Replication {
+pub(crate) struct ReplicaState {
     following: Mutex<Following>,
     changed: Notify,
     /// Whether there is a master, for each command.
@@ -73,7 +71,7 @@ pub(crate) struct Replication {
     pub(super) is_emptied: AtomicBool,
 }
 
-impl Replication {
+impl ReplicaState {
     /// Returns the term, and its master.
     pub(super) fn current(&self) -> (u64, Option<Master>) {
         let following = self.following.lock();
@@ -137,7 +135,7 @@ impl Replication {
 
     /// Applies changed settings.
     pub(crate) fn adopt(&self, config: &Config) {
-        let serves = config.text("replica-serve-stale-data").eq_ignore_ascii_case("yes");
+        let serves = config.value(setting::REPLICA_SERVE_STALE_DATA);
         self.hides_stale.store(!serves, Ordering::Relaxed);
     }
 
@@ -168,18 +166,17 @@ impl Replication {
     }
 
     /// Writes the fields of `INFO replication` that only a replica has. Returns false for a master.
-    pub(crate) fn tell(&self, server: &Server, field: &mut dyn FnMut(&str, String)) -> bool {
+    pub(crate) fn tell(&self, replication: &Replication, field: &mut dyn FnMut(&str, String)) -> bool {
         let following = self.following.lock();
         let Some((host, port)) = &following.master else { return false };
         let (link, phase) = following.slowest();
-        let (now, config) = (server.env.now(), server.config());
+        let (now, config) = (replication.env.now(), replication.config());
         let is_up = phase.state == LinkState::Up;
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let heard = match phase.state {
             LinkState::Up | LinkState::Copying => now.since(Mono(read(&link.heard))).as_secs() as i64,
             _ => -1,
         };
-        let is_yes = |name| u8::from(config.text(name).eq_ignore_ascii_case("yes"));
         let is_copying = phase.state == LinkState::Copying;
         field("role", "slave".to_owned());
         field("master_host", host.clone());
@@ -205,18 +202,18 @@ impl Replication {
         if !is_up && !phase.error.is_empty() {
             field("master_link_error", phase.error.replace(char::is_control, " "));
         }
-        field("slave_priority", config.text("replica-priority"));
+        field("slave_priority", config.value(setting::REPLICA_PRIORITY).to_string());
         field("slave_read_only", "1".to_owned());
-        field("replica_announced", is_yes("replica-announced").to_string());
+        field("replica_announced", u8::from(config.value(setting::REPLICA_ANNOUNCED)).to_string());
         true
     }
 }
 
-impl Server {
+impl Replication {
     /// Returns whether this server follows a master, or its cluster does.
     #[inline]
     pub(crate) fn follows(&self) -> bool {
-        self.replication.has_master.load(Ordering::Relaxed) || self.backend.databases().follows()
+        self.replica.has_master.load(Ordering::Relaxed) || self.backend.databases().follows()
     }
 
     /// Returns whether the data is deleted before a full copy (`repl-diskless-load`).
@@ -240,8 +237,8 @@ impl Server {
         if command.has(WRITE) && self.backend.databases().lacks_replicas() {
             return Err(Failure::LACKS_REPLICAS.text().as_bytes().to_vec());
         }
-        if !command.has(STALE) && self.replication.hides_data() {
-            let is_emptied = self.replication.is_emptied.load(Ordering::Relaxed);
+        if !command.has(STALE) && self.replica.hides_data() {
+            let is_emptied = self.replica.is_emptied.load(Ordering::Relaxed);
             return Err(if is_emptied { loading::REFUSAL } else { MASTER_DOWN }.to_vec());
         }
         Ok(command)
@@ -251,18 +248,18 @@ impl Server {
     ///
     /// # Errors
     /// The storage refuses the change. The error is the text of the reply.
-    pub(crate) fn follow(&self, master: Option<Master>) -> Result<bool, String> {
-        if self.replication.current().1 == master {
+    pub(crate) fn follow(&self, master: Option<Master>) -> Result<bool, ReplyError> {
+        if self.replica.current().1 == master {
             return Ok(false);
         }
         let databases = self.backend.databases();
         let id = ReplicationId::random(|| self.env.rand_u64());
         let term = databases.follow(master.clone(), id).map_err(|error| Failure::Store(error).text().into_owned())?;
-        let setting = master.as_ref().map(|(host, port)| format!("{host} {port}")).unwrap_or_default();
+
         tell_master(master.as_ref());
-        self.note_setting("replicaof", &setting);
-        self.replication.begin(term, master, self.env.now());
-        if !setting.is_empty() {
+        self.settings.set(setting::REPLICAOF, &master);
+        self.replica.begin(term, master.clone(), self.env.now());
+        if master.is_some() {
             self.unblock_writers();
         }
         Ok(true)
@@ -271,25 +268,21 @@ impl Server {
     /// Follows the master of the settings, or the one that the data names if there is no settings file. Called once the data is loaded.
     ///
     /// # Errors
-    /// The setting `replicaof` is malformed, or the storage fails.
-    pub(crate) fn follow_at_start(&self) -> Result<(), String> {
+    /// The storage fails.
+    pub(crate) fn follow_at_start(&self) -> Result<(), ServerError> {
         if self.cluster.is_some() {
             return Ok(());
         }
         let config = self.config();
-        let history = self.backend.databases().stream_history().map_err(|error| error.to_string())?;
+        let history = self.backend.databases().stream_history()?;
         let (is_known, known) = (history.is_some(), history.and_then(|history| history.master));
-        let master = match config.text("replicaof") {
-            text if !text.is_empty() => Some(parse_master(&text).ok_or("replicaof: expected are a host and a port")?),
-            _ if config.origin.is_none() => known,
-            _ => None,
-        };
+        let master = config.value(setting::REPLICAOF).or(known.filter(|_| config.sources.origin.is_none()));
         if master.is_some() || is_known {
             let id = ReplicationId::random(|| self.env.rand_u64());
-            let term = self.backend.databases().follow(master.clone(), id).map_err(|error| error.to_string())?;
-            let setting = master.as_ref().map(|(host, port)| format!("{host} {port}")).unwrap_or_default();
-            self.note_setting("replicaof", &setting);
-            self.replication.begin(term, master, self.env.now());
+            let term = self.backend.databases().follow(master.clone(), id)?;
+
+            self.settings.set(setting::REPLICAOF, &master);
+            self.replica.begin(term, master, self.env.now());
         }
         Ok(())
     }
@@ -298,7 +291,10 @@ impl Server {
     pub(super) fn unblock_writers(&self) {
         for client in self.clients.all() {
             let waits = client.notes(|notes| notes.blocked.then_some(notes.command));
-            if waits.and_then(|command| COMMANDS.find(command.as_bytes())).is_some_and(|command| command.has(WRITE)) {
+            if waits
+                .and_then(|command| self.commands.find(command.as_bytes()))
+                .is_some_and(|command| command.has(WRITE))
+            {
                 client.call(call::UNBLOCK_ERROR);
             }
         }
@@ -311,11 +307,4 @@ pub(super) fn tell_master(master: Option<&Master>) {
         Some((host, port)) => tracing::info!("following the master {host}:{port}"),
         None => tracing::info!("following no master any more: clients may write"),
     }
-}
-
-/// Parses the setting `replicaof`: a host and a port.
-pub(crate) fn parse_master(text: &str) -> Option<Master> {
-    let words: Vec<&str> = text.split_ascii_whitespace().collect();
-    let [host, port] = words[..] else { return None };
-    port.parse().ok().map(|port| (host.to_owned(), port))
 }

@@ -8,8 +8,8 @@ use tokio::sync::Notify;
 
 use crate::command::replica::Target;
 use crate::env::{Env, Mono};
-use crate::server::Server;
 use crate::server::host::{HostEnv, Mutex};
+use crate::server::replication::Replication;
 
 /// The state of the link to a master, in the order in which it passes them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,8 +46,8 @@ pub(super) struct LinkMember {
 }
 
 impl LinkMember {
-    pub(super) fn target(self, server: &Server) -> Target<'_, HostEnv> {
-        Target { group: self.group, databases: &server.backend.groups()[self.group], term: self.term }
+    pub(super) fn target(self, replication: &Replication) -> Target<'_, HostEnv> {
+        Target { group: self.group, databases: &replication.backend.groups()[self.group], term: self.term }
     }
 
     pub(super) fn of(target: &Target<'_, HostEnv>) -> LinkMember {
@@ -129,8 +129,8 @@ impl LinkStatus {
     }
 
     /// Lists the databases of the members.
-    pub(super) fn targets<'s>(&self, server: &'s Server) -> Vec<Target<'s, HostEnv>> {
-        self.members.lock().iter().map(|member| member.target(server)).collect()
+    pub(super) fn targets<'s>(&self, replication: &'s Replication) -> Vec<Target<'s, HostEnv>> {
+        self.members.lock().iter().map(|member| member.target(replication)).collect()
     }
 
     /// Removes the members that are not among `targets`. Another link has to fill them.

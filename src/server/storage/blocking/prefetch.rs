@@ -17,6 +17,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use crate::env::Env;
+use crate::planted;
 use crate::server::host::{Host, HostEnv, Runtime};
 
 /// The most turns that a session gives to others while it waits for its records.
@@ -65,9 +66,8 @@ impl Prefetcher {
             if missing.is_empty() {
                 break;
             }
-            if !HostEnv.planted("srv_prefetch_keeps_turn") {
-                Host::yield_now().await;
-            }
+            planted!(HostEnv, "srv_prefetch_keeps_turn" => continue);
+            Host::yield_now().await;
             // The device answers about in order, so stop at the first record that is still missing.
             let arrived = missing.iter().take_while(|key| prefetch(key)).count();
             missing.drain(..arrived);

@@ -10,9 +10,10 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::env::{NodeId, plant};
 use crate::server::Server;
+use crate::server::cluster::Cluster;
 use crate::server::cluster::bus::clock::Reading;
 use crate::server::cluster::bus::link::clock_ms;
-use crate::server::cluster::{Cluster, LeaseState};
+use crate::server::cluster::view::LeaseState;
 use crate::server::config::Config;
 
 /// Only a failing test waits this long.

@@ -5,6 +5,8 @@
 //!
 //! Source: `sdssplitargs` of Redis.
 
+use std::fmt::Write as _;
+
 /// Splits a line into words.
 ///
 /// # Errors
@@ -69,10 +71,28 @@ fn escaped(byte: u8) -> u8 {
     }
 }
 
+/// Appends an argument in quotes, escaped so that it stays on one line.
+pub(crate) fn quote(line: &mut String, arg: &[u8]) {
+    line.push_str(" \"");
+    for byte in arg {
+        let _ = match byte {
+            b'"' | b'\\' => write!(line, "\\{}", char::from(*byte)),
+            b'\n' => line.write_str("\\n"),
+            b'\r' => line.write_str("\\r"),
+            b'\t' => line.write_str("\\t"),
+            7 => line.write_str("\\a"),
+            8 => line.write_str("\\b"),
+            b' '..=b'~' => line.write_char(char::from(*byte)),
+            _ => write!(line, "\\x{byte:02x}"),
+        };
+    }
+    line.push('"');
+}
+
 #[cfg(test)]
 mod tests {
+    use super::quote;
     use super::*;
-    use crate::server::clients::monitors::quote;
 
     fn words(line: &str) -> Vec<String> {
         split(line.as_bytes()).unwrap().into_iter().map(|word| String::from_utf8(word).unwrap()).collect()

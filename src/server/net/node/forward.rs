@@ -24,14 +24,17 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 
-use super::replayed::Replayed;
 use crate::env::{Env, NodeId};
+use crate::planted;
 use crate::raft::LeaderTerm;
 use crate::raft::wire::format::PassedClient;
 use crate::server::clients::{Client, Registration, Route, call};
+use crate::server::cluster::bus::ServeClient;
 use crate::server::cluster::bus::transport::{Sockets, Wire};
 use crate::server::cluster::node::Cluster;
+use crate::server::config::setting;
 use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout_at};
+use crate::server::net::replayed::Replayed;
 use crate::server::{Server, session};
 
 /// The size of the first read.
@@ -58,7 +61,7 @@ where
 {
     let Some(cluster) = server.cluster.clone() else { return session::serve(server, registration, io).await };
     let client = registration.client.clone();
-    let route = cluster.route(&server, &client);
+    let route = cluster.route(&client);
     client.set_route(route);
     if !cluster.has_one_group() || route.is_at_node {
         return session::serve(server, registration, io).await;
@@ -67,7 +70,7 @@ where
     let Some(local) = local_with_user(&client) else { return };
     let peer = client.peer.clone();
     let passed = PassedClient { has_tls: route.has_tls, peer, local, may_detour: false };
-    let until = Instant::now() + Duration::from_secs(server.config().number("cluster-wait"));
+    let until = Instant::now() + server.config().value(setting::CLUSTER_WAIT);
     let found = tokio::select! {
         biased;
         () = client.calls(call::KILL | call::DRAIN) => return,
@@ -157,19 +160,22 @@ async fn serve_under<IO>(
     let client = registration.client.clone();
     let session = session::serve(server, registration, io);
     tokio::pin!(session);
+    let lead_ends = async {
+        cluster.lead_ends(lead).await;
+        planted!(HostEnv, "cluster_passed_on_late" => std::future::pending::<()>().await);
+    };
     tokio::select! {
         biased;
         () = &mut session => return,
-        () = cluster.lead_ends(lead), if !HostEnv.planted("cluster_passed_on_late") => {}
+        () = lead_ends => {}
         () = cluster.is_cut_off(from) => {}
     }
     // A node that was removed has lost its link, and still passes the last replies on.
     client.drain();
     let is_gone = async {
         cluster.is_cut_off(from).await;
-        if !HostEnv.planted("cluster_departure_drops_replies") {
-            sleep(DEPARTURE_TIME).await;
-        }
+        planted!(HostEnv, "cluster_departure_drops_replies" => return);
+        sleep(DEPARTURE_TIME).await;
     };
     tokio::select! {
         biased;
@@ -180,7 +186,7 @@ async fn serve_under<IO>(
 }
 
 /// Returns the function that serves a client of another node, if this node leads, or passes it on to the leader, if it may.
-pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) -> Option<Box<dyn FnOnce(Wire) + Send>> {
+pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) -> Option<ServeClient> {
     // Without a connection in the other direction, the session would end at once.
     let cluster = server.cluster.clone().filter(|cluster| cluster.has_one_group() && cluster.links.is_up(from))?;
     let lead = cluster.lead(0);
@@ -196,7 +202,7 @@ pub(crate) fn admit(server: &Arc<Server>, from: NodeId, client: PassedClient) ->
         server.stats.connections.add(1);
         let Some(registration) = registered else {
             server.stats.rejected.add(1);
-            Host::spawn("refuse", async move { _ = wire.write_all(super::listener::TOO_MANY).await });
+            Host::spawn("refuse", async move { _ = wire.write_all(crate::server::net::listener::TOO_MANY).await });
             return;
         };
         user.into_iter().for_each(|user| registration.client.set_certified_user(user.to_owned()));

@@ -1,0 +1,45 @@
+//! The rules of users, for programs that check them without a server.
+
+use crate::server::auth::file;
+use crate::server::commands::COMMANDS;
+use crate::server::config::Config;
+use crate::server::user::User;
+use crate::server::user::rules::RuleContext;
+use crate::server::user::set::format_lines;
+
+/// Applies rules of `ACL SETUSER` to a new user, and returns those that `ACL LIST` shows for it.
+///
+/// # Errors
+/// A rule is refused: the text of the reply.
+pub fn describe(rules: &[&[u8]]) -> Result<Vec<u8>, Vec<u8>> {
+    user_with(rules).map(|user| user.describe())
+}
+
+/// Tells whether a new user with these rules may send a request; false if there is no such command.
+///
+/// # Errors
+/// As [`describe`].
+pub fn dry_run(rules: &[&[u8]], request: &[&[u8]]) -> Result<bool, Vec<u8>> {
+    let (user, command) = (user_with(rules)?, request.first().and_then(|name| COMMANDS.get(name)));
+    Ok(command
+        .and_then(|command| command.called(request).ok())
+        .is_some_and(|command| user.check(command, request).is_ok()))
+}
+
+/// Reads `text` as an ACL file, and returns what `ACL SAVE` would write for its users.
+///
+/// # Errors
+/// The file is refused: the message names the line.
+#[doc(hidden)]
+pub fn rewrite_file(text: &[u8]) -> Result<Vec<u8>, String> {
+    file::parse(&COMMANDS, text, "users.acl", &Config::default())
+        .map(|users| format_lines(&users))
+        .map_err(String::from)
+}
+
+fn user_with(rules: &[&[u8]]) -> Result<User, Vec<u8>> {
+    let mut user = User::new(b"new", false);
+    user.apply_all(rules, RuleContext { commands: &COMMANDS, all_channels: false })
+        .map_err(|refusal| refusal.reply())?;
+    Ok(user)
+}

@@ -1,0 +1,25 @@
+//! Executes session commands for scripts and masters, which have no session.
+
+use std::time::Duration;
+
+use super::{COMMANDS, SessionState, observe};
+use crate::server::Server;
+use crate::server::auth::Principal;
+use crate::server::script::{GuestCall, SessionCommands};
+use crate::server::table::Registered;
+
+impl SessionCommands for Server {
+    fn call(&self, call: &mut GuestCall<'_>) {
+        let mut state =
+            SessionState::new(call.client.clone(), Principal::unlimited(&self.users, call.client.clone()), 0);
+        (state.db, state.messages) = (call.db, call.messages.take());
+        std::mem::swap(&mut state.out, call.out);
+        COMMANDS.run(call.handler, self, &mut state, call.args);
+        std::mem::swap(&mut state.out, call.out);
+        (call.db, call.messages) = (state.db, state.messages);
+    }
+
+    fn is_observed(&self, command: &Registered, took: Duration) -> bool {
+        observe::is_seen(self, command, took)
+    }
+}

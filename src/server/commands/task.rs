@@ -1,0 +1,113 @@
+//! [`Task`]: the work of commands that wait for a device, such as `SAVE` and `SHUTDOWN`.
+
+use std::time::Duration;
+
+use super::change_users::change_users;
+use super::{COMMANDS, Flow, SessionState};
+use crate::env::Env;
+use crate::server::clients::pause::Whom;
+use crate::server::config::value::Setting;
+use crate::server::config::{self, EngineKind};
+use crate::server::error::ReplyError;
+use crate::server::{Server, auth};
+
+/// How long writers wait at most for the last snapshot.
+const WRITERS_WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// Work that waits for a device. The session that requests it replies when it is done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Task {
+    /// Writes a snapshot.
+    Save,
+    /// Writes a snapshot if `saves` is set, then loads the file in place.
+    Reload { saves: bool },
+    /// Stops the server, after a snapshot if there is to be one. If that fails, the server stops only with `force`. With `waits`, replicas get
+    /// all data first.
+    Shutdown { force: bool, waits: bool },
+    /// Writes a snapshot because all keys of the last one were deleted. The reply is written already.
+    Emptied,
+    /// Writes the settings to their configuration file.
+    Rewrite,
+    /// Replaces the users by those of the ACL file.
+    LoadUsers,
+    /// Writes the users to the ACL file.
+    SaveUsers,
+}
+
+/// Begins a task. Within a transaction the reply must keep its place among the others, so the task is not deferred there.
+pub(super) fn begin(server: &Server, state: &mut SessionState, task: Task) -> Flow {
+    if state.messages.is_none() {
+        return Flow::Run(task);
+    }
+    state.reply(carry_out(server, task))
+}
+
+/// Carries out a task for a session. Blocks.
+///
+/// # Errors
+/// The task failed. The error is the text of the reply.
+pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
+    match task {
+        Task::Save => server.saves.save(),
+        Task::Reload { saves } => server.saves.reload(saves),
+        Task::Rewrite => config::file::rewrite(
+            &server.env,
+            &COMMANDS,
+            &auth::file::with_users(&server.config(), &server.users.all()),
+        ),
+        Task::LoadUsers => {
+            let read = auth::file::load(&COMMANDS, &server.config())?;
+            change_users(server, &[], &[], |users| {
+                users.replace(read.clone());
+                Ok(())
+            })
+        }
+        Task::SaveUsers => auth::file::save(&server.config(), &server.users.all()),
+        Task::Emptied => {
+            // Ignore the result: the log has the error, and writes are refused after it.
+            let _ = server.saves.save_last();
+            Ok(())
+        }
+        Task::Shutdown { force, waits } => {
+            if waits {
+                server.replication.await_replicas()?;
+            }
+            if server.saves.saves_at_end() {
+                return save_and_stop(server, force);
+            }
+            server.stop();
+            server.pause.end();
+            Ok(())
+        }
+    }
+}
+
+/// Writes the last snapshot while writers wait, then starts the shutdown. No client therefore gets a reply to a write that the snapshot
+/// lacks.
+fn save_and_stop(server: &Server, force: bool) -> Result<(), ReplyError> {
+    server.pause.begin(&server.env, Whom::Writers, server.env.now().after(WRITERS_WAIT_MAX));
+    let saved = server.saves.save_last();
+    if let (Err(why), false) = (&saved, force) {
+        server.pause.end();
+        let why = why.reason();
+        tracing::error!("the server goes on, as its data was to be saved: {why}");
+        return Err("ERR Errors trying to SHUTDOWN. Check logs.".into());
+    }
+    server.backend.databases().refuse_writes(saved.is_ok() && server.config().engine == EngineKind::Memory);
+    server.stop();
+    server.pause.end();
+    Ok(())
+}
+
+/// Starts the shutdown according to the named `setting` for signals: `default`, or any of `save`, `nosave`, `now` and `force`.
+///
+/// # Errors
+/// The data cannot be saved, and the server continues.
+pub(crate) fn end_as(server: &Server, setting: Setting<String>) -> Result<(), ReplyError> {
+    let words = server.config().value(setting).to_ascii_lowercase();
+    let given = |word: &str| words.split_ascii_whitespace().any(|given| given == word);
+    if given("save") || given("nosave") {
+        server.saves.save_at_end(given("save"));
+    }
+    carry_out(server, Task::Shutdown { force: given("force"), waits: !given("now") })
+}

@@ -1,0 +1,127 @@
+//! [`Settings`]: the settings of a running server.
+//!
+//! **Invariant:** they have one writer at a time, from reading them until their next state is applied. So two changes never undo each
+//! other. **Tripped by** `server_settings_unlocked`.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use super::event_classes::EventClasses;
+use super::value::{EventReach, Setting, SettingValue};
+use super::{AppendFsync, Config, setting};
+use crate::env::Env;
+use crate::planted;
+use crate::server::host::{HostEnv, Mutex, run_blocking};
+
+/// Puts the next settings in force. It gets those from before too.
+type Apply = dyn Fn(&Config, &Config) + Send + Sync;
+
+/// The settings in force; see the module.
+#[derive(Default)]
+pub(crate) struct Settings {
+    current: Mutex<Arc<Config>>,
+    /// It is never held while the cluster is asked.
+    writer: Mutex<()>,
+    apply: OnceLock<Box<Apply>>,
+    // Copies of the settings that every batch reads.
+    syncs_always: AtomicBool,
+    syncs_every_second: AtomicBool,
+    bulk_bytes_max: AtomicI64,
+    query_buffer_bytes_max: AtomicU64,
+    reply_bytes_max: AtomicU64,
+    events: AtomicU32,
+    spreads_events: AtomicBool,
+}
+
+impl Settings {
+    pub(crate) fn new(config: Config) -> Settings {
+        let settings = Settings::default();
+        settings.copy(&config);
+        *settings.current.lock() = Arc::new(config);
+        settings
+    }
+
+    /// Sets the function that puts each later change in force.
+    pub(crate) fn on_change(&self, apply: impl Fn(&Config, &Config) + Send + Sync + 'static) {
+        assert!(self.apply.set(Box::new(apply)).is_ok(), "settings belong to one server");
+    }
+
+    pub(crate) fn get(&self) -> Arc<Config> {
+        self.current.lock().clone()
+    }
+
+    pub(crate) fn value<T: SettingValue>(&self, setting: Setting<T>) -> T {
+        self.get().value(setting)
+    }
+
+    /// Replaces the settings by those that `change` makes of them, unless it fails.
+    pub(crate) fn try_update<E>(&self, change: impl FnOnce(&Config) -> Result<Config, E>) -> Result<(), E> {
+        // Another writer may be waiting for the disk.
+        let _writer = self.writer.try_lock().unwrap_or_else(|| run_blocking(|| self.writer.lock()));
+        planted!(HostEnv, "server_settings_unlocked" => drop(_writer));
+        let before = self.get();
+        let next = change(&before)?;
+        self.copy(&next);
+        self.apply.get().iter().for_each(|apply| apply(&before, &next));
+        *self.current.lock() = Arc::new(next);
+        Ok(())
+    }
+
+    /// Changes the settings in a way that cannot fail.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Config)) {
+        let Ok(()) = self.try_update(|config| {
+            let mut next = config.clone();
+            change(&mut next);
+            Ok::<_, std::convert::Infallible>(next)
+        });
+    }
+
+    /// Records a setting that a command has changed, for `CONFIG GET` and `CONFIG REWRITE`.
+    pub(crate) fn set<T: SettingValue>(&self, setting: Setting<T>, value: &T) {
+        self.update(|config| config.store(setting.name(), &value.show()).expect("a value parses as it is shown"));
+    }
+
+    fn copy(&self, config: &Config) {
+        // In a cluster, replies wait for a majority instead.
+        let always = config.logs_writes() && config.appendfsync == AppendFsync::Always && !config.is_in_cluster();
+        let reply_limit = config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_others();
+        self.syncs_always.store(always, Ordering::Relaxed);
+        self.syncs_every_second.store(config.appendfsync == AppendFsync::EverySecond, Ordering::Relaxed);
+        self.bulk_bytes_max.store(config.proto_max_bulk_len, Ordering::Relaxed);
+        self.query_buffer_bytes_max.store(config.query_buffer_bytes_max, Ordering::Relaxed);
+        self.reply_bytes_max.store(reply_limit.hard, Ordering::Relaxed);
+        self.events.store(config.events.0, Ordering::Relaxed);
+        self.spreads_events.store(config.value(setting::CLUSTER_KEYSPACE_EVENTS) == EventReach::All, Ordering::Relaxed);
+    }
+
+    /// Returns whether replies to writes wait for a sync.
+    pub(crate) fn syncs_always(&self) -> bool {
+        self.syncs_always.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn syncs_every_second(&self) -> bool {
+        self.syncs_every_second.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn bulk_bytes_max(&self) -> i64 {
+        self.bulk_bytes_max.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn query_buffer_bytes_max(&self) -> u64 {
+        self.query_buffer_bytes_max.load(Ordering::Relaxed)
+    }
+
+    /// Returns the hard limit for the replies of a batch; 0 for none.
+    pub(crate) fn reply_bytes_max(&self) -> u64 {
+        self.reply_bytes_max.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn events(&self) -> EventClasses {
+        EventClasses(self.events.load(Ordering::Relaxed))
+    }
+
+    /// Returns whether all nodes of a cluster publish the events of this one.
+    pub(crate) fn spreads_events(&self) -> bool {
+        self.spreads_events.load(Ordering::Relaxed)
+    }
+}

@@ -1,0 +1,229 @@
+//! The types of settings: [`Setting`] names one, and [`SettingValue`] converts between its type and its text.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::parameters::{Parameter, bytes_of};
+use super::{AppendFsync, DebugCommand, EngineKind, SavePoint, Secret};
+use crate::server::error::ServerError;
+
+/// A setting whose values have the type `T`. It is displayed as its name.
+pub(crate) struct Setting<T> {
+    pub(crate) parameter: &'static Parameter,
+    value: PhantomData<fn() -> T>,
+}
+
+impl<T> Clone for Setting<T> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<T> Copy for Setting<T> {}
+
+impl<T> fmt::Display for Setting<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.parameter.name)
+    }
+}
+
+impl<T: SettingValue> Setting<T> {
+    pub(super) const fn new(parameter: &'static Parameter) -> Setting<T> {
+        Setting { parameter, value: PhantomData }
+    }
+
+    pub(crate) const fn name(self) -> &'static str {
+        self.parameter.name
+    }
+
+    pub(super) fn default(self) -> T {
+        T::parse(self.parameter.default).expect("a default has the type of its setting")
+    }
+}
+
+/// The value of a setting.
+pub(crate) trait SettingValue: Sized {
+    /// Parses a text of the setting's [kind](Parameter::kind), with words in lower case.
+    fn parse(text: &str) -> Result<Self, ServerError>;
+
+    /// Returns the text that `CONFIG GET` shows. [`parse`](Self::parse) accepts it.
+    fn show(&self) -> String;
+}
+
+macro_rules! integers {
+    ($($type:ty),*) => {$(
+        impl SettingValue for $type {
+            fn parse(text: &str) -> Result<$type, ServerError> {
+                let number = text.parse().ok().or_else(|| bytes_of(text)?.try_into().ok());
+                number.ok_or_else(|| "argument is too large for this machine".into())
+            }
+
+            fn show(&self) -> String {
+                self.to_string()
+            }
+        }
+    )*};
+}
+
+integers!(u16, u32, u64, usize, i64);
+
+/// Gives each variant of an enum its word, and may declare the enum.
+macro_rules! words {
+    ($(#[$doc:meta])+ enum $type:ident { $($variant:ident = $word:literal),* }) => {
+        $(#[$doc])+
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum $type { $($variant),* }
+
+        words!($type { $($variant = $word),* });
+    };
+    ($type:ident { $($variant:ident = $word:literal),* }) => {
+        impl $type {
+            pub(super) const WORDS: &[&str] = &[$($word),*];
+
+            pub(crate) fn word(self) -> &'static str {
+                match self {
+                    $($type::$variant => $word,)*
+                }
+            }
+        }
+
+        impl SettingValue for $type {
+            fn parse(text: &str) -> Result<$type, ServerError> {
+                match text {
+                    $($word => Ok($type::$variant),)*
+                    _ => Err("argument is no known word".into()),
+                }
+            }
+
+            fn show(&self) -> String {
+                self.word().to_owned()
+            }
+        }
+    };
+}
+
+words!(AppendFsync { EverySecond = "everysec", Always = "always", No = "no" });
+words!(DebugCommand { No = "no", Yes = "yes", Local = "local" });
+words!(EngineKind { Aidb = "aidb", Memory = "memory" });
+words! {
+    /// The channels of a new user.
+    enum DefaultChannels { All = "allchannels", None = "resetchannels" }
+}
+words! {
+    /// The program that watches the server.
+    enum Supervisor { No = "no", Upstart = "upstart", Systemd = "systemd", Auto = "auto" }
+}
+words! {
+    /// The nodes whose clients get the keyspace events of this one.
+    enum EventReach { Own = "own", All = "all" }
+}
+words! {
+    /// The number of groups of slots.
+    enum Groups { One = "1", Many = "32" }
+}
+words! {
+    /// The name by which clients are sent to a node.
+    enum EndpointType { Ip = "ip", Hostname = "hostname", Unknown = "unknown-endpoint" }
+}
+words! {
+    /// How a replica loads a full copy. Valkey and Redis have a word each for deleting the data first.
+    enum DisklessLoad { Disabled = "disabled", OnEmpty = "on-empty-db", Swap = "swapdb", FlushBeforeLoad = "flush-before-load", Flush = "flushdb" }
+}
+words! {
+    /// Whether clients with TLS need a certificate.
+    enum ClientAuth { Yes = "yes", No = "no", Optional = "optional" }
+}
+
+/// Implements [`SettingValue`] by two expressions.
+macro_rules! value {
+    ($type:ty, |$text:ident| $parse:expr, |$value:ident| $show:expr) => {
+        impl SettingValue for $type {
+            fn parse($text: &str) -> Result<$type, ServerError> {
+                Ok($parse)
+            }
+
+            fn show(&self) -> String {
+                let $value = self;
+                $show
+            }
+        }
+    };
+}
+
+value!(bool, |text| text == "yes", |flag| if *flag { "yes" } else { "no" }.to_owned());
+value!(String, |text| text.to_owned(), |text| text.clone());
+value!(Secret, |text| Secret::new(text), |secret| secret.reveal().to_owned());
+value!(PathBuf, |text| text.into(), |path| path.display().to_string());
+value!(Duration, |seconds| Duration::from_secs(u64::parse(seconds)?), |time| time.as_secs().to_string());
+value!(Vec<String>, |text| text.split_whitespace().map(str::to_owned).collect(), |words| words.join(" "));
+value!(Vec<SavePoint>, |text| SavePoint::parse_all(text).ok_or("Invalid save parameters")?, |all| SavePoint::join(all));
+
+impl SettingValue for Option<IpAddr> {
+    fn parse(text: &str) -> Result<Option<IpAddr>, ServerError> {
+        let address = (!text.is_empty()).then(|| text.parse()).transpose();
+        address.map_err(|_| "argument must be an IP address of this machine".into())
+    }
+
+    fn show(&self) -> String {
+        self.map(|address| address.to_string()).unwrap_or_default()
+    }
+}
+
+/// Host and port of a master.
+pub(crate) type Master = (String, u16);
+
+impl SettingValue for Option<Master> {
+    fn parse(text: &str) -> Result<Option<Master>, ServerError> {
+        match text.split_ascii_whitespace().collect::<Vec<_>>()[..] {
+            _ if text.is_empty() || text.eq_ignore_ascii_case("no one") => Ok(None),
+            [host, port] if let Ok(port) = port.parse() => Ok(Some((host.to_owned(), port))),
+            _ => Err("expected are the host and the port of a master: \"10.0.0.1 6379\"".into()),
+        }
+    }
+
+    fn show(&self) -> String {
+        self.as_ref().map(|(host, port)| format!("{host} {port}")).unwrap_or_default()
+    }
+}
+
+/// The permissions of a file.
+#[derive(Clone, Copy)]
+pub(crate) struct FileMode(pub(crate) u32);
+
+impl SettingValue for FileMode {
+    fn parse(text: &str) -> Result<FileMode, ServerError> {
+        let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
+        Ok(FileMode(mode.ok_or("Invalid octal permissions: for example 770")?))
+    }
+
+    fn show(&self) -> String {
+        format!("{:o}", self.0)
+    }
+}
+
+/// A size, or a part of `maxmemory`.
+#[derive(Clone, Copy)]
+pub(crate) enum BytesOrPart {
+    Bytes(u64),
+    Percent(u64),
+}
+
+impl SettingValue for BytesOrPart {
+    fn parse(text: &str) -> Result<BytesOrPart, ServerError> {
+        let part = text.strip_suffix('%').and_then(|part| part.parse().ok()).filter(|part| *part <= 100);
+        let bytes = bytes_of(text).map(|bytes| BytesOrPart::Bytes(bytes.unsigned_abs()));
+        Ok(bytes
+            .or(part.map(BytesOrPart::Percent))
+            .ok_or("argument must be a memory or percent value, such as 100mb or 5%")?)
+    }
+
+    fn show(&self) -> String {
+        match self {
+            BytesOrPart::Bytes(bytes) => bytes.to_string(),
+            BytesOrPart::Percent(part) => format!("{part}%"),
+        }
+    }
+}

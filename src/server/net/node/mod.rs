@@ -1,0 +1,38 @@
+//! Connects a node of a cluster with the clients of its server.
+
+mod forward;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::listener;
+use crate::env::NodeId;
+use crate::raft::wire::format::PassedClient;
+use crate::server::cluster::{Cluster, ClusterEvents};
+use crate::server::host::{Host, Runtime};
+pub(crate) use forward::serve_client;
+
+/// Returns a node as the storage sees it.
+pub(crate) fn replicated(cluster: Arc<Cluster>) -> Arc<dyn Replicated> {
+    cluster
+}
+
+/// Starts the node of a server, if it has one, and accepts the clients that ask the node for itself.
+pub(crate) fn start(server: &Arc<Server>) -> Result<(), ServerError> {
+    let Some(cluster) = &server.cluster else { return Ok(()) };
+    cluster.start(Arc::<Server>::downgrade(server), server.backend.groups().to_vec())?;
+    if let Some(sockets) = cluster.take_node_listener() {
+        Host::spawn("accept", listener::accept(server.clone(), sockets, listener::welcome));
+    }
+    Ok(())
+}
+
+impl ClusterEvents for Server {
+    fn admit_client(self: Arc<Self>, from: NodeId, client: PassedClient) -> Option<ServeClient> {
+        forward::admit(&self, from, client)
+    }
+
+    fn settings_changed(&self, settings: &BTreeMap<String, String>) {
+        self.replication.adopt_order(settings);
+    }
+}

@@ -1,0 +1,29 @@
+//! [`Signals`]: the signals that start an orderly shutdown, and SIGHUP, which does not.
+
+use tokio::sync::mpsc;
+
+use crate::runtime::Signal;
+use crate::server::config::setting;
+use crate::server::config::value::Setting;
+use crate::server::error::{ServerError, failure};
+use crate::server::host::{Host, Runtime};
+
+/// The signals of this process; see the module.
+pub(crate) struct Signals(mpsc::UnboundedReceiver<Signal>);
+
+impl Signals {
+    pub(crate) fn listen() -> Result<Signals, ServerError> {
+        Host::signals().map(Signals).map_err(|error| failure!("cannot listen for signals: {error}"))
+    }
+
+    /// Waits for a signal, and returns the setting that says how it ends the server.
+    pub(crate) async fn received(&mut self) -> Setting<String> {
+        loop {
+            match self.0.recv().await {
+                Some(Signal::Terminate) | None => return setting::SHUTDOWN_ON_SIGTERM,
+                Some(Signal::Interrupt) => return setting::SHUTDOWN_ON_SIGINT,
+                Some(Signal::Hangup) => tracing::info!("SIGHUP ignored: settings change by CONFIG SET or a new start"),
+            }
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! The server as the whole of a process: from its start, through signals and the steps of a new node, to its exit.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::env::Env;
+use crate::server::cluster::idle::{Idle, Introductions};
+use crate::server::cluster::node::Cluster;
+use crate::server::commands::{COMMANDS, task};
+use crate::server::config::{Config, EngineKind, setting};
+use crate::server::error::ServerError;
+use crate::server::host::{Host, HostEnv, Latch, Runtime, timeout, unblock};
+use crate::server::os::daemon::Service;
+use crate::server::os::signals::Signals;
+use crate::server::{Server, tls};
+
+/// Runs the server until a signal or `SHUTDOWN` stops it; prints its addresses and how to connect.
+///
+/// # Errors
+/// The server could not start. The message names the reason and the solution.
+pub fn run(config: Config) -> Result<(), String> {
+    Cluster::load_at_start(HostEnv, &config)?;
+    Ok(Host::run(config.threads, serve(config)).map_err(|error| format!("cannot start: {error}"))??)
+}
+
+/// Opens the server. Returns `None` after a signal: a node that joins may wait a minute for its cluster.
+async fn open_unless_stopped(config: &Config, signals: &mut Signals) -> Result<Option<Arc<Server>>, ServerError> {
+    let stopping = Arc::<Latch>::default();
+    let opening = (config.clone(), stopping.clone());
+    let mut opened = std::pin::pin!(unblock("open", move || Server::open(opening.0, opening.1)));
+    tokio::select! {
+        biased;
+        opened = &mut opened => return opened?.map(Some),
+        _ = signals.received() => tracing::info!("told to stop while starting"),
+    }
+    stopping.set();
+    // Ignore the result: a long recovery ends with the process, as in a crash.
+    let _ = timeout(Duration::from_secs(1), opened).await;
+    Ok(None)
+}
+
+async fn serve(config: Config) -> Result<(), ServerError> {
+    let place = data_place(&config);
+    let mut signals = Signals::listen()?;
+    config.remarks().iter().for_each(|remark| tracing::warn!("{remark}"));
+    let (mut idle, mut service) = (None, None);
+    if let Some(meeting) = Cluster::meeting(&config)? {
+        let (server, (state, mut introductions)) =
+            (Server::open(Idle::settings(&config)?, Arc::default())?, Idle::new());
+        let _ = server.idle.set(state);
+        let server = server.loaded()?;
+        print_addresses(&server, "none yet: this server waits for CLUSTER MEET, as from `redis-cli --cluster create`");
+        service = Some(Service::begin(&config));
+        tokio::select! {
+            biased;
+            () = ending(&mut signals, &server) => return Ok(()),
+            met = meeting.hold(&COMMANDS, &config, &mut introductions) => met?,
+        }
+        server.endpoints.close();
+        idle = Some((server, introductions));
+    }
+    loop {
+        tokio::select! {
+            biased;
+            _ = signals.received() => return Ok(()),
+            () = Cluster::wait_for_name(&COMMANDS, &config) => {}
+        }
+        let Some(server) = open_unless_stopped(&config, &mut signals).await? else { return Ok(()) };
+        let outcome = || server.cluster.as_ref().and_then(|cluster| cluster.failure()).map_or(Ok(()), Err);
+        let is_replaced = || server.cluster.as_ref().is_some_and(|cluster| cluster.is_replaced());
+        let loading = server.clone();
+        let mut loaded = std::pin::pin!(unblock("load", move || loading.load()));
+        tokio::select! {
+            biased;
+            loaded = &mut loaded => loaded??,
+            () = ending(&mut signals, &server) => match is_replaced() {
+                true => loaded.await??,
+                // Other nodes may have refused this one already.
+                false => return outcome().inspect(|()| tracing::info!("told to stop while loading: the files stay as they are")),
+            },
+        }
+        if let Some((idle, introductions)) = idle.take() {
+            Host::spawn("retire", retire(idle, server.clone(), introductions));
+        }
+        print_addresses(&server, &place);
+        let service = service.get_or_insert_with(|| Service::begin(&server.config()));
+        let is_told = tokio::select! {
+            biased;
+            () = server.stopping.wait() => false,
+            () = obey(&mut signals, &server) => true,
+        };
+        if is_told || !is_replaced() {
+            service.stopping();
+            server.stopped().await;
+            return if is_replaced() { Ok(()) } else { outcome() };
+        }
+        HostEnv.reached("server.directory_replaced");
+        tracing::info!("the other nodes have a cluster already, in which another directory was here before");
+        server.stopped().await;
+    }
+}
+
+/// Says where the data of a server is.
+fn data_place(config: &Config) -> String {
+    match config.engine {
+        EngineKind::Memory if config.logs_writes() => {
+            let dir = std::path::absolute(&config.data_dir).unwrap_or(config.data_dir.clone());
+            format!("in memory, its log in {}", dir.display())
+        }
+        EngineKind::Memory if config.save_points.is_empty() => {
+            "in memory only: it is gone when the server ends".to_owned()
+        }
+        EngineKind::Memory => format!("in memory, saved to {}", config.dump_path().display()),
+        EngineKind::Aidb => {
+            let dir = std::path::absolute(&config.data_dir).unwrap_or(config.data_dir.clone());
+            format!("in {}", dir.display())
+        }
+    }
+}
+
+/// Prints where the server listens, where its data is, and how to connect.
+fn print_addresses(server: &Server, place: &str) {
+    let (mut addresses, socket) = (server.endpoints.names(), server.config().value(setting::UNIXSOCKET));
+    addresses.extend((!socket.is_empty()).then_some(socket));
+    let (version, addresses) = (env!("CARGO_PKG_VERSION"), addresses.join(" and "));
+    let connect = connect_line(server);
+    Host::print(&format!("aikv {version} listens on {addresses}\ndata {place}\nconnect with: {connect}"));
+}
+
+fn connect_line(server: &Server) -> String {
+    let config = server.config();
+    let Some((address, is_tls)) = server.endpoints.first() else {
+        return format!("redis-cli -s {}", config.value(setting::UNIXSOCKET));
+    };
+    let host = match address.ip() {
+        ip if ip.is_unspecified() || ip.to_string() == "127.0.0.1" => String::new(),
+        ip => format!(" -h {ip}"),
+    };
+    let tls = if is_tls { tls::client_flags(&config) } else { String::new() };
+    format!("redis-cli{host} -p {}{tls}", address.port())
+}
+
+/// Completes when a signal or a client has requested the shutdown.
+async fn ending(signals: &mut Signals, server: &Server) {
+    tokio::select! {
+        biased;
+        () = server.stopping.wait() => {}
+        _ = signals.received() => {}
+    }
+}
+
+/// Shuts the server down after a signal. If its data cannot be saved, the server continues until the next signal.
+async fn obey(signals: &mut Signals, server: &Arc<Server>) {
+    loop {
+        let (setting, ending) = (signals.received().await, server.clone());
+        tracing::info!("told to stop");
+        if let Ok(Ok(())) = unblock("shutdown", move || task::end_as(&ending, setting)).await {
+            return;
+        }
+    }
+}
+
+/// Lets an idle `server` answer for the `node` that has replaced it, and stops it when its last client is gone.
+async fn retire(server: Arc<Server>, node: Arc<Server>, left: Introductions) {
+    let Some((idle, node)) = server.idle.get().zip(node.cluster.as_ref()) else { return };
+    idle.become_node(node, left).await;
+    while !server.clients.is_empty() {
+        let _ = timeout(Duration::from_secs(1), server.clients.left()).await;
+    }
+    server.stop();
+}

@@ -1,0 +1,161 @@
+//! Decides whether a request may be executed: now ([`admit`]), and by this client on this server ([`authorize`]).
+
+use super::cluster_routing;
+use super::execute::Done;
+use crate::command::Failure;
+use crate::command::registry::NO_AUTH;
+use crate::server::Server;
+use crate::server::auth::Access;
+use crate::server::commands::state::Replies;
+use crate::server::commands::{Flow, SessionState, subscribe, transaction};
+use crate::server::script::changes_data;
+use crate::server::table::request::{Request, Requests};
+use crate::server::table::{Dispatch, HandlerId, Registered};
+
+/// The requests that are executed next, together.
+pub(super) enum Unit {
+    /// This many data commands.
+    Data(usize),
+    Session(&'static Registered, HandlerId),
+}
+
+/// Why the first request is not executed.
+pub(super) enum Stopped {
+    /// It is refused or queued. The session goes on in this way.
+    Answered(Flow),
+    /// It is retried after an election in this group of slots.
+    AwaitsLeader(usize),
+}
+
+/// Returns the requests that need not wait, and whether the users and functions are known to be the latest. Otherwise `done` says what
+/// the session does first.
+#[inline]
+pub(super) fn admit<'r>(
+    server: &Server,
+    state: &mut SessionState,
+    parsed: Requests<'r>,
+    done: &mut Done,
+) -> Option<(Requests<'r>, bool)> {
+    let free = match server.pause.is_on() {
+        true => parsed.list.iter().take_while(|request| !is_held(server, state, request, parsed.args)).count(),
+        false => parsed.list.len(),
+    };
+    done.paused = free == 0;
+    // The lease comes before the rights: a node renews it after it has taken over new users.
+    let Some(has_lease) = cluster_routing::has_lease(server, parsed.list[..free].first()?) else {
+        done.flow = Flow::Lease;
+        return None;
+    };
+    state.begin_reply();
+    if !state.renew_rights() {
+        // The user was deleted.
+        done.flow = Flow::Close;
+        return None;
+    }
+    done.silent = state.replies != Replies::On;
+    Some((Requests { list: &parsed.list[..free], ..parsed }, has_lease))
+}
+
+/// Checks the first request, and the data commands behind it that fit into the same batch.
+#[inline]
+pub(super) fn authorize(
+    server: &Server,
+    state: &mut SessionState,
+    requests: Requests<'_>,
+    has_lease: bool,
+) -> Result<Unit, Stopped> {
+    let is_plain = has_lease
+        && !state.is_stranger()
+        && state.queue.is_none()
+        && state.subscriptions.is_empty()
+        && server.loading.is_over()
+        && !server.replication.replica.hides_data();
+    let most = if state.replies != Replies::On || state.tracks.is_for_one() { 1 } else { usize::MAX };
+    let is_next = |request: &&Request| is_plain && request.is_data() && is_permitted(state, request, requests.args);
+    match requests.list.iter().take(most).take_while(is_next).count() {
+        0 => authorize_one(server, state, &requests.list[0], requests.args_of(&requests.list[0]), has_lease)
+            .map_err(Stopped::Answered),
+        count => Ok(Unit::Data(count)),
+    }
+}
+
+/// Checks a request that is no plain data command. If it is refused or queued, it has its reply.
+fn authorize_one(
+    server: &Server,
+    state: &mut SessionState,
+    request: &Request,
+    args: &[&[u8]],
+    has_lease: bool,
+) -> Result<Unit, Flow> {
+    let command = request.command.map_or_else(|| transaction::find(server, args), Ok);
+    if state.is_stranger() && !command.as_ref().is_ok_and(|command| command.has(NO_AUTH)) {
+        return Err(match command {
+            Ok(_) => state.refuse("NOAUTH Authentication required."),
+            Err(text) => refuse(state, args, text),
+        });
+    }
+    let check =
+        |command| server.replication.admit_on_replica(server.loading.admit(check_rights(state, command, args)?)?);
+    let command = command.and_then(check);
+    let command = cluster_routing::admit(server, state, command, has_lease);
+    let queued = state.queue.as_ref().and(command.as_ref().ok()).filter(|command| !transaction::is_about(command));
+    let moved =
+        queued.and_then(|command| cluster_routing::refusal_in_queue(server, state.client.has_tls(), command, args));
+    let command = moved.map_or(command, |text| Err(text.into_bytes()));
+    if state.queue.is_some() && transaction::queue(server, state, command.clone(), args) {
+        return Err(Flow::Continue);
+    }
+    let command = command.map_err(|text| refuse(state, args, text))?;
+    if let Some(text) = subscribe::refusal(state, command.name) {
+        return Err(state.refuse(text));
+    }
+    match command.run {
+        Dispatch::Data(_) => Ok(Unit::Data(1)),
+        Dispatch::Session(_) if server.memory.is_full_for(state.context(server), command, args) => {
+            Err(state.refuse(Failure::OUT_OF_MEMORY.text().as_bytes()))
+        }
+        Dispatch::Session(handler) => Ok(Unit::Session(command, handler)),
+    }
+}
+
+/// Checks the rights of the client. A refusal is logged, and its error is the reply.
+fn check_rights(
+    state: &SessionState,
+    command: &'static Registered,
+    args: &[&[u8]],
+) -> Result<&'static Registered, Vec<u8>> {
+    state.principal.check(command, args).map(|()| command).map_err(|denial| {
+        let context = if state.queue.is_some() { "multi" } else { "toplevel" };
+        state.principal.begin_command(command.name);
+        state.principal.note(denial, context, command, args);
+        denial.reply(&state.principal.user, command)
+    })
+}
+
+/// Returns true if the client may send a request.
+#[inline]
+pub(super) fn is_permitted(state: &SessionState, request: &Request, args: &[&[u8]]) -> bool {
+    let check = |command| state.principal.check(command, &args[request.args.clone()]);
+    state.principal.access == Access::Full || request.command.is_some_and(|command| check(command).is_ok())
+}
+
+/// Returns true if a request has to wait for the end of a pause.
+fn is_held(server: &Server, state: &SessionState, request: &Request, args: &[&[u8]]) -> bool {
+    let scripts = &*server.scripts;
+    server.pause.holds(&server.env, || {
+        let queued = state.queue.as_ref().filter(|_| request.command.is_some_and(|command| command.name == "exec"));
+        queued.is_some_and(|queue| queue.changes_data(scripts))
+            || request.command.is_some_and(|command| changes_data(scripts, command, &args[request.args.clone()]))
+    })
+}
+
+/// Replies with the reason why a request calls no command.
+fn refuse(state: &mut SessionState, args: &[&[u8]], text: Vec<u8>) -> Flow {
+    // A malicious web page may make a browser send requests here. Close the connection before it sends more.
+    if [&b"post"[..], b"host:"].iter().any(|word| args[0].eq_ignore_ascii_case(word)) {
+        tracing::warn!("client {} speaks HTTP: connection closed", state.client.id);
+        state.out.truncate(0);
+        return Flow::Close;
+    }
+    state.refuse(text)
+}

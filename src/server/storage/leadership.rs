@@ -1,0 +1,22 @@
+//! The leadership under which a node of a cluster executes a request. Builds without clusters have none.
+
+#[cfg(target_os = "linux")]
+pub(crate) use crate::raft::{LeadPin, LeaderTerm};
+
+/// A leadership; none exists here.
+#[cfg(not(target_os = "linux"))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeaderTerm {}
+
+/// A pin of a leadership; none exists here.
+#[cfg(not(target_os = "linux"))]
+#[derive(Clone, Debug)]
+pub(crate) enum LeadPin {}
+
+/// The leadership under which a client is blocked on a key, and the slot of that key.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaderBinding {
+    pub(crate) group: usize,
+    pub(crate) lead: LeaderTerm,
+    pub(crate) slot: u16,
+}

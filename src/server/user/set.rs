@@ -1,0 +1,121 @@
+//! [`UserSet`]: all users by name, and their lines in an ACL file or a `redis.conf`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::rules::RuleContext;
+use super::{DEFAULT, Hash, User};
+use crate::server::error::{ServerError, failure};
+use crate::server::table::CommandTable;
+use crate::server::words::quote;
+
+/// All users by name. There is always a user `default`.
+pub(crate) type UserSet = BTreeMap<Vec<u8>, Arc<User>>;
+
+/// Returns a set with the user `default` alone, who has all rights and the password of `requirepass`.
+pub(crate) fn default_alone(password: &str) -> UserSet {
+    UserSet::from([(DEFAULT.to_vec(), Arc::new(User::default_with(password)))])
+}
+
+/// Lists the hashes of the passwords of all users who may add a node to a cluster, or of all users if none may. Returns `None` if one of
+/// these users needs no password.
+#[cfg(target_os = "linux")]
+pub(crate) fn admin_hashes(commands: &CommandTable, users: &UserSet) -> Option<Vec<Hash>> {
+    let request: [&[u8]; 4] = [b"cluster", b"meet", b"host", b"1"];
+    let meet = commands.get(request[0]).and_then(|cluster| cluster.called(&request).ok());
+    let is_admin = |user: &&Arc<User>| meet.is_some_and(|meet| user.check(meet, &request).is_ok());
+    let (admins, others): (Vec<_>, Vec<_>) = users.values().filter(|user| user.is_on).partition(is_admin);
+    let users = if admins.is_empty() { others } else { admins };
+    let are_locked = users.iter().all(|user| !user.needs_no_password);
+    are_locked.then(|| users.iter().flat_map(|user| user.passwords.clone()).collect())
+}
+
+/// Returns true if a name has no blank and no NUL, which separate names in files.
+pub(crate) fn is_name(name: &[u8]) -> bool {
+    !name.iter().any(|byte| byte.is_ascii_whitespace() || matches!(byte, 0 | 11))
+}
+
+/// Adds a user from its name and rules.
+///
+/// # Errors
+/// The user is there already, or a rule is refused. The message names the user and the rule, but no password.
+pub(crate) fn add(users: &mut UserSet, name: &[u8], rules: &[&[u8]], context: RuleContext) -> Result<(), ServerError> {
+    let shown = String::from_utf8_lossy(name);
+    if name.is_empty() || !is_name(name) {
+        return Err(failure!("user {shown:?}: a name has no blanks"));
+    }
+    if users.contains_key(name) {
+        return Err(failure!("Duplicate user '{shown}' found: put all its rules on one line"));
+    }
+    let mut user = User::new(name, context.all_channels);
+    user.apply_all(rules, context).map_err(|refusal| failure!("user {shown}: {}", refusal.explain()))?;
+    users.insert(name.to_vec(), Arc::new(user));
+    Ok(())
+}
+
+/// Parses the users of a cluster. No setting of this node has a part in them.
+///
+/// # Errors
+/// A line is wrong, or the user `default` is missing.
+pub(crate) fn parse_shared(commands: &'static CommandTable, text: &[u8]) -> Result<UserSet, ServerError> {
+    const NAME: &str = "the users of the cluster";
+    let users = parse_lines(text, NAME, RuleContext { commands, all_channels: false })?;
+    if users.contains_key(DEFAULT) { Ok(users) } else { Err(failure!("{NAME} lack the user default")) }
+}
+
+pub(crate) fn parse_lines(text: &[u8], name: &str, context: RuleContext) -> Result<UserSet, ServerError> {
+    let mut users = UserSet::new();
+    for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
+        let here = |why: ServerError| why.about(format_args!("{name}: line {}", number + 1));
+        let words: Vec<&[u8]> = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
+        match &words[..] {
+            [] => {}
+            [first, ..] if first.starts_with(b"#") => {}
+            [first, user, rules @ ..] if first.eq_ignore_ascii_case(b"user") => {
+                add(&mut users, user, rules, context).map_err(here)?;
+            }
+            _ => {
+                return Err(here(
+                    "a line has the form `user NAME RULES`, for example `user reader on nopass ~* +@read`".into(),
+                ));
+            }
+        }
+    }
+    Ok(users)
+}
+
+/// Adds the user `default` with `password`, unless there are rules for it.
+pub(crate) fn with_default(mut users: UserSet, password: &str) -> UserSet {
+    for (name, user) in default_alone(password) {
+        users.entry(name).or_insert(user);
+    }
+    users
+}
+
+/// Returns the rules of a user as words of a settings file. Words with special characters are in quotes.
+pub(crate) fn quoted_rules(user: &User) -> String {
+    let mut line = String::new();
+    for word in user.describe().split(|byte| *byte == b' ') {
+        put_word(&mut line, word);
+    }
+    line.trim_start().to_owned()
+}
+
+/// Appends a blank and a word to a line of a settings file.
+pub(crate) fn put_word(line: &mut String, word: &[u8]) {
+    match std::str::from_utf8(word) {
+        Ok(word)
+            if !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"'\\".contains(&byte)) =>
+        {
+            line.push(' ');
+            line.push_str(word);
+        }
+        _ => quote(line, word),
+    }
+}
+
+/// Formats users as the lines of an ACL file.
+pub(crate) fn format_lines(users: &UserSet) -> Vec<u8> {
+    let line = |user: &Arc<User>| [b"user ", &user.name[..], b" ", &user.describe(), b"\n"].concat();
+    users.values().flat_map(line).collect()
+}
