@@ -248,8 +248,10 @@ mod tests {
         let save = |line: &[&str]| parsed(line).unwrap().get(Parameter::find("save").unwrap());
         assert_eq!(save(&["--save", "900", "1", "--save", "60 100"]), "900 1 60 100");
         assert_eq!(save(&["--save", "900", "1", "--save", ""]), "");
-        let renamed =
-            parsed(&["--rename-command", "FLUSHALL", "", "--rename-command", "CONFIG", "guarded"]).unwrap().renamed;
+        let renamed = parsed(&["--rename-command", "FLUSHALL", "", "--rename-command", "CONFIG", "guarded"])
+            .unwrap()
+            .sources
+            .renamed;
         assert_eq!(renamed, [("FLUSHALL".into(), "".into()), ("CONFIG".into(), "guarded".into())]);
     }
 
@@ -258,11 +260,11 @@ mod tests {
         let config =
             parsed(&["--maxclients 9", "--requirepass 'a =b'", "--save 60", "1", "--masterauth", "--x"]).unwrap();
         assert_eq!((config.maxclients, config.requirepass.reveal()), (9, "a =b"));
-        assert_eq!([config.value(setting::SAVE), config.value(setting::MASTERAUTH)], ["60 1", "--x"]);
+        assert_eq!(["save", "masterauth"].map(|name| config.get(Parameter::find(name).unwrap())), ["60 1", "--x"]);
         for line in [&["--save", "1 1", "--save", "--port", "1"][..], &["--save 1 1", "--save \"\""]] {
             assert!(parsed(line).unwrap().save_points.is_empty(), "{line:?}");
         }
-        let users = parsed(&["--user", "a", "on", "-@all", "--user b on", "--user", "c on"]).unwrap().users;
+        let users = parsed(&["--user", "a", "on", "-@all", "--user b on", "--user", "c on"]).unwrap().sources.users;
         assert_eq!(users.len(), 3);
     }
 

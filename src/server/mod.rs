@@ -120,6 +120,11 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_passed_on_late", "a client that was passed on is served by a node that has lost the lead"),
     ("cluster_serves_without_lease", "a node acts on users or functions that have been replaced"),
     ("server_settings_unlocked", "two changes of settings at the same time undo each other"),
+    (
+        "server_idle_write_unsynced",
+        "under appendfsync always, writes that change nothing are acknowledged before the writes that they saw are synced",
+    ),
+    ("cluster_changes_during_bootstrap", "members change while a first node has not yet taken part in each group"),
     ("server_stream_unsynced", "under appendfsync always, replicas get nothing until a client writes"),
 ];
 

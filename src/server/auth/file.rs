@@ -5,11 +5,13 @@
 
 use std::path::{Path, PathBuf};
 
+use crate::server::commands::COMMANDS;
 use crate::server::config::file::{plain, replace_file, source};
 use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::HostEnv;
 use crate::server::table::CommandTable;
+use crate::server::user::DEFAULT;
 use crate::server::user::set::{UserSet, default_alone, format_lines, parse_lines, with_default};
 
 /// The reply to LOAD and SAVE without an ACL file.
@@ -90,11 +92,12 @@ mod tests {
     #[test]
     fn a_file_is_taken_whole_or_not_at_all() {
         let config = Config::default();
-        let users = parse(b"\n# readers\r\nuser r on >x ~a:* (+get ~b)\r\nuser w off\n", "f", &config).unwrap();
+        let users =
+            parse(&COMMANDS, b"\n# readers\r\nuser r on >x ~a:* (+get ~b)\r\nuser w off\n", "f", &config).unwrap();
         assert_eq!(users.len(), 3, "and the user default");
-        assert_eq!(parse(&format_lines(&users), "f", &config).unwrap(), users);
+        assert_eq!(parse(&COMMANDS, &format_lines(&users), "f", &config).unwrap(), users);
         for saved in ["user r on\ruser w off\r", "# r and w\ruser r on\ruser w off", "\u{feff}user r on\nuser w off"] {
-            assert_eq!(parse(saved.as_bytes(), "f", &config).unwrap().len(), 3, "{saved:?}");
+            assert_eq!(parse(&COMMANDS, saved.as_bytes(), "f", &config).unwrap().len(), 3, "{saved:?}");
         }
         for (text, expected) in [
             ("user r on\nuser w +foo", "f: line 2: user w: +foo: Unknown command"),
@@ -103,7 +106,7 @@ mod tests {
             ("reader on", "line 1: a line has the form"),
             ("user r (+get ~a", "(+get: this selector has no )"),
         ] {
-            let why = parse(text.as_bytes(), "f", &config).unwrap_err();
+            let why = parse(&COMMANDS, text.as_bytes(), "f", &config).unwrap_err().to_string();
             assert!(why.contains(expected) && !why.contains("secret") && !why.contains("other"), "{why}");
         }
     }
@@ -112,9 +115,9 @@ mod tests {
     fn a_file_without_default_leaves_its_password() {
         let mut config = Config::default();
         config.set("requirepass", "secret").unwrap();
-        let users = parse(b"user r on nopass", "f", &config).unwrap();
+        let users = parse(&COMMANDS, b"user r on nopass", "f", &config).unwrap();
         assert!(!users[DEFAULT].is_open() && users[DEFAULT].accepts(b"secret"));
-        let users = parse(b"user default on nopass ~* +@all", "f", &config).unwrap();
+        let users = parse(&COMMANDS, b"user default on nopass ~* +@all", "f", &config).unwrap();
         assert!(users[DEFAULT].is_open());
     }
 }

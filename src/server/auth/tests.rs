@@ -3,7 +3,10 @@
 use super::*;
 use crate::env::plant;
 use crate::server::commands::COMMANDS;
+use crate::server::config::Config;
 use crate::server::session::tests::{Talk, server};
+use crate::server::user::User;
+use crate::server::user::selector::Denial;
 
 fn words(line: &str) -> Vec<&[u8]> {
     line.split(' ').map(str::as_bytes).collect()
@@ -12,7 +15,7 @@ fn words(line: &str) -> Vec<&[u8]> {
 /// Returns the rules of a new user after `rules`, or the reply of `ACL SETUSER` if they are refused.
 fn described(rules: &str) -> String {
     let mut user = User::new(b"u", false);
-    let text = match user.apply_all(&words(rules), false) {
+    let text = match user.apply_all(&words(rules), Config::default().rule_context(&COMMANDS)) {
         Ok(()) => user.describe(),
         Err(refusal) => refusal.reply(),
     };
@@ -95,7 +98,8 @@ fn a_refused_rule_is_named() {
 fn one_selector_has_to_permit_all_of_a_request() {
     let check = |rules: &str, request: &str| {
         let mut user = User::new(b"u", false);
-        user.apply_all(&words(rules), false).unwrap_or_else(|refusal| panic!("{}", refusal.explain()));
+        user.apply_all(&words(rules), Config::default().rule_context(&COMMANDS))
+            .unwrap_or_else(|refusal| panic!("{}", refusal.explain()));
         let request = words(request);
         user.check(COMMANDS.get(request[0]).unwrap().called(&request).unwrap(), &request)
     };

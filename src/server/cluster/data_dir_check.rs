@@ -127,22 +127,23 @@ mod tests {
         serve(dir.path(), false);
         assert_eq!(check(true), Ok(()), "nothing is lost with an empty server");
         serve(dir.path(), true);
-        assert!(check(true).unwrap_err().contains("the data of a single server"));
+        assert!(check(true).unwrap_err().to_string().contains("the data of a single server"));
         assert_eq!(check(false), Ok(()));
 
         let node = tempfile::tempdir().unwrap();
-        serve(&node.path().join(DIR), true);
-        let refused = super::check(&config(node.path(), false)).unwrap_err();
+        serve(&NodeDir::within(node.path()).0, true);
+        let refused = super::check(&config(node.path(), false)).unwrap_err().to_string();
         assert!(refused.contains("a node of a cluster") && refused.contains("--cluster-nodes"), "{refused}");
         assert_eq!(super::check(&config(node.path(), true)), Ok(()));
-        HostEnv.disk().create_dir_all(&node.path().join(DIR).join(LOG_DIR)).unwrap();
-        crate::env::write_file_atomic(HostEnv.disk(), &node.path().join(DIR).join(LOG_DIR).join("1"), b"log").unwrap();
+        HostEnv.disk().create_dir_all(&NodeDir::within(node.path()).0.join(LOG_DIR)).unwrap();
+        crate::env::write_file_atomic(HostEnv.disk(), &NodeDir::within(node.path()).0.join(LOG_DIR).join("1"), b"log")
+            .unwrap();
         for is_node in [false, true] {
-            let refused = super::check(&config(&node.path().join(DIR), is_node)).unwrap_err();
+            let refused = super::check(&config(&NodeDir::within(node.path()).0, is_node)).unwrap_err().to_string();
             assert!(refused.contains("the one above it"), "{refused}");
         }
         // Released versions allowed both in one directory.
-        serve(&dir.path().join(DIR), true);
+        serve(&NodeDir::within(dir.path()).0, true);
         assert_eq!((check(false), check(true)), (Ok(()), Ok(())));
     }
 
@@ -150,7 +151,7 @@ mod tests {
     fn files_of_a_server_in_memory_are_its_data() {
         let dir = tempfile::tempdir().unwrap();
         crate::env::write_file_atomic(HostEnv.disk(), &dir.path().join("dump.rdb"), b"REDIS0011").unwrap();
-        let refused = check(&config(dir.path(), true)).unwrap_err();
+        let refused = check(&config(dir.path(), true)).unwrap_err().to_string();
         assert!(refused.contains("dump.rdb"), "{refused}");
     }
 }

@@ -69,7 +69,7 @@ const NODE_PORT_OFFSET: u16 = 20_000;
 
 /// This server's part in a cluster, see the module.
 pub(crate) struct Cluster {
-    pub(super) node: Arc<Node<HostEnv>>,
+    pub(crate) node: Arc<Node<HostEnv>>,
     pub(crate) links: Arc<Links>,
     /// The number of this node.
     pub(super) number: NodeId,

@@ -437,7 +437,7 @@ mod tests {
             ("7001,7002,7003", "7001", "is no address"),
             ("10.0.0.300:1,::1:2,db_1:3", "1", "10.0.0.300:1 is no address"),
         ] {
-            let refused = read(list, port).unwrap_err();
+            let refused = read(list, port).unwrap_err().to_string();
             assert!(refused.contains(why), "{refused}");
         }
     }
@@ -503,7 +503,7 @@ mod tests {
             let config = config(settings);
             read("10.0.0.1", &config).unwrap().check_reach(&config)
         };
-        let refused = |settings: &[(&str, &str)]| check(settings).unwrap_err();
+        let refused = |settings: &[(&str, &str)]| check(settings).unwrap_err().to_string();
         assert_eq!(
             refused(&[list, bind]),
             "cluster-nodes: db2 is another machine: nodes need --cluster-secret-file to know each other"

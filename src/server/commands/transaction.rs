@@ -288,8 +288,11 @@ fn attempt(
     batch.serve_after(0, calls.iter().map(|(_, calls)| calls.time).sum());
     let messages = state.messages.take().unwrap_or_default();
     server.tracking.read(state.client.id, batch.take_reads());
+    // Writes that change nothing, or undo each other, still rest on the writes of others.
+    let has_write = batch.changes() > 0 || requests.iter().any(|(command, _)| command.flags & WRITE != 0);
     match batch.commit_telling(|plan| server.publisher.announce(plan, state.client.id)) {
         Ok(commit) => {
+            state.syncs |= has_write && server.settings.syncs_always();
             if commit.position.is_some() {
                 state.wrote = true;
                 server.backend.write_succeeded();

@@ -528,7 +528,7 @@ mod tests {
             ("databases", "100000", "65536"),
         ] {
             config.set(name, given).unwrap();
-            assert_eq!(config.text(name), used);
+            assert_eq!(config.get(Parameter::find(name).unwrap()), used);
             assert!(config.remarks().iter().any(|remark| remark.starts_with(&format!("{name}: {used} is used"))));
         }
         config.set("hz", "100").unwrap();

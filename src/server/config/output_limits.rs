@@ -76,9 +76,9 @@ mod tests {
     #[test]
     fn what_is_not_named_stays() {
         let limits = OutputLimits::parse("normal 0 0 0 slave 256mb 64mb 60 pubsub 32mb 8mb 60").unwrap();
-        assert_eq!(limits.to_string(), "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60");
+        assert_eq!(limits.show(), "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60");
         let changed = limits.and("Replica 1 2 3").unwrap();
-        assert_eq!(changed.to_string(), "normal 0 0 0 slave 1 2 3 pubsub 33554432 8388608 60");
+        assert_eq!(changed.show(), "normal 0 0 0 slave 1 2 3 pubsub 33554432 8388608 60");
         for wrong in ["normal 0 0", "strange 0 0 0", "pubsub 1 -1 0", "pubsub 1 1 x"] {
             assert_eq!(limits.and(wrong), None, "{wrong}");
         }

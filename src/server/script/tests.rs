@@ -41,7 +41,7 @@ impl Client {
     fn raw(&mut self, args: &[&[u8]]) -> Vec<u8> {
         let command = COMMANDS.get(args[0]).expect("known").called(args).expect("valid");
         match command.run {
-            Dispatch::Session(run) => drop(run(&self.server, &mut self.state, args)),
+            Dispatch::Session(run) => drop(COMMANDS.run(run, &self.server, &mut self.state, args)),
             Dispatch::Data(_) => {
                 let requests = [Request { command: Some(command), args: 0..args.len() }];
                 let context = Context { now_ms: self.now_ms, seed: 7 };
@@ -57,7 +57,7 @@ impl Client {
                     client: 0,
                     listener: None,
                     tracking: &self.server.tracking,
-                    announce: &|plan| self.server.announce(plan, 0),
+                    announce: &|plan| self.server.publisher.announce(plan, 0),
                     notes_reads: false,
                     admits_all: false,
                     principal: None,
@@ -65,7 +65,7 @@ impl Client {
                 let mut plan = Plan::new();
                 let ran = self.server.backend.execute(&mut plan, run, &mut self.state.out);
                 assert_eq!(ran.requests, 1);
-                self.server.committed(&plan, (0, &mut self.state.untold));
+                self.server.publisher.withhold(&plan, 0, &mut self.state.untold);
             }
         }
         std::mem::take(self.state.out.buffer())

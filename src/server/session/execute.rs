@@ -19,13 +19,14 @@ use crate::base::Error;
 use crate::command::Plan;
 use crate::command::db::{Called, Eviction};
 use crate::env::Env;
+use crate::planted;
 use crate::resp::{Encoder, Parser};
 use crate::server::Server;
 use crate::server::commands::observe::{self, Execution};
 use crate::server::commands::state::Replies;
 use crate::server::commands::task::Task;
 use crate::server::commands::{COMMANDS, Flow, SessionState};
-use crate::server::host::run_blocking;
+use crate::server::host::{HostEnv, run_blocking};
 use crate::server::metrics::stats::Calls;
 use crate::server::storage::backend::{BlockedRequest, CommandRun, Ran};
 use crate::server::storage::blocking::{LONG, prefetch};
@@ -288,7 +289,8 @@ impl Executor {
         };
         self.plan.only_looks(state.only_looks);
         let mut ran = server.backend.execute(&mut self.plan, run, &mut state.out);
-        done.sync |= ran.wrote && always;
+        planted!(HostEnv, "server_idle_write_unsynced" => ran.has_write = false);
+        done.sync |= (ran.wrote || ran.has_write) && always;
         self.owed.note(ran.start..state.out.len(), admitted, ran.requests, ran.wrote);
         if ran.requests == 0 {
             return 0;

@@ -1,7 +1,9 @@
 //! The order of messages and replies, tested without a connection.
 
 use super::*;
+use crate::server::commands::COMMANDS;
 use crate::server::config::Config;
+use crate::server::table::Dispatch;
 
 /// A session whose requests the test executes.
 pub(crate) struct Talk {
@@ -50,7 +52,7 @@ impl Talk {
         let command = COMMANDS.get(args[0]).unwrap().called(&args).unwrap();
         let Dispatch::Session(run) = command.run else { panic!("{line} is about data") };
         self.state.reply_at = 0;
-        run(&self.server, &mut self.state, &args);
+        COMMANDS.run(run, &self.server, &mut self.state, &args);
         self.sent()
     }
 

@@ -127,6 +127,8 @@ pub(crate) struct Ran {
     pub(crate) requests: usize,
     /// Whether the run wrote data.
     pub(crate) wrote: bool,
+    /// Whether it had a write, also one that changed nothing. Such a reply rests on the writes of others, which may not be synced yet.
+    pub(crate) has_write: bool,
     /// Why the store refused the writes. All of them are then answered with an error.
     pub(crate) failure: Option<Error>,
     /// Indexes of the requests that were answered with an error.
@@ -382,7 +384,8 @@ impl Backend {
     fn attempt(&self, plan: &mut Plan, run: &mut CommandRun<'_>, out: &mut Encoder) -> Option<Ran> {
         let noted = run.writes.as_ref().map_or(0, |writes| writes.len());
         let (start, failed, called) = (out.len(), Vec::new(), Vec::new());
-        let mut ran = Ran { start, requests: 0, wrote: false, failure: None, failed, called, waiting: None };
+        let mut ran =
+            Ran { start, requests: 0, wrote: false, has_write: false, failure: None, failed, called, waiting: None };
         let held = match self.hold(run.group, plan) {
             Ok(held) => held,
             Err(text) => {
@@ -431,6 +434,7 @@ impl Backend {
                 ran.waiting = Some(block(run, &mut batch, request, out.protocol, empty));
                 break;
             }
+            ran.has_write |= spec.flags & WRITE != 0 || batch.changes() > changes;
             if let Some(writes) = &mut run.writes
                 && spec.flags & (WRITE | REACHES) != 0
             {

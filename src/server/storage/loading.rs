@@ -5,11 +5,13 @@
 //!
 //! **Invariant:** partly loaded data is never saved, logged or changed. A shutdown during the load therefore leaves all files unchanged.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::command::registry::LOADING;
 use crate::env::Env;
+use crate::server::Server;
 use crate::server::host::{HostEnv, Latch, sleep};
 use crate::server::table::Registered;
 
@@ -85,7 +87,9 @@ impl Loading {
 mod tests {
     use crate::env::{Disk, Env, StdEnv};
     use crate::runtime::Runtime;
+    use crate::server::Server;
     use crate::server::config::Config;
+    use std::sync::Arc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpStream;
 
@@ -105,7 +109,7 @@ mod tests {
             config.set(name, value).unwrap();
         }
         let ran = crate::Host::run(2, async {
-            let server = Server::open(config).unwrap();
+            let server = Server::open(config, Arc::default()).unwrap();
             let client = &mut TcpStream::connect(server.addresses()[0]).await.unwrap();
             for line in ["PING", "GET a", "SAVE", "EVAL 'return 1' 0", "DEBUG RELOAD"] {
                 assert!(ask(client, line).await.starts_with("-LOADING "), "{line}");
@@ -116,10 +120,10 @@ mod tests {
             assert!(ask(client, "SET a 1").await.starts_with("-LOADING "));
             assert!(ask(client, "EXEC").await.starts_with("-EXECABORT "));
             assert!(ask(client, "INFO persistence").await.contains("\r\nloading:1\r\n"));
-            assert!(!server.saves_at_end() && StdEnv.disk().list(dir.path()).unwrap().is_empty());
+            assert!(!server.saves.saves_at_end() && StdEnv.disk().list(dir.path()).unwrap().is_empty());
             let server = server.loaded().unwrap();
             assert_eq!(ask(client, "PING").await, "+PONG\r\n");
-            assert!(ask(client, "INFO persistence").await.contains("\r\nloading:0\r\n") && server.saves_at_end());
+            assert!(ask(client, "INFO persistence").await.contains("\r\nloading:0\r\n") && server.saves.saves_at_end());
             server.stop();
             server.stopped().await;
         });

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::{CommandTable, Registered};
+use crate::server::commands::COMMANDS;
 use crate::server::error::{ServerError, failure};
 
 /// The names that differ from the registry; see the module.
@@ -63,7 +64,7 @@ mod tests {
     fn a_renamed_command_has_its_new_name_alone() {
         let renamed = |pairs: &[(&str, &str)]| {
             let pairs: Vec<_> = pairs.iter().map(|(old, new)| ((*old).to_owned(), (*new).to_owned())).collect();
-            CommandNames::new(&pairs)
+            CommandNames::new(&COMMANDS, &pairs)
         };
         let names = renamed(&[("FLUSHALL", ""), ("CONFIG", "Guarded"), ("get", "config")]).unwrap();
         let called = |name: &[u8]| names.get(name).map(|command| command.name);
@@ -71,7 +72,7 @@ mod tests {
         assert_eq!([called(b"guarded"), called(b"config")], [Some("config"), Some("get")]);
         let mut request: [&[u8]; 2] = [b"GUARDED", b"get"];
         assert!(names.find(&mut request).is_some() && request[0] == b"config");
-        assert!(renamed(&[("nothing", "")]).unwrap_err().contains("no such command"));
-        assert!(renamed(&[("get", "set")]).unwrap_err().contains("another command has that name"));
+        assert!(renamed(&[("nothing", "")]).unwrap_err().to_string().contains("no such command"));
+        assert!(renamed(&[("get", "set")]).unwrap_err().to_string().contains("another command has that name"));
     }
 }

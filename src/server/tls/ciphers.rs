@@ -112,7 +112,7 @@ pub(super) fn versions(config: &Config) -> Result<Vec<&'static SupportedProtocol
 mod tests {
     use super::*;
 
-    fn with(setting: Setting<String>, value: &str) -> Config {
+    fn with(setting: &str, value: &str) -> Config {
         let mut config = Config::default();
         config.set(setting, value).unwrap();
         config
@@ -131,7 +131,12 @@ mod tests {
         ] {
             assert_eq!(count("tls-ciphers", words), Ok(left), "{words}");
         }
-        assert!(count("tls-ciphers", "RC4-SHA").unwrap_err().contains("choose from ECDHE-ECDSA-AES256-GCM-SHA384:"));
+        assert!(
+            count("tls-ciphers", "RC4-SHA")
+                .unwrap_err()
+                .to_string()
+                .contains("choose from ECDHE-ECDSA-AES256-GCM-SHA384:")
+        );
         let suites = provider(&with("tls-ciphersuites", "TLS_AES_128_GCM_SHA256")).unwrap().cipher_suites;
         assert_eq!(suites.len(), 7);
     }
@@ -140,7 +145,7 @@ mod tests {
     fn old_protocols_are_left_out() {
         let count = |value| versions(&with("tls-protocols", value)).map(|versions| versions.len());
         assert_eq!([count(""), count("TLSv1.3"), count("TLSv1.1 TLSv1.2")], [Ok(2), Ok(1), Ok(1)]);
-        assert!(count("TLSv1 SSLv3").unwrap_err().contains("leaves no version"));
-        assert!(count("TLSv2").unwrap_err().contains("is no version"));
+        assert!(count("TLSv1 SSLv3").unwrap_err().to_string().contains("leaves no version"));
+        assert!(count("TLSv2").unwrap_err().to_string().contains("is no version"));
     }
 }

@@ -108,7 +108,7 @@ impl Clocks {
 
     /// Records the wall clock of another node and its [`agreed_ms`](Self::agreed_ms), as they were shortly before `own`. Returns a warning
     /// for the log if this node's clock has turned out to be wrong.
-    pub(super) fn note(&self, node: NodeId, other_ms: u64, agreed_ms: u64, own: Reading) -> Option<String> {
+    pub(crate) fn note(&self, node: NodeId, other_ms: u64, agreed_ms: u64, own: Reading) -> Option<String> {
         let mut reports = self.reports.lock();
         if !reports.is_agreed && agreed_ms != 0 {
             reports.is_agreed = true;

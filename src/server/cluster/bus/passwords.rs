@@ -16,8 +16,9 @@ use sha2::{Digest, Sha256};
 use crate::base::coding::put_u64;
 use crate::raft::wire::format::Hello;
 use crate::raft::wire::gossip::format::Proof;
+use crate::server::commands::COMMANDS;
 use crate::server::table::CommandTable;
-use crate::server::user::set::{UserSet, admin_hashes};
+use crate::server::user::set::{UserSet, admin_hashes, parse_shared};
 
 /// The refusal of a server that proves no password.
 pub(crate) const UNPROVEN: &str = "the cluster has a password: give this server the same --requirepass or users, or all nodes a --cluster-secret-file";
@@ -54,7 +55,7 @@ mod tests {
     use crate::env::NodeId;
 
     fn passwords(lines: &str) -> Passwords {
-        Passwords::of(&parse_shared(lines.as_bytes()).unwrap())
+        Passwords::of(&COMMANDS, &parse_shared(&COMMANDS, lines.as_bytes()).unwrap())
     }
 
     #[test]

@@ -11,11 +11,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::incarnations::Starts;
-use crate::env::NodeId;
+use crate::env::{Env, NodeId, write_file_atomic};
 use crate::raft::wire::format::Greeting;
 use crate::server::cluster::node_dir::{NodeDir, NodeFile};
 use crate::server::error::ServerError;
-use crate::server::host::Mutex;
+use crate::server::host::{HostEnv, Mutex};
 
 /// The identities of the logs of a cluster's nodes, as one of them has met them.
 pub struct PeerIdentities {
@@ -123,7 +123,7 @@ mod tests {
         known.check(NodeId(3), 30, true).unwrap();
         let known = open().unwrap();
         known.check(NodeId(2), 20, false).unwrap();
-        assert!(known.check(NodeId(3), 31, false).unwrap_err().contains("other data"));
+        assert!(known.check(NodeId(3), 31, false).unwrap_err().to_string().contains("other data"));
         known.check(NodeId(3), 31, true).unwrap();
         assert!(known.check(NodeId(3), 30, false).is_err(), "what was replaced is out of date");
         write_file_atomic(HostEnv.disk(), &dir.path().join(NodeFile::Identities.name()), b"2 nonsense\n").unwrap();

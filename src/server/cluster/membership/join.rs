@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use super::addresses::Place;
 use super::load::clear;
-use crate::env::{Env, NodeId};
+use crate::env::{Env, NodeId, write_file_atomic};
 use crate::planted;
 use crate::raft::wire::format::{Greeting, Hello, Purpose, VERSION};
 use crate::raft::wire::gossip::format::Credentials;
@@ -369,15 +369,16 @@ mod tests {
 
     #[test]
     fn the_place_of_a_node_is_kept() {
-        let dir = tempfile::tempdir().unwrap();
-        assert_eq!(Admission::read(dir.path()), Ok(None));
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = NodeDir(temporary.path().to_owned());
+        assert_eq!(Admission::read(&dir), Ok(None));
         let node = |node: u64, address: &str| (NodeId(node), address.to_owned(), format!("{node:040}"));
         let nodes = vec![node(1, "db1:6379"), node(4, "[::1]:6379@7000")];
         let admission =
             Admission { own: NodeId(4), cluster: 255, groups: 32, list: "db1:6379,db2:6379".to_owned(), nodes };
-        admission.write(dir.path()).unwrap();
-        assert_eq!(Admission::read(dir.path()), Ok(Some(admission)));
-        write_file_atomic(HostEnv.disk(), &dir.path().join(FILE), b"own 4\nnode x\n").unwrap();
-        assert!(Admission::read(dir.path()).unwrap_err().contains("damaged"));
+        admission.write(&dir).unwrap();
+        assert_eq!(Admission::read(&dir), Ok(Some(admission)));
+        write_file_atomic(HostEnv.disk(), &dir.path(NodeFile::Member), b"own 4\nnode x\n").unwrap();
+        assert!(Admission::read(&dir).unwrap_err().to_string().contains("damaged"));
     }
 }

@@ -376,6 +376,7 @@ impl Cluster {
         let nodes = members.all().map(member).collect();
         let mut roster = Roster::found(SPEAKS_REQUESTS, HostEnv.rand_u64().max(1), nodes, self.groups());
         roster.set(BOOTSTRAPPING, Some("yes").filter(|_| members.len() > 1));
+        planted!(HostEnv, "cluster_changes_during_bootstrap" => roster.set(BOOTSTRAPPING, None));
         let config = self.parts.settings.get();
         for common in SETTINGS {
             if config.has(common) || !roster.settings.contains_key(common.name) {

@@ -143,7 +143,7 @@ mod tests {
             (b"\xff\xfep\0o", "is damaged"),
             (b"\xff\xfe\0\0p\0\0\0", "UTF-32"),
         ] {
-            let why = lines(saved).unwrap_err();
+            let why = lines(saved).unwrap_err().to_string();
             assert!(why.contains(expected) && why.contains("UTF-8"), "{why}");
         }
     }

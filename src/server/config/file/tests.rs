@@ -4,6 +4,10 @@ use std::fs;
 
 use super::*;
 use crate::env::StdEnv;
+use crate::server::commands::COMMANDS;
+use crate::server::config::parameters::Parameter;
+use crate::server::config::setting;
+use crate::server::user::set::add;
 
 /// The directives of Debian's package of Redis 7.0, with some comments.
 const DEBIAN: &str = r#"# A comment.
@@ -95,27 +99,27 @@ impl File {
         self.0.path().join("settings")
     }
 
-    fn read(&self) -> Result<Config, String> {
-        read(&StdEnv, self.path().to_str().unwrap())
+    fn read(&self) -> Result<Config, ServerError> {
+        read(&StdEnv, &COMMANDS, self.path().to_str().unwrap())
     }
 
     /// Changes settings, rewrites the file, and returns its content.
     fn changed(&self, changes: &[(&str, &str)]) -> String {
         let config = self.read().unwrap().changed(changes).unwrap();
-        rewrite(&StdEnv, &config).unwrap();
+        rewrite(&StdEnv, &COMMANDS, &config).unwrap();
         fs::read_to_string(self.path()).unwrap()
     }
 }
 
 fn refusal(text: &str) -> String {
-    File::new(text).read().unwrap_err()
+    File::new(text).read().unwrap_err().to_string()
 }
 
 #[test]
 fn the_file_of_a_package_is_taken_whole() {
     let file = File::new(DEBIAN);
     let config = file.read().unwrap();
-    let get = |name: &str| config.text(name);
+    let get = |name: &str| config.get(Parameter::find(name).unwrap());
     assert_eq!((get("daemonize"), get("dir"), get("engine")), ("yes".into(), "/var/lib/redis".into(), "memory".into()));
     assert_eq!(get("save"), "3600 1 300 100 60 10000", "without a word on it, as in Redis");
     assert_eq!(get("proc-title-template"), "{title} {listen-addr} {server-mode}");
@@ -142,7 +146,7 @@ fn the_file_of_a_promoted_replica_names_no_master() {
     let promoted = |file: &File| {
         let mut config = file.read().unwrap();
         config.set("replicaof", "").unwrap();
-        rewrite(&StdEnv, &config).unwrap();
+        rewrite(&StdEnv, &COMMANDS, &config).unwrap();
         fs::read_to_string(file.path()).unwrap()
     };
     let file = File::new("slaveof 127.0.0.1 7000\nport 7001\n");
@@ -161,9 +165,12 @@ fn lines_add_up_and_files_include_others() {
     let text = fs::read_to_string(file.path()).unwrap() + file.0.path().join("*.conf").to_str().unwrap();
     fs::write(file.path(), text + "\r\n").unwrap();
     let config = file.read().unwrap();
-    assert_eq!((config.value(setting::SAVE), config.port, config.maxclients), ("900 1 60 100".into(), 7002, 5));
+    assert_eq!(
+        (config.get(Parameter::find("save").unwrap()), config.port, config.maxclients),
+        ("900 1 60 100".into(), 7002, 5)
+    );
     assert_eq!(config.requirepass.reveal(), "a b!");
-    assert_eq!(File::new("save 900 1\nsave \"\"").read().unwrap().value(setting::SAVE), "");
+    assert_eq!(File::new("save 900 1\nsave \"\"").read().unwrap().get(Parameter::find("save").unwrap()), "");
 }
 
 #[test]
@@ -186,7 +193,7 @@ fn a_password_counts_however_its_file_was_saved() {
     assert!(
         remarks("# shop\n\n")[0].ends_with("settings: there are no settings in it") && remarks("port 1").is_empty()
     );
-    let latin = File::new(b"[server]\n# \xe4\nport = 1").read().unwrap_err();
+    let latin = File::new(b"[server]\n# \xe4\nport = 1").read().unwrap_err().to_string();
     assert!(latin.ends_with(": line 2 is not UTF-8 text: save the file as UTF-8"), "{latin}");
     assert!(refusal("# shop\0requirepass x\n").contains(": line 1: there is a NUL byte"));
 }
@@ -208,7 +215,7 @@ fn what_is_wrong_is_named_with_its_line_and_the_way_out() {
     }
     let file = File::new("");
     fs::write(file.path(), format!("include {}", file.path().display())).unwrap();
-    assert!(file.read().unwrap_err().contains("in a circle"));
+    assert!(file.read().unwrap_err().to_string().contains("in a circle"));
 }
 
 #[test]
@@ -228,17 +235,21 @@ fn a_rewrite_leaves_included_users_to_their_file() {
     let (main, shared) = (dir.path().join("redis.conf"), dir.path().join("shared.conf"));
     fs::write(&shared, "user app on nopass\nsave 5 5\n").unwrap();
     fs::write(&main, format!("include {}\n", shared.display())).unwrap();
-    let start = || read(&StdEnv, main.to_str().unwrap()).unwrap();
+    let start = || read(&StdEnv, &COMMANDS, main.to_str().unwrap()).unwrap();
     let mut config = start();
-    add(&mut config.sources.users, b"own", &[b"on"], false).unwrap();
+    let context = config.rule_context(&COMMANDS);
+    add(&mut config.sources.users, b"own", &[b"on"], context).unwrap();
     config.set("save", "7 7").unwrap();
-    rewrite(&StdEnv, &config).unwrap();
-    assert_eq!((start().value(setting::SAVE), &start().users), ("7 7".to_owned(), &config.sources.users));
+    rewrite(&StdEnv, &COMMANDS, &config).unwrap();
+    assert_eq!(
+        (start().get(Parameter::find("save").unwrap()), &start().sources.users),
+        ("7 7".to_owned(), &config.sources.users)
+    );
 
     config.sources.users.remove(&b"app"[..]);
     config.set("replicaof", "db2 6379").unwrap();
-    assert!(rewrite(&StdEnv, &config).unwrap_err().contains("change app there"));
-    assert_eq!(start().value(setting::REPLICAOF), "db2 6379", "the role is written all the same");
+    assert!(rewrite(&StdEnv, &COMMANDS, &config).unwrap_err().to_string().contains("change app there"));
+    assert_eq!(start().get(Parameter::find("replicaof").unwrap()), "db2 6379", "the role is written all the same");
     assert!(!fs::read_to_string(&main).unwrap().contains("user app"));
 }
 
@@ -258,10 +269,13 @@ fn a_file_that_has_become_something_else_stays_as_it_is() {
     let file = File::new("port 6379\n");
     let config = file.read().unwrap();
     fs::write(file.path(), "no settings").unwrap();
-    let text = rewrite(&StdEnv, &config).unwrap_err();
+    let text = rewrite(&StdEnv, &COMMANDS, &config).unwrap_err().to_string();
     assert!(text.starts_with("ERR Rewriting config file: ") && text.contains("line 1"), "{text}");
     assert_eq!(fs::read_to_string(file.path()).unwrap(), "no settings");
-    assert_eq!(rewrite(&StdEnv, &Config::default()).unwrap_err(), "ERR The server is running without a config file");
+    assert_eq!(
+        rewrite(&StdEnv, &COMMANDS, &Config::default()).unwrap_err().to_string(),
+        "ERR The server is running without a config file"
+    );
 }
 
 #[cfg(unix)]
@@ -272,8 +286,8 @@ fn a_rewritten_file_is_as_secret_as_before() {
     fs::set_permissions(file.path(), fs::Permissions::from_mode(0o600)).unwrap();
     let link = file.0.path().join("link");
     std::os::unix::fs::symlink(file.path(), &link).unwrap();
-    let config = read(&StdEnv, link.to_str().unwrap()).unwrap().changed(&[("timeout", "5")]).unwrap();
-    rewrite(&StdEnv, &config).unwrap();
+    let config = read(&StdEnv, &COMMANDS, link.to_str().unwrap()).unwrap().changed(&[("timeout", "5")]).unwrap();
+    rewrite(&StdEnv, &COMMANDS, &config).unwrap();
     assert_eq!(fs::metadata(file.path()).unwrap().permissions().mode() & 0o777, 0o600);
     assert!(fs::symlink_metadata(&link).unwrap().is_symlink());
 }

@@ -8,8 +8,13 @@ use std::sync::Arc;
 use super::listener;
 use crate::env::NodeId;
 use crate::raft::wire::format::PassedClient;
+use crate::server::Server;
+use crate::server::cluster::bus::ServeClient;
 use crate::server::cluster::{Cluster, ClusterEvents};
+use crate::server::error::ServerError;
 use crate::server::host::{Host, Runtime};
+use crate::server::storage::Replicated;
+
 pub(crate) use forward::serve_client;
 
 /// Returns a node as the storage sees it.

@@ -18,6 +18,8 @@
 
 use std::time::Duration;
 
+use crate::server::host::{Host, Runtime, run_blocking};
+
 pub(crate) mod prefetch;
 pub(super) mod store;
 
