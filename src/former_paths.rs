@@ -6,4 +6,4 @@ pub use crate::replication::psync;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 pub(crate) use crate::cluster::bus::format as frames;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
-pub use crate::cluster::bus::{gossip, request};
+pub use crate::cluster::bus::request;

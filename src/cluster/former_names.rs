@@ -4,14 +4,12 @@
 
 pub use super::Bootstrap as Founding;
 use super::bus::format::{FrameKind, Greeting};
-use super::bus::request::format::RequestKind;
 use super::cut::CutId;
 use super::metadata::{ClusterMetadata, Member, NodeState};
 use super::{Node, ReplicaStore};
 use crate::command::store::Store;
-use crate::env::{Env, NodeId};
+use crate::env::Env;
 use crate::raft::{Generation, TargetMembership};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub mod moment {
@@ -40,10 +38,6 @@ impl Greeting {
 }
 
 #[doc(hidden)]
-impl RequestKind {
-    pub const Roster: RequestKind = RequestKind::Metadata;
-}
-
 #[doc(hidden)]
 impl ClusterMetadata {
     pub fn found(version: u32, cluster: u64, nodes: Vec<Member>, groups: usize) -> ClusterMetadata {
@@ -70,10 +64,6 @@ impl<E: Env> Node<E> {
 
     pub fn follow_roster(&self, metadata: &ClusterMetadata) {
         self.follow_metadata(metadata);
-    }
-
-    pub fn follow_roster_without(&self, metadata: &ClusterMetadata, silent: &BTreeMap<NodeId, bool>) {
-        self.follow_metadata_without(metadata, silent);
     }
 
     pub fn want_moment(&self, id: CutId) {

@@ -30,7 +30,7 @@ pub(super) async fn run(server: Arc<Server>) {
             () = server.stopping.wait() => return,
             () = timer.tick() => {}
         }
-        start_unless_running("maintain", &server, &looking, move |server| look_around(server, tick));
+        start_unless_running("maintain", &server, &looking, move |server| run_blocking_checks(server, tick));
         start_unless_running("expire", &server, &expiring, expire);
         if tick % TICKS_PER_SECOND == 0 {
             let stats = &server.stats;
@@ -45,7 +45,7 @@ pub(super) async fn run(server: Arc<Server>) {
             }
             server.backend.appending().tend();
             close_clients(&server);
-            server.saves.look_at_save_points();
+            server.saves.check_save_points();
         }
     }
 }
@@ -67,16 +67,16 @@ fn start_unless_running(
 }
 
 /// Does the periodic work that may wait for a lock or a device.
-fn look_around(server: &Arc<Server>, tick: u64) {
+fn run_blocking_checks(server: &Arc<Server>, tick: u64) {
     if tick.is_multiple_of(TICKS_PER_SECOND) {
-        server.replication.look_at_replicas(tick / TICKS_PER_SECOND);
+        server.replication.check_replicas(tick / TICKS_PER_SECOND);
         server.backend.probe_writes();
         server.memory.note_memory_peak();
         note_stalls(server);
         server.tls.renew(&server.settings);
     }
-    server.memory.look_at_memory(|| server.now_ms());
-    server.replication.look_at_failover();
+    server.memory.enforce_limit(|| server.now_ms());
+    server.replication.advance_failover();
     server.publisher.sync_for_replicas();
 }
 
@@ -142,7 +142,7 @@ fn bound_buffers(server: &Server, bytes_max: u64) {
 fn close_clients(server: &Server) {
     let config = server.config();
     let messages = config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_listeners();
-    server.clients.all().iter().for_each(|client| client.look_at_outbox(messages));
+    server.clients.all().iter().for_each(|client| client.check_outbox(messages));
     bound_buffers(server, config.client_bytes_max());
     let limit = config.timeout_seconds;
     if limit == 0 {

@@ -1,4 +1,4 @@
-//! Floor 6: the Redis-compatible server: sockets, sessions, settings, and the commands about them.
+//! The Redis-compatible server: sockets, sessions, settings, and the commands about them.
 //!
 //! `src/bin/aikv` calls [`run`]; tests and embedders call [`Server::start`] inside a tokio runtime of their own. Data
 //! commands live in `command`; the wire format in `resp`.
@@ -98,7 +98,12 @@ pub use cluster::bus::tls::ClusterSecrets;
 #[cfg(target_os = "linux")]
 pub use cluster::membership::join::rewrite_joining;
 #[cfg(target_os = "linux")]
-pub use cluster::node_list::Members;
+pub use cluster::node_list::NodeList;
+
+/// A name of the first release.
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub use cluster::node_list::NodeList as Members;
 
 /// A name of the first release.
 #[cfg(target_os = "linux")]
@@ -112,10 +117,10 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_departure_drops_replies", "a forgotten node's clients lose the replies to their committed commands"),
     ("cluster_empty_node_stays", "an empty node that starts before the others waits for its data for ever"),
     ("cluster_event_before_commit", "subscribers get the event of a write that is not committed"),
-    ("cluster_forget_trusts_leader", "a dead node is let go although its group has just lost its majority"),
+    ("cluster_forget_trusts_leader", "a dead node is removed although its group has just lost its majority"),
     ("cluster_handover_unpinned", "a transfer of the leadership loses the reply to a committed command"),
     ("cluster_newcomer_refused", "a node that was away refuses the nodes that have joined meanwhile"),
-    ("cluster_open_outcome_refused", "a change of the roster that may still commit is reported as refused"),
+    ("cluster_open_outcome_refused", "a change of the metadata that may still commit is reported as refused"),
     ("cluster_own_clock", "keys expire by the leader's own clock"),
     ("cluster_passed_on_late", "a client that was passed on is served by a node that has lost the lead"),
     ("cluster_serves_without_lease", "a node acts on users or functions that have been replaced"),
@@ -370,8 +375,11 @@ impl Server {
 
     /// Puts changed settings in force, and logs what does not hold of them.
     fn adopt_change(&self, before: &Config, next: &Config) {
-        let known = before.remarks();
-        next.remarks().iter().filter(|remark| !known.contains(remark)).for_each(|remark| tracing::warn!("{remark}"));
+        let known = before.warnings();
+        next.warnings()
+            .iter()
+            .filter(|warning| !known.contains(warning))
+            .for_each(|warning| tracing::warn!("{warning}"));
         self.adopt(next);
         self.warn_of_unmet(next, &unmet(before, &self.users.all()));
         if next.loglevel != before.loglevel {

@@ -40,11 +40,11 @@ async fn open_unless_stopped(config: &Config, signals: &mut Signals) -> Result<O
 }
 
 async fn serve(config: Config) -> Result<(), ServerError> {
-    let place = data_place(&config);
+    let data = describe_data(&config);
     let mut signals = Signals::listen()?;
-    config.remarks().iter().for_each(|remark| tracing::warn!("{remark}"));
+    config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let (mut idle, mut service) = (None, None);
-    if let Some(meeting) = Cluster::meeting(&config)? {
+    if let Some(listener) = Cluster::bootstrap_listener(&config)? {
         let (server, (state, mut introductions)) =
             (Server::open(Idle::settings(&config)?, Arc::default())?, Idle::new());
         let _ = server.idle.set(state);
@@ -54,7 +54,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
         tokio::select! {
             biased;
             () = ending(&mut signals, &server) => return Ok(()),
-            met = meeting.hold(&COMMANDS, &config, &mut introductions) => met?,
+            met = listener.hold(&COMMANDS, &config, &mut introductions) => met?,
         }
         server.endpoints.close();
         idle = Some((server, introductions));
@@ -82,7 +82,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
         if let Some((idle, introductions)) = idle.take() {
             Host::spawn("retire", retire(idle, server.clone(), introductions));
         }
-        print_addresses(&server, &place);
+        print_addresses(&server, &data);
         let service = service.get_or_insert_with(|| Service::begin(&server.config()));
         let is_told = tokio::select! {
             biased;
@@ -101,7 +101,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
 }
 
 /// Says where the data of a server is.
-fn data_place(config: &Config) -> String {
+fn describe_data(config: &Config) -> String {
     match config.engine {
         EngineKind::Memory if config.logs_writes() => {
             let dir = std::path::absolute(&config.data_dir).unwrap_or(config.data_dir.clone());
@@ -119,12 +119,12 @@ fn data_place(config: &Config) -> String {
 }
 
 /// Prints where the server listens, where its data is, and how to connect.
-fn print_addresses(server: &Server, place: &str) {
+fn print_addresses(server: &Server, data: &str) {
     let (mut addresses, socket) = (server.endpoints.names(), server.config().value(setting::UNIXSOCKET));
     addresses.extend((!socket.is_empty()).then_some(socket));
     let (version, addresses) = (env!("CARGO_PKG_VERSION"), addresses.join(" and "));
     let connect = connect_line(server);
-    Host::print(&format!("aikv {version} listens on {addresses}\ndata {place}\nconnect with: {connect}"));
+    Host::print(&format!("aikv {version} listens on {addresses}\ndata {data}\nconnect with: {connect}"));
 }
 
 fn connect_line(server: &Server) -> String {

@@ -7,7 +7,7 @@ use crate::command::{Change, Plan};
 use crate::env::Env;
 use crate::planted;
 use crate::server::clients::notify::Notifier;
-use crate::server::clients::pubsub::{ChannelKind, Message, Untold};
+use crate::server::clients::pubsub::{ChannelKind, Message, Withheld};
 use crate::server::cluster::node::Cluster;
 use crate::server::host::HostEnv;
 use crate::server::storage::backend::Backend;
@@ -57,17 +57,17 @@ impl Publisher {
         }
     }
 
-    /// In a cluster, keeps the messages of a batch of `group` in `untold`: the batch is not committed yet.
-    pub(crate) fn withhold(&self, plan: &Plan, group: usize, untold: &mut Untold) {
+    /// In a cluster, keeps the messages of a batch of `group` in `withheld`: the batch is not committed yet.
+    pub(crate) fn withhold(&self, plan: &Plan, group: usize, withheld: &mut Withheld) {
         if self.cluster.is_some() {
-            untold.messages(group, plan.messages().iter().cloned().map(Message::from));
-            self.notifier.events_of(plan, &mut |channel, text| untold.event(group, channel, text));
+            withheld.messages(group, plan.messages().iter().cloned().map(Message::from));
+            self.notifier.events_of(plan, &mut |channel, text| withheld.event(group, channel, text));
         }
     }
 
     /// Publishes withheld messages, except for those of the `lost` groups. Events go to all nodes if `cluster-keyspace-events` says so.
-    pub(crate) fn release(&self, untold: &mut Untold, lost: &[usize]) {
-        for (is_event, Message { kind, channel, text }) in untold.take(lost) {
+    pub(crate) fn release(&self, withheld: &mut Withheld, lost: &[usize]) {
+        for (is_event, Message { kind, channel, text }) in withheld.take(lost) {
             if !is_event {
                 self.publish(kind, &channel, &text);
                 continue;
@@ -82,17 +82,17 @@ impl Publisher {
     /// Runs `work`, and announces the changes that it reports, such as expiries. In a cluster it blocks until those are committed.
     pub(crate) fn announcing<R>(&self, work: impl FnOnce(&mut dyn FnMut(&Change<'_>)) -> R) -> R {
         let Some(cluster) = &self.cluster else { return work(&mut |change| self.notifier.changed(change)) };
-        let (mut leads, mut untold) = (cluster.leads(), Untold::default());
+        let (mut leads, mut withheld) = (cluster.leads(), Withheld::default());
         let done = work(&mut |change| {
             let group = self.backend.group_of(change.key);
-            self.notifier.changed_later(change, &mut |channel, text| untold.event(group, channel, text));
+            self.notifier.changed_later(change, &mut |channel, text| withheld.event(group, channel, text));
         });
-        let concerned: BTreeSet<usize> = untold.groups().collect();
+        let concerned: BTreeSet<usize> = withheld.groups().collect();
         if !concerned.is_empty() {
             leads.retain(|(group, _)| concerned.contains(group));
             let mut lost = cluster.confirm_blocking(leads.clone());
             lost.extend(concerned.into_iter().filter(|group| leads.iter().all(|(led, _)| led != group)));
-            self.release(&mut untold, &lost);
+            self.release(&mut withheld, &lost);
         }
         done
     }

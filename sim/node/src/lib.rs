@@ -5,7 +5,7 @@
 // The unit tests of the server run in its own crate, also under `cargo test --lib`.
 #![cfg(not(test))]
 
-// The server finds the floors below it at the root of its crate.
+// The server finds the layers below it at the root of its crate.
 use aidb::*;
 use {fibers::Fibers as Host, running::RunningEnv as HostEnv};
 

@@ -4,4 +4,4 @@ pub mod format;
 
 /// Names of the first release.
 #[doc(hidden)]
-pub use crate::former_paths::{gossip, request};
+pub use crate::former_paths::request;

@@ -1,7 +1,7 @@
 //! [`Principal`]: the user as whom a client is logged in, and what that user may do.
 //!
 //! A principal is immutable. After a change of the users its session [renews](Principal::renewed) it before the next command. Commands of
-//! the floor below ask it through [`Rights`].
+//! the layer below ask it through [`Rights`].
 
 use std::sync::Arc;
 
@@ -111,7 +111,7 @@ impl Principal {
         self.renewed().map_or(Err(Denial::Command), |renewed| renewed.check(command, args))
     }
 
-    /// Returns whether the user still exists, and may send a request that has made the connection a feed or a monitor.
+    /// Returns whether the user still exists, and may send a request that has made the connection a replica's link or a monitor.
     pub(crate) fn may_still(&self, request: &[&[u8]]) -> bool {
         self.users.commands.get(request[0]).is_some_and(|command| self.check_now(command, request).is_ok())
     }

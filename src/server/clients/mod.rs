@@ -309,7 +309,7 @@ impl Client {
     }
 
     /// Ends the session if its messages have exceeded the soft limit for too long. Must be called once a second.
-    pub(super) fn look_at_outbox(&self, limit: OutputLimit) {
+    pub(super) fn check_outbox(&self, limit: OutputLimit) {
         let mut outbox = self.outbox.lock();
         outbox.seconds = if limit.soft != 0 && outbox.bytes > limit.soft { outbox.seconds + 1 } else { 0 };
         if outbox.seconds > limit.seconds {

@@ -49,16 +49,16 @@ impl From<command::Message> for Message {
 
 /// Messages about writes that are not committed yet, each with the group of slots that commits the write.
 #[derive(Debug, Default)]
-pub(crate) struct Untold(Vec<(usize, bool, Message)>);
+pub(crate) struct Withheld(Vec<(usize, bool, Message)>);
 
-impl Untold {
+impl Withheld {
     /// Adds messages published by scripts and transactions.
     pub(crate) fn messages(&mut self, group: usize, messages: impl Iterator<Item = Message>) {
         self.0.extend(messages.map(|message| (group, false, message)));
     }
 
     /// Moves all messages of `other` to the end of this list.
-    pub(crate) fn append(&mut self, other: &mut Untold) {
+    pub(crate) fn append(&mut self, other: &mut Withheld) {
         self.0.append(&mut other.0);
     }
 
@@ -73,7 +73,7 @@ impl Untold {
         self.0.iter().map(|(group, ..)| *group)
     }
 
-    /// Takes all messages, and drops those of groups that are `lost`: the fate of their writes is unknown.
+    /// Takes all messages, and drops those of groups that are `lost`: the outcome of their writes is unknown.
     pub(crate) fn take<'l>(&mut self, lost: &'l [usize]) -> impl Iterator<Item = (bool, Message)> + use<'l> {
         let all = std::mem::take(&mut self.0).into_iter();
         all.filter(|(group, ..)| !lost.contains(group)).map(|(_, is_event, message)| (is_event, message))

@@ -38,7 +38,7 @@ pub(crate) struct TrackingOptions {
 #[derive(Debug)]
 struct Tracker {
     client: Arc<Client>,
-    wishes: TrackingOptions,
+    targets: TrackingOptions,
     /// Whether the client that receives the invalidations has disconnected.
     broken: bool,
 }
@@ -100,13 +100,13 @@ impl Tracking {
     }
 
     /// Starts tracking for a client, or changes its options.
-    pub(crate) fn begin(&self, client: &Arc<Client>, wishes: &TrackingOptions) {
+    pub(crate) fn begin(&self, client: &Arc<Client>, targets: &TrackingOptions) {
         let mut table = self.table.lock();
         table.leave_prefixes(client.id);
-        for prefix in &wishes.prefixes {
+        for prefix in &targets.prefixes {
             table.prefixes.entry(prefix.clone()).or_default().push(client.id);
         }
-        let tracker = Tracker { client: client.clone(), wishes: wishes.clone(), broken: false };
+        let tracker = Tracker { client: client.clone(), targets: targets.clone(), broken: false };
         table.trackers.insert(client.id, tracker);
         self.count.store(table.trackers.len(), Ordering::Release);
     }
@@ -153,7 +153,7 @@ impl Tracking {
             let behind = (Bound::Excluded(&table.evicted), Bound::Unbounded);
             let next = table.readers.range::<Vec<u8>, _>(behind).next().or(table.readers.first_key_value());
             let Some(key) = next.map(|(key, _)| key.clone()) else { break };
-            table.tell_readers(&self.clients, &key, None);
+            table.notify_readers(&self.clients, &key, None);
             table.evicted = key;
         }
     }
@@ -179,7 +179,7 @@ impl Tracking {
         keys.sort_unstable();
         keys.dedup();
         let mut table = self.table.lock();
-        keys.iter().for_each(|key| table.tell_readers(&self.clients, key, author));
+        keys.iter().for_each(|key| table.notify_readers(&self.clients, key, author));
         if table.prefixes.is_empty() {
             return;
         }
@@ -190,7 +190,7 @@ impl Tracking {
             let fitting = keys[first..].iter().take_while(|key| key.starts_with(&prefix)).count();
             let fitting = &keys[first..first + fitting];
             for id in ids.iter().filter(|_| !fitting.is_empty()) {
-                table.tell(&self.clients, *id, Some(fitting), author);
+                table.notify(&self.clients, *id, Some(fitting), author);
             }
         }
     }
@@ -203,7 +203,7 @@ impl Tracking {
         let mut table = self.table.lock();
         table.readers.clear();
         let ids: Vec<u64> = table.trackers.keys().copied().collect();
-        ids.iter().for_each(|id| table.tell(&self.clients, *id, None, None));
+        ids.iter().for_each(|id| table.notify(&self.clients, *id, None, None));
     }
 
     pub(crate) fn sizes(&self) -> Sizes {
@@ -226,19 +226,19 @@ impl Table {
     }
 
     /// Notifies the readers of `key` of its change, and removes them from the table.
-    fn tell_readers(&mut self, clients: &Clients, key: &[u8], author: Option<u64>) {
+    fn notify_readers(&mut self, clients: &Clients, key: &[u8], author: Option<u64>) {
         for id in self.readers.remove(key).unwrap_or_default() {
-            self.tell(clients, id, Some(&[key]), author);
+            self.notify(clients, id, Some(&[key]), author);
         }
     }
 
     /// Notifies a client that `keys` have changed, or all keys.
-    fn tell(&mut self, clients: &Clients, id: u64, keys: Option<&[&[u8]]>, author: Option<u64>) {
+    fn notify(&mut self, clients: &Clients, id: u64, keys: Option<&[&[u8]]>, author: Option<u64>) {
         let Some(tracker) = self.trackers.get_mut(&id) else { return };
-        if tracker.wishes.no_loop && author == Some(id) {
+        if tracker.targets.no_loop && author == Some(id) {
             return;
         }
-        let redirect = tracker.wishes.redirect;
+        let redirect = tracker.targets.redirect;
         if redirect == 0 {
             return post(&tracker.client, keys, false);
         }
@@ -292,7 +292,7 @@ mod tests {
     use super::*;
 
     /// Returns the messages for a client as text.
-    fn told(client: &Client) -> String {
+    fn received(client: &Client) -> String {
         let frames: Vec<u8> = client.collect().concat();
         String::from_utf8(frames).unwrap().replace("\r\n", " ")
     }
@@ -307,20 +307,20 @@ mod tests {
         tracking.begin(&reader, &TrackingOptions::default());
         let key = |name: &str| name.as_bytes().to_vec();
         tracking.read(reader.id, vec![key("a"), key("b"), key("a")]);
-        assert_eq!((tracking.sizes().keys, told(&reader)), (2, String::new()));
+        assert_eq!((tracking.sizes().keys, received(&reader)), (2, String::new()));
         tracking.read(reader.id, vec![key("c"), key("d")]);
-        assert_eq!(told(&reader), ">2 $10 invalidate *1 $1 a >2 $10 invalidate *1 $1 b ");
+        assert_eq!(received(&reader), ">2 $10 invalidate *1 $1 a >2 $10 invalidate *1 $1 b ");
         tracking.read(reader.id, vec![key("a")]);
-        assert_eq!(told(&reader), ">2 $10 invalidate *1 $1 c ", "the others have their turn first");
+        assert_eq!(received(&reader), ">2 $10 invalidate *1 $1 c ", "the others have their turn first");
         tracking.set_keys_max(1);
-        assert_eq!((tracking.sizes().keys, told(&reader)), (1, ">2 $10 invalidate *1 $1 d ".into()), "at once");
+        assert_eq!((tracking.sizes().keys, received(&reader)), (1, ">2 $10 invalidate *1 $1 d ".into()), "at once");
         tracking.set_keys_max(2);
         tracking.read(reader.id, vec![key("d")]);
         tracking.changed(None, [&b"d"[..], b"d", b"x"].into_iter());
         tracking.changed(None, std::iter::once(&b"d"[..]));
-        assert_eq!(told(&reader), ">2 $10 invalidate *1 $1 d ", "once, until it is read again");
+        assert_eq!(received(&reader), ">2 $10 invalidate *1 $1 d ", "once, until it is read again");
         tracking.flushed();
-        assert_eq!((told(&reader), tracking.sizes().items), (">2 $10 invalidate _ ".into(), 0));
+        assert_eq!((received(&reader), tracking.sizes().items), (">2 $10 invalidate _ ".into(), 0));
         tracking.end(reader.id);
         assert_eq!((tracking.sizes(), tracking.is_on()), (Sizes::default(), false));
     }

@@ -1,7 +1,7 @@
 //! [`Idle`]: a server with `cluster-enabled yes` that is in no cluster yet, as `redis-cli --cluster create` and `add-node` expect one.
 //!
 //! It has no data, and answers only the commands with which tools look at it and introduce it to another server. That begins a
-//! [meeting](super::membership::bootstrap). Afterwards the process opens its node as a second server, which takes the ports over. The tools keep their
+//! [bootstrap](super::membership::bootstrap). Afterwards the process opens its node as a second server, which takes the ports over. The tools keep their
 //! connections to the idle one, so that goes on answering `CLUSTER` for the node.
 //!
 //! **Invariant:** it reports the new cluster only once all groups have their copies. So `redis-cli --cluster create` returns no earlier, and no

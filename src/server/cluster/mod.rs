@@ -16,8 +16,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::cluster::bus::format::PassedClient;
 use crate::env::NodeId;
-use crate::raft::wire::format::PassedClient;
 use bus::ServeClient;
 
 mod backup;

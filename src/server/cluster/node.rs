@@ -20,16 +20,18 @@ use super::bus::passwords::Passwords;
 use super::bus::peer_ids::PeerIdentities;
 use super::bus::transport::{Guard, Sockets};
 use super::bus::{LinkOwner, ServeClient};
-use super::membership::addresses::Place;
+use super::membership::addresses::NodeAddresses;
 use super::membership::join;
 use super::membership::load::load;
-use super::membership::reconciler::Keeper;
+use super::membership::reconciler::Reconciler;
 use super::metadata::lease::Lease;
 use super::node_dir::{NodeDir, NodeFile};
-use super::node_list::{Members, many_groups};
+use super::node_list::{NodeList, many_groups};
 use super::view::{Parts, SENTINEL_MASTER};
 use crate::base::{Error, ErrorKind};
 use crate::cluster::Node;
+use crate::cluster::bus::format::{FrameKind, PassedClient};
+use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::command::Databases;
 use crate::command::slot::part_of;
 use crate::command::store::Store;
@@ -38,8 +40,6 @@ use crate::log::KeyRing;
 use crate::lsm::Engine;
 use crate::persistence::rdb::SaveOptions;
 use crate::planted;
-use crate::raft::wire::format::{FrameKind, PassedClient};
-use crate::raft::wire::request::format::{Outcome, RequestKind};
 use crate::raft::{Confirmation, GroupId, LeadPin, LeaderTerm, NodeConfig};
 use crate::runtime::Listener;
 use crate::server::clients::pubsub::ChannelKind;
@@ -55,15 +55,15 @@ use crate::server::storage::{Replicated, TakeView};
 /// How long a request waits for an election.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
 /// After this time, the outcome of a write counts as unknown.
-const FATE_TIME: Duration = Duration::from_secs(5);
+const OUTCOME_TIME: Duration = Duration::from_secs(5);
 /// That time grows by one second for this many bytes of pending writes.
-const FATE_BYTES: u64 = 4 << 20;
+const OUTCOME_BYTES: u64 = 4 << 20;
 /// The pause between two checks whether a pending write still can commit.
-const FATE_PAUSE: Duration = Duration::from_millis(50);
+const OUTCOME_PAUSE: Duration = Duration::from_millis(50);
 /// The pause between two checks of how many nodes have a write.
 const COPY_PAUSE: Duration = Duration::from_millis(5);
 /// The pause between two checks of the cluster's state.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The difference between the port for clients and the default port of the node itself.
 const NODE_PORT_OFFSET: u16 = 20_000;
 
@@ -97,7 +97,7 @@ pub(crate) struct Cluster {
     /// The reason for the shutdown is logged.
     has_told_end: AtomicBool,
     pub(super) marks: Arc<Marks>,
-    pub(super) keeper: Keeper,
+    pub(super) reconciler: Reconciler,
     pub(super) lease: Lease,
     /// The directory is marked as replaced, see `join`.
     pub(super) is_replaced: Mutex<bool>,
@@ -115,7 +115,7 @@ struct Steady {
 
 impl Steady {
     /// Returns the state if it is the same as at the last call, and was not returned last.
-    fn news(&mut self, now: String) -> Option<&str> {
+    fn changed(&mut self, now: String) -> Option<&str> {
         let is_stable = std::mem::replace(&mut self.before, now) == self.before;
         (is_stable && self.before != self.told).then(|| {
             self.told.clone_from(&self.before);
@@ -138,9 +138,9 @@ pub(super) fn groups_in(dir: &NodeDir, config: &Config) -> Result<usize, ServerE
 }
 
 /// Returns the nodes of a cluster that this one founds, or has founded.
-fn founders_in(dir: &NodeDir, config: &Config) -> Result<Members, ServerError> {
+fn founders_in(dir: &NodeDir, config: &Config) -> Result<NodeList, ServerError> {
     let lacks_list = || format!("{} has the data of one of the first nodes: start it with its --cluster-nodes", dir);
-    let listed = Members::of(config)?.map_or_else(|| join::founder(dir), |members| Ok(Some(members)))?;
+    let listed = NodeList::of(config)?.map_or_else(|| join::founder(dir), |members| Ok(Some(members)))?;
     let mut members = listed.ok_or_else(lacks_list)?;
     members.groups = groups_in(dir, config)?;
     Ok(members)
@@ -152,16 +152,16 @@ fn find_members(
     config: &Config,
     guard: &Guard,
     parts: &Parts,
-) -> Result<(Members, u64, bool), ServerError> {
+) -> Result<(NodeList, u64, bool), ServerError> {
     let admission = join::admission(config, dir, guard, parts)?;
     let has_joined = admission.is_some();
-    let Some(place) = Place::read(dir)?.or(admission.map(Place::after_joining)) else {
+    let Some(addresses) = NodeAddresses::read(dir)?.or(admission.map(NodeAddresses::after_joining)) else {
         return Ok((founders_in(dir, config)?, 0, false));
     };
     if !has_joined {
         groups_in(dir, config)?;
     }
-    Ok((place.members(config)?, place.admission.cluster, has_joined))
+    Ok((addresses.members(config)?, addresses.admission.cluster, has_joined))
 }
 
 /// Records the number of groups in a new directory.
@@ -256,7 +256,7 @@ impl Cluster {
             seen: Mutex::default(),
             has_told_end: AtomicBool::new(false),
             marks: Arc::default(),
-            keeper: Keeper::default(),
+            reconciler: Reconciler::default(),
             lease: Lease::default(),
             is_replaced: Mutex::new(false),
         })))
@@ -282,7 +282,7 @@ impl Cluster {
         mut databases: Vec<Arc<Databases<HostEnv>>>,
     ) -> Result<(), ServerError> {
         let _ = self.events.set(events);
-        databases.push(self.roster_databases()?);
+        databases.push(self.meta_databases()?);
         let (scripts, served) = (self.parts.scripts.clone(), self.has_one_group().then(|| databases[0].clone()));
         self.node.before_serving(move |databases| {
             databases.resume_following()?;
@@ -305,8 +305,8 @@ impl Cluster {
         self.links.belong_to(Arc::<Cluster>::downgrade(self));
         self.links.start(listener, known, move |message| node.receive(message), changed);
         self.warn_of_protected_mode();
-        self.links.spawn("status", self.clone().tell());
-        self.links.spawn("roster", self.clone().keep_roster());
+        self.links.spawn("status", self.clone().log_changes());
+        self.links.spawn("metadata", self.clone().reconcile());
         self.links.spawn("catch-up", self.clone().catch_up());
         self.links.spawn("lease", self.clone().keep_lease());
         self.links.spawn("seek", self.clone().seek_nodes(self.parts.settings.get()));
@@ -410,17 +410,17 @@ impl Cluster {
             if let Some(leader) = self.leader(0) {
                 let before = self.last_leader.lock().replace(leader);
                 let members = self.links.members();
-                if let Some(leader) = members.place(leader) {
-                    let before = before.and_then(|before| members.place(before));
+                if let Some(leader) = members.index(leader) {
+                    let before = before.and_then(|before| members.index(before));
                     self.publish_switch(before, leader);
                 }
             }
-            return self.look_at_end();
+            return self.check_end();
         }
         // Sessions check whether the slots of their sharded channels have moved.
         let listeners = clients.all().into_iter().filter(|client| client.notes(|notes| notes.subscriptions[2] > 0));
         listeners.for_each(|client| client.call(call::SHARD));
-        self.look_at_end();
+        self.check_end();
     }
 
     /// Tells clients of Sentinel that another node leads. Both are indexes of the [report](Self::report).
@@ -432,8 +432,8 @@ impl Cluster {
         self.receive_published(b"+switch-master", text.as_bytes());
     }
 
-    /// Stops the server if the node has failed, or was let go.
-    fn look_at_end(&self) {
+    /// Stops the server if the node has failed, or was removed.
+    fn check_end(&self) {
         let (dismissal, failure) = (self.links.dismissal(), self.failure());
         if dismissal.is_none() && failure.is_none()
             || self.is_replaced()
@@ -448,7 +448,7 @@ impl Cluster {
         self.parts.stopping.set();
     }
 
-    /// Returns why the node had to stop, if it had to. A node that was let go while it ran has not failed.
+    /// Returns why the node had to stop, if it had to. A node that was removed while it ran has not failed.
     pub(crate) fn failure(&self) -> Option<ServerError> {
         if self.is_replaced() {
             return Some("the other nodes have a cluster already: start this server again, and it joins them".into());
@@ -467,22 +467,22 @@ impl Cluster {
     }
 
     /// Logs the leaders, or the nodes that this one waits for, and settings that differ.
-    async fn tell(self: Arc<Self>) {
+    async fn log_changes(self: Arc<Self>) {
         let (mut status, mut disagreement) = (Steady::default(), Steady::default());
         while !self.node.has_ended() {
-            self.look_at_end();
+            self.check_end();
             let members = self.links.members();
-            if let Some(status) = status.news(self.status(&members, &|node| members.node(node).to_string())) {
+            if let Some(status) = status.changed(self.status(&members, &|node| members.node(node).to_string())) {
                 tracing::info!("{status}");
             }
-            match disagreement.news(self.disagreement()) {
+            match disagreement.changed(self.disagreement()) {
                 Some("") => tracing::info!("the settings of the connected nodes agree"),
                 Some(settings) => {
                     tracing::warn!("settings differ from this node's: {settings}; give all nodes the same")
                 }
                 None => {}
             }
-            sleep(LOOK).await;
+            sleep(CHECK_INTERVAL).await;
         }
     }
 
@@ -540,7 +540,7 @@ impl Cluster {
     /// Returns whether this node has the data of a group, and is to keep it. Its leader then sends it all entries.
     pub(super) fn has_replica(&self, group: usize) -> bool {
         let own = self.node.replica(group);
-        self.roster().is_none_or(|roster| roster.groups[group].replicas.contains(&own))
+        self.metadata().is_none_or(|metadata| metadata.groups[group].replicas.contains(&own))
             && self.node.members(group).contains(own)
     }
 
@@ -579,7 +579,7 @@ impl Cluster {
     pub(crate) fn copies(&self, written: &Copied) -> usize {
         let majority = |group: usize| self.node.members(group).voters().count() / 2;
         let copies = written.0.iter().map(|(group, last)| self.node.copies(*group, *last).max(majority(*group))).min();
-        copies.unwrap_or_else(|| self.roster().map_or(self.links.members().len(), |roster| roster.copies()) / 2)
+        copies.unwrap_or_else(|| self.metadata().map_or(self.links.members().len(), |metadata| metadata.copies()) / 2)
     }
 
     /// Completes when `wanted` other nodes have everything in `written`.
@@ -607,24 +607,24 @@ impl Cluster {
     /// this fails.
     pub(crate) async fn confirm_writes(&self, leads: &[(usize, LeaderTerm)]) -> Vec<usize> {
         let ask = |(group, lead): &(usize, LeaderTerm)| {
-            let (sender, fate) = oneshot::channel();
+            let (sender, outcome) = oneshot::channel();
             // The session may have ended meanwhile, and its receiver with it.
-            self.node.ask(*group, *lead, Box::new(move |fate| _ = sender.send(fate)));
-            (*group, *lead, fate)
+            self.node.ask(*group, *lead, Box::new(move |outcome| _ = sender.send(outcome)));
+            (*group, *lead, outcome)
         };
         let asked: Vec<_> = leads.iter().map(ask).collect();
         let waiting = leads.iter().map(|(group, _)| self.node.store(*group).undecided_bytes() as u64).sum::<u64>();
-        let time = FATE_TIME + Duration::from_secs(waiting / FATE_BYTES);
+        let time = OUTCOME_TIME + Duration::from_secs(waiting / OUTCOME_BYTES);
         let (until, mut lost) = (Instant::now() + time, Vec::new());
-        for (group, lead, mut fate) in asked {
-            let fate = loop {
-                match timeout(FATE_PAUSE, &mut fate).await {
-                    Ok(fate) => break fate.ok(),
+        for (group, lead, mut outcome) in asked {
+            let outcome = loop {
+                match timeout(OUTCOME_PAUSE, &mut outcome).await {
+                    Ok(outcome) => break outcome.ok(),
                     Err(_) if Instant::now() >= until || self.is_stranded(group, lead) => break None,
                     Err(_) => {}
                 }
             };
-            if fate != Some(Confirmation::Reached) {
+            if outcome != Some(Confirmation::Reached) {
                 lost.push(group);
             }
         }
@@ -647,11 +647,11 @@ impl LinkOwner for Cluster {
     }
 
     fn has_had_election(&self) -> bool {
-        self.node.has_had_election(self.roster_group())
+        self.node.has_had_election(self.meta_group())
     }
 
     fn has_met_cluster(&self, address: &ListedNode) {
-        self.note_roster_at(address);
+        self.note_metadata_at(address);
     }
 
     fn node_ended(&self, node: NodeId) {
@@ -669,7 +669,7 @@ impl LinkOwner for Cluster {
     }
 
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
-        self.hear_ask(from, kind, body)
+        self.receive_question(from, kind, body)
     }
 
     fn receive_published(&self, channel: &[u8], message: &[u8]) {
@@ -692,10 +692,10 @@ impl Replicated for Cluster {
 
     fn prepare_view(self: Arc<Self>, options: SaveOptions) -> Result<TakeView, ReplyError> {
         if !self.has_one_group() {
-            self.check_moments()?;
+            self.check_cuts()?;
             return Ok(Box::new(move |_| {
                 let cluster = self.clone();
-                self.block_on(async move { cluster.moment(options).await })
+                self.block_on(async move { cluster.cut(options).await })
                     .ok_or_else(Error::closed)?
                     .map_err(Error::timed_out)
             }));

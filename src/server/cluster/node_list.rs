@@ -1,9 +1,9 @@
-//! [`Members`]: the nodes of a cluster, with their addresses, and the number of this server among them.
+//! [`NodeList`]: the nodes of a cluster, with their addresses, and the number of this server among them.
 //!
 //! A cluster begins with the list of `cluster-nodes`, the same for every node. The position of a node in it is its permanent number. Later
-//! the roster adds and removes nodes, see [`Members::follow`]. The list stays the sign by which nodes of a cluster know each other. Names
+//! the metadata adds and removes nodes, see [`NodeList::follow`]. The list stays the sign by which nodes of a cluster know each other. Names
 //! are looked up at each attempt to connect, so a node may move to another address under its name. A node without a name tells the others
-//! where it has moved, see `place`.
+//! where it has moved, see `index`.
 //!
 //! **Which entry is a new node?** The first rule that leaves one entry decides:
 //!
@@ -18,9 +18,9 @@ use std::net::IpAddr;
 
 use super::node_dir::{NodeDir, NodeFile};
 use crate::base::hash::hash64;
-use crate::cluster::roster::{Member, Roster, Standing};
+use crate::cluster::bus::format::Status;
+use crate::cluster::metadata::{ClusterMetadata, Member, NodeState};
 use crate::env::{Env, NodeId};
-use crate::raft::wire::format::Status;
 use crate::server::config::address::{ListedNode, bind_ip, parse_nodes};
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
@@ -35,17 +35,17 @@ pub(super) fn many_groups() -> usize {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct KnownNode {
     listed: ListedNode,
-    /// Its name for clients, if the roster has one.
+    /// Its name for clients, if the metadata has one.
     name: Option<String>,
 }
 
 /// The nodes of a cluster by their numbers, and the number of this server; see the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Members {
+pub struct NodeList {
     /// The first nodes of the cluster. This never changes.
     founders: Vec<ListedNode>,
     nodes: BTreeMap<NodeId, KnownNode>,
-    /// The nodes that the cluster has let go, and when, in milliseconds since 1970.
+    /// The nodes that the cluster has removed, and when, in milliseconds since 1970.
     gone: BTreeMap<NodeId, u64>,
     /// The number of this node.
     pub(super) own: NodeId,
@@ -129,23 +129,23 @@ fn own_of(nodes: &[ListedNode], config: &Config, machine: &Machine<'_>) -> Resul
     Ok(NodeId(own as u64 + 1))
 }
 
-impl Members {
+impl NodeList {
     /// Reads the list from `config`; none if it has no list. Names may be looked up, which blocks.
     ///
     /// # Errors
     /// The list is invalid, or lacks this server; the text gives the reason.
-    pub fn of(config: &Config) -> Result<Option<Members>, String> {
+    pub fn of(config: &Config) -> Result<Option<NodeList>, String> {
         let nodes = config.listed_nodes()?;
         if nodes.is_empty() {
             return Ok(None);
         }
         let own = own_of(&nodes, config, &Machine { addresses_of: &look_up, has: &Host::has_address });
-        Ok(Some(Members::founding(nodes, own.map_err(|why| format!("cluster-nodes: {why}"))?)))
+        Ok(Some(NodeList::founding(nodes, own.map_err(|why| format!("cluster-nodes: {why}"))?)))
     }
 
-    pub(super) fn founding(founders: Vec<ListedNode>, own: NodeId) -> Members {
+    pub(super) fn founding(founders: Vec<ListedNode>, own: NodeId) -> NodeList {
         let nodes = founders.iter().map(|listed| KnownNode { listed: listed.clone(), name: None });
-        Members {
+        NodeList {
             nodes: (1..).map(NodeId).zip(nodes).collect(),
             gone: BTreeMap::new(),
             founders,
@@ -158,32 +158,32 @@ impl Members {
     ///
     /// # Errors
     /// An address is malformed.
-    pub(super) fn joined(admission: &Admission) -> Result<Members, ServerError> {
+    pub(super) fn joined(admission: &Admission) -> Result<NodeList, ServerError> {
         let Admission { own, groups, list, nodes, .. } = admission;
         let known = |(node, address, name): &(NodeId, String, String)| {
             ListedNode::parse(address).map(|listed| (*node, KnownNode { listed, name: Some(name.clone()) }))
         };
         let nodes = nodes.iter().map(known).collect::<Result<_, _>>()?;
-        Ok(Members { founders: parse_nodes(list)?, nodes, gone: BTreeMap::new(), own: *own, groups: *groups })
+        Ok(NodeList { founders: parse_nodes(list)?, nodes, gone: BTreeMap::new(), own: *own, groups: *groups })
     }
 
-    /// Returns the nodes on the roster, and those that have joined later. This server stays among them even if it is gone. Known nodes keep
-    /// their addresses, since the roster hears of a move last.
-    pub(super) fn follow(&self, roster: &Roster) -> Members {
+    /// Returns the nodes in the metadata, and those that have joined later. This server stays among them even if it is gone. Known nodes keep
+    /// their addresses, since the metadata hears of a move last.
+    pub(super) fn follow(&self, metadata: &ClusterMetadata) -> NodeList {
         let known = |(node, member): (NodeId, &Member)| {
             let listed = self.address(node).cloned().or_else(|| ListedNode::parse(&member.address).ok())?;
             Some((node, KnownNode { listed, name: Some(member.name.clone()) }))
         };
         let kept =
-            self.nodes.clone().into_iter().filter(|(node, _)| *node == self.own || !roster.nodes.contains_key(node));
-        let nodes = kept.chain(roster.present().filter_map(known)).collect();
-        let gone = roster.nodes.iter().filter(|(_, member)| member.standing == Standing::Gone);
+            self.nodes.clone().into_iter().filter(|(node, _)| *node == self.own || !metadata.nodes.contains_key(node));
+        let nodes = kept.chain(metadata.present().filter_map(known)).collect();
+        let gone = metadata.nodes.iter().filter(|(_, member)| member.standing == NodeState::Removed);
         let gone = gone.map(|(node, member)| (*node, member.since_ms)).collect();
-        Members { nodes, gone, ..self.clone() }
+        NodeList { nodes, gone, ..self.clone() }
     }
 
     /// Returns the same nodes with `node` at another address. An unknown node is added.
-    pub(super) fn with_address(&self, node: NodeId, listed: ListedNode) -> Members {
+    pub(super) fn with_address(&self, node: NodeId, listed: ListedNode) -> NodeList {
         let (mut members, name) = (self.clone(), self.nodes.get(&node).and_then(|known| known.name.clone()));
         members.nodes.insert(node, KnownNode { listed, name });
         members
@@ -200,7 +200,7 @@ impl Members {
         Admission { own, cluster, groups: self.groups, list: self.founders(), nodes }
     }
 
-    /// Returns what to tell a node that the cluster has let go.
+    /// Returns what to tell a node that the cluster has removed.
     pub(super) fn farewell(&self, node: NodeId) -> Option<String> {
         let day = day_of(*self.gone.get(&node)?);
         Some(format!(
@@ -287,7 +287,7 @@ impl Members {
     }
 
     /// Returns the index of a node in [`all`](Self::all).
-    pub(super) fn place(&self, node: NodeId) -> Option<usize> {
+    pub(super) fn index(&self, node: NodeId) -> Option<usize> {
         self.nodes.keys().position(|known| *known == node)
     }
 
@@ -408,7 +408,7 @@ mod tests {
     }
 
     /// Reads the list at the machine with the address `own`.
-    fn read(own: &str, config: &Config) -> Result<Members, String> {
+    fn read(own: &str, config: &Config) -> Result<NodeList, String> {
         let addresses_of = |host: &str| {
             let known = host.strip_prefix("db").map(|number| format!("10.0.0.{number}"));
             known.as_deref().unwrap_or(host).parse().into_iter().collect()
@@ -416,11 +416,11 @@ mod tests {
         let has = |ip: IpAddr| ip.is_loopback() || ip.to_string() == own;
         let nodes = config.listed_nodes()?;
         let own = own_of(&nodes, config, &Machine { addresses_of: &addresses_of, has: &has })?;
-        Ok(Members::founding(nodes, own))
+        Ok(NodeList::founding(nodes, own))
     }
 
     #[test]
-    fn a_place_in_the_list_is_a_number() {
+    fn an_index_in_the_list_is_a_number() {
         let read = |list: &str, port: &str| read("10.0.0.1", &config(&[("cluster-nodes", list), ("port", port)]));
         let members = read("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003", "7002").unwrap();
         assert_eq!((members.own, members.others().collect::<Vec<_>>()), (NodeId(2), vec![NodeId(1), NodeId(3)]));
@@ -464,21 +464,21 @@ mod tests {
     }
 
     #[test]
-    fn the_roster_changes_the_nodes_and_not_the_list() {
+    fn the_metadata_changes_the_nodes_and_not_the_list() {
         let list = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
         let first = read("10.0.0.1", &config(&[("cluster-nodes", list), ("port", "7001")])).unwrap();
         let member = |node| Member {
             token: 0,
-            standing: Standing::In,
+            standing: NodeState::Active,
             since_ms: 1_801_353_600_000,
             name: first.name(node),
             address: first.node(node).to_string(),
         };
-        let mut roster = Roster::found(4, 9, first.all().map(member).collect(), 32);
-        assert_eq!(first.follow(&roster).all().map(|node| first.name(node)).collect::<Vec<_>>().len(), 3);
-        roster.nodes.get_mut(&NodeId(2)).unwrap().standing = Standing::Gone;
-        roster.nodes.insert(NodeId(4), Member { address: "db4:6379".to_owned(), ..member(NodeId(2)) });
-        let members = first.follow(&roster);
+        let mut metadata = ClusterMetadata::bootstrap(4, 9, first.all().map(member).collect(), 32);
+        assert_eq!(first.follow(&metadata).all().map(|node| first.name(node)).collect::<Vec<_>>().len(), 3);
+        metadata.nodes.get_mut(&NodeId(2)).unwrap().standing = NodeState::Removed;
+        metadata.nodes.insert(NodeId(4), Member { address: "db4:6379".to_owned(), ..member(NodeId(2)) });
+        let members = first.follow(&metadata);
         assert_eq!(members.all().collect::<Vec<_>>(), [NodeId(1), NodeId(3), NodeId(4)]);
         assert_eq!((members.hash(), &*members.node(NodeId(4)).host), (first.hash(), "db4"));
         assert!(members.farewell(NodeId(2)).unwrap().contains("on 2027-01-31"));
@@ -491,7 +491,7 @@ mod tests {
         let read = |list| read("10.0.0.1", &config(&[("cluster-nodes", list), ("port", "7001")])).unwrap();
         let members = read("127.0.0.1:7001 [::1]:7002,127.0.0.1:7003");
         assert_eq!(members.hash(), hash64(b"127.0.0.1:7001,[::1]:7002,127.0.0.1:7003", 0));
-        assert_ne!(Members { groups: 1, ..members.clone() }.hash(), members.hash());
+        assert_ne!(NodeList { groups: 1, ..members.clone() }.hash(), members.hash());
         assert_ne!(read("127.0.0.1:7001 [::1]:7002@1,127.0.0.1:7003").hash(), members.hash());
     }
 

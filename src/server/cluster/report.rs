@@ -2,13 +2,13 @@
 
 use super::bus::clock::Reading;
 use super::node::Cluster;
-use super::node_list::Members;
+use super::node_list::NodeList;
 use super::view::{Health, LeaseState, Peer, Report};
-use crate::cluster::roster::{Roster, Standing};
+use crate::cluster::bus::format::Status;
+use crate::cluster::bus::gossip::format::{Gossip, GroupView};
+use crate::cluster::metadata::{ClusterMetadata, NodeState};
 use crate::env::NodeId;
 use crate::raft::GroupId;
-use crate::raft::wire::format::Status;
-use crate::raft::wire::gossip::format::{Gossip, GroupView};
 use crate::server::config::value::EndpointType;
 use crate::server::config::{Config, setting};
 
@@ -19,10 +19,10 @@ impl Cluster {
             .map(|group| self.node.progress(group))
             .fold((0, 0), |sum, (applied, last)| (sum.0 + applied, sum.1 + last));
         let members = self.links.members();
-        let leader = |group| self.leader(group).and_then(|leader| members.place(leader));
+        let leader = |group| self.leader(group).and_then(|leader| members.index(leader));
         Report {
             nodes: members.all().map(|node| self.peer(&members, node)).collect(),
-            own: members.place(self.number).expect("this node stays on its own list"),
+            own: members.index(self.number).expect("this node stays on its own list"),
             leaders: (0..self.groups()).map(leader).collect(),
             term: (0..self.groups()).map(|group| self.node.term(group)).max().unwrap_or_default(),
             entries,
@@ -34,15 +34,15 @@ impl Cluster {
 
     /// Returns the figures and words that only `CLUSTER INFO` shows.
     pub(crate) fn health(&self) -> Health {
-        let (members, roster, reports) = (self.links.members(), self.roster(), self.reports());
-        let copies = roster.as_ref().map_or(members.len(), |roster| roster.copies());
-        let answering = |group: usize| match &roster {
-            Some(roster) => roster.groups[group].nodes().filter(|node| self.answers(*node)).count(),
+        let (members, metadata, reports) = (self.links.members(), self.metadata(), self.reports());
+        let copies = metadata.as_ref().map_or(members.len(), |metadata| metadata.copies());
+        let answering = |group: usize| match &metadata {
+            Some(metadata) => metadata.groups[group].nodes().filter(|node| self.answers(*node)).count(),
             None => members.all().filter(|node| self.answers(*node)).count(),
         };
-        // The leader of a group knows which of the wished copies are complete.
+        // The leader of a group knows which of the target's copies are complete.
         let reached = |group: usize| {
-            let led = reports.values().flat_map(|status| &status.leads).filter(|led| led.group.place() == group);
+            let led = reports.values().flat_map(|status| &status.leads).filter(|led| led.group.index() == group);
             led.max_by_key(|led| led.term).map_or_else(|| answering(group), |led| led.copies.into())
         };
         Health {
@@ -58,7 +58,7 @@ impl Cluster {
     }
 
     /// Returns a node as clients see it: with the addresses that it announces, or those of the list while they are not known.
-    pub(super) fn peer(&self, members: &Members, node: NodeId) -> Peer {
+    pub(super) fn peer(&self, members: &NodeList, node: NodeId) -> Peer {
         let (is_own, listed) = (node == self.number, members.node(node));
         let config = self.parts.settings.get();
         let status = if is_own { Some(self.announced(&config)) } else { self.links.status(node) };
@@ -139,29 +139,35 @@ impl Cluster {
         let members = self.links.members();
         let connected = members.others().filter(|node| self.links.is_up(*node));
         let addresses = connected.map(|node| (node, members.node(node).to_string())).collect();
-        Gossip { time_ms: 0, groups: (0..=self.roster_group()).filter_map(view).collect(), addresses }
+        Gossip { time_ms: 0, groups: (0..=self.meta_group()).filter_map(view).collect(), addresses }
     }
 
     /// Describes the change of the nodes that is under way.
-    fn change_in_words(&self, roster: &Roster, members: &Members, name: &dyn Fn(NodeId) -> String) -> String {
-        if let Some(node) = self.late_founders(roster).first() {
+    fn change_in_words(
+        &self,
+        metadata: &ClusterMetadata,
+        members: &NodeList,
+        name: &dyn Fn(NodeId) -> String,
+    ) -> String {
+        if let Some(node) = self.late_founders(metadata).first() {
             return format!("waiting for {} to take part for the first time, or for CLUSTER FORGET", name(*node));
         }
-        let groups = &roster.groups[..self.groups()];
-        let leaving = roster.present().find(|(node, member)| member.standing == Standing::Leaves && members.has(*node));
+        let groups = &metadata.groups[..self.groups()];
+        let leaving =
+            metadata.present().find(|(node, member)| member.standing == NodeState::Draining && members.has(*node));
         if let Some((node, _)) = leaving {
             let count = groups.iter().filter(|placement| placement.kept_by(node).is_some()).count();
             return format!("{} leaves, {count} groups to go", name(node));
         }
-        let unsettled = self.seen(roster).unsettled;
+        let unsettled = self.seen(metadata).unsettled;
         let copying = unsettled.iter().filter_map(|group| {
-            let newest = groups.get(group.place())?.replicas.last().filter(|replica| replica.count() > 0)?;
-            let is_copied = !self.node.members(group.place()).votes(*newest) && members.has(newest.node());
+            let newest = groups.get(group.index())?.replicas.last().filter(|replica| replica.count() > 0)?;
+            let is_copied = !self.node.members(group.index()).votes(*newest) && members.has(newest.node());
             is_copied.then_some((group.0, newest.node()))
         });
         match (copying.collect::<Vec<_>>().split_first(), unsettled.first()) {
             (Some(((group, node), others)), _) => {
-                let more = others.len() + roster.copies_to_come();
+                let more = others.len() + metadata.copies_to_come();
                 format!("copying group {group} to {}, {more} more to come", name(*node))
             }
             (None, Some(group)) => format!("finishing the change of group {}", group.0),
@@ -170,13 +176,13 @@ impl Cluster {
     }
 
     /// Names the nodes that do not answer, each with the time until its copies are made anew if another node can take them.
-    fn missing_in_words(&self, members: &Members, name: &dyn Fn(NodeId) -> String) -> Vec<String> {
-        let roster = self.roster();
+    fn missing_in_words(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> Vec<String> {
+        let metadata = self.metadata();
         let minutes = |node| {
-            let roster = roster.as_ref()?;
-            let has_target = roster.staying().filter(|node| self.answers(*node)).count() >= roster.copies();
-            let has_copies = roster.groups[..self.groups()].iter().any(|placement| placement.is_on(node));
-            let left = self.time_until_replaced(roster, node).filter(|_| has_target && has_copies)?;
+            let metadata = metadata.as_ref()?;
+            let has_target = metadata.staying().filter(|node| self.answers(*node)).count() >= metadata.copies();
+            let has_copies = metadata.groups[..self.groups()].iter().any(|placement| placement.is_on(node));
+            let left = self.time_until_replaced(metadata, node).filter(|_| has_target && has_copies)?;
             Some(left.as_secs().div_ceil(60))
         };
         let words = |node| match minutes(node) {
@@ -189,14 +195,14 @@ impl Cluster {
     }
 
     /// Describes the state of the cluster in words; `name` formats the address of a node.
-    pub(super) fn status(&self, members: &Members, name: &dyn Fn(NodeId) -> String) -> String {
+    pub(super) fn status(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> String {
         let leaders: Vec<Option<NodeId>> = (0..self.groups()).map(|group| self.leader(group)).collect();
         let led_by = |node: Option<NodeId>| leaders.iter().filter(|leader| **leader == node).count();
         let absent = self.missing_in_words(members, name);
         let (absent_names, leaderless) = (absent.join(" and "), led_by(None));
         let missing = if absent.is_empty() { String::new() } else { format!("; missing: {absent_names}") };
         let named = |node| format!("{}{}", name(node), if node == self.number { " (this node)" } else { "" });
-        match self.roster().filter(|roster| self.is_changing(roster)) {
+        match self.metadata().filter(|metadata| self.is_changing(metadata)) {
             _ if self.node.is_new() && (absent.is_empty() || self.links.cluster() != 0) => {
                 "this node is new, and gets the data of the others".to_owned()
             }
@@ -212,7 +218,7 @@ impl Cluster {
             _ if self.lease_state() != LeaseState::Held => {
                 format!("waiting for a majority of {} nodes to confirm the users and functions{missing}", members.len())
             }
-            Some(roster) => self.change_in_words(&roster, members, name) + &missing,
+            Some(metadata) => self.change_in_words(&metadata, members, name) + &missing,
             None if self.has_one_group() => {
                 let leader = members.all().find(|node| led_by(Some(*node)) > 0).map(named).unwrap_or_default();
                 format!("{leader} leads{}", if absent.is_empty() { "; all nodes are there" } else { &missing })

@@ -22,7 +22,7 @@ use view::{Health, LeaseState, Parts, Report};
 pub(crate) enum Copied {}
 
 /// The bootstrap of an idle server.
-pub(crate) enum Meeting {}
+pub(crate) enum BootstrapListener {}
 
 /// A node of a cluster. The version for Linux documents each function.
 pub(crate) enum Cluster {}
@@ -36,7 +36,7 @@ macro_rules! unreachable_methods {
     };
 }
 
-impl Meeting {
+impl BootstrapListener {
     unreachable_methods! {
         async fn hold(&CommandTable, &Config, &mut Introductions) -> Result<(), ServerError>;
     }
@@ -54,7 +54,7 @@ impl Cluster {
         Ok(())
     }
 
-    pub(crate) fn meeting(_: &Config) -> Result<Option<Meeting>, ServerError> {
+    pub(crate) fn bootstrap_listener(_: &Config) -> Result<Option<BootstrapListener>, ServerError> {
         Ok(None)
     }
 

@@ -1,6 +1,6 @@
 //! Changes of users: on this server, or on all nodes of its cluster.
 //!
-//! In a cluster the change is made on a copy of the shared users, whose lines then replace them in the roster.
+//! In a cluster the change is made on a copy of the shared users, whose lines then replace them in the metadata.
 //!
 //! Cluster clients send `ACL SETUSER` to every node. A second execution could fail, for example at a password that is removed already. So
 //! the lines begin with a comment that has the SHA-256 of the last request, and the same request again changes nothing.

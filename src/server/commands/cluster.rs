@@ -69,7 +69,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("cluster|replicate", no_effect, "node-id", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
         .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: each node has copies of slots that others lead."),
     Command::new("cluster|reset", reset, "[HARD|SOFT]", Keys::NONE, ADMIN | NOSCRIPT | STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect on a node that the cluster lets go, and is refused on others.").arity(-2),
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect on a node that the cluster removes, and is refused on others.").arity(-2),
     Command::new("cluster|set-config-epoch", no_effect, "config-epoch:integer", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
         .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: the nodes count their elections by themselves."),
     Command::new("cluster|setslot", keeps_slots, "slot:integer (IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE)", Keys::NONE,

@@ -119,7 +119,7 @@ fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
             _ => refusal(common.first().map_or(setting::REQUIREPASS.name(), |(name, _)| name), error.reason()),
         }
     })?;
-    // The common settings come from the roster, which may have later values by now.
+    // The common settings come from the metadata, which may have later values by now.
     let is_own = |(name, _): &(&str, &str)| common.iter().all(|(common, _)| !common.eq_ignore_ascii_case(name));
     let own: Vec<(&str, &str)> = changes.iter().copied().filter(is_own).collect();
     server.settings.try_update(|before| {

@@ -117,7 +117,7 @@ fn on_data(server: &Server, state: &mut SessionState, name: &[u8], args: &[&[u8]
         (b"reload", options) => reload(state, options),
         (b"digest", []) => {
             let digest = || dump::digest(&server.backend.databases().freeze(server.env.wall().millis())?);
-            tell_digest(state, run_blocking(digest));
+            reply_digest(state, run_blocking(digest));
             Flow::Continue
         }
         (b"digest-value", keys) => {
@@ -125,7 +125,7 @@ fn on_data(server: &Server, state: &mut SessionState, name: &[u8], args: &[&[u8]
             for key in keys {
                 let (context, db) = (state.context(server), state.db);
                 let databases = &server.backend.groups()[server.backend.group_of(key)];
-                tell_digest(state, run_blocking(|| dump::digest_value(databases, context, db, key)));
+                reply_digest(state, run_blocking(|| dump::digest_value(databases, context, db, key)));
             }
             Flow::Continue
         }
@@ -147,7 +147,7 @@ fn reload(state: &mut SessionState, options: &[&[u8]]) -> Flow {
     Flow::Run(Task::Reload { saves })
 }
 
-fn tell_digest(state: &mut SessionState, digest: Result<dump::Digest, Error>) {
+fn reply_digest(state: &mut SessionState, digest: Result<dump::Digest, Error>) {
     match digest {
         Ok(digest) => state.out.simple(&digest.iter().map(|byte| format!("{byte:02x}")).collect::<String>()),
         Err(error) => state.out.error(Failure::Store(error).text().as_bytes()),
@@ -246,7 +246,7 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
         done += ran.requests;
         match &ran.failure {
             Some(error) => server.backend.write_failed(error),
-            None => server.publisher.withhold(&plan, group, &mut state.untold),
+            None => server.publisher.withhold(&plan, group, &mut state.withheld),
         }
     }
     out.bytes().to_vec()

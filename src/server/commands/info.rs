@@ -186,9 +186,9 @@ fn stats_section(server: &Server, text: &mut String) {
     field(text, "instantaneous_input_kbps", kilobytes(stats.input_bytes_per_second.get()));
     field(text, "instantaneous_output_kbps", kilobytes(stats.output_bytes_per_second.get()));
     field(text, "rejected_connections", stats.rejected.get());
-    field(text, "sync_full", server.replication.feeds.full.get());
-    field(text, "sync_partial_ok", server.replication.feeds.partial.get());
-    field(text, "sync_partial_err", server.replication.feeds.refused.get());
+    field(text, "sync_full", server.replication.replicas.full.get());
+    field(text, "sync_partial_ok", server.replication.replicas.partial.get());
+    field(text, "sync_partial_err", server.replication.replicas.refused.get());
     field(text, "expired_subkeys", server.backend.stats().expired_fields.load(Ordering::Relaxed));
     field(text, "expired_keys", server.backend.stats().expired_keys.load(Ordering::Relaxed));
     field(text, "expired_stale_perc", "0.00");
@@ -267,10 +267,10 @@ fn latency_section(server: &Server, text: &mut String) {
 }
 
 fn replication_section(server: &Server, text: &mut String) {
-    if !server.replication.replica.tell(&server.replication, &mut |name, value| field(text, name, value)) {
+    if !server.replication.replica.report(&server.replication, &mut |name, value| field(text, name, value)) {
         field(text, "role", "master");
     }
-    server.replication.tell_of_replicas(&server.run_id, &mut |name, value| field(text, name, value));
+    server.replication.report_replicas(&server.run_id, &mut |name, value| field(text, name, value));
 }
 
 fn cpu_section(server: &Server, text: &mut String) {

@@ -119,12 +119,12 @@ pub(crate) fn executed(server: &Server, state: &mut SessionState, execution: &Ex
     let Execution { command, took, called, .. } = execution;
     server.latency.note(if command.has(FAST) { "fast-command" } else { "command" }, *took);
     if !called.is_empty() || is_seen(server, command, *took) {
-        tell(server, state, execution);
+        record(server, state, execution);
     }
 }
 
 #[cold]
-fn tell(server: &Server, state: &mut SessionState, execution: &Execution<'_>) {
+fn record(server: &Server, state: &mut SessionState, execution: &Execution<'_>) {
     let Execution { command, args, took, called, waits } = execution;
     let (at, args) = (server.env.wall(), without_secrets(command.name, args));
     if is_shown(server, command) {

@@ -8,7 +8,7 @@ use crate::command::registry::{
 use crate::replication::ReplicationId;
 use crate::server::Server;
 use crate::server::error::ReplyError;
-use crate::server::replication::master::sender::FeedRequest;
+use crate::server::replication::master::sender::SyncRequest;
 use crate::server::replication::replica::status::LinkState;
 
 const COPY: Flags = ADMIN | NO_ASYNC_LOADING | NO_MULTI | NOSCRIPT;
@@ -42,7 +42,7 @@ fn refusal(server: &Server, known: Option<(ReplicationId, u64)>) -> Option<&'sta
 fn sync(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     match refusal(server, None) {
         Some(text) => state.refuse(text),
-        None => Flow::Feed(FeedRequest { known: None, is_sync: true }),
+        None => Flow::ReplicaLink(SyncRequest { known: None, is_sync: true }),
     }
 }
 
@@ -69,7 +69,7 @@ fn psync(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     }
     match refusal(server, known) {
         Some(text) => state.refuse(text),
-        None => Flow::Feed(FeedRequest { known, is_sync: false }),
+        None => Flow::ReplicaLink(SyncRequest { known, is_sync: false }),
     }
 }
 

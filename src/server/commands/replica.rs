@@ -2,7 +2,7 @@
 
 use super::{Command, Flow, SessionState, integer};
 use crate::command::registry::{ADMIN, FAST, Flags, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, SERVER, STALE, acl};
-use crate::replication::remark::HOST_BYTES_MAX;
+use crate::replication::annotation::HOST_BYTES_MAX;
 use crate::server::Server;
 use crate::server::config::value::Master;
 
@@ -68,7 +68,7 @@ fn role(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
             out.array(3);
             out.bulk(b"master");
             out.integer(server.backend.databases().stream().written() as i64);
-            let replicas = server.replication.feeds.positions();
+            let replicas = server.replication.replicas.positions();
             out.array(replicas.len());
             for (address, port, offset) in replicas {
                 out.array(3);

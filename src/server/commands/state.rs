@@ -12,12 +12,12 @@ use crate::command::Context;
 use crate::resp::{Encoder, Protocol};
 use crate::server::Server;
 use crate::server::auth::{Access, Principal};
-use crate::server::clients::pubsub::{Message, Untold};
+use crate::server::clients::pubsub::{Message, Withheld};
 use crate::server::clients::{Client, call};
 use crate::server::error::ReplyError;
 use crate::server::metrics::slowlog::SlowCommand;
 use crate::server::replication::master::replicas::ReplicaOptions;
-use crate::server::replication::master::sender::FeedRequest;
+use crate::server::replication::master::sender::SyncRequest;
 
 /// The error reply to invalid options.
 pub(crate) const SYNTAX: &str = "ERR syntax error";
@@ -61,7 +61,7 @@ pub(crate) struct SessionState {
     /// Messages to publish once the running transaction is stored.
     pub(crate) messages: Option<Vec<Message>>,
     /// In a cluster, messages of a transaction that is not committed yet.
-    pub(crate) untold: Untold,
+    pub(crate) withheld: Withheld,
     /// The slow command that blocks the client: its arguments and its log entry.
     pub(crate) slow: Option<(Vec<Vec<u8>>, SlowCommand)>,
     /// Whether the running command has failed with an unknown outcome.
@@ -96,7 +96,7 @@ pub(crate) enum Flow {
     /// Wait until other nodes or replicas have the writes, then reply.
     Copy(Wanted),
     /// Send the client, a replica, all changes from now on.
-    Feed(FeedRequest),
+    ReplicaLink(SyncRequest),
     /// Retry the request after an election in this group of slots, or after a timeout.
     Elect(usize),
     /// Retry the request once this node holds a lease, or after a timeout.
@@ -119,7 +119,7 @@ impl SessionState {
             subscriptions: Subscriptions::default(),
             tracks: ClientTracking::default(),
             messages: None,
-            untold: Untold::default(),
+            withheld: Withheld::default(),
             slow: None,
             has_unknown_outcome: false,
             seed,

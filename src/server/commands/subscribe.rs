@@ -13,7 +13,7 @@ use crate::server::Server;
 use crate::server::clients::pubsub::{ChannelKind, Message};
 
 const LISTEN: u32 = PUBSUB | NOSCRIPT | LOADING | STALE;
-const LOOK: u32 = PUBSUB | LOADING | STALE;
+const INSPECT: u32 = PUBSUB | LOADING | STALE;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -30,9 +30,9 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("sunsubscribe", sunsubscribe, "[shardchannel]+", Keys::ALL, LISTEN)
         .docs(MESSAGES, "7.0.0", "O(channels)", "Ends listening to channels of a slot, or to all.")
         .key_flags(&["not_key"]),
-    Command::new("publish", publish, "channel message", Keys::NONE, LOOK | FAST)
+    Command::new("publish", publish, "channel message", Keys::NONE, INSPECT | FAST)
         .docs(MESSAGES, "2.0.0", "O(listeners and patterns)", "Sends a message to who listens to a channel."),
-    Command::new("spublish", spublish, "shardchannel message", Keys::FIRST, LOOK | FAST)
+    Command::new("spublish", spublish, "shardchannel message", Keys::FIRST, INSPECT | FAST)
         .docs(MESSAGES, "7.0.0", "O(listeners)", "Sends a message to who listens to a channel of a slot.")
         .key_flags(&["not_key"]),
     Command::container("pubsub", SUBCOMMANDS).docs(MESSAGES, "2.8.0", "", "Tells who listens to what."),
@@ -40,17 +40,17 @@ pub(super) const COMMANDS: &[Command] = &[
 
 #[rustfmt::skip]
 const SUBCOMMANDS: &[Command] = &[
-    Command::new("pubsub|channels", channels, "[pattern]", Keys::NONE, LOOK)
+    Command::new("pubsub|channels", channels, "[pattern]", Keys::NONE, INSPECT)
         .docs(MESSAGES, "2.8.0", "O(channels)", "Lists channels that somebody listens to.").arity(-2),
     Command::new("pubsub|help", subcommands, "", Keys::NONE, LOADING | STALE)
         .docs(MESSAGES, "6.2.0", "O(1)", "Lists these.").categories(acl::SLOW),
-    Command::new("pubsub|numpat", numpat, "", Keys::NONE, LOOK)
+    Command::new("pubsub|numpat", numpat, "", Keys::NONE, INSPECT)
         .docs(MESSAGES, "2.8.0", "O(1)", "Counts the patterns that somebody listens to."),
-    Command::new("pubsub|numsub", numsub, "[channel]+", Keys::NONE, LOOK)
+    Command::new("pubsub|numsub", numsub, "[channel]+", Keys::NONE, INSPECT)
         .docs(MESSAGES, "2.8.0", "O(channels asked for)", "Counts who listens to each channel.").arity(-2),
-    Command::new("pubsub|shardchannels", shard_channels, "[pattern]", Keys::NONE, LOOK)
+    Command::new("pubsub|shardchannels", shard_channels, "[pattern]", Keys::NONE, INSPECT)
         .docs(MESSAGES, "7.0.0", "O(channels)", "Lists channels of slots that somebody listens to.").arity(-2),
-    Command::new("pubsub|shardnumsub", shard_numsub, "[shardchannel]+", Keys::NONE, LOOK)
+    Command::new("pubsub|shardnumsub", shard_numsub, "[shardchannel]+", Keys::NONE, INSPECT)
         .docs(MESSAGES, "7.0.0", "O(channels asked for)", "Counts who listens to each channel of a slot.").arity(-2),
 ];
 

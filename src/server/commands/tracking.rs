@@ -33,7 +33,7 @@ impl ClientTracking {
     pub(crate) fn notes_reads(&self) -> bool {
         match &self.on {
             None => false,
-            Some((wishes, choice)) => !wishes.broadcast && (*choice == Choice::OptIn) == self.is_exception,
+            Some((targets, choice)) => !targets.broadcast && (*choice == Choice::OptIn) == self.is_exception,
         }
     }
 
@@ -62,38 +62,38 @@ pub(crate) fn leave(server: &Server, state: &mut SessionState) {
 
 /// Updates the notes that other sessions read.
 fn note(state: &SessionState) {
-    let wishes = state.tracks.on.as_ref().map(|(wishes, _)| wishes);
+    let targets = state.tracks.on.as_ref().map(|(targets, _)| targets);
     let protocol = state.out.protocol;
     state.client.notes(|notes| {
         notes.protocol = protocol;
-        notes.tracks = wishes.is_some();
-        notes.tracks_prefixes = wishes.is_some_and(|wishes| wishes.broadcast);
-        notes.tracking_redirect = wishes.map_or(0, |wishes| wishes.redirect);
+        notes.tracks = targets.is_some();
+        notes.tracks_prefixes = targets.is_some_and(|targets| targets.broadcast);
+        notes.tracking_redirect = targets.map_or(0, |targets| targets.redirect);
         notes.tracking_broken = false;
     });
 }
 
 /// Parses the options of `CLIENT TRACKING`. The error is the reply.
 fn options(server: &Server, args: &[&[u8]]) -> Result<(TrackingOptions, Choice), &'static str> {
-    let (mut wishes, mut opt_in, mut opt_out) = (TrackingOptions::default(), false, false);
+    let (mut targets, mut opt_in, mut opt_out) = (TrackingOptions::default(), false, false);
     let mut rest = args;
     while let [option, tail @ ..] = rest {
         rest = match (option.to_ascii_lowercase().as_slice(), tail) {
             (b"redirect", [id, tail @ ..]) => {
-                if wishes.redirect != 0 {
+                if targets.redirect != 0 {
                     return Err("ERR A client can only redirect to a single other client");
                 }
                 let id = integer(id).ok_or("ERR value is not an integer or out of range")?;
                 let target = u64::try_from(id).ok().and_then(|id| server.clients.get(id));
-                wishes.redirect = target.ok_or("ERR The client ID you want redirect to does not exist")?.id;
+                targets.redirect = target.ok_or("ERR The client ID you want redirect to does not exist")?.id;
                 tail
             }
             (b"prefix", [prefix, tail @ ..]) => {
-                wishes.prefixes.push(prefix.to_vec());
+                targets.prefixes.push(prefix.to_vec());
                 tail
             }
             (b"bcast", tail) => {
-                wishes.broadcast = true;
+                targets.broadcast = true;
                 tail
             }
             (b"optin", tail) => {
@@ -105,23 +105,23 @@ fn options(server: &Server, args: &[&[u8]]) -> Result<(TrackingOptions, Choice),
                 tail
             }
             (b"noloop", tail) => {
-                wishes.no_loop = true;
+                targets.no_loop = true;
                 tail
             }
             _ => return Err(SYNTAX),
         };
     }
-    if !wishes.broadcast && !wishes.prefixes.is_empty() {
+    if !targets.broadcast && !targets.prefixes.is_empty() {
         return Err("ERR PREFIX option requires BCAST mode to be enabled");
     }
-    if wishes.broadcast && (opt_in || opt_out) {
+    if targets.broadcast && (opt_in || opt_out) {
         return Err("ERR OPTIN and OPTOUT are not compatible with BCAST");
     }
     match (opt_in, opt_out) {
         (true, true) => Err("ERR You can't use both OPTIN mode and OPTOUT mode"),
-        (true, false) => Ok((wishes, Choice::OptIn)),
-        (false, true) => Ok((wishes, Choice::OptOut)),
-        (false, false) => Ok((wishes, Choice::All)),
+        (true, false) => Ok((targets, Choice::OptIn)),
+        (false, true) => Ok((targets, Choice::OptOut)),
+        (false, false) => Ok((targets, Choice::All)),
     }
 }
 
@@ -144,7 +144,7 @@ fn overlap(old: &[Vec<u8>], new: &[Vec<u8>]) -> Option<Vec<u8>> {
 }
 
 pub(super) fn track(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
-    let (mut wishes, choice) = match options(server, &args[3..]) {
+    let (mut targets, choice) = match options(server, &args[3..]) {
         Ok(options) => options,
         Err(text) => return state.refuse(text),
     };
@@ -158,7 +158,7 @@ pub(super) fn track(server: &Server, state: &mut SessionState, args: &[&[u8]]) -
         _ => return state.refuse(SYNTAX),
     }
     if let Some((before, chosen)) = &state.tracks.on {
-        if before.broadcast != wishes.broadcast {
+        if before.broadcast != targets.broadcast {
             return state.refuse(
                 "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then re-enabling it \
                  with a different mode.",
@@ -170,19 +170,19 @@ pub(super) fn track(server: &Server, state: &mut SessionState, args: &[&[u8]]) -
                  with a different mode.",
             );
         }
-        if let Some(text) = overlap(&before.prefixes, &wishes.prefixes) {
+        if let Some(text) = overlap(&before.prefixes, &targets.prefixes) {
             return state.refuse(text);
         }
-        let more = before.prefixes.iter().filter(|prefix| !wishes.prefixes.contains(prefix)).cloned();
-        wishes.prefixes = more.collect::<Vec<_>>().into_iter().chain(wishes.prefixes).collect();
-    } else if let Some(text) = overlap(&[], &wishes.prefixes) {
+        let more = before.prefixes.iter().filter(|prefix| !targets.prefixes.contains(prefix)).cloned();
+        targets.prefixes = more.collect::<Vec<_>>().into_iter().chain(targets.prefixes).collect();
+    } else if let Some(text) = overlap(&[], &targets.prefixes) {
         return state.refuse(text);
     }
-    if wishes.broadcast && args[3..].iter().all(|arg| !arg.eq_ignore_ascii_case(b"prefix")) {
-        wishes.prefixes.push(Vec::new());
+    if targets.broadcast && args[3..].iter().all(|arg| !arg.eq_ignore_ascii_case(b"prefix")) {
+        targets.prefixes.push(Vec::new());
     }
-    server.tracking.begin(&state.client, &wishes);
-    state.tracks = ClientTracking { on: Some((wishes, choice)), is_exception: false };
+    server.tracking.begin(&state.client, &targets);
+    state.tracks = ClientTracking { on: Some((targets, choice)), is_exception: false };
     note(state);
     state.ok()
 }
@@ -206,22 +206,22 @@ pub(super) fn caching(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> F
 }
 
 pub(super) fn redirect(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    state.out.integer(state.tracks.on.as_ref().map_or(-1, |(wishes, _)| wishes.redirect as i64));
+    state.out.integer(state.tracks.on.as_ref().map_or(-1, |(targets, _)| targets.redirect as i64));
     Flow::Continue
 }
 
 pub(super) fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let SessionState { tracks, out, client, .. } = state;
     let mut flags = vec![if tracks.on.is_some() { "on" } else { "off" }];
-    if let Some((wishes, choice)) = &tracks.on {
-        flags.extend(wishes.broadcast.then_some("bcast"));
+    if let Some((targets, choice)) = &tracks.on {
+        flags.extend(targets.broadcast.then_some("bcast"));
         let (chosen, exception) = match choice {
             Choice::All => (None, None),
             Choice::OptIn => (Some("optin"), Some("caching-yes")),
             Choice::OptOut => (Some("optout"), Some("caching-no")),
         };
         flags.extend(chosen.into_iter().chain(exception.filter(|_| tracks.is_exception)));
-        flags.extend(wishes.no_loop.then_some("noloop"));
+        flags.extend(targets.no_loop.then_some("noloop"));
         flags.extend(server.tracking.is_broken(client.id).then_some("broken_redirect"));
     }
     out.map(3);
@@ -229,9 +229,9 @@ pub(super) fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Fl
     out.set(flags.len());
     flags.iter().for_each(|flag| out.bulk(flag.as_bytes()));
     out.bulk(b"redirect");
-    out.integer(tracks.on.as_ref().map_or(-1, |(wishes, _)| wishes.redirect as i64));
+    out.integer(tracks.on.as_ref().map_or(-1, |(targets, _)| targets.redirect as i64));
     out.bulk(b"prefixes");
-    let prefixes = tracks.on.as_ref().map_or(&[][..], |(wishes, _)| &wishes.prefixes);
+    let prefixes = tracks.on.as_ref().map_or(&[][..], |(targets, _)| &targets.prefixes);
     out.array(prefixes.len());
     prefixes.iter().for_each(|prefix| out.bulk(prefix));
     Flow::Continue

@@ -297,7 +297,7 @@ fn attempt(
                 state.wrote = true;
                 server.backend.write_succeeded();
             }
-            server.publisher.withhold(plan, state.group, &mut state.untold);
+            server.publisher.withhold(plan, state.group, &mut state.withheld);
             publish(server, state, messages);
         }
         Err(failure) => {
@@ -349,7 +349,7 @@ fn note(
 /// Publishes the messages of a transaction, in a cluster once it is committed.
 fn publish(server: &Server, state: &mut SessionState, messages: Vec<Message>) {
     if server.cluster.is_some() {
-        return state.untold.messages(state.group, messages.into_iter());
+        return state.withheld.messages(state.group, messages.into_iter());
     }
     for Message { kind, channel, text } in messages {
         server.publisher.publish(kind, &channel, &text);

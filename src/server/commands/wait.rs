@@ -66,7 +66,7 @@ impl Wanted {
 
     /// Returns the number of replicas that have the last write.
     fn replicas(self, server: &Server) -> usize {
-        server.replication.feeds.count(self.offset, self.own.is_some())
+        server.replication.replicas.count(self.offset, self.own.is_some())
     }
 }
 
@@ -77,7 +77,7 @@ impl Copies {
         let copied = async {
             match server.cluster.as_ref().zip(self.written.as_ref()) {
                 Some((cluster, written)) => cluster.copied(written, copies).await,
-                None => server.replication.feeds.reached(offset, own.is_some(), copies).await,
+                None => server.replication.replicas.reached(offset, own.is_some(), copies).await,
             }
         };
         match self.until {
@@ -114,7 +114,7 @@ fn count_copies(server: &Server, state: &mut SessionState, wanted: Wanted) -> Fl
         None => wanted.replicas(server),
     };
     // The first replica may have connected a moment ago, before the stream begins.
-    let has_replicas = databases.stream().is_on() || !server.replication.feeds.is_empty();
+    let has_replicas = databases.stream().is_on() || !server.replication.replicas.is_empty();
     if copies < wanted.copies && may_wait && has_replicas {
         if let Err(error) = databases.tell(&["REPLCONF", "GETACK", "*"]) {
             server.backend.write_failed(&error);

@@ -317,7 +317,7 @@ impl Config {
     }
 
     /// Returns log messages about settings that have another effect than in Redis.
-    pub(super) fn remarks(&self) -> Vec<String> {
+    pub(super) fn warnings(&self) -> Vec<String> {
         let replaced = self.sources.replaced.iter().map(|(name, number)| {
             format!("{name}: {number} is used, the nearest to what is set that this server can do")
         });
@@ -529,10 +529,10 @@ mod tests {
         ] {
             config.set(name, given).unwrap();
             assert_eq!(config.get(Parameter::find(name).unwrap()), used);
-            assert!(config.remarks().iter().any(|remark| remark.starts_with(&format!("{name}: {used} is used"))));
+            assert!(config.warnings().iter().any(|warning| warning.starts_with(&format!("{name}: {used} is used"))));
         }
         config.set("hz", "100").unwrap();
-        assert!(!config.remarks().iter().any(|remark| remark.starts_with("hz")));
+        assert!(!config.warnings().iter().any(|warning| warning.starts_with("hz")));
         for (name, given) in [
             ("maxclients", "4294967295"),
             ("tcp-backlog", "0"),

@@ -180,7 +180,7 @@ impl Service {
             written.inspect_err(|error| tracing::warn!("cannot write the pidfile {name}: {error}")).is_ok()
         });
         let service = Service { pid_file, supervisor: supervisor(config) };
-        service.tell("READY=1\nSTATUS=Ready to accept connections\n");
+        service.send("READY=1\nSTATUS=Ready to accept connections\n");
         if is_in_background() {
             leave_terminal();
         }
@@ -189,10 +189,10 @@ impl Service {
 
     /// Notifies the supervisor that the server is stopping.
     pub(crate) fn stopping(&self) {
-        self.tell("STOPPING=1\n");
+        self.send("STOPPING=1\n");
     }
 
-    fn tell(&self, text: &str) {
+    fn send(&self, text: &str) {
         let Some(name) = &self.supervisor else { return };
         if let Err(error) = send(name, text) {
             tracing::warn!("cannot tell the supervisor at {}: {error}", name.display());

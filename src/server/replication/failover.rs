@@ -71,13 +71,13 @@ impl Replication {
         if databases.follows() {
             return Err("ERR FAILOVER is not valid when server is a replica.");
         }
-        if self.feeds.is_empty() {
+        if self.replicas.is_empty() {
             return Err("ERR FAILOVER requires connected replicas.");
         }
         if plan.forces && (plan.until.is_none() || plan.target.is_none()) {
             return Err("ERR FAILOVER with force option requires both a timeout and target HOST and IP.");
         }
-        let replicas = self.feeds.positions();
+        let replicas = self.replicas.positions();
         let is_target = |(host, port)| replicas.iter().any(|(address, number, _)| address == host && number == port);
         if plan.target.as_ref().is_some_and(|(host, port)| !is_target((host, port))) {
             return Err("ERR FAILOVER target HOST and PORT is not a replica.");
@@ -108,14 +108,14 @@ impl Replication {
     }
 
     /// Takes the next step of a failover, if there is one. Must be called regularly.
-    pub(crate) fn look_at_failover(&self) {
+    pub(crate) fn advance_failover(&self) {
         let step = self.failover.0.lock().clone();
         let is_late = |plan: &FailoverPlan| plan.until.is_some_and(|until| self.env.now() >= until);
         match step {
             Step::None => {}
             Step::WaitingForSync(plan) => {
                 let written = self.backend.databases().stream().written();
-                let mut replicas = self.feeds.positions().into_iter();
+                let mut replicas = self.replicas.positions().into_iter();
                 let is_wanted = |host: &str, port| plan.target.as_ref().is_none_or(|(h, p)| h == host && *p == port);
                 let ready = replicas.find(|(host, port, acked)| *acked >= written && is_wanted(host, *port));
                 let target = ready.map(|(host, port, _)| (host, port));

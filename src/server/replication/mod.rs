@@ -40,7 +40,7 @@ use crate::server::storage::backend::Backend;
 use crate::server::table::CommandTable;
 use crate::server::tls::Tls;
 use failover::Failover;
-use master::replicas::Feeds;
+use master::replicas::Replicas;
 use master::shutdown::PendingShutdown;
 use replica::state::ReplicaState;
 
@@ -66,7 +66,7 @@ pub(crate) struct Replication {
     /// The port at which the server listens.
     port: AtomicU16,
     pub(crate) replica: ReplicaState,
-    pub(crate) feeds: Feeds,
+    pub(crate) replicas: Replicas,
     pub(crate) failover: Failover,
     pub(crate) pending_shutdown: PendingShutdown,
 }
@@ -97,7 +97,7 @@ impl Replication {
             stopping,
             port: AtomicU16::new(0),
             replica: ReplicaState::default(),
-            feeds: Feeds::default(),
+            replicas: Replicas::default(),
             failover: Failover::default(),
             pending_shutdown: PendingShutdown::default(),
         }

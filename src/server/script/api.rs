@@ -9,7 +9,7 @@ use mlua::{Lua, Table, Value, Variadic};
 
 use super::host::HostSlot;
 use super::sha1;
-use super::vm::{Control, Raised, define, number_at, script_place, text_of};
+use super::vm::{Control, Raised, define, number_at, script_line, text_of};
 use crate::env::Env;
 use crate::server::REDIS_VERSION;
 use crate::server::host::{Host, HostEnv, Runtime};
@@ -87,7 +87,7 @@ fn locate(lua: &Lua, problem: Value) -> Result<Table, Raised> {
     text.truncate(1 << 16);
     let table = lua.create_table()?;
     table.raw_set("err", lua.create_string(text)?)?;
-    if let Some((source, line)) = script_place(lua) {
+    if let Some((source, line)) = script_line(lua) {
         table.raw_set("source", source)?;
         table.raw_set("line", line)?;
     }

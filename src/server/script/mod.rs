@@ -237,12 +237,12 @@ impl Running {
 pub(crate) fn changes_data(scripts: &Scripts, command: &Registered, args: &[&[u8]]) -> bool {
     match command.name {
         "eval" | "evalsha" | "fcall" => scripts.may_write(command.name, args),
-        _ => command.has(WRITE) || tells_others(command.name),
+        _ => command.has(WRITE) || has_side_effects(command.name),
     }
 }
 
 /// Returns true if a command that is not a write still publishes a message or caches its result in a value.
-pub(crate) fn tells_others(command: &str) -> bool {
+pub(crate) fn has_side_effects(command: &str) -> bool {
     matches!(command, "publish" | "spublish" | "pfcount")
 }
 

@@ -13,7 +13,7 @@ use mlua::{Function, Lua, MultiValue, Value};
 use super::body::Body;
 use super::host::Host;
 use super::vm::{End, ErrorReply, Ran, ScriptLine, Vm, raise, text_of};
-use super::{GuestCall, Running, Scripts, api, reply, sha1, tells_others};
+use super::{GuestCall, Running, Scripts, api, has_side_effects, reply, sha1};
 use crate::command::db::{Called, Ctx, Message};
 use crate::command::registry::{
     self, BLOCKING, Keys, NO_MANDATORY_KEYS, NOSCRIPT, REACHES, READONLY, SCRIPTING, SKIP_MONITOR, STALE, WRITE,
@@ -210,7 +210,7 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
         (None, End::Again) => Err(ctx.want_time()),
         (None, End::Killed) => {
             let text = "ERR Script killed by user with SCRIPT KILL...".to_owned();
-            Err(failed(task.name, text, vm.control.place()))
+            Err(failed(task.name, text, vm.control.location()))
         }
         (None, End::No) => finish(scripts, vm, task, ran, out),
     };
@@ -255,8 +255,8 @@ fn problem(name: &str, value: &Value) -> mlua::Result<Failure> {
     Ok(failed(name, text.strip_prefix('-').unwrap_or(&text).to_owned(), source.zip(line)))
 }
 
-fn failed(name: &str, text: String, place: Option<ScriptLine>) -> Failure {
-    Failure::Message(match place {
+fn failed(name: &str, text: String, location: Option<ScriptLine>) -> Failure {
+    Failure::Message(match location {
         Some((source, line)) => format!("{text} script: {name}, on {source}:{line}."),
         None => format!("{text} script: {name}"),
     })
@@ -339,17 +339,17 @@ impl Calls<'_, '_, '_> {
         if let Some(rights) = rights {
             rights.check_call(command, &args)?;
         }
-        if self.reads && (command.has(WRITE) || tells_others(command.name)) {
+        if self.reads && (command.has(WRITE) || has_side_effects(command.name)) {
             return Err(WRITES.into());
         }
         let (db, began) = (self.ctx.db(), HostEnv.now());
         let result = self.carry_out(command, &args);
-        self.look_at(command, &args, (db, HostEnv.now().since(began)));
+        self.observe(command, &args, (db, HostEnv.now().since(began)));
         result
     }
 
     /// Records a call if `MONITOR` or `SLOWLOG` needs it.
-    fn look_at(&mut self, command: &Registered, args: &[&[u8]], (db, took): (usize, Duration)) {
+    fn observe(&mut self, command: &Registered, args: &[&[u8]], (db, took): (usize, Duration)) {
         if self.scripts.sessions().is_some_and(|sessions| sessions.is_observed(command, took)) {
             let args = args.iter().map(|arg| arg.to_vec()).collect();
             self.ctx.note_call(Called { db, command: command.name, args, took });

@@ -6,7 +6,7 @@ use super::vm::End;
 use crate::command::db::format::function_key;
 use crate::command::{Context, Plan, Replayer};
 use crate::env::{Env, StdEnv};
-use crate::persistence::aof::{CommandLog, Files, Loaded, LogPaths, Replay, load_aof};
+use crate::persistence::append_only::{CommandLog, Files, Loaded, LogPaths, Replay, load_aof};
 use crate::resp::Protocol;
 use crate::server::Server;
 use crate::server::auth::Principal;
@@ -65,7 +65,7 @@ impl Client {
                 let mut plan = Plan::new();
                 let ran = self.server.backend.execute(&mut plan, run, &mut self.state.out);
                 assert_eq!(ran.requests, 1);
-                self.server.publisher.withhold(&plan, 0, &mut self.state.untold);
+                self.server.publisher.withhold(&plan, 0, &mut self.state.withheld);
             }
         }
         std::mem::take(self.state.out.buffer())
@@ -155,7 +155,7 @@ async fn replies_of_resp3_become_tables() {
 }
 
 #[tokio::test]
-async fn errors_name_the_place() {
+async fn errors_name_file_and_line() {
     let mut client = Client::start();
     for (script, text) in [
         ("return foo", "ERR user_script:1: Script attempted to access nonexistent global variable 'foo'"),
@@ -335,10 +335,10 @@ async fn scripts_that_want_the_same_keys_take_turns() {
 async fn the_command_log_has_the_calls_of_a_script() {
     let dir = tempfile::tempdir().expect("a place for files");
     let file_name = "appendonly.aof".to_owned();
-    let place = LogPaths { data_dir: dir.path().to_path_buf(), dir_name: "log".to_owned(), file_name };
-    let files = Files::find(&StdEnv, &place).expect("an empty directory");
+    let paths = LogPaths { data_dir: dir.path().to_path_buf(), dir_name: "log".to_owned(), file_name };
+    let files = Files::find(&StdEnv, &paths).expect("an empty directory");
     let mut client = Client::start();
-    let log = CommandLog::open(StdEnv, place, files, &Loaded::default()).expect("a free directory");
+    let log = CommandLog::open(StdEnv, paths, files, &Loaded::default()).expect("a free directory");
     client.server.backend.databases().change_log(|current| *current = Some(Arc::new(log)));
     client.eval(
         "redis.call('sadd', 's', 'a') redis.pcall('incr', 's') redis.call('spop', 's') redis.call('set', 'k', 1)",

@@ -50,7 +50,7 @@ pub(super) enum End {
 pub(crate) struct Control {
     end: AtomicU8,
     /// The script's position when it was ended.
-    place: Mutex<Option<ScriptLine>>,
+    location: Mutex<Option<ScriptLine>>,
     /// When it began, and its time limit, both in nanoseconds.
     began: AtomicU64,
     time: AtomicU64,
@@ -68,7 +68,7 @@ impl Control {
     fn new() -> Control {
         Control {
             end: AtomicU8::new(End::No as u8),
-            place: Mutex::new(None),
+            location: Mutex::new(None),
             began: AtomicU64::new(0),
             time: AtomicU64::new(u64::MAX),
             resp3: AtomicBool::new(false),
@@ -83,8 +83,8 @@ impl Control {
     }
 
     /// Returns the script's position when it was ended.
-    pub(super) fn place(&self) -> Option<ScriptLine> {
-        self.place.lock().take()
+    pub(super) fn location(&self) -> Option<ScriptLine> {
+        self.location.lock().take()
     }
 
     fn begin(&self, seed: u64, time: Option<Duration>) {
@@ -133,7 +133,7 @@ impl Control {
 
 /// Records the script's position, and returns the error that ends it. The error is raised again at every following instruction.
 pub(super) fn raise(lua: &Lua, control: &Arc<Control>) -> mlua::Error {
-    control.place.lock().get_or_insert_with(|| script_place(lua).unwrap_or_default());
+    control.location.lock().get_or_insert_with(|| script_line(lua).unwrap_or_default());
     let next = control.clone();
     let hook = move |lua: &Lua, _: &Debug<'_>| -> mlua::Result<VmState> { Err(raise(lua, &next)) };
     match lua.set_global_hook(HookTriggers::new().every_nth_instruction(1), hook) {
@@ -165,7 +165,7 @@ impl Raised {
 
     fn into_error(self, lua: &Lua) -> mlua::Error {
         match self {
-            Raised::Here(text) => mlua::Error::RuntimeError(place(lua, 1).map_or(String::new(), in_front) + &text),
+            Raised::Here(text) => mlua::Error::RuntimeError(location(lua, 1).map_or(String::new(), in_front) + &text),
             Raised::Reply(text) => mlua::Error::external(ErrorReply(text)),
             Raised::Lua(error) => error,
         }
@@ -208,12 +208,12 @@ pub(super) fn text_of(error: &mlua::Error) -> (Vec<u8>, bool) {
 }
 
 /// Returns the script's current position.
-pub(super) fn script_place(lua: &Lua) -> Option<ScriptLine> {
-    (0..LEVELS_MAX).find_map(|level| place(lua, level).filter(|(source, _)| source.starts_with("@user_")))
+pub(super) fn script_line(lua: &Lua) -> Option<ScriptLine> {
+    (0..LEVELS_MAX).find_map(|level| location(lua, level).filter(|(source, _)| source.starts_with("@user_")))
 }
 
 /// Returns the source and line of the function at stack `level`, if it is written in Lua.
-fn place(lua: &Lua, level: usize) -> Option<ScriptLine> {
+fn location(lua: &Lua, level: usize) -> Option<ScriptLine> {
     lua.inspect_stack(level, |debug| {
         let source = debug.source().source.map(|source| source.into_owned());
         source.zip(debug.current_line())

@@ -17,7 +17,7 @@ use crate::command::Plan;
 use crate::command::number::parse_cursor;
 use crate::resp::Encoder;
 use crate::server::Server;
-use crate::server::clients::pubsub::Untold;
+use crate::server::clients::pubsub::Withheld;
 use crate::server::commands::SessionState;
 use crate::server::storage::backend::CommandRun;
 use crate::server::table::request::Request;
@@ -30,12 +30,12 @@ pub(super) fn execute(
     request: &Request,
     args: &[&[u8]],
     groups: &[usize],
-    untold: &mut Untold,
+    withheld: &mut Withheld,
 ) -> bool {
     let mut wrote = false;
     let mut ask = |state: &mut SessionState, group: usize| {
         let mut out = Encoder::new(state.out.protocol);
-        wrote |= execute_in(server, state, plan, request, args, (group, untold), &mut out);
+        wrote |= execute_in(server, state, plan, request, args, (group, withheld), &mut out);
         out.bytes().to_vec()
     };
     let reply = match request.command.map(|command| command.name) {
@@ -68,7 +68,7 @@ fn execute_in(
     plan: &mut Plan,
     request: &Request,
     args: &[&[u8]],
-    (group, untold): (usize, &mut Untold),
+    (group, withheld): (usize, &mut Withheld),
     out: &mut Encoder,
 ) -> bool {
     let client = state.client.id;
@@ -92,7 +92,7 @@ fn execute_in(
     let ran = server.backend.execute(plan, run, out);
     match &ran.failure {
         Some(error) => server.backend.write_failed(error),
-        None => server.publisher.withhold(plan, group, untold),
+        None => server.publisher.withhold(plan, group, withheld),
     }
     ran.wrote
 }
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn larger_groups_are_drawn_more_often() {
         let drawn: Vec<usize> = (0..1000).map(|chance| draw(&[0, 100, 0, 900], chance)).collect();
-        let count = |place: usize| drawn.iter().filter(|drawn| **drawn == place).count();
+        let count = |index: usize| drawn.iter().filter(|drawn| **drawn == index).count();
         assert!((50..150).contains(&count(1)) && count(1) + count(3) == 1000);
         assert_eq!(draw(&[0, 0], 7), 0);
     }

@@ -29,7 +29,7 @@ use crate::env::Env;
 use crate::planted;
 use crate::resp::Encoder;
 use crate::server::Server;
-use crate::server::clients::pubsub::Untold;
+use crate::server::clients::pubsub::Withheld;
 use crate::server::cluster::Cluster;
 use crate::server::cluster::view::LeaseState;
 use crate::server::commands::{SessionState, integer, transaction};
@@ -116,7 +116,7 @@ pub(super) struct RoutedRequests {
 /// One or more consecutive replies of one group.
 #[derive(Debug)]
 struct Reply {
-    place: Range<usize>,
+    span: Range<usize>,
     group: usize,
     /// The range of the requests' slots in [`PendingReplies::slots`]; empty for a request that concerns every group.
     slots: Range<usize>,
@@ -134,7 +134,7 @@ pub(super) struct PendingReplies {
     /// The slots of all admitted requests.
     slots: Vec<u16>,
     /// Messages to publish when the replies leave.
-    pub(super) untold: Untold,
+    pub(super) withheld: Withheld,
 }
 
 fn refuse<T>(text: impl Into<String>) -> Result<T, RouteError> {
@@ -142,25 +142,25 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, RouteError> {
 }
 
 /// Returns the keys that a request accesses. If `before` is a slot, they must belong to it too.
-fn place_of(spec: &Spec, args: &[&[u8]], before: SlotScope) -> Result<SlotScope, RouteError> {
+fn scope_of(spec: &Spec, args: &[&[u8]], before: SlotScope) -> Result<SlotScope, RouteError> {
     if ONE_DATABASE.contains(&spec.name) {
         return refuse(format!("ERR {} is not allowed in cluster mode", spec.name.to_uppercase()));
     }
-    let (mut place, mut crosses) = (before, false);
+    let (mut scope, mut crosses) = (before, false);
     spec.key_positions(args, &mut |at| {
         let own = SlotScope::Slot(slot(args[at]));
-        crosses |= matches!(place, SlotScope::Slot(_)) && place != own;
-        place = own;
+        crosses |= matches!(scope, SlotScope::Slot(_)) && scope != own;
+        scope = own;
     });
-    match place {
+    match scope {
         _ if crosses => refuse(CROSS_SLOT),
         SlotScope::Anywhere if spec.has(WHOLE) => Ok(SlotScope::Everywhere),
-        place => Ok(place),
+        scope => Ok(scope),
     }
 }
 
 /// Returns the keys that a session command accesses; `None` if any node may answer.
-fn place_of_session(
+fn scope_of_session(
     state: &SessionState,
     command: &Registered,
     args: &[&[u8]],
@@ -168,7 +168,7 @@ fn place_of_session(
     let watched = state.watching.slot().map_or(SlotScope::Anywhere, SlotScope::Slot);
     match (command.name, &state.queue) {
         ("exec", Some(queue)) => {
-            let (mut place, mut has_data) = (watched, false);
+            let (mut scope, mut has_data) = (watched, false);
             for (command, args) in queue.requests() {
                 let is_data = matches!(command.run, Dispatch::Data(_));
                 // Libraries of functions belong to all nodes.
@@ -176,24 +176,24 @@ fn place_of_session(
                     let name = command.name.replace('|', " ").to_uppercase();
                     return refuse(format!("ERR in a cluster {name} is not for transactions: it concerns all slots"));
                 }
-                place = place_of(command, &args, place)?;
+                scope = scope_of(command, &args, scope)?;
                 has_data |= is_data;
             }
-            Ok(Some(place).filter(|_| has_data || place != SlotScope::Anywhere))
+            Ok(Some(scope).filter(|_| has_data || scope != SlotScope::Anywhere))
         }
-        ("watch", _) => place_of(command, args, watched).map(Some),
+        ("watch", _) => scope_of(command, args, watched).map(Some),
         ("cluster|countkeysinslot" | "cluster|getkeysinslot", _) => {
             let slot = integer(args[2]).and_then(|slot| u16::try_from(slot).ok());
             Ok(slot.filter(|slot| *slot < SLOTS).map(SlotScope::Slot))
         }
-        _ => Ok(Some(place_of(command, args, SlotScope::Anywhere)?).filter(|place| *place != SlotScope::Anywhere)),
+        _ => Ok(Some(scope_of(command, args, SlotScope::Anywhere)?).filter(|scope| *scope != SlotScope::Anywhere)),
     }
 }
 
 /// Returns why a command cannot be queued for a transaction on this node: another node serves its keys, or they belong to several slots.
 pub(super) fn refusal_in_queue(server: &Server, has_tls: bool, command: &Registered, args: &[&[u8]]) -> Option<String> {
     let cluster = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group())?;
-    match place_of(command, args, SlotScope::Anywhere) {
+    match scope_of(command, args, SlotScope::Anywhere) {
         Err(RouteError::Reply(text)) => Some(text),
         Ok(SlotScope::Slot(slot)) => cluster.elsewhere(slot, has_tls),
         _ => None,
@@ -321,9 +321,9 @@ impl PendingReplies {
         let mut entered = None;
         for (number, request) in requests.iter().enumerate() {
             let command = request.command.expect("data commands are known");
-            let place = place_of(command, &args[request.args.clone()], SlotScope::Anywhere);
-            let slot = if let Ok(SlotScope::Slot(slot)) = place { Some(slot) } else { None };
-            let group = match (place, entered) {
+            let scope = scope_of(command, &args[request.args.clone()], SlotScope::Anywhere);
+            let slot = if let Ok(SlotScope::Slot(slot)) = scope { Some(slot) } else { None };
+            let group = match (scope, entered) {
                 (Ok(SlotScope::Everywhere), None) => return Ok(RoutedRequests { requests: 1, group: None }),
                 (Ok(SlotScope::Slot(slot)), None) => self.enter(cluster, state, slot)?,
                 (Ok(SlotScope::Anywhere), None) => self.enter_any(cluster, state)?,
@@ -389,7 +389,7 @@ impl PendingReplies {
             }
             return Ok(depends);
         }
-        let entered = place_of_session(state, command, args).and_then(|place| match place {
+        let entered = scope_of_session(state, command, args).and_then(|scope| match scope {
             Some(SlotScope::Slot(slot)) => self.enter(cluster, state, slot).map(|group| Some((group, slot))),
             Some(_) => self.enter_any(cluster, state).map(|group| Some((group, first_slot(cluster, group)))),
             None => Ok(None),
@@ -407,18 +407,18 @@ impl PendingReplies {
 
     /// Records the replies to the requests that were admitted last. `executed` is the number of executed requests, and `wrote` tells
     /// whether they wrote.
-    pub(super) fn note(&mut self, place: Range<usize>, admitted: RoutedRequests, executed: usize, wrote: bool) {
+    pub(super) fn note(&mut self, span: Range<usize>, admitted: RoutedRequests, executed: usize, wrote: bool) {
         // Outside a cluster there is no leadership to record.
         let Some(group) = admitted.group.filter(|_| !self.leads.is_empty()) else { return };
         let first = self.slots.len() - admitted.requests;
         self.slots.truncate(first + executed);
-        self.replies.push(Reply { place, group, slots: first..first + executed, wrote });
+        self.replies.push(Reply { span, group, slots: first..first + executed, wrote });
     }
 
     /// Records the reply to a request that was executed in all of these groups.
-    pub(super) fn note_everywhere(&mut self, place: &Range<usize>, groups: &[usize], wrote: bool) {
+    pub(super) fn note_everywhere(&mut self, span: &Range<usize>, groups: &[usize], wrote: bool) {
         let entered = groups.iter().filter(|group| self.leads.iter().any(|(entered, _)| entered == *group));
-        let reply = |group: &usize| Reply { place: place.clone(), group: *group, slots: 0..0, wrote };
+        let reply = |group: &usize| Reply { span: span.clone(), group: *group, slots: 0..0, wrote };
         self.replies.extend(entered.map(reply));
     }
 
@@ -428,15 +428,15 @@ impl PendingReplies {
         // The blocked request has no reply yet.
         reply.slots.end -= 1;
         let Some(at) = self.leads.iter().position(|(group, _)| *group == reply.group) else { return };
-        waiting.bond =
+        waiting.binding =
             Some(LeaderBinding { group: reply.group, lead: self.leads[at].1, slot: self.slots[reply.slots.end] });
         waiting.pin = self.pins.get(at).cloned();
     }
 
     /// Records that the replies from `start` on were removed, because the client wants none.
     pub(super) fn silence(&mut self, start: usize) {
-        for reply in self.replies.iter_mut().filter(|reply| reply.place.end > start) {
-            (reply.place, reply.slots) = (start..start, 0..0);
+        for reply in self.replies.iter_mut().filter(|reply| reply.span.end > start) {
+            (reply.span, reply.slots) = (start..start, 0..0);
         }
     }
 
@@ -448,7 +448,7 @@ impl PendingReplies {
         waiting: &mut Option<BlockedRequest>,
     ) -> bool {
         let Some(cluster) = &server.cluster else { return true };
-        planted!(HostEnv, "cluster_event_before_commit" => server.publisher.release(&mut self.untold, &[]));
+        planted!(HostEnv, "cluster_event_before_commit" => server.publisher.release(&mut self.withheld, &[]));
         let lost = if self.replies.is_empty() { Vec::new() } else { cluster.confirm_writes(&self.leads).await };
         self.pins.clear();
         let is_unknown = self.replies.iter().any(|reply| reply.wrote && lost.contains(&reply.group));
@@ -457,20 +457,21 @@ impl PendingReplies {
             // Wait for the new leader, which the replies name.
             cluster.wait_for_leaders(&lost).await;
         }
-        server.publisher.release(&mut self.untold, &lost);
+        server.publisher.release(&mut self.withheld, &lost);
         let has_tls = state.client.has_tls();
         let mut goes_on =
             lost.is_empty() || self.correct(&mut state.out, &lost, ends, &|slot| cluster.moved(slot, has_tls));
         self.leads.clear();
         self.replies.clear();
         self.slots.clear();
-        let is_lost = |waiting: &mut BlockedRequest| waiting.bond.is_some_and(|bond| lost.contains(&bond.group));
+        let is_lost =
+            |waiting: &mut BlockedRequest| waiting.binding.is_some_and(|binding| lost.contains(&binding.group));
         if let Some(waiting) = waiting.take_if(is_lost) {
             // If the client was served meanwhile, the element may be lost, so close the connection.
             goes_on &= server.backend.leave(&waiting);
             goes_on &= !ends;
-            if let Some(bond) = waiting.bond.filter(|_| goes_on) {
-                state.out.error(cluster.moved(bond.slot, has_tls));
+            if let Some(binding) = waiting.binding.filter(|_| goes_on) {
+                state.out.error(cluster.moved(binding.slot, has_tls));
             }
         }
         goes_on
@@ -482,21 +483,21 @@ impl PendingReplies {
         let given = out.bytes().to_vec();
         let mut at = 0;
         out.truncate(at);
-        for Reply { place, slots, wrote, .. } in self.replies.iter().filter(|reply| lost.contains(&reply.group)) {
+        for Reply { span, slots, wrote, .. } in self.replies.iter().filter(|reply| lost.contains(&reply.group)) {
             if *wrote || ends {
-                out.raw(&given[at..place.start]);
+                out.raw(&given[at..span.start]);
                 return false;
             }
-            if place.is_empty() || place.start < at {
+            if span.is_empty() || span.start < at {
                 // The reply was removed, or already replaced because of another group.
                 continue;
             }
-            out.raw(&given[at..place.start]);
+            out.raw(&given[at..span.start]);
             if slots.is_empty() {
                 out.error(AGAIN);
             }
             self.slots[slots.clone()].iter().for_each(|slot| out.error(moved(*slot)));
-            at = place.end;
+            at = span.end;
         }
         out.raw(&given[at..]);
         true
@@ -530,23 +531,23 @@ mod tests {
     use super::*;
     use crate::server::commands::COMMANDS;
 
-    fn place(request: &str, before: SlotScope) -> Result<SlotScope, RouteError> {
+    fn scope(request: &str, before: SlotScope) -> Result<SlotScope, RouteError> {
         let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
-        place_of(COMMANDS.get(args[0]).expect("a command"), &args, before)
+        scope_of(COMMANDS.get(args[0]).expect("a command"), &args, before)
     }
 
     #[test]
     fn keys_tell_where_a_request_belongs() {
         let slot = SlotScope::Slot(slot(b"tag"));
         let crosses = refuse(CROSS_SLOT);
-        assert_eq!(place("get tag", SlotScope::Anywhere), Ok(slot));
-        assert_eq!(place("mset {tag}a 1 {tag}b 2", slot), Ok(slot));
-        assert_eq!(place("mset {tag}a 1 b 2", SlotScope::Anywhere), crosses);
-        assert_eq!(place("get b", slot), crosses);
-        assert_eq!(place("eval return 0", slot), Ok(slot));
-        assert_eq!(place("eval return 0", SlotScope::Anywhere), Ok(SlotScope::Anywhere));
-        assert_eq!(place("dbsize", SlotScope::Anywhere), Ok(SlotScope::Everywhere));
-        assert_eq!(place("swapdb 0 0", SlotScope::Anywhere), refuse("ERR SWAPDB is not allowed in cluster mode"));
+        assert_eq!(scope("get tag", SlotScope::Anywhere), Ok(slot));
+        assert_eq!(scope("mset {tag}a 1 {tag}b 2", slot), Ok(slot));
+        assert_eq!(scope("mset {tag}a 1 b 2", SlotScope::Anywhere), crosses);
+        assert_eq!(scope("get b", slot), crosses);
+        assert_eq!(scope("eval return 0", slot), Ok(slot));
+        assert_eq!(scope("eval return 0", SlotScope::Anywhere), Ok(SlotScope::Anywhere));
+        assert_eq!(scope("dbsize", SlotScope::Anywhere), Ok(SlotScope::Everywhere));
+        assert_eq!(scope("swapdb 0 0", SlotScope::Anywhere), refuse("ERR SWAPDB is not allowed in cluster mode"));
     }
 
     /// Executes some requests and then loses groups. Returns the client's output, and whether it stays connected.
@@ -557,7 +558,7 @@ mod tests {
             out.raw(reply.as_bytes());
             let slots = if groups.len() == 1 { 0..1 } else { 0..0 };
             let reply =
-                |group: &usize| Reply { place: start..out.len(), group: *group, slots: slots.clone(), wrote: *wrote };
+                |group: &usize| Reply { span: start..out.len(), group: *group, slots: slots.clone(), wrote: *wrote };
             owed.replies.extend(groups.iter().map(reply));
         }
         let stays = owed.correct(&mut out, lost, false, &|slot| format!("MOVED {slot}"));

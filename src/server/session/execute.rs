@@ -239,7 +239,7 @@ impl Executor {
         let flow = COMMANDS.run(call.handler, server, state, args);
         done.flow = if state.withdraw_unknown() { Flow::Close } else { flow };
         let (reply, wrote) = (state.reply_at..state.out.len(), state.take_wrote(server));
-        self.owed.untold.append(&mut state.untold);
+        self.owed.withheld.append(&mut state.withheld);
         if call.awaits_commit {
             self.owed.note(reply.clone(), RoutedRequests { requests: 1, group: Some(state.group) }, 1, wrote);
         }
@@ -299,11 +299,11 @@ impl Executor {
         if let Some(waiting) = &mut done.waiting {
             self.owed.bind(waiting);
         }
-        self.tell(server, state, Requests { list: requests, args }, &mut ran, done.waiting.is_some());
+        self.record(server, state, Requests { list: requests, args }, &mut ran, done.waiting.is_some());
         match &ran.failure {
             Some(error) => server.backend.write_failed(error),
             None => {
-                server.publisher.withhold(&self.plan, group, &mut self.owed.untold);
+                server.publisher.withhold(&self.plan, group, &mut self.owed.withheld);
                 if server.saves.has_to_save(&self.plan, requests.iter().any(Request::flushes_all)) {
                     done.flow = Flow::Run(Task::Emptied);
                 }
@@ -332,7 +332,7 @@ impl Executor {
         let (request, start, errors, began) =
             (&requests.list[0], state.out.len(), state.out.errors(), server.env.now());
         let wrote =
-            all_slots::execute(server, state, &mut self.plan, request, requests.args, groups, &mut self.owed.untold);
+            all_slots::execute(server, state, &mut self.plan, request, requests.args, groups, &mut self.owed.withheld);
         self.owed.note_everywhere(&(start..state.out.len()), groups, wrote);
         if let Some(command) = request.command {
             let (args, took) = (requests.args_of(request), server.env.now().since(began));
@@ -356,7 +356,7 @@ impl Executor {
     }
 
     /// Counts the requests of a run, and reports them to `MONITOR` and `SLOWLOG`. `waits` tells whether the last one blocks.
-    fn tell(
+    fn record(
         &mut self,
         server: &Server,
         state: &mut SessionState,
@@ -418,15 +418,15 @@ pub(super) fn keys_to_prefetch<'a>(
     keys
 }
 
-/// Replaces the replies at `places`, in ascending order, by the error `text`.
-fn replace(out: &mut Encoder, places: &[Range<usize>], text: &str) {
+/// Replaces the replies at `spans`, in ascending order, by the error `text`.
+fn replace(out: &mut Encoder, spans: &[Range<usize>], text: &str) {
     let replies = out.bytes().to_vec();
     out.truncate(0);
     let mut kept = 0;
-    for place in places {
-        out.raw(&replies[kept..place.start]);
+    for span in spans {
+        out.raw(&replies[kept..span.start]);
         out.error(text);
-        kept = place.end;
+        kept = span.end;
     }
     out.raw(&replies[kept..]);
 }
@@ -462,15 +462,15 @@ mod tests {
     #[test]
     fn only_the_replies_to_writes_are_replaced() {
         let mut out = Encoder::new(Protocol::Resp2);
-        let mut places = Vec::new();
+        let mut spans = Vec::new();
         for reply in ["+OK\r\n", "$1\r\na\r\n", ":12\r\n", "+PONG\r\n"] {
             let start = out.len();
             out.raw(reply.as_bytes());
             if reply != "$1\r\na\r\n" && reply != "+PONG\r\n" {
-                places.push(start..out.len());
+                spans.push(start..out.len());
             }
         }
-        replace(&mut out, &places, "MISCONF no");
+        replace(&mut out, &spans, "MISCONF no");
         assert_eq!(out.bytes(), b"-MISCONF no\r\n$1\r\na\r\n-MISCONF no\r\n+PONG\r\n");
     }
 }

@@ -46,7 +46,7 @@ use crate::server::commands::wait::Copies;
 use crate::server::commands::{Flow, SessionState, observe, subscribe, transaction};
 use crate::server::error::ReplyError;
 use crate::server::host::{HostEnv, Instant, sleep_until, timeout, unblock};
-use crate::server::replication::master::sender::{self, FeedRequest};
+use crate::server::replication::master::sender::{self, SyncRequest};
 use crate::server::storage::backend::BlockedRequest;
 use crate::server::table::request::BATCH_BYTES_MAX;
 use execute::{Done, Executor};
@@ -88,12 +88,12 @@ where
         unanswered: false,
         silent: false,
         ending: false,
-        feed: None,
+        sync_request: None,
         upkeep: Upkeep::default(),
     };
     let (mut reader, mut writer) = tokio::io::split(io);
     session.run(&mut reader, &mut writer).await;
-    if let Some(request) = session.feed.take() {
+    if let Some(request) = session.sync_request.take() {
         session.consume();
         let (server, state) = (&session.server, &session.state);
         let input = std::mem::take(&mut session.input);
@@ -159,7 +159,7 @@ struct Session {
     /// The session reads and executes no more, and ends once its output is sent.
     ending: bool,
     /// Set when the client is a replica that gets the stream of changes from now on.
-    feed: Option<FeedRequest>,
+    sync_request: Option<SyncRequest>,
     upkeep: Upkeep,
 }
 
@@ -234,7 +234,7 @@ impl Session {
             Flow::Close => self.ending = true,
             Flow::Sleep(pause) => self.hold = BlockedOn::Pause(Instant::now() + pause),
             Flow::Run(task) => self.carry_out(task).await,
-            Flow::Feed(request) => (self.feed, self.ending) = (Some(request), true),
+            Flow::ReplicaLink(request) => (self.sync_request, self.ending) = (Some(request), true),
             Flow::Copy(wanted) => self.hold = BlockedOn::Copies(wanted.begin(&self.server)),
             Flow::Lease => {
                 self.server.cluster.as_ref().expect("only nodes of a cluster have leases").wait_for_lease().await
@@ -258,7 +258,7 @@ impl Session {
             let again = again.filter(|again| deadline.is_none_or(|deadline| *again < deadline));
             self.retry = again.map(|_| Retry { deadline });
             self.state.client.withdraw(call::UNBLOCK | call::UNBLOCK_ERROR);
-            if waiting.bond.is_some() {
+            if waiting.binding.is_some() {
                 // The leadership may have ended already.
                 self.state.client.call(call::LEAD);
             }
@@ -504,8 +504,8 @@ impl Session {
             None => waiting.empty.reply(&mut self.state.out),
             Some(Err(text)) => self.state.out.error(text),
             Some(Ok(reply)) => {
-                if let Some((cluster, bond)) = self.server.cluster.as_ref().zip(waiting.bond)
-                    && !bond.holds(cluster).await
+                if let Some((cluster, binding)) = self.server.cluster.as_ref().zip(waiting.binding)
+                    && !binding.holds(cluster).await
                 {
                     // The element served to the client may be lost, so close the connection.
                     self.ending = true;
@@ -548,7 +548,7 @@ impl Session {
             (client.called(call::UNBLOCK | call::UNBLOCK_ERROR) != 0, client.called(call::UNBLOCK_ERROR) != 0);
         client.withdraw(call::UNBLOCK | call::UNBLOCK_ERROR | call::LEAD);
         let BlockedOn::Key(waiting, _) = &self.hold else { return };
-        let moved = server.cluster.as_ref().zip(waiting.bond).filter(|(cluster, bond)| bond.is_over(cluster));
+        let moved = server.cluster.as_ref().zip(waiting.binding).filter(|(cluster, binding)| binding.is_over(cluster));
         if moved.is_none() && !with_error {
             if asked {
                 self.release(None).await;
@@ -559,7 +559,7 @@ impl Session {
             return;
         }
         let text = match moved {
-            Some((cluster, bond)) => bond.redirection(cluster, client.has_tls()).await,
+            Some((cluster, binding)) => binding.redirection(cluster, client.has_tls()).await,
             None if server.replication.follows() => Some(
                 "UNBLOCKED force unblock from blocking operation, instance state changed (master -> replica?)"
                     .to_owned(),

@@ -19,7 +19,7 @@ use crate::base::{Error, Result};
 use crate::command::Databases;
 use crate::command::append_only::{self, LoadedLog};
 use crate::env::{Disk, DiskFile, Env, Mono, OpenMode};
-use crate::persistence::aof::{Files, LogPaths};
+use crate::persistence::append_only::{Files, LogPaths};
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::ServerError;
 use crate::server::host::{HostEnv, Mutex};
@@ -77,7 +77,7 @@ pub(crate) struct Report {
 /// Maintains the append-only file of databases in memory; see the module.
 pub(crate) struct AppendOnlyLog {
     env: HostEnv,
-    place: LogPaths,
+    paths: LogPaths,
     databases: Arc<Databases<HostEnv>>,
     work: Mutex<Work>,
 }
@@ -109,13 +109,13 @@ impl AppendOnlyLog {
     /// Prepares the log for the empty `databases`. Nothing is written before [`begin_if_missing`](Self::begin_if_missing).
     pub(super) fn new(env: HostEnv, config: &Config, databases: Arc<Databases<HostEnv>>) -> Arc<AppendOnlyLog> {
         let data_dir = env.disk().absolute(&config.data_dir);
-        let place = LogPaths {
+        let paths = LogPaths {
             data_dir,
             dir_name: config.value(setting::APPENDDIRNAME),
             file_name: config.value(setting::APPENDFILENAME),
         };
         let work = Work { settings: Settings::of(config), busy: true, ..Work::default() };
-        Arc::new(AppendOnlyLog { env, place, databases, work: Mutex::new(work) })
+        Arc::new(AppendOnlyLog { env, paths, databases, work: Mutex::new(work) })
     }
 
     /// Loads the log into the databases, if `appendonly` is on, and attaches it for further commands.
@@ -145,18 +145,18 @@ impl AppendOnlyLog {
 
     /// Returns the path of a log that exists and holds data, but was not loaded.
     pub(super) fn left_out(&self) -> Option<PathBuf> {
-        let files = Files::find(&self.env, &self.place).ok().filter(|_| self.check_names().is_ok())?;
+        let files = Files::find(&self.env, &self.paths).ok().filter(|_| self.check_names().is_ok())?;
         let holds = |path: &PathBuf| {
             let opened = self.env.disk().open(path, OpenMode::Read);
             opened.and_then(|file| file.len()).is_ok_and(|bytes| bytes > 0)
         };
-        files.paths(&self.place).into_iter().rev().find(holds)
+        files.paths(&self.paths).into_iter().rev().find(holds)
     }
 
     /// Refuses names that contain a path.
     fn check_names(&self) -> Result<()> {
         let is_plain = |name: &str| !name.is_empty() && !name.contains('/') && !name.starts_with('.');
-        match [&self.place.dir_name, &self.place.file_name].into_iter().find(|name| !is_plain(name)) {
+        match [&self.paths.dir_name, &self.paths.file_name].into_iter().find(|name| !is_plain(name)) {
             None => Ok(()),
             Some(name) => Err(Error::invalid_argument(format_args!(
                 "{name:?}: appenddirname and appendfilename are names without a path"
@@ -166,8 +166,8 @@ impl AppendOnlyLog {
 
     fn load(&self, takes_torn: bool) -> Result<()> {
         self.check_names()?;
-        let AppendOnlyLog { env, place, databases, .. } = self;
-        let Some(LoadedLog { files, needs_rewrite }) = append_only::load(env, databases, place, takes_torn)? else {
+        let AppendOnlyLog { env, paths, databases, .. } = self;
+        let Some(LoadedLog { files, needs_rewrite }) = append_only::load(env, databases, paths, takes_torn)? else {
             return Ok(());
         };
         if let Some((path, at)) = &files.torn {
@@ -175,7 +175,7 @@ impl AppendOnlyLog {
             tracing::warn!("{path} ends within a command or a transaction: what begins at offset {at} is cut off");
         }
         HostEnv.reached("server.append_only_loaded");
-        tracing::info!("{} commands loaded from {}", files.commands, place.dir().display());
+        tracing::info!("{} commands loaded from {}", files.commands, paths.dir().display());
         let mut work = self.work.lock();
         work.bytes_then = files.bytes;
         work.asked |= needs_rewrite;
@@ -318,7 +318,7 @@ impl AppendOnlyLog {
     /// Creates a log for databases that may hold data; returns its size in bytes.
     fn begin(&self, Settings { has_snapshot, is_dated, .. }: Settings) -> Result<u64> {
         self.check_names()?;
-        append_only::begin(&self.env, &self.databases, &self.place, has_snapshot, is_dated)
+        append_only::begin(&self.env, &self.databases, &self.paths, has_snapshot, is_dated)
     }
 
     fn end(&self) -> Result<u64> {

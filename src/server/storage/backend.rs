@@ -145,7 +145,7 @@ pub(crate) struct BlockedRequest {
     /// The group that serves the key.
     group: usize,
     /// The leadership under which the client is blocked, in a cluster.
-    pub(crate) bond: Option<LeaderBinding>,
+    pub(crate) binding: Option<LeaderBinding>,
     /// Keeps that leadership from being transferred before the client has left the key, or has its reply.
     pub(crate) pin: Option<LeadPin>,
     /// Receives the reply, or the reason why there is none.
@@ -234,7 +234,7 @@ fn block(
     BlockedRequest {
         waiter: batch.wait_with_rights(request, empty, rights),
         group: run.group,
-        bond: None,
+        binding: None,
         pin: None,
         reply,
         empty,

@@ -1,6 +1,6 @@
 //! The state of a server that loads its data into memory. It already answers clients.
 //!
-//! As in Redis, commands that need no data work, and others get the error `LOADING`. Connections first wait for [`UNTOLD`]. Most loads are
+//! As in Redis, commands that need no data work, and others get the error `LOADING`. Connections first wait for [`GRACE_TIME`]. Most loads are
 //! complete by then, so clients need not retry.
 //!
 //! **Invariant:** partly loaded data is never saved, logged or changed. A shutdown during the load therefore leaves all files unchanged.
@@ -16,7 +16,7 @@ use crate::server::host::{HostEnv, Latch, sleep};
 use crate::server::table::Registered;
 
 /// How long connections wait for the data before the server answers without it.
-const UNTOLD: Duration = Duration::from_millis(100);
+const GRACE_TIME: Duration = Duration::from_millis(100);
 pub(crate) const REFUSAL: &[u8] = b"LOADING Redis is loading the dataset in memory";
 
 /// The progress of the load; see the module.
@@ -68,7 +68,7 @@ impl Loading {
         tokio::select! {
             biased;
             () = self.over.wait() => {}
-            () = sleep(UNTOLD), if self.answers => {}
+            () = sleep(GRACE_TIME), if self.answers => {}
         }
     }
 
@@ -104,8 +104,8 @@ mod tests {
     fn clients_are_answered_while_data_is_loaded_and_nothing_is_saved() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = Config::default();
-        let place = dir.path().to_str().unwrap();
-        for (name, value) in [("port", "0"), ("engine", "memory"), ("save", "900 1"), ("dir", place)] {
+        let path = dir.path().to_str().unwrap();
+        for (name, value) in [("port", "0"), ("engine", "memory"), ("save", "900 1"), ("dir", path)] {
             config.set(name, value).unwrap();
         }
         let ran = crate::Host::run(2, async {

@@ -117,7 +117,7 @@ impl MemoryLimit {
     }
 
     /// Counts the memory besides the data, and evicts keys until the limit holds. Called periodically.
-    pub(crate) fn look_at_memory(&self, now_ms: impl FnOnce() -> u64) {
+    pub(crate) fn enforce_limit(&self, now_ms: impl FnOnce() -> u64) {
         let databases = self.backend.databases();
         if databases.is_limited() {
             let used = self.note_memory_peak();

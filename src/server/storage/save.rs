@@ -41,7 +41,7 @@ const IN_CLUSTER: &str = "ERR a node of a cluster does not reload its data: the 
 #[derive(Default)]
 pub(crate) struct View {
     /// A snapshot of each group of slots that this server has.
-    pub(crate) moments: Vec<DatabaseSnapshot>,
+    pub(crate) snapshots: Vec<DatabaseSnapshot>,
     /// The keys that other nodes of a cluster have.
     pub(crate) remote: Vec<Box<dyn RemoteKeys + Send>>,
 }
@@ -134,18 +134,18 @@ impl Saves {
     fn write(&self, path: &Path, view: impl FnOnce() -> Result<(u64, View)>) -> Result<Saved> {
         let env = &HostEnv;
         let written = (|| {
-            let (changes, View { moments, mut remote }) = view()?;
+            let (changes, View { snapshots, mut remote }) = view()?;
             let dir = path.parent().unwrap_or(path);
             env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
-            let here = moments.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
+            let here = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
             let all = here.chain(remote.iter().map(|part| part.summary().keys)).sum();
             let go_on = &mut |written| {
                 self.set_keys(written, all);
                 if self.stopping.load(Ordering::Acquire) { Err(Error::closed()) } else { Ok(()) }
             };
             let saved = match remote.is_empty() {
-                true => dump::save_parts_as(env, &moments, path, self.options(), go_on),
-                false => dump::save_with_remote(env, (&moments, &mut remote), path, self.options(), go_on),
+                true => dump::save_parts_as(env, &snapshots, path, self.options(), go_on),
+                false => dump::save_with_remote(env, (&snapshots, &mut remote), path, self.options(), go_on),
             };
             Ok((changes, saved?))
         })();
@@ -222,7 +222,7 @@ impl Saves {
             let (changes, early) =
                 early.map_or_else(|| (changes(&backend), None), |(changes, data)| (changes, Some(data)));
             let own =
-                move || Ok(View { moments: vec![early.map_or_else(|| freeze(&backend), Ok)?], remote: Vec::new() });
+                move || Ok(View { snapshots: vec![early.map_or_else(|| freeze(&backend), Ok)?], remote: Vec::new() });
             Ok((changes, if let Some(take_view) = take_view { take_view(Box::new(own))? } else { own()? }))
         })
     }
@@ -260,7 +260,7 @@ impl Saves {
     }
 
     /// Starts a snapshot if a save point is due. Called periodically.
-    pub(crate) fn look_at_save_points(self: &Arc<Self>) {
+    pub(crate) fn check_save_points(self: &Arc<Self>) {
         let config = self.settings.get();
         if config.engine != EngineKind::Memory || config.save_points.is_empty() {
             return;

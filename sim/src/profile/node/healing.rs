@@ -22,7 +22,7 @@ const SUBSCRIBE_MS: u32 = 500;
 /// The attempts to reach a subscriber after the last fault.
 const PUBLICATIONS: usize = 3;
 /// Words of `aidb_cluster_status` while copies move.
-const CHANGING: [&str; 5] = ["copying", "leaves", "spreading", "finishing", "is new"];
+const CHANGING: [&str; 6] = ["first time", "copying", "leaves", "spreading", "finishing", "is new"];
 
 impl Client {
     /// Asks all nodes whether they serve, are connected, and have their copies.

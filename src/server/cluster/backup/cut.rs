@@ -1,4 +1,4 @@
-//! Backups: asks all nodes for one moment of all slots, see [`cluster::moment`](crate::cluster::moment).
+//! Backups: asks all nodes for one cut of all slots, see [`cluster::cut`](crate::cluster::cut).
 //!
 //! The node that saves reads the groups that it has itself. The leaders of the others keep a snapshot for it, see `remote_keys`.
 //!
@@ -10,14 +10,14 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::base::coding::{Decoder, get_u64, put_u32, put_u64};
-use crate::cluster::moment::{MARK_TIME, MomentId};
+use crate::cluster::bus::format::{FrameKind, decode_ask, encode_ask};
+use crate::cluster::bus::request::format::{Outcome, RequestKind};
+use crate::cluster::cut::{CutId, MARK_TIME};
 use crate::command::db::DatabaseSnapshot;
 use crate::env::{Env, Mono, NodeId};
 use crate::persistence::rdb::SaveOptions;
 use crate::raft::LeaderTerm;
-use crate::raft::wire::format::{FrameKind, decode_ask, encode_ask};
-use crate::raft::wire::request::format::{Outcome, RequestKind};
-use crate::server::cluster::bus::link::SPEAKS_GOSSIP;
+use crate::server::cluster::bus::link::VERSION_WITH_GOSSIP;
 use crate::server::cluster::node::Cluster;
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::{HostEnv, Mutex, sleep, timeout};
@@ -33,19 +33,19 @@ const DONE: u8 = 0;
 const ATTEMPTS: usize = 10;
 /// The pause before another attempt. An election may be under way.
 const PAUSE: Duration = Duration::from_millis(250);
-/// How long this node may take until it has applied the moment in its groups. It gets the others from their leaders.
+/// How long this node may take until it has applied the cut in its groups. It gets the others from their leaders.
 const CATCH_UP_TIME: Duration = Duration::from_secs(2);
 /// The pause between two checks of that.
-const LOOK: Duration = Duration::from_millis(5);
+const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The node that has marked a moment in each group, and keeps its snapshot.
+/// The node that has marked a cut in each group, and keeps its snapshot.
 type Markers = BTreeMap<usize, NodeId>;
 
 /// The moment for which this node asks.
 #[derive(Default)]
 pub(crate) struct Marks {
     /// Its number, the time until which marks count, and the marks so far.
-    marked: Mutex<Option<(MomentId, Mono, Markers)>>,
+    marked: Mutex<Option<(CutId, Mono, Markers)>>,
     was_marked: Notify,
     was_released: Notify,
 }
@@ -53,8 +53,7 @@ pub(crate) struct Marks {
 impl Marks {
     fn note(&self, number: u64, node: NodeId, groups: Vec<usize>) {
         // After that time, another group may have let its replies go (D15).
-        let counts =
-            |(id, until, _): &&mut (MomentId, Mono, Markers)| number_of(id) == number && HostEnv.now() < *until;
+        let counts = |(id, until, _): &&mut (CutId, Mono, Markers)| number_of(id) == number && HostEnv.now() < *until;
         if let Some((.., marked)) = self.marked.lock().as_mut().filter(counts) {
             marked.extend(groups.into_iter().map(|group| (group, node)));
             self.was_marked.notify_waiters();
@@ -68,15 +67,15 @@ impl Marks {
     }
 }
 
-/// Draws the number of a moment.
-fn draw() -> MomentId {
+/// Draws the number of a cut.
+fn draw() -> CutId {
     let mut id = Vec::new();
     (0..2).for_each(|_| put_u64(&mut id, HostEnv.rand_u64()));
     id.try_into().expect("16 bytes")
 }
 
-/// Returns the number of the questions about a moment.
-fn number_of(id: &MomentId) -> u64 {
+/// Returns the number of the questions about a cut.
+fn number_of(id: &CutId) -> u64 {
     get_u64(id, 0).expect("16 bytes")
 }
 
@@ -94,13 +93,13 @@ pub(super) fn decode_groups(data: &[u8]) -> Vec<usize> {
 impl Cluster {
     /// Takes a step of a cut for another node. `marked` gets the groups that it has marked. Returns false if the step is unknown.
     fn take_step(&self, step: u8, id: &[u8], marked: impl FnOnce(Vec<usize>) + Send + 'static) -> bool {
-        match (step, MomentId::try_from(id)) {
+        match (step, CutId::try_from(id)) {
             (MARK, Ok(id)) => {
-                self.node.want_moment(id);
-                self.node.mark_moment(id, marked);
+                self.node.want_cut(id);
+                self.node.mark_cut(id, marked);
             }
             (RELEASE, Ok(id)) => self.release_replies(id),
-            (FORGET, Ok(id)) => self.node.forget_moment(id),
+            (FORGET, Ok(id)) => self.node.forget_cut(id),
             _ => return false,
         }
         true
@@ -115,7 +114,7 @@ impl Cluster {
     }
 
     /// Handles a question of a released version, or its answer. Returns false if it is not understood.
-    pub(crate) fn hear_ask(&self, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
+    pub(crate) fn receive_question(&self, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
         let (Some((number, what, data)), links) = (decode_ask(body), self.links.clone()) else { return false };
         if kind == FrameKind::Told && what == DONE {
             self.marks.note(number, from, decode_groups(data));
@@ -127,7 +126,7 @@ impl Cluster {
         kind == FrameKind::Ask && self.take_step(what, data, answer)
     }
 
-    fn release_replies(&self, id: MomentId) {
+    fn release_replies(&self, id: CutId) {
         self.node.release_replies(id);
         self.marks.was_released.notify_waiters();
     }
@@ -146,11 +145,11 @@ impl Cluster {
         }
     }
 
-    /// Checks that all connected nodes can take part in a moment.
+    /// Checks that all connected nodes can take part in a cut.
     ///
     /// # Errors
     /// One cannot. The error is the text of the reply.
-    pub(crate) fn check_moments(&self) -> Result<(), ReplyError> {
+    pub(crate) fn check_cuts(&self) -> Result<(), ReplyError> {
         let members = self.links.members();
         let older = members.others().find(|node| self.links.is_up(*node) && !self.links.takes_requests(*node));
         older.map_or(Ok(()), |node| {
@@ -160,11 +159,11 @@ impl Cluster {
         })
     }
 
-    /// Takes a view of all groups at one moment, for a file with these `options`.
+    /// Takes a view of all groups at one consistent cut, for a file with these `options`.
     ///
     /// # Errors
     /// The nodes do not agree on one, or a leader cannot be reached. The text gives the reason.
-    pub(crate) async fn moment(&self, options: SaveOptions) -> Result<View, ServerError> {
+    pub(crate) async fn cut(&self, options: SaveOptions) -> Result<View, ServerError> {
         let groups: Vec<usize> = (0..self.groups()).collect();
         for _ in 0..ATTEMPTS {
             if !self.wait_for_leaders(&groups).await {
@@ -174,31 +173,31 @@ impl Cluster {
             let id = draw();
             let ask_others = self.connect_for(id).await;
             let began = HostEnv.now();
-            self.node.want_moment(id);
+            self.node.want_cut(id);
             let markers = self.mark(id, &ask_others).await;
             ask_others(RELEASE);
             self.release_replies(id);
             let mut view = None;
             if let Some(markers) = markers {
                 let held = HostEnv.now().since(began).as_secs_f64() * 1000.0;
-                tracing::info!("all groups of slots have a common moment: replies were held for {held:.1} ms");
+                tracing::info!("all groups of slots have a consistent cut: replies were held for {held:.1} ms");
                 view = Some(self.view(id, markers, options).await);
             }
             ask_others(FORGET);
-            self.node.forget_moment(id);
+            self.node.forget_cut(id);
             match view {
                 Some(view) => return view,
                 None => sleep(PAUSE).await,
             }
         }
-        Err(failure!("the nodes did not agree on a moment within {} ms", MARK_TIME.as_millis()))
+        Err(failure!("the nodes did not agree on a cut within {} ms", MARK_TIME.as_millis()))
     }
 
     /// Connects to the other nodes before any reply is held. Returns the function that asks them all for a step of a cut.
-    async fn connect_for(&self, id: MomentId) -> impl Fn(u8) + Sync {
+    async fn connect_for(&self, id: CutId) -> impl Fn(u8) + Sync {
         let (mut queues, mut released) = (Vec::new(), Vec::new());
         for node in self.links.members().others() {
-            if self.links.speaks(node) < SPEAKS_GOSSIP {
+            if self.links.version(node) < VERSION_WITH_GOSSIP {
                 released.push(node);
             } else if let Ok(mut requester) = self.links.requester(node).await {
                 let ((queue, mut steps), marks) = (mpsc::unbounded_channel(), self.marks.clone());
@@ -220,12 +219,12 @@ impl Cluster {
         }
     }
 
-    /// Asks all leaders to mark a moment. Returns them, if all groups were marked in time.
-    async fn mark(&self, id: MomentId, ask_others: &(impl Fn(u8) + Sync)) -> Option<Markers> {
+    /// Asks all leaders to mark a cut. Returns them, if all groups were marked in time.
+    async fn mark(&self, id: CutId, ask_others: &(impl Fn(u8) + Sync)) -> Option<Markers> {
         let (marks, own) = (self.marks.clone(), self.number);
         *marks.marked.lock() = Some((id, HostEnv.now().after(MARK_TIME), Markers::new()));
         ask_others(MARK);
-        self.node.mark_moment(id, move |groups| marks.note(number_of(&id), own, groups));
+        self.node.mark_cut(id, move |groups| marks.note(number_of(&id), own, groups));
         let all = async {
             loop {
                 let marked = self.marks.was_marked.notified();
@@ -238,22 +237,22 @@ impl Cluster {
         timeout(MARK_TIME, all).await.ok()
     }
 
-    /// Collects the snapshots of a moment: from this node's replicas, and else from the nodes that have marked it.
-    async fn view(&self, id: MomentId, mut missing: Markers, options: SaveOptions) -> Result<View, ServerError> {
-        // The roster's group has the libraries of functions.
-        let mut stores = vec![self.node.store(self.roster_group()).applied_data()];
+    /// Collects the snapshots of a cut: from this node's replicas, and else from the nodes that have marked it.
+    async fn view(&self, id: CutId, mut missing: Markers, options: SaveOptions) -> Result<View, ServerError> {
+        // The meta group has the libraries of functions.
+        let mut stores = vec![self.node.store(self.meta_group()).applied_data()];
         let until = HostEnv.now().after(CATCH_UP_TIME);
         loop {
-            missing.retain(|group, _| self.node.take_moment(id, *group).map(|store| stores.push(store)).is_none());
+            missing.retain(|group, _| self.node.take_cut(id, *group).map(|store| stores.push(store)).is_none());
             if HostEnv.now() >= until || !missing.keys().any(|group| self.has_replica(*group)) {
                 break;
             }
-            sleep(LOOK).await;
+            sleep(CHECK_INTERVAL).await;
         }
         let now_ms = self.now_ms();
-        let moments = stores.into_iter().map(|store| DatabaseSnapshot::of(store, now_ms));
-        let moments = moments.collect::<Result<_, _>>()?;
-        let mut view = View { moments, remote: Vec::new() };
+        let snapshots = stores.into_iter().map(|store| DatabaseSnapshot::of(store, now_ms));
+        let snapshots = snapshots.collect::<Result<_, _>>()?;
+        let mut view = View { snapshots, remote: Vec::new() };
         for node in self.links.members().all() {
             let groups: Vec<usize> = missing.extract_if(.., |_, marker| *marker == node).map(|(at, _)| at).collect();
             if !groups.is_empty() {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! the node that saves   asks each leader for its groups -> gets the summaries -> writes its own keys -> appends those of each leader
-//! a leader              takes its snapshots of the moment -> a thread encodes their keys, as fast as the other node reads them
+//! a leader              takes its snapshots of the cut -> a thread encodes their keys, as fast as the other node reads them
 //! ```
 //!
 //! The snapshots live as long as the connection. If that breaks, the backup fails, and the file from before stays.
@@ -13,13 +13,13 @@ use tokio::sync::mpsc;
 
 use super::cut::{decode_groups, encode_groups};
 use crate::base::{Error, Result};
-use crate::cluster::moment::MomentId;
+use crate::cluster::bus::request::format::{KeysReply, Outcome, RequestKind};
+use crate::cluster::cut::CutId;
 use crate::command::db::DatabaseSnapshot;
 use crate::command::dump::{KeySummary, RemoteKeys, encode_keys};
 use crate::command::store::Store;
 use crate::env::{Env, NodeId};
 use crate::persistence::rdb::SaveOptions;
-use crate::raft::wire::request::format::{KeysReply, Outcome, RequestKind};
 use crate::server::cluster::bus::request::Requester;
 use crate::server::cluster::node::Cluster;
 use crate::server::error::{ServerError, failure};
@@ -64,11 +64,11 @@ impl RemoteKeys for NodeKeys {
 }
 
 impl Cluster {
-    /// Asks `node` for the keys of `groups` at a moment.
+    /// Asks `node` for the keys of `groups` at a cut.
     pub(super) async fn ask_for_keys(
         &self,
         node: NodeId,
-        id: MomentId,
+        id: CutId,
         groups: &[usize],
         options: SaveOptions,
     ) -> Result<NodeKeys, ServerError> {
@@ -86,14 +86,14 @@ impl Cluster {
 
     /// Answers a request for keys.
     pub(crate) async fn send_keys(&self, request: &[u8], to: mpsc::Sender<Outcome>) {
-        let taken = request.split_first_chunk().and_then(|(id, rest): (&MomentId, _)| {
+        let taken = request.split_first_chunk().and_then(|(id, rest): (&CutId, _)| {
             let (compresses, groups) = rest.split_first()?;
-            let stores = decode_groups(groups).into_iter().map(|group| self.node.take_moment(*id, group));
+            let stores = decode_groups(groups).into_iter().map(|group| self.node.take_cut(*id, group));
             Some((stores.collect::<Option<Vec<_>>>()?, *compresses == 1))
         });
         let (now_ms, replies, runtime) = (self.now_ms(), to.clone(), Host::current());
         let reply = move |outcome| runtime.block_on(replies.send(outcome)).map_err(|_| Error::closed());
-        let started = taken.ok_or("it no longer has the moment".to_owned()).and_then(|(stores, compresses)| {
+        let started = taken.ok_or("it no longer has the cut".to_owned()).and_then(|(stores, compresses)| {
             let send = move || {
                 let options = SaveOptions { compresses, ..SaveOptions::default() };
                 if let Err(error) = encode(stores, now_ms, options, reply.clone()) {
@@ -117,12 +117,12 @@ fn encode(
     reply: impl Fn(Outcome) -> Result<()> + Clone + Send + 'static,
 ) -> Result<()> {
     let send = move |keys: KeysReply<'_>| reply(Outcome::Done(keys.encode().into()));
-    let moments = stores.into_iter().map(|store| DatabaseSnapshot::of(store, now_ms)).collect::<Result<Vec<_>>>()?;
-    let KeySummary { keys, expires, expires_fields } = KeySummary::of(&moments)?;
+    let snapshots = stores.into_iter().map(|store| DatabaseSnapshot::of(store, now_ms)).collect::<Result<Vec<_>>>()?;
+    let KeySummary { keys, expires, expires_fields } = KeySummary::of(&snapshots)?;
     send(KeysReply::Summary(keys, expires, expires_fields))?;
     let send_part = send.clone();
     let send_bytes = move |bytes: &[u8]| bytes.chunks(PART_BYTES).try_for_each(|part| send_part(KeysReply::Part(part)));
-    let (last, keys) = encode_keys::<HostEnv>(&moments, options, Box::new(send_bytes.clone()))?;
+    let (last, keys) = encode_keys::<HostEnv>(&snapshots, options, Box::new(send_bytes.clone()))?;
     send_bytes(&last)?;
     send(KeysReply::End(keys))
 }

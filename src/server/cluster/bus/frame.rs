@@ -9,17 +9,17 @@ use bytes::Bytes;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
 
 use super::transport::broken;
-use crate::env::Env;
-use crate::planted;
-use crate::raft::wire::format::{
+use crate::cluster::bus::format::{
     FRAME_HEAD_BYTES, FrameKind, Greeting, Hello, decode_frame_head, frame_head, is_intact,
 };
-use crate::raft::wire::gossip::format::Credentials;
+use crate::cluster::bus::gossip::format::Credentials;
+use crate::env::Env;
+use crate::planted;
 use crate::server::cluster::view::Traffic;
 use crate::server::host::{HostEnv, timeout};
 
-/// The most bytes of news that are sent before Raft messages get another turn.
-const NEWS_BYTES: usize = 64 << 10;
+/// The most bytes of published messages that are sent before Raft messages get another turn.
+const PUBLISHED_BYTES: usize = 64 << 10;
 /// The silence after which a connection counts as broken.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 const HELLO_BYTES_MAX: usize = 1 << 10;
@@ -32,24 +32,24 @@ pub(super) struct Outbox {
     /// Raft messages and questions, each with its kind.
     pub(super) messages: VecDeque<(FrameKind, Bytes)>,
     pub(super) bytes: usize,
-    pub(super) news: VecDeque<Bytes>,
-    pub(super) news_bytes: usize,
+    pub(super) published: VecDeque<Bytes>,
+    pub(super) published_bytes: usize,
 }
 
 impl Outbox {
-    /// Returns some news, if no Raft messages wait.
-    pub(super) fn take_news(&mut self) -> Vec<Bytes> {
+    /// Returns some published messages, if no Raft messages wait.
+    pub(super) fn take_published(&mut self) -> Vec<Bytes> {
         let (mut taken, mut bytes) = (Vec::new(), 0);
         let is_free = self.messages.is_empty();
         planted!(HostEnv, "cluster_news_first" => let is_free = true);
         while is_free
-            && bytes < NEWS_BYTES
-            && let Some(news) = self.news.pop_front()
+            && bytes < PUBLISHED_BYTES
+            && let Some(published) = self.published.pop_front()
         {
-            bytes += news.len();
-            taken.push(news);
+            bytes += published.len();
+            taken.push(published);
         }
-        self.news_bytes -= bytes;
+        self.published_bytes -= bytes;
         taken
     }
 }
@@ -144,7 +144,7 @@ pub(crate) async fn read_hello(reader: &mut BufReader<impl AsyncRead + Unpin>) -
 
 /// Returns the version of the protocol that this node speaks. A simulated node may pose as one of an earlier release.
 pub(crate) fn own_version() -> u32 {
-    HostEnv.limit("cluster_version", Greeting::SPEAKS.into()) as u32
+    HostEnv.limit("cluster_version", Greeting::PROTOCOL_VERSION.into()) as u32
 }
 
 #[cfg(all(test, debug_assertions))]
@@ -152,15 +152,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn news_wait_while_a_heartbeat_does() {
+    fn published_messages_wait_while_a_heartbeat_does() {
         for (bug, ahead) in [("", 0), ("cluster_news_first", 64)] {
             crate::env::plant(bug);
-            let news = std::iter::repeat_n(Bytes::from(vec![0; 1 << 10]), 100).collect();
+            let published = std::iter::repeat_n(Bytes::from(vec![0; 1 << 10]), 100).collect();
             let messages = [(FrameKind::Raft, Bytes::from_static(b"heartbeat"))].into();
-            let mut outbox = Outbox { messages, bytes: 9, news, news_bytes: 100 << 10 };
-            assert_eq!(outbox.take_news().len(), ahead);
+            let mut outbox = Outbox { messages, bytes: 9, published, published_bytes: 100 << 10 };
+            assert_eq!(outbox.take_published().len(), ahead);
             outbox.messages.clear();
-            assert_eq!(outbox.take_news().len(), 64.min(100 - ahead), "Raft gets another turn after these");
+            assert_eq!(outbox.take_published().len(), 64.min(100 - ahead), "Raft gets another turn after these");
         }
     }
 }

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | a known node with its log | accepted, at any address |
 //! | a node with a higher number than all known ones, of this cluster | accepted: it has joined while this node was away |
-//! | a known node with an empty log | accepted until the roster's group has had an election. Later it has to join as a new node |
+//! | a known node with an empty log | accepted until the meta group has had an election. Later it has to join as a new node |
 //! | a node that is gone | told so |
 //! | without the [password](super::passwords) | refused, and told no identity |
 
@@ -16,13 +16,13 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 
 use super::frame::Handshake;
-use super::link::{Links, SPEAKS_REQUESTS, clock_ms};
+use super::link::{Links, VERSION_WITH_REQUESTS, clock_ms};
 use super::passwords::{Passwords, UNPROVEN};
 use super::transport::broken;
+use crate::cluster::bus::format::{Greeting, Hello, Purpose, VERSION};
+use crate::cluster::bus::gossip::format::Credentials;
 use crate::env::{Env, NodeId};
 use crate::planted;
-use crate::raft::wire::format::{Greeting, Hello, Purpose, VERSION};
-use crate::raft::wire::gossip::format::Credentials;
 use crate::server::config::address::ListedNode;
 use crate::server::host::{HostEnv, run_blocking};
 
@@ -32,13 +32,17 @@ const WITHHELD: u32 = 0;
 impl Links {
     /// Returns the first frame to a node.
     pub(super) fn handshake(&self, to: NodeId, purpose: Purpose) -> Handshake {
-        let (known, members) = (self.known(), self.members());
-        let (node, receiver, list) = (members.own, known.of(to), members.hash());
-        let (identity, is_new) = (known.own, known.is_new());
+        let (identities, members) = (self.identities(), self.members());
+        let (node, receiver, list) = (members.own, identities.of(to), members.hash());
+        let (identity, is_new) = (identities.own, identities.is_new());
         let hello = Hello { version: VERSION, node, list, identity, is_new, receiver, clock_ms: clock_ms() };
         let credentials =
             Credentials { address: members.node(node).to_string(), proofs: self.passwords().proofs(&hello) };
-        Handshake { hello, greeting: Greeting { purpose, cluster: self.cluster(), ..known.greeting(to) }, credentials }
+        Handshake {
+            hello,
+            greeting: Greeting { purpose, cluster: self.cluster(), ..identities.greeting(to) },
+            credentials,
+        }
     }
 
     /// Returns the reply to the first frame of another server.
@@ -55,16 +59,16 @@ impl Links {
         self.owner().map(|owner| owner.passwords()).unwrap_or_default()
     }
 
-    /// Returns whether the cluster has a roster, or is about to write its first one.
-    fn has_roster(&self) -> bool {
+    /// Returns whether the cluster has metadata, or is about to write its first one.
+    fn has_metadata(&self) -> bool {
         planted!(HostEnv, "cluster_empty_node_stays" => return self.cluster() != 0);
         self.cluster() != 0 || self.owner().is_some_and(|owner| owner.has_had_election())
     }
 
     /// Returns whether another server has proved the secret, a password, or the identity of a node.
     pub(super) fn trusts(&self, Handshake { hello, credentials, .. }: &Handshake) -> bool {
-        let is_node = match self.known().of(hello.node) {
-            0 => self.has_roster() && self.members().has(hello.node) && hello.node != self.members().own,
+        let is_node = match self.identities().of(hello.node) {
+            0 => self.has_metadata() && self.members().has(hello.node) && hello.node != self.members().own,
             known => known == hello.identity,
         };
         is_node || !self.guard.accepts_plain() || self.passwords().admit(hello, &credentials.proofs)
@@ -73,13 +77,13 @@ impl Links {
     /// Returns the node that has sent a request, or 0 for a server outside the cluster.
     pub(super) fn caller(&self, Handshake { hello, .. }: &Handshake) -> NodeId {
         let members = self.members();
-        let has_log = [0, hello.identity].contains(&self.known().of(hello.node));
+        let has_log = [0, hello.identity].contains(&self.identities().of(hello.node));
         if has_log && hello.list == members.hash() && members.has(hello.node) { hello.node } else { NodeId(0) }
     }
 
     /// Checks the identity of a peer at `ip`, and whether this node's directory is up to date. Records the peer's address.
     pub(super) fn check(&self, other: &Handshake, ip: IpAddr) -> io::Result<NodeId> {
-        let (Handshake { hello, greeting, credentials }, known) = (other, self.known());
+        let (Handshake { hello, greeting, credentials }, identities) = (other, self.identities());
         if hello.version == WITHHELD {
             return Err(broken(UNPROVEN));
         }
@@ -97,7 +101,7 @@ impl Links {
             self.has_met_cluster(address);
         }
         let node = self.check_number(other, address.as_ref())?;
-        if ![0, known.own].contains(&hello.receiver) && !known.is_new() {
+        if ![0, identities.own].contains(&hello.receiver) && !identities.is_new() {
             return Err(broken(
                 "it has met this node with other data: start this one with that --dir, or an empty one",
             ));
@@ -107,18 +111,18 @@ impl Links {
         if is_replacement {
             return Err(broken("it has an empty directory, and has to join as a new node"));
         }
-        run_blocking(|| known.check(node, hello.identity, hello.is_new)).map_err(broken)?;
-        if hello.receiver == known.own && !known.is_own(greeting) {
+        run_blocking(|| identities.check(node, hello.identity, hello.is_new)).map_err(broken)?;
+        if hello.receiver == identities.own && !identities.is_own(greeting) {
             self.is_outdated.store(true, Ordering::Release);
         }
         if self.is_outdated() {
             return Err(broken("it has met a later state of this node's directory, which is an older copy"));
         }
-        run_blocking(|| known.meet(node, greeting)).map_err(broken)?;
+        run_blocking(|| identities.meet(node, greeting)).map_err(broken)?;
         address.into_iter().for_each(|address| self.relocate(node, address));
         self.note_greeted(node);
         // Later versions report their clocks all the time.
-        if greeting.speaks < SPEAKS_REQUESTS
+        if greeting.speaks < VERSION_WITH_REQUESTS
             && let Some(difference) = difference(clock_ms(), hello.clock_ms)
         {
             self.warn(format!(
@@ -135,7 +139,7 @@ impl Links {
         let node = hello.node;
         let is_unknown = hello.version == VERSION && !members.has(node);
         if is_unknown && (greeting.cluster != 0 || members.farewell(node).is_some()) {
-            // Without an address, a later attempt finds the node in this node's copy of the roster.
+            // Without an address, a later attempt finds the node in this node's copy of the metadata.
             planted!(HostEnv, "cluster_newcomer_refused" => return Err(io::ErrorKind::NotFound.into()));
             let address = address.filter(|_| members.is_later(node)).ok_or(io::ErrorKind::NotFound)?;
             self.change_members(|members| members.with_address(node, address.clone()));
@@ -145,14 +149,14 @@ impl Links {
         Ok(node)
     }
 
-    /// Records that the node at `address` has a roster.
+    /// Records that the node at `address` has metadata.
     pub(super) fn has_met_cluster(&self, address: &ListedNode) {
         self.owner().iter().for_each(|owner| owner.has_met_cluster(address));
     }
 
-    /// Returns whether a peer has an empty directory in place of one that the roster names.
+    /// Returns whether a peer has an empty directory in place of one that the metadata names.
     fn is_replacement(&self, hello: &Hello) -> bool {
-        hello.is_new && ![0, hello.identity].contains(&self.known().of(hello.node)) && self.has_roster()
+        hello.is_new && ![0, hello.identity].contains(&self.identities().of(hello.node)) && self.has_metadata()
     }
 
     /// Returns what to tell a node that does not belong to the cluster any more, or not yet.

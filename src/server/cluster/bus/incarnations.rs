@@ -1,4 +1,4 @@
-//! [`Starts`]: detects a node whose directory was restored from an older copy.
+//! [`Incarnations`]: detects a node whose directory was restored from an older copy.
 //!
 //! Such a node has lost its latest acknowledgements. With its help, a majority could form that misses acknowledged writes. So every node
 //! keeps a list of its own starts, and the last start of each node that it has met. An older copy lacks the start that other nodes have
@@ -11,8 +11,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::cluster::bus::format::Start;
 use crate::env::{Env, NodeId};
-use crate::raft::wire::format::Start;
 use crate::server::cluster::node_dir::{NodeDir, NodeFile};
 use crate::server::error::ServerError;
 use crate::server::host::HostEnv;
@@ -22,7 +22,7 @@ const KEPT: usize = 100;
 const OWN: u64 = 0;
 
 /// The starts of the nodes, see the module.
-pub(super) struct Starts {
+pub(super) struct Incarnations {
     dir: NodeDir,
     own: Vec<Start>,
     met: BTreeMap<u64, Start>,
@@ -36,16 +36,16 @@ fn parse(text: &str) -> Option<Vec<(u64, Start)>> {
     text.lines().map(line).collect()
 }
 
-impl Starts {
+impl Incarnations {
     /// Reads the file in `dir`, if there is one, and records this start.
     ///
     /// # Errors
     /// The file cannot be read, or is damaged.
-    pub(super) fn open(dir: &NodeDir) -> Result<Starts, ServerError> {
+    pub(super) fn open(dir: &NodeDir) -> Result<Incarnations, ServerError> {
         let lines = dir.read(NodeFile::Incarnations, parse)?.unwrap_or_default();
         let (own, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|(node, _)| *node == OWN);
         let own = own.into_iter().map(|(_, start)| start).collect();
-        let mut starts = Starts { dir: dir.clone(), own, met: others.into_iter().collect() };
+        let mut starts = Incarnations { dir: dir.clone(), own, met: others.into_iter().collect() };
         starts.own.push(starts.last().next(HostEnv.rand_u64()));
         if !starts.write() {
             // Announce no start that is not on disk.
@@ -109,29 +109,29 @@ mod tests {
     fn an_older_copy_lacks_the_start_that_others_have_met() {
         let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let node = NodeId(2);
-        let mut others = Starts::open(&NodeDir(other.path().into())).unwrap();
-        let first = Starts::open(&NodeDir(own.path().into())).unwrap();
+        let mut others = Incarnations::open(&NodeDir(other.path().into())).unwrap();
+        let first = Incarnations::open(&NodeDir(own.path().into())).unwrap();
         assert!(others.meet(node, first.last()) && others.meet(node, first.last()));
         let copy = std::fs::read(own.path().join(NodeFile::Incarnations.name())).unwrap();
-        let second = Starts::open(&NodeDir(own.path().into())).unwrap();
+        let second = Incarnations::open(&NodeDir(own.path().into())).unwrap();
         assert!(second.has(others.of(node)) && others.meet(node, second.last()));
 
         std::fs::write(own.path().join(NodeFile::Incarnations.name()), copy).unwrap();
-        let mut restored = Starts::open(&NodeDir(own.path().into())).unwrap();
-        let mut others = Starts::open(&NodeDir(other.path().into())).unwrap();
+        let mut restored = Incarnations::open(&NodeDir(own.path().into())).unwrap();
+        let mut others = Incarnations::open(&NodeDir(other.path().into())).unwrap();
         assert_eq!(restored.last().count(), second.last().count());
         assert!(!restored.has(others.of(node)) && !others.meet(node, restored.last()));
         // Further starts do not change this.
-        restored = Starts::open(&NodeDir(own.path().into())).unwrap();
+        restored = Incarnations::open(&NodeDir(own.path().into())).unwrap();
         assert!(!restored.has(others.of(node)));
     }
 
     #[test]
     fn a_node_may_have_been_away_for_long() {
         let own = tempfile::tempdir().unwrap();
-        let met = Starts::open(&NodeDir(own.path().into())).unwrap().last();
-        (0..2 * KEPT).for_each(|_| drop(Starts::open(&NodeDir(own.path().into())).unwrap()));
-        let starts = Starts::open(&NodeDir(own.path().into())).unwrap();
+        let met = Incarnations::open(&NodeDir(own.path().into())).unwrap().last();
+        (0..2 * KEPT).for_each(|_| drop(Incarnations::open(&NodeDir(own.path().into())).unwrap()));
+        let starts = Incarnations::open(&NodeDir(own.path().into())).unwrap();
         assert!(starts.has(met) && starts.has(Start::default()));
         assert!(!starts.has(starts.last().next(7)), "it never came to that");
     }

@@ -12,7 +12,7 @@
 //!
 //! `tests/front/links` runs three nodes on a simulated network. The links see it only as a [`Network`].
 //!
-//! **News** are messages that clients publish, for listeners at other nodes. They are sent when no Raft message waits, at most once, and
+//! **Published messages** are those that clients publish, for listeners at other nodes. They are sent when no Raft message waits, at most once, and
 //! only to nodes that understand them.
 //!
 //! **Connections of clients** for the leader begin as the others do, and then carry the client's bytes: see `forward`. Connections for
@@ -40,26 +40,26 @@ use super::frame::{HELLO_TIME, Meter, Outbox, frame, read_frame, read_hello, wri
 use super::peer_ids::PeerIdentities;
 use super::request::serve_requests;
 use super::transport::{Guard, Wire, broken, reason};
+use crate::cluster::bus::format::{
+    BODY_BYTES_MAX, FrameKind, LedGroup, PassedClient, Purpose, Status, decode_published, encode_published,
+};
+use crate::cluster::bus::gossip::format::{Gossip, GroupView};
+use crate::cluster::bus::request::format::Outcome;
 use crate::env::{Env, Net, NodeId, RwLock};
 use crate::raft::GroupId;
-use crate::raft::wire::format::{
-    BODY_BYTES_MAX, FrameKind, LedGroup, PassedClient, Purpose, Status, decode_news, encode_news,
-};
-use crate::raft::wire::gossip::format::{Gossip, GroupView};
-use crate::raft::wire::request::format::Outcome;
 use crate::runtime::Network;
-use crate::server::cluster::node_list::Members;
+use crate::server::cluster::node_list::NodeList;
 use crate::server::config::address::ListedNode;
 use crate::server::host::{HostEnv, Instant, Mutex, Task, accept_each, sleep, timeout, timeout_at};
 
 /// The most bytes that wait for a node.
 const OUTBOX_BYTES_MAX: usize = 16 << 20;
-/// The most bytes of news that wait for a node.
-const NEWS_BYTES_MAX: usize = 8 << 20;
-/// The first version that has more than Raft messages: STATUS, published messages, clients, questions, requests, and a roster.
-pub(crate) const SPEAKS_REQUESTS: u32 = 5;
+/// The most bytes of published messages that wait for a node.
+const PUBLISHED_BYTES_MAX: usize = 8 << 20;
+/// The first version that has more than Raft messages: STATUS, published messages, clients, questions, requests, and metadata.
+pub(crate) const VERSION_WITH_REQUESTS: u32 = 5;
 /// The first version that has gossip and leases.
-pub(crate) const SPEAKS_GOSSIP: u32 = 6;
+pub(crate) const VERSION_WITH_GOSSIP: u32 = 6;
 /// How long a starting node waits for the hello of all others. One of them may know that its directory is an older copy.
 const GREETING_TIME: Duration = Duration::from_secs(1);
 /// The pause between attempts to connect, at first and at most.
@@ -68,7 +68,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long a name may take to be looked up. The first of several name servers may be down.
 const LOOK_UP_TIME: Duration = Duration::from_secs(15);
 /// How long a node must be out of reach before the reports of others about it count. By then they have noticed its death too.
-const HEARSAY_TIME: Duration = Duration::from_secs(1);
+const GOSSIP_DELAY: Duration = Duration::from_secs(1);
 /// The longest wait for the tasks to end.
 const CLOSE_TIME: Duration = Duration::from_secs(5);
 /// The interval of keep-alives on an idle connection.
@@ -82,11 +82,11 @@ const STATUS_BYTES_MAX: usize = 16 << 10;
 /// whole and in the order of its connection. It comes from the node that it names, and that node still has its data. A peer that is silent
 /// for two seconds counts as gone, and the links connect to it again.
 pub struct Links {
-    members: RwLock<HostEnv, Arc<Members>>,
+    members: RwLock<HostEnv, Arc<NodeList>>,
     peers: RwLock<HostEnv, BTreeMap<NodeId, Arc<Peer>>>,
     /// Wakes the task that connects to new nodes.
     members_changed: Notify,
-    /// The number of the cluster, 0 without a roster.
+    /// The number of the cluster, 0 without metadata.
     cluster: AtomicU64,
     dismissal: OnceLock<Dismissal>,
     /// The node that the links belong to.
@@ -94,7 +94,7 @@ pub struct Links {
     /// The running tasks; `None` once the links are closed.
     tasks: Mutex<Option<Vec<Task>>>,
     /// Set once the node's own log is open.
-    known: OnceLock<PeerIdentities>,
+    identities: OnceLock<PeerIdentities>,
     /// The warnings logged so far.
     told: Mutex<BTreeSet<String>>,
     /// The nodes that have sent their hello since the start, and the time until which this one waits for the others.
@@ -112,7 +112,7 @@ pub struct Links {
     /// Sends it at once, since other nodes wait for it.
     own_changed: Notify,
 
-    /// Count Raft messages, questions and news, without keep-alives.
+    /// Count Raft messages, questions and published messages, without keep-alives.
     pub(crate) sent: Meter,
     pub(crate) received: Meter,
 }
@@ -121,7 +121,7 @@ pub struct Links {
 pub(crate) struct Dismissal {
     /// The text for the operator.
     pub(crate) why: String,
-    /// Whether the node was let go while it ran. Otherwise it was started with a directory that is out of date.
+    /// Whether the node was removed while it ran. Otherwise it was started with a directory that is out of date.
     pub(crate) is_orderly: bool,
 }
 
@@ -132,7 +132,7 @@ struct Peer {
     filled: Notify,
     pub(crate) connected: AtomicBool,
     /// The version of the messages that the node understands.
-    speaks: AtomicU32,
+    version: AtomicU32,
     pub(crate) since_ms: AtomicU64,
     /// Its last report.
     status: Mutex<Option<Status>>,
@@ -152,14 +152,14 @@ impl Peer {
     /// Sends the messages in the outbox, and keep-alives while it is empty, until the connection breaks.
     async fn write_to(&self, writer: &mut (impl AsyncWriteExt + Unpin), sent: &Meter) -> io::Result<()> {
         loop {
-            let (news, messages) = {
+            let (published, messages) = {
                 let mut outbox = self.outbox.lock();
-                (outbox.take_news(), std::mem::take(&mut outbox.messages))
+                (outbox.take_published(), std::mem::take(&mut outbox.messages))
             };
-            let is_idle = messages.is_empty() && news.is_empty();
-            for news in news {
-                write_frame(writer, FrameKind::News, &news).await?;
-                sent.count(&news);
+            let is_idle = messages.is_empty() && published.is_empty();
+            for published in published {
+                write_frame(writer, FrameKind::Published, &published).await?;
+                sent.count(&published);
             }
             for (kind, message) in messages {
                 write_frame(writer, kind, &message).await?;
@@ -201,12 +201,12 @@ impl Links {
     }
 
     /// Creates the links of a node to the others on its list; [`start`](Self::start) connects them.
-    pub fn new(members: Members) -> Arc<Links> {
+    pub fn new(members: NodeList) -> Arc<Links> {
         Links::guarded(members, Guard::default())
     }
 
     /// As [`new`](Self::new), for nodes that prove a secret to each other.
-    pub(crate) fn guarded(members: Members, guard: Guard) -> Arc<Links> {
+    pub(crate) fn guarded(members: NodeList, guard: Guard) -> Arc<Links> {
         let peers = members.others().map(|node| (node, Arc::default())).collect();
         Arc::new(Links {
             members: RwLock::<HostEnv, _>::new(Arc::new(members)),
@@ -216,7 +216,7 @@ impl Links {
             dismissal: OnceLock::new(),
             owner: OnceLock::new(),
             tasks: Mutex::new(Some(Vec::new())),
-            known: OnceLock::new(),
+            identities: OnceLock::new(),
             told: Mutex::default(),
             greeted: Mutex::default(),
             was_greeted: Notify::new(),
@@ -244,11 +244,11 @@ impl Links {
     }
 
     /// Returns the nodes of the cluster.
-    pub(crate) fn members(&self) -> Arc<Members> {
+    pub(crate) fn members(&self) -> Arc<NodeList> {
         self.members.read().clone()
     }
 
-    /// Returns the number of the cluster; 0 if it has no roster yet.
+    /// Returns the number of the cluster; 0 if it has no metadata yet.
     pub(crate) fn cluster(&self) -> u64 {
         self.cluster.load(Ordering::Relaxed)
     }
@@ -259,7 +259,7 @@ impl Links {
     }
 
     /// Replaces the nodes of the cluster. The links connect to these, and no longer to others.
-    pub(crate) fn change_members(&self, change: impl FnOnce(&Members) -> Members) {
+    pub(crate) fn change_members(&self, change: impl FnOnce(&NodeList) -> NodeList) {
         let mut members = self.members.write();
         *members = Arc::new(change(&members));
         let mut peers = self.peers.write();
@@ -272,7 +272,7 @@ impl Links {
 
     /// Records where a node listens now.
     pub(super) fn relocate(&self, node: NodeId, address: ListedNode) {
-        let has_moved = |members: &Members| members.has(node) && *members.node(node) != address;
+        let has_moved = |members: &NodeList| members.has(node) && *members.node(node) != address;
         if has_moved(&self.members()) {
             tracing::info!("node {node} is at {address} now");
             self.change_members(
@@ -346,7 +346,7 @@ impl Links {
     }
 
     fn is_out_of_reach(&self, node: NodeId) -> bool {
-        let is_long = |peer: Arc<Peer>| peer.lost_at.lock().is_none_or(|at| at.elapsed() >= HEARSAY_TIME);
+        let is_long = |peer: Arc<Peer>| peer.lost_at.lock().is_none_or(|at| at.elapsed() >= GOSSIP_DELAY);
         !self.is_up(node) && self.peer(node).is_some_and(is_long)
     }
 
@@ -368,19 +368,19 @@ impl Links {
         self.peer(node)?.status.lock().clone()
     }
 
-    /// Sends news to all connected nodes that understand them.
+    /// Sends published messages to all connected nodes that understand them.
     pub(crate) fn spread(&self, channel: &[u8], message: &[u8]) {
         let mut encoded = None;
         for peer in self.peers.read().values() {
             let is_there = peer.connected.load(Ordering::Acquire);
-            if !is_there || peer.speaks.load(Ordering::Relaxed) < SPEAKS_REQUESTS {
+            if !is_there || peer.version.load(Ordering::Relaxed) < VERSION_WITH_REQUESTS {
                 continue;
             }
-            let news: &Bytes = encoded.get_or_insert_with(|| encode_news(channel, message).into());
+            let published: &Bytes = encoded.get_or_insert_with(|| encode_published(channel, message).into());
             let mut outbox = peer.outbox.lock();
-            if news.len() <= BODY_BYTES_MAX && outbox.news_bytes < NEWS_BYTES_MAX {
-                outbox.news_bytes += news.len();
-                outbox.news.push_back(news.clone());
+            if published.len() <= BODY_BYTES_MAX && outbox.published_bytes < PUBLISHED_BYTES_MAX {
+                outbox.published_bytes += published.len();
+                outbox.published.push_back(published.clone());
                 peer.filled.notify_one();
             }
         }
@@ -400,7 +400,7 @@ impl Links {
         self.peer(node).map_or(0, |peer| peer.since_ms.load(Ordering::Relaxed))
     }
 
-    /// Connects to all other nodes, and again whenever a connection breaks. `known` has the identities of their logs. `receive` gets each
+    /// Connects to all other nodes, and again whenever a connection breaks. `identities` has the identities of their logs. `receive` gets each
     /// message, and returns whether it was valid. `changed` is called when a connection opens or closes, or a node reports other
     /// leaderships. Call this in a tokio runtime; the
     /// links end with it.
@@ -410,11 +410,11 @@ impl Links {
     pub fn start<N: Network>(
         self: &Arc<Self>,
         network: N,
-        known: PeerIdentities,
+        identities: PeerIdentities,
         receive: impl Fn(&[u8]) -> bool + Clone + Send + Sync + 'static,
         changed: impl Fn() + Clone + Send + Sync + 'static,
     ) {
-        assert!(self.known.set(known).is_ok(), "links start once");
+        assert!(self.identities.set(identities).is_ok(), "links start once");
         let _ = self.greeting_ends.set(Instant::now() + GREETING_TIME);
         let network = Arc::new(network);
         self.spawn("connect", self.clone().connect_to_all(network.clone(), changed));
@@ -429,8 +429,8 @@ impl Links {
         });
     }
 
-    pub(super) fn known(&self) -> &PeerIdentities {
-        self.known.get().expect("links have started")
+    pub(super) fn identities(&self) -> &PeerIdentities {
+        self.identities.get().expect("links have started")
     }
 
     /// Connects to each node of the cluster, and to those that join it later.
@@ -456,7 +456,7 @@ impl Links {
     }
 
     /// Waits until all other nodes have sent their hello, or the time is over.
-    async fn hear_all(&self) {
+    async fn wait_for_hellos(&self) {
         let until = *self.greeting_ends.get().expect("links have started");
         let all = async {
             loop {
@@ -502,7 +502,7 @@ impl Links {
             }
             let members = self.members();
             if members.has(node) {
-                self.tell(result, format!("cannot talk to the node at {}", members.node(node)));
+                self.log_refusal(result, format!("cannot talk to the node at {}", members.node(node)));
             }
             // Ignore the result: either is a reason to try again.
             let _ = timeout(pause, peer.retry.notified()).await;
@@ -520,7 +520,7 @@ impl Links {
     }
 
     /// Logs why a peer was refused.
-    fn tell(&self, result: io::Result<()>, what: String) {
+    fn log_refusal(&self, result: io::Result<()>, what: String) {
         if let Err(error) = result
             && let Some(reason) = reason(&error)
         {
@@ -550,20 +550,20 @@ impl Links {
         if self.check(&answer, ip)? != node {
             return Err(broken("another node listens there"));
         }
-        self.hear_all().await;
-        peer.speaks.store(answer.greeting.speaks, Ordering::Relaxed);
+        self.wait_for_hellos().await;
+        peer.version.store(answer.greeting.speaks, Ordering::Relaxed);
         peer.since_ms.store(clock_ms(), Ordering::Relaxed);
         peer.connected.store(true, Ordering::Release);
         changed();
         tokio::select! {
             biased;
-            end = self.hear_status(node, peer, &mut reader, changed) => end,
+            end = self.receive_status(node, peer, &mut reader, changed) => end,
             end = peer.write_to(&mut writer, &self.sent) => end,
         }
     }
 
     /// Receives the reports of another node until the connection breaks. It sends messages on its own connection only.
-    async fn hear_status(
+    async fn receive_status(
         &self,
         node: NodeId,
         peer: &Peer,
@@ -621,13 +621,13 @@ impl Links {
         receive: impl Fn(&[u8]) -> bool,
     ) {
         let result = match self.guard.accept(stream, from.ip()).await {
-            Ok(wire) => self.hear(wire, (from.ip(), local), receive).await,
+            Ok(wire) => self.receive(wire, (from.ip(), local), receive).await,
             Err(error) => Err(error),
         };
-        self.tell(result, format!("refused a connection from {}", from.ip()));
+        self.log_refusal(result, format!("refused a connection from {}", from.ip()));
     }
 
-    async fn hear(
+    async fn receive(
         &self,
         wire: Wire,
         (from, local): (IpAddr, Option<SocketAddr>),
@@ -639,7 +639,7 @@ impl Links {
         let (greeting, is_trusted) = (other.greeting, self.trusts(&other));
         // This reply tells the connecting node why it is refused.
         write_frame(&mut writer, FrameKind::Hello, &self.reply_to(&other, is_trusted).encode()).await?;
-        if let Some(why) = self.farewell(&other.hello).filter(|_| greeting.speaks >= SPEAKS_REQUESTS) {
+        if let Some(why) = self.farewell(&other.hello).filter(|_| greeting.speaks >= VERSION_WITH_REQUESTS) {
             write_frame(&mut writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
         }
         writer.flush().await?;
@@ -658,7 +658,7 @@ impl Links {
             self.relocate(members.own, members.node(members.own).clone().seen_at(local.ip()));
         }
         self.retry(node);
-        self.hear_all().await;
+        self.wait_for_hellos().await;
         tokio::select! {
             // Otherwise no keep-alive would be sent while there is always more to read.
             biased;
@@ -668,19 +668,19 @@ impl Links {
     }
 
     /// Sends keep-alives, with the state of this node if the other one understands it. Ends when the cluster lets the other node go.
-    async fn beat(&self, node: NodeId, writer: &mut WriteHalf<Wire>, speaks: u32) -> io::Result<()> {
+    async fn beat(&self, node: NodeId, writer: &mut WriteHalf<Wire>, version: u32) -> io::Result<()> {
         loop {
             let changed = self.own_changed.notified();
             if let Some(why) = self.members().farewell(node) {
-                if speaks >= SPEAKS_REQUESTS {
+                if version >= VERSION_WITH_REQUESTS {
                     write_frame(writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
                 }
                 return writer.flush().await;
             }
-            if speaks >= SPEAKS_REQUESTS {
+            if version >= VERSION_WITH_REQUESTS {
                 let (status, gossip) = self.own.lock().clone();
                 let mut body = Status { clock_ms: clock_ms(), ..status }.encode();
-                if speaks >= SPEAKS_GOSSIP {
+                if version >= VERSION_WITH_GOSSIP {
                     Gossip { time_ms: self.clocks.agreed_ms(), ..gossip }.put(&mut body);
                 }
                 write_frame(writer, FrameKind::Status, &body).await?;
@@ -742,14 +742,14 @@ impl Links {
     }
 
     /// Returns the version of messages that a connected node understands; 0 for any other.
-    pub(crate) fn speaks(&self, node: NodeId) -> u32 {
+    pub(crate) fn version(&self, node: NodeId) -> u32 {
         let peer = self.peer(node).filter(|peer| peer.connected.load(Ordering::Acquire));
-        peer.map_or(0, |peer| peer.speaks.load(Ordering::Relaxed))
+        peer.map_or(0, |peer| peer.version.load(Ordering::Relaxed))
     }
 
     /// Returns whether a connected node understands more than Raft messages.
     pub(crate) fn takes_requests(&self, node: NodeId) -> bool {
-        self.speaks(node) >= SPEAKS_REQUESTS
+        self.version(node) >= VERSION_WITH_REQUESTS
     }
 
     /// Passes messages of `node` to `receive`, and all others to their receivers.
@@ -771,7 +771,7 @@ impl Links {
                 FrameKind::Ask | FrameKind::Told => {
                     self.owner().is_some_and(|owner| owner.receive_question(node, kind, &body))
                 }
-                FrameKind::News => decode_news(&body).is_some_and(|(channel, message)| {
+                FrameKind::Published => decode_published(&body).is_some_and(|(channel, message)| {
                     self.owner().iter().for_each(|owner| owner.receive_published(channel, message));
                     true
                 }),

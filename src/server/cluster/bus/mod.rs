@@ -5,9 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
+use crate::cluster::bus::format::{FrameKind, PassedClient};
+use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::env::NodeId;
-use crate::raft::wire::format::{FrameKind, PassedClient};
-use crate::raft::wire::request::format::{Outcome, RequestKind};
 use crate::server::config::address::ListedNode;
 use passwords::Passwords;
 use transport::Wire;

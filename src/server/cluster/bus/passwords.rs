@@ -8,14 +8,14 @@
 //! proof = the first 16 bytes of SHA-256("aidb node 1" | SHA-256 of the password | sender's number | sender's identity)
 //! ```
 //!
-//! **Limits:** a process that listens at the port of a stopped node receives proofs and identities. A node on the roster that this one has
+//! **Limits:** a process that listens at the port of a stopped node receives proofs and identities. A node in the metadata that this one has
 //! never met is trusted, since released versions prove nothing. Only a secret excludes both.
 
 use sha2::{Digest, Sha256};
 
 use crate::base::coding::put_u64;
-use crate::raft::wire::format::Hello;
-use crate::raft::wire::gossip::format::Proof;
+use crate::cluster::bus::format::Hello;
+use crate::cluster::bus::gossip::format::Proof;
 use crate::server::commands::COMMANDS;
 use crate::server::table::CommandTable;
 use crate::server::user::set::{UserSet, admin_hashes, parse_shared};

@@ -10,9 +10,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::incarnations::Starts;
+use super::incarnations::Incarnations;
+use crate::cluster::bus::format::Greeting;
 use crate::env::{Env, NodeId, write_file_atomic};
-use crate::raft::wire::format::Greeting;
 use crate::server::cluster::node_dir::{NodeDir, NodeFile};
 use crate::server::error::ServerError;
 use crate::server::host::{HostEnv, Mutex};
@@ -24,7 +24,7 @@ pub struct PeerIdentities {
     pub(super) own: u64,
     is_new: Box<dyn Fn() -> bool + Send + Sync>,
     others: Mutex<BTreeMap<u64, u64>>,
-    starts: Mutex<Starts>,
+    starts: Mutex<Incarnations>,
 }
 
 fn parse(text: &str) -> Option<BTreeMap<u64, u64>> {
@@ -48,7 +48,7 @@ impl PeerIdentities {
     ) -> Result<PeerIdentities, String> {
         let dir = NodeDir(dir.to_owned());
         let others = dir.read(NodeFile::Identities, parse)?.unwrap_or_default();
-        let starts = Starts::open(&dir)?;
+        let starts = Incarnations::open(&dir)?;
         let (others, starts) = (Mutex::new(others), Mutex::new(starts));
         Ok(PeerIdentities { dir, own, is_new: Box::new(is_new), others, starts })
     }

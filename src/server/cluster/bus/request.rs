@@ -14,11 +14,11 @@ use tokio::sync::mpsc;
 
 use super::LinkOwner;
 use super::frame::{Handshake, frame, read_frame, read_hello, write_frame};
-use super::link::{Links, SPEAKS_REQUESTS, connect};
+use super::link::{Links, VERSION_WITH_REQUESTS, connect};
 use super::transport::{Sockets, Wire, broken};
+use crate::cluster::bus::format::{FrameKind, Purpose};
+use crate::cluster::bus::request::format::{Outcome, RequestKind, decode_request, encode_request};
 use crate::env::NodeId;
-use crate::raft::wire::format::{FrameKind, Purpose};
-use crate::raft::wire::request::format::{Outcome, RequestKind, decode_request, encode_request};
 use crate::server::config::address::ListedNode;
 use crate::server::host::{sleep, timeout};
 
@@ -87,7 +87,7 @@ impl Requester {
     /// # Errors
     /// The connection breaks, or the node understands no requests.
     pub(crate) async fn ask(&mut self, kind: RequestKind, data: &[u8]) -> io::Result<Outcome> {
-        if self.other.greeting.speaks < SPEAKS_REQUESTS {
+        if self.other.greeting.speaks < VERSION_WITH_REQUESTS {
             return Err(broken("it runs an older version, which takes no requests: start a newer aikv there"));
         }
         let asked = async {

@@ -18,7 +18,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::tls::ClusterSecrets;
 use crate::runtime::{ListenOptions, Listener, Network};
-use crate::server::cluster::node_list::Members;
+use crate::server::cluster::node_list::NodeList;
 use crate::server::config::address::bind_ip;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
@@ -41,7 +41,7 @@ impl Sockets {
     ///
     /// # Errors
     /// An address cannot be bound; the text names it.
-    pub(crate) fn for_nodes(members: &Members, config: &Config) -> Result<Sockets, ServerError> {
+    pub(crate) fn for_nodes(members: &NodeList, config: &Config) -> Result<Sockets, ServerError> {
         let own = members.node(members.own);
         let port = match config.value(setting::CLUSTER_PORT) {
             0 => own.link_port,

@@ -1,6 +1,6 @@
 //! The place of a node in its cluster: its number, and the addresses of all nodes. A node is its directory, not its address.
 //!
-//! Once a node has a roster, it keeps the file `PLACE` up to date. That has the lines of the file `MEMBER` (see `join`), and the line `here`
+//! Once a node has metadata, it keeps the file `PLACE` up to date. That has the lines of the file `MEMBER` (see `join`), and the line `here`
 //! if the node's address is one of its machine or its settings. A start reads it, so it needs no name server and no list of nodes.
 //!
 //! | at a start | the node |
@@ -20,7 +20,7 @@ use std::time::Duration;
 use super::join::{contacts, own_address};
 use crate::server::cluster::node::Cluster;
 use crate::server::cluster::node_dir::{NodeDir, NodeFile};
-use crate::server::cluster::node_list::{Admission, Members, bound_ips, own_port};
+use crate::server::cluster::node_list::{Admission, NodeList, bound_ips, own_port};
 use crate::server::config::address::{ListedNode, parse_nodes};
 use crate::server::config::{Config, setting};
 use crate::server::error::ServerError;
@@ -31,7 +31,7 @@ const HERE: &str = "here";
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// The contents of the file, see the module.
-pub(crate) struct Place {
+pub(crate) struct NodeAddresses {
     pub(crate) admission: Admission,
     pub(super) was_here: bool,
 }
@@ -49,22 +49,22 @@ fn is_here(address: &ListedNode, config: &Config) -> bool {
     address.port == own_port(config) && has_host(address, config)
 }
 
-impl Place {
+impl NodeAddresses {
     /// Returns the place of a node that has joined, and has no file yet. An IP address that is not from the list was one of its machine.
-    pub(crate) fn after_joining(admission: Admission) -> Place {
+    pub(crate) fn after_joining(admission: Admission) -> NodeAddresses {
         let own = admission.nodes.iter().find(|(node, ..)| *node == admission.own);
         let own = own.and_then(|(_, address, _)| ListedNode::parse(address).ok());
         let first = parse_nodes(&admission.list).unwrap_or_default();
-        Place { was_here: own.is_some_and(|own| own.ip().is_some() && !first.contains(&own)), admission }
+        NodeAddresses { was_here: own.is_some_and(|own| own.ip().is_some() && !first.contains(&own)), admission }
     }
 
     /// Reads the file in the directory of a node's data, if it exists.
     ///
     /// # Errors
     /// The file cannot be read, or is damaged.
-    pub(crate) fn read(dir: &NodeDir) -> Result<Option<Place>, ServerError> {
+    pub(crate) fn read(dir: &NodeDir) -> Result<Option<NodeAddresses>, ServerError> {
         dir.read(NodeFile::Addresses, |text| {
-            Some(Place { admission: Admission::parse(text)?, was_here: text.lines().any(|line| line == HERE) })
+            Some(NodeAddresses { admission: Admission::parse(text)?, was_here: text.lines().any(|line| line == HERE) })
         })
     }
 
@@ -72,8 +72,8 @@ impl Place {
     ///
     /// # Errors
     /// An address is malformed.
-    pub(crate) fn members(&self, config: &Config) -> Result<Members, ServerError> {
-        let members = Members::joined(&self.admission)?;
+    pub(crate) fn members(&self, config: &Config) -> Result<NodeList, ServerError> {
+        let members = NodeList::joined(&self.admission)?;
         let own = members.address(members.own).ok_or("the directory does not list this node")?;
         let moved = self.new_address(own, config)?;
         Ok(moved.map_or_else(|| members.clone(), |moved| members.with_address(members.own, moved)))
@@ -102,7 +102,7 @@ impl Place {
 
 impl Cluster {
     /// Writes the file, unless it has the text `written` already. Blocks on the disk.
-    pub(super) fn keep_place(&self, config: &Config, written: &mut String) {
+    pub(super) fn store_addresses(&self, config: &Config, written: &mut String) {
         let (members, cluster) = (self.links.members(), self.links.cluster());
         let own = members.node(self.number);
         let is_here = own.ip().is_some_and(|ip| ip.is_unspecified()) || is_here(own, config);
@@ -163,7 +163,7 @@ mod tests {
         let admission = Admission { own: NodeId(2), cluster: 7, groups: 32, list, nodes };
         let mut config = Config::default();
         [("bind", "0.0.0.0")].iter().chain(settings).for_each(|(name, value)| config.set(name, value).unwrap());
-        Place { admission, was_here }.members(&config).unwrap().node(NodeId(2)).to_string()
+        NodeAddresses { admission, was_here }.members(&config).unwrap().node(NodeId(2)).to_string()
     }
 
     #[test]
@@ -182,8 +182,9 @@ mod tests {
         {
             let (nodes, list) =
                 (vec![(NodeId(4), address.to_owned(), String::new())], "db1:6379,203.0.113.2:6379,db3:6379".to_owned());
-            let place = Place::after_joining(Admission { own: NodeId(4), cluster: 7, groups: 32, list, nodes });
-            assert_eq!(place.was_here, was_here, "{address}");
+            let addresses =
+                NodeAddresses::after_joining(Admission { own: NodeId(4), cluster: 7, groups: 32, list, nodes });
+            assert_eq!(addresses.was_here, was_here, "{address}");
         }
     }
 

@@ -1,13 +1,13 @@
-//! Meetings: an [idle](crate::server::cluster::idle) server joins a cluster, or founds one.
+//! The bootstrap: an [idle](crate::server::cluster::idle) server joins a cluster, or founds one.
 //!
 //! | an idle server | does |
 //! |---|---|
-//! | gets `CLUSTER MEET` from a client | asks that server to take it in |
+//! | gets `CLUSTER MEET` from a client | asks that server to admit it |
 //! | is invited by a node that got `CLUSTER MEET` | the same |
-//! | is asked to take another server in | founds a cluster of one. The other server asks again, and joins |
+//! | is asked to admit another server | founds a cluster of one. The other server asks again, and joins |
 //!
 //! Two servers may ask each other at the same time, and a server may be told to meet itself. The lower random number then founds the
-//! cluster. A meeting that fails leaves the server idle, and the log says why. The outcome is a file in the directory, see `join`.
+//! cluster. A bootstrap that fails leaves the server idle, and the log says why. The outcome is a file in the directory, see `join`.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,9 +17,9 @@ use bytes::Bytes;
 use tokio::io::{AsyncWriteExt, BufReader};
 
 use super::join::{self, Applicant, own_address, read_application};
+use crate::cluster::bus::format::FrameKind;
+use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::env::NodeId;
-use crate::raft::wire::format::FrameKind;
-use crate::raft::wire::request::format::{Outcome, RequestKind};
 use crate::runtime::Listener;
 use crate::server::cluster::bus::frame::{HELLO_TIME, read_hello, write_frame};
 use crate::server::cluster::bus::passwords::UNPROVEN;
@@ -28,7 +28,7 @@ use crate::server::cluster::bus::transport::{Guard, Sockets, reason};
 use crate::server::cluster::idle::{Introductions, link_port};
 use crate::server::cluster::node::Cluster;
 use crate::server::cluster::node_dir::NodeDir;
-use crate::server::cluster::node_list::{Admission, Members};
+use crate::server::cluster::node_list::{Admission, NodeList};
 use crate::server::config::address::ListedNode;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
@@ -47,17 +47,17 @@ enum Next {
 type Attempt<'a> = Pin<Box<dyn Future<Output = Result<Admission, ServerError>> + Send + 'a>>;
 
 /// The port and the secret with which an idle server waits for others.
-pub(crate) struct Meeting {
+pub(crate) struct BootstrapListener {
     listener: Sockets,
     guard: Guard,
 }
 
 impl Cluster {
-    /// Returns the meeting that a server with these settings waits for; none unless it is idle.
+    /// Returns the listener of a server with these settings; none unless it is idle.
     ///
     /// # Errors
     /// The directory has other data, the secret cannot be read, or the port for nodes is taken.
-    pub(crate) fn meeting(config: &Config) -> Result<Option<Meeting>, ServerError> {
+    pub(crate) fn bootstrap_listener(config: &Config) -> Result<Option<BootstrapListener>, ServerError> {
         let has_way =
             [setting::CLUSTER_NODES, setting::CLUSTER_JOIN].into_iter().any(|name| !config.value(name).is_empty());
         if !config.is_in_cluster() || has_way || NodeDir::within(&config.data_dir).has_cluster() {
@@ -68,11 +68,11 @@ impl Cluster {
         let port = port.ok_or("cluster-enabled: nodes need a --port from 1 to 55535, or a --cluster-port")?;
         let listener = Sockets::bind(&config.bind, port);
         let listener = listener.map_err(|why| failure!("{why}, where other nodes connect: see --cluster-port"))?;
-        Ok(Some(Meeting { listener, guard: Guard::of(config)? }))
+        Ok(Some(BootstrapListener { listener, guard: Guard::of(config)? }))
     }
 }
 
-impl Meeting {
+impl BootstrapListener {
     /// Waits until this server has a cluster, and records that in its directory.
     ///
     /// # Errors
@@ -100,7 +100,7 @@ impl Meeting {
                 Some(address) = named.0.recv(), if seed.is_none() => Next::Join(address),
                 Ok(accepted) = self.listener.accept() => {
                     let from = accepted.1.ip();
-                    hear(&applicant, seed.as_ref(), &self.listener, accepted).await.unwrap_or_else(|error| {
+                    answer_request(&applicant, seed.as_ref(), &self.listener, accepted).await.unwrap_or_else(|error| {
                         reason(&error).into_iter().for_each(|why| tracing::warn!("refused a connection from {from}: {why}"));
                         Next::Stay
                     })
@@ -115,8 +115,8 @@ impl Meeting {
     }
 }
 
-/// Answers the request of another server. `seed` is the server that this one has asked to take it in.
-async fn hear(
+/// Answers the request of another server. `seed` is the server that this one has asked to admit it.
+async fn answer_request(
     applicant: &Applicant<'_>,
     seed: Option<&ListedNode>,
     listener: &Sockets,
@@ -134,7 +134,7 @@ async fn hear(
     let (kind, data) = timeout(HELLO_TIME, read_request(&mut wire)).await??;
     let address_for = |other: ListedNode| {
         let own = own_address(applicant.config, reached)?;
-        Members::founding(vec![own.clone(), other], NodeId(1)).check_reach(applicant.config).map(|()| own)
+        NodeList::founding(vec![own.clone(), other], NodeId(1)).check_reach(applicant.config).map(|()| own)
     };
     let (invitation, again) = (std::str::from_utf8(&data).ok().map(ListedNode::parse), Outcome::Elsewhere(NodeId(0)));
     let answered = match (kind, read_application(&data), invitation) {

@@ -1,13 +1,13 @@
-//! Changes of the roster that operators and other servers ask for: nodes join and are forgotten, settings, libraries and users change.
+//! Changes of the metadata that operators and other servers ask for: nodes join and are forgotten, settings, libraries and users change.
 //!
 //! ```text
-//! any node -> leader of the roster's group -> one change at a time -> reply once it is committed, and no node acts on the old state
+//! any node -> leader of the meta group -> one change at a time -> reply once it is committed, and no node acts on the old state
 //! ```
 //!
 //! A request is repeated when the leader changes, so each may be carried out twice without harm. Behind a broken link a third node relays it.
 //!
 //! **Invariants:**
-//! - A dead node is let go only if each of its groups has a majority of voters without it, all of which have reported since the request.
+//! - A dead node is removed only if each of its groups has a majority of voters without it, all of which have reported since the request.
 //!   It may be the only way back to a majority there. **Tripped by** `cluster_forget_trusts_leader`.
 //! - A refusal is true: a majority has confirmed the leader that refuses, or no leader got the request. Any other failure says that the
 //!   outcome is unknown.
@@ -20,13 +20,13 @@ use tokio::sync::mpsc;
 
 use super::join::read_application;
 use crate::base::coding::{get_u64, put_u64};
-use crate::cluster::roster::{Candidate, Roster, Standing, stored};
+use crate::cluster::bus::request::format::{Outcome, RequestKind, decode_request, decode_together, encode_request};
+use crate::cluster::metadata::{Candidate, ClusterMetadata, NodeState, stored};
 use crate::env::{Env, NodeId};
 use crate::lsm::WriteBatch;
 use crate::planted;
-use crate::raft::wire::request::format::{Outcome, RequestKind, decode_request, decode_together, encode_request};
 use crate::raft::{GroupId, LeaderTerm};
-use crate::server::cluster::bus::link::SPEAKS_GOSSIP;
+use crate::server::cluster::bus::link::VERSION_WITH_GOSSIP;
 use crate::server::cluster::bus::passwords::UNPROVEN;
 use crate::server::cluster::bus::request::Requester;
 use crate::server::cluster::bus::transport::reason;
@@ -49,7 +49,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 const NOT_UNDERSTOOD: &str = "a request that is not understood";
 const NOT_UPGRADED: &str = "all nodes have to run a version that knows this: see CLUSTER INFO";
 
-/// The reason why the roster stays as it is.
+/// The reason why the metadata stays as it is.
 pub(crate) enum Unchanged {
     /// Another node leads its group, or no node does.
     NotLeader,
@@ -67,7 +67,7 @@ impl Unchanged {
     }
 }
 
-/// The way of a request to the leader of the roster's group.
+/// The way of a request to the leader of the meta group.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Way {
     Here,
@@ -79,30 +79,35 @@ pub(crate) enum Way {
 /// A change that is committed.
 pub(super) struct Changed<R> {
     result: R,
-    roster: Roster,
+    metadata: ClusterMetadata,
     lead: LeaderTerm,
 }
 
 /// Applies a request that changes settings, libraries or users.
-fn share(roster: &mut Roster, writes: &mut WriteBatch, kind: RequestKind, data: &[u8]) -> Result<(), Unchanged> {
+fn share(
+    metadata: &mut ClusterMetadata,
+    writes: &mut WriteBatch,
+    kind: RequestKind,
+    data: &[u8],
+) -> Result<(), Unchanged> {
     match kind {
-        RequestKind::Setting => shared::set(roster, data),
-        RequestKind::Libraries => shared::store(roster, writes, data),
-        RequestKind::Users => users::store(roster, data),
+        RequestKind::Setting => shared::set(metadata, data),
+        RequestKind::Libraries => shared::store(metadata, writes, data),
+        RequestKind::Users => users::store(metadata, data),
         _ => Err(Unchanged::not_understood()),
     }
 }
 
 impl Cluster {
-    /// Changes the roster, if this node leads its group, and waits until the change is committed. `change` may add writes beside it. A
+    /// Changes the metadata, if this node leads its group, and waits until the change is committed. `change` may add writes beside it. A
     /// request has arrived at `asked`; a step of the plan has none.
-    pub(super) async fn change_roster<R>(
+    pub(super) async fn change_metadata<R>(
         &self,
         asked: Option<Instant>,
-        change: impl FnOnce(&mut Roster, &mut WriteBatch) -> Result<R, Unchanged>,
+        change: impl FnOnce(&mut ClusterMetadata, &mut WriteBatch) -> Result<R, Unchanged>,
     ) -> Result<Changed<R>, Unchanged> {
-        let _alone = self.keeper.changing.lock().await;
-        let group = self.roster_group();
+        let _alone = self.reconciler.changing.lock().await;
+        let group = self.meta_group();
         let (lead, _pin) = self.node.pin_lead(group).ok_or(Unchanged::NotLeader)?;
         // From here on the store has committed state only, and a leader without a majority has written nothing.
         if asked.is_some() && !self.confirm_writes(&[(group, lead)]).await.is_empty() {
@@ -126,47 +131,47 @@ impl Cluster {
                 return Err(Unchanged::Unknown);
             }
         }
-        Ok(Changed { result, roster: after, lead })
+        Ok(Changed { result, metadata: after, lead })
     }
 
     /// Checks that all groups of a node work without it, by the reports since `asked`.
-    fn may_go(&self, roster: &Roster, node: NodeId, asked: Instant) -> Result<(), Unchanged> {
+    fn may_go(&self, metadata: &ClusterMetadata, node: NodeId, asked: Instant) -> Result<(), Unchanged> {
         let answers = |voter: NodeId| voter == self.number || self.links.has_reported_since(voter, asked);
         let has_majority = |voters: &Vec<NodeId>| {
             voters.is_empty()
-                || voters.iter().filter(|voter| roster.has(**voter) && answers(**voter)).count() > voters.len() / 2
+                || voters.iter().filter(|voter| metadata.has(**voter) && answers(**voter)).count() > voters.len() / 2
         };
         let works = |group: usize| {
             planted!(HostEnv, "cluster_forget_trusts_leader" => return self.is_led(group));
             let leader = self.reached_leader(group).filter(|leader| answers(*leader));
             leader
-                .and_then(|leader| self.voters(roster, group, leader))
+                .and_then(|leader| self.voters(metadata, group, leader))
                 .is_some_and(|sets| sets.iter().all(has_majority))
         };
-        let kept = (0..roster.groups.len()).filter(|group| roster.groups[*group].kept_by(node).is_some());
+        let kept = (0..metadata.groups.len()).filter(|group| metadata.groups[*group].kept_by(node).is_some());
         let needing: Vec<usize> = kept.filter(|group| !works(*group)).collect();
-        let groups = match needing.iter().filter(|group| **group != roster.own_group()).count() {
+        let groups = match needing.iter().filter(|group| **group != metadata.meta_group()).count() {
             _ if needing.is_empty() => return Ok(()),
             0 => "the list of nodes has".to_owned(),
             count => format!("{count} groups of slots have"),
         };
         Err(Unchanged::Waits(format!(
             "{groups} no majority without {}: start it or another of their nodes again; `aidb export` saves the data of the survivors",
-            roster.nodes[&node].address
+            metadata.nodes[&node].address
         )))
     }
 
     /// Lists the voters of a group as its `leader` has them, and the former ones in a joint state. Each needs a majority.
-    fn voters(&self, roster: &Roster, group: usize, leader: NodeId) -> Option<[Vec<NodeId>; 2]> {
-        if leader != self.number && self.links.speaks(leader) >= SPEAKS_GOSSIP {
+    fn voters(&self, metadata: &ClusterMetadata, group: usize, leader: NodeId) -> Option<[Vec<NodeId>; 2]> {
+        if leader != self.number && self.links.version(leader) >= VERSION_WITH_GOSSIP {
             let view = self.links.view_of(leader, GroupId::at(group)).filter(|view| view.leader == leader)?;
             return Some([view.voters, view.former_voters]);
         }
         if leader == self.number || self.has_replica(group) {
             return Some(self.own_voters(group));
         }
-        // A released version does not report its voters. They are as wished once the group has no former replicas.
-        let placement = &roster.groups[group];
+        // A released version does not report its voters. They have reached their target once the group has no former replicas.
+        let placement = &metadata.groups[group];
         placement.former.is_empty().then(|| [placement.nodes().collect(), Vec::new()])
     }
 
@@ -179,58 +184,58 @@ impl Cluster {
     async fn take_in(&self, request: &[u8], asked: Instant) -> Result<Vec<u8>, Unchanged> {
         let (token, address) = read_application(request).ok_or_else(Unchanged::not_understood)?;
         let candidate = Candidate { token, name: random_name(), address: address.to_string() };
-        let joined = self.change_roster(Some(asked), |roster, _| {
-            self.note_addresses(roster);
+        let joined = self.change_metadata(Some(asked), |metadata, _| {
+            self.note_addresses(metadata);
             // The node that was at this address may have ended a moment ago.
-            let is_taken = roster.present().any(|(_, member)| member.address == candidate.address);
+            let is_taken = metadata.present().any(|(_, member)| member.address == candidate.address);
             let refusal = if is_taken { Unchanged::Waits } else { Unchanged::Refused };
             // A request of an earlier process at this address may still wait for its turn.
-            let (now_ms, nodes) = (self.now_ms(), roster.nodes.clone());
+            let (now_ms, nodes) = (self.now_ms(), metadata.nodes.clone());
             let is_settled = |node| now_ms.abs_diff(nodes[&node].since_ms) >= FIRST_CONTACT_MS;
-            roster.join(candidate, now_ms, |node| is_settled(node) && self.is_dead(node)).map_err(refusal)
+            metadata.join(candidate, now_ms, |node| is_settled(node) && self.is_dead(node)).map_err(refusal)
         });
-        let Changed { result: own, roster, .. } = joined.await?;
-        Ok(self.links.members().follow(&roster).admission(own, roster.cluster).text().into())
+        let Changed { result: own, metadata, .. } = joined.await?;
+        Ok(self.links.members().follow(&metadata).admission(own, metadata.cluster).text().into())
     }
 
-    /// Records in `roster` the addresses of the connected nodes that have moved.
-    pub(super) fn note_addresses(&self, roster: &mut Roster) {
+    /// Records in `metadata` the addresses of the connected nodes that have moved.
+    pub(super) fn note_addresses(&self, metadata: &mut ClusterMetadata) {
         let members = self.links.members();
         for node in members.all().filter(|node| self.answers(*node)) {
             let address = members.node(node);
             if address.ip().is_none_or(|ip| !ip.is_unspecified()) {
-                roster.set_address(node, address.to_string());
+                metadata.set_address(node, address.to_string());
             }
         }
     }
 
     /// Lets the node go that clients know by this name.
-    fn let_go(&self, roster: &mut Roster, name: &[u8]) -> Result<(), Unchanged> {
-        let found = roster.nodes.iter().find(|(_, member)| member.name.as_bytes() == name).map(|(node, _)| *node);
+    fn let_go(&self, metadata: &mut ClusterMetadata, name: &[u8]) -> Result<(), Unchanged> {
+        let found = metadata.nodes.iter().find(|(_, member)| member.name.as_bytes() == name).map(|(node, _)| *node);
         let node =
             found.ok_or_else(|| Unchanged::Refused(format!("Unknown node {}", String::from_utf8_lossy(name))))?;
-        roster.forget(node, self.now_ms(), self.is_dead(node)).map_err(Unchanged::Refused)
+        metadata.forget(node, self.now_ms(), self.is_dead(node)).map_err(Unchanged::Refused)
     }
 
-    /// Carries a request out, if this node leads the roster's group. Returns the bytes of its reply.
+    /// Carries a request out, if this node leads the meta group. Returns the bytes of its reply.
     async fn carry_out(&self, kind: RequestKind, data: &[u8], asked: Instant) -> Result<Vec<u8>, Unchanged> {
         let revision = match kind {
             RequestKind::Join => return self.take_in(data, asked).await,
             RequestKind::Lease => self.grant_lease(data).await?,
             RequestKind::Forget => {
-                self.change_roster(Some(asked), |roster, _| self.let_go(roster, data)).await?.roster.revision
+                self.change_metadata(Some(asked), |metadata, _| self.let_go(metadata, data)).await?.metadata.revision
             }
             _ => {
                 let parts =
                     if kind == RequestKind::Together { decode_together(data) } else { Some(vec![(kind, data)]) };
                 let parts = parts.ok_or_else(Unchanged::not_understood)?;
-                let changed = self.change_roster(Some(asked), |roster, writes| {
-                    parts.into_iter().try_for_each(|(kind, data)| share(roster, writes, kind, data))
+                let changed = self.change_metadata(Some(asked), |metadata, writes| {
+                    parts.into_iter().try_for_each(|(kind, data)| share(metadata, writes, kind, data))
                 });
                 // Also without a change: it may repeat one that is not acknowledged yet.
-                let Changed { roster, lead, .. } = changed.await?;
-                self.outlast_leases(&roster, lead).await;
-                roster.revision
+                let Changed { metadata, lead, .. } = changed.await?;
+                self.outlast_leases(&metadata, lead).await;
+                metadata.revision
             }
         };
         let mut reply = Vec::new();
@@ -238,9 +243,9 @@ impl Cluster {
         Ok(reply)
     }
 
-    /// Returns the way to the leader of the roster's group, if there is one.
-    pub(crate) fn way_to_roster(&self) -> Option<Way> {
-        let (group, id) = (self.roster_group(), GroupId::at(self.roster_group()));
+    /// Returns the way to the leader of the meta group, if there is one.
+    pub(crate) fn way_to_meta_leader(&self) -> Option<Way> {
+        let (group, id) = (self.meta_group(), GroupId::at(self.meta_group()));
         match self.reached_leader(group).or_else(|| self.links.reported_leader(id)) {
             Some(leader) if leader == self.number => Some(Way::Here),
             Some(leader) => Some(Way::To(leader)),
@@ -263,7 +268,8 @@ impl Cluster {
             Some((_, requester)) => requester,
             None => self.links.requester(node).await.ok()?,
         };
-        let (relayed, is_released) = (encode_request(kind, data), requester.other.greeting.speaks < SPEAKS_GOSSIP);
+        let (relayed, is_released) =
+            (encode_request(kind, data), requester.other.greeting.speaks < VERSION_WITH_GOSSIP);
         let (kind, data) = match kind {
             _ if way == Way::Through(node) => (RequestKind::Relay, &relayed[..]),
             // An empty change returns the confirmed revision too.
@@ -299,7 +305,7 @@ impl Cluster {
     async fn decide(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Option<Outcome> {
         let until = Instant::now() + ELECTIONS_TIME;
         loop {
-            if let Some(way) = self.way_to_roster()
+            if let Some(way) = self.way_to_meta_leader()
                 && let Some(outcome) = self.ask_once(way, kind, data, &mut None, is_open).await
             {
                 return Some(outcome);
@@ -313,7 +319,7 @@ impl Cluster {
 
     /// Passes a request of another node on to the leader, if this node reaches it.
     async fn relay(&self, request: &[u8]) -> Option<Outcome> {
-        let way = self.way_to_roster().filter(|way| !matches!(way, Way::Through(_)))?;
+        let way = self.way_to_meta_leader().filter(|way| !matches!(way, Way::Through(_)))?;
         let (kind, data) = decode_request(request)?;
         self.ask_once(way, kind, data, &mut None, &mut false).await
     }
@@ -342,7 +348,7 @@ impl Cluster {
                 // It may have joined a moment ago, and asks again.
                 _ if is_outsider => None,
                 RequestKind::Keys => return cluster.send_keys(&data, to).await,
-                RequestKind::Roster => run_blocking(|| cluster.copy_of_roster(&data)),
+                RequestKind::Metadata => run_blocking(|| cluster.copy_of_metadata(&data)),
                 RequestKind::Relay => cluster.relay(&data).await,
                 RequestKind::Cut => cluster.answer_step(&data).await,
                 _ => cluster.decide_here(kind, &data, &mut false).await,
@@ -352,12 +358,12 @@ impl Cluster {
         });
     }
 
-    /// Changes the roster for a client of this node. Blocks until this node follows the change. `is_open` is set if an attempt may have
+    /// Changes the metadata for a client of this node. Blocks until this node follows the change. `is_open` is set if an attempt may have
     /// taken effect although it has failed.
     ///
     /// # Errors
     /// The change is refused, or its outcome is unknown.
-    pub(crate) fn ask_roster(
+    pub(crate) fn ask_meta_leader(
         self: &Arc<Self>,
         kind: RequestKind,
         data: &[u8],
@@ -379,7 +385,7 @@ impl Cluster {
             Some(Outcome::Done(_)) => Ok(()),
             Some(Outcome::Refused(why)) => Err(ReplyError::because(why)),
             _ if *is_open => Err(ReplyError::UnknownOutcome),
-            _ if !self.node.has_begun(self.roster_group()) => Err(ReplyError::because(NOT_UPGRADED)),
+            _ if !self.node.has_begun(self.meta_group()) => Err(ReplyError::because(NOT_UPGRADED)),
             _ => Err(ReplyError::because("a majority of the nodes has to run: see CLUSTER INFO")),
         }
     }
@@ -400,13 +406,14 @@ impl Cluster {
     /// # Errors
     /// The text tells the operator why it stays.
     pub(crate) fn forget(self: &Arc<Self>, name: &[u8]) -> Result<(), ReplyError> {
-        self.ask_roster(RequestKind::Forget, name, &mut false)
+        self.ask_meta_leader(RequestKind::Forget, name, &mut false)
     }
 
     /// Returns whether the cluster lets this node go.
     pub(crate) fn is_leaving(&self) -> bool {
-        let own = self.known_roster().and_then(|roster| roster.nodes.get(&self.number).map(|member| member.standing));
-        own.is_some_and(|standing| standing != Standing::In)
+        let own =
+            self.known_metadata().and_then(|metadata| metadata.nodes.get(&self.number).map(|member| member.standing));
+        own.is_some_and(|state| state != NodeState::Active)
     }
 
     /// Asks the idle server at `address` to join this cluster. A node of the cluster is found there from now on. Blocks until it has agreed.

@@ -5,7 +5,7 @@
 //! --cluster-nodes LIST         asks the nodes on the list, if they are a cluster already. Otherwise it is one of the first nodes
 //! ```
 //!
-//! Any node passes the request on to the leader of the roster's group. That gives the server a number, and returns the lines of the file
+//! Any node passes the request on to the leader of the meta group. That gives the server a number, and returns the lines of the file
 //! `MEMBER`, which the server writes into its directory. From then on the directory decides, whatever the flags say:
 //!
 //! | line | meaning |
@@ -16,24 +16,24 @@
 //! | `list LIST` | the first nodes, by which nodes of a cluster know each other |
 //! | `node N ADDRESS NAME` | each node at that time, including this one |
 //!
-//! A server that has founded a cluster of one at a [meeting](super::bootstrap) has the file `FOUNDER` instead, with its own address.
+//! A server that has founded a cluster of one by a [bootstrap](super::bootstrap) has the file `FOUNDER` instead, with its own address.
 //!
 //! **Silence says nothing:** the other nodes may be a cluster that is down. So a first node commits to nothing before it has met all others.
-//! If one of them has a roster by then, the node writes that one's address into the file `REPLACED`, and starts again. A directory with this
+//! If one of them has metadata by then, the node writes that one's address into the file `REPLACED`, and starts again. A directory with this
 //! file counts as empty, and its server only joins.
 //!
-//! Nothing is lost if the server stops before it has written the file: the next request gets another number, and the unused one is let go.
+//! Nothing is lost if the server stops before it has written the file: the next request gets another number, and the unused one is removed.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::addresses::Place;
+use super::addresses::NodeAddresses;
 use super::load::clear;
+use crate::cluster::bus::format::{Greeting, Hello, Purpose, VERSION};
+use crate::cluster::bus::gossip::format::Credentials;
+use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::env::{Env, NodeId, write_file_atomic};
 use crate::planted;
-use crate::raft::wire::format::{Greeting, Hello, Purpose, VERSION};
-use crate::raft::wire::gossip::format::Credentials;
-use crate::raft::wire::request::format::{Outcome, RequestKind};
 use crate::runtime::Network;
 use crate::server::auth;
 use crate::server::cluster::bus::frame::Handshake;
@@ -43,7 +43,7 @@ use crate::server::cluster::bus::request::Requester;
 use crate::server::cluster::bus::transport::{Guard, Sockets, reason};
 use crate::server::cluster::node::Cluster;
 use crate::server::cluster::node_dir::{NodeDir, NodeFile};
-use crate::server::cluster::node_list::{Admission, Members, bound_ips, own_port};
+use crate::server::cluster::node_list::{Admission, NodeList, bound_ips, own_port};
 use crate::server::cluster::view::Parts;
 use crate::server::config::address::{ListedNode, PORT_OFFSET};
 use crate::server::config::value::Setting;
@@ -55,15 +55,15 @@ use crate::server::table::CommandTable;
 /// How long a server tries to join before it ends.
 const JOIN_TIME: Duration = Duration::from_secs(30);
 /// How long a server with a list of nodes looks for an existing cluster.
-const LOOK_TIME: Duration = Duration::from_secs(2);
+const SEARCH_TIME: Duration = Duration::from_secs(2);
 /// How long a server waits for one of the names on its list to lead to its machine, and how long if the others are a cluster already.
 const NAME_TIME: Duration = Duration::from_secs(600);
 const OUTSIDER_TIME: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Returns the list of the cluster of one that the server with this directory has founded at a meeting, if it has.
-pub(crate) fn founder(dir: &NodeDir) -> Result<Option<Members>, ServerError> {
-    dir.read(NodeFile::Founder, |text| Some(Members::founding(vec![ListedNode::parse(text.trim()).ok()?], NodeId(1))))
+/// Returns the list of the cluster of one that the server with this directory has founded, if it has.
+pub(crate) fn founder(dir: &NodeDir) -> Result<Option<NodeList>, ServerError> {
+    dir.read(NodeFile::Founder, |text| Some(NodeList::founding(vec![ListedNode::parse(text.trim()).ok()?], NodeId(1))))
 }
 
 /// Records that the server at `own` founds a cluster of one.
@@ -116,9 +116,9 @@ pub(super) fn contacts(config: &Config) -> Result<Vec<ListedNode>, ServerError> 
 }
 
 /// Finds this server on its list, if it has one.
-async fn find_own(config: &Config) -> Result<Option<Members>, ServerError> {
+async fn find_own(config: &Config) -> Result<Option<NodeList>, ServerError> {
     let config = config.clone();
-    Ok(unblock("look-up", move || Members::of(&config)).await??)
+    Ok(unblock("look-up", move || NodeList::of(&config)).await??)
 }
 
 /// A server that looks for a cluster.
@@ -204,7 +204,7 @@ impl<'c> Applicant<'c> {
     /// Joins the cluster of the node at `seed`.
     pub(super) async fn join_at(&self, seed: ListedNode) -> Result<Admission, ServerError> {
         let own = own_address(self.config, self.local_ip(&seed).await?)?;
-        Members::founding(vec![own.clone(), seed.clone()], NodeId(1)).check_reach(self.config)?;
+        NodeList::founding(vec![own.clone(), seed.clone()], NodeId(1)).check_reach(self.config)?;
         self.join(&own, &[seed]).await
     }
 
@@ -228,16 +228,16 @@ impl<'c> Applicant<'c> {
         }
     }
 
-    /// Returns whether the node at `address` has a roster; `None` if it is silent. The nodes of a new cluster have none.
+    /// Returns whether the node at `address` has metadata; `None` if it is silent. The nodes of a new cluster have none.
     async fn has_cluster_at(&self, address: &ListedNode) -> Option<bool> {
         let asked = async {
             let (wire, _) = connect(&Sockets::default(), self.guard, address).await.ok()?;
             Some(Requester::greet(wire, &self.hello()).await.ok()?.other.greeting.cluster != 0)
         };
-        timeout(LOOK_TIME, asked).await.ok()?
+        timeout(SEARCH_TIME, asked).await.ok()?
     }
 
-    /// Returns the first of `contacts` that has a roster.
+    /// Returns the first of `contacts` that has metadata.
     async fn find_cluster<'a>(&self, contacts: &'a [ListedNode]) -> Option<&'a ListedNode> {
         for contact in contacts {
             if self.has_cluster_at(contact).await == Some(true) {
@@ -320,7 +320,7 @@ impl Cluster {
         let dir = NodeDir::within(&config.data_dir);
         let mut names = config.listed_nodes().unwrap_or_default();
         names.retain(|entry| entry.ip().is_none() && entry.port == own_port(config));
-        if names.is_empty() || !matches!((Place::read(&dir), Admission::read(&dir)), (Ok(None), Ok(None))) {
+        if names.is_empty() || !matches!((NodeAddresses::read(&dir), Admission::read(&dir)), (Ok(None), Ok(None))) {
             return;
         }
         let Ok(guard) = Guard::of(config) else { return };
@@ -339,9 +339,9 @@ impl Cluster {
         }
     }
 
-    /// Records that the node at `address` has a roster. If this node is one of the first and has no entry yet, another directory had its
+    /// Records that the node at `address` has metadata. If this node is one of the first and has no entry yet, another directory had its
     /// number before. It then stops, to join as a new node.
-    pub(crate) fn note_roster_at(&self, address: &ListedNode) {
+    pub(crate) fn note_metadata_at(&self, address: &ListedNode) {
         let is_unborn = self.links.cluster() == 0 && self.node.is_new() && self.node.is_empty();
         planted!(HostEnv, "cluster_empty_node_stays" => return);
         if !is_unborn {
@@ -368,7 +368,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_place_of_a_node_is_kept() {
+    fn the_addresses_of_a_node_are_kept() {
         let temporary = tempfile::tempdir().unwrap();
         let dir = NodeDir(temporary.path().to_owned());
         assert_eq!(Admission::read(&dir), Ok(None));

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The source is only read. A load that ends early leaves no cluster, and the next start begins it anew. The other nodes of the list start
-//! with empty directories, and get the data as snapshots: see [`Founding`].
+//! with empty directories, and get the data as snapshots: see [`Bootstrap`].
 //!
 //! **Limits:** the data of an append-only file has to fit into memory, since its commands are executed there first.
 
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::{Error, ErrorKind, Result};
-use crate::cluster::Founding;
+use crate::cluster::Bootstrap;
 use crate::command::db::format::function_keys;
 use crate::command::db::{Common, DatabaseSnapshot};
 use crate::command::dump::{self, Loaded, Source};
@@ -24,12 +24,12 @@ use crate::command::store::{StoppedEngine, Store};
 use crate::command::{Context, Databases, MemoryStore, Replayer};
 use crate::env::{Disk, Env, OpenMode};
 use crate::lsm::{Engine, WriteBatch};
-use crate::persistence::aof::{Files, LogPaths};
+use crate::persistence::append_only::{Files, LogPaths};
 use crate::raft::NodeConfig;
 use crate::server::cluster::data_dir_check;
 use crate::server::cluster::node::{Cluster, groups_in, note_groups};
 use crate::server::cluster::node_dir::{NodeDir, NodeFile};
-use crate::server::cluster::node_list::Members;
+use crate::server::cluster::node_list::NodeList;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
@@ -68,7 +68,7 @@ impl Cluster {
         }
         data_dir_check::check(config)?;
         // The name of this machine may come later.
-        let Ok(Some(members)) = Members::of(config) else { return Ok(()) };
+        let Ok(Some(members)) = NodeList::of(config) else { return Ok(()) };
         members.check_reach(config)?;
         load(env, config, &members)
     }
@@ -78,7 +78,7 @@ impl Cluster {
 ///
 /// # Errors
 /// The data cannot be loaded. Nothing has changed, and the text says what to do.
-pub(crate) fn load(env: HostEnv, config: &Config, members: &Members) -> Result<(), ServerError> {
+pub(crate) fn load(env: HostEnv, config: &Config, members: &NodeList) -> Result<(), ServerError> {
     let (source, dir) = (config.value(setting::CLUSTER_LOAD), NodeDir::within(&config.data_dir));
     if source.is_empty() || dir.has(NodeFile::Engine) {
         return Ok(());
@@ -95,7 +95,7 @@ pub(crate) fn load(env: HostEnv, config: &Config, members: &Members) -> Result<(
 fn found(
     env: HostEnv,
     config: &Config,
-    members: &Members,
+    members: &NodeList,
     groups: usize,
     source: &Path,
 ) -> Result<Loaded, ServerError> {
@@ -104,7 +104,7 @@ fn found(
 
     clear(env, &new, &[])?;
     note_groups(&NodeDir(new.clone()), groups)?;
-    let founding = Founding::begin(env, &new, engine_options(&env, config)?, groups + 1)?;
+    let founding = Bootstrap::begin(env, &new, engine_options(&env, config)?, groups + 1)?;
     let loaded = fill(env, config, &founding, groups, &source)?;
     let log_bytes = config.value(setting::CLUSTER_LOG_BYTES);
     let member = NodeConfig { number: members.own, nodes: members.len() as u64, lanes: 1, log_bytes };
@@ -136,7 +136,7 @@ pub(super) fn clear(env: HostEnv, dir: &Path, kept: &[&str]) -> Result<()> {
 }
 
 /// Loads the data into the databases of all groups.
-fn fill(env: HostEnv, config: &Config, founding: &Founding<HostEnv>, groups: usize, source: &Found) -> Result<Loaded> {
+fn fill(env: HostEnv, config: &Config, founding: &Bootstrap<HostEnv>, groups: usize, source: &Found) -> Result<Loaded> {
     let (common, count) = (Arc::<Common>::default(), if groups > 1 { 1 } else { config.databases });
     let open = |group| Databases::open_part(founding.store(group), count, common.clone(), slots_of(group, groups));
     let databases: Vec<Databases<HostEnv>> = (0..groups).map(open).collect::<Result<_>>()?;
@@ -160,7 +160,7 @@ fn fill(env: HostEnv, config: &Config, founding: &Founding<HostEnv>, groups: usi
     Ok(loaded)
 }
 
-/// Moves the libraries of functions from the first group, where a load puts them, to the roster's group, which all nodes have.
+/// Moves the libraries of functions from the first group, where a load puts them, to the meta group, which all nodes have.
 fn move_libraries(from: &dyn Store, to: &dyn Store) -> Result<()> {
     let ((low, high), mut puts, mut deletes) = (function_keys(), WriteBatch::new(), WriteBatch::new());
     let mut walk = from.walk(&low, &high, false)?;
@@ -233,7 +233,7 @@ fn open_engine(env: HostEnv, config: &Config, dir: &Path) -> Result<Found, Serve
 fn open_log(env: HostEnv, dir: &Path) -> Result<Found, ServerError> {
     let dir = env.disk().absolute(dir);
     let files = env.disk().list(&dir).map_err(|error| failure!("cannot list {}: {error}", dir.display()))?;
-    let place = LogPaths {
+    let paths = LogPaths {
         data_dir: dir.parent().unwrap_or(&dir).to_path_buf(),
         dir_name: dir.file_name().unwrap_or_default().to_string_lossy().into_owned(),
         file_name: manifest(&files).unwrap_or_default().to_owned(),
@@ -242,7 +242,7 @@ fn open_log(env: HostEnv, dir: &Path) -> Result<Found, ServerError> {
         let databases = Databases::open(Arc::new(MemoryStore::<HostEnv>::new()), DATABASES)?;
         let now_ms = env.wall().millis();
         let mut replayer = Replayer::new(env, &databases, now_ms);
-        let loaded = Files::find(&env, &place)?.load(&env, &place, true, &mut replayer)?;
+        let loaded = Files::find(&env, &paths)?.load(&env, &paths, true, &mut replayer)?;
         if let Some((path, at)) = loaded.torn {
             let path = path.display();
             tracing::warn!("{path} ends within a command or a transaction, at offset {at}: that is left out");

@@ -1,18 +1,18 @@
-//! Keeps the roster: follows this node's copy, and takes the steps of the plan.
+//! Keeps the metadata: follows this node's copy, and takes the steps of the plan.
 //!
-//! The roster lies in a group of its own behind those of the slots, see [`roster`](crate::cluster::roster). Every node follows its copy: it
-//! connects to the nodes there, tells its groups their wishes, and takes over settings, users and libraries. The leader of the roster's group writes
-//! the first roster, and then each step of the plan. Requests change it too, see `changes`.
+//! The metadata lies in a group of its own behind those of the slots, see [`metadata`](crate::cluster::metadata). Every node follows its copy: it
+//! connects to the nodes there, tells its groups their target memberships, and takes over settings, users and libraries. The leader of the meta group writes
+//! the first metadata, and then each step of the plan. Requests change it too, see `changes`.
 //!
 //! A node may be out of the leader's reach, or not know it yet. If its copy stays behind that of a connected node, it fetches that one. It
-//! takes nodes, settings, users and libraries from there, but no wishes.
+//! takes nodes, settings, users and libraries from there, but no target memberships.
 //!
-//! **Invariant:** groups never get older wishes than before a crash. They get none until the node has applied the roster's whole log.
+//! **Invariant:** groups never get older target memberships than before a crash. They get none until the node has applied the meta group's whole log.
 //!
 //! **Invariant:** the members of the groups change only after all first nodes have taken part in each. A first node that has missed the
-//! beginning of a group cannot catch up once its members have changed. Until then the roster has the setting [`BOOTSTRAPPING`].
+//! beginning of a group cannot catch up once its members have changed. Until then the metadata has the setting [`BOOTSTRAPPING`].
 //!
-//! **Upgrade:** the group begins once all nodes of the list are connected, and their programs know it. Until then the cluster has no roster,
+//! **Upgrade:** the group begins once all nodes of the list are connected, and their programs know it. Until then the cluster has no metadata,
 //! and its nodes stay the same.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,8 +22,10 @@ use std::time::Duration;
 
 use super::changes::Unchanged;
 use crate::base::coding::{get_u64, put_u64};
+use crate::cluster::bus::format::{LedGroup, Status};
+use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::cluster::format::{Write, begin_entry, put_write, writes};
-use crate::cluster::roster::{Change, Member, NodeReport, Roster, Seen, Standing, format, plan, stored};
+use crate::cluster::metadata::{Change, ClusterMetadata, Member, NodeReport, NodeState, Seen, format, plan, stored};
 use crate::command::db::format::function_keys;
 use crate::command::store::Store;
 use crate::command::{Databases, MemoryStore};
@@ -31,10 +33,8 @@ use crate::env::{Disk, Env, Mono, NodeId};
 use crate::lsm::WriteBatch;
 use crate::planted;
 use crate::raft::GroupId;
-use crate::raft::wire::format::{LedGroup, Status};
-use crate::raft::wire::request::format::{Outcome, RequestKind};
 use crate::server::cluster::bus::clock::Reading;
-use crate::server::cluster::bus::link::{SPEAKS_GOSSIP, SPEAKS_REQUESTS};
+use crate::server::cluster::bus::link::{VERSION_WITH_GOSSIP, VERSION_WITH_REQUESTS};
 use crate::server::cluster::bus::request::REQUEST_BYTES_MAX;
 use crate::server::cluster::metadata::shared::{REPLACE_AFTER, SETTINGS};
 use crate::server::cluster::node::Cluster;
@@ -44,34 +44,34 @@ use crate::server::host::{HostEnv, Mutex, run_blocking, sleep};
 /// The pause while there is nothing to do.
 const STEP: Duration = Duration::from_millis(100);
 /// The interval at which a node measures its disk, sums up its settings, and consults the plan although nothing has changed.
-const LOOK: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for a revision that another node has, before it fetches that.
 const LAG_TIME: Duration = Duration::from_millis(400);
 
-/// The setting of a first roster, until its nodes are known to take part in all groups.
+/// The setting of first metadata, until its nodes are known to take part in all groups.
 const BOOTSTRAPPING: &str = "bootstrapping";
 
-/// The state of a node that follows the roster.
+/// The state of a node that follows the metadata.
 #[derive(Default)]
-pub(crate) struct Keeper {
+pub(crate) struct Reconciler {
     /// Held during a change.
     pub(super) changing: tokio::sync::Mutex<()>,
     /// This node's copy.
-    roster: Mutex<Option<Arc<Roster>>>,
-    /// The latest roster whose nodes, settings, users and libraries are in force: this node's copy, or one that it has fetched.
-    known: Mutex<Option<Arc<Roster>>>,
-    /// Held while a roster is put in force.
+    metadata: Mutex<Option<Arc<ClusterMetadata>>>,
+    /// The latest metadata whose nodes, settings, users and libraries are in force: this node's copy, or one that it has fetched.
+    known: Mutex<Option<Arc<ClusterMetadata>>>,
+    /// Held while metadata is put in force.
     adopting: Mutex<()>,
     /// The applied index of the group when the copy was read.
     read_at: AtomicU64,
-    /// The revision whose wishes the groups know; 0 before the first.
+    /// The revision whose target memberships the groups know; 0 before the first.
     revision: AtomicU64,
     /// The revision of the users in force; 0 for those of the settings.
     pub(crate) users: AtomicU64,
     /// The revision at which the plan had nothing left to do, or else 0.
     complete_at: AtomicU64,
-    /// A revision since which the replicas of each group are wished.
-    wished_at: Mutex<BTreeMap<GroupId, u64>>,
+    /// A revision since which the replicas each group should have.
+    targets_at: Mutex<BTreeMap<GroupId, u64>>,
     /// The nodes that do not answer, each with the time since when.
     silent: Mutex<BTreeMap<NodeId, Mono>>,
     /// The bytes of this node's data, and the free bytes on its disk.
@@ -81,77 +81,77 @@ pub(crate) struct Keeper {
 }
 
 impl Cluster {
-    /// Returns the index of the roster's group.
-    pub(crate) fn roster_group(&self) -> usize {
+    /// Returns the index of the meta group.
+    pub(crate) fn meta_group(&self) -> usize {
         self.groups()
     }
 
-    /// Returns this node's copy of the roster; none if the cluster has none yet.
-    pub(crate) fn roster(&self) -> Option<Arc<Roster>> {
-        self.keeper.roster.lock().clone()
+    /// Returns this node's copy of the metadata; none if the cluster has none yet.
+    pub(crate) fn metadata(&self) -> Option<Arc<ClusterMetadata>> {
+        self.reconciler.metadata.lock().clone()
     }
 
-    /// Returns the latest roster whose nodes, settings, users and libraries are in force here.
-    pub(crate) fn known_roster(&self) -> Option<Arc<Roster>> {
-        self.keeper.known.lock().clone()
+    /// Returns the latest metadata whose nodes, settings, users and libraries are in force here.
+    pub(crate) fn known_metadata(&self) -> Option<Arc<ClusterMetadata>> {
+        self.reconciler.known.lock().clone()
     }
 
     /// Returns its revision, 0 for none.
     pub(crate) fn known_revision(&self) -> u64 {
-        self.known_roster().map_or(0, |roster| roster.revision)
+        self.known_metadata().map_or(0, |metadata| metadata.revision)
     }
 
-    /// Returns the revision of the roster whose wishes the groups follow.
+    /// Returns the revision of the metadata whose target memberships the groups follow.
     pub(super) fn revision(&self) -> u64 {
-        self.keeper.revision.load(Ordering::Acquire)
+        self.reconciler.revision.load(Ordering::Acquire)
     }
 
-    /// Returns whether the cluster has a roster, and all groups are as it should be.
+    /// Returns whether the cluster has metadata, and all groups are as it should be.
     pub(crate) fn is_complete(&self) -> bool {
-        self.roster().is_some_and(|roster| !self.is_changing(&roster))
+        self.metadata().is_some_and(|metadata| !self.is_changing(&metadata))
     }
 
     /// Returns whether the plan still has steps to take, or a group to wait for.
-    pub(crate) fn is_changing(&self, roster: &Roster) -> bool {
-        self.keeper.complete_at.load(Ordering::Acquire) != roster.revision
+    pub(crate) fn is_changing(&self, metadata: &ClusterMetadata) -> bool {
+        self.reconciler.complete_at.load(Ordering::Acquire) != metadata.revision
     }
 
-    /// Opens the databases of the roster's group. They have no keys: the roster lies beside them.
-    pub(crate) fn roster_databases(&self) -> Result<Arc<Databases<HostEnv>>, ServerError> {
-        let store = self.node.store(self.roster_group()).clone();
+    /// Opens the databases of the meta group. They have no keys: the metadata lies beside them.
+    pub(crate) fn meta_databases(&self) -> Result<Arc<Databases<HostEnv>>, ServerError> {
+        let store = self.node.store(self.meta_group()).clone();
         let opened = Databases::open_part(store, 1, Arc::default(), 0..0);
-        opened.map(Arc::new).map_err(|error| failure!("cannot open the roster: {error}"))
+        opened.map(Arc::new).map_err(|error| failure!("cannot open the metadata: {error}"))
     }
 
     /// Adds to `status` the revision that this node follows, the groups that it leads, the state of its disk, and its settings.
     pub(crate) fn with_state(&self, status: Status) -> Status {
-        // The groups know the wishes before this shows their revision.
-        let roster = self.revision();
+        // The groups know the target memberships before this shows their revision.
+        let revision = self.revision();
         let led = |group| {
             let term = self.node.lead(group)?.0;
             let copies = self.node.members(group).voters().filter(|voter| self.answers(voter.node())).count() as u8;
             Some(LedGroup { group: GroupId::at(group), term, is_settled: self.node.settled(group), copies })
         };
-        let (used_bytes, free_bytes) = *self.keeper.disk.lock();
+        let (used_bytes, free_bytes) = *self.reconciler.disk.lock();
         let (leads, settings) =
-            ((0..=self.roster_group()).filter_map(led).collect(), self.keeper.settings.lock().clone());
-        Status { roster, leads, used_bytes, free_bytes, settings, ..status }
+            ((0..=self.meta_group()).filter_map(led).collect(), self.reconciler.settings.lock().clone());
+        Status { roster: revision, leads, used_bytes, free_bytes, settings, ..status }
     }
 
-    /// Follows and keeps the roster until the node ends.
-    pub(crate) async fn keep_roster(self: Arc<Self>) {
-        let (mut look_at, mut place, mut placed) = (HostEnv.now(), String::new(), None);
+    /// Follows and keeps the metadata until the node ends.
+    pub(crate) async fn reconcile(self: Arc<Self>) {
+        let (mut check_at, mut addresses, mut placed) = (HostEnv.now(), String::new(), None);
         while !self.node.has_ended() {
-            let looks = HostEnv.now() >= look_at;
+            let looks = HostEnv.now() >= check_at;
             if looks {
-                look_at = HostEnv.now().after(LOOK);
+                check_at = HostEnv.now().after(CHECK_INTERVAL);
                 run_blocking(|| self.measure_disk());
-                *self.keeper.settings.lock() = self.setting_checksums();
-                self.node.forget_old_moments();
+                *self.reconciler.settings.lock() = self.setting_checksums();
+                self.node.forget_old_cuts();
             }
-            self.begin_roster();
-            if let Err(error) = self.follow_roster() {
-                tracing::error!("cannot read the roster: {error}");
+            self.begin_meta_group();
+            if let Err(error) = self.follow_metadata() {
+                tracing::error!("cannot read the metadata: {error}");
             }
             let members = self.links.members();
             if members.len() == 1 {
@@ -159,12 +159,12 @@ impl Cluster {
             }
             let has_moved = placed.replace(members.clone()).is_none_or(|placed| !Arc::ptr_eq(&placed, &members));
             if looks || has_moved {
-                self.keep_place(&self.parts.settings.get(), &mut place);
+                self.store_addresses(&self.parts.settings.get(), &mut addresses);
             }
             self.announce_state();
-            let goes_on = match self.roster() {
-                None => self.found_roster().await,
-                Some(roster) => (looks || self.is_changing(&roster)) && self.follow_plan(&roster).await,
+            let goes_on = match self.metadata() {
+                None => self.bootstrap_metadata().await,
+                Some(metadata) => (looks || self.is_changing(&metadata)) && self.follow_plan(&metadata).await,
             };
             if !goes_on {
                 sleep(STEP).await;
@@ -173,78 +173,78 @@ impl Cluster {
     }
 
     fn measure_disk(&self) {
-        let (engine, before) = (self.node.engine(), *self.keeper.disk.lock());
+        let (engine, before) = (self.node.engine(), *self.reconciler.disk.lock());
         let free_bytes = HostEnv.disk().free_space(engine.path()).unwrap_or(before.1);
-        *self.keeper.disk.lock() = (engine.statistics().total_size, free_bytes);
+        *self.reconciler.disk.lock() = (engine.statistics().total_size, free_bytes);
     }
 
-    /// Begins the roster's group once all nodes know it.
-    fn begin_roster(&self) {
-        let group = self.roster_group();
+    /// Begins the meta group once all nodes know it.
+    fn begin_meta_group(&self) {
+        let group = self.meta_group();
         if !self.node.has_begun(group) {
             let members = self.links.members();
             let has_joined = self.links.cluster() != 0;
-            if has_joined || members.others().all(|node| self.links.speaks(node) >= SPEAKS_REQUESTS) {
+            if has_joined || members.others().all(|node| self.links.version(node) >= VERSION_WITH_REQUESTS) {
                 self.node.begin(group);
             }
         }
     }
 
-    /// Reads this node's copy of the roster after a change, and follows it.
-    fn follow_roster(&self) -> crate::Result<()> {
-        let (applied, last) = self.node.progress(self.roster_group());
-        if self.keeper.read_at.load(Ordering::Relaxed) != applied {
-            run_blocking(|| self.read_roster())?;
-            self.keeper.read_at.store(applied, Ordering::Relaxed);
+    /// Reads this node's copy of the metadata after a change, and follows it.
+    fn follow_metadata(&self) -> crate::Result<()> {
+        let (applied, last) = self.node.progress(self.meta_group());
+        if self.reconciler.read_at.load(Ordering::Relaxed) != applied {
+            run_blocking(|| self.read_metadata())?;
+            self.reconciler.read_at.store(applied, Ordering::Relaxed);
         }
-        let Some(roster) = self.roster().filter(|_| applied == last || self.revision() > 0) else { return Ok(()) };
-        if !roster.settings.contains_key(BOOTSTRAPPING) {
-            let is_lost = |node| self.time_until_replaced(&roster, node) == Some(Duration::ZERO);
-            let silent = roster.present().filter(|(node, _)| !self.answers(*node));
-            self.node.follow_roster_without(&roster, &silent.map(|(node, _)| (node, is_lost(node))).collect());
+        let Some(metadata) = self.metadata().filter(|_| applied == last || self.revision() > 0) else { return Ok(()) };
+        if !metadata.settings.contains_key(BOOTSTRAPPING) {
+            let is_lost = |node| self.time_until_replaced(&metadata, node) == Some(Duration::ZERO);
+            let silent = metadata.present().filter(|(node, _)| !self.answers(*node));
+            self.node.follow_metadata_without(&metadata, &silent.map(|(node, _)| (node, is_lost(node))).collect());
         } else if self.node.is_new() {
             return Ok(());
         }
-        self.keeper.revision.store(roster.revision, Ordering::Release);
+        self.reconciler.revision.store(metadata.revision, Ordering::Release);
         Ok(())
     }
 
-    fn read_roster(&self) -> crate::Result<()> {
-        let data = self.node.store(self.roster_group()).applied_data();
-        let (Some(roster), before) = (stored::read(&*data)?, self.roster()) else { return Ok(()) };
-        let roster = Arc::new(roster);
-        self.adopt(&roster, &*data)?;
-        for (place, now) in roster.groups.iter().enumerate() {
-            let before = before.as_ref().map(|before| &before.groups[place]);
+    fn read_metadata(&self) -> crate::Result<()> {
+        let data = self.node.store(self.meta_group()).applied_data();
+        let (Some(metadata), before) = (stored::read(&*data)?, self.metadata()) else { return Ok(()) };
+        let metadata = Arc::new(metadata);
+        self.adopt(&metadata, &*data)?;
+        for (index, now) in metadata.groups.iter().enumerate() {
+            let before = before.as_ref().map(|before| &before.groups[index]);
             if before.is_none_or(|before| before.replicas != now.replicas || !now.former.is_subset(&before.former)) {
-                self.keeper.wished_at.lock().insert(GroupId::at(place), roster.revision);
+                self.reconciler.targets_at.lock().insert(GroupId::at(index), metadata.revision);
             }
         }
-        *self.keeper.roster.lock() = Some(roster);
+        *self.reconciler.metadata.lock() = Some(metadata);
         Ok(())
     }
 
-    /// Puts the nodes, settings, users and libraries of a roster in force, unless later ones are. It lies in `data`. Blocks on the disk.
-    fn adopt(&self, roster: &Arc<Roster>, data: &dyn Store) -> crate::Result<()> {
-        let _alone = self.keeper.adopting.lock();
-        let before = self.known_roster();
-        if before.as_ref().is_some_and(|before| before.revision >= roster.revision) {
+    /// Puts the nodes, settings, users and libraries of metadata in force, unless later ones are. It lies in `data`. Blocks on the disk.
+    fn adopt(&self, metadata: &Arc<ClusterMetadata>, data: &dyn Store) -> crate::Result<()> {
+        let _alone = self.reconciler.adopting.lock();
+        let before = self.known_metadata();
+        if before.as_ref().is_some_and(|before| before.revision >= metadata.revision) {
             return Ok(());
         }
-        self.adopt_shared(before.as_deref(), roster, data)?;
-        if before.is_none_or(|before| before.nodes != roster.nodes) {
-            self.links.set_cluster(roster.cluster);
-            self.links.change_members(|members| members.follow(roster));
+        self.adopt_shared(before.as_deref(), metadata, data)?;
+        if before.is_none_or(|before| before.nodes != metadata.nodes) {
+            self.links.set_cluster(metadata.cluster);
+            self.links.change_members(|members| members.follow(metadata));
         }
-        *self.keeper.known.lock() = Some(roster.clone());
+        *self.reconciler.known.lock() = Some(metadata.clone());
         self.lease.changes.notify();
         Ok(())
     }
 
-    /// Fetches the roster whenever this node's copy stays behind that of a connected node.
+    /// Fetches the metadata whenever this node's copy stays behind that of a connected node.
     pub(crate) async fn catch_up(self: Arc<Self>) {
         loop {
-            let sources = self.links.members().others().filter(|node| self.links.speaks(*node) >= SPEAKS_GOSSIP);
+            let sources = self.links.members().others().filter(|node| self.links.version(*node) >= VERSION_WITH_GOSSIP);
             let latest = sources.filter_map(|node| Some((self.links.status(node)?.roster, node))).max();
             sleep(LAG_TIME).await;
             let Some((_, node)) = latest.filter(|(revision, _)| *revision > self.known_revision()) else { continue };
@@ -254,12 +254,12 @@ impl Cluster {
                 continue;
             }
             let mut request = Vec::new();
-            put_u64(&mut request, self.known_roster().map_or(u64::MAX, |roster| roster.libraries));
+            put_u64(&mut request, self.known_metadata().map_or(u64::MAX, |metadata| metadata.libraries));
             if let Ok(mut requester) = self.links.requester(node).await
-                && let Ok(Outcome::Done(copy)) = requester.ask(RequestKind::Roster, &request).await
+                && let Ok(Outcome::Done(copy)) = requester.ask(RequestKind::Metadata, &request).await
                 && let Err(error) = run_blocking(|| self.adopt_copy(&copy))
             {
-                self.links.warn(format!("cannot read the roster of another node: {error}"));
+                self.links.warn(format!("cannot read the metadata of another node: {error}"));
             }
         }
     }
@@ -273,12 +273,12 @@ impl Cluster {
             batch.put(key, value);
         }
         data.write(&mut batch)?;
-        stored::read(&data)?.map_or(Ok(()), |roster| self.adopt(&Arc::new(roster), &data))
+        stored::read(&data)?.map_or(Ok(()), |metadata| self.adopt(&Arc::new(metadata), &data))
     }
 
-    /// Answers a request for this node's copy of the roster; none if it has no copy, or that is too long. Blocks on the disk.
-    pub(super) fn copy_of_roster(&self, request: &[u8]) -> Option<Outcome> {
-        let (data, functions) = (self.node.store(self.roster_group()).applied_data(), function_keys());
+    /// Answers a request for this node's copy of the metadata; none if it has no copy, or that is too long. Blocks on the disk.
+    pub(super) fn copy_of_metadata(&self, request: &[u8]) -> Option<Outcome> {
+        let (data, functions) = (self.node.store(self.meta_group()).applied_data(), function_keys());
         let has_libraries = get_u64(request, 0)? == stored::read(&*data).ok()??.libraries;
         let mut copy = begin_entry();
         for (low, high) in
@@ -303,34 +303,34 @@ impl Cluster {
     }
 
     /// Sums up the latest reports of the nodes, for the plan.
-    pub(crate) fn seen(&self, roster: &Roster) -> Seen {
+    pub(crate) fn seen(&self, metadata: &ClusterMetadata) -> Seen {
         let reports = self.reports();
-        let settled = settled_groups(reports.values(), &self.keeper.wished_at.lock());
-        let unsettled = (0..roster.groups.len()).map(GroupId::at).filter(|group| !settled.contains(group)).collect();
+        let settled = settled_groups(reports.values(), &self.reconciler.targets_at.lock());
+        let unsettled = (0..metadata.groups.len()).map(GroupId::at).filter(|group| !settled.contains(group)).collect();
         let report =
             |(node, Status { zone, used_bytes, free_bytes, .. })| (node, NodeReport { zone, used_bytes, free_bytes });
         let answering: BTreeMap<NodeId, NodeReport> = reports.into_iter().map(report).collect();
-        let (now, mut silent) = (HostEnv.now(), self.keeper.silent.lock());
-        let silent_now = roster.present().filter(|(node, _)| !answering.contains_key(node));
+        let (now, mut silent) = (HostEnv.now(), self.reconciler.silent.lock());
+        let silent_now = metadata.present().filter(|(node, _)| !answering.contains_key(node));
         *silent = silent_now.map(|(node, _)| (node, silent.get(&node).copied().unwrap_or(now))).collect();
-        let is_lost = |since: Mono| replace_after(roster).is_some_and(|time| now.since(since) >= time);
+        let is_lost = |since: Mono| replace_after(metadata).is_some_and(|time| now.since(since) >= time);
         let lost = silent.iter().filter(|(_, since)| is_lost(**since)).map(|(node, _)| *node).collect();
         Seen { now_ms: self.now_ms(), answering, lost, unsettled }
     }
 
     /// Returns the time until the copies of a silent node are made anew; none if they never are.
-    pub(crate) fn time_until_replaced(&self, roster: &Roster, node: NodeId) -> Option<Duration> {
-        let since = *self.keeper.silent.lock().get(&node)?;
-        Some(replace_after(roster)?.saturating_sub(HostEnv.now().since(since)))
+    pub(crate) fn time_until_replaced(&self, metadata: &ClusterMetadata, node: NodeId) -> Option<Duration> {
+        let since = *self.reconciler.silent.lock().get(&node)?;
+        Some(replace_after(metadata)?.saturating_sub(HostEnv.now().since(since)))
     }
 
     /// Lists the first nodes that the bootstrap of the cluster waits for.
-    pub(crate) fn late_founders(&self, roster: &Roster) -> Vec<NodeId> {
+    pub(crate) fn late_founders(&self, metadata: &ClusterMetadata) -> Vec<NodeId> {
         let (reports, members) = (self.reports(), self.links.members());
         let is_late = |node: &NodeId| reports.get(node).is_none_or(|status| status.roster == 0);
         let founders =
-            (1..=members.founder_count() as u64).map(NodeId).filter(|node| roster.has(*node) && members.has(*node));
-        founders.filter(|node| roster.settings.contains_key(BOOTSTRAPPING) && is_late(node)).collect()
+            (1..=members.founder_count() as u64).map(NodeId).filter(|node| metadata.has(*node) && members.has(*node));
+        founders.filter(|node| metadata.settings.contains_key(BOOTSTRAPPING) && is_late(node)).collect()
     }
 
     /// Returns whether a node is this one, or connected to it.
@@ -338,73 +338,74 @@ impl Cluster {
         node == self.number || self.links.is_up(node)
     }
 
-    /// Consults the plan, and takes its next step if this node leads the roster's group. Returns whether the next one may follow at once.
-    async fn follow_plan(&self, roster: &Roster) -> bool {
-        let seen = self.seen(roster);
-        let is_bootstrapping = roster.settings.contains_key(BOOTSTRAPPING);
-        let change: Option<Change> = if is_bootstrapping { None } else { plan(roster, &seen) };
+    /// Consults the plan, and takes its next step if this node leads the meta group. Returns whether the next one may follow at once.
+    async fn follow_plan(&self, metadata: &ClusterMetadata) -> bool {
+        let seen = self.seen(metadata);
+        let is_bootstrapping = metadata.settings.contains_key(BOOTSTRAPPING);
+        let change: Option<Change> = if is_bootstrapping { None } else { plan(metadata, &seen) };
         let is_complete = change.is_none() && seen.unsettled.is_empty() && !is_bootstrapping;
-        self.keeper.complete_at.store(if is_complete { roster.revision } else { 0 }, Ordering::Release);
-        let mut next = roster.clone();
+        self.reconciler.complete_at.store(if is_complete { metadata.revision } else { 0 }, Ordering::Release);
+        let mut next = metadata.clone();
         self.note_addresses(&mut next);
         change.iter().for_each(|change| next.change(change));
-        if is_bootstrapping && self.late_founders(roster).iter().all(|node| seen.lost.contains(node)) {
+        if is_bootstrapping && self.late_founders(metadata).iter().all(|node| seen.lost.contains(node)) {
             next.set(BOOTSTRAPPING, None);
         }
-        if next.revision == roster.revision || self.revision() != roster.revision {
+        if next.revision == metadata.revision || self.revision() != metadata.revision {
             return false;
         }
-        let changed = self.change_roster(None, |now, _| {
-            // A request may have changed the roster since this copy was read.
-            (now.revision == roster.revision).then(|| *now = next).ok_or(Unchanged::NotLeader)
+        let changed = self.change_metadata(None, |now, _| {
+            // A request may have changed the metadata since this copy was read.
+            (now.revision == metadata.revision).then(|| *now = next).ok_or(Unchanged::NotLeader)
         });
         changed.await.is_ok()
     }
 
-    /// Writes the first roster, if this node leads its group: the nodes of the list, as they are. Returns whether it did.
-    async fn found_roster(&self) -> bool {
-        let (group, members) = (self.roster_group(), self.links.members());
-        let _alone = self.keeper.changing.lock().await;
+    /// Writes the first metadata, if this node leads its group: the nodes of the list, as they are. Returns whether it did.
+    async fn bootstrap_metadata(&self) -> bool {
+        let (group, members) = (self.meta_group(), self.links.members());
+        let _alone = self.reconciler.changing.lock().await;
         let Some(lead) = self.node.lead(group) else { return false };
         let member = |node| Member {
             token: 0,
-            standing: Standing::In,
+            standing: NodeState::Active,
             since_ms: self.now_ms(),
             name: members.name(node),
             address: members.node(node).to_string(),
         };
         let nodes = members.all().map(member).collect();
-        let mut roster = Roster::found(SPEAKS_REQUESTS, HostEnv.rand_u64().max(1), nodes, self.groups());
-        roster.set(BOOTSTRAPPING, Some("yes").filter(|_| members.len() > 1));
-        planted!(HostEnv, "cluster_changes_during_bootstrap" => roster.set(BOOTSTRAPPING, None));
+        let mut metadata =
+            ClusterMetadata::bootstrap(VERSION_WITH_REQUESTS, HostEnv.rand_u64().max(1), nodes, self.groups());
+        metadata.set(BOOTSTRAPPING, Some("yes").filter(|_| members.len() > 1));
+        planted!(HostEnv, "cluster_changes_during_bootstrap" => metadata.set(BOOTSTRAPPING, None));
         let config = self.parts.settings.get();
         for common in SETTINGS {
-            if config.has(common) || !roster.settings.contains_key(common.name) {
-                roster.set(common.name, Some(&config.get(common)));
+            if config.has(common) || !metadata.settings.contains_key(common.name) {
+                metadata.set(common.name, Some(&config.get(common)));
             }
         }
         let store = &**self.node.store(group);
         matches!(stored::read(store), Ok(None))
-            && stored::write(store, None, &roster, WriteBatch::new()).is_ok()
+            && stored::write(store, None, &metadata, WriteBatch::new()).is_ok()
             && self.confirm_writes(&[(group, lead)]).await.is_empty()
     }
 }
 
 /// Returns the time of silence after which the copies of a node are made anew; none for never.
-fn replace_after(roster: &Roster) -> Option<Duration> {
-    let seconds = roster.settings.get(REPLACE_AFTER).and_then(|seconds| seconds.parse().ok());
+fn replace_after(metadata: &ClusterMetadata) -> Option<Duration> {
+    let seconds = metadata.settings.get(REPLACE_AFTER).and_then(|seconds| seconds.parse().ok());
     seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs)
 }
 
-/// Lists the groups whose latest leader reports that the members are as wished since the revision in `wished_at`.
+/// Lists the groups whose latest leader reports that the members have reached their target since the revision in `targets_at`.
 fn settled_groups<'s>(
     reports: impl Iterator<Item = &'s Status>,
-    wished_at: &BTreeMap<GroupId, u64>,
+    targets_at: &BTreeMap<GroupId, u64>,
 ) -> BTreeSet<GroupId> {
     let mut latest: BTreeMap<GroupId, (u64, bool)> = BTreeMap::new();
-    for Status { roster, leads, .. } in reports {
+    for Status { roster: revision, leads, .. } in reports {
         for LedGroup { group, term, is_settled, .. } in leads {
-            let is_settled = *is_settled && wished_at.get(group).is_some_and(|wished_at| roster >= wished_at);
+            let is_settled = *is_settled && targets_at.get(group).is_some_and(|since| revision >= since);
             let known = latest.entry(*group).or_default();
             *known = (*known).max((*term, is_settled));
         }

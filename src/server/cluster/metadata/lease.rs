@@ -1,6 +1,6 @@
 //! [`Lease`]: the time for which a node knows that its users, functions and common settings are the latest.
 //!
-//! They lie in the roster, and a node may serve its slots while its copy of that is late. So each node asks the leader of the roster's group
+//! They lie in the metadata, and a node may serve its slots while its copy of that is late. So each node asks the leader of the meta group
 //! for the latest revision, twice a second. Once the node has that revision, it holds a lease for [`LEASE_TIME`] from its request on.
 //! Without a lease its clients wait, and are then refused.
 //!
@@ -8,7 +8,7 @@
 //! reported the revision, or its lease has run out. A new leader assumes that all nodes got a lease when its term began.
 //! **Tripped by** `cluster_serves_without_lease` and `cluster_acknowledged_before_leases`.
 //!
-//! Behind a broken link a third node relays the requests, and a node fetches the roster from any node that has a later one.
+//! Behind a broken link a third node relays the requests, and a node fetches the metadata from any node that has a later one.
 //!
 //! **Limits:** the monotonic clocks of two nodes must differ by less than a tenth in their rates. A leader of a released version grants
 //! leases, but does not wait for them.
@@ -21,17 +21,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::base::coding::{get_u64, put_u64};
-use crate::cluster::roster::{Roster, stored};
+use crate::cluster::bus::request::format::{Outcome, RequestKind};
+use crate::cluster::metadata::{ClusterMetadata, stored};
 use crate::env::{Env, Mono, NodeId};
 use crate::planted;
 use crate::raft::LeaderTerm;
-use crate::raft::wire::request::format::{Outcome, RequestKind};
 use crate::server::cluster::membership::changes::Unchanged;
 use crate::server::cluster::node::Cluster;
 use crate::server::cluster::view::LeaseState;
 use crate::server::host::{Changes, HostEnv, Mutex, sleep, timeout};
 
-/// The length of a lease. It outlasts an election in the roster's group.
+/// The length of a lease. It outlasts an election in the meta group.
 const LEASE_TIME: Duration = Duration::from_secs(4);
 /// The same for the leader, whose clock may be faster.
 const GRANT_TIME: Duration = Duration::from_millis(4400);
@@ -49,14 +49,14 @@ pub(crate) struct Lease {
     until: AtomicU64,
     /// The time since which clients wait for the next one.
     missed_at: Mutex<Option<Mono>>,
-    /// Announces a renewal, and a later roster.
+    /// Announces a renewal, and later metadata.
     pub(crate) changes: Changes,
     grants: Mutex<Grants>,
 }
 
 #[derive(Default)]
 struct Grants {
-    /// The latest term in which this node has led the roster's group, and when it noticed that.
+    /// The latest term in which this node has led the meta group, and when it noticed that.
     term: (LeaderTerm, Mono),
     /// The last request of each node: its arrival, and the revision that the node had.
     requests: BTreeMap<NodeId, (Mono, u64)>,
@@ -80,8 +80,8 @@ impl Cluster {
         if now.0 < self.lease.until.load(Ordering::Acquire) {
             return LeaseState::Held;
         }
-        if self.links.cluster() == 0 && !self.node.has_begun(self.roster_group()) {
-            // No roster exists before all of the first nodes have begun its group.
+        if self.links.cluster() == 0 && !self.node.has_begun(self.meta_group()) {
+            // No metadata exists before all of the first nodes have begun its group.
             return LeaseState::Held;
         }
         let patience = if self.has_majority() { PATIENCE } else { PATIENCE_ALONE };
@@ -104,12 +104,12 @@ impl Cluster {
             }
             // The patience of clients begins with the end of the lease, not with the first of them.
             self.lease_state();
-            let (began, way, mut request) = (HostEnv.now(), self.way_to_roster(), Vec::new());
+            let (began, way, mut request) = (HostEnv.now(), self.way_to_meta_leader(), Vec::new());
             [self.number.0, self.known_revision()].iter().for_each(|number| put_u64(&mut request, *number));
             let asked = async { self.ask_once(way?, RequestKind::Lease, &request, &mut connection, &mut false).await };
             let outcome = tokio::select! {
                 biased;
-                () = self.changes.until(|| self.way_to_roster() != way) => None,
+                () = self.changes.until(|| self.way_to_meta_leader() != way) => None,
                 outcome = timeout(LEASE_TIME, asked) => outcome.ok().flatten(),
             };
             let revision = if let Some(Outcome::Done(reply)) = outcome { get_u64(&reply, 0) } else { None };
@@ -128,10 +128,10 @@ impl Cluster {
         }
     }
 
-    /// Grants a lease, if this node leads the roster's group. Returns the revision that the other node must have.
+    /// Grants a lease, if this node leads the meta group. Returns the revision that the other node must have.
     pub(crate) async fn grant_lease(&self, request: &[u8]) -> Result<u64, Unchanged> {
         let (node, revision) = get_u64(request, 0).zip(get_u64(request, 8)).ok_or_else(Unchanged::not_understood)?;
-        let group = self.roster_group();
+        let group = self.meta_group();
         let (lead, _pin) = self.node.pin_lead(group).ok_or(Unchanged::NotLeader)?;
         {
             // A change that this lease misses has to find it here.
@@ -139,13 +139,13 @@ impl Cluster {
             grants.since(lead);
             grants.requests.insert(NodeId(node), (HostEnv.now(), revision));
         }
-        let roster = stored::read(&**self.node.store(group)).ok().flatten().ok_or(Unchanged::NotLeader)?;
+        let metadata = stored::read(&**self.node.store(group)).ok().flatten().ok_or(Unchanged::NotLeader)?;
         let is_confirmed = self.confirm_writes(&[(group, lead)]).await.is_empty();
-        is_confirmed.then_some(roster.revision).ok_or(Unchanged::NotLeader)
+        is_confirmed.then_some(metadata.revision).ok_or(Unchanged::NotLeader)
     }
 
-    /// Waits until no node holds a lease on a roster before `roster`, which was committed under `lead`.
-    pub(crate) async fn outlast_leases(&self, roster: &Roster, lead: LeaderTerm) {
+    /// Waits until no node holds a lease on metadata before `metadata`, which was committed under `lead`.
+    pub(crate) async fn outlast_leases(&self, metadata: &ClusterMetadata, lead: LeaderTerm) {
         planted!(HostEnv, "cluster_acknowledged_before_leases" => return);
         let (committed_at, since) = (HostEnv.now(), self.lease.grants.lock().since(lead));
         loop {
@@ -157,20 +157,20 @@ impl Cluster {
                     false => self.links.status(*node).map_or(0, |status| status.roster),
                 };
                 let granted_at = asked_at.max(since).min(committed_at);
-                revision.max(reported) < roster.revision && HostEnv.now().since(granted_at) < GRANT_TIME
+                revision.max(reported) < metadata.revision && HostEnv.now().since(granted_at) < GRANT_TIME
             };
             // A node that is gone may not know it yet.
             let was_here = |node: &&NodeId| {
-                roster.has(**node) || requests.contains_key(node) || self.has_just_gone(roster, **node)
+                metadata.has(**node) || requests.contains_key(node) || self.has_just_gone(metadata, **node)
             };
-            if !roster.nodes.keys().filter(was_here).any(may_hold) {
+            if !metadata.nodes.keys().filter(was_here).any(may_hold) {
                 return;
             }
             sleep(PAUSE).await;
         }
     }
 
-    fn has_just_gone(&self, roster: &Roster, node: NodeId) -> bool {
-        u128::from(self.now_ms().saturating_sub(roster.nodes[&node].since_ms)) < 4 * GRANT_TIME.as_millis()
+    fn has_just_gone(&self, metadata: &ClusterMetadata, node: NodeId) -> bool {
+        u128::from(self.now_ms().saturating_sub(metadata.nodes[&node].since_ms)) < 4 * GRANT_TIME.as_millis()
     }
 }

@@ -1,18 +1,18 @@
-//! Settings and libraries of functions that hold for all nodes. They lie in the roster's group, and any node may change them.
+//! Settings and libraries of functions that hold for all nodes. They lie in the meta group, and any node may change them.
 //!
-//! A node changes the libraries by compare-and-set: it names the revision that it has based its change on. So the leader of the roster's
+//! A node changes the libraries by compare-and-set: it names the revision that it has based its change on. So the leader of the meta
 //! group runs no Lua, and two libraries never get a function of the same name. With one group of slots the libraries lie in that group.
 
 use std::sync::Arc;
 
 use crate::base::coding::{Decoder, put_u64};
 use crate::base::key::ValueKind;
+use crate::cluster::bus::request::format::{RequestKind, encode_together};
 use crate::cluster::format::{Write, begin_entry, put_write, writes};
-use crate::cluster::roster::Roster;
+use crate::cluster::metadata::ClusterMetadata;
 use crate::command::db::format::function_keys;
 use crate::command::store::Store;
 use crate::lsm::WriteBatch;
-use crate::raft::wire::request::format::{RequestKind, encode_together};
 use crate::server::cluster::bus::request::REQUEST_BYTES_MAX;
 use crate::server::cluster::membership::changes::Unchanged;
 use crate::server::cluster::node::Cluster;
@@ -22,7 +22,7 @@ use crate::server::error::ReplyError;
 
 /// The seconds of silence after which the copies of a node are made anew.
 pub(crate) const REPLACE_AFTER: &str = setting::CLUSTER_REPLACE_AFTER.name();
-/// The settings for which the roster's value counts, and `CONFIG SET` changes it.
+/// The settings for which the metadata's value counts, and `CONFIG SET` changes it.
 pub(crate) const SETTINGS: [&Parameter; 2] =
     [setting::CLUSTER_COPIES.parameter, setting::CLUSTER_REPLACE_AFTER.parameter];
 /// With one group of slots, `CONFIG SET` changes this one for all nodes too: applications set it, and expect it after a failover.
@@ -44,7 +44,7 @@ impl Cluster {
     /// The text tells the operator why it stays as it is.
     pub(crate) fn share_setting(self: &Arc<Self>, name: &str, value: Option<&str>) -> Result<(), ReplyError> {
         let request = value.map_or(name.to_owned(), |value| format!("{name} {value}"));
-        self.ask_roster(RequestKind::Setting, request.as_bytes(), &mut false)
+        self.ask_meta_leader(RequestKind::Setting, request.as_bytes(), &mut false)
     }
 
     /// Lists those of the `changed` settings that `CONFIG SET` changes for all nodes, with their values in `next`.
@@ -58,10 +58,10 @@ impl Cluster {
     /// # Errors
     /// As [`share_setting`](Self::share_setting).
     pub(crate) fn share_settings(self: &Arc<Self>, settings: &[(&str, String)]) -> Result<(), ReplyError> {
-        together(None, settings).map_or(Ok(()), |(kind, request)| self.ask_roster(kind, &request, &mut false))
+        together(None, settings).map_or(Ok(()), |(kind, request)| self.ask_meta_leader(kind, &request, &mut false))
     }
 
-    /// Changes the roster by compare-and-set. `request` returns the request that leads from this node's copy to the next state, or `None`
+    /// Changes the metadata by compare-and-set. `request` returns the request that leads from this node's copy to the next state, or `None`
     /// if nothing is to change. It is called again if another node was faster. The `settings` change together with it. Blocks until the
     /// change is committed.
     ///
@@ -71,21 +71,21 @@ impl Cluster {
         self: &Arc<Self>,
         kind: RequestKind,
         settings: &[(&str, String)],
-        mut request: impl FnMut(&Roster) -> Result<Option<Vec<u8>>, ReplyError>,
+        mut request: impl FnMut(&ClusterMetadata) -> Result<Option<Vec<u8>>, ReplyError>,
     ) -> Result<(), ReplyError> {
         let (refusal, mut is_open) = (|why: &str| ReplyError::because(why), false);
         let mut attempt = |is_open: &mut bool| {
             // An empty request changes nothing, and brings this node's copy up to date.
-            self.ask_roster(kind, &[], is_open)?;
-            let roster =
-                self.known_roster().ok_or_else(|| refusal("this node has no copy of the roster yet: try again"))?;
-            let Some((kind, request)) = together(request(&roster)?.map(|request| (kind, request)), settings) else {
+            self.ask_meta_leader(kind, &[], is_open)?;
+            let metadata =
+                self.known_metadata().ok_or_else(|| refusal("this node has no copy of the metadata yet: try again"))?;
+            let Some((kind, request)) = together(request(&metadata)?.map(|request| (kind, request)), settings) else {
                 return Ok(true);
             };
             if request.len() >= REQUEST_BYTES_MAX - 1 {
                 return Err(refusal(&format!("a cluster takes changes of {} MiB at most", REQUEST_BYTES_MAX >> 20)));
             }
-            match self.ask_roster(kind, &request, is_open) {
+            match self.ask_meta_leader(kind, &request, is_open) {
                 Err(why) if why == refusal(CONFLICT) => Ok(false),
                 done => done.map(|()| true),
             }
@@ -104,9 +104,9 @@ impl Cluster {
         self: &Arc<Self>,
         change: &dyn Fn() -> Result<WriteBatch, ReplyError>,
     ) -> Result<(), ReplyError> {
-        self.compare_and_set(RequestKind::Libraries, &[], |roster| {
+        self.compare_and_set(RequestKind::Libraries, &[], |metadata| {
             let (batch, mut request) = (change()?, Vec::new());
-            put_u64(&mut request, roster.libraries);
+            put_u64(&mut request, metadata.libraries);
             request.extend(begin_entry());
             for write in batch.iter() {
                 let is_put = write.kind == ValueKind::Put;
@@ -119,22 +119,27 @@ impl Cluster {
         })
     }
 
-    /// Takes over the settings, users and libraries of a new roster, which lies in `data`.
-    pub(crate) fn adopt_shared(&self, before: Option<&Roster>, roster: &Roster, data: &dyn Store) -> crate::Result<()> {
-        self.events().iter().for_each(|events| events.settings_changed(&roster.settings));
-        roster.users.iter().for_each(|users| self.adopt_users(users));
-        self.adopt_settings(roster, before.is_none());
-        if !self.has_one_group() && before.is_none_or(|before| before.libraries != roster.libraries) {
+    /// Takes over the settings, users and libraries of new metadata, which lies in `data`.
+    pub(crate) fn adopt_shared(
+        &self,
+        before: Option<&ClusterMetadata>,
+        metadata: &ClusterMetadata,
+        data: &dyn Store,
+    ) -> crate::Result<()> {
+        self.events().iter().for_each(|events| events.settings_changed(&metadata.settings));
+        metadata.users.iter().for_each(|users| self.adopt_users(users));
+        self.adopt_settings(metadata, before.is_none());
+        if !self.has_one_group() && before.is_none_or(|before| before.libraries != metadata.libraries) {
             self.parts.scripts.read(data)?;
         }
         Ok(())
     }
 
-    /// Gives this node the common settings of a roster, which may be the first since its start.
-    fn adopt_settings(&self, roster: &Roster, is_first: bool) {
+    /// Gives this node the common settings of metadata, which may be the first since its start.
+    fn adopt_settings(&self, metadata: &ClusterMetadata, is_first: bool) {
         let config = self.parts.settings.get();
         for (common, value) in
-            self.common_settings().filter_map(|common| Some((common, roster.settings.get(common.name)?)))
+            self.common_settings().filter_map(|common| Some((common, metadata.settings.get(common.name)?)))
         {
             let name = common.name;
             if config.get(common) == *value {
@@ -159,18 +164,18 @@ fn together(first: Option<(RequestKind, Vec<u8>)>, settings: &[(&str, String)]) 
 }
 
 /// Carries out a request to change a setting.
-pub(crate) fn set(roster: &mut Roster, request: &[u8]) -> Result<(), Unchanged> {
+pub(crate) fn set(metadata: &mut ClusterMetadata, request: &[u8]) -> Result<(), Unchanged> {
     let text = std::str::from_utf8(request).map_err(|_| Unchanged::not_understood())?;
     let (name, value) = text.split_once(' ').map_or((text, None), |(name, value)| (name, Some(value)));
-    roster.set(name, value);
+    metadata.set(name, value);
     Ok(())
 }
 
 /// Carries out a request to change the libraries. An empty one changes nothing.
-pub(crate) fn store(roster: &mut Roster, batch: &mut WriteBatch, request: &[u8]) -> Result<(), Unchanged> {
+pub(crate) fn store(metadata: &mut ClusterMetadata, batch: &mut WriteBatch, request: &[u8]) -> Result<(), Unchanged> {
     let mut from = Decoder::new(request);
     let Some(base) = from.u64() else { return Ok(()) };
-    if base != roster.libraries {
+    if base != metadata.libraries {
         return Err(Unchanged::Refused(CONFLICT.to_owned()));
     }
     let (low, high) = function_keys();
@@ -182,6 +187,6 @@ pub(crate) fn store(roster: &mut Roster, batch: &mut WriteBatch, request: &[u8])
             _ => return Err(Unchanged::not_understood()),
         }
     }
-    roster.note_libraries();
+    metadata.note_libraries();
     Ok(())
 }

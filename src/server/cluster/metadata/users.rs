@@ -1,10 +1,10 @@
-//! Users that hold for all nodes. They lie in the roster, and any node may change them.
+//! Users that hold for all nodes. They lie in the metadata, and any node may change them.
 //!
 //! Each node has the users of its own settings until the first change. That change starts from the users of the node that receives it. From
-//! then on the roster counts. The users are one value, the lines of an ACL file, so a change is never half done.
+//! then in the metadata counts. The users are one value, the lines of an ACL file, so a change is never half done.
 //!
-//! **Invariant:** a restart never brings back users that this node has given up. A node accepts clients before it has replayed the roster,
-//! so it keeps the latest users in the file `USERS` too, and reads that first. The file has the value as the roster stores it,
+//! **Invariant:** a restart never brings back users that this node has given up. A node accepts clients before it has replayed the metadata,
+//! so it keeps the latest users in the file `USERS` too, and reads that first. The file has the value as the metadata stores it,
 //! [encrypted](crate::cluster::sealed::format) if the data is.
 //!
 //! A node without a [lease](super::lease) lets clients log in by its last users, so that operators see what it waits for. They can do
@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::shared::CONFLICT;
-use crate::cluster::roster::format::{decode_users, encode_users};
-use crate::cluster::roster::{Roster, SharedUsers};
+use crate::cluster::bus::request::format::RequestKind;
+use crate::cluster::metadata::format::{decode_users, encode_users};
+use crate::cluster::metadata::{ClusterMetadata, SharedUsers};
 use crate::cluster::sealed::format::{seal, unseal};
-use crate::raft::wire::request::format::RequestKind;
 use crate::server::cluster::membership::changes::Unchanged;
 use crate::server::cluster::node::Cluster;
 use crate::server::cluster::node_dir::NodeFile;
@@ -54,13 +54,13 @@ impl Cluster {
             self.write_users(&kept);
         }
         tracing::info!("the users of the cluster count, not requirepass or the users of this node's settings");
-        self.keeper.users.store(kept.revision, Ordering::Relaxed);
+        self.reconciler.users.store(kept.revision, Ordering::Relaxed);
         Ok(Some(users))
     }
 
     /// Returns whether this node lets in the users of the cluster.
     pub(crate) fn has_shared_users(&self) -> bool {
-        self.keeper.users.load(Ordering::Relaxed) > 0
+        self.reconciler.users.load(Ordering::Relaxed) > 0
     }
 
     /// Changes the users of all nodes. `change` gets their lines, if they are shared already, and returns the next ones. The common
@@ -73,16 +73,16 @@ impl Cluster {
         settings: &[(&str, String)],
         mut change: impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, ReplyError>,
     ) -> Result<(), ReplyError> {
-        self.compare_and_set(RequestKind::Users, settings, |roster| {
-            let before = roster.users.as_ref().map(|users| &users.lines[..]);
-            let next = SharedUsers { revision: revision_of(roster), lines: change(before)? };
+        self.compare_and_set(RequestKind::Users, settings, |metadata| {
+            let before = metadata.users.as_ref().map(|users| &users.lines[..]);
+            let next = SharedUsers { revision: revision_of(metadata), lines: change(before)? };
             Ok((before != Some(&next.lines)).then(|| encode_users(&next)))
         })
     }
 
-    /// Puts the users of a roster in force, unless this node has later ones. Blocks on the disk.
+    /// Puts the users of metadata in force, unless this node has later ones. Blocks on the disk.
     pub(super) fn adopt_users(&self, shared: &SharedUsers) {
-        if shared.revision <= self.keeper.users.load(Ordering::Relaxed)
+        if shared.revision <= self.reconciler.users.load(Ordering::Relaxed)
             || self.parts.settings.value(setting::CLUSTER_IGNORE_USERS)
         {
             return;
@@ -97,7 +97,7 @@ impl Cluster {
             // The node has let clients in by users that were out of date.
             _ => self.parts.users.replace_and_log_out(users),
         }
-        self.keeper.users.store(shared.revision, Ordering::Relaxed);
+        self.reconciler.users.store(shared.revision, Ordering::Relaxed);
         self.parts.clients.recheck_rights();
         self.warn_of_protected_mode();
     }
@@ -122,19 +122,19 @@ impl Cluster {
     }
 }
 
-fn revision_of(roster: &Roster) -> u64 {
-    roster.users.as_ref().map_or(0, |users| users.revision)
+fn revision_of(metadata: &ClusterMetadata) -> u64 {
+    metadata.users.as_ref().map_or(0, |users| users.revision)
 }
 
 /// Carries out a request to replace the users. An empty one changes nothing, and neither does one that was carried out before.
-pub(crate) fn store(roster: &mut Roster, request: &[u8]) -> Result<(), Unchanged> {
+pub(crate) fn store(metadata: &mut ClusterMetadata, request: &[u8]) -> Result<(), Unchanged> {
     let Some(SharedUsers { revision, lines }) = decode_users(request) else { return Ok(()) };
-    if roster.users.as_ref().is_some_and(|users| users.lines == lines) {
+    if metadata.users.as_ref().is_some_and(|users| users.lines == lines) {
         return Ok(());
     }
-    if revision != revision_of(roster) {
+    if revision != revision_of(metadata) {
         return Err(Unchanged::Refused(CONFLICT.to_owned()));
     }
-    roster.set_users(lines);
+    metadata.set_users(lines);
     Ok(())
 }

@@ -118,10 +118,10 @@ impl<E: Env> Reader<'_, E> {
     fn finish(self) -> Result<Config, ServerError> {
         let Reader { commands, mut config, users, .. } = self;
         let context = config.rule_context(commands);
-        for (place, is_included, words) in users {
+        for (location, is_included, words) in users {
             let words: Vec<&[u8]> = words.iter().map(String::as_bytes).collect();
-            let (user, rules) = words.split_first().ok_or_else(|| failure!("{place}: user: a name is missing"))?;
-            add(&mut config.sources.users, user, rules, context).map_err(|why| failure!("{place}: {why}"))?;
+            let (user, rules) = words.split_first().ok_or_else(|| failure!("{location}: user: a name is missing"))?;
+            add(&mut config.sources.users, user, rules, context).map_err(|why| failure!("{location}: {why}"))?;
             if is_included {
                 config.sources.included_users.insert(user.to_vec(), config.sources.users[*user].clone());
             }

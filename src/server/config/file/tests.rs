@@ -138,7 +138,7 @@ fn names_of_redis_8_and_valkey_are_taken() {
         (config.value(setting::MASTERAUTH), config.value(setting::SHUTDOWN_ON_SIGTERM)),
         ("secret".into(), "nosave now".into())
     );
-    assert_eq!(config.remarks(), ["notify-keyspace-events: the classes o have no events here"]);
+    assert_eq!(config.warnings(), ["notify-keyspace-events: the classes o have no events here"]);
 }
 
 #[test]
@@ -189,9 +189,9 @@ fn a_password_counts_however_its_file_was_saved() {
     for text in ["port\u{a0}1", "[server]\nport =\u{a0}1"] {
         assert!(refusal(text).contains("a no-break space (U+00A0)"), "{}", refusal(text));
     }
-    let remarks = |text: &str| File::new(text).read().unwrap().remarks();
+    let warnings = |text: &str| File::new(text).read().unwrap().warnings();
     assert!(
-        remarks("# shop\n\n")[0].ends_with("settings: there are no settings in it") && remarks("port 1").is_empty()
+        warnings("# shop\n\n")[0].ends_with("settings: there are no settings in it") && warnings("port 1").is_empty()
     );
     let latin = File::new(b"[server]\n# \xe4\nport = 1").read().unwrap_err().to_string();
     assert!(latin.ends_with(": line 2 is not UTF-8 text: save the file as UTF-8"), "{latin}");

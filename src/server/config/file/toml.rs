@@ -160,9 +160,9 @@ pub(super) fn rewritten(
         }
     }
     // Apply edits from the end, so that earlier offsets stay valid.
-    edits.sort_by_key(|(place, _)| place.start);
+    edits.sort_by_key(|(span, _)| span.start);
     let mut new = old.to_owned();
-    edits.iter().rev().for_each(|(place, text)| new.replace_range(place.clone(), text));
+    edits.iter().rev().for_each(|(span, text)| new.replace_range(span.clone(), text));
     if !new_sections.is_empty() && !new.is_empty() && !new.ends_with('\n') {
         new.push('\n');
     }

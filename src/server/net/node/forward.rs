@@ -24,10 +24,10 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 
+use crate::cluster::bus::format::PassedClient;
 use crate::env::{Env, NodeId};
 use crate::planted;
 use crate::raft::LeaderTerm;
-use crate::raft::wire::format::PassedClient;
 use crate::server::clients::{Client, Registration, Route, call};
 use crate::server::cluster::bus::ServeClient;
 use crate::server::cluster::bus::transport::{Sockets, Wire};

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::listener;
+use crate::cluster::bus::format::PassedClient;
 use crate::env::NodeId;
-use crate::raft::wire::format::PassedClient;
 use crate::server::Server;
 use crate::server::cluster::bus::ServeClient;
 use crate::server::cluster::{Cluster, ClusterEvents};

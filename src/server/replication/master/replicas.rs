@@ -1,6 +1,6 @@
-//! [`Feeds`]: the replicas of this server, how far each has come, and the figures about them.
+//! [`Replicas`]: the replicas of this server, how far each has come, and the figures about them.
 //!
-//! The session of a replica registers a [`Feed`] and updates it. `WAIT`, `min-replicas-to-write`, `INFO` and `ROLE` read it.
+//! The session of a replica registers a [`ReplicaLink`] and updates it. `WAIT`, `min-replicas-to-write`, `INFO` and `ROLE` read it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -56,7 +56,7 @@ impl Default for ReplicaOptions {
 /// The state of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum FeedPhase {
+pub(super) enum SyncPhase {
     /// Its snapshot is being prepared.
     Waits,
     Copies,
@@ -66,7 +66,7 @@ pub(super) enum FeedPhase {
 
 /// One replica.
 #[derive(Debug)]
-pub(super) struct Feed {
+pub(super) struct ReplicaLink {
     client: Arc<Client>,
     port: u16,
     address: String,
@@ -105,8 +105,8 @@ impl Lag {
 
 /// The replicas of a server; see the module.
 #[derive(Default)]
-pub(crate) struct Feeds {
-    all: Mutex<BTreeMap<u64, Arc<Feed>>>,
+pub(crate) struct Replicas {
+    all: Mutex<BTreeMap<u64, Arc<ReplicaLink>>>,
     /// Signalled when the stream has new bytes.
     pub(super) news: Notify,
     /// Signalled when a replica has acknowledged something.
@@ -119,16 +119,16 @@ pub(crate) struct Feeds {
     pub(crate) refused: Counter,
 }
 
-impl Feed {
-    pub(super) fn phase(&self) -> FeedPhase {
+impl ReplicaLink {
+    pub(super) fn phase(&self) -> SyncPhase {
         match self.phase.load(Ordering::Relaxed) {
-            0 => FeedPhase::Waits,
-            1 => FeedPhase::Copies,
-            _ => FeedPhase::Online,
+            0 => SyncPhase::Waits,
+            1 => SyncPhase::Copies,
+            _ => SyncPhase::Online,
         }
     }
 
-    pub(super) fn set_phase(&self, phase: FeedPhase) {
+    pub(super) fn set_phase(&self, phase: SyncPhase) {
         self.phase.store(phase as u8, Ordering::Relaxed);
     }
 
@@ -151,27 +151,27 @@ impl Feed {
 }
 
 /// Keeps a replica registered.
-pub(super) struct FeedRegistration<'f> {
-    feeds: &'f Feeds,
-    pub(super) feed: Arc<Feed>,
+pub(super) struct LinkRegistration<'f> {
+    replicas: &'f Replicas,
+    pub(super) link: Arc<ReplicaLink>,
 }
 
-impl Drop for FeedRegistration<'_> {
+impl Drop for LinkRegistration<'_> {
     fn drop(&mut self) {
-        let mut all = self.feeds.all.lock();
-        all.remove(&self.feed.client.id);
+        let mut all = self.replicas.all.lock();
+        all.remove(&self.link.client.id);
         drop(all);
-        self.feeds.acked.notify_waiters();
+        self.replicas.acked.notify_waiters();
     }
 }
 
-impl Feeds {
+impl Replicas {
     /// Registers a replica.
-    pub(super) fn add(&self, client: Arc<Client>, options: &ReplicaOptions) -> FeedRegistration<'_> {
-        let feed = Arc::new(Feed {
+    pub(super) fn add(&self, client: Arc<Client>, options: &ReplicaOptions) -> LinkRegistration<'_> {
+        let link = Arc::new(ReplicaLink {
             port: options.port,
             address: options.address.clone(),
-            phase: AtomicU8::new(FeedPhase::Waits as u8),
+            phase: AtomicU8::new(SyncPhase::Waits as u8),
             acked: AtomicU64::new(0),
             synced: AtomicU64::new(0),
             heard: AtomicU64::new(HostEnv.now().0),
@@ -181,9 +181,9 @@ impl Feeds {
             client,
         });
         let mut all = self.all.lock();
-        all.insert(feed.client.id, feed.clone());
+        all.insert(link.client.id, link.clone());
         drop(all);
-        FeedRegistration { feeds: self, feed }
+        LinkRegistration { replicas: self, link }
     }
 
     /// Returns since when there has been no replica, as far as earlier calls have seen. Must be called once a second.
@@ -199,31 +199,31 @@ impl Feeds {
         self.all.lock().is_empty()
     }
 
-    fn online(&self) -> Vec<Arc<Feed>> {
-        self.all.lock().values().filter(|feed| feed.phase() == FeedPhase::Online).cloned().collect()
+    fn online(&self) -> Vec<Arc<ReplicaLink>> {
+        self.all.lock().values().filter(|link| link.phase() == SyncPhase::Online).cloned().collect()
     }
 
     /// Records that a replica follows the stream. Its acknowledgements count from now on, the earlier ones too.
-    pub(super) fn note_online(&self, feed: &Feed) {
-        feed.set_phase(FeedPhase::Online);
+    pub(super) fn note_online(&self, link: &ReplicaLink) {
+        link.set_phase(SyncPhase::Online);
         self.acked.notify_waiters();
     }
 
     /// Records an acknowledgement.
-    pub(super) fn note_acked(&self, feed: &Feed, acked: u64, synced: Option<u64>) {
-        feed.acked.fetch_max(acked, Ordering::Relaxed);
-        feed.synced.fetch_max(synced.unwrap_or(0), Ordering::Relaxed);
-        feed.has_acked.store(true, Ordering::Release);
+    pub(super) fn note_acked(&self, link: &ReplicaLink, acked: u64, synced: Option<u64>) {
+        link.acked.fetch_max(acked, Ordering::Relaxed);
+        link.synced.fetch_max(synced.unwrap_or(0), Ordering::Relaxed);
+        link.has_acked.store(true, Ordering::Release);
         self.acked.notify_waiters();
     }
 
     /// Completes once the replica has acknowledged something.
-    pub(super) async fn first_ack(&self, feed: &Feed) {
+    pub(super) async fn first_ack(&self, link: &ReplicaLink) {
         loop {
             let acked = self.acked.notified();
             tokio::pin!(acked);
             acked.as_mut().enable();
-            if feed.has_acked.load(Ordering::Acquire) {
+            if link.has_acked.load(Ordering::Acquire) {
                 return;
             }
             acked.await;
@@ -233,8 +233,8 @@ impl Feeds {
     /// Counts the replicas that have acknowledged `offset`, or have it on disk if `synced` is set. Offset 0 stands for the data from before
     /// the stream, which a replica has once it has loaded its copy.
     pub(crate) fn count(&self, offset: u64, synced: bool) -> usize {
-        let reached = |feed: &&Arc<Feed>| {
-            let counter = if synced { &feed.synced } else { &feed.acked };
+        let reached = |link: &&Arc<ReplicaLink>| {
+            let counter = if synced { &link.synced } else { &link.acked };
             counter.load(Ordering::Relaxed) >= offset.max(1)
         };
         self.online().iter().filter(reached).count()
@@ -255,18 +255,18 @@ impl Feeds {
 
     /// Returns address, port and acknowledged offset of each replica that follows the stream.
     pub(crate) fn positions(&self) -> Vec<(String, u16, u64)> {
-        let position = |feed: &Arc<Feed>| (feed.address(), feed.port, feed.acked.load(Ordering::Relaxed));
+        let position = |link: &Arc<ReplicaLink>| (link.address(), link.port, link.acked.load(Ordering::Relaxed));
         self.online().iter().map(position).collect()
     }
 
     /// Counts the replicas, copying ones included, that have not acknowledged `offset` yet.
     pub(super) fn lagging(&self, offset: u64) -> usize {
-        self.all.lock().values().filter(|feed| feed.acked.load(Ordering::Relaxed) < offset).count()
+        self.all.lock().values().filter(|link| link.acked.load(Ordering::Relaxed) < offset).count()
     }
 
     /// Returns how many replicas have sent an acknowledgement within the last `lag_seconds_max`.
     fn count_good(&self, now: Mono, lag_seconds_max: u64) -> u64 {
-        self.online().iter().filter(|feed| feed.silent_seconds(now) <= lag_seconds_max).count() as u64
+        self.online().iter().filter(|link| link.silent_seconds(now) <= lag_seconds_max).count() as u64
     }
 }
 
@@ -286,7 +286,7 @@ impl Replication {
     fn judge_replicas(&self, config: &Config) {
         let (wanted, lag_max) =
             (config.value(setting::MIN_REPLICAS_TO_WRITE), config.value(setting::MIN_REPLICAS_MAX_LAG));
-        let lacks = wanted > 0 && lag_max > 0 && self.feeds.count_good(self.env.now(), lag_max) < wanted;
+        let lacks = wanted > 0 && lag_max > 0 && self.replicas.count_good(self.env.now(), lag_max) < wanted;
         self.backend.databases().set_lacks_replicas(lacks && self.cluster.is_none());
     }
 
@@ -295,10 +295,10 @@ impl Replication {
         let (limit, floor) =
             (config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_replicas(), config.value(setting::REPL_BACKLOG_SIZE));
         let written = self.backend.databases().stream().written();
-        for feed in self.feeds.online() {
-            let waiting = written.saturating_sub(feed.sent.load(Ordering::Relaxed));
-            if feed.lag.lock().exceeds(waiting, limit, floor) {
-                feed.client.give_up();
+        for link in self.replicas.online() {
+            let waiting = written.saturating_sub(link.sent.load(Ordering::Relaxed));
+            if link.lag.lock().exceeds(waiting, limit, floor) {
+                link.client.give_up();
             }
         }
     }
@@ -324,9 +324,9 @@ impl Replication {
                 DiskBacklog::open(HostEnv, &dir, bytes_max, options.clone())
             });
         }
-        databases.stream().on_news(move || {
+        databases.stream().on_append(move || {
             if let Some(replication) = replication.upgrade() {
-                replication.feeds.news.notify_waiters();
+                replication.replicas.news.notify_waiters();
             }
         });
         Ok(())
@@ -349,7 +349,7 @@ impl Replication {
     }
 
     /// Sends a `PING` to replicas when it is due, and ends the stream long after the last one has left. Must be called once a second.
-    pub(crate) fn look_at_replicas(&self, second: u64) {
+    pub(crate) fn check_replicas(&self, second: u64) {
         let databases = self.backend.databases();
         let config = self.config();
         self.judge_replicas(&config);
@@ -360,7 +360,7 @@ impl Replication {
             return;
         }
         let ttl = config.value(setting::REPL_BACKLOG_TTL);
-        let done = match self.feeds.idle_since(self.env.now()) {
+        let done = match self.replicas.idle_since(self.env.now()) {
             Some(since) if ttl > 0 && self.env.now().since(since).as_secs() >= ttl => databases.end_stream(),
             Some(_) => Ok(()),
             None if second.is_multiple_of(config.value(setting::REPL_PING_REPLICA_PERIOD).max(1)) => {
@@ -374,22 +374,22 @@ impl Replication {
     }
 
     /// Writes the fields of `INFO replication` about replicas.
-    pub(crate) fn tell_of_replicas(&self, run_id: &str, field: &mut dyn FnMut(&str, String)) {
+    pub(crate) fn report_replicas(&self, run_id: &str, field: &mut dyn FnMut(&str, String)) {
         let (now, config) = (self.env.now(), self.config());
-        let feeds: Vec<Arc<Feed>> = self.feeds.all.lock().values().cloned().collect();
-        field("connected_slaves", feeds.len().to_string());
+        let replicas: Vec<Arc<ReplicaLink>> = self.replicas.all.lock().values().cloned().collect();
+        field("connected_slaves", replicas.len().to_string());
         if config.value(setting::MIN_REPLICAS_TO_WRITE) > 0 {
-            let good = self.feeds.count_good(now, config.value(setting::MIN_REPLICAS_MAX_LAG));
+            let good = self.replicas.count_good(now, config.value(setting::MIN_REPLICAS_MAX_LAG));
             field("min_slaves_good_slaves", good.to_string());
         }
-        for (number, feed) in feeds.iter().enumerate() {
-            let state = match feed.phase() {
-                FeedPhase::Waits => "wait_bgsave",
-                FeedPhase::Copies => "send_bulk",
-                FeedPhase::Online => "online",
+        for (number, link) in replicas.iter().enumerate() {
+            let state = match link.phase() {
+                SyncPhase::Waits => "wait_bgsave",
+                SyncPhase::Copies => "send_bulk",
+                SyncPhase::Online => "online",
             };
-            let lag = if feed.phase() == FeedPhase::Online { feed.silent_seconds(now) } else { 0 };
-            let (address, port, acked) = (feed.address(), feed.port, feed.acked.load(Ordering::Relaxed));
+            let lag = if link.phase() == SyncPhase::Online { link.silent_seconds(now) } else { 0 };
+            let (address, port, acked) = (link.address(), link.port, link.acked.load(Ordering::Relaxed));
             let text = format!("ip={address},port={port},state={state},offset={acked},lag={lag}");
             field(&format!("slave{number}"), text);
         }

@@ -1,4 +1,4 @@
-//! A session that has become the feed of a replica: it sends a snapshot if necessary, then the stream.
+//! A session that has become the link of a replica: it sends a snapshot if necessary, then the stream.
 //!
 //! ```text
 //! PSYNC <known id> <next offset>    +CONTINUE [<id>]             the stream goes on
@@ -22,7 +22,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 
-use super::replicas::{Feed, FeedPhase, ReplicaOptions};
+use super::replicas::{ReplicaLink, ReplicaOptions, SyncPhase};
 use crate::base::{Error, Result};
 use crate::command::db::{DatabaseSnapshot, ReplicaCopy};
 use crate::command::dump;
@@ -45,9 +45,9 @@ const PIECES_MAX: usize = 4;
 /// The interval of signs of life while a snapshot is prepared, and of looks at the clock.
 const BEAT: Duration = Duration::from_secs(1);
 
-/// The request that makes a session a feed.
+/// The request that makes a session the link of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct FeedRequest {
+pub(crate) struct SyncRequest {
     /// The stream that the replica has a part of, and the offset of its data.
     pub(crate) known: Option<(ReplicationId, u64)>,
     /// Whether it was `SYNC`, whose reply begins with the snapshot.
@@ -60,21 +60,21 @@ pub(crate) async fn serve<IO: AsyncRead + AsyncWrite>(
     client: &Arc<Client>,
     principal: &Principal,
     options: &ReplicaOptions,
-    request: FeedRequest,
+    request: SyncRequest,
     input: Vec<u8>,
     (reader, writer): (&mut ReadHalf<IO>, &mut WriteHalf<IO>),
 ) {
-    let registration = replication.feeds.add(client.clone(), options);
-    let feed = &registration.feed;
+    let registration = replication.replicas.add(client.clone(), options);
+    let link = &registration.link;
     client.notes(|notes| notes.is_replica = true);
-    let mut sender = Sender { replication, client, feed, options, writer };
+    let mut sender = Sender { replication, client, link, options, writer };
     let why = tokio::select! {
         biased;
         ended = dismissal(client, principal, request) => match ended {
             Some(why) => why.to_owned(),
             None => return,
         },
-        ended = receive(replication, feed, reader, input) => ended,
+        ended = receive(replication, link, reader, input) => ended,
         ended = sender.run(request) => match ended {
             Ok(()) => return,
             Err(why) => why,
@@ -84,7 +84,7 @@ pub(crate) async fn serve<IO: AsyncRead + AsyncWrite>(
 }
 
 /// Completes when another session ends this one, or with the reason when its user has lost the right to copy.
-async fn dismissal(client: &Client, principal: &Principal, request: FeedRequest) -> Option<&'static str> {
+async fn dismissal(client: &Client, principal: &Principal, request: SyncRequest) -> Option<&'static str> {
     let command: &[&[u8]] = if request.is_sync { &[b"sync"] } else { &[b"psync", b"?", b"-1"] };
     while client.called(call::KILL | call::DRAIN) == 0 {
         client.withdraw(call::ACCESS);
@@ -99,7 +99,7 @@ async fn dismissal(client: &Client, principal: &Principal, request: FeedRequest)
 /// Receives acknowledgements until the replica closes the connection; returns the reason.
 async fn receive<IO: AsyncRead>(
     replication: &Replication,
-    feed: &Feed,
+    link: &ReplicaLink,
     reader: &mut ReadHalf<IO>,
     mut input: Vec<u8>,
 ) -> String {
@@ -111,7 +111,7 @@ async fn receive<IO: AsyncRead>(
             if let [name, options @ ..] = &args[..]
                 && name.eq_ignore_ascii_case(b"replconf")
             {
-                acknowledge(replication, feed, options);
+                acknowledge(replication, link, options);
             }
         }
         let consumed = parser.consume();
@@ -121,7 +121,7 @@ async fn receive<IO: AsyncRead>(
         }
         input.reserve(READ_BYTES);
         match reader.read_buf(&mut input).await {
-            Ok(read) if read > 0 => feed.heard.store(replication.env.now().0, Ordering::Relaxed),
+            Ok(read) if read > 0 => link.heard.store(replication.env.now().0, Ordering::Relaxed),
             Ok(_) => return "it has closed the connection".to_owned(),
             Err(error) => return error.to_string(),
         }
@@ -129,13 +129,13 @@ async fn receive<IO: AsyncRead>(
 }
 
 /// Reads `ACK <offset> [FACK <offset>]`.
-fn acknowledge(replication: &Replication, feed: &Feed, options: &[&[u8]]) {
+fn acknowledge(replication: &Replication, link: &ReplicaLink, options: &[&[u8]]) {
     let offset = |name: &str| {
         let pair = options.chunks_exact(2).find(|pair| pair[0].eq_ignore_ascii_case(name.as_bytes()))?;
         u64::try_from(parse_integer(pair[1])?).ok()
     };
     if let Some(acked) = offset("ack") {
-        replication.feeds.note_acked(feed, acked, offset("fack"));
+        replication.replicas.note_acked(link, acked, offset("fack"));
     }
 }
 
@@ -149,14 +149,14 @@ async fn on_thread<R: Send + 'static>(work: impl FnOnce() -> Result<R> + Send + 
 struct Sender<'s, IO> {
     replication: &'s Arc<Replication>,
     client: &'s Client,
-    feed: &'s Feed,
+    link: &'s ReplicaLink,
     options: &'s ReplicaOptions,
     writer: &'s mut WriteHalf<IO>,
 }
 
 impl<IO: AsyncWrite> Sender<'_, IO> {
     /// Sends until the stream ends for this replica.
-    async fn run(&mut self, request: FeedRequest) -> Result<(), ServerError> {
+    async fn run(&mut self, request: SyncRequest) -> Result<(), ServerError> {
         let (databases, id) = (self.replication.backend.databases().clone(), self.replication.new_stream_id());
         if self.options.wants_snapshot_only && !databases.stream().is_on() {
             let moment = on_thread(move || databases.freeze(0)).await?;
@@ -165,25 +165,25 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         let leading = databases.clone();
         on_thread(move || leading.lead(id)).await?;
         let resumed = request.known.and_then(|(id, offset)| databases.stream().resume(id, offset));
-        let feeds = &self.replication.feeds;
+        let replicas = &self.replication.replicas;
         let reader = match resumed {
             Some((id, reader)) => {
-                feeds.partial.add(1);
+                replicas.partial.add(1);
                 let id = if self.options.knows_ids { format!(" {id}") } else { String::new() };
                 self.send(format!("+CONTINUE{id}\r\n").as_bytes()).await?;
-                tracing::info!("replica {} goes on at offset {}", self.feed.name(), reader.offset());
+                tracing::info!("replica {} goes on at offset {}", self.link.name(), reader.offset());
                 // Its request has named this offset. A copy, by contrast, counts only once the replica has loaded it and says so.
-                feeds.note_acked(self.feed, reader.offset(), None);
+                replicas.note_acked(self.link, reader.offset(), None);
                 reader
             }
             None => {
-                feeds.refused.add(u64::from(request.known.is_some()));
+                replicas.refused.add(u64::from(request.known.is_some()));
                 let Some(reader) = self.copy(request).await? else { return Ok(()) };
                 reader
             }
         };
-        self.feed.sent.store(reader.offset(), Ordering::Relaxed);
-        feeds.note_online(self.feed);
+        self.link.sent.store(reader.offset(), Ordering::Relaxed);
+        replicas.note_online(self.link);
         self.follow(reader).await
     }
 
@@ -202,14 +202,14 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
     }
 
     /// Sends a snapshot. Returns the reader of the stream behind it, if the replica wants that.
-    async fn copy(&mut self, request: FeedRequest) -> Result<Option<Reader<HostEnv>>, ServerError> {
+    async fn copy(&mut self, request: SyncRequest) -> Result<Option<Reader<HostEnv>>, ServerError> {
         let databases = self.replication.backend.databases().clone();
         let ReplicaCopy { moment, id, position, reader } = on_thread(move || databases.copy_for_replica()).await?;
         let reader = (!self.options.wants_snapshot_only).then_some(reader);
         self.send_snapshot(request, moment, (id, position), reader.as_ref()).await?;
         if reader.is_some() && self.options.takes_eof {
             // It sends empty lines while it loads the snapshot.
-            while timeout(BEAT, self.replication.feeds.first_ack(self.feed)).await.is_err() {
+            while timeout(BEAT, self.replication.replicas.first_ack(self.link)).await.is_err() {
                 self.check_silence()?;
             }
         }
@@ -219,13 +219,13 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
     /// Sends the data at a position of a stream. `reader` has the bytes behind it.
     async fn send_snapshot(
         &mut self,
-        request: FeedRequest,
+        request: SyncRequest,
         moment: DatabaseSnapshot,
         (id, position): (ReplicationId, StreamPosition),
         reader: Option<&Reader<HostEnv>>,
     ) -> Result<(), ServerError> {
         let (replication, began) = (self.replication.clone(), self.replication.env.now());
-        replication.feeds.full.add(1);
+        replication.replicas.full.add(1);
         let was_refusing = replication.backend.refuses_writes();
         if !request.is_sync {
             self.send(format!("+FULLRESYNC {id} {}\r\n", position.offset).as_bytes()).await?;
@@ -243,7 +243,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             let length = self.await_alive(length).await?;
             self.send(format!("${length}\r\n").as_bytes()).await?;
         }
-        self.feed.set_phase(FeedPhase::Copies);
+        self.link.set_phase(SyncPhase::Copies);
         let (pieces, mut received) = mpsc::channel::<Vec<u8>>(PIECES_MAX);
         let runtime = Host::current();
         let sink = move |bytes: &[u8]| runtime.block_on(pieces.send(bytes.to_vec())).map_err(|_| Error::closed());
@@ -264,7 +264,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         let seconds = replication.env.now().since(began).as_secs_f64();
         tracing::info!(
             "replica {} has a copy: {bytes} bytes in {seconds:.1} s, at offset {}",
-            self.feed.name(),
+            self.link.name(),
             position.offset
         );
         Ok(())
@@ -288,18 +288,18 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         let replication = self.replication.clone();
         let mut bytes = Vec::new();
         loop {
-            let news = replication.feeds.news.notified();
+            let news = replication.replicas.news.notified();
             tokio::pin!(news);
             news.as_mut().enable();
             bytes.clear();
-            let has_news = reader.read(&mut bytes, WRITE_BYTES_MAX);
-            if has_news.map_err(|_| "the stream has changed, or it lags too far behind; it has to ask again")? {
+            let has_progress = reader.read(&mut bytes, WRITE_BYTES_MAX);
+            if has_progress.map_err(|_| "the stream has changed, or it lags too far behind; it has to ask again")? {
                 while self.client.called(call::ACCESS) != 0 {
                     // These bytes may be younger than a change of its rights, so those are checked first.
                     Host::yield_now().await;
                 }
                 self.send(&bytes).await?;
-                self.feed.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+                self.link.sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
                 replication.stats.output_bytes.add(bytes.len() as u64);
                 continue;
             }
@@ -314,7 +314,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
 
     /// Fails if the replica has sent nothing for `repl-timeout`.
     fn check_silence(&self) -> Result<(), ServerError> {
-        let silence = self.replication.env.now().since(Mono(self.feed.heard.load(Ordering::Relaxed))).as_secs();
+        let silence = self.replication.env.now().since(Mono(self.link.heard.load(Ordering::Relaxed))).as_secs();
         if silence > self.replication.settings.value(setting::REPL_TIMEOUT).as_secs() {
             return Err(failure!("it has been silent for {silence} s"));
         }

@@ -32,7 +32,7 @@ impl Replication {
     /// Returns whether a shutdown has to wait for a replica.
     pub(crate) fn has_lagging_replicas(&self) -> bool {
         let databases = self.backend.databases();
-        databases.stream().is_on() && !databases.follows() && !self.feeds.is_empty()
+        databases.stream().is_on() && !databases.follows() && !self.replicas.is_empty()
     }
 
     /// Waits until every replica has all data. Blocks.
@@ -51,7 +51,7 @@ impl Replication {
         // Ignore the result: without the question the replicas acknowledge within a second.
         let _ = databases.tell(&["REPLCONF", "GETACK", "*"]);
         while pending.load(Ordering::Acquire) == WAITS {
-            let lagging = self.feeds.lagging(databases.stream().written());
+            let lagging = self.replicas.lagging(databases.stream().written());
             if lagging == 0 {
                 break;
             }

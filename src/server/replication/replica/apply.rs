@@ -14,7 +14,7 @@ use crate::env::Env;
 use crate::replication::{History, StreamPosition};
 use crate::resp::{Encoder, Protocol};
 use crate::server::clients::Client;
-use crate::server::clients::pubsub::Untold;
+use crate::server::clients::pubsub::Withheld;
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime};
 use crate::server::replication::Replication;
@@ -213,11 +213,11 @@ impl Applier {
         targets: &[Target<'_, HostEnv>],
         applier: &mut StreamApplier<'_, HostEnv>,
     ) -> Result<(), ServerError> {
-        let (replication, mut untold) = (&self.replication, Untold::default());
+        let (replication, mut withheld) = (&self.replication, Withheld::default());
         await_end_of_pause(replication)?;
         let applied = applier.commit(&mut |group, plan| {
             replication.publisher.announce(plan, 0);
-            replication.publisher.withhold(plan, group, &mut untold);
+            replication.publisher.withhold(plan, group, &mut withheld);
         });
         let applied = applied.map_err(|error| {
             if !replication.stopping.is_set() {
@@ -228,7 +228,7 @@ impl Applier {
         if applier.is_over() {
             return Ok(());
         }
-        replication.publisher.release(&mut untold, &self.confirm(targets));
+        replication.publisher.release(&mut withheld, &self.confirm(targets));
         if applied.changes_functions {
             replication.backend.scripts.open(replication.backend.databases())?;
             self.check_libraries()?;

@@ -1,7 +1,7 @@
 //! A cluster that follows a master: each node fills the groups of slots that it leads.
 //!
 //! ```text
-//! REPLICAOF at any node -> an order in the roster -> each leader writes it into its groups -> links for those groups
+//! REPLICAOF at any node -> an order in the metadata -> each leader writes it into its groups -> links for those groups
 //! ```
 //!
 //! A group keeps the order and its position in the stream with its data, so its next leader goes on from there. A node opens a further link
@@ -9,7 +9,7 @@
 //!
 //! **Invariants**
 //! - One link at a time writes to a group: each link begins a new term of its databases.
-//! - A group never returns to an earlier order, also under a leader whose roster is behind.
+//! - A group never returns to an earlier order, also under a leader whose metadata is behind.
 //!
 //! **Limits:** the clocks of the nodes number the orders. Of two that are given at the same moment, groups may obey different ones until the
 //! next.
@@ -20,7 +20,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::link::keep_link;
-use super::state::tell_master;
+use super::state::log_master;
 use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::base::ErrorKind;
 use crate::env::{Env, Mono};
@@ -30,11 +30,11 @@ use crate::server::error::ReplyError;
 use crate::server::host::{Task, sleep, unblock};
 use crate::server::replication::Replication;
 
-/// The name of the order among the settings of the roster. Its value is the number, then host and port if there is a master.
+/// The name of the order among the settings of the metadata. Its value is the number, then host and port if there is a master.
 const SETTING: &str = "replicaof";
 /// The interval of the looks at the groups, while there is a master and without one.
-const LOOK: Duration = Duration::from_millis(10);
-const LOOK_IDLE: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+const CHECK_INTERVAL_IDLE: Duration = Duration::from_millis(50);
 /// Groups get a link once their number has been the same for so long. Elections of several groups end one after the other.
 const SETTLE: Duration = Duration::from_millis(100);
 /// Links are merged while none has more bytes to apply. The backlog of the master has to reach back so far.
@@ -65,14 +65,14 @@ pub(super) async fn run(replication: Arc<Replication>, cluster: Arc<Cluster>) {
     let mut links = GroupLinks::default();
     loop {
         let (number, master) = replication.replica.current();
-        let pause = if master.is_some() { LOOK } else { LOOK_IDLE };
+        let pause = if master.is_some() { CHECK_INTERVAL } else { CHECK_INTERVAL_IDLE };
         if number > 0 {
             let (replication, cluster) = (replication.clone(), cluster.clone());
-            let look = move || {
-                links.look(&replication, &cluster, number, master);
+            let reconcile = move || {
+                links.reconcile(&replication, &cluster, number, master);
                 links
             };
-            let Ok(looked) = unblock("follow", look).await else { return };
+            let Ok(looked) = unblock("follow", reconcile).await else { return };
             links = looked;
         }
         tokio::select! {
@@ -86,7 +86,7 @@ pub(super) async fn run(replication: Arc<Replication>, cluster: Arc<Cluster>) {
 
 impl GroupLinks {
     /// Brings the links in line with order `number` and with the groups that this node leads.
-    fn look(&mut self, replication: &Arc<Replication>, cluster: &Cluster, number: u64, master: Option<Master>) {
+    fn reconcile(&mut self, replication: &Arc<Replication>, cluster: &Cluster, number: u64, master: Option<Master>) {
         let (obeying, are_all) = replication.obey(cluster, number, master.as_ref());
         let Some(master) = master else { return self.links.clear() };
         let now = replication.env.now();
@@ -144,7 +144,7 @@ impl Replication {
         cluster.share_setting(SETTING, Some(&order))
     }
 
-    /// Obeys the order among the settings of a new roster, in the groups that this node leads.
+    /// Obeys the order among the settings of new metadata, in the groups that this node leads.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "there are no clusters"))]
     pub(crate) fn adopt_order(&self, settings: &BTreeMap<String, String>) {
         let (Some(cluster), Some(order)) = (&self.cluster, settings.get(SETTING)) else { return };
@@ -153,7 +153,7 @@ impl Replication {
             (number.parse().unwrap_or(0), SettingValue::parse(master).unwrap_or(None), self.replica.current().1);
         if self.replica.begin(number, master.clone(), self.env.now()) {
             if master != before {
-                tell_master(master.as_ref());
+                log_master(master.as_ref());
             }
             self.obey(cluster, number, master.as_ref());
         }

@@ -20,8 +20,8 @@ use super::spool::Spool;
 use super::status::{LinkMember, LinkState, LinkStatus};
 use crate::command::replica::{self, AnnouncedCopy};
 use crate::env::{Env, Mono};
-use crate::persistence::aof::format::put_command;
-use crate::persistence::psync::{Greeting, Handshake, ID_BYTES, Outcome, SnapshotEnd};
+use crate::persistence::append_only::format::put_command;
+use crate::replication::psync::{Greeting, Handshake, ID_BYTES, Outcome, SnapshotEnd};
 use crate::replication::{History, ReplicationId, StreamPosition};
 use crate::server::config::setting;
 use crate::server::config::value::Master;
@@ -243,12 +243,10 @@ impl Link<'_> {
         known: Option<&(StreamPosition, History)>,
     ) -> Result<Outcome, ServerError> {
         let config = self.replication.config();
-        let speaks_tls = config.value(setting::TLS_REPLICATION);
+        let has_tls = config.value(setting::TLS_REPLICATION);
         // Sentinel and the master connect to this port as this server connects to them.
-        let ports = [
-            config.value(setting::REPLICA_ANNOUNCE_PORT),
-            if speaks_tls { config.value(setting::TLS_PORT) } else { 0 },
-        ];
+        let ports =
+            [config.value(setting::REPLICA_ANNOUNCE_PORT), if has_tls { config.value(setting::TLS_PORT) } else { 0 }];
         let promotes = self.replication.failover.is_in_progress();
         let mut handshake = Handshake::new(Greeting {
             user: config.value(setting::MASTERUSER),

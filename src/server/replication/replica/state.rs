@@ -166,7 +166,7 @@ impl ReplicaState {
     }
 
     /// Writes the fields of `INFO replication` that only a replica has. Returns false for a master.
-    pub(crate) fn tell(&self, replication: &Replication, field: &mut dyn FnMut(&str, String)) -> bool {
+    pub(crate) fn report(&self, replication: &Replication, field: &mut dyn FnMut(&str, String)) -> bool {
         let following = self.following.lock();
         let Some((host, port)) = &following.master else { return false };
         let (link, phase) = following.slowest();
@@ -256,7 +256,7 @@ impl Replication {
         let id = ReplicationId::random(|| self.env.rand_u64());
         let term = databases.follow(master.clone(), id).map_err(|error| Failure::Store(error).text().into_owned())?;
 
-        tell_master(master.as_ref());
+        log_master(master.as_ref());
         self.settings.set(setting::REPLICAOF, &master);
         self.replica.begin(term, master.clone(), self.env.now());
         if master.is_some() {
@@ -302,7 +302,7 @@ impl Replication {
 }
 
 /// Logs that the master has changed.
-pub(super) fn tell_master(master: Option<&Master>) {
+pub(super) fn log_master(master: Option<&Master>) {
     match master {
         Some((host, port)) => tracing::info!("following the master {host}:{port}"),
         None => tracing::info!("following no master any more: clients may write"),

@@ -82,7 +82,7 @@ pub(super) struct LinkStatus {
     pub(super) received: AtomicU64,
     pub(super) applied: AtomicU64,
     pub(super) durable: AtomicU64,
-    /// Signalled when the master asks for an acknowledgement, or when there is news to acknowledge.
+    /// Signalled when the master asks for an acknowledgement, or when there is progress to acknowledge.
     pub(super) acknowledge: Notify,
     /// Whether the next handshake asks for a copy.
     pub(super) wants_copy: AtomicBool,

@@ -38,12 +38,12 @@ impl GivingWalk<'_> {
     fn step(&mut self) {
         self.steps = self.steps.wrapping_add(1);
         if self.steps.is_multiple_of(STEPS) {
-            self.look();
+            self.check();
         }
     }
 
     #[cold]
-    fn look(&mut self) {
+    fn check(&mut self) {
         let now = HostEnv.now();
         if now.since(*self.since.get_or_insert(now)) >= self.pause {
             Host::yield_thread();
@@ -75,7 +75,7 @@ impl Walk for GivingWalk<'_> {
 
 /// Lets other sessions run if a command has read a large value.
 #[inline]
-fn look_at(value: &Option<Value>) {
+fn check_value(value: &Option<Value>) {
     if value.as_ref().is_some_and(|value| value.len() >= VALUE_BYTES) {
         Host::yield_thread();
     }
@@ -91,15 +91,15 @@ impl YieldingStore {
 
 impl Store for YieldingStore {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
-        self.0.get(key).inspect(look_at)
+        self.0.get(key).inspect(check_value)
     }
 
     fn get_touched(&self, key: &[u8], touch: &dyn Fn(u32) -> u32) -> Result<Option<Value>> {
-        self.0.get_touched(key, touch).inspect(look_at)
+        self.0.get_touched(key, touch).inspect(check_value)
     }
 
     fn get_many(&self, keys: &[&[u8]], touch: &dyn Fn(usize, u32) -> u32) -> Result<Vec<Option<Value>>> {
-        self.0.get_many(keys, touch).inspect(|values| values.iter().for_each(look_at))
+        self.0.get_many(keys, touch).inspect(|values| values.iter().for_each(check_value))
     }
 
     fn prefetch(&self, key: &[u8]) -> bool {

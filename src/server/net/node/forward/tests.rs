@@ -68,7 +68,7 @@ impl Nodes {
     fn leader(&self) -> &Arc<Server> {
         let is_known = || {
             let serves =
-                |node: &Cluster| node.is_led(0) && node.roster().is_some() && node.lease_state() == LeaseState::Held;
+                |node: &Cluster| node.is_led(0) && node.metadata().is_some() && node.lease_state() == LeaseState::Held;
             self.servers.iter().all(|server| serves(cluster(server)))
         };
         until(|| self.servers.iter().find(|server| cluster(server).lead(0).is_some() && is_known()))
