@@ -120,6 +120,44 @@ fn layers(source: &Source, layers: &[Layer]) -> Vec<String> {
     offences
 }
 
+/// Returns the rows of the table of layers in the server's README, each as the names of its modules.
+fn server_rows(document: &str) -> Vec<Vec<&str>> {
+    let cells = document.lines().filter_map(|line| line.strip_prefix("| `")?.split("` |").next());
+    cells.map(|cell| cell.split("`, `").collect()).collect()
+}
+
+/// A module of the server uses only those in the `rows` above its own. The `Server` itself counts as part of `commands`.
+fn server_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
+    let path = source.path.trim_start_matches("src/server/");
+    if path == "mod.rs" || path.ends_with("tests.rs") {
+        return Vec::new();
+    }
+    let row_of = |module: &str| rows.iter().position(|row| row.contains(&module));
+    let module = path.split(['/', '.']).next().unwrap_or_default();
+    let Some(own) = row_of(module) else { return vec![format!("src/server/README.md: {module} has no layer")] };
+    let upwards = "super::".repeat(path.matches('/').count() + usize::from(!path.ends_with("mod.rs")));
+    let product = source.text.split("\nmod tests {").next().unwrap();
+    let mut offences = Vec::new();
+    for (number, line) in product.lines().enumerate().filter(|(_, line)| !is_comment(line)) {
+        for rest in ["crate::server::", &upwards].into_iter().flat_map(|root| line.split(root).skip(1)) {
+            // A list in braces names several.
+            let items = rest.strip_prefix('{').map_or(vec![rest], |list| list.split(", ").collect());
+            for named in
+                items.into_iter().filter_map(|item| item.split(|c: char| !c.is_alphanumeric() && c != '_').next())
+            {
+                let is_allowed = match row_of(named) {
+                    Some(row) => named == module || row < own,
+                    None => row_of("commands") <= Some(own),
+                };
+                if !is_allowed {
+                    offences.push(format!("{}:{}: {module} may not use {named}", source.path, number + 1));
+                }
+            }
+        }
+    }
+    offences
+}
+
 /// Every file opens with `//!` that says what it is, in at most [`OPENING_LINES_MAX`] lines; formats may be longer.
 fn openings(source: &Source) -> Vec<String> {
     let lines = source.text.lines().take_while(|line| line.starts_with("//!")).count();
@@ -200,6 +238,29 @@ fn around_the_host(source: &Source) -> Vec<String> {
         Some(format!("{}:{}: {what} breaks replay; see src/server/host.rs", source.path, number + 1))
     };
     code().filter_map(offence).collect()
+}
+
+/// A planted bug is a `planted!` statement. Other code only passes the question on, as `.planted(name)`.
+fn planted_forms(source: &Source) -> Vec<String> {
+    let exempt = source.path == "src/env/planted.rs";
+    let lines = source.text.lines().enumerate().filter(|(_, line)| !exempt && !is_comment(line));
+    let mut function = "";
+    let offence = |(number, line): (usize, &str)| {
+        function = if line.contains("fn planted(") {
+            "planted"
+        } else if line.contains("fn ") {
+            ""
+        } else {
+            function
+        };
+        let passes_on = line.contains(".planted(name)") && (function == "planted" || line.contains("|name|"));
+        let is_statement = line.trim_start().starts_with("planted!(");
+        let is_other = (line.contains(".planted(") && !passes_on) || (line.contains("planted!(") && !is_statement);
+        is_other.then(|| {
+            format!("{}:{}: write a planted bug as `planted!(env, \"name\" => what);`", source.path, number + 1)
+        })
+    };
+    lines.filter_map(offence).collect()
 }
 
 /// No leftovers of work in progress.
@@ -359,6 +420,17 @@ fn layers_are_kept() {
 }
 
 #[test]
+fn the_layers_of_the_server_are_kept() {
+    let document = fs::read_to_string(root().join("src/server/README.md")).unwrap();
+    hold(&["src/server"], |source| server_layers(source, &server_rows(&document)));
+}
+
+#[test]
+fn planted_bugs_have_one_form() {
+    hold(&["src"], planted_forms);
+}
+
+#[test]
 fn every_file_opens_with_what_it_is() {
     hold(CODE, openings);
 }
@@ -503,6 +575,14 @@ fn rules_bite() {
     assert_eq!(layers("src/lsm/x.rs", "use crate::base::Error;\nuse crate::lsm::Group;\nuse crate::env::Disk;"), 0);
     assert_eq!(layers("src/lsm/x.rs", "use aidb_sim::World;"), 1);
     assert_eq!(layers("src/lsm/mod.rs", "//! Layer 2: the engine."), 1);
+    let rows = server_rows("| `host`, `os` | low |\n| `storage` | data |\n| `commands` | high |");
+    let within = |path: &str, text: &str| server_layers(&planted(path, text), &rows).len();
+    assert_eq!(within("src/server/storage/x.rs", "use crate::server::host::A;\nuse super::y::B;"), 0);
+    assert_eq!(within("src/server/storage/mod.rs", "use super::{Server, commands::A, os};"), 2);
+    assert_eq!(within("src/server/host.rs", "use crate::server::os::A;"), 1);
+    assert_eq!(within("src/server/new.rs", ""), 1);
+    let forms = "planted!(env, \"a\" => return);\nif !env.planted(\"b\") {\nlet c = planted!(env, \"c\" => 1);";
+    assert_eq!(planted_forms(&planted("src/x.rs", forms)).len(), 2);
     assert_eq!(openings(&planted("src/x.rs", "fn main() {}")).len(), 1);
     assert_eq!(openings(&planted("src/x.rs", &"//! a\n".repeat(61))).len(), 1);
     assert_eq!(sizes(&planted("src/x.rs", &"\n".repeat(1001))).len(), 1);

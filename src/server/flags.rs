@@ -80,7 +80,7 @@ pub fn parse<E: Env>(env: &E, arguments: &[String]) -> Result<Invocation, String
     };
     apply(env, &mut config, &flags)?;
     config.validate()?;
-    if is_streamed && crate::server::starts_in_background(&config) {
+    if is_streamed && crate::server::os::daemon::starts_in_background(&config) {
         return Err("daemonize: the process in the background cannot read a pipe again; write the settings to a file"
             .to_owned());
     }

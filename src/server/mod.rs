@@ -4,13 +4,16 @@
 //! commands live in `command`; the wire format in `resp`.
 //!
 //! ```text
-//! listener --accepts--> session (a task each) --batches of data commands--> backend --> command::db over aidb or memory
-//!                        |  parser, encoder           `-- appendfsync always: waits for --> syncer (a thread)
-//! housekeeping (a task): expire cycle, everysec sync, idle clients, rates
+//! net --accepts--> session (a task each) --batches of data commands--> storage --> command::db over aidb or memory
+//!                   |  parser, encoder           `-- appendfsync always: waits for --> syncer (a thread)
+//! cron (a task): expire cycle, everysec sync, idle clients, rates
 //! ```
 //!
-//! **Invariants:** a session that waits for a device blocks no other session (`blocking.rs`). A write has reached the operating system before its reply, and under
-//! `always` the device. [`Server::stop`] lets sessions send their pending replies, then syncs and closes the data.
+//! The modules form layers, which `README.md` in this folder lists. This file builds the parts, gives each what it needs, and stops them.
+//!
+//! **Invariants:** a session that waits for a device blocks no other session (`storage::blocking`). A write has reached the operating
+//! system before its reply, and under `always` the device. [`Server::stop`] lets sessions send their pending replies, then syncs and closes
+//! the data.
 //!
 //! **API boundary:** the server reaches tasks, timers and sockets only through `host.rs`.
 
@@ -30,6 +33,7 @@ mod net;
 mod os;
 mod process;
 mod publisher;
+mod replayed;
 mod replication;
 mod script;
 mod session;
@@ -79,7 +83,6 @@ use os::daemon;
 use publisher::Publisher;
 use replication::Replication;
 use script::Scripts;
-use storage::Replicated;
 use storage::backend::Backend;
 use storage::loading::Loading;
 use storage::maxmemory::MemoryLimit;
@@ -111,6 +114,7 @@ pub use cluster::node_list::NodeList as Members;
 pub use cluster::bus::peer_ids::PeerIdentities as Known;
 
 /// The planted bugs that the simulator finds by running the whole server: the name and the effect of each.
+/// Those that only a case in `corpus/sim/node` finds in time are named there.
 #[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_acknowledged_before_leases", "a node behind a broken link runs a function that has been replaced"),
@@ -125,11 +129,6 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_passed_on_late", "a client that was passed on is served by a node that has lost the lead"),
     ("cluster_serves_without_lease", "a node acts on users or functions that have been replaced"),
     ("server_settings_unlocked", "two changes of settings at the same time undo each other"),
-    (
-        "server_idle_write_unsynced",
-        "under appendfsync always, writes that change nothing are acknowledged before the writes that they saw are synced",
-    ),
-    ("cluster_changes_during_bootstrap", "members change while a first node has not yet taken part in each group"),
     ("server_stream_unsynced", "under appendfsync always, replicas get nothing until a client writes"),
 ];
 
@@ -145,8 +144,6 @@ pub const MARKS: &[&str] = &[
     "server.writes_again",
 ];
 
-/// The version of Redis that the server reports to clients.
-const REDIS_VERSION: &str = "7.4.0";
 /// How long the shutdown waits for peers that do not read their replies.
 const DRAIN_SECONDS_MAX: u64 = 5;
 

@@ -5,13 +5,11 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::server::commands::COMMANDS;
 use crate::server::config::file::{plain, replace_file, source};
 use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::HostEnv;
 use crate::server::table::CommandTable;
-use crate::server::user::DEFAULT;
 use crate::server::user::set::{UserSet, default_alone, format_lines, parse_lines, with_default};
 
 /// The reply to LOAD and SAVE without an ACL file.
@@ -88,6 +86,8 @@ pub(crate) fn with_users(config: &Config, users: &UserSet) -> Config {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::commands::COMMANDS;
+    use crate::server::user::DEFAULT;
 
     #[test]
     fn a_file_is_taken_whole_or_not_at_all() {

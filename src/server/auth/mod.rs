@@ -1,4 +1,4 @@
-//! Access control: users, the commands, keys and channels that each may use.
+//! Access control: the users of a running server, and the checks of their requests.
 //!
 //! ```text
 //! redis.conf, TOML, aclfile --file--> Users --generation--> Principal of each session --check--> commands

@@ -1,6 +1,5 @@
 //! Rules and their texts, checks of requests, and the invariants of the module with their planted bugs.
 
-use super::*;
 use crate::env::plant;
 use crate::server::commands::COMMANDS;
 use crate::server::config::Config;

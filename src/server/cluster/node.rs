@@ -226,17 +226,14 @@ impl Cluster {
         note_groups(&dir, members.groups)?;
         let node = Node::open_with_later(env, &dir.0, options, (members.groups, 1), member, links.clone());
         let node = node.map_err(|error| match error.kind() {
-            ErrorKind::Locked => {
-                format!("{} is in use by another process: each node needs a --dir of its own", dir)
-            }
-            _ => format!("cannot open the data of this node in {}: {error}", dir),
+            ErrorKind::Locked => failure!("{dir} is in use by another process: each node needs a --dir of its own"),
+            _ => failure!("cannot open the data of this node in {dir}: {error}"),
         })?;
         if has_one_group {
             // A change of the leader ends all connections.
             node.keep_leads();
         }
-        let node_port =
-            node_listener.as_ref().and_then(|listener| listener.local_addr().ok()).map_or(0, |at| at.port());
+        let node_port = node_listener.as_ref().and_then(|bound| bound.local_addr().ok()).map_or(0, |at| at.port());
         Ok(Some(Arc::new(Cluster {
             node: Arc::new(node),
             links,
@@ -669,7 +666,7 @@ impl LinkOwner for Cluster {
     }
 
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
-        self.receive_question(from, kind, body)
+        self.handle_question(from, kind, body)
     }
 
     fn receive_published(&self, channel: &[u8], message: &[u8]) {

@@ -6,7 +6,8 @@ use crate::command::registry::{
     ADMIN, ALLOW_BUSY, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, READONLY, SERVER, STALE, help,
 };
 use crate::env::Env;
-use crate::server::{REDIS_VERSION, Server};
+use crate::server::Server;
+use crate::server::table::REDIS_VERSION;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[

@@ -4,9 +4,10 @@ use super::state::Replies;
 use super::{Command, Flow, SYNTAX, SessionState, client, integer, subscribe, tracking, transaction};
 use crate::command::registry::{ALLOW_BUSY, CONNECTION, FAST, Keys, LOADING, NO_AUTH, NOSCRIPT, STALE};
 use crate::resp::Protocol;
+use crate::server::Server;
 use crate::server::auth::Principal;
+use crate::server::table::REDIS_VERSION;
 use crate::server::user::DEFAULT;
-use crate::server::{REDIS_VERSION, Server};
 
 /// Flags of commands that a client may send before it authenticates.
 const OPENING: u32 = NOSCRIPT | LOADING | STALE | FAST | NO_AUTH | ALLOW_BUSY;

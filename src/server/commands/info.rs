@@ -11,12 +11,13 @@ use std::time::Duration;
 use super::{Command, Flow, SessionState};
 use crate::command::registry::{Keys, LOADING, SERVER, STALE, acl};
 use crate::env::Env;
+use crate::server::Server;
 use crate::server::clients::ClientInfo;
 use crate::server::clients::pubsub::ChannelKind;
 use crate::server::config::setting;
 use crate::server::metrics::stats::Calls;
 use crate::server::os::system_memory;
-use crate::server::{REDIS_VERSION, Server};
+use crate::server::table::REDIS_VERSION;
 
 mod memory;
 

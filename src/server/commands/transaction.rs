@@ -11,7 +11,8 @@ use std::sync::Arc;
 use super::observe::{self, Execution};
 use super::task::Task;
 use super::{Command, Flow, SessionState};
-use crate::command::db::{Called, Eviction, Executed, WatchFlag, WatchedKey};
+use crate::command::Commit;
+use crate::command::db::{Called, CommitFailure, Eviction, Executed, WatchFlag, WatchedKey};
 use crate::command::registry::{
     ALLOW_BUSY, DENYOOM, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, REACHES, SKIP_SLOWLOG, STALE, TRANSACTIONS, WRITE,
 };
@@ -286,11 +287,24 @@ fn attempt(
     }
     note(server, state, requests, &calls, &called);
     batch.serve_after(0, calls.iter().map(|(_, calls)| calls.time).sum());
-    let messages = state.messages.take().unwrap_or_default();
     server.tracking.read(state.client.id, batch.take_reads());
     // Writes that change nothing, or undo each other, still rest on the writes of others.
     let has_write = batch.changes() > 0 || requests.iter().any(|(command, _)| command.flags & WRITE != 0);
-    match batch.commit_telling(|plan| server.publisher.announce(plan, state.client.id)) {
+    let committed = batch.commit_telling(|plan| server.publisher.announce(plan, state.client.id));
+    conclude(server, state, plan, committed, has_write);
+    Some(flow)
+}
+
+/// Publishes the messages of a transaction that is committed, or else replaces its reply by the error.
+fn conclude(
+    server: &Server,
+    state: &mut SessionState,
+    plan: &Plan,
+    committed: Result<Commit, CommitFailure>,
+    has_write: bool,
+) {
+    let messages = state.messages.take().unwrap_or_default();
+    match committed {
         Ok(commit) => {
             state.syncs |= has_write && server.settings.syncs_always();
             if commit.position.is_some() {
@@ -306,7 +320,6 @@ fn attempt(
             state.out.error(failure.to_string());
         }
     }
-    Some(flow)
 }
 
 /// Checks the rights to a queued command again. Returns true if the client has lost them, with the error as the reply.

@@ -12,10 +12,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::replayed::Replayed;
 use super::{certified_user, listener};
 use crate::server::Server;
 use crate::server::host::{Host, Runtime, TcpListener, TcpStream, timeout};
+use crate::server::replayed::Replayed;
 use crate::server::tls::reason;
 
 /// How long a client may be silent before its handshake, and how long that may take.

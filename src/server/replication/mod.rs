@@ -1,4 +1,4 @@
-//! ReplicaState with other servers: follows a master, and has replicas.
+//! Replication with other servers: follows a master, and has replicas.
 //!
 //! ```text
 //! command: REPLICAOF -> state: the master, and a new term -> link: a task that connects, reads and acknowledges
@@ -7,8 +7,8 @@
 //! ```
 //!
 //! The link reads as fast as the network, since a master closes a replica that reads slowly. The thread loads a snapshot beside the current
-//! data, which is served until the new data replaces it whole, unless `repl-diskless-load` asks to delete it first. Then it applies the commands that follow. Each batch has its position in the
-//! stream, so after a broken link or a crash the master sends only what is missing.
+//! data, which is served until the new data replaces it whole, unless `repl-diskless-load` asks to delete it first. Then it applies the
+//! commands that follow. Each batch has its position in the stream, so after a broken link or a crash the master sends only what is missing.
 //!
 //! | file | content |
 //! |---|---|

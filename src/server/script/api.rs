@@ -11,8 +11,8 @@ use super::host::HostSlot;
 use super::sha1;
 use super::vm::{Control, Raised, define, number_at, script_line, text_of};
 use crate::env::Env;
-use crate::server::REDIS_VERSION;
 use crate::server::host::{Host, HostEnv, Runtime};
+use crate::server::table::REDIS_VERSION;
 
 type Args = Variadic<Value>;
 

@@ -7,6 +7,8 @@
 //! read -> parse every complete request -> execute in order -> (appendfsync always: wait for the sync) -> write -> read
 //! ```
 //!
+//! `Executor::step` takes a request through its stages: parse, authorize, route, execute, reply.
+//!
 //! **A peer that does not read** its replies yet is still read from: client libraries write a whole long pipeline before they read the
 //! first reply. Its requests wait unexecuted in the input, which `client-query-buffer-limit` bounds. Their replies would take more memory,
 //! and closing the client would not help it. The output therefore stays at one or two batches.
@@ -18,7 +20,7 @@
 //! - Replies leave in the order of their requests. A message goes after all replies that were written before it, and in front of all later
 //!   ones ([`SessionState::gather`]).
 //! - A batch of requests ends at [`BATCH_BYTES_MAX`] of input or output, so that one connection cannot occupy a thread for long.
-//! - Before a session waits for a device, another thread takes over the other sessions; see `blocking`.
+//! - Before a session waits for a device, another thread takes over the other sessions; see `storage::blocking`.
 
 mod admission;
 mod all_slots;

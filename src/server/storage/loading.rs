@@ -5,13 +5,11 @@
 //!
 //! **Invariant:** partly loaded data is never saved, logged or changed. A shutdown during the load therefore leaves all files unchanged.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::command::registry::LOADING;
 use crate::env::Env;
-use crate::server::Server;
 use crate::server::host::{HostEnv, Latch, sleep};
 use crate::server::table::Registered;
 

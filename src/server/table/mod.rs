@@ -6,6 +6,9 @@ use crate::command::registry::{self, Registry};
 pub(crate) mod names;
 pub(crate) mod request;
 
+/// The version of Redis whose commands the server reports to clients.
+pub(crate) const REDIS_VERSION: &str = "7.4.0";
+
 /// All commands of a server by name. The layer of the handlers builds it.
 pub(crate) type CommandTable = Registry<Dispatch>;
 

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use super::{CommandTable, Registered};
-use crate::server::commands::COMMANDS;
 use crate::server::error::{ServerError, failure};
 
 /// The names that differ from the registry; see the module.
@@ -59,6 +58,7 @@ impl CommandNames {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::server::commands::COMMANDS;
 
     #[test]
     fn a_renamed_command_has_its_new_name_alone() {

@@ -114,7 +114,7 @@ impl Cluster {
     }
 
     /// Handles a question of a released version, or its answer. Returns false if it is not understood.
-    pub(crate) fn receive_question(&self, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
+    pub(crate) fn handle_question(&self, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
         let (Some((number, what, data)), links) = (decode_ask(body), self.links.clone()) else { return false };
         if kind == FrameKind::Told && what == DONE {
             self.marks.note(number, from, decode_groups(data));

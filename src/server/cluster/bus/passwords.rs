@@ -16,9 +16,8 @@ use sha2::{Digest, Sha256};
 use crate::base::coding::put_u64;
 use crate::cluster::bus::format::Hello;
 use crate::cluster::bus::gossip::format::Proof;
-use crate::server::commands::COMMANDS;
 use crate::server::table::CommandTable;
-use crate::server::user::set::{UserSet, admin_hashes, parse_shared};
+use crate::server::user::set::{UserSet, admin_hashes};
 
 /// The refusal of a server that proves no password.
 pub(crate) const UNPROVEN: &str = "the cluster has a password: give this server the same --requirepass or users, or all nodes a --cluster-secret-file";
@@ -53,6 +52,8 @@ impl Passwords {
 mod tests {
     use super::*;
     use crate::env::NodeId;
+    use crate::server::commands::COMMANDS;
+    use crate::server::user::set::parse_shared;
 
     fn passwords(lines: &str) -> Passwords {
         Passwords::of(&COMMANDS, &parse_shared(&COMMANDS, lines.as_bytes()).unwrap())

@@ -12,10 +12,10 @@ use std::path::Path;
 
 use super::incarnations::Incarnations;
 use crate::cluster::bus::format::Greeting;
-use crate::env::{Env, NodeId, write_file_atomic};
+use crate::env::NodeId;
 use crate::server::cluster::node_dir::{NodeDir, NodeFile};
 use crate::server::error::ServerError;
-use crate::server::host::{HostEnv, Mutex};
+use crate::server::host::Mutex;
 
 /// The identities of the logs of a cluster's nodes, as one of them has met them.
 pub struct PeerIdentities {
@@ -113,6 +113,8 @@ impl PeerIdentities {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::env::{Env, write_file_atomic};
+    use crate::server::host::HostEnv;
 
     #[test]
     fn who_comes_back_with_another_log_is_a_stranger() {

@@ -23,7 +23,7 @@ use crate::server::config::address::bind_ip;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, Mutex, Runtime, TcpListener, TcpStream, resolve, run_blocking, timeout};
-use crate::server::net::replayed::Replayed;
+use crate::server::replayed::Replayed;
 
 /// How long a handshake may take.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(2);

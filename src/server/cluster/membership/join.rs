@@ -32,7 +32,7 @@ use super::load::clear;
 use crate::cluster::bus::format::{Greeting, Hello, Purpose, VERSION};
 use crate::cluster::bus::gossip::format::Credentials;
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
-use crate::env::{Env, NodeId, write_file_atomic};
+use crate::env::{Env, NodeId};
 use crate::planted;
 use crate::runtime::Network;
 use crate::server::auth;
@@ -366,6 +366,7 @@ impl Cluster {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::env::write_file_atomic;
 
     #[test]
     fn the_addresses_of_a_node_are_kept() {

@@ -34,7 +34,7 @@ use crate::server::cluster::bus::transport::{Sockets, Wire};
 use crate::server::cluster::node::Cluster;
 use crate::server::config::setting;
 use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout_at};
-use crate::server::net::replayed::Replayed;
+use crate::server::replayed::Replayed;
 use crate::server::{Server, session};
 
 /// The size of the first read.

@@ -18,8 +18,6 @@
 
 use std::time::Duration;
 
-use crate::server::host::{Host, Runtime, run_blocking};
-
 pub(crate) mod prefetch;
 pub(super) mod store;
 
@@ -34,6 +32,7 @@ mod tests {
     use crate::command::store::Store as _;
     use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv};
     use crate::lsm::WriteBatch;
+    use crate::server::host::{Host, Runtime, run_blocking};
     use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
 
