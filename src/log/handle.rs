@@ -585,9 +585,9 @@ impl<E: Env> Log<E> {
     /// The roll has failed, in this thread or in another one. Readers never see the frames that were written during it.
     pub(super) fn finish_roll(&self) -> Result<()> {
         self.0.end_roll()?;
-        let failure = self.poisoned().filter(|_| self.0.io.lock().next.is_some());
+        let Some(failure) = self.poisoned().filter(|_| self.0.io.lock().next.is_some()) else { return Ok(()) };
         planted!(self.0.env, "aof_tail_after_failed_roll" => return Ok(()));
-        failure.map_or(Ok(()), Err)
+        Err(failure)
     }
 
     /// Returns the environment.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::env::Env;
+use crate::server::cluster::Cluster;
 use crate::server::cluster::idle::{Idle, Introductions};
-use crate::server::cluster::node::Cluster;
 use crate::server::commands::{COMMANDS, task};
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::ServerError;
@@ -71,25 +71,26 @@ async fn serve(config: Config) -> Result<(), ServerError> {
         let loading = server.clone();
         let mut loaded = std::pin::pin!(unblock("load", move || loading.load()));
         tokio::select! {
-            biased;
-            loaded = &mut loaded => loaded??,
-            () = ending(&mut signals, &server) => match is_replaced() {
-                true => loaded.await??,
-                // Other nodes may have refused this one already.
-                false => return outcome().inspect(|()| tracing::info!("told to stop while loading: the files stay as they are")),
-            },
-        }
+                    biased;
+                    loaded = &mut loaded => loaded??,
+                    // Clients are served from the end of the load on, and then the stop has to send their replies.
+        () = ending(&mut signals, &server) => match is_replaced() || !server.loading.abandon() {
+                        true => { server.stop(); loaded.await?? }
+                        // Other nodes may have refused this one already.
+                        false => return outcome().inspect(|()| tracing::info!("told to stop while loading: the files stay as they are")),
+                    },
+                }
         if let Some((idle, introductions)) = idle.take() {
             Host::spawn("retire", retire(idle, server.clone(), introductions));
         }
         print_addresses(&server, &data);
         let service = service.get_or_insert_with(|| Service::begin(&server.config()));
-        let is_told = tokio::select! {
+        let is_signalled = tokio::select! {
             biased;
             () = server.stopping.wait() => false,
             () = obey(&mut signals, &server) => true,
         };
-        if is_told || !is_replaced() {
+        if is_signalled || !is_replaced() {
             service.stopping();
             server.stopped().await;
             return if is_replaced() { Ok(()) } else { outcome() };

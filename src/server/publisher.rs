@@ -8,7 +8,7 @@ use crate::env::Env;
 use crate::planted;
 use crate::server::clients::notify::Notifier;
 use crate::server::clients::pubsub::{ChannelKind, Message, Withheld};
-use crate::server::cluster::node::Cluster;
+use crate::server::cluster::Cluster;
 use crate::server::host::HostEnv;
 use crate::server::storage::backend::Backend;
 use crate::server::storage::syncer::Syncer;

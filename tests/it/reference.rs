@@ -147,6 +147,7 @@ fn the_page_of_settings_is_current() {
     let mut sections: Vec<(&str, String)> = Vec::new();
     for parameter in PARAMETERS.iter().filter(|parameter| matches!(parameter.effect, Effect::AtStart | Effect::Live)) {
         let (help, default) = help_and_default(parameter);
+        let default = if default.is_empty() { "none".to_owned() } else { default };
         let live = if parameter.effect == Effect::Live { "yes" } else { "" };
         let row = row(&[&format!("`{}`", parameter.name), &default, &accepted_values(parameter.kind), live, &help]);
         match sections.iter_mut().find(|(section, _)| *section == parameter.section) {

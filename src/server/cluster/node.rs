@@ -95,7 +95,7 @@ pub(crate) struct Cluster {
     /// The node that led all slots last, if there is one group.
     last_leader: Mutex<Option<NodeId>>,
     /// The reason for the shutdown is logged.
-    has_told_end: AtomicBool,
+    has_logged_end: AtomicBool,
     pub(super) marks: Arc<Marks>,
     pub(super) reconciler: Reconciler,
     pub(super) lease: Lease,
@@ -110,16 +110,16 @@ pub(crate) struct Copied(Vec<(usize, u64)>);
 #[derive(Default)]
 struct Steady {
     before: String,
-    told: String,
+    reported: String,
 }
 
 impl Steady {
     /// Returns the state if it is the same as at the last call, and was not returned last.
     fn changed(&mut self, now: String) -> Option<&str> {
         let is_stable = std::mem::replace(&mut self.before, now) == self.before;
-        (is_stable && self.before != self.told).then(|| {
-            self.told.clone_from(&self.before);
-            &*self.told
+        (is_stable && self.before != self.reported).then(|| {
+            self.reported.clone_from(&self.before);
+            &*self.reported
         })
     }
 }
@@ -251,7 +251,7 @@ impl Cluster {
             events: OnceLock::new(),
             runtime: Host::current(),
             seen: Mutex::default(),
-            has_told_end: AtomicBool::new(false),
+            has_logged_end: AtomicBool::new(false),
             marks: Arc::default(),
             reconciler: Reconciler::default(),
             lease: Lease::default(),
@@ -434,7 +434,7 @@ impl Cluster {
         let (dismissal, failure) = (self.links.dismissal(), self.failure());
         if dismissal.is_none() && failure.is_none()
             || self.is_replaced()
-            || self.has_told_end.swap(true, Ordering::Relaxed)
+            || self.has_logged_end.swap(true, Ordering::Relaxed)
         {
             return;
         }

@@ -262,8 +262,8 @@ fn latency_section(server: &Server, text: &mut String) {
             let at = calls.histogram.percentile(percent.parse().unwrap_or_default());
             format!("p{percent}={at:.3}")
         };
-        let told: Vec<String> = percentiles.split_whitespace().map(tell).collect();
-        field(text, &format!("latency_percentiles_usec_{name}"), told.join(","));
+        let reported: Vec<String> = percentiles.split_whitespace().map(tell).collect();
+        field(text, &format!("latency_percentiles_usec_{name}"), reported.join(","));
     }
 }
 

@@ -155,13 +155,13 @@ pub fn start_in_background(arguments: &[String]) -> Result<bool, String> {
     let mut command = Command::new(std::env::current_exe().map_err(failed)?);
     command.args(arguments).env(MARK, "yes").stdin(Stdio::null()).stdout(Stdio::piped());
     let mut server = command.spawn().map_err(failed)?;
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     if let Some(mut output) = server.stdout.take() {
-        output.read_to_end(&mut told).map_err(failed)?;
+        output.read_to_end(&mut reported).map_err(failed)?;
     }
-    let _ = std::io::stdout().write_all(&told);
+    let _ = std::io::stdout().write_all(&reported);
     // A running server prints its addresses and then closes its output. Without any output it has failed.
-    if told.is_empty() { server.wait().map_err(failed).map(|_| false) } else { Ok(true) }
+    if reported.is_empty() { server.wait().map_err(failed).map(|_| false) } else { Ok(true) }
 }
 
 /// Informs the system that the server runs: writes the pid file, which is removed on drop, and notifies the supervisor.

@@ -29,7 +29,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use crate::command::db::FindCommand;
 use crate::server::clients::Clients;
 use crate::server::clients::pause::Pause;
-use crate::server::cluster::node::Cluster;
+use crate::server::cluster::Cluster;
 use crate::server::config::Config;
 use crate::server::config::settings::Settings;
 use crate::server::error::ServerError;

@@ -261,7 +261,7 @@ fn check_name(name: &[u8]) -> Result<(), Vec<u8>> {
 
 /// Runs a library and returns the functions that it registers.
 fn register(vm: &Vm, code: &[u8]) -> Result<Registered, Vec<u8>> {
-    let told = |error: mlua::Error| [b"ERR Error registering functions: ERR ", &text_of(&error).0[..]].concat();
+    let reported = |error: mlua::Error| [b"ERR Error registering functions: ERR ", &text_of(&error).0[..]].concat();
     let chunk = vm.compile("@user_function", code);
     let chunk = chunk.map_err(|why| format!("ERR Error compiling function: {why}").into_bytes())?;
     // Set to `None` after the run, so that later registrations fail.
@@ -279,14 +279,14 @@ fn register(vm: &Vm, code: &[u8]) -> Result<Registered, Vec<u8>> {
         registered.push((function, code));
         Ok(())
     });
-    let ran = vm.load(chunk, register.map_err(told)?);
+    let ran = vm.load(chunk, register.map_err(reported)?);
     let registered = registered.lock().take().unwrap_or_default();
-    let (fine, value) = ran.map_err(told)?;
+    let (fine, value) = ran.map_err(reported)?;
     if fine {
         return Ok(registered);
     }
     let text = match &value {
-        Value::Table(table) => table.raw_get::<mlua::LuaString>("err").map_err(told)?.as_bytes().to_vec(),
+        Value::Table(table) => table.raw_get::<mlua::LuaString>("err").map_err(reported)?.as_bytes().to_vec(),
         _ => b"ERR error in error handling".to_vec(),
     };
     Err([b"ERR Error registering functions: ", &text[..]].concat())

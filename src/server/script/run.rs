@@ -222,15 +222,15 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
 
 /// Writes the reply of a script that has ended by itself.
 fn finish(scripts: &Scripts, vm: Vm, task: &Task<'_>, ran: mlua::Result<Ran>, out: &mut Encoder) -> Outcome {
-    let told = |error: mlua::Error| {
+    let reported = |error: mlua::Error| {
         let (text, _) = text_of(&error);
         failed(task.name, format!("ERR {}", String::from_utf8_lossy(&text)), None)
     };
-    let ran = ran.map_err(told)?;
+    let ran = ran.map_err(reported)?;
     let outcome = if ran.fine {
-        reply::write(out, &ran.value, vm.control.resp3.load(Ordering::Relaxed)).map_err(told)
+        reply::write(out, &ran.value, vm.control.resp3.load(Ordering::Relaxed)).map_err(reported)
     } else {
-        Err(problem(task.name, &ran.value).map_err(told)?)
+        Err(problem(task.name, &ran.value).map_err(reported)?)
     };
     let clean = ran.clean;
     drop(ran);

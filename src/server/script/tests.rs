@@ -75,8 +75,8 @@ impl Client {
     fn ask(&mut self, args: &[&str]) -> String {
         let args: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
         let reply = self.raw(&args);
-        let told = reply.escape_ascii().to_string().replace("\\r\\n", " ");
-        told.replace("\\'", "'").replace("\\\"", "\"").trim_end().to_owned()
+        let reported = reply.escape_ascii().to_string().replace("\\r\\n", " ");
+        reported.replace("\\'", "'").replace("\\\"", "\"").trim_end().to_owned()
     }
 
     fn eval(&mut self, script: &str) -> String {
@@ -123,10 +123,10 @@ async fn values_become_replies() {
             "-ERR RESP version must be 2 or 3. script: 82ddc7da25d9a1d2f0ae4ebe3f1eaa3d1e8b7bd6, on @user_script:1.",
         ),
     ] {
-        let told = client.eval(script);
+        let reported = client.eval(script);
         match reply.split_once(" script: ") {
-            Some((text, _)) => assert!(told.starts_with(text), "{script}: {told}"),
-            None => assert_eq!(told, reply, "{script}"),
+            Some((text, _)) => assert!(reported.starts_with(text), "{script}: {reported}"),
+            None => assert_eq!(reported, reply, "{script}"),
         }
     }
     let nested = client.eval("local t = {} t[1] = t return t");
@@ -176,9 +176,9 @@ async fn errors_name_file_and_line() {
             "ERR Write commands are not allowed from read-only",
         ),
     ] {
-        let told = client.eval(script);
-        assert!(told.starts_with(&format!("-{text}")), "{script}: {told}");
-        assert!(told.contains(" script: ") && told.contains(", on @user_script:"), "{script}: {told}");
+        let reported = client.eval(script);
+        assert!(reported.starts_with(&format!("-{text}")), "{script}: {reported}");
+        assert!(reported.contains(" script: ") && reported.contains(", on @user_script:"), "{script}: {reported}");
     }
     assert!(
         client.eval("return (").starts_with("-ERR Error compiling script (new function): user_script:1: unexpected")
@@ -214,15 +214,15 @@ async fn globals_cannot_be_changed() {
         "KEYS = {}",
         "_G = {}",
     ] {
-        let told = client.eval(script);
-        assert!(told.contains("Attempt to modify a readonly table"), "{script}: {told}");
+        let reported = client.eval(script);
+        assert!(reported.contains("Attempt to modify a readonly table"), "{script}: {reported}");
     }
     // A script that bypasses the metatables spoils its Lua state, which is then discarded.
     client.eval("table.insert(_G, 'left')");
     assert_eq!(client.eval("return rawget(_G, 1)"), "$-1");
     for name in ["print", "dofile", "loadfile", "newproxy", "debug", "io", "require", "package"] {
-        let told = client.eval(&format!("return {name}"));
-        assert!(told.contains("nonexistent global variable"), "{name}: {told}");
+        let reported = client.eval(&format!("return {name}"));
+        assert!(reported.contains("nonexistent global variable"), "{name}: {reported}");
     }
     assert_eq!(client.eval("return tostring(loadstring(string.dump(function() end)))"), "$3 nil");
     assert_eq!(client.eval("return loadstring('return 1 + 1')()"), ":2");
@@ -301,13 +301,13 @@ async fn a_script_that_runs_for_ever_is_ended() {
             tokio::task::yield_now().await;
         }
         assert_eq!(client.ask(&["set", "other", "1"]), "+OK");
-        let told = client.ask(&["get", "a"]);
-        assert!(told.starts_with("-BUSY") && told.contains("SCRIPT KILL"), "{told}");
+        let reported = client.ask(&["get", "a"]);
+        assert!(reported.starts_with("-BUSY") && reported.contains("SCRIPT KILL"), "{reported}");
         assert!(client.ask(&["function", "kill"]).starts_with("-BUSY"));
         assert_eq!(client.ask(&["script", "kill"]), "+OK");
-        let told = looping.await.expect("it ends");
-        assert!(told.starts_with("-ERR Script killed by user with SCRIPT KILL"), "{told}");
-        assert!(told.ends_with(", on @user_script:1."), "{told}");
+        let reported = looping.await.expect("it ends");
+        assert!(reported.starts_with("-ERR Script killed by user with SCRIPT KILL"), "{reported}");
+        assert!(reported.ends_with(", on @user_script:1."), "{reported}");
         assert_eq!(client.ask(&["exists", "a"]), ":0");
     }
     assert_eq!(server.scripts.running.lock().len(), 0);
@@ -352,8 +352,8 @@ async fn the_command_log_has_the_calls_of_a_script() {
 #[tokio::test]
 async fn memory_has_a_limit() {
     let mut client = Client::start();
-    let told = client.eval("local t = {} while true do t[#t + 1] = string.rep('x', 1e6) .. #t end");
-    assert!(told.contains("not enough memory"), "{told}");
+    let reported = client.eval("local t = {} while true do t[#t + 1] = string.rep('x', 1e6) .. #t end");
+    assert!(reported.contains("not enough memory"), "{reported}");
     assert_eq!(client.eval("return 1"), ":1");
 }
 
@@ -430,8 +430,8 @@ async fn functions_go_from_server_to_server() {
     let payload = |reply: &[u8]| {
         reply[reply.iter().position(|&byte| byte == b'\n').expect("a line") + 1..reply.len() - 2].to_vec()
     };
-    let told = client.raw(&[b"function", b"restore", &payload(&value)]);
-    assert_eq!(told, b"-ERR given type is not a function\r\n");
+    let reported = client.raw(&[b"function", b"restore", &payload(&value)]);
+    assert_eq!(reported, b"-ERR given type is not a function\r\n");
     let all = client.raw(&[b"function", b"dump"]);
     client.ask(&["function", "flush"]);
     assert_eq!(client.raw(&[b"function", b"restore", &payload(&all)]), b"+OK\r\n");
@@ -466,8 +466,8 @@ async fn a_library_that_registers_wrongly_is_refused() {
             "ERR unknown flag given",
         ),
     ] {
-        let told = client.ask(&["function", "load", &format!("#!lua name=a\n{code}")]);
-        assert_eq!(told, format!("-ERR Error registering functions: {why}"), "{code}");
+        let reported = client.ask(&["function", "load", &format!("#!lua name=a\n{code}")]);
+        assert_eq!(reported, format!("-ERR Error registering functions: {why}"), "{code}");
     }
     assert_eq!(client.ask(&["function", "load", "#!lua name=a\nreturn 1"]), "-ERR No functions registered");
     assert!(

@@ -65,7 +65,7 @@ const CLOSE_TIME: Duration = Duration::from_secs(1);
 const IDLE_BYTES_MAX: usize = 64 << 10;
 
 /// Serves the connection `io` until either side closes it.
-pub(super) async fn serve<IO>(server: Arc<Server>, registration: Registration, io: IO)
+pub(crate) async fn serve<IO>(server: Arc<Server>, registration: Registration, io: IO)
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {

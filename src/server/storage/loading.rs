@@ -5,7 +5,7 @@
 //!
 //! **Invariant:** partly loaded data is never saved, logged or changed. A shutdown during the load therefore leaves all files unchanged.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::command::registry::LOADING;
@@ -25,6 +25,8 @@ pub(crate) struct Loading {
     pub(crate) began_seconds: u64,
     read_bytes: AtomicU64,
     all_bytes: AtomicU64,
+    /// Set by the first of [`end`](Self::end) and [`abandon`](Self::abandon).
+    is_decided: AtomicBool,
     over: Latch,
 }
 
@@ -36,6 +38,7 @@ impl Loading {
             began_seconds: env.wall().0 / 1_000_000,
             read_bytes: AtomicU64::new(0),
             all_bytes: AtomicU64::new(0),
+            is_decided: AtomicBool::new(false),
             over: Latch::default(),
         }
     }
@@ -51,9 +54,16 @@ impl Loading {
         (self.read_bytes.load(Ordering::Relaxed), self.all_bytes.load(Ordering::Relaxed))
     }
 
-    /// Marks the load as complete.
+    /// Marks the load as complete, unless it is abandoned.
     pub(crate) fn end(&self) {
-        self.over.set();
+        if !self.is_decided.swap(true, Ordering::AcqRel) {
+            self.over.set();
+        }
+    }
+
+    /// Keeps clients from the data for good, so that the process may end at once. Returns false if they have it already.
+    pub(crate) fn abandon(&self) -> bool {
+        !self.is_decided.swap(true, Ordering::AcqRel)
     }
 
     #[inline]

@@ -33,8 +33,11 @@ pub(super) fn look(env: &SimEnv, shared: &Shared, step: StepId) {
         Ok(Some((content, seq))) => {
             let end = shared.keys().count();
             let sights = vec![Sight { start: 0, end, found: content.into_iter().collect() }];
-            let view = View { step, called: 0, opened: Time::MAX, seq: Some(seq), late: true, sights };
-            shared.with(|state| state.history.views.push(view));
+            shared.with(|state| {
+                // The opening skips the numbers of a failed ingest. On a full disk it cannot tell readers so.
+                let seq = Some(seq.max(state.history.base_seq));
+                state.history.views.push(View { step, called: 0, opened: Time::MAX, seq, late: true, sights });
+            });
         }
         Err(error) => shared.complain(|| format!("the read-only view of step {step}"), &error),
     }

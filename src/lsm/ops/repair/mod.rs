@@ -19,7 +19,8 @@
 //! directory begins a new log.
 //!
 //! **Data that may reappear.** If a tombstone is lost, an older value of its key may become visible again. Without a complete MANIFEST, so
-//! may compacted tables that were not removed yet, and dropped keyspaces. The report says so.
+//! may compacted tables that were not removed yet, and dropped keyspaces. The report says so. Merge operands that a compaction had joined
+//! only with each other may then count twice, or be missing.
 //!
 //! - Nothing is removed: replaced files move to `lost/`.
 //! - A sound directory is left unchanged.

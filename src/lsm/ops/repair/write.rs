@@ -292,11 +292,13 @@ impl<E: Env> Work<'_, E> {
         let mut left = Fragments::of_all(ranges.iter().map(|set| &**set));
         iter.seek_to_first()?;
         while iter.valid() {
-            let (key, tag) = (iter.key(), iter.tag());
+            let (key, tag, value) = (&iter.key().to_vec()[..], iter.tag(), iter.value().to_vec());
+            iter.next()?;
+            let is_combined = tag.kind().is_merge() && precedes_result(iter, key, tag)?;
             let last = builder.as_ref().and_then(TableBuilder::last_key);
             let (same_key, again) =
                 last.map_or((false, false), |(last, of)| (last == key, last == key && is_same(of, tag)));
-            let kept = if again { None } else { self.values.keep(key, tag, iter.value()).ok() };
+            let kept = if again || is_combined { None } else { self.values.keep(key, tag, &value).ok() };
             if let Some((tag, value)) = kept {
                 let full = builder.take_if(|builder| !same_key && builder.estimated_bytes() >= table_bytes);
                 if let Some(mut full) = full {
@@ -309,7 +311,6 @@ impl<E: Env> Work<'_, E> {
                 };
                 into.add(key, tag, &value)?;
             }
-            iter.next()?;
         }
         if builder.is_none() && !left.is_empty() {
             builder = Some(self.builder(keyspace, tree, level)?);
@@ -397,6 +398,15 @@ impl<E: Env> Work<'_, E> {
         self.report.moved.push(to);
         Ok(())
     }
+}
+
+/// Passes further copies of a merge operand, and returns whether its result follows. A compaction gives a result the sequence number of
+/// its last operand, which would count twice beside it.
+fn precedes_result(iter: &mut dyn InternalIterator, key: &[u8], operand: Tag) -> Result<bool> {
+    while iter.valid() && iter.key() == key && iter.tag() == operand {
+        iter.next()?;
+    }
+    Ok(iter.valid() && iter.key() == key && iter.tag().seq() == operand.seq() && !iter.tag().kind().is_merge())
 }
 
 /// Returns true if two entries of one key come from the same commit. The tags may differ, because a value can move from a table to a file

@@ -96,7 +96,7 @@ pub struct Links {
     /// Set once the node's own log is open.
     identities: OnceLock<PeerIdentities>,
     /// The warnings logged so far.
-    told: Mutex<BTreeSet<String>>,
+    reported: Mutex<BTreeSet<String>>,
     /// The nodes that have sent their hello since the start, and the time until which this one waits for the others.
     greeted: Mutex<BTreeSet<NodeId>>,
     /// Wakes its waiters in order, so that a simulated run repeats.
@@ -217,7 +217,7 @@ impl Links {
             owner: OnceLock::new(),
             tasks: Mutex::new(Some(Vec::new())),
             identities: OnceLock::new(),
-            told: Mutex::default(),
+            reported: Mutex::default(),
             greeted: Mutex::default(),
             was_greeted: Notify::new(),
             greeting_ends: OnceLock::new(),
@@ -530,7 +530,7 @@ impl Links {
 
     /// Logs a warning, unless the same text was logged before.
     pub(crate) fn warn(&self, text: impl std::fmt::Display) {
-        if self.told.lock().insert(text.to_string()) {
+        if self.reported.lock().insert(text.to_string()) {
             tracing::warn!("{text}");
         }
     }

@@ -180,8 +180,8 @@ impl Cluster {
         !self.answers(node) && !self.links.is_behind_broken_link(node)
     }
 
-    /// Takes a server into the cluster. Returns the lines of its file `MEMBER`.
-    async fn take_in(&self, request: &[u8], asked: Instant) -> Result<Vec<u8>, Unchanged> {
+    /// Admits a server to the cluster. Returns the lines of its file `MEMBER`.
+    async fn admit(&self, request: &[u8], asked: Instant) -> Result<Vec<u8>, Unchanged> {
         let (token, address) = read_application(request).ok_or_else(Unchanged::not_understood)?;
         let candidate = Candidate { token, name: random_name(), address: address.to_string() };
         let joined = self.change_metadata(Some(asked), |metadata, _| {
@@ -209,8 +209,8 @@ impl Cluster {
         }
     }
 
-    /// Lets the node go that clients know by this name.
-    fn let_go(&self, metadata: &mut ClusterMetadata, name: &[u8]) -> Result<(), Unchanged> {
+    /// Removes the node that clients know by this name.
+    fn remove(&self, metadata: &mut ClusterMetadata, name: &[u8]) -> Result<(), Unchanged> {
         let found = metadata.nodes.iter().find(|(_, member)| member.name.as_bytes() == name).map(|(node, _)| *node);
         let node =
             found.ok_or_else(|| Unchanged::Refused(format!("Unknown node {}", String::from_utf8_lossy(name))))?;
@@ -220,10 +220,10 @@ impl Cluster {
     /// Carries a request out, if this node leads the meta group. Returns the bytes of its reply.
     async fn carry_out(&self, kind: RequestKind, data: &[u8], asked: Instant) -> Result<Vec<u8>, Unchanged> {
         let revision = match kind {
-            RequestKind::Join => return self.take_in(data, asked).await,
+            RequestKind::Join => return self.admit(data, asked).await,
             RequestKind::Lease => self.grant_lease(data).await?,
             RequestKind::Forget => {
-                self.change_metadata(Some(asked), |metadata, _| self.let_go(metadata, data)).await?.metadata.revision
+                self.change_metadata(Some(asked), |metadata, _| self.remove(metadata, data)).await?.metadata.revision
             }
             _ => {
                 let parts =

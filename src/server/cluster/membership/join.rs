@@ -70,7 +70,7 @@ pub(crate) fn founder(dir: &NodeDir) -> Result<Option<NodeList>, ServerError> {
 pub(super) fn found(dir: &NodeDir, own: &ListedNode) -> Result<(), ServerError> {
     dir.create()?;
     dir.write(NodeFile::Founder, format!("{own}\n"))?;
-    tracing::info!("this server founds a cluster, as {own}");
+    tracing::info!("this server creates a cluster, as {own}");
     Ok(())
 }
 
@@ -247,11 +247,11 @@ impl<'c> Applicant<'c> {
         None
     }
 
-    /// Asks the nodes at `addresses` until one of them has taken this server in.
+    /// Asks the nodes at `addresses` until one of them has admitted this server.
     async fn join(&self, own: &ListedNode, addresses: &[ListedNode]) -> Result<Admission, ServerError> {
         let network = Sockets::default();
         let (until, request) = (Instant::now() + JOIN_TIME, format!("{:016x} {own}", self.token));
-        let (mut last, mut told) = (String::new(), String::new());
+        let (mut last, mut reported) = (String::new(), String::new());
         while Instant::now() < until {
             for address in addresses {
                 let asked = async {
@@ -268,9 +268,9 @@ impl<'c> Applicant<'c> {
                     Ok(Outcome::Elsewhere(_)) => format!("{address} waits for a majority of its cluster"),
                     Err(error) => format!("{address}: {}", reason(&error).unwrap_or(error.to_string())),
                 };
-                if last != told {
+                if last != reported {
                     tracing::info!("this server wants to join a cluster: {last}");
-                    told.clone_from(&last);
+                    reported.clone_from(&last);
                 }
             }
             sleep(PAUSE).await;
@@ -279,7 +279,7 @@ impl<'c> Applicant<'c> {
     }
 }
 
-/// Returns the place of this server in an existing cluster: the one in its directory `dir`, or a new one. A server that founds a cluster
+/// Returns the admission of this server to an existing cluster: the one in its directory `dir`, or a new one. A server that founds a cluster
 /// has none, and neither has a node of the first list.
 ///
 /// # Errors

@@ -142,10 +142,10 @@ fn fill(env: HostEnv, config: &Config, founding: &Bootstrap<HostEnv>, groups: us
     let databases: Vec<Databases<HostEnv>> = (0..groups).map(open).collect::<Result<_>>()?;
     let limits = databases[0].limits();
     setting::LIMITS.iter().for_each(|(setting, limit)| limits.set(*limit, config.value(*setting)));
-    let (mut told_at, context) = (env.now(), Context { now_ms: env.wall().millis(), seed: env.rand_u64() });
+    let (mut reported_at, context) = (env.now(), Context { now_ms: env.wall().millis(), seed: env.rand_u64() });
     let mut progress = |done: u64, all: u64| {
-        if env.now().since(told_at) >= TELL {
-            told_at = env.now();
+        if env.now().since(reported_at) >= TELL {
+            reported_at = env.now();
             tracing::info!("cluster-load: {}% is loaded", done * 100 / all.max(1));
         }
     };

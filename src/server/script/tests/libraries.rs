@@ -5,9 +5,9 @@ use super::Client;
 async fn agree(cases: &[(&str, &str)]) {
     let mut client = Client::start();
     for (script, reply) in cases {
-        let told = client.eval(script);
-        let told = told.split(" script: ").next().unwrap_or_default();
-        assert_eq!(told, *reply, "{script}");
+        let reported = client.eval(script);
+        let reported = reported.split(" script: ").next().unwrap_or_default();
+        assert_eq!(reported, *reply, "{script}");
     }
 }
 
