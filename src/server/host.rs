@@ -38,6 +38,7 @@ impl Instant {
         Instant(Host::now())
     }
 
+    #[cfg(target_os = "linux")]
     pub(super) fn elapsed(self) -> Duration {
         Instant::now() - self
     }

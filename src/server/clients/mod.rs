@@ -206,6 +206,7 @@ impl Client {
 
     /// Records how the client has reached this server. Only the first call has an effect.
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only nodes ask for it"))]
+    #[cfg(target_os = "linux")]
     pub(super) fn set_route(&self, route: Route) {
         let _ = self.route.set(route);
     }

@@ -55,6 +55,7 @@ impl ListedNode {
     }
 
     /// Returns the entry of a node that was seen at `ip`. That replaces an unspecified address.
+    #[cfg(target_os = "linux")]
     pub(crate) fn seen_at(self, ip: IpAddr) -> ListedNode {
         match self.ip().is_some_and(|own| own.is_unspecified()) {
             true => ListedNode { host: ip.to_canonical().to_string(), ..self },
@@ -63,6 +64,7 @@ impl ListedNode {
     }
 
     /// Returns whether only this machine reaches the entry.
+    #[cfg(target_os = "linux")]
     pub(crate) fn is_loopback(&self) -> bool {
         self.ip().map_or(self.host == "localhost", |ip| ip.to_canonical().is_loopback())
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::rules::RuleContext;
-use super::{DEFAULT, Hash, User};
+use super::{DEFAULT, User};
 use crate::server::error::{ServerError, failure};
 use crate::server::table::CommandTable;
 use crate::server::words::quote;
@@ -20,7 +20,7 @@ pub(crate) fn default_alone(password: &str) -> UserSet {
 /// Lists the hashes of the passwords of all users who may add a node to a cluster, or of all users if none may. Returns `None` if one of
 /// these users needs no password.
 #[cfg(target_os = "linux")]
-pub(crate) fn admin_hashes(commands: &CommandTable, users: &UserSet) -> Option<Vec<Hash>> {
+pub(crate) fn admin_hashes(commands: &CommandTable, users: &UserSet) -> Option<Vec<super::Hash>> {
     let request: [&[u8]; 4] = [b"cluster", b"meet", b"host", b"1"];
     let meet = commands.get(request[0]).and_then(|cluster| cluster.called(&request).ok());
     let is_admin = |user: &&Arc<User>| meet.is_some_and(|meet| user.check(meet, &request).is_ok());
