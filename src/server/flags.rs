@@ -2,8 +2,8 @@
 //!
 //! Every setting is a flag: `--name value`, `--name=value`, or `'--name value'` in one argument. A value may have several words, up to the
 //! next `--` (`--bind 127.0.0.1 -::1`, `--save 900 1`). The file of `--config FILE`, or of a first argument without dashes as for
-//! `redis-server`, is read first; `-` stands for the standard input. Flags therefore override the [`file`], wherever they stand. `--include FILE` reads a `redis.conf` at its
-//! place among the flags.
+//! `redis-server`, is read first; `-` stands for the standard input. Flags therefore override the [`file`], wherever they stand. `--include
+//! FILE` reads a `redis.conf` at its place among the flags.
 
 use std::fmt::Write as _;
 

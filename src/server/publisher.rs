@@ -44,8 +44,8 @@ impl Publisher {
         }
     }
 
-    /// Announces the changes of a batch of client `author`: to clients that track its keys, and as keyspace events. Must be called under the
-    /// batch's locks, so that the events of two writers of a key come in the order of their writes.
+    /// Announces the changes of a batch of client `author`: to clients that track its keys, and as keyspace events. Must be called under
+    /// the batch's locks, so that the events of two writers of a key come in the order of their writes.
     pub(crate) fn announce(&self, plan: &Plan, author: u64) {
         let Notifier { pubsub, tracking, .. } = &self.notifier;
         tracking.committed(plan, author);

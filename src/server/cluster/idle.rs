@@ -1,11 +1,11 @@
 //! [`Idle`]: a server with `cluster-enabled yes` that is in no cluster yet, as `redis-cli --cluster create` and `add-node` expect one.
 //!
 //! It has no data, and answers only the commands with which tools look at it and introduce it to another server. That begins a
-//! [bootstrap](super::membership::bootstrap). Afterwards the process opens its node as a second server, which takes the ports over. The tools keep their
-//! connections to the idle one, so that goes on answering `CLUSTER` for the node.
+//! [bootstrap](super::membership::bootstrap). Afterwards the process opens its node as a second server, which takes the ports over. The
+//! tools keep their connections to the idle one, so that goes on answering `CLUSTER` for the node.
 //!
-//! **Invariant:** it reports the new cluster only once all groups have their copies. So `redis-cli --cluster create` returns no earlier, and no
-//! script writes to a cluster that has a single copy.
+//! **Invariant:** it reports the new cluster only once all groups have their copies. So `redis-cli --cluster create` returns no earlier,
+//! and no script writes to a cluster that has a single copy.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -88,7 +88,8 @@ impl Idle {
         self.meet.try_send(address).map_err(|_| "ERR this server has too many others to meet: try again".into())
     }
 
-    /// Returns the state of the complete cluster, and until then that of this server alone. The client has connected to the address `local`.
+    /// Returns the state of the complete cluster, and until then that of this server alone. The client has connected to the address
+    /// `local`.
     pub(crate) fn report(&self, config: &Config, local: &str) -> Report {
         if let Some(cluster) = self.node().filter(|cluster| cluster.is_complete()) {
             return cluster.report();

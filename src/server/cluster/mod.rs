@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `node` | [`Cluster`], between sessions and the node's replica |
 //! | `view`, `report` | the state of the cluster for the log and for commands |
-//! | `membership/` | founds a cluster, admits and removes nodes, and reconciles the groups with the cluster metadata |
+//! | `membership/` | creates a cluster, admits and removes nodes, and reconciles the groups with the cluster metadata |
 //! | `metadata/` | the users, functions and settings that hold for all nodes, and the lease on them |
 //! | `backup/` | one consistent cut of all slots |
 //! | `bus/` | connections to the other nodes, checks of their identity, and their common clock |

@@ -1,9 +1,9 @@
 //! [`NodeList`]: the nodes of a cluster, with their addresses, and the number of this server among them.
 //!
 //! A cluster begins with the list of `cluster-nodes`, the same for every node. The position of a node in it is its permanent number. Later
-//! the metadata adds and removes nodes, see [`NodeList::follow`]. The list stays the sign by which nodes of a cluster know each other. Names
-//! are looked up at each attempt to connect, so a node may move to another address under its name. A node without a name tells the others
-//! where it has moved, see `index`.
+//! the metadata adds and removes nodes, see [`NodeList::follow`]. The list stays the sign by which nodes of a cluster know each other.
+//! Names are looked up at each attempt to connect, so a node may move to another address under its name. A node without a name tells the
+//! others where it has moved, see `index`.
 //!
 //! **Which entry is a new node?** The first rule that leaves one entry decides:
 //!
@@ -167,8 +167,8 @@ impl NodeList {
         Ok(NodeList { founders: parse_nodes(list)?, nodes, gone: BTreeMap::new(), own: *own, groups: *groups })
     }
 
-    /// Returns the nodes in the metadata, and those that have joined later. This server stays among them even if it is gone. Known nodes keep
-    /// their addresses, since the metadata hears of a move last.
+    /// Returns the nodes in the metadata, and those that have joined later. This server stays among them even if it is gone. Known nodes
+    /// keep their addresses, since the metadata hears of a move last.
     pub(super) fn follow(&self, metadata: &ClusterMetadata) -> NodeList {
         let known = |(node, member): (NodeId, &Member)| {
             let listed = self.address(node).cloned().or_else(|| ListedNode::parse(&member.address).ok())?;

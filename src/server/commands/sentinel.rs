@@ -1,7 +1,8 @@
 //! `SENTINEL`: answers clients that find the leader as they find a master with Redis Sentinel.
 //!
 //! Each node of a cluster with one group of slots answers at its `cluster-sentinel-port`. The master is the leader, and the other nodes are
-//! the other Sentinels. There are no replicas to read from. Each name of a master stands for the cluster; lists call it [`SENTINEL_MASTER`].
+//! the other Sentinels. There are no replicas to read from. Each name of a master stands for the cluster; lists call it
+//! [`SENTINEL_MASTER`].
 //!
 //! Clients that listen to `+switch-master` there hear of a new leader.
 

@@ -21,8 +21,8 @@ pub(crate) enum Task {
     Save,
     /// Writes a snapshot if `saves` is set, then loads the file in place.
     Reload { saves: bool },
-    /// Stops the server, after a snapshot if there is to be one. If that fails, the server stops only with `force`. With `waits`, replicas get
-    /// all data first.
+    /// Stops the server, after a snapshot if there is to be one. If that fails, the server stops only with `force`. With `waits`, replicas
+    /// get all data first.
     Shutdown { force: bool, waits: bool },
     /// Writes a snapshot because all keys of the last one were deleted. The reply is written already.
     Emptied,

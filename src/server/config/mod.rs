@@ -387,8 +387,8 @@ impl Config {
         (self.memtable_bytes.min((max / 6).max(MEMTABLE_BYTES_MIN)), self.block_cache_bytes.min(max / 2))
     }
 
-    /// Returns the most memory for the elements of one command: `maxmemory`, or half of what the process is `allowed`. Data in memory has no
-    /// such limit, since no value is larger than the memory.
+    /// Returns the most memory for the elements of one command: `maxmemory`, or half of what the process is `allowed`. Data in memory has
+    /// no such limit, since no value is larger than the memory.
     pub(super) fn collected_bytes_max(&self, allowed: Option<u64>) -> u64 {
         let bounds = [Some(self.max_memory().bytes).filter(|bytes| *bytes > 0), allowed.map(|allowed| allowed / 2)];
         let bound = bounds.into_iter().flatten().min().filter(|_| self.engine == EngineKind::Aidb);

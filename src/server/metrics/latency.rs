@@ -1,9 +1,9 @@
 //! [`LatencyLog`] records events that took at least `latency-monitor-threshold`, for `LATENCY`. [`Histogram`] counts the calls of a command
 //! by their duration.
 //!
-//! The events are commands (`fast-command` for those that Redis promises to be fast), the removal of expired keys (`expire-cycle`), syncs of
-//! the device (`fsync`), and the time that writes waited for compactions and flushes (`write-stall`).
-//! For each event the log keeps the longest duration of a second, for the last [`SAMPLES_MAX`] seconds that had one.
+//! The events are commands (`fast-command` for those that Redis promises to be fast), the removal of expired keys (`expire-cycle`), syncs
+//! of the device (`fsync`), and the time that writes waited for compactions and flushes (`write-stall`). For each event the log keeps the
+//! longest duration of a second, for the last [`SAMPLES_MAX`] seconds that had one.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -4,8 +4,8 @@
 //! stay keep their sockets, and connections stay open.
 //!
 //! **Invariant:** after a refused change the server listens on all addresses that it had before. So new sockets are bound first, and old
-//! ones are closed then. Only where both overlap, as `*` and `127.0.0.1` do, the old ones are closed earlier, and opened again if the change
-//! fails.
+//! ones are closed then. Only where both overlap, as `*` and `127.0.0.1` do, the old ones are closed earlier, and opened again if the
+//! change fails.
 
 use std::io;
 use std::net::SocketAddr;
@@ -101,7 +101,8 @@ pub(crate) fn bind(config: &Config, passed: Vec<TcpListener>) -> Result<Vec<Boun
     Ok(bound)
 }
 
-/// Binds `wanted`, without optional addresses that cannot be bound. With `tells_overlap` an optional address that is in use is an error too.
+/// Binds `wanted`, without optional addresses that cannot be bound. With `tells_overlap` an optional address that is in use is an error
+/// too.
 fn bind_all(wanted: &[Endpoint], config: &Config, tells_overlap: bool) -> Result<Vec<Bound>, Refusal> {
     let mut all = Vec::new();
     for endpoint in wanted {

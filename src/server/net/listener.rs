@@ -1,7 +1,7 @@
 //! Accepts connections: limits and protected mode.
 //!
-//! One task runs for each address of [`endpoints`](super::endpoints). As in Redis, connections are refused with an error reply if there are too many clients, or by protected
-//! mode. Protected mode refuses peers on other machines while no password is set.
+//! One task runs for each address of [`endpoints`](super::endpoints). As in Redis, connections are refused with an error reply if there are
+//! too many clients, or by protected mode. Protected mode refuses peers on other machines while no password is set.
 //!
 //! The server uses sockets only through [`Listener`], so that the tests in `tests/front` can run it on simulated networks.
 

@@ -1,7 +1,7 @@
 //! Sockets that systemd has opened for the server, as `ListenStream=` of a socket unit says.
 //!
-//! A TCP socket takes the place of `bind` and `port`, or of `tls-port` if it has that number. A Unix socket takes the place of `unixsocket`.
-//! systemd keeps them open while the server starts again, so no connection is refused meanwhile.
+//! A TCP socket takes the place of `bind` and `port`, or of `tls-port` if it has that number. A Unix socket takes the place of
+//! `unixsocket`. systemd keeps them open while the server starts again, so no connection is refused meanwhile.
 //!
 //! Source: `sd_listen_fds` of systemd.
 

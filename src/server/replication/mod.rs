@@ -8,7 +8,8 @@
 //!
 //! The link reads as fast as the network, since a master closes a replica that reads slowly. The thread loads a snapshot beside the current
 //! data, which is served until the new data replaces it whole, unless `repl-diskless-load` asks to delete it first. Then it applies the
-//! commands that follow. Each batch has its position in the stream, so after a broken link or a crash the master sends only what is missing.
+//! commands that follow. Each batch has its position in the stream, so after a broken link or a crash the master sends only what is
+//! missing.
 //!
 //! | file | content |
 //! |---|---|

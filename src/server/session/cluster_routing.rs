@@ -16,8 +16,8 @@
 //! **When the node has lost the leadership of a group** meanwhile, replies to reads there become `MOVED`, and nothing was changed. For a
 //! write the outcome is unknown. The connection is then closed after the replies before it, which tells clients not to simply retry.
 //!
-//! **A transfer of the leadership loses no reply.** A session pins the leadership from admission until confirmation, and while its client is
-//! blocked. **Tripped by** `cluster_handover_unpinned`.
+//! **A transfer of the leadership loses no reply.** A session pins the leadership from admission until confirmation, and while its client
+//! is blocked. **Tripped by** `cluster_handover_unpinned`.
 //!
 //! **Without a lease** the users and functions of this node may be out of date. It then executes only commands that tell its own state.
 
@@ -477,8 +477,8 @@ impl PendingReplies {
         goes_on
     }
 
-    /// Corrects the replies of lost groups, up to the first reply to a write, or to the first one of all if the session `ends`. Returns false
-    /// if there is such a reply.
+    /// Corrects the replies of lost groups, up to the first reply to a write, or to the first one of all if the session `ends`. Returns
+    /// false if there is such a reply.
     fn correct(&self, out: &mut Encoder, lost: &[usize], ends: bool, moved: &dyn Fn(u16) -> String) -> bool {
         let given = out.bytes().to_vec();
         let mut at = 0;

@@ -254,8 +254,8 @@ impl Executor {
         1
     }
 
-    /// Executes the `admitted` data commands as one engine batch of `group`; returns how many were executed. It is none if the rights of the
-    /// client have changed meanwhile.
+    /// Executes the `admitted` data commands as one engine batch of `group`; returns how many were executed. It is none if the rights of
+    /// the client have changed meanwhile.
     fn run_batch(
         &mut self,
         server: &Server,

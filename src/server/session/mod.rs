@@ -13,8 +13,8 @@
 //! first reply. Its requests wait unexecuted in the input, which `client-query-buffer-limit` bounds. Their replies would take more memory,
 //! and closing the client would not help it. The output therefore stays at one or two batches.
 //!
-//! **A blocked client**, on a key ([`BlockedRequest`]) or by a pause, is still read from, and its later requests wait. The session thus notices
-//! when the client disconnects, and takes no element for it. An element that was taken before the session ends is sent.
+//! **A blocked client**, on a key ([`BlockedRequest`]) or by a pause, is still read from, and its later requests wait. The session thus
+//! notices when the client disconnects, and takes no element for it. An element that was taken before the session ends is sent.
 //!
 //! **Invariants:**
 //! - Replies leave in the order of their requests. A message goes after all replies that were written before it, and in front of all later

@@ -1,7 +1,7 @@
 //! The state of a server that loads its data into memory. It already answers clients.
 //!
-//! As in Redis, commands that need no data work, and others get the error `LOADING`. Connections first wait for [`GRACE_TIME`]. Most loads are
-//! complete by then, so clients need not retry.
+//! As in Redis, commands that need no data work, and others get the error `LOADING`. Connections first wait for [`GRACE_TIME`]. Most loads
+//! are complete by then, so clients need not retry.
 //!
 //! **Invariant:** partly loaded data is never saved, logged or changed. A shutdown during the load therefore leaves all files unchanged.
 

@@ -316,7 +316,8 @@ impl Saves {
                 .map_err(|error| format!("ERR Error trying to load the RDB dump, check server logs: {error}"))?
                 .is_some()
             {
-                // The append-only file lacks the data of a file that was loaded without saving first. A crash would bring the old data back.
+                // The append-only file lacks the data of a file that was loaded without saving first. A crash would bring the old data
+                // back.
                 if !saves && self.backend.databases().command_log().is_some() {
                     self.backend
                         .appending()

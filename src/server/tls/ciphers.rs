@@ -1,8 +1,9 @@
 //! Chooses TLS versions and cipher suites by the words of OpenSSL, in which `tls-protocols`, `tls-ciphers` and `tls-ciphersuites` are
 //! written.
 //!
-//! rustls has nine suites, all of them AEAD with forward secrecy. A word selects those of its kind: `HIGH` and `DEFAULT` all, `AES256` some,
-//! a full name one. As in OpenSSL, `A+B` selects suites of both kinds, and `!A` or `-A` removes some. Words about order have no effect.
+//! rustls has nine suites, all of them AEAD with forward secrecy. A word selects those of its kind: `HIGH` and `DEFAULT` all, `AES256`
+//! some, a full name one. As in OpenSSL, `A+B` selects suites of both kinds, and `!A` or `-A` removes some. Words about order have no
+//! effect.
 
 use rustls::crypto::ring::cipher_suite::{
     TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256, TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,

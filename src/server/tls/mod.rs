@@ -125,8 +125,8 @@ impl Context {
 }
 
 impl Tls {
-    /// Uses `context` for new connections. `CONFIG SET` calls it after the settings have changed, so that [`renew`](Self::renew) never brings
-    /// back a context of older settings.
+    /// Uses `context` for new connections. `CONFIG SET` calls it after the settings have changed, so that [`renew`](Self::renew) never
+    /// brings back a context of older settings.
     pub(super) fn adopt(&self, context: Context) {
         *self.context.lock() = Arc::new(context);
     }

@@ -1,7 +1,7 @@
 //! [`CommandSet`]: the commands that a selector permits, and the rules that it was made of.
 //!
-//! A bit for each command and subcommand answers a request. The rules are kept as well, because `ACL LIST` shows them and a later version of
-//! the server applies them to its own commands.
+//! A bit for each command and subcommand answers a request. The rules are kept as well, because `ACL LIST` shows them and a later version
+//! of the server applies them to its own commands.
 
 use super::absent;
 use super::rules::RuleError;

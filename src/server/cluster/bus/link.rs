@@ -12,8 +12,8 @@
 //!
 //! `tests/front/links` runs three nodes on a simulated network. The links see it only as a [`Network`].
 //!
-//! **Published messages** are those that clients publish, for listeners at other nodes. They are sent when no Raft message waits, at most once, and
-//! only to nodes that understand them.
+//! **Published messages** are those that clients publish, for listeners at other nodes. They are sent when no Raft message waits, at most
+//! once, and only to nodes that understand them.
 //!
 //! **Connections of clients** for the leader begin as the others do, and then carry the client's bytes: see `forward`. Connections for
 //! requests are in `request`.
@@ -400,10 +400,9 @@ impl Links {
         self.peer(node).map_or(0, |peer| peer.since_ms.load(Ordering::Relaxed))
     }
 
-    /// Connects to all other nodes, and again whenever a connection breaks. `identities` has the identities of their logs. `receive` gets each
-    /// message, and returns whether it was valid. `changed` is called when a connection opens or closes, or a node reports other
-    /// leaderships. Call this in a tokio runtime; the
-    /// links end with it.
+    /// Connects to all other nodes, and again whenever a connection breaks. `identities` has the identities of their logs. `receive` gets
+    /// each message, and returns whether it was valid. `changed` is called when a connection opens or closes, or a node reports other
+    /// leaderships. Call this in a tokio runtime; the links end with it.
     ///
     /// # Panics
     /// The links have started before.

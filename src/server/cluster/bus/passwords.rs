@@ -8,8 +8,8 @@
 //! proof = the first 16 bytes of SHA-256("aidb node 1" | SHA-256 of the password | sender's number | sender's identity)
 //! ```
 //!
-//! **Limits:** a process that listens at the port of a stopped node receives proofs and identities. A node in the metadata that this one has
-//! never met is trusted, since released versions prove nothing. Only a secret excludes both.
+//! **Limits:** a process that listens at the port of a stopped node receives proofs and identities. A node in the metadata that this one
+//! has never met is trusted, since released versions prove nothing. Only a secret excludes both.
 
 use sha2::{Digest, Sha256};
 

@@ -1,8 +1,8 @@
 //! Requests of one node to another for the whole cluster, such as to join it.
 //!
-//! A connection for requests begins as the others do, with the proof of the common secret and a HELLO. Then each REQUEST gets its REPLY, or a
-//! stream of them. The sender need not belong to the cluster, since it may ask to join. Requests may wait for a majority of the nodes, so both ends send
-//! keep-alives meanwhile.
+//! A connection for requests begins as the others do, with the proof of the common secret and a HELLO. Then each REQUEST gets its REPLY, or
+//! a stream of them. The sender need not belong to the cluster, since it may ask to join. Requests may wait for a majority of the nodes, so
+//! both ends send keep-alives meanwhile.
 
 use std::io;
 use std::sync::Arc;

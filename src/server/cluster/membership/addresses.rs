@@ -1,7 +1,7 @@
 //! The place of a node in its cluster: its number, and the addresses of all nodes. A node is its directory, not its address.
 //!
-//! Once a node has metadata, it keeps the file `PLACE` up to date. That has the lines of the file `MEMBER` (see `join`), and the line `here`
-//! if the node's address is one of its machine or its settings. A start reads it, so it needs no name server and no list of nodes.
+//! Once a node has metadata, it keeps the file `PLACE` up to date. That has the lines of the file `MEMBER` (see `join`), and the line
+//! `here` if the node's address is one of its machine or its settings. A start reads it, so it needs no name server and no list of nodes.
 //!
 //! | at a start | the node |
 //! |---|---|

@@ -4,7 +4,8 @@
 //! any node -> leader of the meta group -> one change at a time -> reply once it is committed, and no node acts on the old state
 //! ```
 //!
-//! A request is repeated when the leader changes, so each may be carried out twice without harm. Behind a broken link a third node relays it.
+//! A request is repeated when the leader changes, so each may be carried out twice without harm. Behind a broken link a third node relays
+//! it.
 //!
 //! **Invariants:**
 //! - A dead node is removed only if each of its groups has a majority of voters without it, all of which have reported since the request.
@@ -416,7 +417,8 @@ impl Cluster {
         own.is_some_and(|state| state != NodeState::Active)
     }
 
-    /// Asks the idle server at `address` to join this cluster. A node of the cluster is found there from now on. Blocks until it has agreed.
+    /// Asks the idle server at `address` to join this cluster. A node of the cluster is found there from now on. Blocks until it has
+    /// agreed.
     ///
     /// # Errors
     /// It cannot be reached, or refuses; the text says why.

@@ -18,9 +18,9 @@
 //!
 //! A server that has founded a cluster of one by a [bootstrap](super::bootstrap) has the file `FOUNDER` instead, with its own address.
 //!
-//! **Silence says nothing:** the other nodes may be a cluster that is down. So a first node commits to nothing before it has met all others.
-//! If one of them has metadata by then, the node writes that one's address into the file `REPLACED`, and starts again. A directory with this
-//! file counts as empty, and its server only joins.
+//! **Silence says nothing:** the other nodes may be a cluster that is down. So a first node commits to nothing before it has met all
+//! others. If one of them has metadata by then, the node writes that one's address into the file `REPLACED`, and starts again. A directory
+//! with this file counts as empty, and its server only joins.
 //!
 //! Nothing is lost if the server stops before it has written the file: the next request gets another number, and the unused one is removed.
 
@@ -279,8 +279,8 @@ impl<'c> Applicant<'c> {
     }
 }
 
-/// Returns the admission of this server to an existing cluster: the one in its directory `dir`, or a new one. A server that founds a cluster
-/// has none, and neither has a node of the first list.
+/// Returns the admission of this server to an existing cluster: the one in its directory `dir`, or a new one. A server that founds a
+/// cluster has none, and neither has a node of the first list.
 ///
 /// # Errors
 /// The cluster refuses this server, or cannot be reached; the text says why.

@@ -46,7 +46,7 @@ const DATABASES: usize = 16;
 enum Found {
     File(PathBuf),
     Databases {
-        moment: DatabaseSnapshot,
+        snapshot: DatabaseSnapshot,
         /// Keeps a server from starting on the directory that is read.
         _lock: Option<<<HostEnv as Env>::Disk as Disk>::DirLock>,
     },
@@ -151,7 +151,7 @@ fn fill(env: HostEnv, config: &Config, founding: &Bootstrap<HostEnv>, groups: us
     };
     let source = match source {
         Found::File(path) => Source::File(path),
-        Found::Databases { moment, .. } => Source::Databases(moment),
+        Found::Databases { snapshot, .. } => Source::Databases(snapshot),
     };
     let loaded = dump::load_parts(&env, &databases, source, context, &mut progress)?;
     if groups > 1 {
@@ -221,12 +221,12 @@ fn open_engine(env: HostEnv, config: &Config, dir: &Path) -> Result<Found, Serve
         Err(_) => None,
     };
     let opened = Engine::open_read_only_in(env, dir, engine_options(&env, config)?);
-    let moment = opened.and_then(|engine| DatabaseSnapshot::of(Arc::new(StoppedEngine(engine)), env.wall().millis()));
-    let moment = moment.map_err(|error| match error.kind() {
+    let snapshot = opened.and_then(|engine| DatabaseSnapshot::of(Arc::new(StoppedEngine(engine)), env.wall().millis()));
+    let snapshot = snapshot.map_err(|error| match error.kind() {
         ErrorKind::Key => format!("{error}; key-file names the file with the keys"),
         _ => format!("cannot read {name}: {error}"),
     })?;
-    Ok(Found::Databases { moment, _lock: lock })
+    Ok(Found::Databases { snapshot, _lock: lock })
 }
 
 /// Executes the commands of an append-only directory in memory.
@@ -249,5 +249,5 @@ fn open_log(env: HostEnv, dir: &Path) -> Result<Found, ServerError> {
         }
         databases.freeze(now_ms)
     })();
-    loaded.map(|moment| Found::Databases { moment, _lock: None }).map_err(|error: Error| error.into())
+    loaded.map(|snapshot| Found::Databases { snapshot, _lock: None }).map_err(|error: Error| error.into())
 }

@@ -1,4 +1,4 @@
-//! How nodes found a cluster, join it, move and leave.
+//! How nodes create a cluster, join it, move and leave.
 
 pub(crate) mod addresses;
 mod bootstrap;

@@ -1,19 +1,20 @@
-//! Keeps the metadata: follows this node's copy, and takes the steps of the plan.
+//! The reconciler: follows this node's copy of the metadata, and takes the steps of the plan.
 //!
-//! The metadata lies in a group of its own behind those of the slots, see [`metadata`](crate::cluster::metadata). Every node follows its copy: it
-//! connects to the nodes there, tells its groups their target memberships, and takes over settings, users and libraries. The leader of the meta group writes
-//! the first metadata, and then each step of the plan. Requests change it too, see `changes`.
+//! The metadata lies in a group of its own behind those of the slots, see [`metadata`](crate::cluster::metadata). Every node follows its
+//! copy: it connects to the nodes there, tells its groups their target memberships, and takes over settings, users and libraries. The
+//! leader of the meta group writes the first metadata, and then each step of the plan. Requests change it too, see `changes`.
 //!
 //! A node may be out of the leader's reach, or not know it yet. If its copy stays behind that of a connected node, it fetches that one. It
 //! takes nodes, settings, users and libraries from there, but no target memberships.
 //!
-//! **Invariant:** groups never get older target memberships than before a crash. They get none until the node has applied the meta group's whole log.
+//! **Invariant:** groups never get older target memberships than before a crash. They get none until the node has applied the meta group's
+//! whole log.
 //!
 //! **Invariant:** the members of the groups change only after all first nodes have taken part in each. A first node that has missed the
 //! beginning of a group cannot catch up once its members have changed. Until then the metadata has the setting [`BOOTSTRAPPING`].
 //!
-//! **Upgrade:** the group begins once all nodes of the list are connected, and their programs know it. Until then the cluster has no metadata,
-//! and its nodes stay the same.
+//! **Upgrade:** the group begins once all nodes of the list are connected, and their programs know it. Until then the cluster has no
+//! metadata, and its nodes stay the same.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -48,7 +49,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for a revision that another node has, before it fetches that.
 const LAG_TIME: Duration = Duration::from_millis(400);
 
-/// The setting of first metadata, until its nodes are known to take part in all groups.
+/// A setting of the first metadata, until its nodes are known to take part in all groups.
 const BOOTSTRAPPING: &str = "bootstrapping";
 
 /// The state of a node that follows the metadata.
@@ -106,7 +107,7 @@ impl Cluster {
         self.reconciler.revision.load(Ordering::Acquire)
     }
 
-    /// Returns whether the cluster has metadata, and all groups are as it should be.
+    /// Returns whether the cluster has metadata, and all groups have reached their targets.
     pub(crate) fn is_complete(&self) -> bool {
         self.metadata().is_some_and(|metadata| !self.is_changing(&metadata))
     }
@@ -224,7 +225,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Puts the nodes, settings, users and libraries of metadata in force, unless later ones are. It lies in `data`. Blocks on the disk.
+    /// Puts the nodes, settings, users and libraries of `metadata` in force, unless later ones are. It lies in `data`. Blocks on the disk.
     fn adopt(&self, metadata: &Arc<ClusterMetadata>, data: &dyn Store) -> crate::Result<()> {
         let _alone = self.reconciler.adopting.lock();
         let before = self.known_metadata();

@@ -1,8 +1,8 @@
 //! Finds the settings in which the nodes of a cluster differ, although clients expect the same of each.
 //!
-//! Settings are each node's own. A difference shows only when a slot gets another leader, often long after the mistake. So each node reports
-//! a checksum of these settings in its STATUS, and the log and `CLUSTER INFO` name those that differ. Nothing is refused for it: during a
-//! rolling change the nodes have to differ.
+//! Settings are each node's own. A difference shows only when a slot gets another leader, often long after the mistake. So each node
+//! reports a checksum of these settings in its STATUS, and the log and `CLUSTER INFO` name those that differ. Nothing is refused for it:
+//! during a rolling change the nodes have to differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 

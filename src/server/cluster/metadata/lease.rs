@@ -144,7 +144,7 @@ impl Cluster {
         is_confirmed.then_some(metadata.revision).ok_or(Unchanged::NotLeader)
     }
 
-    /// Waits until no node holds a lease on metadata before `metadata`, which was committed under `lead`.
+    /// Waits until no node holds a lease on a revision before that of `metadata`, which was committed under `lead`.
     pub(crate) async fn outlast_leases(&self, metadata: &ClusterMetadata, lead: LeaderTerm) {
         planted!(HostEnv, "cluster_acknowledged_before_leases" => return);
         let (committed_at, since) = (HostEnv.now(), self.lease.grants.lock().since(lead));

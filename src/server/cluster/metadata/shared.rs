@@ -135,7 +135,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives this node the common settings of metadata, which may be the first since its start.
+    /// Gives this node the common settings of `metadata`, which may be the first since its start.
     fn adopt_settings(&self, metadata: &ClusterMetadata, is_first: bool) {
         let config = self.parts.settings.get();
         for (common, value) in

@@ -1,10 +1,10 @@
 //! Users that hold for all nodes. They lie in the metadata, and any node may change them.
 //!
 //! Each node has the users of its own settings until the first change. That change starts from the users of the node that receives it. From
-//! then in the metadata counts. The users are one value, the lines of an ACL file, so a change is never half done.
+//! then on the metadata counts. The users are one value, the lines of an ACL file, so a change is never half done.
 //!
-//! **Invariant:** a restart never brings back users that this node has given up. A node accepts clients before it has replayed the metadata,
-//! so it keeps the latest users in the file `USERS` too, and reads that first. The file has the value as the metadata stores it,
+//! **Invariant:** a restart never brings back users that this node has given up. A node accepts clients before it has replayed the
+//! metadata, so it keeps the latest users in the file `USERS` too, and reads that first. The file has the value as the metadata stores it,
 //! [encrypted](crate::cluster::sealed::format) if the data is.
 //!
 //! A node without a [lease](super::lease) lets clients log in by its last users, so that operators see what it waits for. They can do
@@ -80,7 +80,7 @@ impl Cluster {
         })
     }
 
-    /// Puts the users of metadata in force, unless this node has later ones. Blocks on the disk.
+    /// Puts the users of `metadata` in force, unless this node has later ones. Blocks on the disk.
     pub(super) fn adopt_users(&self, shared: &SharedUsers) {
         if shared.revision <= self.reconciler.users.load(Ordering::Relaxed)
             || self.parts.settings.value(setting::CLUSTER_IGNORE_USERS)

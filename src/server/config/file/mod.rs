@@ -5,8 +5,8 @@
 //! `[section]` or `key = value` is TOML.
 //!
 //! **Invariant:** a rewritten file gives the current settings when it is read again. Otherwise the old file stays unchanged. After a crash
-//! either the old or the new file is in place. Users of included files are the exception: they stay as they are written there, and a rewrite
-//! reports those that have changed.
+//! either the old or the new file is in place. Users of included files are the exception: they stay as they are written there, and a
+//! rewrite reports those that have changed.
 
 pub(crate) mod plain;
 mod redis;
@@ -124,7 +124,8 @@ pub(crate) fn replace_file<E: Env>(env: &E, path: &Path, bytes: &[u8]) -> std::i
 /// Writes the settings of `config` to the file they were read from. Blocks on the disk.
 ///
 /// # Errors
-/// There is no such file, it is no longer valid, or it cannot be written; or an included user has changed. The error is the text of the reply.
+/// There is no such file, it is no longer valid, or it cannot be written; or an included user has changed. The error is the text of the
+/// reply.
 pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: &Config) -> Result<(), ReplyError> {
     let Some(origin) = &config.sources.origin else {
         return Err("ERR The server is running without a config file".into());

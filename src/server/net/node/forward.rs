@@ -7,9 +7,9 @@
 //!                                           -> another one leads: link to it, session there, bytes go both ways
 //! ```
 //!
-//! So order, transactions, subscriptions, tracking and blocked commands stay in one place. When the leadership ends, its sessions end behind
-//! the replies that are sure, as after a failover in Redis. The clients connect again. Meanwhile a new connection waits for a leader, for
-//! `cluster-wait` at most. Then it gets an error that clients retry, and is closed.
+//! So order, transactions, subscriptions, tracking and blocked commands stay in one place. When the leadership ends, its sessions end
+//! behind the replies that are sure, as after a failover in Redis. The clients connect again. Meanwhile a new connection waits for a
+//! leader, for `cluster-wait` at most. Then it gets an error that clients retry, and is closed.
 //!
 //! A node may have lost the connection to the leader alone. It then takes a detour: a third node passes its clients on.
 //!

@@ -93,11 +93,11 @@ struct Lag {
 }
 
 impl Lag {
-    /// Returns whether the replica has to be closed, now that `bytes` wait for it. Limits below `floor` count as that. Must be called once a
-    /// second.
-    fn exceeds(&mut self, bytes: u64, limit: OutputLimit, floor: u64) -> bool {
+    /// Returns whether the replica has to be closed, now that `bytes` wait for it. Limits below `bytes_min` count as that. Must be called once
+    /// a second.
+    fn exceeds(&mut self, bytes: u64, limit: OutputLimit, bytes_min: u64) -> bool {
         let grown = bytes - *self.least_bytes.insert(self.least_bytes.unwrap_or(bytes).min(bytes));
-        let is_over = |bytes_max: u64| bytes_max != 0 && grown > bytes_max.max(floor);
+        let is_over = |bytes_max: u64| bytes_max != 0 && grown > bytes_max.max(bytes_min);
         self.seconds = if is_over(limit.soft) { self.seconds + 1 } else { 0 };
         is_over(limit.hard) || self.seconds > limit.seconds
     }
@@ -292,12 +292,12 @@ impl Replication {
 
     /// Closes the replicas that have fallen too far behind. They go on from the backlog if it reaches back that far.
     fn close_lagging_replicas(&self, config: &Config) {
-        let (limit, floor) =
+        let (limit, bytes_min) =
             (config.value(setting::CLIENT_OUTPUT_BUFFER_LIMIT).of_replicas(), config.value(setting::REPL_BACKLOG_SIZE));
         let written = self.backend.databases().stream().written();
         for link in self.replicas.online() {
             let waiting = written.saturating_sub(link.sent.load(Ordering::Relaxed));
-            if link.lag.lock().exceeds(waiting, limit, floor) {
+            if link.lag.lock().exceeds(waiting, limit, bytes_min) {
                 link.client.give_up();
             }
         }
@@ -429,9 +429,9 @@ mod tests {
     #[test]
     fn only_bytes_that_pile_up_count_towards_the_limits() {
         let limit = OutputLimit { hard: 100, soft: 10, seconds: 2 };
-        let closed_at = |waiting: &[u64], floor| {
+        let closed_at = |waiting: &[u64], bytes_min| {
             let mut lag = Lag::default();
-            waiting.iter().position(|bytes| lag.exceeds(*bytes, limit, floor))
+            waiting.iter().position(|bytes| lag.exceeds(*bytes, limit, bytes_min))
         };
         assert_eq!(closed_at(&[900, 800, 700, 600, 0, 101], 0), Some(5));
         assert_eq!(closed_at(&[0, 50, 50, 5, 50, 50, 50], 0), Some(6));

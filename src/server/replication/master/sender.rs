@@ -6,11 +6,12 @@
 //! SYNC                              a snapshot, then the stream
 //! ```
 //!
-//! The snapshot goes out as it is read from a frozen view of the data. No file is written, and no other replica waits for it. A replica that
-//! has to know the length first (without `capa eof`) gets it from a first pass over the same view. A snapshot alone, as for
-//! `redis-cli --rdb`, begins no stream.
+//! The snapshot goes out as it is read from a frozen view of the data. No file is written, and no other replica waits for it. A replica
+//! that has to know the length first (without `capa eof`) gets it from a first pass over the same view. A snapshot alone, as for `redis-cli
+//! --rdb`, begins no stream.
 //!
-//! A copy ends early when the backlog no longer has the bytes behind it, or when the disk becomes full: its view keeps old data on the disk.
+//! A copy ends early when the backlog no longer has the bytes behind it, or when the disk becomes full: its view keeps old data on the
+//! disk.
 //!
 //! One task receives acknowledgements and sends at the same time. A replica without `capa eof` gets the stream at once. Others look for the
 //! mark behind the snapshot in their last read, so the stream waits for their first acknowledgement.
@@ -159,8 +160,8 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
     async fn run(&mut self, request: SyncRequest) -> Result<(), ServerError> {
         let (databases, id) = (self.replication.backend.databases().clone(), self.replication.new_stream_id());
         if self.options.wants_snapshot_only && !databases.stream().is_on() {
-            let moment = on_thread(move || databases.freeze(0)).await?;
-            return self.send_snapshot(request, moment, (id, StreamPosition::default()), None).await;
+            let snapshot = on_thread(move || databases.freeze(0)).await?;
+            return self.send_snapshot(request, snapshot, (id, StreamPosition::default()), None).await;
         }
         let leading = databases.clone();
         on_thread(move || leading.lead(id)).await?;
@@ -204,9 +205,10 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
     /// Sends a snapshot. Returns the reader of the stream behind it, if the replica wants that.
     async fn copy(&mut self, request: SyncRequest) -> Result<Option<Reader<HostEnv>>, ServerError> {
         let databases = self.replication.backend.databases().clone();
-        let ReplicaCopy { moment, id, position, reader } = on_thread(move || databases.copy_for_replica()).await?;
+        let ReplicaCopy { moment: snapshot, id, position, reader } =
+            on_thread(move || databases.copy_for_replica()).await?;
         let reader = (!self.options.wants_snapshot_only).then_some(reader);
-        self.send_snapshot(request, moment, (id, position), reader.as_ref()).await?;
+        self.send_snapshot(request, snapshot, (id, position), reader.as_ref()).await?;
         if reader.is_some() && self.options.takes_eof {
             // It sends empty lines while it loads the snapshot.
             while timeout(BEAT, self.replication.replicas.first_ack(self.link)).await.is_err() {
@@ -220,7 +222,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
     async fn send_snapshot(
         &mut self,
         request: SyncRequest,
-        moment: DatabaseSnapshot,
+        snapshot: DatabaseSnapshot,
         (id, position): (ReplicationId, StreamPosition),
         reader: Option<&Reader<HostEnv>>,
     ) -> Result<(), ServerError> {
@@ -230,10 +232,12 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         if !request.is_sync {
             self.send(format!("+FULLRESYNC {id} {}\r\n", position.offset).as_bytes()).await?;
         }
-        let (moment, parts, created) = (Arc::new(moment), self.options.parts, replication.env.wall().millis() / 1000);
+        let (snapshot, parts, created) =
+            (Arc::new(snapshot), self.options.parts, replication.env.wall().millis() / 1000);
         let is_valkey = self.options.is_valkey;
-        let write =
-            move |sink| dump::save_for_replica_as::<HostEnv>(&moment, parts, is_valkey, (id, position), created, sink);
+        let write = move |sink| {
+            dump::save_for_replica_as::<HostEnv>(&snapshot, parts, is_valkey, (id, position), created, sink)
+        };
         let mark = replication.new_stream_id().to_string();
         if self.options.takes_eof {
             self.send(format!("$EOF:{mark}\r\n").as_bytes()).await?;

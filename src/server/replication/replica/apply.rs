@@ -21,8 +21,8 @@ use crate::server::replication::Replication;
 use crate::server::script::GuestCall;
 use crate::server::table::Dispatch;
 
-/// In a cluster a load waits for a majority after so many parts of a snapshot, each of 256 KiB at most. Pending writes become one entry, and
-/// a node that applies a large one loses its leaderships.
+/// In a cluster a load waits for a majority after so many parts of a snapshot, each of 256 KiB at most. Pending writes become one entry,
+/// and a node that applies a large one loses its leaderships.
 const PARTS_UNCONFIRMED_MAX: u64 = 2;
 /// The pause before writes are asked for again, while their leadership is being transferred.
 const CONFIRM_PAUSE: Duration = Duration::from_millis(5);
@@ -279,8 +279,8 @@ impl Applier {
         }
     }
 
-    /// In a cluster, waits until a majority has the writes to `targets`. Returns the groups that this node has lost. They leave the link, since
-    /// its offsets do not hold for them.
+    /// In a cluster, waits until a majority has the writes to `targets`. Returns the groups that this node has lost. They leave the link,
+    /// since its offsets do not hold for them.
     fn confirm(&self, targets: &[Target<'_, HostEnv>]) -> Vec<usize> {
         let Some(cluster) = &self.replication.cluster else { return Vec::new() };
         let mut unconfirmed: Vec<usize> = targets.iter().map(|target| target.group).collect();

@@ -11,8 +11,8 @@
 //! - One link at a time writes to a group: each link begins a new term of its databases.
 //! - A group never returns to an earlier order, also under a leader whose metadata is behind.
 //!
-//! **Limits:** the clocks of the nodes number the orders. Of two that are given at the same moment, groups may obey different ones until the
-//! next.
+//! **Limits:** the clocks of the nodes number the orders. Of two that are given at the same moment, groups may obey different ones until
+//! the next.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

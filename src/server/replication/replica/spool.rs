@@ -1,11 +1,11 @@
 //! [`Spool`]: bytes from a master that wait to be loaded or applied.
 //!
-//! The link appends them in order, and one thread takes them. [`MEMORY_BYTES_MAX`] wait in memory, and the rest in files. So the link reads as
-//! fast as the network, although loading a snapshot takes longer. The files have no names: each frees its space once it was read, or when the
-//! process ends.
+//! The link appends them in order, and one thread takes them. [`MEMORY_BYTES_MAX`] wait in memory, and the rest in files. So the link reads
+//! as fast as the network, although loading a snapshot takes longer. The files have no names: each frees its space once it was read, or
+//! when the process ends.
 //!
-//! **Limits:** the files give way to the data. They take at most a quarter of the space that is free or their own. Beyond that, the link stops
-//! reading until bytes were taken. Encrypted data has no such files, since they would hold it in plain form.
+//! **Limits:** the files give way to the data. They take at most a quarter of the space that is free or their own. Beyond that, the link
+//! stops reading until bytes were taken. Encrypted data has no such files, since they would hold it in plain form.
 
 use std::collections::VecDeque;
 use std::io;

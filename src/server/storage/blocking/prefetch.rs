@@ -7,8 +7,8 @@
 //! A prefetch is a hint. It takes no lock of a key and returns no data, so it changes no reply. When a record has not arrived after
 //! [`TURNS_MAX`] turns, the server has little else to do, and the command waits for it as usual.
 //!
-//! **Credit.** A prefetch of a record in memory is a wasted lookup. Each key therefore takes one unit of a credit, and each read that needed
-//! the device adds [`CREDIT_OF_READ`]. Without credit, sessions skip the prefetch.
+//! **Credit.** A prefetch of a record in memory is a wasted lookup. Each key therefore takes one unit of a credit, and each read that
+//! needed the device adds [`CREDIT_OF_READ`]. Without credit, sessions skip the prefetch.
 //!
 //! The page cache holds the reads in flight, so they need neither io_uring, which many containers forbid, nor buffers of their own.
 //!
