@@ -2,12 +2,14 @@
 
 use super::{key, tiny, value};
 use crate::base::test_scale::scaled;
+use crate::lsm::merge::Append;
 use crate::lsm::ops::repair::{RepairOptions, RepairReport, repair};
-use crate::lsm::{DB, KeyspaceOptions, Options};
+use crate::lsm::{DB, Durability, KeyspaceOptions, Options};
 use crate::{ErrorKind, Result};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tempfile::TempDir;
 
 type Content = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -330,4 +332,24 @@ fn an_ingest_that_the_manifest_lost_is_found_out_and_saved() {
             assert_eq!(content(dir)[0].len(), 4);
         }
     }
+}
+
+#[test]
+fn an_operand_in_the_log_and_in_a_compacted_table_counts_once() {
+    let dir = TempDir::new().unwrap();
+    let options = || Options { merge_operator: Some(Arc::new(Append::new(","))), ..tiny() };
+    let db = DB::open(dir.path(), options()).unwrap();
+    db.put("list", "a").unwrap();
+    db.merge("list", "b").unwrap();
+    db.persist(Durability::Sync).unwrap();
+    let (wal, log) = (dir.path().join("wal"), files(&dir.path().join("wal")));
+    db.force_compaction().unwrap();
+    drop(db);
+    // The log is as a crash would have left it.
+    files(&wal).keys().for_each(|path| fs::remove_file(path).unwrap());
+    log.iter().for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+    fs::remove_file(find(dir.path(), "MANIFEST-").remove(0)).unwrap();
+    let report = repair(dir.path(), RepairOptions { options: options(), ..RepairOptions::default() }).unwrap();
+    assert!(report.log_records > 0, "the log still has the operand: {report}");
+    assert_eq!(DB::open(dir.path(), options()).unwrap().get("list").unwrap().as_deref(), Some(&b"a,b"[..]));
 }

@@ -81,7 +81,7 @@ fn everything_reads_as_without() {
 #[test]
 fn compactions_leave_values_where_they_are() {
     let dir = tempfile::tempdir().unwrap();
-    let db = open(&dir);
+    let db = DB::open(dir.path(), Options { memtable_bytes: 1 << 20, l0_compaction_files: 4, ..options() }).unwrap();
     // The keys of the two tables interleave, so neither table can simply be moved.
     for first in [0, 1] {
         (first..100).step_by(2).for_each(|number| db.put(key(number), large(number, 0)).unwrap());

@@ -169,7 +169,7 @@ pub(super) fn note_groups(dir: &NodeDir, groups: usize) -> Result<(), ServerErro
     if groups > 1 || dir.has(NodeFile::Engine) {
         return Ok(());
     }
-    Ok(dir.write(NodeFile::Groups, format!("{groups}\n"))?)
+    dir.write(NodeFile::Groups, format!("{groups}\n"))
 }
 
 /// Binds the port where the node answers for itself.
