@@ -325,13 +325,14 @@ impl Cluster {
         Some(replace_after(metadata)?.saturating_sub(HostEnv.now().since(since)))
     }
 
-    /// Lists the first nodes that the bootstrap of the cluster waits for.
+    /// Lists the first nodes that the bootstrap of the cluster waits for. They need answers from all others, so it waits for none once one
+    /// has been removed.
     pub(crate) fn late_founders(&self, metadata: &ClusterMetadata) -> Vec<NodeId> {
         let (reports, members) = (self.reports(), self.links.members());
+        let founders = (1..=members.founder_count() as u64).map(NodeId);
+        let waits = metadata.settings.contains_key(BOOTSTRAPPING) && founders.clone().all(|node| metadata.has(node));
         let is_late = |node: &NodeId| reports.get(node).is_none_or(|status| status.roster == 0);
-        let founders =
-            (1..=members.founder_count() as u64).map(NodeId).filter(|node| metadata.has(*node) && members.has(*node));
-        founders.filter(|node| metadata.settings.contains_key(BOOTSTRAPPING) && is_late(node)).collect()
+        founders.filter(|node| waits && members.has(*node) && is_late(node)).collect()
     }
 
     /// Returns whether a node is this one, or connected to it.
