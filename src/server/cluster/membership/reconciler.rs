@@ -350,7 +350,7 @@ impl Cluster {
         let mut next = metadata.clone();
         self.note_addresses(&mut next);
         change.iter().for_each(|change| next.change(change));
-        if is_bootstrapping && self.late_founders(metadata).iter().all(|node| seen.lost.contains(node)) {
+        if is_bootstrapping && self.late_founders(metadata).is_empty() {
             next.set(BOOTSTRAPPING, None);
         }
         if next.revision == metadata.revision || self.revision() != metadata.revision {
