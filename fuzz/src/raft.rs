@@ -100,8 +100,7 @@ pub fn node(input: &[u8]) {
         assert!(deliver(&Message { context: question.context, ..answer }));
     }
     let mut decoder = Decoder::new(input);
-    // The crate `raft` takes a message of term 0 for a local one, and panics on some. Raft trusts the other nodes to send none.
-    while take_message(&mut decoder).is_some_and(|message| message.term == 0 || deliver(&message)) {
+    while take_message(&mut decoder).is_some_and(|message| deliver(&message)) {
         env.skip(TICK);
         let (applied, last) = node.progress(GROUP);
         assert!(applied <= last, "entry {applied} is applied, and the log ends with {last}");

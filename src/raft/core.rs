@@ -18,6 +18,8 @@
 //! | appends an empty entry in place of a second change | [`RaftCore::change`] refuses to |
 //! | lets a leader go on that has applied its own removal, and panics at its next entry | it steps down first |
 //! | sends the entries of a group's only voter before its vote is durable | [`RaftCore::begin`] holds them back |
+//! | takes a message of term 0 for a local one, and panics on some | [`RaftCore::step`] drops it |
+//! | skips or refuses parts of a change that no leader appends | [`RaftCore::changed_by`] reports it before it is applied |
 //! | gives the vote of an empty replica to any candidate | [`RecoveringReplica`] ignores elections (D13) |
 //!
 //! **Invariants:** no message leaves before the state that it depends on is durable (D1). The crate makes one exception: a leader sends
@@ -392,7 +394,7 @@ impl<E: Env> RaftCore<E> {
         if matches!(message.kind, MessageKind::RecoveryRequest | MessageKind::RecoveryReply) {
             return self.greet(&message);
         }
-        if self.ignores(&message) || self.bootstrap_offer.is_some() {
+        if message.term == 0 || self.ignores(&message) || self.bootstrap_offer.is_some() {
             return Ok(());
         }
         let from = message.sender();
@@ -689,10 +691,18 @@ impl<E: Env> RaftCore<E> {
     }
 
     /// Returns the members after `entry`, if it changes them.
-    pub(super) fn changed_by(&self, entry: &Entry) -> Option<(MemberChange, Members)> {
-        let change = MemberChange::decode(&entry.data)?;
-        let members = self.members().after(&change, entry.mark.index);
-        Some((change, members))
+    ///
+    /// # Errors
+    /// No leader appends such a change to these members.
+    pub(super) fn changed_by(&self, entry: &Entry) -> Result<Option<(MemberChange, Members)>> {
+        let (Some(change), index) = (MemberChange::decode(&entry.data), entry.mark.index) else { return Ok(None) };
+        if !self.members().allow(&change) {
+            return Err(Error::invalid_argument(format_args!(
+                "entry {index} is a change that does not fit the members of its group: start this node with an empty directory"
+            )));
+        }
+        let members = self.members().after(&change, index);
+        Ok(Some((change, members)))
     }
 
     /// Makes a committed change of the members count for elections and commits.
@@ -701,7 +711,7 @@ impl<E: Env> RaftCore<E> {
             // Another leader has appended the change. The crate would go on leading, and panic at its next entry.
             self.resign();
         }
-        let now = self.node.apply_conf_change(&change_to_proto(change)).expect("a leader appends only valid changes");
+        let now = self.node.apply_conf_change(&change_to_proto(change)).expect("`changed_by` has checked it");
         assert!(are_same(&now, &members), "{now:?} is not {members:?}");
         self.heard.retain(|replica, _| members.contains(*replica));
         self.full.retain(|replica| members.contains(*replica));

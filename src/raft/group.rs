@@ -504,7 +504,7 @@ impl<E: Env> GroupDriver<E> {
             let change = self.committed.iter().position(|entry| is_change(&entry.data));
             let count = change.map_or(self.committed.len(), |at| at + 1);
             let last = &self.committed[count - 1];
-            let (index, changed) = (last.mark.index, self.core.changed_by(last));
+            let (index, changed) = (last.mark.index, self.core.changed_by(last)?);
             let applied = match &changed {
                 None => self.group.machine.apply_with(&self.committed[..count], self.core.members()),
                 Some((_, members)) => {

@@ -119,6 +119,15 @@ impl Members {
             && same(self.learners().collect(), &target.learners)
     }
 
+    /// Returns whether a leader of these members may append `change`: it names each replica once, leaves a voter, and ends a joint state if
+    /// and only if there is one.
+    pub(super) fn allow(&self, change: &MemberChange) -> bool {
+        let named: BTreeSet<ReplicaId> = change.0.iter().map(|(replica, _)| *replica).collect();
+        let is_well_formed = named.len() == change.0.len() && !named.contains(&ReplicaId(0));
+        let has_voter = |members: &Members| members.voters().next().is_some();
+        is_well_formed && change.ends_joint() == self.is_joint() && has_voter(self) && has_voter(&self.after(change, 0))
+    }
+
     /// Returns the members after `change`, the entry at `index`.
     pub(super) fn after(&self, change: &MemberChange, index: u64) -> Members {
         let mut roles = self.roles.clone();

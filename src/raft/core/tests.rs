@@ -68,7 +68,7 @@ fn settle(alone: &mut Alone) -> (Vec<Message>, Committed) {
         let lsn = log.write(&frame).unwrap();
         let settled = core.end(begun, lsn, &mut |message| sent.push(message));
         if let Some(last) = settled.committed.last() {
-            let changed = core.changed_by(last);
+            let changed = core.changed_by(last).unwrap();
             core.applied(last.mark.index, changed);
         }
         all.restored = all.restored.or(settled.restored);
@@ -249,7 +249,7 @@ fn a_change_counts_once_the_log_knows_that_it_is_committed() {
     assert!(core.log().hard_state().commit < index, "not before the frame is durable");
     let committed = core.end(begun, lsn, &mut none).committed;
     assert_eq!((committed.len(), core.log().hard_state().commit), (1, index));
-    let changed = core.changed_by(&committed[0]);
+    let changed = core.changed_by(&committed[0]).unwrap();
     core.applied(index, changed);
     assert!(core.members().contains(ReplicaId(4)) && !core.members().votes(ReplicaId(4)));
     assert!(!core.is_change_known(), "no other node knows it");
@@ -278,6 +278,29 @@ fn a_lost_log_is_not_replaced_under_its_number_once_members_have_changed() {
     };
     let changed = Members::initial(3).after(&MemberChange::learner(ReplicaId(4)), 4);
     assert!(is_answered(Members::initial(3)) && !is_answered(changed));
+}
+
+#[test]
+fn a_message_of_term_zero_is_dropped() {
+    let vote = Message { index: 4, log_term: 1, ..message(MessageKind::PreVote, 0) };
+    let mut bare = core(3);
+    assert!(catch_unwind(AssertUnwindSafe(|| bare.node.step(message_to_proto(vote.clone())))).is_err());
+    let mut node = core(3);
+    node.step(vote).unwrap();
+    assert!(settle(&mut node).0.is_empty());
+}
+
+#[test]
+fn a_change_that_no_leader_appends_is_an_error() {
+    let change = |roles: &[(u64, NewRole)]| {
+        let change = MemberChange(roles.iter().map(|(replica, role)| (ReplicaId(*replica), *role)).collect());
+        core(3).changed_by(&Entry { mark: EntryId { index: 5, term: 1 }, data: change.encode().into() })
+    };
+    assert!(change(&[(4, NewRole::Learns)]).unwrap().is_some());
+    let all_go = [1, 2, 3].map(|replica| (replica, NewRole::Goes));
+    for roles in [&[(0, NewRole::Learns)][..], &[], &all_go, &[(4, NewRole::Votes), (4, NewRole::Goes)]] {
+        assert!(change(roles).unwrap_err().to_string().contains("entry 5"), "{roles:?}");
+    }
 }
 
 /// Returns a replica that joins a group.
@@ -345,7 +368,7 @@ fn a_leader_steps_down_when_another_one_has_removed_it() {
     let gone = MemberChange(vec![(ReplicaId(1), NewRole::Goes)]);
     for change in [gone, MemberChange::end_of_joint()] {
         let entry = Entry { mark: EntryId { index: node.last(), term: 2 }, data: change.encode().into() };
-        let changed = node.changed_by(&entry);
+        let changed = node.changed_by(&entry).unwrap();
         assert!(node.is_leader());
         let index = node.last();
         node.applied(index, changed);
