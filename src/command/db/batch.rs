@@ -171,6 +171,12 @@ impl<'d, E: Env> Batch<'d, E> {
         self.plan.work.changes.len()
     }
 
+    /// Returns whether a write has run. One that changes nothing, or is undone by another, still rests on the writes of others.
+    #[doc(hidden)]
+    pub fn has_write(&self) -> bool {
+        self.plan.work.writes_data || self.changes() > 0
+    }
+
     /// Runs one command in database `db`, and appends its reply or error to `out`.
     ///
     /// The caller then has to [`serve`](Self::serve) the clients blocked on the changed keys.

@@ -288,8 +288,7 @@ fn attempt(
     note(server, state, requests, &calls, &called);
     batch.serve_after(0, calls.iter().map(|(_, calls)| calls.time).sum());
     server.tracking.read(state.client.id, batch.take_reads());
-    // Writes that change nothing, or undo each other, still rest on the writes of others.
-    let has_write = batch.changes() > 0 || requests.iter().any(|(command, _)| command.flags & WRITE != 0);
+    let has_write = batch.has_write();
     let committed = batch.commit_telling(|plan| server.publisher.announce(plan, state.client.id));
     conclude(server, state, plan, committed, has_write);
     Some(flow)

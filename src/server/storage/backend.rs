@@ -434,7 +434,6 @@ impl Backend {
                 ran.waiting = Some(block(run, &mut batch, request, out.protocol, empty));
                 break;
             }
-            ran.has_write |= spec.flags & WRITE != 0 || batch.changes() > changes;
             if let Some(writes) = &mut run.writes
                 && spec.flags & (WRITE | REACHES) != 0
             {
@@ -445,6 +444,7 @@ impl Backend {
             }
         }
         run.tracking.read(run.client, batch.take_reads());
+        ran.has_write = batch.has_write();
         match batch.commit_telling(run.announce) {
             Ok(commit) => ran.wrote = commit.position.is_some(),
             Err(failure) => self.take_back(&failure, (run, &mut ran, noted), out),
@@ -480,6 +480,11 @@ impl Backend {
     /// counters with the others.
     pub(crate) fn databases(&self) -> &Arc<Databases<HostEnv>> {
         &self.groups[0]
+    }
+
+    /// Returns whether one group holds all slots, as on a single server.
+    pub(crate) fn has_one_group(&self) -> bool {
+        self.groups.len() == 1
     }
 
     /// Returns the databases of each group of slots.

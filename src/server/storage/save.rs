@@ -215,9 +215,8 @@ impl Saves {
         let backend = self.backend.clone();
         let changes = |backend: &Backend| backend.stats().changes.load(Ordering::Relaxed);
         let freeze = |backend: &Backend| backend.databases().freeze(HostEnv.wall().millis());
-        let early = (freezes && backend.groups().len() == 1)
-            .then(|| Some((changes(&backend), freeze(&backend).ok()?)))
-            .flatten();
+        let early =
+            (freezes && backend.has_one_group()).then(|| Some((changes(&backend), freeze(&backend).ok()?))).flatten();
         Ok(move || {
             let (changes, early) =
                 early.map_or_else(|| (changes(&backend), None), |(changes, data)| (changes, Some(data)));
@@ -299,7 +298,7 @@ impl Saves {
     /// Writes a snapshot if `saves` is set, then loads the file in place. If clients change data meanwhile, both steps are repeated, so
     /// that no change is lost.
     pub(crate) fn reload(&self, saves: bool) -> Result<(), ReplyError> {
-        if self.backend.groups().len() > 1 {
+        if !self.backend.has_one_group() {
             return Err(IN_CLUSTER.into());
         }
         let path = self.settings.get().dump_path();

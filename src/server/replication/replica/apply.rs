@@ -168,7 +168,7 @@ impl Applier {
         let replication = &self.replication;
         self.status.wants_copy.store(false, Ordering::Relaxed);
         replication.publisher.notifier.tracking.flushed();
-        if replication.backend.groups().len() == 1 {
+        if replication.backend.has_one_group() {
             replication.backend.scripts.open(replication.backend.databases())?;
         }
         if replication.backend.databases().command_log().is_some() {
@@ -243,7 +243,7 @@ impl Applier {
     /// Ends the link if a library of the master is stored, but cannot be loaded. Only a later copy can bring a better one.
     fn check_libraries(&self) -> Result<(), ServerError> {
         let Some(failure) =
-            self.replication.backend.scripts.load_failure().filter(|_| self.replication.backend.groups().len() == 1)
+            self.replication.backend.scripts.load_failure().filter(|_| self.replication.backend.has_one_group())
         else {
             return Ok(());
         };
