@@ -71,15 +71,18 @@ async fn serve(config: Config) -> Result<(), ServerError> {
         let loading = server.clone();
         let mut loaded = std::pin::pin!(unblock("load", move || loading.load()));
         tokio::select! {
-                    biased;
-                    loaded = &mut loaded => loaded??,
-                    // Clients are served from the end of the load on, and then the stop has to send their replies.
-        () = ending(&mut signals, &server) => match is_replaced() || !server.loading.abandon() {
-                        true => { server.stop(); loaded.await?? }
-                        // Other nodes may have refused this one already.
-                        false => return outcome().inspect(|()| tracing::info!("told to stop while loading: the files stay as they are")),
-                    },
+            biased;
+            loaded = &mut loaded => loaded??,
+            () = ending(&mut signals, &server) => {
+                // Clients are served from the end of the load on, and then the stop has to send their replies.
+                if !is_replaced() && server.loading.abandon() {
+                    // Other nodes may have refused this one already.
+                    return outcome().inspect(|()| tracing::info!("told to stop while loading: the files stay as they are"));
                 }
+                server.stop();
+                loaded.await??;
+            }
+        }
         if let Some((idle, introductions)) = idle.take() {
             Host::spawn("retire", retire(idle, server.clone(), introductions));
         }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::command::registry::LOADING;
 use crate::env::Env;
+use crate::planted;
 use crate::server::host::{HostEnv, Latch, sleep};
 use crate::server::table::Registered;
 
@@ -63,6 +64,7 @@ impl Loading {
 
     /// Keeps clients from the data for good, so that the process may end at once. Returns false if they have it already.
     pub(crate) fn abandon(&self) -> bool {
+        planted!(HostEnv, "server_stop_after_load_drops_replies" => return true);
         !self.is_decided.swap(true, Ordering::AcqRel)
     }
 
