@@ -229,6 +229,12 @@ impl<E: Env> Node<E> {
         self.raft.is_new()
     }
 
+    /// Returns whether the replica of a group is recovering; see [`raft::Node::is_recovering`].
+    #[doc(hidden)]
+    pub fn is_recovering(&self, group: usize) -> bool {
+        self.raft.is_recovering(GroupId::at(group))
+    }
+
     /// Returns whether no group has an entry here, so that the directory holds nothing that was acknowledged.
     #[doc(hidden)]
     pub fn is_empty(&self) -> bool {

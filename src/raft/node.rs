@@ -379,6 +379,12 @@ impl<E: Env> Node<E> {
         self.groups[..self.groups.len() - self.later].iter().any(|group| is_new(group) && group.replica().count() == 0)
     }
 
+    /// Returns whether the replica of a group gives no vote yet, since its log is new. Once this is false, it stays so after a crash.
+    #[doc(hidden)]
+    pub fn is_recovering(&self, group: GroupId) -> bool {
+        self.group(group).is_new.load(Ordering::Acquire)
+    }
+
     /// Keeps leaderships where they are. Otherwise each group returns to its preferred leader. A stopping node still transfers them.
     pub fn keep_leads(&self) {
         self.keeps_leads.store(true, Ordering::Relaxed);

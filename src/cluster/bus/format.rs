@@ -85,13 +85,13 @@ pub enum FrameKind {
     Hello = 1,
     /// Raft messages.
     Raft = 3,
-    /// The sender's clock and addresses. Send it only to nodes of [protocol version](Greeting::speaks) 3.
+    /// The sender's clock and addresses.
     Status = 4,
-    /// A question to the receiver. Send it only to nodes of [protocol version](Greeting::speaks) 4.
+    /// A question to the receiver.
     Ask = 5,
     /// The answer to a question.
     Told = 6,
-    /// A message of a client for listeners of a channel. Send it only to nodes of [protocol version](Greeting::speaks) 2.
+    /// A message of a client for listeners of a channel.
     Published = 7,
     /// Passes the connection of a client on.
     Client = 8,

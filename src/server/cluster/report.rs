@@ -139,7 +139,8 @@ impl Cluster {
         let members = self.links.members();
         let connected = members.others().filter(|node| self.links.is_up(*node));
         let addresses = connected.map(|node| (node, members.node(node).to_string())).collect();
-        Gossip { time_ms: 0, groups: (0..=self.meta_group()).filter_map(view).collect(), addresses }
+        let groups = (0..=self.meta_group()).filter_map(view).collect();
+        Gossip { time_ms: 0, groups, addresses, recovering: self.recovering() }
     }
 
     /// Describes the change of the nodes that is under way.
@@ -149,9 +150,6 @@ impl Cluster {
         members: &NodeList,
         name: &dyn Fn(NodeId) -> String,
     ) -> String {
-        if let Some(node) = self.late_founders(metadata).first() {
-            return format!("waiting for {} to take part for the first time, or for CLUSTER FORGET", name(*node));
-        }
         let groups = &metadata.groups[..self.groups()];
         let leaving =
             metadata.present().find(|(node, member)| member.standing == NodeState::Draining && members.has(*node));
@@ -214,6 +212,9 @@ impl Cluster {
             }
             _ if leaderless > 0 => {
                 format!("the nodes choose leaders for {leaderless} of {} groups of slots{missing}", leaders.len())
+            }
+            _ if self.lease_state() != LeaseState::Held && self.links.cluster() == 0 => {
+                format!("waiting for all {} nodes to take part for the first time{missing}", members.len())
             }
             _ if self.lease_state() != LeaseState::Held => {
                 format!("waiting for a majority of {} nodes to confirm the users and functions{missing}", members.len())

@@ -14,6 +14,7 @@
 //! | 8 | the time of the cluster in milliseconds since 1970; 0 if the sender has agreed on none yet |
 //! | 1 | number of groups; each: group (4), term (8), leader (2), then twice a count (1) and as many nodes (2): voters, former voters |
 //! | 1 | number of nodes that the sender is connected to; each: node (2), its address (2, ...) |
+//! | 1 | number of groups in which the sender's replica is recovering; each: group (4) |
 //!
 //! Later versions may append fields to both. Malformed fields count as absent.
 //!
@@ -23,7 +24,7 @@ use super::super::format::{GREETED_BYTES, Status, put_text, take_text};
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::env::NodeId;
 use crate::raft::GroupId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The most proofs in a HELLO.
 pub const PROOFS_MAX: usize = 16;
@@ -84,6 +85,8 @@ pub struct Gossip {
     pub groups: BTreeMap<GroupId, GroupView>,
     /// The nodes that the sender is connected to, with their addresses.
     pub addresses: BTreeMap<NodeId, String>,
+    /// The groups in which the sender's replica is recovering.
+    pub recovering: BTreeSet<GroupId>,
 }
 
 fn put_count(out: &mut Vec<u8>, count: usize) {
@@ -117,6 +120,8 @@ impl Gossip {
             put_node(out, *node);
             put_text(out, address);
         }
+        put_count(out, self.recovering.len());
+        self.recovering.iter().for_each(|group| put_u32(out, group.0));
     }
 
     fn take(from: &mut Decoder<'_>) -> Option<Gossip> {
@@ -128,6 +133,9 @@ impl Gossip {
         }
         for _ in 0..from.u8()? {
             gossip.addresses.insert(take_node(from)?, take_text(from)?);
+        }
+        for _ in 0..from.u8()? {
+            gossip.recovering.insert(GroupId(from.u32()?));
         }
         Some(gossip)
     }
@@ -162,7 +170,8 @@ mod tests {
         let status = Status { clock_ms: 7, roster: 8, ..Status::default() };
         let (voters, former_voters) = (vec![NodeId(1), NodeId(4)], vec![NodeId(1)]);
         let groups = [(GroupId(3), GroupView { term: 5, leader: NodeId(4), voters, former_voters })].into();
-        let gossip = Gossip { time_ms: 9, groups, addresses: [(NodeId(4), "db4:6379".to_owned())].into() };
+        let addresses = [(NodeId(4), "db4:6379".to_owned())].into();
+        let gossip = Gossip { time_ms: 9, groups, addresses, recovering: [GroupId(2)].into() };
         let mut body = status.encode();
         assert_eq!(Gossip::decode(&body), Some((status.clone(), Gossip::default())), "an earlier version");
         gossip.put(&mut body);

@@ -332,6 +332,11 @@ impl Links {
         self.peer(node)?.gossip.lock().as_ref()?.0.groups.get(&group).cloned()
     }
 
+    /// Lists the groups in which the replica of a connected node is recovering; `None` before its first report.
+    pub(crate) fn recovering(&self, node: NodeId) -> Option<BTreeSet<GroupId>> {
+        Some(self.peer(node)?.gossip.lock().as_ref()?.0.recovering.clone())
+    }
+
     /// Returns a connected node that reaches the leader of `group` in `term_min` or later, and that leader, which this node does not reach.
     pub(crate) fn detour_to_leader(&self, group: GroupId, term_min: u64) -> Option<(NodeId, NodeId)> {
         let way = |node, gossip: &Gossip| {

@@ -10,10 +10,11 @@
 //! **Invariant:** groups never get older target memberships than before a crash. They get none until the node has applied the meta group's
 //! whole log.
 //!
-//! **Invariant:** the members of the groups change only after all first nodes have taken part in each. A first node that has missed the
-//! beginning of a group cannot catch up once its members have changed. Until then the metadata has the setting [`BOOTSTRAPPING`].
+//! **Invariant:** the first metadata is written only after all first nodes have recovered in all groups. A recovering replica needs answers
+//! from all first members, so none may be removed before. Without metadata none is, and one that has lost its directory returns under its
+//! number. **Tripped by** `cluster_changes_during_bootstrap`.
 //!
-//! **Upgrade:** the group begins once all nodes of the list are connected, and their programs know it. Until then the cluster has no
+//! **Upgrade:** the meta group begins once all nodes of the list are connected, and their programs know it. Until then the cluster has no
 //! metadata, and its nodes stay the same.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,7 +27,7 @@ use crate::base::coding::{get_u64, put_u64};
 use crate::cluster::bus::format::{LedGroup, Status};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::cluster::format::{Write, begin_entry, put_write, writes};
-use crate::cluster::metadata::{Change, ClusterMetadata, Member, NodeReport, NodeState, Seen, format, plan, stored};
+use crate::cluster::metadata::{ClusterMetadata, Member, NodeReport, NodeState, Seen, format, plan, stored};
 use crate::command::db::format::function_keys;
 use crate::command::store::Store;
 use crate::command::{Databases, MemoryStore};
@@ -48,9 +49,6 @@ const STEP: Duration = Duration::from_millis(100);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for a revision that another node has, before it fetches that.
 const LAG_TIME: Duration = Duration::from_millis(400);
-
-/// A setting of the first metadata, until its nodes are known to take part in all groups.
-const BOOTSTRAPPING: &str = "bootstrapping";
 
 /// The state of a node that follows the metadata.
 #[derive(Default)]
@@ -179,16 +177,31 @@ impl Cluster {
         *self.reconciler.disk.lock() = (engine.statistics().total_size, free_bytes);
     }
 
-    /// Begins the meta group once all nodes know it.
+    /// Begins the meta group once all nodes know it. Clients wait from then until the first metadata, so a cluster that serves them lets
+    /// the recovery of its slots end first.
     fn begin_meta_group(&self) {
         let group = self.meta_group();
-        if !self.node.has_begun(group) {
-            let members = self.links.members();
-            let has_joined = self.links.cluster() != 0;
-            if has_joined || members.others().all(|node| self.links.version(node) >= VERSION_WITH_REQUESTS) {
-                self.node.begin(group);
-            }
+        if self.node.has_begun(group) {
+            return;
         }
+        let is_known = self.links.members().others().all(|node| self.links.version(node) >= VERSION_WITH_REQUESTS);
+        let is_serving = || self.reports().values().any(|status| !status.leads.is_empty());
+        let may_begin =
+            |recovering: BTreeSet<GroupId>| recovering.iter().all(|of| of.index() == group) || !is_serving();
+        if self.links.cluster() != 0 || is_known && self.recovering_anywhere().is_some_and(may_begin) {
+            self.node.begin(group);
+        }
+    }
+
+    /// Lists the groups in which this node's replica is recovering.
+    pub(crate) fn recovering(&self) -> BTreeSet<GroupId> {
+        (0..=self.meta_group()).filter(|group| self.node.is_recovering(*group)).map(GroupId::at).collect()
+    }
+
+    /// Lists the groups in which the replica of any node is recovering; `None` if a node has not reported on its present connection.
+    fn recovering_anywhere(&self) -> Option<BTreeSet<GroupId>> {
+        let members = self.links.members();
+        members.others().try_fold(self.recovering(), |groups, node| Some(&groups | &self.links.recovering(node)?))
     }
 
     /// Reads this node's copy of the metadata after a change, and follows it.
@@ -199,13 +212,9 @@ impl Cluster {
             self.reconciler.read_at.store(applied, Ordering::Relaxed);
         }
         let Some(metadata) = self.metadata().filter(|_| applied == last || self.revision() > 0) else { return Ok(()) };
-        if !metadata.settings.contains_key(BOOTSTRAPPING) {
-            let is_lost = |node| self.time_until_replaced(&metadata, node) == Some(Duration::ZERO);
-            let silent = metadata.present().filter(|(node, _)| !self.answers(*node));
-            self.node.follow_metadata_without(&metadata, &silent.map(|(node, _)| (node, is_lost(node))).collect());
-        } else if self.node.is_new() {
-            return Ok(());
-        }
+        let is_lost = |node| self.time_until_replaced(&metadata, node) == Some(Duration::ZERO);
+        let silent = metadata.present().filter(|(node, _)| !self.answers(*node));
+        self.node.follow_metadata_without(&metadata, &silent.map(|(node, _)| (node, is_lost(node))).collect());
         self.reconciler.revision.store(metadata.revision, Ordering::Release);
         Ok(())
     }
@@ -325,16 +334,6 @@ impl Cluster {
         Some(replace_after(metadata)?.saturating_sub(HostEnv.now().since(since)))
     }
 
-    /// Lists the first nodes that the bootstrap of the cluster waits for. They need answers from all others, so it waits for none once one
-    /// has been removed.
-    pub(crate) fn late_founders(&self, metadata: &ClusterMetadata) -> Vec<NodeId> {
-        let (reports, members) = (self.reports(), self.links.members());
-        let founders = (1..=members.founder_count() as u64).map(NodeId);
-        let waits = metadata.settings.contains_key(BOOTSTRAPPING) && founders.clone().all(|node| metadata.has(node));
-        let is_late = |node: &NodeId| reports.get(node).is_none_or(|status| status.roster == 0);
-        founders.filter(|node| waits && members.has(*node) && is_late(node)).collect()
-    }
-
     /// Returns whether a node is this one, or connected to it.
     pub(crate) fn answers(&self, node: NodeId) -> bool {
         node == self.number || self.links.is_up(node)
@@ -343,16 +342,12 @@ impl Cluster {
     /// Consults the plan, and takes its next step if this node leads the meta group. Returns whether the next one may follow at once.
     async fn follow_plan(&self, metadata: &ClusterMetadata) -> bool {
         let seen = self.seen(metadata);
-        let is_bootstrapping = metadata.settings.contains_key(BOOTSTRAPPING);
-        let change: Option<Change> = if is_bootstrapping { None } else { plan(metadata, &seen) };
-        let is_complete = change.is_none() && seen.unsettled.is_empty() && !is_bootstrapping;
+        let change = plan(metadata, &seen);
+        let is_complete = change.is_none() && seen.unsettled.is_empty();
         self.reconciler.complete_at.store(if is_complete { metadata.revision } else { 0 }, Ordering::Release);
         let mut next = metadata.clone();
         self.note_addresses(&mut next);
         change.iter().for_each(|change| next.change(change));
-        if is_bootstrapping && self.late_founders(metadata).is_empty() {
-            next.set(BOOTSTRAPPING, None);
-        }
         if next.revision == metadata.revision || self.revision() != metadata.revision {
             return false;
         }
@@ -363,11 +358,16 @@ impl Cluster {
         changed.await.is_ok()
     }
 
-    /// Writes the first metadata, if this node leads its group: the nodes of the list, as they are. Returns whether it did.
+    /// Writes the first metadata, if this node leads its group and all nodes have recovered: those of the list, as they are. Returns
+    /// whether it did.
     async fn bootstrap_metadata(&self) -> bool {
         let (group, members) = (self.meta_group(), self.links.members());
         let _alone = self.reconciler.changing.lock().await;
-        let Some(lead) = self.node.lead(group) else { return false };
+        // Nodes of eaa727f report no recovery. They take entries only once they have all answers.
+        let have_entries = self.node.copies(group, self.node.progress(group).1) + 1 == members.len();
+        let have_recovered = have_entries && self.recovering_anywhere().is_some_and(|groups| groups.is_empty());
+        planted!(HostEnv, "cluster_changes_during_bootstrap" => let have_recovered = true);
+        let Some(lead) = self.node.lead(group).filter(|_| have_recovered) else { return false };
         let member = |node| Member {
             token: 0,
             standing: NodeState::Active,
@@ -378,8 +378,6 @@ impl Cluster {
         let nodes = members.all().map(member).collect();
         let mut metadata =
             ClusterMetadata::bootstrap(VERSION_WITH_REQUESTS, HostEnv.rand_u64().max(1), nodes, self.groups());
-        metadata.set(BOOTSTRAPPING, Some("yes").filter(|_| members.len() > 1));
-        planted!(HostEnv, "cluster_changes_during_bootstrap" => metadata.set(BOOTSTRAPPING, None));
         let config = self.parts.settings.get();
         for common in SETTINGS {
             if config.has(common) || !metadata.settings.contains_key(common.name) {
