@@ -3,7 +3,7 @@
 //! It is a pure function, which the leader of the meta group calls again and again. The first rule that applies decides:
 //!
 //! 1. a group whose members match the target releases its former replicas, and a draining node without replicas is removed;
-//! 2. a new node gets a copy of the metadata. A draining node gives that copy up last, since it needs it to follow the targets;
+//! 2. a new node gets a copy of the metadata. A draining node has that copy as long as any other, since it needs it to follow the targets;
 //! 3. a copy on a node that is removed, or was silent for too long, is made on another node. A node that has just joined is waited for,
 //!    since it may be the replacement;
 //! 4. a group with too few copies gets one more, a draining node gives one away, and a group with too many drops one;
@@ -177,12 +177,13 @@ impl<'p> Planner<'p> {
     fn meta_group(&self) -> Option<Change> {
         let group = GroupId::at(self.metadata.meta_group());
         let placement = &self.metadata.groups[group.index()];
-        let to = self.ready.iter().copied().find(|node| !placement.is_on(*node));
+        let is_empty = |node: &NodeId| self.groups().all(|(_, placement)| placement.kept_by(*node).is_none());
+        let follows = |node: &NodeId| self.ready.contains(node) || self.metadata.has(*node) && !is_empty(node);
+        let to = self.seen.answering.keys().copied().find(|node| !placement.is_on(*node) && follows(node));
         let is_spare = placement.replicas.len() + usize::from(to.is_some()) > NODES_MIN;
         if let Some(gone) = placement.nodes().find(|node| is_spare && !self.metadata.has(*node)) {
             return Some(self.retarget(group, Move { from: Some(gone), to }));
         }
-        let is_empty = |node: &NodeId| self.groups().all(|(_, placement)| placement.kept_by(*node).is_none());
         let may_go = |node: &NodeId| is_spare && to.is_none() && !self.staying.contains(node) && is_empty(node);
         // The others must remain a majority that answers.
         let ready = placement.nodes().filter(|node| self.ready.contains(node)).count();

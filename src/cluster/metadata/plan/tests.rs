@@ -115,15 +115,23 @@ impl World {
             Event::Copies(copies) => self.metadata.set(COPIES, Some(&copies.to_string())),
             Event::Steps(steps) => {
                 (0..steps).take_while(|_| self.step()).for_each(drop);
-                self.seen.unsettled.clear();
+                self.settle();
             }
         }
+    }
+
+    /// Lets the groups reach their targets. A node that answers takes a new replica only if it has the metadata.
+    fn settle(&mut self) {
+        let (groups, answering) = (&self.metadata.groups, &self.seen.answering);
+        let is_uninformed =
+            |node| answering.contains_key(&node) && !groups[GROUPS].is_on(node) && self.metadata.has(node);
+        self.seen.unsettled.retain(|group| groups[group.index()].nodes().any(is_uninformed));
     }
 
     /// Follows the plan to its end.
     fn finish(&mut self) {
         for _ in 0..GROUPS * 40 {
-            self.seen.unsettled.clear();
+            self.settle();
             if !self.step() {
                 return;
             }
@@ -234,6 +242,18 @@ fn a_copy_whose_target_dies_returns_to_its_source() {
     while world.step() {}
     let replicas = |groups: &[Placement]| groups.iter().map(|placement| placement.replicas.clone()).collect::<Vec<_>>();
     assert_eq!(replicas(&world.metadata.groups), replicas(&before), "no group has to settle first");
+}
+
+#[test]
+fn a_node_that_is_forgotten_before_it_has_the_metadata_leaves() {
+    let mut world = World::new(3, 0);
+    world.seen.unsettled.insert(GroupId::at(GROUPS));
+    world.play(Event::Join);
+    while world.step() {}
+    assert!(world.copies_at(4) > 0 && !world.metadata.groups[GROUPS].is_on(NodeId(4)));
+    world.play(Event::Forget(4));
+    world.finish();
+    world.check();
 }
 
 #[test]
