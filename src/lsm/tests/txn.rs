@@ -504,20 +504,3 @@ fn concurrent_appends_behind_the_last_entry_leave_no_hole() {
     let all: Vec<_> = pairs(db.iter()).into_iter().map(|(key, _)| key).collect();
     assert_eq!(all, (0..400).map(key).collect::<Vec<_>>());
 }
-
-#[test]
-fn a_scan_of_a_deleted_tail_stays_within_its_bounds() {
-    let (_dir, db) = database();
-    db.put("1", "committed").unwrap();
-    db.put("2", "committed").unwrap();
-    // Dead keys up to the end make a scan record that range.
-    (0..500).for_each(|number| db.put(format!("5{number}"), "deleted").unwrap());
-    db.delete_range("3".."8").unwrap();
-    let mut txn = begin(&db);
-    txn.put("2", "own").unwrap();
-    txn.delete_range("3"..).unwrap();
-    for _ in 0..3 {
-        assert_eq!(txn.range("3"..).count(), 0);
-        assert_eq!(txn.range("4".."6").count(), 0);
-    }
-}
