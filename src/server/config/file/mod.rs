@@ -139,6 +139,11 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
     let before = origin.format.settings(env, commands, &old_text, &name).map_err(failed)?;
     let (config, unwritten) = &without_included(config, &before);
     let new = origin.format.rewritten(env, commands, &old_text, &name, config).map_err(failed)?;
+    if plain::lines(&new).is_err() {
+        return Err(failed(failure!(
+            "{name} cannot hold a Unicode line separator: take it out of the settings and users"
+        )));
+    }
     let again = origin.format.settings(env, commands, &new, &name).map_err(failed)?;
     if let Some(lost) = PARAMETERS.iter().find(|parameter| again.get(parameter) != config.get(parameter)) {
         return Err(failed(failure!("{name} has no place for {}: write it there by hand", lost.name)));

@@ -265,6 +265,16 @@ fn a_rewritten_toml_file_keeps_comments_and_order() {
 }
 
 #[test]
+fn a_rewrite_leaves_a_file_that_the_next_start_reads() {
+    for (text, is_written) in [("port 6379\n", true), ("[server]\nport = 6379\n", false)] {
+        let file = File::new(text);
+        let config = file.read().unwrap().changed(&[("masterauth", "a\u{2029}b")]).unwrap();
+        assert_eq!(rewrite(&StdEnv, &COMMANDS, &config).is_ok(), is_written);
+        file.read().unwrap();
+    }
+}
+
+#[test]
 fn a_file_that_has_become_something_else_stays_as_it_is() {
     let file = File::new("port 6379\n");
     let config = file.read().unwrap();
