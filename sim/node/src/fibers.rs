@@ -78,6 +78,16 @@ impl Runtime for Fibers {
 
     async fn yield_now() {
         host::env().yield_point();
+        // The other branches of the task's `select!` get their turn too.
+        let mut has_yielded = false;
+        let once = |context: &mut Context<'_>| {
+            if std::mem::replace(&mut has_yielded, true) {
+                return Poll::Ready(());
+            }
+            context.waker().wake_by_ref();
+            Poll::Pending
+        };
+        poll_fn(once).await;
     }
 
     fn stack_bytes() -> usize {
