@@ -26,6 +26,9 @@ use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime};
 
+/// Begins the reply to any request of a node that was removed. Nodes of eaa727f send it too.
+pub(super) const FAREWELL: &str = "the cluster has let this node go";
+
 /// Returns the number of groups that the slots are divided into, unless they are all in one.
 pub(super) fn many_groups() -> usize {
     HostEnv.limit("cluster_groups", 32) as usize
@@ -203,9 +206,7 @@ impl NodeList {
     /// Returns what to tell a node that the cluster has removed.
     pub(super) fn farewell(&self, node: NodeId) -> Option<String> {
         let day = day_of(*self.gone.get(&node)?);
-        Some(format!(
-            "the cluster has let this node go on {day}, and its data is out of date: an empty --dir makes it a new node"
-        ))
+        Some(format!("{FAREWELL} on {day}, and its data is out of date: an empty --dir makes it a new node"))
     }
 
     /// Checks that other machines can reach this one and are let in, if there are any.
