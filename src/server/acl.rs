@@ -5,7 +5,6 @@ use crate::server::commands::COMMANDS;
 use crate::server::config::Config;
 use crate::server::user::User;
 use crate::server::user::rules::RuleContext;
-use crate::server::user::set::format_lines;
 
 /// Applies rules of `ACL SETUSER` to a new user, and returns those that `ACL LIST` shows for it.
 ///
@@ -29,11 +28,12 @@ pub fn dry_run(rules: &[&[u8]], request: &[&[u8]]) -> Result<bool, Vec<u8>> {
 /// Reads `text` as an ACL file, and returns what `ACL SAVE` would write for its users.
 ///
 /// # Errors
-/// The file is refused: the message names the line.
+/// The file is refused, or `ACL SAVE` would be: the message names the line or the user.
 #[doc(hidden)]
 pub fn rewrite_file(text: &[u8]) -> Result<Vec<u8>, String> {
-    file::parse(&COMMANDS, text, "users.acl", &Config::default())
-        .map(|users| format_lines(&users))
+    let name = "users.acl";
+    file::parse(&COMMANDS, text, name, &Config::default())
+        .and_then(|users| file::format(&users, name))
         .map_err(String::from)
 }
 

@@ -29,6 +29,21 @@ pub(crate) fn parse(
     parse_lines(text, name, config.rule_context(commands)).map(|users| with_default(users, config.requirepass.reveal()))
 }
 
+/// Returns the content of the ACL file `name` with these users.
+///
+/// # Errors
+/// [`parse`] would refuse the line of a user. The format has no escapes.
+pub(crate) fn format(users: &UserSet, name: &str) -> Result<Vec<u8>, ServerError> {
+    let text = format_lines(users);
+    for (line, user) in text.split(|byte| *byte == b'\n').zip(users.keys()) {
+        if let Some(found) = plain::odd_end(line) {
+            let user = String::from_utf8_lossy(user);
+            return Err(failure!("{name}: the file cannot hold {found}: take it out of the user {user:?}"));
+        }
+    }
+    Ok(text)
+}
+
 /// Returns the path of the ACL file, which lies in `dir` unless its name is absolute.
 fn path_of(config: &Config) -> Option<PathBuf> {
     Some(config.value(setting::ACLFILE)).filter(|name| !name.is_empty()).map(|name| config.data_dir.join(name))
@@ -65,7 +80,8 @@ pub(crate) fn load(commands: &'static CommandTable, config: &Config) -> Result<U
 /// Writes users to the ACL file. Blocks on the disk.
 pub(crate) fn save(config: &Config, users: &UserSet) -> Result<(), ReplyError> {
     let path = path_of(config).ok_or(NO_FILE)?;
-    replace_file(&HostEnv, &path, &format_lines(users)).map_err(|error| {
+    let text = format(users, &path.display().to_string()).map_err(ReplyError::because)?;
+    replace_file(&HostEnv, &path, &text).map_err(|error| {
         tracing::error!("cannot write the aclfile {}: {error}", path.display());
         "ERR There was an error trying to save the ACLs. Please check the server logs for more information".into()
     })

@@ -76,7 +76,7 @@ fn with_line_feeds(mut text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
 }
 
 /// Names a character within a line at which other programs end the line or the text.
-fn odd_end(line: &[u8]) -> Option<&'static str> {
+pub(crate) fn odd_end(line: &[u8]) -> Option<&'static str> {
     if line.contains(&0) {
         return Some("a NUL byte");
     }
