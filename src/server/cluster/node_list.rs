@@ -19,6 +19,7 @@ use std::net::IpAddr;
 use super::node_dir::{NodeDir, NodeFile};
 use crate::base::hash::hash64;
 use crate::cluster::bus::format::Status;
+use crate::cluster::bus::request::format::Outcome;
 use crate::cluster::metadata::{ClusterMetadata, Member, NodeState};
 use crate::env::{Env, NodeId};
 use crate::server::config::address::{ListedNode, bind_ip, parse_nodes};
@@ -27,7 +28,12 @@ use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime};
 
 /// Begins the reply to any request of a node that was removed. Nodes of eaa727f send it too.
-pub(super) const FAREWELL: &str = "the cluster has let this node go";
+const FAREWELL: &str = "the cluster has let this node go";
+
+/// Returns whether a reply tells this node that it was removed. The protocol sends that as a refusal, so only its text shows it.
+pub(super) fn is_farewell(reply: &Outcome) -> bool {
+    matches!(reply, Outcome::Refused(why) if why.starts_with(FAREWELL))
+}
 
 /// Returns the number of groups that the slots are divided into, unless they are all in one.
 pub(super) fn many_groups() -> usize {

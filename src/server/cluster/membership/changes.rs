@@ -33,7 +33,7 @@ use crate::server::cluster::bus::request::Requester;
 use crate::server::cluster::bus::transport::reason;
 use crate::server::cluster::metadata::{shared, users};
 use crate::server::cluster::node::Cluster;
-use crate::server::cluster::node_list::FAREWELL;
+use crate::server::cluster::node_list::is_farewell;
 use crate::server::cluster::view::{LeaseState, random_name};
 use crate::server::config::address::ListedNode;
 use crate::server::error::ReplyError;
@@ -384,10 +384,10 @@ impl Cluster {
         let (outcome, was_sent) = asked.unwrap_or((None, true));
         *is_open |= was_sent && !data.is_empty();
         // A node that was removed meanwhile gets its farewell, which says nothing about an earlier attempt.
-        let is_farewell = matches!(&outcome, Some(Outcome::Refused(why)) if why.starts_with(FAREWELL));
-        planted!(HostEnv, "cluster_farewell_refuses" => let is_farewell = false);
+        let has_left = outcome.as_ref().is_some_and(is_farewell);
+        planted!(HostEnv, "cluster_farewell_refuses" => let has_left = false);
         match outcome {
-            _ if is_farewell && *is_open => Err(ReplyError::UnknownOutcome),
+            _ if has_left && *is_open => Err(ReplyError::UnknownOutcome),
             Some(Outcome::Done(_)) => Ok(()),
             Some(Outcome::Refused(why)) => Err(ReplyError::because(why)),
             _ if *is_open => Err(ReplyError::UnknownOutcome),

@@ -363,11 +363,14 @@ impl Cluster {
     async fn bootstrap_metadata(&self) -> bool {
         let (group, members) = (self.meta_group(), self.links.members());
         let _alone = self.reconciler.changing.lock().await;
+        let Some(lead) = self.node.lead(group) else { return false };
         // Nodes of eaa727f report no recovery. They take entries only once they have all answers.
         let have_entries = self.node.copies(group, self.node.progress(group).1) + 1 == members.len();
         let have_recovered = have_entries && self.recovering_anywhere().is_some_and(|groups| groups.is_empty());
         planted!(HostEnv, "cluster_changes_during_bootstrap" => let have_recovered = true);
-        let Some(lead) = self.node.lead(group).filter(|_| have_recovered) else { return false };
+        if !have_recovered {
+            return false;
+        }
         let member = |node| Member {
             token: 0,
             standing: NodeState::Active,
