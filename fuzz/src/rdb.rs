@@ -3,7 +3,6 @@
 use aidb::persistence::rdb::format::MAGIC;
 use aidb::persistence::rdb::{Body, Input, end_payload, is_whole, payload_kind, read_front, read_payload};
 use aidb::persistence::value::{Content, Head, Kind, Piece, PieceResult, Shape};
-use std::collections::BTreeSet;
 use std::path::Path;
 
 /// Ignores the content of a file.
@@ -54,11 +53,11 @@ fn sections(input: &[u8]) {
 /// Returns the pieces of a payload as text, and writes them to a new payload. `None` if it is malformed.
 fn through(payload: &[u8], kind: Kind) -> Option<(Vec<String>, Vec<u8>)> {
     let (mut len, mut first_expiry, mut told) = (0, None, Vec::new());
-    let (mut consumers, mut has_one_twice) = (BTreeSet::new(), false);
+    let (mut has_nameless, mut has_it_twice) = (false, false);
     read_payload(payload, &mut |piece| {
         match piece {
-            Piece::Group { .. } => consumers.clear(),
-            Piece::Consumer { name, .. } => has_one_twice |= !consumers.insert(name.to_vec()),
+            Piece::Group { .. } => has_nameless = false,
+            Piece::Consumer { name: [], .. } => has_it_twice |= std::mem::replace(&mut has_nameless, true),
             Piece::Text(text) => len += text.len() as u64,
             Piece::Field { expiry, .. } => {
                 first_expiry = first_expiry.into_iter().chain(expiry).min();
@@ -75,8 +74,8 @@ fn through(payload: &[u8], kind: Kind) -> Option<(Vec<String>, Vec<u8>)> {
         Ok(())
     })
     .ok()
-    // The database refuses that, so the writer never gets it.
-    .filter(|_| !has_one_twice)?;
+    // The writer would merge two consumers without a name. It never gets them, since the database refuses the second one.
+    .filter(|_| !has_it_twice)?;
     let mut again = Vec::new();
     let mut body = Body::of_payload(&mut again, Shape { kind, len, first_expiry });
     let read = read_payload(payload, &mut |piece| {
