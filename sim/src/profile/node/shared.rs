@@ -136,8 +136,9 @@ impl State {
         let mut others = self.members();
         others.retain(|node| *node != newcomer);
         let is_in = |node: &u8| {
-            self.nodes[usize::from(*node) - 1].origin == Origin::Initial
-                || self.nodes[usize::from(*node) - 1].has_served
+            let of = &self.nodes[usize::from(*node) - 1];
+            // A `CLUSTER FORGET` without a reply may have removed it.
+            (of.origin == Origin::Initial || of.has_served) && of.open_forgets == 0
         };
         let first = attempt as usize % others.len();
         others.rotate_left(first);
