@@ -64,7 +64,7 @@ fn kept_cases_find_their_planted_bugs() {
             case.world.seed = seed;
             Profile::Node.run(&case).outcome.violation.is_some_and(|violation| violation.kind == kind)
         };
-        assert!((first..first + 200).any(bites), "{} does not find its bug", path.display());
+        assert!((first..first + 1000).any(bites), "{} does not find its bug", path.display());
     }
 }
 

@@ -281,7 +281,7 @@ impl Backend {
         let stores: Vec<Arc<dyn Store>> = match (cluster, &engine) {
             (Some(cluster), _) => cluster.stores(),
             (None, Some(store)) => vec![store.clone()],
-            (None, None) => vec![Arc::new(MemoryStore::<HostEnv>::new())],
+            (None, None) => vec![Arc::new(MemoryStore::in_env(HostEnv))],
         };
         if engine.is_none() && env.disk().open(&config.data_dir.join("CURRENT"), OpenMode::Read).is_ok() {
             let dir = config.data_dir.display();
