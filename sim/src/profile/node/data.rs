@@ -46,6 +46,11 @@ fn wire(reply: &Reply) -> String {
     }
 }
 
+/// Returns whether a read of a disk has failed. That fails one command, and the rest of its transaction still runs.
+fn has_read_failed() -> bool {
+    has_fired(|fault| matches!(fault, Fault::ReadError { .. }))
+}
+
 impl Client {
     /// Executes reads, or anything else, as a transaction that no replica takes. Returns their replies as an array.
     pub(super) fn at_master(&mut self, node: u8, commands: impl IntoIterator<Item = Command>) -> Outcome {
@@ -64,7 +69,13 @@ impl Client {
     pub(super) fn calls(&mut self, (step, node): (StepId, u8), key: u8, calls: &[Call], form: Form) -> bool {
         let (name, called) = (format!("key{key}"), self.shared.with(|state| state.tick()));
         let commands: Vec<Command> = calls.iter().map(|call| call.words(&name)).collect();
-        let whole = |outcome| vec![(calls.to_vec(), outcome)];
+        let whole = |outcome: Outcome| match outcome {
+            // Without a full reply, any of the calls may be the one that has failed.
+            Outcome::Failed(_) | Outcome::Open if has_read_failed() => {
+                calls.iter().map(|call| (vec![*call], Outcome::Open)).collect()
+            }
+            _ => vec![(calls.to_vec(), outcome)],
+        };
         // A replica would answer reads with old data.
         let may_be_stale = self.shared.topology().has_replicas() && calls.contains(&Call::Get);
         let outcomes = match if may_be_stale { Form::Transaction } else { form } {
@@ -137,9 +148,7 @@ impl Client {
         let [text, count] = reply.elements() else { return None };
         let text = String::from_utf8_lossy(text.bytes().unwrap_or_default()).into_owned();
         let numbers: Vec<u32> = text.split(',').filter_map(|number| number.parse().ok()).collect();
-        // A failed read of the disk costs its own command alone, also within a transaction.
-        let has_read_failed = has_fired(|fault| matches!(fault, Fault::ReadError { .. }));
-        let count = if has_read_failed { numbers.len() } else { number(count).unwrap_or(0) as usize };
+        let count = if has_read_failed() { numbers.len() } else { number(count).unwrap_or(0) as usize };
         let judged = self.shared.with(|state| state.lineage.read(&numbers, count));
         insist(&self.env, "copy-apart", judged.map_err(|why| format!("{why}; at node {node}")));
         Some(numbers)
