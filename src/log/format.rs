@@ -291,10 +291,11 @@ impl SegmentHeader {
             key_id: get_u32(checked, 72).ok_or(Fault::Short)?,
             key_check: checked[104..].first_chunk().copied().ok_or(Fault::Short)?,
         };
-        // No log reaches half the range of positions, so no sum below overflows.
+        // No log reaches half the range of these numbers, so no later sum overflows.
+        let is_too_large = header.base_lsn.max(header.segment_no).max(header.epoch) > u64::MAX / 2;
         let in_order = 0 < header.first_no && header.first_no <= header.segment_no;
         let check_without_key = header.key_id == 0 && header.key_check != [0; KEY_CHECK_BYTES];
-        if !in_order || check_without_key || !header.base_lsn.is_multiple_of(ALIGN) || header.base_lsn > u64::MAX / 2 {
+        if !in_order || check_without_key || !header.base_lsn.is_multiple_of(ALIGN) || is_too_large {
             return Err(Fault::Contradiction);
         }
         Ok(header)
@@ -559,6 +560,14 @@ mod tests {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
+    #[test]
+    fn a_header_that_can_have_no_successor_is_refused() {
+        let first = SegmentHeader { segment_no: 1, first_no: 1, ..SegmentHeader::default() };
+        for last in [SegmentHeader { segment_no: u64::MAX, ..first }, SegmentHeader { epoch: u64::MAX, ..first }] {
+            assert_eq!(SegmentHeader::decode(&last.encode()), Err(Fault::Contradiction));
+        }
+    }
+
     fn example() -> (FrameHeader, FrameLocation) {
         let header = FrameHeader {
             payload_crc: crc32c(&[], &[b"hello"]),
@@ -679,7 +688,7 @@ mod tests {
         }
 
         #[test]
-        fn segment_header_round_trips(log_id: [u8; 16], segment_no in 1..u64::MAX, base in 0..u64::MAX / 16, base_id: u64, base_ts: u64, epoch: u64, salt: [u8; 16], back: u64, key_id: u32, key_check: [u8; 8]) {
+        fn segment_header_round_trips(log_id: [u8; 16], segment_no in 1..u64::MAX / 2, base in 0..u64::MAX / 16, base_id: u64, base_ts: u64, epoch in 0..u64::MAX / 2, salt: [u8; 16], back: u64, key_id: u32, key_check: [u8; 8]) {
             let plain = SegmentHeader { log_id, segment_no, base_lsn: base * ALIGN, base_id, base_ts, epoch, salt, first_no: segment_no - back % segment_no, ..SegmentHeader::default() };
             prop_assert_eq!(SegmentHeader::decode(&plain.encode()), Ok(plain));
             let keyed = SegmentHeader { version: FormatVersion::V2, key_id: key_id.max(1), key_check, ..plain };
