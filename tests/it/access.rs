@@ -192,10 +192,13 @@ fn an_acl_file_keeps_the_users() {
     client.ask("ACL SAVE", "+OK\r\n");
     let saved = std::fs::read_to_string(&file).expect("a file");
     assert!(saved.contains("\nuser writer on sanitize-payload #") && !saved.contains("hidden"), "{saved}");
-    client.ask("ACL SETUSER odd ~a\u{2028}b", "+OK\r\n");
+    client.ask("ACL SETUSER odd ~a\u{2028}#b", "+OK\r\n");
     let refused = client.line_after("ACL SAVE");
-    assert!(refused.contains(r#"a line separator (U+2028): take it out of the user "odd""#), "{refused}");
+    assert!(refused.contains(r#"a line separator (U+2028) in this place: take it out of the user "odd""#), "{refused}");
     assert_eq!(std::fs::read_to_string(&file).expect("a file"), saved, "the next start can read it");
+    client.ask("ACL SETUSER odd resetkeys ~a\u{2028}b", "+OK\r\n");
+    client.ask("ACL SAVE", "+OK\r\n");
+    client.ask("ACL LOAD", "+OK\r\n");
     client.ask("ACL DELUSER odd", ":1\r\n");
     std::fs::write(&file, format!("{saved}user third +foo\n")).expect("written");
     let refused = client.line_after("ACL LOAD");

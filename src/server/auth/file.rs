@@ -35,13 +35,9 @@ pub(crate) fn parse(
 /// [`parse`] would refuse the line of a user. The format has no escapes.
 pub(crate) fn format(users: &UserSet, name: &str) -> Result<Vec<u8>, ServerError> {
     let text = format_lines(users);
-    for (line, user) in text.split(|byte| *byte == b'\n').zip(users.keys()) {
-        if let Some(found) = plain::odd_end(line) {
-            let user = String::from_utf8_lossy(user);
-            return Err(failure!("{name}: the file cannot hold {found}: take it out of the user {user:?}"));
-        }
-    }
-    Ok(text)
+    let Some((index, found)) = plain::first_odd_end(&text) else { return Ok(text) };
+    let user = users.keys().nth(index).map(|user| String::from_utf8_lossy(user)).unwrap_or_default();
+    Err(failure!("{name} cannot hold {found} in this place: take it out of the user {user:?}"))
 }
 
 /// Returns the path of the ACL file, which lies in `dir` unless its name is absolute.

@@ -139,9 +139,9 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
     let before = origin.format.settings(env, commands, &old_text, &name).map_err(failed)?;
     let (config, unwritten) = &without_included(config, &before);
     let new = origin.format.rewritten(env, commands, &old_text, &name, config).map_err(failed)?;
-    if plain::lines(&new).is_err() {
+    if let Some((_, found)) = plain::first_odd_end(&new) {
         return Err(failed(failure!(
-            "{name} cannot hold a Unicode line separator: take it out of the settings and users"
+            "{name} cannot hold {found} in this place: take it out of the settings and users"
         )));
     }
     let again = origin.format.settings(env, commands, &new, &name).map_err(failed)?;

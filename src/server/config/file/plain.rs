@@ -1,9 +1,10 @@
 //! Converts a settings file to lines of UTF-8.
 //!
 //! Editors save texts with a byte order mark, in UTF-16, and with lines that end with CR LF or a lone CR. All of these are accepted. Some
-//! characters end a line only in some programs, and NUL ends the text in others. They are refused, and the error names their line.
+//! characters end a line only in some programs, and NUL ends the text in others. They are refused, and the error names their line. A value
+//! may hold such a line end, as `CONFIG REWRITE` and `ACL SAVE` write it: in quotes or in the line of a user, but not in front of a `#`.
 //!
-//! **Invariant:** each line that an editor shows is read as one line. A comment therefore never hides the setting below it.
+//! **Invariant:** a comment never hides a setting that an editor shows below it, and what an editor shows as a comment has no effect.
 
 use std::borrow::Cow;
 
@@ -11,6 +12,15 @@ use crate::server::error::{ServerError, failure};
 
 /// The byte order mark that Windows editors put at the start of UTF-8 text.
 pub(super) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
+
+/// Characters that end a line only in some programs.
+const ODD_ENDS: [(char, &str); 5] = [
+    ('\u{b}', "a vertical tab"),
+    ('\u{c}', "a form feed"),
+    ('\u{85}', "a next-line character (U+0085)"),
+    ('\u{2028}', "a line separator (U+2028)"),
+    ('\u{2029}', "a paragraph separator (U+2029)"),
+];
 
 /// Characters that look like a blank or a quote, or are invisible, but have no such meaning for a program.
 const LOOKALIKES: [(char, &str); 16] = [
@@ -46,10 +56,8 @@ pub(crate) fn lines(bytes: &[u8]) -> Result<Cow<'_, [u8]>, ServerError> {
         _ => Cow::Borrowed(bytes.strip_prefix(BYTE_ORDER_MARK).unwrap_or(bytes)),
     };
     let text = with_line_feeds(text);
-    for (number, line) in text.split(|byte| *byte == b'\n').enumerate() {
-        if let Some(found) = odd_end(line) {
-            return Err(failure!("line {}: there is {found}; save the file as plain text in UTF-8", number + 1));
-        }
+    if let Some((index, found)) = first_odd_end(&text) {
+        return Err(failure!("line {}: there is {found}; save the file as plain text in UTF-8", index + 1));
     }
     Ok(text)
 }
@@ -75,21 +83,41 @@ fn with_line_feeds(mut text: Cow<'_, [u8]>) -> Cow<'_, [u8]> {
     text
 }
 
-/// Names a character within a line at which other programs end the line or the text.
-pub(crate) fn odd_end(line: &[u8]) -> Option<&'static str> {
+/// Finds the first line that [`lines`] refuses. Returns its index, and the name of the character that is the reason.
+pub(crate) fn first_odd_end(text: &[u8]) -> Option<(usize, &'static str)> {
+    text.split(|byte| *byte == b'\n').enumerate().find_map(|(index, line)| Some((index, odd_end(line)?)))
+}
+
+/// Names a character at which other programs end this line or the text, unless it is part of a value.
+fn odd_end(line: &[u8]) -> Option<&'static str> {
     if line.contains(&0) {
         return Some("a NUL byte");
     }
-    let line = line.trim_ascii_end();
-    let has = |wanted: &[u8]| line.windows(wanted.len() + 1).any(|found| found.starts_with(wanted));
-    let ends: [(&[u8], &str); 5] = [
-        (b"\x0b", "a vertical tab"),
-        (b"\x0c", "a form feed"),
-        ("\u{85}".as_bytes(), "a next-line character (U+0085)"),
-        ("\u{2028}".as_bytes(), "a line separator (U+2028)"),
-        ("\u{2029}".as_bytes(), "a paragraph separator (U+2029)"),
-    ];
-    ends.into_iter().find(|(end, _)| has(end)).map(|(_, name)| name)
+    // The line of a user has no comment. In TOML, `user` is a key like any other.
+    let is_user = line.strip_prefix(b"user ").is_some_and(|rest| !rest.trim_ascii_start().starts_with(b"="));
+    let (mut quote, mut is_escaped, mut is_comment) = (None, false, false);
+    // An odd end within a value, until the next visible character.
+    let mut recent = None;
+    let line = String::from_utf8_lossy(line.trim_ascii_end());
+    for (at, character) in line.char_indices() {
+        let is_last = at + character.len_utf8() == line.len();
+        if let Some((_, name)) = ODD_ENDS.iter().find(|(end, _)| *end == character && !is_last) {
+            if !is_user && quote.is_none() {
+                return Some(name);
+            }
+            recent = Some(*name);
+        }
+        match (quote, character) {
+            (_, '#') if recent.is_some() => return recent,
+            (None, '#') => is_comment = true,
+            (None, '"' | '\'') if !is_comment => quote = Some(character),
+            (Some(open), _) if open == character && !is_escaped => quote = None,
+            _ => {}
+        }
+        is_escaped = quote == Some('"') && character == '\\' && !is_escaped;
+        recent = recent.filter(|_| !character.is_ascii_graphic());
+    }
+    None
 }
 
 /// Names a character outside plain quotes that looks like a blank or a quote. Text pasted from a web page often has such characters.
@@ -139,12 +167,24 @@ mod tests {
             (&b"a\n# b\0requirepass x"[..], "line 2: there is a NUL byte"),
             (b"# b\x0brequirepass x", "a vertical tab"),
             ("# b\u{2028}requirepass x".as_bytes(), "a line separator"),
+            ("# it's\u{2028}requirepass x".as_bytes(), "a line separator"),
+            ("dir = 'C:\\' # b\u{2029}requirepass = 'x'".as_bytes(), "a paragraph separator"),
+            ("user = 'on' # b\u{2028}default = 'off'".as_bytes(), "a line separator"),
+            ("user a on ~b\u{2028}\u{a0} # +@all".as_bytes(), "a line separator"),
+            ("a = \"on ~b\u{85}# +@all\"".as_bytes(), "a next-line character"),
             (b"p\0o\0r\0t\0", "line 1: there is a NUL byte"),
             (b"\xff\xfep\0o", "is damaged"),
             (b"\xff\xfe\0\0p\0\0\0", "UTF-32"),
         ] {
             let why = lines(saved).unwrap_err().to_string();
             assert!(why.contains(expected) && why.contains("UTF-8"), "{why}");
+        }
+    }
+
+    #[test]
+    fn a_value_may_hold_a_line_separator() {
+        for saved in ["user a\u{85}b on #12ab ~c\u{2028} +get", "a = \"#12ab ~\\\"\u{2029}b\" # c", "dir '\u{2028}'"] {
+            assert_eq!(lines(saved.as_bytes()).unwrap(), saved.as_bytes());
         }
     }
 
