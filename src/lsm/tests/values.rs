@@ -120,10 +120,14 @@ fn garbage_is_counted_collected_and_given_back() {
     let left = db.statistics();
     assert!(left.value_bytes < full.value_bytes / 3 && left.value_garbage_bytes <= left.value_bytes, "{left}");
     assert_sound(&db);
+    // Until the close, a background compaction may still be removing its inputs.
+    db.close().unwrap();
+    let value_files = db.statistics().value_files;
+    drop(db);
+    assert_eq!(files(&dir).1 as u64, value_files);
+    let db = open(&dir);
     db.delete_range::<&[u8]>(..).unwrap();
     db.force_compaction().unwrap();
-    assert_eq!(db.statistics().value_files, 0, "{}", db.statistics());
-    // A background compaction may still be removing its inputs.
     db.close().unwrap();
     drop(db);
     assert_eq!(files(&dir).1, 0);
