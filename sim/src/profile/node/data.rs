@@ -46,7 +46,7 @@ fn wire(reply: &Reply) -> String {
     }
 }
 
-/// Returns whether a read of a disk has failed. That fails one command, and the rest of its transaction still runs.
+/// Returns whether a read of a disk has failed. That fails one command. Its transaction goes on, and so does [`SCRIPT`] with its `pcall`.
 fn has_read_failed() -> bool {
     has_fired(|fault| matches!(fault, Fault::ReadError { .. }))
 }
