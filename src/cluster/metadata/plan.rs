@@ -185,9 +185,12 @@ impl<'p> Planner<'p> {
             return Some(self.retarget(group, Move { from: Some(gone), to }));
         }
         let may_go = |node: &NodeId| is_spare && to.is_none() && !self.staying.contains(node) && is_empty(node);
-        // The others must remain a majority that answers.
-        let ready = placement.nodes().filter(|node| self.ready.contains(node)).count();
-        let from = placement.nodes().find(may_go).filter(|_| 2 * ready >= placement.replicas.len());
+        // The others must keep a majority that answers. Draining nodes count, since they vote until their turn comes.
+        let leaves_majority = |node: &NodeId| {
+            let others = placement.nodes().filter(|other| other != node && self.seen.answering.contains_key(other));
+            2 * others.count() >= placement.replicas.len()
+        };
+        let from = placement.nodes().filter(may_go).find(leaves_majority);
         (self.is_settled(group) && from.or(to).is_some()).then(|| self.retarget(group, Move { from, to }))
     }
 

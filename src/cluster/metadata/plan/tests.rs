@@ -78,6 +78,10 @@ impl World {
             if group.index() == GROUPS {
                 let is_empty = self.metadata.groups[..GROUPS].iter().all(|other| other.kept_by(*dropped).is_none());
                 assert!(is_empty, "it has to follow the metadata until it is empty");
+                assert!(
+                    2 * nodes.iter().filter(|node| answers(node)).count() > nodes.len(),
+                    "{nodes:?} has no majority"
+                );
             } else {
                 assert!(nodes.iter().all(answers), "{before:?} becomes {nodes:?}");
             }
@@ -254,6 +258,33 @@ fn a_node_that_is_forgotten_before_it_has_the_metadata_leaves() {
     world.play(Event::Forget(4));
     world.finish();
     world.check();
+}
+
+/// Seven nodes with three copies, of which the first four are forgotten at once.
+fn shrinking_to_three() -> World {
+    let mut world = World::new(7, 0);
+    world.play(Event::Copies(3));
+    (1..=4).for_each(|node| world.play(Event::Forget(node)));
+    world
+}
+
+#[test]
+fn most_nodes_can_leave_at_once() {
+    let mut world = shrinking_to_three();
+    world.finish();
+    world.check();
+}
+
+#[test]
+fn a_draining_node_stays_while_the_meta_group_needs_its_vote() {
+    let mut world = shrinking_to_three();
+    world.seen.unsettled.insert(GroupId::at(GROUPS));
+    while world.step() {
+        world.seen.unsettled.retain(|group| group.index() == GROUPS);
+    }
+    (5..=7).for_each(|node| world.play(Event::Die(node)));
+    world.finish();
+    assert_eq!(world.metadata.present().count(), 7);
 }
 
 #[test]
