@@ -266,11 +266,16 @@ fn a_rewritten_toml_file_keeps_comments_and_order() {
 
 #[test]
 fn a_rewrite_leaves_a_file_that_the_next_start_reads() {
-    for (text, is_written) in [("port 6379\n", true), ("[server]\nport = 6379\n", false)] {
+    let (conf, toml) = ("port 6379\n", "[server]\nport = 6379\n");
+    // TOML keeps the separator as it is. In front of `#` it would seem to begin a line with a comment.
+    for (text, value, is_written) in
+        [(conf, "a\u{2029}#b", true), (toml, "a\u{2029}b", true), (toml, "a\u{2029}#b", false)]
+    {
         let file = File::new(text);
-        let config = file.read().unwrap().changed(&[("masterauth", "a\u{2029}b")]).unwrap();
-        assert_eq!(rewrite(&StdEnv, &COMMANDS, &config).is_ok(), is_written);
-        file.read().unwrap();
+        let config = file.read().unwrap().changed(&[("masterauth", value)]).unwrap();
+        assert_eq!(rewrite(&StdEnv, &COMMANDS, &config).is_ok(), is_written, "{value:?} into {text:?}");
+        let read = file.read().unwrap().get(Parameter::find("masterauth").unwrap());
+        assert_eq!(read, if is_written { value } else { "" });
     }
 }
 
