@@ -143,7 +143,8 @@ fn ended(env: &SimEnv, shared: &Shared, node: u8) -> u32 {
     env.tell(|| format!("node {node}: ends with status 0"));
     let was_asked = shared.node(node, |of| {
         let shutdowns = of.shutdowns;
-        of.shutdowns = shutdowns.saturating_sub(1);
+        // After a signal, a `SHUTDOWN` may still be on its way to the next process.
+        of.shutdowns = shutdowns.saturating_sub((!of.is_stopping).into());
         of.is_stopping || shutdowns > 0
     });
     if !was_asked {
