@@ -166,8 +166,13 @@ impl Client {
             (state.is_replacing, state.is_well, state.removals) = (true, false, state.removals + 1);
             state.may_have_lost |= !is_cluster;
             state.registers.remove(&(Metadata::User, node));
+            let first_ones = state.nodes_where(|of| of.origin == Origin::Initial && !of.is_forgotten && !of.is_retired);
+            let is_last_listed = is_cluster && first_ones == [node];
             let node = state.node(node);
-            (node.next_disk, node.is_replaced, node.is_restored) = (disk, true, is_older);
+            (node.next_disk, node.is_replaced, node.is_restored, node.has_served) = (disk, true, is_older, false);
+            if is_last_listed {
+                node.origin = Origin::JoinedByFlag;
+            }
             true
         });
         if is_replaced {

@@ -59,7 +59,7 @@ pub(super) struct NodeState {
     /// Whether its directory was ever replaced, and whether by an older copy.
     pub(super) is_replaced: bool,
     pub(super) is_restored: bool,
-    /// Whether it was ever seen to serve.
+    /// Whether it was seen to serve from its present directory.
     pub(super) has_served: bool,
     /// Whether it led a group when it was last asked, and whether it had a copy of one.
     pub(super) leads: bool,
