@@ -19,21 +19,12 @@ use std::net::IpAddr;
 use super::node_dir::{NodeDir, NodeFile};
 use crate::base::hash::hash64;
 use crate::cluster::bus::format::Status;
-use crate::cluster::bus::request::format::Outcome;
 use crate::cluster::metadata::{ClusterMetadata, Member, NodeState};
 use crate::env::{Env, NodeId};
 use crate::server::config::address::{ListedNode, bind_ip, parse_nodes};
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime};
-
-/// Begins the reply to any request of a node that was removed. Nodes of eaa727f send it too.
-const FAREWELL: &str = "the cluster has let this node go";
-
-/// Returns whether a reply tells this node that it was removed. The protocol sends that as a refusal, so only its text shows it.
-pub(super) fn is_farewell(reply: &Outcome) -> bool {
-    matches!(reply, Outcome::Refused(why) if why.starts_with(FAREWELL))
-}
 
 /// Returns the number of groups that the slots are divided into, unless they are all in one.
 pub(super) fn many_groups() -> usize {
@@ -212,7 +203,9 @@ impl NodeList {
     /// Returns what to tell a node that the cluster has removed.
     pub(super) fn farewell(&self, node: NodeId) -> Option<String> {
         let day = day_of(*self.gone.get(&node)?);
-        Some(format!("{FAREWELL} on {day}, and its data is out of date: an empty --dir makes it a new node"))
+        Some(format!(
+            "the cluster has let this node go on {day}, and its data is out of date: an empty --dir makes it a new node"
+        ))
     }
 
     /// Checks that other machines can reach this one and are let in, if there are any.

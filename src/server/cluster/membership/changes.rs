@@ -10,8 +10,8 @@
 //! **Invariants:**
 //! - A dead node is removed only if each of its groups has a majority of voters without it, all of which have reported since the request.
 //!   It may be the only way back to a majority there. **Tripped by** `cluster_forget_trusts_leader`.
-//! - A refusal is true: a majority has confirmed the leader that refuses, or no leader got the request. Any other failure says that the
-//!   outcome is unknown.
+//! - A refusal is true: no earlier attempt is open, and a majority has confirmed the leader that refuses, or no leader got the request. Any
+//!   other failure says that the outcome is unknown. **Tripped by** `cluster_open_outcome_refused` and `cluster_last_attempt_refuses`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,6 @@ use crate::server::cluster::bus::request::Requester;
 use crate::server::cluster::bus::transport::reason;
 use crate::server::cluster::metadata::{shared, users};
 use crate::server::cluster::node::Cluster;
-use crate::server::cluster::node_list::is_farewell;
 use crate::server::cluster::view::{LeaseState, random_name};
 use crate::server::config::address::ListedNode;
 use crate::server::error::ReplyError;
@@ -383,13 +382,12 @@ impl Cluster {
         });
         let (outcome, was_sent) = asked.unwrap_or((None, true));
         *is_open |= was_sent && !data.is_empty();
-        // A node that was removed meanwhile gets its farewell, which says nothing about an earlier attempt.
-        let has_left = outcome.as_ref().is_some_and(is_farewell);
-        planted!(HostEnv, "cluster_farewell_refuses" => let has_left = false);
+        // A refusal says nothing about an earlier attempt. After a conflict the caller tries again, and keeps `is_open`.
+        let may_refuse = !*is_open;
+        planted!(HostEnv, "cluster_last_attempt_refuses" => let may_refuse = true);
         match outcome {
-            _ if has_left && *is_open => Err(ReplyError::UnknownOutcome),
             Some(Outcome::Done(_)) => Ok(()),
-            Some(Outcome::Refused(why)) => Err(ReplyError::because(why)),
+            Some(Outcome::Refused(why)) if may_refuse || why == shared::CONFLICT => Err(ReplyError::because(why)),
             _ if *is_open => Err(ReplyError::UnknownOutcome),
             _ if !self.node.has_begun(self.meta_group()) => Err(ReplyError::because(NOT_UPGRADED)),
             _ => Err(ReplyError::because("a majority of the nodes has to run: see CLUSTER INFO")),

@@ -28,7 +28,7 @@ pub(crate) const SETTINGS: [&Parameter; 2] =
 /// With one group of slots, `CONFIG SET` changes this one for all nodes too: applications set it, and expect it after a failover.
 const EVENTS: &Parameter = setting::NOTIFY_KEYSPACE_EVENTS.parameter;
 /// The refusal of a change that is based on an older state.
-pub(super) const CONFLICT: &str = "another node has made a change meanwhile";
+pub(crate) const CONFLICT: &str = "another node has made a change meanwhile";
 /// How often a node bases a change on a newer state.
 const ATTEMPTS: usize = 16;
 
