@@ -204,10 +204,12 @@ impl<E: Env> Loading<'_, E> {
         let (position, history) = stream.unzip();
         put_records(&mut batch.plan.work.writes, history.as_ref(), position);
         let is_annotated = history.is_some() || self.databases.follows();
+        let is_copy = history.is_some() && self.databases.follows();
         planted!(self.databases, "repl_log_outlives_copy" => let is_annotated = false);
         let committed = batch.commit_telling(|_| {
             if is_annotated {
                 self.databases.log_annotations([Annotation::Replaced]);
+                self.databases.command_log().filter(|_| is_copy).inspect(|log| log.outdate());
             }
             // Clients write as soon as the locks are free, and replicas have to get that.
             if let Some((position, history)) = position.zip(history).filter(|_| leads) {

@@ -22,7 +22,7 @@
 //! data is still in memory, a rewrite solves this: it removes the increment, and appends continue.
 //!
 //! **Invariants:** a file exists before the manifest names it. Appends go to the last file. If the end of an increment is unknown, nothing
-//! is written after it until a new base replaces it.
+//! is written after it until a new base replaces it. No command follows data that was [replaced](CommandLog::outdate).
 
 use super::append::AppendFile;
 use super::format::{put_command, put_date};
@@ -62,6 +62,8 @@ struct Writing<E: Env> {
     number: u64,
     /// The number of the file whose end is unknown, and the cause. Appends fail until the log is rewritten.
     stopped: Option<(u64, Error)>,
+    /// The number of the file during which all data was replaced. Commands are refused until the log is rewritten.
+    outdated: Option<u64>,
     /// The database of the last command in the file.
     selected: Option<u32>,
     /// Whether annotations tell when commands were written, and the second that the last one names.
@@ -75,7 +77,7 @@ struct Writing<E: Env> {
 
 /// The cause that prevents appends until the log is rewritten.
 #[derive(Debug)]
-struct Stopped(Error);
+struct Stopped(String);
 
 impl fmt::Display for Stopped {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -197,6 +199,7 @@ impl<E: Env> CommandLog<E> {
             file,
             number,
             stopped,
+            outdated: None,
             selected: None,
             is_dated: false,
             dated_seconds: 0,
@@ -242,7 +245,7 @@ impl<E: Env> CommandLog<E> {
         let mut entries = entries.peekable();
         let Some(&(first, _)) = entries.peek() else { return Ok(()) };
         let writing = &mut *self.writing.lock();
-        writing.check()?;
+        writing.check_commands()?;
         let Writing { selected, room, is_dated, dated_seconds, .. } = writing;
         let mut db = *selected;
         let mut select = |room: &mut Vec<u8>, wanted| {
@@ -308,7 +311,7 @@ impl<E: Env> CommandLog<E> {
     /// As [`append`](Self::append).
     pub fn try_append(&self) -> Result<()> {
         let writing = &mut *self.writing.lock();
-        writing.check()?;
+        writing.check_commands()?;
         let db = writing.selected.unwrap_or(0);
         put_command(&mut writing.room, &["SELECT", &db.to_string()]);
         writing.write(Some(db))
@@ -322,6 +325,17 @@ impl<E: Env> CommandLog<E> {
     /// Returns whether appends fail until the log is rewritten.
     pub fn is_stopped(&self) -> bool {
         self.writing.lock().stopped.is_some()
+    }
+
+    /// Records that all data was replaced. A load would apply further commands to the old data, so they fail until the log is rewritten.
+    pub(crate) fn outdate(&self) {
+        let mut writing = self.writing.lock();
+        writing.outdated = Some(writing.number);
+    }
+
+    /// Returns whether the log lacks data that has replaced its own.
+    pub fn is_outdated(&self) -> bool {
+        self.writing.lock().outdated.is_some()
     }
 
     /// Makes everything appended or deferred before the call durable.
@@ -430,6 +444,7 @@ impl<E: Env> CommandLog<E> {
         next.history.retain(|part| remove(&self.env, &dir.join(&part.name)).is_err());
         *manifest = next;
         write_manifest(&self.env, &self.paths, &manifest)?;
+        self.writing.lock().outdated.take_if(|number| *number < switched.number);
         // The increment with the unknown end was removed.
         let resumes = self.writing.lock().stopped.take_if(|(number, _)| *number < switched.number).is_some();
         if resumes && self.writing.lock().has_deferred {
@@ -449,9 +464,15 @@ impl<E: Env> CommandLog<E> {
 impl<E: Env> Writing<E> {
     fn check(&self) -> Result<()> {
         match &self.stopped {
-            Some((_, error)) => Err(Error::wrap(ErrorKind::Poisoned, Stopped(error.clone()))),
+            Some((_, error)) => Err(Error::wrap(ErrorKind::Poisoned, Stopped(error.to_string()))),
             None => Ok(()),
         }
+    }
+
+    fn check_commands(&self) -> Result<()> {
+        self.check()?;
+        let cause = || Stopped("it lacks the last copy from the master".to_owned());
+        self.outdated.map_or(Ok(()), |_| Err(Error::wrap(ErrorKind::Poisoned, cause())))
     }
 
     /// Appends the content of `room`, after which database `db` is selected.

@@ -358,6 +358,31 @@ fn a_failed_sync_stops_the_log_until_it_was_written_anew() {
 }
 
 #[test]
+fn no_command_follows_replaced_data_before_the_base_has_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = CommandLog::open(StdEnv, paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
+    let set = |key: &str| log.append([(0, &bytes_of(&format!("SET {key} 1"))[..])].into_iter());
+    let switch = || log.switch(log.prepare().unwrap()).unwrap();
+    let finish = |switched: Switched, base: &str| {
+        fs::write(&switched.base, bytes_of(base)).unwrap();
+        log.finish(switched, false).unwrap();
+    };
+    set("old").unwrap();
+    let earlier = switch();
+    log.outdate();
+    finish(earlier, "SET old 1");
+    assert!(set("a").unwrap_err().to_string().contains("lacks the last copy"), "that base has the old data");
+    log.give_up(&switch());
+    assert!(set("b").is_err() && log.try_append().is_err());
+
+    finish(switch(), "SET copied 1");
+    set("c").unwrap();
+    log.sync().unwrap();
+    let keys: Vec<_> = load(dir.path(), true).unwrap().0.strings.into_keys().map(|(_, key)| key).collect();
+    assert_eq!(keys, ["c", "copied"]);
+}
+
+#[test]
 fn a_writer_goes_on_behind_whole_commands() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("own.aof");

@@ -6,7 +6,8 @@
 //! Callers such as [`AppendOnlyLog::adopt`] and [`rewrite`](Appending::rewrite) only record a request and return. One background thread
 //! carries out the recorded requests one after another, and ends when none is left.
 //!
-//! After a failed sync the log accepts no commands until it is rewritten. The server retries the rewrite each minute.
+//! After a failed sync, and after a full copy from a master, the log accepts no commands until it is rewritten. The server retries the
+//! rewrite each minute.
 //!
 //! **Invariant:** the log either holds all data of the databases or does not exist. A log that begins while there is data gets its name
 //! once that data is in it.
@@ -211,7 +212,20 @@ impl AppendOnlyLog {
     /// # Errors
     /// The log could not be written. A later attempt follows in the background.
     pub(crate) fn rewrite_now(&self) -> Result<(), ServerError> {
+        self.rewrite_if(|| true)
+    }
+
+    /// Waits until the log has the last full copy from a master, or a rewrite has failed.
+    pub(crate) fn await_copy(&self) {
+        // Ignore the result: a failure is logged, and refused writes name it.
+        let _ = self.rewrite_if(|| self.databases.command_log().is_some_and(|log| log.is_outdated()));
+    }
+
+    fn rewrite_if(&self, is_needed: impl Fn() -> bool) -> Result<(), ServerError> {
         loop {
+            if !is_needed() {
+                return Ok(());
+            }
             let mut work = self.work.lock();
             if !work.busy {
                 (work.busy, work.asked, work.failed) = (true, true, None);
@@ -231,7 +245,9 @@ impl AppendOnlyLog {
         let log = self.databases.command_log();
         self.note(|work| {
             let Settings { growth, bytes_min, .. } = work.settings;
-            let (bytes, is_stopped) = log.map_or((0, false), |log| (log.bytes(), log.is_stopped()));
+            // The rewrite that follows a copy may be running.
+            let (bytes, is_stopped) =
+                log.map_or((0, false), |log| (log.bytes(), log.is_stopped() || log.is_outdated() && !work.busy));
             let limit = work.bytes_then.max(1).saturating_mul(100 + growth) / 100;
             let has_grown = growth > 0 && bytes > bytes_min && bytes >= limit;
             work.asked |= (has_grown || is_stopped) && self.may_try(work);

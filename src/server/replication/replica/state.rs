@@ -254,7 +254,11 @@ impl Replication {
         }
         let databases = self.backend.databases();
         let id = ReplicationId::random(|| self.env.rand_u64());
+        // A master needs a log that takes writes. A copy may still arrive until the term ends.
+        let await_log = || master.is_none().then(|| self.backend.appending().await_copy());
+        await_log();
         let term = databases.follow(master.clone(), id).map_err(|error| Failure::Store(error).text().into_owned())?;
+        await_log();
 
         log_master(master.as_ref());
         self.settings.set(setting::REPLICAOF, &master);
