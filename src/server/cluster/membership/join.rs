@@ -214,7 +214,8 @@ impl<'c> Applicant<'c> {
         let reach = async || {
             let found = network.look_up(&seed.host, seed.link_port).await?;
             let address = found.into_iter().next().ok_or(std::io::ErrorKind::NotFound)?;
-            Host::local_address(&network.connect(address).await?)
+            // A machine that is gone does not answer, and its name may soon lead elsewhere.
+            Host::local_address(&timeout(SEARCH_TIME, network.connect(address)).await??)
         };
         let until = Instant::now() + JOIN_TIME;
         loop {
