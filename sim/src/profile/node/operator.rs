@@ -19,6 +19,8 @@ const PATIENCE_MS: u32 = 10_000;
 pub(super) const LOOK: Duration = Duration::from_millis(250);
 /// Words of an error which say that the command may have been carried out.
 const OPEN_OUTCOME: &str = "may ";
+/// The file in which a newcomer records that it has joined.
+const ADMISSION: &str = "/data/cluster/MEMBER";
 
 impl Client {
     fn note(&self, node: u8, text: impl FnOnce() -> String) {
@@ -181,9 +183,12 @@ impl Client {
         }
     }
 
-    /// Restarts a node under another address.
+    /// Restarts a node under another address. A newcomer stays until it knows of its admission, or it would leave an entry to forget.
     pub(super) fn relocate(&mut self, node: u8, name_delay_ms: u32) {
-        if self.shared.workload().has_names {
+        let is_admitted = world().disks[usize::from(node)].borrow().content(ADMISSION.as_ref()).is_some();
+        if self.shared.workload().has_names
+            && (is_admitted || self.shared.node(node, |of| of.origin == Origin::Initial))
+        {
             self.note(node, || format!("moves it; its name follows after {name_delay_ms} ms"));
             let (world, named_from_ns) = (world(), ns_after(name_delay_ms));
             {
