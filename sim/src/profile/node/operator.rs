@@ -236,7 +236,11 @@ impl Client {
             if field(&info, "master_failover_state") == "no-failover" {
                 let ip = field(&info, "master_host").parse().ok();
                 if let Some(next) = ip.and_then(|ip| world().machines.borrow().owner(ip, master)) {
-                    self.shared.with(|state| (state.node(master).master, state.node(next).master) = (Some(next), None));
+                    self.shared.with(|state| {
+                        // Another operator may have named a master meanwhile.
+                        state.nodes.iter_mut().for_each(|of| of.master = of.master.or(Some(next)));
+                        (state.node(master).master, state.node(next).master) = (Some(next), None);
+                    });
                 }
                 return;
             }
