@@ -144,6 +144,8 @@ pub enum Action {
     StepClock(i32),
     /// `SAVE`, or `BGSAVE` if true.
     Save(bool),
+    /// `DEBUG RELOAD`; if true with `NOSAVE`, which goes back to the saved file.
+    Reload(bool),
     /// Asks the master for a `FAILOVER`.
     Failover,
     /// Makes the first of these nodes the master. The others follow it, or each other in a chain if true.
@@ -155,10 +157,11 @@ pub enum Action {
 impl Action {
     pub(super) fn is_of_operator(&self) -> bool {
         use Action::{
-            Arrange, AwaitHealth, Beside, Cut, Failover, Forget, Join, Move, Restore, Save, StepClock, Stop, Wipe,
+            Arrange, AwaitHealth, Beside, Cut, Failover, Forget, Join, Move, Reload, Restore, Save, StepClock, Stop,
+            Wipe,
         };
         matches!(self, AwaitHealth | Stop(..) | Cut(..) | Join(_) | Forget(..) | Wipe(_) | Restore | Move(_))
-            || matches!(self, StepClock(_) | Save(_) | Failover | Arrange(..) | Beside(..))
+            || matches!(self, StepClock(_) | Save(_) | Reload(_) | Failover | Arrange(..) | Beside(..))
     }
 }
 

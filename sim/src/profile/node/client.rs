@@ -33,6 +33,8 @@ const REFUSALS: [&str; 10] = [
     "UNBLOCKED",
     "MISCONF a restart would lose",
 ];
+/// The end of the refusal between a load and the next rewrite of the append-only file.
+const AFTER_LOAD: &str = "it lacks the data that was loaded last";
 /// Errors that are results of commands.
 const RESULTS: [&str; 3] = ["ERR value is not an integer", "ERR Function not found", "WRONGPASS"];
 
@@ -64,7 +66,7 @@ pub(super) enum Outcome {
 
 impl Outcome {
     fn of(reply: Reply) -> Outcome {
-        let is_refusal = |text: &str| REFUSALS.iter().any(|code| text.starts_with(code));
+        let is_refusal = |text: &str| REFUSALS.iter().any(|code| text.starts_with(code)) || text.ends_with(AFTER_LOAD);
         let error = |reply: &Reply| match reply {
             Reply::Error(text) if !RESULTS.iter().any(|result| text.starts_with(result)) => Some(text.clone()),
             _ => None,

@@ -119,10 +119,12 @@ impl Client {
         let starts = |client: &Client| client.shared.with(|state| state.nodes.iter().map(|of| of.starts).sum::<u64>());
         let starts_before = starts(self);
         let commands = [format!("APPEND {{text}}numbers ,{step}"), "INCR {text}count".to_owned()];
-        if self.ask(node, &transaction(commands.map(command))).reply().is_none() {
-            return;
-        }
+        let Some(replies) = self.ask(node, &transaction(commands.map(command))).reply() else { return };
         self.shared.with(|state| state.extensions.insert(step));
+        if let Some(count) = replies.elements().last().and_then(number).filter(|_| !has_read_failed()) {
+            let judged = self.shared.with(|state| state.lineage.place(step, count as usize));
+            insist(&self.env, "copy-apart", judged.map_err(|why| format!("{why}; at node {}", self.last_node)));
+        }
         if !waits {
             return;
         }

@@ -175,6 +175,7 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
         Action::Move(name_delay_ms) => client.relocate(node, *name_delay_ms),
         Action::StepClock(seconds) => client.step_clock(node, *seconds),
         Action::Save(in_background) => client.save(node, *in_background),
+        Action::Reload(goes_back) => client.reload(node, *goes_back),
         Action::Failover => client.fail_over(),
         Action::Arrange(order, is_chain) => client.arrange(order, *is_chain),
         Action::Beside(first, ms, second) => {

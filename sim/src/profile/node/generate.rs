@@ -168,6 +168,12 @@ impl Generator {
                 .take(self.one_of(&[1, 5]))
                 .collect();
         }
+        if operation == Action::Reload(true) {
+            // The server may die before its log has the loaded data.
+            let (kill, delay_ms) = (Action::Stop(Stop::Kill, Some(0)), self.one_of(&[2, 10, 50, 200]));
+            let interrupted = Action::Beside(Box::new(operation.clone()), self.below(delay_ms), Box::new(kill));
+            return vec![Action::Save(false), if self.is_gentle || self.one_in(2) { operation } else { interrupted }];
+        }
         if self.topology.is_cluster()
             && !self.is_gentle
             && self.focus.is_none_or(|focus| focus.overlaps)
@@ -255,6 +261,7 @@ impl Generator {
                 self.one_of(&[Stop::Terminate, Stop::Terminate, Stop::Shutdown]),
                 if self.is_gentle { Some(0) } else { away_ms },
             ),
+            1 if !self.topology.is_cluster() && self.one_in(2) => Action::Reload(self.one_in(2)),
             1 => Action::Save(self.one_in(3)),
             2 => Action::Join(self.one_in(4)),
             3 => Action::Forget(self.node(), !self.one_in(3)),

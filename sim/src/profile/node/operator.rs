@@ -222,6 +222,11 @@ impl Client {
         }
     }
 
+    pub(super) fn reload(&mut self, node: u8, goes_back: bool) {
+        self.shared.with(|state| state.may_have_lost |= goes_back);
+        self.ask_node(node, if goes_back { "DEBUG RELOAD NOSAVE" } else { "DEBUG RELOAD" });
+    }
+
     /// Asks the master to hand over to a replica, and notes the new roles for later starts.
     pub(super) fn fail_over(&mut self) {
         let masters = self.shared.with(|state| state.nodes_where(|of| of.master.is_none()));

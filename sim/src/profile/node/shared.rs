@@ -135,14 +135,14 @@ impl State {
     pub(super) fn contact(&self, newcomer: u8, attempt: u64) -> u8 {
         let mut others = self.members();
         others.retain(|node| *node != newcomer);
-        let is_in = |node: &u8| {
-            let of = &self.nodes[usize::from(*node) - 1];
-            // A `CLUSTER FORGET` without a reply may have removed it.
-            (of.origin == Origin::Initial || of.has_served) && of.open_forgets == 0
-        };
         let first = attempt as usize % others.len();
         others.rotate_left(first);
-        others.iter().copied().find(is_in).unwrap_or(others[0])
+        let doubts = |node: &u8| {
+            let of = &self.nodes[usize::from(*node) - 1];
+            // A newcomer may wait itself, and a `CLUSTER FORGET` without a reply may have removed a node.
+            (of.origin != Origin::Initial && !of.has_served, of.open_forgets > 0)
+        };
+        others.into_iter().min_by_key(doubts).expect("a cluster has another node")
     }
 
     /// Lists the nodes that the operator counts on.
