@@ -419,7 +419,8 @@ impl<E: Env> RaftCore<E> {
                 "node {} knows that this one had entry {commit}, and its log ends with entry {last}",
                 from.node()
             );
-            return Err(Error::invalid_argument(format_args!("data was lost here: {what}")));
+            let way_out = "its directory is an older copy, or damaged: start it with an empty one";
+            return Err(Error::invalid_argument(format_args!("data was lost here: {what}; {way_out}")));
         }
         if let Some(succession) = &mut self.succession
             && message.kind == MessageKind::PreVote

@@ -7,7 +7,8 @@
 //! The file `STARTS` has a line for each start: number of the node, a space, and the [`Start`] in 16 hexadecimal digits. It keeps the last
 //! [`KEPT`] of the node's own starts.
 //!
-//! **Limits:** detection needs a running node that has met a later state of the directory.
+//! **Limits:** detection needs a running node that has met a later start of the directory. A start that the disk has refused to record does
+//! not count. Without one, only a leader that knows of a later entry stops the node.
 
 use std::collections::BTreeMap;
 

@@ -36,7 +36,7 @@ use crate::env::{Env, NodeId};
 use crate::planted;
 use crate::runtime::Network;
 use crate::server::auth;
-use crate::server::cluster::bus::frame::Handshake;
+use crate::server::cluster::bus::frame::{HELLO_TIME, Handshake};
 use crate::server::cluster::bus::link::{clock_ms, connect};
 use crate::server::cluster::bus::passwords::Passwords;
 use crate::server::cluster::bus::request::Requester;
@@ -215,7 +215,7 @@ impl<'c> Applicant<'c> {
             let found = network.look_up(&seed.host, seed.link_port).await?;
             let address = found.into_iter().next().ok_or(std::io::ErrorKind::NotFound)?;
             // A machine that is gone does not answer, and its name may soon lead elsewhere.
-            Host::local_address(&timeout(SEARCH_TIME, network.connect(address)).await??)
+            Host::local_address(&timeout(HELLO_TIME, network.connect(address)).await??)
         };
         let until = Instant::now() + JOIN_TIME;
         loop {
