@@ -41,6 +41,8 @@ pub struct Loading<'d, E: Env> {
     stream: Option<(u64, StreamPosition, History)>,
     /// The opening of the databases that the load belongs to.
     opening: u64,
+    /// Whether the loaded data may differ from the current one, although it comes from no master.
+    differs: bool,
     finished: bool,
 }
 
@@ -75,6 +77,7 @@ impl<E: Env> Databases<E> {
             due: u64::MAX,
             stream: None,
             opening,
+            differs: false,
             finished: false,
         })
     }
@@ -124,6 +127,11 @@ impl<E: Env> Loading<'_, E> {
     /// Sets the position of the loaded data in the stream that the databases follow during `term`. Otherwise the data belongs to no stream.
     pub fn set_stream(&mut self, term: u64, position: StreamPosition, history: History) {
         self.stream = Some((term, position, history));
+    }
+
+    /// Declares that the loaded data may differ from the current one. The command log then takes no command until it is rewritten.
+    pub(in crate::command) fn expect_other_data(&mut self) {
+        self.differs = true;
     }
 
     /// Returns whether the databases are a group of a running cluster. No others are ever reopened.
@@ -204,13 +212,14 @@ impl<E: Env> Loading<'_, E> {
         let (position, history) = stream.unzip();
         put_records(&mut batch.plan.work.writes, history.as_ref(), position);
         let is_annotated = history.is_some() || self.databases.follows();
-        let is_copy = history.is_some() && self.databases.follows();
+        let outdates_log = self.differs || history.is_some() && self.databases.follows();
         planted!(self.databases, "repl_log_outlives_copy" => let is_annotated = false);
+        planted!(self.databases, "repl_log_outlives_copy" => let outdates_log = self.differs);
         let committed = batch.commit_telling(|_| {
             if is_annotated {
                 self.databases.log_annotations([Annotation::Replaced]);
-                self.databases.command_log().filter(|_| is_copy).inspect(|log| log.outdate());
             }
+            self.databases.command_log().filter(|_| outdates_log).inspect(|log| log.outdate());
             // Clients write as soon as the locks are free, and replicas have to get that.
             if let Some((position, history)) = position.zip(history).filter(|_| leads) {
                 self.databases.begin_stream(position, history);

@@ -146,7 +146,25 @@ pub fn load_if<E: Env>(
     progress: &mut dyn FnMut(u64, u64),
     still: &dyn Fn() -> bool,
 ) -> Result<Option<Loaded>> {
+    reload_if(env, databases, path, context, false, progress, still)
+}
+
+/// As [`load_if`]. If the file `may_differ` from the current data, the command log takes no command until it is rewritten.
+///
+/// # Errors
+/// As [`load`].
+#[doc(hidden)]
+pub fn reload_if<E: Env>(
+    env: &E,
+    databases: &Databases<E>,
+    path: &Path,
+    context: Context,
+    may_differ: bool,
+    progress: &mut dyn FnMut(u64, u64),
+    still: &dyn Fn() -> bool,
+) -> Result<Option<Loaded>> {
     let mut loader = Loader::begin([Some(databases)], context)?;
+    loader.parts.iter_mut().flatten().filter(|_| may_differ).for_each(Loading::expect_other_data);
     read_whole(env, &mut loader, path, progress)?;
     let loaded = loader.loaded;
     Ok(loader.finish_if(still)?.then_some(loaded))

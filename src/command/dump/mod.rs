@@ -28,7 +28,7 @@ pub use commands::save_commands;
 use copy::tell_all;
 pub use digest::{Digest, digest, digest_value};
 pub(super) use load::library_name;
-pub use load::{Loaded, Received, Source, load, load_front, load_if, load_parts, receive};
+pub use load::{Loaded, Received, Source, load, load_front, load_if, load_parts, receive, reload_if};
 pub(super) use payload::COMMANDS;
 pub use save::{KeySummary, RemoteKeys, encode_keys, save_with_remote};
 pub use save::{

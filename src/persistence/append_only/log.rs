@@ -471,7 +471,7 @@ impl<E: Env> Writing<E> {
 
     fn check_commands(&self) -> Result<()> {
         self.check()?;
-        let cause = || Stopped("it lacks the last copy from the master".to_owned());
+        let cause = || Stopped("it lacks the data that was loaded last".to_owned());
         self.outdated.map_or(Ok(()), |_| Err(Error::wrap(ErrorKind::Poisoned, cause())))
     }
 

@@ -371,7 +371,7 @@ fn no_command_follows_replaced_data_before_the_base_has_it() {
     let earlier = switch();
     log.outdate();
     finish(earlier, "SET old 1");
-    assert!(set("a").unwrap_err().to_string().contains("lacks the last copy"), "that base has the old data");
+    assert!(set("a").unwrap_err().to_string().contains("lacks the data that was loaded"), "that base has the old data");
     log.give_up(&switch());
     assert!(set("b").is_err() && log.try_append().is_err());
 

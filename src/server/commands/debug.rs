@@ -37,7 +37,7 @@ const LINES: &[(&str, &str)] = &[
     ("OBJECT key", "Tells how a value is kept, and the length of its DUMP."),
     ("POPULATE count [prefix] [size]", "Makes keys, but for those that there are."),
     ("PROTOCOL type", "Answers with something of a type of the protocol."),
-    ("RELOAD [NOSAVE]", "Writes the RDB file, unless told not to, and loads it."),
+    ("RELOAD [NOSAVE]", "Writes the RDB file, unless told not to, and loads it. A replica loads nothing."),
     ("SET-ACTIVE-EXPIRE 0|1", "Stops or starts the removal of expired keys that nobody asks for."),
     ("SLEEP seconds", "Answers after a pause, in which this connection is not served."),
     ("STRINGMATCH-LEN length pattern", "Matches a pattern against a long text."),

@@ -245,12 +245,12 @@ impl AppendOnlyLog {
         let log = self.databases.command_log();
         self.note(|work| {
             let Settings { growth, bytes_min, .. } = work.settings;
-            // The rewrite that follows a copy may be running.
-            let (bytes, is_stopped) =
+            // The rewrite that follows a load may be running.
+            let (bytes, refuses_writes) =
                 log.map_or((0, false), |log| (log.bytes(), log.is_stopped() || log.is_outdated() && !work.busy));
             let limit = work.bytes_then.max(1).saturating_mul(100 + growth) / 100;
             let has_grown = growth > 0 && bytes > bytes_min && bytes >= limit;
-            work.asked |= (has_grown || is_stopped) && self.may_try(work);
+            work.asked |= (has_grown || refuses_writes) && self.may_try(work);
         });
     }
 

@@ -21,6 +21,7 @@ use crate::command::dump::{self, Loaded, RemoteKeys, Saved};
 use crate::command::{Context, Plan};
 use crate::env::{Condvar, Disk, Env, EnvCondvar, Mono};
 use crate::persistence::rdb::SaveOptions;
+use crate::planted;
 use crate::server::clients::tracking::Tracking;
 use crate::server::config::settings::Settings;
 use crate::server::config::{Config, EngineKind, setting};
@@ -36,6 +37,7 @@ const RELOADS_MAX: u32 = 10;
 
 pub(super) const IN_PROGRESS: &str = "ERR Background save already in progress";
 const IN_CLUSTER: &str = "ERR a node of a cluster does not reload its data: the others have it too";
+const AT_REPLICA: &str = "ERR a replica has the data of its master: use REPLICAOF NO ONE first";
 
 /// A view of all data.
 #[derive(Default)]
@@ -296,36 +298,38 @@ impl Saves {
     }
 
     /// Writes a snapshot if `saves` is set, then loads the file in place. If clients change data meanwhile, both steps are repeated, so
-    /// that no change is lost.
+    /// that no change is lost. A replica loads nothing, since its data has to stay at a position in the stream of its master.
     pub(crate) fn reload(&self, saves: bool) -> Result<(), ReplyError> {
         if !self.backend.has_one_group() {
             return Err(IN_CLUSTER.into());
         }
-        let path = self.settings.get().dump_path();
+        let (path, databases) = (self.settings.get().dump_path(), self.backend.databases());
+        let is_replica = || {
+            planted!(HostEnv, "server_replica_reloads" => return false);
+            databases.follows()
+        };
         for _ in 0..RELOADS_MAX {
             if saves {
                 self.save()?;
             }
-            let context = Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
-            let unchanged = || !saves || self.unsaved_changes() == 0;
-            let databases = self.backend.databases();
-            let loaded = dump::load_if(&HostEnv, databases, &path, context, &mut |_, _| (), &unchanged)
-                .and_then(|loaded| self.backend.scripts.open(databases).map(|()| loaded));
-            if loaded
-                .map_err(|error| format!("ERR Error trying to load the RDB dump, check server logs: {error}"))?
-                .is_some()
-            {
-                // The append-only file lacks the data of a file that was loaded without saving first. A crash would bring the old data
-                // back.
-                if !saves && self.backend.databases().command_log().is_some() {
-                    self.backend
-                        .appending()
-                        .rewrite_now()
-                        .map_err(|error| format!("ERR The data is loaded: {error}"))?;
-                }
-                self.tracking.flushed();
-                return Ok(());
+            if is_replica() {
+                return if saves { Ok(()) } else { Err(AT_REPLICA.into()) };
             }
+            let context = Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
+            let (may_differ, still) = (!saves, || !is_replica() && (!saves || self.unsaved_changes() == 0));
+            planted!(HostEnv, "server_log_outlives_reload" => let may_differ = false);
+            let loaded = dump::reload_if(&HostEnv, databases, &path, context, may_differ, &mut |_, _| (), &still)
+                .and_then(|loaded| self.backend.scripts.open(databases).map(|()| loaded))
+                .map_err(|error| format!("ERR Error trying to load the RDB dump, check server logs: {error}"))?;
+            if loaded.is_none() {
+                continue;
+            }
+            self.tracking.flushed();
+            // A crash would bring the old data back.
+            if !saves && databases.command_log().is_some() {
+                self.backend.appending().rewrite_now().map_err(|error| format!("ERR The data is loaded: {error}"))?;
+            }
+            return Ok(());
         }
         Err("ERR clients go on changing the data, which a reload would take back".into())
     }
