@@ -4,7 +4,7 @@
 //! wait until it commits. Every node applies committed entries to its engine; the leader then drops them from the pending writes.
 //!
 //! ```text
-//! idle      before the node leads: empty; writes are dropped, since no client gets a reply for them
+//! idle      before the node leads: empty, so that databases can be opened on it; every write fails
 //!   `-> leading   reads see pending writes, then the engine; writes are staged
 //!         `-> lost   every read and write fails, since entries of another leader may arrive
 //!               `-> idle or leading, once the databases are reopened
@@ -366,13 +366,8 @@ impl<E: Env> Store for ReplicaStore<E> {
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
         writes.accepted()?;
         let mut pending = self.pending.write();
-        match pending.phase {
-            Phase::Idle => {
-                writes.clear();
-                return Ok(Position::default());
-            }
-            Phase::Lost => return Err(not_leader()),
-            Phase::Leading(_) => {}
+        if !matches!(pending.phase, Phase::Leading(_)) {
+            return Err(not_leader());
         }
         if let Some(full) = &pending.full
             && !writes.iter().any(|write| write.kind == ValueKind::RangeDelete)

@@ -145,8 +145,8 @@ fn who_leads_no_more_reads_and_writes_nothing() {
         writes.put(key, "v");
         store.write(&mut writes).map(drop)
     };
-    put("forgotten").unwrap();
-    assert!(store.get(b"forgotten").unwrap().is_none(), "nobody was told that it was written");
+    assert_eq!(*put("early").unwrap_err().kind(), ErrorKind::NotLeader, "a follower refuses writes");
+    Databases::<StdEnv>::open(store.clone(), 1).unwrap();
     store.begin(Some(LeaderTerm(2)));
     put("a").unwrap();
     store.lost(LeaderTerm(2));

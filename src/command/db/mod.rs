@@ -88,7 +88,7 @@ use super::limits::Limits;
 use super::registry::{EXCLUSIVE, Spec};
 use super::slot::SLOTS;
 use super::store::{Position, Store};
-use crate::base::{Error, Result};
+use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Env, Mutex, RwLock};
 use crate::lsm::WriteBatch;
 use crate::persistence::append_only::CommandLog;
@@ -579,8 +579,12 @@ impl Stored {
         if stored.as_deref() != Some(&encoded[..]) {
             writes.put(LAYOUT_KEY, encoded);
         }
-        if !writes.is_empty() {
-            store.write(&mut writes)?;
+        // The store of a follower is empty, and takes no write. Its databases are reopened before they serve.
+        if !writes.is_empty()
+            && let Err(error) = store.write(&mut writes)
+            && *error.kind() != ErrorKind::NotLeader
+        {
+            return Err(error);
         }
         let (mut dbs, mut counts) = (Vec::with_capacity(layout.epochs.len()), Vec::new());
         for &epoch in &layout.epochs {
