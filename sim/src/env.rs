@@ -147,7 +147,10 @@ impl SimEnv {
     ///
     /// `text` is only called when a trace is recorded. The run is the same with and without it.
     pub fn tell(&self, text: impl FnOnce() -> String) {
-        tell(text);
+        match self.process.node {
+            0 => tell(text),
+            node => tell(|| format!("node {node}: {}", text())),
+        }
     }
 
     /// Returns the latest time that the wall clock has shown, in microseconds since 1970; 0 if it was never read.

@@ -102,7 +102,7 @@ impl Loss {
 /// One fault with its parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Fault {
-    /// The process dies; with `power` the page cache is lost too. At [`At::Io`].
+    /// The process dies; with `power` the page cache is lost too. At [`At::Io`], or at a message of [`SimNet::send`](crate::SimNet::send).
     Crash {
         /// True for a power loss, false for a process crash, which keeps the page cache.
         power: bool,
@@ -608,17 +608,19 @@ impl Faults {
 
     /// Returns the crash at mutating operation `io`, if any. The caller fires it.
     pub(crate) fn crash(&self, io: u64) -> Option<Fault> {
+        self.crash_at(At::Io(io), self.sites.crash, io)
+    }
+
+    /// Returns the crash at `at`, which is number `index` of the operations that share the rolls of `site`.
+    fn crash_at(&self, at: At, site: u64, index: u64) -> Option<Fault> {
         if !self.crashes_on {
             return None;
         }
-        let listed = self.listed(At::Io(io), |fault| matches!(fault, Fault::Crash { .. } | Fault::Outage { .. }));
-        if listed.is_some()
-            || self.crashes >= self.config.crashes_max
-            || !self.hits(self.config.crash, self.sites.crash, io)
-        {
+        let listed = self.listed(at, |fault| matches!(fault, Fault::Crash { .. } | Fault::Outage { .. }));
+        if listed.is_some() || self.crashes >= self.config.crashes_max || !self.hits(self.config.crash, site, index) {
             return listed;
         }
-        let mut salted = Salted::new(self.sites.crash.wrapping_add(io));
+        let mut salted = Salted::new(site.wrapping_add(index));
         let power = salted.below(100) < u64::from(self.config.crash_power_percent);
         let (after, loss) = (salted.below(2) == 1, self.loss(salted.bits()));
         if power && salted.below(100) < u64::from(self.config.outage_percent) {

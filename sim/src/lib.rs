@@ -10,6 +10,7 @@
 //! | to | see |
 //! |---|---|
 //! | test a program under crashes and disk faults | [`test`](test()) |
+//! | test a program on several nodes, under partitions too | [`Test::nodes`] |
 //! | view a run in a browser | [`page`](page()) |
 //! | run a program in a world, restart it after crashes | [`run`], [`Harness`] |
 //! | choose schedule and faults, store them, replay them | [`WorldConfig`], [`Schedule`], [`FaultPlan`], [`FaultConfig`] |
@@ -129,7 +130,8 @@ pub use disk::{FileContent, SimDirLock, SimDisk, SimFile};
 pub use env::SimEnv;
 pub use fault::{At, Cut, Fault, FaultConfig, FaultEvent, FaultPlan, Loss, LossMode, Rate};
 pub use harness::{Exit, Harness, run};
+pub use net::{Message, SimNet};
 pub use page::page;
 pub use sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};
-pub use test::{REPLAY, Test, test};
+pub use test::{NodesTest, REPLAY, SimNode, Test, test};
 pub use trace::{Event, TraceEvent};

@@ -4,6 +4,7 @@
 //! waits at its receiver's address until it is due and received, even if no fiber waits there.
 //! [`Faults::frame`](crate::fault::Faults::frame) decides the faults on the way. Fibers use it; a frame sent by a dying fiber is lost.
 
+use crate::env::tell;
 use crate::scheduler::Reason;
 use crate::trace::{Event, mix};
 use crate::world::{Caller, caller};
@@ -13,6 +14,11 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// Longer timeouts are cut to this, so that no deadline overflows.
+const WAIT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The most bytes of a message that a trace shows.
+const SHOWN_BYTES: usize = 60;
+
 /// Frames that were not received yet.
 #[derive(Debug, Default)]
 pub(crate) struct Network {
@@ -20,22 +26,26 @@ pub(crate) struct Network {
     nodes: u8,
     sent: u64,
     /// By receiver, then by due time and order of sending.
-    waiting: BTreeMap<u8, BTreeMap<(u64, u64), Frame>>,
+    waiting: BTreeMap<u8, BTreeMap<(u64, u64), Message>>,
     /// The fiber that waits at each address.
     receivers: BTreeMap<u8, u32>,
 }
 
-/// A received frame.
-#[derive(Clone, Debug)]
-pub(crate) struct Frame {
-    /// The sender's address.
-    pub(crate) from: u8,
-    pub(crate) bytes: Bytes,
+/// A message that a node has received.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Message {
+    /// The number of the sender.
+    pub from: u8,
+    /// The content.
+    pub bytes: Bytes,
 }
 
-/// One address on the network; see the module.
+/// One node's end of the simulated network; see [`SimNode::net`](crate::SimNode::net).
+///
+/// A message to another node may be lost, duplicated or late, and later ones may overtake it. It is never damaged. A message to a node that
+/// is down waits for the next start.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct SimNet {
+pub struct SimNet {
     address: u8,
 }
 
@@ -46,6 +56,35 @@ impl SimNet {
             world.network.borrow_mut().nodes = nodes;
         }
         SimNet { address }
+    }
+
+    /// Sends a message to the node with the number `to`, and returns at once. The sender may crash here, as at a change of its disk.
+    ///
+    /// # Panics
+    /// There is no such node.
+    #[track_caller]
+    pub fn send(&self, to: u8, message: impl Into<Bytes>) {
+        let (Caller::Fiber(world, _), message) = (caller(), message.into()) else { return };
+        let nodes = world.network.borrow().nodes;
+        assert!((1..=nodes).contains(&to), "a message to node {to}, and the nodes are 1 to {nodes}");
+        let crash = world.core.borrow().faults.crash_of_sender((self.address, to));
+        if crash.is_none_or(|(_, fault)| fault.strikes_behind()) {
+            tell(|| format!("node {}: sends to {to}: {}", self.address, shown(&message)));
+            self.post(to, message);
+        }
+        if let Some((at, fault)) = crash {
+            world.crash_now(at, fault);
+        }
+    }
+
+    /// Waits for the next message, at most for `timeout`.
+    ///
+    /// # Panics
+    /// Another thread of this node waits for one too.
+    pub fn receive(&self, timeout: Duration) -> Option<Message> {
+        let message = self.wait(Some(timeout.min(WAIT_MAX)))?;
+        tell(|| format!("node {}: receives from {}: {}", self.address, message.from, shown(&message.bytes)));
+        Some(message)
     }
 
     /// Sends a frame, which may be lost.
@@ -65,7 +104,7 @@ impl SimNet {
             });
             for ns in arrivals {
                 network.sent += 1;
-                let frame = Frame { from: self.address, bytes: bytes.clone() };
+                let frame = Message { from: self.address, bytes: bytes.clone() };
                 network.waiting.entry(to).or_default().insert((core.now_ns + ns, network.sent), frame);
                 if let Some(receiver) = network.receivers.get(&to) {
                     core.set_timer(*receiver, ns);
@@ -76,14 +115,16 @@ impl SimNet {
     }
 
     /// Waits for a frame, at most for `timeout`. One fiber at a time may wait at an address.
-    pub(crate) fn receive(&self, timeout: Option<Duration>) -> Option<Frame> {
+    pub(crate) fn wait(&self, timeout: Option<Duration>) -> Option<Message> {
         let Caller::Fiber(world, me) = caller() else { return None };
         world.switch_point(me);
         let until = timeout.map(|timeout| world.core.borrow().now_ns + timeout.as_nanos() as u64);
         loop {
             {
                 let (core, network) = (&mut *world.core.borrow_mut(), &mut *world.network.borrow_mut());
-                network.receivers.remove(&self.address);
+                let other = network.receivers.remove(&self.address).filter(|other| *other != me);
+                let is_shared = other.is_some_and(|other| core.live.contains(&other));
+                assert!(!is_shared, "two threads of node {} wait for messages: let one receive them", self.address);
                 let waiting = network.waiting.entry(self.address).or_default();
                 let first = waiting.first_entry();
                 let due = first.as_ref().map(|first| first.key().0);
@@ -109,6 +150,16 @@ impl SimNet {
 
 impl Net for SimNet {
     fn send(&self, to: NodeId, message: Bytes) {
-        self.post(u8::try_from(to.0).expect("the number of a node"), message);
+        SimNet::send(self, u8::try_from(to.0).expect("the number of a node"), message);
     }
+}
+
+/// Returns the beginning of a message as text, with escapes for other bytes.
+fn shown(bytes: &[u8]) -> String {
+    let (first, rest) = bytes.split_at(bytes.len().min(SHOWN_BYTES));
+    format!(
+        "{}{}",
+        first.escape_ascii(),
+        if rest.is_empty() { String::new() } else { format!(".. ({} bytes)", bytes.len()) }
+    )
 }

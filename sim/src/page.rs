@@ -3,7 +3,6 @@
 //! The page is self-contained and loads nothing. Events are stored as JSON in columns, each text once, so that a run of 100,000 events
 //! stays within a few megabytes. Texts of the program are inserted as text only, so no key can become markup.
 
-#[cfg(feature = "cli")]
 pub(crate) mod nodes;
 
 use crate::{Event, Outcome, TraceEvent};
@@ -11,6 +10,18 @@ use aidb::base::hash::Map;
 use serde::Serialize;
 
 const PAGE: &str = include_str!("page/page.html");
+
+/// How a failed test shows its run, from the recorded trace.
+#[derive(Clone, Copy)]
+pub(crate) struct View {
+    /// Returns lines for the message of the failure.
+    pub(crate) summary: fn(&Outcome) -> String,
+    /// Returns the page with this title.
+    pub(crate) page: fn(&str, &Outcome) -> String,
+}
+
+/// The view of a single process.
+pub(crate) const VIEW: View = View { summary: |_| String::new(), page };
 
 /// How an event is drawn. If several share one spot, the last in this order is visible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

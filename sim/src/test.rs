@@ -2,12 +2,16 @@
 //! promised data is missing. The documentation of [`test`] describes a run.
 
 mod crashes;
+mod nodes;
 
+pub use nodes::{NodesTest, SimNode};
+
+use crate::page::{self, View};
 use crate::smaller::{Bounds, Shrinker, Trial};
 use crate::story::process;
 use crate::watch::Watch;
 use crate::world::was_called_from_outside;
-use crate::{Exit, FaultConfig, Harness, Outcome, Schedule, SimEnv, Violation, WorldConfig, page, roll};
+use crate::{Exit, FaultConfig, Harness, Outcome, Schedule, SimEnv, Violation, WorldConfig, roll};
 use crashes::Crashes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -35,6 +39,8 @@ const FORMAT: u32 = 1;
 /// 4. Each crash is also checked on a copy of its disk, which finds bugs that the next start would hide. There the program first starts
 ///    once more, with no work left. Then the check runs with a new `K`, as if nothing had been promised. Checks that fail on an empty disk
 ///    are skipped there, like checks of promises: see [`Test::only_at_the_end`].
+///
+/// [`Test::nodes`] runs a program on several nodes instead.
 ///
 /// A panic anywhere is a violation. So are a deadlock, a thread that does not end, and an error of the check.
 ///
@@ -67,14 +73,14 @@ const FORMAT: u32 = 1;
 /// );
 /// ```
 pub fn test(seeds: Range<u64>) -> Test {
-    Test { seeds, faults: Box::new(FaultConfig::survivable), planted: BTreeSet::new(), looks_at_crashes: true }
+    Test { seeds, faults: None, planted: BTreeSet::new(), looks_at_crashes: true }
 }
 
 /// A test that was created by [`test`](test()).
 #[must_use = "a test does nothing until it is run"]
 pub struct Test {
     seeds: Range<u64>,
-    faults: Box<dyn Fn(u64) -> FaultConfig>,
+    faults: Option<Box<dyn Fn(u64) -> FaultConfig>>,
     planted: BTreeSet<String>,
     looks_at_crashes: bool,
 }
@@ -84,7 +90,7 @@ type Part<K, E> = Rc<dyn Fn(&SimEnv, &K) -> Result<(), E>>;
 impl Test {
     /// Replaces the faults of [`FaultConfig::survivable`]; `faults` returns those of a seed.
     pub fn faults(mut self, faults: impl Fn(u64) -> FaultConfig + 'static) -> Test {
-        self.faults = Box::new(faults);
+        self.faults = Some(Box::new(faults));
         self
     }
 
@@ -123,17 +129,23 @@ impl Test {
         let crashes = self.looks_at_crashes;
         let run =
             |world: &WorldConfig| crate::run(world, |harness| drive(harness, world.seed, &program, &check, crashes));
+        self.search(&run, page::VIEW);
+    }
+
+    /// Runs the seeds, and panics with the first failure.
+    #[track_caller]
+    fn search(&self, run: &dyn Fn(&WorldConfig) -> Outcome, view: View) {
         let name = std::thread::current().name().unwrap_or("test").to_owned();
         let _watch = Watch::begin(&name);
-        if let Some(failure) = self.failure(&name, &run) {
+        if let Some(failure) = self.failure(&name, run, view) {
             panic!("{failure}");
         }
     }
 
     /// Returns a description of the first failure.
-    fn failure(&self, name: &str, run: &dyn Fn(&WorldConfig) -> Outcome) -> Option<String> {
+    fn failure(&self, name: &str, run: &dyn Fn(&WorldConfig) -> Outcome, view: View) -> Option<String> {
         let world = |seed| WorldConfig {
-            faults: (self.faults)(seed),
+            faults: self.faults.as_ref().map_or_else(|| FaultConfig::survivable(seed), |faults| faults(seed)),
             planted: self.planted.clone(),
             ..WorldConfig::calm(seed)
         };
@@ -145,7 +157,7 @@ impl Test {
                 let kept = Kept::read(Path::new(file)).unwrap_or_else(|message| panic!("{REPLAY}: {message}"));
                 let trial = Tried { world: kept.world, run, violation: None };
                 let outcome = trial.run();
-                return outcome.violation.is_some().then(|| report(name, &trial.finished(&outcome), None));
+                return outcome.violation.is_some().then(|| report(name, &trial.finished(&outcome), None, view));
             }
         };
         let (world, faults, violation) = seeds.map(world).find_map(|world| {
@@ -154,7 +166,7 @@ impl Test {
         })?;
         let seed = world.seed;
         Some(match smaller(&Tried { world, run, violation: None }) {
-            Ok((small, runs)) => report(name, &small, Some((faults, runs))),
+            Ok((small, runs)) => report(name, &small, Some((faults, runs)), view),
             Err(_) => format!("seed {seed}: {violation}\n{DIFFERS}\n  replay:  {REPLAY}={seed} cargo test {name}"),
         })
     }
@@ -260,7 +272,7 @@ fn smaller<'a>(trial: &Tried<'a>) -> Result<(Tried<'a>, u64), String> {
 
 /// Describes a failure: its cause, its faults and how to run it again. `found` has the number of faults at first, and the number of runs
 /// that reduced them.
-fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>) -> String {
+fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>, view: View) -> String {
     let seed = trial.world.seed;
     let mut text = format!("seed {seed}: {}\n", trial.violation.as_ref().map(ToString::to_string).unwrap_or_default());
     let events = crate::smaller::events(&trial.world);
@@ -282,6 +294,7 @@ fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>) -> String 
     let short = name.rsplit("::").next().unwrap_or(name);
     let file = |suffix: &str| PathBuf::from("failures").join(format!("{short}-{seed}.{suffix}"));
     let traced = (trial.run)(&WorldConfig { record_trace: true, ..trial.world.clone() });
+    text.push_str(&(view.summary)(&traced));
     if traced.hash != (trial.run)(&trial.world).hash {
         let _ = writeln!(text, "{DIFFERS}");
     }
@@ -292,7 +305,7 @@ fn report(name: &str, trial: &Tried<'_>, found: Option<(usize, u64)>) -> String 
         );
     }
     let kept = Kept { format: FORMAT, test: name.to_owned(), world: trial.world.clone() };
-    match kept.write(&file("json")).and_then(|()| write(&file("html"), &page(name, &traced))) {
+    match kept.write(&file("json")).and_then(|()| write(&file("html"), &(view.page)(name, &traced))) {
         Ok(()) => {
             let _ = writeln!(text, "  look:    {}", file("html").display());
             let _ = writeln!(text, "  replay:  {REPLAY}={} cargo test {name}", file("json").display());

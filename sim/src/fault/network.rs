@@ -3,11 +3,14 @@
 //! Frames are counted for each pair of sender and receiver, and cuts begin with a simulated second. So a fault keeps its target when others
 //! are removed.
 
-use super::{At, Fault, Faults};
+use super::{At, Fault, FaultConfig, Faults, Rate};
 use crate::chooser::{Salted, roll_at};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+
+/// The longest stall of a disk: longer than an election, and shorter than a client's patience.
+const STALL_NS_MAX: u64 = 3_000_000_000;
 
 /// The pairs of nodes that cannot reach each other. Addresses of clients, which are no nodes, reach all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +68,36 @@ impl fmt::Display for Cut {
     }
 }
 
+impl FaultConfig {
+    /// The faults of [`survivable`](Self::survivable), and a random subset of those of several nodes: lost, duplicated and late messages,
+    /// partitions, slow links, pauses, wrong clocks, and power losses of all nodes at once.
+    pub fn survivable_by_nodes(seed: u64) -> FaultConfig {
+        let mut random = Salted::new(seed ^ 0x006e_6574_776f_726b);
+        let mut faults = FaultConfig::survivable(seed);
+        faults.stall_ns_max = faults.stall_ns_max.min(STALL_NS_MAX);
+        faults.frame_latency_ns_max = [100_000, 2_000_000, 20_000_000][random.below(3) as usize];
+        let is_calm = faults.crash == Rate(0) && random.below(2) == 0;
+        if !is_calm {
+            let mut some = |rates: [u32; 4]| Rate::one_in(rates[random.below(4) as usize]);
+            faults.crash = some([0, 100, 400, 1500]);
+            faults.frame_lost = some([0, 0, 20, 100]);
+            faults.frame_twice = some([0, 0, 10, 100]);
+            faults.frame_late = some([0, 0, 10, 100]);
+            faults.cut = some([0, 2, 4, 10]);
+            faults.slow = some([0, 0, 4, 10]);
+            faults.frame_late_ns_max = [5_000_000, 300_000_000, 2_000_000_000][random.below(3) as usize];
+            faults.cut_seconds_max = 1 + random.below(8);
+            faults.outage_percent = [0, 10, 100][random.below(3) as usize];
+            faults.crashes_max = 1 + random.below(20);
+            faults.pause = Rate::one_in([0, 3, 6, 15][random.below(4) as usize]);
+            faults.pause_ns_max = [100_000_000, 3_000_000_000, 8_000_000_000][random.below(3) as usize];
+            faults.left = Rate::one_in(2);
+            faults.clock = Rate::one_in([0, 1, 3, 10][random.below(4) as usize]);
+        }
+        faults
+    }
+}
+
 /// The state of the network.
 #[derive(Debug, Default)]
 pub(super) struct Links {
@@ -87,6 +120,13 @@ impl Faults {
     /// at most once.
     pub(crate) fn frame(&mut self, link: (u8, u8), now_ns: u64, nodes: u8) -> Vec<u64> {
         self.send(link, now_ns, nodes, |_| None)
+    }
+
+    /// Returns the crash of a sender at its next frame on a link, if any. The caller fires it.
+    pub(crate) fn crash_of_sender(&self, link @ (from, to): (u8, u8)) -> Option<(At, Fault)> {
+        let n = self.links.sent.get(&link).copied().unwrap_or(0);
+        let at = At::Frame { from, to, n };
+        Some((at, self.crash_at(at, self.sites.crash ^ (u64::from(from) << 8 | u64::from(to)) << 40, n)?))
     }
 
     /// As [`frame`](Self::frame), for a segment of TCP: returns its delay, or `None` if it is lost. A cut holds it until the cut ends.
@@ -158,7 +198,7 @@ impl Faults {
             while left.count_ones() < left_max {
                 left |= 2 << random.below(nodes.into());
             }
-            self.hits(self.config.left, self.sites.left, 0).then_some(Fault::Left { nodes: left, dead })
+            (left != 0 && self.hits(self.config.left, self.sites.left, 0)).then_some(Fault::Left { nodes: left, dead })
         });
         (self.faults_on, self.crashes_on) = (false, false);
         let Some(Fault::Left { nodes: left, dead }) = left.map(|fault| self.fire(At::End, fault)) else {
@@ -204,7 +244,7 @@ impl Faults {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{FaultConfig, Rate, WorldConfig};
+    use crate::WorldConfig;
 
     #[test]
     fn a_cut_parts_whom_it_says() {

@@ -33,7 +33,8 @@ thread_local! {
     static DISKS: RefCell<BTreeMap<(u8, u64), &'static SimDisk>> = RefCell::default();
 }
 
-fn world() -> Rc<World> {
+/// Returns the world of the caller, which must be in one.
+pub(crate) fn world() -> Rc<World> {
     world::current().unwrap_or_else(|| panic!("{}", world::outside()))
 }
 

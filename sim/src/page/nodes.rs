@@ -1,8 +1,9 @@
 //! A run of whole nodes as one page: a column for each node, and time from top to bottom.
 //!
-//! A column has the node's starts and exits, its log, the requests and replies of clients, and the operator's commands. Faults of the world
+//! A column has the node's starts and exits, its log, its messages, those of clients, and the operator's commands. Faults of the world
 //! span all columns. The page has no script, and every text of the run is escaped.
 
+use super::View;
 use crate::{Event, Outcome, TraceEvent};
 use std::fmt::Write;
 
@@ -11,6 +12,22 @@ const LEGEND: &str = " &middot; Colours: <span class=leader>leader</span>, <span
     <span class=warning>warning</span>";
 /// The most rows. Of a longer run the page shows the beginning and the end.
 const ROWS_MAX: usize = 20_000;
+
+/// The most lines of a summary.
+const SUMMARY_LINES: usize = 16;
+
+/// The view of several nodes.
+pub(crate) const VIEW: View = View { summary, page };
+
+/// Lists the last lines of the nodes, without their starts and messages.
+fn summary(outcome: &Outcome) -> String {
+    let is_shown =
+        |event: &&TraceEvent| split(event).is_some_and(|(_, text)| text != "starts" && class(text) != "client");
+    let events: Vec<&TraceEvent> = outcome.trace.iter().filter(is_shown).collect();
+    let last = &events[events.len().saturating_sub(SUMMARY_LINES)..];
+    let line = |event: &&TraceEvent| format!("    {:7.3} s  {}\n", event.ns as f64 / 1e9, event.note);
+    format!("  the last events:\n{}", last.iter().map(line).collect::<String>())
+}
 
 /// Returns the node that a line is about, and the rest of the line.
 fn split(event: &TraceEvent) -> Option<(usize, &str)> {
@@ -21,7 +38,7 @@ fn split(event: &TraceEvent) -> Option<(usize, &str)> {
 /// Returns the class of a line in a node's column.
 fn class(text: &str) -> &'static str {
     match text.split(' ').next().unwrap_or_default() {
-        "client" => "client",
+        "client" | "sends" | "receives" => "client",
         "operator" => "operator",
         "WARN" | "ERROR" => "log warning",
         "INFO" if text.contains("(this node) leads") => "log leader",
@@ -58,14 +75,16 @@ pub(crate) fn page(title: &str, outcome: &Outcome) -> String {
     });
     let _ = write!(page, "<title>{title}</title><h1>{title}</h1>{verdict}\n<p>Show");
     for (class, colour, name) in
-        [("client", "client", "requests and replies"), ("log", "dim", "logs"), ("fault", "fault", "faults")]
+        [("client", "client", "messages"), ("log", "dim", "logs"), ("fault", "fault", "faults")]
     {
         let _ = write!(
             page,
             " <label><input type=checkbox id={class} checked> <i style='color: var(--{colour})'>{name}</i></label>"
         );
     }
-    page.push_str(LEGEND);
+    if events.iter().filter_map(|event| split(event)).any(|(_, text)| class(text).starts_with("log")) {
+        page.push_str(LEGEND);
+    }
     page.push_str("</p>\n<table><thead><tr><th>seconds");
     (1..=nodes).for_each(|node| _ = write!(page, "<th>node {node}"));
     page.push_str("<tbody>\n");

@@ -29,7 +29,7 @@ fn longest(moments: &[Duration]) -> Duration {
 fn chat(env: &SimEnv, node: u8, seen: &RefCell<Seen>) {
     let (net, began) = (SimNet::new(node, 2), env.now());
     let take = |wait| {
-        while net.receive(Some(wait)).is_some() {
+        while net.wait(Some(wait)).is_some() {
             seen.borrow_mut().frames += 1;
         }
     };

@@ -20,6 +20,7 @@ mod full_scenarios;
 mod fuzz_seeds;
 mod ingest_scenarios;
 mod metamorphic;
+mod nodes;
 mod page;
 mod programs;
 mod redis;

@@ -16,7 +16,7 @@ fn open(env: &SimEnv) -> aidb::Result<Engine<SimEnv>> {
 }
 
 /// Returns the message of a failing test.
-fn said(test: impl FnOnce()) -> String {
+pub(crate) fn said(test: impl FnOnce()) -> String {
     let failure = catch_unwind(AssertUnwindSafe(test)).expect_err("nothing was found");
     *failure.downcast::<String>().expect("a failure is told in words")
 }

@@ -76,7 +76,7 @@ impl Client {
         let until = self.env.now().after(patience);
         loop {
             let left = until.since(self.env.now());
-            let Some(frame) = self.net.receive(Some(left)) else {
+            let Some(frame) = self.net.wait(Some(left)) else {
                 self.node = self.shared.next_node(self.node);
                 return None;
             };

@@ -4,13 +4,11 @@ use super::case::{Op, Step, Workload};
 use crate::check::linear::Call;
 use crate::chooser::Salted;
 use crate::profile::engine::case::End;
-use crate::{FaultConfig, Rate, WorldConfig};
+use crate::{FaultConfig, WorldConfig};
 use std::collections::BTreeSet;
 
 /// A run with more steps counts as a livelock.
 const STEPS_MAX: u64 = 20_000_000;
-/// The longest stall of a disk: longer than an election, and shorter than the clients' final timeout.
-const STALL_NS_MAX: u64 = 3_000_000_000;
 
 /// Builds the workload of `seed`.
 pub(super) fn workload(seed: u64) -> Workload {
@@ -59,27 +57,6 @@ pub(super) fn workload(seed: u64) -> Workload {
 
 /// Builds the world of `seed`, with these planted bugs.
 pub(super) fn world(seed: u64, planted: &BTreeSet<String>) -> WorldConfig {
-    let mut random = Salted::new(seed ^ 0x006e_6574_776f_726b);
-    let mut faults = FaultConfig::survivable(seed);
-    faults.stall_ns_max = faults.stall_ns_max.min(STALL_NS_MAX);
-    faults.frame_latency_ns_max = [100_000, 2_000_000, 20_000_000][random.below(3) as usize];
-    let is_calm = faults.crash == Rate(0) && random.below(2) == 0;
-    if !is_calm {
-        let mut some = |rates: [u32; 4]| Rate::one_in(rates[random.below(4) as usize]);
-        faults.crash = some([0, 100, 400, 1500]);
-        faults.frame_lost = some([0, 0, 20, 100]);
-        faults.frame_twice = some([0, 0, 10, 100]);
-        faults.frame_late = some([0, 0, 10, 100]);
-        faults.cut = some([0, 2, 4, 10]);
-        faults.slow = some([0, 0, 4, 10]);
-        faults.frame_late_ns_max = [5_000_000, 300_000_000, 2_000_000_000][random.below(3) as usize];
-        faults.cut_seconds_max = 1 + random.below(8);
-        faults.outage_percent = [0, 10, 100][random.below(3) as usize];
-        faults.crashes_max = 1 + random.below(20);
-        faults.pause = Rate::one_in([0, 3, 6, 15][random.below(4) as usize]);
-        faults.pause_ns_max = [100_000_000, 3_000_000_000, 8_000_000_000][random.below(3) as usize];
-        faults.left = Rate::one_in(2);
-        faults.clock = Rate::one_in([0, 1, 3, 10][random.below(4) as usize]);
-    }
+    let faults = FaultConfig::survivable_by_nodes(seed);
     WorldConfig { seed, faults, planted: planted.clone(), steps_max: STEPS_MAX, ..WorldConfig::default() }
 }

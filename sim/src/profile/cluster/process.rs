@@ -132,7 +132,7 @@ fn open(env: &SimEnv, shared: &Shared, number: u8, dir: &Path) -> Result<Opened>
 impl Opened {
     /// Receives frames until the node must end.
     fn serve(&self) {
-        while let Some(frame) = self.net.receive(None) {
+        while let Some(frame) = self.net.wait(None) {
             if !self.node.is_new() {
                 self.shared.with(|state| state.sound.insert(self.number));
             }
@@ -333,6 +333,6 @@ impl Net for Watched {
             }
             self.acknowledged.sends(group, &message);
         }
-        self.net.send(to, message);
+        self.net.post(u8::try_from(to.0).expect("the number of a node"), message);
     }
 }

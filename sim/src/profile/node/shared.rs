@@ -10,8 +10,8 @@ use crate::check::linear::Operation;
 use crate::check::queue::Queue;
 use crate::check::register::Register;
 use crate::disk::DiskState;
+pub(super) use crate::host::world;
 use crate::profile::Counts;
-use crate::world::World;
 use crate::{Fault, FaultEvent, SimEnv};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -213,10 +213,6 @@ impl Shared {
         let is_for_all = |flag: &Flag| flag.node.is_none() && flag.text == "appendfsync always";
         self.topology().is_cluster() || self.workload().flags.iter().any(is_for_all)
     }
-}
-
-pub(super) fn world() -> Rc<World> {
-    crate::world::current().expect("a run has a world")
 }
 
 /// Returns the time of the world.

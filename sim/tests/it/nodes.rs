@@ -1,0 +1,104 @@
+//! `aidb_sim::test(..).nodes(n)`: each fault of nodes and of their network reaches a program, shrinks, and is explained.
+#![expect(clippy::disallowed_methods, reason = "reads the page of a failure")]
+
+use super::programs::said;
+use aidb::env::{Env, read_file, write_file_atomic};
+use aidb_sim::{FaultConfig, Rate, SimEnv, SimNode};
+use std::cell::{Cell, RefCell};
+use std::path::Path;
+use std::time::Duration;
+
+const STEP: Duration = Duration::from_millis(200);
+
+fn no_check<K>(_: &[SimEnv], _: &K) -> Result<(), String> {
+    Ok(())
+}
+
+/// Node 1 sends 20 numbers. Node 2 expects each of them once, in order and in time.
+fn count(node: &SimNode, _: &()) -> Result<(), String> {
+    for number in 0..20 {
+        if node.number() == 1 {
+            node.net().send(2, format!("<{number}>"));
+            node.env().sleep(STEP);
+        } else {
+            let message = node.net().receive(2 * STEP).map(|message| (message.from, message.bytes));
+            assert_eq!(message, Some((1, format!("<{number}>").into())), "the order is broken");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn each_fault_reaches_a_program_and_shrinks_to_one_line() {
+    let (calm, some) = (FaultConfig::default, Rate::one_in(5));
+    let late = || FaultConfig { frame_late_ns_max: 2_000_000_000, ..calm() };
+    aidb_sim::test(0..10).faults(move |_| calm()).nodes(2).run(count, no_check);
+    for (faults, line) in [
+        (FaultConfig { frame_lost: some, ..calm() }, "from 1 to 2 is lost"),
+        (FaultConfig { frame_twice: some, ..late() }, "arrives again"),
+        (FaultConfig { frame_late: some, ..late() }, " late\n"),
+        (FaultConfig { cut: some, cut_seconds_max: 2, ..calm() }, " on, for "),
+        (FaultConfig { pause: some, pause_ns_max: 3_000_000_000, ..calm() }, "node 1 st"),
+        (FaultConfig { crash: some, crashes_max: 3, ..calm() }, "the process dies"),
+    ] {
+        let said = said(|| aidb_sim::test(0..100).faults(move |_| faults.clone()).nodes(2).run(count, no_check));
+        assert!(
+            said.contains("the order is broken") && said.contains("it takes 1 of") && said.contains(line),
+            "{said}"
+        );
+        let page = said.lines().find_map(|line| line.trim().strip_prefix("look:")).unwrap();
+        let page = std::fs::read_to_string(page.trim()).unwrap();
+        assert!(page.contains("<th>node 2") && page.contains("starts") && !page.contains("<0>"), "{page}");
+    }
+}
+
+#[test]
+fn each_node_has_its_own_disk() {
+    let file = Path::new("/number");
+    aidb_sim::test(0..30).nodes(4).run(
+        move |node, _: &()| write_file_atomic(node.env().disk(), file, &[node.number()]),
+        move |disks, _| {
+            let numbers = disks.iter().map(|env| read_file(env.disk(), file)).collect::<Result<Vec<_>, _>>()?;
+            assert_eq!(numbers, [[1], [2], [3], [4]]);
+            Ok(())
+        },
+    );
+}
+
+#[test]
+fn a_node_that_is_done_waits_for_the_others() {
+    let program = |node: &SimNode, order: &RefCell<Vec<u8>>| {
+        node.env().sleep(STEP * node.number().into());
+        order.borrow_mut().push(node.number());
+        node.done();
+        assert_eq!(*order.borrow(), [1, 2, 3]);
+        Ok(())
+    };
+    aidb_sim::test(0..5).faults(|_| FaultConfig::default()).nodes(3).run(program, no_check);
+}
+
+#[test]
+fn a_node_that_never_gets_done_is_named_with_its_error() {
+    let program = |node: &SimNode, _: &()| if node.number() == 2 { Err("no leader".to_owned()) } else { Ok(()) };
+    let said = said(|| aidb_sim::test(0..1).nodes(3).patience(STEP).run(program, no_check));
+    assert!(said.contains("node 2 is not done 200ms after the last fault; its last error: no leader"), "{said}");
+}
+
+#[test]
+fn a_failed_check_and_wrong_use_are_explained() {
+    let test = || aidb_sim::test(0..1).faults(|_| FaultConfig::default()).nodes(2);
+    let check = said(|| test().run(|_, _: &Cell<u8>| Ok(()), |disks, _| Err(format!("{} disks", disks.len()))));
+    assert!(check.contains("check: 2 disks"), "{check}");
+    let stranger = |node: &SimNode, _: &()| {
+        node.net().send(3, "hello");
+        Ok(())
+    };
+    assert!(said(|| test().run(stranger, no_check)).contains("a message to node 3, and the nodes are 1 to 2"));
+    let two_receivers = |node: &SimNode, _: &()| {
+        let net = node.net();
+        node.env().spawn_local("second", move || drop(net.receive(Duration::MAX)));
+        net.receive(Duration::MAX).map(drop).ok_or_else(String::new)
+    };
+    assert!(said(|| test().run(two_receivers, no_check)).contains("wait for messages: let one receive them"));
+    assert!(said(|| drop(aidb_sim::test(0..1).nodes(8))).contains("1 to 7 nodes"));
+}
