@@ -199,3 +199,15 @@ fn a_refused_import_takes_no_space() {
     }
     assert!(bytes < 1 << 20, "{bytes} bytes are left");
 }
+
+#[test]
+fn a_change_of_functions_counts_as_unsaved() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Process::start(dir.path(), &["--engine", "memory"]);
+    let mut client = server.connect();
+    client.ask(
+        r##"FUNCTION LOAD "#!lua name=a\nredis.register_function('one', function() return 1 end)""##,
+        "$1\r\na\r\n",
+    );
+    assert_eq!(told(&mut client, "rdb_changes_since_last_save"), "1");
+}

@@ -20,6 +20,7 @@ use crate::planted;
 use crate::replication::position::{HISTORY_KEY, POSITION_KEY};
 use crate::replication::{Annotation, History, Reader, ReplicationId, Stream, StreamPosition, Turn};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 /// The offset at which a new stream begins. 0 would mean that an id has no end.
 const FIRST_OFFSET: u64 = 1;
@@ -188,6 +189,8 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The storage failed or is full, or the databases follow a master.
     pub fn write_aside(&self, writes: &mut WriteBatch, commands: &[Vec<&[u8]>]) -> Result<()> {
+        // A load that replaces all data holds this lock, and sees the count of changes.
+        let _term = self.term.lock();
         // Take a turn in any case: a stream that begins now copies data with this write, or has its commands.
         let mut turn = self.stream.turn();
         if self.follows() {
@@ -199,6 +202,8 @@ impl<E: Env> Databases<E> {
         position.iter().for_each(|position| writes.put(POSITION_KEY, position.encode()));
         self.store.write(writes)?;
         turn.commit();
+        planted!(self, "server_functions_uncounted" => return Ok(()));
+        self.common.stats.changes.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 

@@ -145,7 +145,7 @@ impl Scripts {
 
     /// As [`open`](Self::open), from any store.
     pub(crate) fn read(&self, store: &dyn Store) -> crate::base::Result<()> {
-        let (low, high) = function_keys();
+        let (_alone, (low, high)) = (self.updating.lock(), function_keys());
         let mut libraries = Libraries::default();
         let mut walk = store.walk(&low, &high, false)?;
         while let Some(key) = walk.key() {
@@ -181,7 +181,7 @@ impl Scripts {
 
     /// Changes the libraries in memory and in the store, or neither.
     pub(crate) fn change(&self, databases: &Databases<HostEnv>, change: &Edit<'_>) -> Result<(), Vec<u8>> {
-        let mut current = self.libraries.lock();
+        let (_alone, mut current) = (self.updating.lock(), self.libraries.lock());
         let mut next = Libraries::clone(&current);
         change(&mut next)?;
         let (mut writes, logged) = current.changes_to(&next);

@@ -80,6 +80,8 @@ pub(crate) struct Scripts {
     client: Arc<Client>,
     pub(crate) bodies: Mutex<Bodies>,
     libraries: Mutex<Arc<Libraries>>,
+    /// Held while the libraries are changed or read from the store, so that neither undoes the other.
+    updating: Mutex<()>,
     pub(crate) idle: Mutex<Vec<Vm>>,
     pub(crate) running: Mutex<Vec<Arc<Running>>>,
     /// `busy-reply-threshold` in milliseconds.
@@ -122,6 +124,7 @@ impl Scripts {
             client: Client::guest(),
             bodies: Mutex::new(Bodies::default()),
             libraries: Mutex::new(Arc::default()),
+            updating: Mutex::new(()),
             idle: Mutex::new(Vec::new()),
             running: Mutex::new(Vec::new()),
             threshold_ms: AtomicU64::new(5000),

@@ -243,7 +243,11 @@ impl Saves {
 
     /// Writes a snapshot. Blocks.
     pub(crate) fn save(&self) -> Result<(), ReplyError> {
-        let saved = self.write(&self.settings.get().dump_path(), self.begin(false)?);
+        self.save_to(&self.settings.get().dump_path())
+    }
+
+    fn save_to(&self, path: &Path) -> Result<(), ReplyError> {
+        let saved = self.write(path, self.begin(false)?);
         saved.map(drop).map_err(|error| ReplyError::because(format_args!("cannot save: {error}")))
     }
 
@@ -256,8 +260,12 @@ impl Saves {
 
     /// Returns the number of key changes since the last snapshot.
     pub(crate) fn unsaved_changes(&self) -> u64 {
-        let changes = self.backend.stats().changes.load(Ordering::Relaxed);
-        changes.saturating_sub(self.progress().saved_changes)
+        self.changes().saturating_sub(self.progress().saved_changes)
+    }
+
+    /// Returns the number of key changes since the start.
+    fn changes(&self) -> u64 {
+        self.backend.stats().changes.load(Ordering::Relaxed)
     }
 
     /// Starts a snapshot if a save point is due. Called periodically.
@@ -309,14 +317,20 @@ impl Saves {
             databases.follows()
         };
         for _ in 0..RELOADS_MAX {
+            // Another snapshot may have later changes, while this one is being read.
+            let before = self.changes();
             if saves {
-                self.save()?;
+                self.save_to(&path)?;
             }
             if is_replica() {
                 return if saves { Ok(()) } else { Err(AT_REPLICA.into()) };
             }
             let context = Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
-            let (may_differ, still) = (!saves, || !is_replica() && (!saves || self.unsaved_changes() == 0));
+            let is_unchanged = || {
+                planted!(HostEnv, "server_reload_trusts_any_snapshot" => return self.unsaved_changes() == 0);
+                self.changes() == before
+            };
+            let (may_differ, still) = (!saves, || !is_replica() && (!saves || is_unchanged()));
             planted!(HostEnv, "server_log_outlives_reload" => let may_differ = false);
             let loaded = dump::reload_if(&HostEnv, databases, &path, context, may_differ, &mut |_, _| (), &still)
                 .and_then(|loaded| self.backend.scripts.open(databases).map(|()| loaded))
@@ -325,8 +339,8 @@ impl Saves {
                 continue;
             }
             self.tracking.flushed();
-            // A crash would bring the old data back.
-            if !saves && databases.command_log().is_some() {
+            // Until the log is rewritten, a crash would bring the old data back, or cost the position in the new stream for replicas.
+            if (!saves || databases.stream().is_on()) && databases.command_log().is_some() {
                 self.backend.appending().rewrite_now().map_err(|error| format!("ERR The data is loaded: {error}"))?;
             }
             return Ok(());
