@@ -128,6 +128,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_own_clock", "keys expire by the leader's own clock"),
     ("cluster_passed_on_late", "a client that was passed on is served by a node that has lost the lead"),
     ("cluster_serves_without_lease", "a node acts on users or functions that have been replaced"),
+    ("cluster_start_never_renewed", "a copy of a running node is put back unnoticed, and undoes acknowledged writes"),
     ("server_replica_reloads", "a replica goes on with the stream of its master on other data"),
     ("server_settings_unlocked", "two changes of settings at the same time undo each other"),
     ("server_stream_unsynced", "under appendfsync always, replicas get nothing until a client writes"),

@@ -140,7 +140,7 @@ impl Cluster {
         let connected = members.others().filter(|node| self.links.is_up(*node));
         let addresses = connected.map(|node| (node, members.node(node).to_string())).collect();
         let groups = (0..=self.meta_group()).filter_map(view).collect();
-        Gossip { time_ms: 0, groups, addresses, recovering: self.recovering() }
+        Gossip { groups, addresses, recovering: self.recovering(), ..Gossip::default() }
     }
 
     /// Describes the change of the nodes that is under way.

@@ -86,6 +86,11 @@ pub(crate) struct Saves {
     at_end: Mutex<Option<bool>>,
 }
 
+/// Returns the number of key changes since the start.
+fn changes(backend: &Backend) -> u64 {
+    backend.stats().changes.load(Ordering::Relaxed)
+}
+
 impl Saves {
     /// The server's start counts as the time of the last snapshot.
     pub(crate) fn new(
@@ -215,7 +220,6 @@ impl Saves {
         progress.began = Some(HostEnv.now());
         drop(progress);
         let backend = self.backend.clone();
-        let changes = |backend: &Backend| backend.stats().changes.load(Ordering::Relaxed);
         let freeze = |backend: &Backend| backend.databases().freeze(HostEnv.wall().millis());
         let early =
             (freezes && backend.has_one_group()).then(|| Some((changes(&backend), freeze(&backend).ok()?))).flatten();
@@ -260,12 +264,7 @@ impl Saves {
 
     /// Returns the number of key changes since the last snapshot.
     pub(crate) fn unsaved_changes(&self) -> u64 {
-        self.changes().saturating_sub(self.progress().saved_changes)
-    }
-
-    /// Returns the number of key changes since the start.
-    fn changes(&self) -> u64 {
-        self.backend.stats().changes.load(Ordering::Relaxed)
+        changes(&self.backend).saturating_sub(self.progress().saved_changes)
     }
 
     /// Starts a snapshot if a save point is due. Called periodically.
@@ -318,7 +317,7 @@ impl Saves {
         };
         for _ in 0..RELOADS_MAX {
             // Another snapshot may have later changes, while this one is being read.
-            let before = self.changes();
+            let before = changes(&self.backend);
             if saves {
                 self.save_to(&path)?;
             }
@@ -328,7 +327,7 @@ impl Saves {
             let context = Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
             let is_unchanged = || {
                 planted!(HostEnv, "server_reload_trusts_any_snapshot" => return self.unsaved_changes() == 0);
-                self.changes() == before
+                changes(&self.backend) == before
             };
             let (may_differ, still) = (!saves, || !is_replica() && (!saves || is_unchanged()));
             planted!(HostEnv, "server_log_outlives_reload" => let may_differ = false);

@@ -138,6 +138,8 @@ pub enum Action {
     Wipe(bool),
     /// Replaces the node's directory by the copy from before its last start.
     Restore,
+    /// Copies the directory of the running node, and puts the copy back while only a node that has missed writes is up.
+    RollBack,
     /// Restarts the node under another address. Its name follows after so many milliseconds.
     Move(u32),
     /// Sets the node's wall clock ahead by so many seconds.
@@ -157,11 +159,11 @@ pub enum Action {
 impl Action {
     pub(super) fn is_of_operator(&self) -> bool {
         use Action::{
-            Arrange, AwaitHealth, Beside, Cut, Failover, Forget, Join, Move, Reload, Restore, Save, StepClock, Stop,
-            Wipe,
+            Arrange, AwaitHealth, Beside, Cut, Failover, Forget, Join, Move, Reload, Restore, RollBack, Save,
+            StepClock, Stop, Wipe,
         };
         matches!(self, AwaitHealth | Stop(..) | Cut(..) | Join(_) | Forget(..) | Wipe(_) | Restore | Move(_))
-            || matches!(self, StepClock(_) | Save(_) | Reload(_) | Failover | Arrange(..) | Beside(..))
+            || matches!(self, RollBack | StepClock(_) | Save(_) | Reload(_) | Failover | Arrange(..) | Beside(..))
     }
 }
 

@@ -272,6 +272,7 @@ impl Generator {
                 Action::Cut(others, self.one_of(&[300, 2000, 6000]), !self.one_in(3))
             }
             6 => Action::Wipe(self.one_in(2)),
+            7 if self.topology.is_cluster() && self.one_in(2) => Action::RollBack,
             7 => Action::Restore,
             8 => Action::Move(self.one_of(&[0, 0, 2000])),
             9 => Action::Failover,

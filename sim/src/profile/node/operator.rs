@@ -5,8 +5,10 @@
 
 use super::case::{Metadata, Stop, Topology};
 use super::client::{Client, Outcome, command, field};
-use super::shared::{Origin, now_ns, ns_after, world};
-use super::supervisor::{DUMP, PORT, add_node, host_of};
+use super::shared::{Origin, has_disk_failed, now_ns, ns_after, world};
+use super::supervisor::{DUMP, PORT, RENEWAL_MS, add_node, host_of};
+use crate::disk::DiskState;
+use crate::profile::steps::StepId;
 use crate::scheduler::NODES_MAX;
 use crate::{Loss, roll};
 use aidb::env::Env;
@@ -17,6 +19,8 @@ use std::time::Duration;
 const PATIENCE_MS: u32 = 10_000;
 /// The interval of its checks.
 pub(super) const LOOK: Duration = Duration::from_millis(250);
+/// How long the other nodes stay down after a copy was put back.
+const OUTAGE_MS: u32 = 5_000;
 /// Words of an error which say that the command may have been carried out.
 const OPEN_OUTCOME: &str = "may ";
 /// The file in which a newcomer records that it has joined.
@@ -150,19 +154,71 @@ impl Client {
         }
     }
 
-    /// Replaces a node's directory by an empty one, or by its `older` copy.
-    pub(super) fn replace_disk(&mut self, node: u8, is_older: bool, with_outage: bool) {
-        let is_cluster = self.shared.topology().is_cluster();
-        if !self.await_health() || self.shared.topology() == Topology::Single {
+    /// Replaces a node's directory by an empty one.
+    pub(super) fn wipe(&mut self, node: u8, with_outage: bool) {
+        if self.await_health() && self.replace_disk(node, None) {
+            self.note(node, || "gives it an empty directory".to_owned());
+            self.kill(Some(node).filter(|_| !with_outage), true);
+        }
+    }
+
+    /// Replaces a node's directory by the copy from before its last start.
+    pub(super) fn restore(&mut self, node: u8) {
+        if self.await_health()
+            && let Some(copy) = self.shared.node(node, |of| of.older_disk.clone())
+            && self.replace_disk(node, Some(copy))
+        {
+            self.note(node, || "gives it an older directory".to_owned());
+            self.kill(Some(node), true);
+        }
+    }
+
+    /// Copies the directory of a running node, and puts the copy back at the worst time: another node has missed writes, and the rest is
+    /// down. The manual promises that this one refuses the copy, if it has met the node long enough after the copy was made.
+    pub(super) fn roll_back(&mut self, at @ (_, node): (StepId, u8)) {
+        let has_old_nodes = self.shared.with(|state| !state.nodes_where(|of| of.is_old).is_empty());
+        if has_old_nodes || !self.await_health() {
             return;
         }
-        let is_replaced = self.shared.with(|state| {
+        let removals = |client: &Client| client.shared.with(|state| state.removals);
+        let (copy, before) = (world().disks[usize::from(node)].borrow().clone(), removals(self));
+        self.note(node, || "copies its directory".to_owned());
+        // The node renews its start, reports it, and the others record it.
+        for _ in 0..3 {
+            self.env.sleep(Duration::from_millis(RENEWAL_MS) + LOOK);
+            if !self.await_health() {
+                return;
+            }
+        }
+        let members = self.shared.with(|state| state.members());
+        let Some(lagging) = members.iter().copied().rfind(|other| *other != node) else { return };
+        if has_disk_failed() || removals(self) != before || !self.replace_disk(node, Some(copy)) {
+            return;
+        }
+        self.stop(lagging, Stop::Kill, u64::MAX);
+        self.env.sleep(2 * LOOK);
+        self.extend(at, false);
+        self.note(node, || format!("puts the copy back; only node {lagging} starts with it"));
+        for other in members {
+            let until_ns = if [node, lagging].contains(&other) { 0 } else { ns_after(OUTAGE_MS) };
+            self.shared.node(other, |of| of.down_until_ns = until_ns);
+        }
+        self.kill(None, false);
+    }
+
+    /// Gives the next process of a node a `copy` of its directory, or else an empty one. Returns false if the operator's rule forbids that.
+    fn replace_disk(&self, node: u8, copy: Option<DiskState>) -> bool {
+        let is_cluster = self.shared.topology().is_cluster();
+        if self.shared.topology() == Topology::Single {
+            return false;
+        }
+        self.shared.with(|state| {
             // A request to forget a node may still arrive.
             let is_forgetting =
                 !state.nodes_where(|of| of.open_forgets > 0 && !of.is_forgotten && !of.is_retired).is_empty();
-            let (blank, is_member) = (state.blank_disk.clone(), state.members().contains(&node));
-            let disk = if is_older { state.node(node).older_disk.clone() } else { blank };
-            if disk.is_none() || state.is_replacing || !state.is_well || is_forgetting || !is_member {
+            let is_member = state.members().contains(&node);
+            let (is_older, disk) = (copy.is_some(), copy.or_else(|| state.blank_disk.clone()));
+            if state.is_replacing || !state.is_well || is_forgetting || !is_member {
                 return false;
             }
             (state.is_replacing, state.is_well, state.removals) = (true, false, state.removals + 1);
@@ -176,11 +232,7 @@ impl Client {
                 node.origin = Origin::JoinedByFlag;
             }
             true
-        });
-        if is_replaced {
-            self.note(node, || format!("gives it {} directory", if is_older { "an older" } else { "an empty" }));
-            self.kill(Some(node).filter(|_| !with_outage), true);
-        }
+        })
     }
 
     /// Restarts a node under another address. A newcomer stays until it knows of its admission, or it would leave an entry to forget.

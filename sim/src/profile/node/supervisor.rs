@@ -28,6 +28,8 @@ const VERSION: u64 = RELEASED_VERSION;
 const LOOK: Duration = Duration::from_millis(20);
 /// The pause after an exit with an error.
 const RESTART_MS: u32 = 500;
+/// The interval at which nodes renew their starts, in a run that copies a running one.
+pub(super) const RENEWAL_MS: u64 = 500;
 
 /// Prepares the disk that each new node gets. Call it in the body of the run, where disks have no faults.
 pub(super) fn prepare_disk(shared: &Shared) {
@@ -94,10 +96,21 @@ fn arguments(shared: &Shared, node: u8) -> Vec<String> {
     flags.iter().flat_map(words).collect()
 }
 
+/// Returns whether a step of the run has this action, also beside another one.
+fn has_action(shared: &Shared, wanted: &Action) -> bool {
+    let has = |action: &Action| match action {
+        Action::Beside(first, _, second) => **first == *wanted || **second == *wanted,
+        action => action == wanted,
+    };
+    shared.workload().steps.iter().any(|step| matches!(step, Step::Client { op, .. } if has(&op.action)))
+}
+
 fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
     let main = Program::installed().expect("this profile runs in the program sim-node").main;
-    let restores = |step: &Step| matches!(step, Step::Client { op, .. } if op.action == Action::Restore);
-    let keeps_copies = shared.workload().steps.iter().any(restores);
+    let keeps_copies = has_action(shared, &Action::Restore);
+    if has_action(shared, &Action::RollBack) {
+        world().machines.borrow_mut().get(node).limits.insert("cluster_renewal_ms", RENEWAL_MS);
+    }
     while !shared.with(|state| state.is_over || state.node(node).is_retired) {
         if shared.node(node, |of| of.down_until_ns) > now_ns() {
             env.sleep(LOOK);

@@ -15,12 +15,13 @@
 //! | 1 | number of groups; each: group (4), term (8), leader (2), then twice a count (1) and as many nodes (2): voters, former voters |
 //! | 1 | number of nodes that the sender is connected to; each: node (2), its address (2, ...) |
 //! | 1 | number of groups in which the sender's replica is recovering; each: group (4) |
+//! | 8 | the [`Start`] that the sender has renewed last, 0 for none |
 //!
 //! Later versions may append fields to both. Malformed fields count as absent.
 //!
 //! Example: the address `a:1` without proofs is `0300 613a31 00`.
 
-use super::super::format::{GREETED_BYTES, Status, put_text, take_text};
+use super::super::format::{GREETED_BYTES, Start, Status, put_text, take_text};
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::env::NodeId;
 use crate::raft::GroupId;
@@ -87,6 +88,8 @@ pub struct Gossip {
     pub addresses: BTreeMap<NodeId, String>,
     /// The groups in which the sender's replica is recovering.
     pub recovering: BTreeSet<GroupId>,
+    /// The start that the sender has renewed last, 0 for none.
+    pub start: Start,
 }
 
 fn put_count(out: &mut Vec<u8>, count: usize) {
@@ -122,6 +125,7 @@ impl Gossip {
         }
         put_count(out, self.recovering.len());
         self.recovering.iter().for_each(|group| put_u32(out, group.0));
+        put_u64(out, self.start.0);
     }
 
     fn take(from: &mut Decoder<'_>) -> Option<Gossip> {
@@ -137,7 +141,7 @@ impl Gossip {
         for _ in 0..from.u8()? {
             gossip.recovering.insert(GroupId(from.u32()?));
         }
-        Some(gossip)
+        Some(Gossip { start: Start(from.u64().unwrap_or(0)), ..gossip })
     }
 
     /// Reads the body of a STATUS. Returns `None` if the status itself is malformed.
@@ -171,7 +175,7 @@ mod tests {
         let (voters, former_voters) = (vec![NodeId(1), NodeId(4)], vec![NodeId(1)]);
         let groups = [(GroupId(3), GroupView { term: 5, leader: NodeId(4), voters, former_voters })].into();
         let addresses = [(NodeId(4), "db4:6379".to_owned())].into();
-        let gossip = Gossip { time_ms: 9, groups, addresses, recovering: [GroupId(2)].into() };
+        let gossip = Gossip { time_ms: 9, groups, addresses, recovering: [GroupId(2)].into(), start: Start(6) };
         let mut body = status.encode();
         assert_eq!(Gossip::decode(&body), Some((status.clone(), Gossip::default())), "an earlier version");
         gossip.put(&mut body);

@@ -4,11 +4,15 @@
 //! keeps a list of its own starts, and the last start of each node that it has met. An older copy lacks the start that other nodes have
 //! met. Then the node stops taking part, and the others refuse it.
 //!
+//! A copy of a running node has its last start. So a running node [renews](Incarnations::renew) its start twice a minute, and tells the
+//! others in its gossip. **Tripped by** `cluster_start_never_renewed`.
+//!
 //! The file `STARTS` has a line for each start: number of the node, a space, and the [`Start`] in 16 hexadecimal digits. It keeps the last
 //! [`KEPT`] of the node's own starts.
 //!
 //! **Limits:** detection needs a running node that has met a later start of the directory. A start that the disk has refused to record does
-//! not count. Without one, only a leader that knows of a later entry stops the node.
+//! not count. Without one, only a leader that knows of a later entry stops the node. No protocol can do without such a witness: to all
+//! others, the copy looks like the node after a power loss.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +31,8 @@ pub(super) struct Incarnations {
     dir: NodeDir,
     own: Vec<Start>,
     met: BTreeMap<u64, Start>,
+    /// The start of each node before that one. A HELLO with it may still be on its way.
+    superseded: BTreeMap<u64, Start>,
 }
 
 fn parse(text: &str) -> Option<Vec<(u64, Start)>> {
@@ -46,13 +52,22 @@ impl Incarnations {
         let lines = dir.read(NodeFile::Incarnations, parse)?.unwrap_or_default();
         let (own, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|(node, _)| *node == OWN);
         let own = own.into_iter().map(|(_, start)| start).collect();
-        let mut starts = Incarnations { dir: dir.clone(), own, met: others.into_iter().collect() };
-        starts.own.push(starts.last().next(HostEnv.rand_u64()));
-        if !starts.write() {
-            // Announce no start that is not on disk.
-            starts.own.pop();
-        }
+        let (met, superseded) = (others.into_iter().collect(), BTreeMap::new());
+        let mut starts = Incarnations { dir: dir.clone(), own, met, superseded };
+        starts.renew(&[]);
         Ok(starts)
+    }
+
+    /// Records a further start of this node, and the starts that others have reported.
+    pub(super) fn renew(&mut self, reported: &[(NodeId, Start)]) {
+        for (node, start) in reported {
+            self.advance(*node, *start);
+        }
+        self.own.push(self.last().next(HostEnv.rand_u64()));
+        if !self.write() {
+            // Announce no start that is not on disk.
+            self.own.pop();
+        }
     }
 
     /// Returns the last recorded start of this node, 0 for none.
@@ -73,15 +88,20 @@ impl Incarnations {
 
     /// Records the start of a node. Returns false if a later state of it was seen before.
     pub(super) fn meet(&mut self, node: NodeId, start: Start) -> bool {
-        let known = self.of(node);
-        if start == Start::default() || start == known {
-            return true;
-        }
-        let is_later = start.count() > known.count();
-        if is_later {
-            self.met.insert(node.0, start);
+        if self.advance(node, start) {
             // If the write fails, the file keeps the node's earlier start.
             self.write();
+        }
+        [Start::default(), self.of(node)].contains(&start) || self.superseded.get(&node.0) == Some(&start)
+    }
+
+    /// Takes `start` as the last one of a node, if it is later than the known one. Returns whether it is.
+    fn advance(&mut self, node: NodeId, start: Start) -> bool {
+        let known = self.of(node);
+        let is_later = start.count() > known.count();
+        if is_later {
+            self.superseded.insert(node.0, known);
+            self.met.insert(node.0, start);
         }
         is_later
     }
@@ -125,6 +145,24 @@ mod tests {
         // Further starts do not change this.
         restored = Incarnations::open(&NodeDir(own.path().into())).unwrap();
         assert!(!restored.has(others.of(node)));
+    }
+
+    #[test]
+    fn a_copy_of_a_running_node_lacks_its_renewed_start() {
+        let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (node, file) = (NodeId(2), own.path().join(NodeFile::Incarnations.name()));
+        let mut others = Incarnations::open(&NodeDir(other.path().into())).unwrap();
+        let mut running = Incarnations::open(&NodeDir(own.path().into())).unwrap();
+        let (first, copy) = (running.last(), std::fs::read(&file).unwrap());
+        assert!(others.meet(node, first));
+        running.renew(&[]);
+        others.renew(&[(node, running.last())]);
+        assert!(others.meet(node, first), "a HELLO was on its way");
+
+        std::fs::write(file, copy).unwrap();
+        let restored = Incarnations::open(&NodeDir(own.path().into())).unwrap();
+        let mut others = Incarnations::open(&NodeDir(other.path().into())).unwrap();
+        assert!(!restored.has(others.of(node)) && !others.meet(node, restored.last()));
     }
 
     #[test]

@@ -41,16 +41,17 @@ use super::peer_ids::PeerIdentities;
 use super::request::serve_requests;
 use super::transport::{Guard, Wire, broken, reason};
 use crate::cluster::bus::format::{
-    BODY_BYTES_MAX, FrameKind, LedGroup, PassedClient, Purpose, Status, decode_published, encode_published,
+    BODY_BYTES_MAX, FrameKind, LedGroup, PassedClient, Purpose, Start, Status, decode_published, encode_published,
 };
 use crate::cluster::bus::gossip::format::{Gossip, GroupView};
 use crate::cluster::bus::request::format::Outcome;
 use crate::env::{Env, Net, NodeId, RwLock};
+use crate::planted;
 use crate::raft::GroupId;
 use crate::runtime::Network;
 use crate::server::cluster::node_list::NodeList;
 use crate::server::config::address::ListedNode;
-use crate::server::host::{HostEnv, Instant, Mutex, Task, accept_each, sleep, timeout, timeout_at};
+use crate::server::host::{HostEnv, Instant, Mutex, Task, accept_each, run_blocking, sleep, timeout, timeout_at};
 
 /// The most bytes that wait for a node.
 const OUTBOX_BYTES_MAX: usize = 16 << 20;
@@ -73,6 +74,8 @@ const GOSSIP_DELAY: Duration = Duration::from_secs(1);
 const CLOSE_TIME: Duration = Duration::from_secs(5);
 /// The interval of keep-alives on an idle connection.
 const BEAT: Duration = Duration::from_millis(500);
+/// The interval at which a node renews its start; see `incarnations`.
+const RENEWAL_MS: u64 = 30_000;
 /// The longest STATUS or CLIENT.
 const STATUS_BYTES_MAX: usize = 16 << 10;
 
@@ -104,6 +107,8 @@ pub struct Links {
     greeting_ends: OnceLock<Instant>,
     /// Another node has met a later state of this one's directory.
     pub(super) is_outdated: AtomicBool,
+    /// The start that this node has renewed last, 0 for none.
+    renewed: AtomicU64,
 
     pub(super) guard: Guard,
     pub(crate) clocks: Clocks,
@@ -222,6 +227,7 @@ impl Links {
             was_greeted: Notify::new(),
             greeting_ends: OnceLock::new(),
             is_outdated: AtomicBool::new(false),
+            renewed: AtomicU64::new(0),
 
             guard,
             clocks: Clocks::new(Reading::now()),
@@ -422,6 +428,7 @@ impl Links {
         let _ = self.greeting_ends.set(Instant::now() + GREETING_TIME);
         let network = Arc::new(network);
         self.spawn("connect", self.clone().connect_to_all(network.clone(), changed));
+        self.spawn("renew", self.clone().renew_starts());
         let links = self.clone();
         self.spawn("accept", async move {
             let welcome = |(stream, peer)| {
@@ -449,6 +456,20 @@ impl Links {
                 self.spawn("link", self.clone().keep_connected(network.clone(), (node, peer), changed.clone()));
             }
             self.members_changed.notified().await;
+        }
+    }
+
+    /// Renews the start of this node again and again, and records those of the others.
+    async fn renew_starts(self: Arc<Self>) {
+        planted!(HostEnv, "cluster_start_never_renewed" => return);
+        loop {
+            sleep(Duration::from_millis(HostEnv.limit("cluster_renewal_ms", RENEWAL_MS)).max(BEAT)).await;
+            let start = |node| Some((node, self.peer(node)?.gossip.lock().as_ref()?.0.start));
+            let reported: Vec<_> = self.members().others().filter_map(start).collect();
+            // An older copy that runs alone must not catch up. A released version takes a HELLO that was overtaken for such a copy.
+            if !reported.is_empty() && reported.iter().all(|(node, _)| self.version(*node) >= VERSION_WITH_GOSSIP) {
+                self.renewed.store(run_blocking(|| self.identities().renew(&reported)).0, Ordering::Relaxed);
+            }
         }
     }
 
@@ -685,7 +706,8 @@ impl Links {
                 let (status, gossip) = self.own.lock().clone();
                 let mut body = Status { clock_ms: clock_ms(), ..status }.encode();
                 if version >= VERSION_WITH_GOSSIP {
-                    Gossip { time_ms: self.clocks.agreed_ms(), ..gossip }.put(&mut body);
+                    let start = Start(self.renewed.load(Ordering::Relaxed));
+                    Gossip { time_ms: self.clocks.agreed_ms(), start, ..gossip }.put(&mut body);
                 }
                 write_frame(writer, FrameKind::Status, &body).await?;
             } else {

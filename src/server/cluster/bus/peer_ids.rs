@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::incarnations::Incarnations;
-use crate::cluster::bus::format::Greeting;
+use crate::cluster::bus::format::{Greeting, Start};
 use crate::env::NodeId;
 use crate::server::cluster::node_dir::{NodeDir, NodeFile};
 use crate::server::error::ServerError;
@@ -83,6 +83,13 @@ impl PeerIdentities {
             true => Ok(()),
             false => Err("its directory was put back from an older copy: start it with an empty --dir".into()),
         }
+    }
+
+    /// Records a further start of this node, and those that others have reported. Returns the last one of this node.
+    pub(super) fn renew(&self, reported: &[(NodeId, Start)]) -> Start {
+        let mut starts = self.starts.lock();
+        starts.renew(reported);
+        starts.last()
     }
 
     /// Checks that `node` has the log that it always had, or a new one that no node relies on. Records a new one durably.
