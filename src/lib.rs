@@ -70,11 +70,16 @@ mod former_paths;
 #[doc(hidden)]
 pub mod log;
 pub mod lsm;
+#[cfg(feature = "replicated")]
+#[doc(hidden)]
+pub mod membership;
 #[cfg(feature = "command")]
 pub mod persistence;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 #[doc(hidden)]
 pub mod raft;
+#[cfg(all(feature = "replicated", target_os = "linux"))]
+pub mod replicated;
 #[cfg(feature = "command")]
 #[doc(hidden)]
 pub mod replication;
@@ -114,3 +119,7 @@ use {env::StdEnv as HostEnv, runtime::Tokio as Host};
 #[doc = include_str!("../docs/library/backups.md")]
 #[doc = include_str!("../docs/library/record-log.md")]
 struct Readme;
+
+#[cfg(all(doctest, feature = "replicated", target_os = "linux"))]
+#[doc = include_str!("../docs/library/replicated.md")]
+struct ReplicatedPage;

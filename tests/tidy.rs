@@ -226,6 +226,8 @@ fn around_the_host(source: &Source) -> Vec<String> {
     if source.path.ends_with("tests.rs") || source.path.contains("/tests/") {
         return Vec::new();
     }
+    // Generic code names the system as its default.
+    let is_generic = !source.path.starts_with("src/server");
     let of_tokio = ["time", "net", "task", "spawn", "runtime", "signal"].map(|part| format!("tokio::{part}"));
     let others = ["StdEnv", "socket2", "watch::", "to_socket_addrs", "blocking_send", "blocking_recv", "blocking_lock"];
     let lines: Vec<&str> = source.text.split("\nmod tests {").next().unwrap().lines().collect();
@@ -233,7 +235,8 @@ fn around_the_host(source: &Source) -> Vec<String> {
     let offence = |(number, line): (usize, &&str)| {
         let is_unbiased = line.ends_with("select! {") && code().find(|next| next.0 > number)?.1.trim() != "biased;";
         let mut names = of_tokio.iter().map(String::as_str).chain(others);
-        let named = names.find(|name| line.contains(name) && !line.contains("tokio::net::Unix"));
+        let is_allowed = |name: &str| line.contains("tokio::net::Unix") || name == "StdEnv" && is_generic;
+        let named = names.find(|name| line.contains(name) && !is_allowed(name));
         let what = named.or(is_unbiased.then_some("a select! without `biased;`"))?;
         Some(format!("{}:{}: {what} breaks replay; see src/server/host.rs", source.path, number + 1))
     };
@@ -460,7 +463,7 @@ fn thread_locals_have_one_place() {
 
 #[test]
 fn the_server_keeps_to_its_host() {
-    hold(&["src/server"], around_the_host);
+    hold(&["src/server", "src/membership", "src/replicated"], around_the_host);
 }
 
 #[test]

@@ -25,6 +25,7 @@ pub mod psync;
 pub mod raft;
 pub mod rdb;
 pub mod record;
+pub mod replicated;
 pub mod resp;
 pub mod scratch;
 pub mod script;
@@ -81,6 +82,7 @@ pub const TARGETS: &[(&str, Check)] = &[
     ("damaged_engine", files::damaged),
     #[cfg(target_os = "linux")]
     ("node_request", cluster::request),
+    ("replicated_call", replicated::call),
     ("acl_file", acl::file),
     #[cfg(target_os = "linux")]
     ("cluster_texts", texts::cluster),

@@ -163,3 +163,20 @@ fn shown(bytes: &[u8]) -> String {
         if rest.is_empty() { String::new() } else { format!(".. ({} bytes)", bytes.len()) }
     )
 }
+
+/// The nodes of a replicated map use the simulated TCP, which has the same cuts, delays and losses.
+#[cfg(all(feature = "replicated", target_os = "linux"))]
+impl aidb::replicated::KnownNodes for SimNet {
+    fn own_address(&self) -> String {
+        address_of(self.address)
+    }
+
+    fn addresses(&self) -> Vec<String> {
+        (1..=crate::host::world().network.borrow().nodes).map(address_of).collect()
+    }
+}
+
+#[cfg(all(feature = "replicated", target_os = "linux"))]
+fn address_of(node: u8) -> String {
+    format!("{}:7000", crate::host::world().machines.borrow().address(node))
+}

@@ -31,7 +31,7 @@ pub enum ErrorKind {
     NotLeader,
     /// Transactions were waiting for each other's locks, and this one was aborted; it may be retried.
     Deadlock,
-    /// A lock was not free in time; the operation may be retried.
+    /// A lock was not free in time, or a cluster had no leader. Nothing was changed, and the operation may be retried.
     TimedOut,
     /// A file of Redis (RDB, AOF) is damaged, or has content that this program does not support. Nothing was loaded.
     Persistence {
@@ -62,6 +62,8 @@ pub enum ErrorKind {
     Key,
     /// Code that others rely on has panicked, because of a bug in this crate or in code passed to it in options.
     Panicked,
+    /// A write of a replicated map has got no answer. It may have taken effect, or still may.
+    Unknown,
 }
 
 /// A failure; [`Error::kind`] returns the part for decisions.
@@ -75,7 +77,7 @@ struct Inner {
 }
 
 impl Error {
-    fn new(kind: ErrorKind, message: String) -> Error {
+    pub(crate) fn new(kind: ErrorKind, message: String) -> Error {
         Error(Arc::new(Inner { kind, message, source: None }))
     }
 
@@ -131,6 +133,12 @@ impl Error {
     /// Reports a timeout.
     pub fn timed_out(what: impl fmt::Display) -> Error {
         Error::new(ErrorKind::TimedOut, format!("timed out: {what}"))
+    }
+
+    /// Returns the error of a write whose outcome is not known.
+    #[cfg(all(feature = "replicated", target_os = "linux"))]
+    pub(crate) fn unknown(why: impl fmt::Display) -> Error {
+        Error::new(ErrorKind::Unknown, format!("the outcome is unknown, and the call may still take effect: {why}"))
     }
 
     /// Reports that `dir` is open elsewhere.

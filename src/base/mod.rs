@@ -9,7 +9,7 @@ pub mod exposition;
 pub mod hash;
 pub mod key;
 pub mod limits;
-mod panics;
+pub(crate) mod panics;
 #[cfg(test)]
 #[allow(dead_code, unreachable_pub, reason = "public and whole in the simulator, which has the same file")]
 pub(crate) mod test_scale;

@@ -20,7 +20,8 @@ pub(crate) fn while_dropping(body: impl FnOnce()) {
     if std::thread::panicking() { drop(catch_unwind(AssertUnwindSafe(body))) } else { body() }
 }
 
-fn message(payload: &(dyn Any + Send)) -> &str {
+/// Returns the text of a panic.
+pub(crate) fn message(payload: &(dyn Any + Send)) -> &str {
     let text = payload.downcast_ref::<&str>().copied();
     text.or_else(|| payload.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }

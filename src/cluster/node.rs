@@ -263,17 +263,26 @@ impl<E: Env> Node<E> {
     /// # Errors
     /// The device fails or the data is damaged. Losing the leadership meanwhile is no error.
     pub fn follow(&self, group: usize, databases: &Databases<E>) -> Result<bool> {
+        self.follow_with(group, Some(databases))
+    }
+
+    fn follow_with(&self, group: usize, databases: Option<&Databases<E>>) -> Result<bool> {
         let (id, Group { store, served }) = (GroupId::at(group), &self.groups[group]);
         let lead = self.raft.lead(id).unwrap_or_default();
         if lead.0 == served.load(Ordering::Acquire) {
             return Ok(false);
         }
         served.store(UNREAD, Ordering::Release);
-        let begun = databases.reopen(|| store.begin(Some(lead).filter(|lead| lead.0 != 0)));
-        let begun = begun.and_then(|()| match self.prepare.get().filter(|_| lead.0 != 0) {
-            Some(prepare) => prepare(databases),
-            None => Ok(()),
-        });
+        let begin = || store.begin(Some(lead).filter(|lead| lead.0 != 0));
+        let begun = match databases {
+            Some(databases) => databases
+                .reopen(begin)
+                .and_then(|()| self.prepare.get().filter(|_| lead.0 != 0).map_or(Ok(()), |prepare| prepare(databases))),
+            None => {
+                begin();
+                Ok(())
+            }
+        };
         match begun {
             Ok(()) => served.store(lead.0, Ordering::Release),
             Err(error) if self.raft.lead(id) == Some(lead) => return Err(error),
@@ -282,9 +291,9 @@ impl<E: Env> Node<E> {
         Ok(true)
     }
 
-    /// Starts the threads, with the `databases` of each group. They call `changed` when a group gets another leader or loses its leader,
-    /// and when this node starts or stops serving a group. They also call it when the node ends; then [`failure`](Self::failure) gives the
-    /// reason.
+    /// Starts the threads, with the `databases` of the first groups; the others have only their stores. They call `changed` when a group
+    /// gets another leader or loses its leader, and when this node starts or stops serving a group. They also call it when the node ends;
+    /// then [`failure`](Self::failure) gives the reason.
     ///
     /// # Errors
     /// The system cannot start another thread.
@@ -293,7 +302,7 @@ impl<E: Env> Node<E> {
         databases: Vec<Arc<Databases<E>>>,
         changed: impl Fn() + Send + Sync + 'static,
     ) -> std::io::Result<()> {
-        assert_eq!(databases.len(), self.groups.len(), "each group has its databases");
+        assert!(databases.len() <= self.groups.len(), "databases belong to a group");
         let changed = Arc::new(changed);
         for worker in 0..self.raft.workers() {
             let told = changed.clone();
@@ -343,8 +352,8 @@ impl<E: Env> Node<E> {
             let current = now();
             let ended = current.1;
             seen = Some(current);
-            for (group, databases) in databases.iter().enumerate() {
-                self.follow(group, databases)?;
+            for group in 0..self.groups.len() {
+                self.follow_with(group, databases.get(group).map(|databases| &**databases))?;
             }
             changed();
             if ended {

@@ -253,7 +253,13 @@ impl<E: Env> ReplicaStore<E> {
 
     /// Takes a snapshot of the data as this node has applied it, whichever node leads.
     pub fn applied_data(&self) -> Arc<dyn Store> {
-        Arc::new(Frozen { data: self.engine.snapshot(), generation: self.generation(), pending: Pending::default() })
+        loop {
+            let (generation, data) = (self.generation(), self.engine.snapshot());
+            // Otherwise the data of another node has replaced this meanwhile.
+            if generation == self.generation() {
+                return Arc::new(Frozen { data, generation, pending: Pending::default() });
+            }
+        }
     }
 
     /// Refuses writes with this error, or accepts them again.
@@ -283,6 +289,61 @@ impl<E: Env> ReplicaStore<E> {
         let last_batch = pending.batch;
         pending.staged.push_back(Staged { data, last_batch, is_cut: true });
         true
+    }
+
+    /// As [`Store::write`], only under `lead`. If it succeeds, all reads since that leadership began have seen its data.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn write_under(&self, lead: LeaderTerm, writes: &mut WriteBatch) -> Result<()> {
+        self.stage(Some(lead), writes).map(drop)
+    }
+
+    fn stage(&self, under: Option<LeaderTerm>, writes: &mut WriteBatch) -> Result<Position> {
+        writes.accepted()?;
+        let mut pending = self.pending.write();
+        if !matches!(pending.phase, Phase::Leading(lead) if under.is_none_or(|under| under == lead)) {
+            return Err(not_leader());
+        }
+        if let Some(full) = &pending.full
+            && !writes.iter().any(|write| write.kind == ValueKind::RangeDelete)
+        {
+            // A range deletion is short and frees space, so it passes.
+            return Err(full.clone());
+        }
+        if writes.bytes() > BATCH_BYTES_MAX {
+            let what =
+                format!("a write of {} bytes is too large: a cluster takes {BATCH_BYTES_MAX} at once", writes.bytes());
+            return Err(Error::invalid_argument(what));
+        }
+        if pending.bytes + writes.bytes() > PENDING_BYTES_MAX {
+            return Err(Error::timed_out("too many writes wait for a majority of the nodes"));
+        }
+        if let Some(long) = writes.iter().find(|write| write.key.len() > KEY_BYTES_MAX - GENERATION_BYTES) {
+            return Err(Error::invalid_argument(format_args!("a key of {} bytes is too long", long.key.len())));
+        }
+        pending.batch += 1;
+        let is_full = |staged: &Staged| staged.is_cut || staged.data.len() + writes.bytes() > ENTRY_BYTES;
+        if pending.staged.back().is_none_or(is_full) {
+            pending.staged.push_back(Staged { data: format::begin_entry(), last_batch: 0, is_cut: false });
+            pending.bytes += 1;
+        }
+        for write in writes.iter() {
+            let write = match write.kind {
+                ValueKind::Put => Write::Put(write.key, write.value),
+                ValueKind::Delete => Write::Delete(write.key),
+                ValueKind::RangeDelete => Write::DeleteRange(write.key, Some(write.value).filter(|to| !to.is_empty())),
+                kind => unreachable!("databases do not write {kind:?}"),
+            };
+            pending.see(write);
+            let staged = pending.staged.back_mut().expect("one was begun");
+            let before = staged.data.len();
+            format::put_write(&mut staged.data, write);
+            let added = staged.data.len() - before;
+            pending.bytes += added;
+        }
+        let batch = pending.batch;
+        pending.staged.back_mut().expect("one was begun").last_batch = batch;
+        writes.clear();
+        Ok(Position(batch))
     }
 
     /// Returns whether the node leads.
@@ -364,52 +425,7 @@ impl<E: Env> Store for ReplicaStore<E> {
     }
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
-        writes.accepted()?;
-        let mut pending = self.pending.write();
-        if !matches!(pending.phase, Phase::Leading(_)) {
-            return Err(not_leader());
-        }
-        if let Some(full) = &pending.full
-            && !writes.iter().any(|write| write.kind == ValueKind::RangeDelete)
-        {
-            // A range deletion is short and frees space, so it passes.
-            return Err(full.clone());
-        }
-        if writes.bytes() > BATCH_BYTES_MAX {
-            let what =
-                format!("a write of {} bytes is too large: a cluster takes {BATCH_BYTES_MAX} at once", writes.bytes());
-            return Err(Error::invalid_argument(what));
-        }
-        if pending.bytes + writes.bytes() > PENDING_BYTES_MAX {
-            return Err(Error::timed_out("too many writes wait for a majority of the nodes"));
-        }
-        if let Some(long) = writes.iter().find(|write| write.key.len() > KEY_BYTES_MAX - GENERATION_BYTES) {
-            return Err(Error::invalid_argument(format_args!("a key of {} bytes is too long", long.key.len())));
-        }
-        pending.batch += 1;
-        let is_full = |staged: &Staged| staged.is_cut || staged.data.len() + writes.bytes() > ENTRY_BYTES;
-        if pending.staged.back().is_none_or(is_full) {
-            pending.staged.push_back(Staged { data: format::begin_entry(), last_batch: 0, is_cut: false });
-            pending.bytes += 1;
-        }
-        for write in writes.iter() {
-            let write = match write.kind {
-                ValueKind::Put => Write::Put(write.key, write.value),
-                ValueKind::Delete => Write::Delete(write.key),
-                ValueKind::RangeDelete => Write::DeleteRange(write.key, Some(write.value).filter(|to| !to.is_empty())),
-                kind => unreachable!("databases do not write {kind:?}"),
-            };
-            pending.see(write);
-            let staged = pending.staged.back_mut().expect("one was begun");
-            let before = staged.data.len();
-            format::put_write(&mut staged.data, write);
-            let added = staged.data.len() - before;
-            pending.bytes += added;
-        }
-        let batch = pending.batch;
-        pending.staged.back_mut().expect("one was begun").last_batch = batch;
-        writes.clear();
-        Ok(Position(batch))
+        self.stage(None, writes)
     }
 
     /// Returns at once. Replies wait for a majority instead, by [`Node::ask`](super::Node::ask).

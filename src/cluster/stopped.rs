@@ -29,7 +29,7 @@ const NODE_DIR: &str = "cluster";
 pub struct Stopped<E: Env> {
     engine: Engine<E>,
     /// The copy of each group with its last entry, if the node has one.
-    groups: Vec<Option<(Databases<E>, EntryId)>>,
+    groups: Vec<Option<(Arc<ReplicaStore<E>>, EntryId)>>,
     /// How many of them have slots.
     with_slots: usize,
     /// The number of the cluster, if it has metadata.
@@ -79,14 +79,11 @@ impl<E: Env> Stopped<E> {
                 continue;
             }
             store.show(group.generation(), &group.behind(applied)?)?;
-            let layout = store.get(LAYOUT_KEY)?.and_then(|layout| Layout::decode(&layout));
-            let count = layout.map_or(1, |layout| layout.epochs.len());
             if index == with_slots {
                 cluster = stored::read(&*store)?.map(|metadata| metadata.cluster);
             }
             lacks_past |= index < with_slots && group.is_new();
-            let slots = if index < with_slots { slots_of(index, with_slots) } else { 0..0 };
-            groups.push(Some((Databases::open_part(store, count, Arc::default(), slots)?, group.last())));
+            groups.push(Some((store, group.last())));
         }
         Ok(Stopped { engine, groups, with_slots, cluster, lacks_past })
     }
@@ -96,6 +93,38 @@ impl<E: Env> Stopped<E> {
     /// # Errors
     /// The nodes belong to different clusters, or the data cannot be read.
     pub fn latest(nodes: &[Stopped<E>], now_ms: u64) -> Result<Latest> {
+        Stopped::check_alike(nodes)?;
+        let with_slots = nodes.first().map_or(0, |node| node.with_slots);
+        let freeze = |index: usize| {
+            let (store, _) = Stopped::latest_copy(nodes.iter(), index)?;
+            let slots = if index < with_slots { slots_of(index, with_slots) } else { 0..0 };
+            Some(store.get(LAYOUT_KEY).and_then(|layout| {
+                let count = layout.and_then(|layout| Layout::decode(&layout)).map_or(1, |layout| layout.epochs.len());
+                Databases::<E>::open_part(store.clone(), count, Arc::default(), slots)?.freeze(now_ms)
+            }))
+        };
+        let snapshots = (0..=with_slots).filter_map(freeze);
+        let last =
+            (0..with_slots).map(|index| Stopped::latest_copy(nodes.iter(), index).map(|(_, last)| *last)).collect();
+        Ok(Latest { moments: snapshots.collect::<Result<_>>()?, last })
+    }
+
+    /// Returns the latest copy of a group, among those of `nodes` that have got all data.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn latest_store(nodes: &[Stopped<E>], group: usize) -> Result<Option<Arc<dyn Store>>> {
+        Stopped::check_alike(nodes)?;
+        let complete = nodes.iter().filter(|node| !node.lacks_past);
+        Ok(Stopped::latest_copy(complete, group).map(|(store, _)| store.clone() as _))
+    }
+
+    fn latest_copy<'n>(
+        nodes: impl Iterator<Item = &'n Stopped<E>>,
+        group: usize,
+    ) -> Option<&'n (Arc<ReplicaStore<E>>, EntryId)> {
+        nodes.filter_map(|node| node.groups.get(group)?.as_ref()).max_by_key(|(_, last)| (last.term, last.index))
+    }
+
+    fn check_alike(nodes: &[Stopped<E>]) -> Result<()> {
         let differ = |one: &Stopped<E>, other: &Stopped<E>| {
             one.with_slots != other.with_slots
                 || one.cluster.zip(other.cluster).is_some_and(|(one, other)| one != other)
@@ -104,14 +133,7 @@ impl<E: Env> Stopped<E> {
             let [one, other] = [one, other].map(|node| node.engine.path().display());
             return Err(Error::invalid_argument(format_args!("{one} and {other} are nodes of different clusters")));
         }
-        let latest = |index: usize| {
-            let copies = nodes.iter().filter_map(|node| node.groups.get(index)?.as_ref());
-            copies.max_by_key(|(_, last)| (last.term, last.index))
-        };
-        let with_slots = nodes.first().map_or(0, |node| node.with_slots);
-        let snapshots = (0..=with_slots).filter_map(latest).map(|(databases, _)| databases.freeze(now_ms));
-        let last = (0..with_slots).map(|index| latest(index).map(|(_, last)| *last)).collect();
-        Ok(Latest { moments: snapshots.collect::<Result<_>>()?, last })
+        Ok(())
     }
 
     /// Returns whether the node was new and had not received all data from the others yet.

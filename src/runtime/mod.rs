@@ -1,16 +1,21 @@
-//! Layer 2: the server's interface to the world beyond [`Env`](crate::env::Env): tasks, timers, sockets and signals.
+//! Layer 2: the interface to the world beyond [`Env`]: tasks, timers, sockets and signals.
 //!
-//! The server has no type parameter for it. The crate that compiles the server names one [`Runtime`] as `Host`, and one environment as
-//! `HostEnv`. This crate names [`Tokio`]. The simulator compiles the server a second time, and names its fibers.
+//! The nodes of a cluster are generic over a [`Platform`], which has both. The server has no type parameter for it. The crate that compiles
+//! the server names one [`Runtime`] as `Host`, and one environment as `HostEnv`. This crate names [`Tokio`]. The simulator compiles the
+//! server a second time, and names its fibers.
 //!
 //! **For implementors:** a waker must not switch threads, because the channels of tokio call it under locks of their own.
 
 mod descriptors;
+mod replayed;
 mod system;
+pub mod tasks;
 
 pub use descriptors::takes_reserved;
+pub use replayed::Replayed;
 pub use system::Tokio;
 
+use std::any::Any;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::{Add, Sub};
@@ -19,6 +24,29 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
+
+use crate::env::{Env, StdEnv};
+
+/// An environment with tasks and sockets: [`StdEnv`], or that of the simulator. Its default value belongs to the calling thread.
+pub trait Platform: Env + Default {
+    /// Its tasks, timers and sockets.
+    type Runtime: Runtime;
+
+    /// Returns the environment of the calling thread.
+    #[inline]
+    fn current() -> Self {
+        Self::default()
+    }
+
+    /// Returns whether a panic with this payload is the end of a simulated process. Code that catches panics has to let it pass.
+    fn is_crash(_payload: &(dyn Any + Send)) -> bool {
+        false
+    }
+}
+
+impl Platform for StdEnv {
+    type Runtime = Tokio;
+}
 
 /// Runs the tasks of a server. A value is the handle by which plain threads reach them.
 pub trait Runtime: Clone + Send + Sync + 'static {

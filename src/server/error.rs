@@ -1,53 +1,9 @@
 //! The two errors of the server: a [`ServerError`] is for the operator, and a [`ReplyError`] for the client that has sent a request.
 
-use std::{fmt, io};
+use std::fmt;
 
-use crate::server::host::Abandoned;
-
-/// A failure of the server, in words that name the thing and the way out.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ServerError(String);
-
-/// Formats a [`ServerError`].
-macro_rules! failure {
-    ($($text:tt)*) => {
-        $crate::server::error::ServerError::from(format!($($text)*))
-    };
-}
-
-pub(crate) use failure;
-
-impl ServerError {
-    /// Puts the setting, file or line that has failed in front of the text.
-    pub(crate) fn about(self, thing: impl fmt::Display) -> ServerError {
-        ServerError(format!("{thing}: {self}"))
-    }
-}
-
-impl fmt::Display for ServerError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-macro_rules! from_displayed {
-    ($($type:ty),*) => {$(
-        impl From<$type> for ServerError {
-            fn from(error: $type) -> ServerError {
-                ServerError(error.to_string())
-            }
-        }
-    )*};
-}
-
-from_displayed!(&str, String, io::Error, crate::base::Error, Abandoned);
-
-/// Released functions return their errors as text.
-impl From<ServerError> for String {
-    fn from(error: ServerError) -> String {
-        error.0
-    }
-}
+pub(crate) use crate::failure;
+pub(crate) use crate::membership::Failure as ServerError;
 
 /// Why a request has failed.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -33,7 +33,6 @@ mod net;
 mod os;
 mod process;
 mod publisher;
-mod replayed;
 mod replication;
 mod script;
 mod session;
@@ -56,6 +55,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::env::{Env, Mono};
+use crate::membership::address::random_name;
 use auth::Users;
 use clients::Clients;
 use clients::monitors::Monitors;
@@ -65,7 +65,7 @@ use clients::pubsub::PubSub;
 use clients::tracking::Tracking;
 use cluster::Cluster;
 use cluster::idle::Idle;
-use cluster::view::{Parts, random_name};
+use cluster::view::Parts;
 use commands::COMMANDS;
 use config::settings::Settings;
 use config::unmet::{Unmet, unmet};
@@ -91,27 +91,25 @@ use storage::syncer::Syncer;
 use table::names::CommandNames;
 use tls::Tls;
 
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub use crate::membership::{bus::tls::ClusterSecrets, join::rewrite_joining, node_list::NodeList};
 pub use crate::runtime::{Listener, Network};
-#[cfg(target_os = "linux")]
-pub use cluster::bus::link::Links;
-#[cfg(target_os = "linux")]
-pub use cluster::bus::peer_ids::PeerIdentities;
-#[cfg(target_os = "linux")]
-pub use cluster::bus::tls::ClusterSecrets;
-#[cfg(target_os = "linux")]
-pub use cluster::membership::join::rewrite_joining;
-#[cfg(target_os = "linux")]
-pub use cluster::node_list::NodeList;
 
-/// A name of the first release.
+/// The connections of a node to all others on its list.
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
-pub use cluster::node_list::NodeList as Members;
+pub type Links = crate::membership::bus::link::Links<HostEnv>;
 
-/// A name of the first release.
+/// The identities of the logs of a cluster's nodes, as one of them has met them.
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
-pub use cluster::bus::peer_ids::PeerIdentities as Known;
+pub type PeerIdentities = crate::membership::bus::peer_ids::PeerIdentities<HostEnv>;
+
+/// Names of the first release.
+#[cfg(target_os = "linux")]
+#[doc(hidden)]
+pub use self::{NodeList as Members, PeerIdentities as Known};
 
 /// The planted bugs that the simulator finds by running the whole server: the name and the effect of each.
 /// Those that only a case in `corpus/sim/node` finds in time are named there.
@@ -303,7 +301,7 @@ impl Server {
             idle: OnceLock::new(),
             endpoints: Endpoints::default(),
             since: HostEnv.now(),
-            run_id: random_name(),
+            run_id: random_name::<HostEnv>(),
             expires_actively: AtomicBool::new(true),
             stopped: Latch::default(),
         };

@@ -7,9 +7,8 @@
 
 // The server finds the layers below it at the root of its crate.
 use aidb::*;
-use {fibers::Fibers as Host, running::RunningEnv as HostEnv};
+use {aidb_sim::host::Fibers as Host, running::RunningEnv as HostEnv};
 
-mod fibers;
 mod logs;
 #[doc(hidden)]
 pub mod running;

@@ -1,7 +1,8 @@
 //! [`RunningEnv`]: the environment of whichever simulated process runs now.
 
 use aidb::env::{Env, Mono, Wall};
-use aidb_sim::host::{disk, env};
+use aidb::runtime::Platform;
+use aidb_sim::host::{Fibers, disk, env};
 use aidb_sim::{SimCondvar, SimDisk, SimJoin, SimRawMutex, SimRawRwLock};
 use std::any::Any;
 use std::io;
@@ -10,6 +11,10 @@ use std::time::Duration;
 /// Has no state, like `StdEnv`, so that the server can name it anywhere.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RunningEnv;
+
+impl Platform for RunningEnv {
+    type Runtime = Fibers;
+}
 
 impl Env for RunningEnv {
     type RawMutex = SimRawMutex;

@@ -51,6 +51,13 @@ impl Machines {
         &mut self.all[usize::from(node)]
     }
 
+    /// Prepares the first `count` machines for a user's program.
+    pub(crate) fn prepare(&mut self, count: u8) {
+        self.nodes = count;
+        // Otherwise a world with low limits would let them pose as an earlier release.
+        self.all.iter_mut().for_each(|machine| _ = machine.limits.insert("cluster_version", u64::MAX));
+    }
+
     pub(crate) fn address(&self, node: u8) -> IpAddr {
         let moves = self.all[usize::from(node)].moves;
         IpAddr::V4(if self.are_apart { Ipv4Addr::new(10, 0, moves, node) } else { Ipv4Addr::new(127, 0, 0, 10 + node) })

@@ -1,18 +1,23 @@
 //! The machines on which a server runs: an executor, TCP, names and signals.
 //!
-//! `sim/node` builds the server's runtime from these parts. The clients of profile `node` use them too.
+//! The server and the nodes of `Replicated` run on them. The clients of profile `node` use them too.
 //!
 //! | file | holds |
 //! |---|---|
 //! | `task.rs` | futures on fibers, and their timers |
 //! | `machine.rs` | a node's address, name, power and signals |
 //! | `tcp.rs` | connections |
+//! | `fibers.rs` | all of them as a runtime |
 
+#[cfg(feature = "replicated")]
+mod fibers;
 mod machine;
 mod task;
 mod tcp;
 
 pub use crate::fiber::STACK_BYTES;
+#[cfg(feature = "replicated")]
+pub use fibers::Fibers;
 pub(crate) use machine::Machines;
 #[cfg(feature = "profiles")]
 pub(crate) use machine::{OUTSIDE, name_of};

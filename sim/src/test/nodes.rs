@@ -207,6 +207,7 @@ impl Progress {
 
 /// Runs outside the nodes, from their first start to their last end.
 fn run_nodes(env: &SimEnv, progress: &Rc<Progress>, program: &Program, patience: Duration) {
+    host::world().machines.borrow_mut().prepare(progress.count());
     let supervisor = |node| {
         let (mine, progress, program) = (env.clone(), progress.clone(), program.clone());
         env.spawn_local(format!("supervisor of node {node}"), move || supervise(&mine, &progress, &program, node))

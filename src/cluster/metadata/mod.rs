@@ -252,7 +252,7 @@ impl ClusterMetadata {
         if let Some((node, member)) = self.nodes.iter().find(|(_, member)| member.token == token && token != 0) {
             return match member.standing {
                 NodeState::Removed => {
-                    Err(format!("{address} was forgotten before it had joined: start it with an empty --dir"))
+                    Err(format!("{address} was forgotten before it had joined: start it with an empty directory"))
                 }
                 _ => Ok(*node),
             };

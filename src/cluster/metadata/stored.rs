@@ -20,7 +20,7 @@ pub fn read(store: &dyn Store) -> Result<Option<ClusterMetadata>> {
     }
     let metadata = format::decode(entries.iter().map(|(key, value)| (&key[..], &value[..])));
     let unknown =
-        || Error::invalid_argument("a later version has written the metadata of this cluster: start a newer aikv");
+        || Error::invalid_argument("a later version has written the metadata of this cluster: start a newer one");
     metadata.map(Some).ok_or_else(unknown)
 }
 
@@ -34,11 +34,16 @@ pub fn write(
     after: &ClusterMetadata,
     mut writes: WriteBatch,
 ) -> Result<()> {
+    put_changes(before, after, &mut writes);
+    store.write(&mut writes).map(drop)
+}
+
+/// Adds the changes from `before` to `after` to `writes`.
+pub(crate) fn put_changes(before: Option<&ClusterMetadata>, after: &ClusterMetadata, writes: &mut WriteBatch) {
     let (known, entries) = (before.map(format::encode).unwrap_or_default(), format::encode(after));
     let changed = entries.iter().filter(|(key, value)| known.get(*key) != Some(value));
     changed.for_each(|(key, value)| writes.put(key, value));
     known.keys().filter(|key| !entries.contains_key(*key)).for_each(|key| writes.delete(key));
-    store.write(&mut writes).map(drop)
 }
 
 #[cfg(test)]

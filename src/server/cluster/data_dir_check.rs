@@ -6,11 +6,12 @@
 
 use std::path::{Path, PathBuf};
 
-use super::node_dir::{NodeDir, NodeFile};
+use super::NodeDir;
 use crate::command::db::format::function_keys;
 use crate::command::format::Zone;
 use crate::env::{Disk, Env, OpenMode};
 use crate::lsm::Engine;
+use crate::membership::node_dir::NodeFile;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;

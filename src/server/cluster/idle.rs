@@ -13,10 +13,11 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::mpsc;
 
 use super::Cluster;
-use super::view::{Peer, Report, random_name};
-use crate::server::config::address::{ListedNode, PORT_OFFSET};
+use super::view::{Peer, Report};
+use crate::membership::address::{ListedNode, PORT_OFFSET, random_name};
 use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError};
+use crate::server::host::HostEnv;
 
 /// The commands that an idle server answers, and the containers whose subcommands it does.
 const SERVED: [&str; 12] =
@@ -43,7 +44,7 @@ impl Idle {
     pub(crate) fn new() -> (Idle, Introductions) {
         let (meet, met) = mpsc::channel(INTRODUCTIONS_MAX);
         (
-            Idle { name: random_name(), has_slots: AtomicBool::new(false), meet, node: OnceLock::new() },
+            Idle { name: random_name::<HostEnv>(), has_slots: AtomicBool::new(false), meet, node: OnceLock::new() },
             Introductions(met),
         )
     }

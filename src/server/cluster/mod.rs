@@ -2,13 +2,11 @@
 //!
 //! | part | content |
 //! |---|---|
-//! | `node` | [`Cluster`], between sessions and the node's replica |
+//! | `node`, `service` | [`Cluster`], between sessions and the node's `Membership`, and the calls from that |
 //! | `view`, `report` | the state of the cluster for the log and for commands |
-//! | `membership/` | creates a cluster, admits and removes nodes, and reconciles the groups with the cluster metadata |
+//! | `membership/` | the settings and commands that create a cluster, and add nodes to it |
 //! | `metadata/` | the users, functions and settings that hold for all nodes, and the lease on them |
 //! | `backup/` | one consistent cut of all slots |
-//! | `bus/` | connections to the other nodes, checks of their identity, and their common clock |
-//! | `node_list`, `node_dir` | the nodes with their addresses; the files of this one |
 //! | `idle` | a server that waits for `CLUSTER MEET` |
 //! | `data_dir_check` | whether a directory has the data of a node or of a single server |
 //! | `unsupported` | replaces all this on other systems than Linux, which have no library for Raft |
@@ -18,21 +16,24 @@ use std::sync::Arc;
 
 use crate::cluster::bus::format::PassedClient;
 use crate::env::NodeId;
-use bus::ServeClient;
+use crate::membership::bus::{ServeClient, transport};
+use crate::server::host::HostEnv;
 
 mod backup;
-pub(crate) mod bus;
 pub(crate) mod data_dir_check;
 pub(crate) mod idle;
 pub(crate) mod membership;
 mod metadata;
 pub(crate) mod node;
-mod node_dir;
-pub(crate) mod node_list;
 mod report;
+mod service;
 pub(crate) mod view;
 
 pub(crate) use node::{Cluster, Copied};
+
+type Guard = transport::Guard<HostEnv>;
+type NodeDir = crate::membership::node_dir::NodeDir<HostEnv>;
+pub(crate) type Sockets = transport::Sockets<HostEnv>;
 
 /// The layers above a node, as it calls them.
 pub(crate) trait ClusterEvents: Send + Sync {

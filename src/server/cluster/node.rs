@@ -1,65 +1,48 @@
-//! [`Cluster`]: connects the sessions of this server to [`cluster::Node`](crate::cluster::Node).
+//! [`Cluster`]: connects the sessions of this server to its [`Membership`].
 //!
 //! Before a session executes a request, it asks `Cluster` which node leads the slot. Afterwards it asks whether the replies may leave: see
-//! `session::cluster_routing`. Nodes talk over [`Links`].
+//! `session::cluster_routing`.
 //!
 //! **The log** names the nodes that this one waits for, the leaders, and the reason for a shutdown. Each message is logged again only after
 //! a change.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
-use super::ClusterEvents;
 use super::backup::cut::Marks;
-use super::bus::link::Links;
-use super::bus::passwords::Passwords;
-use super::bus::peer_ids::PeerIdentities;
-use super::bus::transport::{Guard, Sockets};
-use super::bus::{LinkOwner, ServeClient};
-use super::membership::addresses::NodeAddresses;
-use super::membership::join;
 use super::membership::load::load;
-use super::membership::reconciler::Reconciler;
+use super::membership::settings::{guard_of, many_groups, passwords_at_start};
 use super::metadata::lease::Lease;
-use super::node_dir::{NodeDir, NodeFile};
-use super::node_list::{NodeList, many_groups};
 use super::view::{Parts, SENTINEL_MASTER};
+use super::{ClusterEvents, NodeDir, Sockets};
 use crate::base::{Error, ErrorKind};
-use crate::cluster::Node;
-use crate::cluster::bus::format::{FrameKind, PassedClient};
-use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::command::Databases;
 use crate::command::slot::part_of;
 use crate::command::store::Store;
-use crate::env::{Env, NodeId};
+use crate::env::NodeId;
 use crate::log::KeyRing;
 use crate::lsm::Engine;
+use crate::membership::node_dir::NodeFile;
+use crate::membership::node_list::NodeList;
+use crate::membership::{Membership, NodeSettings, Place, Service, join};
 use crate::persistence::rdb::SaveOptions;
-use crate::planted;
-use crate::raft::{Confirmation, GroupId, LeadPin, LeaderTerm, NodeConfig};
+use crate::raft::LeaderTerm;
 use crate::runtime::Listener;
-use crate::server::clients::pubsub::ChannelKind;
 use crate::server::clients::{Client, Route, call};
-use crate::server::config::address::ListedNode;
 use crate::server::config::value::Groups;
 use crate::server::config::{AppendFsync, Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
-use crate::server::host::{Changes, Host, HostEnv, Instant, Mutex, Runtime, run_blocking, sleep, timeout, unblock};
+use crate::server::host::{Host, HostEnv, Mutex, Runtime, run_blocking, sleep, timeout};
 use crate::server::storage::backend::engine_options;
 use crate::server::storage::{Replicated, TakeView};
 
 /// How long a request waits for an election.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
-/// After this time, the outcome of a write counts as unknown.
-const OUTCOME_TIME: Duration = Duration::from_secs(5);
-/// That time grows by one second for this many bytes of pending writes.
-const OUTCOME_BYTES: u64 = 4 << 20;
-/// The pause between two checks whether a pending write still can commit.
-const OUTCOME_PAUSE: Duration = Duration::from_millis(50);
 /// The pause between two checks of how many nodes have a write.
 const COPY_PAUSE: Duration = Duration::from_millis(5);
 /// The pause between two checks of the cluster's state.
@@ -69,23 +52,15 @@ const NODE_PORT_OFFSET: u16 = 20_000;
 
 /// This server's part in a cluster, see the module.
 pub(crate) struct Cluster {
-    pub(crate) node: Arc<Node<HostEnv>>,
-    pub(crate) links: Arc<Links>,
-    /// The number of this node.
-    pub(super) number: NodeId,
-    groups: usize,
-    pub(super) dir: NodeDir,
+    membership: Arc<Membership<HostEnv>>,
     /// The IP address that the name of this node stands for; empty if it has no name, or that is not known.
     pub(super) own_ip: Mutex<String>,
     /// The port of the node itself; 0 for none.
     pub(super) node_port: u16,
     /// The keys that encrypt the data.
     pub(super) keys: Option<KeyRing>,
-    listener: Mutex<Option<Sockets>>,
     /// Listens at the port of the node itself, if there is one group of slots.
     node_listener: Mutex<Option<Sockets>>,
-    /// Announces changes of leaders and connections.
-    pub(super) changes: Changes,
     pub(crate) parts: Parts,
     events: OnceLock<Weak<dyn ClusterEvents>>,
     /// The runtime of its tasks.
@@ -94,13 +69,20 @@ pub(crate) struct Cluster {
     seen: Mutex<Vec<(Option<LeaderTerm>, u64)>>,
     /// The node that led all slots last, if there is one group.
     last_leader: Mutex<Option<NodeId>>,
-    /// The reason for the shutdown is logged.
-    has_logged_end: AtomicBool,
     pub(super) marks: Arc<Marks>,
-    pub(super) reconciler: Reconciler,
     pub(super) lease: Lease,
-    /// The directory is marked as replaced, see `join`.
-    pub(super) is_replaced: Mutex<bool>,
+    /// The revision of the users in force; 0 for those of the settings.
+    pub(super) users_revision: AtomicU64,
+    /// The checksums of its settings at the last look.
+    pub(super) checksums: Mutex<BTreeMap<String, u32>>,
+}
+
+impl Deref for Cluster {
+    type Target = Membership<HostEnv>;
+
+    fn deref(&self) -> &Membership<HostEnv> {
+        &self.membership
+    }
 }
 
 /// Writes whose copies are counted: the last entry of each group that this node leads.
@@ -140,28 +122,10 @@ pub(super) fn groups_in(dir: &NodeDir, config: &Config) -> Result<usize, ServerE
 /// Returns the nodes of a cluster that this one founds, or has founded.
 fn founders_in(dir: &NodeDir, config: &Config) -> Result<NodeList, ServerError> {
     let lacks_list = || format!("{} has the data of one of the first nodes: start it with its --cluster-nodes", dir);
-    let listed = NodeList::of(config)?.map_or_else(|| join::founder(dir), |members| Ok(Some(members)))?;
+    let listed = config.find_own()?.map_or_else(|| join::founder(dir), |members| Ok(Some(members)))?;
     let mut members = listed.ok_or_else(lacks_list)?;
     members.groups = groups_in(dir, config)?;
     Ok(members)
-}
-
-/// Returns the nodes that the one in `dir` knows, the number of its cluster or 0, and whether it has joined that after its start.
-fn find_members(
-    dir: &NodeDir,
-    config: &Config,
-    guard: &Guard,
-    parts: &Parts,
-) -> Result<(NodeList, u64, bool), ServerError> {
-    let admission = join::admission(config, dir, guard, parts)?;
-    let has_joined = admission.is_some();
-    let Some(addresses) = NodeAddresses::read(dir)?.or(admission.map(NodeAddresses::after_joining)) else {
-        return Ok((founders_in(dir, config)?, 0, false));
-    };
-    if !has_joined {
-        groups_in(dir, config)?;
-    }
-    Ok((addresses.members(config)?, addresses.admission.cluster, has_joined))
 }
 
 /// Records the number of groups in a new directory.
@@ -170,6 +134,23 @@ pub(super) fn note_groups(dir: &NodeDir, groups: usize) -> Result<(), ServerErro
         return Ok(());
     }
     dir.write(NodeFile::Groups, format!("{groups}\n"))
+}
+
+/// Binds the port for other nodes: at the addresses of `bind`, or at that of the node's entry if no other machine reaches it.
+///
+/// # Errors
+/// An address cannot be bound; the text names it.
+fn bind_link_port(members: &NodeList, config: &Config) -> Result<Sockets, ServerError> {
+    let own = members.node(members.own);
+    let port = match config.value(setting::CLUSTER_PORT) {
+        0 => own.link_port,
+        port => port,
+    };
+    let bound = match own.ip().filter(|_| members.are_on_one_machine()) {
+        Some(ip) => Sockets::bind(&[ip.to_string()], port),
+        None => Sockets::bind(&config.bind, port),
+    };
+    bound.map_err(|why| failure!("{why}, where other nodes connect to this one: see --cluster-port"))
 }
 
 /// Binds the port where the node answers for itself.
@@ -194,10 +175,13 @@ impl Cluster {
             return Ok(None);
         }
         let dir = NodeDir::within(&config.data_dir);
-        let (secret_file, guard) = (config.value(setting::CLUSTER_SECRET_FILE), Guard::of(config)?);
-        let (members, cluster, has_joined) = find_members(&dir, config, &guard, &parts)?;
-        members.check_reach(config)?;
-        let has_one_group = members.groups == 1;
+        let (secret_file, guard) = (config.value(setting::CLUSTER_SECRET_FILE), guard_of(config)?);
+        let (passwords, founders) = (|| passwords_at_start(parts.users.commands, config), || founders_in(&dir, config));
+        let place = Place::find(Arc::new(config.clone()), (&dir, &guard), passwords, founders, &parts.stopping)?;
+        if !place.has_joined {
+            groups_in(&dir, config)?;
+        }
+        let (members, has_one_group) = (&place.members, place.members.groups == 1);
         parts.settings.update(|config| {
             config.appendfsync = AppendFsync::Always;
             if !has_one_group {
@@ -210,63 +194,42 @@ impl Cluster {
                 "cluster-secret-file: the first line of {secret_file} is a secret if there are other machines"
             ));
         }
-        let listener = Sockets::for_nodes(&members, config)?;
+        let listener = bind_link_port(members, config)?;
         let node_listener = if has_one_group { Some(bind_node_port(config)?) } else { None };
-        let links = Links::guarded(members.clone(), guard);
-        let log_bytes = config.value(setting::CLUSTER_LOG_BYTES);
-        if !has_joined {
-            load(env, config, &members)?;
+        if !place.has_joined {
+            load(env, config, members)?;
         }
-        // A node that joins gets the members of each group with its data.
-        let nodes = if has_joined { 0 } else { members.founder_count() as u64 };
-        let member = NodeConfig { number: members.own, nodes, lanes: 1, log_bytes };
-        links.set_cluster(cluster);
         let keys = options.encryption.clone();
         dir.create()?;
         note_groups(&dir, members.groups)?;
-        let node = Node::open_with_later(env, &dir.0, options, (members.groups, 1), member, links.clone());
-        let node = node.map_err(|error| match error.kind() {
+        let data = (dir.clone(), options, config.value(setting::CLUSTER_LOG_BYTES));
+        let opened = Membership::open(place, data, (listener, guard), parts.stopping.clone());
+        let membership = opened.map_err(|error| match error.kind() {
             ErrorKind::Locked => failure!("{dir} is in use by another process: each node needs a --dir of its own"),
             _ => failure!("cannot open the data of this node in {dir}: {error}"),
         })?;
-        if has_one_group {
-            // A change of the leader ends all connections.
-            node.keep_leads();
-        }
         let node_port = node_listener.as_ref().and_then(|bound| bound.local_addr().ok()).map_or(0, |at| at.port());
         Ok(Some(Arc::new(Cluster {
-            node: Arc::new(node),
-            links,
-            number: members.own,
-            groups: members.groups,
-            dir,
+            membership,
             own_ip: Mutex::default(),
             node_port,
             keys,
-            listener: Mutex::new(Some(listener)),
             node_listener: Mutex::new(node_listener),
             last_leader: Mutex::new(None),
-            changes: Changes::default(),
             parts,
             events: OnceLock::new(),
             runtime: Host::current(),
             seen: Mutex::default(),
-            has_logged_end: AtomicBool::new(false),
             marks: Arc::default(),
-            reconciler: Reconciler::default(),
             lease: Lease::default(),
-            is_replaced: Mutex::new(false),
+            users_revision: AtomicU64::new(0),
+            checksums: Mutex::default(),
         })))
     }
 
     /// Returns whether one node leads all slots, and clients see a single server.
     pub(crate) fn has_one_group(&self) -> bool {
-        self.groups == 1
-    }
-
-    /// Returns the number of groups of slots. Each has a leader and a store.
-    pub(crate) fn groups(&self) -> usize {
-        self.groups
+        self.groups() == 1
     }
 
     /// Starts the node and its connections.
@@ -276,37 +239,19 @@ impl Cluster {
     pub(crate) fn start(
         self: &Arc<Self>,
         events: Weak<dyn ClusterEvents>,
-        mut databases: Vec<Arc<Databases<HostEnv>>>,
+        databases: Vec<Arc<Databases<HostEnv>>>,
     ) -> Result<(), ServerError> {
         let _ = self.events.set(events);
-        databases.push(self.meta_databases()?);
         let (scripts, served) = (self.parts.scripts.clone(), self.has_one_group().then(|| databases[0].clone()));
         self.node.before_serving(move |databases| {
             databases.resume_following()?;
             let has_libraries = served.as_ref().is_some_and(|served| std::ptr::eq(databases, &**served));
             if has_libraries { scripts.open(databases) } else { Ok(()) }
         });
-
-        self.announce_state();
-        let cluster = self.clone();
-        let started = self.node.start(databases, move || cluster.lead_changed());
-        started.map_err(|error| failure!("cannot start a thread: {error}"))?;
-        let (node, cluster) = (self.node.clone(), self.clone());
-        let listener = self.listener.lock().take().expect("a node starts once");
-        // A node without a replica of a group learns its leader from the reports of others.
-        let changed = move || cluster.lead_changed();
-        let opened = Arc::downgrade(&node);
-        let known = PeerIdentities::open(&self.dir.0, node.identity(), move || {
-            opened.upgrade().is_some_and(|node| node.is_new())
-        })?;
-        self.links.belong_to(Arc::<Cluster>::downgrade(self));
-        self.links.start(listener, known, move |message| node.receive(message), changed);
+        self.membership.start(self, databases)?;
         self.warn_of_protected_mode();
         self.links.spawn("status", self.clone().log_changes());
-        self.links.spawn("metadata", self.clone().reconcile());
-        self.links.spawn("catch-up", self.clone().catch_up());
         self.links.spawn("lease", self.clone().keep_lease());
-        self.links.spawn("seek", self.clone().seek_nodes(self.parts.settings.get()));
         self.links.spawn("name", self.clone().follow_own_name(self.parts.settings.get()));
         Ok(())
     }
@@ -332,6 +277,13 @@ impl Cluster {
     /// Lists the groups that this node serves, each with its leadership.
     pub(crate) fn leads(&self) -> Vec<(usize, LeaderTerm)> {
         (0..self.groups()).filter_map(|group| Some((group, self.lead(group)?))).collect()
+    }
+
+    /// As [`confirm`](Membership::confirm), and then waits while a backup holds the replies back.
+    pub(crate) async fn confirm_writes(&self, leads: &[(usize, LeaderTerm)]) -> Vec<usize> {
+        let lost = self.confirm(leads).await;
+        self.replies_may_leave(leads).await;
+        lost
     }
 
     /// As [`confirm_writes`](Self::confirm_writes), for a thread that may block.
@@ -368,32 +320,8 @@ impl Cluster {
         self.changes.until(|| !self.links.is_up(node)).await;
     }
 
-    /// Returns whether this node still has a leadership, even while it transfers it.
-    pub(crate) fn holds(&self, group: usize, lead: LeaderTerm) -> bool {
-        self.node.holds(group, lead)
-    }
-
-    /// Transfers all leaderships to other nodes, which then serve the clients of this one.
-    pub(crate) async fn leave(self: &Arc<Self>) {
-        let node = self.node.clone();
-        let _ = unblock("leave", move || node.leave()).await;
-    }
-
-    /// Ends the connections to the other nodes, and all tasks of this one. Call it after [`close`](Self::close).
-    pub(crate) async fn disconnect(&self) {
-        self.links.close().await;
-    }
-
-    /// Returns the time of the cluster, in milliseconds since 1970.
-    pub(crate) fn now_ms(&self) -> u64 {
-        planted!(HostEnv, "cluster_own_clock" => return HostEnv.wall().millis());
-        self.links.clocks.now_ms()
-    }
-
-    /// Handles a change of leaders or connections.
-    fn lead_changed(&self) {
-        self.changes.notify();
-        self.announce_state();
+    /// Tells the clients that a change of leaders or connections concerns.
+    pub(super) fn tell_clients(&self) {
         let Parts { clients, notifier, .. } = &self.parts;
         let now: Vec<_> = (0..self.groups()).map(|group| (self.lead(group), self.node.term(group))).collect();
         if std::mem::replace(&mut *self.seen.lock(), now.clone()) != now {
@@ -412,12 +340,11 @@ impl Cluster {
                     self.publish_switch(before, leader);
                 }
             }
-            return self.check_end();
+            return;
         }
         // Sessions check whether the slots of their sharded channels have moved.
         let listeners = clients.all().into_iter().filter(|client| client.notes(|notes| notes.subscriptions[2] > 0));
         listeners.for_each(|client| client.call(call::SHARD));
-        self.check_end();
     }
 
     /// Tells clients of Sentinel that another node leads. Both are indexes of the [report](Self::report).
@@ -429,47 +356,14 @@ impl Cluster {
         self.receive_published(b"+switch-master", text.as_bytes());
     }
 
-    /// Stops the server if the node has failed, or was removed.
-    fn check_end(&self) {
-        let (dismissal, failure) = (self.links.dismissal(), self.failure());
-        if dismissal.is_none() && failure.is_none()
-            || self.is_replaced()
-            || self.has_logged_end.swap(true, Ordering::Relaxed)
-        {
-            return;
-        }
-        match failure {
-            Some(failure) => tracing::error!("{failure}"),
-            None => dismissal.iter().for_each(|dismissal| tracing::info!("{}", dismissal.why)),
-        }
-        self.parts.stopping.set();
-    }
-
-    /// Returns why the node had to stop, if it had to. A node that was removed while it ran has not failed.
-    pub(crate) fn failure(&self) -> Option<ServerError> {
-        if self.is_replaced() {
-            return Some("the other nodes have a cluster already: start this server again, and it joins them".into());
-        }
-        if self.links.is_outdated() {
-            let dir = &self.dir;
-            return Some(failure!(
-                "{dir} was put back from an older copy: others have met a later state of this node, and it has forgotten what it \
-                 acknowledged since. Start it with an empty --dir: it gets all data from the others"
-            ));
-        }
-        if let Some(dismissal) = self.links.dismissal() {
-            return (!dismissal.is_orderly).then(|| dismissal.why.as_str().into());
-        }
-        self.node.failure().map(|error| failure!("this node ends, the others go on without it: {error}"))
-    }
-
     /// Logs the leaders, or the nodes that this one waits for, and settings that differ.
     async fn log_changes(self: Arc<Self>) {
         let (mut status, mut disagreement) = (Steady::default(), Steady::default());
         while !self.node.has_ended() {
             self.check_end();
             let members = self.links.members();
-            if let Some(status) = status.changed(self.status(&members, &|node| members.node(node).to_string())) {
+            if let Some(status) = status.changed(self.state_in_words(&members, &|node| members.node(node).to_string()))
+            {
                 tracing::info!("{status}");
             }
             match disagreement.changed(self.disagreement()) {
@@ -483,62 +377,9 @@ impl Cluster {
         }
     }
 
-    /// Returns the term in which this node serves a group, if it does.
-    pub(crate) fn lead(&self, group: usize) -> Option<LeaderTerm> {
-        self.node.lead(group)
-    }
-
-    /// As [`lead`](Self::lead). No transfer ends that leadership while the pin lives.
-    pub(crate) fn pin_lead(&self, group: usize) -> Option<(LeaderTerm, LeadPin)> {
-        self.node.pin_lead(group)
-    }
-
-    /// Returns whether this node is connected to a majority of the nodes, itself included.
-    pub(super) fn has_majority(&self) -> bool {
-        let members = self.links.members();
-        members.all().filter(|node| self.answers(*node)).count() > members.len() / 2
-    }
-
-    /// Lists the voters of a group as this node has applied them, and the former ones in a joint state.
-    pub(super) fn own_voters(&self, group: usize) -> [Vec<NodeId>; 2] {
-        let members = self.node.members(group);
-        [
-            members.voters().map(|voter| voter.node()).collect(),
-            members.former_voters().map(|voter| voter.node()).collect(),
-        ]
-    }
-
-    /// Returns whether a group has a reachable leader.
-    pub(crate) fn is_led(&self, group: usize) -> bool {
-        self.leader(group).is_some()
-    }
-
     /// Lists the groups without a reachable leader.
     pub(crate) fn leaderless(&self) -> Vec<usize> {
         (0..self.groups()).filter(|group| !self.is_led(*group)).collect()
-    }
-
-    /// Returns the leader of a group, if this node or a connected one reaches it.
-    pub(super) fn leader(&self, group: usize) -> Option<NodeId> {
-        let behind =
-            || self.links.detour_to_leader(GroupId::at(group), self.node.term(group)).map(|(_, leader)| leader);
-        self.reached_leader(group).or_else(behind)
-    }
-
-    /// Returns the leader of a group, if it is this node or connected to it.
-    pub(crate) fn reached_leader(&self, group: usize) -> Option<NodeId> {
-        match self.lead(group) {
-            Some(_) => Some(self.number),
-            None if self.has_replica(group) => self.node.leader(group).filter(|leader| self.links.is_up(*leader)),
-            None => self.links.reported_leader(GroupId::at(group)),
-        }
-    }
-
-    /// Returns whether this node has the data of a group, and is to keep it. Its leader then sends it all entries.
-    pub(super) fn has_replica(&self, group: usize) -> bool {
-        let own = self.node.replica(group);
-        self.metadata().is_none_or(|metadata| metadata.groups[group].replicas.contains(&own))
-            && self.node.members(group).contains(own)
     }
 
     /// Returns the redirect error for a slot. It may name this node, if that has just begun to lead. A client with TLS is sent to a TLS
@@ -593,89 +434,6 @@ impl Cluster {
         let _ = timeout(ELECTION_TIME, self.changes.until(|| are_led() || had_majority && !self.has_majority())).await;
         are_led()
     }
-
-    /// Returns whether a leadership has ended, and this node is cut off from the voters who could tell it the outcome of its writes.
-    fn is_stranded(&self, group: usize, lead: LeaderTerm) -> bool {
-        let [voters, _] = self.own_voters(group);
-        !self.holds(group, lead) && voters.iter().filter(|voter| self.answers(**voter)).count() <= voters.len() / 2
-    }
-
-    /// Waits until all earlier writes under these leaderships commit, and the reads before them are confirmed. Returns the groups for which
-    /// this fails.
-    pub(crate) async fn confirm_writes(&self, leads: &[(usize, LeaderTerm)]) -> Vec<usize> {
-        let ask = |(group, lead): &(usize, LeaderTerm)| {
-            let (sender, outcome) = oneshot::channel();
-            // The session may have ended meanwhile, and its receiver with it.
-            self.node.ask(*group, *lead, Box::new(move |outcome| _ = sender.send(outcome)));
-            (*group, *lead, outcome)
-        };
-        let asked: Vec<_> = leads.iter().map(ask).collect();
-        let waiting = leads.iter().map(|(group, _)| self.node.store(*group).undecided_bytes() as u64).sum::<u64>();
-        let time = OUTCOME_TIME + Duration::from_secs(waiting / OUTCOME_BYTES);
-        let (until, mut lost) = (Instant::now() + time, Vec::new());
-        for (group, lead, mut outcome) in asked {
-            let outcome = loop {
-                match timeout(OUTCOME_PAUSE, &mut outcome).await {
-                    Ok(outcome) => break outcome.ok(),
-                    Err(_) if Instant::now() >= until || self.is_stranded(group, lead) => break None,
-                    Err(_) => {}
-                }
-            };
-            if outcome != Some(Confirmation::Reached) {
-                lost.push(group);
-            }
-        }
-        self.replies_may_leave(leads).await;
-        lost
-    }
-
-    /// Stops the node and closes its data.
-    ///
-    /// # Errors
-    /// The device fails.
-    pub(crate) fn close(&self) -> crate::base::Result<()> {
-        self.node.close()
-    }
-}
-
-impl LinkOwner for Cluster {
-    fn passwords(&self) -> Passwords {
-        Passwords::of(self.parts.users.commands, &self.parts.users.all())
-    }
-
-    fn has_had_election(&self) -> bool {
-        self.node.has_had_election(self.meta_group())
-    }
-
-    fn has_met_cluster(&self, address: &ListedNode) {
-        self.note_metadata_at(address);
-    }
-
-    fn node_ended(&self, node: NodeId) {
-        self.node.node_ended(node);
-    }
-
-    fn receive_request(
-        self: Arc<Self>,
-        from: Option<NodeId>,
-        kind: RequestKind,
-        data: Bytes,
-        to: mpsc::Sender<Outcome>,
-    ) {
-        self.answer(from, kind, data, to);
-    }
-
-    fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
-        self.handle_question(from, kind, body)
-    }
-
-    fn receive_published(&self, channel: &[u8], message: &[u8]) {
-        self.parts.notifier.pubsub.publish(ChannelKind::Channel, channel, message);
-    }
-
-    fn admit_client(&self, from: NodeId, client: PassedClient) -> Option<ServeClient> {
-        self.events()?.admit_client(from, client)
-    }
 }
 
 impl Replicated for Cluster {
@@ -684,7 +442,7 @@ impl Replicated for Cluster {
     }
 
     fn stores(&self) -> Vec<Arc<dyn Store>> {
-        (0..self.groups).map(|group| self.node.store(group).clone() as _).collect()
+        (0..self.groups()).map(|group| self.node.store(group).clone() as _).collect()
     }
 
     fn prepare_view(self: Arc<Self>, options: SaveOptions) -> Result<TakeView, ReplyError> {

@@ -1,16 +1,15 @@
 //! The state of the cluster, as this node sees it: in words for the log, and as a [`Report`] for commands.
 
-use super::bus::clock::Reading;
 use super::node::Cluster;
-use super::node_list::NodeList;
-use super::view::{Health, LeaseState, Peer, Report};
+use super::view::{Health, LeaseState, Peer, Report, Traffic};
 use crate::cluster::bus::format::Status;
-use crate::cluster::bus::gossip::format::{Gossip, GroupView};
 use crate::cluster::metadata::{ClusterMetadata, NodeState};
 use crate::env::NodeId;
-use crate::raft::GroupId;
+use crate::membership::bus::clock::Reading;
+use crate::membership::node_list::NodeList;
 use crate::server::config::value::EndpointType;
 use crate::server::config::{Config, setting};
+use crate::server::host::HostEnv;
 
 impl Cluster {
     /// Returns the state of the cluster.
@@ -27,7 +26,7 @@ impl Cluster {
             term: (0..self.groups()).map(|group| self.node.term(group)).max().unwrap_or_default(),
             entries,
             applied,
-            clock_correction_ms: self.links.clocks.correction_ms(Reading::now()),
+            clock_correction_ms: self.links.clocks.correction_ms(Reading::now::<HostEnv>()),
             lacks_lease: self.lease_state() != LeaseState::Held,
         }
     }
@@ -45,15 +44,16 @@ impl Cluster {
             let led = reports.values().flat_map(|status| &status.leads).filter(|led| led.group.index() == group);
             led.max_by_key(|led| led.term).map_or_else(|| answering(group), |led| led.copies.into())
         };
+        let traffic = |(messages, bytes)| Traffic { messages, bytes };
         Health {
             // Clients split each line of `CLUSTER INFO` at its only colon.
-            status: self.status(&members, &|node| members.short_name(node)),
+            status: self.state_in_words(&members, &|node| members.short_name(node)),
             copies,
             copies_missing: (0..self.groups()).map(|group| copies.saturating_sub(reached(group))).sum(),
             groups_here: (0..self.groups()).filter(|group| self.has_replica(*group)).count(),
             differing: self.differing_settings().into_keys().collect(),
-            sent: self.links.sent.read(),
-            received: self.links.received.read(),
+            sent: traffic(self.links.sent.read()),
+            received: traffic(self.links.received.read()),
         }
     }
 
@@ -117,32 +117,6 @@ impl Cluster {
         }
     }
 
-    /// Returns the report of this node to the others.
-    pub(super) fn own_state(&self) -> Status {
-        self.with_state(self.announced(&self.parts.settings.get()))
-    }
-
-    /// Tells the other nodes the addresses of this one, and the groups that it leads.
-    pub(super) fn announce_state(&self) {
-        self.links.announce(|| (self.own_state(), self.gossip()));
-    }
-
-    /// Lists the leaders and the nodes that this one reaches.
-    fn gossip(&self) -> Gossip {
-        let view = |group: usize| {
-            let (id, leader) = (GroupId::at(group), self.reached_leader(group)?);
-            let [voters, former_voters] =
-                if leader == self.number { self.own_voters(group) } else { Default::default() };
-            let term = self.links.view_of(leader, id).map_or(0, |view| view.term).max(self.node.term(group));
-            Some((id, GroupView { term, leader, voters, former_voters }))
-        };
-        let members = self.links.members();
-        let connected = members.others().filter(|node| self.links.is_up(*node));
-        let addresses = connected.map(|node| (node, members.node(node).to_string())).collect();
-        let groups = (0..=self.meta_group()).filter_map(view).collect();
-        Gossip { groups, addresses, recovering: self.recovering(), ..Gossip::default() }
-    }
-
     /// Describes the change of the nodes that is under way.
     fn change_in_words(
         &self,
@@ -193,7 +167,7 @@ impl Cluster {
     }
 
     /// Describes the state of the cluster in words; `name` formats the address of a node.
-    pub(super) fn status(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> String {
+    pub(super) fn state_in_words(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> String {
         let leaders: Vec<Option<NodeId>> = (0..self.groups()).map(|group| self.leader(group)).collect();
         let led_by = |node: Option<NodeId>| leaders.iter().filter(|leader| **leader == node).count();
         let absent = self.missing_in_words(members, name);

@@ -2,21 +2,21 @@
 
 pub(crate) mod data_dir_check;
 pub(crate) mod idle;
-#[expect(dead_code, reason = "only the check of directories uses it")]
-mod node_dir;
 pub(crate) mod view;
 
 use std::sync::Arc;
 
 use crate::lsm::WriteBatch;
+use crate::membership::address::ListedNode;
 use crate::server::config::Config;
-use crate::server::config::address::ListedNode;
 use crate::server::error::{ReplyError, ServerError};
 use crate::server::storage::leadership::{LeadPin, LeaderTerm};
 use crate::server::table::CommandTable;
 use crate::server::user::set::UserSet;
 use idle::Introductions;
 use view::{Health, LeaseState, Parts, Report};
+
+type NodeDir = crate::membership::node_dir::NodeDir<crate::HostEnv>;
 
 /// Writes to count copies of.
 pub(crate) enum Copied {}

@@ -4,12 +4,11 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use crate::command::slot::slots_of;
-use crate::env::Env;
 use crate::server::auth::users::Users;
 use crate::server::clients::Clients;
 use crate::server::clients::notify::Notifier;
 use crate::server::config::settings::Settings;
-use crate::server::host::{HostEnv, Latch};
+use crate::server::host::Latch;
 use crate::server::script::Scripts;
 
 /// The name of the leader for clients of Sentinel. It is the one in the examples of Redis, and the default of many clients.
@@ -25,11 +24,6 @@ pub(crate) struct Parts {
     pub(crate) notifier: Notifier,
     /// Set when the server is to stop. That also ends the wait of a node that joins.
     pub(crate) stopping: Arc<Latch>,
-}
-
-/// Draws the name by which clients know a server: 40 hexadecimal digits.
-pub(crate) fn random_name() -> String {
-    (0..3).map(|_| format!("{:016x}", HostEnv.rand_u64())).collect::<String>()[..40].to_owned()
 }
 
 /// Whether a node knows that its users, functions and common settings are the latest.

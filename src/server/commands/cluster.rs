@@ -9,10 +9,10 @@ use std::sync::Arc;
 use super::{Command, Flow, SessionState, integer};
 use crate::command::registry::{ADMIN, CLUSTER, FAST, Keys, LOADING, NO_ASYNC_LOADING, NOSCRIPT, STALE, acl, help};
 use crate::command::slot::{SLOTS, part_of, slot};
+use crate::membership::address::ListedNode;
 use crate::server::Server;
 use crate::server::cluster::Cluster;
 use crate::server::cluster::view::{Health, Report};
-use crate::server::config::address::ListedNode;
 use crate::server::error::ReplyError;
 
 const DISABLED: &str = "ERR This instance has cluster support disabled";

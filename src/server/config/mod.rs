@@ -13,7 +13,6 @@
 //! - *Kept* ones have no effect in AiDb. They are stored and reported, because clients and test suites set them.
 //! - *Fixed* ones belong to features that AiDb lacks, and accept only their default.
 
-pub(crate) mod address;
 pub(crate) mod event_classes;
 pub(crate) mod file;
 pub(crate) mod output_limits;
@@ -29,11 +28,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::command::eviction::{By, Frequency, MaxMemory, Policy};
+use crate::membership::address::{ListedNode, parse_nodes};
 use crate::server::error::ServerError;
 use crate::server::table::CommandTable;
 use crate::server::user::rules::RuleContext;
 use crate::server::user::set::UserSet;
-use address::{ListedNode, parse_nodes};
 use event_classes::EventClasses;
 use file::Origin;
 use parameters::{Effect, Parameter, SettingKind, unknown};

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use super::listener;
 use crate::env::Env;
+use crate::membership::address::bind_ip;
 use crate::runtime::{ListenOptions, Listener};
 use crate::server::Server;
-use crate::server::config::address::bind_ip;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Mutex, Runtime, Task, TcpListener, run_blocking};

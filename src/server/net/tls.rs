@@ -13,9 +13,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
 use super::{certified_user, listener};
+use crate::runtime::Replayed;
 use crate::server::Server;
 use crate::server::host::{Host, Runtime, TcpListener, TcpStream, timeout};
-use crate::server::replayed::Replayed;
 use crate::server::tls::reason;
 
 /// How long a client may be silent before its handshake, and how long that may take.

@@ -16,6 +16,7 @@
 //! | 1 | number of nodes that the sender is connected to; each: node (2), its address (2, ...) |
 //! | 1 | number of groups in which the sender's replica is recovering; each: group (4) |
 //! | 8 | the [`Start`] that the sender has renewed last, 0 for none |
+//! | 8 | the index of the last entry that it has applied in the first group |
 //!
 //! Later versions may append fields to both. Malformed fields count as absent.
 //!
@@ -90,6 +91,8 @@ pub struct Gossip {
     pub recovering: BTreeSet<GroupId>,
     /// The start that the sender has renewed last, 0 for none.
     pub start: Start,
+    /// The index of the last entry that the sender has applied in the first group.
+    pub applied: u64,
 }
 
 fn put_count(out: &mut Vec<u8>, count: usize) {
@@ -126,6 +129,7 @@ impl Gossip {
         put_count(out, self.recovering.len());
         self.recovering.iter().for_each(|group| put_u32(out, group.0));
         put_u64(out, self.start.0);
+        put_u64(out, self.applied);
     }
 
     fn take(from: &mut Decoder<'_>) -> Option<Gossip> {
@@ -141,7 +145,7 @@ impl Gossip {
         for _ in 0..from.u8()? {
             gossip.recovering.insert(GroupId(from.u32()?));
         }
-        Some(Gossip { start: Start(from.u64().unwrap_or(0)), ..gossip })
+        Some(Gossip { start: Start(from.u64()?), applied: from.u64()?, ..gossip })
     }
 
     /// Reads the body of a STATUS. Returns `None` if the status itself is malformed.
@@ -175,7 +179,8 @@ mod tests {
         let (voters, former_voters) = (vec![NodeId(1), NodeId(4)], vec![NodeId(1)]);
         let groups = [(GroupId(3), GroupView { term: 5, leader: NodeId(4), voters, former_voters })].into();
         let addresses = [(NodeId(4), "db4:6379".to_owned())].into();
-        let gossip = Gossip { time_ms: 9, groups, addresses, recovering: [GroupId(2)].into(), start: Start(6) };
+        let gossip =
+            Gossip { time_ms: 9, groups, addresses, recovering: [GroupId(2)].into(), start: Start(6), applied: 5 };
         let mut body = status.encode();
         assert_eq!(Gossip::decode(&body), Some((status.clone(), Gossip::default())), "an earlier version");
         gossip.put(&mut body);

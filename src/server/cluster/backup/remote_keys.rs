@@ -19,8 +19,8 @@ use crate::command::db::DatabaseSnapshot;
 use crate::command::dump::{KeySummary, RemoteKeys, encode_keys};
 use crate::command::store::Store;
 use crate::env::{Env, NodeId};
+use crate::membership::bus::request::Requester;
 use crate::persistence::rdb::SaveOptions;
-use crate::server::cluster::bus::request::Requester;
 use crate::server::cluster::node::Cluster;
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime};
@@ -32,7 +32,7 @@ const PART_BYTES: usize = 1 << 20;
 pub(super) struct NodeKeys {
     address: String,
     summary: KeySummary,
-    requester: Requester,
+    requester: Requester<HostEnv>,
     runtime: Host,
 }
 

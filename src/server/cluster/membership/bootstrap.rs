@@ -16,23 +16,25 @@ use std::pin::Pin;
 use bytes::Bytes;
 use tokio::io::{AsyncWriteExt, BufReader};
 
-use super::join::{self, Applicant, own_address, read_application};
+use super::settings::{applicant, guard_of};
 use crate::cluster::bus::format::FrameKind;
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::env::NodeId;
+use crate::membership::address::ListedNode;
+use crate::membership::bus::frame::{HELLO_TIME, read_hello, write_frame};
+use crate::membership::bus::passwords::UNPROVEN;
+use crate::membership::bus::request::read_request;
+use crate::membership::bus::transport::reason;
+use crate::membership::join::{self, Applicant, read_application};
+use crate::membership::node_list::Admission;
+use crate::membership::{NodeSettings, Program};
 use crate::runtime::Listener;
-use crate::server::cluster::bus::frame::{HELLO_TIME, read_hello, write_frame};
-use crate::server::cluster::bus::passwords::UNPROVEN;
-use crate::server::cluster::bus::request::read_request;
-use crate::server::cluster::bus::transport::{Guard, Sockets, reason};
 use crate::server::cluster::idle::{Introductions, link_port};
 use crate::server::cluster::node::Cluster;
-use crate::server::cluster::node_dir::NodeDir;
-use crate::server::cluster::node_list::{Admission, NodeList};
-use crate::server::config::address::ListedNode;
+use crate::server::cluster::{Guard, NodeDir, Sockets};
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
-use crate::server::host::{TcpStream, timeout};
+use crate::server::host::{HostEnv, TcpStream, timeout};
 use crate::server::table::CommandTable;
 
 /// The next step of an idle server, after another one has connected to it.
@@ -68,7 +70,7 @@ impl Cluster {
         let port = port.ok_or("cluster-enabled: nodes need a --port from 1 to 55535, or a --cluster-port")?;
         let listener = Sockets::bind(&config.bind, port);
         let listener = listener.map_err(|why| failure!("{why}, where other nodes connect: see --cluster-port"))?;
-        Ok(Some(BootstrapListener { listener, guard: Guard::of(config)? }))
+        Ok(Some(BootstrapListener { listener, guard: guard_of(config)? }))
     }
 }
 
@@ -83,7 +85,7 @@ impl BootstrapListener {
         config: &Config,
         named: &mut Introductions,
     ) -> Result<(), ServerError> {
-        let (dir, applicant) = (NodeDir::within(&config.data_dir), Applicant::new(commands, config, &self.guard)?);
+        let (dir, applicant) = (NodeDir::within(&config.data_dir), applicant(commands, config, &self.guard)?);
         let mut joining: Option<(ListedNode, Attempt<'_>)> = None;
         loop {
             let seed = joining.as_ref().map(|(seed, _)| seed.clone());
@@ -100,7 +102,7 @@ impl BootstrapListener {
                 Some(address) = named.0.recv(), if seed.is_none() => Next::Join(address),
                 Ok(accepted) = self.listener.accept() => {
                     let from = accepted.1.ip();
-                    answer_request(&applicant, seed.as_ref(), &self.listener, accepted).await.unwrap_or_else(|error| {
+                    answer_request((&applicant, config), seed.as_ref(), &self.listener, accepted).await.unwrap_or_else(|error| {
                         reason(&error).into_iter().for_each(|why| tracing::warn!("refused a connection from {from}: {why}"));
                         Next::Stay
                     })
@@ -117,27 +119,27 @@ impl BootstrapListener {
 
 /// Answers the request of another server. `seed` is the server that this one has asked to admit it.
 async fn answer_request(
-    applicant: &Applicant<'_>,
+    (applicant, config): (&Applicant<'_, HostEnv>, &Config),
     seed: Option<&ListedNode>,
     listener: &Sockets,
     (stream, from): (TcpStream, SocketAddr),
 ) -> io::Result<Next> {
     let reached = listener.address_of(&stream)?.ip();
     let mut wire = BufReader::new(applicant.guard.accept(Box::new(stream), from.ip()).await?);
-    let other = read_hello(&mut wire).await?;
+    let other = read_hello::<HostEnv>(&mut wire).await?;
     let is_trusted =
         !applicant.guard.accepts_plain() || applicant.passwords.admit(&other.hello, &other.credentials.proofs);
     let mut own = applicant.hello();
     own.credentials.proofs.clear();
     write_frame(&mut wire, FrameKind::Hello, &own.encode()).await?;
     wire.flush().await?;
-    let (kind, data) = timeout(HELLO_TIME, read_request(&mut wire)).await??;
+    let (kind, data) = timeout(HELLO_TIME, read_request::<HostEnv>(&mut wire)).await??;
     let address_for = |other: ListedNode| {
-        let own = own_address(applicant.config, reached)?;
-        NodeList::founding(vec![own.clone(), other], NodeId(1)).check_reach(applicant.config).map(|()| own)
+        let own = config.own_address(reached)?;
+        applicant.check_reach(&own, &other).map(|()| own)
     };
     let (invitation, again) = (std::str::from_utf8(&data).ok().map(ListedNode::parse), Outcome::Elsewhere(NodeId(0)));
-    let answered = match (kind, read_application(&data), invitation) {
+    let answered = match (kind, read_application(Program::Server, &data), invitation) {
         (RequestKind::Join, ..) if !is_trusted => Err(UNPROVEN.into()),
         (RequestKind::Join, Some((token, other)), _)
             if seed.is_none_or(|seed| *seed == other && applicant.token <= token) =>

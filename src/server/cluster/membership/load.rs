@@ -24,12 +24,13 @@ use crate::command::store::{StoppedEngine, Store};
 use crate::command::{Context, Databases, MemoryStore, Replayer};
 use crate::env::{Disk, Env, OpenMode};
 use crate::lsm::{Engine, WriteBatch};
+use crate::membership::NodeSettings;
+use crate::membership::node_dir::NodeFile;
+use crate::membership::node_list::NodeList;
 use crate::persistence::append_only::{Files, LogPaths};
 use crate::raft::NodeConfig;
-use crate::server::cluster::data_dir_check;
 use crate::server::cluster::node::{Cluster, groups_in, note_groups};
-use crate::server::cluster::node_dir::{NodeDir, NodeFile};
-use crate::server::cluster::node_list::NodeList;
+use crate::server::cluster::{NodeDir, data_dir_check};
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
@@ -68,8 +69,8 @@ impl Cluster {
         }
         data_dir_check::check(config)?;
         // The name of this machine may come later.
-        let Ok(Some(members)) = NodeList::of(config) else { return Ok(()) };
-        members.check_reach(config)?;
+        let Ok(Some(members)) = config.find_own() else { return Ok(()) };
+        config.check_reach(&members)?;
         load(env, config, &members)
     }
 }
@@ -102,8 +103,8 @@ fn found(
     let source = open(env, config, source)?;
     let (new, dir) = (config.data_dir.join(NEW_DIR), NodeDir::within(&config.data_dir).0);
 
-    clear(env, &new, &[])?;
-    note_groups(&NodeDir(new.clone()), groups)?;
+    NodeDir::new(&new).clear(&[])?;
+    note_groups(&NodeDir::new(&new), groups)?;
     let founding = Bootstrap::begin(env, &new, engine_options(&env, config)?, groups + 1)?;
     let loaded = fill(env, config, &founding, groups, &source)?;
     let log_bytes = config.value(setting::CLUSTER_LOG_BYTES);
@@ -112,27 +113,6 @@ fn found(
     let renamed = env.disk().rename(&new, &dir).and_then(|()| env.disk().sync_dir(&config.data_dir));
     renamed.map_err(|error| failure!("cannot rename {} to {}: {error}", new.display(), dir.display()))?;
     Ok(loaded)
-}
-
-/// Deletes the files of a node that has never served, except those named in `kept`.
-pub(super) fn clear(env: HostEnv, dir: &Path, kept: &[&str]) -> Result<()> {
-    let disk = env.disk();
-    disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
-    let lock = disk.lock_dir(dir).map_err(|error| Error::io("lock", dir, error))?;
-    let mut dirs = vec![dir.to_path_buf()];
-    while let Some(dir) = dirs.pop() {
-        for entry in disk.list(&dir).map_err(|error| Error::io("list", &dir, error))? {
-            let path = dir.join(&entry.name);
-            if entry.is_dir {
-                dirs.push(path);
-            } else if entry.name != "LOCK" && kept.iter().all(|kept| entry.name != *kept) {
-                disk.remove(&path).map_err(|error| Error::io("remove", &path, error))?;
-            }
-        }
-        disk.sync_dir(&dir).map_err(|error| Error::io("sync", &dir, error))?;
-    }
-    drop(lock);
-    Ok(())
 }
 
 /// Loads the data into the databases of all groups.

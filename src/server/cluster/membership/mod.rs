@@ -1,8 +1,6 @@
-//! How nodes create a cluster, join it, move and leave.
+//! The settings and commands by which servers create a cluster, join it and leave it. [`membership`](crate::membership) does the rest.
 
-pub(crate) mod addresses;
 mod bootstrap;
-pub(crate) mod changes;
-pub(crate) mod join;
 pub(crate) mod load;
-pub(crate) mod reconciler;
+mod requests;
+pub(crate) mod settings;

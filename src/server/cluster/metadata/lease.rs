@@ -24,9 +24,9 @@ use crate::base::coding::{get_u64, put_u64};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::cluster::metadata::{ClusterMetadata, stored};
 use crate::env::{Env, Mono, NodeId};
+use crate::membership::changes::Unchanged;
 use crate::planted;
 use crate::raft::LeaderTerm;
-use crate::server::cluster::membership::changes::Unchanged;
 use crate::server::cluster::node::Cluster;
 use crate::server::cluster::view::LeaseState;
 use crate::server::host::{Changes, HostEnv, Mutex, sleep, timeout};
@@ -49,8 +49,8 @@ pub(crate) struct Lease {
     until: AtomicU64,
     /// The time since which clients wait for the next one.
     missed_at: Mutex<Option<Mono>>,
-    /// Announces a renewal, and later metadata.
-    pub(crate) changes: Changes,
+    /// Announces a renewal.
+    changes: Changes,
     grants: Mutex<Grants>,
 }
 
@@ -113,9 +113,8 @@ impl Cluster {
                 outcome = timeout(LEASE_TIME, asked) => outcome.ok().flatten(),
             };
             let revision = if let Some(Outcome::Done(reply)) = outcome { get_u64(&reply, 0) } else { None };
-            let has_latest = async |revision| {
-                timeout(LEASE_TIME, self.lease.changes.until(|| self.known_revision() >= revision)).await
-            };
+            let has_latest =
+                async |revision| timeout(LEASE_TIME, self.adoptions.until(|| self.known_revision() >= revision)).await;
             match revision {
                 Some(revision) if has_latest(revision).await.is_ok() => {
                     self.lease.until.store(began.after(LEASE_TIME).0, Ordering::Release);
@@ -140,7 +139,7 @@ impl Cluster {
             grants.requests.insert(NodeId(node), (HostEnv.now(), revision));
         }
         let metadata = stored::read(&**self.node.store(group)).ok().flatten().ok_or(Unchanged::NotLeader)?;
-        let is_confirmed = self.confirm_writes(&[(group, lead)]).await.is_empty();
+        let is_confirmed = self.is_confirmed(group, lead).await;
         is_confirmed.then_some(metadata.revision).ok_or(Unchanged::NotLeader)
     }
 

@@ -7,28 +7,25 @@ use std::sync::Arc;
 
 use crate::base::coding::{Decoder, put_u64};
 use crate::base::key::ValueKind;
-use crate::cluster::bus::request::format::{RequestKind, encode_together};
+use crate::cluster::bus::request::format::{RequestKind, decode_together, encode_together};
 use crate::cluster::format::{Write, begin_entry, put_write, writes};
 use crate::cluster::metadata::ClusterMetadata;
 use crate::command::db::format::function_keys;
 use crate::command::store::Store;
 use crate::lsm::WriteBatch;
-use crate::server::cluster::bus::request::REQUEST_BYTES_MAX;
-use crate::server::cluster::membership::changes::Unchanged;
+use crate::membership::bus::request::REQUEST_BYTES_MAX;
+use crate::membership::changes::{CONFLICT, Changed, Unchanged};
 use crate::server::cluster::node::Cluster;
 use crate::server::config::parameters::Parameter;
 use crate::server::config::{Config, setting};
 use crate::server::error::ReplyError;
+use crate::server::host::Instant;
 
-/// The seconds of silence after which the copies of a node are made anew.
-pub(crate) const REPLACE_AFTER: &str = setting::CLUSTER_REPLACE_AFTER.name();
 /// The settings for which the metadata's value counts, and `CONFIG SET` changes it.
 pub(crate) const SETTINGS: [&Parameter; 2] =
     [setting::CLUSTER_COPIES.parameter, setting::CLUSTER_REPLACE_AFTER.parameter];
 /// With one group of slots, `CONFIG SET` changes this one for all nodes too: applications set it, and expect it after a failover.
 const EVENTS: &Parameter = setting::NOTIFY_KEYSPACE_EVENTS.parameter;
-/// The refusal of a change that is based on an older state.
-pub(crate) const CONFLICT: &str = "another node has made a change meanwhile";
 /// How often a node bases a change on a newer state.
 const ATTEMPTS: usize = 16;
 
@@ -119,6 +116,19 @@ impl Cluster {
         })
     }
 
+    /// Carries out a request that changes settings, libraries or users, if this node leads the meta group. Returns the revision.
+    pub(crate) async fn change_shared(&self, kind: RequestKind, data: &[u8], asked: Instant) -> Result<u64, Unchanged> {
+        let parts = if kind == RequestKind::Together { decode_together(data) } else { Some(vec![(kind, data)]) };
+        let parts = parts.ok_or_else(Unchanged::not_understood)?;
+        let changed = self.change_metadata(Some(asked), |metadata, writes| {
+            parts.into_iter().try_for_each(|(kind, data)| share(metadata, writes, kind, data))
+        });
+        // Also without a change: it may repeat one that is not acknowledged yet.
+        let Changed { metadata, lead, .. } = changed.await?;
+        self.outlast_leases(&metadata, lead).await;
+        Ok(metadata.revision)
+    }
+
     /// Takes over the settings, users and libraries of new metadata, which lies in `data`.
     pub(crate) fn adopt_shared(
         &self,
@@ -163,8 +173,23 @@ fn together(first: Option<(RequestKind, Vec<u8>)>, settings: &[(&str, String)]) 
     if requests.len() > 1 { Some((RequestKind::Together, encode_together(&requests))) } else { requests.pop() }
 }
 
+/// Applies a request that changes settings, libraries or users.
+fn share(
+    metadata: &mut ClusterMetadata,
+    writes: &mut WriteBatch,
+    kind: RequestKind,
+    data: &[u8],
+) -> Result<(), Unchanged> {
+    match kind {
+        RequestKind::Setting => set(metadata, data),
+        RequestKind::Libraries => store(metadata, writes, data),
+        RequestKind::Users => super::users::store(metadata, data),
+        _ => Err(Unchanged::not_understood()),
+    }
+}
+
 /// Carries out a request to change a setting.
-pub(crate) fn set(metadata: &mut ClusterMetadata, request: &[u8]) -> Result<(), Unchanged> {
+fn set(metadata: &mut ClusterMetadata, request: &[u8]) -> Result<(), Unchanged> {
     let text = std::str::from_utf8(request).map_err(|_| Unchanged::not_understood())?;
     let (name, value) = text.split_once(' ').map_or((text, None), |(name, value)| (name, Some(value)));
     metadata.set(name, value);
@@ -172,7 +197,7 @@ pub(crate) fn set(metadata: &mut ClusterMetadata, request: &[u8]) -> Result<(), 
 }
 
 /// Carries out a request to change the libraries. An empty one changes nothing.
-pub(crate) fn store(metadata: &mut ClusterMetadata, batch: &mut WriteBatch, request: &[u8]) -> Result<(), Unchanged> {
+fn store(metadata: &mut ClusterMetadata, batch: &mut WriteBatch, request: &[u8]) -> Result<(), Unchanged> {
     let mut from = Decoder::new(request);
     let Some(base) = from.u64() else { return Ok(()) };
     if base != metadata.libraries {

@@ -13,14 +13,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::shared::CONFLICT;
 use crate::cluster::bus::request::format::RequestKind;
 use crate::cluster::metadata::format::{decode_users, encode_users};
 use crate::cluster::metadata::{ClusterMetadata, SharedUsers};
 use crate::cluster::sealed::format::{seal, unseal};
-use crate::server::cluster::membership::changes::Unchanged;
+use crate::membership::changes::{CONFLICT, Unchanged};
+use crate::membership::node_dir::NodeFile;
 use crate::server::cluster::node::Cluster;
-use crate::server::cluster::node_dir::NodeFile;
 use crate::server::cluster::view::LeaseState;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
@@ -54,13 +53,13 @@ impl Cluster {
             self.write_users(&kept);
         }
         tracing::info!("the users of the cluster count, not requirepass or the users of this node's settings");
-        self.reconciler.users.store(kept.revision, Ordering::Relaxed);
+        self.users_revision.store(kept.revision, Ordering::Relaxed);
         Ok(Some(users))
     }
 
     /// Returns whether this node lets in the users of the cluster.
     pub(crate) fn has_shared_users(&self) -> bool {
-        self.reconciler.users.load(Ordering::Relaxed) > 0
+        self.users_revision.load(Ordering::Relaxed) > 0
     }
 
     /// Changes the users of all nodes. `change` gets their lines, if they are shared already, and returns the next ones. The common
@@ -82,7 +81,7 @@ impl Cluster {
 
     /// Puts the users of `metadata` in force, unless this node has later ones. Blocks on the disk.
     pub(super) fn adopt_users(&self, shared: &SharedUsers) {
-        if shared.revision <= self.reconciler.users.load(Ordering::Relaxed)
+        if shared.revision <= self.users_revision.load(Ordering::Relaxed)
             || self.parts.settings.value(setting::CLUSTER_IGNORE_USERS)
         {
             return;
@@ -97,7 +96,7 @@ impl Cluster {
             // The node has let clients in by users that were out of date.
             _ => self.parts.users.replace_and_log_out(users),
         }
-        self.reconciler.users.store(shared.revision, Ordering::Relaxed);
+        self.users_revision.store(shared.revision, Ordering::Relaxed);
         self.parts.clients.recheck_rights();
         self.warn_of_protected_mode();
     }

@@ -26,15 +26,15 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 
 use crate::cluster::bus::format::PassedClient;
 use crate::env::{Env, NodeId};
+use crate::membership::bus::ServeClient;
+use crate::membership::bus::transport::Wire;
 use crate::planted;
 use crate::raft::LeaderTerm;
+use crate::runtime::Replayed;
 use crate::server::clients::{Client, Registration, Route, call};
-use crate::server::cluster::Cluster;
-use crate::server::cluster::bus::ServeClient;
-use crate::server::cluster::bus::transport::{Sockets, Wire};
+use crate::server::cluster::{Cluster, Sockets};
 use crate::server::config::setting;
 use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, timeout_at};
-use crate::server::replayed::Replayed;
 use crate::server::{Server, session};
 
 /// The size of the first read.

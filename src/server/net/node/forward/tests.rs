@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, Runtime};
 
 use crate::env::{NodeId, plant};
+use crate::membership::bus::clock::Reading;
+use crate::membership::bus::link::clock_ms;
 use crate::server::Server;
 use crate::server::cluster::Cluster;
-use crate::server::cluster::bus::clock::Reading;
-use crate::server::cluster::bus::link::clock_ms;
 use crate::server::cluster::view::LeaseState;
 use crate::server::config::Config;
 
@@ -145,8 +145,15 @@ fn keys_expire_by_the_clock_of_the_majority() {
     for (bug, behind_ms) in [("", HOUR_MS), ("cluster_own_clock", 0)] {
         plant(bug);
         // This clock is an hour ahead of most others, so that its locks would end early.
-        let note = |node| cluster(server).links.clocks.note(NodeId(node), clock_ms() - HOUR_MS, 0, Reading::now());
+        let note = |node| {
+            cluster(server).links.clocks.note(
+                NodeId(node),
+                clock_ms::<crate::HostEnv>() - HOUR_MS,
+                0,
+                Reading::now::<crate::HostEnv>(),
+            )
+        };
         (4..9).for_each(|node| drop(note(node)));
-        assert!(server.now_ms().abs_diff(clock_ms() - behind_ms) < HOUR_MS / 2);
+        assert!(server.now_ms().abs_diff(clock_ms::<crate::HostEnv>() - behind_ms) < HOUR_MS / 2);
     }
 }

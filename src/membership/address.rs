@@ -1,0 +1,151 @@
+//! [`ListedNode`]: the address of a node, as a list of nodes has it.
+
+use std::net::{IpAddr, SocketAddr};
+
+use super::Failure;
+use crate::failure;
+use crate::runtime::Platform;
+
+/// The difference between the port for clients and that for other nodes, unless an entry has both.
+pub const PORT_OFFSET: u16 = 10_000;
+
+/// An entry of the list: `HOST:PORT`, or `HOST:PORT@LINK_PORT`. A node without clients has one port for both.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ListedNode {
+    /// An IP address, or a name in lower case.
+    pub host: String,
+    /// The port for clients.
+    pub port: u16,
+    /// The port for other nodes.
+    pub link_port: u16,
+}
+
+impl ListedNode {
+    /// Reads the address of a server.
+    pub fn parse(text: &str) -> Result<ListedNode, Failure> {
+        let (address, link_port) = text.split_once('@').map_or((text, None), |(address, port)| (address, Some(port)));
+        let no_address = || failure!("{text} is no address; expected is a list such as db1:6379,db2:6379,db3:6379");
+        let (host, port) = host_and_port(address).ok_or_else(no_address)?;
+        let link_port = match link_port {
+            Some(link_port) => link_port.parse().ok(),
+            None => port.checked_add(PORT_OFFSET),
+        };
+        let Some(link_port) = link_port.filter(|link_port| port != 0 && *link_port != 0 && *link_port != port) else {
+            let most = u16::MAX - PORT_OFFSET;
+            return Err(failure!(
+                "{text}: nodes reach each other at the port + {PORT_OFFSET}; use one from 1 to {most}, or HOST:PORT@PORT_FOR_NODES"
+            ));
+        };
+        Ok(ListedNode { host, port, link_port })
+    }
+
+    /// Reads the address of a node that has only its port for other nodes.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn without_clients(text: &str) -> Result<ListedNode, Failure> {
+        let address = host_and_port(text).filter(|(_, port)| *port != 0);
+        let (host, port) = address.ok_or_else(|| failure!("{text:?} is no address, such as db1:7000 or [::1]:7000"))?;
+        Ok(ListedNode { host, port, link_port: port })
+    }
+
+    /// Returns the entry for a host and its ports; by default the one for nodes follows from that for clients.
+    pub fn at(host: &str, port: u64, link_port: Option<u64>) -> Result<ListedNode, Failure> {
+        let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
+        ListedNode::parse(&format!("{host}:{port}{}", link_port.map(|port| format!("@{port}")).unwrap_or_default()))
+    }
+
+    /// Returns the address, if the entry has no name.
+    pub fn ip(&self) -> Option<IpAddr> {
+        self.host.parse().ok()
+    }
+
+    /// Returns the entry of a node that was seen at `ip`. That replaces an unspecified address.
+    #[cfg(target_os = "linux")]
+    pub fn seen_at(self, ip: IpAddr) -> ListedNode {
+        match self.ip().is_some_and(|own| own.is_unspecified()) {
+            true => ListedNode { host: ip.to_canonical().to_string(), ..self },
+            false => self,
+        }
+    }
+
+    /// Returns whether only this machine reaches the entry.
+    #[cfg(target_os = "linux")]
+    pub fn is_loopback(&self) -> bool {
+        self.ip().map_or(self.host == "localhost", |ip| ip.to_canonical().is_loopback())
+    }
+}
+
+impl std::fmt::Display for ListedNode {
+    /// Writes the entry as it stands in the list. Released versions hash this text.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.ip() {
+            Some(ip) => write!(f, "{}", SocketAddr::new(ip, self.port))?,
+            None => write!(f, "{}:{}", self.host, self.port)?,
+        }
+        match self.port == self.link_port || self.port.checked_add(PORT_OFFSET) == Some(self.link_port) {
+            true => Ok(()),
+            false => write!(f, "@{}", self.link_port),
+        }
+    }
+}
+
+fn host_and_port(address: &str) -> Option<(String, u16)> {
+    let (host, port) = address.rsplit_once(':')?;
+    let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    let host = match bare.unwrap_or(host).parse::<IpAddr>() {
+        Ok(ip) if ip.is_ipv6() == bare.is_some() => ip.to_string(),
+        Err(_) if bare.is_none() && is_name(host) => host.to_ascii_lowercase(),
+        _ => return None,
+    };
+    Some((host, port.parse().ok()?))
+}
+
+/// Returns whether `host` may be the name of a machine.
+fn is_name(host: &str) -> bool {
+    const BYTES_MAX: usize = 253;
+    let is_known = |c: char| c.is_ascii_alphanumeric() || ['-', '_', '.'].contains(&c);
+    // The last part of an IPv4 address has only digits.
+    let has_letter =
+        host.trim_end_matches('.').rsplit('.').next().is_some_and(|last| last.contains(char::is_alphabetic));
+    host.len() <= BYTES_MAX && host.chars().all(is_known) && has_letter && !host.starts_with(['.', '-'])
+}
+
+/// Reads a list of servers.
+pub fn parse_nodes(text: &str) -> Result<Vec<ListedNode>, Failure> {
+    parse_list(text, ListedNode::parse)
+}
+
+pub(super) fn parse_list(
+    text: &str,
+    parse: impl Fn(&str) -> Result<ListedNode, Failure>,
+) -> Result<Vec<ListedNode>, Failure> {
+    let mut nodes: Vec<ListedNode> = Vec::new();
+    for entry in text.split([',', ' ']).filter(|entry| !entry.is_empty()) {
+        let node = parse(entry)?;
+        if nodes.iter().any(|other| (&other.host, other.port) == (&node.host, node.port)) {
+            return Err(failure!("{entry} is there twice"));
+        }
+        nodes.push(node);
+    }
+    match nodes.len() {
+        0 | 1 | 3..=7 => Ok(nodes),
+        count => Err(failure!("{count} nodes; a cluster has 1, or 3 to 7, of which a majority has to run")),
+    }
+}
+
+/// Returns the address of an entry of `bind`.
+///
+/// # Errors
+/// It is no IP address.
+pub fn bind_ip(entry: &str) -> Result<IpAddr, Failure> {
+    match entry.trim_start_matches('-') {
+        "*" => Ok([0; 4].into()),
+        "::*" => Ok([0; 16].into()),
+        "localhost" => Ok([127, 0, 0, 1].into()),
+        ip => ip.parse().map_err(|_| failure!("--bind {ip}: not an IP address; for example 127.0.0.1, ::1 or *")),
+    }
+}
+
+/// Draws the name by which clients know a server: 40 hexadecimal digits.
+pub fn random_name<P: Platform>() -> String {
+    (0..3).map(|_| format!("{:016x}", P::current().rand_u64())).collect::<String>()[..40].to_owned()
+}

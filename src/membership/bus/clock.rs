@@ -1,0 +1,233 @@
+//! [`Clocks`]: the time of the cluster, by which keys expire. It is the median of all nodes' clocks.
+//!
+//! If the clock of a leader is wrong, keys and locks end early or late. So a node takes the time from its monotonic clock, plus an offset
+//! that only an agreement of the nodes changes. A step of one wall clock has no effect, not even for a moment. No promise about data rests
+//! on clocks.
+//!
+//! Each node reports its wall clock twice a second. The report that travelled fastest, among the last `KEPT`, is the most accurate.
+//!
+//! | the clocks in the middle | the time |
+//! |---|---|
+//! | are one, or two within a second | follows them |
+//! | are two that differ | follows the one that it is near to, or else goes on as it is |
+//! | differ, and this node has just started | is that of a node which has agreed on one. Without such a node it is the earlier one, which ends no key early |
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use crate::env::{Mutex, NodeId};
+use crate::runtime::Platform;
+
+/// The reports of each node to keep.
+const KEPT: usize = 10;
+/// The reports of a node before the log may warn of a wrong clock.
+const SETTLED: usize = 5;
+/// Smaller changes of the offset are ignored, in milliseconds.
+const CHANGE_MIN: u64 = 100;
+/// Clocks agree if they differ by less, in milliseconds. The log warns of one that does not, and again after it was within half of that.
+const AGREED_WITHIN: u64 = 1000;
+
+/// The two clocks of this node at one moment, in milliseconds.
+#[derive(Clone, Copy)]
+pub struct Reading {
+    wall_ms: u64,
+    mono_ms: u64,
+}
+
+fn mono_ms<P: Platform>() -> u64 {
+    P::current().now().0 / 1_000_000
+}
+
+impl Reading {
+    pub fn now<P: Platform>() -> Reading {
+        Reading { wall_ms: P::current().wall().millis(), mono_ms: mono_ms::<P>() }
+    }
+
+    /// Returns the offset from the monotonic clock to `time_ms`.
+    fn offset_to(self, time_ms: u64) -> i64 {
+        time_ms.wrapping_sub(self.mono_ms).cast_signed()
+    }
+
+    fn own_offset(self) -> i64 {
+        self.offset_to(self.wall_ms)
+    }
+}
+
+#[derive(Default)]
+struct Reports {
+    /// The offsets to each node's last reports.
+    offsets: BTreeMap<NodeId, VecDeque<i64>>,
+    /// The time rests on more than one clock, or the cluster has no other.
+    is_agreed: bool,
+    has_warned: bool,
+}
+
+/// The time of the cluster, see the module.
+pub struct Clocks<P: Platform> {
+    reports: Mutex<P, Reports>,
+    /// The milliseconds from the monotonic clock to the time of the cluster.
+    offset: AtomicI64,
+}
+
+impl<P: Platform> Clocks<P> {
+    /// Begins with this node's wall clock.
+    pub(super) fn new(own: Reading) -> Clocks<P> {
+        Clocks { reports: Default::default(), offset: AtomicI64::new(own.own_offset()) }
+    }
+
+    fn offset(&self) -> i64 {
+        self.offset.load(Ordering::Relaxed)
+    }
+
+    /// Returns the time of the cluster, in milliseconds since 1970.
+    pub fn now_ms(&self) -> u64 {
+        mono_ms::<P>().saturating_add_signed(self.offset())
+    }
+
+    /// As [`now_ms`](Self::now_ms), or 0 until the nodes have agreed on that.
+    pub(super) fn agreed_ms(&self) -> u64 {
+        if self.reports.lock().is_agreed { self.now_ms() } else { 0 }
+    }
+
+    /// Returns how far the time of the cluster is ahead of this node's wall clock. Differences that are too small to be corrected are 0.
+    pub fn correction_ms(&self, own: Reading) -> i64 {
+        Some(self.offset().saturating_sub(own.own_offset())).filter(|ms| ms.unsigned_abs() >= CHANGE_MIN).unwrap_or(0)
+    }
+
+    fn follow(&self, offset: i64) {
+        if offset.abs_diff(self.offset()) >= CHANGE_MIN {
+            self.offset.store(offset, Ordering::Relaxed);
+        }
+    }
+
+    /// Follows this node's wall clock, in a cluster without other nodes.
+    pub(crate) fn follow_own(&self, own: Reading) {
+        self.follow(own.own_offset());
+        self.reports.lock().is_agreed = true;
+    }
+
+    /// Records the wall clock of another node and its [`agreed_ms`](Self::agreed_ms), as they were shortly before `own`. Returns a warning
+    /// for the log if this node's clock has turned out to be wrong.
+    pub fn note(&self, node: NodeId, other_ms: u64, agreed_ms: u64, own: Reading) -> Option<String> {
+        let mut reports = self.reports.lock();
+        if !reports.is_agreed && agreed_ms != 0 {
+            reports.is_agreed = true;
+            self.follow(own.offset_to(agreed_ms));
+        }
+        let of = reports.offsets.entry(node).or_default();
+        of.truncate(KEPT - 1);
+        of.push_front(own.offset_to(other_ms));
+        // A delay on the way makes the other clock seem late, so the highest offset is the best one.
+        let others = reports.offsets.values().filter_map(|of| of.iter().max().copied());
+        let mut offsets: Vec<i64> = others.chain([own.own_offset()]).collect();
+        offsets.sort_unstable();
+        let (low, high, current) = (offsets[(offsets.len() - 1) / 2], offsets[offsets.len() / 2], self.offset());
+        let nearer = if low.abs_diff(current) <= high.abs_diff(current) { low } else { high };
+        let agree = low.abs_diff(high) < AGREED_WITHIN;
+        reports.is_agreed |= agree;
+        if !reports.is_agreed {
+            self.follow(low);
+        } else if agree || nearer.abs_diff(current) < AGREED_WITHIN {
+            self.follow(nearer);
+        }
+        // The first reports of a connection may have waited in its buffer.
+        let is_settled = reports.offsets[&node].len() >= SETTLED;
+        is_settled.then(|| reports.warning(self.correction_ms(own))).flatten()
+    }
+
+    /// Forgets the reports of a node that is no longer connected.
+    pub(super) fn forget(&self, node: NodeId) {
+        self.reports.lock().offsets.remove(&node);
+    }
+}
+
+impl Reports {
+    fn warning(&mut self, correction: i64) -> Option<String> {
+        let distance = correction.unsigned_abs();
+        let is_off = distance >= AGREED_WITHIN && self.is_agreed;
+        if is_off == self.has_warned || !is_off && distance >= AGREED_WITHIN / 2 {
+            return None;
+        }
+        self.has_warned = is_off;
+        let (way, seconds) = (if correction < 0 { "ahead of" } else { "behind" }, distance as f64 / 1000.0);
+        is_off.then(|| {
+            format!(
+                "this node's clock is {seconds:.1} s {way} those of the other nodes: keys expire by theirs, and times in logs differ; set \
+                 it right, for example with NTP"
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    type Clocks = super::Clocks<crate::env::StdEnv>;
+
+    /// The right time when the monotonic clock shows 0.
+    const RIGHT: u64 = 100_000_000;
+    const HOUR: u64 = 3_600_000;
+
+    fn at(wall_ms: u64) -> Reading {
+        Reading { wall_ms, mono_ms: 0 }
+    }
+
+    fn time(clocks: &Clocks) -> u64 {
+        clocks.offset() as u64
+    }
+
+    #[test]
+    fn one_wrong_clock_of_three_is_outvoted() {
+        let (wrong, own) = (Clocks::new(at(RIGHT - 60_000)), at(RIGHT - 60_000));
+        assert_eq!(wrong.note(NodeId(1), RIGHT, 0, own), None, "two clocks cannot say which one is wrong");
+        (1..SETTLED).for_each(|_| assert_eq!(wrong.note(NodeId(2), RIGHT + 50, 0, own), None, "they may be old"));
+        let warning = wrong.note(NodeId(2), RIGHT + 50, 0, own).unwrap();
+        assert!(warning.contains("60.0 s behind"), "{warning}");
+        assert_eq!(wrong.note(NodeId(2), RIGHT, 0, own), None, "it is told once");
+        assert_eq!((time(&wrong), wrong.correction_ms(own)), (RIGHT, 60_000));
+    }
+
+    #[test]
+    fn a_step_of_one_clock_never_moves_the_time() {
+        for (others, step) in
+            [(2, RIGHT + HOUR), (2, RIGHT - HOUR), (1, RIGHT + HOUR), (1, RIGHT - HOUR), (3, RIGHT + HOUR)]
+        {
+            for steps_here in [true, false] {
+                let clocks = Clocks::new(at(RIGHT));
+                (0..others).for_each(|node| drop(clocks.note(NodeId(node), RIGHT, 0, at(RIGHT))));
+                let (own, other) = if steps_here { (step, RIGHT) } else { (RIGHT, step) };
+                for _ in 0..2 * KEPT {
+                    clocks.note(NodeId(0), other, 0, at(own));
+                    assert_eq!(time(&clocks), RIGHT, "{others} others, {step}, {steps_here}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_node_that_starts_with_a_wrong_clock_ends_no_key_early() {
+        for (own, agreed_ms) in [(RIGHT + HOUR, RIGHT), (RIGHT - HOUR, RIGHT), (RIGHT + HOUR, 0)] {
+            let clocks = Clocks::new(at(own));
+            clocks.note(NodeId(2), RIGHT, agreed_ms, at(own));
+            assert_eq!(time(&clocks), RIGHT);
+        }
+    }
+
+    #[test]
+    fn the_time_follows_a_majority_of_the_clocks() {
+        let clocks = Clocks::new(at(RIGHT));
+        (2..4).for_each(|node| drop(clocks.note(NodeId(node), RIGHT, 0, at(RIGHT))));
+        clocks.note(NodeId(2), RIGHT + HOUR, 0, at(RIGHT + HOUR));
+        assert_eq!(time(&clocks), RIGHT + HOUR);
+    }
+
+    #[test]
+    fn a_slow_message_does_not_move_the_time() {
+        let clocks = Clocks::new(at(RIGHT));
+        for delay in [0, 900, 1500, 30, 700] {
+            (2..4).for_each(|node| drop(clocks.note(NodeId(node), RIGHT - delay, 0, at(RIGHT))));
+        }
+        assert_eq!(time(&clocks), RIGHT);
+    }
+}

@@ -1,0 +1,171 @@
+//! Frames of a connection between nodes, the `Outbox` of those that wait for it, and the [`Meter`] that counts them.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWriteExt, BufReader};
+
+use super::transport::broken;
+use crate::cluster::bus::format::{
+    FRAME_HEAD_BYTES, FrameKind, Greeting, Hello, decode_frame_head, frame_head, is_intact,
+};
+use crate::cluster::bus::gossip::format::Credentials;
+use crate::planted;
+use crate::runtime::Platform;
+use crate::runtime::tasks::timeout;
+
+/// The most bytes of published messages that are sent before Raft messages get another turn.
+const PUBLISHED_BYTES: usize = 64 << 10;
+/// The silence after which a connection counts as broken.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+const HELLO_BYTES_MAX: usize = 1 << 10;
+/// A node is unreachable if it has not accepted a connection, or sent its hello, by then.
+pub const HELLO_TIME: Duration = Duration::from_secs(2);
+
+/// What waits to be sent to a node.
+#[derive(Default)]
+pub(super) struct Outbox {
+    /// Raft messages and questions, each with its kind.
+    pub(super) messages: VecDeque<(FrameKind, Bytes)>,
+    pub(super) bytes: usize,
+    pub(super) published: VecDeque<Bytes>,
+    pub(super) published_bytes: usize,
+}
+
+impl Outbox {
+    /// Returns some published messages, if no Raft messages wait.
+    pub(super) fn take_published<P: Platform>(&mut self) -> Vec<Bytes> {
+        let (mut taken, mut bytes) = (Vec::new(), 0);
+        let is_free = self.messages.is_empty();
+        planted!(P::current(), "cluster_news_first" => let is_free = true);
+        while is_free
+            && bytes < PUBLISHED_BYTES
+            && let Some(published) = self.published.pop_front()
+        {
+            bytes += published.len();
+            taken.push(published);
+        }
+        self.published_bytes -= bytes;
+        taken
+    }
+}
+
+/// Counts frames and their bytes, before encryption.
+#[derive(Default)]
+pub struct Meter {
+    messages: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl Meter {
+    pub(super) fn count(&self, body: &[u8]) {
+        self.messages.fetch_add(1, Ordering::Relaxed);
+        self.bytes.fetch_add((FRAME_HEAD_BYTES + body.len()) as u64, Ordering::Relaxed);
+    }
+
+    /// Returns the counts of frames and of bytes.
+    pub fn read(&self) -> (u64, u64) {
+        (self.messages.load(Ordering::Relaxed), self.bytes.load(Ordering::Relaxed))
+    }
+}
+
+/// Returns a whole frame.
+pub(super) fn frame(kind: FrameKind, body: &[u8]) -> Vec<u8> {
+    [&frame_head(kind, body)[..], body].concat()
+}
+
+pub async fn write_frame(writer: &mut (impl AsyncWriteExt + Unpin), kind: FrameKind, body: &[u8]) -> io::Result<()> {
+    writer.write_all(&frame_head(kind, body)).await?;
+    writer.write_all(body).await
+}
+
+/// Reads a frame into `body`, which is empty.
+pub(super) async fn read_frame<P: Platform>(
+    reader: &mut BufReader<impl AsyncRead + Unpin>,
+    body: &mut Vec<u8>,
+    bytes_max: usize,
+) -> io::Result<FrameKind> {
+    read::<P>(reader, body, FRAME_HEAD_BYTES).await?;
+    let head = body[..].try_into().expect("so many bytes");
+    body.clear();
+    let known = decode_frame_head(&head).filter(|(_, len)| *len <= bytes_max);
+    let (kind, len) = known.ok_or_else(|| broken("it does not speak as a node does"))?;
+    read::<P>(reader, body, len).await?;
+    if is_intact(&head, body) { Ok(kind) } else { Err(broken("a message was damaged on its way")) }
+}
+
+/// Appends the next `len` bytes to `body`. This may take any time, as long as some bytes arrive.
+async fn read<P: Platform>(
+    reader: &mut BufReader<impl AsyncRead + Unpin>,
+    body: &mut Vec<u8>,
+    len: usize,
+) -> io::Result<()> {
+    let end = body.len() + len;
+    while body.len() < end {
+        if reader.buffer().is_empty() && timeout::<P, _>(SILENCE_MAX, reader.fill_buf()).await??.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let count = reader.buffer().len().min(end - body.len());
+        body.extend_from_slice(&reader.buffer()[..count]);
+        reader.consume(count);
+    }
+    Ok(())
+}
+
+/// The fields of a HELLO.
+pub struct Handshake {
+    pub hello: Hello,
+    pub greeting: Greeting,
+    pub credentials: Credentials,
+}
+
+impl Handshake {
+    /// Returns the body of the frame.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut body = self.hello.encode();
+        self.greeting.put(&mut body);
+        self.credentials.put(&mut body);
+        body
+    }
+}
+
+/// Reads the first frame of a connection.
+pub async fn read_hello<P: Platform>(reader: &mut BufReader<impl AsyncRead + Unpin>) -> io::Result<Handshake> {
+    let mut body = Vec::new();
+    let kind = timeout::<P, _>(HELLO_TIME, read_frame::<P>(reader, &mut body, HELLO_BYTES_MAX)).await??;
+    let hello = Hello::decode(&body).filter(|_| kind == FrameKind::Hello).ok_or_else(|| broken("it is no node"))?;
+    let greeting = Greeting::decode(&body);
+    let greeting = Greeting { speaks: greeting.speaks.min(own_version::<P>()), ..greeting };
+    Ok(Handshake { hello, greeting, credentials: Credentials::decode(&body) })
+}
+
+/// Returns the version of the protocol that this node speaks. A simulated node may pose as one of an earlier release.
+pub(crate) fn own_version<P: Platform>() -> u32 {
+    let latest = Greeting::PROTOCOL_VERSION.into();
+    P::current().limit("cluster_version", latest).min(latest) as u32
+}
+
+#[cfg(all(test, debug_assertions))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn published_messages_wait_while_a_heartbeat_does() {
+        for (bug, ahead) in [("", 0), ("cluster_news_first", 64)] {
+            crate::env::plant(bug);
+            let published = std::iter::repeat_n(Bytes::from(vec![0; 1 << 10]), 100).collect();
+            let messages = [(FrameKind::Raft, Bytes::from_static(b"heartbeat"))].into();
+            let mut outbox = Outbox { messages, bytes: 9, published, published_bytes: 100 << 10 };
+            assert_eq!(outbox.take_published::<crate::env::StdEnv>().len(), ahead);
+            outbox.messages.clear();
+            assert_eq!(
+                outbox.take_published::<crate::env::StdEnv>().len(),
+                64.min(100 - ahead),
+                "Raft gets another turn after these"
+            );
+        }
+    }
+}

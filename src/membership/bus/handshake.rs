@@ -1,0 +1,208 @@
+//! The HELLO that begins each connection between nodes: this node's own, and the checks of the other one.
+//!
+//! A node is its directory, not its address. It is known by its number and by the [identity](super::peer_ids) of its log. Its HELLO says
+//! where it listens today, and the links connect there from then on.
+//!
+//! | the other end | is |
+//! |---|---|
+//! | a known node with its log | accepted, at any address |
+//! | a node with a higher number than all known ones, of this cluster | accepted: it has joined while this node was away |
+//! | a known node with an empty log | accepted until the meta group has had an election. Later it has to join as a new node |
+//! | a node that is gone | told so |
+//! | without the [password](super::passwords) | refused, and told no identity |
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+
+use super::frame::Handshake;
+use super::link::{Links, VERSION_WITH_REQUESTS, clock_ms};
+use super::passwords::{Passwords, UNPROVEN};
+use super::transport::broken;
+use crate::cluster::bus::format::{Greeting, Hello, Purpose};
+use crate::cluster::bus::gossip::format::Credentials;
+use crate::env::NodeId;
+use crate::membership::address::ListedNode;
+use crate::membership::settings::SettingNames;
+use crate::planted;
+use crate::runtime::Platform;
+use crate::runtime::tasks::run_blocking;
+
+/// The version in the HELLO to a stranger. Released programs refuse it before they record the rest.
+const WITHHELD: u32 = 0;
+
+impl<P: Platform> Links<P> {
+    /// Returns the first frame to a node.
+    pub(super) fn handshake(&self, to: NodeId, purpose: Purpose) -> Handshake {
+        let (identities, members) = (self.identities(), self.members());
+        let (node, receiver, list) = (members.own, identities.of(to), members.hash());
+        let (identity, is_new) = (identities.own, identities.is_new());
+        let hello = Hello {
+            version: members.program.protocol(),
+            node,
+            list,
+            identity,
+            is_new,
+            receiver,
+            clock_ms: clock_ms::<P>(),
+        };
+        let credentials =
+            Credentials { address: members.node(node).to_string(), proofs: self.passwords().proofs(&hello) };
+        Handshake {
+            hello,
+            greeting: Greeting { purpose, cluster: self.cluster(), ..identities.greeting(to) },
+            credentials,
+        }
+    }
+
+    /// Returns the reply to the first frame of another server.
+    pub(super) fn reply_to(&self, other: &Handshake, is_trusted: bool) -> Handshake {
+        let own = self.handshake(other.hello.node, other.greeting.purpose);
+        if is_trusted {
+            return own;
+        }
+        let hello = Hello { version: WITHHELD, identity: 0, receiver: 0, ..own.hello };
+        Handshake { hello, credentials: Credentials::default(), ..own }
+    }
+
+    fn passwords(&self) -> Passwords {
+        self.owner().map(|owner| owner.passwords()).unwrap_or_default()
+    }
+
+    /// Returns whether the cluster has metadata, or is about to write its first one.
+    fn has_metadata(&self) -> bool {
+        planted!(P::current(), "cluster_empty_node_stays" => return self.cluster() != 0);
+        self.cluster() != 0 || self.owner().is_some_and(|owner| owner.has_had_election())
+    }
+
+    /// Returns whether another server has proved the secret, a password, or the identity of a node.
+    pub(super) fn trusts(&self, Handshake { hello, credentials, .. }: &Handshake) -> bool {
+        let is_node = match self.identities().of(hello.node) {
+            0 => self.has_metadata() && self.members().has(hello.node) && hello.node != self.members().own,
+            known => known == hello.identity,
+        };
+        is_node || !self.guard.accepts_plain() || self.passwords().admit(hello, &credentials.proofs)
+    }
+
+    /// Returns the node that has sent a request, or 0 for a server outside the cluster.
+    pub(super) fn caller(&self, Handshake { hello, .. }: &Handshake) -> NodeId {
+        let members = self.members();
+        let has_log = [0, hello.identity].contains(&self.identities().of(hello.node));
+        if has_log && hello.list == members.hash() && members.has(hello.node) { hello.node } else { NodeId(0) }
+    }
+
+    /// Checks the identity of a peer at `ip`, and whether this node's directory is up to date. Records the peer's address.
+    pub(super) fn check(&self, other: &Handshake, ip: IpAddr) -> io::Result<NodeId> {
+        let (Handshake { hello, greeting, credentials }, identities) = (other, self.identities());
+        let program = self.members().program;
+        let SettingNames { dir, alike, .. } = program.names();
+        if let Some(why) = program.stranger(hello.version) {
+            return Err(broken(why));
+        }
+        if hello.version == WITHHELD {
+            return Err(broken(UNPROVEN));
+        }
+        if !self.trusts(other) {
+            return Err(broken("it lacks the password of this node: give it the same --requirepass or users"));
+        }
+        if hello.list != self.members().hash() {
+            return Err(broken(format!("it was started with another {alike}")));
+        }
+        if self.cluster() != 0 && ![0, self.cluster()].contains(&greeting.cluster) {
+            return Err(broken("it belongs to another cluster with the same list of nodes"));
+        }
+        let address = program.address(&credentials.address).ok().map(|address| address.seen_at(ip));
+        if let Some(address) = address.as_ref().filter(|_| greeting.cluster != 0) {
+            self.has_met_cluster(address);
+        }
+        let node = self.check_number(other, address.as_ref())?;
+        if ![0, identities.own].contains(&hello.receiver) && !identities.is_new() {
+            return Err(broken(format!(
+                "it has met this node with other data: start this one with that {dir}, or an empty one"
+            )));
+        }
+        let is_replacement = self.is_replacement(hello);
+        planted!(P::current(), "cluster_empty_node_stays" => let is_replacement = false);
+        if is_replacement {
+            return Err(broken("it has an empty directory, and has to join as a new node"));
+        }
+        run_blocking::<P, _>(|| identities.check(node, hello.identity, hello.is_new)).map_err(broken)?;
+        if hello.receiver == identities.own && !identities.is_own(greeting) {
+            self.is_outdated.store(true, Ordering::Release);
+        }
+        if self.is_outdated() {
+            return Err(broken("it has met a later state of this node's directory, which is an older copy"));
+        }
+        run_blocking::<P, _>(|| identities.meet(node, greeting)).map_err(broken)?;
+        address.into_iter().for_each(|address| self.relocate(node, address));
+        self.note_greeted(node);
+        // Later versions report their clocks all the time.
+        if greeting.speaks < VERSION_WITH_REQUESTS
+            && let Some(difference) = difference(clock_ms::<P>(), hello.clock_ms)
+        {
+            self.warn(format!(
+                "the clock of node {node} is {difference} this node's: keys expire by the clock of the node that leads their \
+                 slot, so set both right, for example with NTP"
+            ));
+        }
+        Ok(node)
+    }
+
+    /// Checks that a peer has the number of another node. Adds a node that has joined while this one was away.
+    fn check_number(&self, other: &Handshake, address: Option<&ListedNode>) -> io::Result<NodeId> {
+        let (Handshake { hello, greeting, .. }, members) = (other, self.members());
+        let (node, protocol) = (hello.node, members.program.protocol());
+        let is_unknown = hello.version == protocol && !members.has(node);
+        if is_unknown && (greeting.cluster != 0 || members.farewell(node).is_some()) {
+            // Without an address, a later attempt finds the node in this node's copy of the metadata.
+            planted!(P::current(), "cluster_newcomer_refused" => return Err(io::ErrorKind::NotFound.into()));
+            let address = address.filter(|_| members.is_later(node)).ok_or(io::ErrorKind::NotFound)?;
+            self.change_members(|members| members.with_address(node, address.clone()));
+        } else if hello.version != protocol || !members.others().any(|other| other == node) {
+            return Err(broken(format!("it says to be node {node} of version {}", hello.version)));
+        }
+        Ok(node)
+    }
+
+    /// Records that the node at `address` has metadata.
+    pub(super) fn has_met_cluster(&self, address: &ListedNode) {
+        self.owner().iter().for_each(|owner| owner.has_met_cluster(address));
+    }
+
+    /// Returns whether a peer has an empty directory in place of one that the metadata names.
+    fn is_replacement(&self, hello: &Hello) -> bool {
+        hello.is_new && ![0, hello.identity].contains(&self.identities().of(hello.node)) && self.has_metadata()
+    }
+
+    /// Returns what to tell a node that does not belong to the cluster any more, or not yet.
+    pub(super) fn farewell(&self, hello: &Hello) -> Option<String> {
+        let starts_again = || {
+            let dir = self.members().program.names().dir;
+            format!(
+                "another directory was here before, so that this one has to join the cluster as a new node: start it with an empty {dir}"
+            )
+        };
+        self.members().farewell(hello.node).or_else(|| self.is_replacement(hello).then(starts_again))
+    }
+}
+
+/// Returns how far another node's clock is ahead of this one's or behind it, if the difference is more than half a minute.
+///
+/// The result is in whole minutes, so that the warning does not vary with the delay of each message.
+fn difference(own_ms: u64, other_ms: u64) -> Option<String> {
+    let minutes = (own_ms.abs_diff(other_ms) + 30_000) / 60_000;
+    let way = if other_ms > own_ms { "ahead of" } else { "behind" };
+    (minutes > 0).then(|| format!("about {minutes} min {way}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clocks_that_are_apart_are_told_of() {
+        assert_eq!(difference(100_000, 129_000), None);
+        assert_eq!(difference(100_000, 40_000).unwrap(), "about 1 min behind");
+        assert_eq!(difference(100_000, 3_702_000).unwrap(), "about 60 min ahead of");
+    }
+}

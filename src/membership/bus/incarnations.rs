@@ -1,0 +1,178 @@
+//! [`Incarnations`]: detects a node whose directory was restored from an older copy.
+//!
+//! Such a node has lost its latest acknowledgements. With its help, a majority could form that misses acknowledged writes. So every node
+//! keeps a list of its own starts, and the last start of each node that it has met. An older copy lacks the start that other nodes have
+//! met. Then the node stops taking part, and the others refuse it.
+//!
+//! A copy of a running node has its last start. So a running node [renews](Incarnations::renew) its start twice a minute, and tells the
+//! others in its gossip. **Tripped by** `cluster_start_never_renewed`.
+//!
+//! The file `STARTS` has a line for each start: number of the node, a space, and the [`Start`] in 16 hexadecimal digits. It keeps the last
+//! [`KEPT`] of the node's own starts.
+//!
+//! **Limits:** detection needs a running node that has met a later start of the directory. A start that the disk has refused to record does
+//! not count. Without one, only a leader that knows of a later entry stops the node. No protocol can do without such a witness: to all
+//! others, the copy looks like the node after a power loss.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::bus::format::Start;
+use crate::env::NodeId;
+use crate::membership::Failure;
+use crate::membership::node_dir::{NodeDir, NodeFile};
+use crate::runtime::Platform;
+
+const KEPT: usize = 100;
+/// The number of this node in the file.
+const OWN: u64 = 0;
+
+/// The starts of the nodes, see the module.
+pub(super) struct Incarnations<P: Platform> {
+    dir: NodeDir<P>,
+    own: Vec<Start>,
+    met: BTreeMap<u64, Start>,
+    /// The start of each node before that one. A HELLO with it may still be on its way.
+    superseded: BTreeMap<u64, Start>,
+}
+
+fn parse(text: &str) -> Option<Vec<(u64, Start)>> {
+    let line = |line: &str| {
+        let (node, start) = line.split_once(' ')?;
+        Some((node.parse().ok()?, Start(u64::from_str_radix(start, 16).ok()?)))
+    };
+    text.lines().map(line).collect()
+}
+
+impl<P: Platform> Incarnations<P> {
+    /// Reads the file in `dir`, if there is one, and records this start.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is damaged.
+    pub(super) fn open(dir: &NodeDir<P>) -> Result<Incarnations<P>, Failure> {
+        let lines = dir.read(NodeFile::Incarnations, parse)?.unwrap_or_default();
+        let (own, others): (Vec<_>, Vec<_>) = lines.into_iter().partition(|(node, _)| *node == OWN);
+        let own = own.into_iter().map(|(_, start)| start).collect();
+        let (met, superseded) = (others.into_iter().collect(), BTreeMap::new());
+        let mut starts = Incarnations { dir: dir.clone(), own, met, superseded };
+        starts.renew(&[]);
+        Ok(starts)
+    }
+
+    /// Records a further start of this node, and the starts that others have reported.
+    pub(super) fn renew(&mut self, reported: &[(NodeId, Start)]) {
+        for (node, start) in reported {
+            self.advance(*node, *start);
+        }
+        self.own.push(self.last().next(P::current().rand_u64()));
+        if !self.write() {
+            // Announce no start that is not on disk.
+            self.own.pop();
+        }
+    }
+
+    /// Returns the last recorded start of this node, 0 for none.
+    pub(super) fn last(&self) -> Start {
+        self.own.last().copied().unwrap_or_default()
+    }
+
+    /// Returns the last known start of another node, 0 for none.
+    pub(super) fn of(&self, node: NodeId) -> Start {
+        self.met.get(&node.0).copied().unwrap_or_default()
+    }
+
+    /// Returns whether `start`, which another node has met, may be one of this directory.
+    pub(super) fn has(&self, start: Start) -> bool {
+        let is_older = || self.own.first().is_some_and(|first| start.count() < first.count());
+        start == Start::default() || self.own.contains(&start) || is_older()
+    }
+
+    /// Records the start of a node. Returns false if a later state of it was seen before.
+    pub(super) fn meet(&mut self, node: NodeId, start: Start) -> bool {
+        if self.advance(node, start) {
+            // If the write fails, the file keeps the node's earlier start.
+            self.write();
+        }
+        [Start::default(), self.of(node)].contains(&start) || self.superseded.get(&node.0) == Some(&start)
+    }
+
+    /// Takes `start` as the last one of a node, if it is later than the known one. Returns whether it is.
+    fn advance(&mut self, node: NodeId, start: Start) -> bool {
+        let known = self.of(node);
+        let is_later = start.count() > known.count();
+        if is_later {
+            self.superseded.insert(node.0, known);
+            self.met.insert(node.0, start);
+        }
+        is_later
+    }
+
+    /// Forgets a node that returns with an empty directory.
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.met.remove(&node.0);
+    }
+
+    fn write(&mut self) -> bool {
+        let surplus = self.own.len().saturating_sub(KEPT);
+        self.own.drain(..surplus);
+        let own = self.own.iter().map(|start| (OWN, *start));
+        let all = own.chain(self.met.iter().map(|(node, start)| (*node, *start)));
+        let text: String = all.map(|(node, start)| format!("{node} {:016x}\n", start.0)).collect();
+        self.dir.write(NodeFile::Incarnations, text).inspect_err(|error| tracing::warn!("{error}")).is_ok()
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "tests of real files")]
+mod tests {
+    use super::*;
+    use crate::env::StdEnv;
+
+    #[test]
+    fn an_older_copy_lacks_the_start_that_others_have_met() {
+        let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let node = NodeId(2);
+        let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
+        let first = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+        assert!(others.meet(node, first.last()) && others.meet(node, first.last()));
+        let copy = std::fs::read(own.path().join(NodeFile::Incarnations.name())).unwrap();
+        let second = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+        assert!(second.has(others.of(node)) && others.meet(node, second.last()));
+
+        std::fs::write(own.path().join(NodeFile::Incarnations.name()), copy).unwrap();
+        let mut restored = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+        let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
+        assert_eq!(restored.last().count(), second.last().count());
+        assert!(!restored.has(others.of(node)) && !others.meet(node, restored.last()));
+        // Further starts do not change this.
+        restored = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+        assert!(!restored.has(others.of(node)));
+    }
+
+    #[test]
+    fn a_copy_of_a_running_node_lacks_its_renewed_start() {
+        let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let (node, file) = (NodeId(2), own.path().join(NodeFile::Incarnations.name()));
+        let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
+        let mut running = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+        let (first, copy) = (running.last(), std::fs::read(&file).unwrap());
+        assert!(others.meet(node, first));
+        running.renew(&[]);
+        others.renew(&[(node, running.last())]);
+        assert!(others.meet(node, first), "a HELLO was on its way");
+
+        std::fs::write(file, copy).unwrap();
+        let restored = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+        let mut others = Incarnations::open(&NodeDir::<StdEnv>::new(other.path())).unwrap();
+        assert!(!restored.has(others.of(node)) && !others.meet(node, restored.last()));
+    }
+
+    #[test]
+    fn a_node_may_have_been_away_for_long() {
+        let own = tempfile::tempdir().unwrap();
+        let met = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap().last();
+        (0..2 * KEPT).for_each(|_| drop(Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap()));
+        let starts = Incarnations::open(&NodeDir::<StdEnv>::new(own.path())).unwrap();
+        assert!(starts.has(met) && starts.has(Start::default()));
+        assert!(!starts.has(starts.last().next(7)), "it never came to that");
+    }
+}

@@ -1,0 +1,868 @@
+//! [`Links`]: the connections between nodes, one each way, over TCP.
+//!
+//! Each node connects to every other one and sends. It receives on the connections that the others make. Both sides first send a HELLO,
+//! so that nodes with different lists never talk, and a node that has lost its log is refused: see `handshake`. Each connection has a task.
+//! [`Net::send`] only puts a message into the outbox of its receiver.
+//!
+//! **Silence** is the only sign that a peer has lost power or the network is broken. So both ends send a keep-alive, a message without
+//! content, every `BEAT`. An end that receives nothing for two seconds closes the connection. The accepting end sends its STATUS
+//! instead, to nodes that understand it. A refused connection shows that a process has ended, so its groups need not wait for a timeout.
+//!
+//! **Gossip** in each STATUS names the leaders and the addresses that the sender reaches. So a node knows them behind a broken link too.
+//!
+//! `tests/front/links` runs three nodes on a simulated network. The links see it only as a [`Network`].
+//!
+//! **Published messages** are those that clients publish, for listeners at other nodes. They are sent when no Raft message waits, at most
+//! once, and only to nodes that understand them.
+//!
+//! **Connections of clients** for the leader begin as the others do, and then carry the client's bytes: see `forward`. Connections for
+//! requests are in `request`.
+//!
+//! **The nodes change** while the links run, see `Links::change_members`. A node that is gone is told so, and ends.
+//!
+//! **Limits:** while `OUTBOX_BYTES_MAX` wait for a node, further messages to it are dropped, and Raft repeats them. A message is as long
+//! as an entry at most. The memory for it grows as its bytes arrive.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf, join, split};
+use tokio::sync::Notify;
+
+use super::LinkOwner;
+use super::clock::{Clocks, Reading};
+use super::frame::{HELLO_TIME, Meter, Outbox, frame, read_frame, read_hello, write_frame};
+use super::peer_ids::PeerIdentities;
+use super::request::serve_requests;
+use super::transport::{Guard, Wire, broken, reason};
+use crate::cluster::bus::format::{
+    BODY_BYTES_MAX, FrameKind, LedGroup, PassedClient, Purpose, Start, Status, decode_published, encode_published,
+};
+use crate::cluster::bus::gossip::format::{Gossip, GroupView};
+use crate::cluster::bus::request::format::Outcome;
+use crate::env::{Mutex, Net, NodeId, RwLock};
+use crate::membership::address::ListedNode;
+use crate::membership::node_list::NodeList;
+use crate::planted;
+use crate::raft::GroupId;
+use crate::runtime::tasks::{Instant, Task, accept_each, run_blocking, sleep, timeout, timeout_at};
+use crate::runtime::{Network, Platform};
+
+/// The most bytes that wait for a node.
+const OUTBOX_BYTES_MAX: usize = 16 << 20;
+/// The most bytes of published messages that wait for a node.
+const PUBLISHED_BYTES_MAX: usize = 8 << 20;
+/// The first version that has more than Raft messages: STATUS, published messages, clients, questions, requests, and metadata.
+pub(crate) const VERSION_WITH_REQUESTS: u32 = 5;
+/// The first version that has gossip and leases.
+pub const VERSION_WITH_GOSSIP: u32 = 6;
+/// How long a starting node waits for the hello of all others. One of them may know that its directory is an older copy.
+const GREETING_TIME: Duration = Duration::from_secs(1);
+/// The pause between attempts to connect, at first and at most.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How long a name may take to be looked up. The first of several name servers may be down.
+const LOOK_UP_TIME: Duration = Duration::from_secs(15);
+/// How long a node must be out of reach before the reports of others about it count. By then they have noticed its death too.
+const GOSSIP_DELAY: Duration = Duration::from_secs(1);
+/// The longest wait for the tasks to end.
+const CLOSE_TIME: Duration = Duration::from_secs(5);
+/// The interval of keep-alives on an idle connection.
+const BEAT: Duration = Duration::from_millis(500);
+/// The interval at which a node renews its start; see `incarnations`.
+const RENEWAL_MS: u64 = 30_000;
+/// The longest STATUS or CLIENT.
+const STATUS_BYTES_MAX: usize = 16 << 10;
+
+/// The connections of a node to all others on its list.
+///
+/// [`Net::send`] never waits. Messages sent without a connection are lost, and so may be those sent before one broke. Each message arrives
+/// whole and in the order of its connection. It comes from the node that it names, and that node still has its data. A peer that is silent
+/// for two seconds counts as gone, and the links connect to it again.
+pub struct Links<P: Platform> {
+    members: RwLock<P, Arc<NodeList>>,
+    peers: RwLock<P, BTreeMap<NodeId, Arc<Peer<P>>>>,
+    /// Wakes the task that connects to new nodes.
+    members_changed: Notify,
+    /// The number of the cluster, 0 without metadata.
+    cluster: AtomicU64,
+    dismissal: OnceLock<Dismissal>,
+    /// The node that the links belong to.
+    owner: OnceLock<Weak<dyn LinkOwner>>,
+    /// The running tasks; `None` once the links are closed.
+    tasks: Mutex<P, Option<Vec<Task<P>>>>,
+    /// Set once the node's own log is open.
+    identities: OnceLock<PeerIdentities<P>>,
+    /// The warnings logged so far.
+    reported: Mutex<P, BTreeSet<String>>,
+    /// The last reason for which a peer was refused.
+    refusal: Mutex<P, Option<String>>,
+    /// The nodes that have sent their hello since the start, and the time until which this one waits for the others.
+    greeted: Mutex<P, BTreeSet<NodeId>>,
+    /// Wakes its waiters in order, so that a simulated run repeats.
+    was_greeted: Notify,
+    greeting_ends: OnceLock<Instant<P>>,
+    /// Another node has met a later state of this one's directory.
+    pub(super) is_outdated: AtomicBool,
+    /// The start that this node has renewed last, 0 for none.
+    renewed: AtomicU64,
+
+    pub(super) guard: Guard<P>,
+    pub clocks: Clocks<P>,
+    /// The state that this node tells others.
+    own: Mutex<P, (Status, Gossip)>,
+    /// Sends it at once, since other nodes wait for it.
+    own_changed: Notify,
+
+    /// Count Raft messages, questions and published messages, without keep-alives.
+    pub sent: Meter,
+    pub received: Meter,
+}
+
+/// The word that this node does not belong to the cluster any more.
+pub struct Dismissal {
+    /// The text for the operator.
+    pub why: String,
+    /// Whether the node was removed while it ran. Otherwise it was started with a directory that is out of date.
+    pub is_orderly: bool,
+}
+
+/// The connection to another node.
+#[derive(Default)]
+struct Peer<P: Platform> {
+    outbox: Mutex<P, Outbox>,
+    filled: Notify,
+    pub connected: AtomicBool,
+    /// The version of the messages that the node understands.
+    version: AtomicU32,
+    pub since_ms: AtomicU64,
+    /// Its last report.
+    status: Mutex<P, Option<Status>>,
+    /// Ends the connection, since the node is gone.
+    is_gone: Notify,
+    /// The gossip of its last report on the present connection, and the time of that report.
+    gossip: Mutex<P, Option<(Gossip, Instant<P>)>>,
+    /// The time at which the last connection broke.
+    lost_at: Mutex<P, Option<Instant<P>>>,
+    /// Ends the pause before the next attempt to connect.
+    retry: Notify,
+    /// A task keeps the connection.
+    has_task: AtomicBool,
+}
+
+impl<P: Platform> Peer<P> {
+    /// Sends the messages in the outbox, and keep-alives while it is empty, until the connection breaks.
+    async fn write_to(&self, writer: &mut (impl AsyncWriteExt + Unpin), sent: &Meter) -> io::Result<()> {
+        loop {
+            let (published, messages) = {
+                let mut outbox = self.outbox.lock();
+                (outbox.take_published::<P>(), std::mem::take(&mut outbox.messages))
+            };
+            let is_idle = messages.is_empty() && published.is_empty();
+            for published in published {
+                write_frame(writer, FrameKind::Published, &published).await?;
+                sent.count(&published);
+            }
+            for (kind, message) in messages {
+                write_frame(writer, kind, &message).await?;
+                sent.count(&message);
+                self.outbox.lock().bytes -= message.len();
+            }
+            writer.flush().await?;
+            if is_idle && timeout::<P, _>(BEAT, self.filled.notified()).await.is_err() {
+                write_frame(writer, FrameKind::Raft, &[]).await?;
+            }
+        }
+    }
+}
+
+impl<P: Platform> Net for Links<P> {
+    fn send(&self, to: NodeId, message: Bytes) {
+        self.post(to, FrameKind::Raft, message);
+    }
+}
+
+impl<P: Platform> Links<P> {
+    /// Puts a message into the outbox of a node.
+    fn post(&self, to: NodeId, kind: FrameKind, message: Bytes) {
+        let Some(peer) = self.peer(to) else { return };
+        let mut outbox = peer.outbox.lock();
+        let is_there = peer.connected.load(Ordering::Relaxed) && !self.is_outdated();
+        if is_there && outbox.bytes < OUTBOX_BYTES_MAX {
+            outbox.bytes += message.len();
+            outbox.messages.push_back((kind, message));
+            peer.filled.notify_one();
+        }
+    }
+
+    /// Sends a question to a node, or an answer. It may get lost.
+    pub fn ask(&self, to: NodeId, kind: FrameKind, body: Vec<u8>) {
+        if self.takes_requests(to) {
+            self.post(to, kind, body.into());
+        }
+    }
+
+    /// Creates the links of a node to the others on its list; [`start`](Self::start) connects them.
+    pub fn new(members: NodeList) -> Arc<Links<P>> {
+        Links::guarded(members, Guard::default())
+    }
+
+    /// As [`new`](Self::new), for nodes that prove a secret to each other.
+    pub(crate) fn guarded(members: NodeList, guard: Guard<P>) -> Arc<Links<P>> {
+        let peers = members.others().map(|node| (node, Arc::default())).collect();
+        Arc::new(Links {
+            members: RwLock::<P, _>::new(Arc::new(members)),
+            peers: RwLock::<P, _>::new(peers),
+            members_changed: Notify::new(),
+            cluster: AtomicU64::new(0),
+            dismissal: OnceLock::new(),
+            owner: OnceLock::new(),
+            tasks: Mutex::<P, _>::new(Some(Vec::new())),
+            identities: OnceLock::new(),
+            reported: Default::default(),
+            refusal: Default::default(),
+            greeted: Default::default(),
+            was_greeted: Notify::new(),
+            greeting_ends: OnceLock::new(),
+            is_outdated: AtomicBool::new(false),
+            renewed: AtomicU64::new(0),
+
+            guard,
+            clocks: Clocks::new(Reading::now::<P>()),
+            own: Default::default(),
+            own_changed: Notify::new(),
+
+            sent: Meter::default(),
+            received: Meter::default(),
+        })
+    }
+
+    /// Returns whether this node's directory is an older copy: another node has met a later state of it. Then nothing is sent any more.
+    pub fn is_outdated(&self) -> bool {
+        self.is_outdated.load(Ordering::Acquire)
+    }
+
+    /// Returns why the cluster has let this node go, if it has.
+    pub fn dismissal(&self) -> Option<&Dismissal> {
+        self.dismissal.get()
+    }
+
+    /// Returns the nodes of the cluster.
+    pub fn members(&self) -> Arc<NodeList> {
+        self.members.read().clone()
+    }
+
+    /// Returns the number of the cluster; 0 if it has no metadata yet.
+    pub fn cluster(&self) -> u64 {
+        self.cluster.load(Ordering::Relaxed)
+    }
+
+    /// Records the number of the cluster.
+    pub(crate) fn set_cluster(&self, cluster: u64) {
+        self.cluster.store(cluster, Ordering::Relaxed);
+    }
+
+    /// Replaces the nodes of the cluster. The links connect to these, and no longer to others.
+    pub(crate) fn change_members(&self, change: impl FnOnce(&NodeList) -> NodeList) {
+        let mut members = self.members.write();
+        *members = Arc::new(change(&members));
+        let mut peers = self.peers.write();
+        peers.extract_if(.., |node, _| !members.has(*node)).for_each(|(_, peer)| peer.is_gone.notify_one());
+        for node in members.others() {
+            peers.entry(node).or_default();
+        }
+        self.members_changed.notify_one();
+    }
+
+    /// Records where a node listens now.
+    pub(super) fn relocate(&self, node: NodeId, address: ListedNode) {
+        let has_moved = |members: &NodeList| members.has(node) && *members.node(node) != address;
+        if has_moved(&self.members()) {
+            tracing::info!("node {node} is at {address} now");
+            self.change_members(
+                |now| if has_moved(now) { now.with_address(node, address.clone()) } else { now.clone() },
+            );
+            self.retry(node);
+        }
+    }
+
+    /// Connects to a node without further pause, unless there is a connection.
+    fn retry(&self, node: NodeId) {
+        self.peer(node).filter(|_| !self.is_up(node)).iter().for_each(|peer| peer.retry.notify_one());
+    }
+
+    /// Sets the node that the links belong to. Call it before [`start`](Self::start).
+    pub(crate) fn belong_to(&self, owner: Weak<dyn LinkOwner>) {
+        assert!(self.owner.set(owner).is_ok(), "links have one node");
+    }
+
+    pub(super) fn owner(&self) -> Option<Arc<dyn LinkOwner>> {
+        self.owner.get()?.upgrade()
+    }
+
+    /// Starts a task that ends when the links are [closed](Self::close).
+    pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        if let Some(tasks) = &mut *self.tasks.lock() {
+            tasks.retain(|task| !task.is_finished());
+            tasks.push(Task::spawn(name, task));
+        }
+    }
+
+    /// Ends all tasks and connections. A task that outlived the runtime would panic at its next timer.
+    pub async fn close(&self) {
+        let (tasks, until) = (self.tasks.lock().take().unwrap_or_default(), Instant::<P>::now() + CLOSE_TIME);
+        tasks.iter().for_each(Task::abort);
+        while !tasks.iter().all(Task::is_finished) && Instant::<P>::now() < until {
+            sleep::<P>(Duration::from_millis(1)).await;
+        }
+    }
+
+    /// Sets the state that other nodes learn from this one. `now` is called under a lock, so that no older state replaces a newer one.
+    pub fn announce(&self, now: impl FnOnce() -> (Status, Gossip)) {
+        let mut own = self.own.lock();
+        let mut before = std::mem::replace(&mut *own, now());
+        // No node waits for this.
+        before.1.applied = own.1.applied;
+        if (before.0.roster, &before.0.leads, &before.1) != (own.0.roster, &own.0.leads, &own.1) {
+            self.own_changed.notify_waiters();
+        }
+    }
+
+    /// Returns the first value that `find` takes from the gossip of a connected node.
+    fn find_in_gossip<T>(&self, find: impl Fn(NodeId, &Gossip) -> Option<T>) -> Option<T> {
+        self.peers.read().iter().find_map(|(node, peer)| find(*node, &peer.gossip.lock().as_ref()?.0))
+    }
+
+    /// Returns a group as a connected node sees it.
+    pub(crate) fn view_of(&self, node: NodeId, group: GroupId) -> Option<GroupView> {
+        self.peer(node)?.gossip.lock().as_ref()?.0.groups.get(&group).cloned()
+    }
+
+    /// Returns the last entry of the first group that a connected node has reported as applied.
+    pub(crate) fn applied(&self, node: NodeId) -> Option<u64> {
+        Some(self.peer(node)?.gossip.lock().as_ref()?.0.applied)
+    }
+
+    /// Lists the groups in which the replica of a connected node is recovering; `None` before its first report.
+    pub(crate) fn recovering(&self, node: NodeId) -> Option<BTreeSet<GroupId>> {
+        Some(self.peer(node)?.gossip.lock().as_ref()?.0.recovering.clone())
+    }
+
+    /// Returns a connected node that reaches the leader of `group` in `term_min` or later, and that leader, which this node does not reach.
+    pub(crate) fn detour_to_leader(&self, group: GroupId, term_min: u64) -> Option<(NodeId, NodeId)> {
+        let way = |node, gossip: &Gossip| {
+            Some((node, gossip.groups.get(&group).filter(|view| view.term >= term_min)?.leader))
+        };
+        self.find_in_gossip(way).filter(|(_, leader)| self.is_out_of_reach(*leader))
+    }
+
+    /// Returns whether only other nodes reach `node`.
+    pub fn is_behind_broken_link(&self, node: NodeId) -> bool {
+        self.is_out_of_reach(node) && self.find_in_gossip(|_, gossip| gossip.addresses.get(&node).map(drop)).is_some()
+    }
+
+    fn is_out_of_reach(&self, node: NodeId) -> bool {
+        let is_long = |peer: Arc<Peer<P>>| peer.lost_at.lock().is_none_or(|at| at.elapsed() >= GOSSIP_DELAY);
+        !self.is_up(node) && self.peer(node).is_some_and(is_long)
+    }
+
+    /// Returns whether a connected node has sent a report after `time`.
+    pub(crate) fn has_reported_since(&self, node: NodeId, time: Instant<P>) -> bool {
+        self.peer(node).is_some_and(|peer| peer.gossip.lock().as_ref().is_some_and(|(_, at)| *at > time))
+    }
+
+    /// Returns the connected node that reports to lead `group`, in the latest term.
+    pub(crate) fn reported_leader(&self, group: GroupId) -> Option<NodeId> {
+        let term =
+            |peer: &Peer<P>| Some(peer.status.lock().as_ref()?.leads.iter().find(|led| led.group == group)?.term);
+        let peers = self.peers.read();
+        let connected = peers.iter().filter(|(_, peer)| peer.connected.load(Ordering::Acquire));
+        connected.filter_map(|(node, peer)| Some((term(peer)?, *node))).max().map(|(_, node)| node)
+    }
+
+    /// Returns the last report of a node; `None` if it has sent none.
+    pub fn status(&self, node: NodeId) -> Option<Status> {
+        self.peer(node)?.status.lock().clone()
+    }
+
+    /// Sends published messages to all connected nodes that understand them.
+    pub fn spread(&self, channel: &[u8], message: &[u8]) {
+        let mut encoded = None;
+        for peer in self.peers.read().values() {
+            let is_there = peer.connected.load(Ordering::Acquire);
+            if !is_there || peer.version.load(Ordering::Relaxed) < VERSION_WITH_REQUESTS {
+                continue;
+            }
+            let published: &Bytes = encoded.get_or_insert_with(|| encode_published(channel, message).into());
+            let mut outbox = peer.outbox.lock();
+            if published.len() <= BODY_BYTES_MAX && outbox.published_bytes < PUBLISHED_BYTES_MAX {
+                outbox.published_bytes += published.len();
+                outbox.published.push_back(published.clone());
+                peer.filled.notify_one();
+            }
+        }
+    }
+
+    fn peer(&self, node: NodeId) -> Option<Arc<Peer<P>>> {
+        self.peers.read().get(&node).cloned()
+    }
+
+    /// Returns whether there is a connection to `node`.
+    pub fn is_up(&self, node: NodeId) -> bool {
+        self.peers.read().get(&node).is_some_and(|peer| peer.connected.load(Ordering::Acquire))
+    }
+
+    /// Returns when the connection to a node was made, in milliseconds since 1970.
+    pub fn since_ms(&self, node: NodeId) -> u64 {
+        self.peer(node).map_or(0, |peer| peer.since_ms.load(Ordering::Relaxed))
+    }
+
+    /// Connects to all other nodes, and again whenever a connection breaks. `identities` has the identities of their logs. `receive` gets
+    /// each message, and returns whether it was valid. `changed` is called when a connection opens or closes, or a node reports other
+    /// leaderships. Call this in a tokio runtime; the links end with it.
+    ///
+    /// # Panics
+    /// The links have started before.
+    pub fn start<N: Network>(
+        self: &Arc<Self>,
+        network: N,
+        identities: PeerIdentities<P>,
+        receive: impl Fn(&[u8]) -> bool + Clone + Send + Sync + 'static,
+        changed: impl Fn() + Clone + Send + Sync + 'static,
+    ) {
+        assert!(self.identities.set(identities).is_ok(), "links start once");
+        let _ = self.greeting_ends.set(Instant::<P>::now() + GREETING_TIME);
+        let network = Arc::new(network);
+        self.spawn("connect", self.clone().connect_to_all(network.clone(), changed));
+        self.spawn("renew", self.clone().renew_starts());
+        let links = self.clone();
+        self.spawn("accept", async move {
+            let welcome = |(stream, peer)| {
+                network.prepare(&stream, Duration::ZERO);
+                let ends = (peer, network.address_of(&stream).ok());
+                links.spawn("link", links.clone().listen_to(Box::new(stream), ends, receive.clone()));
+            };
+            accept_each::<P, _, _>(|| network.accept(), welcome).await;
+        });
+    }
+
+    pub(super) fn identities(&self) -> &PeerIdentities<P> {
+        self.identities.get().expect("links have started")
+    }
+
+    /// Connects to each node of the cluster, and to those that join it later.
+    async fn connect_to_all<N: Network>(
+        self: Arc<Self>,
+        network: Arc<N>,
+        changed: impl Fn() + Clone + Send + Sync + 'static,
+    ) {
+        loop {
+            let peers = self.peers.read().clone();
+            for (node, peer) in peers.into_iter().filter(|(_, peer)| !peer.has_task.swap(true, Ordering::Relaxed)) {
+                self.spawn("link", self.clone().keep_connected(network.clone(), (node, peer), changed.clone()));
+            }
+            self.members_changed.notified().await;
+        }
+    }
+
+    /// Renews the start of this node again and again, and records those of the others.
+    async fn renew_starts(self: Arc<Self>) {
+        planted!(P::current(), "cluster_start_never_renewed" => return);
+        loop {
+            sleep::<P>(Duration::from_millis(P::current().limit("cluster_renewal_ms", RENEWAL_MS)).max(BEAT)).await;
+            let start = |node| Some((node, self.peer(node)?.gossip.lock().as_ref()?.0.start));
+            let reported: Vec<_> = self.members().others().filter_map(start).collect();
+            // An older copy that runs alone must not catch up. A released version takes a HELLO that was overtaken for such a copy.
+            if !reported.is_empty() && reported.iter().all(|(node, _)| self.version(*node) >= VERSION_WITH_GOSSIP) {
+                self.renewed.store(run_blocking::<P, _>(|| self.identities().renew(&reported)).0, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Records that a node has sent its hello.
+    pub(super) fn note_greeted(&self, node: NodeId) {
+        if self.greeted.lock().insert(node) {
+            self.was_greeted.notify_waiters();
+        }
+    }
+
+    /// Waits until all other nodes have sent their hello, or the time is over.
+    async fn wait_for_hellos(&self) {
+        let until = *self.greeting_ends.get().expect("links have started");
+        let all = async {
+            loop {
+                let greeted = self.was_greeted.notified();
+                if self.greeted.lock().len() >= self.members().len() - 1 {
+                    return;
+                }
+                greeted.await;
+            }
+        };
+        // Ignore the result: a node that is down sends no hello.
+        let _ = timeout_at(until, all).await;
+    }
+
+    /// Connects to a node again and again, until it is gone.
+    async fn keep_connected<N: Network>(
+        self: Arc<Self>,
+        network: Arc<N>,
+        (node, peer): (NodeId, Arc<Peer<P>>),
+        changed: impl Fn(),
+    ) {
+        let mut pause = PAUSE_MIN;
+        while self.peer(node).is_some_and(|now| Arc::ptr_eq(&now, &peer)) {
+            let began = Instant::<P>::now();
+            let result = tokio::select! {
+                biased;
+                () = peer.is_gone.notified() => Ok(()),
+                result = self.talk_to(&*network, node, &peer, &changed) => result,
+            };
+            if peer.connected.load(Ordering::Acquire) {
+                *peer.lost_at.lock() = Some(Instant::<P>::now());
+                peer.connected.store(false, Ordering::Release);
+                *peer.outbox.lock() = Outbox::default();
+                peer.status.lock().iter_mut().for_each(|status| status.leads.clear());
+                *peer.gossip.lock() = None;
+                self.clocks.forget(node);
+                // The next attempt shows whether the process has ended.
+                pause = if began.elapsed() > PAUSE_MAX { Duration::ZERO } else { PAUSE_MIN };
+                changed();
+            }
+            if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused) {
+                self.owner().iter().for_each(|owner| owner.node_ended(node));
+            }
+            let members = self.members();
+            if members.has(node) {
+                self.log_refusal(result, format!("cannot talk to the node at {}", members.node(node)));
+            }
+            // Ignore the result: either is a reason to try again.
+            let _ = timeout::<P, _>(pause, peer.retry.notified()).await;
+            pause = (pause * 2).clamp(PAUSE_MIN / 2, PAUSE_MAX);
+        }
+    }
+
+    /// Connects to a node, and proves the common secret. Returns the address that has answered too.
+    pub(super) async fn connect<N: Network>(&self, network: &N, node: NodeId) -> io::Result<(Wire, IpAddr)> {
+        let members = self.members();
+        if !members.has(node) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        connect(network, &self.guard, members.node(node)).await
+    }
+
+    /// Logs why a peer was refused.
+    fn log_refusal(&self, result: io::Result<()>, what: String) {
+        if let Err(error) = result
+            && let Some(reason) = reason(&error)
+        {
+            let text = format!("{what}: {reason}");
+            self.warn(&text);
+            *self.refusal.lock() = Some(text);
+        }
+    }
+
+    /// Returns the last reason for which a peer was refused.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        self.refusal.lock().clone()
+    }
+
+    /// Logs a warning, unless the same text was logged before.
+    pub fn warn(&self, text: impl std::fmt::Display) {
+        if self.reported.lock().insert(text.to_string()) {
+            tracing::warn!("{text}");
+        }
+    }
+
+    /// Connects, and sends the hello and then messages until the connection breaks.
+    async fn talk_to<N: Network>(
+        &self,
+        network: &N,
+        node: NodeId,
+        peer: &Peer<P>,
+        changed: &impl Fn(),
+    ) -> io::Result<()> {
+        let (wire, ip) = self.connect(network, node).await?;
+        let (reader, writer) = split(wire);
+        let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::with_capacity(64 << 10, writer));
+        write_frame(&mut writer, FrameKind::Hello, &self.handshake(node, Purpose::Raft).encode()).await?;
+        writer.flush().await?;
+        let answer = read_hello::<P>(&mut reader).await?;
+        if answer.greeting.cluster != 0 {
+            // The list of this node may differ from that of the first nodes.
+            self.members().address(node).iter().for_each(|address| self.has_met_cluster(address));
+        }
+        if self.check(&answer, ip)? != node {
+            return Err(broken("another node listens there"));
+        }
+        self.wait_for_hellos().await;
+        peer.version.store(answer.greeting.speaks, Ordering::Relaxed);
+        peer.since_ms.store(clock_ms::<P>(), Ordering::Relaxed);
+        peer.connected.store(true, Ordering::Release);
+        changed();
+        tokio::select! {
+            biased;
+            end = self.receive_status(node, peer, &mut reader, changed) => end,
+            end = peer.write_to(&mut writer, &self.sent) => end,
+        }
+    }
+
+    /// Receives the reports of another node until the connection breaks. It sends messages on its own connection only.
+    async fn receive_status(
+        &self,
+        node: NodeId,
+        peer: &Peer<P>,
+        reader: &mut BufReader<ReadHalf<Wire>>,
+        changed: &impl Fn(),
+    ) -> io::Result<()> {
+        let (mut body, mut has_reported) = (Vec::new(), false);
+        loop {
+            body.clear();
+            match read_frame::<P>(reader, &mut body, STATUS_BYTES_MAX).await? {
+                FrameKind::Raft if body.is_empty() => {}
+                FrameKind::Status => {
+                    let report = Gossip::decode(&body).ok_or_else(|| broken("a report that is not understood"))?;
+                    has_reported = true;
+                    if self.note_report(node, peer, report) {
+                        changed();
+                    }
+                }
+                FrameKind::Reply if let Some(Outcome::Refused(why)) = Outcome::decode(&body) => {
+                    self.members().address(node).iter().for_each(|address| self.has_met_cluster(address));
+                    let _ = self.dismissal.set(Dismissal { why, is_orderly: has_reported });
+                    changed();
+                }
+                _ => return Err(broken("a message that is not understood")),
+            }
+        }
+    }
+
+    /// Records the report of a node. Returns whether it names other leaders than the last one.
+    fn note_report(&self, node: NodeId, peer: &Peer<P>, (status, gossip): (Status, Gossip)) -> bool {
+        if let Some(warning) = self.clocks.note(node, status.clock_ms, gossip.time_ms, Reading::now::<P>()) {
+            tracing::warn!("{warning}");
+        }
+        let members = self.members();
+        if status.roster != 0 {
+            members.address(node).iter().for_each(|address| self.has_met_cluster(address));
+        }
+        for (other, address) in
+            gossip.addresses.iter().filter(|(other, _)| **other != members.own && !self.is_up(**other))
+        {
+            members.program.address(address).into_iter().for_each(|address| self.relocate(*other, address));
+        }
+        let terms = |leads: &[LedGroup]| leads.iter().map(|led| (led.group, led.term)).collect::<Vec<_>>();
+        let (now, groups) = (terms(&status.leads), gossip.groups.clone());
+        let before = peer.status.lock().replace(status).map(|before| terms(&before.leads));
+        let heard = peer.gossip.lock().replace((gossip, Instant::<P>::now())).map(|(before, _)| before.groups);
+        before.unwrap_or_default() != now || heard.unwrap_or_default() != groups
+    }
+
+    /// Receives the messages of another node until the connection breaks or a message is malformed. `from` has connected to `local`.
+    async fn listen_to(
+        self: Arc<Self>,
+        stream: Wire,
+        (from, local): (SocketAddr, Option<SocketAddr>),
+        receive: impl Fn(&[u8]) -> bool,
+    ) {
+        let result = match self.guard.accept(stream, from.ip()).await {
+            Ok(wire) => self.receive(wire, (from.ip(), local), receive).await,
+            Err(error) => Err(error),
+        };
+        self.log_refusal(result, format!("refused a connection from {}", from.ip()));
+    }
+
+    async fn receive(
+        &self,
+        wire: Wire,
+        (from, local): (IpAddr, Option<SocketAddr>),
+        receive: impl Fn(&[u8]) -> bool,
+    ) -> io::Result<()> {
+        let (reader, mut writer) = split(wire);
+        let mut reader = BufReader::with_capacity(64 << 10, reader);
+        let other = read_hello::<P>(&mut reader).await?;
+        let (greeting, is_trusted) = (other.greeting, self.trusts(&other));
+        // This reply tells the connecting node why it is refused.
+        write_frame(&mut writer, FrameKind::Hello, &self.reply_to(&other, is_trusted).encode()).await?;
+        if let Some(why) = self.farewell(&other.hello).filter(|_| greeting.speaks >= VERSION_WITH_REQUESTS) {
+            write_frame(&mut writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
+        }
+        writer.flush().await?;
+        if let Some(why) = self.members().program.stranger(other.hello.version) {
+            return Err(broken(why));
+        }
+        if greeting.purpose == Purpose::Request
+            && let Some(owner) = self.owner()
+        {
+            return serve_requests::<P>(&owner, || is_trusted.then(|| self.caller(&other)), &mut reader, &mut writer)
+                .await;
+        }
+        let node = self.check(&other, from)?;
+        if greeting.purpose == Purpose::Client {
+            return self.admit_client(node, reader, writer).await;
+        }
+        if let Some(local) = local {
+            // A node that has moved learns its own address this way.
+            let members = self.members();
+            self.relocate(members.own, members.node(members.own).clone().seen_at(local.ip()));
+        }
+        self.retry(node);
+        self.wait_for_hellos().await;
+        tokio::select! {
+            // Otherwise no keep-alive would be sent while there is always more to read.
+            biased;
+            end = self.beat(node, &mut writer, greeting.speaks) => end,
+            end = self.hand_over(node, &mut reader, receive) => end,
+        }
+    }
+
+    /// Sends keep-alives, with the state of this node if the other one understands it. Ends when the cluster lets the other node go.
+    async fn beat(&self, node: NodeId, writer: &mut WriteHalf<Wire>, version: u32) -> io::Result<()> {
+        loop {
+            let changed = self.own_changed.notified();
+            if let Some(why) = self.members().farewell(node) {
+                if version >= VERSION_WITH_REQUESTS {
+                    write_frame(writer, FrameKind::Reply, &Outcome::Refused(why).encode()).await?;
+                }
+                return writer.flush().await;
+            }
+            if version >= VERSION_WITH_REQUESTS {
+                let (status, gossip) = self.own.lock().clone();
+                let mut body = Status { clock_ms: clock_ms::<P>(), ..status }.encode();
+                if version >= VERSION_WITH_GOSSIP {
+                    let start = Start(self.renewed.load(Ordering::Relaxed));
+                    Gossip { time_ms: self.clocks.agreed_ms(), start, ..gossip }.put(&mut body);
+                }
+                write_frame(writer, FrameKind::Status, &body).await?;
+            } else {
+                write_frame(writer, FrameKind::Raft, &[]).await?;
+            }
+            writer.flush().await?;
+            // Ignore the result: either is a reason to send.
+            let _ = timeout::<P, _>(BEAT, changed).await;
+        }
+    }
+
+    /// Serves a client whose connection `from` passes on, if this node leads.
+    async fn admit_client(
+        &self,
+        from: NodeId,
+        mut reader: BufReader<ReadHalf<Wire>>,
+        mut writer: WriteHalf<Wire>,
+    ) -> io::Result<()> {
+        let mut body = Vec::new();
+        let kind = timeout::<P, _>(HELLO_TIME, read_frame::<P>(&mut reader, &mut body, STATUS_BYTES_MAX)).await??;
+        let client = PassedClient::decode(&body).filter(|_| kind == FrameKind::Client);
+        let client = client.ok_or_else(|| broken("a client that is not understood"))?;
+        let serve = self.owner().and_then(|owner| owner.admit_client(from, client));
+        write_frame(&mut writer, FrameKind::Client, &[u8::from(serve.is_some())]).await?;
+        writer.flush().await?;
+        if let Some(serve) = serve {
+            serve(Box::new(join(reader, writer)));
+        }
+        Ok(())
+    }
+
+    /// Opens a connection to `node` that carries the bytes of a client. Returns `None` if that node does not lead.
+    ///
+    /// # Errors
+    /// The node cannot be reached, or refuses this one.
+    pub async fn pass_on<N: Network>(
+        &self,
+        network: &N,
+        node: NodeId,
+        client: &PassedClient,
+    ) -> io::Result<Option<Wire>> {
+        let (wire, ip) = self.connect(network, node).await?;
+        let (reader, mut writer) = split(wire);
+        let mut reader = BufReader::with_capacity(16 << 10, reader);
+        let hello = [
+            &frame(FrameKind::Hello, &self.handshake(node, Purpose::Client).encode())[..],
+            &frame(FrameKind::Client, &client.encode()),
+        ];
+        writer.write_all(&hello.concat()).await?;
+        writer.flush().await?;
+        if self.check(&read_hello::<P>(&mut reader).await?, ip)? != node {
+            return Err(broken("another node listens there"));
+        }
+        let mut body = Vec::new();
+        let kind = timeout::<P, _>(HELLO_TIME, read_frame::<P>(&mut reader, &mut body, STATUS_BYTES_MAX)).await??;
+        let is_admitted = kind == FrameKind::Client && body == [1];
+        Ok(is_admitted.then(|| -> Wire { Box::new(join(reader, writer)) }))
+    }
+
+    /// Returns the version of messages that a connected node understands; 0 for any other.
+    pub fn version(&self, node: NodeId) -> u32 {
+        let peer = self.peer(node).filter(|peer| peer.connected.load(Ordering::Acquire));
+        peer.map_or(0, |peer| peer.version.load(Ordering::Relaxed))
+    }
+
+    /// Returns whether a connected node understands more than Raft messages.
+    pub fn takes_requests(&self, node: NodeId) -> bool {
+        self.version(node) >= VERSION_WITH_REQUESTS
+    }
+
+    /// Passes messages of `node` to `receive`, and all others to their receivers.
+    async fn hand_over(
+        &self,
+        node: NodeId,
+        reader: &mut BufReader<impl AsyncRead + Unpin>,
+        receive: impl Fn(&[u8]) -> bool,
+    ) -> io::Result<()> {
+        let mut body = Vec::new();
+        loop {
+            let kind = read_frame::<P>(reader, &mut body, BODY_BYTES_MAX).await?;
+            let is_understood = match kind {
+                _ if self.is_outdated() => false,
+                FrameKind::Hello | FrameKind::Status | FrameKind::Client | FrameKind::Request | FrameKind::Reply => {
+                    false
+                }
+                FrameKind::Raft => receive(&body),
+                FrameKind::Ask | FrameKind::Told => {
+                    self.owner().is_some_and(|owner| owner.receive_question(node, kind, &body))
+                }
+                FrameKind::Published => decode_published(&body).is_some_and(|(channel, message)| {
+                    self.owner().iter().for_each(|owner| owner.receive_published(channel, message));
+                    true
+                }),
+            };
+            if !is_understood {
+                return Err(broken("a message that is not understood"));
+            }
+            if !body.is_empty() {
+                self.received.count(&body);
+            }
+            body.clear();
+            body.shrink_to(1 << 20);
+        }
+    }
+}
+
+/// Connects to a node at the first of its addresses that answers, and proves the common secret. Returns that address too.
+pub async fn connect<P: Platform, N: Network>(
+    network: &N,
+    guard: &Guard<P>,
+    listed: &ListedNode,
+) -> io::Result<(Wire, IpAddr)> {
+    let found = timeout::<P, _>(LOOK_UP_TIME, network.look_up(&listed.host, listed.link_port)).await?;
+    let mut failure = io::Error::from(io::ErrorKind::NotFound);
+    for address in found.map_err(|error| broken(format!("its name is not known ({error})")))? {
+        match timeout::<P, _>(HELLO_TIME, network.connect(address)).await {
+            Ok(Ok(stream)) => {
+                network.prepare(&stream, Duration::ZERO);
+                return Ok((guard.connect(Box::new(stream)).await?, address.ip()));
+            }
+            Ok(Err(error)) => failure = error,
+            Err(_) => failure = io::ErrorKind::TimedOut.into(),
+        }
+    }
+    Err(failure)
+}
+
+pub(crate) fn clock_ms<P: Platform>() -> u64 {
+    P::current().wall().0 / 1000
+}

@@ -1,0 +1,147 @@
+//! [`PeerIdentities`]: the identity of each other node's log. It detects a node that has lost its log.
+//!
+//! A node that returns empty has lost its votes and acknowledgements. With its help, a majority could form that misses acknowledged writes.
+//! So each node records the identity of every other one when they first meet, before it accepts any message. It accepts a new identity
+//! under a known number only while no node relies on that log. Such a node meets all others before it may vote. From then on, a node with
+//! the old directory is refused.
+//!
+//! The file `NODES` has a line for each: number, a space, and the identity in 16 hexadecimal digits.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::incarnations::Incarnations;
+use crate::cluster::bus::format::{Greeting, Start};
+use crate::env::{Mutex, NodeId};
+use crate::membership::Failure;
+use crate::membership::node_dir::{NodeDir, NodeFile};
+use crate::runtime::Platform;
+
+/// The identities of the logs of a cluster's nodes, as one of them has met them.
+pub struct PeerIdentities<P: Platform> {
+    dir: NodeDir<P>,
+    /// The identity of this node's log.
+    pub(super) own: u64,
+    is_new: Box<dyn Fn() -> bool + Send + Sync>,
+    others: Mutex<P, BTreeMap<u64, u64>>,
+    starts: Mutex<P, Incarnations<P>>,
+}
+
+fn parse(text: &str) -> Option<BTreeMap<u64, u64>> {
+    let line = |line: &str| {
+        let (node, identity) = line.split_once(' ')?;
+        Some((node.parse().ok()?, u64::from_str_radix(identity, 16).ok()?))
+    };
+    text.lines().map(line).collect()
+}
+
+impl<P: Platform> PeerIdentities<P> {
+    /// Reads the file `NODES` in `dir`, where the node with the log `own` has recorded the others. A missing file is empty. `is_new`
+    /// returns whether no node relies on that log yet.
+    ///
+    /// # Errors
+    /// The file cannot be read, or is malformed.
+    pub fn open(
+        dir: &Path,
+        own: u64,
+        is_new: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Result<PeerIdentities<P>, String> {
+        let dir = NodeDir::new(dir);
+        let others = dir.read(NodeFile::Identities, parse)?.unwrap_or_default();
+        let starts = Incarnations::open(&dir)?;
+        let (others, starts) = (Mutex::<P, _>::new(others), Mutex::<P, _>::new(starts));
+        Ok(PeerIdentities { dir, own, is_new: Box::new(is_new), others, starts })
+    }
+
+    /// Returns whether no node relies on this node's log yet.
+    pub(super) fn is_new(&self) -> bool {
+        (self.is_new)()
+    }
+
+    /// Returns the recorded identity of `node`, 0 for none.
+    pub(super) fn of(&self, node: NodeId) -> u64 {
+        self.others.lock().get(&node.0).copied().unwrap_or(0)
+    }
+
+    /// Returns the fields that follow the hello to another node.
+    pub(super) fn greeting(&self, to: NodeId) -> Greeting {
+        let starts = self.starts.lock();
+        Greeting {
+            speaks: super::frame::own_version::<P>(),
+            start: starts.last(),
+            met: starts.of(to),
+            ..Greeting::SILENT
+        }
+    }
+
+    /// Returns whether the start that the other node has met may be one of this directory.
+    pub(super) fn is_own(&self, greeting: &Greeting) -> bool {
+        self.starts.lock().has(greeting.met)
+    }
+
+    /// Records the latest start of a node.
+    ///
+    /// # Errors
+    /// A later state of its directory was seen before.
+    pub(super) fn meet(&self, node: NodeId, greeting: &Greeting) -> Result<(), Failure> {
+        match self.starts.lock().meet(node, greeting.start) {
+            true => Ok(()),
+            false => Err("its directory was put back from an older copy: start it with an empty one".into()),
+        }
+    }
+
+    /// Records a further start of this node, and those that others have reported. Returns the last one of this node.
+    pub(super) fn renew(&self, reported: &[(NodeId, Start)]) -> Start {
+        let mut starts = self.starts.lock();
+        starts.renew(reported);
+        starts.last()
+    }
+
+    /// Checks that `node` has the log that it always had, or a new one that no node relies on. Records a new one durably.
+    ///
+    /// # Errors
+    /// It has another log, or the record cannot be written; the text says which.
+    pub(super) fn check(&self, node: NodeId, identity: u64, is_new: bool) -> Result<(), Failure> {
+        let mut others = self.others.lock();
+        match others.get(&node.0) {
+            Some(known) if *known == identity => return Ok(()),
+            Some(_) if !is_new => {
+                return Err(
+                    "it has other data than when it was here last: start it with that directory, or an empty one"
+                        .into(),
+                );
+            }
+            _ => {}
+        }
+        let mut next = others.clone();
+        next.insert(node.0, identity);
+        let text: String = next.iter().map(|(node, identity)| format!("{node} {identity:016x}\n")).collect();
+        self.dir.write(NodeFile::Identities, text)?;
+        *others = next;
+        self.starts.lock().forget(node);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::StdEnv;
+    use crate::env::{Env, write_file_atomic};
+
+    #[test]
+    fn who_comes_back_with_another_log_is_a_stranger() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || PeerIdentities::<StdEnv>::open(dir.path(), 1, || false);
+        let known = open().unwrap();
+        known.check(NodeId(2), 20, true).unwrap();
+        known.check(NodeId(3), 30, true).unwrap();
+        let known = open().unwrap();
+        known.check(NodeId(2), 20, false).unwrap();
+        assert!(known.check(NodeId(3), 31, false).unwrap_err().to_string().contains("other data"));
+        known.check(NodeId(3), 31, true).unwrap();
+        assert!(known.check(NodeId(3), 30, false).is_err(), "what was replaced is out of date");
+        write_file_atomic(StdEnv.disk(), &dir.path().join(NodeFile::Identities.name()), b"2 nonsense\n").unwrap();
+        assert!(open().is_err());
+    }
+}

@@ -1,0 +1,146 @@
+//! Requests of one node to another for the whole cluster, such as to join it.
+//!
+//! A connection for requests begins as the others do, with the proof of the common secret and a HELLO. Then each REQUEST gets its REPLY, or
+//! a stream of them. The sender need not belong to the cluster, since it may ask to join. Requests may wait for a majority of the nodes, so
+//! both ends send keep-alives meanwhile.
+
+use std::io;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::sync::mpsc;
+
+use super::LinkOwner;
+use super::frame::{Handshake, frame, read_frame, read_hello, write_frame};
+use super::link::{Links, VERSION_WITH_REQUESTS, connect};
+use super::transport::{Sockets, Wire, broken};
+use crate::cluster::bus::format::{FrameKind, Purpose};
+use crate::cluster::bus::request::format::{Outcome, RequestKind, decode_request, encode_request};
+use crate::env::NodeId;
+use crate::membership::address::ListedNode;
+use crate::runtime::Platform;
+use crate::runtime::tasks::{sleep, timeout};
+
+/// The longest request or reply.
+pub const REQUEST_BYTES_MAX: usize = 16 << 20;
+/// The interval of keep-alives while a request is answered.
+const BEAT: Duration = Duration::from_millis(500);
+/// The longest wait for a reply.
+const REPLY_TIME: Duration = Duration::from_secs(15);
+
+/// Reads the next request of a connection.
+pub async fn read_request<P: Platform>(
+    reader: &mut BufReader<impl AsyncRead + Unpin>,
+) -> io::Result<(RequestKind, Bytes)> {
+    let mut body = Vec::new();
+    let kind = read_frame::<P>(reader, &mut body, REQUEST_BYTES_MAX).await?;
+    let request = decode_request(&body).filter(|_| kind == FrameKind::Request);
+    let (kind, data) = request.ok_or_else(|| broken("a request that is not understood"))?;
+    Ok((kind, Bytes::copy_from_slice(data)))
+}
+
+/// Answers the requests on a connection until it ends. `from` returns their sender.
+pub(super) async fn serve_requests<P: Platform>(
+    owner: &Arc<dyn LinkOwner>,
+    from: impl Fn() -> Option<NodeId>,
+    reader: &mut BufReader<impl AsyncRead + Unpin>,
+    writer: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<()> {
+    loop {
+        let ((kind, data), (sender, mut replies)) = (read_request::<P>(reader).await?, mpsc::channel(1));
+        owner.clone().receive_request(from(), kind, data, sender);
+        loop {
+            tokio::select! {
+                biased;
+                outcome = replies.recv() => match outcome {
+                    Some(outcome) => write_frame(writer, FrameKind::Reply, &outcome.encode()).await?,
+                    None => break,
+                },
+                () = sleep::<P>(BEAT) => write_frame(writer, FrameKind::Raft, &[]).await?,
+            }
+            writer.flush().await?;
+        }
+    }
+}
+
+/// A connection to a node that answers requests.
+pub struct Requester<P: Platform> {
+    wire: BufReader<Wire>,
+    /// The HELLO of that node.
+    pub other: Handshake,
+    platform: PhantomData<P>,
+}
+
+impl<P: Platform> Requester<P> {
+    /// Sends the HELLO `hello`, and reads that of the other end.
+    ///
+    /// # Errors
+    /// The connection breaks, or the other end is no node.
+    pub async fn greet(wire: Wire, hello: &Handshake) -> io::Result<Requester<P>> {
+        let mut wire = BufReader::with_capacity(64 << 10, wire);
+        wire.write_all(&frame(FrameKind::Hello, &hello.encode())).await?;
+        wire.flush().await?;
+        let other = read_hello::<P>(&mut wire).await?;
+        Ok(Requester { wire, other, platform: PhantomData })
+    }
+
+    /// Sends a request, and returns its first reply.
+    ///
+    /// # Errors
+    /// The connection breaks, or the node understands no requests.
+    pub async fn ask(&mut self, kind: RequestKind, data: &[u8]) -> io::Result<Outcome> {
+        if self.other.greeting.speaks < VERSION_WITH_REQUESTS {
+            return Err(broken("it runs an older version, which takes no requests: start a newer aikv there"));
+        }
+        let asked = async {
+            write_frame(&mut self.wire, FrameKind::Request, &encode_request(kind, data)).await?;
+            self.wire.flush().await?;
+            self.reply().await
+        };
+        timeout::<P, _>(REPLY_TIME, asked).await?
+    }
+
+    /// Returns the next reply. It may take any time, as long as keep-alives arrive.
+    ///
+    /// # Errors
+    /// The connection breaks.
+    pub async fn reply(&mut self) -> io::Result<Outcome> {
+        loop {
+            let mut body = Vec::new();
+            match read_frame::<P>(&mut self.wire, &mut body, REQUEST_BYTES_MAX).await? {
+                FrameKind::Raft if body.is_empty() => {}
+                FrameKind::Reply => {
+                    return Outcome::decode(&body).ok_or_else(|| broken("a reply that is not understood"));
+                }
+                _ => return Err(broken("a message that is not understood")),
+            }
+        }
+    }
+}
+
+impl<P: Platform> Links<P> {
+    /// Connects to another node of the cluster, for requests.
+    ///
+    /// # Errors
+    /// The node cannot be reached.
+    pub async fn requester(&self, node: NodeId) -> io::Result<Requester<P>> {
+        let (wire, ip) = self.connect(&Sockets::<P>::default(), node).await?;
+        let requester = Requester::<P>::greet(wire, &self.handshake(node, Purpose::Request)).await?;
+        match self.check(&requester.other, ip)? == node {
+            true => Ok(requester),
+            false => Err(broken("another node listens there")),
+        }
+    }
+
+    /// As [`requester`](Self::requester), to any server. If that is a node of the cluster, the links connect to it there from now on.
+    pub async fn requester_at(&self, address: &ListedNode) -> io::Result<Requester<P>> {
+        let (wire, ip) = connect(&Sockets::<P>::default(), &self.guard, address).await?;
+        let requester = Requester::<P>::greet(wire, &self.handshake(NodeId(0), Purpose::Request)).await?;
+        // Ignore the result: the server need not be a node.
+        let _ = self.check(&requester.other, ip);
+        Ok(requester)
+    }
+}

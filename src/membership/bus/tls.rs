@@ -1,0 +1,348 @@
+//! [`ClusterSecrets`]: the proof that a connection between nodes has a node of the same cluster at both ends, and its encryption.
+//!
+//! The lines of `cluster-secret-file` are common secrets. Each line yields an Ed25519 key. Both ends of a connection show the key of their
+//! first line as a raw public key, and accept the keys of all their lines. So a secret can be replaced while the cluster runs: add the new
+//! line below the old one on every node, then move it to the top, then remove the old one.
+//!
+//! ```text
+//! seed of the key = HKDF-SHA256(ikm = line, no salt, info = "aidb cluster link 1")  (32 bytes)
+//! ```
+//!
+//! The line `none` stands for a connection without TLS. A cluster begins with a secret, or gives it up, by the same three steps.
+//!
+//! **Invariant:** every connection proves the secret anew. Sessions are never resumed, or a removed secret would still open connections.
+//!
+//! **Limit:** a peer without the secret sees the public key of the server's end, and can test guesses against it. A secret has to be
+//! random.
+//!
+//! Sources: RFC 5869, RFC 7250, RFC 8446.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
+use std::sync::Arc;
+
+use hkdf::Hkdf;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{AlwaysResolvesClientRawPublicKeys, Resumption};
+use rustls::crypto::{CryptoProvider, ring, verify_tls13_signature_with_raw_key};
+use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{AlwaysResolvesServerRawPublicKeys, NoServerSessionStorage};
+use rustls::sign::CertifiedKey;
+use rustls::version::TLS13;
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
+};
+use sha2::Sha256;
+use zeroize::Zeroizing;
+
+use crate::env::{Disk, Env, StdEnv, read_file};
+
+/// The fewest characters of a secret: 24 random bytes in Base64.
+const SECRET_CHARS_MIN: usize = 32;
+/// The line that stands for connections without TLS.
+const NO_SECRET: &str = "none";
+const PURPOSE: &[u8] = b"aidb cluster link 1";
+/// The bytes of PKCS#8 before the seed of an Ed25519 key. Source: RFC 8410, section 7.
+const PKCS8_HEAD: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+const SEED_BYTES: usize = 32;
+
+/// The common secrets of a cluster's nodes.
+///
+/// Read them for each connection, so that a changed file takes effect without a restart. [`Debug`](fmt::Debug) shows no secret.
+#[derive(Clone)]
+pub struct ClusterSecrets {
+    client: Option<Arc<ClientConfig>>,
+    server: Option<Arc<ServerConfig>>,
+    accepts_plain: bool,
+}
+
+impl ClusterSecrets {
+    /// Reads the secrets from a file.
+    ///
+    /// # Errors
+    /// The file cannot be read, or as [`parse`](Self::parse). The text names the file.
+    pub fn read(path: &Path) -> Result<ClusterSecrets, String> {
+        ClusterSecrets::read_from(StdEnv.disk(), path)
+    }
+
+    pub(super) fn read_from(disk: &impl Disk, path: &Path) -> Result<ClusterSecrets, String> {
+        let name = path.display();
+        let text = read_file(disk, path).map_err(|error| format!("cannot read {name}: {error}"))?;
+        let text = Zeroizing::new(text);
+        let text = std::str::from_utf8(&text).map_err(|_| format!("{name} is not text"))?;
+        ClusterSecrets::parse(text).map_err(|why| format!("{name}: {why}"))
+    }
+
+    /// Takes one secret from each line of `text`. Empty lines and spaces around a secret have no meaning.
+    ///
+    /// # Errors
+    /// A line is shorter than 32 characters, or there is no line. The error gives the number of the line and not its content.
+    pub fn parse(text: &str) -> Result<ClusterSecrets, String> {
+        let lines = || text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty());
+        let is_short = |line: &str| line != NO_SECRET && line.chars().count() < SECRET_CHARS_MIN;
+        if let Some((index, _)) = lines().find(|(_, line)| is_short(line)) {
+            return Err(format!(
+                "line {} is no secret of {SECRET_CHARS_MIN} characters or more; make one with: head -c 24 /dev/urandom | base64",
+                index + 1
+            ));
+        }
+        let (_, first) =
+            lines().next().ok_or("there is no secret in it; make one with: head -c 24 /dev/urandom | base64")?;
+        let keys = lines().filter(|(_, line)| *line != NO_SECRET).map(|(_, line)| key_of(line));
+        let keys = keys.collect::<Result<Vec<_>, Error>>().map_err(|error| error.to_string())?;
+        let accepts_plain = lines().any(|(_, line)| line == NO_SECRET);
+        let Some(own) = keys.first().cloned() else {
+            return Ok(ClusterSecrets { client: None, server: None, accepts_plain });
+        };
+        let verifier = Arc::new(KnownKeys::of(&keys));
+        let client = (first != NO_SECRET).then(|| client_config(own.clone(), verifier.clone()));
+        Ok(ClusterSecrets { client, server: Some(server_config(own, verifier)), accepts_plain })
+    }
+
+    /// Returns the configuration of connections to other nodes, or `None` if they are made without TLS.
+    pub fn client_config(&self) -> Option<Arc<ClientConfig>> {
+        self.client.clone()
+    }
+
+    /// Returns the configuration of TLS connections from other nodes, or `None` if all of them come without TLS.
+    pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
+        self.server.clone()
+    }
+
+    /// Returns whether other nodes may connect without TLS.
+    pub fn accepts_plain(&self) -> bool {
+        self.accepts_plain
+    }
+
+    /// Returns the name of the other end that a client passes to rustls. The name is neither sent nor checked: the key is the proof.
+    pub fn server_name() -> ServerName<'static> {
+        ServerName::from(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
+    }
+}
+
+impl fmt::Debug for ClusterSecrets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClusterSecrets").field("accepts_plain", &self.accepts_plain).finish_non_exhaustive()
+    }
+}
+
+/// Derives the key of a secret.
+fn key_of(secret: &str) -> Result<Arc<CertifiedKey>, Error> {
+    let mut der = Zeroizing::new([0; PKCS8_HEAD.len() + SEED_BYTES]);
+    let (head, seed) = der.split_at_mut(PKCS8_HEAD.len());
+    head.copy_from_slice(&PKCS8_HEAD);
+    let expanded = Hkdf::<Sha256>::new(None, secret.as_bytes()).expand(PURPOSE, seed);
+    expanded.unwrap_or_else(|_| unreachable!("HKDF yields up to 8,160 bytes"));
+    let key = ring::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(&der[..]))?;
+    let public = key.public_key().expect("Ed25519 keys have a public part").to_vec();
+    Ok(Arc::new(CertifiedKey::new(vec![CertificateDer::from(public)], key)))
+}
+
+/// Returns the cryptography of all connections. Other parts of the program may have another default.
+#[allow(deprecated, reason = "newer releases of rustls advise a provider that takes three times as long to build")]
+fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
+fn client_config(own: Arc<CertifiedKey>, verifier: Arc<KnownKeys>) -> Arc<ClientConfig> {
+    let builder = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
+    let mut config = builder
+        .expect("ring has cipher suites for TLS 1.3")
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(own)));
+    config.resumption = Resumption::disabled();
+    Arc::new(config)
+}
+
+fn server_config(own: Arc<CertifiedKey>, verifier: Arc<KnownKeys>) -> Arc<ServerConfig> {
+    let builder = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
+    let mut config = builder
+        .expect("ring has cipher suites for TLS 1.3")
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(own)));
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Arc::new(config)
+}
+
+/// Accepts a peer that shows one of these public keys and signs the handshake with it.
+#[derive(Debug)]
+struct KnownKeys(Vec<Vec<u8>>);
+
+impl KnownKeys {
+    fn of(keys: &[Arc<CertifiedKey>]) -> KnownKeys {
+        KnownKeys(keys.iter().flat_map(|key| &key.cert).map(|public| public.to_vec()).collect())
+    }
+
+    fn check(&self, shown: &CertificateDer<'_>) -> Result<(), Error> {
+        let is_known = self.0.iter().any(|known| known[..] == shown[..]);
+        if is_known { Ok(()) } else { Err(CertificateError::UnknownIssuer.into()) }
+    }
+
+    fn check_signature(
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let public = SubjectPublicKeyInfoDer::from(&shown[..]);
+        verify_tls13_signature_with_raw_key(message, &public, signed, &provider().signature_verification_algorithms)
+    }
+}
+
+impl ServerCertVerifier for KnownKeys {
+    fn verify_server_cert(
+        &self,
+        shown: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.check(shown).map(|()| ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _shown: &CertificateDer<'_>,
+        _signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(Error::General("nodes speak TLS 1.3".to_owned()))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        KnownKeys::check_signature(message, shown, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        vec![SignatureScheme::ED25519]
+    }
+
+    fn requires_raw_public_keys(&self) -> bool {
+        true
+    }
+}
+
+impl ClientCertVerifier for KnownKeys {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        shown: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.check(shown).map(|()| ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _shown: &CertificateDer<'_>,
+        _signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(Error::General("nodes speak TLS 1.3".to_owned()))
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        KnownKeys::check_signature(message, shown, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        vec![SignatureScheme::ED25519]
+    }
+
+    fn requires_raw_public_keys(&self) -> bool {
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::{ClientConnection, ServerConnection};
+
+    use super::*;
+
+    const OLD: &str = "3q2+7wABAgMEBQYHCAkKCwwNDg8QERIT";
+    const NEW: &str = "/////////////////////w==12345678";
+
+    /// Runs the handshake of a node that connects with the secrets of one file to a node with those of another.
+    fn handshake(connecting: &str, listening: &str) -> Result<(), Error> {
+        let config = |text| ClusterSecrets::parse(text).unwrap();
+        let (client, server) =
+            (config(connecting).client_config().unwrap(), config(listening).server_config().unwrap());
+        let mut client = ClientConnection::new(client, ClusterSecrets::server_name()).unwrap();
+        let mut server = ServerConnection::new(server).unwrap();
+        let mut wire = Vec::new();
+        while client.wants_write() || server.wants_write() {
+            client.write_tls(&mut wire).unwrap();
+            server.read_tls(&mut &wire[..]).unwrap();
+            wire.clear();
+            server.process_new_packets()?;
+            server.write_tls(&mut wire).unwrap();
+            client.read_tls(&mut &wire[..]).unwrap();
+            wire.clear();
+            client.process_new_packets()?;
+        }
+        assert!(!client.is_handshaking() && !server.is_handshaking());
+        Ok(())
+    }
+
+    #[test]
+    fn nodes_with_the_same_secret_connect() {
+        handshake(OLD, OLD).unwrap();
+        handshake(OLD, &format!("\n  {OLD}\r\n")).unwrap();
+    }
+
+    #[test]
+    fn another_secret_is_refused() {
+        handshake(OLD, NEW).unwrap_err();
+        handshake(NEW, OLD).unwrap_err();
+    }
+
+    #[test]
+    fn a_secret_changes_without_a_moment_of_refusal() {
+        let (below, above) = (format!("{OLD}\n{NEW}\n"), format!("{NEW}\n{OLD}\n"));
+        for step in [[OLD, &below], [&below, &above], [&above, NEW]] {
+            for (connecting, listening) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+                handshake(step[connecting], step[listening]).unwrap();
+            }
+        }
+        // A node that still lacks the new line refuses the nodes that show it already.
+        handshake(OLD, &above).unwrap_err();
+    }
+
+    #[test]
+    fn a_cluster_without_a_secret_begins_with_one() {
+        let plain = ClusterSecrets::parse("none\n").unwrap();
+        assert!(plain.accepts_plain() && plain.client_config().is_none() && plain.server_config().is_none());
+        let below = ClusterSecrets::parse(&format!("none\n{NEW}")).unwrap();
+        assert!(below.accepts_plain() && below.client_config().is_none() && below.server_config().is_some());
+        let above = ClusterSecrets::parse(&format!("{NEW}\nnone")).unwrap();
+        assert!(above.accepts_plain() && above.client_config().is_some());
+        assert!(!ClusterSecrets::parse(NEW).unwrap().accepts_plain());
+        handshake(&format!("{NEW}\nnone"), &format!("none\n{NEW}")).unwrap();
+    }
+
+    #[test]
+    fn a_short_line_is_refused_without_showing_it() {
+        let error = ClusterSecrets::parse(&format!("{OLD}\n\nhunter2")).unwrap_err();
+        assert!(error.starts_with("line 3 is no secret of 32 characters") && !error.contains("hunter2"), "{error}");
+        assert!(ClusterSecrets::parse(" \n").unwrap_err().starts_with("there is no secret"));
+    }
+}

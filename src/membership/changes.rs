@@ -1,0 +1,382 @@
+//! Changes of the metadata that operators and other servers ask for: nodes join and are forgotten, settings, libraries and users change.
+//!
+//! ```text
+//! any node -> leader of the meta group -> one change at a time -> reply once it is committed, and no node acts on the old state
+//! ```
+//!
+//! A request is repeated when the leader changes, so each may be carried out twice without harm. Behind a broken link a third node relays
+//! it.
+//!
+//! **Invariants:**
+//! - A dead node is removed only if each of its groups has a majority of voters without it, all of which have reported since the request.
+//!   It may be the only way back to a majority there. **Tripped by** `cluster_forget_trusts_leader`.
+//! - A refusal is true: no earlier attempt is open, and a majority has confirmed the leader that refuses, or no leader got the request. Any
+//!   other failure says that the outcome is unknown. **Tripped by** `cluster_open_outcome_refused` and `cluster_last_attempt_refuses`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use super::Membership;
+use super::address::random_name;
+use super::bus::link::VERSION_WITH_GOSSIP;
+use super::bus::passwords::UNPROVEN;
+use super::bus::request::Requester;
+use super::join::read_application;
+use crate::base::coding::{get_u64, put_u64};
+use crate::cluster::bus::request::format::{Outcome, RequestKind, decode_request, encode_request};
+use crate::cluster::metadata::{Candidate, ClusterMetadata, NodeState, stored};
+use crate::env::NodeId;
+use crate::lsm::WriteBatch;
+use crate::planted;
+use crate::raft::{GroupId, LeaderTerm};
+use crate::runtime::Platform;
+use crate::runtime::tasks::{Instant, run_blocking, sleep};
+
+/// How long a request waits for elections.
+const ELECTIONS_TIME: Duration = Duration::from_secs(6);
+/// How long its reply then waits until this node follows the change, and until connected nodes without leases do.
+const FOLLOW_TIME: Duration = Duration::from_secs(5);
+const OTHERS_TIME: Duration = Duration::from_secs(1);
+/// How long a node that was just admitted may take to connect, before another one can take its address.
+const FIRST_CONTACT_MS: u64 = 3000;
+/// The pause between two attempts.
+const PAUSE: Duration = Duration::from_millis(20);
+const NOT_UNDERSTOOD: &str = "a request that is not understood";
+/// The refusal of a change that is based on an older state.
+pub const CONFLICT: &str = "another node has made a change meanwhile";
+/// The refusal of a request that some node does not know yet.
+pub const NOT_UPGRADED: &str = "all nodes have to run a version that knows this: see CLUSTER INFO";
+
+/// The reason why the metadata stays as it is.
+pub enum Unchanged {
+    /// Another node leads its group, or no node does.
+    NotLeader,
+    /// The change was written, and no majority has confirmed it. It may still take effect.
+    Unknown,
+    /// An election may soon allow the change. Otherwise the text tells the operator why it is refused.
+    Waits(String),
+    /// The text tells the operator why.
+    Refused(String),
+}
+
+impl Unchanged {
+    pub fn not_understood() -> Unchanged {
+        Unchanged::Refused(NOT_UNDERSTOOD.to_owned())
+    }
+}
+
+/// The way of a request to the leader of the meta group.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Way {
+    Here,
+    To(NodeId),
+    /// This node relays it.
+    Through(NodeId),
+}
+
+/// A change that is committed.
+pub struct Changed<R> {
+    result: R,
+    pub metadata: ClusterMetadata,
+    pub lead: LeaderTerm,
+}
+
+/// The reason why a request for a change has failed.
+pub enum Unanswered {
+    /// The leader has refused it; the text says why.
+    Refused(String),
+    /// A leader may have begun the change, so that it may still take effect.
+    Unknown,
+    /// No leader has got it.
+    NoLeader,
+}
+
+impl<P: Platform> Membership<P> {
+    /// Changes the metadata, if this node leads its group, and waits until the change is committed. `change` may add writes beside it. A
+    /// request has arrived at `asked`; a step of the plan has none.
+    pub async fn change_metadata<R>(
+        &self,
+        asked: Option<Instant<P>>,
+        change: impl FnOnce(&mut ClusterMetadata, &mut WriteBatch) -> Result<R, Unchanged>,
+    ) -> Result<Changed<R>, Unchanged> {
+        let _alone = self.reconciler.changing.lock().await;
+        let group = self.meta_group();
+        let (lead, _pin) = self.node.pin_lead(group).ok_or(Unchanged::NotLeader)?;
+        // From here on the store has committed state only, and a leader without a majority has written nothing.
+        if asked.is_some() && !self.is_confirmed(group, lead).await {
+            return Err(Unchanged::NotLeader);
+        }
+        let store = &**self.node.store(group);
+        let before = stored::read(store).ok().flatten().filter(|_| self.node.holds(group, lead));
+        let before = before.ok_or(Unchanged::NotLeader)?;
+        let (mut after, mut writes) = (before.clone(), WriteBatch::new());
+        let result = change(&mut after, &mut writes)?;
+        before
+            .present()
+            .filter(|(node, _)| !after.has(*node))
+            .try_for_each(|(node, _)| self.may_go(&after, node, asked.unwrap_or_else(Instant::<P>::now)))?;
+        if after != before {
+            stored::put_changes(Some(&before), &after, &mut writes);
+            store.write_under(lead, &mut writes).map_err(|error| match error.kind() {
+                crate::ErrorKind::NotLeader => Unchanged::NotLeader,
+                _ => Unchanged::Refused(error.to_string()),
+            })?;
+            if !self.is_confirmed(group, lead).await {
+                return Err(Unchanged::Unknown);
+            }
+        }
+        Ok(Changed { result, metadata: after, lead })
+    }
+
+    /// Checks that all groups of a node work without it, by the reports since `asked`.
+    fn may_go(&self, metadata: &ClusterMetadata, node: NodeId, asked: Instant<P>) -> Result<(), Unchanged> {
+        let answers = |voter: NodeId| voter == self.number || self.links.has_reported_since(voter, asked);
+        let has_majority = |voters: &Vec<NodeId>| {
+            voters.is_empty()
+                || voters.iter().filter(|voter| metadata.has(**voter) && answers(**voter)).count() > voters.len() / 2
+        };
+        let works = |group: usize| {
+            planted!(P::current(), "cluster_forget_trusts_leader" => return self.is_led(group));
+            let leader = self.reached_leader(group).filter(|leader| answers(*leader));
+            leader
+                .and_then(|leader| self.voters(metadata, group, leader))
+                .is_some_and(|sets| sets.iter().all(has_majority))
+        };
+        let kept = (0..metadata.groups.len()).filter(|group| metadata.groups[*group].kept_by(node).is_some());
+        let needing: Vec<usize> = kept.filter(|group| !works(*group)).collect();
+        let groups = match needing.iter().filter(|group| **group != metadata.meta_group()).count() {
+            _ if needing.is_empty() => return Ok(()),
+            0 => "the list of nodes has".to_owned(),
+            count => format!("{count} groups of slots have"),
+        };
+        Err(Unchanged::Waits(format!(
+            "{groups} no majority without {}: start it or another of their nodes again; {} saves the data of the survivors",
+            metadata.nodes[&node].address,
+            self.links.members().program.names().rescue
+        )))
+    }
+
+    /// Lists the voters of a group as its `leader` has them, and the former ones in a joint state. Each needs a majority.
+    fn voters(&self, metadata: &ClusterMetadata, group: usize, leader: NodeId) -> Option<[Vec<NodeId>; 2]> {
+        if leader != self.number && self.links.version(leader) >= VERSION_WITH_GOSSIP {
+            let view = self.links.view_of(leader, GroupId::at(group)).filter(|view| view.leader == leader)?;
+            return Some([view.voters, view.former_voters]);
+        }
+        if leader == self.number || self.has_replica(group) {
+            return Some(self.own_voters(group));
+        }
+        // A released version does not report its voters. They have reached their target once the group has no former replicas.
+        let placement = &metadata.groups[group];
+        placement.former.is_empty().then(|| [placement.nodes().collect(), Vec::new()])
+    }
+
+    /// Returns whether no connected node reaches `node`.
+    fn is_dead(&self, node: NodeId) -> bool {
+        !self.answers(node) && !self.links.is_behind_broken_link(node)
+    }
+
+    /// Admits a server to the cluster. Returns the lines of its file `MEMBER`.
+    async fn admit(&self, request: &[u8], asked: Instant<P>) -> Result<Vec<u8>, Unchanged> {
+        let (token, address) =
+            read_application(self.links.members().program, request).ok_or_else(Unchanged::not_understood)?;
+        let candidate = Candidate { token, name: random_name::<P>(), address: address.to_string() };
+        let joined = self.change_metadata(Some(asked), |metadata, _| {
+            self.note_addresses(metadata);
+            // The node that was at this address may have ended a moment ago.
+            let is_taken = metadata.present().any(|(_, member)| member.address == candidate.address);
+            let refusal = if is_taken { Unchanged::Waits } else { Unchanged::Refused };
+            // A request of an earlier process at this address may still wait for its turn.
+            let (now_ms, nodes) = (self.now_ms(), metadata.nodes.clone());
+            let is_settled = |node| now_ms.abs_diff(nodes[&node].since_ms) >= FIRST_CONTACT_MS;
+            metadata.join(candidate, now_ms, |node| is_settled(node) && self.is_dead(node)).map_err(refusal)
+        });
+        let Changed { result: own, metadata, .. } = joined.await?;
+        Ok(self.links.members().follow(&metadata).admission(own, metadata.cluster).text().into())
+    }
+
+    /// Records in `metadata` the addresses of the connected nodes that have moved.
+    pub(crate) fn note_addresses(&self, metadata: &mut ClusterMetadata) {
+        let members = self.links.members();
+        for node in members.all().filter(|node| self.answers(*node)) {
+            let address = members.node(node);
+            if address.ip().is_none_or(|ip| !ip.is_unspecified()) {
+                metadata.set_address(node, address.to_string());
+            }
+        }
+    }
+
+    /// Removes the node that clients know by this name.
+    fn remove(&self, metadata: &mut ClusterMetadata, name: &[u8]) -> Result<(), Unchanged> {
+        let found = metadata.nodes.iter().find(|(_, member)| member.name.as_bytes() == name).map(|(node, _)| *node);
+        let node =
+            found.ok_or_else(|| Unchanged::Refused(format!("Unknown node {}", String::from_utf8_lossy(name))))?;
+        metadata.forget(node, self.now_ms(), self.is_dead(node)).map_err(Unchanged::Refused)
+    }
+
+    /// Carries a request out, if this node leads the meta group. Returns the bytes of its reply.
+    async fn carry_out(&self, kind: RequestKind, data: &[u8], asked: Instant<P>) -> Result<Vec<u8>, Unchanged> {
+        let revision = match kind {
+            RequestKind::Join => return self.admit(data, asked).await,
+            RequestKind::Forget => {
+                self.change_metadata(Some(asked), |metadata, _| self.remove(metadata, data)).await?.metadata.revision
+            }
+            _ => self.service().ok_or(Unchanged::NotLeader)?.carry_out(kind, data, asked).await?,
+        };
+        let mut reply = Vec::new();
+        put_u64(&mut reply, revision);
+        Ok(reply)
+    }
+
+    /// Returns the way to the leader of the meta group, if there is one.
+    pub fn way_to_meta_leader(&self) -> Option<Way> {
+        let (group, id) = (self.meta_group(), GroupId::at(self.meta_group()));
+        match self.reached_leader(group).or_else(|| self.links.reported_leader(id)) {
+            Some(leader) if leader == self.number => Some(Way::Here),
+            Some(leader) => Some(Way::To(leader)),
+            None => self.links.detour_to_leader(id, self.node.term(group)).map(|(relay, _)| Way::Through(relay)),
+        }
+    }
+
+    /// Sends a request on one way. Returns `None` if no leader has decided. `is_open` is set if one may carry it out all the same.
+    /// `connection` is kept for the next request.
+    pub async fn ask_once(
+        &self,
+        way: Way,
+        kind: RequestKind,
+        data: &[u8],
+        connection: &mut Option<(NodeId, Requester<P>)>,
+        is_open: &mut bool,
+    ) -> Option<Outcome> {
+        let (Way::To(node) | Way::Through(node)) = way else { return self.decide_here(kind, data, is_open).await };
+        let mut requester = match connection.take().filter(|(to, _)| *to == node) {
+            Some((_, requester)) => requester,
+            None => self.links.requester(node).await.ok()?,
+        };
+        let (relayed, is_released) =
+            (encode_request(kind, data), requester.other.greeting.speaks < VERSION_WITH_GOSSIP);
+        let (kind, data) = match kind {
+            _ if way == Way::Through(node) => (RequestKind::Relay, &relayed[..]),
+            // An empty change returns the confirmed revision too.
+            RequestKind::Lease if is_released => (RequestKind::Users, &[][..]),
+            RequestKind::Together if is_released => return Some(Outcome::Refused(NOT_UPGRADED.to_owned())),
+            _ => (kind, data),
+        };
+        let outcome = requester.ask(kind, data).await.ok();
+        *connection = outcome.is_some().then_some((node, requester));
+        let decided = outcome.filter(|outcome| !matches!(outcome, Outcome::Elsewhere(_)));
+        *is_open |= decided.is_none();
+        decided
+    }
+
+    /// As [`ask_once`](Self::ask_once), at this node. A request that an election may allow waits for that.
+    async fn decide_here(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Option<Outcome> {
+        let asked = Instant::<P>::now();
+        loop {
+            match self.carry_out(kind, data, asked).await {
+                Ok(reply) => return Some(Outcome::Done(reply.into())),
+                Err(Unchanged::Waits(_)) if asked.elapsed() < ELECTIONS_TIME => sleep::<P>(PAUSE).await,
+                Err(Unchanged::Refused(why) | Unchanged::Waits(why)) => return Some(Outcome::Refused(why)),
+                Err(Unchanged::NotLeader) => return None,
+                Err(Unchanged::Unknown) => {
+                    *is_open = true;
+                    return None;
+                }
+            }
+        }
+    }
+
+    /// Repeats a request until a leader has decided, or the time for elections is over.
+    async fn decide(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Option<Outcome> {
+        let until = Instant::<P>::now() + ELECTIONS_TIME;
+        loop {
+            if let Some(way) = self.way_to_meta_leader()
+                && let Some(outcome) = self.ask_once(way, kind, data, &mut None, is_open).await
+            {
+                return Some(outcome);
+            }
+            if Instant::<P>::now() >= until || self.node.has_ended() || self.links.dismissal().is_some() {
+                return None;
+            }
+            sleep::<P>(PAUSE).await;
+        }
+    }
+
+    /// Passes a request of another node on to the leader, if this node reaches it.
+    async fn relay(&self, request: &[u8]) -> Option<Outcome> {
+        let way = self.way_to_meta_leader().filter(|way| !matches!(way, Way::Through(_)))?;
+        let (kind, data) = decode_request(request)?;
+        self.ask_once(way, kind, data, &mut None, &mut false).await
+    }
+
+    /// Answers a request of another node. A server outside the cluster has the number 0, and may only ask to join. A server without the
+    /// password has no number.
+    pub fn answer(self: &Arc<Self>, from: Option<NodeId>, kind: RequestKind, data: Bytes, to: mpsc::Sender<Outcome>) {
+        let (cluster, Some(service)) = (self.clone(), self.service()) else { return };
+        self.links.spawn("request", async move {
+            let is_outsider = from.is_none_or(|from| from == NodeId(0));
+            let outcome = match kind {
+                RequestKind::Invite if is_outsider => {
+                    Some(Outcome::Refused("it belongs to another cluster".to_owned()))
+                }
+                RequestKind::Invite => Some(Outcome::Done(Bytes::new())),
+                // The passwords of this node may be out of date.
+                RequestKind::Join if is_outsider && !service.may_admit() => None,
+                RequestKind::Join if from.is_none() => Some(Outcome::Refused(UNPROVEN.to_owned())),
+                RequestKind::Join if is_outsider => cluster.decide(kind, &data, &mut false).await,
+                // It may have joined a moment ago, and asks again.
+                _ if is_outsider => None,
+                RequestKind::Keys | RequestKind::Cut => match service.serve_backup(kind, &data, to.clone()).await {
+                    true => return,
+                    false => None,
+                },
+                RequestKind::Metadata => run_blocking::<P, _>(|| cluster.copy_of_metadata(&data)),
+                RequestKind::Relay => cluster.relay(&data).await,
+                _ => cluster.decide_here(kind, &data, &mut false).await,
+            };
+            // Ignore the result: the connection may have ended.
+            let _ = to.send(outcome.unwrap_or(Outcome::Elsewhere(NodeId(0)))).await;
+        });
+    }
+
+    /// Asks the leader for a change of the metadata, and waits until this node follows it. `is_open` is set if an attempt may have taken
+    /// effect although it has failed.
+    pub async fn request_change(&self, kind: RequestKind, data: &[u8], is_open: &mut bool) -> Result<(), Unanswered> {
+        let mut was_sent = false;
+        let outcome = self.decide(kind, data, &mut was_sent).await;
+        planted!(P::current(), "cluster_open_outcome_refused" => was_sent = false);
+        if let Some(Outcome::Done(reply)) = &outcome {
+            self.await_revision(get_u64(reply, 0).unwrap_or(0)).await;
+        }
+        *is_open |= was_sent && !data.is_empty();
+        // A refusal says nothing about an earlier attempt. After a conflict the caller tries again, and keeps `is_open`.
+        let may_refuse = !*is_open;
+        planted!(P::current(), "cluster_last_attempt_refuses" => let may_refuse = true);
+        match outcome {
+            Some(Outcome::Done(_)) => Ok(()),
+            Some(Outcome::Refused(why)) if may_refuse || why == CONFLICT => Err(Unanswered::Refused(why)),
+            _ if *is_open => Err(Unanswered::Unknown),
+            _ => Err(Unanswered::NoLeader),
+        }
+    }
+
+    /// Waits until this node and the connected ones follow a revision, or the time for that is over.
+    async fn await_revision(&self, revision: u64) {
+        let is_late = |node| self.links.is_up(node) && self.links.status(node).is_some_and(|of| of.roster < revision);
+        let began = Instant::<P>::now();
+        while self.known_revision() < revision && began.elapsed() < FOLLOW_TIME
+            || self.links.members().others().any(is_late) && began.elapsed() < OTHERS_TIME
+        {
+            sleep::<P>(PAUSE).await;
+        }
+    }
+
+    /// Returns whether the cluster lets this node go.
+    pub fn is_leaving(&self) -> bool {
+        let own =
+            self.known_metadata().and_then(|metadata| metadata.nodes.get(&self.number).map(|member| member.standing));
+        own.is_some_and(|state| state != NodeState::Active)
+    }
+}

@@ -1,0 +1,50 @@
+//! [`Failure`]: an error that is meant for the operator.
+
+use std::{fmt, io};
+
+use crate::runtime::tasks::Abandoned;
+
+/// A failure, in words that name the thing and the way out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure(String);
+
+/// Formats a [`Failure`].
+#[doc(hidden)]
+#[macro_export]
+macro_rules! failure {
+    ($($text:tt)*) => {
+        $crate::membership::Failure::from(format!($($text)*))
+    };
+}
+
+impl Failure {
+    /// Puts the setting, file or line that has failed in front of the text.
+    pub fn about(self, thing: impl fmt::Display) -> Failure {
+        Failure(format!("{thing}: {self}"))
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+macro_rules! from_displayed {
+    ($($type:ty),*) => {$(
+        impl From<$type> for Failure {
+            fn from(error: $type) -> Failure {
+                Failure(error.to_string())
+            }
+        }
+    )*};
+}
+
+from_displayed!(&str, String, io::Error, crate::base::Error, Abandoned);
+
+/// Released functions return their errors as text.
+impl From<Failure> for String {
+    fn from(error: Failure) -> String {
+        error.0
+    }
+}

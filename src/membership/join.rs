@@ -1,0 +1,332 @@
+//! Joins a cluster: a process with an empty directory becomes one of its nodes.
+//!
+//! ```text
+//! with a seed     it asks that node
+//! with a list     it asks the nodes on the list, if they are a cluster already. Otherwise it is one of the first nodes
+//! ```
+//!
+//! Any node passes the request on to the leader of the meta group. That gives the applicant a number, and returns the lines of the file
+//! `MEMBER`, which the applicant writes into its directory. From then on the directory decides, whatever the settings say:
+//!
+//! | line | meaning |
+//! |---|---|
+//! | `own N` | number of this node |
+//! | `cluster HEX` | number of the cluster |
+//! | `groups N` | number of groups of slots |
+//! | `list LIST` | the first nodes, by which nodes of a cluster know each other |
+//! | `node N ADDRESS NAME` | each node at that time, including this one |
+//!
+//! A server that has founded a cluster of one after `CLUSTER MEET` has the file `FOUNDER` instead, with its own address.
+//!
+//! **Silence says nothing:** the other nodes may be a cluster that is down. So a first node commits to nothing before it has met all
+//! others. If one of them has metadata by then, the node writes that one's address into the file `REPLACED`, and starts again. A directory
+//! with this file counts as empty, and its node only joins.
+//!
+//! Nothing is lost if the applicant stops before it has written the file. Its next request gets another number, and the unused one is
+//! removed.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::address::ListedNode;
+use super::bus::frame::{HELLO_TIME, Handshake, own_version};
+use super::bus::link::{clock_ms, connect};
+use super::bus::passwords::Passwords;
+use super::bus::request::Requester;
+use super::bus::transport::{Guard, Sockets, reason};
+use super::node_dir::{NodeDir, NodeFile};
+use super::node_list::{Admission, NodeList};
+use super::{Failure, Membership, NodeSettings, Program};
+use crate::cluster::bus::format::{Greeting, Hello, Purpose};
+use crate::cluster::bus::gossip::format::Credentials;
+use crate::cluster::bus::request::format::{Outcome, RequestKind};
+use crate::env::NodeId;
+use crate::runtime::tasks::{Instant, Latch, run_blocking, sleep, timeout, unblock};
+use crate::runtime::{Network, Platform, Runtime};
+use crate::{failure, planted};
+
+/// How long a process tries to join before it ends.
+const JOIN_TIME: Duration = Duration::from_secs(30);
+/// How long a process with a list of nodes looks for an existing cluster.
+const SEARCH_TIME: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Returns the list of the cluster of one that the server with this directory has founded, if it has.
+pub fn founder<P: Platform>(dir: &NodeDir<P>) -> Result<Option<NodeList>, Failure> {
+    dir.read(NodeFile::Founder, |text| {
+        Some(NodeList::founding(Program::Server, vec![ListedNode::parse(text.trim()).ok()?], NodeId(1)))
+    })
+}
+
+/// Records that the server at `own` founds a cluster of one.
+pub fn found<P: Platform>(dir: &NodeDir<P>, own: &ListedNode) -> Result<(), Failure> {
+    dir.create()?;
+    dir.write(NodeFile::Founder, format!("{own}\n"))?;
+    tracing::info!("this server creates a cluster, as {own}");
+    Ok(())
+}
+
+/// Reads a request to join: the random number of the server, and its address.
+pub fn read_application(program: Program, request: &[u8]) -> Option<(u64, ListedNode)> {
+    let (token, address) = std::str::from_utf8(request).ok()?.split_once(' ')?;
+    Some((u64::from_str_radix(token, 16).ok()?, program.address(address).ok()?))
+}
+
+/// Reads `text` as the file `MEMBER`, or else as a request to join, and returns it as a node would write it. The fuzz targets call it.
+#[doc(hidden)]
+pub fn rewrite_joining(text: &str) -> Option<String> {
+    let application =
+        || read_application(Program::Server, text.as_bytes()).map(|(token, node)| format!("{token:x} {node}"));
+    Admission::parse(text).map(|admission| admission.text()).or_else(application)
+}
+
+/// A process that looks for a cluster.
+pub struct Applicant<'g, P: Platform> {
+    settings: Arc<dyn NodeSettings>,
+    pub guard: &'g Guard<P>,
+    pub passwords: Passwords,
+    /// A random number, which tells the repetition of a request from a new one.
+    pub token: u64,
+}
+
+impl<'g, P: Platform> Applicant<'g, P> {
+    pub fn new(settings: Arc<dyn NodeSettings>, guard: &'g Guard<P>, passwords: Passwords) -> Self {
+        Applicant { settings, guard, passwords, token: P::current().rand_u64() }
+    }
+
+    /// Finds this process on its list, if it has one.
+    pub async fn find_own(&self) -> Result<Option<NodeList>, Failure> {
+        let settings = self.settings.clone();
+        unblock::<P, _, _>("look-up", move || settings.find_own()).await?
+    }
+
+    /// Returns the HELLO of a process that is no node yet.
+    pub fn hello(&self) -> Handshake {
+        let (node, identity) = (NodeId(0), self.token);
+        let hello = Hello {
+            version: self.settings.program().protocol(),
+            node,
+            list: 0,
+            identity,
+            is_new: true,
+            receiver: 0,
+            clock_ms: clock_ms::<P>(),
+        };
+        let greeting = Greeting { speaks: own_version::<P>(), purpose: Purpose::Request, ..Greeting::SILENT };
+        Handshake {
+            hello,
+            greeting,
+            credentials: Credentials { proofs: self.passwords.proofs(&hello), ..Credentials::default() },
+        }
+    }
+
+    /// Joins the cluster that the settings name, if there is one. `met` is a node that is known to have one.
+    async fn apply(&self, met: Option<ListedNode>) -> Result<Option<Admission>, Failure> {
+        let (must_join, names) = (met.is_some(), self.settings.program().names());
+        let mut contacts: Vec<ListedNode> = met.into_iter().chain(self.settings.contacts()?).collect();
+        let refusal = match self.find_own().await {
+            Ok(Some(members)) => {
+                self.settings.check_reach(&members)?;
+                let own = members.node(members.own);
+                contacts.retain(|contact| contact != own);
+                if !must_join && self.find_cluster(&contacts).await.is_none() {
+                    return Ok(None);
+                }
+                return self.join(own, &contacts).await.map(Some).map_err(|why| why.about(names.list));
+            }
+            Ok(None) => None,
+            Err(why) => Some(why),
+        };
+        let has_seed = must_join || self.settings.seed()?.is_some();
+        let seed = if has_seed || !self.settings.has_port() {
+            contacts.first().filter(|_| has_seed)
+        } else {
+            self.find_cluster(&contacts).await
+        };
+        match seed {
+            Some(seed) => self.join_at(seed.clone()).await.map(Some).map_err(|why| why.about(names.seed)),
+            None => refusal.map_or(Ok(None), Err),
+        }
+    }
+
+    /// Returns whether the nodes on the list are a cluster of which this server is no member. Each of `names` may still turn out to be
+    /// this server, unless a node answers there or `is_late` is set.
+    pub async fn is_outsider(&self, names: &[ListedNode], is_late: bool) -> bool {
+        for name in names.iter().filter(|_| !is_late) {
+            if self.has_cluster_at(name).await.is_none() {
+                return false;
+            }
+        }
+        self.find_cluster(&self.settings.contacts().unwrap_or_default()).await.is_some()
+    }
+
+    /// Joins the cluster of the node at `seed`.
+    pub async fn join_at(&self, seed: ListedNode) -> Result<Admission, Failure> {
+        let own = self.settings.own_address(self.local_ip(&seed).await?)?;
+        self.check_reach(&own, &seed)?;
+        self.join(&own, &[seed]).await
+    }
+
+    /// Checks that a node at `other` can reach this process at `own`, and is let in.
+    pub fn check_reach(&self, own: &ListedNode, other: &ListedNode) -> Result<(), Failure> {
+        let both = vec![own.clone(), other.clone()];
+        self.settings.check_reach(&NodeList::founding(self.settings.program(), both, NodeId(1)))
+    }
+
+    /// Returns the address of this machine on the way to another one.
+    async fn local_ip(&self, seed: &ListedNode) -> Result<IpAddr, Failure> {
+        let network = Sockets::<P>::default();
+        let reach = async || {
+            let found = network.look_up(&seed.host, seed.link_port).await?;
+            let address = found.into_iter().next().ok_or(std::io::ErrorKind::NotFound)?;
+            // A machine that is gone does not answer, and its name may soon lead elsewhere.
+            P::Runtime::local_address(&timeout::<P, _>(HELLO_TIME, network.connect(address)).await??)
+        };
+        let until = Instant::<P>::now() + JOIN_TIME;
+        loop {
+            match reach().await {
+                Ok(address) => return Ok(address.ip()),
+                Err(error) if Instant::<P>::now() > until => {
+                    return Err(failure!("cannot reach {seed}: {error}"));
+                }
+                Err(_) => sleep::<P>(PAUSE).await,
+            }
+        }
+    }
+
+    /// Returns whether the node at `address` has metadata; `None` if it is silent. The nodes of a new cluster have none.
+    async fn has_cluster_at(&self, address: &ListedNode) -> Option<bool> {
+        let asked = async {
+            let (wire, _) = connect(&Sockets::<P>::default(), self.guard, address).await.ok()?;
+            Some(Requester::<P>::greet(wire, &self.hello()).await.ok()?.other.greeting.cluster != 0)
+        };
+        timeout::<P, _>(SEARCH_TIME, asked).await.ok()?
+    }
+
+    /// Returns the first of `contacts` that has metadata.
+    async fn find_cluster<'a>(&self, contacts: &'a [ListedNode]) -> Option<&'a ListedNode> {
+        for contact in contacts {
+            if self.has_cluster_at(contact).await == Some(true) {
+                return Some(contact);
+            }
+        }
+        None
+    }
+
+    /// Asks the nodes at `addresses` until one of them has admitted this server.
+    async fn join(&self, own: &ListedNode, addresses: &[ListedNode]) -> Result<Admission, Failure> {
+        let network = Sockets::<P>::default();
+        let (until, request) = (Instant::<P>::now() + JOIN_TIME, format!("{:016x} {own}", self.token));
+        let (mut last, mut reported) = (String::new(), String::new());
+        while Instant::<P>::now() < until {
+            for address in addresses {
+                let asked = async {
+                    let (wire, _) = connect(&network, self.guard, address).await?;
+                    let mut requester = Requester::<P>::greet(wire, &self.hello()).await?;
+                    match self.settings.program().stranger(requester.other.hello.version) {
+                        Some(why) => Ok(Outcome::Refused(format!("{address}: {why}"))),
+                        None => requester.ask(RequestKind::Join, request.as_bytes()).await,
+                    }
+                };
+                last = match asked.await {
+                    Ok(Outcome::Done(text)) => {
+                        let admission = std::str::from_utf8(&text).ok().and_then(Admission::parse);
+                        return admission
+                            .ok_or_else(|| failure!("{address} has answered in a way that is not understood"));
+                    }
+                    Ok(Outcome::Refused(why)) => return Err(why.into()),
+                    Ok(Outcome::Elsewhere(_)) => format!("{address} waits for a majority of its cluster"),
+                    Err(error) => format!("{address}: {}", reason(&error).unwrap_or(error.to_string())),
+                };
+                if last != reported {
+                    tracing::info!("this process wants to join a cluster: {last}");
+                    reported.clone_from(&last);
+                }
+            }
+            sleep::<P>(PAUSE).await;
+        }
+        Err(failure!("{last}; gave up after {} s", JOIN_TIME.as_secs()))
+    }
+}
+
+/// Returns the admission of this server to an existing cluster: the one in its directory `dir`, or a new one. A server that founds a
+/// cluster has none, and neither has a node of the first list.
+///
+/// # Errors
+/// The cluster refuses this server, or cannot be reached; the text says why.
+pub(super) fn admission<P: Platform>(
+    settings: Arc<dyn NodeSettings>,
+    dir: &NodeDir<P>,
+    guard: &Guard<P>,
+    passwords: impl FnOnce() -> Result<Passwords, Failure>,
+    stopping: &Latch,
+) -> Result<Option<Admission>, Failure> {
+    let met = dir.read(NodeFile::Replaced, |text| settings.program().address(text.trim()).ok())?;
+    let is_replaced = met.is_some();
+    if is_replaced {
+        dir.clear(&[NodeFile::Replaced])?;
+    } else if dir.has_cluster() {
+        return Admission::read(dir);
+    }
+    let applicant = Applicant::new(settings, guard, passwords()?);
+    let applied = async {
+        tokio::select! {
+            biased;
+            () = stopping.wait() => Err("told to stop".into()),
+            admitted = applicant.apply(met) => admitted,
+        }
+    };
+    let admitted = run_blocking::<P, _>(|| P::Runtime::current().block_on(applied))?;
+    admitted.iter().try_for_each(|admission| admission.write(dir))?;
+    if is_replaced {
+        dir.remove(NodeFile::Replaced)?;
+    }
+    Ok(admitted)
+}
+
+impl<P: Platform> Membership<P> {
+    /// Records that the node at `address` has metadata. If this node is one of the first and has no entry yet, another directory had its
+    /// number before. It then stops, to join as a new node.
+    pub(crate) fn note_metadata_at(&self, address: &ListedNode) {
+        let is_unborn = self.links.cluster() == 0 && self.node.is_new() && self.node.is_empty();
+        planted!(P::current(), "cluster_empty_node_stays" => return);
+        if !is_unborn {
+            return;
+        }
+        let mut is_replaced = self.is_replaced.lock();
+        if !*is_replaced {
+            let written = run_blocking::<P, _>(|| self.dir.write(NodeFile::Replaced, format!("{address}\n")));
+            *is_replaced = written.map_err(|why| self.links.warn(why)).is_ok();
+        }
+        if *is_replaced {
+            self.stopping.set();
+        }
+    }
+
+    /// Returns whether this node has stopped to join the cluster as a new one, which the next start does.
+    pub fn is_replaced(&self) -> bool {
+        *self.is_replaced.lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::{Env, StdEnv, write_file_atomic};
+
+    #[test]
+    fn the_addresses_of_a_node_are_kept() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = NodeDir::<StdEnv>::new(temporary.path());
+        assert_eq!(Admission::read(&dir), Ok(None));
+        let node = |node: u64, address: &str| (NodeId(node), address.to_owned(), format!("{node:040}"));
+        let nodes = vec![node(1, "db1:6379"), node(4, "[::1]:6379@7000")];
+        let admission =
+            Admission { own: NodeId(4), cluster: 255, groups: 32, list: "db1:6379,db2:6379".to_owned(), nodes };
+        admission.write(&dir).unwrap();
+        assert_eq!(Admission::read(&dir), Ok(Some(admission)));
+        write_file_atomic(StdEnv.disk(), &dir.path(NodeFile::Member), b"own 4\nnode x\n").unwrap();
+        assert!(Admission::read(&dir).unwrap_err().to_string().contains("damaged"));
+    }
+}

@@ -1,0 +1,398 @@
+//! [`Membership`]: a node with its links. It knows the leaders, confirms writes, and says why it has to stop.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{mpsc, oneshot};
+
+use super::address::ListedNode;
+use super::addresses::NodeAddresses;
+use super::bus::link::Links;
+use super::bus::passwords::Passwords;
+use super::bus::peer_ids::PeerIdentities;
+use super::bus::transport::{Guard, Sockets};
+use super::bus::{LinkOwner, ServeClient};
+use super::node_dir::NodeDir;
+use super::node_list::NodeList;
+use super::reconciler::Reconciler;
+use super::{Failure, NodeSettings, Service, join};
+use crate::cluster::Node;
+use crate::cluster::bus::format::{FrameKind, PassedClient, Status};
+use crate::cluster::bus::gossip::format::{Gossip, GroupView};
+use crate::cluster::bus::request::format::{Outcome, RequestKind};
+use crate::command::Databases;
+use crate::env::{Mutex, NodeId};
+use crate::lsm::Options;
+use crate::raft::{Confirmation, GroupId, LeadPin, LeaderTerm, NodeConfig};
+use crate::runtime::Platform;
+use crate::runtime::tasks::{Changes, Instant, Latch, timeout, unblock};
+use crate::{failure, planted};
+
+/// After this time, the outcome of a write counts as unknown.
+const OUTCOME_TIME: Duration = Duration::from_secs(5);
+/// That time grows by one second for this many bytes of pending writes.
+const OUTCOME_BYTES: u64 = 4 << 20;
+/// The pause between two checks whether a pending write still can commit.
+const OUTCOME_PAUSE: Duration = Duration::from_millis(50);
+
+/// The place of a node in its cluster, as its start finds it.
+pub struct Place {
+    pub members: NodeList,
+    /// The number of the cluster; 0 if it has no metadata yet.
+    cluster: u64,
+    /// Whether the node has joined a running cluster. Otherwise it is one of the first.
+    pub has_joined: bool,
+}
+
+impl Place {
+    /// Reads the place from `dir`, or joins a cluster that the settings name. `founders` returns the list of a node that does neither.
+    /// `stopping` ends the wait for a cluster. Call it in a task; it blocks.
+    pub fn find<P: Platform>(
+        settings: Arc<dyn NodeSettings>,
+        (dir, guard): (&NodeDir<P>, &Guard<P>),
+        passwords: impl FnOnce() -> Result<Passwords, Failure>,
+        founders: impl FnOnce() -> Result<NodeList, Failure>,
+        stopping: &Latch,
+    ) -> Result<Place, Failure> {
+        let admission = join::admission(settings.clone(), dir, guard, passwords, stopping)?;
+        let has_joined = admission.is_some();
+        let joined = admission.map(|admission| NodeAddresses::after_joining(settings.program(), admission));
+        let (members, cluster) = match NodeAddresses::read(dir)?.or(joined) {
+            Some(addresses) => (addresses.members(&*settings)?, addresses.admission.cluster),
+            None => (founders()?, 0),
+        };
+        settings.check_reach(&members)?;
+        Ok(Place { members, cluster, has_joined })
+    }
+}
+
+/// A node with its links; see the [layer](super).
+pub struct Membership<P: Platform> {
+    pub node: Arc<Node<P>>,
+    pub links: Arc<Links<P>>,
+    /// The number of this node.
+    pub number: NodeId,
+    groups: usize,
+    pub dir: NodeDir<P>,
+    listener: Mutex<P, Option<Sockets<P>>>,
+    service: OnceLock<Weak<dyn Service<P>>>,
+    /// Announces changes of leaders and connections.
+    pub changes: Changes,
+    /// Announces that later metadata is in force.
+    pub adoptions: Changes,
+    /// Set when the node has to stop.
+    pub(super) stopping: Arc<Latch>,
+    /// The reason for that is logged.
+    has_logged_end: AtomicBool,
+    pub(super) reconciler: Reconciler<P>,
+    /// The directory is marked as replaced, see `join`.
+    pub(super) is_replaced: Mutex<P, bool>,
+}
+
+impl<P: Platform> Membership<P> {
+    /// Opens the data of a node in `dir`, whose log keeps `log_bytes`. It sets `stopping` when it has to stop.
+    pub fn open(
+        Place { members, cluster, has_joined }: Place,
+        (dir, options, log_bytes): (NodeDir<P>, Options, u64),
+        (listener, guard): (Sockets<P>, Guard<P>),
+        stopping: Arc<Latch>,
+    ) -> crate::Result<Arc<Self>> {
+        // A node that joins gets the members of each group with its data.
+        let nodes = if has_joined { 0 } else { members.founder_count() as u64 };
+        let (number, groups, links) = (members.own, members.groups, Links::guarded(members, guard));
+        links.set_cluster(cluster);
+        let member = NodeConfig { number, nodes, lanes: 1, log_bytes };
+        let node = Node::open_with_later(P::current(), &dir.0, options, (groups, 1), member, links.clone())?;
+        if groups == 1 {
+            // There is nothing to spread, and a change of the leader interrupts all clients.
+            node.keep_leads();
+        }
+        Ok(Arc::new(Membership {
+            node: Arc::new(node),
+            links,
+            number,
+            groups,
+            dir,
+            listener: Mutex::<P, _>::new(Some(listener)),
+            service: OnceLock::new(),
+            changes: Changes::default(),
+            adoptions: Changes::default(),
+            stopping,
+            has_logged_end: AtomicBool::new(false),
+            reconciler: Reconciler::default(),
+            is_replaced: Default::default(),
+        }))
+    }
+
+    /// Starts the node and its connections, with the `databases` of the first groups.
+    pub fn start(
+        self: &Arc<Self>,
+        service: &Arc<impl Service<P> + 'static>,
+        databases: Vec<Arc<Databases<P>>>,
+    ) -> Result<(), Failure> {
+        assert!(self.service.set(Arc::downgrade(service) as _).is_ok(), "a node starts once");
+        self.announce_state();
+        let own = self.clone();
+        let changed = move || own.lead_changed();
+        self.node.start(databases, changed.clone()).map_err(|error| failure!("cannot start a thread: {error}"))?;
+        let (node, opened) = (self.node.clone(), Arc::downgrade(&self.node));
+        let listener = self.listener.lock().take().expect("a node starts once");
+        let is_new = move || opened.upgrade().is_some_and(|node| node.is_new());
+        let known = PeerIdentities::open(&self.dir.0, node.identity(), is_new)?;
+        self.links.belong_to(Arc::<Self>::downgrade(self));
+        // A node without a replica of a group learns its leader from the reports of others.
+        self.links.start(listener, known, move |message| node.receive(message), changed);
+        self.links.spawn("metadata", self.clone().reconcile());
+        self.links.spawn("catch-up", self.clone().catch_up());
+        self.links.spawn("seek", self.clone().seek_nodes(service.settings()));
+        Ok(())
+    }
+
+    /// Returns the program on the node, unless it has ended or not started yet.
+    pub(super) fn service(&self) -> Option<Arc<dyn Service<P>>> {
+        self.service.get()?.upgrade()
+    }
+
+    /// Handles a change of leaders or connections.
+    fn lead_changed(&self) {
+        self.changes.notify();
+        self.announce_state();
+        self.service().iter().for_each(|service| service.changed());
+        self.check_end();
+    }
+
+    /// Sets `stopping` if the node has failed, or was removed.
+    pub fn check_end(&self) {
+        let (dismissal, failure) = (self.links.dismissal(), self.failure());
+        if dismissal.is_none() && failure.is_none()
+            || self.is_replaced()
+            || self.has_logged_end.swap(true, Ordering::Relaxed)
+        {
+            return;
+        }
+        match failure {
+            Some(failure) => tracing::error!("{failure}"),
+            None => dismissal.iter().for_each(|dismissal| tracing::info!("{}", dismissal.why)),
+        }
+        self.stopping.set();
+    }
+
+    /// Returns the report of this node to the others.
+    pub(crate) fn own_state(&self) -> Status {
+        self.with_state(self.service().map(|service| service.status()).unwrap_or_default())
+    }
+
+    /// Tells the other nodes the addresses of this one, and the groups that it leads.
+    pub(crate) fn announce_state(&self) {
+        self.links.announce(|| (self.own_state(), self.gossip()));
+    }
+
+    /// Lists the leaders and the nodes that this one reaches.
+    fn gossip(&self) -> Gossip {
+        let view = |group: usize| {
+            let (id, leader) = (GroupId::at(group), self.reached_leader(group)?);
+            let [voters, former_voters] =
+                if leader == self.number { self.own_voters(group) } else { Default::default() };
+            let term = self.links.view_of(leader, id).map_or(0, |view| view.term).max(self.node.term(group));
+            Some((id, GroupView { term, leader, voters, former_voters }))
+        };
+        let members = self.links.members();
+        let connected = members.others().filter(|node| self.links.is_up(*node));
+        let addresses = connected.map(|node| (node, members.node(node).to_string())).collect();
+        let groups = (0..=self.meta_group()).filter_map(view).collect();
+        Gossip {
+            groups,
+            addresses,
+            recovering: self.recovering(),
+            applied: self.node.progress(0).0,
+            ..Gossip::default()
+        }
+    }
+
+    /// Returns the number of groups of slots. Each has a leader and a store.
+    pub fn groups(&self) -> usize {
+        self.groups
+    }
+
+    /// Transfers all leaderships to other nodes, which then serve the clients of this one.
+    pub async fn leave(&self) {
+        let node = self.node.clone();
+        let _ = unblock::<P, _, _>("leave", move || node.leave()).await;
+    }
+
+    /// Ends the connections to the other nodes, and all tasks of this one. Call it after [`close`](Self::close).
+    pub async fn disconnect(&self) {
+        self.links.close().await;
+    }
+
+    /// Returns the time of the cluster, in milliseconds since 1970.
+    pub fn now_ms(&self) -> u64 {
+        planted!(P::current(), "cluster_own_clock" => return P::current().wall().millis());
+        self.links.clocks.now_ms()
+    }
+
+    /// Returns the term in which this node serves a group, if it does.
+    pub fn lead(&self, group: usize) -> Option<LeaderTerm> {
+        self.node.lead(group)
+    }
+
+    /// As [`lead`](Self::lead). No transfer ends that leadership while the pin lives.
+    pub fn pin_lead(&self, group: usize) -> Option<(LeaderTerm, LeadPin)> {
+        self.node.pin_lead(group)
+    }
+
+    /// Returns whether this node still has a leadership, even while it transfers it.
+    pub fn holds(&self, group: usize, lead: LeaderTerm) -> bool {
+        self.node.holds(group, lead)
+    }
+
+    /// Returns whether this node is connected to a majority of the nodes, itself included.
+    pub fn has_majority(&self) -> bool {
+        let members = self.links.members();
+        members.all().filter(|node| self.answers(*node)).count() > members.len() / 2
+    }
+
+    /// Lists the voters of a group as this node has applied them, and the former ones in a joint state.
+    pub(crate) fn own_voters(&self, group: usize) -> [Vec<NodeId>; 2] {
+        let members = self.node.members(group);
+        [
+            members.voters().map(|voter| voter.node()).collect(),
+            members.former_voters().map(|voter| voter.node()).collect(),
+        ]
+    }
+
+    /// Returns whether a group has a reachable leader.
+    pub fn is_led(&self, group: usize) -> bool {
+        self.leader(group).is_some()
+    }
+
+    /// Returns the leader of a group, if this node or a connected one reaches it.
+    pub fn leader(&self, group: usize) -> Option<NodeId> {
+        let behind =
+            || self.links.detour_to_leader(GroupId::at(group), self.node.term(group)).map(|(_, leader)| leader);
+        self.reached_leader(group).or_else(behind)
+    }
+
+    /// Returns the leader of a group, if it is this node or connected to it.
+    pub fn reached_leader(&self, group: usize) -> Option<NodeId> {
+        match self.lead(group) {
+            Some(_) => Some(self.number),
+            None if self.has_replica(group) => self.node.leader(group).filter(|leader| self.links.is_up(*leader)),
+            None => self.links.reported_leader(GroupId::at(group)),
+        }
+    }
+
+    /// Returns whether this node has the data of a group, and is to keep it. Its leader then sends it all entries.
+    pub fn has_replica(&self, group: usize) -> bool {
+        let own = self.node.replica(group);
+        self.metadata().is_none_or(|metadata| metadata.groups[group].replicas.contains(&own))
+            && self.node.members(group).contains(own)
+    }
+
+    /// Returns whether a leadership has ended, and this node is cut off from the voters who could tell it the outcome of its writes.
+    fn is_stranded(&self, group: usize, lead: LeaderTerm) -> bool {
+        let [voters, _] = self.own_voters(group);
+        !self.holds(group, lead) && voters.iter().filter(|voter| self.answers(**voter)).count() <= voters.len() / 2
+    }
+
+    /// Waits until all earlier writes under these leaderships commit, and the reads before them are confirmed. Returns the groups for which
+    /// this fails.
+    pub async fn confirm(&self, leads: &[(usize, LeaderTerm)]) -> Vec<usize> {
+        let ask = |(group, lead): &(usize, LeaderTerm)| {
+            let (sender, outcome) = oneshot::channel();
+            // The session may have ended meanwhile, and its receiver with it.
+            self.node.ask(*group, *lead, Box::new(move |outcome| _ = sender.send(outcome)));
+            (*group, *lead, outcome)
+        };
+        let asked: Vec<_> = leads.iter().map(ask).collect();
+        let waiting = leads.iter().map(|(group, _)| self.node.store(*group).undecided_bytes() as u64).sum::<u64>();
+        let time = OUTCOME_TIME + Duration::from_secs(waiting / OUTCOME_BYTES);
+        let (until, mut lost) = (Instant::<P>::now() + time, Vec::new());
+        for (group, lead, mut outcome) in asked {
+            let outcome = loop {
+                match timeout::<P, _>(OUTCOME_PAUSE, &mut outcome).await {
+                    Ok(outcome) => break outcome.ok(),
+                    Err(_) if Instant::<P>::now() >= until || self.is_stranded(group, lead) => break None,
+                    Err(_) => {}
+                }
+            };
+            if outcome != Some(Confirmation::Reached) {
+                lost.push(group);
+            }
+        }
+        lost
+    }
+
+    /// As [`confirm`](Self::confirm), for one group. Returns whether it succeeds.
+    pub async fn is_confirmed(&self, group: usize, lead: LeaderTerm) -> bool {
+        self.confirm(&[(group, lead)]).await.is_empty()
+    }
+
+    /// Returns why the node had to stop, if it had to. A node that was removed while it ran has not failed.
+    pub fn failure(&self) -> Option<Failure> {
+        if self.is_replaced() {
+            return Some("the other nodes have a cluster already: start this one again, and it joins them".into());
+        }
+        if self.links.is_outdated() {
+            let (dir, empty) = (&self.dir, self.links.members().program.names().dir);
+            return Some(failure!(
+                "{dir} was put back from an older copy: others have met a later state of this node, and it has forgotten what it \
+                 acknowledged since. Start it with an empty {empty}: it gets all data from the others"
+            ));
+        }
+        if let Some(dismissal) = self.links.dismissal() {
+            return (!dismissal.is_orderly).then(|| dismissal.why.as_str().into());
+        }
+        self.node.failure().map(|error| failure!("this node ends, the others go on without it: {error}"))
+    }
+
+    /// Stops the node and closes its data.
+    ///
+    /// # Errors
+    /// The device fails.
+    pub fn close(&self) -> crate::base::Result<()> {
+        self.node.close()
+    }
+}
+
+impl<P: Platform> LinkOwner for Membership<P> {
+    fn passwords(&self) -> Passwords {
+        self.service().map_or(Passwords(Some(Vec::new())), |service| service.passwords())
+    }
+
+    fn has_had_election(&self) -> bool {
+        self.node.has_had_election(self.meta_group())
+    }
+
+    fn has_met_cluster(&self, address: &ListedNode) {
+        self.note_metadata_at(address);
+    }
+
+    fn node_ended(&self, node: NodeId) {
+        self.node.node_ended(node);
+    }
+
+    fn receive_request(
+        self: Arc<Self>,
+        from: Option<NodeId>,
+        kind: RequestKind,
+        data: Bytes,
+        to: mpsc::Sender<Outcome>,
+    ) {
+        self.answer(from, kind, data, to);
+    }
+
+    fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
+        self.service().is_some_and(|service| service.receive_question(from, kind, body))
+    }
+
+    fn receive_published(&self, channel: &[u8], message: &[u8]) {
+        self.service().iter().for_each(|service| service.receive_published(channel, message));
+    }
+
+    fn admit_client(&self, from: NodeId, client: PassedClient) -> Option<ServeClient> {
+        self.service()?.admit_client(from, client)
+    }
+}

@@ -1,0 +1,147 @@
+//! [`NodeDir`]: the directory of a node's data, with the small files beside its engine. Each of them is replaced as a whole.
+
+use std::fmt;
+use std::io::{self, ErrorKind};
+use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
+
+use super::Failure;
+use crate::base::Error;
+use crate::env::{Disk, OpenMode, read_file, write_file_atomic};
+use crate::failure;
+use crate::runtime::Platform;
+
+/// A file in the directory. The module that is named with it has its format.
+#[derive(Clone, Copy)]
+pub enum NodeFile {
+    /// Exists once the engine does.
+    Engine,
+    /// The number of groups, if that is 1. It never changes, since each entry belongs to a group.
+    Groups,
+    /// The cluster that this node has joined: `join`.
+    Member,
+    /// The address of a node that has begun a cluster of one: `join`.
+    Founder,
+    /// The address of a node that knows another directory in place of this one: `join`.
+    Replaced,
+    /// The addresses of all nodes: `addresses`.
+    Addresses,
+    /// The identities of the other nodes: `bus::peer_ids`.
+    Identities,
+    /// The starts of the nodes: `bus::incarnations`.
+    Incarnations,
+    /// The users of the cluster: the server's `metadata::users`.
+    Users,
+}
+
+impl NodeFile {
+    pub fn name(self) -> &'static str {
+        match self {
+            NodeFile::Engine => "CURRENT",
+            NodeFile::Groups => "GROUPS",
+            NodeFile::Member => "MEMBER",
+            NodeFile::Founder => "FOUNDER",
+            NodeFile::Replaced => "REPLACED",
+            NodeFile::Addresses => "PLACE",
+            NodeFile::Identities => "NODES",
+            NodeFile::Incarnations => "STARTS",
+            NodeFile::Users => "USERS",
+        }
+    }
+}
+
+/// The directory of a node; see the module. It is displayed as its path.
+#[derive(Clone)]
+pub struct NodeDir<P: Platform>(pub PathBuf, PhantomData<P>);
+
+impl<P: Platform> fmt::Display for NodeDir<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.display().fmt(f)
+    }
+}
+
+impl<P: Platform> NodeDir<P> {
+    pub fn new(path: impl Into<PathBuf>) -> Self {
+        NodeDir(path.into(), PhantomData)
+    }
+
+    /// Returns the one in the directory of a server.
+    pub fn within(data_dir: &Path) -> Self {
+        NodeDir::new(data_dir.join("cluster"))
+    }
+
+    pub fn path(&self, file: NodeFile) -> PathBuf {
+        self.0.join(file.name())
+    }
+
+    pub fn create(&self) -> Result<(), Failure> {
+        P::current()
+            .disk()
+            .create_dir_all(&self.0)
+            .map_err(|error| failure!("cannot create the directory {self}: {error}"))
+    }
+
+    pub fn has(&self, file: NodeFile) -> bool {
+        P::current().disk().open(&self.path(file), OpenMode::Read).is_ok()
+    }
+
+    /// Returns whether it has the data of a node, or knows its cluster.
+    pub fn has_cluster(&self) -> bool {
+        [NodeFile::Engine, NodeFile::Member, NodeFile::Founder].into_iter().any(|file| self.has(file))
+    }
+
+    /// Reads a file; none if it does not exist.
+    pub fn read_bytes(&self, file: NodeFile) -> io::Result<Option<Vec<u8>>> {
+        match read_file(P::current().disk(), &self.path(file)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    /// Reads and parses a file of text; none if it does not exist.
+    pub fn read<T>(&self, file: NodeFile, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, Failure> {
+        let path = self.path(file);
+        let bytes = self.read_bytes(file).map_err(|error| failure!("cannot read {}: {error}", path.display()))?;
+        let damaged = || {
+            failure!(
+                "{} is damaged: start this node with an empty directory, and it gets all data from the others",
+                path.display()
+            )
+        };
+        bytes.map(|bytes| std::str::from_utf8(&bytes).ok().and_then(parse).ok_or_else(damaged)).transpose()
+    }
+
+    pub fn write(&self, file: NodeFile, bytes: impl AsRef<[u8]>) -> Result<(), Failure> {
+        let path = self.path(file);
+        write_file_atomic(P::current().disk(), &path, bytes.as_ref())
+            .map_err(|error| failure!("cannot write {}: {error}", path.display()))
+    }
+
+    pub fn remove(&self, file: NodeFile) -> Result<(), Failure> {
+        let (env, path) = (P::current(), self.path(file));
+        let removed = env.disk().remove(&path).and_then(|()| env.disk().sync_dir(&self.0));
+        removed.map_err(|error| failure!("cannot remove {}: {error}", path.display()))
+    }
+
+    /// Deletes the files of a node that has never served, except those that are `kept`.
+    pub fn clear(&self, kept: &[NodeFile]) -> crate::Result<()> {
+        let (env, dir) = (P::current(), &self.0);
+        let disk = env.disk();
+        disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
+        let lock = disk.lock_dir(dir).map_err(|error| Error::io("lock", dir, error))?;
+        let mut dirs = vec![dir.clone()];
+        while let Some(dir) = dirs.pop() {
+            for entry in disk.list(&dir).map_err(|error| Error::io("list", &dir, error))? {
+                let path = dir.join(&entry.name);
+                if entry.is_dir {
+                    dirs.push(path);
+                } else if entry.name != "LOCK" && kept.iter().all(|kept| entry.name != kept.name()) {
+                    disk.remove(&path).map_err(|error| Error::io("remove", &path, error))?;
+                }
+            }
+            disk.sync_dir(&dir).map_err(|error| Error::io("sync", &dir, error))?;
+        }
+        drop(lock);
+        Ok(())
+    }
+}

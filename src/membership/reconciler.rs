@@ -1,0 +1,404 @@
+//! The reconciler: follows this node's copy of the metadata, and takes the steps of the plan.
+//!
+//! The metadata lies in a group of its own behind those of the slots, see [`metadata`](crate::cluster::metadata). Every node follows its
+//! copy: it connects to the nodes there, tells its groups their target memberships, and takes over settings, users and libraries. The
+//! leader of the meta group writes the first metadata, and then each step of the plan. Requests change it too, see `changes`.
+//!
+//! A node may be out of the leader's reach, or not know it yet. If its copy stays behind that of a connected node, it fetches that one. It
+//! takes nodes, settings, users and libraries from there, but no target memberships.
+//!
+//! **Invariant:** groups never get older target memberships than before a crash. They get none until the node has applied the meta group's
+//! whole log.
+//!
+//! **Invariant:** the first metadata is written only after all first nodes have recovered in all groups. A recovering replica needs answers
+//! from all first members, so none may be removed before. Without metadata none is, and one that has lost its directory returns under its
+//! number. **Tripped by** `cluster_changes_during_bootstrap`.
+//!
+//! **Upgrade:** the meta group begins once all nodes of the list are connected, and their programs know it. Until then the cluster has no
+//! metadata, and its nodes stay the same.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::Membership;
+use super::bus::clock::Reading;
+use super::bus::link::{VERSION_WITH_GOSSIP, VERSION_WITH_REQUESTS};
+use super::bus::request::REQUEST_BYTES_MAX;
+use super::changes::Unchanged;
+use crate::base::coding::{get_u64, put_u64};
+use crate::cluster::bus::format::{LedGroup, Status};
+use crate::cluster::bus::request::format::{Outcome, RequestKind};
+use crate::cluster::format::{Write, begin_entry, put_write, writes};
+use crate::cluster::metadata::{ClusterMetadata, Member, NodeReport, NodeState, Seen, format, plan, stored};
+use crate::command::MemoryStore;
+use crate::command::db::format::function_keys;
+use crate::command::store::Store;
+use crate::env::{Disk, Mono, Mutex, NodeId};
+use crate::lsm::WriteBatch;
+use crate::planted;
+use crate::raft::GroupId;
+use crate::runtime::Platform;
+use crate::runtime::tasks::{run_blocking, sleep};
+
+/// The setting for the seconds of silence after which the copies of a node are made anew.
+const REPLACE_AFTER: &str = "cluster-replace-after";
+/// The pause while there is nothing to do.
+const STEP: Duration = Duration::from_millis(100);
+/// The interval at which a node measures its disk, and consults the plan although nothing has changed.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a node waits for a revision that another node has, before it fetches that.
+const LAG_TIME: Duration = Duration::from_millis(400);
+
+/// The state of a node that follows the metadata.
+#[derive(Default)]
+pub(super) struct Reconciler<P: Platform> {
+    /// Held during a change.
+    pub(super) changing: tokio::sync::Mutex<()>,
+    /// This node's copy.
+    metadata: Mutex<P, Option<Arc<ClusterMetadata>>>,
+    /// The latest metadata whose nodes, settings, users and libraries are in force: this node's copy, or one that it has fetched.
+    known: Mutex<P, Option<Arc<ClusterMetadata>>>,
+    /// Held while metadata is put in force.
+    adopting: Mutex<P, ()>,
+    /// The applied index of the group when the copy was read.
+    read_at: AtomicU64,
+    /// The revision whose target memberships the groups know; 0 before the first.
+    revision: AtomicU64,
+    /// The revision at which the plan had nothing left to do, or else 0.
+    complete_at: AtomicU64,
+    /// A revision since which the replicas each group should have.
+    targets_at: Mutex<P, BTreeMap<GroupId, u64>>,
+    /// The nodes that do not answer, each with the time since when.
+    silent: Mutex<P, BTreeMap<NodeId, Mono>>,
+    /// The bytes of this node's data, and the free bytes on its disk.
+    disk: Mutex<P, (u64, u64)>,
+}
+
+impl<P: Platform> Membership<P> {
+    /// Returns the index of the meta group.
+    pub fn meta_group(&self) -> usize {
+        self.groups()
+    }
+
+    /// Returns this node's copy of the metadata; none if the cluster has none yet.
+    pub fn metadata(&self) -> Option<Arc<ClusterMetadata>> {
+        self.reconciler.metadata.lock().clone()
+    }
+
+    /// Returns the latest metadata whose nodes, settings, users and libraries are in force here.
+    pub fn known_metadata(&self) -> Option<Arc<ClusterMetadata>> {
+        self.reconciler.known.lock().clone()
+    }
+
+    /// Returns its revision, 0 for none.
+    pub fn known_revision(&self) -> u64 {
+        self.known_metadata().map_or(0, |metadata| metadata.revision)
+    }
+
+    /// Returns the revision of the metadata whose target memberships the groups follow.
+    pub fn revision(&self) -> u64 {
+        self.reconciler.revision.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the cluster has metadata, and all groups have reached their targets.
+    pub fn is_complete(&self) -> bool {
+        self.metadata().is_some_and(|metadata| !self.is_changing(&metadata))
+    }
+
+    /// Returns whether the plan still has steps to take, or a group to wait for.
+    pub fn is_changing(&self, metadata: &ClusterMetadata) -> bool {
+        self.reconciler.complete_at.load(Ordering::Acquire) != metadata.revision
+    }
+
+    /// Adds to `status` the revision that this node follows, the groups that it leads, and the state of its disk.
+    pub(crate) fn with_state(&self, status: Status) -> Status {
+        // The groups know the target memberships before this shows their revision.
+        let revision = self.revision();
+        let led = |group| {
+            let term = self.node.lead(group)?.0;
+            let copies = self.node.members(group).voters().filter(|voter| self.answers(voter.node())).count() as u8;
+            Some(LedGroup { group: GroupId::at(group), term, is_settled: self.node.settled(group), copies })
+        };
+        let (used_bytes, free_bytes) = *self.reconciler.disk.lock();
+        let leads = (0..=self.meta_group()).filter_map(led).collect();
+        Status { roster: revision, leads, used_bytes, free_bytes, ..status }
+    }
+
+    /// Follows and keeps the metadata until the node ends.
+    pub async fn reconcile(self: Arc<Self>) {
+        let (mut check_at, mut addresses, mut placed) = (P::current().now(), String::new(), None);
+        while let Some(service) = self.service().filter(|_| !self.node.has_ended()) {
+            let looks = P::current().now() >= check_at;
+            if looks {
+                check_at = P::current().now().after(CHECK_INTERVAL);
+                run_blocking::<P, _>(|| self.measure_disk());
+                service.tick();
+                self.node.forget_old_cuts();
+            }
+            self.begin_meta_group();
+            if let Err(error) = self.follow_metadata() {
+                tracing::error!("cannot read the metadata: {error}");
+            }
+            let members = self.links.members();
+            if members.len() == 1 {
+                self.links.clocks.follow_own(Reading::now::<P>());
+            }
+            let has_moved = placed.replace(members.clone()).is_none_or(|placed| !Arc::ptr_eq(&placed, &members));
+            if looks || has_moved {
+                self.store_addresses(&*service.settings(), &mut addresses);
+            }
+            self.announce_state();
+            let goes_on = match self.metadata() {
+                None => self.bootstrap_metadata().await,
+                Some(metadata) => (looks || self.is_changing(&metadata)) && self.follow_plan(&metadata).await,
+            };
+            if !goes_on {
+                sleep::<P>(STEP).await;
+            }
+        }
+    }
+
+    fn measure_disk(&self) {
+        let (engine, before) = (self.node.engine(), *self.reconciler.disk.lock());
+        let free_bytes = P::current().disk().free_space(engine.path()).unwrap_or(before.1);
+        *self.reconciler.disk.lock() = (engine.statistics().total_size, free_bytes);
+    }
+
+    /// Begins the meta group once all nodes know it. Clients wait from then until the first metadata, so a cluster that serves them lets
+    /// the recovery of its slots end first.
+    fn begin_meta_group(&self) {
+        let group = self.meta_group();
+        if self.node.has_begun(group) {
+            return;
+        }
+        let is_known = self.links.members().others().all(|node| self.links.version(node) >= VERSION_WITH_REQUESTS);
+        let is_serving = || self.reports().values().any(|status| !status.leads.is_empty());
+        let may_begin =
+            |recovering: BTreeSet<GroupId>| recovering.iter().all(|of| of.index() == group) || !is_serving();
+        if self.links.cluster() != 0 || is_known && self.recovering_anywhere().is_some_and(may_begin) {
+            self.node.begin(group);
+        }
+    }
+
+    /// Lists the groups in which this node's replica is recovering.
+    pub(crate) fn recovering(&self) -> BTreeSet<GroupId> {
+        (0..=self.meta_group()).filter(|group| self.node.is_recovering(*group)).map(GroupId::at).collect()
+    }
+
+    /// Lists the groups in which the replica of any node is recovering; `None` if a node has not reported on its present connection.
+    fn recovering_anywhere(&self) -> Option<BTreeSet<GroupId>> {
+        let members = self.links.members();
+        members.others().try_fold(self.recovering(), |groups, node| Some(&groups | &self.links.recovering(node)?))
+    }
+
+    /// Reads this node's copy of the metadata after a change, and follows it.
+    fn follow_metadata(&self) -> crate::Result<()> {
+        let (applied, last) = self.node.progress(self.meta_group());
+        if self.reconciler.read_at.load(Ordering::Relaxed) != applied {
+            run_blocking::<P, _>(|| self.read_metadata())?;
+            self.reconciler.read_at.store(applied, Ordering::Relaxed);
+        }
+        let Some(metadata) = self.metadata().filter(|_| applied == last || self.revision() > 0) else { return Ok(()) };
+        let is_lost = |node| self.time_until_replaced(&metadata, node) == Some(Duration::ZERO);
+        let silent = metadata.present().filter(|(node, _)| !self.answers(*node));
+        self.node.follow_metadata_without(&metadata, &silent.map(|(node, _)| (node, is_lost(node))).collect());
+        self.reconciler.revision.store(metadata.revision, Ordering::Release);
+        Ok(())
+    }
+
+    fn read_metadata(&self) -> crate::Result<()> {
+        let data = self.node.store(self.meta_group()).applied_data();
+        let (Some(metadata), before) = (stored::read(&*data)?, self.metadata()) else { return Ok(()) };
+        let metadata = Arc::new(metadata);
+        self.adopt(&metadata, &*data)?;
+        for (index, now) in metadata.groups.iter().enumerate() {
+            let before = before.as_ref().map(|before| &before.groups[index]);
+            if before.is_none_or(|before| before.replicas != now.replicas || !now.former.is_subset(&before.former)) {
+                self.reconciler.targets_at.lock().insert(GroupId::at(index), metadata.revision);
+            }
+        }
+        *self.reconciler.metadata.lock() = Some(metadata);
+        Ok(())
+    }
+
+    /// Puts the nodes, settings, users and libraries of `metadata` in force, unless later ones are. It lies in `data`. Blocks on the disk.
+    fn adopt(&self, metadata: &Arc<ClusterMetadata>, data: &dyn Store) -> crate::Result<()> {
+        let _alone = self.reconciler.adopting.lock();
+        let before = self.known_metadata();
+        if before.as_ref().is_some_and(|before| before.revision >= metadata.revision) {
+            return Ok(());
+        }
+        self.service().map_or(Ok(()), |service| service.adopt(before.as_deref(), metadata, data))?;
+        if before.is_none_or(|before| before.nodes != metadata.nodes) {
+            self.links.set_cluster(metadata.cluster);
+            self.links.change_members(|members| members.follow(metadata));
+        }
+        *self.reconciler.known.lock() = Some(metadata.clone());
+        self.adoptions.notify();
+        Ok(())
+    }
+
+    /// Fetches the metadata whenever this node's copy stays behind that of a connected node.
+    pub(crate) async fn catch_up(self: Arc<Self>) {
+        loop {
+            let sources = self.links.members().others().filter(|node| self.links.version(*node) >= VERSION_WITH_GOSSIP);
+            let latest = sources.filter_map(|node| Some((self.links.status(node)?.roster, node))).max();
+            sleep::<P>(LAG_TIME).await;
+            let Some((_, node)) = latest.filter(|(revision, _)| *revision > self.known_revision()) else { continue };
+            planted!(P::current(), "cluster_newcomer_refused" => continue);
+            if self.links.cluster() == 0 && self.node.is_new() {
+                // This node may be about to join under another number.
+                continue;
+            }
+            let mut request = Vec::new();
+            put_u64(&mut request, self.known_metadata().map_or(u64::MAX, |metadata| metadata.libraries));
+            if let Ok(mut requester) = self.links.requester(node).await
+                && let Ok(Outcome::Done(copy)) = requester.ask(RequestKind::Metadata, &request).await
+                && let Err(error) = run_blocking::<P, _>(|| self.adopt_copy(&copy))
+            {
+                self.links.warn(format!("cannot read the metadata of another node: {error}"));
+            }
+        }
+    }
+
+    fn adopt_copy(&self, copy: &[u8]) -> crate::Result<()> {
+        let (data, mut batch) = (MemoryStore::<P>::new(), WriteBatch::new());
+        for write in writes(copy) {
+            let Some(Write::Put(key, value)) = write else {
+                return Err(crate::Error::invalid_argument("it is malformed"));
+            };
+            batch.put(key, value);
+        }
+        data.write(&mut batch)?;
+        stored::read(&data)?.map_or(Ok(()), |metadata| self.adopt(&Arc::new(metadata), &data))
+    }
+
+    /// Answers a request for this node's copy of the metadata; none if it has no copy, or that is too long. Blocks on the disk.
+    pub(crate) fn copy_of_metadata(&self, request: &[u8]) -> Option<Outcome> {
+        let (data, functions) = (self.node.store(self.meta_group()).applied_data(), function_keys());
+        let has_libraries = get_u64(request, 0)? == stored::read(&*data).ok()??.libraries;
+        let mut copy = begin_entry();
+        for (low, high) in
+            [format::KEYS].into_iter().chain((!has_libraries).then_some((&functions.0[..], &functions.1[..])))
+        {
+            let mut walk = data.walk(low, high, false).ok()?;
+            while let Some(key) = walk.key().map(<[u8]>::to_vec) {
+                put_write(&mut copy, Write::Put(&key, walk.value().ok()?));
+                walk.next().ok()?;
+            }
+        }
+        (copy.len() < REQUEST_BYTES_MAX).then(|| Outcome::Done(copy.into()))
+    }
+
+    /// Returns the reports of this node and of the connected ones.
+    pub fn reports(&self) -> BTreeMap<NodeId, Status> {
+        let status = |node| match node == self.number {
+            true => Some(self.own_state()),
+            false => self.links.status(node).filter(|_| self.links.is_up(node)),
+        };
+        self.links.members().all().filter_map(|node| Some((node, status(node)?))).collect()
+    }
+
+    /// Sums up the latest reports of the nodes, for the plan.
+    pub fn seen(&self, metadata: &ClusterMetadata) -> Seen {
+        let reports = self.reports();
+        let settled = settled_groups(reports.values(), &self.reconciler.targets_at.lock());
+        let unsettled = (0..metadata.groups.len()).map(GroupId::at).filter(|group| !settled.contains(group)).collect();
+        let report =
+            |(node, Status { zone, used_bytes, free_bytes, .. })| (node, NodeReport { zone, used_bytes, free_bytes });
+        let answering: BTreeMap<NodeId, NodeReport> = reports.into_iter().map(report).collect();
+        let (now, mut silent) = (P::current().now(), self.reconciler.silent.lock());
+        let silent_now = metadata.present().filter(|(node, _)| !answering.contains_key(node));
+        *silent = silent_now.map(|(node, _)| (node, silent.get(&node).copied().unwrap_or(now))).collect();
+        let is_lost = |since: Mono| replace_after(metadata).is_some_and(|time| now.since(since) >= time);
+        let lost = silent.iter().filter(|(_, since)| is_lost(**since)).map(|(node, _)| *node).collect();
+        Seen { now_ms: self.now_ms(), answering, lost, unsettled }
+    }
+
+    /// Returns the time until the copies of a silent node are made anew; none if they never are.
+    pub fn time_until_replaced(&self, metadata: &ClusterMetadata, node: NodeId) -> Option<Duration> {
+        let since = *self.reconciler.silent.lock().get(&node)?;
+        Some(replace_after(metadata)?.saturating_sub(P::current().now().since(since)))
+    }
+
+    /// Returns whether a node is this one, or connected to it.
+    pub fn answers(&self, node: NodeId) -> bool {
+        node == self.number || self.links.is_up(node)
+    }
+
+    /// Consults the plan, and takes its next step if this node leads the meta group. Returns whether the next one may follow at once.
+    async fn follow_plan(&self, metadata: &ClusterMetadata) -> bool {
+        let seen = self.seen(metadata);
+        let change = plan(metadata, &seen);
+        let is_complete = change.is_none() && seen.unsettled.is_empty();
+        self.reconciler.complete_at.store(if is_complete { metadata.revision } else { 0 }, Ordering::Release);
+        let mut next = metadata.clone();
+        self.note_addresses(&mut next);
+        change.iter().for_each(|change| next.change(change));
+        if next.revision == metadata.revision || self.revision() != metadata.revision {
+            return false;
+        }
+        let changed = self.change_metadata(None, |now, _| {
+            // A request may have changed the metadata since this copy was read.
+            (now.revision == metadata.revision).then(|| *now = next).ok_or(Unchanged::NotLeader)
+        });
+        changed.await.is_ok()
+    }
+
+    /// Writes the first metadata, if this node leads its group and all nodes have recovered: those of the list, as they are. Returns
+    /// whether it did.
+    async fn bootstrap_metadata(&self) -> bool {
+        let (group, members) = (self.meta_group(), self.links.members());
+        let _alone = self.reconciler.changing.lock().await;
+        let Some(lead) = self.node.lead(group) else { return false };
+        // Nodes of eaa727f report no recovery. They take entries only once they have all answers.
+        let have_entries = self.node.copies(group, self.node.progress(group).1) + 1 == members.len();
+        let have_recovered = have_entries && self.recovering_anywhere().is_some_and(|groups| groups.is_empty());
+        planted!(P::current(), "cluster_changes_during_bootstrap" => let have_recovered = true);
+        if !have_recovered {
+            return false;
+        }
+        let member = |node| Member {
+            token: 0,
+            standing: NodeState::Active,
+            since_ms: self.now_ms(),
+            name: members.name(node),
+            address: members.node(node).to_string(),
+        };
+        let nodes = members.all().map(member).collect();
+        let mut metadata =
+            ClusterMetadata::bootstrap(VERSION_WITH_REQUESTS, P::current().rand_u64().max(1), nodes, self.groups());
+        let (store, mut writes, Some(service)) = (&**self.node.store(group), WriteBatch::new(), self.service()) else {
+            return false;
+        };
+        service.first_settings(&mut metadata);
+        stored::put_changes(None, &metadata, &mut writes);
+        matches!(stored::read(store), Ok(None))
+            && store.write_under(lead, &mut writes).is_ok()
+            && self.is_confirmed(group, lead).await
+    }
+}
+
+/// Returns the time of silence after which the copies of a node are made anew; none for never.
+fn replace_after(metadata: &ClusterMetadata) -> Option<Duration> {
+    let seconds = metadata.settings.get(REPLACE_AFTER).and_then(|seconds| seconds.parse().ok());
+    seconds.filter(|seconds| *seconds > 0).map(Duration::from_secs)
+}
+
+/// Lists the groups whose latest leader reports that the members have reached their target since the revision in `targets_at`.
+fn settled_groups<'s>(
+    reports: impl Iterator<Item = &'s Status>,
+    targets_at: &BTreeMap<GroupId, u64>,
+) -> BTreeSet<GroupId> {
+    let mut latest: BTreeMap<GroupId, (u64, bool)> = BTreeMap::new();
+    for Status { roster: revision, leads, .. } in reports {
+        for LedGroup { group, term, is_settled, .. } in leads {
+            let is_settled = *is_settled && targets_at.get(group).is_some_and(|since| revision >= since);
+            let known = latest.entry(*group).or_default();
+            *known = (*known).max((*term, is_settled));
+        }
+    }
+    latest.into_iter().filter(|(_, (_, is_settled))| *is_settled).map(|(group, _)| group).collect()
+}

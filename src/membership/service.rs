@@ -1,0 +1,87 @@
+//! [`Service`]: the program on a node, as its [`Membership`](super::Membership) calls it.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use super::NodeSettings;
+use super::bus::ServeClient;
+use super::bus::passwords::Passwords;
+use super::changes::Unchanged;
+use crate::cluster::bus::format::{FrameKind, PassedClient, Status};
+use crate::cluster::bus::request::format::{Outcome, RequestKind};
+use crate::cluster::metadata::ClusterMetadata;
+use crate::command::store::Store;
+use crate::env::NodeId;
+use crate::runtime::Platform;
+use crate::runtime::tasks::Instant;
+
+/// The future of a request.
+pub type Reply<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// The program on a node. The defaults are those of one that has no clients, and keeps nothing in the metadata.
+pub trait Service<P: Platform>: Send + Sync {
+    /// Returns its present settings.
+    fn settings(&self) -> Arc<dyn NodeSettings>;
+
+    /// Adds its settings to the first metadata of a cluster.
+    fn first_settings(&self, metadata: &mut ClusterMetadata);
+
+    /// Handles a question of another node, or its answer. Returns false if it is not understood.
+    fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool;
+
+    /// Handles a change of leaders or connections.
+    fn changed(&self) {}
+
+    /// Does its periodic work, once a second.
+    fn tick(&self) {}
+
+    /// Returns its own part of the node's report: addresses and settings.
+    fn status(&self) -> Status {
+        Status::default()
+    }
+
+    /// Puts its part of `metadata` in force, which lies in `data`. Blocks on the disk.
+    fn adopt(
+        &self,
+        _before: Option<&ClusterMetadata>,
+        _metadata: &ClusterMetadata,
+        _data: &dyn Store,
+    ) -> crate::Result<()> {
+        Ok(())
+    }
+
+    /// Returns the passwords that let a node in.
+    fn passwords(&self) -> Passwords {
+        Passwords::default()
+    }
+
+    /// Returns whether those passwords are known to be the latest.
+    fn may_admit(&self) -> bool {
+        true
+    }
+
+    /// Carries out a request that concerns no membership, if this node leads the meta group. Returns the revision that has its effect.
+    fn carry_out<'a>(
+        &'a self,
+        _: RequestKind,
+        _data: &'a [u8],
+        _asked: Instant<P>,
+    ) -> Reply<'a, Result<u64, Unchanged>> {
+        Box::pin(async { Err(Unchanged::not_understood()) })
+    }
+
+    /// Answers a request for a backup. Returns false if this node has no answer.
+    fn serve_backup<'a>(&'a self, _: RequestKind, _data: &'a [u8], _to: mpsc::Sender<Outcome>) -> Reply<'a, bool> {
+        Box::pin(async { false })
+    }
+
+    /// Passes a message to the subscribers of this node.
+    fn receive_published(&self, _channel: &[u8], _message: &[u8]) {}
+
+    /// Returns the function that serves a client of another node; `None` if this node cannot.
+    fn admit_client(&self, _from: NodeId, _client: PassedClient) -> Option<ServeClient> {
+        None
+    }
+}

@@ -1,0 +1,210 @@
+//! [`Cluster`]: the settings of one node of a replicated map.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Data;
+use crate::base::Result;
+use crate::env::NodeId;
+use crate::failure;
+use crate::membership::address::ListedNode;
+use crate::membership::addresses::NodeAddresses;
+use crate::membership::node_list::NodeList;
+use crate::membership::{Failure, NodeSettings, Program};
+
+type Command = dyn Fn(&mut Data<'_>, &[u8]) -> Result<Vec<u8>> + Send + Sync;
+
+/// The nodes of a cluster and this one among them, with the commands that it can run.
+///
+/// An address is `HOST:PORT`, with a name or an IP address. The node listens at the port of its own. Names are looked up at each
+/// connection. [`Replicated::open`](super::Replicated::open) checks all settings.
+///
+/// The list counts until the cluster has formed. From then on the directory knows its cluster, and a changed own address moves the node.
+///
+/// ```
+/// use aidb::replicated::Cluster;
+/// use std::time::Duration;
+///
+/// let cluster = Cluster::new("db2:7000", ["db1:7000", "db2:7000", "db3:7000"])
+///     .secret_file("/etc/shop/secret")
+///     .timeout(Duration::from_secs(30));
+/// ```
+#[derive(Clone)]
+#[must_use = "settings do nothing until they are given to `Replicated::open`"]
+pub struct Cluster {
+    own: String,
+    first_nodes: Vec<String>,
+    seed: Option<String>,
+    pub(super) secret_file: Option<PathBuf>,
+    pub(super) backup: Option<PathBuf>,
+    pub(super) commands: BTreeMap<String, Arc<Command>>,
+    pub(super) timeout: Duration,
+    pub(super) memory: Duration,
+    pub(super) log_bytes: u64,
+}
+
+/// A network that knows the addresses of its nodes, such as that of the simulator.
+pub trait KnownNodes {
+    /// Returns the address of this node.
+    fn own_address(&self) -> String;
+
+    /// Lists the addresses of all nodes, in the same order on each.
+    fn addresses(&self) -> Vec<String>;
+}
+
+impl Cluster {
+    /// Describes the node at `own`, which is one of the first `nodes`: 1, or 3 to 7. All get the same list, in the same order.
+    ///
+    /// A new cluster serves once each of them has started. If they are a cluster already, a node with an empty directory joins it.
+    pub fn new(own: impl AsRef<str>, nodes: impl IntoIterator<Item: AsRef<str>>) -> Cluster {
+        Cluster {
+            own: own.as_ref().to_owned(),
+            first_nodes: nodes.into_iter().map(|node| node.as_ref().to_owned()).collect(),
+            seed: None,
+            secret_file: None,
+            backup: None,
+            commands: BTreeMap::new(),
+            timeout: Duration::from_secs(10),
+            memory: Duration::from_secs(24 * 3600),
+            log_bytes: 1 << 30,
+        }
+    }
+
+    /// Describes a node at `own` that joins the running cluster of `any_node`. It gets all data, and then votes.
+    pub fn join(own: impl AsRef<str>, any_node: impl AsRef<str>) -> Cluster {
+        Cluster { seed: Some(any_node.as_ref().to_owned()), ..Cluster::new(own, [""; 0]) }
+    }
+
+    /// As [`new`](Self::new), with the addresses of a network. A simulated test passes `node.net()`.
+    pub fn over(network: impl KnownNodes) -> Cluster {
+        Cluster::new(network.own_address(), network.addresses())
+    }
+
+    /// Names the file with the secret that all nodes share: a line of 32 random characters or more. They prove it to each other, and
+    /// encrypt their connections.
+    ///
+    /// A cluster needs one unless all addresses are loopback. Without one, every process on the machine can become a node.
+    pub fn secret_file(self, path: impl Into<PathBuf>) -> Cluster {
+        Cluster { secret_file: Some(path.into()), ..self }
+    }
+
+    /// Lets a new cluster begin with the data of a [backup](super::Replicated::backup), or of any closed database without keyspaces.
+    ///
+    /// The first node of the list reads it, and the others get the data from that one. The directory is only read. Once there is a
+    /// cluster, the setting has no effect. Keys that expire in the database stay for ever.
+    pub fn founded_on(self, backup: impl Into<PathBuf>) -> Cluster {
+        Cluster { backup: Some(backup.into()), ..self }
+    }
+
+    /// Adds a command for [`call`](super::Replicated::call). Give all nodes the same commands, since any of them may lead.
+    ///
+    /// The leader runs one command at a time, so a slow one delays all writes. Its writes are replicated, and not the command. So it may
+    /// use clocks and random numbers. An error or a panic discards its writes.
+    ///
+    /// A command may run again if its leader dies before the writes commit. So it should change nothing but its [`Data`]. It must not wait
+    /// for a write of the same cluster.
+    pub fn command(
+        mut self,
+        name: impl Into<String>,
+        run: impl Fn(&mut Data<'_>, &[u8]) -> Result<Vec<u8>> + Send + Sync + 'static,
+    ) -> Cluster {
+        self.commands.insert(name.into(), Arc::new(run));
+        self
+    }
+
+    /// Sets how long a call looks for a leader and waits for its answer. The default is 10 seconds. The time begins anew whenever an
+    /// earlier call of the handle gets its answer.
+    pub fn timeout(self, timeout: Duration) -> Cluster {
+        Cluster { timeout, ..self }
+    }
+
+    /// Sets how long the cluster remembers the keys of [`call_once`](super::Replicated::call_once). The default is a day. The leader's
+    /// value counts.
+    pub fn remember(self, time: Duration) -> Cluster {
+        Cluster { memory: time, ..self }
+    }
+
+    /// Sets the bytes of log that are kept for nodes that are away. A node that misses more copies all data. The default is 1 GiB, and
+    /// the least is 1 MiB.
+    pub fn log_bytes(self, bytes: u64) -> Cluster {
+        Cluster { log_bytes: bytes.max(1 << 20), ..self }
+    }
+
+    /// Checks that there is a secret, unless all addresses of the settings are loopback.
+    pub(super) fn check_secret(&self) -> Result<(), Failure> {
+        let addresses = [self.own()?].into_iter().chain(self.contacts()?).collect();
+        self.check_reach(&NodeList::founding(Program::Library, addresses, NodeId(1)))
+    }
+
+    /// Returns the address of this node.
+    pub(super) fn own(&self) -> Result<ListedNode, Failure> {
+        Some(address(&self.own)?).filter(|own| own.ip().is_none_or(|ip| !ip.is_unspecified())).ok_or_else(|| {
+            failure!("no node can connect to {}: name the address at which the others reach this one", self.own)
+        })
+    }
+}
+
+/// Reads the address of a node.
+pub(super) fn address(text: &str) -> Result<ListedNode, Failure> {
+    Program::Library.address(text)
+}
+
+impl NodeSettings for Cluster {
+    fn program(&self) -> Program {
+        Program::Library
+    }
+
+    fn first_nodes(&self) -> Result<Vec<ListedNode>, Failure> {
+        self.first_nodes.iter().try_for_each(|node| address(node).map(drop))?;
+        Program::Library.list(&self.first_nodes.join(",")).map_err(|why| why.about("the list of nodes"))
+    }
+
+    fn seed(&self) -> Result<Option<ListedNode>, Failure> {
+        self.seed.as_deref().map(address).transpose()
+    }
+
+    fn find_own(&self) -> Result<Option<NodeList>, Failure> {
+        if self.seed.is_some() {
+            return Ok(None);
+        }
+        let (own, nodes) = (self.own()?, self.first_nodes()?);
+        let at = nodes.iter().position(|node| *node == own);
+        let at = at.ok_or_else(|| failure!("{own} is not on the list of nodes, and no cluster runs there"))?;
+        Ok(Some(NodeList::founding(Program::Library, nodes, NodeId(at as u64 + 1))))
+    }
+
+    fn has_port(&self) -> bool {
+        true
+    }
+
+    fn own_address(&self, _: IpAddr) -> Result<ListedNode, Failure> {
+        self.own()
+    }
+
+    fn check_reach(&self, nodes: &NodeList) -> Result<(), Failure> {
+        match nodes.open_address().filter(|_| self.secret_file.is_none()) {
+            Some(open) => Err(failure!("{open} is no loopback address: give all nodes the same Cluster::secret_file")),
+            None => Ok(()),
+        }
+    }
+
+    fn is_here(&self, address: &ListedNode) -> bool {
+        self.own().is_ok_and(|own| own == *address)
+    }
+
+    fn new_address(&self, _: &NodeAddresses, _: &ListedNode) -> Result<Option<ListedNode>, Failure> {
+        self.own().map(Some)
+    }
+}
+
+impl fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Cluster");
+        fields.field("own", &self.own).field("nodes", &self.first_nodes).field("join", &self.seed);
+        fields.field("commands", &self.commands.keys()).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,358 @@
+//! Formats of a replicated map: the calls that a node sends to the leader, their answers, and the keys of its group.
+//!
+//! Numbers are little-endian. A `slice` has its length in front, as a varint. A `maybe` is 0, or 1 and a slice.
+//!
+//! An [`Attempt`] is the body of an ASK frame: its number (8), the session (8; 0 for reads), the number of the first call (8), and then
+//! each [`Request`] with its kind (1) in front:
+//!
+//! | kind | request | fields |
+//! |---|---|---|
+//! | 1 | begin a session | |
+//! | 2 | write | slice: the writes, as in an [entry](crate::cluster::format) |
+//! | 3 | compare and set | slice: key; maybe: old value; maybe: new value |
+//! | 4 | command | slice: name; maybe: key of `call_once`; slice: argument |
+//! | 5 | get | slice: key |
+//! | 6 | index of a current view | |
+//!
+//! An [`Answer`] is the body of a TOLD frame: the number of the attempt (8), its [`Verdict`] (1), and each [`Reply`] as a slice. A reply
+//! is empty, or 1 and a value, or 2, the kind of an error (1) and its text.
+//!
+//! | key of the group | value |
+//! |---|---|
+//! | `k`, a key of the user | its value |
+//! | `n` | the number of the last session (8) |
+//! | `s`, session (8) | its last executed call (8), the time of that (8) |
+//! | `r`, session (8), the number of a call modulo 256 (1) | the number of that call (8), its reply. An empty reply has no key |
+//! | `o`, the key of a `call_once` | its reply |
+//! | `t`, time (8), the key of a `call_once` | empty |
+//!
+//! Numbers in keys are big-endian. Times are milliseconds since 1970.
+//!
+//! Example: attempt 1 with a get of `a` is `0100000000000000 0000000000000000 0000000000000000 05 02 6b61`.
+
+use crate::base::coding::{Decoder, get_u64, put_slice, put_u64};
+use crate::base::{Error, ErrorKind};
+
+/// The most calls of an attempt. A session keeps the replies to so many.
+pub const CALLS_MAX: usize = 256;
+
+/// The keys of the user: the first one, and the one behind the last.
+pub const USER_KEYS: (&[u8], &[u8]) = (b"k", b"l");
+/// The keys of the sessions.
+pub const SESSION_KEYS: (&[u8], &[u8]) = (b"s", b"t");
+/// The key of the number of the last session.
+pub const LAST_SESSION: &[u8] = b"n";
+
+/// Returns the key of the group for a key of the user.
+pub fn user_key(key: &[u8]) -> Vec<u8> {
+    [USER_KEYS.0, key].concat()
+}
+
+/// Returns the key of a session's record.
+pub fn session_key(session: u64) -> Vec<u8> {
+    [SESSION_KEYS.0, &session.to_be_bytes()].concat()
+}
+
+/// Reads the number of a session from its key.
+pub fn session_of(key: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(key.strip_prefix(SESSION_KEYS.0)?.try_into().ok()?))
+}
+
+/// Returns the first key of a session's replies.
+pub fn replies_key(session: u64) -> Vec<u8> {
+    [b"r", &session.to_be_bytes()[..]].concat()
+}
+
+/// Returns the key of the reply to a call.
+pub fn reply_key(session: u64, call: u64) -> Vec<u8> {
+    [replies_key(session), vec![(call % CALLS_MAX as u64) as u8]].concat()
+}
+
+/// Returns the key of the reply to a `call_once`.
+pub fn once_key(key: &[u8]) -> Vec<u8> {
+    [b"o", key].concat()
+}
+
+/// Returns the key by which a `call_once` at `time_ms` expires.
+pub fn expiry_key(time_ms: u64, key: &[u8]) -> Vec<u8> {
+    [b"t", &time_ms.to_be_bytes()[..], key].concat()
+}
+
+/// Reads the key of a `call_once` from its [`expiry_key`].
+pub fn once_of(expiry_key: &[u8]) -> Option<&[u8]> {
+    expiry_key.get(1 + size_of::<u64>()..)
+}
+
+/// Returns a value with `number` in front of `rest`.
+pub fn numbered(number: u64, rest: &[u8]) -> Vec<u8> {
+    [&number.to_le_bytes()[..], rest].concat()
+}
+
+/// Reads a value of [`numbered`].
+pub fn split_number(value: &[u8]) -> Option<(u64, &[u8])> {
+    Some((get_u64(value, 0)?, &value[size_of::<u64>()..]))
+}
+
+/// The record of a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SessionRecord {
+    /// The number of its last executed call, 0 for none.
+    pub last_call: u64,
+    /// The time of that call.
+    pub used_ms: u64,
+}
+
+impl SessionRecord {
+    /// Returns the stored value.
+    pub fn encode(self) -> Vec<u8> {
+        numbered(self.last_call, &self.used_ms.to_le_bytes())
+    }
+
+    /// Reads the stored value.
+    pub fn decode(value: &[u8]) -> Option<SessionRecord> {
+        Some(SessionRecord { last_call: get_u64(value, 0)?, used_ms: get_u64(value, 8)? })
+    }
+}
+
+/// A call as the leader gets it. Keys of the user have their prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Request<'a> {
+    /// Begins a session. The reply has its number.
+    Begin,
+    /// Applies the writes of an entry.
+    Write(&'a [u8]),
+    /// Compares and sets. The reply is empty if the value was `old`.
+    Swap { key: &'a [u8], old: Option<&'a [u8]>, new: Option<&'a [u8]> },
+    /// Runs a command of the user.
+    Command { name: &'a [u8], once: Option<&'a [u8]>, argument: &'a [u8] },
+    /// Reads a key. The reply is empty if there is none.
+    Get(&'a [u8]),
+    /// Asks for an index up to which the log has all acknowledged writes.
+    Index,
+}
+
+fn put_maybe(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
+    out.push(bytes.is_some().into());
+    bytes.into_iter().for_each(|bytes| put_slice(out, bytes));
+}
+
+fn take_maybe<'a>(from: &mut Decoder<'a>) -> Option<Option<&'a [u8]>> {
+    match from.u8()? {
+        0 => Some(None),
+        1 => from.slice().map(Some),
+        _ => None,
+    }
+}
+
+impl<'a> Request<'a> {
+    /// Returns its bytes in an attempt.
+    pub fn encode(self) -> Vec<u8> {
+        let mut out = Vec::new();
+        match self {
+            Request::Begin => out.push(1),
+            Request::Write(writes) => {
+                out.push(2);
+                put_slice(&mut out, writes);
+            }
+            Request::Swap { key, old, new } => {
+                out.push(3);
+                put_slice(&mut out, key);
+                [old, new].into_iter().for_each(|value| put_maybe(&mut out, value));
+            }
+            Request::Command { name, once, argument } => {
+                out.push(4);
+                put_slice(&mut out, name);
+                put_maybe(&mut out, once);
+                put_slice(&mut out, argument);
+            }
+            Request::Get(key) => {
+                out.push(5);
+                put_slice(&mut out, key);
+            }
+            Request::Index => out.push(6),
+        }
+        out
+    }
+
+    fn take(from: &mut Decoder<'a>) -> Option<Request<'a>> {
+        Some(match from.u8()? {
+            1 => Request::Begin,
+            2 => Request::Write(from.slice()?),
+            3 => Request::Swap { key: from.slice()?, old: take_maybe(from)?, new: take_maybe(from)? },
+            4 => Request::Command { name: from.slice()?, once: take_maybe(from)?, argument: from.slice()? },
+            5 => Request::Get(from.slice()?),
+            6 => Request::Index,
+            _ => return None,
+        })
+    }
+
+    /// Returns whether it changes nothing, and so needs no session.
+    pub fn is_read(self) -> bool {
+        matches!(self, Request::Get(_) | Request::Index)
+    }
+}
+
+/// Calls with consecutive numbers, as a node sends them to the leader once.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attempt<'a> {
+    /// Tells its answer from those to other attempts.
+    pub number: u64,
+    /// The session; 0 for reads, and for the request that begins one.
+    pub session: u64,
+    /// The number of the first call in that session.
+    pub first_call: u64,
+    /// One call at least. They are all reads, or one that begins a session, or all writes.
+    pub requests: Vec<Request<'a>>,
+}
+
+impl Attempt<'_> {
+    /// Returns the bytes in front of the requests.
+    pub fn head(number: u64, session: u64, first_call: u64) -> Vec<u8> {
+        let mut out = Vec::new();
+        [number, session, first_call].into_iter().for_each(|field| put_u64(&mut out, field));
+        out
+    }
+
+    /// Reads the body of a frame. Returns `None` if it is malformed.
+    pub fn decode(body: &[u8]) -> Option<Attempt<'_>> {
+        let mut from = Decoder::new(body);
+        let (number, session, first_call, mut requests) = (from.u64()?, from.u64()?, from.u64()?, Vec::new());
+        while !from.is_empty() && requests.len() < CALLS_MAX {
+            requests.push(Request::take(&mut from)?);
+        }
+        let fits = |request: &Request<'_>| *request != Request::Begin && request.is_read() == (session == 0);
+        let is_sound = requests == [Request::Begin] || !requests.is_empty() && requests.iter().all(fits);
+        let has_numbers = first_call.checked_add(CALLS_MAX as u64).is_some();
+        (is_sound && has_numbers && from.is_empty()).then_some(Attempt { number, session, first_call, requests })
+    }
+}
+
+/// The outcome of a call: nothing, a value, or an error.
+pub type Reply = Result<Option<Vec<u8>>, Error>;
+
+/// The kinds of errors that travel, by their codes. Any other arrives as the first.
+const KINDS: [ErrorKind; 7] = [
+    ErrorKind::Io,
+    ErrorKind::InvalidArgument,
+    ErrorKind::Conflict,
+    ErrorKind::NotFound,
+    ErrorKind::NoSpace,
+    ErrorKind::Panicked,
+    ErrorKind::TimedOut,
+];
+/// The longest text of an error.
+const TEXT_BYTES_MAX: usize = 4 << 10;
+
+/// Returns the bytes of a reply.
+pub fn encode_reply(reply: Result<Option<&[u8]>, &Error>) -> Vec<u8> {
+    match reply {
+        Ok(None) => Vec::new(),
+        Ok(Some(value)) => [&[1], value].concat(),
+        Err(error) => {
+            let (code, text) = (KINDS.iter().position(|kind| kind == error.kind()).unwrap_or(0), error.to_string());
+            [&[2, code as u8], &text.as_bytes()[..text.floor_char_boundary(TEXT_BYTES_MAX)]].concat()
+        }
+    }
+}
+
+/// Reads a reply. Returns `None` if it is malformed.
+pub fn decode_reply(bytes: &[u8]) -> Option<Reply> {
+    match bytes {
+        [] => Some(Ok(None)),
+        [1, value @ ..] => Some(Ok(Some(value.to_vec()))),
+        [2, code, text @ ..] => {
+            let kind = KINDS.get(usize::from(*code)).unwrap_or(&KINDS[0]).clone();
+            Some(Err(Error::new(kind, std::str::from_utf8(text).ok()?.to_owned())))
+        }
+        _ => None,
+    }
+}
+
+/// The fate of an attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The first calls have their replies. The attempt has executed no other.
+    Done = 0,
+    /// The same, but the last reply is a refusal that the session has not recorded. Another attempt may still execute that call.
+    Refused = 1,
+    /// The receiver does not lead, and has executed nothing.
+    NotLeader = 2,
+    /// The leader has lost its majority, and the calls may still take effect.
+    Lost = 3,
+    /// The session has expired, and the attempt has executed nothing.
+    Expired = 4,
+}
+
+/// The answer to an attempt.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Answer {
+    /// The number of the attempt.
+    pub attempt: u64,
+    /// Its fate.
+    pub verdict: Verdict,
+    /// The replies to its first calls, each as [`encode_reply`] returns it.
+    pub replies: Vec<Vec<u8>>,
+}
+
+impl Answer {
+    /// Returns the body of the frame.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = numbered(self.attempt, &[self.verdict as u8]);
+        self.replies.iter().for_each(|reply| put_slice(&mut out, reply));
+        out
+    }
+
+    /// Reads the body of a frame. Returns `None` if it is malformed.
+    pub fn decode(body: &[u8]) -> Option<Answer> {
+        let mut from = Decoder::new(body);
+        let verdicts = [Verdict::Done, Verdict::Refused, Verdict::NotLeader, Verdict::Lost, Verdict::Expired];
+        let (attempt, verdict, mut replies) = (from.u64()?, *verdicts.get(usize::from(from.u8()?))?, Vec::new());
+        while !from.is_empty() && replies.len() < CALLS_MAX {
+            replies.push(from.slice()?.to_vec());
+        }
+        from.is_empty().then_some(Answer { attempt, verdict, replies })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn attempt(session: u64, requests: &[Request<'_>]) -> Vec<u8> {
+        let requests = requests.iter().flat_map(|request| request.encode());
+        Attempt::head(1, session, 0).into_iter().chain(requests).collect()
+    }
+
+    #[test]
+    fn the_example_is_what_is_sent() {
+        let body = attempt(0, &[Request::Get(&user_key(b"a"))]);
+        assert_eq!((body[0], &body[1..24], &body[24..]), (1, &[0; 23][..], &[5, 2, 0x6b, 0x61][..]));
+    }
+
+    #[test]
+    fn an_attempt_has_reads_or_writes() {
+        let swap = Request::Swap { key: b"k", old: None, new: Some(b"") };
+        let writes = [Request::Write(b"w"), swap, Request::Command { name: b"c", once: Some(b"o"), argument: b"a" }];
+        assert_eq!(Attempt::decode(&attempt(7, &writes)).unwrap().requests, writes);
+        assert!(Attempt::decode(&attempt(0, &[Request::Begin])).is_some());
+        for (session, requests) in [(0, &writes[..]), (7, &[swap, Request::Index]), (7, &[]), (7, &[swap; 257])] {
+            assert_eq!(Attempt::decode(&attempt(session, requests)), None);
+        }
+    }
+
+    #[test]
+    fn an_error_arrives_with_its_kind_and_text() {
+        let sent = Error::conflict("seat 3 is taken");
+        let arrived = decode_reply(&encode_reply(Err(&sent))).unwrap().unwrap_err();
+        assert_eq!((arrived.kind(), arrived.to_string()), (sent.kind(), sent.to_string()));
+        assert_eq!(decode_reply(&encode_reply(Ok(Some(b"")))).unwrap().unwrap(), Some(Vec::new()));
+    }
+
+    #[test]
+    fn the_stored_keys_stay() {
+        assert_eq!(reply_key(2, 257), b"r\0\0\0\0\0\0\0\x02\x01");
+        assert_eq!(session_of(&session_key(2)), Some(2));
+        assert_eq!(expiry_key(258, b"x"), b"t\0\0\0\0\0\0\x01\x02x");
+        assert_eq!(SessionRecord { last_call: 1, used_ms: 2 }.encode(), b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0");
+    }
+}

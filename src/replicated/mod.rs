@@ -1,0 +1,253 @@
+//! One durable map that several processes hold together. It loses no acknowledged write when a minority of them dies.
+//!
+//! Each process opens a [`Replicated`] on its own directory, and may call it from any thread. The nodes agree by Raft, and pass calls on
+//! to their leader. It needs the feature `replicated`, and Linux. `docs/library/replicated.md` has the operations and the limits.
+//!
+//! ```no_run
+//! use aidb::replicated::{Cluster, Replicated};
+//!
+//! let me = std::env::args().nth(1).expect("own address");
+//! let cluster = Cluster::new(&me, ["a:7000", "b:7000", "c:7000"]).secret_file("secret");
+//! let db = Replicated::open("data", cluster, aidb::Options::default())?;
+//!
+//! db.put("apple", "red")?; // on the disks of a majority when it returns
+//! assert_eq!(db.get("apple")?.unwrap(), b"red"); // sees every acknowledged write
+//! let is_owner = db.compare_and_set("owner", None, Some(me.as_bytes()))?;
+//! db.close()?;
+//! # Ok::<(), aidb::Error>(())
+//! ```
+//!
+//! # Outcomes
+//!
+//! A write takes effect once, however often the leader changes meanwhile. If it fails with [`ErrorKind::Unknown`](crate::ErrorKind), it may
+//! have taken effect, or still may. After any other error it has had none, and never will.
+
+// The nodes use the links, identities and membership of the server, also in a simulated test. So such a test covers the code that runs in
+// production, and no second transport exists. The leader executes a `get`, which then waits for no follower to learn of a commit.
+
+mod backup;
+mod calls;
+mod cluster;
+mod data;
+mod executor;
+#[doc(hidden)]
+pub mod format;
+mod lane;
+mod node;
+mod promise;
+mod status;
+
+pub use backup::rescue;
+pub use calls::AsyncReplicated;
+pub use cluster::{Cluster, KnownNodes};
+pub use data::{Data, Scan, View};
+pub use promise::Call;
+pub use status::{NodeStatus, Status};
+
+#[doc(inline)]
+pub use crate::runtime::Platform;
+
+use std::fmt;
+use std::path::Path;
+use std::sync::Arc;
+
+use crate::base::{Error, Result, while_dropping};
+use crate::env::{EnvJoin, StdEnv};
+use crate::lsm::{Options, Value, WriteBatch};
+use crate::runtime::Runtime;
+use node::{Shared, supervise};
+
+/// Bugs that a test can switch on in this layer, each with its effect.
+#[doc(hidden)]
+pub const PLANTED_BUGS: &[(&str, &str)] = &[
+    ("replicated_open_call_refused", "a call that may have taken effect is reported as refused"),
+    ("replicated_repeated_after_expiry", "a call is executed again under a new session"),
+    ("replicated_reply_unconfirmed", "a leader answers a read before a majority has confirmed it"),
+    ("replicated_session_not_recorded", "a repeated call is executed again"),
+];
+
+/// This process's node of a replicated map; see the [module](self). Threads share it by reference.
+///
+/// # Errors of all calls
+/// - [`Unknown`](crate::ErrorKind::Unknown): a write has got no answer in [time](Cluster::timeout), and may still take effect.
+/// - [`TimedOut`](crate::ErrorKind::TimedOut): no leader was reached in time, and nothing has changed. The text names the missing nodes.
+/// - [`InvalidArgument`](crate::ErrorKind::InvalidArgument): a key has more than 65,000 bytes, or a call more than 100 MiB.
+/// - [`NoSpace`](crate::ErrorKind::NoSpace): no majority has space for a write.
+/// - Any error that has ended the node, such as damaged data or a directory that is out of date. The text names the way out.
+///
+/// After a failed read, write or sync, the node opens its directory again, once a second. Calls wait for that until their time is over.
+pub struct Replicated<P: Platform = StdEnv> {
+    calls: AsyncReplicated<P>,
+    /// The thread of the links, and the outcome of its work.
+    running: Option<(P::Join, Call<(), P>)>,
+}
+
+impl Replicated {
+    /// Opens the node in `dir`, or creates it there. It returns without waiting for the other nodes, unless it has to join them.
+    ///
+    /// The node keeps a log of its own, so `options.wal` and `options.durability` have no effect. `options.encryption` covers both log and
+    /// data.
+    ///
+    /// # Errors
+    /// A setting is wrong, the port or the directory is in use, the directory is damaged or has other data, or the cluster does not admit
+    /// the node within 30 seconds.
+    pub fn open(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<Replicated> {
+        Replicated::open_in(StdEnv, dir, cluster, options)
+    }
+}
+
+impl<P: Platform> Replicated<P> {
+    /// As [`open`](Replicated::open), in an environment such as a node of the simulator.
+    ///
+    /// # Errors
+    /// As [`open`](Replicated::open).
+    pub fn open_in(env: P, dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<Replicated<P>> {
+        let shared = Arc::new(Shared::new(dir.as_ref(), cluster, options));
+        let ((opened, opening), (ended, ending), own) = (Call::new(), Call::new(), shared.clone());
+        let no_thread = |error| Error::io("start a thread for", dir.as_ref(), error);
+        let path = shared.dir.clone();
+        let run = move || {
+            let outcome = P::Runtime::run(1, supervise(own, opened));
+            ended.keep(outcome.unwrap_or_else(|error| Err(Error::io("start the threads for", &path, error))));
+        };
+        let running = Some((env.spawn("aidb-node", run).map_err(no_thread)?, ending));
+        let db = Replicated { calls: AsyncReplicated(shared), running };
+        match opening.wait() {
+            Ok(()) => Ok(db),
+            Err(error) => Err(db.close().err().unwrap_or(error)),
+        }
+    }
+
+    /// Returns the value of a key. It sees every write that was acknowledged before the call, at any node.
+    ///
+    /// # Errors
+    /// Those [of all calls](Self#errors-of-all-calls).
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        self.calls.get(key).wait()
+    }
+
+    /// Sets the value of a key. It is on the disks of a majority when this returns.
+    ///
+    /// # Errors
+    /// Those [of all calls](Self#errors-of-all-calls).
+    pub fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
+        self.calls.put(key, value).wait()
+    }
+
+    /// Removes a key.
+    ///
+    /// # Errors
+    /// Those [of all calls](Self#errors-of-all-calls).
+    pub fn delete(&self, key: impl AsRef<[u8]>) -> Result<()> {
+        self.calls.delete(key).wait()
+    }
+
+    /// Applies all puts, deletes and range deletes of a batch, or none.
+    ///
+    /// # Errors
+    /// Those [of all calls](Self#errors-of-all-calls). A batch with keyspaces, merges or keys that expire is an invalid argument.
+    pub fn write(&self, batch: WriteBatch) -> Result<()> {
+        self.calls.write(batch).wait()
+    }
+
+    /// Gives a key the value `new` if it has the value `old`, and returns whether it had. `None` stands for no key.
+    ///
+    /// # Errors
+    /// Those [of all calls](Self#errors-of-all-calls).
+    pub fn compare_and_set(&self, key: impl AsRef<[u8]>, old: Option<&[u8]>, new: Option<&[u8]>) -> Result<bool> {
+        self.calls.compare_and_set(key, old, new).wait()
+    }
+
+    /// Runs a [command](Cluster::command) at the leader, and returns its reply of up to 8 MiB.
+    ///
+    /// # Errors
+    /// The error of the command, with its text. The leader lacks the command, or that has panicked. Those
+    /// [of all calls](Self#errors-of-all-calls).
+    pub fn call(&self, name: &str, argument: impl AsRef<[u8]>) -> Result<Vec<u8>> {
+        self.calls.call(name, argument).wait()
+    }
+
+    /// As [`call`](Self::call), unless a call with this `key` has succeeded within [a day](Cluster::remember). Then it returns that one's
+    /// reply. So it is safe to repeat after any error, after a restart, and at another node.
+    ///
+    /// # Errors
+    /// As [`call`](Self::call).
+    pub fn call_once(&self, key: impl AsRef<[u8]>, name: &str, argument: impl AsRef<[u8]>) -> Result<Vec<u8>> {
+        self.calls.call_once(key, name, argument).wait()
+    }
+
+    /// Returns a current view, for scans and for several reads of one moment. It has every write that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// This node does not catch up with the leader in time. Those [of all calls](Self#errors-of-all-calls).
+    pub fn snapshot(&self) -> Result<View> {
+        self.calls.snapshot().wait()
+    }
+
+    /// Returns the data that this node has now, without asking another one. It has only committed writes, and may lack any number of the
+    /// latest. That holds for this node's own writes too, and after a restart for those that an earlier view had.
+    pub fn local(&self) -> View {
+        self.calls.0.node().map_or_else(|error| View(Err(error)), |node| node.view())
+    }
+
+    /// Returns the same calls for `async` code. They fail once this handle is closed.
+    pub fn to_async(&self) -> AsyncReplicated<P> {
+        self.calls.clone()
+    }
+
+    /// Returns the leader, the nodes and their lag, as this node knows them.
+    ///
+    /// # Errors
+    /// The node has ended, or opens its directory again.
+    pub fn status(&self) -> Result<Status> {
+        Ok(self.calls.0.node()?.status())
+    }
+
+    /// Removes the node with this address from the cluster. If it runs, it hands its work over, and its calls fail from then on.
+    ///
+    /// # Errors
+    /// There is no such node, fewer than three would stay, or the others have no majority without it.
+    pub fn forget(&self, node: impl AsRef<str>) -> Result<()> {
+        self.calls.forget(node).wait()
+    }
+
+    /// Writes a [current view](Self::snapshot) as a plain database into the new directory `dir`, while the cluster serves.
+    ///
+    /// [`DB::open`](crate::DB) reads it, and [`Cluster::founded_on`] begins a cluster with it. It is encrypted if the node's data is. It
+    /// lacks the keys of [`call_once`](Self::call_once). Until it is complete and durable, its name ends with `.partial`.
+    ///
+    /// # Errors
+    /// `dir` is not empty, the disk fails, or as [`snapshot`](Self::snapshot).
+    pub fn backup(&self, dir: impl AsRef<Path>) -> Result<()> {
+        backup::write::<P>(&self.snapshot()?, dir.as_ref(), &self.calls.0.options)
+    }
+
+    /// Lets the calls that have begun end, hands the leadership over, and closes the data. Dropping the handle does the same, without the
+    /// error. The node stays a member, and the others need a majority without it.
+    ///
+    /// # Errors
+    /// The node had ended by a failure, or the disk fails.
+    pub fn close(mut self) -> Result<()> {
+        self.stop().map_or(Ok(()), Call::wait)
+    }
+
+    /// Ends the node, unless it has ended. Returns the outcome of its work.
+    fn stop(&mut self) -> Option<Call<(), P>> {
+        let (thread, ending) = self.running.take()?;
+        self.calls.0.close();
+        thread.join();
+        Some(ending)
+    }
+}
+
+impl<P: Platform> Drop for Replicated<P> {
+    fn drop(&mut self) {
+        while_dropping(|| drop(self.stop()));
+    }
+}
+
+impl<P: Platform> fmt::Debug for Replicated<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Replicated").field("dir", &self.calls.0.dir).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,87 @@
+//! [`Call`]: the outcome of a call, for a thread that blocks or a task that awaits it.
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+
+use crate::base::{Error, Result};
+use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv};
+use crate::runtime::Platform;
+
+struct Slot<T, P: Platform> {
+    state: Mutex<P, (Option<Result<T>>, Option<Waker>)>,
+    filled: Condvar<P>,
+}
+
+/// A call that has begun. Await it on any runtime, or [`wait`](Self::wait) for it.
+///
+/// The call goes on if this is dropped; only its outcome is lost.
+#[must_use = "the call runs anyway, and may fail"]
+pub struct Call<T, P: Platform = StdEnv>(Arc<Slot<T, P>>);
+
+/// The other end of a [`Call`]. If it is dropped unused, the outcome is unknown.
+pub(super) struct Promise<T, P: Platform>(Option<Arc<Slot<T, P>>>);
+
+impl<T, P: Platform> Call<T, P> {
+    pub(super) fn new() -> (Promise<T, P>, Call<T, P>) {
+        let slot = Arc::new(Slot { state: Mutex::<P, _>::new((None, None)), filled: Condvar::<P>::default() });
+        (Promise(Some(slot.clone())), Call(slot))
+    }
+
+    /// Returns a call that was refused before it began.
+    pub(super) fn failed(error: Error) -> Call<T, P> {
+        let (promise, call) = Call::new();
+        promise.keep(Err(error));
+        call
+    }
+
+    /// Blocks until the call has ended.
+    ///
+    /// # Errors
+    /// Those of the call.
+    pub fn wait(self) -> Result<T> {
+        let mut state = self.0.state.lock();
+        loop {
+            match state.0.take() {
+                Some(outcome) => return outcome,
+                None => self.0.filled.wait(&mut state),
+            }
+        }
+    }
+}
+
+impl<T, P: Platform> Future for Call<T, P> {
+    type Output = Result<T>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<T>> {
+        let mut state = self.0.state.lock();
+        state.1 = Some(context.waker().clone());
+        state.0.take().map_or(Poll::Pending, Poll::Ready)
+    }
+}
+
+impl<T, P: Platform> Promise<T, P> {
+    pub(super) fn keep(mut self, outcome: Result<T>) {
+        self.fill(|| outcome);
+    }
+
+    fn fill(&mut self, outcome: impl FnOnce() -> Result<T>) {
+        let Some(slot) = self.0.take() else { return };
+        let waker = std::mem::replace(&mut *slot.state.lock(), (Some(outcome()), None)).1;
+        slot.filled.notify_one();
+        waker.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl<T, P: Platform> Drop for Promise<T, P> {
+    fn drop(&mut self) {
+        self.fill(|| Err(Error::unknown("the node has stopped")));
+    }
+}
+
+impl<T, P: Platform> fmt::Debug for Call<T, P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Call").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,49 @@
+//! [`Replayed`]: a connection whose first bytes were read to choose a protocol.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// A connection of which some bytes were read already. They come first again.
+pub struct Replayed<IO> {
+    first: Vec<u8>,
+    at: usize,
+    io: IO,
+}
+
+impl<IO> Replayed<IO> {
+    pub fn new(first: Vec<u8>, io: IO) -> Replayed<IO> {
+        Replayed { first, at: 0, io }
+    }
+}
+
+impl<IO: AsyncRead + Unpin> AsyncRead for Replayed<IO> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.at == self.first.len() {
+            return Pin::new(&mut self.io).poll_read(cx, buf);
+        }
+        let count = buf.remaining().min(self.first.len() - self.at);
+        buf.put_slice(&self.first[self.at..self.at + count]);
+        self.at += count;
+        if self.at == self.first.len() {
+            (self.first, self.at) = (Vec::new(), 0);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<IO: AsyncWrite + Unpin> AsyncWrite for Replayed<IO> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, buf)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}

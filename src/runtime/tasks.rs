@@ -1,0 +1,247 @@
+//! Timers, tasks and events on any [`Platform`].
+//!
+//! **Invariant:** a run depends on nothing but its platform, so that the simulator can replay it. Channels, `Notify` and the traits for
+//! I/O come from tokio, since they need no runtime. Every `select!` is `biased`, and no `watch` channel is used: both draw random numbers
+//! of their own. `tests/tidy.rs` checks this.
+
+use std::marker::PhantomData;
+use std::net::{IpAddr, SocketAddr};
+use std::ops::{Add, Sub};
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use std::{fmt, io};
+
+use tokio::sync::{Notify, oneshot};
+
+use super::{Platform, Runtime};
+
+/// Longer timers are cut to this, so that no deadline overflows.
+const FOREVER: Duration = Duration::from_secs(30 * 365 * 24 * 3600);
+
+/// A reading of the clock of timers.
+#[derive(Clone)]
+pub struct Instant<P: Platform>(<P::Runtime as Runtime>::Instant);
+
+impl<P: Platform> Copy for Instant<P> {}
+
+impl<P: Platform> PartialEq for Instant<P> {
+    fn eq(&self, other: &Self) -> bool {
+        self.0 == other.0
+    }
+}
+
+impl<P: Platform> Eq for Instant<P> {}
+
+impl<P: Platform> PartialOrd for Instant<P> {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl<P: Platform> Ord for Instant<P> {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        self.0.cmp(&other.0)
+    }
+}
+
+impl<P: Platform> Instant<P> {
+    pub fn now() -> Self {
+        Instant(P::Runtime::now())
+    }
+
+    pub fn elapsed(self) -> Duration {
+        Self::now() - self
+    }
+}
+
+impl<P: Platform> Add<Duration> for Instant<P> {
+    type Output = Self;
+
+    fn add(self, time: Duration) -> Self {
+        Instant(self.0 + time.min(FOREVER))
+    }
+}
+
+impl<P: Platform> Sub for Instant<P> {
+    type Output = Duration;
+
+    fn sub(self, earlier: Self) -> Duration {
+        self.0 - earlier.0
+    }
+}
+
+/// Completes at `deadline`.
+pub fn sleep_until<P: Platform>(deadline: Instant<P>) -> impl Future<Output = ()> + Send {
+    P::Runtime::sleep_until(deadline.0)
+}
+
+/// Completes after `time`.
+pub fn sleep<P: Platform>(time: Duration) -> impl Future<Output = ()> + Send {
+    sleep_until(Instant::<P>::now() + time)
+}
+
+/// The deadline came before the future completed.
+#[derive(Debug)]
+pub struct Elapsed;
+
+impl From<Elapsed> for io::Error {
+    fn from(_: Elapsed) -> io::Error {
+        io::ErrorKind::TimedOut.into()
+    }
+}
+
+/// Completes with `future`, or fails after `time`.
+pub fn timeout<P: Platform, F: Future>(time: Duration, future: F) -> impl Future<Output = Result<F::Output, Elapsed>> {
+    timeout_at(Instant::<P>::now() + time, future)
+}
+
+/// Completes with `future`, or fails at `deadline`.
+pub async fn timeout_at<P: Platform, F: Future>(deadline: Instant<P>, future: F) -> Result<F::Output, Elapsed> {
+    tokio::select! {
+        biased;
+        output = future => Ok(output),
+        // The timer is only made if the future has to wait.
+        () = async { sleep_until(deadline).await } => Err(Elapsed),
+    }
+}
+
+/// A task that can be ended from outside.
+pub struct Task<P>(Arc<TaskState>, PhantomData<P>);
+
+#[derive(Default)]
+struct TaskState {
+    aborted: Notify,
+    is_finished: AtomicBool,
+}
+
+impl<P: Platform> Task<P> {
+    /// Starts a task. It goes on if the handle is dropped.
+    pub fn spawn(name: &'static str, task: impl Future<Output: Send> + Send + 'static) -> Self {
+        let state = Arc::new(TaskState::default());
+        let own = state.clone();
+        P::Runtime::spawn(name, async move {
+            tokio::select! {
+                biased;
+                () = own.aborted.notified() => {}
+                _ = task => {}
+            }
+            own.is_finished.store(true, Ordering::Release);
+        });
+        Task(state, PhantomData)
+    }
+
+    /// Makes the task drop its future when it waits next.
+    pub fn abort(&self) {
+        self.0.aborted.notify_one();
+    }
+
+    /// Returns whether the future of the task has been dropped.
+    pub fn is_finished(&self) -> bool {
+        self.0.is_finished.load(Ordering::Acquire)
+    }
+}
+
+/// Blocking work has ended without a result.
+#[derive(Debug)]
+pub struct Abandoned;
+
+impl fmt::Display for Abandoned {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the thread has panicked, or the process is ending")
+    }
+}
+
+/// Starts `work` on a thread that may block, and completes with its result. The work goes on if the future is dropped.
+pub fn unblock<P: Platform, R: Send + 'static, W: FnOnce() -> R + Send + 'static>(
+    name: &'static str,
+    work: W,
+) -> impl Future<Output = Result<R, Abandoned>> + Send + use<P, R, W> {
+    let (sender, result) = oneshot::channel();
+    P::Runtime::spawn_blocking(name, move || drop(sender.send(work())));
+    async { result.await.map_err(|_| Abandoned) }
+}
+
+/// Looks up the addresses of `host`, which is a name or an address.
+///
+/// # Errors
+/// The name is not known.
+pub async fn resolve<P: Platform>(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    let ips = match host.parse::<IpAddr>() {
+        Ok(ip) => vec![ip],
+        Err(_) => {
+            let name = host.to_owned();
+            let found = unblock::<P, _, _>("look-up", move || P::Runtime::look_up(&name)).await;
+            found.map_err(|error| io::Error::other(error.to_string()))??
+        }
+    };
+    Ok(ips.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
+}
+
+/// Wakes tasks that wait for a condition on state that others change.
+#[derive(Default)]
+pub struct Changes(Notify);
+
+impl Changes {
+    /// Announces a change. Call it after the change.
+    pub fn notify(&self) {
+        self.0.notify_waiters();
+    }
+
+    /// Completes when `holds` returns true. It is called now, and after each change.
+    pub async fn until(&self, mut holds: impl FnMut() -> bool) {
+        loop {
+            let mut changed = pin!(self.0.notified());
+            changed.as_mut().enable();
+            if holds() {
+                return;
+            }
+            changed.await;
+        }
+    }
+}
+
+/// Runs long or blocking work without blocking other sessions.
+pub fn run_blocking<P: Platform, R>(work: impl FnOnce() -> R) -> R {
+    P::Runtime::block_in_place(work)
+}
+
+/// An event that happens once, such as the beginning of the shutdown.
+#[derive(Default)]
+pub struct Latch {
+    is_set: AtomicBool,
+    changes: Changes,
+}
+
+impl Latch {
+    pub fn set(&self) {
+        self.is_set.store(true, Ordering::Release);
+        self.changes.notify();
+    }
+
+    #[inline]
+    pub fn is_set(&self) -> bool {
+        self.is_set.load(Ordering::Acquire)
+    }
+
+    /// Completes once the event has happened.
+    pub async fn wait(&self) {
+        self.changes.until(|| self.is_set()).await;
+    }
+}
+
+/// Passes each connection that `accept` yields to `welcome`.
+pub async fn accept_each<P: Platform, C, F: Future<Output = io::Result<C>>>(
+    accept: impl Fn() -> F,
+    mut welcome: impl FnMut(C),
+) {
+    loop {
+        match accept().await.map(&mut welcome) {
+            Ok(()) => continue,
+            // File descriptors may have run out, or the peer has disconnected. Keep accepting others.
+            Err(error) => tracing::warn!("cannot accept a connection: {error}"),
+        }
+        sleep::<P>(Duration::from_millis(20)).await;
+    }
+}

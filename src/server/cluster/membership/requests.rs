@@ -1,0 +1,64 @@
+//! Requests for the whole cluster, from a thread that serves a client and may block.
+
+use std::sync::Arc;
+
+use crate::cluster::bus::request::format::{Outcome, RequestKind};
+use crate::membership::address::ListedNode;
+use crate::membership::bus::transport::reason;
+use crate::membership::changes::{NOT_UPGRADED, Unanswered};
+use crate::server::cluster::Cluster;
+use crate::server::error::ReplyError;
+
+impl Cluster {
+    /// Changes the metadata for a client of this node. Blocks until this node follows the change. `is_open` is set if an attempt may have
+    /// taken effect although it has failed.
+    ///
+    /// # Errors
+    /// The change is refused, or its outcome is unknown.
+    pub(crate) fn ask_meta_leader(
+        self: &Arc<Self>,
+        kind: RequestKind,
+        data: &[u8],
+        is_open: &mut bool,
+    ) -> Result<(), ReplyError> {
+        let (cluster, request, mut was_open) = (self.clone(), data.to_vec(), *is_open);
+        let asked =
+            self.block_on(async move { (cluster.request_change(kind, &request, &mut was_open).await, was_open) });
+        let changed;
+        (changed, *is_open) = asked.unwrap_or((Err(Unanswered::NoLeader), *is_open || !data.is_empty()));
+        changed.map_err(|why| match why {
+            Unanswered::Refused(why) => ReplyError::because(why),
+            _ if *is_open => ReplyError::UnknownOutcome,
+            _ if !self.node.has_begun(self.meta_group()) => ReplyError::because(NOT_UPGRADED),
+            _ => ReplyError::because("a majority of the nodes has to run: see CLUSTER INFO"),
+        })
+    }
+
+    /// Lets a node go, for an operator. Blocks until that is decided.
+    ///
+    /// # Errors
+    /// The text tells the operator why it stays.
+    pub(crate) fn forget(self: &Arc<Self>, name: &[u8]) -> Result<(), ReplyError> {
+        self.ask_meta_leader(RequestKind::Forget, name, &mut false)
+    }
+
+    /// Asks the idle server at `address` to join this cluster. A node of the cluster is found there from now on. Blocks until it has
+    /// agreed.
+    ///
+    /// # Errors
+    /// It cannot be reached, or refuses; the text says why.
+    pub(crate) fn invite(&self, address: &ListedNode) -> Result<(), ReplyError> {
+        let own = self.links.members().node(self.number).to_string();
+        let (links, to) = (self.links.clone(), address.clone());
+        let invited = async move { links.requester_at(&to).await?.ask(RequestKind::Invite, own.as_bytes()).await };
+        Err(ReplyError::because(match self.block_on(invited).ok_or("ERR this node has ended")? {
+            Ok(Outcome::Done(_)) => return Ok(()),
+            Ok(Outcome::Refused(why)) => format!("{address} does not join: {why}"),
+            Ok(Outcome::Elsewhere(_)) => format!("{address} is about to join a cluster already"),
+            Err(error) => {
+                let why = reason(&error).unwrap_or(error.to_string());
+                format!("cannot reach {address}: {why}; start it with an empty --dir and --cluster-enabled yes")
+            }
+        }))
+    }
+}

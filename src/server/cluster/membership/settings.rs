@@ -1,0 +1,474 @@
+//! The settings of a server as those of a node: its entry on the list, its address, and its right to join.
+//!
+//! **Which entry is a new node?** The first rule that leaves one entry decides:
+//!
+//! 1. the entry that `cluster-announce-ip` or `cluster-announce-hostname` names, with the port of this node;
+//! 2. the only entry with the port of this node;
+//! 3. the only one of these with an address of `bind`;
+//! 4. the only one of these with an address of this machine.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::env::{Env, NodeId};
+use crate::membership::address::{ListedNode, PORT_OFFSET, bind_ip, parse_nodes};
+use crate::membership::addresses::NodeAddresses;
+use crate::membership::bus::passwords::Passwords;
+use crate::membership::join::Applicant;
+use crate::membership::node_list::{Admission, NodeList};
+use crate::membership::{NodeSettings, Program};
+use crate::server::auth;
+use crate::server::cluster::{Cluster, Guard, NodeDir};
+use crate::server::config::value::Setting;
+use crate::server::config::{Config, setting};
+use crate::server::error::{ServerError, failure};
+use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep, unblock};
+use crate::server::table::CommandTable;
+use crate::server::user::set::{UserSet, admin_hashes};
+
+/// How long a server waits for one of the names on its list to lead to its machine, and how long if the others are a cluster already.
+const NAME_TIME: Duration = Duration::from_secs(600);
+const OUTSIDER_TIME: Duration = Duration::from_secs(20);
+/// The pause between two look-ups of its name, before its start and afterwards.
+const START_PAUSE: Duration = Duration::from_millis(200);
+const PAUSE: Duration = Duration::from_secs(2);
+
+/// Returns the number of groups that the slots are divided into, unless they are all in one.
+pub(crate) fn many_groups() -> usize {
+    HostEnv.limit("cluster_groups", 32) as usize
+}
+
+/// The names and addresses that a machine knows.
+struct Machine<'m> {
+    /// Looks up a name.
+    addresses_of: &'m dyn Fn(&str) -> Vec<IpAddr>,
+    /// Returns whether this machine has an address.
+    has: &'m dyn Fn(IpAddr) -> bool,
+}
+
+/// Looks up a name. The caller may block.
+fn look_up(host: &str) -> Vec<IpAddr> {
+    Host::look_up(host).unwrap_or_default()
+}
+
+/// Returns the port at which clients reach this node.
+fn own_port(config: &Config) -> u16 {
+    Some(config.value(setting::CLUSTER_ANNOUNCE_PORT)).filter(|port| *port != 0).unwrap_or(config.port)
+}
+
+/// Lists the IP addresses in the setting `bind`.
+fn bound_ips(config: &Config) -> impl Iterator<Item = IpAddr> {
+    config.bind.iter().filter_map(|entry| bind_ip(entry).ok())
+}
+
+/// Finds this node in the list.
+fn own_of(nodes: &[ListedNode], config: &Config, machine: &Machine<'_>) -> Result<NodeId, ServerError> {
+    let port = own_port(config);
+    let announced = [setting::CLUSTER_ANNOUNCE_IP, setting::CLUSTER_ANNOUNCE_HOSTNAME]
+        .map(|name| config.value(name).to_lowercase());
+    let alike: Vec<usize> = (0..nodes.len()).filter(|at| nodes[*at].port == port).collect();
+    let only = |holds: &dyn Fn(&ListedNode) -> bool| -> Vec<usize> {
+        alike.iter().copied().filter(|at| holds(&nodes[*at])).collect()
+    };
+    let named = only(&|node| announced.contains(&node.host));
+    let own = match (&named[..], &alike[..]) {
+        ([own], _) | (_, [own]) => *own,
+        (_, []) => return Err(failure!("this node is not on the list: no address there has its --port {port}")),
+        _ => {
+            let bound: Vec<IpAddr> = bound_ips(config).collect();
+            let bound = only(&|node| (machine.addresses_of)(&node.host).iter().any(|ip| bound.contains(ip)));
+            let here = only(&|node| (machine.addresses_of)(&node.host).into_iter().any(machine.has));
+            match (&bound[..], &here[..]) {
+                ([own], _) | (_, [own]) => *own,
+                (_, []) => {
+                    let count = alike.len();
+                    return Err(failure!(
+                        "none of {count} entries with port {port} is of this machine: see --cluster-announce-ip"
+                    ));
+                }
+                _ => {
+                    return Err(failure!(
+                        "several addresses have the port {port} of this node: see --cluster-announce-ip"
+                    ));
+                }
+            }
+        }
+    };
+    Ok(NodeId(own as u64 + 1))
+}
+
+/// Looks up the IP address at which clients reach this node; empty if it is not known. The caller may block.
+fn own_ip(members: &NodeList, config: &Config) -> String {
+    let own = members.node(members.own);
+    // Some systems look up their own name as a loopback address, which no other machine reaches.
+    let is_reached = |ip: &IpAddr| own.is_loopback() || !(ip.is_loopback() || ip.is_unspecified());
+    let ip = look_up(&own.host).into_iter().chain(bound_ips(config)).find(is_reached);
+    ip.map(|ip| ip.to_string()).unwrap_or_default()
+}
+
+/// Returns whether the settings announce the host of `address`, or the server listens there.
+fn has_host(address: &ListedNode, config: &Config) -> bool {
+    let announced = [setting::CLUSTER_ANNOUNCE_IP, setting::CLUSTER_ANNOUNCE_HOSTNAME]
+        .map(|name| config.value(name).to_lowercase());
+    let listens = |ip: IpAddr| bound_ips(config).any(|bound| bound == ip || bound.is_unspecified());
+    announced.contains(&address.host) || address.ip().is_some_and(|ip| listens(ip) && Host::has_address(ip))
+}
+
+fn first_of(nodes: Vec<ListedNode>, own: NodeId) -> NodeList {
+    let mut members = NodeList::founding(Program::Server, nodes, own);
+    members.groups = many_groups();
+    members
+}
+
+/// Reads the secrets that the settings name, if they do.
+pub(in crate::server::cluster) fn guard_of(config: &Config) -> Result<Guard, ServerError> {
+    let file = config.value(setting::CLUSTER_SECRET_FILE);
+    if file.is_empty() { Ok(Guard::default()) } else { Guard::open(Program::Server, Path::new(&file)) }
+}
+
+/// Returns the passwords that let a server join: those of the administrators.
+pub(crate) fn passwords_of(commands: &CommandTable, users: &UserSet) -> Passwords {
+    Passwords(admin_hashes(commands, users))
+}
+
+/// As [`passwords_of`], for the users of the settings.
+pub(crate) fn passwords_at_start(commands: &'static CommandTable, config: &Config) -> Result<Passwords, ServerError> {
+    Ok(passwords_of(commands, &auth::file::at_start(commands, config)?))
+}
+
+/// Prepares the requests of a server with these settings.
+pub(super) fn applicant<'g>(
+    commands: &'static CommandTable,
+    config: &Config,
+    guard: &'g Guard,
+) -> Result<Applicant<'g, HostEnv>, ServerError> {
+    Ok(Applicant::new(Arc::new(config.clone()), guard, passwords_at_start(commands, config)?))
+}
+
+impl NodeSettings for Config {
+    fn program(&self) -> Program {
+        Program::Server
+    }
+
+    fn first_nodes(&self) -> Result<Vec<ListedNode>, ServerError> {
+        self.listed_nodes()
+    }
+
+    fn seed(&self) -> Result<Option<ListedNode>, ServerError> {
+        let seed = Some(self.value(setting::CLUSTER_JOIN)).filter(|seed| !seed.is_empty());
+        seed.map(|seed| ListedNode::parse(&seed).map_err(|why| why.about("cluster-join"))).transpose()
+    }
+
+    fn find_own(&self) -> Result<Option<NodeList>, ServerError> {
+        let nodes = self.listed_nodes()?;
+        if nodes.is_empty() {
+            return Ok(None);
+        }
+        let own = own_of(&nodes, self, &Machine { addresses_of: &look_up, has: &Host::has_address });
+        Ok(Some(first_of(nodes, own.map_err(|why| why.about("cluster-nodes"))?)))
+    }
+
+    fn has_port(&self) -> bool {
+        self.port != 0
+    }
+
+    /// It is the one that the server announces or is bound to, or else `reached`.
+    fn own_address(&self, reached: IpAddr) -> Result<ListedNode, ServerError> {
+        let announced = [setting::CLUSTER_ANNOUNCE_HOSTNAME, setting::CLUSTER_ANNOUNCE_IP].map(|name| self.value(name));
+        let is_better = |ip: &IpAddr| !ip.is_loopback() && !ip.is_unspecified();
+        // A connection within this machine comes from 127.0.0.1, wherever the server listens.
+        let is_deaf = reached.is_loopback() && bound_ips(self).all(|ip| ip != reached && !ip.is_unspecified());
+        let bound = bound_ips(self).find(is_better).or(bound_ips(self).next().filter(|_| is_deaf));
+        let host = announced.into_iter().chain(bound.map(|ip| ip.to_string())).find(|host| !host.is_empty());
+        let port = |settings: [Setting<u16>; 2], default: u64| {
+            settings.into_iter().map(|setting| self.value(setting).into()).find(|port| *port != 0).unwrap_or(default)
+        };
+        let port_for_clients = port([setting::CLUSTER_ANNOUNCE_PORT, setting::PORT], 0);
+        let port_for_nodes = port(
+            [setting::CLUSTER_ANNOUNCE_BUS_PORT, setting::CLUSTER_PORT],
+            port_for_clients + u64::from(PORT_OFFSET),
+        );
+        ListedNode::at(&host.unwrap_or(reached.to_canonical().to_string()), port_for_clients, Some(port_for_nodes))
+    }
+
+    fn check_reach(&self, nodes: &NodeList) -> Result<(), ServerError> {
+        let own = nodes.node(nodes.own);
+        if self.value(setting::CLUSTER_SECRET_FILE).is_empty()
+            && let Some(ListedNode { host, .. }) = nodes.open_address()
+        {
+            let is = if *host == own.host { "can be reached from other machines" } else { "is another machine" };
+            return Err(failure!("cluster-nodes: {host} {is}: nodes need --cluster-secret-file to know each other"));
+        }
+        if own.is_loopback() {
+            return Ok(());
+        }
+        let is_local = |entry: &String| bind_ip(entry).is_ok_and(|ip| ip.to_canonical().is_loopback());
+        if self.bind.iter().all(is_local) {
+            let bind = self.bind.join(" ");
+            return Err(failure!("clients are sent to {own}, and this server listens on {bind} alone: add --bind"));
+        }
+        // Users may have passwords too.
+        let has_users = !self.sources.users.is_empty() || !self.value(setting::ACLFILE).is_empty();
+        if self.protected_mode && self.requirepass.is_empty() && !has_users {
+            return Err("other machines are refused without a password: set --requirepass, the same on all nodes, or \
+                        --protected-mode no"
+                .into());
+        }
+        Ok(())
+    }
+
+    fn is_here(&self, address: &ListedNode) -> bool {
+        address.port == own_port(self) && has_host(address, self)
+    }
+
+    fn new_address(&self, place: &NodeAddresses, own: &ListedNode) -> Result<Option<ListedNode>, ServerError> {
+        // The operator may have changed the entry of one of the first nodes.
+        let (first, listed, at) =
+            (parse_nodes(&place.admission.list)?, self.listed_nodes()?, place.admission.own.0 as usize - 1);
+        let entry = listed.get(at).filter(|entry| listed.len() == first.len() && **entry != first[at]);
+        if let Some(entry) = entry.filter(|entry| !place.was_here || entry.ip().is_none() || self.is_here(entry)) {
+            return Ok(Some(entry.clone()));
+        }
+        if !place.was_here {
+            return Ok(None);
+        }
+        let is_kept = |ip: &IpAddr| ip.is_loopback() || has_host(own, self);
+        let moved = self.own_address(own.ip().filter(is_kept).unwrap_or(Ipv4Addr::UNSPECIFIED.into()))?;
+        Ok(Some(if moved.port == own.port { ListedNode { host: moved.host, ..own.clone() } } else { moved }))
+    }
+}
+
+impl Cluster {
+    /// Waits until a name on the list of nodes leads to this machine, if the directory does not say which node this is. The name of a
+    /// container appears some time after its start. Errors are left to [`open`](Self::open).
+    pub(crate) async fn wait_for_name(commands: &'static CommandTable, config: &Config) {
+        let dir = NodeDir::within(&config.data_dir);
+        let mut names = config.listed_nodes().unwrap_or_default();
+        names.retain(|entry| entry.ip().is_none() && entry.port == own_port(config));
+        if names.is_empty() || !matches!((NodeAddresses::read(&dir), Admission::read(&dir)), (Ok(None), Ok(None))) {
+            return;
+        }
+        let Ok(guard) = guard_of(config) else { return };
+        let Ok(applicant) = applicant(commands, config, &guard) else { return };
+        let (began, mut has_told) = (Instant::now(), false);
+        while let Err(why) = applicant.find_own().await {
+            let is_outsider =
+                !dir.has_cluster() && applicant.is_outsider(&names, began.elapsed() > OUTSIDER_TIME).await;
+            if is_outsider || began.elapsed() > NAME_TIME {
+                return;
+            }
+            if !std::mem::replace(&mut has_told, true) {
+                tracing::warn!("{why}; this server waits for its name");
+            }
+            sleep(START_PAUSE).await;
+        }
+    }
+
+    /// Looks up the name of this node again and again, if it has one. A name server may learn of a new address late.
+    pub(crate) async fn follow_own_name(self: Arc<Self>, config: Arc<Config>) {
+        while self.links.members().node(self.number).ip().is_none() {
+            let (members, config) = (self.links.members(), config.clone());
+            match unblock("look-up", move || own_ip(&members, &config)).await {
+                Ok(ip) if !ip.is_empty() => *self.own_ip.lock() = ip,
+                _ => {}
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::hash::hash64;
+    use crate::cluster::bus::format::Hello;
+    use crate::cluster::metadata::{ClusterMetadata, Member, NodeState};
+    use crate::server::commands::COMMANDS;
+    use crate::server::user::set::parse_shared;
+
+    /// Returns settings of a node in the test network: `db1` to `db3` have the addresses 10.0.0.1 to 10.0.0.3.
+    fn config(settings: &[(&str, &str)]) -> Config {
+        let mut config = Config::default();
+        settings.iter().for_each(|(name, value)| config.set(name, value).unwrap());
+        config
+    }
+
+    /// Reads the list at the machine with the address `own`.
+    fn read(own: &str, config: &Config) -> Result<NodeList, String> {
+        let addresses_of = |host: &str| {
+            let known = host.strip_prefix("db").map(|number| format!("10.0.0.{number}"));
+            known.as_deref().unwrap_or(host).parse().into_iter().collect()
+        };
+        let has = |ip: IpAddr| ip.is_loopback() || ip.to_string() == own;
+        let nodes = config.listed_nodes()?;
+        let own = own_of(&nodes, config, &Machine { addresses_of: &addresses_of, has: &has })?;
+        Ok(first_of(nodes, own))
+    }
+
+    #[test]
+    fn an_index_in_the_list_is_a_number() {
+        let read = |list: &str, port: &str| read("10.0.0.1", &config(&[("cluster-nodes", list), ("port", port)]));
+        let members = read("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003", "7002").unwrap();
+        assert_eq!((members.own, members.others().collect::<Vec<_>>()), (NodeId(2), vec![NodeId(1), NodeId(3)]));
+        assert_eq!(members.node(NodeId(3)).link_port, 17003);
+        assert_eq!(members.name(NodeId(1)).len(), 40);
+        assert_ne!(members.name(NodeId(1)), members.name(NodeId(2)));
+        for (list, port, why) in [
+            ("127.0.0.1:7001,127.0.0.1:7002", "7001", "1, or 3 to 7"),
+            ("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7002", "7001", "twice"),
+            ("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003", "6379", "--port 6379"),
+            ("127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:60000", "7001", "from 1 to 55535"),
+            ("127.0.0.2:7001,127.0.0.3:7001,127.0.0.1:7002", "7001", "several"),
+            ("db2:6379,db3:6379,db4:6379", "6379", "none of 3 entries with port 6379 is of this machine"),
+            ("7001,7002,7003", "7001", "is no address"),
+            ("10.0.0.300:1,::1:2,db_1:3", "1", "10.0.0.300:1 is no address"),
+        ] {
+            let refused = read(list, port).unwrap_err().to_string();
+            assert!(refused.contains(why), "{refused}");
+        }
+    }
+
+    #[test]
+    fn a_machine_finds_itself_among_equal_ports() {
+        let list = ("cluster-nodes", "db1:6379,DB2:6379,db3:6379@7000");
+        for (own, settings, expected) in [
+            ("10.0.0.2", &[][..], 2),
+            ("172.17.0.5", &[("cluster-announce-ip", "db3")], 3),
+            (
+                "172.17.0.5",
+                &[("cluster-announce-hostname", "db1"), ("port", "7777"), ("cluster-announce-port", "6379")],
+                1,
+            ),
+        ] {
+            let members = read(own, &config(&[&[list], settings].concat())).unwrap();
+            assert_eq!(members.own, NodeId(expected));
+            assert_eq!((&*members.node(NodeId(2)).host, members.node(NodeId(3)).link_port), ("db2", 7000));
+        }
+        let alike = ("cluster-nodes", "127.0.0.1:7001,127.0.0.2:7001,127.0.0.3:7001");
+        let members = read("10.0.0.1", &config(&[alike, ("port", "7001"), ("bind", "127.0.0.2")])).unwrap();
+        assert_eq!(members.own, NodeId(2));
+    }
+
+    #[test]
+    fn the_metadata_changes_the_nodes_and_not_the_list() {
+        let list = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003";
+        let first = read("10.0.0.1", &config(&[("cluster-nodes", list), ("port", "7001")])).unwrap();
+        let member = |node| Member {
+            token: 0,
+            standing: NodeState::Active,
+            since_ms: 1_801_353_600_000,
+            name: first.name(node),
+            address: first.node(node).to_string(),
+        };
+        let mut metadata = ClusterMetadata::bootstrap(4, 9, first.all().map(member).collect(), 32);
+        assert_eq!(first.follow(&metadata).all().map(|node| first.name(node)).collect::<Vec<_>>().len(), 3);
+        metadata.nodes.get_mut(&NodeId(2)).unwrap().standing = NodeState::Removed;
+        metadata.nodes.insert(NodeId(4), Member { address: "db4:6379".to_owned(), ..member(NodeId(2)) });
+        let members = first.follow(&metadata);
+        assert_eq!(members.all().collect::<Vec<_>>(), [NodeId(1), NodeId(3), NodeId(4)]);
+        assert_eq!((members.hash(), &*members.node(NodeId(4)).host), (first.hash(), "db4"));
+        assert!(members.farewell(NodeId(2)).unwrap().contains("on 2027-01-31"));
+        assert_eq!(members.farewell(NodeId(4)), None);
+    }
+
+    #[test]
+    fn released_nodes_have_the_same_hash_of_a_list() {
+        let read = |list| read("10.0.0.1", &config(&[("cluster-nodes", list), ("port", "7001")])).unwrap();
+        let members = read("127.0.0.1:7001 [::1]:7002,127.0.0.1:7003");
+        assert_eq!(members.hash(), hash64(b"127.0.0.1:7001,[::1]:7002,127.0.0.1:7003", 0));
+        let mut with_one_group = members.clone();
+        with_one_group.groups = 1;
+        assert_ne!(with_one_group.hash(), members.hash());
+        assert_ne!(read("127.0.0.1:7001 [::1]:7002@1,127.0.0.1:7003").hash(), members.hash());
+    }
+
+    #[test]
+    fn a_cluster_that_nobody_reaches_is_refused() {
+        let list = ("cluster-nodes", "db1:6379,db2:6379,db3:6379");
+        let (secret, bind) = (("cluster-secret-file", "secret"), ("bind", "10.0.0.1"));
+        let check = |settings: &[(&str, &str)]| {
+            let config = config(settings);
+            config.check_reach(&read("10.0.0.1", &config).unwrap())
+        };
+        let refused = |settings: &[(&str, &str)]| check(settings).unwrap_err().to_string();
+        assert_eq!(
+            refused(&[list, bind]),
+            "cluster-nodes: db2 is another machine: nodes need --cluster-secret-file to know each other"
+        );
+        assert_eq!(
+            refused(&[list, secret]),
+            "clients are sent to db1:6379, and this server listens on 127.0.0.1 alone: add --bind"
+        );
+        assert!(refused(&[list, secret, bind]).starts_with("other machines are refused without a password"));
+        assert_eq!(check(&[list, secret, bind, ("requirepass", "secret")]), Ok(()));
+        assert_eq!(check(&[list, secret, bind, ("protected-mode", "no")]), Ok(()));
+        let ports = "10.0.0.1:6379,10.0.0.1:6380,10.0.0.1:6381";
+        assert!(refused(&[("cluster-nodes", ports)]).contains("10.0.0.1 can be reached from other machines"));
+        let local = "127.0.0.1:6379,localhost:6380,[::1]:6381";
+        assert_eq!(check(&[("cluster-nodes", local)]), Ok(()));
+    }
+
+    /// Returns the address of node 2, which was at `before`. No machine has an address of 203.0.113.0/24.
+    fn address(before: &str, was_here: bool, settings: &[(&str, &str)]) -> String {
+        let nodes = vec![(NodeId(2), before.to_owned(), String::new())];
+        let list = format!("db1:6379,{before},db3:6379");
+        let admission = Admission { own: NodeId(2), cluster: 7, groups: 32, list, nodes };
+        let mut config = Config::default();
+        [("bind", "0.0.0.0")].iter().chain(settings).for_each(|(name, value)| config.set(name, value).unwrap());
+        NodeAddresses { admission, was_here }.members(&config).unwrap().node(NodeId(2)).to_string()
+    }
+
+    #[test]
+    fn a_node_moves_when_it_has_lost_its_address() {
+        assert_eq!(address("203.0.113.2:6379@7000", true, &[]), "0.0.0.0:6379@7000");
+        assert_eq!(address("203.0.113.2:6379", true, &[("cluster-announce-ip", "203.0.113.9")]), "203.0.113.9:6379");
+        assert_eq!(address("203.0.113.2:6379", true, &[("cluster-announce-ip", "203.0.113.2")]), "203.0.113.2:6379");
+        assert_eq!(address("127.0.0.1:7002", true, &[("port", "7012"), ("bind", "127.0.0.1")]), "127.0.0.1:7012");
+        assert_eq!(address("127.0.0.2:6379", true, &[("bind", "127.0.0.9")]), "127.0.0.9:6379");
+    }
+
+    #[test]
+    fn a_node_that_has_joined_under_an_entry_of_the_list_keeps_it() {
+        for (address, was_here) in
+            [("db1:6379", false), ("db9:6379", false), ("203.0.113.2:6379", false), ("203.0.113.9:6379", true)]
+        {
+            let (nodes, list) =
+                (vec![(NodeId(4), address.to_owned(), String::new())], "db1:6379,203.0.113.2:6379,db3:6379".to_owned());
+            let addresses = NodeAddresses::after_joining(
+                Program::Server,
+                Admission { own: NodeId(4), cluster: 7, groups: 32, list, nodes },
+            );
+            assert_eq!(addresses.was_here, was_here, "{address}");
+        }
+    }
+
+    #[test]
+    fn a_name_and_an_address_behind_nat_stay_until_the_list_changes() {
+        for before in ["db2:6379", "203.0.113.2:6379"] {
+            assert_eq!(address(before, false, &[]), before);
+            let grown = format!("db1:6379,{before},db3:6379,db4:6379");
+            assert_eq!(address(before, false, &[("cluster-nodes", &grown)]), before);
+            assert_eq!(address(before, false, &[("cluster-nodes", "db1:6379,new:6379,db3:6379")]), "new:6379");
+        }
+    }
+
+    fn passwords(lines: &str) -> Passwords {
+        passwords_of(&COMMANDS, &parse_shared(&COMMANDS, lines.as_bytes()).unwrap())
+    }
+
+    #[test]
+    fn only_an_administrator_adds_a_node() {
+        let hello = Hello { version: 1, node: NodeId(0), list: 0, identity: 7, is_new: true, receiver: 0, clock_ms: 0 };
+        let with = |password: &str| passwords(&format!("user default on >{password} ~* &* +@all")).proofs(&hello);
+        let cluster =
+            passwords("user default on nopass +ping\nuser app on >weak ~* +@read\nuser root on >strong +@all");
+        assert!(cluster.admit(&hello, &with("strong")));
+        assert!(!cluster.admit(&hello, &with("weak")) && !cluster.admit(&hello, &[]));
+        assert!(!cluster.admit(&Hello { identity: 8, ..hello }, &with("strong")), "a proof names its sender");
+        assert!(passwords("user default on nopass ~* &* +@all").admit(&hello, &[]));
+        let without_admin = passwords("user default off\nuser app on >weak ~* +@read");
+        assert!(without_admin.admit(&hello, &with("weak")) && !without_admin.admit(&hello, &[]));
+    }
+}

@@ -1,0 +1,96 @@
+//! The server as the [`Service`] of its node.
+
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use super::Cluster;
+use super::membership::settings::passwords_of;
+use super::metadata::shared::SETTINGS;
+use super::view::LeaseState;
+use crate::cluster::bus::format::{FrameKind, PassedClient, Status};
+use crate::cluster::bus::request::format::{Outcome, RequestKind};
+use crate::cluster::metadata::ClusterMetadata;
+use crate::command::store::Store;
+use crate::env::NodeId;
+use crate::membership::bus::ServeClient;
+use crate::membership::bus::passwords::Passwords;
+use crate::membership::changes::Unchanged;
+use crate::membership::{NodeSettings, Reply, Service};
+use crate::server::clients::pubsub::ChannelKind;
+use crate::server::host::{HostEnv, Instant};
+
+impl Service<HostEnv> for Cluster {
+    fn settings(&self) -> Arc<dyn NodeSettings> {
+        self.parts.settings.get()
+    }
+
+    fn first_settings(&self, metadata: &mut ClusterMetadata) {
+        let config = self.parts.settings.get();
+        for common in SETTINGS {
+            if config.has(common) || !metadata.settings.contains_key(common.name) {
+                metadata.set(common.name, Some(&config.get(common)));
+            }
+        }
+    }
+
+    fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
+        self.handle_question(from, kind, body)
+    }
+
+    fn changed(&self) {
+        self.tell_clients();
+    }
+
+    fn tick(&self) {
+        *self.checksums.lock() = self.setting_checksums();
+    }
+
+    fn status(&self) -> Status {
+        let settings = self.checksums.lock().clone();
+        Status { settings, ..self.announced(&self.parts.settings.get()) }
+    }
+
+    fn adopt(
+        &self,
+        before: Option<&ClusterMetadata>,
+        metadata: &ClusterMetadata,
+        data: &dyn Store,
+    ) -> crate::Result<()> {
+        self.adopt_shared(before, metadata, data)
+    }
+
+    fn passwords(&self) -> Passwords {
+        passwords_of(self.parts.users.commands, &self.parts.users.all())
+    }
+
+    fn may_admit(&self) -> bool {
+        self.lease_state() == LeaseState::Held
+    }
+
+    fn carry_out<'a>(&'a self, kind: RequestKind, data: &'a [u8], asked: Instant) -> Reply<'a, Result<u64, Unchanged>> {
+        match kind {
+            RequestKind::Lease => Box::pin(self.grant_lease(data)),
+            _ => Box::pin(self.change_shared(kind, data, asked)),
+        }
+    }
+
+    fn serve_backup<'a>(&'a self, kind: RequestKind, data: &'a [u8], to: mpsc::Sender<Outcome>) -> Reply<'a, bool> {
+        Box::pin(async move {
+            if kind == RequestKind::Keys {
+                self.send_keys(data, to).await;
+                return true;
+            }
+            let Some(outcome) = self.answer_step(data).await else { return false };
+            to.send(outcome).await.is_ok()
+        })
+    }
+
+    fn receive_published(&self, channel: &[u8], message: &[u8]) {
+        self.parts.notifier.pubsub.publish(ChannelKind::Channel, channel, message);
+    }
+
+    fn admit_client(&self, from: NodeId, client: PassedClient) -> Option<ServeClient> {
+        self.events()?.admit_client(from, client)
+    }
+}
