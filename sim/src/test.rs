@@ -165,6 +165,8 @@ impl Test {
             outcome.violation.map(|violation| (world, outcome.fired.len(), violation))
         })?;
         let seed = world.seed;
+        // Shrinking a long run takes minutes; `--nocapture` shows this meanwhile.
+        eprintln!("seed {seed} fails, and is being shrunk: {violation}");
         Some(match smaller(&Tried { world, run, violation: None }) {
             Ok((small, runs)) => report(name, &small, Some((faults, runs)), view),
             Err(_) => format!("seed {seed}: {violation}\n{DIFFERS}\n  replay:  {REPLAY}={seed} cargo test {name}"),
