@@ -25,6 +25,8 @@ mod page;
 mod programs;
 mod redis;
 mod repair_scenarios;
+#[cfg(target_os = "linux")]
+mod replicated;
 mod scenarios;
 mod space;
 mod support;

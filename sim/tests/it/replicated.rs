@@ -1,0 +1,277 @@
+//! `Replicated` on three simulated nodes, through the public interface of the simulator.
+//!
+//! Clients on every node read and write a few keys, and one node may lose its directory. The checkers see only the outcomes of calls:
+//!
+//! - **Linearizability:** the calls on each key have an order that explains their replies.
+//! - **Once:** each append has a number of its own. At the end its key has that number once if the call has succeeded, never if it was
+//!   refused, and at most once otherwise. Calls that one thread has begun together are there in their order.
+//!
+//! `REPLICATED_SEEDS=FROM..TO` runs other seeds.
+
+use super::programs::said;
+use aidb::env::{Env, EnvJoin};
+use aidb::replicated::{Cluster, Data, Replicated, View};
+use aidb::{ErrorKind, Options, Result, Value};
+use aidb_sim::check::linear::{self, Call, Operation};
+use aidb_sim::test_scale::scaled;
+use aidb_sim::{SimEnv, SimNode};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+const NODES: u8 = 3;
+const CLIENTS: usize = 2;
+/// The steps of each node, over all its starts.
+const STEPS: u32 = 14;
+/// With the shortest timeout these attempts take half a minute.
+const VIEW_ATTEMPTS: usize = 40;
+/// The keys that are only appended to, and the one that is overwritten.
+const TEXTS: [&str; 2] = ["left", "right"];
+const REGISTER: &str = "register";
+
+type Map = Replicated<SimEnv>;
+
+/// The settings of all nodes of a run.
+struct Plan {
+    timeout: Duration,
+    /// Sessions expire within the run, and so `call_once` promises nothing.
+    is_forgetful: bool,
+    pause_ms_max: u64,
+    /// The node that loses its directory.
+    wiped: Option<u8>,
+}
+
+#[derive(Default)]
+struct NodeState {
+    cluster: Option<Cluster>,
+    steps: u32,
+    is_wiped: bool,
+}
+
+/// The evidence of a run, which survives every crash.
+#[derive(Default)]
+struct Evidence {
+    plan: OnceCell<Plan>,
+    nodes: RefCell<[NodeState; NODES as usize]>,
+    /// Counts calls and replies. The number of a call is its moment.
+    clock: Cell<u32>,
+    /// The calls that may have had an effect, by key and number.
+    calls: RefCell<BTreeMap<(&'static str, u32), Operation>>,
+    /// The numbers of appends that a thread has begun together.
+    bursts: RefCell<Vec<Range<u32>>>,
+    /// The number of a `call_once` that any client repeats until it has succeeded.
+    order: Cell<Option<u32>>,
+}
+
+fn append(data: &mut Data, argument: &[u8]) -> Result<Vec<u8>> {
+    let (key, number) = argument.split_at(argument.iter().position(|byte| *byte == b',').unwrap());
+    let text = [data.get(key)?.as_deref().unwrap_or_default(), number].concat();
+    data.put(key, &text)?;
+    Ok(format!(":{}\r\n", text.len()).into())
+}
+
+/// Returns a value as the checker of linearizability expects it.
+fn bulk(value: Option<&[u8]>) -> String {
+    value.map_or("$-1\r\n".to_owned(), |value| format!("${}\r\n{}\r\n", value.len(), String::from_utf8_lossy(value)))
+}
+
+fn text(reply: Vec<u8>) -> String {
+    String::from_utf8(reply).unwrap()
+}
+
+impl Evidence {
+    fn tick(&self) -> u32 {
+        self.clock.replace(self.clock.get() + 1)
+    }
+
+    /// Records that a call begins. Returns its number.
+    fn begin(&self, key: &'static str, call: impl FnOnce(u32) -> Call) -> u32 {
+        let step = self.tick();
+        let operation = Operation { step, calls: vec![call(step)], called: step.into(), answer: None };
+        self.calls.borrow_mut().insert((key, step), operation);
+        step
+    }
+
+    /// Records the outcome of a call. Returns an error that has ended the node.
+    fn end(&self, call: (&'static str, u32), outcome: Result<String>) -> Result<()> {
+        let mut calls = self.calls.borrow_mut();
+        match outcome {
+            Ok(reply) => _ = calls.get_mut(&call).unwrap().answer.get_or_insert((self.tick().into(), reply)),
+            Err(error) if *error.kind() == ErrorKind::Unknown => {}
+            Err(error) => {
+                calls.remove(&call);
+                return if error.is_retryable() { Ok(()) } else { Err(error) };
+            }
+        }
+        Ok(())
+    }
+
+    fn read(&self, key: &'static str, read: impl FnOnce() -> Result<Option<Value>>) -> Result<Option<Value>> {
+        let (number, value) = (self.begin(key, |_| Call::Get), read());
+        self.end((key, number), value.clone().map(|value| bulk(value.as_deref())))?;
+        Ok(value.unwrap_or_default())
+    }
+
+    /// Begins some appends at once, and waits for them.
+    fn append(&self, db: &Map, key: &'static str, count: u64) -> Result<()> {
+        let numbers: Vec<u32> = (0..count).map(|_| self.begin(key, Call::Append)).collect();
+        self.bursts.borrow_mut().push(numbers[0]..self.clock.get());
+        let begun: Vec<_> =
+            numbers.iter().map(|number| db.to_async().call("append", format!("{key},{number}"))).collect();
+        numbers.into_iter().zip(begun).try_for_each(|(number, call)| self.end((key, number), call.wait().map(text)))
+    }
+
+    /// Appends by a compare-and-set.
+    fn swap(&self, db: &Map, key: &'static str) -> Result<()> {
+        let old = self.read(key, || db.get(key))?;
+        let number = self.begin(key, Call::Append);
+        let new = [old.as_deref().unwrap_or_default(), format!(",{number}").as_bytes()].concat();
+        match db.compare_and_set(key, old.as_deref(), Some(&new)) {
+            Ok(false) => self.end((key, number), Err(aidb::Error::conflict("it has another value"))),
+            swapped => self.end((key, number), swapped.map(|_| format!(":{}\r\n", new.len()))),
+        }
+    }
+
+    /// Repeats the open `call_once`, or begins one. No error tells anything about the other attempts.
+    fn order(&self, db: &Map) {
+        let (key, number) = (TEXTS[0], self.order.get().unwrap_or_else(|| self.begin(TEXTS[0], Call::Append)));
+        self.order.set(Some(number));
+        if let Ok(reply) = db.call_once(number.to_string(), "append", format!("{key},{number}")).map(text) {
+            self.end((key, number), Ok(reply.clone())).unwrap();
+            assert_eq!(self.calls.borrow()[&(key, number)].answer.as_ref().unwrap().1, reply, "two replies to one key");
+            self.order.set(self.order.get().filter(|open| *open != number));
+        }
+    }
+
+    fn step(&self, env: &SimEnv, db: &Map) -> Result<()> {
+        let (plan, draw) = (self.plan.get().unwrap(), |below: u64| env.rand_u64() % below);
+        env.sleep(Duration::from_millis(draw(plan.pause_ms_max)));
+        let (text, any) = (TEXTS[draw(2) as usize], [TEXTS[0], TEXTS[1], REGISTER][draw(3) as usize]);
+        match draw(9) {
+            0 | 1 => self.read(any, || db.get(any)).map(drop),
+            2 => self.read(any, || db.snapshot()?.get(any)).map(drop),
+            3 => {
+                let number = self.begin(REGISTER, Call::Set);
+                self.end((REGISTER, number), db.put(REGISTER, number.to_string()).map(|()| "+OK\r\n".to_owned()))
+            }
+            4 => self.swap(db, text),
+            5 if !plan.is_forgetful => {
+                self.order(db);
+                Ok(())
+            }
+            _ => self.append(db, text, 1 + draw(3)),
+        }
+    }
+
+    fn open(&self, env: SimEnv, node: u8) -> Result<Map> {
+        let (cluster, dir) = {
+            let state = &self.nodes.borrow()[usize::from(node) - 1];
+            (state.cluster.clone().unwrap(), if state.is_wiped { "/second" } else { "/first" })
+        };
+        Replicated::open_in(env, dir, cluster, Options { memtable_bytes: 64 << 10, ..Options::default() })
+    }
+}
+
+/// Waits until a node serves.
+fn current_view(db: &Map) -> Result<View> {
+    let is_final = |view: &Result<View>| !view.as_ref().is_err_and(aidb::Error::is_retryable);
+    (0..VIEW_ATTEMPTS).map(|_| db.snapshot()).find(is_final).unwrap_or_else(|| db.snapshot())
+}
+
+fn program(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
+    let (env, at) = (node.env(), usize::from(node.number()) - 1);
+    let one_of = |values: &[u64]| values[env.rand_u64() as usize % values.len()];
+    let drawn = Plan {
+        timeout: Duration::from_millis(one_of(&[700, 10_000, 10_000])),
+        is_forgetful: one_of(&[0, 0, 1]) == 1,
+        pause_ms_max: one_of(&[5, 300, 1000]),
+        wiped: Some(one_of(&[0, 0, 0, 0, 0, 1, 2, 3]) as u8).filter(|node| *node != 0),
+    };
+    let plan = evidence.plan.get_or_init(|| drawn);
+    let cluster = Cluster::over(node.net()).command("append", append).timeout(plan.timeout).log_bytes(1 << 20);
+    let cluster = if plan.is_forgetful { cluster.remember(Duration::from_millis(200)) } else { cluster };
+    evidence.nodes.borrow_mut()[at].cluster = Some(cluster);
+
+    let db = Rc::new(evidence.open(env.clone(), node.number())?);
+    let failure = Rc::new(RefCell::new(Ok(())));
+    let client = |_| {
+        let (own, db, evidence, failure) = (env.clone(), db.clone(), evidence.clone(), failure.clone());
+        env.spawn_local("client", move || {
+            while evidence.nodes.borrow()[at].steps < STEPS && failure.borrow().is_ok() {
+                evidence.nodes.borrow_mut()[at].steps += 1;
+                evidence.step(&own, &db).unwrap_or_else(|error| *failure.borrow_mut() = Err(error));
+            }
+        })
+    };
+    (0..CLIENTS).map(client).collect::<Vec<_>>().into_iter().for_each(|client| _ = client.join());
+    failure.replace(Ok(()))?;
+    // A node is done when it serves.
+    current_view(&db)?;
+    if plan.wiped == Some(node.number()) && !std::mem::replace(&mut evidence.nodes.borrow_mut()[at].is_wiped, true) {
+        evidence.nodes.borrow_mut()[at].steps = STEPS / 2;
+        return Err(aidb::Error::not_found("the directory is lost"));
+    }
+    node.done();
+    Ok(())
+}
+
+/// Starts all nodes once more, reads the keys at each, and judges all calls.
+fn check(disks: &[SimEnv], evidence: &Rc<Evidence>) -> Result<()> {
+    let open = |(node, env): (u8, &SimEnv)| evidence.open(env.clone(), node);
+    let nodes: Vec<Map> = (1..).zip(disks).map(open).collect::<Result<_>>()?;
+    for key in TEXTS.into_iter().chain([REGISTER]) {
+        let mut last = None;
+        for db in &nodes {
+            let view = current_view(db)?;
+            last = evidence.read(key, || view.get(key))?;
+        }
+        let calls = evidence.calls.borrow();
+        let history: Vec<Operation> = calls.range((key, 0)..=(key, u32::MAX)).map(|(_, call)| call.clone()).collect();
+        if key != REGISTER {
+            check_once(&history, &evidence.bursts.borrow(), &text(last.map(Vec::from).unwrap_or_default()));
+        }
+        linear::check(&history)
+            .map_err(|why| aidb::Error::conflict(format!("key {key} is not linearizable: {why}")))?;
+    }
+    nodes.into_iter().try_for_each(Map::close)
+}
+
+fn check_once(history: &[Operation], bursts: &[Range<u32>], text: &str) {
+    let numbers: Vec<u32> = text.split(',').skip(1).map(|number| number.parse().unwrap()).collect();
+    for number in &numbers {
+        assert!(numbers.iter().filter(|other| *other == number).count() == 1, "call {number} has taken effect twice");
+        assert!(history.iter().any(|call| call.step == *number), "call {number} was refused, and has taken effect");
+    }
+    for call in history.iter().filter(|call| call.answer.is_some() && call.calls != [Call::Get]) {
+        assert!(numbers.contains(&call.step), "call {} was acknowledged, and is lost", call.step);
+    }
+    for burst in bursts {
+        assert!(
+            numbers.iter().filter(|number| burst.contains(number)).is_sorted(),
+            "the calls {burst:?} changed places"
+        );
+    }
+}
+
+#[test]
+fn calls_are_linearizable_and_take_effect_once() {
+    let asked = std::env::var("REPLICATED_SEEDS").ok().map(|seeds| {
+        let (from, to) = seeds.split_once("..").expect("REPLICATED_SEEDS=FROM..TO");
+        from.parse().unwrap()..to.parse().unwrap()
+    });
+    aidb_sim::test(asked.unwrap_or(0..scaled(8, 600))).nodes(NODES).run(program, check);
+}
+
+#[test]
+#[ignore = "needs an optimised simulator"]
+fn the_checkers_find_each_planted_bug() {
+    let twice = "has taken effect twice";
+    let findings = ["was refused, and has taken effect", twice, "is not linearizable", twice];
+    for ((bug, _), finding) in aidb::replicated::PLANTED_BUGS.iter().zip(findings) {
+        let said = said(|| aidb_sim::test(0..5000).plant(*bug).nodes(NODES).run(program, check));
+        println!("{bug}: {}", said.lines().take(2).collect::<String>());
+        assert!(said.contains(finding), "{bug}: {said}");
+    }
+}
