@@ -25,6 +25,8 @@ mod rdb;
 mod real_client;
 mod reference;
 mod replica;
+#[cfg(target_os = "linux")]
+mod replicated;
 mod sessions;
 mod settings;
 mod support;

@@ -1,0 +1,272 @@
+//! `Replicated` on real sockets and disks: its calls, its operations, and the errors of bad use. The simulator tests its faults.
+#![allow(clippy::disallowed_methods, reason = "real directories and threads")]
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use aidb::replicated::{Cluster, Data, Replicated, View, rescue};
+use aidb::{DB, Error, ErrorKind, Options, Result, WriteBatch};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const SECRET: &str = "3q2+7wABAgMEBQYHCAkKCwwNDg8QERIT\n";
+
+/// The directories and addresses of some nodes. The first three are on the list.
+struct Site {
+    dir: tempfile::TempDir,
+    addresses: Vec<String>,
+}
+
+fn count(data: &mut Data, key: &[u8]) -> Result<Vec<u8>> {
+    let next = vec![data.get(key)?.map_or(0, |count| count[0]) + 1];
+    data.put(key, &next)?;
+    match key {
+        b"fails" => Err(Error::conflict("the seat is taken")),
+        b"panics" => panic!("at seat 13"),
+        _ => Ok(next),
+    }
+}
+
+impl Site {
+    /// Each test has a loopback address of its own, so that no other one takes a port while its node is down.
+    fn new(number: u8) -> Site {
+        let host = format!("127.{}.{}.{number}", 1 + std::process::id() / 250 % 250, 1 + std::process::id() % 250);
+        Site { dir: tempfile::tempdir().unwrap(), addresses: (1..=5).map(|node| format!("{host}:700{node}")).collect() }
+    }
+
+    fn path(&self, name: impl ToString) -> PathBuf {
+        self.dir.path().join(name.to_string())
+    }
+
+    fn cluster(&self, node: usize) -> Cluster {
+        Cluster::new(&self.addresses[node], &self.addresses[..3]).command("count", count).timeout(PATIENCE)
+    }
+
+    fn alone(&self) -> Cluster {
+        Cluster::new(&self.addresses[0], &self.addresses[..1]).command("count", count).timeout(PATIENCE)
+    }
+
+    fn open(&self, dir: impl ToString, cluster: Cluster) -> Result<Replicated> {
+        Replicated::open(self.path(dir), cluster, Options::default())
+    }
+
+    fn three(&self) -> Vec<Replicated> {
+        (0..3).map(|node| self.open(node, self.cluster(node)).unwrap()).collect()
+    }
+}
+
+fn until<T>(mut holds: impl FnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        match holds() {
+            Some(value) => return value,
+            None => assert!(began.elapsed() < PATIENCE, "it does not happen"),
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+fn keys(view: &View) -> Vec<String> {
+    view.iter().map(|entry| String::from_utf8(entry.unwrap().key).unwrap()).collect()
+}
+
+#[track_caller]
+fn refused<T: std::fmt::Debug>(result: Result<T>, kind: ErrorKind, words: &str) {
+    let error = result.unwrap_err();
+    assert!(*error.kind() == kind && error.to_string().contains(words), "{:?}: {error}", error.kind());
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").args([from, to]).status().unwrap().success());
+}
+
+#[test]
+fn every_node_takes_every_call() {
+    let site = Site::new(1);
+    std::fs::write(site.path("secret"), SECRET).unwrap();
+    let open = |node| site.open(node, site.cluster(node).secret_file(site.path("secret"))).unwrap();
+    let mut nodes: Vec<Replicated> = (0..3).map(open).collect();
+    for (round, db) in (1..).zip(&nodes) {
+        db.put("", format!("round {round}")).unwrap();
+        assert!(nodes.iter().all(|db| db.get("").unwrap().unwrap() == *format!("round {round}").as_bytes()));
+        assert_eq!(db.compare_and_set("owner", None, Some(b"")).unwrap(), round == 1);
+        assert_eq!(
+            (db.call("count", "n").unwrap(), db.call_once("order", "count", "m").unwrap()),
+            (vec![round], vec![1])
+        );
+    }
+    let (before, mut batch) = (nodes[1].snapshot().unwrap(), WriteBatch::new());
+    batch.put("zebra", "1");
+    batch.delete_range("n"..);
+    batch.put("pear", vec![7; 3 << 20]);
+    nodes[2].write(batch).unwrap();
+    nodes[0].delete("").unwrap();
+    assert_eq!(keys(&before), ["", "m", "n", "owner"]);
+    assert!(
+        nodes.iter().all(|db| keys(&db.snapshot().unwrap()) == ["m", "pear"] && keys(&db.local()) == ["m", "pear"])
+    );
+
+    // More calls than one attempt takes. Closing waits for them.
+    let db = nodes.pop().unwrap();
+    let (late, begun) = (db.to_async(), (0..600).map(|number| db.to_async().put("last", number.to_string())));
+    let begun: Vec<_> = begun.collect();
+    db.close().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    begun.into_iter().for_each(|call| runtime.block_on(call).unwrap());
+    refused(late.put("last", "late").wait(), ErrorKind::Closed, "closed");
+    assert_eq!(runtime.block_on(async { nodes[0].get("last") }).unwrap().unwrap(), b"599");
+}
+
+#[test]
+fn a_call_that_fails_changes_nothing() {
+    let site = Site::new(2);
+    let db = site.open(0, site.alone()).unwrap();
+    refused(db.call("count", "fails"), ErrorKind::Conflict, "the seat is taken");
+    refused(
+        db.call_once("order", "count", "panics"),
+        ErrorKind::Panicked,
+        "\"count\" has panicked, and changed nothing: at seat 13",
+    );
+    refused(db.call("cuont", "n"), ErrorKind::InvalidArgument, "has no command \"cuont\"");
+    refused(db.put(vec![0; 65_001], "value"), ErrorKind::InvalidArgument, "a key of 65001 bytes");
+    refused(db.put("large", vec![0; 100 << 20]), ErrorKind::InvalidArgument, "100 MiB at once");
+    let mut batch = WriteBatch::new();
+    batch.put("plain", "value");
+    batch.put_with_ttl("short", "value", PATIENCE);
+    refused(db.write(batch), ErrorKind::InvalidArgument, "keys that expire");
+    assert_eq!(keys(&db.snapshot().unwrap()), [""; 0]);
+    assert_eq!(db.call_once("order", "count", "n").unwrap(), [1], "a failure is not remembered");
+    db.put(vec![0; 65_000], "value").unwrap();
+    refused(db.forget("127.0.0.1:1"), ErrorKind::NotFound, &site.addresses[0]);
+}
+
+#[test]
+fn the_key_of_a_call_is_forgotten_in_time() {
+    let site = Site::new(3);
+    let db = site.open(0, site.alone().remember(Duration::from_millis(100))).unwrap();
+    assert_eq!(db.call_once("order", "count", "n").unwrap(), [1]);
+    until(|| (db.call_once("order", "count", "n").unwrap() == [2]).then_some(()));
+}
+
+#[test]
+fn wrong_settings_are_refused_at_once() {
+    let (site, invalid) = (Site::new(4), ErrorKind::InvalidArgument);
+    let (own, open) = (&*site.addresses[0], |cluster| site.open("new", cluster));
+    for (cluster, words) in [
+        (Cluster::new("7000", [own]), "\"7000\" is no address"),
+        (Cluster::new(own, [own, "", own]), "\"\" is no address"),
+        (Cluster::new("0.0.0.0:7000", [own]), "no node can connect to 0.0.0.0:7000"),
+        (Cluster::new(own, &site.addresses[..2]), "1, or 3 to 7"),
+        (Cluster::new(own, [own, own, own]), "twice"),
+        (Cluster::new(own, &site.addresses[1..4]), "is not on the list"),
+        (Cluster::new(own, [own, &site.addresses[1], "db3.invalid:7000"]), "the same Cluster::secret_file"),
+        (site.alone().secret_file(site.path("lost")), "Cluster::secret_file: cannot read"),
+    ] {
+        refused(open(cluster), invalid.clone(), words);
+    }
+    assert!(!site.path("new").exists());
+    DB::open(site.path("plain"), Options::default()).unwrap().close().unwrap();
+    refused(site.open("plain", site.alone()), invalid.clone(), "Cluster::founded_on");
+
+    let db = open(site.alone()).unwrap();
+    db.put("key", "value").unwrap();
+    refused(open(site.alone()), ErrorKind::Io, "already in use");
+    refused(open(Cluster::new(&site.addresses[1], &site.addresses[1..2])), ErrorKind::Locked, "is locked");
+    refused(site.open("new/node", site.alone()), invalid, "the directory above it");
+    assert_eq!(db.get("key").unwrap().unwrap(), b"value");
+}
+
+#[test]
+fn nodes_with_other_lists_say_so() {
+    let site = Site::new(5);
+    let db = site.open(0, site.cluster(0).timeout(Duration::from_millis(200))).unwrap();
+    let other = [1, 0, 2].map(|node| &site.addresses[node]);
+    let _other = site.open(1, Cluster::new(other[0], other)).unwrap();
+    let error =
+        until(|| db.put("key", "value").err().filter(|error| error.to_string().contains("another list of nodes")));
+    refused(Err::<(), _>(error), ErrorKind::TimedOut, &format!("waits for {} and {}", other[0], other[2]));
+}
+
+#[test]
+fn nodes_join_are_replaced_and_leave() {
+    let site = Site::new(6);
+    let mut nodes = site.three();
+    nodes[0].put("apple", "red").unwrap();
+    let all_vote = |db: &Replicated, count: usize| {
+        until(|| {
+            let nodes = db.status().ok()?.nodes;
+            (nodes.len() == count && nodes.iter().all(|node| node.votes && node.lag == Some(0))).then_some(())
+        });
+    };
+    refused(nodes[0].forget(&site.addresses[2]), ErrorKind::InvalidArgument, "add one first");
+    nodes.push(site.open(3, Cluster::join(&site.addresses[3], &site.addresses[1]).timeout(PATIENCE)).unwrap());
+    all_vote(&nodes[3], 4);
+    assert_eq!(keys(&nodes[3].local()), ["apple"]);
+
+    nodes[3].forget(&site.addresses[0]).unwrap();
+    let gone = nodes.remove(0);
+    until(|| gone.status().err().filter(|error| !error.is_retryable()));
+    refused(gone.put("apple", "green"), ErrorKind::Closed, "has let this node go");
+    gone.close().unwrap();
+    all_vote(&nodes[0], 3);
+
+    // The second of the first nodes loses its disk.
+    nodes.remove(0).close().unwrap();
+    let empty = site.open("empty", site.cluster(1)).unwrap();
+    assert_eq!(empty.snapshot().unwrap().get("apple").unwrap().unwrap(), b"red");
+    all_vote(&empty, 3);
+    assert!(empty.status().unwrap().to_string().contains(&format!("{} (this node): ", site.addresses[1])));
+}
+
+#[test]
+fn a_restored_directory_is_refused() {
+    let site = Site::new(7);
+    let mut nodes = site.three();
+    nodes[2].put("apple", "red").unwrap();
+    nodes.pop().unwrap().close().unwrap();
+    copy_dir(&site.path(2), &site.path("copy"));
+    let db = site.open(2, site.cluster(2)).unwrap();
+    db.put("apple", "green").unwrap();
+    db.close().unwrap();
+
+    let restored = site.open("copy", site.cluster(2)).unwrap();
+    refused(restored.get("apple"), ErrorKind::Closed, "older copy");
+    refused(restored.close(), ErrorKind::Closed, "Start it with an empty directory");
+    assert_eq!(nodes[0].get("apple").unwrap().unwrap(), b"green");
+}
+
+#[test]
+fn a_backup_or_a_survivor_founds_a_cluster() {
+    let (site, next) = (Site::new(8), Site::new(9));
+    let nodes = site.three();
+    nodes[0].put("apple", "red").unwrap();
+    nodes[1].backup(site.path("backup")).unwrap();
+    refused(nodes[1].backup(site.path("backup")), ErrorKind::InvalidArgument, "is not empty");
+    let backup = DB::open(site.path("backup"), Options::default()).unwrap();
+    assert_eq!(backup.iter().map(|entry| entry.unwrap().key).collect::<Vec<_>>(), [b"apple"]);
+
+    nodes[2].put("pear", "green").unwrap();
+    nodes[2].snapshot().unwrap();
+    refused(rescue([site.path(2)], site.path("rescued"), Options::default()), ErrorKind::Locked, "is locked");
+    drop(nodes);
+    rescue([site.path(2)], site.path("rescued"), Options::default()).unwrap();
+    let open = |node| next.open(node, next.cluster(node).founded_on(site.path("rescued"))).unwrap();
+    let nodes: Vec<Replicated> = (0..3).map(open).collect();
+    nodes[2].delete("apple").unwrap();
+    assert!(nodes.iter().all(|db| keys(&db.snapshot().unwrap()) == ["pear"]));
+    drop(nodes);
+    let nodes: Vec<Replicated> = (0..3).map(open).collect();
+    assert_eq!(keys(&nodes[0].snapshot().unwrap()), ["pear"], "the backup is read once");
+}
+
+#[test]
+fn the_example_goes_on_after_its_leader_is_killed() {
+    let example = Path::new(env!("CARGO_BIN_EXE_aikv")).with_file_name("examples/replicated");
+    if !example.exists() {
+        return eprintln!("skipped: only a whole `cargo test` builds the examples");
+    }
+    let output = Command::new(example).output().unwrap();
+    let told = String::from_utf8_lossy(&output.stdout);
+    let rest = "killed\ngrace: 1B\nedsger: 2A\nbarbara: 2B\nalan: sold out\n4 seats are taken\n";
+    assert!(output.status.success() && told.ends_with(rest), "{told}{}", String::from_utf8_lossy(&output.stderr));
+}
