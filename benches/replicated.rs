@@ -1,0 +1,206 @@
+//! Three nodes of `Replicated` beside three of etcd, on this machine: calls a second, and processor time for a call.
+//!
+//! ```sh
+//! ETCD=/path/to/etcd cargo bench --bench replicated
+//! ```
+//!
+//! Both sync each write on a majority, and confirm each read by one. Callers are spread over the three nodes, and each waits for its call.
+//! The processor time is that of the three processes. For `Replicated` it includes the callers, and for etcd it does not.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "starts processes, and measures real time")]
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use aidb::Options;
+use aidb::replicated::{Cluster, Replicated};
+
+const TIME: Duration = Duration::from_secs(4);
+const KEYS: u64 = 1000;
+const VALUE: [u8; 100] = [b'v'; 100];
+/// The callers at each node.
+const CALLERS: [usize; 2] = [1, 32];
+const HOST: &str = "127.0.0.1";
+
+/// Lets `callers` threads call for [`TIME`], each with the function that `connect` returns. Returns the number of calls.
+fn load<F: FnMut(&[u8])>(callers: usize, connect: impl Fn() -> F + Sync) -> u64 {
+    let until = Instant::now() + TIME;
+    let caller = |first: u64| {
+        let mut call = connect();
+        let numbers = (first..).take_while(|_| Instant::now() < until);
+        numbers.map(|number| call(format!("key:{:012}", number % KEYS).as_bytes())).count() as u64
+    };
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..callers as u64).map(|index| scope.spawn(move || caller(index * 31))).collect();
+        threads.into_iter().map(|thread| thread.join().unwrap()).sum()
+    })
+}
+
+fn address(node: usize) -> String {
+    format!("{HOST}:{}", 23_790 + node)
+}
+
+/// Runs one node. Each line of its input starts a load, and each line of its output has the number of calls.
+fn node(dir: &str, number: usize) {
+    let db = Replicated::open(dir, Cluster::new(address(number), (0..3).map(address)), Options::default()).unwrap();
+    db.put("ready", "").unwrap();
+    println!("0");
+    for line in std::io::stdin().lines().map(Result::unwrap) {
+        let (what, callers) = line.split_once(' ').unwrap();
+        let call = |key: &[u8]| if what == "put" { db.put(key, VALUE) } else { db.get(key).map(drop) }.unwrap();
+        println!("{}", load(callers.parse().unwrap(), || call));
+    }
+}
+
+/// A gRPC connection to etcd, with one call at a time.
+struct Etcd {
+    socket: BufReader<TcpStream>,
+    stream: u32,
+}
+
+fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
+    [&(body.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), body].concat()
+}
+
+impl Etcd {
+    fn connect(node: usize) -> std::io::Result<Etcd> {
+        let mut socket = TcpStream::connect((HOST, 23_800 + node as u16))?;
+        socket.set_nodelay(true)?;
+        let window = frame(8, 0, 0, &(1u32 << 30).to_be_bytes());
+        socket.write_all(&[&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(4, 0, 0, &[]), &window].concat())?;
+        Ok(Etcd { socket: BufReader::new(socket), stream: 1 })
+    }
+
+    /// Puts or gets a key. Returns whether etcd has answered with a message, which it does after a success.
+    fn call(&mut self, is_put: bool, key: &[u8]) -> std::io::Result<bool> {
+        let path = if is_put { "/etcdserverpb.KV/Put" } else { "/etcdserverpb.KV/Range" };
+        let fields = [
+            (":method", "POST"),
+            (":scheme", "http"),
+            (":path", path),
+            (":authority", HOST),
+            ("content-type", "application/grpc"),
+        ];
+        let literal = |(name, value): (&str, &str)| {
+            [&[0, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
+        };
+        let value = if is_put { [&[0x12, VALUE.len() as u8], &VALUE[..]].concat() } else { Vec::new() };
+        let message = [&[0x0a, key.len() as u8], key, &value].concat();
+        let data = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
+        let request = [frame(1, 4, self.stream, &fields.map(literal).concat()), frame(0, 1, self.stream, &data)];
+        self.socket.get_mut().write_all(&request.concat())?;
+        self.stream += 2;
+        let mut has_message = false;
+        loop {
+            let mut head = [0; 9];
+            self.socket.read_exact(&mut head)?;
+            let mut body = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+            self.socket.read_exact(&mut body)?;
+            match (head[3], head[4] & 1) {
+                (0, _) => has_message = true,
+                (1, 1) => return Ok(has_message),
+                // Settings and pings are acknowledged.
+                (4, 0) => self.socket.get_mut().write_all(&frame(4, 1, 0, &[]))?,
+                (6, 0) => self.socket.get_mut().write_all(&frame(6, 1, 0, &body))?,
+                _ => {}
+            }
+        }
+    }
+}
+
+/// Three processes, which end with this.
+struct Nodes(Vec<Child>);
+
+impl Nodes {
+    fn start(command: impl Fn(usize) -> Command) -> Nodes {
+        let start = |node| command(node).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the program");
+        Nodes((0..3).map(start).collect())
+    }
+
+    fn replies(&mut self) -> u64 {
+        let line = |child: &mut Child| BufReader::new(child.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
+        self.0.iter_mut().map(|child| line(child).parse::<u64>().unwrap()).sum()
+    }
+
+    /// Returns the calls a second of a load, and the microseconds of processor time for each.
+    fn measure(&mut self, load: impl FnOnce(&mut Nodes) -> u64) -> (f64, f64) {
+        let ticks = |child: &Child| -> f64 {
+            let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap();
+            stat.split(' ').skip(13).take(2).map(|ticks| ticks.parse::<f64>().unwrap()).sum()
+        };
+        let before: f64 = self.0.iter().map(ticks).sum();
+        let calls = load(self) as f64;
+        (calls / TIME.as_secs_f64(), (self.0.iter().map(ticks).sum::<f64>() - before) * 10_000.0 / calls)
+    }
+}
+
+impl Drop for Nodes {
+    fn drop(&mut self) {
+        self.0.iter_mut().for_each(|child| drop((child.kill(), child.wait())));
+    }
+}
+
+fn start_etcd(program: &str, dir: &Path) -> Nodes {
+    let url = |port: usize| format!("http://{HOST}:{port}");
+    let list: Vec<String> = (0..3).map(|node| format!("{node}={}", url(23_810 + node))).collect();
+    let nodes = Nodes::start(|node| {
+        let mut command = Command::new(program);
+        command.args(["--logger", "zap", "--log-level", "fatal"]);
+        command.args(["--name", &node.to_string(), "--initial-cluster", &list.join(",")]);
+        command.args(["--listen-client-urls", &url(23_800 + node), "--advertise-client-urls", &url(23_800 + node)]);
+        command.args(["--listen-peer-urls", &url(23_810 + node), "--initial-advertise-peer-urls", &url(23_810 + node)]);
+        command.arg("--data-dir").arg(dir.join(format!("etcd{node}")));
+        command
+    });
+    let serves = |node| Etcd::connect(node).and_then(|mut etcd| etcd.call(true, b"ready")).unwrap_or(false);
+    let has_started = (0..100).any(|_| {
+        (0..3).all(serves) || {
+            std::thread::sleep(TIME / 20);
+            false
+        }
+    });
+    assert!(has_started, "etcd does not start");
+    nodes
+}
+
+fn main() {
+    if let [_, dir, number] = &std::env::args().collect::<Vec<_>>()[..]
+        && let Ok(number) = number.parse()
+    {
+        return node(dir, number);
+    }
+    let Ok(program) = std::env::var("ETCD") else { return println!("skipped: set ETCD to the program etcd") };
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let mut etcd = start_etcd(&program, dir.path());
+    let mut own = Nodes::start(|node| {
+        let mut command = Command::new(std::env::current_exe().unwrap());
+        command.arg(dir.path().join(node.to_string())).arg(node.to_string());
+        command
+    });
+    own.replies();
+    println!(
+        "| call | callers | calls/s | etcd | ratio | µs of processor | etcd | ratio |\n|---|--:|--:|--:|--:|--:|--:|--:|"
+    );
+    for (what, callers) in ["put", "get"].into_iter().flat_map(|what| CALLERS.map(|callers| (what, callers))) {
+        let (rate, time) = own.measure(|nodes| {
+            nodes.0.iter().for_each(|child| writeln!(child.stdin.as_ref().unwrap(), "{what} {callers}").unwrap());
+            nodes.replies()
+        });
+        let connect = |node| {
+            let mut etcd = Etcd::connect(node).unwrap();
+            move |key: &[u8]| assert!(etcd.call(what == "put", key).unwrap(), "etcd has refused a call")
+        };
+        let (peer_rate, peer_time) = etcd.measure(|_| {
+            std::thread::scope(|scope| {
+                let loads = [0, 1, 2].map(|node| scope.spawn(move || load(callers, || connect(node))));
+                loads.into_iter().map(|load| load.join().unwrap()).sum()
+            })
+        });
+        let (callers, rates, times) = (3 * callers, rate / peer_rate, time / peer_time);
+        println!(
+            "| {what} | {callers} | {rate:.0} | {peer_rate:.0} | {rates:.2} | {time:.0} | {peer_time:.0} | {times:.2} |"
+        );
+    }
+}
