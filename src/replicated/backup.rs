@@ -9,7 +9,7 @@ use super::format::user_key;
 use super::node::{GROUP, Shared, node_dir};
 use crate::base::{Error, Result};
 use crate::cluster::{Bootstrap, Stopped};
-use crate::env::{Disk, NodeId, StdEnv};
+use crate::env::{DirEntry, Disk, NodeId, StdEnv};
 use crate::lsm::{Durability, Engine, Entry, Options, WriteBatch};
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::raft::NodeConfig;
@@ -35,12 +35,23 @@ fn copy(
     write(batch)
 }
 
-/// Lets `fill` write a directory beside `dir`, and renames that. After an error it removes the files.
-fn create<P: Platform>(dir: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
-    let (env, mut name) = (P::current(), dir.as_os_str().to_owned());
+/// Returns the directory that is filled, and then becomes `dir`.
+fn partial_of<P: Platform>(dir: &Path) -> NodeDir<P> {
+    let mut name = dir.as_os_str().to_owned();
     name.push(".partial");
-    let partial = NodeDir::<P>::new(name);
-    partial.clear(&[])?;
+    NodeDir::new(name)
+}
+
+/// Returns whether `dir` has a file at any depth. An attempt that has failed leaves only directories and its lock.
+fn has_files(disk: &impl Disk, dir: &Path) -> bool {
+    let is_or_has_file =
+        |entry: &DirEntry| if entry.is_dir { has_files(disk, &dir.join(&entry.name)) } else { entry.name != "LOCK" };
+    disk.list(dir).is_ok_and(|entries| entries.iter().any(is_or_has_file))
+}
+
+/// Lets `fill` write a directory beside `dir`, which must have no files, and renames that. After an error it removes the files.
+fn create<P: Platform>(dir: &Path, fill: impl FnOnce(&Path) -> Result<()>) -> Result<()> {
+    let (env, partial) = (P::current(), partial_of::<P>(dir));
     fill(&partial.0).inspect_err(|_| drop(partial.clear(&[])))?;
     let renamed = env.disk().rename(&partial.0, dir).and_then(|()| env.disk().sync_dir(dir.parent().unwrap_or(dir)));
     renamed.map_err(|error| Error::io("create", dir, error))
@@ -52,6 +63,13 @@ pub(super) fn write<P: Platform>(view: &View, dir: &Path, options: &Options) -> 
     let dir: PathBuf = env.disk().absolute(dir).components().collect();
     if env.disk().list(&dir).is_ok_and(|entries| !entries.is_empty()) {
         return Err(Error::invalid_argument(format_args!("{} is not empty: name a new directory", dir.display())));
+    }
+    let partial = partial_of::<P>(&dir);
+    if has_files(env.disk(), &partial.0) {
+        let what = format!(
+            "{partial} has files, as of a backup that runs or was cut off: remove it, or name another directory"
+        );
+        return Err(Error::invalid_argument(what));
     }
     create::<P>(&dir, |partial| {
         let engine = Engine::open_in(env, partial, Options { durability: Durability::Buffered, ..plain(options) })?;
@@ -77,7 +95,10 @@ pub(super) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
     let entries = source.iter().map(|entry| {
         entry.and_then(|entry| super::data::check_size(entry.key.len() + entry.value.len()).map(|()| entry))
     });
-    create::<P>(&node_dir::<P>(&shared.dir).0, |partial| {
+    // It lies within the directory of the node, so only an earlier start has written there.
+    let dir = node_dir::<P>(&shared.dir).0;
+    partial_of::<P>(&dir).clear(&[])?;
+    create::<P>(&dir, |partial| {
         let bootstrap = Bootstrap::begin(P::current(), partial, shared.options.clone(), 2)?;
         let (store, key_of) = (bootstrap.store(GROUP), |key: Vec<u8>| super::data::checked(&key).map(user_key));
         copy(entries, key_of, |mut batch| store.write(&mut batch).map(drop))?;
@@ -92,7 +113,7 @@ pub(super) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
 /// be there. [`Cluster::founded_on`](super::Cluster::founded_on) begins a new cluster with it.
 ///
 /// # Errors
-/// A node runs, is damaged or belongs to another cluster; none has the data; `backup` is not empty; or the disk fails.
+/// A node runs, is damaged or belongs to another cluster; none has the data; `backup` or its `.partial` is not empty; or the disk fails.
 pub fn rescue(nodes: impl IntoIterator<Item: AsRef<Path>>, backup: impl AsRef<Path>, options: Options) -> Result<()> {
     let open = |dir: &Path| match node_dir::<StdEnv>(dir) {
         node if node.has(NodeFile::Engine) => Stopped::open(&StdEnv, &node.0, options.clone()),

@@ -217,7 +217,7 @@ impl<P: Platform> Replicated<P> {
     /// lacks the keys of [`call_once`](Self::call_once). Until it is complete and durable, its name ends with `.partial`.
     ///
     /// # Errors
-    /// `dir` is not empty, the disk fails, or as [`snapshot`](Self::snapshot).
+    /// `dir` or its `.partial` is not empty, the disk fails, or as [`snapshot`](Self::snapshot).
     pub fn backup(&self, dir: impl AsRef<Path>) -> Result<()> {
         backup::write::<P>(&self.snapshot()?, dir.as_ref(), &self.calls.0.options)
     }

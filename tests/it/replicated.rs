@@ -257,6 +257,28 @@ fn a_backup_or_a_survivor_founds_a_cluster() {
     drop(nodes);
     let nodes: Vec<Replicated> = (0..3).map(open).collect();
     assert_eq!(keys(&nodes[0].snapshot().unwrap()), ["pear"], "the backup is read once");
+    drop(nodes);
+
+    // The first node loses its disk, and starts before the others.
+    let first = || next.open("empty", next.cluster(0).founded_on(site.path("rescued"))).unwrap();
+    let (reloaded, others) = (first(), [1, 2].map(open));
+    refused(reloaded.get("apple"), ErrorKind::Closed, "start it with an empty directory");
+    assert_eq!(keys(&others[0].snapshot().unwrap()), ["pear"]);
+    drop(reloaded);
+    std::fs::remove_dir_all(next.path("empty")).unwrap();
+    assert_eq!(keys(&first().snapshot().unwrap()), ["pear"]);
+}
+
+#[test]
+fn a_backup_removes_no_file_of_another() {
+    let site = Site::new(10);
+    let (db, notes) = (site.open(0, site.alone()).unwrap(), site.path("backup.partial/old/notes"));
+    std::fs::create_dir_all(site.path("backup.partial/old")).unwrap();
+    std::fs::write(&notes, "mine").unwrap();
+    refused(db.backup(site.path("backup")), ErrorKind::InvalidArgument, "backup.partial has files");
+    assert_eq!(std::fs::read(&notes).unwrap(), b"mine");
+    std::fs::remove_file(notes).unwrap();
+    db.backup(site.path("backup")).unwrap();
 }
 
 #[test]
