@@ -44,13 +44,13 @@ pub struct Entry {
 
 /// A key range: from `low` up to, but not including, `high`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Bounds {
-    low: Vec<u8>,
-    high: Option<Vec<u8>>,
+pub(crate) struct Bounds {
+    pub(crate) low: Vec<u8>,
+    pub(crate) high: Option<Vec<u8>>,
 }
 
 impl Bounds {
-    pub(super) fn from_range<K: AsRef<[u8]>>(range: &impl RangeBounds<K>) -> Bounds {
+    pub(crate) fn from_range<K: AsRef<[u8]>>(range: &impl RangeBounds<K>) -> Bounds {
         let successor = |key: &K| [key.as_ref(), b"\0"].concat();
         let low = match range.start_bound() {
             Bound::Included(key) => key.as_ref().to_vec(),
@@ -70,7 +70,7 @@ impl Bounds {
         Bounds { low: key.to_vec(), high: Some([key, b"\0"].concat()) }
     }
 
-    pub(super) fn from_prefix(prefix: &[u8]) -> Bounds {
+    pub(crate) fn from_prefix(prefix: &[u8]) -> Bounds {
         // The first key after the prefix: the last byte that is not 0xff is incremented, and the bytes after it are removed.
         let high = prefix.iter().rposition(|byte| *byte != 0xff).map(|at| {
             let mut high = prefix[..=at].to_vec();

@@ -75,8 +75,8 @@ impl<P: Platform> AsyncReplicated<P> {
             Ok(request) => request,
             Err(error) => return Call::failed(error),
         };
-        let ((promise, call), lane) = (Call::new(), if writes { &self.0.writes } else { &self.0.reads });
-        lane.push(request, Box::new(move |reply| promise.keep(reply.map(convert))));
+        let (promise, call) = Call::new();
+        self.0.lane(writes).push(request, Box::new(move |reply| promise.keep(reply.map(convert))));
         call
     }
 
@@ -125,7 +125,8 @@ impl<P: Platform> AsyncReplicated<P> {
 
     /// Begins a [`snapshot`](Replicated::snapshot).
     pub fn snapshot(&self) -> Call<View, P> {
-        let ((promise, call), shared, since) = (Call::new(), self.0.clone(), P::current().now());
+        let stopped = || Error::timed_out("the node has stopped before it had caught up with the leader");
+        let ((promise, call), shared, since) = (Call::or_else(stopped), self.0.clone(), P::current().now());
         let finish = move |reply: Result<Option<Vec<u8>>>| {
             let index = reply.map(|index| index.as_deref().and_then(split_number).map_or(u64::MAX, |(index, _)| index));
             match index.and_then(|index| Ok((index, shared.node()?))) {
@@ -136,7 +137,7 @@ impl<P: Platform> AsyncReplicated<P> {
                 Err(error) => promise.keep(Err(error)),
             }
         };
-        self.0.reads.push(Request::Index.encode(), Box::new(finish));
+        self.0.lane(false).push(Request::Index.encode(), Box::new(finish));
         call
     }
 

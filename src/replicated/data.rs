@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::format::{USER_KEYS, user_key};
 use crate::base::{Error, Result};
 use crate::command::store::{Store, Walk};
+use crate::lsm::db_iter::Bounds;
 use crate::lsm::{Entry, Value, WriteBatch};
 
 /// The longest key. The engine takes a little more, and the difference is for prefixes.
@@ -90,12 +91,12 @@ impl<'a> Data<'a> {
 
     /// Scans the keys in a range.
     pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Scan<'_> {
-        Scan::new(self.store, &self.changes, bounds(&range))
+        Scan::new(Ok(self.store), &self.changes, Bounds::from_range(&range))
     }
 
     /// Scans the keys that begin with `prefix`.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Scan<'_> {
-        Scan::new(self.store, &self.changes, prefix_bounds(prefix.as_ref()))
+        Scan::new(Ok(self.store), &self.changes, Bounds::from_prefix(prefix.as_ref()))
     }
 
     /// Adds the command's writes to `batch`.
@@ -132,17 +133,16 @@ impl View {
 
     /// Scans the keys in a range.
     pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Scan<'_> {
-        self.scan(bounds(&range))
+        self.scan(Bounds::from_range(&range))
     }
 
     /// Scans the keys that begin with `prefix`.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Scan<'_> {
-        self.scan(prefix_bounds(prefix.as_ref()))
+        self.scan(Bounds::from_prefix(prefix.as_ref()))
     }
 
-    fn scan(&self, (low, high): (Vec<u8>, Vec<u8>)) -> Scan<'_> {
-        let store = self.0.as_deref().map_err(Error::clone);
-        Scan { store, changes: &UNCHANGED, low, high, walks: [None, None] }
+    fn scan(&self, bounds: Bounds) -> Scan<'_> {
+        Scan::new(self.0.as_deref().map_err(Error::clone), &UNCHANGED, bounds)
     }
 }
 
@@ -153,33 +153,6 @@ impl<'a> IntoIterator for &'a View {
     fn into_iter(self) -> Scan<'a> {
         self.iter()
     }
-}
-
-/// Returns the first key of the group in a range, and the one behind the last.
-fn bounds<K: AsRef<[u8]>>(range: &impl RangeBounds<K>) -> (Vec<u8>, Vec<u8>) {
-    let (at, behind) = (|key: &K| user_key(key.as_ref()), |key: &K| successor(&user_key(key.as_ref())));
-    let low = match range.start_bound() {
-        Bound::Included(key) => at(key),
-        Bound::Excluded(key) => behind(key),
-        Bound::Unbounded => USER_KEYS.0.to_vec(),
-    };
-    let high = match range.end_bound() {
-        Bound::Included(key) => behind(key),
-        Bound::Excluded(key) => at(key),
-        Bound::Unbounded => USER_KEYS.1.to_vec(),
-    };
-    (low, high)
-}
-
-fn prefix_bounds(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
-    let low = user_key(prefix);
-    let last = low.iter().rposition(|byte| *byte != 0xff).expect("the prefix of the user's keys is a letter");
-    let high = [&low[..last], &[low[last] + 1]].concat();
-    (low, high)
-}
-
-fn successor(key: &[u8]) -> Vec<u8> {
-    [key, &[0]].concat()
 }
 
 /// Keys with their values, in the order of their bytes; `rev()` turns it. It ends after an error.
@@ -195,8 +168,9 @@ pub struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    fn new(store: &'a dyn Store, changes: &'a Changes, (low, high): (Vec<u8>, Vec<u8>)) -> Scan<'a> {
-        Scan { store: Ok(store), changes, low, high, walks: [None, None] }
+    fn new(store: Result<&'a dyn Store>, changes: &'a Changes, Bounds { low, high }: Bounds) -> Scan<'a> {
+        let high = high.map_or_else(|| USER_KEYS.1.to_vec(), |high| user_key(&high));
+        Scan { store, changes, low: user_key(&low), high, walks: [None, None] }
     }
 
     fn step(&mut self, backward: bool) -> Result<Option<Entry>> {
@@ -221,7 +195,7 @@ impl<'a> Scan<'a> {
             }
             match backward {
                 true => self.high.clone_from(&key),
-                false => self.low = successor(&key),
+                false => self.low = [&key[..], &[0]].concat(),
             }
             if let Some(value) = value {
                 return Ok(Some(Entry { key: key[USER_KEYS.0.len()..].to_vec(), value }));

@@ -117,14 +117,10 @@ impl<P: Platform> Driver<P> {
         }
     }
 
-    fn lane(&self) -> &Lane<P> {
-        if self.writes { &self.shared.writes } else { &self.shared.reads }
-    }
-
     /// Runs until the lane is closed and empty.
     pub(super) async fn run(mut self) {
         let shared = self.shared.clone();
-        let lane = if self.writes { &shared.writes } else { &shared.reads };
+        let lane = shared.lane(self.writes);
         loop {
             let has_news = |inbox: &Inbox| !inbox.calls.is_empty() || inbox.closed.is_some();
             if self.calls.is_empty() {
@@ -149,7 +145,9 @@ impl<P: Platform> Driver<P> {
     /// Ends the first call.
     fn finish(&mut self, reply: Reply) {
         self.first_call += 1;
-        self.calls.pop_front().into_iter().zip([reply]).for_each(|(call, reply)| (call.finish)(reply));
+        if let Some(call) = self.calls.pop_front() {
+            (call.finish)(reply);
+        }
     }
 
     /// Ends the first call with an error that promises no effect, if that is true.
@@ -200,7 +198,7 @@ impl<P: Platform> Driver<P> {
         patience: Duration,
     ) -> Option<Answer> {
         let ((sender, answer), shared) = (oneshot::channel(), self.shared.clone());
-        *self.lane().awaited.lock() = Some((self.attempt, sender));
+        *shared.lane(self.writes).awaited.lock() = Some((self.attempt, sender));
         let connection = node.connection(leader);
         node.send(leader, self.writes, body);
         // A leader that hands over still answers, so only another one is a reason to stop waiting.

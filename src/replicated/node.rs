@@ -43,8 +43,8 @@ pub(super) struct Shared<P: Platform> {
     pub(super) cluster: Arc<Cluster>,
     pub(super) dir: PathBuf,
     pub(super) options: Options,
-    pub(super) writes: Lane<P>,
-    pub(super) reads: Lane<P>,
+    writes: Lane<P>,
+    reads: Lane<P>,
     state: Mutex<P, State<P>>,
     /// Announces changes of the state, of leaders and of connections.
     pub(super) changes: Changes,
@@ -74,6 +74,10 @@ impl<P: Platform> Shared<P> {
             state: Default::default(),
             changes: Changes::default(),
         }
+    }
+
+    pub(super) fn lane(&self, writes: bool) -> &Lane<P> {
+        if writes { &self.writes } else { &self.reads }
     }
 
     /// Returns the open node.
@@ -302,7 +306,9 @@ impl<P: Platform> MapNode<P> {
     }
 
     fn with_shared(&self, work: impl FnOnce(&Shared<P>)) {
-        self.shared.upgrade().into_iter().zip([work]).for_each(|(shared, work)| work(&shared));
+        if let Some(shared) = self.shared.upgrade() {
+            work(&shared);
+        }
     }
 
     fn executor(&self, writes: bool) -> &Executor<P> {

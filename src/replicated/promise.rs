@@ -20,13 +20,23 @@ struct Slot<T, P: Platform> {
 #[must_use = "the call runs anyway, and may fail"]
 pub struct Call<T, P: Platform = StdEnv>(Arc<Slot<T, P>>);
 
-/// The other end of a [`Call`]. If it is dropped unused, the outcome is unknown.
-pub(super) struct Promise<T, P: Platform>(Option<Arc<Slot<T, P>>>);
+/// The other end of a [`Call`].
+pub(super) struct Promise<T, P: Platform> {
+    slot: Option<Arc<Slot<T, P>>>,
+    /// Returns the outcome if this is dropped unused.
+    dropped: fn() -> Error,
+}
 
 impl<T, P: Platform> Call<T, P> {
+    /// Begins a call whose outcome is unknown if its promise is dropped.
     pub(super) fn new() -> (Promise<T, P>, Call<T, P>) {
+        Call::or_else(|| Error::unknown("the node has stopped"))
+    }
+
+    /// Begins a call that fails with the error of `dropped` if its promise is dropped.
+    pub(super) fn or_else(dropped: fn() -> Error) -> (Promise<T, P>, Call<T, P>) {
         let slot = Arc::new(Slot { state: Mutex::<P, _>::new((None, None)), filled: Condvar::<P>::default() });
-        (Promise(Some(slot.clone())), Call(slot))
+        (Promise { slot: Some(slot.clone()), dropped }, Call(slot))
     }
 
     /// Returns a call that was refused before it began.
@@ -67,7 +77,7 @@ impl<T, P: Platform> Promise<T, P> {
     }
 
     fn fill(&mut self, outcome: impl FnOnce() -> Result<T>) {
-        let Some(slot) = self.0.take() else { return };
+        let Some(slot) = self.slot.take() else { return };
         let waker = std::mem::replace(&mut *slot.state.lock(), (Some(outcome()), None)).1;
         slot.filled.notify_one();
         waker.into_iter().for_each(Waker::wake);
@@ -76,7 +86,8 @@ impl<T, P: Platform> Promise<T, P> {
 
 impl<T, P: Platform> Drop for Promise<T, P> {
     fn drop(&mut self) {
-        self.fill(|| Err(Error::unknown("the node has stopped")));
+        let dropped = self.dropped;
+        self.fill(|| Err(dropped()));
     }
 }
 
