@@ -79,7 +79,7 @@ impl Program {
                 seed: "Cluster::join",
                 secret: "Cluster::secret_file",
                 alike: "list of nodes",
-                rescue: "`local().backup(..)`",
+                rescue: "`replicated::rescue`",
             },
         }
     }
