@@ -1,6 +1,7 @@
-//! `Replicated` on three simulated nodes, through the public interface of the simulator.
+//! `Replicated` on simulated nodes, through the public interface of the simulator.
 //!
-//! Clients on every node read and write a few keys, and one node may lose its directory. The checkers see only the outcomes of calls:
+//! Clients on every node read and write a few keys. One of three nodes may lose its directory. Or a fourth one joins, and then one is
+//! forgotten. The checkers see only the outcomes of calls:
 //!
 //! - **Linearizability:** the calls on each key have an order that explains their replies.
 //! - **Once:** each append has a number of its own. At the end its key has that number once if the call has succeeded, never if it was
@@ -10,7 +11,7 @@
 
 use super::programs::said;
 use aidb::env::{Env, EnvJoin};
-use aidb::replicated::{Cluster, Data, Replicated, View};
+use aidb::replicated::{Cluster, Data, KnownNodes, Replicated, View};
 use aidb::{ErrorKind, Options, Result, Value};
 use aidb_sim::check::linear::{self, Call, Operation};
 use aidb_sim::test_scale::scaled;
@@ -21,12 +22,14 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
+/// The first nodes. One more may join.
 const NODES: u8 = 3;
 const CLIENTS: usize = 2;
 /// The steps of each node, over all its starts.
 const STEPS: u32 = 14;
 /// With the shortest timeout these attempts take half a minute.
 const VIEW_ATTEMPTS: usize = 40;
+const FORGET_PAUSE: Duration = Duration::from_millis(100);
 /// The keys that are only appended to, and the one that is overwritten.
 const TEXTS: [&str; 2] = ["left", "right"];
 const REGISTER: &str = "register";
@@ -41,6 +44,8 @@ struct Plan {
     pause_ms_max: u64,
     /// The node that loses its directory.
     wiped: Option<u8>,
+    /// The node that forgets one, and that one.
+    forgetting: Option<(u8, u8)>,
 }
 
 #[derive(Default)]
@@ -54,7 +59,7 @@ struct NodeState {
 #[derive(Default)]
 struct Evidence {
     plan: OnceCell<Plan>,
-    nodes: RefCell<[NodeState; NODES as usize]>,
+    nodes: RefCell<[NodeState; NODES as usize + 1]>,
     /// Counts calls and replies. The number of a call is its moment.
     clock: Cell<u32>,
     /// The calls that may have had an effect, by key and number.
@@ -63,6 +68,8 @@ struct Evidence {
     bursts: RefCell<Vec<Range<u32>>>,
     /// The number of a `call_once` that any client repeats until it has succeeded.
     order: Cell<Option<u32>>,
+    /// The node that a call has tried to forget.
+    leaving: Cell<Option<u8>>,
 }
 
 fn append(data: &mut Data, argument: &[u8]) -> Result<Vec<u8>> {
@@ -180,17 +187,44 @@ fn current_view(db: &Map) -> Result<View> {
     (0..VIEW_ATTEMPTS).map(|_| db.snapshot()).find(is_final).unwrap_or_else(|| db.snapshot())
 }
 
+/// Forgets a node, as soon as three others would stay.
+fn forget(env: &SimEnv, db: &Map, address: &str) -> Result<()> {
+    loop {
+        let Err(error) = db.forget(address) else { return Ok(()) };
+        match error.kind() {
+            ErrorKind::NotFound => return Ok(()),
+            ErrorKind::Unknown | ErrorKind::TimedOut | ErrorKind::InvalidArgument => env.sleep(FORGET_PAUSE),
+            _ => return Err(error),
+        }
+    }
+}
+
 fn program(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
-    let (env, at) = (node.env(), usize::from(node.number()) - 1);
+    match work(node, evidence) {
+        Err(error) if *error.kind() == ErrorKind::Closed && evidence.leaving.get() == Some(node.number()) => Ok(()),
+        ended => ended,
+    }
+}
+
+fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
+    let (env, at, addresses) = (node.env(), usize::from(node.number()) - 1, node.net().addresses());
     let one_of = |values: &[u64]| values[env.rand_u64() as usize % values.len()];
+    let (grows, any_node) = (node.count() > NODES, || one_of(&[1, 2, 3, 4]) as u8);
     let drawn = Plan {
         timeout: Duration::from_millis(one_of(&[700, 10_000, 10_000])),
         is_forgetful: one_of(&[0, 0, 1]) == 1,
         pause_ms_max: one_of(&[5, 300, 1000]),
-        wiped: Some(one_of(&[0, 0, 0, 0, 0, 1, 2, 3]) as u8).filter(|node| *node != 0),
+        wiped: Some(one_of(&[0, 0, 0, 0, 0, 1, 2, 3]) as u8).filter(|node| *node != 0 && !grows),
+        forgetting: grows.then(|| (any_node(), any_node())),
     };
     let plan = evidence.plan.get_or_init(|| drawn);
-    let cluster = Cluster::over(node.net()).command("append", append).timeout(plan.timeout).log_bytes(1 << 20);
+    let cluster = match node.number() {
+        _ if !grows => Cluster::over(node.net()),
+        ..=NODES => Cluster::new(&addresses[at], &addresses[..NODES.into()]),
+        // It asks a node that stays.
+        _ => Cluster::join(&addresses[at], &addresses[usize::from(plan.forgetting.unwrap().1 % NODES)]),
+    };
+    let cluster = cluster.command("append", append).timeout(plan.timeout).log_bytes(1 << 20);
     let cluster = if plan.is_forgetful { cluster.remember(Duration::from_millis(200)) } else { cluster };
     evidence.nodes.borrow_mut()[at].cluster = Some(cluster);
 
@@ -205,7 +239,13 @@ fn program(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
             }
         })
     };
-    (0..CLIENTS).map(client).collect::<Vec<_>>().into_iter().for_each(|client| _ = client.join());
+    let clients: Vec<_> = (0..CLIENTS).map(client).collect();
+    if let Some((_, leaving)) = plan.forgetting.filter(|(by, _)| *by == node.number()) {
+        evidence.leaving.set(Some(leaving));
+        forget(&env, &db, &addresses[usize::from(leaving) - 1])
+            .unwrap_or_else(|error| *failure.borrow_mut() = Err(error));
+    }
+    clients.into_iter().for_each(|client| _ = client.join());
     failure.replace(Ok(()))?;
     // A node is done when it serves.
     current_view(&db)?;
@@ -217,10 +257,11 @@ fn program(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
     Ok(())
 }
 
-/// Starts all nodes once more, reads the keys at each, and judges all calls.
+/// Starts the nodes that stay once more, reads the keys at each, and judges all calls.
 fn check(disks: &[SimEnv], evidence: &Rc<Evidence>) -> Result<()> {
     let open = |(node, env): (u8, &SimEnv)| evidence.open(env.clone(), node);
-    let nodes: Vec<Map> = (1..).zip(disks).map(open).collect::<Result<_>>()?;
+    let staying = (1..).zip(disks).filter(|(node, _)| evidence.leaving.get() != Some(*node));
+    let nodes: Vec<Map> = staying.map(open).collect::<Result<_>>()?;
     for key in TEXTS.into_iter().chain([REGISTER]) {
         let mut last = None;
         for db in &nodes {
@@ -255,13 +296,22 @@ fn check_once(history: &[Operation], bursts: &[Range<u32>], text: &str) {
     }
 }
 
-#[test]
-fn calls_are_linearizable_and_take_effect_once() {
+fn seeds(otherwise: Range<u64>) -> Range<u64> {
     let asked = std::env::var("REPLICATED_SEEDS").ok().map(|seeds| {
         let (from, to) = seeds.split_once("..").expect("REPLICATED_SEEDS=FROM..TO");
         from.parse().unwrap()..to.parse().unwrap()
     });
-    aidb_sim::test(asked.unwrap_or(0..scaled(8, 600))).nodes(NODES).run(program, check);
+    asked.unwrap_or(otherwise)
+}
+
+#[test]
+fn calls_are_linearizable_and_take_effect_once() {
+    aidb_sim::test(seeds(0..scaled(6, 300))).nodes(NODES).run(program, check);
+}
+
+#[test]
+fn calls_stay_so_while_a_node_joins_and_one_leaves() {
+    aidb_sim::test(seeds(0..scaled(2, 200))).nodes(NODES + 1).run(program, check);
 }
 
 #[test]
