@@ -89,9 +89,8 @@ fn a_scan_begun_slowly_sees_an_ingest_if_it_sees_later_writes() {
 
 #[test]
 fn planted_bugs_of_threads_that_fall_behind_are_found() {
-    let scenarios: [Scenario; 2] = [snapshots_beside_compactions, scans_beside_ingests];
     for (bug, _) in BEHIND_PLANTED_BUGS {
-        let found = scenarios.iter().any(|scenario| first_wrong(*scenario, 1, Some(bug)).is_some());
-        assert!(found, "{bug} is not found");
+        let scenario = if bug.starts_with("ingest") { scans_beside_ingests } else { snapshots_beside_compactions };
+        assert!(first_wrong(scenario, 1, Some(bug)).is_some(), "{bug} is not found");
     }
 }
