@@ -72,7 +72,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
 /// - [`Unknown`](crate::ErrorKind::Unknown): a write has got no answer in [time](Cluster::timeout), and may still take effect.
 /// - [`TimedOut`](crate::ErrorKind::TimedOut): no leader was reached in time, and nothing has changed. The text names the missing nodes.
 /// - [`InvalidArgument`](crate::ErrorKind::InvalidArgument): a key has more than 65,000 bytes, or a call more than 100 MiB.
-/// - [`NoSpace`](crate::ErrorKind::NoSpace): no majority has space for a write.
+/// - [`NoSpace`](crate::ErrorKind::NoSpace): the leader's disk is full, and it hands over; or no majority has space for a write.
 /// - Any error that has ended the node, such as damaged data or a directory that is out of date. The text names the way out.
 ///
 /// After a failed read, write or sync, the node opens its directory again, once a second. Calls wait for that until their time is over.
