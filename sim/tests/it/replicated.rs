@@ -306,7 +306,7 @@ fn seeds(otherwise: Range<u64>) -> Range<u64> {
 
 #[test]
 fn calls_are_linearizable_and_take_effect_once() {
-    aidb_sim::test(seeds(0..scaled(6, 300))).nodes(NODES).run(program, check);
+    aidb_sim::test(seeds(0..scaled(8, 600))).nodes(NODES).run(program, check);
 }
 
 #[test]
