@@ -1,6 +1,6 @@
 //! How much of a long test runs: everything, or a part that is spread over the whole and always the same.
 //!
-//! `cargo test` runs the part. If the environment variable `AIDB_TEST_WHOLE` is set, everything runs, as in the turns of `.ci/run`.
+//! `cargo test` runs the part. If the environment variable `AIDB_TEST_WHOLE` is set, everything runs, as in `.ci/run all`.
 
 use std::ops::Range;
 

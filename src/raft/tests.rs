@@ -645,6 +645,7 @@ fn a_false_report_of_an_end_deposes_no_leader() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn planted_bugs_are_found() {
     // Silence the panics that these runs provoke; other tests run at the same time.
     let (loud, here) = (Arc::new(std::panic::take_hook()), std::thread::current().id());

@@ -300,6 +300,7 @@ fn bytes_in(dir: &Path) -> u64 {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn who_was_away_while_the_log_was_cut_gets_all_data() {
     const KEYS: usize = 400;
     const LOG_BYTES_MAX: u64 = 4 << 20;
@@ -329,6 +330,7 @@ fn who_was_away_while_the_log_was_cut_gets_all_data() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn who_has_lost_its_directory_begins_anew_and_gets_all_data() {
     const KEYS: usize = 200;
     let mut cluster = Cluster::start();
@@ -421,6 +423,7 @@ fn clients_learn_where_to_go() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn each_node_has_a_part_of_the_keys() {
     const KEYS: usize = 300;
     let cluster = Cluster::start();
@@ -505,6 +508,7 @@ fn copy_dir(from: &Path, to: &Path) {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn an_older_copy_of_a_directory_undoes_nothing() {
     const KEYS: usize = 20;
     let mut cluster = Cluster::start();
@@ -572,6 +576,7 @@ fn one_node_is_enough_to_get_all_data_out() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn a_cluster_begins_with_the_data_of_a_single_server() {
     const KEYS: usize = 300;
     let dir = tempfile::tempdir().expect("a directory");

@@ -43,6 +43,7 @@ fn is_copied_by_redis(engine: &str) {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn redis_has_what_random_commands_leave_on_disk() {
     is_copied_by_redis("aidb");
 }

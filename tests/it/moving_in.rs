@@ -70,6 +70,7 @@ fn write(master: &mut Connection, round: usize) {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn redis_moves_into_divided_slots_while_a_leader_dies() {
     let Some((redis, mut master)) = master() else { return };
     let mut cluster = Cluster::start();

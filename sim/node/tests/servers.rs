@@ -69,6 +69,7 @@ fn kept_cases_find_their_planted_bugs() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn a_planted_bug_is_reported_with_its_replay_and_its_page() {
     let dir = tempfile::tempdir().unwrap();
     let sim = |arguments: &str| {

@@ -320,6 +320,7 @@ const RARE: [&str; 5] = [
 ];
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn every_planted_bug_is_found() {
     let mut missed = Vec::new();
     for (bug, what) in PLANTED_BUGS.iter().filter(|(bug, _)| is_whole() || !RARE.contains(bug)) {

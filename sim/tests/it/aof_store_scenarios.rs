@@ -392,6 +392,7 @@ fn an_upload_that_lands_late_even_after_a_restart_loses_nothing() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn an_upload_that_is_cut_off_and_lands_all_the_same_loses_nothing() {
     let ios = told(Vec::new(), |harness| live(harness, archived)).mutating_ios;
     for op in 0..6 {

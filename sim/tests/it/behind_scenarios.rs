@@ -88,6 +88,7 @@ fn a_scan_begun_slowly_sees_an_ingest_if_it_sees_later_writes() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn planted_bugs_of_threads_that_fall_behind_are_found() {
     for (bug, _) in BEHIND_PLANTED_BUGS {
         let scenario = if bug.starts_with("ingest") { scans_beside_ingests } else { snapshots_beside_compactions };

@@ -6,6 +6,7 @@ use aidb_sim::profile::Profile;
 use aidb_sim::test_scale::scaled;
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn no_seed_violates_anything() {
     let runs = scaled(10, 1_000);
     let totals = campaign::check(Profile::Cluster, 0..runs);
@@ -26,7 +27,7 @@ fn the_same_seed_is_the_same_run() {
 }
 
 #[test]
-#[ignore = "minutes: run with --include-ignored, as .ci/run does in turns"]
+#[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn planted_bugs_are_found() {
     let found = campaign::mutants(&Campaign::default(), Profile::Cluster, &[], 2_000, &|_| {});
     let missed: Vec<_> = found.iter().filter(|mutant| mutant.found.is_none()).map(|mutant| mutant.name).collect();

@@ -88,7 +88,7 @@ fn tables_move_over_and_back_whatever_fails() {
 }
 
 #[test]
-#[ignore = "minutes: run with --include-ignored, as .ci/run does in turns"]
+#[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn planted_bugs_of_the_cold_directory_are_found() {
     for bug in ["cold_dir_not_synced", "cold_tables_removed_early"] {
         assert!(wrong(Some(bug)).is_some(), "{bug} is not found");

@@ -104,7 +104,7 @@ fn an_ingest_cut_short_anywhere_is_there_wholly_or_not_at_all() {
 
 /// fjall 1202338: a wrong sequence number after an ingest.
 #[test]
-#[ignore = "minutes: run with --include-ignored, as .ci/run does in turns"]
+#[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn planted_bugs_of_ingest_are_found() {
     for (bug, _) in PLANTED_BUGS.iter().filter(|(bug, _)| bug.starts_with("ingest_")) {
         let found = wrong(Some(bug)).or_else(|| flush_beside_it(Some(bug)));
@@ -156,6 +156,7 @@ fn flush_beside_it(planted: Option<&str>) -> Option<String> {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn an_ingest_beside_flushes_opens_again_and_changes_no_snapshot() {
     assert_eq!(flush_beside_it(None), None);
 }
@@ -251,6 +252,7 @@ fn planted_bugs_of_crowded_ingests_are_found() {
 /// The device is full for a moment, at each write in turn. The ingest is refused and leaves no file, and the same handle continues to work.
 /// After a power loss, the next opening finds all acknowledged writes.
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn an_ingest_without_space_is_refused_and_the_engine_goes_on() {
     for copies in [false, true] {
         let tell = |events: Vec<FaultEvent>| {

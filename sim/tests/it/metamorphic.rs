@@ -21,19 +21,21 @@ fn found(bug: &str) -> Difference {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn level_0_searched_oldest_first_answers_differently() {
     let small = found("l0_newest_order_wrong");
     assert!(small.log.steps.len() <= 8 && small.changed().len() <= 4, "{small}");
 }
 
 #[test]
-#[ignore = "minutes: run with --include-ignored, as .ci/run does in turns"]
+#[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn tombstones_that_go_early_answer_differently() {
     let small = found("compaction_drops_tombstone_early");
     assert!(small.log.steps.len() <= 20 && small.changed().len() <= 8, "{small}");
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn versions_that_a_snapshot_sees_and_that_go_answer_differently() {
     let small = found("compaction_ignores_snapshots");
     assert!(small.log.steps.len() <= 20 && small.changed().len() <= 8, "{small}");

@@ -20,7 +20,7 @@ fn the_same_seed_is_the_same_run() {
 }
 
 #[test]
-#[ignore = "minutes: run with --include-ignored, as .ci/run does in turns"]
+#[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn planted_bugs_are_found() {
     let found = campaign::mutants(&Campaign::default(), Profile::Redis, &[], 10_000, &|_| {});
     let missed: Vec<_> = found.iter().filter(|mutant| mutant.found.is_none()).map(|mutant| mutant.name).collect();

@@ -197,11 +197,13 @@ fn crash_everywhere(planted: Option<&str>) -> Option<String> {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn a_repair_cut_short_anywhere_is_ended_by_a_second_one() {
     assert_eq!(crash_everywhere(None), None);
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn a_read_that_fails_for_a_moment_loses_nothing() {
     for case in CASES {
         let mut span = Span::default();
@@ -218,7 +220,7 @@ fn a_read_that_fails_for_a_moment_loses_nothing() {
 }
 
 #[test]
-#[ignore = "minutes: run with --include-ignored, as .ci/run does in turns"]
+#[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn planted_bugs_of_repairs_are_found() {
     // A kept case finds that of salvage.
     for (bug, _) in REPAIR_PLANTED_BUGS.iter().chain(PLANTED_BUGS).filter(|(bug, _)| bug.starts_with("repair_")) {

@@ -279,14 +279,14 @@ fn compacted(compaction_style: CompactionStyle, mib: std::ops::Range<u64>) {
 }
 
 #[test]
-#[ignore = "minutes: run with --include-ignored, as .ci/run does in turns"]
+#[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn outputs_that_end_where_tables_behind_them_end_are_rewritten_less() {
     // 129 MiB if tables end by their size alone.
     compacted(CompactionStyle::Leveled, 90..120);
 }
 
 #[test]
-#[ignore = "minutes: run with --include-ignored, as .ci/run does in turns"]
+#[ignore = "minutes: run with --include-ignored, as .ci/run all does"]
 fn tiered_compactions_write_half_as_much() {
     compacted(CompactionStyle::Tiered, 30..60);
 }

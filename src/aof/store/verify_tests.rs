@@ -99,6 +99,7 @@ fn sample(len: u64) -> BTreeSet<u64> {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn each_changed_byte_is_named_exactly() {
     for (number, way) in ways().into_iter().enumerate() {
         let (env, storage) = (TestEnv::default(), Arc::new(TestStorage::default()));
@@ -213,6 +214,7 @@ fn looking_beside_commits_and_appends_finds_nothing() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn everything_goes_together() {
     for way in ways() {
         let (env, storage) = (TestEnv::default(), Arc::new(TestStorage::default()));

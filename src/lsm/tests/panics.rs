@@ -48,6 +48,7 @@ impl Env for Doomed {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn writers_are_told_which_thread_has_panicked() {
     for (thread, who) in [("aidb-flush", "a flush"), ("aidb-log", "thread"), ("aidb-compact", "a compaction")] {
         let dir = TempDir::new().unwrap();

@@ -115,6 +115,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn members_change_and_nothing_is_lost() {
     let mut changes = 0;
     for seed in 0..12 {
