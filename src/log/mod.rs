@@ -138,6 +138,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
 /// As [`PLANTED_BUGS`], for scenarios in which the disk is full for a while.
 pub const FULL_PLANTED_BUGS: &[(&str, &str)] = &[
     ("aof_refused_frame_whole", "an append is refused although all of it was written, and a crash brings it back (R7)"),
+    ("aof_replaced_before_dir_sync", "a replaced segment is written over while it may still have its name (R5)"),
     ("aof_rewrite_unsaved", "a tail is written over itself, and nothing brings it back if that is cut off (R3)"),
     ("aof_written_inside_frame", "the written end is inside a large frame that waits for space"),
 ];

@@ -151,8 +151,7 @@ pub(super) fn recover<E: Env>(env: &E, dir: &Path, options: &LogOptions, replay:
             if opening.replaces(last, end, &seen, &segments) {
                 seen.durable = last.segment.header.base_lsn;
             }
-            let is_kept = seen.durable == last.segment.header.base_lsn && segments.is_short_of_reserve();
-            let spare = is_kept.then(|| segments.link_as_spare(&last.segment.path)).flatten();
+            let spare = opening.keep_as_spare(last, &seen, &mut segments)?;
             let begun = opening.continue_after(last, end, &seen, &mut segments)?;
             let stays = segments.closed.back().is_some_and(|closed| closed.header == last.segment.header);
             match spare {
@@ -311,12 +310,25 @@ impl<E: Env> Opening<'_, E> {
                 dropped.push((*number, *bytes));
             } else {
                 if let (Ok(header), Some(last)) = (&header, chain.last()) {
+                    let own = &last.segment.header;
+                    if header.segment_no == own.segment_no && (1..own.epoch).contains(&header.epoch) {
+                        self.settle_names(&mut segments)?;
+                    }
                     restore(self.env, &last.segment, &path, header)?;
                 }
                 segments.spares.push((*number, *bytes));
             }
         }
         Ok((segments, dropped))
+    }
+
+    /// Syncs the directory before a former copy of the last segment is overwritten, or the last segment gets a second name.
+    ///
+    /// An earlier open may have crashed between its rename and its sync. On the device the former copy is then still the segment, and the
+    /// present one still a spare.
+    fn settle_names(&self, segments: &mut Segments<E>) -> Result<()> {
+        planted!(self.env, "aof_replaced_before_dir_sync" => return Ok(()));
+        segments.sync_dir()
     }
 
     fn check_id(&self, found: &Found<E>, lsn: u64, header: &FrameHeader, seen: &Seen) -> Result<()> {
@@ -408,6 +420,15 @@ impl<E: Env> Opening<'_, E> {
         }
         let is_short = end - header.base_lsn < SHORT_BYTES.min(self.options.segment_bytes / 8);
         is_short && header.epoch >= self.env.limit("aof.opens_apart", OPENS_APART)
+    }
+
+    /// Gives `last` the name of a spare too, if a copy replaces it and the reserve needs its space. Returns the number of the spare.
+    fn keep_as_spare(&self, last: &Found<E>, seen: &Seen, segments: &mut Segments<E>) -> Result<Option<u64>> {
+        if seen.durable != last.segment.header.base_lsn || !segments.is_short_of_reserve() {
+            return Ok(None);
+        }
+        self.settle_names(segments)?;
+        Ok(segments.link_as_spare(&last.segment.path))
     }
 
     /// Begins an empty log.

@@ -120,6 +120,40 @@ fn long_tail(config: &WorldConfig) -> Outcome {
     })
 }
 
+/// Syncs three records, opens the log so many times, and expects the records afterwards.
+fn reopened(config: &WorldConfig, opens: u32) -> Outcome {
+    run(config, |harness| {
+        process(harness, |env| {
+            let (log, _) = open_log(env, 8 << 10).expect("the disk is well");
+            (1..4).for_each(|number| record(&[&[number; 1_000]], |append| drop(log.append(append))));
+            log.sync_to(log.end()).expect("the disk is well");
+        });
+        if opens > 0 {
+            for _ in 0..opens {
+                process(harness, |env| drop(open_log(env, 8 << 10)));
+            }
+            assert_eq!(healed(harness, |env| Ok(open_log(env, 8 << 10)?.1)), [1, 2, 3]);
+        }
+    })
+}
+
+/// Crashes an open on a full disk at each operation, and cuts the power during the next open. Returns the first loss.
+fn crash_then_power_loss(planted: Option<&str>) -> Option<String> {
+    const OPENS: u32 = 4;
+    let full = reopened(&world(Vec::new()), 0).mutating_ios;
+    let with = |faults: &[FaultEvent]| {
+        let mut config = world([&full_from(full), faults].concat());
+        config.planted.extend(planted.map(str::to_owned));
+        reopened(&config, OPENS)
+    };
+    (full..with(&[]).mutating_ios).find_map(|crash| {
+        (crash + 1..crash + 9).flat_map(power_goes).find_map(|loss| {
+            let violation = with(&[FaultEvent::process_crash(crash, false), loss]).violation?;
+            Some(format!("a crash at {crash}, then {loss:?}: {violation}"))
+        })
+    })
+}
+
 fn power_goes(io: u64) -> Vec<FaultEvent> {
     (0..8).map(|salt| FaultEvent::power_loss(io, true, Loss { mode: LossMode::Garbage, salt })).collect()
 }
@@ -141,4 +175,10 @@ fn a_tail_that_is_written_over_itself_survives_a_power_loss() {
     assert!(long_tail(&world(Vec::new())).marks.contains("aof.tail_rewritten"));
     assert_eq!(fail_everywhere(None, long_tail, power_goes), None);
     assert!(fail_everywhere(Some("aof_rewrite_unsaved"), long_tail, power_goes).is_some());
+}
+
+#[test]
+fn a_segment_that_a_crashed_open_has_replaced_survives_a_power_loss() {
+    assert_eq!(crash_then_power_loss(None), None);
+    assert!(crash_then_power_loss(Some("aof_replaced_before_dir_sync")).is_some());
 }
