@@ -22,7 +22,7 @@
 //! **After a failed directory sync** names may exist in the cache only, and a later sync need not write them. Only the last segment's name
 //! is at risk, because a segment gets frames and a successor only after its name is durable. Two kinds of segments may never have been
 //! appended to: an empty one, and one with a MARK of step 5 at its very end. Such a segment is copied whole, and the copy replaces it under
-//! a new directory entry.
+//! a new directory entry. On a full disk the only space for that copy may be the former one, so there a later sync has to be trusted.
 //!
 //! **A log that is opened again and again** would get a file for each run. So from the open [`OPENS_APART`] on, a short last segment is
 //! copied whole too.
