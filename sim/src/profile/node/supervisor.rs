@@ -176,7 +176,7 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     let wipe = || shared.with(|state| state.node(node).next_disk = state.blank_disk.clone());
     if why.contains("has let this node go") {
         retire(env, shared, node, &why);
-    } else if is_restored && (why.contains("older copy") || why.contains("another directory was here")) {
+    } else if is_restored && why.to_lowercase().contains("start it with an empty") {
         wipe();
     } else if has_disk_failed() {
         // After a failed sync an append-only file may lack earlier appends and have later ones.
