@@ -85,6 +85,9 @@ pub mod replicated;
 pub mod replication;
 #[cfg(feature = "command")]
 #[doc(hidden)]
+pub mod repository;
+#[cfg(feature = "command")]
+#[doc(hidden)]
 pub mod resp;
 #[cfg(feature = "runtime")]
 #[doc(hidden)]

@@ -4,10 +4,12 @@ use super::memory::MemoryEnv;
 use aidb::backup::{list_in, restore_in, verify_in};
 use aidb::env::{Disk, Env};
 use aidb::lsm::ops::backup::format::{Manifest, seal};
+use aidb::repository::format::{BackupManifest, frame};
 use std::path::Path;
 
 /// Decodes `input` as a manifest and as the payload of one. Then lists, verifies and restores a directory that contains only this manifest.
 pub fn manifest(input: &[u8]) {
+    server_manifest(input);
     let sealed = seal(4, input);
     for bytes in [input, &sealed] {
         let Ok(manifest) = Manifest::decode(bytes, 4) else { continue };
@@ -21,5 +23,14 @@ pub fn manifest(input: &[u8]) {
         let needed = manifest.tables.len() + usize::from(manifest.log.is_some());
         assert_eq!(report.problems.len(), needed, "nothing of it is there");
         assert_eq!(restore_in(&env, dir, None, "/db", None).is_ok(), needed == 0);
+    }
+}
+
+/// Decodes `input` as the manifest of a server's backup, and as the fields of one.
+fn server_manifest(input: &[u8]) {
+    let decoded = [input, &frame(input)].map(|bytes| BackupManifest::decode(bytes, 1));
+    for manifest in decoded.into_iter().flatten() {
+        assert!(manifest.new_bytes() <= manifest.bytes());
+        assert_eq!(BackupManifest::decode(&manifest.encode(), 1), Ok(manifest));
     }
 }

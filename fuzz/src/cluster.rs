@@ -9,7 +9,7 @@ use aidb::cluster::bus::request::format::{KeysReply, Outcome, decode_request, de
 use aidb::cluster::format::{Applied, Write, begin_entry, decode_cut, encode_cut, put_write, writes};
 use aidb::cluster::metadata::format::{decode_users, encode_users};
 use aidb::cluster::metadata::{self, Seen, plan};
-use aidb::cluster::sealed::format::unseal;
+use aidb::log::sealed::format::unseal;
 use aidb::raft::format::{Record, decode, put_entries, put_state};
 use aidb::raft::wire::format::{decode_messages, put_message};
 use aidb::raft::{Entry, EntryId};

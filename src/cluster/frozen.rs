@@ -4,7 +4,7 @@ use super::format::engine_key;
 use super::replica::Pending;
 use super::walk::MergedWalk;
 use crate::base::{Error, Result};
-use crate::command::store::{FixedStore, Store, Walk};
+use crate::command::store::{EngineSlice, FixedStore, Store, Walk};
 use crate::env::Env;
 use crate::lsm::{Snapshot, Value};
 use crate::raft::Generation;
@@ -33,5 +33,9 @@ impl<E: Env> FixedStore for Frozen<E> {
 
     fn freeze(&self) -> Result<Arc<dyn Store>> {
         Err(Error::read_only())
+    }
+
+    fn slice(&self) -> Option<EngineSlice> {
+        self.pending.is_empty().then(|| EngineSlice { prefix: engine_key(self.generation, b""), seq: self.data.seq() })
     }
 }

@@ -36,8 +36,6 @@ mod generations;
 pub mod metadata;
 pub mod node;
 pub mod replica;
-#[doc(hidden)]
-pub mod sealed;
 mod stopped;
 #[cfg(test)]
 mod tests;

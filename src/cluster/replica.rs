@@ -148,6 +148,10 @@ impl Pending {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.new.is_empty() && self.gone.is_empty()
+    }
+
     /// Looks up a key in the pending writes: none, a deletion, or its value.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         if let Some(new) = self.new.get(key) {

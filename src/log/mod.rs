@@ -29,6 +29,7 @@
 //! | `rewrite` | rewriting a recovered tail in place |
 //! | `salvage` | reading the intact part of a damaged log |
 //! | `crypt` | keys, and the encryption of frames |
+//! | `sealed` | small files that the same keys encrypt |
 //! | `index` | finding a record in a segment |
 //! | `notifier` | waking waiting readers |
 //! | `metrics` | counting flushes |
@@ -69,6 +70,7 @@ mod rewrite;
 mod roll;
 pub mod salvage;
 pub(crate) mod scan;
+pub mod sealed;
 #[cfg(test)]
 mod sealed_tests;
 pub(crate) mod segment;

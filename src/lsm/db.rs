@@ -435,6 +435,12 @@ impl<E: Env> Engine<E> {
         self.core().check_integrity()
     }
 
+    /// Returns whether a failure has ended all writes until the next open.
+    #[doc(hidden)]
+    pub fn is_poisoned(&self) -> bool {
+        self.core().halted.load(std::sync::atomic::Ordering::Acquire)
+    }
+
     /// Returns counters and sizes; see [`Statistics`].
     pub fn statistics(&self) -> Statistics {
         self.core().statistics()

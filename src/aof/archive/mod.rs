@@ -25,6 +25,8 @@ pub mod image;
 #[cfg(test)]
 mod lifecycle_tests;
 #[doc(hidden)]
+pub mod location;
+#[doc(hidden)]
 pub mod object;
 #[cfg(test)]
 mod object_tests;

@@ -15,7 +15,7 @@ use crate::base::Result;
 use crate::command::format::Zone;
 use crate::command::limits::Limits;
 use crate::command::slot::SLOTS;
-use crate::command::store::Store;
+use crate::command::store::{EngineSlice, Store};
 use crate::command::{Failure, Outcome};
 use crate::env::Env;
 use crate::replication::{History, StreamPosition};
@@ -118,6 +118,11 @@ impl DatabaseSnapshot {
         let db = |epoch: &u32| Ok(Arc::new(Db::new(*epoch, read_counts(&*store, *epoch, &mut Vec::new())?)));
         let dbs = layout.epochs.iter().map(db).collect::<Result<_>>()?;
         Ok(DatabaseSnapshot { store, state: State { dbs, next_epoch: layout.next_epoch }, now_ms })
+    }
+
+    /// Returns the place of the data, if all of it is in an engine.
+    pub(crate) fn slice(&self) -> Option<EngineSlice> {
+        self.store.slice()
     }
 
     /// Returns the approximate number of keys, and of keys with an expiry, for each database.

@@ -3,8 +3,9 @@
 use super::{Receiver, tell};
 use crate::base::{Error, Result};
 use crate::command::Failure;
-use crate::command::db::DatabaseSnapshot;
+use crate::command::db::{DatabaseSnapshot, VisitKeyOf};
 use crate::persistence::value::{Content, Head, Piece, PieceError, PieceResult, Shape};
+use std::collections::BTreeMap;
 
 /// Calls `progress` after so many keys.
 const PROGRESS_KEYS: u64 = 1024;
@@ -38,22 +39,25 @@ fn accepted(result: PieceResult) -> Result<()> {
     })
 }
 
-/// Passes a snapshot to `content`. Calls `progress` with the number of keys so far, and of all.
+/// Passes databases whose keys are divided among `snapshots` to `content`. Calls `progress` with the number of keys so far, and of all.
 ///
 /// # Errors
 /// The store fails, or `content` refuses something.
-pub(super) fn tell_all(
-    snapshot: &DatabaseSnapshot,
+pub(crate) fn tell_all(
+    snapshots: &[DatabaseSnapshot],
     content: &mut dyn Content,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<()> {
-    snapshot.libraries()?.iter().try_for_each(|library| accepted(content.library(library)))?;
-    let sizes: Vec<u64> = snapshot.sizes().map(|(keys, _)| keys).collect();
-    let (mut told, all) = (0, sizes.iter().sum());
-    for (db, keys) in sizes.into_iter().enumerate().filter(|(_, keys)| *keys > 0) {
+    let mut sizes = BTreeMap::<usize, u64>::new();
+    for snapshot in snapshots {
+        snapshot.libraries()?.iter().try_for_each(|library| accepted(content.library(library)))?;
+        snapshot.sizes().enumerate().for_each(|(db, (keys, _))| *sizes.entry(db).or_default() += keys);
+    }
+    let (mut told, all) = (0, sizes.values().sum());
+    for (db, keys) in sizes.into_iter().filter(|(_, keys)| *keys > 0) {
         accepted(content.database(db as u64))?;
         content.size(db as u64, keys);
-        let visited = snapshot.visit(db, &mut |ctx, name| {
+        let visit: &mut VisitKeyOf<'_> = &mut |ctx, name| {
             let Some(header) = ctx.header(name)? else { return Ok(()) };
             let mut key = Key { content: &mut *content, db: db as u64, name, expiry: header.expiry, begun: None };
             tell(ctx, name, header.kind, &mut key)?;
@@ -66,8 +70,10 @@ pub(super) fn tell_all(
                 progress(told, all);
             }
             Ok(())
-        });
-        visited.map_err(Failure::into_error)?;
+        };
+        for snapshot in snapshots.iter().filter(|snapshot| db < snapshot.sizes().count()) {
+            snapshot.visit(db, visit).map_err(Failure::into_error)?;
+        }
     }
     progress(all, all);
     Ok(())

@@ -123,11 +123,20 @@ pub fn load_parts<'d, E: Env>(
     context: Context,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Loaded> {
+    load_from(groups, context, |loader| match source {
+        Source::File(path) => read_whole(env, loader, path, progress),
+        Source::Databases(snapshot) => tell_all(std::slice::from_ref(snapshot), loader, progress),
+    })
+}
+
+/// As [`load_parts`], with the keys that `read` passes on.
+pub(crate) fn load_from<'d, E: Env>(
+    groups: impl IntoIterator<Item = &'d Databases<E>>,
+    context: Context,
+    read: impl FnOnce(&mut dyn Content) -> Result<()>,
+) -> Result<Loaded> {
     let mut loader = Loader::begin(groups.into_iter().map(Some), context)?;
-    match source {
-        Source::File(path) => read_whole(env, &mut loader, path, progress)?,
-        Source::Databases(snapshot) => tell_all(snapshot, &mut loader, progress)?,
-    }
+    read(&mut loader)?;
     let loaded = loader.loaded;
     assert!(loader.finish_if(&|| true)?, "nobody else uses them");
     Ok(loaded)
@@ -173,7 +182,7 @@ pub fn reload_if<E: Env>(
 /// Reads a file beside the current databases.
 fn read_whole<E: Env>(
     env: &E,
-    loader: &mut Loader<'_, E>,
+    loader: &mut dyn Content,
     path: &Path,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<()> {

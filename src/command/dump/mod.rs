@@ -25,11 +25,13 @@ mod tests;
 mod value_builder;
 
 pub use commands::save_commands;
-use copy::tell_all;
+pub(crate) use copy::tell_all;
 pub use digest::{Digest, digest, digest_value};
 pub(super) use load::library_name;
+pub(crate) use load::load_from;
 pub use load::{Loaded, Received, Source, load, load_front, load_if, load_parts, receive, reload_if};
 pub(super) use payload::COMMANDS;
+pub(crate) use save::save_to_sink;
 pub use save::{KeySummary, RemoteKeys, encode_keys, save_with_remote};
 pub use save::{
     Saved, SnapshotParts, save, save_for_replica, save_for_replica_as, save_front, save_parts, save_parts_as,

@@ -149,9 +149,32 @@ pub fn save_with_remote<E: Env>(
     options: SaveOptions,
     progress: &mut dyn FnMut(u64) -> Result<()>,
 ) -> Result<Saved> {
+    let begin = |version| Ok(Saver::create_as(env, path, version)?.with_options(options));
+    write_with_remote(begin, (snapshots, remote), progress)
+}
+
+/// Passes a file to `sink` as it grows. It names no replication stream. With `remote` keys, all keys are in database 0.
+pub(crate) fn save_to_sink<E: Env>(
+    env: &E,
+    (snapshots, remote): (&[DatabaseSnapshot], &mut [Box<dyn RemoteKeys + Send>]),
+    sink: Sink,
+) -> Result<Saved> {
+    let begin = |version| Saver::<E>::to_sink(sink, version, env.wall().millis() / 1000);
+    match remote.is_empty() {
+        true => write(begin(version(snapshots, VERSION_CHECKED)?), snapshots, &mut |_| Ok(())),
+        false => write_with_remote(|plain| Ok(begin(plain.max(VERSION_CHECKED))), (snapshots, remote), &mut |_| Ok(())),
+    }
+}
+
+/// Writes the keys of this process and of others. `begin` gets the version of the file.
+fn write_with_remote<E: Env>(
+    begin: impl FnOnce(u16) -> Result<Saver<E>>,
+    (snapshots, remote): (&[DatabaseSnapshot], &mut [Box<dyn RemoteKeys + Send>]),
+    progress: &mut dyn FnMut(u64) -> Result<()>,
+) -> Result<Saved> {
     let all: Vec<KeySummary> = remote.iter().map(|part| part.summary()).chain([KeySummary::of(snapshots)?]).collect();
     let version = if all.iter().any(|part| part.expires_fields) { VERSION_TIMED } else { VERSION };
-    let mut saver = Saver::create_as(env, path, version)?.with_options(options);
+    let mut saver = begin(version)?;
     write_libraries(&mut saver, snapshots)?;
     let sum = |figure: fn(&KeySummary) -> u64| all.iter().map(figure).sum();
     put_database(&mut saver.out, 0, sum(|part| part.keys), sum(|part| part.expires));

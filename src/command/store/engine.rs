@@ -3,7 +3,7 @@
 //! **Durability:** each write is passed to the operating system before it returns, so it survives the end of the process. The caller
 //! decides when to sync it against a power loss.
 
-use super::{FixedStore, Position, Store, Walk};
+use super::{EngineSlice, FixedStore, Position, Store, Walk};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::{CommitInfo, Cursor, Durability, Engine, ReadOnly, Snapshot, Value, WriteBatch, WriteOptions};
@@ -96,6 +96,10 @@ impl<E: Env> FixedStore for FrozenEngine<E> {
     fn freeze(&self) -> Result<Arc<dyn Store>> {
         Ok(Arc::new(FrozenEngine(self.0.clone())))
     }
+
+    fn slice(&self) -> Option<EngineSlice> {
+        Some(EngineSlice { prefix: Vec::new(), seq: self.0.seq() })
+    }
 }
 
 /// The databases of a stopped server, which stay unchanged.
@@ -112,6 +116,57 @@ impl<E: Env> FixedStore for StoppedEngine<E> {
 
     fn freeze(&self) -> Result<Arc<dyn Store>> {
         Ok(Arc::new(StoppedEngine(self.0.clone())))
+    }
+}
+
+/// A former snapshot, in a copy of its engine.
+#[derive(Clone)]
+pub(crate) struct SliceStore<E: Env> {
+    engine: ReadOnly<E>,
+    prefix: Vec<u8>,
+}
+
+impl<E: Env> SliceStore<E> {
+    pub(crate) fn new(engine: &ReadOnly<E>, slice: &EngineSlice) -> SliceStore<E> {
+        SliceStore { engine: engine.as_of(slice.seq), prefix: slice.prefix.clone() }
+    }
+}
+
+impl<E: Env> FixedStore for SliceStore<E> {
+    fn get(&self, key: &[u8]) -> Result<Option<Value>> {
+        self.engine.get([&self.prefix, key].concat())
+    }
+
+    fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
+        let entries = self.engine.scan([&self.prefix, from].concat(), [&self.prefix, to].concat());
+        Ok(Box::new(SliceWalk { walk: EngineWalk::begin(entries.into_cursor()?, backward)?, prefix: &self.prefix }))
+    }
+
+    fn freeze(&self) -> Result<Arc<dyn Store>> {
+        Ok(Arc::new(self.clone()))
+    }
+}
+
+struct SliceWalk<'s> {
+    walk: Box<dyn Walk + 's>,
+    prefix: &'s [u8],
+}
+
+impl Walk for SliceWalk<'_> {
+    fn key(&self) -> Option<&[u8]> {
+        self.walk.key().map(|key| &key[self.prefix.len()..])
+    }
+
+    fn value(&self) -> Result<&[u8]> {
+        self.walk.value()
+    }
+
+    fn next(&mut self) -> Result<()> {
+        self.walk.next()
+    }
+
+    fn seek(&mut self, key: &[u8]) -> Result<()> {
+        self.walk.seek(&[self.prefix, key].concat())
     }
 }
 

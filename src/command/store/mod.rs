@@ -10,9 +10,11 @@ mod engine;
 mod memory;
 mod tree;
 
+pub(crate) use engine::SliceStore;
 pub use engine::{EngineStore, StoppedEngine};
 pub use memory::MemoryStore;
 
+use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
 use crate::lsm::{Value, WriteBatch};
 use std::sync::Arc;
@@ -20,6 +22,15 @@ use std::sync::Arc;
 /// The position of a write in the store's log. Later writes have greater positions. The default is before every write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position(pub u64);
+
+/// The place of a snapshot's data in an engine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EngineSlice {
+    /// The bytes in front of each store key.
+    pub prefix: Vec<u8>,
+    /// The last commit that the snapshot sees.
+    pub seq: SeqNum,
+}
 
 /// An ordered map of byte strings.
 pub trait Store: Send + Sync {
@@ -101,6 +112,11 @@ pub trait Store: Send + Sync {
     /// The store fails.
     fn freeze(&self) -> Result<Arc<dyn Store>>;
 
+    /// Returns the place of a snapshot whose data is all in an engine.
+    fn slice(&self) -> Option<EngineSlice> {
+        None
+    }
+
     /// Returns whether writes survive the end of the process. Then each batch includes the counters.
     fn persistent(&self) -> bool;
 
@@ -125,6 +141,11 @@ pub(crate) trait FixedStore: Send + Sync {
 
     /// As [`Store::freeze`].
     fn freeze(&self) -> Result<Arc<dyn Store>>;
+
+    /// As [`Store::slice`].
+    fn slice(&self) -> Option<EngineSlice> {
+        None
+    }
 }
 
 impl<S: FixedStore> Store for S {
@@ -150,6 +171,10 @@ impl<S: FixedStore> Store for S {
 
     fn freeze(&self) -> Result<Arc<dyn Store>> {
         FixedStore::freeze(self)
+    }
+
+    fn slice(&self) -> Option<EngineSlice> {
+        FixedStore::slice(self)
     }
 
     fn persistent(&self) -> bool {

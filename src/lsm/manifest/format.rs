@@ -514,6 +514,15 @@ pub fn parts(bytes: &[u8], file_no: u64, key: Option<&FileKey>) -> Vec<Part> {
     parts
 }
 
+/// Returns a whole MANIFEST that has `state` as its only record.
+pub(crate) fn encode_file(file_no: u64, state: &VersionEdit, key: Option<&FileKey>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    put_file_header(&mut bytes, file_no, key);
+    let offset = bytes.len() as u64;
+    put_record(&mut bytes, file_no, offset, state, key);
+    bytes
+}
+
 /// Returns the content of `CURRENT` for MANIFEST `number`.
 pub fn encode_current(number: u64) -> String {
     let name = manifest_name(number);

@@ -12,7 +12,7 @@
 
 pub mod format;
 
-use self::format::{VersionEdit, decode_current, decode_file, encode_current, key_header, put_file_header, put_record};
+use self::format::{VersionEdit, decode_current, decode_file, encode_current, encode_file, key_header, put_record};
 use super::crypt::{FileKey, FileKind, KeyRing};
 use super::file_names::{CURRENT, manifest_name};
 use crate::base::key::SeqNum;
@@ -84,10 +84,7 @@ impl<E: Env> Manifest<E> {
         let path = dir.join(manifest_name(file_no));
         let file = env.disk().open(&path, OpenMode::CreateNew).map_err(|error| Error::io("create", &path, error))?;
         let key = FileKey::create(env, keys, FileKind::Manifest, file_no);
-        let mut bytes = Vec::new();
-        put_file_header(&mut bytes, file_no, key.as_ref());
-        let offset = bytes.len() as u64;
-        put_record(&mut bytes, file_no, offset, state, key.as_ref());
+        let bytes = encode_file(file_no, state, key.as_ref());
         let current = write_whole(env, &path, &file, &bytes).and_then(|()| {
             let current = dir.join(CURRENT);
             let written = write_beside(env.disk(), &current, encode_current(file_no).as_bytes(), |_| Ok(()));

@@ -71,6 +71,15 @@ impl<E: Env> Core<E> {
         let clock = self.clock.to_record(&self.env);
         Ok(LiveFiles { seq, next_file, position, next_keyspace, clock, trees, versions, tail, wal_dir })
     }
+
+    /// As [`live_files`](Self::live_files) after a flush, without the commits that have followed it.
+    #[cfg(feature = "command")]
+    pub(super) fn flushed_files(&self) -> Result<LiveFiles<E>> {
+        if self.options.wal {
+            self.flush_and_wait(None)?;
+        }
+        self.live_files().map(|live| LiveFiles { seq: live.position.seq, ..live })
+    }
 }
 
 impl<E: Env> LiveFiles<E> {

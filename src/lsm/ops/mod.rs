@@ -8,6 +8,7 @@
 //! | [`ingest`] | loads sorted entries straight into tables |
 //! | [`repair`] | makes a damaged directory open again, and reports the losses |
 //! | `live_files` | holds the tables and the log of one moment |
+//! | `pinned` | lends the files of one moment to a caller that copies them |
 //! | `dir_builder` | fills a new directory that opens complete or not at all |
 //! | `files` | links and copies files for the others |
 //!
@@ -19,5 +20,7 @@ mod dir_builder;
 mod files;
 pub mod ingest;
 mod live_files;
+#[cfg(feature = "command")]
+pub(crate) mod pinned;
 pub mod read_only;
 pub mod repair;

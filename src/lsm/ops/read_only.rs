@@ -68,6 +68,8 @@ pub struct ReadOnly<E: Env = StdEnv> {
     inner: Arc<Inner<E>>,
     /// The keyspace that this view reads.
     keyspace: u32,
+    /// Hides the commits after this one.
+    until: Option<SeqNum>,
 }
 
 struct Inner<E: Env> {
@@ -131,7 +133,7 @@ impl<E: Env> Seen<E> {
 
 impl<E: Env> Clone for ReadOnly<E> {
     fn clone(&self) -> ReadOnly<E> {
-        ReadOnly { inner: Arc::clone(&self.inner), keyspace: self.keyspace }
+        ReadOnly { inner: Arc::clone(&self.inner), ..*self }
     }
 }
 
@@ -178,7 +180,7 @@ impl<E: Env> Engine<E> {
             env,
         };
         inner.env.reached("lsm.read_only");
-        Ok(ReadOnly { inner: Arc::new(inner), keyspace: DEFAULT_KEYSPACE })
+        Ok(ReadOnly { inner: Arc::new(inner), keyspace: DEFAULT_KEYSPACE, until: None })
     }
 }
 
@@ -204,6 +206,12 @@ impl<E: Env> ReadOnly<E> {
         Ok(seq)
     }
 
+    /// Returns the view of a snapshot that was alive while all of these files were written.
+    #[cfg(feature = "command")]
+    pub(crate) fn as_of(&self, seq: SeqNum) -> ReadOnly<E> {
+        ReadOnly { until: Some(seq), ..self.clone() }
+    }
+
     fn seen(&self) -> Arc<Seen<E>> {
         Arc::clone(&self.inner.seen.read())
     }
@@ -211,8 +219,9 @@ impl<E: Env> ReadOnly<E> {
     /// Returns the memtables and tables of the keyspace, with the read point.
     fn current(&self) -> Result<(Arc<SuperVersion<E>>, ReadView)> {
         let seen = self.seen();
+        let at = ReadPoint { seq: self.until.unwrap_or(seen.at.seq), ..seen.at };
         match seen.trees.get(&self.keyspace) {
-            Some(tree) => Ok((tree.current(), ReadView::at(seen.at, tree.merger()))),
+            Some(tree) => Ok((tree.current(), ReadView::at(at, tree.merger()))),
             None => Err(Error::invalid_argument(format_args!("keyspace {} was dropped", self.keyspace))),
         }
     }
@@ -223,7 +232,7 @@ impl<E: Env> ReadOnly<E> {
     /// [`NotFound`](ErrorKind::NotFound) if the keyspace did not exist at the last scan.
     pub fn keyspace(&self, name: &str) -> Result<ReadOnly<E>> {
         match self.seen().names.get(name) {
-            Some(id) => Ok(ReadOnly { inner: Arc::clone(&self.inner), keyspace: *id }),
+            Some(id) => Ok(ReadOnly { keyspace: *id, ..self.clone() }),
             None => {
                 let dir = self.path().display();
                 Err(Error::not_found(format_args!("there is no keyspace {name:?} in {dir}")))

@@ -4,11 +4,10 @@
 
 use super::Output;
 use super::location::{StoreLocation, existing, words};
-use aidb::aof::archive::{ArchiveStorage, FilesystemArchiveStorage};
+use aidb::aof::archive::location;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, SegmentStatus};
 use aidb::env::{Env, StdEnv};
 use clap::Args;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Shown below the list of options.
@@ -47,7 +46,7 @@ pub(crate) struct Options {
 
 /// Archives the sealed segments.
 pub(super) fn run(options: &Options) -> Result<(), String> {
-    let storage = storage(&options.to)?;
+    let storage = location::open(StdEnv, &options.to).map_err(words)?;
     let archive =
         ArchiveConfig { prefix: options.prefix.clone(), local_segments: options.keep, ..ArchiveConfig::new(storage) };
     let config = AofConfig {
@@ -79,30 +78,4 @@ fn archive_all(aof: &Aof, seal: bool) -> Result<(), String> {
         StdEnv.sleep(LOOK_EVERY);
     }
     Ok(())
-}
-
-/// Returns the store at `target`.
-pub(super) fn storage(target: &str) -> Result<Arc<dyn ArchiveStorage>, String> {
-    match target.strip_prefix("s3://") {
-        Some(location) => s3(location),
-        None => Ok(Arc::new(FilesystemArchiveStorage::new(StdEnv, target).map_err(words)?)),
-    }
-}
-
-#[cfg(feature = "s3")]
-fn s3(location: &str) -> Result<Arc<dyn ArchiveStorage>, String> {
-    use aidb::aof::archive::s3::{S3ArchiveStorage, S3Config};
-    let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
-    // An address without TLS is accepted if it belongs to this machine.
-    let endpoint =
-        std::env::var("AWS_ENDPOINT_URL_S3").or_else(|_| std::env::var("AWS_ENDPOINT_URL")).unwrap_or_default();
-    let near = ["http://127.0.0.1", "http://localhost"].iter().any(|start| endpoint.starts_with(start));
-    let config = S3Config::builder(bucket).prefix(prefix.trim_end_matches('/')).allow_http(near);
-    let config = config.build().map_err(words)?;
-    Ok(Arc::new(S3ArchiveStorage::new(config).map_err(words)?))
-}
-
-#[cfg(not(feature = "s3"))]
-fn s3(location: &str) -> Result<Arc<dyn ArchiveStorage>, String> {
-    Err(format!("s3://{location}: this program was built without S3; build it with --features s3"))
 }

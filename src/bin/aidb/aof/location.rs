@@ -51,7 +51,7 @@ impl Archived {
     /// Returns the archive, if one is named.
     pub(super) fn config(&self) -> Result<Option<ArchiveConfig>, String> {
         let Some(target) = &self.archive else { return Ok(None) };
-        let archive = ArchiveConfig::new(super::archive::storage(target)?);
+        let archive = ArchiveConfig::new(aidb::aof::archive::location::open(aidb::env::StdEnv, target).map_err(words)?);
         Ok(Some(ArchiveConfig { prefix: self.prefix.clone(), ..archive }))
     }
 }

@@ -154,11 +154,7 @@ impl Manifest {
         }
         payload.push(5);
         put_varint(&mut payload, self.manifest_no);
-        let mut state = Vec::new();
-        manifest::put_file_header(&mut state, self.manifest_no, key);
-        let offset = state.len() as u64;
-        manifest::put_record(&mut state, self.manifest_no, offset, &self.state, key);
-        put_slice(&mut payload, &state);
+        put_slice(&mut payload, &manifest::encode_file(self.manifest_no, &self.state, key));
         seal(number, &payload)
     }
 

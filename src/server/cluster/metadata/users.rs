@@ -5,7 +5,7 @@
 //!
 //! **Invariant:** a restart never brings back users that this node has given up. A node accepts clients before it has replayed the
 //! metadata, so it keeps the latest users in the file `USERS` too, and reads that first. The file has the value as the metadata stores it,
-//! [encrypted](crate::cluster::sealed::format) if the data is.
+//! [encrypted](crate::log::sealed::format) if the data is.
 //!
 //! A node without a [lease](super::lease) lets clients log in by its last users, so that operators see what it waits for. They can do
 //! nothing else, and lose their connections if their user turns out to have changed.
@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use crate::cluster::bus::request::format::RequestKind;
 use crate::cluster::metadata::format::{decode_users, encode_users};
 use crate::cluster::metadata::{ClusterMetadata, SharedUsers};
-use crate::cluster::sealed::format::{seal, unseal};
+use crate::log::sealed::format::{seal, unseal};
 use crate::membership::changes::{CONFLICT, Unchanged};
 use crate::membership::node_dir::NodeFile;
 use crate::server::cluster::node::Cluster;

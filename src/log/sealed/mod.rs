@@ -1,0 +1,3 @@
+//! Small files that are encrypted by the same keys as the data beside them.
+
+pub mod format;

@@ -1,0 +1,147 @@
+//! Layer 5: [`Repository`], the backups of one server or cluster, in a directory or in a bucket.
+//!
+//! A backup has up to three parts:
+//! - the files of an engine, with the sequence number at which each group of slots is read. So tables of a later moment hold a cut;
+//! - an RDB file with the keys that are in no engine of this process: in memory, or at other nodes;
+//! - the users.
+//!
+//! Files are cut into pieces. A backup shares the pieces of unchanged tables with the one before. The engine's own
+//! [backups](crate::backup) do the same, but need renames and locks, which a bucket lacks.
+//!
+//! **Invariants:**
+//! - A backup exists once its manifest does. That is written last, and no object is ever replaced.
+//! - Creating the manifest decides among the writers of a number. A writer that finds an unfinished backup fences it off by an empty
+//!   manifest, and only then deletes its pieces. So of two overlapping backups one fails, and neither harms the other.
+//! - A purge deletes manifests before their pieces. It keeps the newest backup, the only one whose pieces a running one may share.
+//!
+//! **Tripped by** [`PLANTED_BUGS`].
+//!
+//! | file | job |
+//! |---|---|
+//! | `format` | names of objects, and the bytes of a manifest |
+//! | `create` | adds a backup |
+//! | `read` | reads one back |
+
+mod create;
+pub mod format;
+mod read;
+#[cfg(test)]
+mod tests;
+
+pub use create::BackupSource;
+pub use read::OpenBackup;
+
+use crate::aof::archive::{ArchiveStorage, ObjectInfo, location};
+use crate::base::{Error, Result};
+use crate::env::{Disk, Env};
+use crate::log::KeyRing;
+use crate::planted;
+use format::{BackupManifest, MANIFEST_BYTES_MAX, MANIFESTS, PIECES, PieceId, manifest_key, manifest_number};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The planted bugs that the simulator finds by running the whole server: the name and the effect of each.
+pub const PLANTED_BUGS: &[(&str, &str)] = &[
+    ("repository_ignores_cut", "a backup has each group as of the flush, not as of the cut"),
+    ("repository_purges_shared", "a purge deletes pieces that a later backup shares"),
+    ("repository_put_error_ignored", "a backup lacks a piece that its full target has refused"),
+];
+
+/// The file that marks a directory while a restore fills it. The engine refuses such a directory too.
+pub const INCOMPLETE: &str = "INCOMPLETE";
+
+/// The backups at one location; see the module. Every call blocks.
+#[derive(Clone)]
+pub struct Repository<E: Env> {
+    env: E,
+    location: String,
+    storage: Arc<dyn ArchiveStorage>,
+    keys: Option<KeyRing>,
+}
+
+/// Returns whether `location` names a repository, and no other kind of directory.
+pub fn is_repository<E: Env>(env: &E, location: &str) -> bool {
+    let has = |dir: &&str| env.disk().list(&Path::new(location).join(dir)).is_ok();
+    location::is_remote(location) || [MANIFESTS, PIECES].iter().any(has)
+}
+
+impl<E: Env> Repository<E> {
+    /// Opens a directory or `s3://BUCKET/PREFIX`. The `keys` of the data encrypt and decrypt its backups.
+    ///
+    /// # Errors
+    /// As [`location::open`].
+    pub fn open(env: E, location: &str, keys: Option<KeyRing>) -> Result<Repository<E>> {
+        Ok(Repository { storage: location::open(env.clone(), location)?, env, location: location.to_owned(), keys })
+    }
+
+    /// Lists the numbers of all backups, oldest first.
+    ///
+    /// # Errors
+    /// The storage fails.
+    pub fn numbers(&self) -> Result<Vec<u64>> {
+        Ok(complete(&self.manifests()?))
+    }
+
+    /// Reads the manifest of backup `number`, or of the newest one. It needs no keys.
+    ///
+    /// # Errors
+    /// [`NotFound`](crate::ErrorKind::NotFound) if there is none; it is damaged, or the storage fails.
+    pub fn manifest(&self, number: Option<u64>) -> Result<BackupManifest> {
+        let missing = |what: &str| Error::not_found(format_args!("there is no backup{what} in {}", self.location));
+        let number = number.map_or_else(|| self.numbers()?.pop().ok_or_else(|| missing("")), Ok)?;
+        let key = manifest_key(number);
+        let bytes =
+            self.storage.head(&key)?.filter(|bytes| *bytes > 0).ok_or_else(|| missing(&format!(" {number}")))?;
+        let bytes = self.storage.read(&key, 0..bytes.min(MANIFEST_BYTES_MAX))?;
+        BackupManifest::decode(&bytes, number).map_err(|what| Error::corruption(&self.path(&key), 0, what))
+    }
+
+    /// Deletes all but the newest `keep` backups. Returns how many it has deleted.
+    ///
+    /// # Errors
+    /// `keep` is 0, the manifest of a kept backup cannot be read, or the storage fails. The remaining backups are intact.
+    pub fn purge(&self, keep: usize) -> Result<usize> {
+        if keep == 0 {
+            return Err(Error::invalid_argument("keep is 0, must be at least 1"));
+        }
+        let (pieces, manifests) = (self.pieces()?, self.manifests()?);
+        let numbers = complete(&manifests);
+        let (old, kept) = numbers.split_at(numbers.len().saturating_sub(keep));
+        let Some((oldest, newest)) = kept.first().zip(kept.last()) else { return Ok(0) };
+        let mut needed = BTreeSet::new();
+        for number in kept {
+            needed.extend(self.manifest(Some(*number))?.pieces().map(|piece| piece.id));
+        }
+        planted!(self.env, "repository_purges_shared" => needed.retain(|id| id.backup >= *oldest));
+        manifests.range(..oldest).try_for_each(|(number, _)| self.storage.delete(&manifest_key(*number)))?;
+        let mut unused = pieces.keys().filter(|id| id.backup <= *newest && !needed.contains(id));
+        unused.try_for_each(|id| self.storage.delete(&id.key()))?;
+        Ok(old.len())
+    }
+
+    /// Lists the length of each manifest.
+    fn manifests(&self) -> Result<BTreeMap<u64, u64>> {
+        self.list(MANIFESTS, manifest_number)
+    }
+
+    /// Lists the length of each piece.
+    fn pieces(&self) -> Result<BTreeMap<PieceId, u64>> {
+        self.list(PIECES, PieceId::parse)
+    }
+
+    fn list<K: Ord>(&self, prefix: &str, parse: fn(&str) -> Option<K>) -> Result<BTreeMap<K, u64>> {
+        let known = |object: ObjectInfo| Some((parse(&object.key)?, object.bytes));
+        Ok(self.storage.list(prefix)?.into_iter().filter_map(known).collect())
+    }
+
+    /// Returns the name of an object in errors.
+    fn path(&self, key: &str) -> PathBuf {
+        Path::new(&self.location).join(key)
+    }
+}
+
+/// Returns the numbers of the manifests that are no fences.
+fn complete(manifests: &BTreeMap<u64, u64>) -> Vec<u64> {
+    manifests.iter().filter(|(_, bytes)| **bytes > 0).map(|(number, _)| *number).collect()
+}

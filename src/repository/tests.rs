@@ -1,0 +1,203 @@
+//! Tests of repositories: sharing, damage, overlapping writers, and a crash at every change.
+
+use super::*;
+use crate::aof::archive::{ObjectSource, PutOutcome};
+use crate::base::ErrorKind;
+use crate::command::db::find_command;
+use crate::command::store::Store;
+use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan};
+use crate::env::{DiskFile, OpenMode, StdDisk, StdEnv, read_file};
+use crate::lsm::{Engine, Options};
+use crate::resp::{Encoder, Protocol};
+use std::cell::Cell;
+use std::sync::atomic::{AtomicI64, Ordering};
+
+const NOW: Context = Context { now_ms: 1_000, seed: 7 };
+
+/// The data of a server, and its repository.
+struct Served {
+    databases: Databases<StdEnv>,
+    engine: Option<Engine<StdEnv>>,
+    repository: Repository<StdEnv>,
+    scratch: PathBuf,
+}
+
+impl Served {
+    fn open(dir: &Path, is_on_disk: bool, keys: Option<KeyRing>) -> Served {
+        let options = Options { encryption: keys.clone(), ..Options::default() };
+        let engine = is_on_disk.then(|| Engine::open_in(StdEnv, dir.join("data"), options).unwrap());
+        let store: Arc<dyn Store> = match engine.clone() {
+            Some(engine) => Arc::new(EngineStore::new(engine)),
+            None => Arc::new(MemoryStore::<StdEnv>::new()),
+        };
+        let repository = Repository::open(StdEnv, dir.join("backups").to_str().unwrap(), keys).unwrap();
+        Served { databases: Databases::open(store, 2).unwrap(), engine, repository, scratch: dir.join("scratch") }
+    }
+
+    fn source(&self) -> BackupSource<'_, StdEnv> {
+        let (snapshots, users) = (vec![self.databases.freeze(0).unwrap()], b"user bookkeeper\n".to_vec());
+        BackupSource { now_ms: 5, snapshots, engine: self.engine.as_ref(), remote: Vec::new(), users }
+    }
+
+    fn back_up(&self, request: &str) -> Result<BackupManifest> {
+        ask(&self.databases, request);
+        self.repository.create(self.source(), || false)
+    }
+
+    /// Restores a backup, and returns its key `k`.
+    fn restored(&self, number: u64) -> Result<String> {
+        let groups = [Databases::open(Arc::new(MemoryStore::<StdEnv>::new()), 2)?];
+        self.repository.backup(Some(number))?.load(&groups, NOW, &self.scratch, &mut |_, _| ())?;
+        Ok(ask(&groups[0], "get k"))
+    }
+}
+
+/// Returns the last line of the reply to a request in database 1.
+fn ask(databases: &Databases<StdEnv>, request: &str) -> String {
+    let words: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
+    let ((run, spec), mut plan, mut out) = (find_command(&words).unwrap(), Plan::new(), Encoder::new(Protocol::Resp2));
+    plan.add(spec, &words);
+    let mut batch = databases.begin(&mut plan, NOW);
+    let _ = batch.execute(1, run, spec, &words, &mut out);
+    batch.commit().unwrap();
+    String::from_utf8_lossy(out.bytes()).lines().last().unwrap().to_owned()
+}
+
+fn flip_a_bit(path: &Path) {
+    let flipped = read_file(&StdDisk, path).unwrap()[20] ^ 1;
+    StdDisk.open(path, OpenMode::ReadWrite).unwrap().write_at(&[flipped], 20).unwrap();
+}
+
+#[test]
+fn a_backup_has_its_snapshot_and_no_later_write() {
+    let dir = tempfile::tempdir().unwrap();
+    let served = Served::open(dir.path(), true, None);
+    ask(&served.databases, "set k then");
+    let source = served.source();
+    ask(&served.databases, "flushall");
+    ask(&served.databases, "set k now");
+    served.engine.as_ref().unwrap().force_compaction().unwrap();
+    served.repository.create(source, || false).unwrap();
+    assert_eq!(served.restored(1).unwrap(), "then");
+}
+
+#[test]
+fn shared_pieces_outlive_their_first_backup_and_damage_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let served = Served::open(dir.path(), true, None);
+    ask(&served.databases, "set k v");
+    served.engine.as_ref().unwrap().force_compaction().unwrap();
+    let (first, second) = (served.back_up("get k").unwrap(), served.back_up("get k").unwrap());
+    assert!(second.new_bytes() < first.new_bytes());
+    assert_eq!(served.repository.purge(1).unwrap(), 1);
+    assert_eq!(served.repository.pieces().unwrap().len(), second.pieces().count());
+    assert_eq!(served.restored(2).unwrap(), "v");
+
+    let (table, piece) = (&second.files[0].0, served.repository.path(&second.files[0].1[0].id.key()));
+    flip_a_bit(&piece);
+    assert!(served.restored(2).unwrap_err().to_string().contains(piece.to_str().unwrap()));
+    StdDisk.remove(&piece).unwrap();
+    assert_eq!(served.restored(served.back_up("get k").unwrap().number).unwrap(), "v");
+    flip_a_bit(&dir.path().join("data").join(table));
+    assert!(served.repository.create(served.source(), || false).unwrap_err().is_corruption());
+}
+
+#[test]
+fn an_encrypted_backup_shows_nothing_and_needs_its_key() {
+    for is_on_disk in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut served = Served::open(dir.path(), is_on_disk, KeyRing::new(1, [(1, [7; 32])]).ok());
+        served.back_up("set k bookkeeper").unwrap();
+        for object in served.repository.storage.list("").unwrap() {
+            let bytes = served.repository.storage.read(&object.key, 0..object.bytes).unwrap();
+            assert!(!String::from_utf8_lossy(&bytes).contains("bookkeeper"), "{}", object.key);
+        }
+        assert_eq!(served.restored(1).unwrap(), "bookkeeper");
+        assert_eq!(served.repository.backup(None).unwrap().users, b"user bookkeeper\n");
+        served.repository.keys = None;
+        assert_eq!(*served.restored(1).unwrap_err().kind(), ErrorKind::Key);
+    }
+}
+
+#[test]
+fn an_overtaken_backup_fails_and_leaves_nothing() {
+    for step in 0..4 {
+        let dir = tempfile::tempdir().unwrap();
+        let [slow, fast] = [true, false].map(|is_on_disk| Served::open(dir.path(), is_on_disk, None));
+        ask(&slow.databases, "set k slow");
+        let steps = Cell::new(0);
+        let overtake = move || {
+            if steps.replace(steps.get() + 1) == step {
+                fast.back_up("set k fast").and_then(|_| fast.repository.purge(1)).unwrap();
+            }
+            false
+        };
+        assert_eq!(*slow.repository.create(slow.source(), overtake).unwrap_err().kind(), ErrorKind::Conflict);
+        let restored = slow.repository.numbers().unwrap().into_iter().map(|number| slow.restored(number).unwrap());
+        assert_eq!(restored.collect::<Vec<_>>(), ["fast"]);
+        assert_eq!(slow.repository.pieces().unwrap().len(), 1);
+    }
+}
+
+/// A storage whose writer dies after some steps: before a change, or before its reply.
+#[derive(Debug)]
+struct Dying(Arc<dyn ArchiveStorage>, AtomicI64);
+
+impl Dying {
+    fn change<R>(&self, change: impl FnOnce() -> Result<R>) -> Result<R> {
+        let step = || if self.1.fetch_sub(1, Ordering::Relaxed) > 0 { Ok(()) } else { Err(Error::closed()) };
+        step().and_then(|()| change()).and_then(|result| step().map(|()| result))
+    }
+}
+
+impl ArchiveStorage for Dying {
+    fn put_new(&self, key: &str, source: &dyn ObjectSource) -> Result<PutOutcome> {
+        self.change(|| self.0.put_new(key, source))
+    }
+
+    fn delete(&self, key: &str) -> Result<()> {
+        self.change(|| self.0.delete(key))
+    }
+
+    fn head(&self, key: &str) -> Result<Option<u64>> {
+        self.0.head(key)
+    }
+
+    fn read(&self, key: &str, range: std::ops::Range<u64>) -> Result<Vec<u8>> {
+        self.0.read(key, range)
+    }
+
+    fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
+        self.0.list(prefix)
+    }
+}
+
+#[test]
+fn a_crash_at_any_change_leaves_whole_backups() {
+    for operation in 0_i64.. {
+        let dir = tempfile::tempdir().unwrap();
+        let mut served = Served::open(dir.path(), false, None);
+        served.back_up("set k 1").unwrap();
+        served.repository.storage = Arc::new(Dying(served.repository.storage, operation.into()));
+        let is_created = served.back_up("set k 2").is_ok();
+        let is_purged = is_created && served.repository.purge(1).is_ok();
+        let served = Served::open(dir.path(), false, None);
+        let numbers = served.repository.numbers().unwrap();
+        assert!(numbers.contains(if is_created { &2 } else { &1 }), "at {operation}");
+        numbers.into_iter().for_each(|number| assert_eq!(served.restored(number).unwrap(), number.to_string()));
+        served.back_up("set k 3").and_then(|_| served.repository.purge(1)).unwrap();
+        assert_eq!(served.repository.storage.list("").unwrap().len(), 2, "at {operation}");
+        if is_purged {
+            return assert!(operation > 5);
+        }
+    }
+}
+
+#[test]
+fn a_manifest_names_no_file_outside_its_directory() {
+    for (name, is_valid) in [("000007.sst", true), ("../x", false), ("/x", false), ("..", false), ("", false)] {
+        let manifest =
+            BackupManifest { databases: 1, files: vec![(name.to_owned(), Vec::new())], ..Default::default() };
+        assert_eq!(BackupManifest::decode(&manifest.encode(), 0).is_ok(), is_valid, "{name}");
+    }
+}
