@@ -72,7 +72,15 @@ impl Exposition {
         self.line(name, "_count", count);
     }
 
-    fn head(&mut self, name: &str, help: &str, kind: &str) {
+    /// Adds a series of the last family. The values of its labels may be any text.
+    pub fn series(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
+        let escaped = |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+        let labels: Vec<String> = labels.iter().map(|(label, text)| format!("{label}=\"{}\"", escaped(text))).collect();
+        self.line(name, if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) }, value);
+    }
+
+    /// Begins a family of a `kind`, such as `histogram`.
+    pub fn head(&mut self, name: &str, help: &str, kind: &str) {
         let prefix = self.prefix;
         // Writing to a string cannot fail.
         let _ = writeln!(self.text, "# HELP {prefix}_{name} {help}\n# TYPE {prefix}_{name} {kind}");

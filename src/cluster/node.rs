@@ -174,6 +174,11 @@ impl<E: Env> Node<E> {
         self.raft.term(GroupId::at(group))
     }
 
+    /// Returns how often the node has waited for a sync of its log, and for how long in all.
+    pub fn syncs(&self) -> (u64, std::time::Duration) {
+        self.raft.syncs()
+    }
+
     /// Returns a group's applied index, and the index of the last entry in its log.
     pub fn progress(&self, group: usize) -> (u64, u64) {
         self.raft.progress(GroupId::at(group))

@@ -373,7 +373,10 @@ impl<P: Platform> Membership<P> {
         let (store, mut writes, Some(service)) = (&**self.node.store(group), WriteBatch::new(), self.service()) else {
             return false;
         };
-        service.first_settings(&mut metadata);
+        if let Err(why) = service.first_settings(&mut metadata, store) {
+            tracing::warn!("the cluster cannot begin yet: {why}");
+            return false;
+        }
         stored::put_changes(None, &metadata, &mut writes);
         matches!(stored::read(store), Ok(None))
             && store.write_under(lead, &mut writes).is_ok()

@@ -26,7 +26,10 @@ pub trait Service<P: Platform>: Send + Sync {
     fn settings(&self) -> Arc<dyn NodeSettings>;
 
     /// Adds its settings to the first metadata of a cluster.
-    fn first_settings(&self, metadata: &mut ClusterMetadata);
+    ///
+    /// # Errors
+    /// The `store` of the meta group cannot be read.
+    fn first_settings(&self, metadata: &mut ClusterMetadata, store: &dyn Store) -> Result<(), super::Failure>;
 
     /// Handles a question of another node, or its answer. Returns false if it is not understood.
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool;

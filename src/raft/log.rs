@@ -52,6 +52,8 @@ pub(super) struct NodeLog<E: Env> {
     /// For each worker, the position before which its groups need nothing.
     needed: Vec<AtomicU64>,
     ahead_bytes: usize,
+    /// The number of waits for a sync, and their nanoseconds.
+    syncs: [AtomicU64; 2],
 }
 
 /// The space that the log has for entries.
@@ -148,7 +150,7 @@ impl<E: Env> NodeLog<E> {
         let mut groups: Vec<GroupLog<E>> = found.into_iter().enumerate().map(group).collect();
         let needed = (0..log_config.workers).map(|_| AtomicU64::new(0)).collect();
         let ahead_bytes = (options.segment_bytes / AHEAD_PART).min(AHEAD_BYTES_MAX) as usize;
-        let log = NodeLog { env: env.clone(), log, needed, ahead_bytes };
+        let log = NodeLog { env: env.clone(), log, needed, ahead_bytes, syncs: Default::default() };
         if is_new {
             let mut frame = Vec::new();
             let begun = groups.iter_mut().filter(|group| group.has_begun);
@@ -250,8 +252,15 @@ impl<E: Env> NodeLog<E> {
         self.log.append_alone(&append)
     }
 
+    pub(super) fn syncs(&self) -> (u64, Duration) {
+        (self.syncs[0].load(Ordering::Relaxed), Duration::from_nanos(self.syncs[1].load(Ordering::Relaxed)))
+    }
+
     fn sync(&self, appended: Appended) -> Result<Lsn> {
+        let began = self.env.now();
         let synced = self.log.sync_to(appended.end);
+        self.syncs[0].fetch_add(1, Ordering::Relaxed);
+        self.syncs[1].fetch_add(self.env.now().since(began).as_nanos() as u64, Ordering::Relaxed);
         planted!(self.env, "raft_sync_error_ignored" => return Ok(appended.lsn));
         synced.map(|()| appended.lsn)
     }

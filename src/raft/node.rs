@@ -364,6 +364,11 @@ impl<E: Env> Node<E> {
         self.member.number
     }
 
+    /// Returns how often the node has waited for a sync of its log, and for how long in all.
+    pub(crate) fn syncs(&self) -> (u64, Duration) {
+        self.log.syncs()
+    }
+
     /// Returns the permanent, unique number of this node's log. A node that returns with another number has lost its votes and
     /// acknowledgements.
     pub fn identity(&self) -> u64 {

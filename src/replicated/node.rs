@@ -16,6 +16,7 @@ use super::{Cluster, View};
 use crate::base::{Error, ErrorKind, Result, report_panic};
 use crate::cluster::bus::format::FrameKind;
 use crate::cluster::metadata::{COPIES, ClusterMetadata, NODES_MAX};
+use crate::command::store::Store;
 use crate::env::{Disk, EnvJoin, Mutex, NodeId, OpenMode};
 use crate::failure;
 use crate::lsm::Options;
@@ -375,9 +376,10 @@ impl<P: Platform> Service<P> for MapNode<P> {
         self.cluster.clone()
     }
 
-    fn first_settings(&self, metadata: &mut ClusterMetadata) {
+    fn first_settings(&self, metadata: &mut ClusterMetadata, _: &dyn Store) -> Result<(), Failure> {
         // Every node has all data.
         metadata.set(COPIES, Some(&NODES_MAX.to_string()));
+        Ok(())
     }
 
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {

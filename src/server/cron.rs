@@ -46,6 +46,7 @@ pub(super) async fn run(server: Arc<Server>) {
             server.backend.appending().tend();
             close_clients(&server);
             server.saves.check_save_points();
+            server.backups.check_lateness();
         }
     }
 }

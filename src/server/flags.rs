@@ -3,8 +3,9 @@
 //! Every setting is a flag: `--name value`, `--name=value`, or `'--name value'` in one argument. A value may have several words, up to the
 //! next `--` (`--bind 127.0.0.1 -::1`, `--save 900 1`). The file of `--config FILE`, or of a first argument without dashes as for
 //! `redis-server`, is read first; `-` stands for the standard input. Flags therefore override the [`file`], wherever they stand. `--include
-//! FILE` reads a `redis.conf` at its place among the flags.
+//! FILE` reads a `redis.conf` at its place among the flags. Variables `AIKV_NAME` override the file, and flags override them.
 
+use std::ffi::OsString;
 use std::fmt::Write as _;
 
 use crate::env::Env;
@@ -33,6 +34,16 @@ pub enum Invocation {
 /// # Errors
 /// A flag, a value or a line of the file is wrong. The message names it and the solution.
 pub fn parse<E: Env>(env: &E, arguments: &[String]) -> Result<Invocation, String> {
+    parse_with_variables(env, arguments, &[])
+}
+
+/// As [`parse`], with the variables of the process.
+#[doc(hidden)]
+pub fn parse_with_variables<E: Env>(
+    env: &E,
+    arguments: &[String],
+    variables: &[(OsString, OsString)],
+) -> Result<Invocation, String> {
     let mut flags: Vec<(&str, Vec<String>)> = Vec::new();
     let (mut file, arguments) = match arguments {
         [first, rest @ ..] if first == source::STDIN || !first.starts_with('-') => (Some(first.clone()), rest),
@@ -78,6 +89,8 @@ pub fn parse<E: Env>(env: &E, arguments: &[String]) -> Result<Invocation, String
         None if flags.iter().any(|(name, _)| *name == "include") => Config::like_redis(),
         None => Config::default(),
     };
+    let flagged = || flags.iter().filter_map(|(name, _)| Parameter::find(name));
+    config.read_variables(variables, |parameter| flagged().any(|flag| flag.name == parameter.name))?;
     apply(env, &mut config, &flags)?;
     config.validate()?;
     if is_streamed && crate::server::os::daemon::starts_in_background(&config) {
@@ -193,6 +206,7 @@ fn help() -> String {
     text += "  --user NAME RULES           a user, with the rules of ACL SETUSER\n";
     text += "  --rename-command OLD NEW    gives a command another name, or none with \"\"\n";
     text += "  --help, --version\n";
+    text += "\nEach setting is also a variable: AIKV_HTTP_PORT for --http-port. It wins over the file.\n";
     let explained = PARAMETERS.iter().filter(|parameter| !parameter.help.is_empty());
     for section in ["server", "storage", "cluster", "compat"] {
         let _ = writeln!(text, "\n[{section}] in the file, or as flags:");

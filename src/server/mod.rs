@@ -19,6 +19,7 @@
 
 pub mod acl;
 mod auth;
+mod backups;
 pub mod clients;
 #[cfg_attr(not(target_os = "linux"), path = "cluster/unsupported.rs")]
 mod cluster;
@@ -28,6 +29,7 @@ mod cron;
 mod error;
 pub mod flags;
 mod host;
+mod http;
 mod metrics;
 mod net;
 mod os;
@@ -57,6 +59,7 @@ use std::time::Duration;
 use crate::env::{Env, Mono};
 use crate::membership::address::random_name;
 use auth::Users;
+use backups::Backups;
 use clients::Clients;
 use clients::monitors::Monitors;
 use clients::notify::Notifier;
@@ -136,6 +139,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
 #[doc(hidden)]
 pub const MARKS: &[&str] = &[
     "server.append_only_loaded",
+    "server.backed_up",
     "server.directory_replaced",
     "server.failed_over",
     "server.full_copy",
@@ -176,6 +180,8 @@ pub struct Server {
     idle: OnceLock<Idle>,
     publisher: Arc<Publisher>,
     replication: Arc<Replication>,
+    backups: Arc<Backups>,
+    http: http::HttpState,
     /// The addresses bound at start.
     addresses: Vec<SocketAddr>,
     endpoints: Endpoints,
@@ -241,7 +247,12 @@ impl Server {
     }
 
     /// Opens the data of a server that will listen on `addresses`, and builds its parts from the lowest layer up.
-    fn open_at(config: Config, addresses: Vec<SocketAddr>, stopping: Arc<Latch>) -> Result<Arc<Server>, ServerError> {
+    fn open_at(
+        mut config: Config,
+        addresses: Vec<SocketAddr>,
+        stopping: Arc<Latch>,
+    ) -> Result<Arc<Server>, ServerError> {
+        config.read_passwords(&HostEnv)?;
         let names = Arc::new(CommandNames::new(&COMMANDS, &config.sources.renamed)?);
         cluster::data_dir_check::check(&config)?;
         let users = Arc::new(Users::new(&COMMANDS, auth::file::at_start(&COMMANDS, &config)?));
@@ -263,10 +274,8 @@ impl Server {
             users.replace(kept);
         }
         let backend = Arc::new(Backend::open(&config, replicated.as_deref(), scripts.clone(), stats.clone())?);
-        let (syncer, loading) = (
-            backend.start_syncer(latency.clone())?,
-            Arc::new(Loading::begin(&HostEnv, config.engine == EngineKind::Memory)),
-        );
+        let syncer = backend.start_syncer(latency.clone())?;
+        let loading = Arc::new(Loading::begin(&HostEnv, config.engine == EngineKind::Memory));
         let saves = Saves::new(backend.clone(), settings.clone(), loading.clone(), tracking.clone(), replicated);
         let publisher = Arc::new(Publisher {
             notifier: notifier.clone(),
@@ -283,6 +292,7 @@ impl Server {
             stats.clone(),
             stopping.clone(),
         ));
+        let backups = Backups::new(&publisher, replication.clone(), users.clone(), stopping.clone())?;
         let memory = MemoryLimit {
             backend: backend.clone(),
             clients: clients.clone(),
@@ -293,13 +303,13 @@ impl Server {
         #[rustfmt::skip]
         let server = Server {
             settings, stats, latency, clients, pubsub, tracking, pause, users, names, scripts, backend, saves, loading, syncer,
-            memory, tls, cluster, publisher, replication, addresses, stopping,
+            memory, tls, cluster, publisher, replication, backups, addresses, stopping,
             env: HostEnv,
             network_writer: Mutex::new(()),
             slowlog: SlowLog::default(),
             monitors: Monitors::default(),
             idle: OnceLock::new(),
-            endpoints: Endpoints::default(),
+            endpoints: Endpoints::default(), http: Default::default(),
             since: HostEnv.now(),
             run_id: random_name::<HostEnv>(),
             expires_actively: AtomicBool::new(true),
@@ -332,6 +342,7 @@ impl Server {
         self.backend.appending().begin_if_missing()?;
         net::node::start(self)?;
         self.replication.resume()?;
+        self.backups.start()?;
         self.loading.end();
         // Some settings take effect only on loaded data.
         self.settings.update(|_| {});
@@ -410,6 +421,11 @@ impl Server {
         self.replication.adopt(config, self.port());
     }
 
+    /// Returns whether protected mode refuses other machines.
+    fn is_protected(&self) -> bool {
+        self.config().protected_mode && self.users.is_open()
+    }
+
     /// Returns the server mode that clients check to detect a cluster.
     fn mode(&self) -> &'static str {
         if self.is_divided() { "cluster" } else { "standalone" }
@@ -438,6 +454,7 @@ impl Server {
 /// Waits for [`Server::stop`] and shuts the server down.
 async fn end_orderly(server: Arc<Server>) {
     server.stopping.wait().await;
+    server.backups.wake();
     if let Some(cluster) = server.cluster.as_ref().filter(|cluster| cluster.has_one_group()) {
         // The clients of this node connect again at once, and find the next leader.
         cluster.leave().await;

@@ -18,7 +18,8 @@ use crate::server::{Server, tls};
 ///
 /// # Errors
 /// The server could not start. The message names the reason and the solution.
-pub fn run(config: Config) -> Result<(), String> {
+pub fn run(mut config: Config) -> Result<(), String> {
+    config.read_passwords(&HostEnv)?;
     Cluster::load_at_start(HostEnv, &config)?;
     Ok(Host::run(config.threads, serve(config)).map_err(|error| format!("cannot start: {error}"))??)
 }

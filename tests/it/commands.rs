@@ -42,8 +42,8 @@ pub(crate) const NEWER: &[(&str, &str)] = &[
     ("xnack", "8.8"),
 ];
 
-/// Known only to a Redis that runs as a Sentinel.
-const OF_SENTINELS: &str = "sentinel";
+/// Known only to a Redis that runs as a Sentinel, and only to `aikv`.
+const OTHERS: [&str; 2] = ["sentinel", "backup"];
 
 /// Intended differences.
 const DIFFERENCES: &[(&str, &str)] = &[
@@ -227,7 +227,7 @@ fn commands_are_described_as_by_redis() {
     let mut wrong = Vec::new();
     for (fact, ours) in &ours {
         let name = fact.split(' ').next().unwrap_or_default();
-        if name.split('|').next() == Some(OF_SENTINELS) {
+        if name.split('|').next().is_some_and(|command| OTHERS.contains(&command)) {
             continue;
         }
         if NEWER.iter().any(|(newer, _)| *newer == name) {

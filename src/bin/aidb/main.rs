@@ -9,9 +9,12 @@ mod bench;
 mod dump;
 mod inspect;
 mod keys;
+#[cfg(feature = "manuals")]
+mod manuals;
 mod operate;
 mod output;
 mod rdb;
+mod repository;
 
 use clap::{Parser, Subcommand};
 use keys::KeyFile;
@@ -83,6 +86,10 @@ enum Command {
         #[command(flatten)]
         keys: KeyFile,
     },
+    /// Writes the manual pages and shell completions of the packages.
+    #[cfg(feature = "manuals")]
+    #[command(hide = true)]
+    Manuals { dir: PathBuf },
     /// Makes a damaged database one that opens again: saves what is readable and says what is lost.
     ///
     /// Nothing is removed: what is replaced is moved to the directory `lost` in the database's. No other process may have the
@@ -97,10 +104,10 @@ enum Command {
         #[command(flatten)]
         keys: KeyFile,
     },
-    /// Makes a database of a backup.
+    /// Makes a database, or a server's directory, of a backup.
     #[command(after_help = operate::RESTORE_HELP)]
     Restore {
-        /// The backup directory.
+        /// The backup directory, or the backup-target of a server.
         backups: PathBuf,
         /// The new directory; must not exist or be empty.
         target: PathBuf,
@@ -150,6 +157,10 @@ fn main() -> ExitCode {
         Command::Get(options) => inspect::get(&options),
         Command::Import(options) => rdb::import(&options),
         Command::Levels { dir, keys } => inspect::levels(&dir, &keys),
+        #[cfg(feature = "manuals")]
+        Command::Manuals { dir } => {
+            manuals::write(<Arguments as clap::CommandFactory>::command(), &dir).map_err(|error| error.to_string())
+        }
         Command::Repair { dir, dry_run, keys } => operate::repair(&dir, dry_run, &keys),
         Command::Restore { backups, target, number, keys } => operate::restore(&backups, number, &target, &keys),
         Command::Scan(options) => inspect::scan(&options),

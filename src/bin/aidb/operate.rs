@@ -2,7 +2,8 @@
 
 use crate::aof::time;
 use crate::keys::KeyFile;
-use crate::output::{Output, unescape};
+use crate::output::{Output, say, unescape};
+use crate::repository;
 use aidb::env::StdEnv;
 use aidb::{ColdStorage, DB, ErrorKind, KeyspaceOptions, Options, RepairOptions, backup};
 use std::ops::Bound;
@@ -92,7 +93,8 @@ pub(crate) const BACKUP_HELP: &str = "Examples:
 
 pub(crate) const RESTORE_HELP: &str = "Examples:
   aidb restore /backups/db /srv/db.new             the newest backup
-  aidb restore /backups/db /srv/db.new --number 3  backup 3; see `aidb backup list`";
+  aidb restore /backups/db /srv/db.new --number 3  backup 3; see `aidb backup list`
+  aidb restore s3://bucket/aikv /var/lib/aikv      the newest backup of a server or cluster";
 
 /// The subcommands of `aidb backup`.
 #[derive(clap::Subcommand)]
@@ -110,19 +112,24 @@ pub(crate) enum Backup {
     },
     /// Lists the backups, oldest first. Exits with 1 if one cannot be read.
     List {
-        /// The backup directory.
+        /// The backup directory, or the backup-target of a server.
         backups: PathBuf,
     },
-    /// Reads every byte of every backup and checks it. Exits with 1 on damage.
+    /// Reads every byte of every backup of a database, or every key of one backup of a server. Exits with 1 on damage.
+    ///
+    /// The backup of a server is copied to TMPDIR meanwhile.
     Verify {
-        /// The backup directory.
+        /// Which backup of a server, else the newest.
+        #[arg(long)]
+        number: Option<u64>,
+        /// The backup directory, or the backup-target of a server.
         backups: PathBuf,
         #[command(flatten)]
         keys: KeyFile,
     },
     /// Removes all but the newest backups, and what an interrupted one left.
     Purge {
-        /// The backup directory.
+        /// The backup directory, or the backup-target of a server.
         backups: PathBuf,
         /// How many backups to keep, at least 1.
         #[arg(long)]
@@ -149,16 +156,21 @@ pub(crate) fn repair(dir: &Path, dry_run: bool, keys: &KeyFile) -> Result<(), St
     }
 }
 
-/// Prints one line.
-fn say(line: &str) -> Result<(), String> {
-    let mut out = Output::new();
-    out.line(line)?;
-    out.flush()
-}
-
 /// Runs one command on a backup directory.
 pub(crate) fn backup(command: &Backup) -> Result<(), String> {
+    let of_server = |backups| repository::find(backups, &KeyFile::default());
     match command {
+        Backup::Create { backups, .. } if of_server(backups)?.is_some() => {
+            Err(format!("{} is for the backups of a server: send that the command BACKUP", backups.display()))
+        }
+        Backup::List { backups } if let Some(found) = of_server(backups)? => repository::list(&found),
+        Backup::Purge { backups, keep } if let Some(found) = of_server(backups)? => repository::purge(&found, *keep),
+        Backup::Verify { backups, number, keys } if let Some(found) = repository::find(backups, keys)? => {
+            repository::verify(&found, *number)
+        }
+        Backup::Verify { backups, number: Some(_), .. } => {
+            Err(format!("{} has no backups of a server: leave out --number", backups.display()))
+        }
         Backup::Create { dir, backups, keys } => {
             let db = open(dir, keys)?;
             say(&db.backup(backups).map_err(|error| error.to_string())?.to_string())?;
@@ -173,7 +185,7 @@ pub(crate) fn backup(command: &Backup) -> Result<(), String> {
             out.flush()?;
             list.problems.first().map_or(Ok(()), |error| Err(error.to_string()))
         }
-        Backup::Verify { backups, keys } => {
+        Backup::Verify { backups, keys, .. } => {
             let report =
                 backup::verify_in(&StdEnv, backups, keys.ring()?.as_ref()).map_err(|error| error.to_string())?;
             say(&report.to_string())?;
@@ -191,6 +203,9 @@ pub(crate) fn backup(command: &Backup) -> Result<(), String> {
 
 /// Restores a backup to a new database at `target`.
 pub(crate) fn restore(backups: &Path, number: Option<u64>, target: &Path, keys: &KeyFile) -> Result<(), String> {
+    if let Some(found) = repository::find(backups, keys)? {
+        return repository::restore(&found, number, target, keys);
+    }
     let report = backup::restore_in(&StdEnv, backups, number, target, keys.ring()?.as_ref());
     let report = report.map_err(|error| error.to_string())?;
     say(&format!("{}: {report}", target.display()))

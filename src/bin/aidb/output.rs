@@ -56,6 +56,13 @@ impl Output {
     }
 }
 
+/// Prints one line.
+pub(crate) fn say(line: &str) -> Result<(), String> {
+    let mut out = Output::new();
+    out.line(line)?;
+    out.flush()
+}
+
 /// Prints `line` on standard error, and ignores a closed one.
 pub(crate) fn tell(line: std::fmt::Arguments<'_>) {
     let _ = writeln!(io::stderr(), "{line}");

@@ -1,7 +1,7 @@
 //! `aidb import` and `aidb export`: transfer the server's data on disk from and to files of Redis.
 
 use crate::keys::KeyFile;
-use crate::output::{Output, tell};
+use crate::output::{say, tell};
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 use aidb::cluster;
 use aidb::command::db::DatabaseSnapshot;
@@ -230,14 +230,8 @@ fn save(file: &Path, snapshots: Vec<DatabaseSnapshot>) -> Result<Saved, String> 
     Ok(saved)
 }
 
-fn say(line: &str) -> Result<(), String> {
-    let mut out = Output::new();
-    out.line(line)?;
-    out.flush()
-}
-
 /// A progress bar on standard error, hidden if that is no terminal.
-fn bar(figures: &str, len: u64) -> ProgressBar {
+pub(crate) fn bar(figures: &str, len: u64) -> ProgressBar {
     if !std::io::stderr().is_terminal() {
         return ProgressBar::hidden();
     }

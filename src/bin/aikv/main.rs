@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use aidb::env::StdEnv;
 use aidb::server;
-use aidb::server::flags::{Invocation, parse, without_secrets};
+use aidb::server::flags::{Invocation, parse_with_variables, without_secrets};
 
 fn main() -> ExitCode {
     #[cfg(all(feature = "jemalloc", target_os = "linux"))]
@@ -20,6 +20,7 @@ fn main() -> ExitCode {
         Ok(arguments) => arguments,
         Err(argument) => return failure(&format!("the argument {argument:?} is not UTF-8 text")),
     };
+    let variables: Vec<_> = std::env::vars_os().collect();
     let shown = without_secrets(&arguments);
     if shown != arguments
         && let Err(error) = title::show_only(&shown)
@@ -30,7 +31,7 @@ fn main() -> ExitCode {
             "aikv: the list of processes shows the passwords of the flags ({error}): {advice}"
         );
     }
-    let outcome = match parse(&StdEnv, &arguments) {
+    let outcome = match parse_with_variables(&StdEnv, &arguments, &variables) {
         Ok(Invocation::Print(text)) => {
             let _ = write!(std::io::stdout(), "{text}");
             return ExitCode::SUCCESS;

@@ -7,6 +7,7 @@
 //! | `00 "rostergroup"`, group (4) | preferred leader (2), number of target replicas (1), each (8), number of former ones (1), each (8) |
 //! | `00 "rostersetting"`, name | its value, as text without a length |
 //! | `00 "rosterusers"`, if the nodes share their users | revision of their last change (8), then the lines of an ACL file |
+//! | `00 "firstusers"`, if the cluster began with a backup | the lines of an ACL file, which the first metadata takes over |
 //!
 //! **Validity.** Groups have the numbers from 1 on, without a gap. Each has a target replica on its preferred leader, and replicas on known
 //! nodes only. Any other value was written by a later version, or is damage that a
@@ -25,6 +26,9 @@ const NODE: &[u8] = b"\x00rosternode";
 const GROUP: &[u8] = b"\x00rostergroup";
 const SETTING: &[u8] = b"\x00rostersetting";
 const USERS: &[u8] = b"\x00rosterusers";
+/// The key of the users of a backup. It is no part of the metadata.
+#[doc(hidden)]
+pub const FIRST_USERS: &[u8] = b"\x00firstusers";
 /// The range of all keys.
 pub const KEYS: (&[u8], &[u8]) = (HEAD, b"\x00roster\xff");
 

@@ -10,7 +10,7 @@ use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::HostEnv;
 use crate::server::table::CommandTable;
-use crate::server::user::set::{UserSet, default_alone, format_lines, parse_lines, with_default};
+use crate::server::user::set::{UserSet, default_alone, format_lines, parse_lines, remove_plain_default, with_default};
 
 /// The reply to LOAD and SAVE without an ACL file.
 const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. You may want to specify users via the ACL \
@@ -76,7 +76,12 @@ pub(crate) fn load(commands: &'static CommandTable, config: &Config) -> Result<U
 /// Writes users to the ACL file. Blocks on the disk.
 pub(crate) fn save(config: &Config, users: &UserSet) -> Result<(), ReplyError> {
     let path = path_of(config).ok_or(NO_FILE)?;
-    let text = format(users, &path.display().to_string()).map_err(ReplyError::because)?;
+    let mut users = users.clone();
+    // A line with the hash of an external password would outlive that password.
+    if config.is_external(setting::REQUIREPASS.parameter) {
+        remove_plain_default(&mut users, config.requirepass.reveal());
+    }
+    let text = format(&users, &path.display().to_string()).map_err(ReplyError::because)?;
     replace_file(&HostEnv, &path, &text).map_err(|error| {
         tracing::error!("cannot write the aclfile {}: {error}", path.display());
         "ERR There was an error trying to save the ACLs. Please check the server logs for more information".into()

@@ -12,6 +12,7 @@ use crate::command::format::Zone;
 use crate::env::{Disk, Env, OpenMode};
 use crate::lsm::Engine;
 use crate::membership::node_dir::NodeFile;
+use crate::repository::INCOMPLETE;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
@@ -54,6 +55,11 @@ fn is_node(dir: &Path) -> bool {
 pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
     let (dir, has_node) =
         (config.data_dir.display(), exists(&NodeDir::within(&config.data_dir).path(NodeFile::Engine)));
+    if HostEnv.disk().open(&config.data_dir.join(INCOMPLETE), OpenMode::Read).is_ok() {
+        return Err(failure!(
+            "a restore into {dir} did not finish (it holds {INCOMPLETE}): empty it, and restore again"
+        ));
+    }
     if is_node(&config.data_dir) {
         return Err(failure!("{dir} is a part of the directory of a node of a cluster: --dir names the one above it"));
     }

@@ -52,8 +52,15 @@ impl Idle {
     /// Returns the settings of the idle server, from those of the node. It keeps nothing in files.
     pub(crate) fn settings(config: &Config) -> Result<Config, ServerError> {
         let mut idle = config.clone();
-        let changes =
-            [("cluster-enabled", "no"), ("engine", "memory"), ("save", ""), ("appendonly", "no"), ("unixsocket", "")];
+        let changes = [
+            ("cluster-enabled", "no"),
+            ("engine", "memory"),
+            ("save", ""),
+            ("appendonly", "no"),
+            ("unixsocket", ""),
+            ("backup-target", ""),
+            ("backup-every", "0"),
+        ];
         changes.into_iter().try_for_each(|(name, value)| idle.set(name, value))?;
         Ok(idle)
     }

@@ -31,6 +31,11 @@ impl Cluster {
         }
     }
 
+    /// Returns the number of syncs of the Raft log, and their time.
+    pub(crate) fn syncs(&self) -> (u64, std::time::Duration) {
+        self.node.syncs()
+    }
+
     /// Returns the figures and words that only `CLUSTER INFO` shows.
     pub(crate) fn health(&self) -> Health {
         let (members, metadata, reports) = (self.links.members(), self.metadata(), self.reports());
@@ -49,6 +54,7 @@ impl Cluster {
             // Clients split each line of `CLUSTER INFO` at its only colon.
             status: self.state_in_words(&members, &|node| members.short_name(node)),
             copies,
+            elections: (0..self.groups()).map(|group| self.node.term(group)).sum(),
             copies_missing: (0..self.groups()).map(|group| copies.saturating_sub(reached(group))).sum(),
             groups_here: (0..self.groups()).filter(|group| self.has_replica(*group)).count(),
             differing: self.differing_settings().into_keys().collect(),

@@ -18,6 +18,7 @@ use crate::membership::bus::passwords::Passwords;
 use crate::membership::changes::Unchanged;
 use crate::membership::{NodeSettings, Reply, Service};
 use crate::server::clients::pubsub::ChannelKind;
+use crate::server::error::ServerError;
 use crate::server::host::{HostEnv, Instant};
 
 impl Service<HostEnv> for Cluster {
@@ -25,13 +26,14 @@ impl Service<HostEnv> for Cluster {
         self.parts.settings.get()
     }
 
-    fn first_settings(&self, metadata: &mut ClusterMetadata) {
+    fn first_settings(&self, metadata: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
         let config = self.parts.settings.get();
         for common in SETTINGS {
             if config.has(common) || !metadata.settings.contains_key(common.name) {
                 metadata.set(common.name, Some(&config.get(common)));
             }
         }
+        self.restore_users(metadata, store)
     }
 
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {

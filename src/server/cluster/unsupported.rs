@@ -11,6 +11,7 @@ use crate::membership::address::ListedNode;
 use crate::server::config::Config;
 use crate::server::error::{ReplyError, ServerError};
 use crate::server::storage::leadership::{LeadPin, LeaderTerm};
+use crate::server::storage::save::View;
 use crate::server::table::CommandTable;
 use crate::server::user::set::UserSet;
 use idle::Introductions;
@@ -86,6 +87,7 @@ impl Cluster {
         fn leads() -> Vec<(usize, LeaderTerm)>;
         fn lease_state() -> LeaseState;
         async fn leave() -> ();
+        fn makes_backups() -> bool;
         fn master() -> (Option<usize>, Report);
         fn moved(u16, bool) -> String;
         fn now_ms() -> u64;
@@ -96,6 +98,8 @@ impl Cluster {
         fn share_settings(&[(&str, String)]) -> Result<(), ReplyError>;
         fn share_users(&[(&str, String)], impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, ReplyError>) -> Result<(), ReplyError>;
         fn spread(&[u8], &[u8]) -> ();
+        fn syncs() -> (u64, std::time::Duration);
+        fn view_for_backup() -> Result<(View, UserSet), ServerError>;
         async fn wait_for_leaders(&[usize]) -> bool;
         async fn wait_for_lease() -> ();
         fn written() -> Copied;

@@ -64,6 +64,8 @@ pub(crate) struct Health {
     /// How many copies each group should have, and how many of all copies are incomplete or do not answer.
     pub(crate) copies: usize,
     pub(crate) copies_missing: usize,
+    /// The sum of the terms of all groups.
+    pub(crate) elections: u64,
     /// The groups of which this node has a copy.
     pub(crate) groups_here: usize,
     /// The settings in which another node differs from this one.

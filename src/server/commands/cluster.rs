@@ -189,6 +189,12 @@ fn help_cluster(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 
 fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let Some(report) = of(server, state) else { return Flow::Continue };
+    state.out.verbatim("txt", info_text(server, &report).as_bytes());
+    Flow::Continue
+}
+
+/// Returns the reply to `CLUSTER INFO`.
+pub(crate) fn info_text(server: &Server, report: &Report) -> String {
     let served: u16 = report.ranges().iter().map(|(range, _)| range.end() - range.start() + 1).sum();
     let led = |node: usize| report.leaders.iter().filter(|leader| **leader == Some(node)).count();
     let masters = (0..report.nodes.len()).filter(|node| led(*node) > 0).count();
@@ -222,13 +228,13 @@ fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     field("aidb_cluster_groups_here", &health.groups_here);
     field("aidb_cluster_groups_led_here", &led(report.own));
     field("aidb_cluster_groups_without_leader", &report.leaders.iter().filter(|leader| leader.is_none()).count());
+    field("aidb_cluster_elections", &health.elections);
     field("aidb_cluster_log_entries", &report.entries);
     field("aidb_cluster_log_applied", &report.applied);
     field("aidb_cluster_clock_correction_ms", &report.clock_correction_ms);
     field("aidb_cluster_settings_differing", &health.differing.len());
     field("aidb_cluster_settings_differing_names", &health.differing.join(","));
-    state.out.verbatim("txt", text.as_bytes());
-    Flow::Continue
+    text
 }
 
 fn keyslot(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {

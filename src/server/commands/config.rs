@@ -99,7 +99,7 @@ fn change(server: &Server, changes: &[(&str, &str)]) -> Result<(), ReplyError> {
     let named =
         |is: &dyn Fn(&str) -> bool| changes.iter().map(|(name, _)| *name).find(|name| is(&name.to_ascii_lowercase()));
     let of_tls = named(&|name| name.starts_with("tls-"));
-    let of_network = named(&|name| ["port", "bind", "tls-port"].contains(&name)).or(of_tls);
+    let of_network = named(&|name| ["port", "bind", "tls-port", "http-port", "http-bind"].contains(&name)).or(of_tls);
     let _alone = of_network.map(|_| run_blocking(|| server.network_writer.lock()));
     let before = server.config();
     let next = changed(&before, changes)?;

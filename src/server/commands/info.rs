@@ -19,7 +19,10 @@ use crate::server::metrics::stats::Calls;
 use crate::server::os::system_memory;
 use crate::server::table::REDIS_VERSION;
 
+mod disk;
 mod memory;
+
+pub(crate) use memory::human;
 
 type Section = (&'static str, fn(&Server, &mut String));
 
@@ -39,6 +42,8 @@ const SECTIONS: &[Section] = &[
     ("Keyspace", keyspace_section),
     ("TLS", tls_section),
     ("AiDb", aidb_section),
+    ("Disk", disk::section),
+    ("Backup", disk::backup_section),
 ];
 
 #[rustfmt::skip]
@@ -54,7 +59,8 @@ fn info(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     Flow::Continue
 }
 
-fn text(server: &Server, wanted: &[&[u8]]) -> String {
+/// Returns the reply to `INFO` with these arguments.
+pub(crate) fn text(server: &Server, wanted: &[&[u8]]) -> String {
     let named =
         |words: &[&str]| wanted.iter().any(|name| words.iter().any(|word| name.eq_ignore_ascii_case(word.as_bytes())));
     let all = named(&["all", "everything"]);

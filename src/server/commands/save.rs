@@ -1,4 +1,4 @@
-//! `SAVE`, `BGSAVE`, `LASTSAVE` and `BGREWRITEAOF`.
+//! `BACKUP`, `SAVE`, `BGSAVE`, `LASTSAVE` and `BGREWRITEAOF`.
 
 use super::task::Task;
 use super::{Command, Flow, SYNTAX, SessionState};
@@ -7,6 +7,8 @@ use crate::server::Server;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
+    Command::new("backup", backup, "[ASYNC]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI)
+        .docs(SERVER, "1.0.0", "O(bytes)", "Adds a backup of the server or its cluster to backup-target."),
     Command::new("bgrewriteaof", rewrite, "", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
         .docs(SERVER, "1.0.0", "O(1)", "Writes the append-only file anew, in the background."),
     Command::new("bgsave", bgsave, "[SCHEDULE]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
@@ -17,6 +19,14 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("save", save, "", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI)
         .docs(SERVER, "1.0.0", "O(keys)", "Writes all databases to the RDB file."),
 ];
+
+fn backup(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
+    match args {
+        [_] => Flow::Run(Task::Backup),
+        [_, option] if option.eq_ignore_ascii_case(b"async") => state.reply(server.backups.request(false)),
+        _ => state.refuse(SYNTAX),
+    }
+}
 
 fn rewrite(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     if !server.backend.appending().rewrite() {

@@ -14,9 +14,11 @@
 //! - *Fixed* ones belong to features that AiDb lacks, and accept only their default.
 
 pub(crate) mod event_classes;
+mod external;
 pub(crate) mod file;
 pub(crate) mod output_limits;
 pub mod parameters;
+pub(crate) mod schedule;
 pub(crate) mod setting;
 pub(crate) mod settings;
 pub(crate) mod unmet;
@@ -27,6 +29,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::aof::archive::location;
 use crate::command::eviction::{By, Frequency, MaxMemory, Policy};
 use crate::membership::address::{ListedNode, parse_nodes};
 use crate::server::error::ServerError;
@@ -36,6 +39,7 @@ use crate::server::user::set::UserSet;
 use event_classes::EventClasses;
 use file::Origin;
 use parameters::{Effect, Parameter, SettingKind, unknown};
+use schedule::Schedule;
 use value::{BytesOrPart, DefaultChannels, DisklessLoad, Setting, SettingValue};
 
 /// A password, which only [`Secret::reveal`] returns.
@@ -221,6 +225,11 @@ pub struct Config {
 pub(crate) struct Sources {
     /// The text of each setting that was given.
     given: Given,
+    /// Those of them that come from variables, or from files with passwords.
+    external: Given,
+    has_read_passwords: bool,
+    /// Warnings about variables.
+    ignored: Vec<String>,
     /// Numbers used instead of given ones that are out of bounds, by setting.
     replaced: BTreeMap<&'static str, i64>,
     /// Renamed commands, each with its new name. An empty name disables the command.
@@ -324,7 +333,7 @@ impl Config {
         let empty = empty.map(|origin| format!("{}: there are no settings in it", origin.path.display()));
         let silent = Some(self.events.silent().show()).filter(|letters| !letters.is_empty());
         let silent = silent.map(|letters| format!("notify-keyspace-events: the classes {letters} have no events here"));
-        replaced.chain(empty).chain(silent).collect()
+        replaced.chain(empty).chain(silent).chain(self.sources.ignored.clone()).collect()
     }
 
     /// Returns the limit for the buffers of all clients together, in bytes; 0 disables it.
@@ -430,6 +439,11 @@ impl Config {
             return Err("bind: no address given; for example --bind 127.0.0.1".to_owned());
         }
         self.listed_nodes()?;
+        let target = self.value(setting::BACKUP_TARGET);
+        location::check(&target).map_err(|error| format!("backup-target: {error}"))?;
+        if target.is_empty() && Schedule::of(self).is_some() {
+            return Err("backup-every: backups need a place; start the server with --backup-target".to_owned());
+        }
         let in_cluster = self.is_in_cluster();
         if self.value(setting::CLUSTER_NODES).is_empty() && !self.value(setting::CLUSTER_LOAD).is_empty() {
             return Err("cluster-load: a cluster begins with that data; --cluster-nodes lists its nodes".to_owned());

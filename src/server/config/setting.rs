@@ -11,6 +11,7 @@ use super::output_limits::OutputLimits;
 use super::parameters::Effect::{AtStart, Live};
 use super::parameters::SettingKind::{Flag, Text, Word};
 use super::parameters::{ANY, MAX, Parameter, bytes, number};
+use super::schedule::{Period, TimeOfDay};
 use super::value::{
     BytesOrPart, ClientAuth, DefaultChannels, DisklessLoad, EndpointType, EventReach, FileMode, Groups, Master,
     Setting, SettingValue, Supervisor,
@@ -75,6 +76,12 @@ settings! {
         "refuse other machines while no password is set";
     REQUIREPASS in requirepass: Secret = server "requirepass", Text, Live, "",
         "password that clients must give";
+    REQUIREPASS_FILE: String = server "requirepass-file", Text, AtStart, "",
+        "file with that password on its only line";
+    HTTP_PORT: u16 = server "http-port", number(0, 65535), Live, "0",
+        "TCP port for metrics, health checks and a status page, without a password; 0 = none";
+    HTTP_BIND: Vec<String> = server "http-bind", Text, Live, "",
+        "addresses of that port; empty for those of bind";
     MAXCLIENTS in maxclients: usize = server "maxclients", number(1, u32::MAX as i64), Live, "10000",
         "most clients at a time";
     TIMEOUT in timeout_seconds: u64 = server "timeout", number(0, MAX), Live, "0",
@@ -114,7 +121,9 @@ settings! {
     CLUSTER_NODES: String = cluster "cluster-nodes", Text, AtStart, "",
         "1 or 3 to 7 nodes, the same list for each, as HOST:PORT,..";
     CLUSTER_LOAD: String = cluster "cluster-load", Text, AtStart, "",
-        "data of a single server with which a new cluster begins: its directory, or a file";
+        "data with which a new cluster begins: the directory of a single server, a file, or a backup-target";
+    CLUSTER_LOAD_BACKUP: u64 = cluster "cluster-load-backup", number(0, ANY), AtStart, "0",
+        "number of the backup there, 0 = the newest";
     CLUSTER_JOIN: String = cluster "cluster-join", Text, AtStart, "",
         "a node of an existing cluster, as HOST:PORT, that this server joins";
     CLUSTER_ENABLED: bool = compat "cluster-enabled", Flag, AtStart, "no",
@@ -167,6 +176,14 @@ settings! {
         "memory of the block cache";
     KEY_FILE in key_file: PathBuf = storage "key-file", Text, AtStart, "",
         "encrypts data on disk: on each line a number from 1 and 64 hexadecimal digits; the last key is for new files";
+    BACKUP_TARGET: String = storage "backup-target", Text, AtStart, "",
+        "where backups go: a directory or s3://BUCKET/PREFIX, the same for all nodes of a cluster";
+    BACKUP_EVERY: Period = storage "backup-every", Text, Live, "0",
+        "time between backups, as 1d, 6h, 30m or 90s; 0 = only by the command BACKUP";
+    BACKUP_AT: TimeOfDay = storage "backup-at", Text, Live, "00:00",
+        "time of day in UTC from which these periods count";
+    BACKUP_KEEP: usize = storage "backup-keep", number(0, MAX), Live, "7",
+        "backups that are kept, 0 = all";
     APPENDONLY: bool = storage "appendonly", Flag, Live, "no",
         "log writes of the memory engine in files of Redis; the aidb engine always has a log of its own";
     APPENDDIRNAME: String = compat "appenddirname", Text, AtStart, "appendonlydir",
@@ -249,6 +266,8 @@ settings! {
         "master whose data is copied and followed: host and port";
     MASTERAUTH: String = compat "masterauth", Text, Live, "",
         "password for the master";
+    MASTERAUTH_FILE: String = compat "masterauth-file", Text, AtStart, "",
+        "file with that password on its only line";
     MASTERUSER: String = compat "masteruser", Text, Live, "",
         "user for the master, if it is not default";
     REPL_TIMEOUT: Duration = compat "repl-timeout", number(1, MAX), Live, "60",

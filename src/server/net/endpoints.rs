@@ -1,4 +1,4 @@
-//! The addresses that the server listens on: `port` and `tls-port` at each address of `bind`.
+//! The addresses that the server listens on: `port` and `tls-port` at each address of `bind`, and `http-port`.
 //!
 //! [`bind`] opens their sockets at the start. `CONFIG SET` of one of these settings changes them while the server runs. Addresses that
 //! stay keep their sockets, and connections stay open.
@@ -16,19 +16,38 @@ use super::listener;
 use crate::env::Env;
 use crate::membership::address::bind_ip;
 use crate::runtime::{ListenOptions, Listener};
-use crate::server::Server;
+use crate::server::config::value::Setting;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Mutex, Runtime, Task, TcpListener, run_blocking};
+use crate::server::{Server, http};
 
 /// The most pauses of a millisecond until the sockets of ended tasks are closed.
 const PAUSES_MAX: usize = 1000;
+
+/// The protocol of a port. `INFO` and the line for users name the first port in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum PortKind {
+    Plain,
+    Tls,
+    Http,
+}
+
+impl PortKind {
+    fn setting(self) -> Setting<u16> {
+        match self {
+            PortKind::Plain => setting::PORT,
+            PortKind::Tls => setting::TLS_PORT,
+            PortKind::Http => setting::HTTP_PORT,
+        }
+    }
+}
 
 /// An address that the settings ask for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Endpoint {
     address: SocketAddr,
-    is_tls: bool,
+    kind: PortKind,
     /// An IPv6 socket for all addresses would also claim the IPv4 addresses, which have a socket of their own.
     only_v6: bool,
     /// The address may be absent on this machine.
@@ -42,8 +61,9 @@ pub(crate) struct Bound {
 }
 
 impl Bound {
+    /// Returns its address, if it is for clients of Redis.
     pub(crate) fn address(&self) -> Option<SocketAddr> {
-        Listener::local_addr(&self.listener).ok()
+        Listener::local_addr(&self.listener).ok().filter(|_| self.endpoint.kind != PortKind::Http)
     }
 }
 
@@ -64,19 +84,19 @@ fn endpoints(config: &Config) -> Result<Vec<Endpoint>, ServerError> {
     let tls_port = config.value(setting::TLS_PORT);
     // With port 0 the system chooses a port, unless clients have another way in.
     let has_plain = config.port != 0 || tls_port == 0 && config.value(setting::UNIXSOCKET).is_empty();
-    let ports = [(config.port, false, has_plain), (tls_port, true, tls_port != 0)];
-    let claims_v4 = config.bind.iter().any(|name| ["*", "0.0.0.0"].contains(&name.trim_start_matches('-')));
+    let http_bind = Some(config.value(setting::HTTP_BIND)).filter(|names| !names.is_empty());
     let mut all = Vec::new();
-    for name in &config.bind {
-        let ip = bind_ip(name)?;
-        for (port, is_tls, _) in ports.into_iter().filter(|(.., is_wanted)| *is_wanted) {
-            let address = SocketAddr::new(ip, port);
+    for kind in [PortKind::Plain, PortKind::Tls, PortKind::Http] {
+        let names = http_bind.as_ref().filter(|_| kind == PortKind::Http).unwrap_or(&config.bind);
+        let claims_v4 = names.iter().any(|name| ["*", "0.0.0.0"].contains(&name.trim_start_matches('-')));
+        for name in names {
+            let address = SocketAddr::new(bind_ip(name)?, config.value(kind.setting()));
             let (only_v6, is_optional) = (address.is_ipv6() && claims_v4, name.starts_with('-'));
-            all.push(Endpoint { address, is_tls, only_v6, is_optional });
+            if address.port() != 0 || kind == PortKind::Plain && has_plain {
+                all.push(Endpoint { address, kind, only_v6, is_optional });
+            }
         }
     }
-    // Plain addresses come first: `INFO` and the line for users name the first one.
-    all.sort_by_key(|endpoint| endpoint.is_tls);
     Ok(all)
 }
 
@@ -85,17 +105,23 @@ fn endpoints(config: &Config) -> Result<Vec<Endpoint>, ServerError> {
 /// # Errors
 /// An address cannot be bound; the text names it and the way out.
 pub(crate) fn bind(config: &Config, passed: Vec<TcpListener>) -> Result<Vec<Bound>, ServerError> {
-    let is_tls = |address: SocketAddr| address.port() == config.value(setting::TLS_PORT);
+    let kind = |address: SocketAddr| {
+        [PortKind::Tls, PortKind::Http]
+            .into_iter()
+            .find(|kind| address.port() == config.value(kind.setting()))
+            .unwrap_or(PortKind::Plain)
+    };
     let addressed = passed.into_iter().filter_map(|listener| Some((Listener::local_addr(&listener).ok()?, listener)));
     let of_passed = |(address, listener)| {
-        let endpoint = Endpoint { address, is_tls: is_tls(address), only_v6: false, is_optional: false };
+        let endpoint = Endpoint { address, kind: kind(address), only_v6: false, is_optional: false };
         Bound { endpoint, listener }
     };
     let mut bound: Vec<Bound> = addressed.map(of_passed).collect();
     let mut wanted = endpoints(config)?;
-    wanted.retain(|wanted| !bound.iter().any(|passed| passed.endpoint.is_tls == wanted.is_tls));
+    wanted.retain(|wanted| !bound.iter().any(|passed| passed.endpoint.kind == wanted.kind));
     bound.extend(bind_all(&wanted, config, false).map_err(|refusal| refusal.text)?);
-    if bound.is_empty() && !wanted.is_empty() {
+    let is_for_clients = |endpoint: &Endpoint| endpoint.kind != PortKind::Http;
+    if wanted.iter().any(is_for_clients) && !bound.iter().any(|bound| is_for_clients(&bound.endpoint)) {
         return Err(failure!("none of the addresses {} can be bound; see --bind", config.bind.join(" ")));
     }
     Ok(bound)
@@ -117,7 +143,7 @@ fn bind_all(wanted: &[Endpoint], config: &Config, tells_overlap: bool) -> Result
 
 fn bind_one(endpoint: Endpoint, config: &Config) -> Result<TcpListener, Refusal> {
     let address = endpoint.address;
-    let setting = if endpoint.is_tls { "tls-port" } else { "port" };
+    let setting = endpoint.kind.setting();
     let options = ListenOptions { backlog: config.tcp_backlog, only_v6: endpoint.only_v6 };
     let listener = Host::listen(address, options).map_err(|error| Refusal {
         text: match error.kind() {
@@ -167,10 +193,10 @@ impl Serving {
     fn start(server: &Arc<Server>, bound: Bound) -> Option<Serving> {
         let Bound { endpoint, listener } = bound;
         let address = Listener::local_addr(&listener).ok()?;
-        let accepting = if endpoint.is_tls {
-            Task::spawn("accept", listener::accept(server.clone(), listener, super::tls::welcome))
-        } else {
-            Task::spawn("accept", listener::accept(server.clone(), listener, listener::welcome))
+        let accepting = match endpoint.kind {
+            PortKind::Plain => Task::spawn("accept", listener::accept(server.clone(), listener, listener::welcome)),
+            PortKind::Tls => Task::spawn("accept", listener::accept(server.clone(), listener, super::tls::welcome)),
+            PortKind::Http => Task::spawn("accept", http::accept(server.clone(), listener)),
         };
         Some(Serving { endpoint, address, accepting })
     }
@@ -196,13 +222,19 @@ impl Endpoints {
 
     /// Returns the first address, if the server has bound one, and whether it speaks TLS.
     pub(crate) fn first(&self) -> Option<(SocketAddr, bool)> {
-        self.0.lock().as_ref()?.serving.first().map(|first| (first.address, first.endpoint.is_tls))
+        let open = self.0.lock();
+        let first = open.as_ref()?.serving.iter().find(|known| known.endpoint.kind != PortKind::Http)?;
+        Some((first.address, first.endpoint.kind == PortKind::Tls))
     }
 
     /// Returns the addresses in words for users.
     pub(crate) fn names(&self) -> Vec<String> {
         let open = self.0.lock();
-        let name = |known: &Serving| format!("{}{}", known.address, if known.endpoint.is_tls { " (TLS)" } else { "" });
+        let name = |known: &Serving| match known.endpoint.kind {
+            PortKind::Plain => known.address.to_string(),
+            PortKind::Tls => format!("{} (TLS)", known.address),
+            PortKind::Http => format!("http://{}", known.address),
+        };
         open.iter().flat_map(|open| open.serving.iter().map(name)).collect()
     }
 
@@ -249,7 +281,7 @@ impl Endpoints {
                 Err(refusal.text)
             }
         };
-        kept.sort_by_key(|known| known.endpoint.is_tls);
+        kept.sort_by_key(|known| known.endpoint.kind);
         *serving = kept;
         result
     }

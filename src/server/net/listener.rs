@@ -79,7 +79,7 @@ pub(super) fn admit<L: Listener>(
     peer: SocketAddr,
 ) -> Result<String, &'static [u8]> {
     let config = server.config();
-    if config.protected_mode && server.users.is_open() && !is_loopback(peer) {
+    if server.is_protected() && !is_loopback(peer) {
         return Err(DENIED);
     }
     if listener.is_one_too_many(stream) {

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -53,6 +53,8 @@ pub(crate) struct Backend {
     server_stats: Arc<Stats>,
     /// Whether the storage refused the last write.
     refuses_writes: AtomicBool,
+    /// The time of all syncs of the syncer.
+    pub(crate) sync_nanos: AtomicU64,
 }
 
 /// The pause between two attempts to take locks that a script may hold.
@@ -303,6 +305,7 @@ impl Backend {
             prefetcher: Prefetcher::default(),
             server_stats,
             refuses_writes: AtomicBool::new(false),
+            sync_nanos: AtomicU64::new(0),
         })
     }
 
@@ -503,7 +506,9 @@ impl Backend {
         let sync = move || {
             let began = HostEnv.now();
             let synced = backend.sync();
-            latency.note("fsync", HostEnv.now().since(began));
+            let took = HostEnv.now().since(began);
+            latency.note("fsync", took);
+            backend.sync_nanos.fetch_add(took.as_nanos() as u64, Ordering::Relaxed);
             synced
         };
         Syncer::start(&HostEnv, sync).map_err(|error| failure!("cannot start a thread: {error}"))
@@ -552,6 +557,11 @@ impl Backend {
         {
             self.write_succeeded();
         }
+    }
+
+    /// Returns whether the engine takes no write until it is opened again.
+    pub(crate) fn needs_restart(&self) -> bool {
+        self.engine().is_some_and(Engine::is_poisoned)
     }
 
     /// Returns whether the storage has refused the last write.
@@ -603,17 +613,22 @@ impl Backend {
 
     /// Removes deleted data from the disk, and waits for that.
     pub(crate) fn free_deleted_space(&self) -> Result<()> {
-        self.engine.as_ref().map_or(Ok(()), |store| store.engine().force_compaction())
+        self.engine().map_or(Ok(()), Engine::force_compaction)
+    }
+
+    /// Returns the engine, if the data is on disk.
+    pub(crate) fn engine(&self) -> Option<&Engine<HostEnv>> {
+        self.engine.as_deref().map(EngineStore::engine)
     }
 
     /// Returns the bytes of the engine's log, if the data is on disk.
     pub(crate) fn log_bytes(&self) -> Option<u64> {
-        self.engine.as_ref().map(|store| store.engine().statistics().wal.bytes)
+        self.engine().map(|engine| engine.statistics().wal.bytes)
     }
 
     /// Returns how long writes have waited for compactions and flushes since the start.
     pub(crate) fn stall_time(&self) -> Duration {
-        let statistics = self.engine.as_ref().map(|store| store.engine().statistics());
+        let statistics = self.engine().map(Engine::statistics);
         statistics.map_or(Duration::ZERO, |statistics| statistics.stall_delay_time + statistics.stall_stop_time)
     }
 

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::backend::Backend;
 use crate::command::Context;
 use crate::command::db::{Eviction, bytes_of};
+use crate::command::eviction::By;
 use crate::command::registry::{DENYOOM, REACHES, Spec};
 use crate::env::Env;
 use crate::server::clients::Clients;
@@ -90,6 +91,13 @@ impl MemoryLimit {
     /// Returns true if a command needs memory and no room can be made for it.
     pub(crate) fn is_full_for(&self, context: Context, command: &Spec, args: &[&[u8]]) -> bool {
         command.has(DENYOOM) && self.evict_before(context, std::iter::once((command, args))).made == Eviction::Nothing
+    }
+
+    /// Returns whether a write of ordinary size would be refused under `noeviction`.
+    pub(crate) fn is_used_up(&self) -> bool {
+        const WRITE_BYTES: u64 = 4 << 10;
+        !self.backend.databases().fits_memory(WRITE_BYTES)
+            && self.notifier.settings.get().max_memory().policy.by == By::Nothing
     }
 
     fn make_room(&self, context: Context, coming: u64, bytes_max: u64) -> Eviction {

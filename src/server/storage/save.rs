@@ -196,8 +196,11 @@ impl Saves {
 
     /// Refuses writes while the last snapshot has failed, if the settings ask for that: such writes could be lost.
     fn judge_writes(&self) {
-        let has_failed = self.progress.lock().failed.is_some();
-        self.backend.databases().refuse_writes(has_failed && self.stops_writes.load(Ordering::Relaxed));
+        self.backend.databases().refuse_writes(self.refuses_writes());
+    }
+
+    pub(crate) fn refuses_writes(&self) -> bool {
+        self.progress().failed.is_some() && self.stops_writes.load(Ordering::Relaxed)
     }
 
     /// Interrupts the running snapshot, and prevents further ones.

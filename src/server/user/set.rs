@@ -92,6 +92,11 @@ pub(crate) fn with_default(mut users: UserSet, password: &str) -> UserSet {
     users
 }
 
+/// Removes the user `default` if [`with_default`] would add the same again.
+pub(crate) fn remove_plain_default(users: &mut UserSet, password: &str) {
+    users.retain(|name, user| name != DEFAULT || *user.without_id() != User::default_with(password));
+}
+
 /// Returns the rules of a user as words of a settings file. Words with special characters are in quotes.
 pub(crate) fn quoted_rules(user: &User) -> String {
     let mut line = String::new();

@@ -44,6 +44,8 @@ type Markers = BTreeMap<usize, NodeId>;
 /// The moment for which this node asks.
 #[derive(Default)]
 pub(crate) struct Marks {
+    /// Held during a cut, since a snapshot and a backup may overlap.
+    alone: tokio::sync::Mutex<()>,
     /// Its number, the time until which marks count, and the marks so far.
     marked: Mutex<Option<(CutId, Mono, Markers)>>,
     was_marked: Notify,
@@ -164,6 +166,7 @@ impl Cluster {
     /// # Errors
     /// The nodes do not agree on one, or a leader cannot be reached. The text gives the reason.
     pub(crate) async fn cut(&self, options: SaveOptions) -> Result<View, ServerError> {
+        let _alone = self.marks.alone.lock().await;
         let groups: Vec<usize> = (0..self.groups()).collect();
         for _ in 0..ATTEMPTS {
             if !self.wait_for_leaders(&groups).await {

@@ -2,3 +2,4 @@
 
 pub(crate) mod cut;
 mod remote_keys;
+mod source;

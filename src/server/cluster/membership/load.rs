@@ -1,7 +1,7 @@
-//! `cluster-load`: founds a cluster with the data of a single server.
+//! `cluster-load`: founds a cluster with the data of a single server, or with a backup.
 //!
 //! ```text
-//! DIR/cluster.new   is filled from an engine, an RDB file or an append-only file, as one part for each group of slots
+//! DIR/cluster.new   is filled from an engine, a backup, an RDB file or an append-only file, as one part for each group of slots
 //!   `-> DIR/cluster   by one rename, once all of it is durable: from then on there is a cluster
 //! ```
 //!
@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::Bootstrap;
+use crate::cluster::metadata::format::FIRST_USERS;
 use crate::command::db::format::function_keys;
 use crate::command::db::{Common, DatabaseSnapshot};
 use crate::command::dump::{self, Loaded, Source};
@@ -29,15 +30,18 @@ use crate::membership::node_dir::NodeFile;
 use crate::membership::node_list::NodeList;
 use crate::persistence::append_only::{Files, LogPaths};
 use crate::raft::NodeConfig;
+use crate::repository::{OpenBackup, Repository, is_repository};
 use crate::server::cluster::node::{Cluster, groups_in, note_groups};
 use crate::server::cluster::{NodeDir, data_dir_check};
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
-use crate::server::storage::backend::engine_options;
+use crate::server::storage::backend::{engine_options, keys};
 
 /// The directory that is being filled, in that of the server.
 const NEW_DIR: &str = "cluster.new";
+/// The directory for the files of a backup, within it.
+const SCRATCH_DIR: &str = "backup";
 /// The interval of the messages about a long load.
 const TELL: Duration = Duration::from_secs(5);
 /// Databases that an append-only file may use.
@@ -46,6 +50,7 @@ const DATABASES: usize = 16;
 /// The data that `cluster-load` names.
 enum Found {
     File(PathBuf),
+    Backup(Box<OpenBackup<HostEnv>>),
     Databases {
         snapshot: DatabaseSnapshot,
         /// Keeps a server from starting on the directory that is read.
@@ -129,11 +134,17 @@ fn fill(env: HostEnv, config: &Config, founding: &Bootstrap<HostEnv>, groups: us
             tracing::info!("cluster-load: {}% is loaded", done * 100 / all.max(1));
         }
     };
-    let source = match source {
-        Found::File(path) => Source::File(path),
-        Found::Databases { snapshot, .. } => Source::Databases(snapshot),
+    let mut load = |source| dump::load_parts(&env, &databases, source, context, &mut progress);
+    let loaded = match source {
+        Found::File(path) => load(Source::File(path))?,
+        Found::Databases { snapshot, .. } => load(Source::Databases(snapshot))?,
+        Found::Backup(backup) => {
+            let mut users = WriteBatch::new();
+            users.put(FIRST_USERS, &backup.users);
+            founding.store(groups).write(&mut users)?;
+            backup.load(&databases, context, &config.data_dir.join(NEW_DIR).join(SCRATCH_DIR), &mut progress)?
+        }
     };
-    let loaded = dump::load_parts(&env, &databases, source, context, &mut progress)?;
     if groups > 1 {
         move_libraries(&*founding.store(0), &*founding.store(groups))?;
     }
@@ -155,6 +166,15 @@ fn move_libraries(from: &dyn Store, to: &dyn Store) -> Result<()> {
 /// Finds the data at `path`, and opens it for reading.
 fn open(env: HostEnv, config: &Config, path: &Path) -> Result<Found, ServerError> {
     let name = path.display();
+    let number = Some(config.value(setting::CLUSTER_LOAD_BACKUP)).filter(|number| *number > 0);
+    if is_repository(&env, &name.to_string()) && !exists(&path.join("CURRENT")) {
+        let backup = Repository::open(env, &name.to_string(), keys(&env, &config.key_file)?)?.backup(number)?;
+        tracing::info!("cluster-load: reading {}", backup.manifest);
+        return Ok(Found::Backup(Box::new(backup)));
+    }
+    if number.is_some() {
+        return Err(failure!("{name} has no backups: leave out cluster-load-backup"));
+    }
     let Ok(entries) = env.disk().list(path) else {
         return match exists(path) {
             true => Ok(Found::File(path.to_path_buf())),

@@ -14,8 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::cluster::bus::request::format::RequestKind;
-use crate::cluster::metadata::format::{decode_users, encode_users};
+use crate::cluster::metadata::format::{FIRST_USERS, decode_users, encode_users};
 use crate::cluster::metadata::{ClusterMetadata, SharedUsers};
+use crate::command::store::Store;
 use crate::log::sealed::format::{seal, unseal};
 use crate::membership::changes::{CONFLICT, Unchanged};
 use crate::membership::node_dir::NodeFile;
@@ -24,7 +25,8 @@ use crate::server::cluster::view::LeaseState;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::HostEnv;
-use crate::server::user::set::{UserSet, parse_shared};
+use crate::server::user::rules::RuleContext;
+use crate::server::user::set::{UserSet, format_lines, parse_lines, parse_shared};
 
 impl Cluster {
     /// Returns the users of the cluster with which this node has stopped; `None` if those of the settings count.
@@ -55,6 +57,16 @@ impl Cluster {
         tracing::info!("the users of the cluster count, not requirepass or the users of this node's settings");
         self.users_revision.store(kept.revision, Ordering::Relaxed);
         Ok(Some(users))
+    }
+
+    /// Shares the users of the backup with which the cluster begins, if that has any. Those of this node's settings fill the gaps.
+    pub(crate) fn restore_users(&self, first: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
+        let Some(lines) = store.get(FIRST_USERS)?.filter(|lines| !lines.is_empty()) else { return Ok(()) };
+        let context = RuleContext { commands: self.parts.users.commands, all_channels: false };
+        let mut users = UserSet::clone(&self.parts.users.all());
+        users.extend(parse_lines(&lines, "the users of the backup", context)?);
+        first.set_users(format_lines(&users));
+        Ok(())
     }
 
     /// Returns whether this node lets in the users of the cluster.

@@ -90,7 +90,8 @@ fn scripts(server: &Server, lua: u64, text: &mut String) {
     field(text, "used_memory_scripts_human", human((known.script_bytes + known.library_bytes) as u64));
 }
 
-fn human(bytes: u64) -> String {
+/// Formats a number of bytes with its unit.
+pub(crate) fn human(bytes: u64) -> String {
     let mut text = String::new();
     let (size, unit) = match bytes {
         0..1024 => return format!("{bytes}B"),

@@ -15,12 +15,12 @@ mod toml;
 
 use std::path::{Path, PathBuf};
 
-use super::Config;
 use super::parameters::PARAMETERS;
+use super::{Config, setting};
 use crate::env::{Disk, Env, read_file, write_file_atomic_as};
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::table::CommandTable;
-use crate::server::user::set::{default_alone, with_default};
+use crate::server::user::set::{default_alone, remove_plain_default, with_default};
 
 pub(crate) use redis::include;
 
@@ -137,7 +137,8 @@ pub(crate) fn rewrite<E: Env>(env: &E, commands: &'static CommandTable, config: 
     let mark = if old.starts_with(plain::BYTE_ORDER_MARK) { plain::BYTE_ORDER_MARK } else { b"" };
     let old_text = plain::lines(&old).map_err(|why| failed(failure!("{name}: {why}")))?;
     let before = origin.format.settings(env, commands, &old_text, &name).map_err(failed)?;
-    let (config, unwritten) = &without_included(config, &before);
+    let (config, unwritten) = without_included(config, &before);
+    let config = &config.without_external(&before).map_err(failed)?;
     let new = origin.format.rewritten(env, commands, &old_text, &name, config).map_err(failed)?;
     if let Some((_, found)) = plain::first_odd_end(&new) {
         return Err(failed(failure!(
@@ -177,8 +178,9 @@ fn without_included(config: &Config, file: &Config) -> (Config, Vec<String>) {
     let changed = changed.map(|name| String::from_utf8_lossy(name).into_owned()).collect();
     let mut users = config.own_users();
     users.retain(|name, _| !file.sources.included_users.contains_key(name));
-    if users == usual {
-        users.clear();
+    // A line with the hash of an external password would outlive that password.
+    if users == usual || config.is_external(setting::REQUIREPASS.parameter) {
+        remove_plain_default(&mut users, config.requirepass.reveal());
     }
     let mut own = config.clone();
     own.sources.users = users;

@@ -216,6 +216,16 @@ impl Replication {
         self.replica.has_master.load(Ordering::Relaxed) || self.backend.databases().follows()
     }
 
+    /// Fails at a replica whose data may be old or incomplete.
+    pub(crate) fn check_link(&self) -> Result<(), &'static str> {
+        match self.replica.role() {
+            Some((_, state, _)) if state != LinkState::Up => {
+                Err("this replica has no link to its master; REPLICAOF NO ONE lets it go on alone")
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns whether the data is deleted before a full copy (`repl-diskless-load`).
     pub(super) fn flushes_before_copy(&self) -> bool {
         self.cluster.is_none() && self.config().flushes_before_load()

@@ -1,0 +1,43 @@
+//! `aidb manuals`: writes the manual pages and shell completions of both programs, for `dist/build`.
+
+use aidb::server::parameters::{PARAMETERS, Parameter, SettingKind};
+use clap::{Arg, Command};
+use clap_complete::Shell;
+use std::io;
+use std::path::Path;
+
+const SERVER_ABOUT: &str = "aikv answers Redis clients, with its data on disk or in memory, alone or as a node of a cluster.
+
+Each flag is also a setting of the file, and a variable: AIKV_HTTP_PORT for --http-port. Flags win over variables, and those over the file. \
+The service reads /etc/aikv/aikv.toml and /etc/default/aikv. The manual is in /usr/share/doc/aikv, and aidb(1) restores backups.";
+
+/// Fills `man` and `completions` in `dir`.
+pub(crate) fn write(tool: Command, dir: &Path) -> io::Result<()> {
+    let [man, completions] = ["man", "completions"].map(|name| dir.join(name));
+    [&man, &completions].into_iter().try_for_each(std::fs::create_dir_all)?;
+    for (name, mut command) in [("aidb", tool), ("aikv", server())] {
+        clap_mangen::generate_to(command.clone(), &man)?;
+        for shell in [Shell::Bash, Shell::Fish, Shell::Zsh] {
+            clap_complete::generate_to(shell, &mut command, name, &completions)?;
+        }
+    }
+    Ok(())
+}
+
+/// Describes the command line of `aikv`, which has a parser of its own.
+fn server() -> Command {
+    let flag = |name: &'static str, help: &'static str| Arg::new(name).long(name).value_name("VALUE").help(help);
+    let setting = |of: &Parameter| match of.kind {
+        SettingKind::Flag => flag(of.name, of.help).value_parser(["yes", "no"]),
+        SettingKind::Word(words) => flag(of.name, of.help).value_parser(words.to_vec()),
+        _ => flag(of.name, of.help),
+    };
+    Command::new("aikv")
+        .version(env!("CARGO_PKG_VERSION"))
+        .about("a Redis-compatible server on AiDb")
+        .long_about(SERVER_ABOUT)
+        .arg(flag("config", "settings in TOML, or a redis.conf"))
+        .arg(flag("include", "a further redis.conf"))
+        .arg(flag("user", "the name of a user, and the rules of ACL SETUSER"))
+        .args(PARAMETERS.iter().filter(|of| !of.help.is_empty()).map(|of| setting(of).hide_possible_values(true)))
+}

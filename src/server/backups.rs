@@ -1,0 +1,277 @@
+//! [`Backups`]: adds backups to the [repository](crate::repository) at `backup-target`, by command and on a schedule.
+//!
+//! One thread does all of it, so a slow or full target holds up neither clients nor the shutdown. That thread also reads the newest manifest
+//! once a minute. So the schedule survives a restart, and all nodes of a cluster know the backups that one of them makes.
+//!
+//! **Invariant:** a backup has every write that was acknowledged before it was asked for. Old backups are deleted only after a new one.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use crate::base::ErrorKind;
+use crate::env::{Condvar, Env, EnvCondvar, Mono};
+use crate::log::KeyRing;
+use crate::repository::format::BackupManifest;
+use crate::repository::{BackupSource, Repository};
+use crate::server::auth::Users;
+use crate::server::cluster::Cluster;
+use crate::server::config::schedule::Schedule;
+use crate::server::config::settings::Settings;
+use crate::server::config::{EngineKind, setting};
+use crate::server::error::{ReplyError, ServerError, failure};
+use crate::server::host::{HostEnv, Latch, Mutex};
+use crate::server::publisher::Publisher;
+use crate::server::replication::Replication;
+use crate::server::storage::backend::{Backend, keys};
+use crate::server::storage::save::View;
+use crate::server::user::set::{UserSet, format_lines, remove_plain_default};
+
+const TICK: Duration = Duration::from_secs(1);
+/// The longest time between two reads of the newest manifest.
+const REFRESH: Duration = Duration::from_secs(60);
+/// The pause after a failed backup. It doubles with each further failure, up to one period.
+const RETRY: Duration = Duration::from_secs(30);
+const DOUBLINGS_MAX: u32 = 7;
+
+/// The state of the backups, for `INFO`.
+#[derive(Clone, Default)]
+pub(crate) struct BackupStatus {
+    pub(crate) is_running: bool,
+    /// The newest backup at the target.
+    pub(crate) newest: Option<Arc<BackupManifest>>,
+    pub(crate) is_late: bool,
+    /// Why the last attempt has failed, unless a backup has followed.
+    pub(crate) error: Option<ServerError>,
+    /// The duration of the last attempt.
+    pub(crate) took: Duration,
+    pub(crate) attempts: u64,
+    pub(crate) failures: u64,
+}
+
+#[derive(Default)]
+struct State {
+    status: BackupStatus,
+    has_read_target: bool,
+    /// Takes the outcome of the running backup.
+    outcome: Arc<OnceLock<Result<(), ServerError>>>,
+    /// The time of the last failure, and the number of failures right before it.
+    failed: Option<(Mono, u32)>,
+}
+
+/// The backups of a server; see the module.
+pub(crate) struct Backups {
+    target: String,
+    keys: Option<KeyRing>,
+    settings: Arc<Settings>,
+    backend: Arc<Backend>,
+    cluster: Option<Arc<Cluster>>,
+    replication: Arc<Replication>,
+    users: Arc<Users>,
+    stopping: Arc<Latch>,
+    started_ms: u64,
+    state: Mutex<State>,
+    changed: Condvar<HostEnv>,
+}
+
+impl Backups {
+    pub(crate) fn new(
+        publisher: &Publisher,
+        replication: Arc<Replication>,
+        users: Arc<Users>,
+        stopping: Arc<Latch>,
+    ) -> Result<Arc<Backups>, ServerError> {
+        let config = publisher.notifier.settings.get();
+        let target = config.value(setting::BACKUP_TARGET);
+        let needs_keys = !target.is_empty() && config.engine == EngineKind::Aidb;
+        Ok(Arc::new(Backups {
+            target,
+            keys: if needs_keys { keys(&HostEnv, &config.key_file)? } else { None },
+            settings: publisher.notifier.settings.clone(),
+            backend: publisher.backend.clone(),
+            cluster: publisher.cluster.clone(),
+            replication,
+            users,
+            stopping,
+            started_ms: HostEnv.wall().millis(),
+            state: Mutex::default(),
+            changed: Condvar::<HostEnv>::default(),
+        }))
+    }
+
+    /// Starts the thread, if there is a target. Call it once the data is loaded.
+    pub(crate) fn start(self: &Arc<Self>) -> Result<(), ServerError> {
+        if self.target.is_empty() {
+            return Ok(());
+        }
+        let backups = self.clone();
+        let started = HostEnv.spawn("aikv-backup", move || backups.run());
+        started.map(drop).map_err(|error| failure!("cannot start a thread: {error}"))
+    }
+
+    /// Lets the thread and a waiting client see that the server stops.
+    pub(crate) fn wake(&self) {
+        drop(self.state.lock());
+        self.changed.notify_all();
+    }
+
+    /// Returns the state; `None` without a target.
+    pub(crate) fn status(&self) -> Option<BackupStatus> {
+        (!self.target.is_empty()).then(|| self.state.lock().status.clone())
+    }
+
+    /// Asks for a backup. With `waits` it blocks until that has ended.
+    ///
+    /// # Errors
+    /// There is no target, another backup runs, or this one fails.
+    pub(crate) fn request(&self, waits: bool) -> Result<(), ReplyError> {
+        if self.target.is_empty() {
+            return Err("ERR backups need a place: start the server with --backup-target".into());
+        }
+        let mut state = self.state.lock();
+        if std::mem::replace(&mut state.status.is_running, true) {
+            return Err("ERR a backup is in progress already: see INFO backup".into());
+        }
+        self.changed.notify_all();
+        if !waits {
+            return Ok(());
+        }
+        let outcome = state.outcome.clone();
+        while outcome.get().is_none() && !self.stopping.is_set() {
+            self.changed.wait(&mut state);
+        }
+        outcome
+            .get()
+            .cloned()
+            .unwrap_or(Err("the server stops before the backup has ended".into()))
+            .map_err(ReplyError::because)
+    }
+
+    /// Notes and logs that a backup is late. It is called once a second, and not by the thread, which may hang on its target.
+    pub(crate) fn check_lateness(&self) {
+        let Some(status) = self.status() else { return };
+        let last_ms = status.newest.map_or(self.started_ms, |newest| newest.created_ms);
+        let is_late = self.schedule().is_some_and(|schedule| schedule.is_late(last_ms, self.now_ms()));
+        if is_late && !status.is_late {
+            let seconds = self.now_ms().saturating_sub(last_ms) / 1000;
+            tracing::warn!("a backup is late: {} has none of the last {seconds} seconds", self.target);
+        }
+        self.state.lock().status.is_late = is_late;
+    }
+
+    fn run(&self) {
+        let mut refreshed: Option<Mono> = None;
+        while !self.stopping.is_set() {
+            let interval = self.schedule().map_or(REFRESH, |of| REFRESH.min(Duration::from_millis(of.period_ms / 8)));
+            if refreshed.is_none_or(|at| HostEnv.now().since(at) >= interval) || self.is_due() {
+                self.refresh(refreshed.is_none());
+                refreshed = Some(HostEnv.now());
+            }
+            let (is_due, mut state) = (self.is_due(), self.state.lock());
+            state.status.is_running |= is_due;
+            if state.status.is_running {
+                drop(state);
+                self.attempt();
+            } else if !self.stopping.is_set() {
+                self.changed.wait_for(&mut state, TICK);
+            }
+        }
+    }
+
+    /// Returns whether this server has to make a backup now.
+    fn is_due(&self) -> bool {
+        let Some(schedule) = self.schedule() else { return false };
+        let state = self.state.lock();
+        let (last_ms, failed) = (state.status.newest.as_ref().map(|newest| newest.created_ms), state.failed);
+        drop(state);
+        let pause =
+            |before: u32| (RETRY * (1 << before.min(DOUBLINGS_MAX))).min(Duration::from_millis(schedule.period_ms));
+        schedule.is_due(last_ms, self.now_ms())
+            && failed.is_none_or(|(at, before)| HostEnv.now().since(at) >= pause(before))
+            && self.cluster.as_ref().is_none_or(|cluster| cluster.makes_backups())
+    }
+
+    /// Reads the newest manifest, which another process may have written.
+    fn refresh(&self, is_first: bool) {
+        let newest = match self.open().and_then(|repository| repository.manifest(None)) {
+            Ok(newest) => Some(Arc::new(newest)),
+            Err(error) if *error.kind() == ErrorKind::NotFound => None,
+            Err(error) if is_first => return tracing::warn!("cannot read the backups in {}: {error}", self.target),
+            Err(_) => return,
+        };
+        let mut state = self.state.lock();
+        let is_newer = state.status.newest.as_ref().map(|of| of.number) < newest.as_ref().map(|of| of.number);
+        let was_read = std::mem::replace(&mut state.has_read_target, true);
+        if is_newer && self.cluster.is_some() {
+            (state.status.error, state.failed) = (None, None);
+        } else if is_newer && was_read && state.status.error.is_none() {
+            let why = failure!(
+                "another server has written a backup to {}: each needs a backup-target of its own",
+                self.target
+            );
+            tracing::error!("{why}");
+            state.status.error = Some(why);
+        }
+        state.status.newest = newest;
+    }
+
+    /// Makes a backup, and reports its outcome.
+    fn attempt(&self) {
+        let began = HostEnv.now();
+        let outcome = self.back_up().map_err(|why| failure!("the backup to {} has failed: {why}", self.target));
+        if let Err(why) = &outcome {
+            tracing::error!("{why}");
+        }
+        let (now, mut state) = (HostEnv.now(), self.state.lock());
+        state.failed = outcome.is_err().then(|| (now, state.failed.map_or(0, |(_, before)| before + 1)));
+        let status = &mut state.status;
+        (status.is_running, status.took, status.error) = (false, now.since(began), outcome.clone().err());
+        status.attempts += 1;
+        status.failures += u64::from(outcome.is_err());
+        std::mem::take(&mut state.outcome).get_or_init(|| outcome);
+        drop(state);
+        self.changed.notify_all();
+    }
+
+    fn back_up(&self) -> Result<(), ServerError> {
+        let (repository, stopping) = (self.open()?, self.stopping.clone());
+        let manifest = repository.create(self.source()?, move || stopping.is_set())?;
+        HostEnv.reached("server.backed_up");
+        tracing::info!("{} has {manifest}", self.target);
+        self.state.lock().status.newest = Some(Arc::new(manifest));
+        match self.settings.value(setting::BACKUP_KEEP) {
+            0 => Ok(()),
+            keep => {
+                repository.purge(keep).map(drop).map_err(|error| failure!("it is complete, but old ones stay: {error}"))
+            }
+        }
+    }
+
+    fn source(&self) -> Result<BackupSource<'_, HostEnv>, ServerError> {
+        let now_ms = self.now_ms();
+        let (View { snapshots, remote }, mut users) = match &self.cluster {
+            Some(cluster) => cluster.view_for_backup()?,
+            None => {
+                // Old copies would pass for new backups, and push the good ones out.
+                self.replication.check_link()?;
+                let snapshots = vec![self.backend.databases().freeze(now_ms)?];
+                self.replication.check_link()?;
+                (View { snapshots, remote: Vec::new() }, UserSet::clone(&self.users.all()))
+            }
+        };
+        // A restore must not open a server that has a password.
+        remove_plain_default(&mut users, "");
+        Ok(BackupSource { now_ms, snapshots, engine: self.backend.engine(), remote, users: format_lines(&users) })
+    }
+
+    fn open(&self) -> crate::Result<Repository<HostEnv>> {
+        Repository::open(HostEnv, &self.target, self.keys.clone())
+    }
+
+    fn schedule(&self) -> Option<Schedule> {
+        Schedule::of(&self.settings.get())
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.cluster.as_ref().map_or_else(|| HostEnv.wall().millis(), |cluster| cluster.now_ms())
+    }
+}

@@ -1,0 +1,48 @@
+//! A cluster as the source of the backups at `backup-target`: which node makes them, and from which view.
+
+use std::sync::Arc;
+
+use crate::base::Error;
+use crate::cluster::metadata::stored;
+use crate::persistence::rdb::SaveOptions;
+use crate::server::cluster::node::Cluster;
+use crate::server::cluster::view::LeaseState;
+use crate::server::error::ServerError;
+use crate::server::storage::save::View;
+use crate::server::user::set::{UserSet, parse_shared};
+
+impl Cluster {
+    /// Returns whether this node follows the schedule: the leader of the only group, or else the first node that answers. The choice
+    /// rarely changes, since only backups of the same node share tables.
+    pub(crate) fn makes_backups(&self) -> bool {
+        let is_chosen = match self.has_one_group() {
+            true => self.lead(0).is_some(),
+            false => self.links.members().all().find(|node| self.answers(*node)) == Some(self.number),
+        };
+        is_chosen && self.lease_state() == LeaseState::Held && self.leaderless().is_empty()
+    }
+
+    /// Returns a cut of all groups, and the users. Blocks.
+    ///
+    /// # Errors
+    /// There is no cut, or the users and functions of this node may be out of date.
+    pub(crate) fn view_for_backup(self: &Arc<Self>) -> Result<(View, UserSet), ServerError> {
+        self.check_cuts().map_err(|error| error.reason())?;
+        let known = (self.lease_state() == LeaseState::Held).then(|| self.known_metadata()).flatten();
+        // Behind a broken link, the replica of the meta group is older than the metadata in force.
+        let applied = stored::read(&*self.node.store(self.meta_group()).applied_data())?;
+        let known = known.filter(|known| applied.is_some_and(|applied| applied.libraries >= known.libraries));
+        let users = match &known.ok_or("this node may lack the latest users and functions: see CLUSTER INFO")?.users {
+            Some(shared) => parse_shared(self.parts.users.commands, &shared.lines)?,
+            None => UserSet::clone(&self.parts.users.all()),
+        };
+        let cluster = self.clone();
+        let view =
+            self.block_on(async move { cluster.cut(SaveOptions::default()).await }).ok_or_else(Error::closed)??;
+        // Other nodes send only database 0.
+        if self.has_one_group() && !view.remote.is_empty() {
+            return Err("this node has no current copy of the data: ask the leader".into());
+        }
+        Ok((view, users))
+    }
+}

@@ -1,0 +1,124 @@
+//! Settings from outside the settings file and the flags: variables `AIKV_NAME`, and files with passwords.
+//!
+//! **Invariants:** `CONFIG REWRITE` copies no such value into the settings file. An empty variable or file never removes a password.
+
+use std::ffi::OsString;
+use std::path::Path;
+
+use super::file::{plain, source};
+use super::parameters::{PARAMETERS, Parameter, nearest};
+use super::value::Setting;
+use super::{Config, setting};
+use crate::env::Env;
+use crate::server::error::{ServerError, failure};
+
+const PREFIX: &str = "AIKV_";
+/// Each password, with the setting that names its file.
+const PASSWORD_FILES: [(&Parameter, Setting<String>); 2] = [
+    (setting::REQUIREPASS.parameter, setting::REQUIREPASS_FILE),
+    (setting::MASTERAUTH.parameter, setting::MASTERAUTH_FILE),
+];
+
+impl Config {
+    /// Applies the variables that name a setting, unless it `has_flag`. Others with the prefix get a [warning](Self::warnings).
+    ///
+    /// # Errors
+    /// A value is refused.
+    pub(crate) fn read_variables(
+        &mut self,
+        variables: &[(OsString, OsString)],
+        has_flag: impl Fn(&Parameter) -> bool,
+    ) -> Result<(), ServerError> {
+        for (variable, value) in variables {
+            let variable = variable.to_string_lossy();
+            let Some(name) = variable.strip_prefix(PREFIX) else { continue };
+            match parameter_of(name, &value.to_string_lossy()) {
+                Ok(parameter) if has_flag(parameter) => {}
+                Ok(parameter) => {
+                    let text = value.to_str().ok_or_else(|| failure!("{variable}: this is not UTF-8 text"))?;
+                    self.set_external(parameter, text).map_err(|why| why.about(&variable))?;
+                }
+                Err(why) => self.sources.ignored.push(format!("the variable {variable} is ignored: {why}")),
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the files with passwords, once.
+    ///
+    /// # Errors
+    /// A file cannot be read or has no single line, or its password is set too.
+    pub(crate) fn read_passwords<E: Env>(&mut self, env: &E) -> Result<(), ServerError> {
+        if std::mem::replace(&mut self.sources.has_read_passwords, true) {
+            return Ok(());
+        }
+        for (password, file) in PASSWORD_FILES {
+            let path = self.value(file);
+            if path.is_empty() {
+                continue;
+            }
+            if !self.get(password).is_empty() {
+                return Err(failure!("{} and {file} are both set: leave one out", password.name));
+            }
+            let line = only_line(env, Path::new(&path)).map_err(|why| failure!("{file} {path}: {why}"))?;
+            self.set_external(password, &line)?;
+        }
+        Ok(())
+    }
+
+    fn set_external(&mut self, parameter: &Parameter, text: &str) -> Result<(), ServerError> {
+        self.set(parameter.name, text)?;
+        self.sources.external.0.insert(parameter.name, self.get(parameter));
+        Ok(())
+    }
+
+    /// Returns whether the server has got a setting from outside.
+    pub(crate) fn is_external(&self, parameter: &Parameter) -> bool {
+        self.sources.external.0.contains_key(parameter.name)
+    }
+
+    /// Returns the settings with the values of the `file` in place of external ones.
+    ///
+    /// # Errors
+    /// An external password has changed, and the next start would undo that.
+    pub(super) fn without_external(&self, file: &Config) -> Result<Config, ServerError> {
+        let mut own = self.clone();
+        for parameter in PARAMETERS {
+            match self.sources.external.0.get(parameter.name) {
+                Some(value) if *value == self.get(parameter) => own.set(parameter.name, &file.get(parameter))?,
+                Some(_) if parameter.is_secret() => {
+                    let name = parameter.name;
+                    return Err(failure!("{name} comes from a variable or its own file: change it there, and restart"));
+                }
+                _ => {}
+            }
+        }
+        Ok(own)
+    }
+}
+
+/// Returns the setting of a variable, or the reason to ignore it.
+fn parameter_of(name: &str, value: &str) -> Result<&'static Parameter, String> {
+    let name = name.to_ascii_lowercase().replace('_', "-");
+    let Some(parameter) = Parameter::find(if name == "data-dir" { "dir" } else { &name }) else {
+        let names: Vec<&str> = PARAMETERS.iter().map(|parameter| parameter.name).collect();
+        let near = nearest(&name, &names).map(|near| near.to_ascii_uppercase().replace('-', "_"));
+        return Err(near.map_or("it names no setting".to_owned(), |near| format!("did you mean {PREFIX}{near}?")));
+    };
+    if name.ends_with("port") && value.contains("://") {
+        return Err("it is the address of a service, as Kubernetes sets it".to_owned());
+    }
+    if value.is_empty() && parameter.name != setting::SAVE.name() {
+        return Err("it is empty".to_owned());
+    }
+    Ok(parameter)
+}
+
+fn only_line<E: Env>(env: &E, path: &Path) -> Result<String, ServerError> {
+    let bytes = plain::lines(&source::read_regular(env, path)?)?.into_owned();
+    let text = String::from_utf8(bytes).map_err(|_| "this is not UTF-8 text")?;
+    match text.lines().filter(|line| !line.trim().is_empty()).collect::<Vec<_>>()[..] {
+        [line] => Ok(line.to_owned()),
+        _ => Err("expected is one line, with the password".into()),
+    }
+}
