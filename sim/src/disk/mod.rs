@@ -365,6 +365,9 @@ impl SimFile {
         if let Some(salt) = fail {
             return (salt % (bytes + 1), Some(io_error()));
         }
+        if !world.disk(self.process).borrow_mut().take_quota(self.inode, offset + bytes) {
+            return (0, Some(no_space()));
+        }
         let disk = world.disk(self.process).borrow();
         let grows = (offset + bytes).saturating_sub(disk.file_bytes(self.inode));
         let copies = world.core.borrow().faults.config.copy_on_write;

@@ -73,6 +73,8 @@ pub(crate) struct DiskState {
     pub(super) history: Option<VecDeque<(u32, u64, Vec<u8>)>>,
     /// See [`FaultConfig`](crate::FaultConfig).
     pub(crate) grows_in_order: bool,
+    /// A directory that stands for a volume of its own, and the bytes that its files may still grow by.
+    pub(crate) quota: Option<(&'static str, u64)>,
 }
 
 fn kind(kind: io::ErrorKind) -> io::Error {
@@ -91,6 +93,7 @@ impl DiskState {
             damage: Vec::new(),
             history: None,
             grows_in_order,
+            quota: None,
         }
     }
 
@@ -562,6 +565,14 @@ impl DiskState {
         }
         found.sort_unstable();
         found
+    }
+
+    /// Counts the growth of a file to `end` against the quota. Returns false if it does not fit.
+    pub(super) fn take_quota(&mut self, inode: u32, end: u64) -> bool {
+        let Some((dir, left)) = self.quota.filter(|(dir, _)| self.path_of(inode).starts_with(dir)) else { return true };
+        let rest = left.checked_sub(end.saturating_sub(self.file_bytes(inode)));
+        self.quota = Some((dir, rest.unwrap_or(left)));
+        rest.is_some()
     }
 
     /// Returns a path of `inode`, for messages.

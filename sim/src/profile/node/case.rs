@@ -123,6 +123,8 @@ pub enum Action {
     Probe(Metadata),
     /// Changes a setting of the node so many times, and reads it back. Each client has a setting of its own.
     Tune(u8),
+    /// Asks `/readyz`.
+    AskReadiness,
 
     /// Waits until all nodes are well, as the manual asks between two steps of an upgrade.
     AwaitHealth,
@@ -146,6 +148,8 @@ pub enum Action {
     StepClock(i32),
     /// `SAVE`, or `BGSAVE` if true.
     Save(bool),
+    /// `BACKUP`, perhaps while its target has only so many bytes left.
+    Backup(Option<u32>),
     /// `DEBUG RELOAD`; if true with `NOSAVE`, which goes back to the saved file.
     Reload(bool),
     /// Asks the master for a `FAILOVER`.
@@ -159,11 +163,13 @@ pub enum Action {
 impl Action {
     pub(super) fn is_of_operator(&self) -> bool {
         use Action::{
-            Arrange, AwaitHealth, Beside, Cut, Failover, Forget, Join, Move, Reload, Restore, RollBack, Save,
+            Arrange, AwaitHealth, Backup, Beside, Cut, Failover, Forget, Join, Move, Reload, Restore, RollBack, Save,
             StepClock, Stop, Wipe,
         };
-        matches!(self, AwaitHealth | Stop(..) | Cut(..) | Join(_) | Forget(..) | Wipe(_) | Restore | Move(_))
-            || matches!(self, RollBack | StepClock(_) | Save(_) | Reload(_) | Failover | Arrange(..) | Beside(..))
+        matches!(
+            self,
+            AwaitHealth | Stop(..) | Cut(..) | Join(_) | Forget(..) | Wipe(_) | Restore | Move(_) | Backup(_)
+        ) || matches!(self, RollBack | StepClock(_) | Save(_) | Reload(_) | Failover | Arrange(..) | Beside(..))
     }
 }
 

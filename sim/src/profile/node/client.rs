@@ -119,7 +119,10 @@ impl Connection {
     pub(super) fn write(&self, commands: &[Command], deadline_ns: u64) -> io::Result<()> {
         let bulk = |word: &String| format!("${}\r\n{word}\r\n", word.len());
         let array = |words: &Command| format!("*{}\r\n{}", words.len(), words.iter().map(bulk).collect::<String>());
-        let text: String = commands.iter().map(array).collect();
+        self.write_text(&commands.iter().map(array).collect::<String>(), deadline_ns)
+    }
+
+    pub(super) fn write_text(&self, text: &str, deadline_ns: u64) -> io::Result<()> {
         let mut rest = text.as_bytes();
         while !rest.is_empty() {
             rest = &rest[until(deadline_ns, poll_fn(|context| self.stream.poll_write(context, rest)))?..];

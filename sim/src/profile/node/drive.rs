@@ -1,25 +1,19 @@
 //! The course of a run: nodes start, clients and operators act, the faults end, and the evidence is judged.
 
+use super::backups::{self, TargetCopy};
 use super::case::{Action, Op, Step, Workload};
 use super::client::Client;
-use super::data::{COUNTERS, counter_key};
 use super::operator::saved_file;
 use super::shared::{Origin, Shared, ns_after, world};
 use super::supervisor::{add_node, prepare_disk};
-use crate::check::cut::{self, Backup};
 use crate::check::linear::{self, Operation};
 use crate::host::OUTSIDE;
 use crate::profile::Run;
 use crate::profile::steps::{StepId, segments};
 use crate::{Harness, SimEnv, SimJoin, WorldConfig, roll};
-use aidb::command::db::find_command;
-use aidb::command::{Context, Databases, MemoryStore, Plan, dump};
-use aidb::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex, write_file_atomic};
-use aidb::resp::{Encoder, Protocol};
+use aidb::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Clients are ahead of an operator that has woken them by at most so many latencies of the network.
@@ -80,6 +74,9 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run 
         if !harness.violated() && !shared.may_have_lost() {
             judge(harness, &shared);
         }
+        if !harness.violated() {
+            backups::judge(harness, &shared);
+        }
     });
     Run { outcome, counts: shared.with(|state| state.counts), unavailable: false }
 }
@@ -117,6 +114,7 @@ fn outside(env: &SimEnv, shared: &Shared) {
     }
     shared.with(|state| {
         state.backups.extend((1..=state.nodes.len() as u8).filter_map(saved_file).map(|file| (0, file)));
+        state.targets.extend((1..=state.nodes.len() as u8).map(|node| TargetCopy::of(node, None)));
         state.is_over = true;
     });
     env.crash_nodes(None, None);
@@ -176,6 +174,8 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
         Action::Move(name_delay_ms) => client.relocate(node, *name_delay_ms),
         Action::StepClock(seconds) => client.step_clock(node, *seconds),
         Action::Save(in_background) => client.save(node, *in_background),
+        Action::Backup(free_bytes) => _ = client.back_up(node, *free_bytes),
+        Action::AskReadiness => _ = client.ask_readiness(node),
         Action::Reload(goes_back) => client.reload(node, *goes_back),
         Action::Failover => client.fail_over(),
         Action::Arrange(order, is_chain) => client.arrange(order, *is_chain),
@@ -192,7 +192,7 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
     }
 }
 
-/// Judges the histories of the keys, and the saved files.
+/// Judges the histories of the keys.
 fn judge(harness: &mut Harness, shared: &Shared) {
     // Outside a cluster a read may see a write before its sync, so only replies to writes are promises.
     let trusts_reads = shared.topology().is_cluster() || !shared.has_lost_unsynced();
@@ -203,15 +203,6 @@ fn judge(harness: &mut Harness, shared: &Shared) {
                 harness.violation("not-linearizable", format!("key {key}: {why}"));
             }
         }
-        for (began, file) in &state.backups {
-            let counters =
-                counters_in(&harness.env(), file).map_err(|error| format!("a backup cannot be loaded: {error}"));
-            if let Err(why) =
-                counters.and_then(|counters| cut::check(&Backup { began: *began, counters }, &state.increments))
-            {
-                harness.violation("backup-gap", why);
-            }
-        }
     });
 }
 
@@ -219,23 +210,4 @@ fn may_have_written(operation: &Operation) -> bool {
     let Some((_, replies)) = &operation.answer else { return true };
     // `INCR`, `APPEND` and `DEL` return a number above 0 if they write, and `SET` a status.
     replies.lines().any(|line| line.starts_with([':', '+']) && line != ":0")
-}
-
-/// Loads a saved file, and returns its counters.
-fn counters_in(env: &SimEnv, file: &[u8]) -> aidb::Result<BTreeMap<usize, u64>> {
-    let (path, context) = (Path::new("/backup.rdb"), Context { now_ms: 0, seed: 0 });
-    write_file_atomic(env.disk(), path, file).expect("the body of a run meets no faults");
-    let databases: Databases<SimEnv> = Databases::open(Arc::new(MemoryStore::in_env(env.clone())), 16)?;
-    dump::load(env, &databases, path, context, &mut |_, _| {})?;
-    let read = |counter: u8| {
-        let key = counter_key(counter);
-        let words = [b"INCRBY", key.as_bytes(), b"0"];
-        let ((run, spec), mut plan, mut out) =
-            (find_command(&words).expect("a command"), Plan::new(), Encoder::new(Protocol::Resp2));
-        plan.add(spec, &words);
-        let _ = databases.begin(&mut plan, context).execute(0, run, spec, &words, &mut out);
-        let value = String::from_utf8_lossy(out.bytes()).trim_matches([':', '\r', '\n']).parse();
-        (usize::from(counter), value.expect("a counter is a number"))
-    };
-    Ok((0..COUNTERS).map(read).collect())
 }

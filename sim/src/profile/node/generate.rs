@@ -2,6 +2,7 @@
 //!
 //! A quarter of the runs are gentle. They have no faults, and one operator who stops nodes in an orderly way and waits in between.
 
+use super::backups;
 use super::case::{Action, FOLLOWER, Flag, Form, MASTER, Metadata, Op, Step, Stop, Topology, Workload};
 use super::commands::{ANYWHERE, IN_CLUSTER, OUTSIDE_CLUSTER};
 use super::data::COUNTERS;
@@ -54,8 +55,11 @@ pub(super) fn case(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, Workl
         }
         _ => Topology::Single,
     };
-    let workload = generator.workload();
+    let mut workload = generator.workload();
     let (faults, schedule) = (generator.faults(seed), generator.one_of(&[0, 0, 2, 10, 100]));
+    if generator.one_in(3) {
+        generator.add_backups(&mut workload);
+    }
     let world = WorldConfig { seed, faults, planted: planted.clone(), steps_max: STEPS_MAX, ..WorldConfig::default() };
     let schedule = if schedule == 0 { Schedule::BySeed } else { Schedule::Random { one_in: schedule } };
     (WorldConfig { schedule, ..world }, workload)
@@ -107,6 +111,29 @@ impl Generator {
             away_ms_max: self.one_of(&[20, 500, 4000]),
             last_blow: self.one_in(3).then(|| self.node()),
             steps,
+        }
+    }
+
+    /// Gives the servers a target and an HTTP port. Backups run beside the steps of operators, or in place of snapshots.
+    fn add_backups(&mut self, workload: &mut Workload) {
+        let drawn =
+            [self.one_of(&["backup-keep 1", "backup-keep 2"]), self.one_of(&["backup-every 0", "backup-every 2s"])];
+        workload
+            .flags
+            .extend(backups::FLAGS.iter().chain(&drawn).map(|text| Flag { node: None, text: (*text).to_owned() }));
+        for step in &mut workload.steps {
+            let Step::Client { op: Op { action, .. }, .. } = step else { continue };
+            let delay_ms = self.one_of(&[0, 0, 2, 20]);
+            let backup = Action::Backup(self.one_in(4).then(|| self.below(2000)));
+            match action {
+                Action::Save(_) if self.one_in(2) => *action = backup,
+                Action::Beside(_, _, second) if **second == Action::Save(false) => **second = backup,
+                Action::Save(_) | Action::Stop(..) | Action::Cut(..) | Action::Forget(..) | Action::Reload(_) => {
+                    *action = Action::Beside(Box::new(backup), delay_ms, Box::new(action.clone()));
+                }
+                _ if !action.is_of_operator() && self.one_in(20) => *action = Action::AskReadiness,
+                _ => {}
+            }
         }
     }
 

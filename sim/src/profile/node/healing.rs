@@ -1,5 +1,6 @@
 //! The end of a run: the faults stop, the nodes must become well, and all that was acknowledged must be there.
 
+use super::backups::FLAGS;
 use super::case::{Action, Form, MASTER, Metadata, Op, Step, Stop, Topology};
 use super::client::{Client, Connection, Outcome, command, deadline, field};
 use super::data::{QUEUE, SHORT_LEASE_MS, number};
@@ -136,6 +137,7 @@ impl Client {
         self.check_data();
         self.check_metadata();
         self.check_subscribers(subscribers);
+        self.check_backups();
         let Some(node) = self.shared.workload().last_blow else { return };
         if self.shared.topology().is_cluster() {
             let members = self.shared.with(|state| state.members());
@@ -321,6 +323,20 @@ impl Client {
         });
         self.judge(Metadata::Library, (members[0], called), library);
         self.judge(Metadata::Setting, (members[0], called), setting);
+    }
+
+    /// Checks that all nodes are ready, and that a backup succeeds.
+    fn check_backups(&mut self) {
+        let [has_target, has_http] =
+            FLAGS.map(|text| self.shared.workload().flags.iter().any(|flag| flag.text == text));
+        if has_http {
+            self.persist(|client| {
+                client.shared.with(|state| state.members()).into_iter().try_for_each(|node| client.ask_readiness(node))
+            });
+        }
+        if has_target {
+            self.persist(|client| client.health().and_then(|()| client.back_up(client.shared.pick(MASTER), None)));
+        }
     }
 
     /// Subscribes at each node of a cluster, for the whole run.

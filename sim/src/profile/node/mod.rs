@@ -16,12 +16,14 @@
 //! | `client.rs` | connections, redirects, and the outcome of a request |
 //! | `data.rs`, `metadata.rs` | the steps of applications: on keys; on libraries, users and settings |
 //! | `operator.rs` | the steps of operators |
+//! | `backups.rs` | backups and health checks |
 //! | `healing.rs` | the checks after the last fault |
 //! | `drive.rs` | the run |
 //!
 //! | checker | file | kinds of violation |
 //! |---|---|---|
 //! | linearizability, cut of a backup | `check/linear.rs`, `check/cut.rs` | `not-linearizable`, `backup-gap` |
+//! | restores | `backups.rs` | `lost-backup` |
 //! | lineage | `check/lineage.rs`, `data.rs` | `copy-apart`, `wait-broken` |
 //! | queue | `check/queue.rs` | `lost-job` |
 //! | registers | `check/register.rs`, `metadata.rs` | `stale-metadata`, `lost-setting` |
@@ -31,6 +33,7 @@
 //! **Limits:** data at rest is never damaged. The worker threads of tokio, the kernel's TCP, Unix sockets and the TLS port are left to
 //! `tests/it`.
 
+mod backups;
 pub mod case;
 mod client;
 mod commands;
@@ -98,7 +101,13 @@ const FOUND_BELOW: [&str; 2] = ["raft_ack_before_sync", "raft_reply_before_commi
 pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
     let is_found = |bug: &&str| FOUND_BELOW.contains(bug) || cluster::BY_SERVERS.contains(bug);
     let below = cluster::all_planted_bugs().into_iter().filter(|(bug, _)| is_found(bug));
-    Program::installed().iter().flat_map(|program| program.planted_bugs).copied().chain(below).collect()
+    Program::installed()
+        .iter()
+        .flat_map(|program| program.planted_bugs)
+        .chain(aidb::repository::PLANTED_BUGS)
+        .copied()
+        .chain(below)
+        .collect()
 }
 
 /// Returns the declared coverage marks.

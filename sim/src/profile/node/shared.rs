@@ -2,6 +2,7 @@
 //!
 //! It belongs to the one OS thread of the world, and is never borrowed across an operation of the environment.
 
+use super::backups::TargetCopy;
 use super::case::{FOLLOWER, Flag, MASTER, Metadata, Topology, Workload};
 use crate::check::cut::Increment;
 use crate::check::evidence::Time;
@@ -104,6 +105,7 @@ pub(super) struct State {
     pub(super) increments: Vec<Increment>,
     /// Saved files, each with the time of its request.
     pub(super) backups: Vec<(Time, Vec<u8>)>,
+    pub(super) targets: Vec<TargetCopy>,
     pub(super) lineage: Lineage,
     /// The acknowledged numbers of that text.
     pub(super) extensions: BTreeSet<u32>,
