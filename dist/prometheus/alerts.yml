@@ -1,0 +1,64 @@
+# Alert rules for a Prometheus that scrapes the http-port of each server as the job `aikv`.
+groups:
+  - name: aikv
+    rules:
+      - alert: AikvDown
+        expr: up{job="aikv"} == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations: { summary: "The server does not answer." }
+      - alert: AikvNotReady
+        expr: aidb_ready == 0
+        for: 2m
+        labels: { severity: critical }
+        annotations: { summary: "Clients get errors. /readyz has the reason." }
+      - alert: AikvDiskNearlyFull
+        expr: aidb_disk_free_bytes < 2^30 or aidb_disk_free_bytes < aidb_disk_table_bytes / 5
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The disk is nearly full." }
+      - alert: AikvSlowSyncs
+        expr: rate(aidb_disk_sync_seconds_total[5m]) / rate(aidb_disk_syncs_total[5m]) > 0.2
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "A sync takes more than 200 ms on average." }
+      - alert: AikvWriteStalls
+        expr: rate(aidb_disk_write_stall_seconds_total[5m]) > 0.1
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "Writes wait for compactions." }
+      - alert: AikvBackupFailed
+        expr: aidb_backup_last_status == 0
+        for: 15m
+        labels: { severity: warning }
+        annotations: { summary: "The last backup has failed. The log has the reason." }
+      - alert: AikvBackupLate
+        expr: aidb_backup_late == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations: { summary: "One and a half periods have passed without a backup." }
+      - alert: AikvReplicaLinkDown
+        expr: redis_master_link_up{job="aikv"} == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "The replica has no link to its master." }
+      - alert: AikvReplicaLags
+        expr: redis_connected_slave_lag_seconds{job="aikv"} > 30
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "A replica acknowledges nothing." }
+      - alert: AikvCopiesMissing
+        expr: aidb_cluster_copies_missing > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations: { summary: "The cluster has fewer copies than it should." }
+      - alert: AikvFrequentElections
+        expr: increase(aidb_cluster_elections_total[15m]) / aidb_cluster_groups > 10
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "Leaders keep changing." }
+      - alert: AikvCertificateExpires
+        expr: aidb_certificate_expiry_seconds < 14 * 86400
+        for: 5m
+        labels: { severity: warning }
+        annotations: { summary: "A certificate expires within two weeks." }
