@@ -29,7 +29,7 @@ pub(crate) struct Cluster {
     pub(crate) dir: tempfile::TempDir,
     pub(crate) addresses: Vec<SocketAddr>,
     pub(crate) nodes: Vec<Option<Process>>,
-    flags: &'static [&'static str],
+    flags: Vec<String>,
     /// The data with which the first node begins the cluster.
     load: Option<PathBuf>,
 }
@@ -51,13 +51,14 @@ impl Cluster {
         Cluster::start_with(&[])
     }
 
-    pub(crate) fn start_with(flags: &'static [&'static str]) -> Cluster {
+    pub(crate) fn start_with(flags: &[&str]) -> Cluster {
         Cluster::load(None, flags)
     }
 
-    fn load(load: Option<PathBuf>, flags: &'static [&'static str]) -> Cluster {
+    pub(crate) fn load(load: Option<PathBuf>, flags: &[&str]) -> Cluster {
         let dir = tempfile::tempdir().expect("a directory");
         let nodes = (0..NODES).map(|_| None).collect();
+        let flags = flags.iter().map(ToString::to_string).collect();
         let mut cluster = Cluster { dir, addresses: free_addresses(), nodes, flags, load };
         (0..NODES).for_each(|at| cluster.revive(at));
         cluster
@@ -74,7 +75,8 @@ impl Cluster {
         let dir = self.dir.path().join(at.to_string());
         let load = self.load.as_ref().filter(|_| at == 0).map(|load| ["--cluster-load", load.to_str().expect("text")]);
         let load = load.as_ref().map_or(&[][..], |load| &load[..]);
-        let flags = [&["--port", &port, "--cluster-nodes", &list], self.flags, load].concat();
+        let common: Vec<&str> = self.flags.iter().map(String::as_str).collect();
+        let flags = [&["--port", &port, "--cluster-nodes", &list], &common[..], load].concat();
         self.nodes[at] = Some(Process::start(&dir, &flags));
     }
 

@@ -4,6 +4,7 @@
 mod access;
 mod any_client;
 mod aof_tool;
+mod backups;
 mod capacity;
 mod cluster;
 mod cluster_users;
@@ -11,6 +12,8 @@ mod commands;
 mod db_tool;
 mod differential;
 mod draw;
+mod external_settings;
+mod http;
 mod kill9;
 mod machines;
 mod manual;

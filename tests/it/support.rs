@@ -164,6 +164,10 @@ pub(crate) fn until_blocked(client: &mut Raw, count: usize) {
     }
 }
 
+pub(crate) fn free_port() -> SocketAddr {
+    std::net::TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port")
+}
+
 /// Encodes a request.
 pub(crate) fn request(arguments: &[&str]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", arguments.len()).into_bytes();
@@ -201,7 +205,7 @@ impl Process {
         let address = loop {
             let line = lines.next().expect("aikv says where it listens").expect("text");
             if let Some((_, address)) = line.split_once("listens on ") {
-                break address.parse().expect("one address");
+                break address.split(" and http://").next().unwrap().parse().expect("one address");
             }
         };
         (Process { child, address }, output)

@@ -1,11 +1,11 @@
 //! The TLS port, with certificates of `openssl` and `redis-cli` as the client. Nothing is tested where one of these tools is missing.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use crate::support::{InProcess, Raw};
+use crate::support::{InProcess, Raw, free_port};
 
 const NEW_KEY: [&str; 5] = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"];
 
@@ -79,10 +79,6 @@ impl Files {
         let done = client.args(command).output().expect("redis-cli runs");
         String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).trim_end().to_owned()
     }
-}
-
-fn free_port() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port")
 }
 
 fn info(client: &mut Raw) -> String {

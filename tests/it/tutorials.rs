@@ -176,6 +176,7 @@ pages! {
     persistence: "server/persistence.md",
     replication: "server/replication.md",
     tls: "server/tls.md",
+    #[cfg(target_os = "linux")] backups: "server/backups.md",
     #[cfg(target_os = "linux")] cluster_backup_and_recovery: "cluster/backup-and-recovery.md",
     #[cfg(target_os = "linux")] cluster_clients: "cluster/clients.md",
     #[cfg(target_os = "linux")] cluster_membership: "cluster/membership.md",

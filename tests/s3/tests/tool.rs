@@ -156,3 +156,24 @@ fn the_example_runs() {
     assert!(text.ends_with("5000 records read back\n"), "{text}");
     assert!(shell.objects().len() > 1);
 }
+
+#[test]
+fn backups_of_a_server_are_restored_from_a_bucket_and_purged_there() {
+    let Some(shell) = Shell::start() else { return };
+    let dir = shell.target.root.as_ref().unwrap().path().join(&shell.target.bucket).join(&shell.target.prefix);
+    std::fs::create_dir_all(&dir).unwrap();
+    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/../../corpus/formats/v7/repository.tar");
+    assert!(Command::new("tar").args(["-xf", golden]).current_dir(&dir).status().unwrap().success());
+    let (target, keys, data) = (format!("{}/backups", shell.bucket()), dir.join("keys"), tempfile::tempdir().unwrap());
+    let restore = ["restore", &target, data.path().to_str().unwrap(), "--number", "1", "--key-file", keys.to_str().unwrap()];
+    for (words, said) in [
+        (&restore[..], "restored backup 1: 2 keys"),
+        (&["backup", "purge", &target, "--keep", "1"], "removed 1 backups"),
+        (&["backup", "verify", &target], "2 keys read: sound"),
+    ] {
+        let mut command = shell.command(env!("CARGO_BIN_EXE_aidb"));
+        command.args(words);
+        let output = shell.ended(command, b"");
+        assert!(String::from_utf8_lossy(&output.stdout).contains(said), "{output:?}");
+    }
+}

@@ -1,0 +1,153 @@
+//! Backups of running servers and clusters, and their restores.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+
+use crate::cluster::{Client, Cluster, refusal, text, until};
+use crate::http::{get, open_port};
+use crate::support::{Process, Raw};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+const LIBRARY: &str = "#!lua name=app\nredis.register_function('one', function() return 1 end)";
+/// One write of each kind of thing that a backup has.
+const WRITES: [&[&str]; 4] = [
+    &["SET", "a", "then"],
+    &["RPUSH", "b", "x", "y"],
+    &["FUNCTION", "LOAD", "REPLACE", LIBRARY],
+    &["ACL", "SETUSER", "app", "on", ">word", "~*", "+@all"],
+];
+const READS: [(&[&str], &str); 4] = [
+    (&["GET", "a"], "then"),
+    (&["LINDEX", "b", "1"], "y"),
+    (&["FCALL", "one", "1", "a"], ":1"),
+    (&["AUTH", "app", "word"], "+OK"),
+];
+
+fn ask(client: &mut Client<'_>, args: &[&str]) -> String {
+    until(|| client.ask(args).then(|| client.reply.trim_end().to_owned()))
+}
+
+fn check(client: &mut Client<'_>) {
+    READS.iter().for_each(|(args, reply)| assert_eq!(ask(client, args), *reply));
+}
+
+fn tool(words: &[&str]) -> Result<String, String> {
+    let output = Command::new(env!("CARGO_BIN_EXE_aidb")).args(words).output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+/// Restores a backup, and serves it as the tool advises.
+fn check_restored(target: &str, flags: &[&str]) {
+    let dir = tempfile::tempdir().unwrap();
+    let restore = [&["restore", target, dir.path().to_str().unwrap()], flags].concat();
+    let said = tool(&restore).unwrap();
+    assert!(tool(&restore).unwrap_err().contains("is not empty"));
+    let advice: Vec<&str> = said.split_once("with: aikv").unwrap().1.split_whitespace().collect();
+    let server = Process::start(dir.path(), &advice);
+    until(|| (server.connect().line_after("PING") == "+PONG\r\n").then_some(()));
+    check(&mut Client::new(&[server.address]));
+}
+
+fn await_info(client: &mut Raw, field: &str) {
+    until(|| text(client, "INFO backup").contains(field).then_some(()));
+}
+
+#[test]
+fn a_server_comes_back_with_keys_functions_and_users() {
+    for engine in ["aidb", "memory"] {
+        let dir = tempfile::tempdir().unwrap();
+        let target = &format!("{}/backups", dir.path().display());
+        let server = Process::start(
+            &dir.path().join("data"),
+            &["--engine", engine, "--backup-target", target, "--backup-keep", "2"],
+        );
+        let client = &mut Client::new(std::slice::from_ref(&server.address));
+        WRITES.iter().for_each(|args| drop(ask(client, args)));
+        ["BACKUP", "BACKUP", "FLUSHALL", "BACKUP"]
+            .iter()
+            .for_each(|command| assert_eq!(ask(client, &[command]), "+OK"));
+        assert_eq!(tool(&["backup", "list", target]).unwrap().lines().count(), 2);
+        assert!(tool(&["backup", "verify", target, "--number", "1"]).unwrap_err().contains("there is no backup 1"));
+        assert!(tool(&["backup", "verify", target, "--number", "2"]).unwrap().contains("2 keys read: sound"));
+        check_restored(target, &["--number", "2"]);
+    }
+}
+
+#[test]
+fn a_cluster_comes_back_as_a_cluster_and_as_a_server() {
+    let dir = tempfile::tempdir().unwrap();
+    let [target, keys] = &["backups", "keys"].map(|name| format!("{}/{name}", dir.path().display()));
+    fs::write(keys, format!("1 {}", "ab".repeat(32))).unwrap();
+    let cluster = Cluster::start_with(&["--backup-target", target, "--key-file", keys]);
+    cluster.settle();
+    let client = &mut Client::new(&cluster.addresses);
+    WRITES.iter().for_each(|args| drop(ask(client, args)));
+    until(|| (cluster.node(1).connect().line_after("BACKUP") == "+OK\r\n").then_some(()));
+    drop(cluster);
+    assert!(tool(&["backup", "verify", target]).unwrap_err().contains("--key-file"));
+    check_restored(target, &["--key-file", keys]);
+
+    let flags = ["--key-file", keys, "--cluster-groups", "1", "--requirepass", "new"];
+    let cluster = Cluster::load(Some(target.into()), &flags);
+    let is_served = |mut raw: Raw| {
+        raw.line_after("AUTH app word") == "+OK\r\n"
+            && raw.line_after("FCALL one 1 a") == ":1\r\n"
+            && raw.line_after("EXISTS a b") == ":2\r\n"
+    };
+    until(|| is_served(cluster.node(2).connect()).then_some(()));
+    until(|| cluster.node(2).connect().line_after("GET a").starts_with("-NOAUTH").then_some(()));
+}
+
+#[test]
+fn a_failed_and_late_backup_shows_until_the_next_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let [target, log] = &["backups", "log"].map(|name| format!("{}/{name}", dir.path().display()));
+    fs::write(target, "a file is in the way").unwrap();
+    let server = Process::start(
+        &dir.path().join("data"),
+        &["--backup-target", target, "--backup-every", "1s", "--logfile", log],
+    );
+    let client = &mut server.connect();
+    ["aidb_backup_last_status:err", "aidb_backup_late:1"].iter().for_each(|field| await_info(client, field));
+    let metrics = get(open_port(client), "/metrics").1;
+    assert!(metrics.contains("\naidb_backup_last_status 0") && metrics.contains("\naidb_backup_late 1"));
+    let log = fs::read_to_string(log).unwrap();
+    assert!(log.contains("has failed") && log.contains("a backup is late"), "{log}");
+    fs::remove_file(target).unwrap();
+    await_info(client, "aidb_backup_last_status:ok");
+    client.ask("CONFIG SET backup-every 1h", "+OK\r\n");
+    await_info(client, "aidb_backup_late:0");
+}
+
+#[test]
+fn a_server_notices_another_one_at_its_target() {
+    let dir = tempfile::tempdir().unwrap();
+    let [target, log] = &["backups", "log"].map(|name| format!("{}/{name}", dir.path().display()));
+    let servers = ["one", "other"]
+        .map(|name| Process::start(&dir.path().join(name), &["--backup-target", target, "--logfile", log]));
+    servers.iter().for_each(|server| server.connect().ask("BACKUP", "+OK\r\n"));
+    // A short period makes it read the target soon.
+    servers[0].connect().ask("CONFIG SET backup-every 1s", "+OK\r\n");
+    until(|| fs::read_to_string(log).unwrap().contains("another server has written").then_some(()));
+}
+
+#[test]
+fn wrong_targets_and_unfinished_restores_are_refused_at_the_start() {
+    let dir = tempfile::tempdir().unwrap();
+    assert!(refusal(dir.path(), &["--backup-every", "1d"]).contains("--backup-target"));
+    assert!(refusal(dir.path(), &["--backup-target", "ftp://x"]).contains("s3://BUCKET/PREFIX"));
+    fs::write(dir.path().join("INCOMPLETE"), "").unwrap();
+    assert!(refusal(dir.path(), &["--engine", "memory"]).contains("restore again"));
+}
+
+/// The tar file has an encrypted backup of three nodes, and one of a server in memory, each after [`WRITES`].
+#[test]
+fn backups_of_the_first_format_are_restored() {
+    let (dir, golden) =
+        (tempfile::tempdir().unwrap(), Path::new(env!("CARGO_MANIFEST_DIR")).join("corpus/formats/v7/repository.tar"));
+    assert!(Command::new("tar").arg("-xf").arg(golden).current_dir(&dir).status().unwrap().success());
+    let [target, keys] = &["backups", "keys"].map(|name| format!("{}/{name}", dir.path().display()));
+    check_restored(target, &["--number", "1", "--key-file", keys]);
+    check_restored(target, &["--number", "2"]);
+}

@@ -1,0 +1,110 @@
+//! The HTTP port: metrics, health checks, the page, and its limits.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+
+use crate::cluster::{Cluster, until};
+use crate::support::{InProcess, Raw, free_port, request};
+use std::net::SocketAddr;
+use std::process::Command;
+
+/// Opens the port of a running server.
+pub(crate) fn open_port(client: &mut Raw) -> SocketAddr {
+    until(|| {
+        Some(free_port()).filter(|at| client.line_after(&format!("CONFIG SET http-port {}", at.port())) == "+OK\r\n")
+    })
+}
+
+fn exchange(address: SocketAddr, request: &str) -> String {
+    let mut connection = Raw::connect(address);
+    let _ = connection.try_send(request);
+    connection.rest()
+}
+
+/// Returns the status and the body.
+pub(crate) fn get(address: SocketAddr, path: &str) -> (u16, String) {
+    let response = exchange(address, &format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n"));
+    (response[9..12].parse().unwrap(), response.split_once("\r\n\r\n").unwrap().1.to_owned())
+}
+
+#[test]
+fn readiness_agrees_with_the_reply_to_a_write() {
+    let server = InProcess::start(&[("engine", "memory")]);
+    let mut client = server.connect();
+    let address = open_port(&mut client);
+    for (setting, code) in [("min-replicas-to-write", "-NOREPLICAS"), ("maxmemory", "-OOM")] {
+        client.ask(&format!("CONFIG SET {setting} 1"), "+OK\r\n");
+        until(|| client.line_after("SET a 1").starts_with(code).then_some(()));
+        assert_eq!(get(address, "/readyz"), (503, format!("writes are refused by {setting}\n")));
+        assert_eq!(["/readyz?reads", "/healthz"].map(|path| get(address, path).0), [200, 200]);
+        client.ask(&format!("CONFIG SET {setting} 0"), "+OK\r\n");
+        until(|| (client.line_after("SET a 1") == "+OK\r\n").then_some(()));
+        assert_eq!(get(address, "/readyz").0, 200);
+    }
+}
+
+#[test]
+fn a_node_has_the_metrics_of_the_alerts_and_is_not_ready_without_a_majority() {
+    let target = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start_with(&["--backup-target", target.path().to_str().unwrap()]);
+    let address = open_port(&mut cluster.node(0).connect());
+    until(|| (get(address, "/readyz").0 == 200).then_some(()));
+    let metrics = get(address, "/metrics").1;
+    let words = include_str!("../../dist/prometheus/alerts.yml").split([' ', '(', '[', '\n']);
+    words
+        .filter(|word| word.starts_with("aidb_"))
+        .for_each(|name| assert!(metrics.contains(&format!("TYPE {name} ")), "{name}"));
+    cluster.nodes.truncate(1);
+    until(|| (get(address, "/readyz?reads").0 == 503).then_some(()));
+    until(|| get(address, "/").1.contains("<li>a node does not answer").then_some(()));
+    assert_eq!(get(address, "/healthz").0, 200);
+}
+
+#[test]
+fn names_stay_text_and_no_data_is_shown() {
+    let server = InProcess::start(&[("engine", "memory"), ("masterauth", "private"), ("slowlog-log-slower-than", "0")]);
+    let (mut client, mut replica) = (server.connect(), server.connect());
+    let address = open_port(&mut client);
+    client.ask("SET private private", "+OK\r\n");
+    client.ask("EVAL \"return {err='private x'}\" 0", "-private x\r\n");
+    replica.send(request(&["REPLCONF", "ip-address", "<b>\"x"]));
+    replica.expect("+OK\r\n");
+    assert!(replica.line_after("PSYNC ? -1").contains("FULLRESYNC"));
+    let [metrics, page] = ["/metrics", "/"].map(|path| get(address, path).1);
+    for line in
+        ["redis_db_keys{db=\"db0\"} 1", "redis_commands_total{cmd=\"set\"} 1", "slave_ip=\"<b>\\\"x\"", "aidb_ready 1"]
+    {
+        assert!(metrics.contains(line), "{line} in {metrics}");
+    }
+    assert!(!metrics.contains("private") && !page.contains("private"));
+    for html in [Some(page), rendered(address)].into_iter().flatten() {
+        assert!(html.contains("<td>&lt;b&gt;\"x") && html.contains("<dt>keys</dt><dd>1</dd>"), "{html}");
+    }
+}
+
+/// Returns the page as Chromium has parsed it, if that is installed.
+fn rendered(address: SocketAddr) -> Option<String> {
+    let (profile, mut browser) = (tempfile::tempdir().unwrap(), Command::new("chromium"));
+    browser.args(["--headless", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--dump-dom"]);
+    browser.args(rustix::process::geteuid().is_root().then_some("--no-sandbox"));
+    browser.arg(format!("--user-data-dir={}", profile.path().display())).arg(format!("http://{address}/"));
+    Some(String::from_utf8(browser.output().ok()?.stdout).unwrap())
+}
+
+#[test]
+fn odd_requests_are_refused_and_silent_peers_lock_nobody_out() {
+    let server = InProcess::start(&[("engine", "memory")]);
+    let address = open_port(&mut server.connect());
+    let long = format!("GET / HTTP/1.1\r\nX: {}", "x".repeat(16 << 10));
+    for (request, status) in [
+        ("DELETE / HTTP/1.1\r\n\r\n", "405"),
+        ("GET / HTTP/1.1\r\nContent-Length: 9999999\r\n\r\n", "413"),
+        ("GET /../etc HTTP/1.1\r\n\r\n", "404"),
+        ("*1\r\n$4\r\nPING\r\n", "400"),
+        (&long[..16 << 10], "431"),
+    ] {
+        assert_eq!(&exchange(address, request)[9..12], status);
+    }
+    let mut silent: Vec<Raw> = (0..50).map(|_| Raw::connect(address)).collect();
+    assert_eq!(get(address, "/readyz").0, 200);
+    let _ = silent[0].try_send("GET /healthz HTTP/1.1\r\n\r\n");
+    assert_eq!(silent[0].rest(), "", "the oldest connection has made room");
+}
