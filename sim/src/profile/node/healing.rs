@@ -335,7 +335,15 @@ impl Client {
             });
         }
         if has_target {
-            self.persist(|client| client.health().and_then(|()| client.back_up(client.shared.pick(MASTER), None)));
+            // With tiny pieces on a slow disk, a backup takes longer than its period.
+            self.patience_ms = HEALED;
+            self.persist(|client| {
+                client.health()?;
+                let node = client.shared.pick(MASTER);
+                client.ask_node(node, "CONFIG SET backup-every 0");
+                client.back_up(node, None)
+            });
+            self.patience_ms = PATIENCE_MS;
         }
     }
 
