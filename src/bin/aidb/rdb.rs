@@ -1,7 +1,9 @@
 //! `aidb import` and `aidb export`: transfer the server's data on disk from and to files of Redis.
 
 use crate::keys::KeyFile;
-use crate::output::{say, tell};
+use crate::output::say;
+#[cfg(all(feature = "cluster", target_os = "linux"))]
+use crate::output::tell;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 use aidb::cluster;
 use aidb::command::db::DatabaseSnapshot;
