@@ -56,7 +56,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         ..AofConfig::default()
     };
     let (aof, _) = Aof::open(StdEnv, existing(&options.location.dir)?, config).map_err(words)?;
-    let done = archive_all(&aof, options.seal);
+    let done = archive_all(&aof, options);
     let closed = aof.close().map_err(words);
     done?;
     closed?;
@@ -66,12 +66,18 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     output.flush()
 }
 
-fn archive_all(aof: &Aof, seal: bool) -> Result<(), String> {
-    if seal {
+/// Waits until the sealed segments are archived, and only as many of them are local as `--keep` says.
+fn archive_all(aof: &Aof, options: &Options) -> Result<(), String> {
+    if options.seal {
         aof.seal().map_err(words)?;
     }
-    let waits = |status| matches!(status, SegmentStatus::Sealed | SegmentStatus::UploadIntent);
-    while aof.segments().iter().any(|segment| waits(segment.status)) {
+    let is_done = || {
+        let segments = aof.segments();
+        let count = |status| segments.iter().filter(|segment| segment.status == status).count();
+        count(SegmentStatus::Sealed) + count(SegmentStatus::UploadIntent) == 0
+            && count(SegmentStatus::Archived) <= options.keep
+    };
+    while !is_done() {
         if let Some(error) = aof.background_errors().into_iter().last() {
             return Err(words(error));
         }
