@@ -58,6 +58,8 @@ fn a_new_password_in_its_file_replaces_the_old_one_after_users_were_saved() {
             assert!(client.line_after("PING").starts_with("-NOAUTH"));
             [&format!("AUTH {word}"), "ACL SETUSER app on", save].iter().for_each(|line| client.ask(line, "+OK\r\n"));
             assert!(!fs::read_to_string(&file).unwrap().contains(word));
+            client.ask("CONFIG SET requirepass third", "+OK\r\n");
+            assert!(client.line_after(save).contains("change it there"));
         }
         assert!(refusal(dir.path(), &[&flags[..], &["--requirepass", "x"]].concat()).contains("both set"));
         for saved in ["\n", "one\ntwo\n"] {

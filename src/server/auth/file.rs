@@ -79,6 +79,7 @@ pub(crate) fn save(config: &Config, users: &UserSet) -> Result<(), ReplyError> {
     let mut users = users.clone();
     // A line with the hash of an external password would outlive that password.
     if config.is_external(setting::REQUIREPASS.parameter) {
+        config.check_unchanged(setting::REQUIREPASS.parameter).map_err(ReplyError::because)?;
         remove_plain_default(&mut users, config.requirepass.reveal());
     }
     let text = format(&users, &path.display().to_string()).map_err(ReplyError::because)?;

@@ -77,6 +77,14 @@ impl Config {
         self.sources.external.0.contains_key(parameter.name)
     }
 
+    /// Fails if a setting from outside has changed, since the next start would undo that.
+    pub(crate) fn check_unchanged(&self, parameter: &Parameter) -> Result<(), ServerError> {
+        if self.sources.external.0.get(parameter.name).is_none_or(|value| *value == self.get(parameter)) {
+            return Ok(());
+        }
+        Err(failure!("{} comes from a variable or its own file: change it there, and restart", parameter.name))
+    }
+
     /// Returns the settings with the values of the `file` in place of external ones.
     ///
     /// # Errors
@@ -86,10 +94,7 @@ impl Config {
         for parameter in PARAMETERS {
             match self.sources.external.0.get(parameter.name) {
                 Some(value) if *value == self.get(parameter) => own.set(parameter.name, &file.get(parameter))?,
-                Some(_) if parameter.is_secret() => {
-                    let name = parameter.name;
-                    return Err(failure!("{name} comes from a variable or its own file: change it there, and restart"));
-                }
+                _ if parameter.is_secret() => self.check_unchanged(parameter)?,
                 _ => {}
             }
         }
