@@ -76,6 +76,12 @@ impl User {
         self.passwords = if password.is_empty() { Vec::new() } else { vec![hash(password.as_bytes())] };
     }
 
+    /// Takes over the conditions under which `other` may log in.
+    pub(super) fn log_in_as(&mut self, other: &User) {
+        (self.is_on, self.needs_no_password) = (other.is_on, other.needs_no_password);
+        self.passwords.clone_from(&other.passwords);
+    }
+
     /// Returns true if a client is this user without logging in, provided that it is `default`.
     pub(super) fn is_open(&self) -> bool {
         self.is_on && self.needs_no_password

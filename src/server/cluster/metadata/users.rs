@@ -25,6 +25,7 @@ use crate::server::cluster::view::LeaseState;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::HostEnv;
+use crate::server::user::DEFAULT;
 use crate::server::user::rules::RuleContext;
 use crate::server::user::set::{UserSet, format_lines, parse_lines, parse_shared};
 
@@ -59,12 +60,17 @@ impl Cluster {
         Ok(Some(users))
     }
 
-    /// Shares the users of the backup with which the cluster begins, if that has any. Those of this node's settings fill the gaps.
+    /// Shares the users of the backup with which the cluster begins, if that has any. Those of this node's settings fill the gaps,
+    /// and a user `default` that needs a password there keeps needing it.
     pub(crate) fn restore_users(&self, first: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
         let Some(lines) = store.get(FIRST_USERS)?.filter(|lines| !lines.is_empty()) else { return Ok(()) };
         let context = RuleContext { commands: self.parts.users.commands, all_channels: false };
         let mut users = UserSet::clone(&self.parts.users.all());
+        let own = users[DEFAULT].clone();
         users.extend(parse_lines(&lines, "the users of the backup", context)?);
+        if let Some(restored) = users.get_mut(DEFAULT).filter(|restored| restored.is_open()) {
+            Arc::make_mut(restored).log_in_as(&own);
+        }
         first.set_users(format_lines(&users));
         Ok(())
     }
