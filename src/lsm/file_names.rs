@@ -16,7 +16,7 @@ pub(super) const CURRENT: &str = "CURRENT";
 const CURRENT_TEMPORARY: &str = "CURRENT.tmp";
 
 /// Marks a directory that is being filled and must not be opened.
-pub(super) const INCOMPLETE: &str = "INCOMPLETE";
+pub(crate) const INCOMPLETE: &str = "INCOMPLETE";
 
 /// Marks a directory with an unfinished repair. It must not be opened before a repair has completed.
 pub(super) const REPAIRING: &str = "REPAIRING";

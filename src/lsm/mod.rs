@@ -53,7 +53,7 @@ pub mod db_iter;
 mod disk_full;
 mod ends;
 mod events;
-mod file_names;
+pub(crate) mod file_names;
 mod file_writer;
 mod flush;
 mod handle;

@@ -25,6 +25,8 @@ const PIECE_KIB: u64 = 8 << 10;
 
 /// The data of one moment.
 pub struct BackupSource<'s, E: Env> {
+    /// Identifies the server or cluster.
+    pub origin: u64,
     /// That moment, in milliseconds since 1970.
     pub now_ms: u64,
     /// The keys and libraries of this process.
@@ -111,9 +113,10 @@ impl<E: Env> Repository<E> {
 impl<E: Env> Upload<E> {
     /// Writes all pieces.
     fn write(self: &Rc<Self>, source: BackupSource<'_, E>) -> Result<BackupManifest> {
-        let BackupSource { now_ms, snapshots, engine, mut remote, users } = source;
+        let BackupSource { origin, now_ms, snapshots, engine, mut remote, users } = source;
         let own_keys = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
         let mut manifest = BackupManifest {
+            origin,
             number: self.next.get().backup,
             created_ms: now_ms,
             keys: own_keys.chain(remote.iter().map(|part| part.summary().keys)).sum(),

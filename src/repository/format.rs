@@ -11,6 +11,7 @@
 //! |---|---|
 //! | 8 | magic `AIKVBKUP` |
 //! | 4 | format version, 1 |
+//! | 8 | its origin: the random number of the server or cluster |
 //! | v, v | number of the backup; its time in milliseconds since 1970 |
 //! | v, v | about how many keys it has; the number of databases |
 //! | 1 | 1 if the users and each piece of the RDB file are [encrypted](crate::log::sealed::format), else 0 |
@@ -105,6 +106,8 @@ impl StoredPiece {
 /// The description of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupManifest {
+    /// Identifies the server or cluster that has made it.
+    pub origin: u64,
     /// Later backups have higher numbers.
     pub number: u64,
     /// The time of its data, in milliseconds since 1970.
@@ -143,6 +146,7 @@ impl BackupManifest {
     /// Returns its bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
+        put_u64(&mut out, self.origin);
         for number in [self.number, self.created_ms, self.keys, self.databases as u64] {
             put_varint(&mut out, number);
         }
@@ -179,6 +183,7 @@ impl BackupManifest {
 impl fmt::Display for BackupManifest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "backup {}: {} keys, {} bytes ({} new)", self.number, self.keys, self.bytes(), self.new_bytes())?;
+        write!(f, ", origin {:016x}", self.origin)?;
         f.write_str(if self.is_encrypted { ", encrypted" } else { "" })
     }
 }
@@ -193,6 +198,7 @@ pub fn frame(fields: &[u8]) -> Vec<u8> {
 
 fn take_fields(from: &mut Decoder<'_>) -> Option<BackupManifest> {
     Some(BackupManifest {
+        origin: from.u64()?,
         number: from.varint()?,
         created_ms: from.varint()?,
         keys: from.varint()?,

@@ -49,7 +49,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
 ];
 
 /// The file that marks a directory while a restore fills it. The engine refuses such a directory too.
-pub const INCOMPLETE: &str = "INCOMPLETE";
+pub const INCOMPLETE: &str = crate::lsm::file_names::INCOMPLETE;
 
 /// The backups at one location; see the module. Every call blocks.
 #[derive(Clone)]
@@ -97,24 +97,36 @@ impl<E: Env> Repository<E> {
         BackupManifest::decode(&bytes, number).map_err(|what| Error::corruption(&self.path(&key), 0, what))
     }
 
-    /// Deletes all but the newest `keep` backups. Returns how many it has deleted.
+    /// Deletes all but the newest `keep` backups of `origin`, or of all origins together. Returns how many it has deleted.
     ///
     /// # Errors
-    /// `keep` is 0, the manifest of a kept backup cannot be read, or the storage fails. The remaining backups are intact.
-    pub fn purge(&self, keep: usize) -> Result<usize> {
+    /// `keep` is 0, a manifest that may stay cannot be read, or the storage fails. The remaining backups are intact.
+    pub fn purge(&self, keep: usize, origin: Option<u64>) -> Result<usize> {
         if keep == 0 {
             return Err(Error::invalid_argument("keep is 0, must be at least 1"));
         }
         let (pieces, manifests) = (self.pieces()?, self.manifests()?);
         let numbers = complete(&manifests);
-        let (old, kept) = numbers.split_at(numbers.len().saturating_sub(keep));
-        let Some((oldest, newest)) = kept.first().zip(kept.last()) else { return Ok(0) };
-        let mut needed = BTreeSet::new();
-        for number in kept {
-            needed.extend(self.manifest(Some(*number))?.pieces().map(|piece| piece.id));
+        let Some(newest) = numbers.last() else { return Ok(0) };
+        let (mut needed, mut old, mut kept) = (BTreeSet::new(), Vec::new(), Vec::new());
+        for &number in numbers.iter().rev() {
+            if origin.is_none() && kept.len() == keep {
+                old.push(number);
+                continue;
+            }
+            let manifest = self.manifest(Some(number))?;
+            let counts = origin.is_none_or(|origin| origin == manifest.origin);
+            if counts && kept.len() == keep {
+                old.push(number);
+            } else {
+                kept.extend(counts.then_some(number));
+                needed.extend(manifest.pieces().map(|piece| piece.id));
+            }
         }
+        let oldest = kept.last().unwrap_or(newest);
         planted!(self.env, "repository_purges_shared" => needed.retain(|id| id.backup >= *oldest));
-        manifests.range(..oldest).try_for_each(|(number, _)| self.storage.delete(&manifest_key(*number)))?;
+        let fences = manifests.range(..oldest).filter(|(_, bytes)| **bytes == 0).map(|(number, _)| number);
+        old.iter().rev().chain(fences).try_for_each(|number| self.storage.delete(&manifest_key(*number)))?;
         let mut unused = pieces.keys().filter(|id| id.backup <= *newest && !needed.contains(id));
         unused.try_for_each(|id| self.storage.delete(&id.key()))?;
         Ok(old.len())

@@ -36,7 +36,7 @@ impl Served {
 
     fn source(&self) -> BackupSource<'_, StdEnv> {
         let (snapshots, users) = (vec![self.databases.freeze(0).unwrap()], b"user bookkeeper\n".to_vec());
-        BackupSource { now_ms: 5, snapshots, engine: self.engine.as_ref(), remote: Vec::new(), users }
+        BackupSource { origin: 7, now_ms: 5, snapshots, engine: self.engine.as_ref(), remote: Vec::new(), users }
     }
 
     fn back_up(&self, request: &str) -> Result<BackupManifest> {
@@ -89,7 +89,7 @@ fn shared_pieces_outlive_their_first_backup_and_damage_is_named() {
     served.engine.as_ref().unwrap().force_compaction().unwrap();
     let (first, second) = (served.back_up("get k").unwrap(), served.back_up("get k").unwrap());
     assert!(second.new_bytes() < first.new_bytes());
-    assert_eq!(served.repository.purge(1).unwrap(), 1);
+    assert_eq!(served.repository.purge(1, Some(7)).unwrap(), 1);
     assert_eq!(served.repository.pieces().unwrap().len(), second.pieces().count());
     assert_eq!(served.restored(2).unwrap(), "v");
 
@@ -128,7 +128,7 @@ fn an_overtaken_backup_fails_and_leaves_nothing() {
         let steps = Cell::new(0);
         let overtake = move || {
             if steps.replace(steps.get() + 1) == step {
-                fast.back_up("set k fast").and_then(|_| fast.repository.purge(1)).unwrap();
+                fast.back_up("set k fast").and_then(|_| fast.repository.purge(1, Some(7))).unwrap();
             }
             false
         };
@@ -180,12 +180,12 @@ fn a_crash_at_any_change_leaves_whole_backups() {
         served.back_up("set k 1").unwrap();
         served.repository.storage = Arc::new(Dying(served.repository.storage, operation.into()));
         let is_created = served.back_up("set k 2").is_ok();
-        let is_purged = is_created && served.repository.purge(1).is_ok();
+        let is_purged = is_created && served.repository.purge(1, Some(7)).is_ok();
         let served = Served::open(dir.path(), false, None);
         let numbers = served.repository.numbers().unwrap();
         assert!(numbers.contains(if is_created { &2 } else { &1 }), "at {operation}");
         numbers.into_iter().for_each(|number| assert_eq!(served.restored(number).unwrap(), number.to_string()));
-        served.back_up("set k 3").and_then(|_| served.repository.purge(1)).unwrap();
+        served.back_up("set k 3").and_then(|_| served.repository.purge(1, Some(7))).unwrap();
         assert_eq!(served.repository.storage.list("").unwrap().len(), 2, "at {operation}");
         if is_purged {
             return assert!(operation > 5);

@@ -3,13 +3,15 @@
 //! One thread does all of it, so a slow or full target holds up neither clients nor the shutdown. That thread also reads the newest manifest
 //! once a minute. So the schedule survives a restart, and all nodes of a cluster know the backups that one of them makes.
 //!
-//! **Invariant:** a backup has every write that was acknowledged before it was asked for. Old backups are deleted only after a new one.
+//! **Invariant:** a backup has every write that was acknowledged before it was asked for. Old backups are deleted only after a new one,
+//! and only by their origin. So neither a second server nor one that has lost its directory pushes them out.
 
+use std::io;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::base::ErrorKind;
-use crate::env::{Condvar, Env, EnvCondvar, Mono};
+use crate::env::{Condvar, Disk, Env, EnvCondvar, Mono, read_file, write_file_atomic};
 use crate::log::KeyRing;
 use crate::repository::format::BackupManifest;
 use crate::repository::{BackupSource, Repository};
@@ -32,6 +34,8 @@ const REFRESH: Duration = Duration::from_secs(60);
 /// The pause after a failed backup. It doubles with each further failure, up to one period.
 const RETRY: Duration = Duration::from_secs(30);
 const DOUBLINGS_MAX: u32 = 7;
+/// The file in `dir` with the origin of a single server, in hexadecimal digits.
+const ORIGIN_FILE: &str = "backup-origin";
 
 /// The state of the backups, for `INFO`.
 #[derive(Clone, Default)]
@@ -198,10 +202,12 @@ impl Backups {
             Err(error) if is_first => return tracing::warn!("cannot read the backups in {}: {error}", self.target),
             Err(_) => return,
         };
+        let origins = newest.as_ref().and_then(|newest| Some((newest.origin, self.origin().ok()?)));
+        let is_foreign = origins.is_some_and(|(found, own)| found != own);
         let mut state = self.state.lock();
         let is_newer = state.status.newest.as_ref().map(|of| of.number) < newest.as_ref().map(|of| of.number);
         let was_read = std::mem::replace(&mut state.has_read_target, true);
-        if is_newer && self.cluster.is_some() {
+        if is_newer && !is_foreign {
             (state.status.error, state.failed) = (None, None);
         } else if is_newer && was_read && state.status.error.is_none() {
             let why = failure!(
@@ -237,17 +243,19 @@ impl Backups {
         let manifest = repository.create(self.source()?, move || stopping.is_set())?;
         HostEnv.reached("server.backed_up");
         tracing::info!("{} has {manifest}", self.target);
+        let origin = Some(manifest.origin);
         self.state.lock().status.newest = Some(Arc::new(manifest));
         match self.settings.value(setting::BACKUP_KEEP) {
             0 => Ok(()),
-            keep => {
-                repository.purge(keep).map(drop).map_err(|error| failure!("it is complete, but old ones stay: {error}"))
-            }
+            keep => repository
+                .purge(keep, origin)
+                .map(drop)
+                .map_err(|error| failure!("it is complete, but old ones stay: {error}")),
         }
     }
 
     fn source(&self) -> Result<BackupSource<'_, HostEnv>, ServerError> {
-        let now_ms = self.now_ms();
+        let (origin, now_ms) = (self.origin()?, self.now_ms());
         let (View { snapshots, remote }, mut users) = match &self.cluster {
             Some(cluster) => cluster.view_for_backup()?,
             None => {
@@ -260,7 +268,35 @@ impl Backups {
         };
         // A restore must not open a server that has a password.
         remove_plain_default(&mut users, "");
-        Ok(BackupSource { now_ms, snapshots, engine: self.backend.engine(), remote, users: format_lines(&users) })
+        Ok(BackupSource {
+            origin,
+            now_ms,
+            snapshots,
+            engine: self.backend.engine(),
+            remote,
+            users: format_lines(&users),
+        })
+    }
+
+    /// Returns the number that tells the backups of this server or cluster from others. A single server draws it at the first call.
+    fn origin(&self) -> Result<u64, ServerError> {
+        if let Some(cluster) = &self.cluster {
+            return cluster.backup_origin();
+        }
+        let dir = self.settings.get().data_dir.clone();
+        let (disk, path) = (HostEnv.disk(), dir.join(ORIGIN_FILE));
+        let origin = match read_file(disk, &path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                let origin = HostEnv.rand_u64();
+                let text = format!("{origin:016x}\n");
+                disk.create_dir_all(&dir)
+                    .and_then(|()| write_file_atomic(disk, &path, text.as_bytes()))
+                    .map(|()| Some(origin))
+            }
+            read => read.map(|text| u64::from_str_radix(String::from_utf8_lossy(&text).trim(), 16).ok()),
+        };
+        let origin = origin.map_err(|error| failure!("{}: {error}", path.display()))?;
+        origin.ok_or_else(|| failure!("{} has no hexadecimal number: delete it", path.display()))
     }
 
     fn open(&self) -> crate::Result<Repository<HostEnv>> {

@@ -83,6 +83,7 @@ fn a_cluster_comes_back_as_a_cluster_and_as_a_server() {
     cluster.settle();
     let client = &mut Client::new(&cluster.addresses);
     WRITES.iter().for_each(|args| drop(ask(client, args)));
+    assert_eq!(ask(client, &["ACL", "SETUSER", "default", "-flushall"]), "+OK");
     until(|| (cluster.node(1).connect().line_after("BACKUP") == "+OK\r\n").then_some(()));
     drop(cluster);
     assert!(tool(&["backup", "verify", target]).unwrap_err().contains("--key-file"));
@@ -130,6 +131,18 @@ fn a_server_notices_another_one_at_its_target() {
     // A short period makes it read the target soon.
     servers[0].connect().ask("CONFIG SET backup-every 1s", "+OK\r\n");
     until(|| fs::read_to_string(log).unwrap().contains("another server has written").then_some(()));
+}
+
+#[test]
+fn a_server_deletes_only_its_own_backups() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = &format!("{}/backups", dir.path().display());
+    for name in ["one", "other", "other"] {
+        let server = Process::start(&dir.path().join(name), &["--backup-target", target, "--backup-keep", "1"]);
+        server.connect().ask("BACKUP", "+OK\r\n");
+    }
+    let is_sound = |number| tool(&["backup", "verify", target, "--number", number]).is_ok();
+    assert_eq!(["1", "2", "3"].map(is_sound), [true, false, true]);
 }
 
 #[test]

@@ -42,7 +42,7 @@ pub(crate) fn list(repository: &Repository<StdEnv>) -> Result<(), String> {
 }
 
 pub(crate) fn purge(repository: &Repository<StdEnv>, keep: usize) -> Result<(), String> {
-    say(&format!("removed {} backups", repository.purge(keep).map_err(words)?))
+    say(&format!("removed {} backups", repository.purge(keep, None).map_err(words)?))
 }
 
 pub(crate) fn verify(repository: &Repository<StdEnv>, number: Option<u64>) -> Result<(), String> {
@@ -76,6 +76,10 @@ pub(crate) fn restore(
         (!backup.users.is_empty()).then(|| format!(" --aclfile {USERS}")),
     ];
     say(&format!("{dir}: restored {manifest}, of {}", time(manifest.created_ms.saturating_mul(1000))))?;
+    let is_open = |line: &str| line.starts_with("user default on ") && line.split(' ').any(|rule| rule == "nopass");
+    if String::from_utf8_lossy(&backup.users).lines().any(is_open) {
+        tell(format_args!("aidb: {USERS} lets the user default in without a password, whatever requirepass says"));
+    }
     say(&format!("serve it with: aikv --dir {dir}{}", flags.into_iter().flatten().collect::<String>()))
 }
 

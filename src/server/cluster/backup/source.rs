@@ -22,6 +22,11 @@ impl Cluster {
         is_chosen && self.lease_state() == LeaseState::Held && self.leaderless().is_empty()
     }
 
+    /// Returns the number of the cluster.
+    pub(crate) fn backup_origin(&self) -> Result<u64, ServerError> {
+        Ok(self.known_metadata().ok_or("the cluster has not formed yet: see CLUSTER INFO")?.cluster)
+    }
+
     /// Returns a cut of all groups, and the users. Blocks.
     ///
     /// # Errors
