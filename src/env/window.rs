@@ -26,6 +26,8 @@ use std::time::Duration;
 const MAP_BYTES: u64 = 64 << 20;
 /// Bytes written with a system call before they are used as the window. This takes some 10 us, during which an append may wait.
 const STEP_BYTES: u64 = 8 << 10;
+/// While writes come fast, the step doubles this often. Fewer than one in a hundred small writes then wait for one.
+const DOUBLINGS_MAX: u32 = 3;
 /// Number of small sequential writes that open the window.
 const WRITES_MIN: u32 = 8;
 /// The longest small write.
@@ -42,6 +44,8 @@ pub(super) struct Window {
     next: u64,
     /// Number of sequential small writes.
     writes: u32,
+    /// How often the step is doubled.
+    doublings: u32,
     /// Time of the first of them, or of the last move of the window.
     since: Duration,
     /// Whether the file system supports the window, once this was checked.
@@ -82,7 +86,12 @@ impl Window {
         let goes_on = len <= SMALL_BYTES && offset == self.next && now <= self.since + AGE_MAX;
         self.writes = if goes_on { self.writes.saturating_add(1) } else { 0 };
         self.next = offset + len as u64;
-        let to = (self.next.next_multiple_of(PAGE_BYTES) + STEP_BYTES).min(end);
+        self.doublings = match (self.writes > WRITES_MIN, now <= self.since + AGE_MAX / 4) {
+            (false, _) => 0,
+            (true, true) => DOUBLINGS_MAX.min(self.doublings + 1),
+            (true, false) => self.doublings.saturating_sub(1),
+        };
+        let to = (self.next.next_multiple_of(PAGE_BYTES) + (STEP_BYTES << self.doublings)).min(end);
         let goes_there = self.writes >= WRITES_MIN && to > self.next && self.suits != Some(false);
         if !goes_there {
             self.forget_ready();
@@ -262,5 +271,17 @@ mod tests {
             assert_eq!(window.note(100, next + at * 100, FILE_BYTES, now), None, "writes that take their time");
             now += AGE_MAX / 4;
         }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn steps_grow_only_while_writes_come_fast() {
+        let (mut window, mut now) = (Window::default(), Duration::ZERO);
+        let mut step_after = |pause| {
+            now += pause;
+            window.note(PAGE_BYTES as usize, window.next, FILE_BYTES, now).map(|to| (to - window.next) >> 10)
+        };
+        let pauses = [Duration::ZERO; WRITES_MIN as usize + 4].into_iter().chain([AGE_MAX / 2; 2]);
+        assert_eq!(pauses.filter_map(&mut step_after).collect::<Vec<_>>(), [8, 16, 32, 64, 64, 32, 16]);
     }
 }
