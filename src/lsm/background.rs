@@ -26,6 +26,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 /// After this time without writes, the log gets a mark at its end, files that iterators held are removed if possible, and optional
 /// compactions run.
 const IDLE: Duration = Duration::from_secs(1);
+/// After a pause of this length, level 0 is compacted for the sake of readers.
+const LONG_IDLE: Duration = Duration::from_secs(60);
 /// After this many idle rounds in a row the flush thread has done all that it can. It then sleeps for [`DORMANT`], or until the next write.
 const IDLE_ROUNDS: u32 = 8;
 const DORMANT: Duration = Duration::from_secs(3600);
@@ -199,7 +201,7 @@ impl<E: Env> Core<E> {
     /// Waits for a compaction and marks its inputs; `None` ends the thread.
     fn next_compaction(&self) -> Option<Compaction<E>> {
         let mut state = self.state.lock();
-        let mut idle = false;
+        let (mut idle, mut rested) = (false, Duration::ZERO);
         loop {
             if self.stopping() {
                 return None;
@@ -223,13 +225,16 @@ impl<E: Env> Core<E> {
                 planted!(self.env, "compactions_share_inputs" => let busy = &RunningCompactions::default());
                 due = picker::pick(&trees, busy, oldest);
                 if due.is_none() && idle {
-                    due = picker::pick_idle(&trees, busy, oldest);
+                    due = picker::pick_idle(&trees, busy, oldest, rested >= LONG_IDLE);
                     if due.is_some() {
                         self.env.reached("lsm.compaction_idle");
                     }
                     let now = self.clock.now(&self.env).saturating_sub(self.clock.leap());
                     let next = self.clock.is_used().then(|| picker::next_expiry(&trees, now)).flatten();
                     wait = next.map(|next| Duration::from_micros(next - now).clamp(IDLE, EXPIRY_WAIT_MAX));
+                    if rested < LONG_IDLE && due.is_none() && picker::pick_idle(&trees, busy, oldest, true).is_some() {
+                        wait = Some(wait.map_or(LONG_IDLE, |wait| wait.min(LONG_IDLE)));
+                    }
                 }
             }
             if let Some(compaction) = due {
@@ -243,6 +248,11 @@ impl<E: Env> Core<E> {
                     self.work.wait(&mut state);
                     false
                 }
+            };
+            rested = match wait.filter(|_| idle) {
+                Some(wait) => rested + wait,
+                None if self.visible() == seen => rested,
+                None => Duration::ZERO,
             };
         }
     }

@@ -320,3 +320,25 @@ fn an_idle_day_takes_few_steps() {
     let steps = (steps_of_idle(8) - steps_of_idle(1)) / 7;
     assert!(steps < 2000, "{steps} steps a day");
 }
+
+#[test]
+fn updates_are_compacted_after_a_long_pause_and_deletions_after_a_short_one() {
+    let life = |env: &SimEnv| {
+        let db =
+            Engine::open_in(env.clone(), "/db", Options { l0_compaction_files: 4, table_bytes: 1 << 20, ..options() })?;
+        let put_all = || (0..KEYS).try_for_each(|number| db.put(key(number), "value").map(drop));
+        let level_0_after = |seconds| {
+            db.flush().expect("there are no faults");
+            env.sleep(Duration::from_secs(seconds));
+            db.statistics().levels[0].files
+        };
+        put_all()?;
+        db.force_compaction()?;
+        put_all()?;
+        assert_eq!([level_0_after(10), level_0_after(120)], [1, 0]);
+        (0..KEYS / 2).try_for_each(|number| db.delete(key(number)).map(drop))?;
+        assert_eq!(level_0_after(10), 0);
+        db.close()
+    };
+    assert_eq!(run(&story::world(Vec::new()), |harness| story::healed(harness, life)).violation, None);
+}

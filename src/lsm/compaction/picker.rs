@@ -10,7 +10,8 @@
 //! 5. Many small neighbours ([`small_tables`]).
 //!
 //! In an idle engine, level 0 and tables with fewer tombstones, or with range tombstones, are compacted too. This frees space without
-//! further writes, and later scans read one run instead of several.
+//! further writes, and later scans read one run instead of several. A level 0 that frees little waits for a long pause. Otherwise each
+//! burst of updates would rewrite ten times its size.
 //!
 //! - **Invariant:** where two tables share a key, the one that stays in level 0 is newer than the one that leaves it. The tables of level 0
 //!   form *parts* that share no keys. A part is compacted whole, with every overlapping table of the output level. Several parts can
@@ -98,21 +99,29 @@ pub(in crate::lsm) fn pick<E: Env>(
         .or_else(|| trees.iter().find_map(|of| small_tables::pick(of, busy)))
 }
 
-/// Picks an optional compaction, for an engine that has been idle for a while.
+/// Picks an optional compaction, for an engine that has been idle for a while. Unless that `is_long`, it must free space.
 pub(in crate::lsm) fn pick_idle<E: Env>(
     trees: &[PickerInput<'_, E>],
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
+    is_long: bool,
 ) -> Option<Compaction<E>> {
     let cheap = |compaction: &Compaction<E>| {
         let of = |level| compaction.inputs().filter(move |(of, _)| *of == level).map(|(_, table)| table);
         let below: u64 = of(compaction.output_level).map(|table| table.info().file_bytes).sum();
         let gain: u64 = of(0).map(|table| table.info().file_bytes + table.hidden_bytes()).sum();
-        below <= gain.saturating_mul(IDLE_COST_MAX)
+        below <= gain.saturating_mul(IDLE_COST_MAX) && (is_long || of(0).any(|table| frees_space(table)))
     };
     let top = |of| Some(part_of_top(of, busy, cheap)?.because(CompactionReason::Idle));
     let below = |of| with_tombstones(of, busy, oldest, IDLE_PERCENT).or_else(|| with_garbage(of, busy, Urgency::Spare));
     trees.iter().find_map(|of| top(of).or_else(|| below(of)))
+}
+
+/// Returns whether a table does more than add values, or replace them by others of about their size.
+fn frees_space<E: Env>(table: &Table<E>) -> bool {
+    let info = table.info();
+    let deletes = info.tombstones > 0 || info.ranges.is_some();
+    deletes || !info.values.is_empty() || table.hidden_bytes() > 2 * info.file_bytes
 }
 
 /// Picks a table that refers to a file of values with much garbage, to move its live values to a new file.
