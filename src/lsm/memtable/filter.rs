@@ -9,9 +9,9 @@
 //!
 //! A filter of the usual size drops out of the nearest caches while the log is written. The leader therefore
 //! [prefetches](MemtableFilter::fetch) the block of a key before, which hides some 100 ns of a put.
-#![cfg_attr(target_arch = "x86_64", expect(unsafe_code, reason = "asks the processor for a cache line"))]
 
 use crate::base::hash::hash64;
+use crate::base::prefetch::prefetch;
 use crate::lsm::internal_iterator::InternalIterator;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -83,15 +83,9 @@ impl MemtableFilter {
     /// Prefetches the block that [`insert`](Self::insert) of `key` will change, without waiting for it.
     #[inline]
     pub(super) fn fetch(&self, key: &[u8]) {
-        #[cfg(target_arch = "x86_64")]
         if let Some(blocks) = self.blocks.get() {
-            use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-            let block: *const Block = block(blocks, hash64(key, SEED));
-            // SAFETY: a prefetch reads and writes nothing, whatever the address.
-            unsafe { _mm_prefetch::<_MM_HINT_T0>(block.cast()) };
+            prefetch(block(blocks, hash64(key, SEED)));
         }
-        #[cfg(not(target_arch = "x86_64"))]
-        let _ = key;
     }
 
     /// Returns false only if `key` was never added.

@@ -18,11 +18,12 @@
 
 use super::super::internal_iterator::InternalIterator;
 use super::Memtable;
-use super::arena::{ALIGN, Arena, prefetch};
+use super::arena::{ALIGN, Arena};
 use super::filter::MemtableFilter;
 use crate::base::Result;
 use crate::base::key::{SeqNum, Tag};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
+use crate::base::prefetch::prefetch;
 use std::cell::UnsafeCell;
 use std::cmp::Ordering as Order;
 use std::ptr::{null, null_mut};
@@ -186,7 +187,7 @@ impl SkipList {
             let after = self.following(before, level);
             if level > 0 {
                 // Prefetch the next node on the level below, in case the search continues there.
-                prefetch(self.following(before, level - 1).cast());
+                prefetch(self.following(before, level - 1));
             }
             // A node that was too far on the level above is too far here too.
             if after != known_after && !after.is_null() && self.compare(after, target).is_lt() {

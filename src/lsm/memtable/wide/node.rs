@@ -17,10 +17,11 @@
 //! - The target of a reference is written before the reference is stored with `Release`.
 #![expect(unsafe_code, reason = "a leaf module: nodes in an arena, read while one thread writes")]
 
-use super::super::arena::{ALIGN, Arena, ArenaRef, prefetch};
+use super::super::arena::{ALIGN, Arena, ArenaRef};
 use super::super::sync::{AtomicU32, AtomicU64, Ordering, Slot};
 use super::order::{Permutation, SLOTS_MAX};
 use crate::base::key::{Tag, compare};
+use crate::base::prefetch::prefetch;
 use crate::lsm::table::format::head_behind;
 use std::array::from_fn;
 use std::cmp::Ordering as Order;

@@ -1,0 +1,15 @@
+//! A hint to the processor, with which several cache misses overlap.
+
+/// Starts to load the cache line at `address`, without waiting for it.
+#[inline]
+pub(crate) fn prefetch<T>(address: *const T) {
+    #[cfg(target_arch = "x86_64")]
+    #[expect(unsafe_code, reason = "asks the processor for a cache line")]
+    // SAFETY: a prefetch reads nothing that the program can see, and does not fault, whatever the address.
+    unsafe {
+        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+        _mm_prefetch::<_MM_HINT_T0>(address.cast());
+    }
+    #[cfg(not(target_arch = "x86_64"))]
+    let _ = address;
+}
