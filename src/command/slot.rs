@@ -8,26 +8,34 @@ use std::ops::Range;
 /// Number of slots.
 pub const SLOTS: u16 = 16384;
 
-const TABLE: [u16; 256] = table();
+/// Table `n` has the checksum of each byte with `n` zeros behind it. So the lookups for eight bytes do not wait for each other.
+static TABLES: [[u16; 256]; 8] = tables();
 
-const fn table() -> [u16; 256] {
-    let mut table = [0; 256];
+const fn tables() -> [[u16; 256]; 8] {
+    let mut tables = [[0; 256]; 8];
     let mut byte = 0;
     while byte < 256 {
         let mut crc = (byte as u16) << 8;
         let mut bit = 0;
-        while bit < 8 {
+        while bit < 64 {
             crc = if crc & 0x8000 == 0 { crc << 1 } else { crc << 1 ^ 0x1021 };
+            tables[bit / 8][byte] = crc;
             bit += 1;
         }
-        table[byte] = crc;
         byte += 1;
     }
-    table
+    tables
 }
 
 fn crc16(bytes: &[u8]) -> u16 {
-    bytes.iter().fold(0, |crc, byte| crc << 8 ^ TABLE[usize::from((crc >> 8) as u8 ^ byte)])
+    let (words, rest) = bytes.as_chunks::<8>();
+    let crc = words.iter().fold(0u16, |crc, word| {
+        let mut word = *word;
+        word[0] ^= (crc >> 8) as u8;
+        word[1] ^= crc as u8;
+        word.iter().rev().zip(&TABLES).fold(0, |crc, (byte, table)| crc ^ table[usize::from(*byte)])
+    });
+    rest.iter().fold(crc, |crc, byte| crc << 8 ^ TABLES[0][usize::from((crc >> 8) as u8 ^ byte)])
 }
 
 /// Returns the slot of `key`. If the key has a hash tag, the first non-empty `{...}`, only the tag counts.
@@ -67,6 +75,7 @@ mod tests {
     #[test]
     fn known_answers_pin_the_format() {
         assert_eq!(crc16(b"123456789"), 0x31c3);
+        assert_eq!(crc16(b"a key of more than two words"), 0x6e47);
         assert_eq!([slot(b""), slot(b"foo"), slot(b"bar"), slot(b"somekey")], [0, 12182, 5061, 11058]);
     }
 
