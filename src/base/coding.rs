@@ -3,6 +3,13 @@
 //! Encoders append to a `Vec<u8>`. [`Decoder`] reads from a slice with any content. Every read is checked, and a short or malformed input
 //! yields `None`, never a panic. The caller turns `None` into an error with file and offset.
 
+/// Appends `value` as 2 bytes.
+#[cfg(feature = "command")]
+#[inline]
+pub(crate) fn put_u16(out: &mut Vec<u8>, value: u16) {
+    out.extend_from_slice(&value.to_le_bytes());
+}
+
 /// Appends `value` as 4 bytes.
 pub fn put_u32(out: &mut Vec<u8>, value: u32) {
     out.extend_from_slice(&value.to_le_bytes());

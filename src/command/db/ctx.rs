@@ -626,10 +626,7 @@ impl<'c> Ctx<'c> {
         }
         self.work.raw.clear();
         format::put_record_key(&mut self.work.raw, self.epoch, key.position, key.bytes);
-        planted!(self, "cmd_read_ahead_misplaced" => self.work.ahead.misplace(&self.work.raw));
-        let ahead = self.work.ahead.take(&self.work.raw);
         let found = match self.uses.filter(|_| !self.looks) {
-            _ if let Some(found) = ahead => found,
             Some(uses) => {
                 let chance = self.seed ^ key.hash;
                 self.store.get_touched(&self.work.raw, &|touch| uses.again(touch, scatter(chance)))?

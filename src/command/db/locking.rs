@@ -13,6 +13,7 @@
 //! long command runs, and then for the layout lock, which blocks all others.
 
 use super::{Databases, Guarded, Plan, STRIPES, State};
+use crate::base::prefetch::prefetch;
 use crate::env::{Condvar, Env, EnvCondvar, Mutex, MutexGuard};
 use lock_api::{RwLockReadGuard, RwLockWriteGuard};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -146,7 +147,8 @@ impl<E: Env> Databases<E> {
         if plan.locks.exclusive {
             plan.locks.stripes = (0..STRIPES as u16).collect();
         }
-        let mut stripes = Vec::new();
+        let mut stripes = Vec::with_capacity(plan.locks.stripes.len().min(STRIPES));
+        plan.locks.stripes.iter().for_each(|&stripe| prefetch(&self.stripes[usize::from(stripe)]));
         loop {
             plan.locks.stripes.sort_unstable();
             plan.locks.stripes.dedup();

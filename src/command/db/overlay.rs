@@ -17,7 +17,6 @@ use super::collection_cache::Taken;
 use super::elements::Elements;
 use super::format::Layout;
 use super::logged::Logged;
-use super::read_ahead::ReadAhead;
 use super::reads::Reads;
 use crate::base::hash::Map;
 use crate::command::Failure;
@@ -162,7 +161,6 @@ pub(super) struct BatchOverlay {
     pub(super) logged: Logged,
     pub(super) raw: Vec<u8>,
     pub(super) memo: Memo,
-    pub(super) ahead: ReadAhead,
     pub(super) tally: Tally,
     pub(super) refusal: Refusal,
     /// The replies since the first change, as start and end in the reply buffer.
@@ -244,7 +242,6 @@ impl BatchOverlay {
     /// Starts a command: [`undo`](Self::undo) keeps all earlier changes.
     pub(super) fn begin_command(&mut self) {
         self.memo = Memo::default();
-        self.ahead.clear();
         (self.terms, self.retry_ms) = (BlockOptions::default(), None);
         self.elements.begin_command();
         self.changes.begin_command();

@@ -8,6 +8,7 @@
 
 mod engine;
 mod memory;
+mod records;
 mod tree;
 
 pub(crate) use engine::SliceStore;
@@ -49,7 +50,7 @@ pub trait Store: Send + Sync {
         self.get(key)
     }
 
-    /// As [`get_touched`](Self::get_touched) for each of a few keys; in memory it takes less time. `touch` gets the index of the key too.
+    /// As [`get_touched`](Self::get_touched) for each of a few keys. `touch` gets the index of the key too.
     ///
     /// # Errors
     /// As [`get`](Self::get), of any of the keys.
@@ -192,6 +193,10 @@ pub trait InMemory {
 
     /// Returns the touch of an entry, if it exists.
     fn touch_of(&self, key: &[u8]) -> Option<u32>;
+
+    /// Starts to load the records of a few store keys into the processor's cache, so that their lookups wait for memory only once.
+    #[doc(hidden)]
+    fn warm(&self, _keys: &[&[u8]]) {}
 
     /// Samples entries from `from` to below `to` with their touch, while `show` returns true. The order is random, entries may repeat, and
     /// all have about the same probability. `random` is the seed. An empty range has no samples.

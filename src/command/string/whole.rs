@@ -2,7 +2,7 @@
 
 use super::compare::Comparison;
 use super::pieces::Text;
-use crate::command::db::{Class, Ctx, READ_AHEAD_KEYS};
+use crate::command::db::{Class, Ctx};
 use crate::command::expire::{self, When};
 use crate::command::format::Encoding;
 use crate::command::number::parse_integer;
@@ -286,13 +286,10 @@ fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 fn mget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     out.array(args.len() - 1);
-    for keys in args[1..].chunks(READ_AHEAD_KEYS) {
-        ctx.read_ahead(keys.iter().copied())?;
-        for key in keys {
-            match reply_value(ctx, key, out) {
-                Err(Failure::Text(_)) => out.null(),
-                replied => drop(replied?),
-            }
+    for key in &args[1..] {
+        match reply_value(ctx, key, out) {
+            Err(Failure::Text(_)) => out.null(),
+            replied => drop(replied?),
         }
     }
     Ok(())
@@ -312,9 +309,8 @@ fn mset(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encoder)
             }
         }
     }
-    for pairs in args[1..].as_chunks::<2>().0.chunks(READ_AHEAD_KEYS) {
-        ctx.read_ahead(pairs.iter().map(|[key, _]| *key))?;
-        pairs.iter().try_for_each(|[key, value]| put(ctx, key, value, NewExpiry::None))?;
+    for [key, value] in args[1..].as_chunks().0 {
+        put(ctx, key, value, NewExpiry::None)?;
     }
     if only_absent {
         out.integer(1)
@@ -338,12 +334,9 @@ fn msetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
             return Ok(());
         }
     }
-    for pairs in pairs.chunks(READ_AHEAD_KEYS) {
-        ctx.read_ahead(pairs.iter().map(|[key, _]| *key))?;
-        for [key, value] in pairs {
-            put(ctx, key, value, expiry)?;
-            log_set(ctx, key, value, expiry);
-        }
+    for [key, value] in pairs {
+        put(ctx, key, value, expiry)?;
+        log_set(ctx, key, value, expiry);
     }
     out.integer(1);
     Ok(())

@@ -45,17 +45,6 @@ fn a_page_of_a_contiguous_set_begins_at_the_end_of_the_previous_one() {
 }
 
 #[test]
-#[cfg(debug_assertions)]
-fn a_record_that_was_read_ahead_serves_its_own_key_alone() {
-    is_noticed_in_memory("cmd_read_ahead_misplaced", |client| {
-        client.run(&["SET", "a", "0"]);
-        // The second `a` comes from the batch, so its record is left over.
-        client.run(&["MSET", "a", "1", "a", "2", "b", "3"]);
-        client.run(&["DBSIZE"]) == ":2\n"
-    });
-}
-
-#[test]
 fn ranges_are_deleted_before_what_the_batch_puts_there() {
     is_noticed("cmd_range_last", |client, _| {
         client.batch(&[add("RPUSH k", 600)]);

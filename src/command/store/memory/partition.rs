@@ -1,64 +1,68 @@
-//! [`TreePartition`]: maps a store key to its tree, and orders the trees for a walk.
+//! [`Partition`]: maps a store key to its shard, and orders the shards for a walk.
 //!
 //! Any byte string has a partition, even if the databases never write it. Partitions are numbers that never decrease from a key to a
 //! greater one:
 //!
-//! | zone | partition | tree |
+//! | zone | partition | shard |
 //! |---|---|---|
 //! | 0, and the empty key | 0 | the last |
 //! | 1 record, 2 element | zone u8, epoch u32, upper half of the slot u8 (at most 63) | that half |
 //! | 3 and above | 3 and five zeros | the last |
 //!
-//! So within one partition a tree has the order of all keys, and an ordered walk moves from partition to partition.
+//! So within one partition a shard has the order of all keys, and an ordered walk moves from partition to partition.
 
 use crate::command::format::Zone;
 use crate::command::slot::SLOTS;
 use crate::lsm::table::format::head_behind;
 use std::ops::RangeInclusive;
 
-/// The number of trees with 256 adjacent slots each.
-const SHARDS: usize = 64;
-const _: () = assert!(SHARDS * 256 == SLOTS as usize);
-/// The number of trees: one more for keys without a slot.
-pub(super) const TREES: usize = SHARDS + 1;
+/// The number of shards with 256 adjacent slots each.
+const SLOT_SHARDS: usize = 64;
+const _: () = assert!(SLOT_SHARDS * 256 == SLOTS as usize);
+/// The number of shards: one more for keys without a slot.
+pub(super) const SHARDS: usize = SLOT_SHARDS + 1;
 
-/// The slot follows zone and epoch. Its upper half selects the tree.
+/// The slot follows zone and epoch. Its upper half selects the shard.
 const ZONE_SHIFT: u32 = 40;
 const SHARD_MASK: u64 = 0xff;
 const SLOT_ZONES: RangeInclusive<u64> = Zone::Record as u64..=Zone::Element as u64;
 
-/// A range of keys that lies in one tree.
+/// A range of keys that lies in one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct TreePartition(u64);
+pub(super) struct Partition(u64);
 
-impl TreePartition {
+impl Partition {
     /// Returns the partition of `key`.
     #[inline]
-    pub(super) fn of(key: &[u8]) -> TreePartition {
-        TreePartition::around(head_behind(key, 0) >> 16)
+    pub(super) fn of(key: &[u8]) -> Partition {
+        Partition::around(head_behind(key, 0) >> 16)
     }
 
     /// Returns the partition of the keys that begin with `head`, six bytes.
     #[inline]
-    fn around(head: u64) -> TreePartition {
+    fn around(head: u64) -> Partition {
         let zone = head >> ZONE_SHIFT;
         if SLOT_ZONES.contains(&zone) {
-            TreePartition(head & !SHARD_MASK | (head & SHARD_MASK).min(SHARDS as u64 - 1))
+            Partition(head & !SHARD_MASK | (head & SHARD_MASK).min(SLOT_SHARDS as u64 - 1))
         } else if zone < *SLOT_ZONES.start() {
-            TreePartition(0)
+            Partition(0)
         } else {
-            TreePartition((SLOT_ZONES.end() + 1) << ZONE_SHIFT)
+            Partition((SLOT_ZONES.end() + 1) << ZONE_SHIFT)
         }
+    }
+
+    pub(super) fn has_records(self) -> bool {
+        self.0 >> ZONE_SHIFT == Zone::Record as u64
     }
 
     fn has_slots(self) -> bool {
         SLOT_ZONES.contains(&(self.0 >> ZONE_SHIFT))
     }
 
-    /// Returns the index of its tree.
+    /// Returns the index of its shard.
     #[inline]
-    pub(super) fn tree(self) -> usize {
-        if self.has_slots() { (self.0 & SHARD_MASK) as usize } else { SHARDS }
+    pub(super) fn shard(self) -> usize {
+        if self.has_slots() { (self.0 & SHARD_MASK) as usize } else { SLOT_SHARDS }
     }
 
     /// Returns the smallest key of the partition. Trailing zeros are cut off, since they would skip shorter keys.
@@ -69,70 +73,70 @@ impl TreePartition {
     }
 
     /// Returns the next partition.
-    pub(super) fn next(self) -> Option<TreePartition> {
-        match self.tree() {
-            SHARDS if self.0 > 0 => None,
-            SHARDS => Some(TreePartition(SLOT_ZONES.start() << ZONE_SHIFT)),
-            shard if shard == SHARDS - 1 => Some(TreePartition::around((self.0 | SHARD_MASK) + 1)),
-            _ => Some(TreePartition(self.0 + 1)),
+    pub(super) fn next(self) -> Option<Partition> {
+        match self.shard() {
+            SLOT_SHARDS if self.0 > 0 => None,
+            SLOT_SHARDS => Some(Partition(SLOT_ZONES.start() << ZONE_SHIFT)),
+            shard if shard == SLOT_SHARDS - 1 => Some(Partition::around((self.0 | SHARD_MASK) + 1)),
+            _ => Some(Partition(self.0 + 1)),
         }
     }
 
     /// Returns the previous partition.
-    pub(super) fn prev(self) -> Option<TreePartition> {
-        self.0.checked_sub(1).map(TreePartition::around)
+    pub(super) fn prev(self) -> Option<Partition> {
+        self.0.checked_sub(1).map(Partition::around)
     }
 
-    /// Returns whether both partitions are in the same zone and epoch, where the trees follow each other in order.
-    pub(super) fn is_beside(self, other: TreePartition) -> bool {
+    /// Returns whether both partitions are in the same zone and epoch, where the shards follow each other in order.
+    pub(super) fn is_beside(self, other: Partition) -> bool {
         self.has_slots() && self.0 | SHARD_MASK == other.0 | SHARD_MASK
     }
 }
 
-/// A set of trees, one bit for each.
+/// A set of shards, one bit for each.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct TreeSet(u128);
+pub(super) struct ShardSet(u128);
 
-impl TreeSet {
+impl ShardSet {
     #[inline]
-    pub(super) fn insert(&mut self, tree: usize) {
-        self.0 |= 1 << tree;
+    pub(super) fn insert(&mut self, shard: usize) {
+        self.0 |= 1 << shard;
     }
 
-    /// Returns the tree of a set that has exactly one.
+    /// Returns the shard of a set that has exactly one.
     #[inline]
     pub(super) fn only(self) -> Option<usize> {
         self.0.is_power_of_two().then(|| self.0.trailing_zeros() as usize)
     }
 
-    /// Lists the trees in ascending order, which is the order of their locks.
+    /// Lists the shards in ascending order, which is the order of their locks.
     #[inline]
     pub(super) fn iter(self) -> impl ExactSizeIterator<Item = usize> {
         let mut left = self.0;
         (0..left.count_ones()).map(move |_| {
-            let tree = left.trailing_zeros();
+            let shard = left.trailing_zeros();
             left &= left - 1;
-            tree as usize
+            shard as usize
         })
     }
 
-    /// Returns the index of a tree in [`iter`](Self::iter).
+    /// Returns the index of a shard in [`iter`](Self::iter).
     #[inline]
-    pub(super) fn index_of(self, tree: usize) -> usize {
-        (self.0 & ((1 << tree) - 1)).count_ones() as usize
+    pub(super) fn index_of(self, shard: usize) -> usize {
+        (self.0 & ((1 << shard) - 1)).count_ones() as usize
     }
 }
 
-/// Returns the trees that may hold keys from `from` to below `to`, or all from `from` on.
-pub(super) fn trees_between(from: &[u8], to: Option<&[u8]>) -> RangeInclusive<usize> {
-    let first = TreePartition::of(from);
+/// Returns the shards that may hold keys from `from` to below `to`, or all from `from` on.
+pub(super) fn shards_between(from: &[u8], to: Option<&[u8]>) -> RangeInclusive<usize> {
+    let first = Partition::of(from);
     let last = to.and_then(|to| {
-        let partition = TreePartition::of(to);
+        let partition = Partition::of(to);
         if partition > first && partition.first_key() == to { partition.prev() } else { Some(partition) }
     });
     match last {
-        Some(last) if last == first || last.is_beside(first) => first.tree()..=last.tree().max(first.tree()),
-        _ => 0..=TREES - 1,
+        Some(last) if last == first || last.is_beside(first) => first.shard()..=last.shard().max(first.shard()),
+        _ => 0..=SHARDS - 1,
     }
 }
 
@@ -150,17 +154,17 @@ mod tests {
         #[test]
         fn partitions_follow_the_order_of_keys(a in key(), b in key()) {
             let (a, b) = (a.clone().min(b.clone()), a.max(b));
-            let (low, high) = (TreePartition::of(&a), TreePartition::of(&b));
+            let (low, high) = (Partition::of(&a), Partition::of(&b));
             prop_assert!(low <= high);
-            prop_assert!(low.first_key() <= a && TreePartition::of(&low.first_key()) == low);
+            prop_assert!(low.first_key() <= a && Partition::of(&low.first_key()) == low);
             if let Some(next) = low.next() {
                 prop_assert_eq!(next.prev(), Some(low));
                 prop_assert_eq!(next.first_key() <= b, next <= high);
             }
             if a < b {
-                let trees = trees_between(&a, Some(&b));
-                prop_assert!(trees.contains(&low.tree()));
-                prop_assert!(trees.contains(&high.tree()) || high.first_key() == b);
+                let shards = shards_between(&a, Some(&b));
+                prop_assert!(shards.contains(&low.shard()));
+                prop_assert!(shards.contains(&high.shard()) || high.first_key() == b);
             }
         }
     }

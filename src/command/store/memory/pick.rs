@@ -1,7 +1,8 @@
-//! Implements [`InMemory`] for eviction.
+//! Implements [`InMemory`]: eviction, and lookups that are prepared together.
 
 use super::super::InMemory;
-use super::{MemoryStore, partition};
+use super::MemoryStore;
+use super::partition::{self, Partition, ShardSet};
 use crate::base::hash::scatter;
 use crate::env::Env;
 use std::sync::atomic::Ordering;
@@ -19,17 +20,28 @@ impl<E: Env> InMemory for MemoryStore<E> {
     }
 
     fn touch_of(&self, key: &[u8]) -> Option<u32> {
-        self.trees[partition::TreePartition::of(key).tree()].read().touch_of(key)
+        self.shards[Partition::of(key).shard()].read().touch_of(key)
+    }
+
+    fn warm(&self, keys: &[&[u8]]) {
+        let (shard_of, mut used) = (|key| Partition::of(key).shard(), ShardSet::default());
+        keys.iter().for_each(|key| used.insert(shard_of(key)));
+        // This is a hint, so it waits for no writer.
+        let locked: Vec<_> = used.iter().map(|shard| self.shards[shard].try_read()).collect();
+        let located = keys.iter().filter_map(|key| locked[used.index_of(shard_of(key))].as_ref()?.records.locate(key));
+        let mut searches = Vec::with_capacity(keys.len());
+        searches.extend(located.inspect(|(segment, probe)| segment.warm_slots(*probe)));
+        searches.iter().for_each(|(segment, probe)| segment.warm_entry(*probe));
     }
 
     fn pick(&self, from: &[u8], to: &[u8], random: u64, show: &mut dyn FnMut(&[u8], u32) -> bool) {
-        let trees = &self.trees[partition::trees_between(from, Some(to))];
-        // Choose a tree by its number of entries, so that all entries have the same probability.
+        let shards = &self.shards[partition::shards_between(from, Some(to))];
+        // Choose a shard by its number of entries, so that all entries have the same probability.
         let mut sum = 0;
-        let ends: Vec<u64> = trees
+        let ends: Vec<u64> = shards
             .iter()
-            .map(|tree| {
-                sum += tree.read().len() as u64;
+            .map(|shard| {
+                sum += shard.read().len_around(from, to) as u64;
                 sum
             })
             .collect();
@@ -44,9 +56,9 @@ impl<E: Env> InMemory for MemoryStore<E> {
         loop {
             let drawn = draw(sum);
             let first = ends.partition_point(|&end| end <= drawn);
-            // The chosen tree may have no entry in the range, for example if it contains only elements of one large collection.
-            let order = (first..trees.len()).chain(0..first);
-            let found = order.map(|at| trees[at].read().pick(from, to, draw(u64::MAX))).find(Option::is_some);
+            // The chosen shard may have no entry in the range.
+            let order = (first..shards.len()).chain(0..first);
+            let found = order.map(|at| shards[at].read().pick(from, to, draw(u64::MAX))).find(Option::is_some);
             match found.flatten() {
                 Some((key, touch)) if show(&key, touch) => {}
                 _ => return,

@@ -17,7 +17,7 @@ enum Op {
     DeleteRange(Vec<u8>, Option<Vec<u8>>),
 }
 
-/// Store keys of few epochs, with slots at the edges of trees, and some that no database writes.
+/// Store keys of few epochs, with slots at the edges of shards, and some that no database writes.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     let edge = prop_oneof![Just(0u8), Just(1), Just(62), Just(63), Just(64), Just(255)];
     let epoch = prop_oneof![4 => Just([0u8, 0, 0]), 1 => Just([0, 1, 0]), 1 => Just([255, 255, 255])];
@@ -116,7 +116,7 @@ fn entries_at_random_are_of_the_range_and_each_has_its_chance() {
     store.begin_touch(7);
     let mut writes = WriteBatch::new();
     let record = |epoch: u8, slot: u8, number: u16| [&[1, 0, 0, 0, epoch, slot][..], &number.to_be_bytes()].concat();
-    // Two trees, one with far more entries in the range, among other entries.
+    // Two shards, one with far more entries in the range, among other entries.
     (0..900).for_each(|number| writes.put(record(1, 5, number), [0; 90]));
     (0..100).for_each(|number| writes.put(record(1, 60, number), [0; 90]));
     (0..500).for_each(|number| writes.put(record(if number % 2 == 0 { 0 } else { 2 }, 5, number), [0; 90]));
@@ -137,7 +137,7 @@ fn entries_at_random_are_of_the_range_and_each_has_its_chance() {
 
 #[test]
 fn nobody_sees_half_a_batch() {
-    // Two records in different trees, and one entry outside of both, always written together.
+    // Two records in different shards, and one entry outside of both, always written together.
     let keys = [&b"\x01\0\0\0\0\x00\x01a"[..], b"\x01\0\0\0\0\x3f\x01b", b"\x03\0\0\0\0when"];
     let store = Arc::new(MemoryStore::<StdEnv>::new());
     let write = move |store: &MemoryStore, round: u32| {
@@ -186,25 +186,4 @@ fn memory_is_given_back() {
     writes.delete_range(b"\x01".as_slice()..b"\x02");
     store.write(&mut writes).unwrap();
     assert!(store.held_bytes() <= empty, "{} of {empty} bytes are held by nothing", store.held_bytes());
-}
-
-#[test]
-fn keys_read_together_are_those_read_alone() {
-    let store = MemoryStore::<StdEnv>::new();
-    // Tree 0 gets three levels, tree 1 two, tree 2 one leaf, and tree 3 stays empty.
-    let key = |tree: u8, number: u32| [&[1, 0, 0, 0, 0, tree][..], &number.to_be_bytes()].concat();
-    let mut writes = WriteBatch::new();
-    for (tree, count) in [(0, 20_000), (1, 500), (2, 5)] {
-        (0..count).for_each(|number| writes.put(key(tree, 2 * number), number.to_be_bytes()));
-    }
-    store.write(&mut writes).unwrap();
-    for number in [0, 1, 8, 998, 39_998, 40_000] {
-        let keys = [key(2, number), key(0, number), vec![1], key(3, number), key(1, number), key(0, 4444), Vec::new()];
-        let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
-        let found = store.get_many(&keys, &|at, _| number + at as u32).unwrap();
-        for (at, (key, found)) in keys.iter().zip(found).enumerate() {
-            assert_eq!(store.touch_of(key), found.as_ref().map(|_| number + at as u32));
-            assert_eq!(found, store.get(key).unwrap());
-        }
-    }
 }

@@ -1,29 +1,29 @@
-//! [`MemoryWalk`]: iterates over a range in order, on trees frozen at one moment.
+//! [`MemoryWalk`]: iterates over a range in order, on shards frozen at one moment.
 //!
-//! The walk moves through one tree while the keys stay in one [`TreePartition`]. At the end of the partition, it searches the next trees of
-//! the epoch. After the last of them, it takes the nearest key of any tree.
+//! The walk moves through one shard while the keys stay in one [`Partition`]. At the end of the partition, it searches the next shards of
+//! the epoch. After the last of them, it takes the nearest key of any shard.
 
 use super::super::Walk;
-use super::super::tree::{Cursor, Tree};
-use super::partition::TreePartition;
+use super::partition::Partition;
+use super::shard::{Shard, ShardCursor};
 use crate::base::Result;
 
 /// A walk in one direction.
 pub(super) struct MemoryWalk {
-    /// The index of `trees[0]` in the store.
-    first_tree: usize,
-    trees: Vec<Tree>,
+    /// The index of `shards[0]` in the store.
+    first_shard: usize,
+    shards: Vec<Shard>,
     from: Box<[u8]>,
     to: Box<[u8]>,
     backward: bool,
     /// The current position; `None` at the end.
-    at: Option<(TreePartition, Cursor)>,
+    at: Option<(Partition, ShardCursor)>,
 }
 
 impl MemoryWalk {
-    /// Starts at the first entry in the walk's direction. `trees` must include all trees with keys of the range.
-    pub(super) fn new(first_tree: usize, trees: Vec<Tree>, from: &[u8], to: &[u8], backward: bool) -> MemoryWalk {
-        let mut walk = MemoryWalk { first_tree, trees, from: from.into(), to: to.into(), backward, at: None };
+    /// Starts at the first entry in the walk's direction. `shards` must include all shards with keys of the range.
+    pub(super) fn new(first_shard: usize, shards: Vec<Shard>, from: &[u8], to: &[u8], backward: bool) -> MemoryWalk {
+        let mut walk = MemoryWalk { first_shard, shards, from: from.into(), to: to.into(), backward, at: None };
         if from < to {
             walk.at = if backward { walk.find_below(to) } else { walk.find(from) };
             walk.stay_within();
@@ -31,41 +31,47 @@ impl MemoryWalk {
         walk
     }
 
-    fn cursor(&self, partition: TreePartition) -> Option<Cursor> {
-        self.trees.get(partition.tree().checked_sub(self.first_tree)?).map(Tree::cursor)
+    fn cursor(&self, partition: Partition) -> Option<ShardCursor> {
+        self.shards
+            .get(partition.shard().checked_sub(self.first_shard)?)
+            .map(|shard| shard.cursor(partition.has_records()))
+    }
+
+    /// Returns cursors over all entries.
+    fn cursors(&self) -> impl Iterator<Item = ShardCursor> {
+        self.shards.iter().flat_map(|shard| [shard.cursor(true), shard.cursor(false)])
     }
 
     /// Finds the first entry at or after `key`.
-    fn find(&self, key: &[u8]) -> Option<(TreePartition, Cursor)> {
-        let (mut partition, mut key) = (TreePartition::of(key), key.to_vec());
+    fn find(&self, key: &[u8]) -> Option<(Partition, ShardCursor)> {
+        let (mut partition, mut key) = (Partition::of(key), key.to_vec());
         while *key < *self.to {
             let mut cursor = self.cursor(partition)?;
             cursor.seek(&key);
-            if cursor.key().is_some_and(|key| TreePartition::of(key) == partition) {
+            if cursor.key().is_some_and(|key| Partition::of(key) == partition) {
                 return Some((partition, cursor));
             }
             let next = partition.next()?;
             key = next.first_key();
-            if !next.is_beside(partition) {
-                let nearest = self.trees.iter().filter_map(|tree| {
-                    let mut cursor = tree.cursor();
+            if !next.is_beside(partition) && *key < *self.to {
+                let nearest = self.cursors().filter_map(|mut cursor| {
                     cursor.seek(&key);
                     cursor.key().map(<[u8]>::to_vec)
                 });
                 key = nearest.min()?;
             }
-            partition = TreePartition::of(&key);
+            partition = Partition::of(&key);
         }
         None
     }
 
     /// Finds the last entry before `key`.
-    fn find_below(&self, key: &[u8]) -> Option<(TreePartition, Cursor)> {
-        let (mut partition, mut key) = (TreePartition::of(key), key.to_vec());
+    fn find_below(&self, key: &[u8]) -> Option<(Partition, ShardCursor)> {
+        let (mut partition, mut key) = (Partition::of(key), key.to_vec());
         while *key > *self.from {
             if let Some(mut cursor) = self.cursor(partition) {
                 cursor.seek_below(&key);
-                if cursor.key().is_some_and(|key| TreePartition::of(key) == partition) {
+                if cursor.key().is_some_and(|key| Partition::of(key) == partition) {
                     return Some((partition, cursor));
                 }
             }
@@ -74,10 +80,9 @@ impl MemoryWalk {
             if prev.is_beside(partition) {
                 partition = prev;
             } else {
-                let nearest = self.trees.iter().filter_map(|tree| {
-                    let mut cursor = tree.cursor();
+                let nearest = self.cursors().filter_map(|mut cursor| {
                     cursor.seek_below(&key);
-                    cursor.key().map(TreePartition::of)
+                    cursor.key().map(Partition::of)
                 });
                 partition = nearest.max()?;
             }
@@ -113,7 +118,7 @@ impl Walk for MemoryWalk {
         } else {
             cursor.next()
         }
-        if cursor.key().is_none_or(|key| TreePartition::of(key) != *partition) {
+        if cursor.key().is_none_or(|key| Partition::of(key) != *partition) {
             let partition = *partition;
             self.at = if self.backward {
                 self.find_below(&partition.first_key())

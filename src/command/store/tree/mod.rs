@@ -60,30 +60,6 @@ impl Tree {
         self.leaf_of(key).page.get_touched(key, touch)
     }
 
-    /// As [`get_touched`](Self::get_touched) for several keys, each in its tree. `touch` gets the index of the key too.
-    ///
-    /// A search in a leaf misses the cache three times in a row: for the node, the slot and the key. Here a short loop loads each of them
-    /// for all keys, so the processor waits for their misses at the same time.
-    pub(crate) fn get_together<'a>(
-        keys: impl Iterator<Item = (&'a Tree, &'a [u8])>,
-        touch: &dyn Fn(usize, u32) -> u32,
-    ) -> Vec<Option<Value>> {
-        let mut searches: Vec<(&Node, &[u8])> = keys.map(|(tree, key)| (&*tree.root, key)).collect();
-        loop {
-            searches.iter().for_each(|(node, _)| node.warm());
-            searches.iter().for_each(|(node, key)| node.page.warm_slot(key));
-            if searches.iter().all(|(node, _)| node.is_leaf()) {
-                break;
-            }
-            for (node, key) in searches.iter_mut().filter(|(node, _)| !node.is_leaf()) {
-                *node = &node.children[node.child_of(key)];
-            }
-        }
-        searches.iter().for_each(|(leaf, key)| leaf.page.warm_key(key));
-        let found = searches.iter().enumerate();
-        found.map(|(at, (leaf, key))| leaf.page.get_touched(key, |before| touch(at, before))).collect()
-    }
-
     /// Returns the touch of `key`, if it exists.
     pub(crate) fn touch_of(&self, key: &[u8]) -> Option<u32> {
         let leaf = self.leaf_of(key);

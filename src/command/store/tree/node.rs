@@ -74,13 +74,6 @@ impl Node {
         self.children.is_empty()
     }
 
-    /// Loads the node into the cache.
-    #[inline]
-    pub(super) fn warm(&self) {
-        std::hint::black_box(self.children.len());
-        self.page.warm();
-    }
-
     /// Returns the index of the child for `key`.
     #[inline]
     pub(super) fn child_of(&self, key: &[u8]) -> usize {

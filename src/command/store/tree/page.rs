@@ -25,7 +25,6 @@ use crate::base::limits::KEY_BYTES_MAX;
 use crate::lsm::Value;
 use crate::lsm::table::format::{common_len, head_behind};
 use std::cmp::Ordering;
-use std::hint::black_box;
 use std::ops::Range;
 use std::sync::atomic::{self, AtomicU32};
 
@@ -207,36 +206,6 @@ impl Page {
             self.set_touch(index, touch);
             self.kept_value(index)
         })
-    }
-
-    /// Loads the fields that a search begins with into the cache.
-    #[inline]
-    pub(super) fn warm(&self) {
-        black_box(self.slots.len() ^ self.bytes.len() ^ self.common_len() ^ self.ends.0 as usize);
-    }
-
-    /// Loads the slots around the one at which a search for `key` begins into the cache.
-    #[inline]
-    pub(super) fn warm_slot(&self, key: &[u8]) {
-        if let Some((head, last)) = self.head_of(key).zip(self.len().checked_sub(1)) {
-            let estimate = self.estimate(head);
-            let near = [estimate.saturating_sub(3), estimate, estimate + 3];
-            black_box(near.iter().fold(0, |all, index| all ^ self.slots[last.min(*index)].at));
-        }
-    }
-
-    /// Loads the key that a search for `key` ends with into the cache.
-    #[inline]
-    pub(super) fn warm_key(&self, key: &[u8]) {
-        if let Some(slot) = self.head_of(key).and_then(|head| self.slots.get(self.lower_bound(head))) {
-            black_box(self.bytes.get(slot.at as usize).copied());
-        }
-    }
-
-    /// Returns the head that `key` would have here; `None` if it is shorter than the common prefix.
-    #[inline]
-    fn head_of(&self, key: &[u8]) -> Option<u64> {
-        (key.len() >= self.common_len()).then(|| head_behind(key, self.common_len()))
     }
 
     #[inline]

@@ -98,10 +98,6 @@ impl Store for YieldingStore {
         self.0.get_touched(key, touch).inspect(check_value)
     }
 
-    fn get_many(&self, keys: &[&[u8]], touch: &dyn Fn(usize, u32) -> u32) -> Result<Vec<Option<Value>>> {
-        self.0.get_many(keys, touch).inspect(|values| values.iter().for_each(check_value))
-    }
-
     fn prefetch(&self, key: &[u8]) -> bool {
         self.0.prefetch(key)
     }

@@ -1,0 +1,148 @@
+//! [`Shard`]: the entries under one lock of the store. Records lie in a hash table, and all others in a tree.
+
+use super::super::records::{Entry, RecordCursor, RecordTable, RemovedRecords};
+use super::super::tree::{Cursor, Removed, Tree};
+use crate::base::hash::scatter;
+use crate::base::key::ValueKind;
+use crate::command::format::Zone;
+use crate::lsm::Value;
+use crate::lsm::batch::format::Operation;
+
+/// See the module. A clone costs nothing and never changes.
+#[derive(Clone)]
+pub(super) struct Shard {
+    pub(super) records: RecordTable,
+    others: Tree,
+}
+
+/// The entries of deleted ranges, to drop after the locks are released.
+pub(super) type Garbage = (RemovedRecords, Removed);
+
+#[inline]
+fn is_record(key: &[u8]) -> bool {
+    key.first() == Some(&(Zone::Record as u8))
+}
+
+pub(super) fn end_of<'a>(range_delete: &Operation<'a>) -> Option<&'a [u8]> {
+    Some(range_delete.value).filter(|end| !end.is_empty())
+}
+
+impl Shard {
+    pub(super) fn new(seed: u64) -> Shard {
+        Shard { records: RecordTable::new(seed), others: Tree::default() }
+    }
+
+    #[inline]
+    pub(super) fn held_bytes(&self) -> usize {
+        self.records.held_bytes() + self.others.held_bytes()
+    }
+
+    #[inline]
+    pub(super) fn get(&self, key: &[u8]) -> Option<Value> {
+        if is_record(key) { self.records.get(key).map(Entry::kept_value) } else { self.others.get(key) }
+    }
+
+    /// Reads a value, and updates its touch.
+    #[inline]
+    pub(super) fn get_touched(&self, key: &[u8], touch: &dyn Fn(u32) -> u32) -> Option<Value> {
+        if !is_record(key) {
+            return self.others.get_touched(key, touch);
+        }
+        self.records.get(key).inspect(|entry| entry.update_touch(touch)).map(Entry::kept_value)
+    }
+
+    pub(super) fn touch_of(&self, key: &[u8]) -> Option<u32> {
+        if is_record(key) { self.records.get(key).map(Entry::touch) } else { self.others.touch_of(key) }
+    }
+
+    /// Applies a put, a deletion or the deletion of a range. A new entry gets `touch`.
+    #[inline]
+    pub(super) fn apply(&mut self, operation: &Operation<'_>, touch: u32, garbage: &mut Garbage) {
+        let Operation { key, value, .. } = *operation;
+        match (operation.kind, is_record(key)) {
+            (ValueKind::Put, true) => self.records.insert(key, value, touch),
+            (ValueKind::Put, false) => self.others.insert(key, value, touch),
+            (ValueKind::Delete, true) => self.records.remove(key),
+            (ValueKind::Delete, false) => self.others.remove(key),
+            (ValueKind::RangeDelete, _) => {
+                self.records.remove_range(key, end_of(operation), &mut garbage.0);
+                self.others.remove_range(key, end_of(operation), &mut garbage.1);
+            }
+            (other, _) => unreachable!("{other:?} was refused before the first write"),
+        }
+    }
+
+    /// Returns the number of entries among which [`pick`](Self::pick) draws.
+    pub(super) fn len_around(&self, from: &[u8], to: &[u8]) -> usize {
+        let others = if is_record(from) && is_record(to) { 0 } else { self.others.len() };
+        self.records.len_around(from, to) + others
+    }
+
+    /// Returns a random entry from `from` to below `to` with its touch; `None` if there is none.
+    pub(super) fn pick(&self, from: &[u8], to: &[u8], random: u64) -> Option<(Vec<u8>, u32)> {
+        let (record, other) = (|| self.records.pick(from, to, random), || self.others.pick(from, to, random));
+        let drawn = (scatter(random) as usize).checked_rem(self.len_around(from, to))?;
+        if drawn < self.records.len_around(from, to) { record().or_else(other) } else { other().or_else(record) }
+    }
+
+    /// Returns a cursor over the records, or over all other entries.
+    pub(super) fn cursor(&self, of_records: bool) -> ShardCursor {
+        if of_records { ShardCursor::Records(self.records.cursor()) } else { ShardCursor::Others(self.others.cursor()) }
+    }
+}
+
+/// A position in one of the two parts of a frozen shard.
+pub(super) enum ShardCursor {
+    Records(RecordCursor),
+    Others(Cursor),
+}
+
+impl ShardCursor {
+    #[inline]
+    pub(super) fn key(&self) -> Option<&[u8]> {
+        match self {
+            ShardCursor::Records(cursor) => cursor.key(),
+            ShardCursor::Others(cursor) => cursor.key(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn value(&self) -> &[u8] {
+        match self {
+            ShardCursor::Records(cursor) => cursor.value(),
+            ShardCursor::Others(cursor) => cursor.value(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn seek(&mut self, key: &[u8]) {
+        match self {
+            ShardCursor::Records(cursor) => cursor.seek(key),
+            ShardCursor::Others(cursor) => cursor.seek(key),
+        }
+    }
+
+    #[inline]
+    pub(super) fn seek_below(&mut self, key: &[u8]) {
+        match self {
+            ShardCursor::Records(cursor) => cursor.seek_below(key),
+            ShardCursor::Others(cursor) => cursor.seek_below(key),
+        }
+    }
+
+    #[inline]
+    pub(super) fn next(&mut self) {
+        match self {
+            ShardCursor::Records(cursor) => cursor.next(),
+            ShardCursor::Others(cursor) => cursor.next(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn prev(&mut self) {
+        match self {
+            ShardCursor::Records(cursor) => cursor.prev(),
+            ShardCursor::Others(cursor) => cursor.prev(),
+        }
+    }
+}

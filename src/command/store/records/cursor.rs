@@ -1,0 +1,134 @@
+//! [`RecordCursor`]: a position in a frozen [`RecordTable`]. It sorts each segment when it enters it.
+
+use super::{BITS, BRANCH_BITS, CHILDREN, Node, Path, RecordTable, Segment, child_of, name_of, path_below};
+use std::ops::RangeInclusive;
+
+/// The last path below a root.
+const LAST: u64 = (1 << BITS) - 1;
+
+/// A position in the table as it was when the cursor was created. It starts at no entry.
+pub(in crate::command::store) struct RecordCursor {
+    table: RecordTable,
+    segment: Segment,
+    /// The root of the segment, and the paths below it that the segment covers.
+    root: u64,
+    paths: RangeInclusive<u64>,
+    /// Path and slot of its entries, in the order of their keys.
+    sorted: Vec<(u64, usize)>,
+    /// The index of the current entry in `sorted`, and its key.
+    at: Option<usize>,
+    key: Vec<u8>,
+}
+
+/// Finds the nearest segment with entries, from the path `below` on. `node` has `bits` of the path left.
+fn nearest(node: &Node, below: u64, bits: u32, backward: bool) -> Option<(&Segment, RangeInclusive<u64>)> {
+    let start = below >> bits << bits;
+    let branch = match node {
+        Node::Segment(segment) => return (segment.len() > 0).then(|| (segment, start..=start + (1 << bits) - 1)),
+        Node::Branch(branch) => branch,
+    };
+    let (first, bits) = (child_of(below, bits), bits - BRANCH_BITS);
+    let search = |child: usize| {
+        let low = start + ((child as u64) << bits);
+        nearest(&branch.children[child], below.clamp(low, low + (1 << bits) - 1), bits, backward)
+    };
+    if backward { (0..=first).rev().find_map(search) } else { (first..CHILDREN).find_map(search) }
+}
+
+impl RecordCursor {
+    pub(super) fn new(table: RecordTable) -> RecordCursor {
+        let segment = Segment::default();
+        RecordCursor { table, segment, root: 0, paths: 0..=0, sorted: Vec::new(), at: None, key: Vec::new() }
+    }
+
+    /// Returns the current key, if any.
+    #[inline]
+    pub(in crate::command::store) fn key(&self) -> Option<&[u8]> {
+        self.at.map(|_| &self.key[..])
+    }
+
+    /// Returns the current value.
+    ///
+    /// # Panics
+    /// There is no current entry.
+    #[inline]
+    pub(in crate::command::store) fn value(&self) -> &[u8] {
+        self.segment.entry(self.sorted[self.at.expect("the cursor stands on an entry")].1).value()
+    }
+
+    /// Moves to the first entry at or after `key`, if there is one.
+    pub(in crate::command::store) fn seek(&mut self, key: &[u8]) {
+        if self.enter(Path::of(key), false) {
+            self.go_to(self.count_below(key));
+        }
+    }
+
+    /// Moves to the last entry before `key`, if there is one.
+    pub(in crate::command::store) fn seek_below(&mut self, key: &[u8]) {
+        if self.enter(Path::of(key), true) {
+            self.at = Some(self.count_below(key));
+            self.prev();
+        }
+    }
+
+    /// Moves to the next entry. After the last one, there is no current entry.
+    pub(in crate::command::store) fn next(&mut self) {
+        if let Some(at) = self.at {
+            self.go_to(at + 1);
+        }
+    }
+
+    /// Moves to the previous entry. Before the first one, there is no current entry.
+    pub(in crate::command::store) fn prev(&mut self) {
+        let before = match (self.at.take(), self.root, *self.paths.start()) {
+            (None, ..) | (Some(0), 0, 0) => return,
+            (Some(0), root, 0) => Path { root: root - 1, below: LAST },
+            (Some(0), root, first) => Path { root, below: first - 1 },
+            (Some(at), ..) => return self.go_to(at - 1),
+        };
+        if self.enter(before, true) {
+            self.go_to(self.sorted.len() - 1);
+        }
+    }
+
+    /// Moves to an entry of the segment, or past its end to the first entry of the next one.
+    fn go_to(&mut self, at: usize) {
+        if let Some((_, slot)) = self.sorted.get(at) {
+            self.at = Some(at);
+            return self.segment.entry(*slot).write_key(self.root, &mut self.key);
+        }
+        let behind = self.paths.end() + 1;
+        if self.enter(Path { root: self.root + (behind >> BITS), below: behind & LAST }, false) {
+            self.go_to(0);
+        }
+    }
+
+    fn count_below(&self, key: &[u8]) -> usize {
+        let wanted = (Path::of(key).root, (name_of(key), key.len()));
+        self.sorted.partition_point(|(_, slot)| (self.root, self.segment.entry(*slot).order()) < wanted)
+    }
+
+    /// Enters the nearest segment with entries, from a path on, without a current entry. Returns false if there is none.
+    fn enter(&mut self, from: Path, backward: bool) -> bool {
+        self.at = None;
+        let roots = &self.table.roots;
+        let search = |at: usize| {
+            let (root, node) = (roots[at].0, &roots[at].1);
+            let below = from.clamp(Path { root, below: 0 }, Path { root, below: LAST }).below;
+            nearest(node, below, BITS, backward).map(|(segment, paths)| (segment.clone(), root, paths))
+        };
+        let found = match (self.table.root_of(from), backward) {
+            (Ok(at) | Err(at), false) => (at..roots.len()).find_map(search),
+            (Ok(at), true) => (0..=at).rev().find_map(search),
+            (Err(at), true) => (0..at).rev().find_map(search),
+        };
+        let Some(found) = found else { return false };
+        (self.segment, self.root, self.paths) = found;
+        let order = |slot| self.segment.entry(slot).order();
+        self.segment.entries().for_each(|(_, entry)| entry.warm());
+        self.sorted.clear();
+        self.sorted.extend(self.segment.entries().map(|(slot, entry)| (path_below(entry.name()), slot)));
+        self.sorted.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| order(a.1).cmp(&order(b.1))));
+        true
+    }
+}

@@ -1,0 +1,300 @@
+//! [`RecordTable`]: the records of keys, in hash tables. A clone costs nothing and never changes.
+//!
+//! ```text
+//! store key    zone, epoch, upper half of the slot | lower half of the slot, hash |  user key
+//!              selects a root                      | four bits for each branch    |  a seeded hash finds it in the segment
+//! ```
+//!
+//! The first eleven bytes are the *path* of a key, with zeros for those that a shorter key lacks. Branches follow the path, so the segments
+//! lie in the order of the store. A [`RecordCursor`] sorts one at a time, and cursors of `SCAN` stay positions.
+//!
+//! A lookup misses the processor's cache for a slot and for its entry; the branches above a million keys take 400 KB. A segment grows,
+//! splits and is copied for a snapshot alone, so no step touches more than [`SEGMENT_ENTRIES_MAX`] entries. A client can choose keys with
+//! one path. They share a segment beyond that size, which is still a hash table with an unknown seed.
+//!
+//! **Invariants:** an entry lies in the segment of its path; no root is empty; the sum of a branch is that of its children.
+
+mod cursor;
+mod segment;
+#[cfg(test)]
+mod tests;
+
+pub(super) use cursor::RecordCursor;
+pub(super) use segment::{Entry, Probe, Segment};
+
+use std::sync::Arc;
+
+/// The bytes of a path that select a root, and all of them.
+const ROOT_BYTES: usize = 6;
+const PATH_BYTES: usize = 11;
+/// The bits of a path below a root, and those that each branch takes.
+const BITS: u32 = 8 * (PATH_BYTES - ROOT_BYTES) as u32;
+const BRANCH_BITS: u32 = 4;
+const CHILDREN: usize = 1 << BRANCH_BITS;
+/// A larger segment becomes a branch. A branch with a quarter as many entries becomes a segment.
+const SEGMENT_ENTRIES_MAX: usize = if cfg!(test) { 8 } else { 128 };
+
+/// The beginning of a store key as numbers, which never decrease from a key to a greater one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Path {
+    root: u64,
+    below: u64,
+}
+
+impl Path {
+    #[inline]
+    fn of(key: &[u8]) -> Path {
+        Path { root: number::<ROOT_BYTES>(key), below: path_below(name_of(key)) }
+    }
+}
+
+/// Returns the part of a key that its entry stores.
+#[inline]
+fn name_of(key: &[u8]) -> &[u8] {
+    key.get(ROOT_BYTES..).unwrap_or_default()
+}
+
+#[inline]
+fn path_below(name: &[u8]) -> u64 {
+    number::<{ PATH_BYTES - ROOT_BYTES }>(name)
+}
+
+/// Reads the first `N` bytes as a big-endian number.
+#[inline]
+fn number<const N: usize>(bytes: &[u8]) -> u64 {
+    crate::lsm::table::format::head_behind(bytes, 0) >> (64 - 8 * N)
+}
+
+/// Returns the child for a path, in a branch that has `bits` of it left.
+#[inline]
+fn child_of(below: u64, bits: u32) -> usize {
+    (below >> (bits - BRANCH_BITS)) as usize % CHILDREN
+}
+
+#[derive(Clone)]
+enum Node {
+    Segment(Segment),
+    Branch(Arc<Branch>),
+}
+
+#[derive(Clone)]
+struct Branch {
+    children: [Node; CHILDREN],
+    len: usize,
+    bytes: usize,
+}
+
+impl Node {
+    /// Builds the node of `entries`, whose paths differ only in their last `bits`.
+    fn of(entries: Vec<Entry>, bits: u32) -> Node {
+        if entries.len() <= SEGMENT_ENTRIES_MAX || bits == 0 {
+            return Node::Segment(Segment::of(entries));
+        }
+        let (len, mut parts) = (entries.len(), [const { Vec::new() }; CHILDREN]);
+        entries.iter().for_each(Entry::warm);
+        entries.into_iter().for_each(|entry| parts[child_of(path_below(entry.name()), bits)].push(entry));
+        let children = parts.map(|part| Node::of(part, bits - BRANCH_BITS));
+        let bytes = size_of::<Branch>() + children.iter().map(Node::held_bytes).sum::<usize>();
+        Node::Branch(Arc::new(Branch { children, len, bytes }))
+    }
+
+    #[inline]
+    fn len(&self) -> usize {
+        match self {
+            Node::Segment(segment) => segment.len(),
+            Node::Branch(branch) => branch.len,
+        }
+    }
+
+    #[inline]
+    fn held_bytes(&self) -> usize {
+        match self {
+            Node::Segment(segment) => segment.held_bytes(),
+            Node::Branch(branch) => branch.bytes,
+        }
+    }
+
+    /// Changes the segment of a path. It copies the nodes on the way that a clone shares.
+    fn change(&mut self, below: u64, bits: u32, change: impl FnOnce(&mut Segment)) {
+        let has_wrong_form = match self {
+            Node::Segment(segment) => {
+                change(segment);
+                segment.len() > SEGMENT_ENTRIES_MAX && bits > 0
+            }
+            Node::Branch(branch) => {
+                let Branch { children, len, bytes } = Arc::make_mut(branch);
+                let child = &mut children[child_of(below, bits)];
+                let others = (*len - child.len(), *bytes - child.held_bytes());
+                child.change(below, bits - BRANCH_BITS, change);
+                (*len, *bytes) = (others.0 + child.len(), others.1 + child.held_bytes());
+                *len <= SEGMENT_ENTRIES_MAX / 4
+            }
+        };
+        if has_wrong_form {
+            *self = Node::of(self.take_entries(), bits);
+        }
+    }
+
+    /// Takes the entries of a node that is about to be replaced.
+    fn take_entries(&mut self) -> Vec<Entry> {
+        match self {
+            Node::Segment(segment) => segment.take_entries(),
+            Node::Branch(branch) => Arc::make_mut(branch).children.iter_mut().flat_map(Node::take_entries).collect(),
+        }
+    }
+
+    /// Returns the entry after `skipped` others, in no useful order. If there are fewer, it subtracts their number.
+    fn nth(&self, skipped: &mut usize) -> Option<&Entry> {
+        match (self, skipped.checked_sub(self.len())) {
+            (_, Some(left)) => {
+                *skipped = left;
+                None
+            }
+            (Node::Segment(segment), None) => segment.entries().nth(*skipped).map(|(_, entry)| entry),
+            (Node::Branch(branch), None) => branch.children.iter().find_map(|child| child.nth(skipped)),
+        }
+    }
+}
+
+/// An ordered map from store keys to records; see the module.
+#[derive(Clone, Default)]
+pub(super) struct RecordTable {
+    /// Ascending.
+    roots: Arc<Vec<(u64, Node)>>,
+    bytes: usize,
+    seed: u64,
+}
+
+/// Records of deleted ranges. Dropping them takes time, so do it after releasing the lock.
+#[derive(Default)]
+pub(super) struct RemovedRecords(Vec<Node>);
+
+impl RecordTable {
+    /// Creates an empty table. Clients must not know the `seed`.
+    pub(super) fn new(seed: u64) -> RecordTable {
+        RecordTable { seed, ..RecordTable::default() }
+    }
+
+    /// Returns the memory of keys, records and their overhead in bytes. Nodes shared with clones count in each.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    #[inline]
+    fn root_of(&self, path: Path) -> Result<usize, usize> {
+        self.roots.binary_search_by_key(&path.root, |(root, _)| *root)
+    }
+
+    /// Begins a lookup: returns the segment that may have `key`.
+    #[inline]
+    pub(super) fn locate<'k>(&self, key: &'k [u8]) -> Option<(&Segment, Probe<'k>)> {
+        let path = Path::of(key);
+        let (mut node, mut bits) = (&self.roots[self.root_of(path).ok()?].1, BITS);
+        loop {
+            match node {
+                Node::Segment(segment) => return Some((segment, Probe::new(key, self.seed))),
+                Node::Branch(branch) => node = &branch.children[child_of(path.below, bits)],
+            }
+            bits -= BRANCH_BITS;
+        }
+    }
+
+    #[inline]
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
+        self.locate(key).and_then(|(segment, probe)| segment.get(probe))
+    }
+
+    /// Sets `key` to `value`. A new entry gets `touch`; others keep theirs.
+    ///
+    /// # Panics
+    /// The key has more than 65,535 bytes.
+    pub(super) fn insert(&mut self, key: &[u8], value: &[u8], touch: u32) {
+        let probe = Probe::new(key, self.seed);
+        self.change(Path::of(key), |segment| segment.insert(probe, value, touch));
+    }
+
+    /// Removes `key`, if it exists.
+    pub(super) fn remove(&mut self, key: &[u8]) {
+        let probe = Probe::new(key, self.seed);
+        self.change(Path::of(key), |segment| segment.remove(probe));
+    }
+
+    #[inline]
+    fn change(&mut self, path: Path, change: impl FnOnce(&mut Segment)) {
+        let (found, roots) = (self.root_of(path), Arc::make_mut(&mut self.roots));
+        let (Ok(at) | Err(at)) = found;
+        if found.is_err() {
+            roots.insert(at, (path.root, Node::Segment(Segment::default())));
+        }
+        let root = &mut roots[at].1;
+        self.bytes -= root.held_bytes();
+        root.change(path.below, BITS, change);
+        match root.len() {
+            0 => drop(roots.remove(at)),
+            _ => self.bytes += root.held_bytes(),
+        }
+    }
+
+    /// Returns the roots that may have keys from `from` to below `to`, or from `from` on.
+    fn roots_between(&self, from: &[u8], to: Option<&[u8]>) -> &[(u64, Node)] {
+        let (Ok(first) | Err(first)) = self.root_of(Path::of(from));
+        let roots = &self.roots[first..];
+        let Some(to) = to else { return roots };
+        let last = Path::of(to).root;
+        &roots[..roots.partition_point(|(root, _)| *root <= last)]
+    }
+
+    /// Removes the keys from `from` to below `to`, or all from `from` on. Whole roots, and so whole epochs, move to `removed` at once.
+    pub(super) fn remove_range(&mut self, from: &[u8], to: Option<&[u8]>, removed: &mut RemovedRecords) {
+        let is_within = |key: &&[u8]| to.is_none_or(|to| *key < to);
+        while !self.roots_between(from, to).is_empty() {
+            let (mut cursor, mut before) = (self.cursor(), self.cursor());
+            cursor.seek(from);
+            let Some(path) = cursor.key().filter(is_within).map(Path::of) else { return };
+            before.seek_below(from);
+            let is_here = |key: &[u8]| Path::of(key).root == path.root;
+            if before.key().is_some_and(is_here) || to.is_some_and(is_here) {
+                while let Some(key) = cursor.key().filter(|key| is_within(key) && is_here(key)) {
+                    self.remove(key);
+                    cursor.next();
+                }
+            } else {
+                let at = self.root_of(path).expect("the cursor has found it");
+                let (_, root) = Arc::make_mut(&mut self.roots).remove(at);
+                self.bytes -= root.held_bytes();
+                removed.0.push(root);
+            }
+        }
+    }
+
+    /// Returns the number of entries among which [`pick`](Self::pick) draws. It is at least that of the range.
+    pub(super) fn len_around(&self, from: &[u8], to: &[u8]) -> usize {
+        self.roots_to_pick(from, to).map(|(_, root)| root.len()).sum()
+    }
+
+    /// Leaves out the root of the next epoch, at which the range of an epoch ends.
+    fn roots_to_pick(&self, from: &[u8], to: &[u8]) -> impl Iterator<Item = &(u64, Node)> {
+        let end = (to.len() <= ROOT_BYTES).then(|| Path::of(to).root);
+        self.roots_between(from, Some(to)).iter().filter(move |(root, _)| Some(*root) != end)
+    }
+
+    /// Returns a random entry from `from` to below `to` with its touch; `None` if there is none. Those of an epoch have equal chances.
+    pub(super) fn pick(&self, from: &[u8], to: &[u8], random: u64) -> Option<(Vec<u8>, u32)> {
+        let (mut skipped, mut key) = ((random as usize).checked_rem(self.len_around(from, to))?, Vec::new());
+        let (root, entry) =
+            self.roots_to_pick(from, to).find_map(|(root, node)| Some((*root, node.nth(&mut skipped)?)))?;
+        entry.write_key(root, &mut key);
+        if *from <= *key && *key < *to {
+            return Some((key, entry.touch()));
+        }
+        let mut cursor = self.cursor();
+        cursor.seek(from);
+        let key = cursor.key().filter(|key| *key < to)?;
+        Some((key.to_vec(), self.get(key)?.touch()))
+    }
+
+    /// Returns a cursor over the current entries, without a position yet.
+    pub(super) fn cursor(&self) -> RecordCursor {
+        RecordCursor::new(self.clone())
+    }
+}

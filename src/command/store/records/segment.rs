@@ -1,0 +1,315 @@
+//! [`Segment`]: a small hash table with linear probing. Clones share it until one of them writes.
+//!
+//! A slot has 24 bytes, and a growing segment uses 60 to 88% of them. Key and record share one allocation. A record of
+//! [`Value::ZERO_COPY_BYTES_MIN`] bytes or more has its own, which readers and clones share.
+//!
+//! A *touch* is a number that encodes an entry's last use, for eviction. Readers change it in place: it is not part of the content, and a
+//! clone may have an older or newer one.
+//!
+//! **Invariants:** no free slot lies between an entry and its home. A segment with slots has a free one.
+
+use super::{ROOT_BYTES, name_of};
+use crate::base::coding::{Decoder, put_u16};
+use crate::base::prefetch::prefetch;
+use crate::lsm::Value;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+const _: () = assert!(size_of::<Entry>() <= 24);
+/// The length of the key stands in front of its name.
+const LENGTH_BYTES: usize = 2;
+/// The tag of a free slot.
+const FREE: u32 = 0;
+
+/// A key that is looked up.
+#[derive(Clone, Copy)]
+pub(in crate::command::store) struct Probe<'k> {
+    key: &'k [u8],
+    tag: u32,
+}
+
+impl Probe<'_> {
+    #[inline]
+    pub(super) fn new(key: &[u8], seed: u64) -> Probe<'_> {
+        Probe { key, tag: xxh3_64_with_seed(key, seed) as u32 | 1 }
+    }
+}
+
+/// The length of a key, its name, and its record.
+#[derive(Clone)]
+enum Stored {
+    Together(Box<[u8]>),
+    Apart(Box<(Box<[u8]>, Value)>),
+}
+
+impl Stored {
+    #[inline]
+    fn new(key: &[u8], value: &[u8]) -> Stored {
+        let length = u16::try_from(key.len()).expect("a batch has no longer key");
+        let with = |value: &[u8]| {
+            let mut bytes = Vec::with_capacity(LENGTH_BYTES + name_of(key).len() + value.len());
+            put_u16(&mut bytes, length);
+            bytes.extend_from_slice(name_of(key));
+            bytes.extend_from_slice(value);
+            bytes.into_boxed_slice()
+        };
+        match value.len() < Value::ZERO_COPY_BYTES_MIN {
+            true => Stored::Together(with(value)),
+            false => Stored::Apart(Box::new((with(&[]), Value::copy_from_slice(value)))),
+        }
+    }
+}
+
+impl Default for Stored {
+    fn default() -> Stored {
+        Stored::Together(Box::default())
+    }
+}
+
+/// A key with its record, or a free slot.
+#[derive(Default)]
+pub(in crate::command::store) struct Entry {
+    tag: u32,
+    touch: AtomicU32,
+    stored: Stored,
+}
+
+impl Clone for Entry {
+    fn clone(&self) -> Entry {
+        Entry { tag: self.tag, touch: self.touch().into(), stored: self.stored.clone() }
+    }
+}
+
+impl Entry {
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        match &self.stored {
+            Stored::Together(bytes) => bytes,
+            Stored::Apart(apart) => &apart.0,
+        }
+    }
+
+    #[inline]
+    fn key_len(&self) -> usize {
+        Decoder::new(self.bytes()).u16().expect("the slot is in use").into()
+    }
+
+    /// Returns the key without the bytes of its root.
+    #[inline]
+    pub(super) fn name(&self) -> &[u8] {
+        &self.bytes()[LENGTH_BYTES..][..self.key_len().saturating_sub(ROOT_BYTES)]
+    }
+
+    /// Returns a value that orders the keys of one root.
+    #[inline]
+    pub(super) fn order(&self) -> (&[u8], usize) {
+        (self.name(), self.key_len())
+    }
+
+    /// Replaces `key` by the whole key.
+    pub(super) fn write_key(&self, root: u64, key: &mut Vec<u8>) {
+        key.clear();
+        key.extend((0..ROOT_BYTES).rev().map(|byte| (root >> (8 * byte)) as u8));
+        key.extend_from_slice(self.name());
+        key.truncate(self.key_len());
+    }
+
+    #[inline]
+    pub(super) fn value(&self) -> &[u8] {
+        match &self.stored {
+            Stored::Together(bytes) => &bytes[LENGTH_BYTES + self.name().len()..],
+            Stored::Apart(apart) => &apart.1,
+        }
+    }
+
+    /// Returns an owned value: copied if it is short, shared if it is long.
+    #[inline]
+    pub(in crate::command::store) fn kept_value(&self) -> Value {
+        match &self.stored {
+            Stored::Together(_) => Value::copy_from_slice(self.value()),
+            Stored::Apart(apart) => apart.1.clone(),
+        }
+    }
+
+    #[inline]
+    pub(in crate::command::store) fn touch(&self) -> u32 {
+        self.touch.load(Ordering::Relaxed)
+    }
+
+    #[inline]
+    pub(in crate::command::store) fn update_touch(&self, update: &dyn Fn(u32) -> u32) {
+        let (before, after) = (self.touch(), update(self.touch()));
+        // Most uses change nothing, so skip the write and leave the cache line shared.
+        if after != before {
+            self.touch.store(after, Ordering::Relaxed);
+        }
+    }
+
+    /// Starts to load the key into the processor's cache.
+    #[inline]
+    pub(super) fn warm(&self) {
+        match &self.stored {
+            Stored::Together(bytes) => [0, bytes.len() - 1].iter().for_each(|at| prefetch(&bytes[*at])),
+            Stored::Apart(apart) => prefetch(&**apart),
+        }
+    }
+
+    /// Returns its memory beside the slot.
+    #[inline]
+    fn held_bytes(&self) -> usize {
+        match &self.stored {
+            Stored::Together(bytes) => allocated(bytes.len()),
+            Stored::Apart(apart) => size_of_val(&**apart) + allocated(apart.0.len()) + apart.1.len(),
+        }
+    }
+}
+
+/// Rounds a size up as jemalloc does: to one of four classes for each doubling.
+#[inline]
+fn allocated(bytes: usize) -> usize {
+    let mask = (bytes.next_power_of_two() / 8).max(16) - 1;
+    (bytes + mask) & !mask
+}
+
+/// See the module.
+#[derive(Clone, Default)]
+pub(in crate::command::store) struct Segment {
+    slots: Arc<[Entry]>,
+    len: usize,
+    /// The memory of the entries beside their slots.
+    bytes: usize,
+}
+
+#[inline]
+fn home(tag: u32, slots: usize) -> usize {
+    ((u64::from(tag) * slots as u64) >> 32) as usize
+}
+
+#[inline]
+fn next(at: usize, slots: usize) -> usize {
+    if at + 1 == slots { 0 } else { at + 1 }
+}
+
+/// Puts a new entry into the first free slot from its home on.
+#[inline]
+fn place(slots: &mut [Entry], entry: Entry) {
+    let mut at = home(entry.tag, slots.len());
+    while slots[at].tag != FREE {
+        at = next(at, slots.len());
+    }
+    slots[at] = entry;
+}
+
+impl Segment {
+    pub(super) fn of(entries: Vec<Entry>) -> Segment {
+        let (len, bytes) = (entries.len(), entries.iter().map(Entry::held_bytes).sum());
+        let mut slots: Arc<[Entry]> = (0..len + len / 2 + 2).map(|_| Entry::default()).collect();
+        let free = Arc::make_mut(&mut slots);
+        entries.into_iter().for_each(|entry| place(free, entry));
+        Segment { slots, len, bytes }
+    }
+
+    #[inline]
+    pub(super) fn len(&self) -> usize {
+        self.len
+    }
+
+    #[inline]
+    pub(super) fn held_bytes(&self) -> usize {
+        self.bytes + size_of_val(&*self.slots)
+    }
+
+    /// Lists the entries with their slots.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (usize, &Entry)> {
+        self.slots.iter().enumerate().filter(|(_, entry)| entry.tag != FREE)
+    }
+
+    #[inline]
+    pub(super) fn entry(&self, slot: usize) -> &Entry {
+        &self.slots[slot]
+    }
+
+    /// Empties the segment.
+    pub(super) fn take_entries(&mut self) -> Vec<Entry> {
+        let (mut entries, mut slots) = (Vec::with_capacity(self.len), std::mem::take(self).slots);
+        entries.extend(Arc::make_mut(&mut slots).iter_mut().filter(|entry| entry.tag != FREE).map(std::mem::take));
+        entries
+    }
+
+    /// Returns the first slot with `tag` whose entry `is_wanted`.
+    #[inline]
+    fn search(&self, tag: u32, is_wanted: impl Fn(&Entry) -> bool) -> Option<usize> {
+        let mut at = home(tag, self.slots.len());
+        loop {
+            let entry = self.slots.get(at).filter(|entry| entry.tag != FREE)?;
+            if entry.tag == tag && is_wanted(entry) {
+                return Some(at);
+            }
+            at = next(at, self.slots.len());
+        }
+    }
+
+    #[inline]
+    fn find(&self, Probe { key, tag }: Probe<'_>) -> Option<usize> {
+        self.search(tag, |entry| entry.order() == (name_of(key), key.len()))
+    }
+
+    #[inline]
+    pub(super) fn get(&self, probe: Probe<'_>) -> Option<&Entry> {
+        self.find(probe).map(|at| &self.slots[at])
+    }
+
+    /// Starts to load the first slots of a search into the processor's cache, and the count of references, which a writer needs.
+    #[inline]
+    pub(in crate::command::store) fn warm_slots(&self, probe: Probe<'_>) {
+        let (slots, home) = (self.slots.as_ptr(), home(probe.tag, self.slots.len()));
+        [home, home + 2, home + 5].iter().for_each(|at| prefetch(slots.wrapping_add(*at)));
+        prefetch(slots.wrapping_byte_sub(1));
+    }
+
+    /// Starts to load the entry at which a search probably ends.
+    #[inline]
+    pub(in crate::command::store) fn warm_entry(&self, probe: Probe<'_>) {
+        if let Some(at) = self.search(probe.tag, |_| true) {
+            self.slots[at].warm();
+        }
+    }
+
+    #[inline]
+    pub(super) fn insert(&mut self, probe: Probe<'_>, value: &[u8], touch: u32) {
+        let stored = Stored::new(probe.key, value);
+        if let Some(at) = self.find(probe) {
+            let entry = &mut Arc::make_mut(&mut self.slots)[at];
+            self.bytes -= entry.held_bytes();
+            entry.stored = stored;
+            self.bytes += entry.held_bytes();
+            return;
+        }
+        if (self.len + 1) * 8 > self.slots.len() * 7 {
+            *self = Segment::of(self.take_entries());
+        }
+        let entry = Entry { tag: probe.tag, touch: touch.into(), stored };
+        (self.len, self.bytes) = (self.len + 1, self.bytes + entry.held_bytes());
+        place(Arc::make_mut(&mut self.slots), entry);
+    }
+
+    pub(super) fn remove(&mut self, probe: Probe<'_>) {
+        let Some(mut hole) = self.find(probe) else { return };
+        let (count, slots) = (self.slots.len(), Arc::make_mut(&mut self.slots));
+        (self.len, self.bytes) = (self.len - 1, self.bytes - std::mem::take(&mut slots[hole]).held_bytes());
+        // Later entries move up, unless that takes them before their home.
+        let mut at = next(hole, count);
+        while slots[at].tag != FREE {
+            let steps_from = |from: usize| if at >= from { at - from } else { at + count - from };
+            if steps_from(home(slots[at].tag, count)) >= steps_from(hole) {
+                slots.swap(hole, at);
+                hole = at;
+            }
+            at = next(at, count);
+        }
+        if count > 3 * self.len + 2 {
+            *self = Segment::of(self.take_entries());
+        }
+    }
+}
