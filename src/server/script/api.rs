@@ -43,8 +43,13 @@ pub(super) fn define_host(lua: &Lua, host: &Table, control: &Arc<Control>, slot:
         seeds.seed(number_at(&args, 1, "randomseed")? as i64 as u64);
         Ok(())
     })?;
+    let state = control.clone();
+    define(lua, host, "taint", move |_, ()| {
+        state.is_tainted.store(true, Ordering::Relaxed);
+        Ok(())
+    })?;
     let redis = redis(lua, control)?;
-    slot.define(lua, &redis)?;
+    slot.define(lua, control, &redis, host)?;
     host.raw_set("redis", redis)?;
     let loading = lua.create_table()?;
     define_log(lua, &loading)?;

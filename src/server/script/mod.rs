@@ -10,7 +10,7 @@
 //! | [`body`] | the cache of scripts, and the parser of their first line |
 //! | [`library`] | libraries of functions, and how they are stored |
 //! | [`vm`] | a Lua state, and how a running script is ended |
-//! | [`host`] | connects `redis.call` with the command that runs the script |
+//! | [`host`], [`stack`] | connect `redis.call` with the command that runs the script, on Lua's C interface |
 //! | [`api`], [`reply`] | the table `redis`; replies as Lua values |
 //! | [`json`], [`msgpack`], [`pack`], [`bits`] | `cjson`, `cmsgpack`, `struct`, `bit` |
 //!
@@ -29,6 +29,7 @@ mod pack;
 mod reply;
 pub(super) mod run;
 mod sha1;
+mod stack;
 mod vm;
 
 use std::fmt;
@@ -217,10 +218,10 @@ impl Scripts {
         idle + self.running.lock().iter().map(|run| run.control.held_bytes()).sum::<usize>()
     }
 
-    /// Returns a clean state to the pool.
+    /// Returns a state to the pool, if it can be reused.
     pub(crate) fn keep(&self, vm: Vm) {
         let mut idle = self.idle.lock();
-        if idle.len() < IDLE_MAX && vm.is_light() {
+        if idle.len() < IDLE_MAX && vm.is_reusable() {
             idle.push(vm);
         }
     }

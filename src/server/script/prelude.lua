@@ -2,7 +2,7 @@
 -- that the host calls.
 --
 -- A script must leave no trace for the next one. Globals and libraries are therefore empty tables ("guards") in front of the
--- real ones, which only this file accesses. `clean` detects scripts that write to a guard past its metatable.
+-- real ones, which only this file accesses. A script that changes the state all the same taints it, and it is not reused.
 local host = ...
 
 local error, loadstring, next, pcall, rawget, rawset, setfenv = error, loadstring, next, pcall, rawget, rawset, setfenv
@@ -12,13 +12,11 @@ local getfenv, real = getfenv, getfenv(0)
 
 local READONLY = 'Attempt to modify a readonly table'
 
--- Maps each guard to its real table, and lists all guards.
-local behind, guards = {}, {}
+-- Maps each guard to its real table.
+local behind = {}
 
-local function put_before(front, table)
-    behind[front] = table
-    guards[#guards + 1] = front
-end
+-- Of Lua's functions, only this one and rawset add to a table past its metatable.
+table.insert = host.watch(table.insert, behind, host.taint)
 
 local function refuse()
     error(READONLY, 2)
@@ -26,11 +24,11 @@ end
 
 -- The result of getmetatable for a guard.
 local shield = setmetatable({}, { __newindex = refuse, __metatable = false })
-put_before(shield, {})
+behind[shield] = {}
 
 local function guard(table)
     local front = {}
-    put_before(front, table)
+    behind[front] = table
     return setmetatable(front, { __index = table, __newindex = refuse, __metatable = shield })
 end
 
@@ -130,9 +128,6 @@ function known.pairs(table)
     return behind[table] and known.next or next, table, nil
 end
 
--- Whether a script has changed the globals of a function. That function may outlive the script, so the state is not reused.
-local is_changed = false
-
 -- Applies getfenv or setfenv to a function, or to a stack level counted from the script.
 local function environment_of(name, ask, at, ...)
     local fine, found = pcall(ask, type(at) == 'number' and at > 0 and at + 3 or at, ...)
@@ -152,7 +147,8 @@ function known.setfenv(at, environment)
     if environment_of('setfenv', getfenv, at) == real then
         error("'setfenv' cannot change environment of given object", 2)
     end
-    is_changed = true
+    -- The function may outlive the script.
+    host.taint()
     local changed = environment_of('setfenv', setfenv, at, environment)
     return changed
 end
@@ -223,36 +219,28 @@ strict(known)
 local loading = guard(strict(host.loading))
 local at_load = strict({ redis = loading, server = loading })
 
-local function clean()
-    if is_changed then
-        return false
-    end
-    for at = 1, #guards do
-        if next(guards[at]) ~= nil then
-            return false
-        end
-    end
-    return true
-end
+local lists, locate, reply = host.lists, host.locate, host.reply
 
 return {
     globals = globals,
 
-    -- Runs a script or a function. Returns whether it succeeded, its result, and whether the state is unchanged.
-    run = function(task, keys, arguments, named)
+    -- Runs a script or a function, and writes its reply. Returns its error, if it fails.
+    run = function(task, named)
         local fine, value
         if named then
-            rawset(known, 'KEYS', nil)
-            rawset(known, 'ARGV', nil)
+            local keys, arguments = lists()
+            known.KEYS, known.ARGV = nil, nil
             fine, value = xpcall(function()
                 return task(keys, arguments)
-            end, host.locate)
+            end, locate)
         else
-            rawset(known, 'KEYS', keys)
-            rawset(known, 'ARGV', arguments)
-            fine, value = xpcall(task, host.locate)
+            known.KEYS, known.ARGV = lists()
+            fine, value = xpcall(task, locate)
         end
-        return fine, value, clean()
+        if not fine then
+            return value or false
+        end
+        reply(value)
     end,
 
     -- Runs a library, which registers its functions.
@@ -260,7 +248,7 @@ return {
         host.loading.register_function = register
         local meta = { __index = at_load, __newindex = refuse, __metatable = shield }
         local own = setmetatable({}, meta)
-        put_before(own, known)
+        behind[own] = known
         setfenv(library, own)
         local fine, problem = xpcall(library, host.locate)
         -- The registered functions run with all globals.

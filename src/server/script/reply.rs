@@ -10,164 +10,166 @@
 //! | truth, big number, text | a number; strings | `true`; `{big_number=..}`, `{verbatim_string={format=.., string=..}}` |
 //!
 //! Source: "Data type conversion" in the Lua manual of Redis.
+//!
+//! These functions keep the invariant of [`Stack`]: they own no value with a destructor while they change the stack.
 
-use mlua::{Lua, Table, Value};
+use std::ffi::c_int;
 
+use super::stack::{Item, Stack, TOP};
+use crate::command::number::parse_integer;
 use crate::resp::Encoder;
 
 /// The deepest nesting of tables in a reply.
 const DEPTH_MAX: usize = 200;
 
-/// Converts the reply at offset `at`, written by this server, and advances `at` past it.
-pub(super) fn read(lua: &Lua, bytes: &[u8], at: &mut usize) -> mlua::Result<Value> {
-    let kind = bytes[*at];
-    let line = line(bytes, at);
-    let len = || std::str::from_utf8(line).ok().and_then(|line| line.parse::<i64>().ok()).unwrap_or(-1);
-    let field = |name: &str, value: Value| -> mlua::Result<Value> {
-        let table = lua.create_table_with_capacity(0, 1)?;
-        table.raw_set(name, value)?;
-        Ok(Value::Table(table))
-    };
-    let text = |text: &[u8]| lua.create_string(text).map(Value::String);
-    Ok(match kind {
-        b':' => Value::Integer(len()),
-        b'$' | b'=' => match usize::try_from(len()) {
-            Err(_) => Value::Boolean(false),
-            Ok(len) => {
-                let body = &bytes[*at..*at + len];
-                *at += len + 2;
-                if kind == b'$' {
-                    return text(body);
-                }
-                let verbatim = lua.create_table_with_capacity(0, 2)?;
-                verbatim.raw_set("format", text(&body[..3])?)?;
-                verbatim.raw_set("string", text(&body[4..])?)?;
-                field("verbatim_string", Value::Table(verbatim))?
-            }
-        },
-        b'+' => field("ok", text(line)?)?,
-        b'-' => Value::Table(super::api::error_table(lua, line)?),
-        b'_' => Value::Nil,
-        b'#' => Value::Boolean(line == b"t"),
-        b',' => field("double", Value::Number(double(line)))?,
-        b'(' => field("big_number", text(line)?)?,
-        b'%' | b'~' => {
-            let table = lua.create_table()?;
-            for _ in 0..len() {
-                let key = read(lua, bytes, at)?;
-                let value = if kind == b'%' { read(lua, bytes, at)? } else { Value::Boolean(true) };
-                if !key.is_nil() {
-                    table.raw_set(key, value)?;
-                }
-            }
-            field(if kind == b'%' { "map" } else { "set" }, Value::Table(table))?
+/// Pushes the first of `replies`, which this server has written, and advances past it.
+pub(super) fn push(stack: &mut Stack, replies: &mut &[u8]) {
+    let kind = replies[0];
+    let end = replies.iter().position(|&byte| byte == b'\r').expect("a reply has whole lines");
+    let line = &take(replies, end)[1..];
+    let number = parse_integer(line).unwrap_or(-1);
+    match (kind, usize::try_from(number)) {
+        (b':', _) => stack.push_number(number as f64),
+        (b'$', Ok(len)) => stack.push_text(take(replies, len)),
+        (b'=', Ok(len)) => push_named(stack, "verbatim_string", |stack| {
+            let body = take(replies, len);
+            push_named(stack, "format", |stack| stack.push_text(&body[..3]));
+            set_field(stack, "string", |stack| stack.push_text(&body[4..]));
+        }),
+        (b'+', _) => push_named(stack, "ok", |stack| stack.push_text(line)),
+        (b'-', _) => {
+            push_named(stack, "err", |stack| stack.push_text(line));
+            set_field(stack, "ignore_error_stats_update", |stack| stack.push_boolean(true));
         }
-        _ => match usize::try_from(len()) {
-            Err(_) => Value::Boolean(false),
-            Ok(len) => {
-                let table = lua.create_table_with_capacity(len, 0)?;
-                for number in 1..=len {
-                    table.raw_set(number, read(lua, bytes, at)?)?;
-                }
-                Value::Table(table)
-            }
-        },
-    })
+        (b'_', _) => stack.push_nil(),
+        (b'#', _) => stack.push_boolean(line == b"t"),
+        (b',', _) => push_named(stack, "double", |stack| stack.push_number(double(line))),
+        (b'(', _) => push_named(stack, "big_number", |stack| stack.push_text(line)),
+        (b'%', Ok(len)) => push_named(stack, "map", |stack| push_entries(stack, replies, len, push)),
+        (b'~', Ok(len)) => {
+            push_named(stack, "set", |stack| push_entries(stack, replies, len, |stack, _| stack.push_boolean(true)));
+        }
+        (_, Ok(len)) => {
+            stack.reserve();
+            stack.push_array(len, |stack, _| push(stack, replies));
+        }
+        (_, Err(_)) => stack.push_boolean(false),
+    }
 }
 
-/// Returns the line after the type byte at `at`, and advances `at` past it.
-fn line<'b>(bytes: &'b [u8], at: &mut usize) -> &'b [u8] {
-    let start = *at + 1;
-    let len = bytes[start..].iter().position(|&byte| byte == b'\r').expect("a reply has whole lines");
-    *at = start + len + 2;
-    &bytes[start..start + len]
+/// Returns the next `len` bytes, and advances past the end of their line.
+fn take<'b>(replies: &mut &'b [u8], len: usize) -> &'b [u8] {
+    let taken = &replies[..len];
+    *replies = &replies[len + 2..];
+    taken
+}
+
+/// Pushes a table with one field.
+fn push_named(stack: &mut Stack, name: &str, push_value: impl FnOnce(&mut Stack)) {
+    stack.push_table(1);
+    set_field(stack, name, push_value);
+}
+
+fn set_field(stack: &mut Stack, name: &str, push_value: impl FnOnce(&mut Stack)) {
+    stack.push_text(name.as_bytes());
+    push_value(stack);
+    stack.set();
+}
+
+/// Pushes a table whose `len` keys are replies.
+fn push_entries(stack: &mut Stack, replies: &mut &[u8], len: usize, push_value: fn(&mut Stack, &mut &[u8])) {
+    stack.reserve();
+    stack.push_table(0);
+    let table = stack.len();
+    for _ in 0..len {
+        push(stack, replies);
+        push_value(stack, replies);
+        if matches!(stack.get(table + 1), Item::Nil) { stack.truncate(table) } else { stack.set() }
+    }
 }
 
 fn double(text: &[u8]) -> f64 {
     std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).unwrap_or(f64::NAN)
 }
 
-/// Writes the return value of a script. `resp3` tells whether the script has selected RESP3 with `redis.setresp`.
-pub(super) fn write(out: &mut Encoder, value: &Value, resp3: bool) -> mlua::Result<()> {
-    write_within(out, value, resp3, 0)
+/// Writes the return value of a script.
+pub(super) struct ReplyWriter<'o> {
+    pub(super) out: &'o mut Encoder,
+    /// Whether the script has selected RESP3 with `redis.setresp`.
+    pub(super) resp3: bool,
 }
 
-fn write_within(out: &mut Encoder, value: &Value, resp3: bool, depth: usize) -> mlua::Result<()> {
-    match value {
-        Value::String(text) => out.bulk(&text.as_bytes()),
-        Value::Integer(number) => out.integer(*number),
-        Value::Number(number) => out.integer(*number as i64),
-        Value::Boolean(value) if resp3 => out.boolean(*value),
-        Value::Boolean(true) => out.integer(1),
-        Value::Table(_) if depth == DEPTH_MAX => out.error("ERR reached lua stack limit"),
-        Value::Table(table) => return write_table(out, table, resp3, depth + 1),
-        _ => out.null(),
+impl ReplyWriter<'_> {
+    /// Writes the value at a positive `index`, which lies within `depth` tables.
+    pub(super) fn write(&mut self, stack: &mut Stack, index: c_int, depth: usize) {
+        match stack.get(index) {
+            Item::Text(text) => self.out.bulk(text),
+            Item::Number(number) => self.out.integer(number as i64),
+            Item::Boolean(value) if self.resp3 => self.out.boolean(value),
+            Item::Boolean(true) => self.out.integer(1),
+            Item::Table if depth == DEPTH_MAX => self.out.error("ERR reached lua stack limit"),
+            Item::Table => {
+                let len = stack.len();
+                stack.reserve();
+                self.write_table(stack, index, depth + 1);
+                stack.truncate(len);
+            }
+            Item::Boolean(false) | Item::Nil | Item::Other => self.out.null(),
+        }
     }
-    Ok(())
+
+    /// Writes a table as the reply type that one of its fields names, or else as an array. It leaves those fields on the stack.
+    fn write_table(&mut self, stack: &mut Stack, table: c_int, depth: usize) {
+        if let Item::Text(text) = stack.field(table, "err") {
+            self.out.error(text.strip_prefix(b"-").unwrap_or(text));
+        } else if let Item::Text(text) = stack.field(table, "ok") {
+            self.out.simple(&String::from_utf8_lossy(text));
+        } else if let Item::Number(number) = stack.field(table, "double") {
+            self.out.double(number);
+        } else if let Item::Table = stack.field(table, "map") {
+            self.out.map(count_entries(stack));
+            stack.for_each(|stack, key| (key..=key + 1).for_each(|index| self.write(stack, index, depth)));
+        } else if let Item::Table = stack.field(table, "set") {
+            self.out.set(count_entries(stack));
+            stack.for_each(|stack, key| self.write(stack, key, depth));
+        } else if let Item::Text(digits) = stack.field(table, "big_number") {
+            self.out.big_number(&String::from_utf8_lossy(digits));
+        } else if let Some((format, text)) = verbatim(stack, table) {
+            self.out.verbatim(format, text);
+        } else {
+            self.write_array(stack, table, depth);
+        }
+    }
+
+    /// Writes the elements up to the first nil.
+    fn write_array(&mut self, stack: &mut Stack, table: c_int, depth: usize) {
+        let mut len = 0;
+        while !matches!(stack.element(table, len + 1), Item::Nil) {
+            stack.pop();
+            len += 1;
+        }
+        self.out.array(len as usize);
+        let element = stack.len() + 1;
+        for number in 1..=len {
+            stack.element(table, number);
+            self.write(stack, element, depth);
+            stack.pop();
+        }
+    }
 }
 
-/// Writes a table as the reply type that one of its fields names. Without such a field it is an array, up to the first nil.
-fn write_table(out: &mut Encoder, table: &Table, resp3: bool, depth: usize) -> mlua::Result<()> {
-    if let Value::String(text) = table.raw_get("err")? {
-        let text = text.as_bytes();
-        out.error(text.strip_prefix(b"-").unwrap_or(&text));
-        return Ok(());
-    }
-    if let Value::String(text) = table.raw_get("ok")? {
-        out.simple(&text.to_string_lossy());
-        return Ok(());
-    }
-    match table.raw_get("double")? {
-        Value::Number(number) => {
-            out.double(number);
-            return Ok(());
-        }
-        Value::Integer(number) => {
-            out.double(number as f64);
-            return Ok(());
-        }
-        _ => {}
-    }
-    if let Value::Table(map) = table.raw_get("map")? {
-        out.map(map.pairs::<Value, Value>().count());
-        for pair in map.pairs::<Value, Value>() {
-            let (key, value) = pair?;
-            write_within(out, &key, resp3, depth)?;
-            write_within(out, &value, resp3, depth)?;
-        }
-        return Ok(());
-    }
-    if let Value::Table(set) = table.raw_get("set")? {
-        out.set(set.pairs::<Value, Value>().count());
-        return set.pairs::<Value, Value>().try_for_each(|pair| write_within(out, &pair?.0, resp3, depth));
-    }
-    if let Value::String(digits) = table.raw_get("big_number")? {
-        out.big_number(&digits.to_string_lossy());
-        return Ok(());
-    }
-    if let Value::Table(verbatim) = table.raw_get("verbatim_string")?
-        && let (Value::String(format), Value::String(text)) = (verbatim.raw_get("format")?, verbatim.raw_get("string")?)
-        && let Some(format) = format.to_str().ok().filter(|format| format.len() == 3)
-    {
-        out.verbatim(&format, &text.as_bytes());
-        return Ok(());
-    }
-    write_array(out, table, resp3, depth)
+fn count_entries(stack: &mut Stack) -> usize {
+    let mut count = 0;
+    stack.for_each(|_, _| count += 1);
+    count
 }
 
-fn write_array(out: &mut Encoder, table: &Table, resp3: bool, depth: usize) -> mlua::Result<()> {
-    let (start, mut len) = (out.len(), 0);
-    loop {
-        let item: Value = table.raw_get(len + 1)?;
-        if item.is_nil() {
-            break;
-        }
-        write_within(out, &item, resp3, depth)?;
-        len += 1;
-    }
-    let items = out.bytes()[start..].to_vec();
-    out.truncate(start);
-    out.array(len);
-    out.raw(&items);
-    Ok(())
+/// Returns format and text of a table that is a verbatim string.
+fn verbatim(stack: &mut Stack, table: c_int) -> Option<(&str, &[u8])> {
+    let Item::Table = stack.field(table, "verbatim_string") else { return None };
+    let fields = stack.len();
+    stack.field(fields, "format");
+    stack.field(fields, "string");
+    let (Item::Text(format), Item::Text(text)) = (stack.get(fields + 1), stack.get(TOP)) else { return None };
+    Some((std::str::from_utf8(format).ok().filter(|format| format.len() == 3)?, text))
 }

@@ -3,25 +3,24 @@
 //! **Invariants:** a call that fails is undone alone. A script that fails is undone as a whole. A script cannot use `pcall` to catch the
 //! end that a locked key, the time limit or `SCRIPT KILL` forces on it.
 
-use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use mlua::{Function, Lua, MultiValue, Value};
+use mlua::{Function, Value};
 
 use super::body::Body;
-use super::host::Host;
-use super::vm::{End, ErrorReply, Ran, ScriptLine, Vm, raise, text_of};
-use super::{GuestCall, Running, Scripts, api, has_side_effects, reply, sha1};
+use super::host::{CallError, Given, Host, Invocation, Words};
+use super::vm::{Control, End, ScriptLine, Vm, text_of};
+use super::{GuestCall, Running, Scripts, has_side_effects, sha1};
 use crate::command::db::{Called, Ctx, Message};
 use crate::command::registry::{
     self, BLOCKING, Keys, NO_MANDATORY_KEYS, NOSCRIPT, REACHES, READONLY, SCRIPTING, SKIP_MONITOR, STALE, WRITE,
 };
 use crate::command::{self, Failure, Outcome};
-use crate::env::Env;
+use crate::env::{Env, Mono};
 use crate::planted;
-use crate::resp::{Encoder, Protocol, spell};
+use crate::resp::{Encoder, Protocol};
 use crate::server::clients::pubsub::ChannelKind;
 use crate::server::host::HostEnv;
 use crate::server::table::{Dispatch, HandlerId, Registered};
@@ -52,6 +51,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// The time limit of a script while other sessions wait for its thread.
 const HURRIED: Duration = Duration::from_millis(10);
+const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const WRITES: &str = "ERR Write commands are not allowed from read-only scripts.";
 const NO_MEMORY: Failure =
     Failure::Text("OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'");
@@ -147,9 +147,6 @@ fn broken(error: mlua::Error) -> Failure {
     Failure::Message(format!("ERR no Lua state for the script: {error}"))
 }
 
-/// The keys, and the other arguments.
-type Given<'a> = (&'a [&'a [u8]], &'a [&'a [u8]]);
-
 /// Splits the arguments into keys and others.
 fn split<'a>(args: &'a [&'a [u8]], no_number: Failure) -> Result<Given<'a>, Failure> {
     let count = std::str::from_utf8(args[2]).ok().and_then(|text| text.parse::<i64>().ok()).ok_or(no_number)?;
@@ -198,21 +195,26 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
     let db = ctx.db();
     vm.begin(ctx.random(), (!ctx.has_time()).then_some(HURRIED));
     let listed = ctx.has_time().then(|| Listed::new(scripts, &vm, task));
-    let calls =
-        RefCell::new(Calls { ctx, scripts, vm: &vm, reads: task.reads, replies: Encoder::default(), end: None });
-    let ran = vm.host.lend(&calls, || vm.run(&task.function, task.given, task.named));
+    let (start, control) = (out.len(), &*vm.control);
+    let mut calls = Calls { ctx, scripts, control, reads: task.reads, end: None };
+    let ran = vm.run(&task.function, Invocation::new(&mut calls, control, task.given, out), task.named);
     drop(listed);
-    let Calls { ctx, end, .. } = calls.into_inner();
+    let Calls { ctx, end, .. } = calls;
     ctx.select(db);
-    let start = out.len();
-    let outcome = match (end, vm.control.why()) {
-        (Some(failure), _) => Err(failure),
-        (None, End::Again) => Err(ctx.want_time()),
+    let outcome = match (end, control.why()) {
+        (None, End::No) => finish(scripts, vm, task, ran),
         (None, End::Killed) => {
             let text = "ERR Script killed by user with SCRIPT KILL...".to_owned();
-            Err(failed(task.name, text, vm.control.location()))
+            Err(failed(task.name, text, control.location()))
         }
-        (None, End::No) => finish(scripts, vm, task, ran, out),
+        (end, _) => {
+            drop(ran);
+            // It runs again. A function may have changed variables of its library, so that gets another state.
+            if !task.named && vm.reset_hook().is_ok() {
+                scripts.keep(vm);
+            }
+            Err(end.unwrap_or_else(|| ctx.want_time()))
+        }
     };
     outcome.inspect_err(|_| {
         out.truncate(start);
@@ -220,24 +222,15 @@ fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut 
     })
 }
 
-/// Writes the reply of a script that has ended by itself.
-fn finish(scripts: &Scripts, vm: Vm, task: &Task<'_>, ran: mlua::Result<Ran>, out: &mut Encoder) -> Outcome {
+/// Returns the outcome of a script that has ended by itself.
+fn finish(scripts: &Scripts, vm: Vm, task: &Task<'_>, ran: mlua::Result<Option<Value>>) -> Outcome {
     let reported = |error: mlua::Error| {
         let (text, _) = text_of(&error);
         failed(task.name, format!("ERR {}", String::from_utf8_lossy(&text)), None)
     };
-    let ran = ran.map_err(reported)?;
-    let outcome = if ran.fine {
-        reply::write(out, &ran.value, vm.control.resp3.load(Ordering::Relaxed)).map_err(reported)
-    } else {
-        Err(problem(task.name, &ran.value).map_err(reported)?)
-    };
-    let clean = ran.clean;
-    drop(ran);
-    if clean {
-        scripts.keep(vm);
-    }
-    outcome
+    let failure = ran.and_then(|error| error.map(|error| problem(task.name, &error)).transpose()).map_err(reported)?;
+    scripts.keep(vm);
+    failure.map_or(Ok(()), Err)
 }
 
 /// Converts the error table that `locate` has created.
@@ -266,85 +259,65 @@ fn failed(name: &str, text: String, location: Option<ScriptLine>) -> Failure {
 struct Calls<'a, 'c, 'v> {
     ctx: &'a mut Ctx<'c>,
     scripts: &'v Scripts,
-    vm: &'v Vm,
+    control: &'v Control,
     reads: bool,
-    replies: Encoder,
     /// The failure that forces the script to end, if a call met one.
     end: Option<Failure>,
 }
 
-impl Host for RefCell<Calls<'_, '_, '_>> {
-    fn call(&self, lua: &Lua, args: &MultiValue, raises: bool) -> mlua::Result<Value> {
-        self.borrow_mut().call(lua, args, raises)
-    }
-
-    fn check(&self, args: &MultiValue) -> mlua::Result<bool> {
-        self.borrow_mut().check(args)
-    }
-}
-
-impl Calls<'_, '_, '_> {
-    /// Runs a command. If it fails, the error is raised if `raises` is set, and returned otherwise.
-    fn call(&mut self, lua: &Lua, args: &MultiValue, raises: bool) -> mlua::Result<Value> {
-        if self.end.is_some() || self.vm.control.is_over() {
-            return Err(raise(lua, &self.vm.control));
+impl Host for Calls<'_, '_, '_> {
+    fn call(&mut self, words: Words<'_, '_>, out: &mut Encoder) -> Result<(), CallError> {
+        let began = HostEnv.now();
+        if self.end.is_some() || self.control.is_over(began) {
+            return Err(CallError::Ended);
         }
-        self.replies.clear(1 << 16);
-        let resp3 = self.vm.control.resp3.load(Ordering::Relaxed);
-        self.replies.protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-        let text = match words(args).and_then(|words| self.execute(&words)) {
-            Ok(()) if self.replies.bytes().first() != Some(&b'-') => {
-                return reply::read(lua, self.replies.bytes(), &mut 0);
-            }
-            Ok(()) => self.replies.bytes()[1..].trim_ascii_end().to_vec(),
-            Err(_) if self.end.is_some() => return Err(raise(lua, &self.vm.control)),
-            Err(text) => text,
-        };
-        match raises {
-            true => Err(mlua::Error::external(ErrorReply(text))),
-            false => Ok(Value::Table(api::error_table(lua, &text)?)),
+        out.protocol = if self.control.resp3.load(Ordering::Relaxed) { Protocol::Resp3 } else { Protocol::Resp2 };
+        match (words.map_err(Vec::from).and_then(|args| self.execute(args, began, out)), out.bytes()) {
+            (Ok(()), [b'-', text @ ..]) => Err(CallError::Reply(text.trim_ascii_end().to_vec())),
+            (Ok(()), []) => Err(CallError::Reply(NOT_ALLOWED.into())),
+            (Err(_), _) if self.end.is_some() => Err(CallError::Ended),
+            (outcome, _) => outcome.map_err(CallError::Reply),
         }
     }
 
-    /// Tells whether the client may send a request (`redis.acl_check_cmd`).
-    fn check(&mut self, args: &MultiValue) -> mlua::Result<bool> {
-        let refuse = |text: &str| Err(mlua::Error::external(ErrorReply(text.into())));
-        let Ok(words) = words(args) else {
+    fn check(&mut self, words: Words<'_, '_>, out: &mut Encoder) -> Result<(), CallError> {
+        let refuse = |text: &str| Err(CallError::Reply(text.into()));
+        let Ok(args) = words else {
             return refuse("ERR Please specify at least one argument for this redis.acl_check_cmd() call");
         };
-        let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
         let command = self.scripts.names.table.get(args[0]).and_then(|command| match args.get(1) {
             Some(name) if !command.subcommands.is_empty() => command.subcommand(name),
             _ => Some(command),
         });
-        match command {
-            Some(command) => Ok(self.ctx.rights().is_none_or(|rights| rights.permits(command, &args))),
-            None => refuse("ERR Invalid command passed to redis.acl_check_cmd()"),
-        }
+        let Some(command) = command else { return refuse("ERR Invalid command passed to redis.acl_check_cmd()") };
+        out.protocol = Protocol::Resp3;
+        out.boolean(self.ctx.rights().is_none_or(|rights| rights.permits(command, args)));
+        Ok(())
     }
+}
 
-    fn execute(&mut self, words: &[Vec<u8>]) -> Result<(), Vec<u8>> {
-        let mut args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
+impl Calls<'_, '_, '_> {
+    fn execute(&mut self, args: &mut [&[u8]], began: Mono, out: &mut Encoder) -> Result<(), Vec<u8>> {
         let unknown = || b"ERR Unknown Redis command called from script".to_vec();
-        let found = self.scripts.names.find(&mut args).ok_or_else(unknown)?;
-        let command = found.called(&args).map_err(|_| match args.get(1) {
+        let found = self.scripts.names.find(args).ok_or_else(unknown)?;
+        let command = found.called(args).map_err(|_| match args.get(1) {
             Some(name) if !found.subcommands.is_empty() && found.subcommand(name).is_none() => unknown(),
             _ => b"ERR Wrong number of args calling Redis command from script".to_vec(),
         })?;
         if command.has(NOSCRIPT) && !command.has(BLOCKING) {
-            return Err(b"ERR This Redis command is not allowed from script".to_vec());
+            return Err(NOT_ALLOWED.into());
         }
         let rights = self.ctx.rights();
         planted!(HostEnv, "acl_script_free" => let rights = None);
         if let Some(rights) = rights {
-            rights.check_call(command, &args)?;
+            rights.check_call(command, args)?;
         }
         if self.reads && (command.has(WRITE) || has_side_effects(command.name)) {
             return Err(WRITES.into());
         }
-        let (db, began) = (self.ctx.db(), HostEnv.now());
-        let result = self.carry_out(command, &args);
-        self.observe(command, &args, (db, HostEnv.now().since(began)));
+        let db = self.ctx.db();
+        let result = self.carry_out(command, args, out);
+        self.observe(command, args, (db, HostEnv.now().since(began)));
         result
     }
 
@@ -356,9 +329,9 @@ impl Calls<'_, '_, '_> {
         }
     }
 
-    fn carry_out(&mut self, command: &'static Registered, args: &[&[u8]]) -> Result<(), Vec<u8>> {
+    fn carry_out(&mut self, command: &'static Registered, args: &[&[u8]], out: &mut Encoder) -> Result<(), Vec<u8>> {
         match command.run {
-            Dispatch::Data(run) => self.ctx.call(run, command, args, &mut self.replies).map_err(|failure| {
+            Dispatch::Data(run) => self.ctx.call(run, command, args, out).map_err(|failure| {
                 let text = failure.text().as_bytes().to_vec();
                 if matches!(failure, Failure::Unlocked) {
                     self.end = Some(failure);
@@ -367,19 +340,25 @@ impl Calls<'_, '_, '_> {
             }),
             Dispatch::Session(_) if command.name == "time" => {
                 // All calls of a script see the same time, which also decides which keys have expired.
-                self.replies.array(2);
-                self.replies.bulk((self.ctx.now_ms / 1000).to_string().as_bytes());
-                self.replies.bulk((self.ctx.now_ms % 1000 * 1000).to_string().as_bytes());
+                out.array(2);
+                out.bulk((self.ctx.now_ms / 1000).to_string().as_bytes());
+                out.bulk((self.ctx.now_ms % 1000 * 1000).to_string().as_bytes());
                 Ok(())
             }
-            Dispatch::Session(handler) => self.ask_session(command, handler, args),
+            Dispatch::Session(handler) => self.ask_session(command, handler, args, out),
         }
     }
 
     /// Runs a session command.
-    fn ask_session(&mut self, command: &Registered, handler: HandlerId, args: &[&[u8]]) -> Result<(), Vec<u8>> {
+    fn ask_session(
+        &mut self,
+        command: &Registered,
+        handler: HandlerId,
+        args: &[&[u8]],
+        out: &mut Encoder,
+    ) -> Result<(), Vec<u8>> {
         let ends = || format!("ERR {} is not at hand while the server ends", command.name).into_bytes();
-        let (client, db, out) = (self.scripts.client.clone(), self.ctx.db(), &mut self.replies);
+        let (client, db) = (self.scripts.client.clone(), self.ctx.db());
         let mut call = GuestCall { handler, args, client, db, messages: Some(Vec::new()), out };
         self.scripts.sessions().ok_or_else(ends)?.call(&mut call);
         for message in call.messages.unwrap_or_default() {
@@ -389,19 +368,4 @@ impl Calls<'_, '_, '_> {
         self.ctx.select(call.db);
         Ok(())
     }
-}
-
-/// Converts the arguments of a call, which are strings and numbers.
-fn words(args: &MultiValue) -> Result<Vec<Vec<u8>>, Vec<u8>> {
-    if args.is_empty() {
-        return Err(b"ERR Please specify at least one argument for this redis lib call".to_vec());
-    }
-    let word = |value: &Value| match value {
-        Value::String(text) => Some(text.as_bytes().to_vec()),
-        Value::Integer(number) => Some(number.to_string().into_bytes()),
-        Value::Number(number) => Some(spell(*number).into_bytes()),
-        _ => None,
-    };
-    let words: Option<Vec<Vec<u8>>> = args.iter().map(word).collect();
-    words.ok_or_else(|| b"ERR Lua redis lib command arguments must be strings or integers".to_vec())
 }

@@ -219,7 +219,8 @@ async fn globals_cannot_be_changed() {
     }
     // A script that bypasses the metatables spoils its Lua state, which is then discarded.
     client.eval("table.insert(_G, 'left')");
-    assert_eq!(client.eval("return rawget(_G, 1)"), "$-1");
+    assert_eq!(client.eval("return #_G"), ":0");
+    assert!(client.eval("table.insert(1, 2)").contains("user_script:1: bad argument #1 to 'insert'"));
     for name in ["print", "dofile", "loadfile", "newproxy", "debug", "io", "require", "package"] {
         let reported = client.eval(&format!("return {name}"));
         assert!(reported.contains("nonexistent global variable"), "{name}: {reported}");
@@ -362,13 +363,13 @@ async fn what_ends_a_script_is_told_apart() {
     let server = server(|_| {});
     let vm = server.scripts.vm().expect("memory for a state");
     vm.begin(1, None);
-    assert!(!vm.control.is_over());
+    assert!(!vm.control.is_over(StdEnv.now()));
     vm.control.end(End::Killed);
-    assert!(vm.control.is_over() && vm.control.why() == End::Killed);
+    assert!(vm.control.is_over(StdEnv.now()) && vm.control.why() == End::Killed);
     vm.begin(1, Some(std::time::Duration::ZERO));
     let began = StdEnv.now();
     while StdEnv.now() == began {}
-    assert!(vm.control.is_over() && vm.control.why() == End::Again);
+    assert!(vm.control.is_over(StdEnv.now()) && vm.control.why() == End::Again);
 }
 
 const LIBRARY: &str = "#!lua name=lib
@@ -547,4 +548,13 @@ async fn functions_are_registered_while_their_library_loads() {
     let second = "#!lua name=other\nredis.register_function('total', function() end)";
     assert_eq!(client.ask(&["function", "load", second]), "-ERR Function total already exists");
     assert!(client.ask(&["function", "list", "libraryname", "SH*"]).contains("shop"));
+}
+
+#[tokio::test]
+async fn a_reply_beyond_the_memory_of_a_state_fails_the_script_alone() {
+    let mut client = Client::start();
+    let script = "local kept = {} \
+        for at = 1, 100 do redis.call('setrange', 'k', 2^23 + at, 'x') kept[at] = redis.call('get', 'k') end";
+    assert!(client.eval(script).contains("not enough memory"));
+    assert_eq!(client.eval("return redis.call('exists', 'k')"), ":0");
 }

@@ -3,10 +3,9 @@
 //! States are pooled. A state runs one script at a time, on the thread of the script's session. `prelude.lua` defines the globals.
 //!
 //! **To end a script**, the hook is first set to every instruction, and then raises an error. Otherwise a loop around `pcall` would
-//! continue forever. Coroutines inherit the hook of their creator. The state is not reused afterwards.
+//! continue forever. Coroutines inherit the hook of their creator.
 //!
-//! **Limits:** 256 MiB of memory for each state. The limit applies while a script runs, but not while it is prepared. Under a limit, each
-//! object that the host creates costs two more, with which Lua reports a lack of memory.
+//! **Limits:** 256 MiB of memory for each state.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,7 +17,7 @@ use mlua::chunk::ChunkMode;
 use mlua::debug::Debug;
 use mlua::{FromLuaMulti, Function, HookTriggers, IntoLuaMulti, Lua, LuaOptions, StdLib, Table, Value, VmState};
 
-use super::host::HostSlot;
+use super::host::{HostSlot, Invocation};
 use super::library::Library;
 use super::{api, bits, json, msgpack, pack};
 use crate::base::hash::{Map, scatter};
@@ -56,6 +55,8 @@ pub(crate) struct Control {
     time: AtomicU64,
     /// Whether `redis.setresp` has selected RESP3.
     pub(super) resp3: AtomicBool,
+    /// Whether a script has left a trace for the next one.
+    pub(super) is_tainted: AtomicBool,
     random: AtomicU64,
     /// Memory of the state at the last check, in bytes.
     held: AtomicUsize,
@@ -72,6 +73,7 @@ impl Control {
             began: AtomicU64::new(0),
             time: AtomicU64::new(u64::MAX),
             resp3: AtomicBool::new(false),
+            is_tainted: AtomicBool::new(false),
             random: AtomicU64::new(0),
             held: AtomicUsize::new(0),
         }
@@ -109,11 +111,11 @@ impl Control {
     }
 
     /// Checks the time limit. Returns true if the script has to end.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_over(&self, now: Mono) -> bool {
         let time = self.time.load(Ordering::Relaxed);
         if self.why() == End::No && time < u64::MAX {
             let began = Mono(self.began.load(Ordering::Relaxed));
-            if HostEnv.now().since(began) > Duration::from_nanos(time) {
+            if now.since(began) > Duration::from_nanos(time) {
                 self.end(End::Again);
             }
         }
@@ -282,7 +284,7 @@ pub(crate) struct Vm {
     pub(super) lua: Lua,
     pub(super) control: Arc<Control>,
     /// Where `redis.call` finds the command that runs the script.
-    pub(super) host: Arc<HostSlot>,
+    host: Arc<HostSlot>,
     globals: Table,
     run: Function,
     load: Function,
@@ -290,15 +292,6 @@ pub(crate) struct Vm {
     compiled: Map<String, Function>,
     /// The libraries that have run in this state, by address, with the code of their functions.
     pub(super) functions: Map<usize, (Arc<Library>, Functions)>,
-}
-
-/// The outcome of a script.
-pub(super) struct Ran {
-    pub(super) fine: bool,
-    /// The return value, or the error table with text and position.
-    pub(super) value: Value,
-    /// Whether the state is unchanged, so that it can be reused.
-    pub(super) clean: bool,
 }
 
 impl Vm {
@@ -315,12 +308,8 @@ impl Vm {
         host.raw_set("struct", pack::library(&lua)?)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=aikv");
         let made: Table = prelude.call(host)?;
-        let watched = control.clone();
-        lua.set_global_hook(HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS), move |lua, _| {
-            watched.held.store(lua.used_memory(), Ordering::Relaxed);
-            if watched.is_over() { Err(raise(lua, &watched)) } else { Ok(VmState::Continue) }
-        })?;
-        Ok(Vm {
+        lua.set_memory_limit(MEMORY_BYTES_MAX)?;
+        let vm = Vm {
             globals: made.raw_get("globals")?,
             run: made.raw_get("run")?,
             load: made.raw_get("load")?,
@@ -330,6 +319,17 @@ impl Vm {
             json: settings,
             compiled: Map::default(),
             functions: Map::default(),
+        };
+        vm.reset_hook().map(|()| vm)
+    }
+
+    /// Sets the hook that checks the clock, in place of one that has ended a script.
+    pub(super) fn reset_hook(&self) -> mlua::Result<()> {
+        let watched = self.control.clone();
+        *watched.location.lock() = None;
+        self.lua.set_global_hook(HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS), move |lua, _| {
+            watched.held.store(lua.used_memory(), Ordering::Relaxed);
+            if watched.is_over(HostEnv.now()) { Err(raise(lua, &watched)) } else { Ok(VmState::Continue) }
         })
     }
 
@@ -355,29 +355,13 @@ impl Vm {
         Ok(function)
     }
 
-    /// Runs a script, or a library function if `named` is set. The caller [lends](HostSlot::lend) its host meanwhile.
-    pub(super) fn run(
-        &self,
-        task: &Function,
-        (keys, arguments): (&[&[u8]], &[&[u8]]),
-        named: bool,
-    ) -> mlua::Result<Ran> {
-        let list = |items: &[&[u8]]| {
-            let table = self.lua.create_table_with_capacity(items.len(), 0)?;
-            for (at, item) in items.iter().enumerate() {
-                table.raw_set(at + 1, self.lua.create_string(item)?)?;
-            }
-            mlua::Result::Ok(table)
-        };
-        let args = (task, list(keys)?, list(arguments)?, named);
-        self.limit_memory(MEMORY_BYTES_MAX);
-        let (fine, value, clean) = self.run.call(args)?;
-        Ok(Ran { fine, value, clean })
+    /// Runs a script, or a library function if `named` is set. Returns its error, with text and position; `None` if it has replied.
+    pub(super) fn run(&self, task: &Function, invocation: Invocation<'_>, named: bool) -> mlua::Result<Option<Value>> {
+        self.host.lend(invocation, || self.run.call((task, named)))
     }
 
     /// Runs a library, which registers functions with `register`.
     pub(super) fn load(&self, library: Function, register: Function) -> mlua::Result<(bool, Value)> {
-        self.limit_memory(MEMORY_BYTES_MAX);
         self.load.call((library, register))
     }
 
@@ -385,12 +369,6 @@ impl Vm {
     pub(super) fn begin(&self, seed: u64, time: Option<Duration>) {
         self.control.begin(seed, time);
         self.json.reset();
-        self.limit_memory(0);
-    }
-
-    /// Sets the memory limit of the state in bytes; 0 disables it.
-    fn limit_memory(&self, bytes: usize) {
-        self.lua.set_memory_limit(bytes).expect("the state was made with an allocator that counts");
     }
 
     /// Returns the memory of the state in bytes.
@@ -398,8 +376,8 @@ impl Vm {
         self.lua.used_memory()
     }
 
-    /// Returns true if the state is small enough to keep.
-    pub(super) fn is_light(&self) -> bool {
-        self.held_bytes() <= KEPT_BYTES_MAX
+    /// Returns true if the state is unchanged, and small enough to keep.
+    pub(super) fn is_reusable(&self) -> bool {
+        !self.control.is_tainted.load(Ordering::Relaxed) && self.held_bytes() <= KEPT_BYTES_MAX
     }
 }

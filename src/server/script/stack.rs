@@ -1,0 +1,135 @@
+//! [`Stack`]: the stack of a function that Lua calls through its C interface.
+//!
+//! `redis.call` and replies use it instead of the values of `mlua`. Each of those takes a lock, a reference and a protected call.
+//!
+//! **Invariant:** Lua raises its errors by `longjmp`, and so reports a lack of memory. So no frame between the function and a method of
+//! [`Stack`] owns a value with a destructor. Only [`get`](Stack::get) and [`len`](Stack::len) never raise one.
+#![expect(unsafe_code, reason = "Lua's C interface")]
+
+use std::ffi::c_int;
+
+use mlua::ffi::{self, lua_State};
+
+/// A value on the stack.
+#[derive(Clone, Copy)]
+pub(super) enum Item<'s> {
+    Nil,
+    Boolean(bool),
+    Number(f64),
+    Text(&'s [u8]),
+    Table,
+    Other,
+}
+
+/// The index of the topmost value.
+pub(super) const TOP: c_int = -1;
+
+/// See the module. Methods that take `&mut self` may free a string, so none is borrowed then.
+pub(super) struct Stack(*mut lua_State);
+
+// SAFETY, for all methods: the contract of `new`.
+impl Stack {
+    /// # Safety
+    /// Lua has called the running function with `state`. Its users keep the invariant of the module, name only values that are there,
+    /// apply the methods for tables only to tables, and [`reserve`](Self::reserve) space for each level of a recursion.
+    pub(super) unsafe fn new(state: *mut lua_State) -> Stack {
+        Stack(state)
+    }
+
+    pub(super) fn len(&self) -> c_int {
+        unsafe { ffi::lua_gettop(self.0) }
+    }
+
+    /// Returns a value. The lowest has index 1, and negative indexes count from the [`TOP`].
+    #[inline]
+    pub(super) fn get(&self, index: c_int) -> Item<'_> {
+        unsafe {
+            match ffi::lua_type(self.0, index) {
+                ffi::LUA_TNONE | ffi::LUA_TNIL => Item::Nil,
+                ffi::LUA_TBOOLEAN => Item::Boolean(ffi::lua_toboolean(self.0, index) != 0),
+                ffi::LUA_TNUMBER => Item::Number(ffi::lua_tonumber(self.0, index)),
+                ffi::LUA_TSTRING => {
+                    let mut len = 0;
+                    let start = ffi::lua_tolstring(self.0, index, &mut len);
+                    Item::Text(std::slice::from_raw_parts(start.cast(), len))
+                }
+                ffi::LUA_TTABLE => Item::Table,
+                _ => Item::Other,
+            }
+        }
+    }
+
+    /// Makes space for as many values as a function has when it begins.
+    pub(super) fn reserve(&mut self) {
+        unsafe { ffi::luaL_checkstack(self.0, ffi::LUA_MINSTACK, c"a reply".as_ptr()) }
+    }
+
+    pub(super) fn truncate(&mut self, len: c_int) {
+        unsafe { ffi::lua_settop(self.0, len) }
+    }
+
+    pub(super) fn pop(&mut self) {
+        unsafe { ffi::lua_pop(self.0, 1) }
+    }
+
+    pub(super) fn push_nil(&mut self) {
+        unsafe { ffi::lua_pushnil(self.0) }
+    }
+
+    pub(super) fn push_boolean(&mut self, value: bool) {
+        unsafe { ffi::lua_pushboolean(self.0, value.into()) }
+    }
+
+    pub(super) fn push_number(&mut self, number: f64) {
+        unsafe { ffi::lua_pushnumber(self.0, number) }
+    }
+
+    pub(super) fn push_text(&mut self, text: &[u8]) {
+        unsafe { ffi::lua_pushlstring_(self.0, text.as_ptr().cast(), text.len()) }
+    }
+
+    /// Pushes a table of `len` values. `push` pushes the one at an index, from 0 on.
+    #[inline]
+    pub(super) fn push_array(&mut self, len: usize, mut push: impl FnMut(&mut Stack, usize)) {
+        // The memory limit refuses a longer one.
+        let len = c_int::try_from(len).unwrap_or(c_int::MAX);
+        unsafe { ffi::lua_createtable(self.0, len, 0) };
+        for at in 0..len {
+            push(self, at as usize);
+            unsafe { ffi::lua_rawseti_(self.0, -2, at + 1) };
+        }
+    }
+
+    /// Pushes an empty table with space for `fields`.
+    pub(super) fn push_table(&mut self, fields: c_int) {
+        unsafe { ffi::lua_createtable(self.0, 0, fields) }
+    }
+
+    /// Pops a value and its key, and adds them to the table below them.
+    pub(super) fn set(&mut self) {
+        unsafe { ffi::lua_rawset(self.0, -3) }
+    }
+
+    /// Pushes and returns a field of the table at the positive index `table`.
+    pub(super) fn field(&mut self, table: c_int, name: &str) -> Item<'_> {
+        self.push_text(name.as_bytes());
+        unsafe { ffi::lua_rawget_(self.0, table) };
+        self.get(TOP)
+    }
+
+    /// Pushes and returns element `number` of a table.
+    pub(super) fn element(&mut self, table: c_int, number: c_int) -> Item<'_> {
+        unsafe { ffi::lua_rawgeti_(self.0, table, number) };
+        self.get(TOP)
+    }
+
+    /// Calls `visit` for each entry of the topmost table, with the index of its key. Its value lies above.
+    pub(super) fn for_each(&mut self, mut visit: impl FnMut(&mut Stack, c_int)) {
+        let table = self.len();
+        self.push_nil();
+        while unsafe { ffi::lua_next(self.0, table) } != 0 {
+            visit(self, table + 1);
+            self.pop();
+        }
+    }
+}
