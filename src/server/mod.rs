@@ -144,6 +144,7 @@ pub const MARKS: &[&str] = &[
     "server.failed_over",
     "server.full_copy",
     "server.joined",
+    "server.queued_for_locks",
     "server.stream_resumed",
     "server.writes_again",
 ];

@@ -233,6 +233,7 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
             writes: None,
             times,
             may_wait: false,
+            may_queue: false,
             client,
             listener: None,
             tracking: &server.tracking,

@@ -101,6 +101,8 @@ pub(crate) enum Flow {
     Elect(usize),
     /// Retry the request once this node holds a lease, or after a timeout.
     Lease,
+    /// Retry the request when its keys in this group of slots are no longer locked.
+    Queue(usize),
 }
 
 impl SessionState {

@@ -54,6 +54,7 @@ impl Client {
                     writes: None,
                     times: &mut Vec::new(),
                     may_wait: false,
+                    may_queue: false,
                     client: 0,
                     listener: None,
                     tracking: &self.server.tracking,

@@ -81,6 +81,7 @@ fn execute_in(
         writes: None,
         times: &mut Vec::<Duration>::new(),
         may_wait: false,
+        may_queue: false,
         client,
         listener: None,
         tracking: &server.tracking,

@@ -412,7 +412,9 @@ impl PendingReplies {
         let Some(group) = admitted.group.filter(|_| !self.leads.is_empty()) else { return };
         let first = self.slots.len() - admitted.requests;
         self.slots.truncate(first + executed);
-        self.replies.push(Reply { span, group, slots: first..first + executed, wrote });
+        if executed > 0 {
+            self.replies.push(Reply { span, group, slots: first..first + executed, wrote });
+        }
     }
 
     /// Records the reply to a request that was executed in all of these groups.

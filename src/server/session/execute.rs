@@ -35,6 +35,8 @@ use crate::server::table::{HandlerId, Registered};
 
 /// The largest argument list kept between batches: 128 KiB.
 const ARGS_KEPT_MAX: usize = 8192;
+/// How often a request queues for its locks. If others still take them first, it blocks its thread.
+const QUEUED_MAX: u8 = 3;
 
 /// The result of [`Executor::execute`].
 pub(super) struct Done {
@@ -77,6 +79,8 @@ pub(super) struct Executor {
     /// An empty list, whose memory the next batch uses for its arguments.
     spare: Vec<&'static [u8]>,
     plan: Plan,
+    /// How often the next request has queued for its locks.
+    queued: u8,
     pub(super) last_command: &'static str,
     /// The execution time of each request of a run.
     times: Vec<Duration>,
@@ -118,8 +122,12 @@ impl Executor {
         if let Some(command) = requests[..done.next].last().and_then(|request| request.command) {
             self.last_command = command.name;
         }
-        server.stats.commands.add(done.next as u64);
-        server.stats.batches.add(1);
+        if done.next > 0 {
+            self.queued = 0;
+            server.backend.lock_queue.wake();
+            server.stats.commands.add(done.next as u64);
+            server.stats.batches.add(1);
+        }
         self.report(server, state);
         done.next += from;
         requests.clear();
@@ -128,6 +136,14 @@ impl Executor {
             self.spare = recycle(args);
         }
         done
+    }
+
+    /// Waits until the locks are free that the last run has not got.
+    pub(super) async fn queue(&mut self, server: &Server, group: usize) {
+        HostEnv.reached("server.queued_for_locks");
+        let databases = &server.backend.groups()[group];
+        let are_free = server.backend.lock_queue.wait(|| databases.try_hold(&mut self.plan).is_some()).await;
+        self.queued = if are_free { self.queued + 1 } else { QUEUED_MAX };
     }
 
     /// Adds the counted calls and the new error replies to the statistics.
@@ -279,6 +295,7 @@ impl Executor {
             writes: always.then_some(&mut self.writes),
             times: &mut self.times,
             may_wait: true,
+            may_queue: self.queued < QUEUED_MAX,
             client,
             listener: (state.replies == Replies::On).then_some(&*state.client),
             tracking: &server.tracking,
@@ -292,6 +309,9 @@ impl Executor {
         planted!(HostEnv, "server_idle_write_unsynced" => ran.has_write = false);
         done.sync |= (ran.wrote || ran.has_write) && always;
         self.owed.note(ran.start..state.out.len(), admitted, ran.requests, ran.wrote);
+        if ran.is_locked_out {
+            done.flow = Flow::Queue(group);
+        }
         if ran.requests == 0 {
             return 0;
         }

@@ -209,14 +209,13 @@ impl Session {
         }
         if self.next < self.parser.len() {
             let done = self.executor.execute(&self.server, &mut self.state, &self.parser, &self.input, self.next);
-            let is_alone = std::mem::replace(&mut self.next, done.next) + 1 == done.next;
-            self.finish(done, is_alone).await;
+            let executed = done.next - std::mem::replace(&mut self.next, done.next);
+            self.finish(done, executed).await;
         }
     }
 
-    /// Completes a batch: waits for its confirmations and syncs, and applies its result to the session. `is_alone` tells whether it had one
-    /// request.
-    async fn finish(&mut self, mut done: Done, is_alone: bool) {
+    /// Completes a batch of `executed` requests: waits for its confirmations and syncs, and applies its result to the session.
+    async fn finish(&mut self, mut done: Done, executed: usize) {
         self.unanswered = done.silent;
         if self.server.cluster.is_some() {
             let settled = self.executor.owed.confirm(&self.server, &mut self.state, &mut done.waiting);
@@ -238,6 +237,7 @@ impl Session {
             Flow::Run(task) => self.carry_out(task).await,
             Flow::ReplicaLink(request) => (self.sync_request, self.ending) = (Some(request), true),
             Flow::Copy(wanted) => self.hold = BlockedOn::Copies(wanted.begin(&self.server)),
+            Flow::Queue(group) => self.executor.queue(&self.server, group).await,
             Flow::Lease => {
                 self.server.cluster.as_ref().expect("only nodes of a cluster have leases").wait_for_lease().await
             }
@@ -251,7 +251,8 @@ impl Session {
         if done.paused && matches!(self.hold, BlockedOn::No) {
             self.hold = BlockedOn::Paused;
         }
-        let repeated = if done.paused { None } else { self.retry.take().filter(|_| is_alone) };
+        let is_put_off = done.paused || executed == 0 && matches!(done.flow, Flow::Queue(_));
+        let repeated = if is_put_off { None } else { self.retry.take().filter(|_| executed == 1) };
         if let Some(waiting) = done.waiting {
             let timeout = Duration::from_millis(waiting.empty.timeout_ms);
             let deadline =

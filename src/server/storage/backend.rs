@@ -38,6 +38,7 @@ use crate::server::metrics::latency::LatencyLog;
 use crate::server::metrics::stats::Stats;
 use crate::server::os::system_memory;
 use crate::server::script::Scripts;
+use crate::server::storage::blocking::lock_queue::LockQueue;
 use crate::server::table::Dispatch;
 use crate::server::table::request::{BATCH_BYTES_MAX, Request};
 
@@ -50,6 +51,7 @@ pub(crate) struct Backend {
     appending: Arc<AppendOnlyLog>,
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) prefetcher: Prefetcher,
+    pub(crate) lock_queue: LockQueue,
     server_stats: Arc<Stats>,
     /// Whether the storage refused the last write.
     refuses_writes: AtomicBool,
@@ -94,6 +96,8 @@ pub(crate) struct CommandRun<'a> {
     pub(crate) times: &'a mut Vec<Duration>,
     /// Whether a blocking command may block the client.
     pub(crate) may_wait: bool,
+    /// Whether to execute nothing if a key is locked, so that the caller can wait in the [`LockQueue`].
+    pub(crate) may_queue: bool,
     /// The client's identifier.
     pub(crate) client: u64,
     /// The client whose messages go in front of the replies, if they arrived before the data was read.
@@ -122,11 +126,14 @@ impl CommandRun<'_> {
 }
 
 /// The result of a run.
+#[derive(Default)]
 pub(crate) struct Ran {
     /// Where its replies begin in the output.
     pub(crate) start: usize,
     /// The number of executed requests. It is less than all when the output grew large. It is 0 if the rights have changed meanwhile.
     pub(crate) requests: usize,
+    /// Whether none was executed, because a key is locked.
+    pub(crate) is_locked_out: bool,
     /// Whether the run wrote data.
     pub(crate) wrote: bool,
     /// Whether it had a write, also one that changed nothing. Such a reply rests on the writes of others, which may not be synced yet.
@@ -303,6 +310,7 @@ impl Backend {
             appending,
             scripts,
             prefetcher: Prefetcher::default(),
+            lock_queue: LockQueue::default(),
             server_stats,
             refuses_writes: AtomicBool::new(false),
             sync_nanos: AtomicU64::new(0),
@@ -383,14 +391,26 @@ impl Backend {
         self.prefetcher.fetch(keys, |key| self.groups[self.group_of(key)].prefetch(db, key)).await;
     }
 
+    /// As [`hold`](Self::hold); `None` if the caller has to queue. A run does that only before its first attempt.
+    fn hold_for(
+        &self,
+        run: &mut CommandRun<'_>,
+        plan: &mut Plan,
+    ) -> Result<Option<KeyLocks<'_, HostEnv>>, &'static str> {
+        let databases = &self.groups[run.group];
+        if std::mem::take(&mut run.may_queue) && !databases.is_busy() {
+            return Ok(databases.try_hold(plan));
+        }
+        self.hold(run.group, plan).map(Some)
+    }
+
     /// Executes a run. Returns `None`, with nothing changed, if its first request needs more locks or more time.
     fn attempt(&self, plan: &mut Plan, run: &mut CommandRun<'_>, out: &mut Encoder) -> Option<Ran> {
         let noted = run.writes.as_ref().map_or(0, |writes| writes.len());
-        let (start, failed, called) = (out.len(), Vec::new(), Vec::new());
-        let mut ran =
-            Ran { start, requests: 0, wrote: false, has_write: false, failure: None, failed, called, waiting: None };
-        let held = match self.hold(run.group, plan) {
-            Ok(held) => held,
+        let mut ran = Ran { start: out.len(), ..Ran::default() };
+        let held = match self.hold_for(run, plan) {
+            Ok(Some(held)) => held,
+            Ok(None) => return Some(Ran { is_locked_out: true, ..ran }),
             Err(text) => {
                 out.error(text);
                 run.times.push(Duration::ZERO);
@@ -405,6 +425,7 @@ impl Backend {
         if run.admits_all {
             batch.admit_all();
         }
+        batch.warm(run.db, run.requests.iter().map(|of| (data_command(of).1, &run.args[of.args.clone()])));
         let mut before = HostEnv.now();
         for request in run.requests {
             let (start, changes, errors) = (out.len(), batch.changes(), out.errors());

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! waits for the disk, for time or for another thread   the environment calls it: see `set_wait_hook`
-//! waits for keys that another batch has                `Backend::hold`
+//! waits for keys that another batch has                `Backend::hold`, if the `LockQueue` takes too long
 //! reads many entries, or writes much at once           `YieldingStore`
 //! a script                                             begins again with time: `retry_until_done`
 //! ```
@@ -18,6 +18,7 @@
 
 use std::time::Duration;
 
+pub(crate) mod lock_queue;
 pub(crate) mod prefetch;
 pub(super) mod store;
 
