@@ -4,6 +4,7 @@
 use aidb_sim::campaign::{self, fingerprint};
 use aidb_sim::case::Case;
 use aidb_sim::profile::Profile;
+use aidb_sim::profile::node::case::{Action, Flag, Op, Step, Topology, Workload};
 use aidb_sim::test_scale::scaled;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -34,6 +35,42 @@ fn a_trace_does_not_change_the_run() {
     let traced = Profile::Node.run(&case).outcome;
     assert_eq!((traced.hash, traced.state_hash), (plain.hash, plain.state_hash));
     assert!(traced.trace.iter().any(|event| event.note.contains("listens on")), "the server's output is in it");
+}
+
+/// Lets four clients write three times as much as a cache holds. Returns whether one of them is refused.
+fn is_cache_refusing(seed: u64, planted: &[&str]) -> bool {
+    aidb_sim_node::install();
+    let step = |id: u32| {
+        let action = Action::Send((0..16).map(|key| format!("SET cached{id}.{key} {:016000} EX 3600", 0)).collect());
+        Step::Client { id, client: (id % 4) as u8, op: Op { pause_ms: 0, node: 1, action } }
+    };
+    let flags = ["engine memory", "maxmemory 1mb", "maxmemory-policy volatile-lru"];
+    let workload = Workload {
+        topology: Topology::Single,
+        has_names: false,
+        old_nodes: Vec::new(),
+        flags: flags.map(|text| Flag { node: None, text: text.to_owned() }).into(),
+        segment_bytes_max: None,
+        is_hasty: false,
+        patience_ms: 3000,
+        away_ms_max: 0,
+        last_blow: None,
+        steps: (1..=12).map(step).collect(),
+    };
+    let mut case = Profile::Node.case(seed, &Default::default());
+    case.workload = workload.into();
+    (case.world.faults, case.world.record_trace) = (Default::default(), true);
+    case.world.planted = planted.iter().map(|name| (*name).to_owned()).collect();
+    let outcome = Profile::Node.run(&case).outcome;
+    assert_eq!(outcome.violation, None);
+    outcome.trace.iter().any(|event| event.note.contains("OOM command"))
+}
+
+#[test]
+fn a_full_cache_refuses_no_write_while_it_can_evict() {
+    let seed = (0..200).find(|seed| is_cache_refusing(*seed, &["server_room_taken_by_others"]));
+    let seed = seed.expect("a seed shows the race");
+    assert!(!(seed..seed + scaled(3, 100)).any(|seed| is_cache_refusing(seed, &[])));
 }
 
 /// Reads the kept cases. Each has the steps of a former fault of the server, and names the planted bug that brings it back.

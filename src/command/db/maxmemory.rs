@@ -129,6 +129,12 @@ impl<E: Env> Databases<E> {
         self.room.limit.load(Ordering::Relaxed) > 0
     }
 
+    /// Returns whether the policy evicts keys.
+    #[doc(hidden)]
+    pub fn evicts(&self) -> bool {
+        self.room.settings.lock().policy.by != By::Nothing
+    }
+
     /// Returns the counted memory in bytes: the data, and the rest in use.
     pub fn counted_bytes(&self) -> u64 {
         let held = self.store.in_memory().map_or(0, |memory| memory.held_bytes() as u64);

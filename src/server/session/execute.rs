@@ -17,7 +17,7 @@ use super::all_slots;
 use super::cluster_routing::{PendingReplies, RouteError, RoutedRequests};
 use crate::base::Error;
 use crate::command::Plan;
-use crate::command::db::{Called, Eviction};
+use crate::command::db::Called;
 use crate::env::Env;
 use crate::planted;
 use crate::resp::{Encoder, Parser};
@@ -284,6 +284,7 @@ impl Executor {
         let (requests, context) = (&list[..admitted.requests], state.context(server));
         let planned = requests.iter().filter_map(|request| Some((&**request.command?, &args[request.args.clone()])));
         let room = server.memory.evict_before(context, planned);
+        let requests = &requests[..requests.len().min(room.requests_max)];
         let (always, client) = (server.settings.syncs_always(), state.client.id);
         self.times.clear();
         let run = CommandRun {
@@ -301,7 +302,7 @@ impl Executor {
             tracking: &server.tracking,
             announce: &|plan| server.publisher.announce(plan, client),
             notes_reads: state.tracks.notes_reads(),
-            admits_all: room.made == Eviction::Some,
+            admits_all: room.is_granted,
             principal: Some(&state.principal),
         };
         self.plan.only_looks(state.only_looks);

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use super::backend::Backend;
 use crate::command::Context;
 use crate::command::db::{Eviction, bytes_of};
-use crate::command::eviction::By;
 use crate::command::registry::{DENYOOM, REACHES, Spec};
 use crate::env::Env;
+use crate::planted;
 use crate::server::clients::Clients;
 use crate::server::clients::notify::Notifier;
 use crate::server::clients::pause::Pause;
@@ -26,6 +26,10 @@ const COMING_BYTES_MAX: u64 = 64 << 10;
 pub(crate) struct Before {
     /// The result of making room for them.
     pub(crate) made: Eviction,
+    /// How many of them that covers; the others must wait for the next call.
+    pub(crate) requests_max: usize,
+    /// Whether they run although other sessions may take the room first, since keys are evicted for those too.
+    pub(crate) is_granted: bool,
     counted_bytes: u64,
 }
 
@@ -64,19 +68,22 @@ impl MemoryLimit {
     ) -> Before {
         let databases = self.backend.databases();
         if !databases.is_limited() {
-            return Before { made: Eviction::Enough, counted_bytes: 0 };
+            return Before { made: Eviction::Enough, requests_max: usize::MAX, is_granted: false, counted_bytes: 0 };
         }
-        let mut coming = 0;
+        let (mut coming, mut requests_max) = (0, usize::MAX);
         // Scripts call commands that take memory.
-        for (_, args) in requests.filter(|(spec, _)| spec.flags & (DENYOOM | REACHES) != 0) {
+        for (number, (_, args)) in requests.enumerate().filter(|(_, (spec, _))| spec.flags & (DENYOOM | REACHES) != 0) {
             let bytes = bytes_of(args);
             if coming > 0 && coming + bytes > COMING_BYTES_MAX {
+                requests_max = number;
                 break;
             }
             coming += bytes;
         }
         let made = if coming == 0 { Eviction::Enough } else { self.make_room(context, coming, coming) };
-        Before { made, counted_bytes: databases.counted_bytes() }
+        let is_granted = coming > 0 && made != Eviction::Nothing && databases.evicts();
+        planted!(HostEnv, "server_room_taken_by_others" => let is_granted = made == Eviction::Some);
+        Before { made, requests_max, is_granted, counted_bytes: databases.counted_bytes() }
     }
 
     /// If the limit is exceeded, evicts as many bytes as the commands have added.
@@ -96,8 +103,7 @@ impl MemoryLimit {
     /// Returns whether a write of ordinary size would be refused under `noeviction`.
     pub(crate) fn is_used_up(&self) -> bool {
         const WRITE_BYTES: u64 = 4 << 10;
-        !self.backend.databases().fits_memory(WRITE_BYTES)
-            && self.notifier.settings.get().max_memory().policy.by == By::Nothing
+        !self.backend.databases().fits_memory(WRITE_BYTES) && !self.backend.databases().evicts()
     }
 
     fn make_room(&self, context: Context, coming: u64, bytes_max: u64) -> Eviction {
