@@ -84,7 +84,7 @@ impl Cluster {
         self.nodes[at].as_ref().expect("it runs")
     }
 
-    /// Waits until each node leads its own part of the slots, and all nodes know it.
+    /// Waits until each node leads its own part of the slots, and all nodes know it. Each has its votes by then, so one may fail.
     pub(crate) fn settle(&self) {
         let leads = |nodes: &str, address: &SocketAddr, (first, last): (u16, u16)| {
             let (name, slots) = (format!(" {address}@"), format!("connected {first}-{last}"));
@@ -94,7 +94,8 @@ impl Cluster {
             let mut raw = node.connect();
             until(|| {
                 let nodes = text(&mut raw, "CLUSTER NODES");
-                self.addresses.iter().zip(PARTS).all(|(address, part)| leads(&nodes, address, part)).then_some(())
+                self.addresses.iter().zip(PARTS).all(|(address, part)| leads(&nodes, address, part)).then_some(())?;
+                text(&mut raw, "CLUSTER INFO").contains("aidb_cluster_status:all slots are served").then_some(())
             });
         }
     }

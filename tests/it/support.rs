@@ -7,6 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use aidb::server::Server;
@@ -165,7 +166,11 @@ pub(crate) fn until_blocked(client: &mut Raw, count: usize) {
 }
 
 pub(crate) fn free_port() -> SocketAddr {
-    std::net::TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port")
+    // Below the ports that the system assigns, so that no other socket gets it meanwhile.
+    static NEXT: AtomicU16 = AtomicU16::new(9300);
+    let next = || SocketAddr::from(([127, 0, 0, 1], NEXT.fetch_add(1, Ordering::Relaxed)));
+    // It does not listen to find out: a child that another test forks would keep that socket for a moment.
+    std::iter::repeat_with(next).take(100).find(|address| TcpStream::connect(address).is_err()).expect("a free port")
 }
 
 /// Encodes a request.
