@@ -32,7 +32,7 @@ pub use create::BackupSource;
 pub use read::OpenBackup;
 
 use crate::aof::archive::{ArchiveStorage, ObjectInfo, location};
-use crate::base::{Error, Result};
+use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env};
 use crate::log::KeyRing;
 use crate::planted;
@@ -97,10 +97,34 @@ impl<E: Env> Repository<E> {
         BackupManifest::decode(&bytes, number).map_err(|what| Error::corruption(&self.path(&key), 0, what))
     }
 
-    /// Deletes all but the newest `keep` backups of `origin`, or of all origins together. Returns how many it has deleted.
+    /// Reads the manifest of a listed backup; `None` if it is damaged, or was deleted meanwhile.
+    fn intact_manifest(&self, number: u64) -> Result<Option<BackupManifest>> {
+        match self.manifest(Some(number)) {
+            Err(error) if *error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) if error.is_corruption() => {
+                tracing::warn!("backup {number} cannot be restored, and stays until `aidb backup purge`: {error}");
+                Ok(None)
+            }
+            manifest => manifest.map(Some),
+        }
+    }
+
+    /// Reads the newest intact manifest of `origin`, if there is one.
     ///
     /// # Errors
-    /// `keep` is 0, a manifest that may stay cannot be read, or the storage fails. The remaining backups are intact.
+    /// The storage fails.
+    pub fn newest_of(&self, origin: u64) -> Result<Option<BackupManifest>> {
+        let manifests = self.numbers()?.into_iter().rev().map(|number| self.intact_manifest(number));
+        let is_other = |manifest: &BackupManifest| manifest.origin != origin;
+        manifests.filter_map(Result::transpose).find(|read| !read.as_ref().is_ok_and(is_other)).transpose()
+    }
+
+    /// Deletes all but the newest `keep` intact backups of `origin`, or of all origins together. Returns how many it has deleted.
+    ///
+    /// A damaged manifest has no origin. While it stays, so do all pieces that it might name.
+    ///
+    /// # Errors
+    /// `keep` is 0, or the storage fails. The remaining backups are intact.
     pub fn purge(&self, keep: usize, origin: Option<u64>) -> Result<usize> {
         if keep == 0 {
             return Err(Error::invalid_argument("keep is 0, must be at least 1"));
@@ -114,7 +138,10 @@ impl<E: Env> Repository<E> {
                 old.push(number);
                 continue;
             }
-            let manifest = self.manifest(Some(number))?;
+            let Some(manifest) = self.intact_manifest(number)? else {
+                needed.extend(pieces.keys().filter(|id| id.backup <= number));
+                continue;
+            };
             let counts = origin.is_none_or(|origin| origin == manifest.origin);
             if counts && kept.len() == keep {
                 old.push(number);

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::aof::archive::{ObjectSource, PutOutcome};
-use crate::base::ErrorKind;
 use crate::command::db::find_command;
 use crate::command::store::Store;
 use crate::command::{Context, Databases, EngineStore, MemoryStore, Plan};
@@ -100,6 +99,21 @@ fn shared_pieces_outlive_their_first_backup_and_damage_is_named() {
     assert_eq!(served.restored(served.back_up("get k").unwrap().number).unwrap(), "v");
     flip_a_bit(&dir.path().join("data").join(table));
     assert!(served.repository.create(served.source(), || false).unwrap_err().is_corruption());
+}
+
+#[test]
+fn a_damaged_manifest_keeps_its_pieces_and_stops_no_purge() {
+    let dir = tempfile::tempdir().unwrap();
+    let served = Served::open(dir.path(), false, None);
+    (1..=3).for_each(|number| drop(served.back_up(&format!("set k {number}")).unwrap()));
+    let damaged = served.repository.path(&manifest_key(1));
+    flip_a_bit(&damaged);
+    assert_eq!(served.repository.purge(1, Some(7)).unwrap(), 1);
+    flip_a_bit(&damaged);
+    assert_eq!([1, 3].map(|number| served.restored(number).unwrap()), ["1", "3"]);
+    flip_a_bit(&damaged);
+    assert_eq!(served.repository.purge(1, None).unwrap(), 1);
+    assert_eq!(served.repository.storage.list("").unwrap().len(), 2);
 }
 
 #[test]
