@@ -6,12 +6,13 @@
 //! **Invariant:** a backup has every write that was acknowledged before it was asked for. Old backups are deleted only after a new one,
 //! and only by their origin. So neither a second server nor one that has lost its directory pushes them out.
 
-use std::io;
+mod origin;
+
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::base::ErrorKind;
-use crate::env::{Condvar, Disk, Env, EnvCondvar, Mono, read_file, write_file_atomic};
+use crate::env::{Condvar, Env, EnvCondvar, Mono};
 use crate::log::KeyRing;
 use crate::repository::format::BackupManifest;
 use crate::repository::{BackupSource, Repository};
@@ -27,6 +28,7 @@ use crate::server::replication::Replication;
 use crate::server::storage::backend::{Backend, keys};
 use crate::server::storage::save::View;
 use crate::server::user::set::{UserSet, format_lines, remove_plain_default};
+use origin::Origin;
 
 const TICK: Duration = Duration::from_secs(1);
 /// The longest time between two reads of the newest manifest.
@@ -34,8 +36,6 @@ const REFRESH: Duration = Duration::from_secs(60);
 /// The pause after a failed backup. It doubles with each further failure, up to one period.
 const RETRY: Duration = Duration::from_secs(30);
 const DOUBLINGS_MAX: u32 = 7;
-/// The file in `dir` with the origin of a single server, in hexadecimal digits.
-const ORIGIN_FILE: &str = "backup-origin";
 
 /// The state of the backups, for `INFO`.
 #[derive(Clone, Default)]
@@ -202,8 +202,7 @@ impl Backups {
             Err(error) if is_first => return tracing::warn!("cannot read the backups in {}: {error}", self.target),
             Err(_) => return,
         };
-        let origins = newest.as_ref().and_then(|newest| Some((newest.origin, self.origin().ok()?)));
-        let is_foreign = origins.is_some_and(|(found, own)| found != own);
+        let is_foreign = newest.as_ref().is_some_and(|newest| self.is_foreign(newest));
         let mut state = self.state.lock();
         let is_newer = state.status.newest.as_ref().map(|of| of.number) < newest.as_ref().map(|of| of.number);
         let was_read = std::mem::replace(&mut state.has_read_target, true);
@@ -240,7 +239,7 @@ impl Backups {
 
     fn back_up(&self) -> Result<(), ServerError> {
         let (repository, stopping) = (self.open()?, self.stopping.clone());
-        let manifest = repository.create(self.source()?, move || stopping.is_set())?;
+        let manifest = repository.create(self.source(&repository)?, move || stopping.is_set())?;
         HostEnv.reached("server.backed_up");
         tracing::info!("{} has {manifest}", self.target);
         let origin = Some(manifest.origin);
@@ -254,8 +253,12 @@ impl Backups {
         }
     }
 
-    fn source(&self) -> Result<BackupSource<'_, HostEnv>, ServerError> {
-        let (origin, now_ms) = (self.origin()?, self.now_ms());
+    fn source(&self, repository: &Repository<HostEnv>) -> Result<BackupSource<'_, HostEnv>, ServerError> {
+        let now_ms = self.now_ms();
+        let origin = match &self.cluster {
+            Some(cluster) => cluster.backup_origin()?,
+            None => Origin::read(&self.settings.get().data_dir)?.begin_backup(repository, now_ms)?,
+        };
         let (View { snapshots, remote }, mut users) = match &self.cluster {
             Some(cluster) => cluster.view_for_backup()?,
             None => {
@@ -278,25 +281,12 @@ impl Backups {
         })
     }
 
-    /// Returns the number that tells the backups of this server or cluster from others. A single server draws it at the first call.
-    fn origin(&self) -> Result<u64, ServerError> {
-        if let Some(cluster) = &self.cluster {
-            return cluster.backup_origin();
+    /// Returns whether another server or cluster is known to have written the newest backup.
+    fn is_foreign(&self, newest: &BackupManifest) -> bool {
+        match &self.cluster {
+            Some(cluster) => cluster.backup_origin().is_ok_and(|origin| origin != newest.origin),
+            None => Origin::read(&self.settings.get().data_dir).is_ok_and(|origin| !origin.has_begun(newest)),
         }
-        let dir = self.settings.get().data_dir.clone();
-        let (disk, path) = (HostEnv.disk(), dir.join(ORIGIN_FILE));
-        let origin = match read_file(disk, &path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let origin = HostEnv.rand_u64();
-                let text = format!("{origin:016x}\n");
-                disk.create_dir_all(&dir)
-                    .and_then(|()| write_file_atomic(disk, &path, text.as_bytes()))
-                    .map(|()| Some(origin))
-            }
-            read => read.map(|text| u64::from_str_radix(String::from_utf8_lossy(&text).trim(), 16).ok()),
-        };
-        let origin = origin.map_err(|error| failure!("{}: {error}", path.display()))?;
-        origin.ok_or_else(|| failure!("{} has no hexadecimal number: delete it", path.display()))
     }
 
     fn open(&self) -> crate::Result<Repository<HostEnv>> {

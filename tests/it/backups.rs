@@ -146,6 +146,22 @@ fn a_server_deletes_only_its_own_backups() {
 }
 
 #[test]
+fn a_server_and_a_copy_of_its_directory_keep_their_backups_apart() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = &format!("{}/backups", dir.path().display());
+    let [one, copy] = &["one", "copy"].map(|name| dir.path().join(name));
+    let back_up = |data: &Path| {
+        Process::start(data, &["--backup-target", target, "--backup-keep", "1"]).connect().ask("BACKUP", "+OK\r\n");
+    };
+    back_up(one);
+    fs::create_dir(copy).unwrap();
+    fs::copy(one.join("backup-origin"), copy.join("backup-origin")).unwrap();
+    [one, copy, copy, one].into_iter().for_each(|data| back_up(data));
+    let is_sound = |number| tool(&["backup", "verify", target, "--number", number]).is_ok();
+    assert_eq!(["1", "2", "3", "4", "5"].map(is_sound), [false, false, false, true, true]);
+}
+
+#[test]
 fn wrong_targets_and_unfinished_restores_are_refused_at_the_start() {
     let dir = tempfile::tempdir().unwrap();
     assert!(refusal(dir.path(), &["--backup-every", "1d"]).contains("--backup-target"));

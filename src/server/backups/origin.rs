@@ -1,0 +1,69 @@
+//! [`Origin`]: the number that tells the backups of a single server from others, kept in its directory.
+//!
+//! A copy of the directory has the same number. So the file also has the times of the last backups that this directory has begun. When the
+//! newest backup of the origin has another time, a copy has written it, and the server draws a new origin.
+//!
+//! The file is one line of hexadecimal numbers: the origin, then up to two times in milliseconds.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::env::{Disk, Env, read_file, write_file_atomic};
+use crate::repository::Repository;
+use crate::repository::format::BackupManifest;
+use crate::server::error::{ServerError, failure};
+use crate::server::host::HostEnv;
+
+const FILE: &str = "backup-origin";
+
+/// See the module.
+pub(super) struct Origin {
+    dir: PathBuf,
+    number: u64,
+    /// The times of the last backup that was seen complete, and of the last attempt.
+    begun_ms: Vec<u64>,
+}
+
+impl Origin {
+    /// Reads the origin of `dir`. Without a file it draws one, which [`begin_backup`](Self::begin_backup) stores.
+    pub(super) fn read(dir: &Path) -> Result<Origin, ServerError> {
+        let path = dir.join(FILE);
+        let text = match read_file(HostEnv.disk(), &path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => format!("{:x}", HostEnv.rand_u64()).into_bytes(),
+            read => read.map_err(|error| failure!("{}: {error}", path.display()))?,
+        };
+        let numbers: Option<Vec<u64>> =
+            String::from_utf8_lossy(&text).split_whitespace().map(|word| u64::from_str_radix(word, 16).ok()).collect();
+        match numbers.as_deref() {
+            Some([number, begun_ms @ ..]) => {
+                Ok(Origin { dir: dir.to_owned(), number: *number, begun_ms: begun_ms.to_vec() })
+            }
+            _ => Err(failure!("{} has no hexadecimal numbers: delete it", path.display())),
+        }
+    }
+
+    /// Returns whether this is one of the last backups of this directory.
+    pub(super) fn has_begun(&self, backup: &BackupManifest) -> bool {
+        backup.origin == self.number && self.begun_ms.contains(&backup.created_ms)
+    }
+
+    /// Stores that a backup of `now_ms` begins. Returns its origin.
+    pub(super) fn begin_backup(self, repository: &Repository<HostEnv>, now_ms: u64) -> Result<u64, ServerError> {
+        let last = repository.newest_of(self.number)?;
+        let line = match last {
+            Some(last) if self.has_begun(&last) => vec![self.number, last.created_ms, now_ms],
+            Some(last) => {
+                let (number, dir) = (last.number, self.dir.display());
+                tracing::warn!(
+                    "a copy of {dir} has written backup {number}: this server leaves the backups up to it alone"
+                );
+                vec![HostEnv.rand_u64(), now_ms]
+            }
+            None => vec![self.number, now_ms],
+        };
+        let words: Vec<String> = line.iter().map(|number| format!("{number:016x}")).collect();
+        let (disk, path, text) = (HostEnv.disk(), self.dir.join(FILE), words.join(" ") + "\n");
+        let written = disk.create_dir_all(&self.dir).and_then(|()| write_file_atomic(disk, &path, text.as_bytes()));
+        written.map(|()| line[0]).map_err(|error| failure!("{}: {error}", path.display()))
+    }
+}
