@@ -1,7 +1,8 @@
 //! [`BlockCache`]: decompressed table blocks, shared by all tables of a database, limited in bytes.
 //!
-//! Readers on any thread look up a block before they read it, and insert it afterwards. The key is (file number, offset). File numbers are
-//! never reused, so entries never become stale. When a file is deleted, its blocks are removed, because they would waste space for a while.
+//! Readers on any thread look up a block before they read it, and insert it afterwards. Flushes and compactions insert their blocks
+//! while a quarter is free. The key is (file number, offset). File numbers are never reused, so entries never become stale.
+//! When a file is deleted, its blocks are removed, because they would waste space for a while.
 //!
 //! - Its locks are internal and never held during an `Env` operation: readers call `get`, read the file, then call `insert`. Two readers
 //!   may read the same block at once; both get the same bytes.
@@ -89,6 +90,16 @@ impl BlockCache {
         if let Some(cache) = &self.0.cache {
             cache.insert((file_no, offset), block);
         }
+    }
+
+    /// Inserts a copy of a block that no reader has asked for yet, unless that could evict others. Returns whether it has.
+    pub(super) fn insert_if_room(&self, file_no: u64, offset: u64, block: &[u8]) -> bool {
+        // Shards fill unevenly, and a cache of a few blocks is left to the readers.
+        let has_room = self.bytes() + (SHARDS_MAX * block.len()) as u64 <= self.capacity_bytes() / 4 * 3;
+        if has_room {
+            self.insert(file_no, offset, Bytes::copy_from_slice(block));
+        }
+        has_room
     }
 
     /// Removes a block that is not needed again.

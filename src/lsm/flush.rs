@@ -143,6 +143,7 @@ impl<E: Env> Core<E> {
             TableBuilder::create(&self.env, path, number, options)?
         };
         builder.set_keyspace(tree.id, &tree.name);
+        builder.warm(&self.cache);
         let mut iter = match full {
             [one] => one.memtable.iter(),
             // Newest first.

@@ -326,6 +326,7 @@ impl<'a, E: Env> Outputs<'a, E> {
             let path = table_path(core.table_dir(self.is_cold), number);
             let mut builder = TableBuilder::create(&core.env, &path, number, options)?;
             builder.set_keyspace(self.compaction.tree.id, &self.compaction.tree.name);
+            builder.warm(&core.cache);
             self.builder = Some(builder);
             self.first_key.clear();
             self.first_key.extend_from_slice(key);

@@ -23,6 +23,7 @@ use crate::base::key::{SeqNum, Tag, ValueKind, compare};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
+use crate::lsm::cache::BlockCache;
 use crate::lsm::crypt::{FileKey, FileKind};
 use crate::lsm::ranges::RangeInfo;
 use crate::lsm::ranges::format::{self as ranges, Fragment};
@@ -46,6 +47,8 @@ pub struct TableBuilder<E: Env> {
     file_no: u64,
     key: Option<FileKey>,
     options: TableOptions,
+    /// Receives the blocks while it has room.
+    cache: Option<BlockCache>,
     keyspace: Option<(u32, String)>,
     ingested_after: Option<SeqNum>,
     failed: Option<Error>,
@@ -109,6 +112,7 @@ impl<E: Env> TableBuilder<E> {
             file_no,
             key,
             options,
+            cache: None,
             keyspace: None,
             ingested_after: None,
             failed: None,
@@ -139,6 +143,11 @@ impl<E: Env> TableBuilder<E> {
     /// Sets the approximate number of bytes in older tables that this table's entries hide.
     pub(in crate::lsm) fn set_hidden_bytes(&mut self, bytes: u64) {
         self.hidden_bytes = bytes;
+    }
+
+    /// Offers the blocks to `cache`, so that the first reads of the table need not read and decompress them.
+    pub(in crate::lsm) fn warm(&mut self, cache: &BlockCache) {
+        self.cache = Some(cache.clone());
     }
 
     /// Sets the keyspace of the entries, if it is not the default one.
@@ -343,6 +352,7 @@ impl<E: Env> TableBuilder<E> {
         }
         self.payload.clear();
         self.block.finish(&mut self.payload);
+        self.cache = self.cache.take().filter(|cache| cache.insert_if_room(self.file_no, self.offset(), &self.payload));
         self.seal_block()
     }
 

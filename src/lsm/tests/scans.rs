@@ -62,7 +62,24 @@ fn compactions_read_large_stretches_from_the_first_on() {
     });
     let most = compacted.compaction_bytes_read.div_ceil(STRETCH_BYTES - 4096) + 2;
     assert!((1..=most).contains(&compacted.table_reads), "{} reads, at most {most}", compacted.table_reads);
-    assert_eq!(compacted.cache_bytes, 0);
+}
+
+#[test]
+fn flushes_and_compactions_fill_the_free_room_of_the_cache() {
+    let (dir, options) = (TempDir::new().unwrap(), Options { block_cache_bytes: 1 << 20, ..options() });
+    let db = DB::open(dir.path(), options).unwrap();
+    let fill = |keys: u64| (0..keys).for_each(|number| db.put(key(number), value(number)).unwrap());
+    let read = || (0..1000).for_each(|number| assert!(db.get(key(number)).unwrap().is_some()));
+    fill(1000);
+    db.flush().unwrap();
+    read();
+    fill(10);
+    db.force_compaction().unwrap();
+    read();
+    assert_eq!(db.statistics().cache_misses, 0);
+    fill(KEYS / 2);
+    db.flush().unwrap();
+    assert!(db.statistics().cache_bytes < 800 << 10, "a quarter is left to the readers");
 }
 
 #[test]
@@ -85,13 +102,14 @@ fn blocks_of_tables_that_are_gone_leave_the_cache() {
     let dir = filled();
     after(&dir, |db| {
         assert_eq!(count(db.iter()) as u64, KEYS);
-        assert!(db.statistics().cache_bytes > 1 << 20);
+        let one_table = db.statistics().cache_bytes;
+        assert!(one_table > 1 << 20);
         db.put(key(7), "makes it more than a move").unwrap();
         db.force_compaction().unwrap();
         // Another thread may still be using the old tables.
         let are_gone = (0..600).any(|_| {
             std::thread::sleep(Duration::from_millis(5));
-            db.statistics().cache_bytes == 0
+            db.statistics().cache_bytes < one_table + one_table / 8
         });
         assert!(are_gone, "{} bytes", db.statistics().cache_bytes);
     });
