@@ -61,8 +61,10 @@ const READ_BYTES_MIN: usize = 16 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
 /// How long a peer may take to read the end of the connection.
 const CLOSE_TIME: Duration = Duration::from_secs(1);
-/// Memory that a connection keeps between two batches for input, and as much for output.
-const IDLE_BYTES_MAX: usize = 64 << 10;
+/// Memory that a connection keeps until its upkeep for input, and as much for output. New memory costs more than copying into it.
+const KEPT_BYTES_MAX: usize = 2 * READ_BYTES_MAX;
+/// The size from which an incomplete request counts as memory of its client.
+const LONG_INPUT_BYTES: usize = 64 << 10;
 
 /// Serves the connection `io` until either side closes it.
 pub(crate) async fn serve<IO>(server: Arc<Server>, registration: Registration, io: IO)
@@ -412,7 +414,7 @@ impl Session {
         if self.sent == self.output.len() {
             self.server.stats.output_bytes.add(self.sent as u64);
             self.output.clear();
-            self.output.shrink_to(IDLE_BYTES_MAX);
+            self.output.shrink_to(KEPT_BYTES_MAX);
             self.sent = 0;
         }
     }
@@ -426,7 +428,7 @@ impl Session {
         self.more = true;
         self.upkeep.schedule();
         let input_bytes = self.input.len();
-        if input_bytes > IDLE_BYTES_MAX {
+        if input_bytes > LONG_INPUT_BYTES {
             // Count the memory of a long request before it is complete.
             self.state.client.notes(|notes| notes.input_bytes = input_bytes);
         }
@@ -622,7 +624,7 @@ impl Session {
         self.next = 0;
         if consumed == self.input.len() {
             self.input.clear();
-            if self.input.capacity() > READ_BYTES_MAX.max(IDLE_BYTES_MAX) {
+            if self.input.capacity() > KEPT_BYTES_MAX {
                 self.input.shrink_to(READ_BYTES_MIN);
             }
         } else if consumed > 0 {
