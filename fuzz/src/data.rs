@@ -16,7 +16,7 @@ const USES: &str = "dump k\nmemory usage k\ncopy k c\nget k\nappend k x\nlrange 
                     zrange k 0 -1 withscores\nzpopmin k\nxinfo stream k full\nxadd k * f v\nxtrim k maxlen 1\nxautoclaim k g c 0 0\ndel k";
 
 fn open() -> Databases<StdEnv> {
-    Databases::open(Arc::new(MemoryStore::<StdEnv>::new()), 2).expect("memory takes all")
+    Databases::open(Arc::new(MemoryStore::<StdEnv>::new().in_place()), 2).expect("memory takes all")
 }
 
 fn is_huge(args: &[&[u8]]) -> bool {

@@ -50,6 +50,8 @@ const FLAG_FIELDS: u8 = 16;
 const FLAGS_KNOWN: u8 = 0b1_1111;
 /// Length of the common prefix in the store keys of one collection's elements: zone, epoch and id.
 pub const ELEMENT_PREFIX_BYTES: usize = 13;
+/// Length of a record's store key before the user key: zone, epoch and position.
+pub(super) const RECORD_PREFIX_BYTES: usize = 11;
 
 /// First byte of a store key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -224,16 +226,26 @@ pub fn put_position(out: &mut Vec<u8>, position: u64) {
 /// Appends the store key of a user key's record.
 #[inline]
 pub fn put_record_key(out: &mut Vec<u8>, epoch: u32, position: u64, key: &[u8]) {
-    out.reserve(11 + key.len());
-    put_prefix(out, Zone::Record, epoch);
-    put_position(out, position);
+    debug_assert!(position < POSITION_END);
+    let mut prefix = [Zone::Record as u8; RECORD_PREFIX_BYTES];
+    // The epoch replaces the two upper bytes of the position, which are zero.
+    prefix[3..].copy_from_slice(&position.to_be_bytes());
+    set_epoch(&mut prefix, epoch);
+    out.reserve(RECORD_PREFIX_BYTES + key.len());
+    out.extend_from_slice(&prefix);
     out.extend_from_slice(key);
+}
+
+/// Replaces the epoch in a store key.
+#[inline]
+pub(super) fn set_epoch(raw: &mut [u8], epoch: u32) {
+    raw[1..5].copy_from_slice(&epoch.to_be_bytes());
 }
 
 /// Reads position and user key from a record's store key.
 #[inline]
 pub fn parse_record_key(raw: &[u8]) -> Option<(u64, &[u8])> {
-    let (head, key) = raw.split_first_chunk::<11>()?;
+    let (head, key) = raw.split_first_chunk::<RECORD_PREFIX_BYTES>()?;
     if head[0] != Zone::Record as u8 {
         return None;
     }
@@ -289,8 +301,16 @@ pub fn epoch_range(zone: Zone, epoch: u32) -> (Vec<u8>, Vec<u8>) {
 /// Appends the prefix of a collection's element keys.
 #[inline]
 pub fn put_element_prefix(out: &mut Vec<u8>, epoch: u32, id: u64) {
-    put_prefix(out, Zone::Element, epoch);
-    out.extend_from_slice(&id.to_be_bytes());
+    out.extend_from_slice(&element_prefix(epoch, id));
+}
+
+/// Returns the prefix of a collection's element keys.
+#[inline]
+pub(super) fn element_prefix(epoch: u32, id: u64) -> [u8; ELEMENT_PREFIX_BYTES] {
+    let mut prefix = [Zone::Element as u8; ELEMENT_PREFIX_BYTES];
+    set_epoch(&mut prefix, epoch);
+    prefix[5..].copy_from_slice(&id.to_be_bytes());
+    prefix
 }
 
 /// Reads the epoch of a store key outside the system zone.

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
 mod events;
+mod in_place;
 mod large;
 mod later;
 mod logged;
@@ -49,12 +50,13 @@ struct Client {
 }
 
 fn memory() -> Client {
-    Client::new(Arc::new(MemoryStore::<StdEnv>::new()))
+    Client::new(Arc::new(MemoryStore::<StdEnv>::new().in_place()))
 }
 
 fn engine(dir: &tempfile::TempDir) -> Client {
-    let options = Options { memtable_bytes: 64 << 10, ..Options::default() };
-    Client::new(Arc::new(EngineStore::new(Engine::open_in(StdEnv, dir.path(), options).expect("a fresh directory"))))
+    let options = Options { memtable_bytes: 64 << 10, block_cache_bytes: 64 << 10, ..Options::default() };
+    let engine = Engine::open_in(StdEnv, dir.path(), options).expect("a fresh directory");
+    Client::new(Arc::new(EngineStore::with_cache(engine)))
 }
 
 impl Client {

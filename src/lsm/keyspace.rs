@@ -283,6 +283,12 @@ impl<E: Env> Engine<E> {
         })
     }
 
+    /// Returns the block cache.
+    #[cfg(feature = "command")]
+    pub(crate) fn block_cache(&self) -> &super::cache::BlockCache {
+        &self.core().cache
+    }
+
     /// Removes the keyspace `name` with all its data; returns false if there is none.
     ///
     /// Its handles fail from then on. Existing iterators and values remain usable, and the space is freed once none of them uses it.

@@ -17,7 +17,7 @@ use crate::command::Failure;
 use crate::command::format::{self as keys, Header, Zone};
 use crate::command::registry::{REACHES, READONLY, Spec, WRITE};
 use crate::command::slot::{SLOTS, slot};
-use crate::command::store::Position;
+use crate::command::store::{ElementTrees, Position};
 use crate::env::{Env, MutexGuard};
 use crate::lsm::WriteBatch;
 use crate::planted;
@@ -33,6 +33,7 @@ use std::sync::atomic::Ordering;
 /// Runs commands under their locks; see the module.
 pub struct Batch<'d, E: Env> {
     pub(super) databases: &'d Databases<E>,
+    trees: Option<ElementTrees<'d>>,
     // Fields drop in this order: stripes before the layout.
     pub(super) stripes: Vec<MutexGuard<'d, E, Guarded<E>>>,
     reached: Reached<'d, E>,
@@ -117,6 +118,13 @@ impl fmt::Display for CommitFailure {
 
 impl std::error::Error for CommitFailure {}
 
+impl<E: Env> Drop for Batch<'_, E> {
+    fn drop(&mut self) {
+        planted!(self.databases, "cmd_elements_outlive_batch" => return);
+        self.plan.work.in_place.undo_to(self.trees, 0);
+    }
+}
+
 impl<'d, E: Env> Batch<'d, E> {
     pub(super) fn begin(
         databases: &'d Databases<E>,
@@ -136,6 +144,7 @@ impl<'d, E: Env> Batch<'d, E> {
         let (terms, is_limited) = (BlockOptions::default(), databases.is_limited());
         Batch {
             databases,
+            trees: databases.element_trees(),
             stripes,
             reached,
             access,
@@ -259,7 +268,8 @@ impl<'d, E: Env> Batch<'d, E> {
         planted!(self.databases, "cmd_undo_keeps_elements" => self.plan.work.elements.begin_command());
         planted!(self.databases, "cmd_expired_keeps_elements" => self.plan.work.elements.forget_expired());
         planted!(self.databases, "cmd_directory_outlives_undo" => self.plan.work.companions.begin_command());
-        self.plan.work.undo();
+        planted!(self.databases, "cmd_undo_keeps_elements" => self.plan.work.in_place.begin_command());
+        self.plan.work.undo(self.trees);
     }
 
     /// Returns the context of one command in database `db`.
@@ -267,6 +277,7 @@ impl<'d, E: Env> Batch<'d, E> {
         let state = self.access.state();
         Ctx {
             store: &*self.databases.store,
+            trees: self.trees,
             shared: self.databases,
             state,
             stripes: &self.plan.locks.stripes,
@@ -368,7 +379,7 @@ impl<'d, E: Env> Batch<'d, E> {
         }
         self.databases.begin_uses(self.context.now_ms);
         let collected = collect(self.databases, &mut self.plan.work);
-        if self.plan.work.writes.is_empty() && self.plan.work.layout.is_none() {
+        if self.plan.work.writes.is_empty() && self.plan.work.layout.is_none() && self.plan.work.in_place.len() == 0 {
             // A later command, or a served client, has removed the new data again.
             stats.changes.fetch_add(tally.changed, Ordering::Relaxed);
             self.tell();
@@ -378,12 +389,13 @@ impl<'d, E: Env> Batch<'d, E> {
         if self.plan.work.layout.is_some() {
             self.note_exchanged();
         }
-        let written = match self.plan.work.layout.take() {
+        let written = self.plan.work.in_place.check_size().and_then(|()| match self.plan.work.layout.take() {
             Some(layout) => self.write_layout(layout),
             None => self.write_counted(),
-        };
+        });
         match written {
             Ok(position) => {
+                self.plan.work.in_place.clear();
                 // Elements may change while the record of their key stays the same.
                 stats.changes.fetch_add(collected.changes.max(tally.changed).max(1), Ordering::Relaxed);
                 if tally.expired_fields > 0 {
@@ -400,16 +412,20 @@ impl<'d, E: Env> Batch<'d, E> {
                 self.tell();
                 Ok(Commit { position: Some(position) })
             }
-            Err(error) => {
-                self.plan.work.changes.clear();
-                self.plan.work.messages.clear();
-                let replies = std::mem::take(&mut self.plan.work.replies);
-                planted!(self.databases, "cmd_refusal_untold" => let replies = Default::default());
-                let failure = CommitFailure { error, replies };
-                self.deliver(Some(&failure.to_string()));
-                Err(failure)
-            }
+            Err(error) => Err(self.fail(error)),
         }
+    }
+
+    /// Withdraws the events and replies of a batch that the store has refused.
+    #[cold]
+    fn fail(&mut self, error: Error) -> CommitFailure {
+        self.plan.work.changes.clear();
+        self.plan.work.messages.clear();
+        let replies = std::mem::take(&mut self.plan.work.replies);
+        planted!(self.databases, "cmd_refusal_untold" => let replies = Default::default());
+        let failure = CommitFailure { error, replies };
+        self.deliver(Some(&failure.to_string()));
+        failure
     }
 
     /// Adds the position in the stream, so that one write has both the data and the position.

@@ -33,6 +33,7 @@ impl<E: Env> Databases<E> {
         let marks = self.copy_marks()?;
         strange.retain(|epoch| !marks.iter().any(|(mark, _)| parse_copy_key(mark).is_some_and(|(of, _)| of == *epoch)));
         wrong.extend(strange.iter().map(|epoch| format!("epoch {epoch} has keys and no database")));
+        wrong.extend(self.store.stale_keys()?.iter().map(|raw| format!("the cache has another record at {raw:?}")));
         for (number, db) in state.dbs.iter().enumerate() {
             self.check_db(db, &mut |what| wrong.push(format!("database {number}: {what}")))?;
         }

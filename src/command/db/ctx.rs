@@ -25,7 +25,7 @@ use crate::command::Failure;
 use crate::command::eviction::Uses;
 use crate::command::format::{self, Encoding, Header, Kind, USER_KEY_BYTES_MAX, Zone};
 use crate::command::limits::{Limit, Limits};
-use crate::command::store::Store;
+use crate::command::store::{ElementTrees, Store};
 use crate::command::string::{self, format::WHOLE_BYTES_MAX};
 use crate::lsm::Value;
 use crate::planted;
@@ -60,6 +60,8 @@ pub(super) trait BatchServices: Sync {
 /// The access of one command to one database.
 pub struct Ctx<'c> {
     pub(super) store: &'c dyn Store,
+    /// The trees of the store, if elements are changed [in place](super::in_place).
+    pub(super) trees: Option<ElementTrees<'c>>,
     pub(super) shared: &'c dyn BatchServices,
     pub(super) state: &'c State,
     pub(super) work: &'c mut BatchOverlay,
@@ -150,9 +152,9 @@ impl<'c> Ctx<'c> {
         self.store.limit(name, usual)
     }
 
-    /// Returns whether the store is in memory, where a removed entry leaves no tombstone.
-    pub(in crate::command) fn is_in_memory(&self) -> bool {
-        self.store.in_memory().is_some()
+    /// Returns whether elements are changed [in place](super::in_place). Then they can be counted and found by rank, and leave no tombstones.
+    pub(in crate::command) fn is_in_place(&self) -> bool {
+        self.trees.is_some()
     }
 
     /// Returns whether a [planted bug](crate::command::HANDLER_PLANTED_BUGS) is switched on; never without debug assertions.
@@ -470,6 +472,12 @@ impl<'c> Ctx<'c> {
         raw
     }
 
+    /// As [`element_key`](Self::element_key), without an allocation.
+    #[inline]
+    pub(in crate::command) fn element_prefix(&self, id: u64) -> [u8; format::ELEMENT_PREFIX_BYTES] {
+        format::element_prefix(self.epoch, id)
+    }
+
     /// Reads an element by its store key.
     ///
     /// # Errors
@@ -485,20 +493,38 @@ impl<'c> Ctx<'c> {
     /// Sets an element.
     #[inline]
     pub fn put_element(&mut self, raw: &[u8], value: Vec<u8>) {
-        self.work.elements.set(raw, Some(value));
-        self.work.changed = true;
+        self.set_element(raw, Some(value));
     }
 
     /// Removes an element.
     #[inline]
     pub fn delete_element(&mut self, raw: &[u8]) {
-        self.work.elements.set(raw, None);
+        self.set_element(raw, None::<&[u8]>);
+    }
+
+    /// Sets an element, or removes it.
+    #[inline]
+    pub(in crate::command) fn set_element(&mut self, raw: &[u8], value: Option<impl AsRef<[u8]> + Into<Vec<u8>>>) {
+        match self.trees {
+            Some(trees) => self.work.in_place.set(trees, raw, value.as_ref().map(AsRef::as_ref)),
+            None => self.work.elements.set(raw, value.map(Into::into)),
+        }
         self.work.changed = true;
     }
 
-    /// Removes all elements from `from` to below `to`.
+    /// Removes the elements of one collection from `from` to below `to`.
     pub fn delete_elements(&mut self, from: &[u8], to: &[u8]) {
-        self.work.elements.delete_range(from, to);
+        match self.trees {
+            Some(trees) if from < to => self.work.in_place.delete_range(trees, from, to),
+            _ => self.work.elements.delete_range(from, to),
+        }
+        self.work.changed = true;
+    }
+
+    /// Removes all elements of a collection at the commit. The caller must not use its id again.
+    pub(in crate::command) fn delete_collection(&mut self, id: u64) {
+        let (low, high) = format::element_range(self.epoch, id);
+        self.work.elements.delete_range(&low, &high);
         self.work.changed = true;
     }
 
@@ -528,22 +554,21 @@ impl<'c> Ctx<'c> {
     }
 
     /// Deletes the elements of the record with `header`.
-    fn drop_elements(&mut self, epoch: u32, header: &Header) -> Result<(), Failure> {
+    fn drop_elements(&mut self, header: &Header) -> Result<(), Failure> {
         let Some((id, size)) = header.split else { return Ok(()) };
         if header.kind == Kind::String {
             string::forget(self, id, size);
             return Ok(());
         }
-        let (low, high) = format::element_range(epoch, id);
         // Delete a range, since many tombstones of a long queue may lie before the elements of a short list. A stream has groups besides
         // its entries.
         if matches!(header.kind, Kind::List | Kind::Stream)
             || size > self.internal_limit("cmd.elements_deleted", SINGLE_DELETES_MAX)
         {
-            self.delete_elements(&low, &high);
+            self.delete_collection(id);
             return Ok(());
         }
-        let mut keys = Vec::new();
+        let ((low, high), mut keys) = (format::element_range(self.epoch, id), Vec::new());
         let mut walk = self.elements(&low, &high, false)?;
         while let Some((raw, _)) = walk.next()? {
             keys.push(raw.to_vec());
@@ -562,13 +587,13 @@ impl<'c> Ctx<'c> {
         let known = (self.work.memo.address, self.work.memo.len) == (address, bytes.len());
         // A name that the command has built may reuse the address of an earlier one, so hash it again.
         if !known || self.reaches {
-            let hash = format::key_hash(bytes);
-            let position = format::position(bytes, hash);
+            let planned = self.work.planned.find(bytes);
+            let Key { hash, position, .. } = planned.unwrap_or_else(|| Key::of(bytes));
             if !self.slots.contains(&((position >> 32) as u16)) {
                 return Err(Failure::CROSS_SLOT);
             }
             let stripe = super::stripe(hash);
-            if self.stripes.binary_search(&stripe).is_err() && !self.reach(stripe) {
+            if planned.is_none() && self.stripes.binary_search(&stripe).is_err() && !self.reach(stripe) {
                 self.work.wanted.push(stripe);
                 return Err(Failure::Unlocked);
             }
@@ -674,7 +699,7 @@ impl<'c> Ctx<'c> {
         };
         let old = self.stage_record(key, now)?;
         match old {
-            Some(old) if old.split.is_some_and(|(id, _)| Some(id) != kept) => self.drop_elements(self.epoch, &old),
+            Some(old) if old.split.is_some_and(|(id, _)| Some(id) != kept) => self.drop_elements(&old),
             _ => Ok(()),
         }
     }

@@ -1,4 +1,5 @@
-//! [`Elements`]: changed elements of collections. They are kept in memory until the batch commits.
+//! [`Elements`]: changed elements of collections. They are kept in memory until the batch commits. Where elements are changed
+//! [in place](super::in_place), only the deletions of whole collections are here.
 //!
 //! An ordered map from store key to the new bytes, or to a deletion, and a list of deleted ranges. Commands read and iterate through it
 //! ([`Merged`]), so each sees the changes of earlier ones.

@@ -95,6 +95,7 @@ impl<E: Env> Loading<'_, E> {
         self.context = self.context.next();
         Ctx {
             store: &*self.databases.store,
+            trees: self.databases.element_trees(),
             shared: self.databases,
             stripes: &self.stripes,
             locks: &mut self.alone,

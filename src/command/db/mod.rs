@@ -38,6 +38,7 @@ mod elements;
 mod follow;
 pub mod format;
 mod ids;
+mod in_place;
 mod inline_key;
 mod keys;
 mod large_copy;
@@ -50,12 +51,12 @@ mod maxmemory;
 mod nested;
 mod next_expiry;
 mod overlay;
+mod planned;
 mod reads;
 mod reopen;
 mod rights;
 mod snapshot;
 mod stream;
-mod warm;
 mod watchers;
 
 pub use batch::{Batch, Commit, CommitFailure, Executed};
@@ -86,7 +87,7 @@ use super::format::{self as records, Zone};
 use super::limits::Limits;
 use super::registry::{EXCLUSIVE, Spec};
 use super::slot::SLOTS;
-use super::store::{Position, Store};
+use super::store::{ElementTrees, Position, Store};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Env, Mutex, RwLock};
 use crate::lsm::WriteBatch;
@@ -334,6 +335,7 @@ impl Plan {
     pub fn clear(&mut self) {
         self.locks = LockSet { stripes: std::mem::take(&mut self.locks.stripes), ..LockSet::default() };
         self.locks.stripes.clear();
+        self.work.planned.clear();
         self.notes_reads = false;
         self.rights = None;
     }
@@ -381,7 +383,7 @@ impl Plan {
     }
 
     fn add_key(&mut self, key: &[u8]) {
-        self.locks.stripes.push(stripe(records::key_hash(key)));
+        self.locks.stripes.extend(self.work.planned.add(key).map(stripe));
     }
 }
 
@@ -498,6 +500,11 @@ impl<E: Env> Databases<E> {
     /// Returns the store.
     pub fn store(&self) -> &dyn Store {
         &*self.store
+    }
+
+    /// Returns the trees of the store, if batches change elements [in place](in_place).
+    fn element_trees(&self) -> Option<ElementTrees<'_>> {
+        if self.is_on_disk { None } else { self.store.in_memory()?.element_trees() }
     }
 
     /// Returns the hash slots that belong here.

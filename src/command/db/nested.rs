@@ -64,7 +64,7 @@ impl Ctx<'_> {
 
     /// Reverts the changes of the running command since `mark`, except for the removal of expired data.
     pub fn undo_to(&mut self, mark: UndoPoint) {
-        self.work.undo_to(mark);
+        self.work.undo_to(self.trees, mark);
         self.select(self.db);
     }
 

@@ -4,8 +4,8 @@
 //! key has an [`TouchedKey`] with its state in the store and its current state. The commit derives the counters and the expiry index from both,
 //! once for each key.
 //!
-//! Elements of collections are in [`Elements`], notifications in [`Changes`], companions of collections in [`Taken`], and entries for the
-//! command log in [`Logged`].
+//! Elements of collections are in [`Elements`] or the [`UndoLog`], notifications in [`Changes`], companions of collections in [`Taken`], and
+//! entries for the command log in [`Logged`].
 //!
 //! **Invariants:** `deltas` is the sum of (after - before) over all entries. When a command fails, its entries return to their state before
 //! that command.
@@ -16,11 +16,14 @@ use super::collected::Collected;
 use super::collection_cache::Taken;
 use super::elements::Elements;
 use super::format::Layout;
+use super::in_place::UndoLog;
 use super::logged::Logged;
+use super::planned::PlannedKeys;
 use super::reads::Reads;
 use crate::base::hash::Map;
 use crate::command::Failure;
-use crate::command::format::Header;
+use crate::command::format::{Header, key_hash, position};
+use crate::command::store::ElementTrees;
 use crate::lsm::WriteBatch;
 
 /// Up to this many entries, a lookup is a linear search.
@@ -49,6 +52,13 @@ pub(super) struct Key<'a> {
     pub(super) bytes: &'a [u8],
     pub(super) hash: u64,
     pub(super) position: u64,
+}
+
+impl Key<'_> {
+    pub(super) fn of(bytes: &[u8]) -> Key<'_> {
+        let hash = key_hash(bytes);
+        Key { bytes, hash, position: position(bytes, hash) }
+    }
 }
 
 #[derive(Debug)]
@@ -155,11 +165,13 @@ pub(super) struct BatchOverlay {
     pub(super) layout: Option<Layout>,
     pub(super) writes: WriteBatch,
     pub(super) elements: Elements,
+    pub(super) in_place: UndoLog,
     pub(super) collected: Collected,
     pub(super) changes: Changes,
     pub(super) companions: Taken,
     pub(super) logged: Logged,
     pub(super) raw: Vec<u8>,
+    pub(super) planned: PlannedKeys,
     pub(super) memo: Memo,
     pub(super) tally: Tally,
     pub(super) refusal: Refusal,
@@ -198,6 +210,7 @@ pub(super) struct BatchOverlay {
 pub struct UndoPoint {
     undo: usize,
     elements: (usize, usize),
+    in_place: usize,
     changes: usize,
     companions: usize,
     logged: usize,
@@ -220,8 +233,10 @@ impl BatchOverlay {
         if !self.index.is_empty() {
             self.index.clear();
         }
+        self.planned.rewind();
         self.deltas.clear();
         self.elements.reset();
+        self.in_place.clear();
         self.changes.clear();
         self.companions.clear();
         self.logged.clear();
@@ -244,6 +259,7 @@ impl BatchOverlay {
         self.memo = Memo::default();
         (self.terms, self.retry_ms) = (BlockOptions::default(), None);
         self.elements.begin_command();
+        self.in_place.begin_command();
         self.changes.begin_command();
         self.companions.begin_command();
         self.logged.begin_command();
@@ -253,8 +269,9 @@ impl BatchOverlay {
     }
 
     /// Reverts every change since [`begin_command`](Self::begin_command).
-    pub(super) fn undo(&mut self) {
+    pub(super) fn undo(&mut self, trees: Option<ElementTrees<'_>>) {
         self.elements.undo();
+        self.in_place.undo(trees);
         self.changes.undo();
         self.companions.undo();
         self.logged.undo();
@@ -269,6 +286,7 @@ impl BatchOverlay {
         UndoPoint {
             undo: self.undo.len(),
             elements: self.elements.mark(),
+            in_place: self.in_place.len(),
             changes: self.changes.len(),
             companions: self.companions.mark(),
             logged: self.logged.mark(),
@@ -278,9 +296,10 @@ impl BatchOverlay {
     }
 
     /// Reverts every change since `mark`, a position within the running command.
-    pub(super) fn undo_to(&mut self, mark: UndoPoint) {
+    pub(super) fn undo_to(&mut self, trees: Option<ElementTrees<'_>>, mark: UndoPoint) {
         self.memo = Memo::default();
         self.elements.undo_to(mark.elements);
+        self.in_place.undo_to(trees, mark.in_place);
         self.changes.undo_to(mark.changes);
         self.companions.undo_to(mark.companions);
         self.logged.undo_to(mark.logged);

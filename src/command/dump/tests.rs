@@ -24,7 +24,7 @@ impl Client {
     }
 
     fn memory() -> Client {
-        Client::new(Arc::new(MemoryStore::<StdEnv>::new()))
+        Client::new(Arc::new(MemoryStore::<StdEnv>::new().in_place()))
     }
 
     fn bytes(&self, db: usize, args: &[&[u8]]) -> Vec<u8> {

@@ -162,7 +162,7 @@ impl<'k> List<'k> {
         if left == 0 { Ok(()) } else { Err(damaged("a list has fewer elements than it counts").into()) }
     }
 
-    /// As [`range`](Self::range) from the left, for a client that may read the same elements again: it keeps those at an end in memory.
+    /// As [`range`](Self::range) from the left, for a client that may read the same elements again: on disk it keeps those at an end in memory.
     ///
     /// # Errors
     /// The store fails.
@@ -176,7 +176,7 @@ impl<'k> List<'k> {
         let behind = self.len() - index - count;
         let (end, outside) = if index <= behind { (End::Left, index) } else { (End::Right, behind) };
         let id = match &self.form {
-            Form::Split(span) if outside + count <= ITEMS_MAX as u64 => span.id,
+            Form::Split(span) if outside + count <= ITEMS_MAX as u64 && !ctx.is_in_place() => span.id,
             _ => return self.range(ctx, index, count, End::Left, each),
         };
         let mut ends = OpenEnds::take(ctx, id).unwrap_or_default();
@@ -231,7 +231,7 @@ impl<'k> List<'k> {
         let Form::Split(span) = &mut self.form else { unreachable!("it was split above") };
         self.weight.add(items.iter().copied());
         OpenEnds::change(ctx, span.id, |ends| items.iter().for_each(|item| ends.end_mut(end).push((*item).into())));
-        items.iter().try_for_each(|item| span.push(ctx, end, item.to_vec()))
+        items.iter().try_for_each(|item| span.push(ctx, end, item))
     }
 
     /// Visits `count` elements from an end, and removes them.
@@ -354,8 +354,8 @@ impl<'k> List<'k> {
                 *len += 1;
                 return self.split_if_large(ctx);
             }
-            Form::Split(span) if index == 0 => span.push(ctx, End::Left, item.to_vec())?,
-            Form::Split(span) if index == span.len => span.push(ctx, End::Right, item.to_vec())?,
+            Form::Split(span) if index == 0 => span.push(ctx, End::Left, item)?,
+            Form::Split(span) if index == span.len => span.push(ctx, End::Right, item)?,
             // The pivot is the neighbour on the other side.
             Form::Split(span) => span.insert(ctx, index, side.other(), item.to_vec())?,
         }
@@ -439,7 +439,7 @@ impl<'k> List<'k> {
         for item in packed::items(payload) {
             let item = item?;
             self.weight.add([item].into_iter());
-            span.push(ctx, End::Right, item.to_vec())?;
+            span.push(ctx, End::Right, item)?;
         }
         self.form = Form::Split(span);
         Ok(())

@@ -1,4 +1,4 @@
-//! [`OpenEnds`]: the outermost elements of a split list, in memory. They speed up repeated reads of an end, as of a timeline.
+//! [`OpenEnds`]: the outermost elements of a split list on disk, kept in memory. They speed up repeated reads of an end, as of a timeline.
 //!
 //! A range that begins at an end of the list is kept when it is read, and later reads of it need no scan of the store. Pushes and pops
 //! change the kept elements along with the list. All other changes forget them.
@@ -43,7 +43,9 @@ impl OpenEnds {
 
     /// Changes the kept elements of list `id`, if there are any.
     pub(super) fn change(ctx: &mut Ctx<'_>, id: u64, change: impl FnOnce(&mut OpenEnds)) {
-        if let Some(mut ends) = OpenEnds::take(ctx, id) {
+        if !ctx.is_in_place()
+            && let Some(mut ends) = OpenEnds::take(ctx, id)
+        {
             change(&mut ends);
             ends.keep(ctx, id);
         }

@@ -78,7 +78,7 @@ impl Span {
     }
 
     /// Adds an element at an end.
-    pub(super) fn push(&mut self, ctx: &mut Ctx<'_>, end: End, item: Vec<u8>) -> Result<(), Failure> {
+    pub(super) fn push(&mut self, ctx: &mut Ctx<'_>, end: End, item: &[u8]) -> Result<(), Failure> {
         let stretch = match end {
             End::Left => self.first,
             End::Right => self.last,
@@ -96,7 +96,7 @@ impl Span {
             self.put_count(ctx, stretch, count);
         }
         let raw = self.key(ctx, ElementPosition::at(position));
-        ctx.put_element(&raw, item);
+        ctx.set_element(&raw, Some(item));
         match end {
             End::Left => self.first = position,
             End::Right => self.last = position,

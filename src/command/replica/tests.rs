@@ -17,7 +17,7 @@ fn groups() -> Vec<Databases<StdEnv>> {
     assert_eq!([b"b", b"a"].map(|key| part_of(slot(key), GROUPS)), [0, 1]);
     let (common, master) = (Arc::<Common>::default(), Some(("master".to_owned(), 1)));
     let open = |group| {
-        let store = Arc::new(MemoryStore::<StdEnv>::new());
+        let store = Arc::new(MemoryStore::<StdEnv>::new().in_place());
         let databases = Databases::open_part(store, 1, common.clone(), slots_of(group, GROUPS)).unwrap();
         assert!(databases.obey(0, 1, master.as_ref()).unwrap().is_some());
         let history = History { master: master.clone(), ..History::new(ID) };

@@ -2,26 +2,74 @@
 //!
 //! **Durability:** each write is passed to the operating system before it returns, so it survives the end of the process. The caller
 //! decides when to sync it against a power loss.
+//!
+//! **Memory:** a [cache of records](super::cache) borrows up to half of the engine's block cache, as it grows.
 
+use super::cache::RecordCache;
+use super::memory::Partition;
 use super::{EngineSlice, FixedStore, Position, Store, Walk};
 use crate::base::Result;
 use crate::env::{Env, StdEnv};
 use crate::lsm::{CommitInfo, Cursor, Durability, Engine, ReadOnly, Snapshot, Value, WriteBatch, WriteOptions};
 use crate::planted;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The engine keeps the memory of a write. The caller gets new memory of the same size for its next one, up to this many bytes.
 const SPARE_BYTES_MAX: usize = 16 << 10;
+/// The block cache gives way to records in this many steps.
+const LOAN_STEPS: usize = 16;
 
 /// Stores databases in an engine.
 pub struct EngineStore<E: Env = StdEnv> {
     engine: Engine<E>,
+    cache: Option<RecordCache<E>>,
+    /// The bytes that the block cache has left to the records.
+    lent: AtomicUsize,
 }
 
 impl<E: Env> EngineStore<E> {
     /// Uses `engine`, which must contain only the databases. Other keys would be read as part of them.
     pub fn new(engine: Engine<E>) -> EngineStore<E> {
-        EngineStore { engine }
+        EngineStore { engine, cache: None, lent: AtomicUsize::new(0) }
+    }
+
+    /// As [`new`](Self::new), with a cache of records. Only [`Databases`](crate::command::Databases) may use the store, or write to the engine.
+    #[doc(hidden)]
+    pub fn with_cache(engine: Engine<E>) -> EngineStore<E> {
+        let cache = RecordCache::new(engine.env().clone());
+        cache.resize(engine.block_cache().capacity_bytes() as usize / 2);
+        EngineStore { cache: Some(cache), ..EngineStore::new(engine) }
+    }
+
+    /// As [`Engine::set_memory`]. Blocks and records share `cache_bytes`.
+    #[doc(hidden)]
+    pub fn set_memory(&self, memtable_bytes: usize, cache_bytes: usize) -> Result<()> {
+        self.engine.set_memory(memtable_bytes, cache_bytes)?;
+        if let Some(cache) = &self.cache {
+            cache.resize(cache_bytes / 2);
+            self.lent.store(0, Ordering::Relaxed);
+            self.lend(cache);
+        }
+        Ok(())
+    }
+
+    /// Returns the memory of cached records in bytes, which the engine's statistics lack.
+    #[doc(hidden)]
+    pub fn cached_bytes(&self) -> usize {
+        self.cache.as_ref().map_or(0, RecordCache::held_bytes)
+    }
+
+    /// Shrinks or grows the block cache when the records have left the step that it has lent to them.
+    #[inline]
+    fn lend(&self, cache: &RecordCache<E>) {
+        let (bytes_max, lent) = (cache.bytes_max(), self.lent.load(Ordering::Relaxed));
+        let (held, step) = (cache.held_bytes().min(bytes_max), bytes_max.div_ceil(LOAN_STEPS));
+        if held > lent || held + 2 * step < lent {
+            let lent = (held + step).min(bytes_max);
+            self.lent.store(lent, Ordering::Relaxed);
+            self.engine.block_cache().set_capacity((2 * bytes_max - lent) as u64);
+        }
     }
 
     /// Returns the engine, for its statistics.
@@ -32,11 +80,20 @@ impl<E: Env> EngineStore<E> {
 
 impl<E: Env> Store for EngineStore<E> {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
-        self.engine.get(key)
+        match &self.cache {
+            Some(cache) if Partition::of(key).has_records() => {
+                cache.get_or(key, || self.engine.get(key).inspect(|_| self.lend(cache)))
+            }
+            _ => self.engine.get(key),
+        }
     }
 
     fn prefetch(&self, key: &[u8]) -> bool {
-        self.engine.prefetch(key)
+        self.cache.as_ref().is_some_and(|cache| cache.contains(key)) || self.engine.prefetch(key)
+    }
+
+    fn warm(&self, keys: &[&[u8]]) {
+        self.cache.iter().for_each(|cache| cache.warm(keys));
     }
 
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
@@ -50,7 +107,19 @@ impl<E: Env> Store for EngineStore<E> {
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
         let options = WriteOptions { durability: Some(Durability::Os) };
         let next = WriteBatch::with_capacity(writes.bytes().min(SPARE_BYTES_MAX).next_power_of_two());
-        Ok(Position(self.engine.write_opt(std::mem::replace(writes, next), options)?.lsn.0))
+        if let Some(cache) = &self.cache {
+            cache.apply(writes);
+            self.lend(cache);
+        }
+        let written = self.engine.write_opt(std::mem::replace(writes, next), options);
+        let outdated = self.cache.as_ref().filter(|_| written.is_err());
+        planted!(self.engine.env(), "cmd_refused_record_cached" => let outdated = outdated.filter(|_| false));
+        outdated.into_iter().for_each(RecordCache::clear);
+        Ok(Position(written?.lsn.0))
+    }
+
+    fn stale_keys(&self) -> Result<Vec<Vec<u8>>> {
+        self.cache.as_ref().map_or(Ok(Vec::new()), |cache| cache.stale_keys(|key| self.engine.get(key)))
     }
 
     fn sync_to(&self, position: Position) -> Result<()> {

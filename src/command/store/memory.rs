@@ -9,11 +9,12 @@
 //! cost nothing, and hold no lock. During a walk, writers copy the nodes that they change. **Memory:** `held` is the total size of the
 //! shards, except for writes in progress ([`MemoryStore::counted_bytes`]).
 
+mod in_memory;
 mod partition;
-mod pick;
 mod shard;
 mod walk;
 
+use super::records::{self, RecordTable};
 use super::{InMemory, Position, Store, Walk};
 use crate::base::key::ValueKind;
 use crate::base::{Error, Result};
@@ -21,12 +22,14 @@ use crate::env::{Env, RwLock, StdEnv};
 use crate::lsm::Value;
 use crate::lsm::WriteBatch;
 use crate::lsm::batch::format::Operation;
-use partition::{Partition, SHARDS, ShardSet};
+use partition::ShardSet;
 use shard::{Garbage, Shard, end_of};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
-use walk::MemoryWalk;
+use walk::{MemoryWalk, TreeWalk};
+
+pub(super) use partition::{Partition, SHARDS};
 
 /// Stores databases in memory.
 pub struct MemoryStore<E: Env = StdEnv> {
@@ -37,6 +40,7 @@ pub struct MemoryStore<E: Env = StdEnv> {
     held: AtomicUsize,
     /// The touch of new entries.
     touch: AtomicU32,
+    is_in_place: bool,
 }
 
 impl<E: Env> MemoryStore<E> {
@@ -51,9 +55,18 @@ impl<E: Env> MemoryStore<E> {
         MemoryStore::of(Some(env), (0..SHARDS).map(|_| Shard::new(seed)))
     }
 
+    /// Lets commands change elements in the store before their commit, which is faster. A snapshot of the databases then waits until no batch
+    /// runs, so a thread must not take one while it has a batch.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn in_place(self) -> MemoryStore<E> {
+        MemoryStore { is_in_place: true, ..self }
+    }
+
     fn of(env: Option<E>, shards: impl Iterator<Item = Shard>) -> MemoryStore<E> {
         let shards = shards.map(RwLock::<E, _>::new).collect();
-        let store = MemoryStore { env, shards, held: AtomicUsize::new(0), touch: AtomicU32::new(0) };
+        let store =
+            MemoryStore { env, shards, held: AtomicUsize::new(0), touch: AtomicU32::new(0), is_in_place: false };
         store.held.store(store.counted_bytes(), Ordering::Relaxed);
         store
     }
@@ -134,6 +147,16 @@ fn shards_of(operation: &Operation<'_>) -> Result<RangeInclusive<usize>> {
     }
 }
 
+/// As [`Store::warm`], for the tables that `records_of` finds in `shards`.
+pub(super) fn warm<E: Env, S>(shards: &[RwLock<E, S>], keys: &[&[u8]], records_of: impl Fn(&S) -> &RecordTable) {
+    let (shard_of, mut used) = (|key| Partition::of(key).shard(), ShardSet::default());
+    keys.iter().for_each(|key| used.insert(shard_of(key)));
+    // This is a hint, so it waits for no writer.
+    let locked: Vec<_> = used.iter().map(|shard| shards[shard].try_read()).collect();
+    let table_of = |key| locked[used.index_of(shard_of(key))].as_deref().map(&records_of);
+    records::warm(keys.len(), keys.iter().filter_map(|key| Some((table_of(key)?, *key))));
+}
+
 impl<E: Env> Store for MemoryStore<E> {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         Ok(self.shards[Partition::of(key).shard()].read().get(key))
@@ -144,11 +167,20 @@ impl<E: Env> Store for MemoryStore<E> {
         Ok(self.shards[Partition::of(key).shard()].read().get_touched(key, touch))
     }
 
+    fn warm(&self, keys: &[&[u8]]) {
+        warm::<E, _>(&self.shards, keys, |shard| &shard.records);
+    }
+
     fn in_memory(&self) -> Option<&dyn InMemory> {
         Some(self)
     }
 
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
+        let partition = Partition::of(from);
+        if !partition.has_records() && partition == Partition::of(to) {
+            let cursor = self.shards[partition.shard()].read().others.cursor();
+            return Ok(Box::new(TreeWalk::new(cursor, from, to, backward)));
+        }
         let shards = partition::shards_between(from, Some(to));
         let first = *shards.start();
         Ok(Box::new(MemoryWalk::new(first, self.frozen(shards), from, to, backward)))
@@ -169,7 +201,8 @@ impl<E: Env> Store for MemoryStore<E> {
     }
 
     fn freeze(&self) -> Result<Arc<dyn Store>> {
-        Ok(Arc::new(MemoryStore::<E>::of(self.env.clone(), self.frozen(0..=SHARDS - 1).into_iter())))
+        let frozen = MemoryStore::<E>::of(self.env.clone(), self.frozen(0..=SHARDS - 1).into_iter());
+        Ok(Arc::new(MemoryStore { is_in_place: self.is_in_place, ..frozen }))
     }
 
     fn persistent(&self) -> bool {

@@ -6,6 +6,7 @@
 //! **Contract:** a batch is atomic, and its last operation on a key wins. Every read after a completed write sees it. A walk shows one
 //! moment.
 
+mod cache;
 mod engine;
 mod memory;
 mod records;
@@ -14,6 +15,7 @@ mod tree;
 pub(crate) use engine::SliceStore;
 pub use engine::{EngineStore, StoppedEngine};
 pub use memory::MemoryStore;
+pub(in crate::command) use tree::{Removed, Tree};
 
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
@@ -63,6 +65,10 @@ pub trait Store: Send + Sync {
     fn prefetch(&self, _key: &[u8]) -> bool {
         true
     }
+
+    /// Starts to load the records of a few store keys into the processor's cache, so that their lookups wait for memory only once.
+    #[doc(hidden)]
+    fn warm(&self, _keys: &[&[u8]]) {}
 
     /// Returns the operations that only storage in memory has; `None` on a disk.
     fn in_memory(&self) -> Option<&dyn InMemory> {
@@ -116,6 +122,12 @@ pub trait Store: Send + Sync {
     /// Returns the place of a snapshot whose data is all in an engine.
     fn slice(&self) -> Option<EngineSlice> {
         None
+    }
+
+    /// Lists the keys for which a cache has another value than the storage behind it. No thread may write meanwhile.
+    #[doc(hidden)]
+    fn stale_keys(&self) -> Result<Vec<Vec<u8>>> {
+        Ok(Vec::new())
     }
 
     /// Returns whether writes survive the end of the process. Then each batch includes the counters.
@@ -194,13 +206,27 @@ pub trait InMemory {
     /// Returns the touch of an entry, if it exists.
     fn touch_of(&self, key: &[u8]) -> Option<u32>;
 
-    /// Starts to load the records of a few store keys into the processor's cache, so that their lookups wait for memory only once.
+    /// Returns the trees of the elements, if batches may change them in place.
     #[doc(hidden)]
-    fn warm(&self, _keys: &[&[u8]]) {}
+    fn element_trees(&self) -> Option<ElementTrees<'_>> {
+        None
+    }
 
     /// Samples entries from `from` to below `to` with their touch, while `show` returns true. The order is random, entries may repeat, and
     /// all have about the same probability. `random` is the seed. An empty range has no samples.
     fn pick(&self, from: &[u8], to: &[u8], random: u64, show: &mut dyn FnMut(&[u8], u32) -> bool);
+}
+
+/// The trees in which storage in memory keeps elements. All elements of one collection are in the same tree.
+#[doc(hidden)]
+#[derive(Clone, Copy)]
+pub struct ElementTrees<'s>(pub(in crate::command) &'s dyn LockedTrees);
+
+/// Gives access to the tree of a store key, under its lock.
+pub(in crate::command) trait LockedTrees: Sync {
+    fn read(&self, key: &[u8], read: &mut dyn FnMut(&Tree));
+
+    fn change(&self, key: &[u8], change: &mut dyn FnMut(&mut Tree));
 }
 
 /// An iterator over the entries of a range, in one direction.

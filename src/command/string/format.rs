@@ -10,6 +10,9 @@
 //! **Missing bytes are zeros**, both at the end of a piece and as whole pieces. So a write far beyond the end of a string stores only the
 //! written bytes. **Validity:** no piece is empty, or goes on behind the end of the string.
 //!
+//! **Why not in one piece:** on disk that saves a quarter of a `SET` of 100 KB and half of a `GET` that misses the cache, and in memory
+//! nothing. But `SCAN` would read each value, and `EXPIRE` would write it again.
+//!
 //! Release 0.1.0 stored strings of any length whole. They can still be read, and the next write splits them into pieces.
 //!
 //! Example: `SET` of 20,000 bytes makes pieces 0 to 4, the last one of 3,616 bytes.

@@ -159,16 +159,17 @@ impl Pieces {
             let (part, rest) = bytes.split_at(bytes.len().min(PIECE_BYTES - offset));
             let raw = self.key(ctx, number);
             let is_new = at - offset as u64 >= self.len;
-            let is_covered = offset == 0 && (part.len() == PIECE_BYTES || at + part.len() as u64 >= self.len);
-            let mut piece = if is_new || is_covered {
-                Vec::with_capacity(offset + part.len())
+            let is_covered = part.len() == PIECE_BYTES || at + part.len() as u64 >= self.len;
+            if offset == 0 && is_covered {
+                ctx.set_element(&raw, Some(part));
             } else {
-                ctx.element(&raw)?.map_or_else(Vec::new, Value::into_vec)
-            };
-            let end = offset + part.len();
-            piece.resize(piece.len().max(end), 0);
-            piece[offset..end].copy_from_slice(part);
-            ctx.put_element(&raw, piece);
+                let mut piece =
+                    if is_new { Vec::new() } else { ctx.element(&raw)?.map_or_else(Vec::new, Value::into_vec) };
+                let end = offset + part.len();
+                piece.resize(piece.len().max(end), 0);
+                piece[offset..end].copy_from_slice(part);
+                ctx.put_element(&raw, piece);
+            }
             at += part.len() as u64;
             self.len = self.len.max(at);
             bytes = rest;

@@ -28,7 +28,7 @@ fn is_noticed(bug: &'static str, story: impl Fn(&mut Client, &Refusing) -> bool)
 fn is_noticed_in_memory(bug: &'static str, story: impl Fn(&mut Client) -> bool) {
     for planted in [bug, ""] {
         crate::env::plant(planted);
-        let mut client = Client::new(Arc::new(MemoryStore::in_env(StdEnv)));
+        let mut client = Client::new(Arc::new(MemoryStore::in_env(StdEnv).in_place()));
         let is_right = story(&mut client);
         let wrong = client.databases.check().expect("memory works");
         assert_eq!(is_right && wrong.is_empty(), planted.is_empty(), "{planted}: {wrong:?}");
@@ -37,10 +37,10 @@ fn is_noticed_in_memory(bug: &'static str, story: impl Fn(&mut Client) -> bool) 
 
 #[test]
 #[cfg(debug_assertions)]
-fn a_page_of_a_contiguous_set_begins_at_the_end_of_the_previous_one() {
-    is_noticed_in_memory("cmd_page_start_ignored", |client| {
-        client.batch(&[add("ZADD k", 100)]);
-        client.run(&["ZRANK", "k", "m50"]) == ":50\n"
+fn a_member_in_memory_has_one_entry() {
+    is_noticed_in_memory("cmd_old_score_kept", |client| {
+        client.batch(&[add("ZADD k", 100), words("ZADD k 200 m0")]);
+        client.run(&["ZRANK", "k", "m50"]) == ":49\n"
     });
 }
 

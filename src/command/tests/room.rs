@@ -25,7 +25,7 @@ struct Limited {
 
 impl Limited {
     fn new(policy: &str, bytes: u64) -> Limited {
-        let store = Arc::new(MemoryStore::new());
+        let store = Arc::new(MemoryStore::new().in_place());
         let limited = Limited { client: Client::new(store.clone()), store, bytes, evicted: Vec::new() };
         limited.set(policy);
         limited

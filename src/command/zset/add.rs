@@ -36,13 +36,14 @@ impl Options {
     fn parse<'r, 'a>(&mut self, args: &'r [&'a [u8]]) -> &'r [&'a [u8]] {
         let mut rest = args;
         while let [name, tail @ ..] = rest {
-            match name.to_ascii_lowercase().as_slice() {
-                b"nx" => self.only_absent = true,
-                b"xx" => self.only_present = true,
-                b"gt" => self.greater = true,
-                b"lt" => self.less = true,
-                b"ch" => self.changed = true,
-                b"incr" => self.increment = true,
+            let is = |option: &str| name.eq_ignore_ascii_case(option.as_bytes());
+            match name {
+                _ if is("nx") => self.only_absent = true,
+                _ if is("xx") => self.only_present = true,
+                _ if is("gt") => self.greater = true,
+                _ if is("lt") => self.less = true,
+                _ if is("ch") => self.changed = true,
+                _ if is("incr") => self.increment = true,
                 _ => break,
             }
             rest = tail;

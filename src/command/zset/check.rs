@@ -1,7 +1,7 @@
 //! Checks the invariants of a stored sorted set, independently of the code that writes it.
 
 use super::directory::Directory;
-use super::format::{self, LAST, Page, Part, SetLayout};
+use super::format::{self, LAST, Page, Part, RANKED_PAGE};
 use super::pages::{LIVE_MAX, WORN};
 use crate::base::Result;
 use crate::command::format::{Header, element_range};
@@ -24,38 +24,20 @@ pub(in crate::command) fn check(
         check_packed(payload, report);
         return Ok(());
     };
-    let Some(SetLayout { next_page, is_contiguous }) = SetLayout::decode(payload) else {
-        report("a record without its next page".to_owned());
-        return Ok(());
-    };
-    let (low, high) = element_range(epoch, id);
-    // Members by sort key, and entries by page and sort key.
-    let (mut members, mut entries, mut fences) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
-    let mut walk = store.walk(&low, &high, false)?;
-    while let Some(key) = walk.key() {
-        let value = walk.value()?;
-        let known = match format::part_of(key) {
-            Some(Part::Member) => format::parse_member(key, value).map(|(_, name, score)| {
-                members.insert(format::sort_key(score, name), name.to_vec());
-            }),
-            Some(Part::Entry) => format::parse_entry(key, value).map(|(page, _, name)| {
-                entries.insert((page, format::sort_key_of(key).to_vec()), name.to_vec());
-            }),
-            Some(Part::Fence) => format::parse_fence(key, value).map(|(end, page)| fences.push((end.to_vec(), page))),
-            None => None,
-        };
-        if known.is_none() {
-            report(format!("unknown element {key:?}"));
-        }
-        walk.next()?;
-    }
+    let Stored { mut members, mut entries, fences } = read(store, epoch, id, report)?;
     if members.len() as u64 != size {
         report(format!("{} members, the record says {size}", members.len()));
     }
+    let Some(next_page) = format::parse_split_payload(payload) else {
+        let expected = members.into_iter().map(|(sort_key, name)| ((RANKED_PAGE, sort_key), name));
+        if !payload.is_empty() || !fences.is_empty() || !expected.eq(entries) {
+            report("the entries of a set without pages are not those of its members".to_owned());
+        }
+        return Ok(());
+    };
     let mut from = Vec::new();
     for (end, page) in &fences {
-        let number = if is_contiguous { 0 } else { page.number };
-        let here: Vec<_> = entries.range((number, from.clone())..(number, end.clone())).collect();
+        let here: Vec<_> = entries.range((page.number, from.clone())..(page.number, end.clone())).collect();
         if idle.is_some_and(|idle| !agrees(idle, page.number, here.iter().map(|((_, sort_key), _)| sort_key))) {
             report(format!("{page:?} is not what is kept of it in memory"));
         }
@@ -82,6 +64,39 @@ pub(in crate::command) fn check(
         check_directory(idle, size, &fences, report);
     }
     Ok(())
+}
+
+/// The elements of a split set.
+struct Stored {
+    /// Names by sort key.
+    members: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// Names by page and sort key.
+    entries: BTreeMap<(u32, Vec<u8>), Vec<u8>>,
+    fences: Vec<(Vec<u8>, Page)>,
+}
+
+fn read(store: &dyn Store, epoch: u32, id: u64, report: &mut dyn FnMut(String)) -> Result<Stored> {
+    let (low, high) = element_range(epoch, id);
+    let (mut members, mut entries, mut fences) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    let mut walk = store.walk(&low, &high, false)?;
+    while let Some(key) = walk.key() {
+        let value = walk.value()?;
+        let known = match format::part_of(key) {
+            Some(Part::Member) => format::parse_member(key, value).map(|(_, name, score)| {
+                members.insert(format::sort_key(score, name), name.to_vec());
+            }),
+            Some(Part::Entry) => format::parse_entry(key, value).map(|(page, _, name)| {
+                entries.insert((page, format::sort_key_of(key).to_vec()), name.to_vec());
+            }),
+            Some(Part::Fence) => format::parse_fence(key, value).map(|(end, page)| fences.push((end.to_vec(), page))),
+            None => None,
+        };
+        if known.is_none() {
+            report(format!("unknown element {key:?}"));
+        }
+        walk.next()?;
+    }
+    Ok(Stored { members, entries, fences })
 }
 
 /// Compares the directory in memory with the stored `size` and `fences`.

@@ -16,14 +16,14 @@
 //! **end**, which is any string of bytes. The end of the last page is `LAST`, above every sort key. Integers in keys are big-endian, in
 //! values little-endian. `member` describes the keys of long members; those with the same beginning are ordered by their digests.
 //!
-//! A **contiguous** set has a fifth byte, 1, in its payload, and page 0 in the keys of all its entries. Only storage in memory has such sets,
-//! so no file contains one.
+//! A **ranked** set has no payload and no fences, and page 0 in the keys of all its entries. Only storage in memory has such sets, so no
+//! file contains one.
 //!
 //! Example: score 1 is the code `bff0000000000000`, -1 is `400fffffffffffff`.
 
 use crate::base::coding::{Decoder, get_u32, put_u32, put_u64};
 use crate::command::format::ELEMENT_PREFIX_BYTES;
-use crate::command::member;
+use crate::command::{Ctx, member};
 
 /// Names of the first release.
 #[doc(hidden)]
@@ -33,6 +33,9 @@ pub use self::sort_key as place;
 pub(super) const FIRST: &[u8] = &[];
 /// Above every sort key: the end of the last page.
 pub(super) const LAST: &[u8] = &[0xff; 8];
+
+/// The page of all entries of a ranked set.
+pub(super) const RANKED_PAGE: u32 = 0;
 
 const MEMBERS: u8 = 1;
 const ENTRIES: u8 = 2;
@@ -97,8 +100,7 @@ pub(super) fn end_between(below: &[u8], above: &[u8]) -> Vec<u8> {
 /// Builds the store keys of one set.
 #[derive(Debug)]
 pub struct Keys {
-    prefix: Vec<u8>,
-    is_contiguous: bool,
+    prefix: [u8; ELEMENT_PREFIX_BYTES],
 }
 
 impl Keys {
@@ -107,15 +109,15 @@ impl Keys {
     /// # Panics
     /// The prefix does not have the length of zone, epoch and id.
     pub fn new(prefix: Vec<u8>) -> Keys {
-        assert_eq!(prefix.len(), ELEMENT_PREFIX_BYTES, "zone, epoch and id");
-        Keys { prefix, is_contiguous: false }
+        Keys { prefix: prefix.try_into().expect("zone, epoch and id") }
     }
 
-    /// As [`new`](Self::new), for a set with this layout.
-    pub(super) fn of(prefix: Vec<u8>, layout: SetLayout) -> Keys {
-        Keys { is_contiguous: layout.is_contiguous, ..Keys::new(prefix) }
+    /// Returns the keys of set `id` in the selected database.
+    pub(super) fn of(ctx: &Ctx<'_>, id: u64) -> Keys {
+        Keys { prefix: ctx.element_prefix(id) }
     }
 
+    #[inline]
     fn key(&self, part: u8, first: &[u8], rest: usize) -> Vec<u8> {
         let mut key = Vec::with_capacity(self.prefix.len() + 1 + first.len() + rest);
         key.extend_from_slice(&self.prefix);
@@ -142,9 +144,16 @@ impl Keys {
 
     /// Returns the key of an entry, or the first possible key at or after a sort key in its page.
     pub fn entry(&self, page: u32, sort_key: &[u8]) -> Vec<u8> {
-        let page = if self.is_contiguous { 0 } else { page };
         let mut key = self.key(ENTRIES, &page.to_be_bytes(), sort_key.len());
         key.extend_from_slice(sort_key);
+        key
+    }
+
+    /// As [`entry`](Self::entry), for the sort key of a score and a member.
+    pub(super) fn scored_entry(&self, page: u32, score: f64, name: &[u8]) -> Vec<u8> {
+        let mut key = self.key(ENTRIES, &page.to_be_bytes(), CODE_BYTES + name.len().min(member::LONG_BYTES_MIN));
+        key.extend_from_slice(&code(score).to_be_bytes());
+        member::put(&mut key, name);
         key
     }
 
@@ -231,29 +240,6 @@ pub fn split_payload(next_page: u32) -> Vec<u8> {
 /// Reads the payload of a split set's record.
 pub fn parse_split_payload(payload: &[u8]) -> Option<u32> {
     get_u32(payload, 0).filter(|_| payload.len() == 4)
-}
-
-/// The content of a split set's payload.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct SetLayout {
-    /// The number of the next new page.
-    pub(super) next_page: u32,
-    /// Whether the keys of entries omit the number of their page.
-    pub(super) is_contiguous: bool,
-}
-
-impl SetLayout {
-    pub(super) fn encode(self) -> Vec<u8> {
-        let mut payload = split_payload(self.next_page);
-        payload.extend(self.is_contiguous.then_some(1));
-        payload
-    }
-
-    pub(super) fn decode(payload: &[u8]) -> Option<SetLayout> {
-        let (number, flag) = payload.split_at_checked(4)?;
-        let layout = SetLayout { next_page: parse_split_payload(number)?, is_contiguous: flag == [1] };
-        (flag.is_empty() || layout.is_contiguous).then_some(layout)
-    }
 }
 
 /// The part of a set that an element belongs to.

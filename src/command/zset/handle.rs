@@ -1,14 +1,16 @@
-//! [`Zset`]: the sorted set at a key. It hides whether the set is packed or split into pages.
+//! [`Zset`]: the sorted set at a key. It hides whether the set is packed, split into pages, or ranked by the store.
 //!
 //! An open set reads on demand, and applies changes at once. [`save`](Zset::save) writes the record, or removes the key if the set is
 //! empty. Dropping the set returns its directory to the cache for the next command.
 //!
 //! **Invariants:** an empty set is never stored. -0 is stored as 0, so that equal scores have equal bytes.
 
-use super::format::{self, SetLayout};
+use super::format;
 use super::long::is_in_run;
+use super::members;
 use super::packed::Packed;
 use super::pages::Pages;
+use super::ranked::Ranked;
 use super::span::Span;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::format::{Encoding, Header, Kind};
@@ -28,6 +30,7 @@ pub(super) type Scan<'v> = dyn FnMut(Option<u32>, f64, &[u8]) -> ControlFlow<()>
 enum Body {
     Packed(Packed),
     Pages(Pages, u64),
+    Ranked(Ranked, u64),
 }
 
 /// An open sorted set; see the module.
@@ -70,9 +73,10 @@ impl<'a, 'c> Zset<'a, 'c> {
     fn read(ctx: &'a mut Ctx<'c>, key: &'a [u8], header: Header, payload: Vec<u8>) -> Result<Zset<'a, 'c>, Failure> {
         let body = match header.split {
             None => Body::Packed(Packed::new(payload)?),
+            Some((id, size)) if payload.is_empty() => Body::Ranked(Ranked::new(ctx, id), size),
             Some((id, size)) => {
-                let layout = SetLayout::decode(&payload).ok_or_else(|| damaged("unknown sorted set"))?;
-                Body::Pages(Pages::new(ctx, id, layout), size)
+                let next_page = format::parse_split_payload(&payload).ok_or_else(|| damaged("unknown sorted set"))?;
+                Body::Pages(Pages::new(ctx, id, next_page), size)
             }
         };
         Ok(Zset { ctx, key, header, body })
@@ -96,7 +100,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     pub(in crate::command) fn len(&self) -> u64 {
         match &self.body {
             Body::Packed(packed) => packed.len() as u64,
-            Body::Pages(_, size) => *size,
+            Body::Pages(_, size) | Body::Ranked(_, size) => *size,
         }
     }
 
@@ -107,7 +111,9 @@ impl<'a, 'c> Zset<'a, 'c> {
     pub(in crate::command) fn score(&self, name: &[u8]) -> Result<Option<f64>, Failure> {
         match &self.body {
             Body::Packed(packed) => packed.score(name),
-            Body::Pages(pages, _) => pages.score(self.ctx, name),
+            Body::Pages(Pages { keys, .. }, _) | Body::Ranked(Ranked { keys, .. }, _) => {
+                members::score(self.ctx, keys, name)
+            }
         }
     }
 
@@ -116,6 +122,7 @@ impl<'a, 'c> Zset<'a, 'c> {
         match &mut self.body {
             Body::Packed(packed) => packed.count_before(sort_key),
             Body::Pages(pages, _) => pages.count_before(self.ctx, sort_key),
+            Body::Ranked(ranked, _) => ranked.count_before(self.ctx, sort_key),
         }
     }
 
@@ -163,6 +170,7 @@ impl<'a, 'c> Zset<'a, 'c> {
         match &mut self.body {
             Body::Packed(packed) => packed.walk(span, visit),
             Body::Pages(pages, _) => pages.walk(self.ctx, span, visit),
+            Body::Ranked(ranked, _) => ranked.walk(self.ctx, span, visit),
         }
     }
 
@@ -200,6 +208,10 @@ impl<'a, 'c> Zset<'a, 'c> {
                 }
                 pages.insert(self.ctx, score, name)?;
             }
+            Body::Ranked(ranked, size) => {
+                ranked.set(self.ctx, name, old, score);
+                *size += u64::from(old.is_none());
+            }
         }
         if old.is_none() {
             self.grow(name.len());
@@ -227,10 +239,16 @@ impl<'a, 'c> Zset<'a, 'c> {
             let mut packed = Packed::default();
             entries.iter().try_for_each(|(score, name)| packed.insert(*score, name))?;
             self.body = Body::Packed(packed);
-        } else {
-            let id = self.ctx.new_id(self.key)?;
-            self.body = Body::Pages(Pages::write(self.ctx, id, entries), entries.len() as u64);
+            return Ok(());
         }
+        let (id, size) = (self.ctx.new_id(self.key)?, entries.len() as u64);
+        self.body = if self.ctx.is_in_place() {
+            let ranked = Ranked::new(self.ctx, id);
+            entries.iter().for_each(|(score, name)| ranked.set(self.ctx, name, None, *score));
+            Body::Ranked(ranked, size)
+        } else {
+            Body::Pages(Pages::write(self.ctx, id, entries), size)
+        };
         Ok(())
     }
 
@@ -238,7 +256,7 @@ impl<'a, 'c> Zset<'a, 'c> {
     pub(super) fn clear(&mut self) {
         match &mut self.body {
             Body::Packed(packed) => *packed = Packed::default(),
-            Body::Pages(_, size) => *size = 0,
+            Body::Pages(_, size) | Body::Ranked(_, size) => *size = 0,
         }
     }
 
@@ -247,20 +265,29 @@ impl<'a, 'c> Zset<'a, 'c> {
     pub(super) fn scan(&self, from: u32, count: i64, visit: &mut Scan<'_>) -> Result<u32, Failure> {
         match &self.body {
             Body::Packed(packed) => packed.walk(Span::ALL, &mut |score, name| visit(None, score, name)).map(|()| 0),
-            Body::Pages(pages, _) => pages.scan(self.ctx, from, count, visit),
+            Body::Pages(Pages { keys, .. }, _) | Body::Ranked(Ranked { keys, .. }, _) => {
+                members::scan(self.ctx, keys, from, count, visit)
+            }
         }
     }
 
     /// Removes members, given with their scores in order.
     pub(super) fn remove(&mut self, entries: &[ScoredMember]) -> Result<(), Failure> {
+        let left = self.len().checked_sub(entries.len() as u64).ok_or_else(|| damaged("more entries than members"))?;
         match &mut self.body {
-            Body::Packed(packed) => entries.iter().try_for_each(|(_, name)| packed.remove(name)),
+            Body::Packed(packed) => entries.iter().try_for_each(|(_, name)| packed.remove(name))?,
+            // If the set becomes empty, its elements are deleted as a range instead.
+            Body::Pages(_, size) | Body::Ranked(_, size) if left == 0 => *size = 0,
             Body::Pages(pages, size) => {
-                *size = size.checked_sub(entries.len() as u64).ok_or_else(|| damaged("more entries than members"))?;
-                // If the set becomes empty, its elements are deleted as a range instead.
-                if *size == 0 { Ok(()) } else { pages.remove(self.ctx, entries) }
+                *size = left;
+                pages.remove(self.ctx, entries)?;
+            }
+            Body::Ranked(ranked, size) => {
+                *size = left;
+                ranked.remove(self.ctx, entries);
             }
         }
+        Ok(())
     }
 
     /// Adds these entries, which are in order, to an empty set.
@@ -275,8 +302,8 @@ impl<'a, 'c> Zset<'a, 'c> {
         self.ctx.note(self.key, Class::Zset, event);
         if self.len() == 0 {
             self.ctx.note(self.key, Class::Generic, "del");
-            if let Body::Pages(pages, _) = &self.body {
-                pages.delete(self.ctx);
+            if let Body::Pages(Pages { id, .. }, _) | Body::Ranked(Ranked { id, .. }, _) = self.body {
+                self.ctx.delete_collection(id);
             }
             return self.ctx.remove_record(self.key);
         }
@@ -289,10 +316,14 @@ impl<'a, 'c> Zset<'a, 'c> {
             Body::Packed(packed) => self.ctx.put(self.key, self.header, &[packed.payload()]),
             Body::Pages(pages, size) => {
                 let header = Header { split: Some((pages.id, *size)), ..self.header };
-                if header.split == self.header.split && pages.layout == pages.stored_layout {
+                if header.split == self.header.split && pages.next_page == pages.stored_next_page {
                     return Ok(());
                 }
-                self.ctx.put(self.key, header, &[&pages.layout.encode()])
+                self.ctx.put(self.key, header, &[&format::split_payload(pages.next_page)])
+            }
+            Body::Ranked(ranked, size) => {
+                let header = Header { split: Some((ranked.id, *size)), ..self.header };
+                if header.split == self.header.split { Ok(()) } else { self.ctx.put(self.key, header, &[]) }
             }
         }
     }

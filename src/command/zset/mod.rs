@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `format` | the format: sortable scores, packed sets, members, entries, fences |
 //! | `handle` | `Zset`, which every command uses |
-//! | `packed`, `pages` | small sets in their record; large ones in pages |
+//! | `packed`, `pages`, `ranked` | small sets in their record; large ones on disk, and in memory |
+//! | `members` | the scores of a large set, by member |
 //! | `directory`, `open` | the fences in memory, and the cached pages |
 //! | `span`, `bounds` | ranges of a set, and their syntax |
 //! | `add`, `read`, `range`, `remove`, `pick`, `combine` | the commands, a family each |
@@ -22,11 +23,13 @@ mod directory;
 pub mod format;
 mod handle;
 mod long;
+mod members;
 mod open;
 mod packed;
 mod pages;
 mod pick;
 mod range;
+mod ranked;
 mod read;
 mod remove;
 mod span;

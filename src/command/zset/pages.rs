@@ -1,4 +1,4 @@
-//! [`Pages`]: a large sorted set. Its entries are in pages, and each page has a fence with the number of its entries.
+//! [`Pages`]: a large sorted set on disk. Its entries are in pages, and each page has a fence with the number of its entries.
 //!
 //! For every query, the [`Directory`] finds the page, and one scan through that page finds the entries. The scan stops at the end of the
 //! page, so it never passes tombstones that a split has left.
@@ -13,19 +13,16 @@
 //! - When a page has few entries left, they move to the next page if that has space. So a shrinking set has few pages.
 //! - A page is deleted as one range, whatever its content.
 //!
-//! **In memory** there are no tombstones to bound, so a set is contiguous: a page is only a range of sort keys with a count. Splits and
-//! merges change fences and move no entry. One page for the whole set would save the fences too, but ranks would then have to count through
-//! the store and the changes of the batch.
-//!
 //! **Every change writes its fence.** Counting pages on demand instead would save a quarter of a `ZADD` on disk. But released programs, and
 //! cluster nodes that run them, trust the stored counts.
 //!
 //! **Limits:** 2^32 pages in the life of a set, which allows about a hundred changes for each page. After that the set must be rewritten.
 
 use super::directory::{At, Directory};
-use super::format::{self, FIRST, Keys, LAST, Page, SetLayout};
-use super::handle::{Scan, ScoredMember, Visit};
+use super::format::{self, FIRST, Keys, LAST, Page};
+use super::handle::{ScoredMember, Visit};
 use super::long::is_in_run;
+use super::members;
 use super::open::{OpenPage, PageEntry};
 use super::span::Span;
 use crate::command::db::{Companion, damaged};
@@ -51,19 +48,18 @@ const USED_UP: Failure = Failure::Text("ERR the sorted set has changed too often
 #[derive(Debug)]
 pub(super) struct Pages {
     pub(super) id: u64,
-    pub(super) layout: SetLayout,
-    /// The value in the stored record.
-    pub(super) stored_layout: SetLayout,
-    keys: Keys,
+    /// The number of the next new page, and its value in the stored record.
+    pub(super) next_page: u32,
+    pub(super) stored_next_page: u32,
+    pub(super) keys: Keys,
     /// Taken from the batch on first use; [`release`](Self::release) returns it.
     directory: Option<Box<Directory>>,
     changed: bool,
 }
 
 impl Pages {
-    pub(super) fn new(ctx: &Ctx<'_>, id: u64, layout: SetLayout) -> Pages {
-        let keys = Keys::of(ctx.element_key(id), layout);
-        Pages { id, layout, stored_layout: layout, keys, directory: None, changed: false }
+    pub(super) fn new(ctx: &Ctx<'_>, id: u64, next_page: u32) -> Pages {
+        Pages { id, next_page, stored_next_page: next_page, keys: Keys::of(ctx, id), directory: None, changed: false }
     }
 
     /// Writes a new set from its entries in order.
@@ -77,16 +73,15 @@ impl Pages {
         } else {
             entries
         };
-        let mut pages = Pages::new(ctx, id, SetLayout { next_page: 0, is_contiguous: ctx.is_in_memory() });
+        let mut pages = Pages::new(ctx, id, 0);
         let mut fences = Vec::with_capacity(entries.len() / FILLED + 1);
         let mut chunks = entries.chunks(FILLED).peekable();
         while let Some(chunk) = chunks.next() {
-            let page = Page { number: pages.layout.next_page, live: chunk.len() as u32, dead: 0 };
-            pages.layout.next_page += 1;
+            let page = Page { number: pages.next_page, live: chunk.len() as u32, dead: 0 };
+            pages.next_page += 1;
             for &(score, name) in chunk {
-                pages.put_member(ctx, score, name);
-                let entry = pages.keys.entry(page.number, &format::sort_key(score, name));
-                ctx.put_element(&entry, format::long(name).to_vec());
+                members::put(ctx, &pages.keys, score, name);
+                ctx.set_element(&pages.keys.scored_entry(page.number, score, name), Some(format::long(name)));
             }
             let sort_key = |&(score, name): &(f64, &[u8])| format::sort_key(score, name);
             let end = match (chunk.last(), chunks.peek()) {
@@ -132,11 +127,6 @@ impl Pages {
 
     // --- reading ------------------------------------------------------------------------------------------------------
 
-    pub(super) fn score(&self, ctx: &Ctx<'_>, name: &[u8]) -> Result<Option<f64>, Failure> {
-        let Some(value) = ctx.element(&self.keys.member(name))? else { return Ok(None) };
-        Ok(Some(format::member_score(&value).ok_or_else(|| damaged("a score is none"))?))
-    }
-
     /// Counts the entries before a sort key.
     pub(super) fn count_before(&mut self, ctx: &mut Ctx<'_>, sort_key: &[u8]) -> Result<u64, Failure> {
         let directory = self.load(ctx)?;
@@ -147,7 +137,6 @@ impl Pages {
             return Ok(count + u64::from(page.live));
         }
         let start = directory.start(at).to_vec();
-        planted!(ctx, "cmd_page_start_ignored" => let start = FIRST.to_vec());
         let (from, to) = (self.keys.entry(page.number, &start), self.keys.entry(page.number, sort_key));
         let mut walk = ctx.elements(&from, &to, false)?;
         while walk.next()?.is_some() {
@@ -252,25 +241,7 @@ impl Pages {
         Ok(found)
     }
 
-    /// Visits members in the order of their hashes, for one call of a scan. Returns the next cursor.
-    pub(super) fn scan(&self, ctx: &Ctx<'_>, from: u32, count: i64, visit: &mut Scan<'_>) -> Result<u32, Failure> {
-        let (low, high) = (self.keys.members_from(from, 0), self.keys.members_end());
-        let end = ctx.horizon(&low, &high, count)?.and_then(|key| format::member_hash(&key)?.checked_add(1));
-        let mut walk = ctx.elements(&low, &end.map_or(high, |end| self.keys.members_from(end, 0)), false)?;
-        while let Some((key, value)) = walk.next()? {
-            let (hash, name, score) = format::parse_member(key, value).ok_or_else(|| damaged("unknown member"))?;
-            if visit(Some(hash), score, name).is_break() {
-                return Ok(hash);
-            }
-        }
-        Ok(end.unwrap_or(0))
-    }
-
     // --- writing ------------------------------------------------------------------------------------------------------
-
-    fn put_member(&self, ctx: &mut Ctx<'_>, score: f64, name: &[u8]) {
-        ctx.put_element(&self.keys.member(name), format::member_value(score, name));
-    }
 
     /// Adds an entry for a new member.
     pub(super) fn insert(&mut self, ctx: &mut Ctx<'_>, score: f64, name: &[u8]) -> Result<(), Failure> {
@@ -282,14 +253,14 @@ impl Pages {
             at = self.split(ctx, at, &sort_key)?;
         }
         let page = self.directory().get(at).1;
-        ctx.put_element(&self.keys.entry(page.number, &sort_key), format::long(name).to_vec());
+        ctx.set_element(&self.keys.entry(page.number, &sort_key), Some(format::long(name)));
         self.set(ctx, at, Page { live: page.live + 1, ..page });
         planted!(ctx, "cmd_open_page_stale" => {
-            self.put_member(ctx, score, name);
+            members::put(ctx, &self.keys, score, name);
             return Ok(());
         });
         self.directory().kept_of(page.number).for_each(|open| open.insert(&sort_key, format::long(name)));
-        self.put_member(ctx, score, name);
+        members::put(ctx, &self.keys, score, name);
         Ok(())
     }
 
@@ -312,8 +283,8 @@ impl Pages {
     }
 
     fn new_page(&mut self) -> Result<u32, Failure> {
-        let number = self.layout.next_page;
-        self.layout.next_page = number.checked_add(1).ok_or(USED_UP)?;
+        let number = self.next_page;
+        self.next_page = number.checked_add(1).ok_or(USED_UP)?;
         Ok(number)
     }
 
@@ -368,17 +339,10 @@ impl Pages {
     /// Writes entries to another page. Returns their number.
     fn move_to(&mut self, ctx: &mut Ctx<'_>, page: u32, entries: &[PageEntry]) -> u32 {
         self.directory().close(page);
-        if !self.layout.is_contiguous {
-            entries
-                .iter()
-                .for_each(|(sort_key, value)| ctx.put_element(&self.keys.entry(page, sort_key), value.clone()));
-        }
+        entries
+            .iter()
+            .for_each(|(sort_key, value)| ctx.set_element(&self.keys.entry(page, sort_key), Some(&value[..])));
         entries.len() as u32
-    }
-
-    /// Deletes all elements as one range, which may also contain millions of tombstones.
-    pub(super) fn delete(&self, ctx: &mut Ctx<'_>) {
-        ctx.delete_elements(&ctx.element_key(self.id), &self.keys.fences_end());
     }
 
     /// Removes the entries of members, given in order. Some must remain.
@@ -407,13 +371,6 @@ impl Pages {
         let gone = sort_keys.len() as u32;
         let live = page.live.checked_sub(gone).ok_or_else(|| damaged("a fence counts what its page has not"))?;
         if live == 0 {
-            if self.layout.is_contiguous {
-                let (from, to) = self.keys_of(at, page);
-                match sort_keys {
-                    [sort_key] => ctx.delete_element(&self.keys.entry(page.number, sort_key)),
-                    _ => ctx.delete_elements(&from, &to),
-                }
-            }
             self.vacate(ctx, page.number, FIRST);
             return self.empty(ctx, at);
         }
@@ -421,8 +378,7 @@ impl Pages {
         self.directory()
             .kept_of(page.number)
             .for_each(|open| sort_keys.iter().for_each(|sort_key| open.remove(sort_key)));
-        // A contiguous set does not wear, and only records that entries were removed.
-        let page = Page { live, dead: if self.layout.is_contiguous { 1 } else { page.dead + gone }, ..page };
+        let page = Page { live, dead: page.dead + gone, ..page };
         if live <= SPARSE && self.join(ctx, at, page)? {
             return Ok(());
         }
@@ -456,12 +412,10 @@ impl Pages {
         Ok(true)
     }
 
-    /// Takes the entries from a sort key on out of a page. In a contiguous set their keys stay, since they name no page.
+    /// Takes the entries from a sort key on out of a page.
     fn vacate(&mut self, ctx: &mut Ctx<'_>, number: u32, from: &[u8]) {
         self.directory().close(number);
-        if !self.layout.is_contiguous {
-            ctx.delete_elements(&self.keys.entry(number, from), &self.keys.entry(number, LAST));
-        }
+        ctx.delete_elements(&self.keys.entry(number, from), &self.keys.entry(number, LAST));
     }
 
     /// Removes the fence of an empty page. The last fence stays, with a new page.

@@ -173,7 +173,7 @@ settings! {
     MEMTABLE_BYTES in memtable_bytes: usize = storage "memtable-bytes", bytes(64 << 10, 4 << 30), AtStart, "64mb",
         "memory a memtable may take";
     BLOCK_CACHE_BYTES in block_cache_bytes: usize = storage "block-cache-bytes", bytes(0, 1 << 40), AtStart, "256mb",
-        "memory of the block cache";
+        "memory of the cache for blocks and, up to half, for whole keys";
     KEY_FILE in key_file: PathBuf = storage "key-file", Text, AtStart, "",
         "encrypts data on disk: on each line a number from 1 and 64 hexadecimal digits; the last key is for new files";
     BACKUP_TARGET: String = storage "backup-target", Text, AtStart, "",

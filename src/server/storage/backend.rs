@@ -285,12 +285,12 @@ impl Backend {
         let engine = match config.engine {
             _ if let Some(cluster) = cluster => Some(Arc::new(EngineStore::new(cluster.engine().clone()))),
             EngineKind::Memory => None,
-            EngineKind::Aidb => Some(Arc::new(EngineStore::new(open_engine(env, config)?))),
+            EngineKind::Aidb => Some(Arc::new(EngineStore::with_cache(open_engine(env, config)?))),
         };
         let stores: Vec<Arc<dyn Store>> = match (cluster, &engine) {
             (Some(cluster), _) => cluster.stores(),
             (None, Some(store)) => vec![store.clone()],
-            (None, None) => vec![Arc::new(MemoryStore::in_env(HostEnv))],
+            (None, None) => vec![Arc::new(MemoryStore::in_env(HostEnv).in_place())],
         };
         if engine.is_none() && env.disk().open(&config.data_dir.join("CURRENT"), OpenMode::Read).is_ok() {
             let dir = config.data_dir.display();
@@ -425,7 +425,7 @@ impl Backend {
         if run.admits_all {
             batch.admit_all();
         }
-        batch.warm(run.db, run.requests.iter().map(|of| (data_command(of).1, &run.args[of.args.clone()])));
+        batch.warm(run.db);
         let mut before = HostEnv.now();
         for request in run.requests {
             let (start, changes, errors) = (out.len(), batch.changes(), out.errors());
@@ -629,7 +629,7 @@ impl Backend {
     pub(crate) fn resize(&self, env: &HostEnv, config: &Config) -> Result<()> {
         let Some(store) = &self.engine else { return Ok(()) };
         let (memtable_bytes, block_cache_bytes) = config.engine_bytes(system_memory::allowed_bytes(env));
-        store.engine().set_memory(memtable_bytes, block_cache_bytes)
+        store.set_memory(memtable_bytes, block_cache_bytes)
     }
 
     /// Removes deleted data from the disk, and waits for that.
@@ -656,7 +656,7 @@ impl Backend {
     /// Returns the memory that the data takes, or that the engine uses, in bytes.
     pub(super) fn held_bytes(&self) -> u64 {
         match &self.engine {
-            Some(store) => store.engine().statistics().memory_bytes(),
+            Some(store) => store.engine().statistics().memory_bytes() + store.cached_bytes() as u64,
             None => self.databases().store().in_memory().map_or(0, |memory| memory.held_bytes() as u64),
         }
     }

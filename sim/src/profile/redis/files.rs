@@ -30,7 +30,7 @@ pub(super) fn open(env: &SimEnv, storage: Storage, now_ms: u64) -> Result<Databa
     // If a process died after it renamed a snapshot, the name may not be durable yet. The sync makes it so.
     env.disk().sync_dir(dir).map_err(|error| Error::io("sync directory", dir, error))?;
     loop {
-        let databases = Databases::open(Arc::new(MemoryStore::in_env(env.clone())), DATABASES)?;
+        let databases = Databases::open(Arc::new(MemoryStore::in_env(env.clone()).in_place()), DATABASES)?;
         let loaded = match storage {
             Storage::Log { snapshot } => load_log(env, &databases, snapshot),
             Storage::Engine | Storage::Snapshots => load_snapshot(env, &databases, &path, now_ms),

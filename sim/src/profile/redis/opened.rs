@@ -66,7 +66,7 @@ impl Opened {
             Storage::Engine => {
                 let options = workload.options.opened(0, env.incarnation());
                 let engine = Engine::open_in(env.clone(), DIR, options)?;
-                (Some(engine.clone()), Databases::open(Arc::new(EngineStore::new(engine)), DATABASES)?)
+                (Some(engine.clone()), Databases::open(Arc::new(EngineStore::with_cache(engine)), DATABASES)?)
             }
             storage => (None, files::open(env, storage, now_ms)?),
         };

@@ -20,7 +20,7 @@ use std::ops::RangeInclusive;
 const SLOT_SHARDS: usize = 64;
 const _: () = assert!(SLOT_SHARDS * 256 == SLOTS as usize);
 /// The number of shards: one more for keys without a slot.
-pub(super) const SHARDS: usize = SLOT_SHARDS + 1;
+pub(in crate::command::store) const SHARDS: usize = SLOT_SHARDS + 1;
 
 /// The slot follows zone and epoch. Its upper half selects the shard.
 const ZONE_SHIFT: u32 = 40;
@@ -29,12 +29,12 @@ const SLOT_ZONES: RangeInclusive<u64> = Zone::Record as u64..=Zone::Element as u
 
 /// A range of keys that lies in one shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Partition(u64);
+pub(in crate::command::store) struct Partition(u64);
 
 impl Partition {
     /// Returns the partition of `key`.
     #[inline]
-    pub(super) fn of(key: &[u8]) -> Partition {
+    pub(in crate::command::store) fn of(key: &[u8]) -> Partition {
         Partition::around(head_behind(key, 0) >> 16)
     }
 
@@ -51,8 +51,12 @@ impl Partition {
         }
     }
 
-    pub(super) fn has_records(self) -> bool {
+    pub(in crate::command::store) fn has_records(self) -> bool {
         self.0 >> ZONE_SHIFT == Zone::Record as u64
+    }
+
+    pub(in crate::command::store) fn is_behind_records(self) -> bool {
+        self.0 >> ZONE_SHIFT > Zone::Record as u64
     }
 
     fn has_slots(self) -> bool {
@@ -61,7 +65,7 @@ impl Partition {
 
     /// Returns the index of its shard.
     #[inline]
-    pub(super) fn shard(self) -> usize {
+    pub(in crate::command::store) fn shard(self) -> usize {
         if self.has_slots() { (self.0 & SHARD_MASK) as usize } else { SLOT_SHARDS }
     }
 

@@ -12,7 +12,7 @@ use crate::lsm::batch::format::Operation;
 #[derive(Clone)]
 pub(super) struct Shard {
     pub(super) records: RecordTable,
-    others: Tree,
+    pub(super) others: Tree,
 }
 
 /// The entries of deleted ranges, to drop after the locks are released.
@@ -61,9 +61,9 @@ impl Shard {
         let Operation { key, value, .. } = *operation;
         match (operation.kind, is_record(key)) {
             (ValueKind::Put, true) => self.records.insert(key, value, touch),
-            (ValueKind::Put, false) => self.others.insert(key, value, touch),
+            (ValueKind::Put, false) => drop(self.others.insert(key, value, touch)),
             (ValueKind::Delete, true) => self.records.remove(key),
-            (ValueKind::Delete, false) => self.others.remove(key),
+            (ValueKind::Delete, false) => drop(self.others.remove(key)),
             (ValueKind::RangeDelete, _) => {
                 self.records.remove_range(key, end_of(operation), &mut garbage.0);
                 self.others.remove_range(key, end_of(operation), &mut garbage.1);

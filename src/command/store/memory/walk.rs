@@ -1,9 +1,11 @@
 //! [`MemoryWalk`]: iterates over a range in order, on shards frozen at one moment.
 //!
 //! The walk moves through one shard while the keys stay in one [`Partition`]. At the end of the partition, it searches the next shards of
-//! the epoch. After the last of them, it takes the nearest key of any shard.
+//! the epoch. After the last of them, it takes the nearest key of any shard. A [`TreeWalk`] costs less, and serves ranges within one
+//! partition, such as those of collections.
 
 use super::super::Walk;
+use super::super::tree::Cursor;
 use super::partition::Partition;
 use super::shard::{Shard, ShardCursor};
 use crate::base::Result;
@@ -140,6 +142,69 @@ impl Walk for MemoryWalk {
             self.find_below(&self.to)
         };
         self.stay_within();
+        Ok(())
+    }
+}
+
+/// A walk in one tree.
+pub(super) struct TreeWalk {
+    cursor: Cursor,
+    /// The first key of the range, then its end.
+    bounds: Vec<u8>,
+    to_at: usize,
+    backward: bool,
+    is_within: bool,
+}
+
+impl TreeWalk {
+    /// Starts at the first entry in the walk's direction.
+    pub(super) fn new(mut cursor: Cursor, from: &[u8], to: &[u8], backward: bool) -> TreeWalk {
+        if backward {
+            cursor.seek_below(to)
+        } else {
+            cursor.seek(from)
+        }
+        let mut walk = TreeWalk { cursor, bounds: [from, to].concat(), to_at: from.len(), backward, is_within: false };
+        walk.check_bound();
+        walk
+    }
+
+    #[inline]
+    fn check_bound(&mut self) {
+        let (from, to) = self.bounds.split_at(self.to_at);
+        self.is_within = self.cursor.key().is_some_and(|key| if self.backward { key >= from } else { key < to });
+    }
+}
+
+impl Walk for TreeWalk {
+    #[inline]
+    fn key(&self) -> Option<&[u8]> {
+        self.cursor.key().filter(|_| self.is_within)
+    }
+
+    #[inline]
+    fn value(&self) -> Result<&[u8]> {
+        Ok(self.cursor.value())
+    }
+
+    fn next(&mut self) -> Result<()> {
+        if self.backward {
+            self.cursor.prev()
+        } else {
+            self.cursor.next()
+        }
+        self.check_bound();
+        Ok(())
+    }
+
+    fn seek(&mut self, key: &[u8]) -> Result<()> {
+        let (from, to) = self.bounds.split_at(self.to_at);
+        match self.backward {
+            false => self.cursor.seek(key.max(from)),
+            true if key < to => self.cursor.seek_below(&[key, &[0]].concat()),
+            true => self.cursor.seek_below(to),
+        }
+        self.check_bound();
         Ok(())
     }
 }

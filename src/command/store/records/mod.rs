@@ -20,8 +20,10 @@ mod segment;
 mod tests;
 
 pub(super) use cursor::RecordCursor;
-pub(super) use segment::{Entry, Probe, Segment};
+pub(super) use segment::Entry;
 
+use crate::base::prefetch::prefetch;
+use segment::{Probe, Segment};
 use std::sync::Arc;
 
 /// The bytes of a path that select a root, and all of them.
@@ -35,7 +37,7 @@ const CHILDREN: usize = 1 << BRANCH_BITS;
 const SEGMENT_ENTRIES_MAX: usize = if cfg!(test) { 8 } else { 128 };
 
 /// The beginning of a store key as numbers, which never decrease from a key to a greater one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Path {
     root: u64,
     below: u64,
@@ -114,6 +116,19 @@ impl Node {
         }
     }
 
+    /// Returns the segment of a path below a root, and the number of bits in which its paths differ.
+    #[inline]
+    fn segment_of(&self, below: u64) -> (&Segment, u32) {
+        let (mut node, mut bits) = (self, BITS);
+        loop {
+            match node {
+                Node::Segment(segment) => return (segment, bits),
+                Node::Branch(branch) => node = &branch.children[child_of(below, bits)],
+            }
+            bits -= BRANCH_BITS;
+        }
+    }
+
     /// Changes the segment of a path. It copies the nodes on the way that a clone shares.
     fn change(&mut self, below: u64, bits: u32, change: impl FnOnce(&mut Segment)) {
         let has_wrong_form = match self {
@@ -169,6 +184,37 @@ pub(super) struct RecordTable {
 #[derive(Default)]
 pub(super) struct RemovedRecords(Vec<Node>);
 
+/// The place of a clock's hand: the first path that it has not passed.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Hand(Path);
+
+/// Starts to load the entries of up to `count` keys into the processor's cache. The lookups take each step together, so their misses overlap.
+pub(super) fn warm<'t>(count: usize, lookups: impl Iterator<Item = (&'t RecordTable, &'t [u8])>) {
+    let mut searches = Vec::with_capacity(count);
+    searches.extend(lookups.filter_map(|(table, key)| {
+        let path = Path::of(key);
+        Some((&table.roots[table.root_of(path).ok()?].1, path.below, Probe::new(key, table.seed)))
+    }));
+    let (mut bits, mut has_moved) = (BITS, true);
+    while std::mem::take(&mut has_moved) {
+        for (node, below, _) in &mut searches {
+            if let Node::Branch(branch) = node {
+                (*node, has_moved) = (&branch.children[child_of(*below, bits)], true);
+                prefetch(*node);
+            }
+        }
+        bits = bits.saturating_sub(BRANCH_BITS);
+    }
+    let segments = || {
+        searches.iter().filter_map(|(node, _, probe)| match node {
+            Node::Segment(segment) => Some((segment, *probe)),
+            Node::Branch(_) => None,
+        })
+    };
+    segments().for_each(|(segment, probe)| segment.warm_slots(probe));
+    segments().for_each(|(segment, probe)| segment.warm_entry(probe));
+}
+
 impl RecordTable {
     /// Creates an empty table. Clients must not know the `seed`.
     pub(super) fn new(seed: u64) -> RecordTable {
@@ -185,23 +231,10 @@ impl RecordTable {
         self.roots.binary_search_by_key(&path.root, |(root, _)| *root)
     }
 
-    /// Begins a lookup: returns the segment that may have `key`.
-    #[inline]
-    pub(super) fn locate<'k>(&self, key: &'k [u8]) -> Option<(&Segment, Probe<'k>)> {
-        let path = Path::of(key);
-        let (mut node, mut bits) = (&self.roots[self.root_of(path).ok()?].1, BITS);
-        loop {
-            match node {
-                Node::Segment(segment) => return Some((segment, Probe::new(key, self.seed))),
-                Node::Branch(branch) => node = &branch.children[child_of(path.below, bits)],
-            }
-            bits -= BRANCH_BITS;
-        }
-    }
-
     #[inline]
     pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
-        self.locate(key).and_then(|(segment, probe)| segment.get(probe))
+        let path = Path::of(key);
+        self.roots[self.root_of(path).ok()?].1.segment_of(path.below).0.get(Probe::new(key, self.seed))
     }
 
     /// Sets `key` to `value`. A new entry gets `touch`; others keep theirs.
@@ -217,6 +250,23 @@ impl RecordTable {
     pub(super) fn remove(&mut self, key: &[u8]) {
         let probe = Probe::new(key, self.seed);
         self.change(Path::of(key), |segment| segment.remove(probe));
+    }
+
+    /// Moves `hand` past the next segment. It removes the entries whose touch is `unused`, and gives that touch to the others. Returns false
+    /// behind the last segment.
+    pub(super) fn sweep(&mut self, Hand(hand): &mut Hand, unused: u32) -> bool {
+        let (Ok(at) | Err(at)) = self.root_of(*hand);
+        let Some((root, node)) = self.roots.get(at) else { return false };
+        let path = (*hand).max(Path { root: *root, below: 0 });
+        let behind = (path.below | ((1 << node.segment_of(path.below).1) - 1)) + 1;
+        *hand = Path { root: path.root + (behind >> BITS), below: behind % (1 << BITS) };
+        self.change(path, |segment| {
+            let mut entries = segment.take_entries();
+            entries.retain(|entry| entry.touch() != unused);
+            entries.iter().for_each(|entry| entry.update_touch(&|_| unused));
+            *segment = Segment::of(entries);
+        });
+        true
     }
 
     #[inline]

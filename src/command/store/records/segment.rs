@@ -24,7 +24,7 @@ const FREE: u32 = 0;
 
 /// A key that is looked up.
 #[derive(Clone, Copy)]
-pub(in crate::command::store) struct Probe<'k> {
+pub(super) struct Probe<'k> {
     key: &'k [u8],
     tag: u32,
 }
@@ -174,7 +174,7 @@ fn allocated(bytes: usize) -> usize {
 
 /// See the module.
 #[derive(Clone, Default)]
-pub(in crate::command::store) struct Segment {
+pub(super) struct Segment {
     slots: Arc<[Entry]>,
     len: usize,
     /// The memory of the entries beside their slots.
@@ -262,7 +262,7 @@ impl Segment {
 
     /// Starts to load the first slots of a search into the processor's cache, and the count of references, which a writer needs.
     #[inline]
-    pub(in crate::command::store) fn warm_slots(&self, probe: Probe<'_>) {
+    pub(super) fn warm_slots(&self, probe: Probe<'_>) {
         let (slots, home) = (self.slots.as_ptr(), home(probe.tag, self.slots.len()));
         [home, home + 2, home + 5].iter().for_each(|at| prefetch(slots.wrapping_add(*at)));
         prefetch(slots.wrapping_byte_sub(1));
@@ -270,7 +270,7 @@ impl Segment {
 
     /// Starts to load the entry at which a search probably ends.
     #[inline]
-    pub(in crate::command::store) fn warm_entry(&self, probe: Probe<'_>) {
+    pub(super) fn warm_entry(&self, probe: Probe<'_>) {
         if let Some(at) = self.search(probe.tag, |_| true) {
             self.slots[at].warm();
         }
@@ -278,18 +278,23 @@ impl Segment {
 
     #[inline]
     pub(super) fn insert(&mut self, probe: Probe<'_>, value: &[u8], touch: u32) {
-        let stored = Stored::new(probe.key, value);
         if let Some(at) = self.find(probe) {
             let entry = &mut Arc::make_mut(&mut self.slots)[at];
+            if let Stored::Together(bytes) = &mut entry.stored
+                && let old = &mut bytes[LENGTH_BYTES + name_of(probe.key).len()..]
+                && old.len() == value.len()
+            {
+                return old.copy_from_slice(value);
+            }
             self.bytes -= entry.held_bytes();
-            entry.stored = stored;
+            entry.stored = Stored::new(probe.key, value);
             self.bytes += entry.held_bytes();
             return;
         }
         if (self.len + 1) * 8 > self.slots.len() * 7 {
             *self = Segment::of(self.take_entries());
         }
-        let entry = Entry { tag: probe.tag, touch: touch.into(), stored };
+        let entry = Entry { tag: probe.tag, touch: touch.into(), stored: Stored::new(probe.key, value) };
         (self.len, self.bytes) = (self.len + 1, self.bytes + entry.held_bytes());
         place(Arc::make_mut(&mut self.slots), entry);
     }

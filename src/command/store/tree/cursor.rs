@@ -81,7 +81,7 @@ impl Cursor {
         while !node.is_leaf() {
             let index = node.child_of(key);
             self.path.push((Arc::clone(node), index));
-            node = &node.children[index];
+            node = &node.children[index].node;
         }
         let position = node.page.position(key);
         self.path.push((Arc::clone(node), position.unwrap_or_default()));
@@ -93,7 +93,7 @@ impl Cursor {
         while let Some((node, index)) = self.path.last_mut() {
             *index += 1;
             if let Some(child) = node.children.get(*index) {
-                let child = Arc::clone(child);
+                let child = Arc::clone(&child.node);
                 return self.descend(child, |_| 0);
             }
             self.path.pop();
@@ -105,7 +105,7 @@ impl Cursor {
         while let Some((node, index)) = self.path.last_mut() {
             if *index > 0 {
                 *index -= 1;
-                let child = Arc::clone(&node.children[*index]);
+                let child = Arc::clone(&node.children[*index].node);
                 return self.descend(child, |len| len - 1);
             }
             self.path.pop();
@@ -116,7 +116,7 @@ impl Cursor {
     fn descend(&mut self, mut node: Arc<Node>, end: impl Fn(usize) -> usize) {
         while !node.is_leaf() {
             let index = end(node.children.len());
-            let child = Arc::clone(&node.children[index]);
+            let child = Arc::clone(&node.children[index].node);
             self.path.push((std::mem::replace(&mut node, child), index));
         }
         let index = end(node.page.len());

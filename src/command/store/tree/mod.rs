@@ -32,7 +32,7 @@ pub(crate) struct Tree {
     root: Arc<Node>,
 }
 
-/// Nodes of deleted ranges. Dropping them takes time, so do it after releasing the lock.
+/// The entries of deleted ranges. Dropping them takes time, so do it after releasing the lock.
 #[derive(Debug, Default)]
 pub(crate) struct Removed {
     nodes: Vec<Arc<Node>>,
@@ -78,7 +78,7 @@ impl Tree {
             random = scatter(random);
             // All children between the two ends lie within the range.
             (low, high) = (low.filter(|_| at == first), high.filter(|_| at == last));
-            node = &node.children[at];
+            node = &node.children[at].node;
         }
         let index_of = |key| node.page.position(key).unwrap_or_else(|index| index);
         let range = low.map_or(0, index_of)..high.map_or(node.page.len(), index_of);
@@ -94,27 +94,63 @@ impl Tree {
         Some((key, touch))
     }
 
-    /// Sets `key` to `value`. A new entry gets `touch`; others keep theirs.
+    /// Counts the entries before `key`.
+    pub(crate) fn rank(&self, key: &[u8]) -> usize {
+        let (mut node, mut before) = (&self.root, 0);
+        while !node.is_leaf() {
+            let index = node.child_of(key);
+            before += node.children[..index].iter().map(|child| child.entries).sum::<usize>();
+            node = &node.children[index].node;
+        }
+        before + node.page.position(key).unwrap_or_else(|index| index)
+    }
+
+    /// Returns the key after `rank` others; `None` if there are fewer.
+    pub(crate) fn key_at(&self, rank: usize) -> Option<&[u8]> {
+        let (mut node, mut left) = (&self.root, rank);
+        while !node.is_leaf() {
+            let mut children = node.children.iter();
+            node = loop {
+                let child = children.next()?;
+                match left.checked_sub(child.entries) {
+                    Some(behind) => left = behind,
+                    None => break &child.node,
+                }
+            };
+        }
+        (left < node.page.len()).then(|| node.page.key(left))
+    }
+
+    /// Sets `key` to `value`, and returns the old value. A new entry gets `touch`; others keep theirs.
     ///
     /// # Panics
     /// The key has more than 65,535 bytes.
-    pub(crate) fn insert(&mut self, key: &[u8], value: &[u8], touch: u32) {
-        if let Some((separator, right)) = Node::insert(&mut self.root, key, value, touch) {
+    pub(crate) fn insert(&mut self, key: &[u8], value: &[u8], touch: u32) -> Option<Value> {
+        let mut old = None;
+        if let Some((separator, right)) = Node::insert(&mut self.root, key, value, touch, &mut old) {
             let left = std::mem::take(&mut self.root);
             self.root = Arc::new(Node::above(left, &separator, right));
         }
+        old
     }
 
-    /// Removes `key`, if it exists.
-    pub(crate) fn remove(&mut self, key: &[u8]) {
-        if self.leaf_of(key).page.find(key).is_some() {
-            Node::remove(&mut self.root, key);
-            self.lower_root();
+    /// Removes `key`. Returns its value, if it existed.
+    pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Value> {
+        Node::remove(&mut self.root, key).inspect(|_| self.lower_root())
+    }
+
+    /// Inserts the entries of deleted ranges again.
+    pub(crate) fn restore(&mut self, mut removed: Removed) {
+        while let Some(node) = removed.nodes.pop() {
+            removed.nodes.extend(node.children.iter().map(|child| Arc::clone(&child.node)));
+            for index in (0..node.page.len()).filter(|_| node.is_leaf()) {
+                self.insert(node.page.key(index), node.page.value(index), node.page.touch(index));
+            }
         }
     }
 
     /// Removes the keys from `from` to below `to`, or all from `from` on. The cost depends only on the depth of the tree, since `removed`
-    /// receives the nodes to free.
+    /// receives whole nodes.
     pub(crate) fn remove_range(&mut self, from: &[u8], to: Option<&[u8]>, removed: &mut Removed) {
         let mut first = self.cursor();
         first.seek(from);
@@ -136,7 +172,7 @@ impl Tree {
     fn leaf_of(&self, key: &[u8]) -> &Node {
         let mut node = &self.root;
         while !node.is_leaf() {
-            node = &node.children[node.child_of(key)];
+            node = &node.children[node.child_of(key)].node;
         }
         node
     }
@@ -144,7 +180,7 @@ impl Tree {
     /// Removes roots that have only one child, and frees the memory of an empty one.
     fn lower_root(&mut self) {
         while let [child] = &self.root.children[..] {
-            let child = Arc::clone(child);
+            let child = Arc::clone(&child.node);
             self.root = child;
         }
         if self.len() == 0 {

@@ -6,9 +6,11 @@
 //! **Copies:** a writer holds the only reference to the node's parent (or root), and calls [`Arc::make_mut`] on its way down. So a node is
 //! copied exactly if a clone of the tree shares it.
 //!
-//! **Invariants** ([`Node::check`]): keys lie between their separators; no child is empty; `below` is the sum of the children.
+//! **Invariants** ([`Node::check`]): keys lie between their separators; no child is empty; `below` is the sum of the children; each
+//! child has the number of its entries.
 
 use super::page::{Page, copy_with_room, reserve};
+use crate::lsm::Value;
 use crate::lsm::table::format::common_len;
 use std::ops::Range;
 use std::sync::Arc;
@@ -41,13 +43,20 @@ impl Sum {
     }
 }
 
+/// A subtree with the number of its entries, so that a rank is a sum within each node of one path.
+#[derive(Clone, Debug)]
+pub(super) struct Child {
+    pub(super) node: Arc<Node>,
+    pub(super) entries: usize,
+}
+
 /// A leaf, or an inner node with its children.
 #[derive(Debug, Default)]
 pub(super) struct Node {
     /// Entries, or separators without values.
     pub(super) page: Page,
     /// Empty in a leaf.
-    pub(super) children: Vec<Arc<Node>>,
+    pub(super) children: Vec<Child>,
     below: Sum,
 }
 
@@ -64,7 +73,7 @@ impl Node {
     /// Returns a parent for both halves of a split node.
     pub(super) fn above(left: Arc<Node>, separator: &[u8], right: Arc<Node>) -> Node {
         let mut node = Node { below: left.sum(), ..Node::default() };
-        node.children.push(left);
+        node.children.push(Child { entries: node.below.entries, node: left });
         node.adopt(0, separator, right);
         node
     }
@@ -81,48 +90,55 @@ impl Node {
     }
 
     /// Returns the totals of the node and its subtree.
+    #[inline]
     pub(super) fn sum(&self) -> Sum {
-        let own = NODE_BYTES + self.page.held_bytes() + self.children.capacity() * size_of::<Arc<Node>>();
+        let own = NODE_BYTES + self.page.held_bytes() + self.children.capacity() * size_of::<Child>();
         let entries = if self.is_leaf() { self.page.len() } else { self.below.entries };
         Sum { entries, bytes: self.below.bytes + own }
     }
 
-    /// Sets `key` to `value`; a new entry gets `touch`.
-    pub(super) fn insert(this: &mut Arc<Node>, key: &[u8], value: &[u8], touch: u32) -> Split {
+    /// Sets `key` to `value`; a new entry gets `touch`. `old` receives the replaced value.
+    pub(super) fn insert(this: &mut Arc<Node>, key: &[u8], value: &[u8], touch: u32, old: &mut Option<Value>) -> Split {
         let node = Arc::make_mut(this);
         if node.is_leaf() {
             let position = node.page.position(key);
             match position {
-                Ok(index) => node.page.replace(index, value),
+                Ok(index) => {
+                    *old = Some(node.page.kept_value(index));
+                    node.page.replace(index, value);
+                }
                 Err(index) => node.page.insert(index, key, value, touch),
             }
             return node.split_if_full(position.err());
         }
         let index = node.child_of(key);
-        let (separator, right) = node.change(index, |child| Node::insert(child, key, value, touch))?;
+        let (separator, right) = node.change(index, |child| Node::insert(child, key, value, touch, old))?;
         node.adopt(index, &separator, right);
         node.split_if_full(Some(index))
     }
 
-    /// Removes `key`, which must exist.
-    pub(super) fn remove(this: &mut Arc<Node>, key: &[u8]) {
+    /// Removes `key`. Returns its value, if it existed.
+    pub(super) fn remove(this: &mut Arc<Node>, key: &[u8]) -> Option<Value> {
         let node = Arc::make_mut(this);
         if node.is_leaf() {
-            let index = node.page.position(key).expect("the caller has looked");
+            let index = node.page.find(key)?;
+            let old = node.page.kept_value(index);
             node.page.remove(index..index + 1);
-        } else {
-            let index = node.child_of(key);
-            node.change(index, |child| Node::remove(child, key));
-            node.mend(index);
+            return Some(old);
         }
+        let index = node.child_of(key);
+        let old = node.change(index, |child| Node::remove(child, key))?;
+        node.mend(index);
+        Some(old)
     }
 
-    /// Removes the keys from `from` to below `to`; `None` is the node's own end. Children that lie within the range move to `removed`.
+    /// Moves the keys from `from` to below `to` to `removed`; `None` is the node's own end. Children within the range move whole.
     pub(super) fn cut(this: &mut Arc<Node>, from: Option<&[u8]>, to: Option<&[u8]>, removed: &mut Vec<Arc<Node>>) {
         let node = Arc::make_mut(this);
         if node.is_leaf() {
             let index_of = |key| node.page.position(key).unwrap_or_else(|index| index);
             let range = from.map_or(0, index_of)..to.map_or(node.page.len(), index_of);
+            removed.push(Arc::new(Node { page: node.page.copy_of(range.clone()), ..Node::default() }));
             return node.page.remove(range);
         }
         let first = from.map_or(0, |key| node.child_of(key));
@@ -146,11 +162,14 @@ impl Node {
     }
 
     /// Changes a child and updates the totals.
+    #[inline]
     fn change<T>(&mut self, index: usize, change: impl FnOnce(&mut Arc<Node>) -> T) -> T {
         let child = &mut self.children[index];
-        self.below.subtract(child.sum());
-        let result = change(child);
-        self.below.add(child.sum());
+        self.below.subtract(child.node.sum());
+        let result = change(&mut child.node);
+        let sum = child.node.sum();
+        self.below.add(sum);
+        child.entries = sum.entries;
         result
     }
 
@@ -159,7 +178,7 @@ impl Node {
         self.page.insert(index, separator, &[], 0);
         self.below.add(right.sum());
         reserve(&mut self.children, 1, CHILDREN_STEP);
-        self.children.insert(index + 1, right);
+        self.children.insert(index + 1, Child { entries: right.sum().entries, node: right });
     }
 
     /// Removes children and their separators, and returns the children.
@@ -169,7 +188,7 @@ impl Node {
         if !range.is_empty() {
             self.page.remove(separators);
         }
-        let children: Vec<_> = self.children.drain(range).collect();
+        let children: Vec<_> = self.children.drain(range).map(|child| child.node).collect();
         children.iter().for_each(|child| self.below.subtract(child.sum()));
         children
     }
@@ -198,7 +217,7 @@ impl Node {
         right.page = self.page.split_off(at + 1);
         right.children = self.children.split_off(at + 1);
         self.children.shrink_to(self.children.len().next_multiple_of(CHILDREN_STEP));
-        right.children.iter().for_each(|child| right.below.add(child.sum()));
+        right.children.iter().for_each(|child| right.below.add(child.node.sum()));
         self.below.subtract(right.below);
         let separator = self.page.key(at).into();
         self.page.remove(at..at + 1);
@@ -207,7 +226,7 @@ impl Node {
 
     /// Removes the child at `index` if it is empty, and merges it with a neighbour if both are small.
     fn mend(&mut self, index: usize) {
-        let Some(child) = self.children.get(index) else { return };
+        let Some(Child { node: child, .. }) = self.children.get(index) else { return };
         if child.is_leaf() && child.page.len() == 0 {
             self.disown(index..index + 1);
             return;
@@ -216,7 +235,8 @@ impl Node {
             return;
         }
         let left = if index + 1 < self.children.len() { index } else { index - 1 };
-        if self.children[left].fits(KEYS_MAX * 3 / 4, LEAF_BYTES_MAX * 3 / 4, Some(&self.children[left + 1])) {
+        if self.children[left].node.fits(KEYS_MAX * 3 / 4, LEAF_BYTES_MAX * 3 / 4, Some(&self.children[left + 1].node))
+        {
             let separator: Box<[u8]> = self.page.key(left).into();
             let right = self.disown(left + 1..left + 2).remove(0);
             self.change(left, |child| Arc::make_mut(child).append(&separator, &right));
@@ -257,7 +277,8 @@ impl Node {
         }
         assert_eq!(self.children.len(), keys.len() + 1, "a separator stands between two children");
         let mut below = Sum::default();
-        let depths = self.children.iter().enumerate().map(|(index, child)| {
+        let depths = self.children.iter().enumerate().map(|(index, Child { node: child, entries })| {
+            assert_eq!(*entries, child.sum().entries, "a child has the number of its entries");
             below.add(child.sum());
             assert!(child.page.len() + child.children.len() > 0, "no child is empty");
             let from = if index == 0 { from } else { keys[index - 1] };

@@ -336,6 +336,16 @@ impl Page {
         self.pack_if_worth_it();
     }
 
+    /// Returns a page with copies of some entries.
+    pub(super) fn copy_of(&self, range: Range<usize>) -> Page {
+        let mut copy = Page { common: self.common, common_len: self.common_len, ..Page::default() };
+        copy.apart = self.apart[self.apart_before(range.start)..self.apart_before(range.end)].to_vec();
+        copy.apart_bytes = copy.apart.iter().map(|value| value.len()).sum();
+        copy.slots = self.slots[range].to_vec();
+        copy.pack(&self.bytes, 0);
+        copy
+    }
+
     /// Moves the entries from `at` on to a new page.
     pub(super) fn split_off(&mut self, at: usize) -> Page {
         let mut right = Page { common: self.common, common_len: self.common_len, ..Page::default() };

@@ -102,6 +102,10 @@ impl Store for YieldingStore {
         self.0.prefetch(key)
     }
 
+    fn warm(&self, keys: &[&[u8]]) {
+        self.0.warm(keys);
+    }
+
     fn in_memory(&self) -> Option<&dyn InMemory> {
         self.0.in_memory()
     }
@@ -128,6 +132,10 @@ impl Store for YieldingStore {
 
     fn freeze(&self) -> Result<Arc<dyn Store>> {
         self.0.freeze()
+    }
+
+    fn stale_keys(&self) -> Result<Vec<Vec<u8>>> {
+        self.0.stale_keys()
     }
 
     fn persistent(&self) -> bool {

@@ -1,11 +1,24 @@
-//! Implements [`InMemory`]: eviction, and lookups that are prepared together.
+//! Implements [`InMemory`]: eviction, and elements that are changed in place.
 
-use super::super::InMemory;
+use super::super::{ElementTrees, InMemory, LockedTrees, Tree};
 use super::MemoryStore;
-use super::partition::{self, Partition, ShardSet};
+use super::partition::{self, Partition};
 use crate::base::hash::scatter;
 use crate::env::Env;
 use std::sync::atomic::Ordering;
+
+impl<E: Env> LockedTrees for MemoryStore<E> {
+    fn read(&self, key: &[u8], read: &mut dyn FnMut(&Tree)) {
+        read(&self.shards[Partition::of(key).shard()].read().others);
+    }
+
+    fn change(&self, key: &[u8], change: &mut dyn FnMut(&mut Tree)) {
+        let tree = &mut self.shards[Partition::of(key).shard()].write().others;
+        let before = tree.held_bytes();
+        change(tree);
+        self.count(before, tree.held_bytes());
+    }
+}
 
 impl<E: Env> InMemory for MemoryStore<E> {
     fn held_bytes(&self) -> usize {
@@ -23,15 +36,8 @@ impl<E: Env> InMemory for MemoryStore<E> {
         self.shards[Partition::of(key).shard()].read().touch_of(key)
     }
 
-    fn warm(&self, keys: &[&[u8]]) {
-        let (shard_of, mut used) = (|key| Partition::of(key).shard(), ShardSet::default());
-        keys.iter().for_each(|key| used.insert(shard_of(key)));
-        // This is a hint, so it waits for no writer.
-        let locked: Vec<_> = used.iter().map(|shard| self.shards[shard].try_read()).collect();
-        let located = keys.iter().filter_map(|key| locked[used.index_of(shard_of(key))].as_ref()?.records.locate(key));
-        let mut searches = Vec::with_capacity(keys.len());
-        searches.extend(located.inspect(|(segment, probe)| segment.warm_slots(*probe)));
-        searches.iter().for_each(|(segment, probe)| segment.warm_entry(*probe));
+    fn element_trees(&self) -> Option<ElementTrees<'_>> {
+        self.is_in_place.then_some(ElementTrees(self))
     }
 
     fn pick(&self, from: &[u8], to: &[u8], random: u64, show: &mut dyn FnMut(&[u8], u32) -> bool) {

@@ -1,0 +1,95 @@
+//! Large collections in memory are changed in place. A batch without a commit leaves no trace of that.
+
+use super::*;
+use crate::command::dump::digest;
+
+/// Writes on the keys of [`fill`]: of single elements, of ranges, and of whole collections.
+const WRITES: &[&str] = &[
+    "LPUSH l new",
+    "RPOP l 3",
+    "LTRIM l 290 -10",
+    "LSET l 5 other",
+    "LREM l 0 m300",
+    "LINSERT l BEFORE m400 new",
+    "HSET h m5 other new v",
+    "HDEL h m1 m2",
+    "HPEXPIRE h 500 FIELDS 2 m3 m4",
+    "SADD s new",
+    "SPOP s 100",
+    "SUNIONSTORE l s s",
+    "ZADD z -1 m7 5 new",
+    "ZPOPMAX z 2",
+    "ZREMRANGEBYRANK z 20 400",
+    "ZRANGESTORE s z 0 -1",
+    "XADD x * f v",
+    "XTRIM x MAXLEN 10",
+    "XREADGROUP GROUP g c STREAMS x >",
+    "XGROUP DESTROY x g",
+    "SETRANGE t 4090 across-two-pieces",
+    "APPEND t more",
+    "COPY z h REPLACE",
+    "RENAME h z",
+    "DEL l h s z x t",
+    "FLUSHALL",
+];
+
+fn fill(client: &mut Client) {
+    let line =
+        |front: &str, each: fn(usize) -> String| words(&(0..600).map(each).fold(front.to_owned(), |a, b| a + &b));
+    let entries: Vec<_> = (1..=600).map(|id| words(&format!("XADD x {id}-0 f v"))).collect();
+    client.batch(&entries);
+    client.batch(&[
+        line("RPUSH l", |n| format!(" m{n}")),
+        line("HSET h", |n| format!(" m{n} v")),
+        line("SADD s", |n| format!(" m{n}")),
+        line("ZADD z", |n| format!(" {n} m{n}")),
+        line("SET t ", |n| format!("{n:040}")),
+        words("XGROUP CREATE x g 0"),
+    ]);
+}
+
+/// Runs `lines` in one batch. It is dropped, or else commits after an undo of all.
+fn abandon(client: &mut Client, lines: &[&str], is_dropped: bool) {
+    let calls_and_undoes: CommandFn = |ctx, lines, out| {
+        let mark = ctx.mark();
+        for line in &lines[1..] {
+            let args: Vec<&[u8]> = line.split(|byte| *byte == b' ').collect();
+            let command = called(&args).expect("valid");
+            // An earlier write may have changed the type of its key.
+            let _ = ctx.call(command.run, command, &args, out);
+        }
+        if lines[0] == b"undo" {
+            ctx.undo_to(mark);
+        }
+        Ok(())
+    };
+    let first = if is_dropped { "keep" } else { "undo" };
+    let args: Vec<&[u8]> = [&first].into_iter().chain(lines).map(|line| line.as_bytes()).collect();
+    let exclusive = called(&[b"flushall"]).expect("valid");
+    client.plan.clear();
+    client.plan.add(exclusive, &[b"flushall"]);
+    let mut batch = client.databases.begin(&mut client.plan, client.context);
+    let mut out = Encoder::new(Protocol::Resp2);
+    assert_eq!(batch.execute(0, calls_and_undoes, exclusive, &args, &mut out), Executed::Done);
+    assert!(!out.bytes().starts_with(b"-"), "{lines:?}");
+    if !is_dropped {
+        batch.commit().expect("memory works");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: scaled(2, 40) as u32, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn undone_and_dropped_changes_leave_no_trace(lines in Just(WRITES.to_vec()).prop_shuffle()) {
+        let mut client = memory();
+        fill(&mut client);
+        let state = |client: &Client| digest(&client.databases.freeze(0).unwrap()).unwrap();
+        let before = state(&client);
+        for (lines, is_dropped) in lines.chunks(7).flat_map(|lines| [(lines, true), (lines, false)]) {
+            abandon(&mut client, lines, is_dropped);
+            client.check();
+            prop_assert_eq!(state(&client), before, "{:?}", lines);
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! [`Ranked`]: a large sorted set in memory. The store counts its entries, so it has no pages, fences or directory.
+//!
+//! **Invariant:** each member has one entry, and one element with its score (`check`).
+
+use super::format::{self, FIRST, Keys, RANKED_PAGE};
+use super::handle::{ScoredMember, Visit};
+use super::members;
+use super::span::Span;
+use crate::command::db::damaged;
+use crate::command::{Ctx, Failure, Outcome};
+use crate::planted;
+
+/// A split set during a command; see the module.
+#[derive(Debug)]
+pub(super) struct Ranked {
+    pub(super) id: u64,
+    pub(super) keys: Keys,
+}
+
+impl Ranked {
+    pub(super) fn new(ctx: &Ctx<'_>, id: u64) -> Ranked {
+        Ranked { id, keys: Keys::of(ctx, id) }
+    }
+
+    /// Counts the entries before a sort key.
+    pub(super) fn count_before(&self, ctx: &Ctx<'_>, sort_key: &[u8]) -> Result<u64, Failure> {
+        let count = ctx.count_elements(&self.keys.entry(RANKED_PAGE, FIRST), &self.keys.entry(RANKED_PAGE, sort_key));
+        Ok(count.ok_or_else(|| damaged("a sorted set without pages is not in memory"))?)
+    }
+
+    /// Visits the entries of a span.
+    pub(super) fn walk(&self, ctx: &Ctx<'_>, span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
+        let (mut from, mut to) = (self.keys.entry(RANKED_PAGE, span.low), self.keys.entry(RANKED_PAGE, span.high));
+        if span.skip > 0 {
+            let Some(first) = ctx.nth_element(&from, &to, span.backward, span.skip) else { return Ok(()) };
+            if span.backward { to = [first, vec![0]].concat() } else { from = first }
+        }
+        let mut walk = ctx.elements(&from, &to, span.backward)?;
+        for _ in 0..span.limit {
+            let Some((key, value)) = walk.next()? else { break };
+            let (_, score, name) = format::parse_entry(key, value).ok_or_else(|| damaged("unknown entry"))?;
+            if visit(score, name).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets the score of a member; `old` is its current score, if it exists.
+    pub(super) fn set(&self, ctx: &mut Ctx<'_>, name: &[u8], old: Option<f64>, score: f64) {
+        planted!(ctx, "cmd_old_score_kept" => let old = old.filter(|_| false));
+        if let Some(old) = old {
+            ctx.delete_element(&self.keys.scored_entry(RANKED_PAGE, old, name));
+        }
+        ctx.set_element(&self.keys.scored_entry(RANKED_PAGE, score, name), Some(format::long(name)));
+        members::put(ctx, &self.keys, score, name);
+    }
+
+    /// Removes members, given with their scores.
+    pub(super) fn remove(&self, ctx: &mut Ctx<'_>, entries: &[ScoredMember]) {
+        for (score, name) in entries {
+            ctx.delete_element(&self.keys.scored_entry(RANKED_PAGE, *score, name));
+            ctx.delete_element(&self.keys.member(name));
+        }
+    }
+}
