@@ -201,22 +201,23 @@ fn exec(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     flow
 }
 
-fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
-    let requests: Vec<(&'static Registered, Vec<&[u8]>)> =
-        queue.requests.iter().map(|(command, args)| (*command, args.iter().map(Vec::as_slice).collect())).collect();
-    let mut plan = Plan::new();
-    plan.note_reads(state.tracks.notes_reads());
-    plan.only_looks(state.only_looks);
+/// Adds the locks that EXEC needs for a queue.
+pub(crate) fn add_locks(plan: &mut Plan, state: &SessionState, queue: &Queue) {
     plan.add_watched(&state.watching.keys);
-    plan.guard(state.principal.clone());
-    for (command, args) in &requests {
-        if matches!(command.run, Dispatch::Data(_)) {
-            plan.add(command, args);
-            if command.has(REACHES) {
-                plan.add_all();
-            }
+    for (command, args) in queue.requests().filter(|(command, _)| matches!(command.run, Dispatch::Data(_))) {
+        plan.add(command, &args);
+        if command.has(REACHES) {
+            plan.add_all();
         }
     }
+}
+
+fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
+    let (requests, mut plan): (Vec<_>, _) = (queue.requests().collect(), Plan::new());
+    plan.note_reads(state.tracks.notes_reads());
+    plan.only_looks(state.only_looks);
+    plan.guard(state.principal.clone());
+    add_locks(&mut plan, state, queue);
     if let Some(refusal) = server.backend.groups()[state.group].write_refusal()
         && requests
             .iter()
@@ -256,6 +257,7 @@ fn attempt(
         state.out.null_array();
         return Some(Flow::Continue);
     }
+    batch.warm(state.db);
     let (db, mut flow) = (state.db, Flow::Continue);
     state.out.array(requests.len());
     state.messages = Some(Vec::new());

@@ -25,7 +25,7 @@ use crate::server::Server;
 use crate::server::commands::observe::{self, Execution};
 use crate::server::commands::state::Replies;
 use crate::server::commands::task::Task;
-use crate::server::commands::{COMMANDS, Flow, SessionState};
+use crate::server::commands::{COMMANDS, Flow, SessionState, transaction};
 use crate::server::host::{HostEnv, run_blocking};
 use crate::server::metrics::stats::Calls;
 use crate::server::storage::backend::{BlockedRequest, CommandRun, Ran};
@@ -182,6 +182,12 @@ impl Executor {
         let answered = match routed {
             Ok(Routed::Group(admitted, group)) => self.run_batch(server, state, requests, admitted, group, done),
             Ok(Routed::Everywhere(groups)) => self.run_everywhere(server, state, requests, &groups),
+            Ok(Routed::Session(call)) if self.is_locked_out(server, state, call.command) => {
+                let group = call.awaits_commit.then_some(state.group);
+                self.owed.note(0..0, RoutedRequests { requests: 1, group }, 0, false);
+                done.flow = Flow::Queue(state.group);
+                0
+            }
             Ok(Routed::Session(call)) => self.run_session(server, state, requests.args_of(first), call, done),
             Err(Stopped::Answered(flow)) => {
                 let refused = first.command.or_else(|| COMMANDS.get(requests.args_of(first)[0]));
@@ -240,6 +246,17 @@ impl Executor {
             self.writes.retain(|reply| reply.end <= start);
             self.owed.silence(start);
         }
+    }
+
+    /// Returns whether `command` is an EXEC that has to queue for its locks. The plan then has them.
+    fn is_locked_out(&mut self, server: &Server, state: &SessionState, command: &Registered) -> bool {
+        let Some(queue) = state.queue.as_ref().filter(|_| command.name == "exec" && self.queued < QUEUED_MAX) else {
+            return false;
+        };
+        let databases = &server.backend.groups()[state.group];
+        self.plan.clear();
+        transaction::add_locks(&mut self.plan, state, queue);
+        !databases.is_busy() && databases.try_hold(&mut self.plan).is_none()
     }
 
     /// Executes a session command. Returns 1.
