@@ -10,7 +10,7 @@
 //!
 //! **Invariants:** a thread queued for a key lock holds the layout lock, and has checked under it that no long command runs. A long command
 //! is counted under the exclusive layout lock. A thread that needs the databases exclusively ([`Databases::lock_exclusive`]) first waits until no
-//! long command runs, and then for the layout lock, which blocks all others. No further long command begins meanwhile.
+//! long command runs, and then for the layout lock, which blocks all others.
 
 use super::{Databases, Guarded, Plan, STRIPES, State};
 use crate::base::prefetch::prefetch;
@@ -43,8 +43,6 @@ pub struct KeyLocks<'d, E: Env> {
 /// Counts the long commands that run.
 pub(super) struct LongCommands<E: Env> {
     running: AtomicUsize,
-    /// The threads that wait until none runs.
-    awaited_by: AtomicUsize,
     /// Held to count a long command, and to wait for the exclusive layout lock.
     gate: Mutex<E, ()>,
     ended: Condvar<E>,
@@ -52,8 +50,7 @@ pub(super) struct LongCommands<E: Env> {
 
 impl<E: Env> Default for LongCommands<E> {
     fn default() -> Self {
-        let [running, awaited_by] = [0; 2].map(AtomicUsize::new);
-        LongCommands { running, awaited_by, gate: Mutex::<E, _>::new(()), ended: Condvar::<E>::default() }
+        LongCommands { running: AtomicUsize::new(0), gate: Mutex::<E, _>::new(()), ended: Condvar::<E>::default() }
     }
 }
 
@@ -96,21 +93,15 @@ impl<E: Env> Databases<E> {
     /// Waits until no long command runs, without blocking other threads, and acquires the exclusive layout lock.
     pub(super) fn lock_exclusive(&self) -> RwLockWriteGuard<'_, E::RawRwLock, State> {
         let mut gate = self.long.gate.lock();
-        self.long.awaited_by.fetch_add(1, Ordering::AcqRel);
         while self.is_busy() {
             self.long.ended.wait(&mut gate);
         }
-        self.long.awaited_by.fetch_sub(1, Ordering::AcqRel);
         self.state.write()
     }
 
     /// Acquires the locks of `plan` for a long command. It lets all queued threads finish, then tries for as long as `again` returns true.
     /// After that it returns `None`.
     pub fn hold_long<'d>(&'d self, plan: &mut Plan, mut again: impl FnMut() -> bool) -> Option<KeyLocks<'d, E>> {
-        // Overlapping long commands would put a snapshot off for good.
-        while self.long.awaited_by.load(Ordering::Acquire) > 0 {
-            again().then_some(())?;
-        }
         let gate = self.long.gate.lock();
         // The first long command waits until no thread is queued. While it runs no thread queues, so further ones need not wait.
         let alone = if self.is_busy() { None } else { Some(self.state.write()) };
@@ -220,30 +211,5 @@ impl<E: Env> Reach for Reached<'_, E> {
             self.stripes.insert(at, guard);
         }
         true
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::command::MemoryStore;
-    use crate::env::StdEnv;
-    use std::sync::Arc;
-
-    #[test]
-    fn no_long_command_begins_while_a_snapshot_waits() {
-        let databases = Databases::<StdEnv>::open(Arc::new(MemoryStore::<StdEnv>::new().in_place()), 1).unwrap();
-        let hold_long = || databases.hold_long(&mut Plan::new(), || false);
-        let first = hold_long().expect("nothing runs");
-        std::thread::scope(|scope| {
-            scope.spawn(|| databases.freeze(0).map(drop).unwrap());
-            while databases.long.awaited_by.load(Ordering::Acquire) == 0 {
-                std::hint::spin_loop();
-            }
-            let has_begun = hold_long().is_some();
-            drop(first);
-            assert!(!has_begun);
-        });
-        assert!(hold_long().is_some());
     }
 }

@@ -8,7 +8,7 @@ use super::ctx::BatchServices;
 use super::follow::stream_state;
 use super::format::{LAYOUT_KEY, Layout, decode_library, function_keys};
 use super::last_use::LastUses;
-use super::locking::{Access, Reach};
+use super::locking::Reach;
 use super::overlay::BatchOverlay;
 use super::{Context, Ctx, Databases, Db, Plan, STRIPES, State, damaged, read_counts, records};
 use crate::base::Result;
@@ -18,7 +18,6 @@ use crate::command::slot::SLOTS;
 use crate::command::store::{EngineSlice, Store};
 use crate::command::{Failure, Outcome};
 use crate::env::Env;
-use crate::planted;
 use crate::replication::{History, StreamPosition};
 use std::any::Any;
 use std::sync::Arc;
@@ -75,14 +74,8 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails.
     pub fn freeze(&self, now_ms: u64) -> Result<DatabaseSnapshot> {
-        self.snapshot_of(self.lock_for_snapshot().state(), now_ms)
-    }
-
-    /// Takes the lock under which no database changes its epoch, and the store has no uncommitted element.
-    pub(super) fn lock_for_snapshot(&self) -> Access<'_, E> {
-        let is_in_place = self.element_trees().is_some();
-        planted!(self, "cmd_snapshot_beside_batch" => let is_in_place = false);
-        if is_in_place { Access::Exclusive(self.lock_exclusive()) } else { Access::Shared(self.state.read()) }
+        // Under this lock, no database changes its epoch.
+        self.snapshot_of(&self.state.read(), now_ms)
     }
 
     /// Shows the current state of one key in database `db`, under its lock. Changes by `visit` are dropped.
@@ -189,7 +182,6 @@ impl DatabaseSnapshot {
             work.reset();
             let mut ctx = Ctx {
                 store: &*self.store,
-                trees: None,
                 shared: &shared,
                 state: &self.state,
                 work: &mut work,

@@ -269,12 +269,12 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails, or there is no stream.
     pub fn copy_for_replica(&self) -> Result<ReplicaCopy<E>> {
+        let state = self.state.read();
         planted!(self, "repl_copy_beside_place" => {
-            let early = self.freeze(0)?;
+            let early = self.snapshot_of(&state, 0)?;
             return self.copy_in_turn(|| Ok(early));
         });
-        let access = self.lock_for_snapshot();
-        self.copy_in_turn(|| self.snapshot_of(access.state(), 0))
+        self.copy_in_turn(|| self.snapshot_of(&state, 0))
     }
 
     /// Calls `snapshot` while no writer has the stream, and adds the position.

@@ -224,9 +224,8 @@ impl Saves {
         drop(progress);
         let backend = self.backend.clone();
         let freeze = |backend: &Backend| backend.databases().freeze(HostEnv.wall().millis());
-        // A long script would hold up the caller.
-        let freezes = freezes && backend.has_one_group() && !backend.databases().is_busy();
-        let early = freezes.then(|| Some((changes(&backend), freeze(&backend).ok()?))).flatten();
+        let early =
+            (freezes && backend.has_one_group()).then(|| Some((changes(&backend), freeze(&backend).ok()?))).flatten();
         Ok(move || {
             let (changes, early) =
                 early.map_or_else(|| (changes(&backend), None), |(changes, data)| (changes, Some(data)));

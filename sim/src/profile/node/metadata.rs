@@ -129,6 +129,8 @@ impl Client {
                 Reply::Error(_) => return None,
                 _ => working = Some(value),
             }
+            // The operator may have emptied the server since its reply.
+            self.shared.with(|state| state.registers.get(&register)?.values().contains(&value).then_some(()))?;
             self.tell(node, || format!("logs in with the password of step {value}"));
             self.judge(Metadata::User, (node, called), working);
         }
