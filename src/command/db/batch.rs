@@ -379,7 +379,7 @@ impl<'d, E: Env> Batch<'d, E> {
         }
         self.databases.begin_uses(self.context.now_ms);
         let collected = collect(self.databases, &mut self.plan.work);
-        if self.plan.work.writes.is_empty() && self.plan.work.layout.is_none() && self.plan.work.in_place.len() == 0 {
+        if self.plan.work.writes.is_empty() && self.plan.work.layout.is_none() {
             // A later command, or a served client, has removed the new data again.
             stats.changes.fetch_add(tally.changed, Ordering::Relaxed);
             self.tell();
@@ -569,11 +569,12 @@ pub(super) struct Totals {
 
 /// Converts changed keys and elements into store operations.
 pub(super) fn collect<E: Env>(databases: &Databases<E>, work: &mut BatchOverlay) -> Totals {
-    let BatchOverlay { entries, keys: names, elements, writes, raw, .. } = work;
+    let BatchOverlay { entries, keys: names, elements, in_place, writes, raw, .. } = work;
     // Range deletions come first, so that they hide no new data of this batch.
     elements.write_to(writes);
     planted!(databases, "cmd_range_last" => elements.write_ranges_to(writes));
     planted!(databases, "cmd_elements_written_first" => _ = databases.store.write(writes));
+    in_place.write_to(writes, raw);
     let mut collected = Totals { changes: 0, due: u64::MAX };
     for entry in entries {
         let key = entry.key(names);

@@ -34,6 +34,8 @@ impl<E: Env> Databases<E> {
         strange.retain(|epoch| !marks.iter().any(|(mark, _)| parse_copy_key(mark).is_some_and(|(of, _)| of == *epoch)));
         wrong.extend(strange.iter().map(|epoch| format!("epoch {epoch} has keys and no database")));
         wrong.extend(self.store.stale_keys()?.iter().map(|raw| format!("the cache has another record at {raw:?}")));
+        let open_logs = self.element_trees().map(|trees| trees.0.open_logs()).filter(|logs| *logs > 0);
+        wrong.extend(open_logs.map(|logs| format!("{logs} undo logs have outlived their batches")));
         for (number, db) in state.dbs.iter().enumerate() {
             self.check_db(db, &mut |what| wrong.push(format!("database {number}: {what}")))?;
         }

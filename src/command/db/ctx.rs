@@ -25,7 +25,7 @@ use crate::command::Failure;
 use crate::command::eviction::Uses;
 use crate::command::format::{self, Encoding, Header, Kind, USER_KEY_BYTES_MAX, Zone};
 use crate::command::limits::{Limit, Limits};
-use crate::command::store::{ElementTrees, Store};
+use crate::command::store::{Edit, ElementTrees, Store};
 use crate::command::string::{self, format::WHOLE_BYTES_MAX};
 use crate::lsm::Value;
 use crate::planted;
@@ -506,7 +506,11 @@ impl<'c> Ctx<'c> {
     #[inline]
     pub(in crate::command) fn set_element(&mut self, raw: &[u8], value: Option<impl AsRef<[u8]> + Into<Vec<u8>>>) {
         match self.trees {
-            Some(trees) => self.work.in_place.set(trees, raw, value.as_ref().map(AsRef::as_ref)),
+            Some(trees) => self.work.in_place.change(
+                trees,
+                raw,
+                value.as_ref().map_or(Edit::Remove, |value| Edit::Set(value.as_ref())),
+            ),
             None => self.work.elements.set(raw, value.map(Into::into)),
         }
         self.work.changed = true;
@@ -515,7 +519,7 @@ impl<'c> Ctx<'c> {
     /// Removes the elements of one collection from `from` to below `to`.
     pub fn delete_elements(&mut self, from: &[u8], to: &[u8]) {
         match self.trees {
-            Some(trees) if from < to => self.work.in_place.delete_range(trees, from, to),
+            Some(trees) if from < to => self.work.in_place.change(trees, from, Edit::RemoveTo(to)),
             _ => self.work.elements.delete_range(from, to),
         }
         self.work.changed = true;

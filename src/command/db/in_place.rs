@@ -1,5 +1,5 @@
-//! [`UndoLog`]: in the server's memory, commands change elements in the store itself, and keep the old values until their batch has
-//! committed.
+//! [`InPlace`]: in the server's memory, commands change elements in the store itself. The store keeps the old values until their batch
+//! has committed.
 //!
 //! A change costs one search of a tree, and reads merge nothing. The trees count their entries, so sorted sets need no fences. Records still
 //! wait for the commit, since scans and eviction read them without key locks. So does the deletion of a whole collection: no command reads
@@ -11,44 +11,37 @@
 //! **Invariants** ([`Databases::check`](super::Databases::check) compares elements with their records)
 //! - Elements are read only under the lock of their key, so no other batch sees a change before its commit.
 //! - A batch that ends without a write reverts its changes before it releases its locks.
-//! - A snapshot is taken while no batch runs.
+//! - A snapshot of the store lacks the changes of running batches.
 
 use super::Ctx;
 use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, Result};
-use crate::command::store::{ElementTrees, Removed, Tree};
-use crate::lsm::Value;
-use std::ops::Range;
+use crate::command::store::{Edit, ElementTrees, LogId, Tree};
+use crate::lsm::WriteBatch;
 
-/// A larger log frees its memory after its batch.
+/// A longer list frees its memory after its batch.
 const KEPT_STEPS_MAX: usize = 4096;
-
-/// The state of a tree before a change.
-#[derive(Debug)]
-enum Before {
-    Value(Option<Value>),
-    Range(Removed),
-}
 
 #[derive(Debug)]
 struct Step {
-    key: Range<usize>,
-    before: Before,
+    log: LogId,
     /// The bytes that the batch had added before.
     grown: usize,
+    is_first_of_log: bool,
 }
 
 /// The changes of a batch that are in the store already; see the module.
 #[derive(Debug, Default)]
-pub(super) struct UndoLog {
+pub(super) struct InPlace {
     steps: Vec<Step>,
-    keys: Vec<u8>,
+    /// The undo logs of the steps.
+    logs: Vec<LogId>,
     /// The number of steps before the running command.
     command_start: usize,
     grown: usize,
 }
 
-impl UndoLog {
+impl InPlace {
     /// Returns the number of changes.
     pub(super) fn len(&self) -> usize {
         self.steps.len()
@@ -58,29 +51,15 @@ impl UndoLog {
         self.command_start = self.steps.len();
     }
 
-    /// Sets an element, or removes it.
+    /// Changes the element at `key`.
     #[inline]
-    pub(super) fn set(&mut self, trees: ElementTrees<'_>, key: &[u8], value: Option<&[u8]>) {
-        let mut old = None;
-        trees.0.change(key, &mut |tree| old = put(tree, key, value));
-        let bytes = |value: Option<&[u8]>| value.map_or(0, |value| key.len() + value.len());
-        let grown = (self.grown + bytes(value)).saturating_sub(bytes(old.as_deref()));
-        self.push(key, Before::Value(old));
-        self.grown = grown;
-    }
-
-    /// Removes the elements of one collection from `from` to below `to`.
-    pub(super) fn delete_range(&mut self, trees: ElementTrees<'_>, from: &[u8], to: &[u8]) {
-        let mut removed = Removed::default();
-        trees.0.change(from, &mut |tree| tree.remove_range(from, Some(to), &mut removed));
-        self.push(from, Before::Range(removed));
-    }
-
-    #[inline]
-    fn push(&mut self, key: &[u8], before: Before) {
-        let start = self.keys.len();
-        self.keys.extend_from_slice(key);
-        self.steps.push(Step { key: start..self.keys.len(), before, grown: self.grown });
+    pub(super) fn change(&mut self, trees: ElementTrees<'_>, key: &[u8], edit: Edit<'_>) {
+        let (log, replaced) = trees.0.change(&self.logs, key, edit);
+        let is_first_of_log = !self.logs.contains(&log);
+        self.logs.extend(is_first_of_log.then_some(log));
+        self.steps.push(Step { log, grown: self.grown, is_first_of_log });
+        let added = if let Edit::Set(value) = edit { key.len() + value.len() } else { 0 };
+        self.grown = (self.grown + added).saturating_sub(replaced);
     }
 
     /// Reverts the changes of the running command.
@@ -92,15 +71,11 @@ impl UndoLog {
     #[inline]
     pub(super) fn undo_to(&mut self, trees: Option<ElementTrees<'_>>, len: usize) {
         while self.steps.len() > len
-            && let Some((Step { key, mut before, grown }, trees)) = self.steps.pop().zip(trees)
+            && let Some((step, trees)) = self.steps.pop().zip(trees)
         {
-            let (start, key) = (key.start, &self.keys[key]);
-            trees.0.change(key, &mut |tree| match &mut before {
-                Before::Value(old) => drop(put(tree, key, old.as_deref())),
-                Before::Range(removed) => tree.restore(std::mem::take(removed)),
-            });
-            self.keys.truncate(start);
-            self.grown = grown;
+            trees.0.revert_last(step.log);
+            self.logs.truncate(self.logs.len() - usize::from(step.is_first_of_log));
+            self.grown = step.grown;
         }
     }
 
@@ -112,23 +87,25 @@ impl UndoLog {
         Err(Error::invalid_argument(format_args!("a batch of {} bytes (at most {BATCH_BYTES_MAX})", self.grown)))
     }
 
-    /// Makes all changes final.
+    /// Adds the operations that make the changes final. `raw` is working memory.
+    #[inline]
+    pub(super) fn write_to(&self, writes: &mut WriteBatch, raw: &mut Vec<u8>) {
+        for log in &self.logs {
+            raw.clear();
+            log.put_key(raw);
+            writes.delete(&*raw);
+        }
+    }
+
+    /// Forgets the changes, which must be written.
     #[inline]
     pub(super) fn clear(&mut self) {
         if self.steps.capacity() > KEPT_STEPS_MAX {
-            *self = UndoLog::default();
+            *self = InPlace::default();
         }
         self.steps.clear();
-        self.keys.clear();
+        self.logs.clear();
         (self.command_start, self.grown) = (0, 0);
-    }
-}
-
-#[inline]
-fn put(tree: &mut Tree, key: &[u8], value: Option<&[u8]>) -> Option<Value> {
-    match value {
-        Some(value) => tree.insert(key, value, 0),
-        None => tree.remove(key),
     }
 }
 

@@ -272,6 +272,7 @@ impl<E: Env> Databases<E> {
 
 impl<E: Env> Drop for Loading<'_, E> {
     fn drop(&mut self) {
+        self.work.in_place.undo_to(self.databases.element_trees(), 0);
         let epochs = || self.state.dbs.iter().map(|db| db.epoch);
         if !self.finished
             && let Err(error) = delete_epochs(self.databases, self.opening, epochs())

@@ -4,7 +4,7 @@
 //! key has an [`TouchedKey`] with its state in the store and its current state. The commit derives the counters and the expiry index from both,
 //! once for each key.
 //!
-//! Elements of collections are in [`Elements`] or the [`UndoLog`], notifications in [`Changes`], companions of collections in [`Taken`], and
+//! Elements of collections are in [`Elements`] or [`InPlace`], notifications in [`Changes`], companions of collections in [`Taken`], and
 //! entries for the command log in [`Logged`].
 //!
 //! **Invariants:** `deltas` is the sum of (after - before) over all entries. When a command fails, its entries return to their state before
@@ -16,7 +16,7 @@ use super::collected::Collected;
 use super::collection_cache::Taken;
 use super::elements::Elements;
 use super::format::Layout;
-use super::in_place::UndoLog;
+use super::in_place::InPlace;
 use super::logged::Logged;
 use super::planned::PlannedKeys;
 use super::reads::Reads;
@@ -165,7 +165,7 @@ pub(super) struct BatchOverlay {
     pub(super) layout: Option<Layout>,
     pub(super) writes: WriteBatch,
     pub(super) elements: Elements,
-    pub(super) in_place: UndoLog,
+    pub(super) in_place: InPlace,
     pub(super) collected: Collected,
     pub(super) changes: Changes,
     pub(super) companions: Taken,

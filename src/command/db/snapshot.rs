@@ -182,6 +182,7 @@ impl DatabaseSnapshot {
             work.reset();
             let mut ctx = Ctx {
                 store: &*self.store,
+                trees: None,
                 shared: &shared,
                 state: &self.state,
                 work: &mut work,

@@ -12,6 +12,7 @@
 mod in_memory;
 mod partition;
 mod shard;
+mod undo;
 mod walk;
 
 use super::records::{self, RecordTable};
@@ -22,6 +23,7 @@ use crate::env::{Env, RwLock, StdEnv};
 use crate::lsm::Value;
 use crate::lsm::WriteBatch;
 use crate::lsm::batch::format::Operation;
+use crate::planted;
 use partition::ShardSet;
 use shard::{Garbage, Shard, end_of};
 use std::ops::RangeInclusive;
@@ -30,6 +32,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use walk::{MemoryWalk, TreeWalk};
 
 pub(super) use partition::{Partition, SHARDS};
+pub(in crate::command) use undo::{Edit, LogId};
 
 /// Stores databases in memory.
 pub struct MemoryStore<E: Env = StdEnv> {
@@ -55,8 +58,7 @@ impl<E: Env> MemoryStore<E> {
         MemoryStore::of(Some(env), (0..SHARDS).map(|_| Shard::new(seed)))
     }
 
-    /// Lets commands change elements in the store before their commit, which is faster. A snapshot of the databases then waits until no batch
-    /// runs, so a thread must not take one while it has a batch.
+    /// Lets commands change elements in the store before their commit, which is faster. [`Store::write`] then never sees those elements.
     #[doc(hidden)]
     #[must_use]
     pub fn in_place(self) -> MemoryStore<E> {
@@ -90,14 +92,14 @@ impl<E: Env> MemoryStore<E> {
         }
     }
 
-    /// Returns clones of some shards, all of the same moment.
-    fn frozen(&self, shards: RangeInclusive<usize>) -> Vec<Shard> {
+    /// Returns the `view` of some shards, all of the same moment.
+    fn frozen(&self, shards: RangeInclusive<usize>, view: fn(&Shard) -> Shard) -> Vec<Shard> {
         let shards = &self.shards[shards];
         if let [shard] = shards {
-            return vec![shard.read().clone()];
+            return vec![view(&shard.read())];
         }
         let locked: Vec<_> = shards.iter().map(|shard| shard.read()).collect();
-        locked.iter().map(|shard| Shard::clone(shard)).collect()
+        locked.into_iter().map(|shard| view(&shard)).collect()
     }
 
     /// Applies all operations under the locks of all their shards, or none.
@@ -138,6 +140,7 @@ impl<E: Env> Default for MemoryStore<E> {
 fn shards_of(operation: &Operation<'_>) -> Result<RangeInclusive<usize>> {
     match operation.kind {
         _ if operation.keyspace != 0 => Err(Error::invalid_argument("memory storage has no keyspaces")),
+        ValueKind::Delete if let Some(log) = LogId::of_key(operation.key) => Ok(log.shard()..=log.shard()),
         ValueKind::Put | ValueKind::Delete => {
             let shard = Partition::of(operation.key).shard();
             Ok(shard..=shard)
@@ -183,7 +186,7 @@ impl<E: Env> Store for MemoryStore<E> {
         }
         let shards = partition::shards_between(from, Some(to));
         let first = *shards.start();
-        Ok(Box::new(MemoryWalk::new(first, self.frozen(shards), from, to, backward)))
+        Ok(Box::new(MemoryWalk::new(first, self.frozen(shards, Shard::frozen), from, to, backward)))
     }
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
@@ -201,7 +204,9 @@ impl<E: Env> Store for MemoryStore<E> {
     }
 
     fn freeze(&self) -> Result<Arc<dyn Store>> {
-        let frozen = MemoryStore::<E>::of(self.env.clone(), self.frozen(0..=SHARDS - 1).into_iter());
+        let view: fn(&Shard) -> Shard = Shard::committed;
+        planted!(self, "cmd_snapshot_beside_batch" => let view = Shard::frozen);
+        let frozen = MemoryStore::<E>::of(self.env.clone(), self.frozen(0..=SHARDS - 1, view).into_iter());
         Ok(Arc::new(MemoryStore { is_in_place: self.is_in_place, ..frozen }))
     }
 

@@ -15,7 +15,8 @@ mod tree;
 pub(crate) use engine::SliceStore;
 pub use engine::{EngineStore, StoppedEngine};
 pub use memory::MemoryStore;
-pub(in crate::command) use tree::{Removed, Tree};
+pub(in crate::command) use memory::{Edit, LogId};
+pub(in crate::command) use tree::Tree;
 
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};
@@ -226,7 +227,14 @@ pub struct ElementTrees<'s>(pub(in crate::command) &'s dyn LockedTrees);
 pub(in crate::command) trait LockedTrees: Sync {
     fn read(&self, key: &[u8], read: &mut dyn FnMut(&Tree));
 
-    fn change(&self, key: &[u8], change: &mut dyn FnMut(&mut Tree));
+    /// Changes an element, and notes its old state in one of the `logs` of the batch, or in a new one. Returns that log, and the bytes of a
+    /// replaced entry.
+    fn change(&self, logs: &[LogId], key: &[u8], edit: Edit<'_>) -> (LogId, usize);
+
+    fn revert_last(&self, log: LogId);
+
+    /// Returns the number of logs that are neither committed nor reverted.
+    fn open_logs(&self) -> usize;
 }
 
 /// An iterator over the entries of a range, in one direction.

@@ -1,6 +1,7 @@
 //! Large collections in memory are changed in place. A batch without a commit leaves no trace of that.
 
 use super::*;
+use crate::command::db::DatabaseSnapshot;
 use crate::command::dump::digest;
 
 /// Writes on the keys of [`fill`]: of single elements, of ranges, and of whole collections.
@@ -48,8 +49,8 @@ fn fill(client: &mut Client) {
     ]);
 }
 
-/// Runs `lines` in one batch. It is dropped, or else commits after an undo of all.
-fn abandon(client: &mut Client, lines: &[&str], is_dropped: bool) {
+/// Runs `lines` in one batch. It is dropped, or else commits after an undo of all. Returns a snapshot from before its end.
+fn abandon(client: &mut Client, lines: &[&str], is_dropped: bool) -> DatabaseSnapshot {
     let calls_and_undoes: CommandFn = |ctx, lines, out| {
         let mark = ctx.mark();
         for line in &lines[1..] {
@@ -72,9 +73,11 @@ fn abandon(client: &mut Client, lines: &[&str], is_dropped: bool) {
     let mut out = Encoder::new(Protocol::Resp2);
     assert_eq!(batch.execute(0, calls_and_undoes, exclusive, &args, &mut out), Executed::Done);
     assert!(!out.bytes().starts_with(b"-"), "{lines:?}");
+    let beside = DatabaseSnapshot::of(client.databases.store().freeze().unwrap(), 0).unwrap();
     if !is_dropped {
         batch.commit().expect("memory works");
     }
+    beside
 }
 
 proptest! {
@@ -87,7 +90,8 @@ proptest! {
         let state = |client: &Client| digest(&client.databases.freeze(0).unwrap()).unwrap();
         let before = state(&client);
         for (lines, is_dropped) in lines.chunks(7).flat_map(|lines| [(lines, true), (lines, false)]) {
-            abandon(&mut client, lines, is_dropped);
+            let beside = abandon(&mut client, lines, is_dropped);
+            prop_assert_eq!(digest(&beside).unwrap(), before, "a snapshot beside {:?}", lines);
             client.check();
             prop_assert_eq!(state(&client), before, "{:?}", lines);
         }

@@ -315,6 +315,25 @@ async fn a_script_that_runs_for_ever_is_ended() {
     assert_eq!(server.scripts.running.lock().len(), 0);
 }
 
+/// Save points and the shutdown need a snapshot, and must not wait for the script.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_beside_an_endless_script_lacks_its_changes() {
+    let server = server(|config| config.set("busy-reply-threshold", "1").expect("known"));
+    let mut client = Client::of(&server);
+    client.eval("for n = 1, 1000 do redis.call('hset', 'large', n, 'old') end");
+    let digest = || crate::command::dump::digest(&server.backend.databases().freeze(0).unwrap()).unwrap();
+    let (before, busy) = (digest(), server.clone());
+    let script = "redis.call('hset', KEYS[1], 1, 'new') redis.call('hdel', KEYS[1], 2) while true do end";
+    let looping = tokio::task::spawn(async move { Client::of(&busy).ask(&["eval", script, "1", "large"]) });
+    while server.scripts.busy().is_none() {
+        tokio::task::yield_now().await;
+    }
+    let beside = digest();
+    assert_eq!(client.ask(&["script", "kill"]), "+OK");
+    looping.await.expect("it ends");
+    assert_eq!((beside, digest()), (before, before));
+}
+
 /// Each script needs a key that another one has locked, in every order. No script waits forever, and no change is lost.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn scripts_that_want_the_same_keys_take_turns() {

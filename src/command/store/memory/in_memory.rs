@@ -3,6 +3,8 @@
 use super::super::{ElementTrees, InMemory, LockedTrees, Tree};
 use super::MemoryStore;
 use super::partition::{self, Partition};
+use super::shard::Shard;
+use super::undo::{Edit, LogId, UndoLogs};
 use crate::base::hash::scatter;
 use crate::env::Env;
 use std::sync::atomic::Ordering;
@@ -12,11 +14,28 @@ impl<E: Env> LockedTrees for MemoryStore<E> {
         read(&self.shards[Partition::of(key).shard()].read().others);
     }
 
-    fn change(&self, key: &[u8], change: &mut dyn FnMut(&mut Tree)) {
-        let tree = &mut self.shards[Partition::of(key).shard()].write().others;
-        let before = tree.held_bytes();
-        change(tree);
-        self.count(before, tree.held_bytes());
+    fn change(&self, logs: &[LogId], key: &[u8], edit: Edit<'_>) -> (LogId, usize) {
+        let shard = Partition::of(key).shard();
+        let log = logs.iter().rfind(|log| log.shard() == shard).copied();
+        self.change_tree(shard, |undo, tree| undo.change((shard, log), tree, key, edit))
+    }
+
+    fn revert_last(&self, log: LogId) {
+        self.change_tree(log.shard(), |undo, tree| undo.revert_last(log, tree));
+    }
+
+    fn open_logs(&self) -> usize {
+        self.shards.iter().map(|shard| shard.read().undo.open()).sum()
+    }
+}
+
+impl<E: Env> MemoryStore<E> {
+    #[inline]
+    fn change_tree<R>(&self, shard: usize, change: impl FnOnce(&mut UndoLogs, &mut Tree) -> R) -> R {
+        let Shard { others, undo, .. } = &mut *self.shards[shard].write();
+        let (before, result) = (others.held_bytes(), change(undo, others));
+        self.count(before, others.held_bytes());
+        result
     }
 }
 

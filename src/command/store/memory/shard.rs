@@ -2,17 +2,18 @@
 
 use super::super::records::{Entry, RecordCursor, RecordTable, RemovedRecords};
 use super::super::tree::{Cursor, Removed, Tree};
+use super::undo::{LogId, UndoLogs};
 use crate::base::hash::scatter;
 use crate::base::key::ValueKind;
 use crate::command::format::Zone;
 use crate::lsm::Value;
 use crate::lsm::batch::format::Operation;
 
-/// See the module. A clone costs nothing and never changes.
-#[derive(Clone)]
+/// See the module.
 pub(super) struct Shard {
     pub(super) records: RecordTable,
     pub(super) others: Tree,
+    pub(super) undo: UndoLogs,
 }
 
 /// The entries of deleted ranges, to drop after the locks are released.
@@ -29,7 +30,19 @@ pub(super) fn end_of<'a>(range_delete: &Operation<'a>) -> Option<&'a [u8]> {
 
 impl Shard {
     pub(super) fn new(seed: u64) -> Shard {
-        Shard { records: RecordTable::new(seed), others: Tree::default() }
+        Shard { records: RecordTable::new(seed), others: Tree::default(), undo: UndoLogs::default() }
+    }
+
+    /// Returns the current entries. That costs nothing, and they never change.
+    pub(super) fn frozen(&self) -> Shard {
+        Shard { records: self.records.clone(), others: self.others.clone(), undo: UndoLogs::default() }
+    }
+
+    /// As [`frozen`](Self::frozen), without the changes of running batches.
+    pub(super) fn committed(&self) -> Shard {
+        let mut frozen = self.frozen();
+        self.undo.revert_all(&mut frozen.others);
+        frozen
     }
 
     #[inline]
@@ -63,7 +76,12 @@ impl Shard {
             (ValueKind::Put, true) => self.records.insert(key, value, touch),
             (ValueKind::Put, false) => drop(self.others.insert(key, value, touch)),
             (ValueKind::Delete, true) => self.records.remove(key),
-            (ValueKind::Delete, false) => drop(self.others.remove(key)),
+            (ValueKind::Delete, false) => {
+                if let Some(log) = LogId::of_key(key) {
+                    return self.undo.commit(log, &mut garbage.1);
+                }
+                self.others.remove(key);
+            }
             (ValueKind::RangeDelete, _) => {
                 self.records.remove_range(key, end_of(operation), &mut garbage.0);
                 self.others.remove_range(key, end_of(operation), &mut garbage.1);

@@ -38,6 +38,12 @@ pub(crate) struct Removed {
     nodes: Vec<Arc<Node>>,
 }
 
+impl Removed {
+    pub(crate) fn append(&mut self, mut more: Removed) {
+        self.nodes.append(&mut more.nodes);
+    }
+}
+
 impl Tree {
     /// Returns the number of entries.
     pub(crate) fn len(&self) -> usize {
@@ -140,9 +146,10 @@ impl Tree {
     }
 
     /// Inserts the entries of deleted ranges again.
-    pub(crate) fn restore(&mut self, mut removed: Removed) {
-        while let Some(node) = removed.nodes.pop() {
-            removed.nodes.extend(node.children.iter().map(|child| Arc::clone(&child.node)));
+    pub(crate) fn restore(&mut self, removed: &Removed) {
+        let mut nodes: Vec<_> = removed.nodes.iter().collect();
+        while let Some(node) = nodes.pop() {
+            nodes.extend(node.children.iter().map(|child| &child.node));
             for index in (0..node.page.len()).filter(|_| node.is_leaf()) {
                 self.insert(node.page.key(index), node.page.value(index), node.page.touch(index));
             }

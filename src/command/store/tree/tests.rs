@@ -90,7 +90,7 @@ fn apply(tree: &mut Tree, model: &mut Model, frozen: &mut Vec<(Tree, Model)>, st
         Step::RemoveAndRestore(from, to) => {
             let mut removed = Removed::default();
             tree.remove_range(&from, Some(&to), &mut removed);
-            tree.restore(removed);
+            tree.restore(&removed);
         }
         Step::Freeze => frozen.push((tree.clone(), model.clone())),
         Step::Thaw => frozen.truncate(frozen.len() / 2),

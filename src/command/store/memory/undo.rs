@@ -1,0 +1,174 @@
+//! [`UndoLogs`]: the old state of the elements that running batches have changed in one shard.
+//!
+//! The logs lie under the lock of their shard, so a snapshot finds them together with the changes, and reverts those in its own clone. It
+//! need not wait for any batch, which may be an endless script.
+//!
+//! **A commit** ends its logs in the write that has its records: it deletes their [keys](LogId::put_key). So a snapshot has all of a batch or
+//! nothing.
+
+use super::super::tree::{Removed, Tree};
+use crate::base::coding::{get_u64, put_u64};
+use crate::lsm::Value;
+
+/// No zone begins with its first byte.
+const KEY_PREFIX: &[u8] = b"\xffundo";
+/// A longer log frees its memory when it ends.
+const KEPT_STEPS_MAX: usize = 128;
+
+/// Names the log of one batch in one shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::command) struct LogId(u64);
+
+impl LogId {
+    pub(super) fn shard(self) -> usize {
+        usize::from(self.0 as u8)
+    }
+
+    /// Appends the store key whose deletion ends the log. No entry has it.
+    pub(in crate::command) fn put_key(self, raw: &mut Vec<u8>) {
+        raw.extend_from_slice(KEY_PREFIX);
+        put_u64(raw, self.0);
+    }
+
+    #[inline]
+    pub(super) fn of_key(key: &[u8]) -> Option<LogId> {
+        get_u64(key.strip_prefix(KEY_PREFIX)?, 0).map(LogId).filter(|log| log.shard() < super::SHARDS)
+    }
+}
+
+/// A change of the element at a key.
+#[derive(Clone, Copy)]
+pub(in crate::command) enum Edit<'a> {
+    Set(&'a [u8]),
+    Remove,
+    /// Removes the elements from the key to below this one.
+    RemoveTo(&'a [u8]),
+}
+
+/// The state of a tree before a change.
+enum Before {
+    Value(Option<Value>),
+    Range(Removed),
+}
+
+struct Step {
+    /// The start of its key in the log.
+    key_at: usize,
+    before: Before,
+}
+
+#[derive(Default)]
+struct Log {
+    /// `None` while the log is free for the next batch.
+    id: Option<LogId>,
+    steps: Vec<Step>,
+    keys: Vec<u8>,
+}
+
+impl Log {
+    /// Reverts the steps from `first` on in `tree`.
+    fn revert(&self, first: usize, tree: &mut Tree) {
+        let mut end = self.keys.len();
+        for Step { key_at, before } in self.steps[first..].iter().rev() {
+            let key = &self.keys[*key_at..end];
+            match before {
+                Before::Value(Some(old)) => drop(tree.insert(key, old, 0)),
+                Before::Value(None) => drop(tree.remove(key)),
+                Before::Range(removed) => tree.restore(removed),
+            }
+            end = *key_at;
+        }
+    }
+
+    /// Frees the log. `garbage` receives the removed ranges.
+    #[inline]
+    fn end(&mut self, garbage: &mut Removed) {
+        for step in self.steps.drain(..) {
+            if let Before::Range(removed) = step.before {
+                garbage.append(removed);
+            }
+        }
+        self.keys.clear();
+        self.id = None;
+        if self.steps.capacity() > KEPT_STEPS_MAX {
+            *self = Log::default();
+        }
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct UndoLogs {
+    logs: Vec<Log>,
+    /// The number of logs so far.
+    begun: u64,
+}
+
+impl UndoLogs {
+    #[inline]
+    fn find(&self, id: Option<LogId>) -> Option<usize> {
+        self.logs.iter().position(|log| log.id == id)
+    }
+
+    /// Changes `tree` of shard `shard`, and notes its state in log `id`, or in a new one if that has ended. Returns the log, and the bytes
+    /// of a replaced entry.
+    #[inline]
+    pub(super) fn change(
+        &mut self,
+        (shard, id): (usize, Option<LogId>),
+        tree: &mut Tree,
+        key: &[u8],
+        edit: Edit<'_>,
+    ) -> (LogId, usize) {
+        let at = self.find(id).or_else(|| self.find(None)).unwrap_or_else(|| {
+            self.logs.push(Log::default());
+            self.logs.len() - 1
+        });
+        let before = match edit {
+            Edit::Set(value) => Before::Value(tree.insert(key, value, 0)),
+            Edit::Remove => Before::Value(tree.remove(key)),
+            Edit::RemoveTo(to) => {
+                let mut removed = Removed::default();
+                tree.remove_range(key, Some(to), &mut removed);
+                Before::Range(removed)
+            }
+        };
+        let replaced = if let Before::Value(Some(old)) = &before { key.len() + old.len() } else { 0 };
+        let log = &mut self.logs[at];
+        log.steps.push(Step { key_at: log.keys.len(), before });
+        log.keys.extend_from_slice(key);
+        let id = log.id.get_or_insert_with(|| {
+            self.begun += 1;
+            LogId(self.begun << 8 | shard as u64)
+        });
+        (*id, replaced)
+    }
+
+    /// Reverts the last change of a log. The log ends with its first change.
+    pub(super) fn revert_last(&mut self, id: LogId, tree: &mut Tree) {
+        let Some(log) = self.find(Some(id)).map(|at| &mut self.logs[at]) else { return };
+        log.revert(log.steps.len() - 1, tree);
+        log.keys.truncate(log.steps.pop().map_or(0, |step| step.key_at));
+        if log.steps.is_empty() {
+            log.end(&mut Removed::default());
+        }
+    }
+
+    /// Makes the changes of a log final.
+    #[inline]
+    pub(super) fn commit(&mut self, id: LogId, garbage: &mut Removed) {
+        if let Some(at) = self.find(Some(id)) {
+            self.logs[at].end(garbage);
+        }
+    }
+
+    /// Reverts all changes in a clone of the tree. Batches change different keys, so the order of their logs does not matter.
+    pub(super) fn revert_all(&self, clone: &mut Tree) {
+        self.logs.iter().for_each(|log| log.revert(0, clone));
+    }
+
+    /// Returns the number of logs that have not ended.
+    pub(super) fn open(&self) -> usize {
+        self.logs.iter().filter(|log| log.id.is_some()).count()
+    }
+}
