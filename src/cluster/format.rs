@@ -47,7 +47,8 @@ pub use self::{
 const VERSION: u8 = 1;
 /// Length of the prefix of an engine key, before the store key.
 pub const GENERATION_BYTES: usize = size_of::<u32>();
-const APPLIED: &[u8] = b"\x00applied";
+/// The store key of the applied index.
+pub(crate) const APPLIED: &[u8] = b"\x00applied";
 /// The store key of the last cut.
 pub const CUT: &[u8] = b"\x00moment";
 

@@ -133,6 +133,12 @@ impl<E: Env> Node<E> {
         &self.groups[group].store
     }
 
+    /// Returns the replicas of all groups.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn raft(&self) -> &raft::Node<E> {
+        &self.raft
+    }
+
     /// Returns the engine with the data of all groups, for its statistics.
     pub fn engine(&self) -> &Engine<E> {
         &self.engine

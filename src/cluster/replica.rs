@@ -301,6 +301,12 @@ impl<E: Env> ReplicaStore<E> {
         self.stage(Some(lead), writes).map(drop)
     }
 
+    /// Fails unless the node still has `lead`. If it has, all reads since that leadership began have seen its data.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn check_lead(&self, lead: LeaderTerm) -> Result<()> {
+        if self.pending.read().phase == Phase::Leading(lead) { Ok(()) } else { Err(not_leader()) }
+    }
+
     fn stage(&self, under: Option<LeaderTerm>, writes: &mut WriteBatch) -> Result<Position> {
         writes.accepted()?;
         let mut pending = self.pending.write();

@@ -291,9 +291,13 @@ impl<P: Platform> Membership<P> {
     pub(crate) fn note_metadata_at(&self, address: &ListedNode) {
         let is_unborn = self.links.cluster() == 0 && self.node.is_new() && self.node.is_empty();
         planted!(P::current(), "cluster_empty_node_stays" => return);
-        if !is_unborn {
-            return;
+        if is_unborn {
+            self.join_anew(address);
         }
+    }
+
+    /// Stops this node, which has no entry. Its next start joins the cluster of the node at `address`.
+    pub(super) fn join_anew(&self, address: &ListedNode) {
         let mut is_replaced = self.is_replaced.lock();
         if !*is_replaced {
             let written = run_blocking::<P, _>(|| self.dir.write(NodeFile::Replaced, format!("{address}\n")));

@@ -8,6 +8,7 @@
 //! | `node` | [`Membership`]: opens, starts and ends a node; the leaders as it sees them |
 //! | `service`, `settings` | the two traits of the program on the node |
 //! | `join` | a node with an empty directory joins a cluster |
+//! | `rivals` | a first node that has lost its disk, and has founded a second cluster |
 //! | `changes` | requests to the leader of the meta group: nodes are admitted and forgotten |
 //! | `reconciler` | follows the metadata, and takes the steps of the plan |
 //! | `addresses` | the place of a node after a restart or a move |
@@ -44,6 +45,8 @@ mod node;
 pub mod node_list;
 #[cfg(target_os = "linux")]
 mod reconciler;
+#[cfg(target_os = "linux")]
+mod rivals;
 #[cfg(target_os = "linux")]
 mod service;
 #[cfg(target_os = "linux")]

@@ -17,9 +17,10 @@ use super::bus::{LinkOwner, ServeClient};
 use super::node_dir::NodeDir;
 use super::node_list::NodeList;
 use super::reconciler::Reconciler;
+use super::rivals::{self, Rivals};
 use super::{Failure, NodeSettings, Service, join};
 use crate::cluster::Node;
-use crate::cluster::bus::format::{FrameKind, PassedClient, Status};
+use crate::cluster::bus::format::{FrameKind, Hello, PassedClient, Status};
 use crate::cluster::bus::gossip::format::{Gossip, GroupView};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::command::Databases;
@@ -56,6 +57,7 @@ impl Place {
         founders: impl FnOnce() -> Result<NodeList, Failure>,
         stopping: &Latch,
     ) -> Result<Place, Failure> {
+        rivals::check(settings.program(), dir)?;
         let admission = join::admission(settings.clone(), dir, guard, passwords, stopping)?;
         let has_joined = admission.is_some();
         let joined = admission.map(|admission| NodeAddresses::after_joining(settings.program(), admission));
@@ -89,6 +91,7 @@ pub struct Membership<P: Platform> {
     pub(super) reconciler: Reconciler<P>,
     /// The directory is marked as replaced, see `join`.
     pub(super) is_replaced: Mutex<P, bool>,
+    pub(super) rivals: Rivals<P>,
 }
 
 impl<P: Platform> Membership<P> {
@@ -123,6 +126,7 @@ impl<P: Platform> Membership<P> {
             has_logged_end: AtomicBool::new(false),
             reconciler: Reconciler::default(),
             is_replaced: Default::default(),
+            rivals: Rivals::default(),
         }))
     }
 
@@ -335,6 +339,9 @@ impl<P: Platform> Membership<P> {
         if self.is_replaced() {
             return Some("the other nodes have a cluster already: start this one again, and it joins them".into());
         }
+        if let Some(why) = self.rivals.verdict.get() {
+            return Some(why.as_str().into());
+        }
         if self.links.is_outdated() {
             let (dir, empty) = (&self.dir, self.links.members().program.names().dir);
             return Some(failure!(
@@ -368,6 +375,10 @@ impl<P: Platform> LinkOwner for Membership<P> {
 
     fn has_met_cluster(&self, address: &ListedNode) {
         self.note_metadata_at(address);
+    }
+
+    fn has_met_rival(&self, hello: &Hello, address: &ListedNode) -> bool {
+        self.note_rival(hello, address)
     }
 
     fn node_ended(&self, node: NodeId) {

@@ -24,6 +24,8 @@ pub enum NodeFile {
     Founder,
     /// The address of a node that knows another directory in place of this one: `join`.
     Replaced,
+    /// The address of a node of another cluster, which counts this address among its own: `rivals`.
+    Rival,
     /// The addresses of all nodes: `addresses`.
     Addresses,
     /// The identities of the other nodes: `bus::peer_ids`.
@@ -42,6 +44,7 @@ impl NodeFile {
             NodeFile::Member => "MEMBER",
             NodeFile::Founder => "FOUNDER",
             NodeFile::Replaced => "REPLACED",
+            NodeFile::Rival => "RIVAL",
             NodeFile::Addresses => "PLACE",
             NodeFile::Identities => "NODES",
             NodeFile::Incarnations => "STARTS",

@@ -112,6 +112,10 @@ pub(super) struct RaftCore<E: Env> {
     patience: u64,
     /// Set from the end of the leader's process until the next election.
     succession: Option<Succession>,
+    /// The last index at the previous tick, if the log [records the commit index](Self::record_commit).
+    last_at_tick: Option<u64>,
+    /// The next frame records the commit index, even without entries.
+    owes_commit: bool,
 }
 
 /// A ready state of the crate whose frame is not durable yet.
@@ -234,6 +238,8 @@ impl<E: Env> RaftCore<E> {
             greetings: Vec::new(),
             patience: 0,
             succession: None,
+            last_at_tick: None,
+            owes_commit: false,
         };
         // A crash may have come between the first snapshot and the state that ends the recovery. The replica may be a voter by now.
         let has_snapshot = nodes == 0 && core.members().contains(own);
@@ -326,7 +332,7 @@ impl<E: Env> RaftCore<E> {
         } else if newcomer.past().is_some() && term == BASE.term && base > BASE.index {
             return Err(Error::invalid_argument(
                 "the other nodes have a cluster already, which does not take the data that this node was given: start it with an empty \
-                 directory and without --cluster-load, and it gets theirs",
+                 directory and without --cluster-load or Cluster::founded_on, and it gets theirs",
             ));
         }
         Ok(())
@@ -358,6 +364,18 @@ impl<E: Env> RaftCore<E> {
         self.succession.take_if(|succession| !succession.tick());
         self.take_turn();
         self.set_timeout();
+    }
+
+    /// Keeps the durable commit index up to date, so that a restart applies the entries without a leader. Call it at each tick. The index
+    /// goes into each frame with entries, and gets a frame of its own after a tick without any.
+    pub(super) fn record_commit(&mut self) {
+        let is_idle = self.last_at_tick.replace(self.last()) == Some(self.last());
+        self.owes_commit = is_idle && self.node.raft.raft_log.committed > self.durable_commit();
+    }
+
+    /// Returns the commit index that survives a crash.
+    pub(super) fn durable_commit(&self) -> u64 {
+        self.node.store().log.hard_state().commit
     }
 
     /// Starts a [`Succession`] if the leader was on `node`, whose process has ended. `first` chooses the voter with the first turn.
@@ -725,7 +743,7 @@ impl<E: Env> RaftCore<E> {
         if !self.has_begun() {
             return false;
         }
-        let has_own = !self.greetings.is_empty() || !self.committed.is_empty();
+        let has_own = !self.greetings.is_empty() || !self.committed.is_empty() || self.owes_commit;
         has_own || self.node.has_ready() || self.node.store().log.joins()
     }
 
@@ -742,7 +760,9 @@ impl<E: Env> RaftCore<E> {
         if !has_voted {
             early.drain(..).for_each(|message| self.send(message, send));
         }
-        let promised = (has_voted || self.passes_change(now.commit, &entries)).then_some(now);
+        let records_commit =
+            std::mem::take(&mut self.owes_commit) || self.last_at_tick.is_some() && !entries.is_empty();
+        let promised = (has_voted || records_commit || self.passes_change(now.commit, &entries)).then_some(now);
         let promised = promised.or_else(|| joins.then_some(before));
         planted!(self.node.store().log, "raft_vote_not_logged" => let promised =
             promised.map(|hard| HardState { vote: 0, ..hard }));

@@ -78,6 +78,8 @@ pub(super) struct GroupShared<E: Env> {
     /// The number of the last target with other members, and of the one that this leader has fulfilled.
     pub(super) target_number: AtomicU64,
     pub(super) settled: AtomicU64,
+    /// The program reads this replica even without a leader.
+    pub(super) has_readers: AtomicBool,
 }
 
 impl<E: Env> GroupShared<E> {
@@ -110,6 +112,7 @@ impl<E: Env> GroupShared<E> {
             target: Mutex::<E, _>::new(None),
             target_number: AtomicU64::new(0),
             settled: AtomicU64::new(0),
+            has_readers: AtomicBool::new(false),
         }
     }
 
@@ -321,6 +324,9 @@ impl<E: Env> GroupDriver<E> {
         self.apply_in = self.apply_in.saturating_sub(1);
         self.apply()?;
         self.core.tick();
+        if self.group.has_readers.load(Ordering::Relaxed) && !self.group.is_full.load(Ordering::Relaxed) {
+            self.core.record_commit();
+        }
         match self.leaving {
             Some(_) => self.wait_for_leader(),
             None => self.look_for_leader(ends, keeps_lead),

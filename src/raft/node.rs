@@ -21,6 +21,9 @@
 //!
 //! **Limits:** at most 64 MiB of messages wait for a round. More are dropped, and Raft repeats them.
 
+#[cfg(feature = "replicated")]
+mod embedded;
+
 use super::core::{PendingReady, RaftCore, ReplicaConfig};
 use super::format::ENTRY_HEAD_BYTES;
 use super::group::{GroupDriver, GroupShared};

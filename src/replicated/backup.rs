@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use super::View;
 use super::format::user_key;
-use super::node::{GROUP, Shared, node_dir};
+use super::node::{GROUP, Shared, node_dir, node_options};
 use crate::base::{Error, Result};
 use crate::cluster::{Bootstrap, Stopped};
 use crate::env::{DirEntry, Disk, NodeId, StdEnv};
@@ -115,6 +115,7 @@ pub(super) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
 /// # Errors
 /// A node runs, is damaged or belongs to another cluster; none has the data; `backup` or its `.partial` is not empty; or the disk fails.
 pub fn rescue(nodes: impl IntoIterator<Item: AsRef<Path>>, backup: impl AsRef<Path>, options: Options) -> Result<()> {
+    let options = node_options(options)?;
     let open = |dir: &Path| match node_dir::<StdEnv>(dir) {
         node if node.has(NodeFile::Engine) => Stopped::open(&StdEnv, &node.0, options.clone()),
         _ => Err(Error::not_found(format_args!("{} is not the directory of a node", dir.display()))),

@@ -166,7 +166,7 @@ impl<P: Platform> MapNode<P> {
         // A node that leaves drops its data.
         let has_entry = || self.applied() >= index && self.membership.has_replica(GROUP);
         while P::current().now().since(since) < self.cluster.timeout {
-            if let Some(view) = has_entry().then(|| self.view()).filter(|_| has_entry()) {
+            if let Some(Ok(view)) = has_entry().then(|| self.view()).filter(|_| has_entry()) {
                 return Ok(view);
             }
             sleep::<P>(APPLY_PAUSE).await;

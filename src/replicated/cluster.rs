@@ -60,6 +60,9 @@ impl Cluster {
     /// Describes the node at `own`, which is one of the first `nodes`: 1, or 3 to 7. All get the same list, in the same order.
     ///
     /// A new cluster serves once each of them has started. If they are a cluster already, a node with an empty directory joins it.
+    ///
+    /// A list of one founds a cluster whenever its directory is empty. For a cluster that is to grow, use
+    /// [`Replicated::found`](super::Replicated::found).
     pub fn new(own: impl AsRef<str>, nodes: impl IntoIterator<Item: AsRef<str>>) -> Cluster {
         Cluster {
             own: own.as_ref().to_owned(),
@@ -132,6 +135,11 @@ impl Cluster {
     /// the least is 1 MiB.
     pub fn log_bytes(self, bytes: u64) -> Cluster {
         Cluster { log_bytes: bytes.max(1 << 20), ..self }
+    }
+
+    /// Returns the same settings for the only first node of a cluster.
+    pub(super) fn alone(self) -> Cluster {
+        Cluster { first_nodes: vec![self.own.clone()], seed: None, ..self }
     }
 
     /// Checks that there is a secret, unless all addresses of the settings are loopback.

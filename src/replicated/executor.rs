@@ -19,9 +19,9 @@ use std::time::Duration;
 use super::data::Data;
 use super::format::{self, Answer, Attempt, Request, SessionRecord, Verdict, encode_reply, numbered, split_number};
 use super::node::{GROUP, MapNode};
+use super::term_store::TermStore;
 use crate::base::panics::message;
 use crate::base::{Error, ErrorKind, Result};
-use crate::cluster::ReplicaStore;
 use crate::cluster::format::{Write, writes};
 use crate::command::store::Store;
 use crate::env::{Condvar, EnvCondvar, Mono, Mutex, NodeId};
@@ -128,7 +128,7 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
 /// The store of the map under one leadership.
 struct Leader<'n, P: Platform> {
     node: &'n MapNode<P>,
-    store: &'n ReplicaStore<P>,
+    store: TermStore<P>,
     lead: LeaderTerm,
     now_ms: u64,
 }
@@ -139,7 +139,12 @@ fn malformed(what: &str) -> Error {
 
 impl<'n, P: Platform> Leader<'n, P> {
     fn under(node: &'n MapNode<P>, lead: LeaderTerm) -> Leader<'n, P> {
-        Leader { node, store: node.membership.node.store(GROUP), lead, now_ms: node.membership.now_ms() }
+        Leader {
+            node,
+            store: TermStore { replica: node.membership.node.store(GROUP).clone(), lead },
+            lead,
+            now_ms: node.membership.now_ms(),
+        }
     }
 
     fn of(node: &'n MapNode<P>) -> Option<Leader<'n, P>> {
@@ -179,7 +184,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         let (session, mut batch) = (numbered(last + 1, &[]), WriteBatch::new());
         batch.put(format::LAST_SESSION, &session);
         batch.put(format::session_key(last + 1), SessionRecord { last_call: 0, used_ms: self.now_ms }.encode());
-        self.store.write_under(self.lead, &mut batch)?;
+        self.store.write(&mut batch)?;
         Ok(encode_reply(Ok(Some(&session))))
     }
 
@@ -202,7 +207,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         if !reply.is_empty() {
             batch.put(format::reply_key(session, call), numbered(call, &reply));
         }
-        self.store.write_under(self.lead, &mut batch)?;
+        self.store.write(&mut batch)?;
         Ok(reply)
     }
 
@@ -239,7 +244,7 @@ impl<'n, P: Platform> Leader<'n, P> {
     }
 
     fn run_command(&self, name: &[u8], argument: &[u8], batch: &mut WriteBatch) -> Result<Vec<u8>> {
-        let (name, mut data) = (String::from_utf8_lossy(name), Data::new(self.store));
+        let (name, mut data) = (String::from_utf8_lossy(name), Data::new(&self.store));
         let Some(command) = self.node.cluster.commands.get(&*name) else {
             let leader = self.node.own_address();
             let what = format!("the leader {leader} has no command {name:?}: give all nodes the same Cluster::command");
@@ -284,7 +289,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         }
         let has_more = batch.len() >= EXPIRY_KEYS_MAX;
         if !batch.is_empty() {
-            self.store.write_under(self.lead, &mut batch)?;
+            self.store.write(&mut batch)?;
             // Staged writes are proposed when a caller asks for them.
             self.node.membership.node.ask(GROUP, self.lead, Box::new(drop));
         }

@@ -36,6 +36,7 @@ mod lane;
 mod node;
 mod promise;
 mod status;
+mod term_store;
 
 pub use backup::rescue;
 pub use calls::AsyncReplicated;
@@ -54,8 +55,9 @@ use std::sync::Arc;
 use crate::base::{Error, Result, while_dropping};
 use crate::env::{EnvJoin, StdEnv};
 use crate::lsm::{Options, Value, WriteBatch};
+use crate::membership::node_dir::NodeFile;
 use crate::runtime::Runtime;
-use node::{Shared, supervise};
+use node::{Shared, check_presence, node_dir, node_options, supervise};
 
 /// Bugs that a test can switch on in this layer, each with its effect.
 #[doc(hidden)]
@@ -86,13 +88,41 @@ impl Replicated {
     /// Opens the node in `dir`, or creates it there. It returns without waiting for the other nodes, unless it has to join them.
     ///
     /// The node keeps a log of its own, so `options.wal` and `options.durability` have no effect. `options.encryption` covers both log and
-    /// data.
+    /// data. A `compaction_filter` is refused.
     ///
     /// # Errors
     /// A setting is wrong, the port or the directory is in use, the directory is damaged or has other data, or the cluster does not admit
     /// the node within 30 seconds.
     pub fn open(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<Replicated> {
+        Replicated::open_path(dir.as_ref(), cluster, options)
+    }
+
+    /// Is compiled with this crate, so that a program does not compile the node again.
+    #[inline(never)]
+    fn open_path(dir: &Path, cluster: Cluster, options: Options) -> Result<Replicated> {
         Replicated::open_in(StdEnv, dir, cluster, options)
+    }
+
+    /// Creates a cluster of one node in `dir`, at the own address of `cluster`. Call it once, when you set the cluster up.
+    ///
+    /// From then on every node opens with [`Cluster::join`], this one too. So a node that loses its disk never founds a second cluster.
+    ///
+    /// # Errors
+    /// `dir` has a node of a cluster already, or as [`open`](Self::open).
+    pub fn found(dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<()> {
+        let node = node_dir::<StdEnv>(dir.as_ref());
+        if node.has(NodeFile::Addresses) || node.has(NodeFile::Member) {
+            return Err(Error::invalid_argument(format_args!(
+                "{node} belongs to a cluster already: use Replicated::open"
+            )));
+        }
+        let db = Replicated::open(dir, cluster.alone(), options)?;
+        db.snapshot()?;
+        // The node records its place in the step in which it begins to serve, and closing waits for that step.
+        db.close()?;
+        let unwritten =
+            || Error::new(crate::ErrorKind::Io, format!("cannot write to {node}: free space, and repeat the call"));
+        node.has(NodeFile::Addresses).then_some(()).ok_or_else(unwritten)
     }
 }
 
@@ -102,11 +132,16 @@ impl<P: Platform> Replicated<P> {
     /// # Errors
     /// As [`open`](Replicated::open).
     pub fn open_in(env: P, dir: impl AsRef<Path>, cluster: Cluster, options: Options) -> Result<Replicated<P>> {
-        let shared = Arc::new(Shared::new(dir.as_ref(), cluster, options));
+        let presence = options.clone();
+        let shared = Arc::new(Shared::new(dir.as_ref(), cluster, node_options(options)?));
         let ((opened, opening), (ended, ending), own) = (Call::new(), Call::new(), shared.clone());
         let no_thread = |error| Error::io("start a thread for", dir.as_ref(), error);
         let path = shared.dir.clone();
         let run = move || {
+            // In a simulation, only this thread is sure to be on the node's disk.
+            if let Err(error) = check_presence::<P>(&path, &presence) {
+                return ended.keep(Err(error));
+            }
             let outcome = P::Runtime::run(1, supervise(own, opened));
             ended.keep(outcome.unwrap_or_else(|error| Err(Error::io("start the threads for", &path, error))));
         };
@@ -185,9 +220,11 @@ impl<P: Platform> Replicated<P> {
     }
 
     /// Returns the data that this node has now, without asking another one. It has only committed writes, and may lack any number of the
-    /// latest. That holds for this node's own writes too, and after a restart for those that an earlier view had.
+    /// latest, also this node's own. After a crash it has all that the node had applied, except in its last moments.
+    ///
+    /// The reads of the view fail with [`TimedOut`](crate::ErrorKind::TimedOut) until a node with an empty directory has got the map.
     pub fn local(&self) -> View {
-        self.calls.0.node().map_or_else(|error| View(Err(error)), |node| node.view())
+        self.calls.0.node().and_then(|node| node.view()).unwrap_or_else(|error| View(Err(error)))
     }
 
     /// Returns the same calls for `async` code. They fail once this handle is closed.

@@ -15,24 +15,28 @@ use super::promise::Promise;
 use super::{Cluster, View};
 use crate::base::{Error, ErrorKind, Result, report_panic};
 use crate::cluster::bus::format::FrameKind;
+use crate::cluster::format::{APPLIED, Applied};
 use crate::cluster::metadata::{COPIES, ClusterMetadata, NODES_MAX};
 use crate::command::store::Store;
 use crate::env::{Disk, EnvJoin, Mutex, NodeId, OpenMode};
 use crate::failure;
-use crate::lsm::Options;
+use crate::lsm::{Durability, Options};
 use crate::membership::address::ListedNode;
 use crate::membership::bus::passwords::Passwords;
 use crate::membership::bus::transport::{Guard, Sockets};
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::membership::{Failure, Membership, NodeSettings, Place, Program, Service};
-use crate::raft::{LeadPin, LeaderTerm};
-use crate::runtime::tasks::{Changes, Latch, timeout};
+use crate::raft::{BASE, GroupId, LeadPin, LeaderTerm};
+use crate::runtime::tasks::{Changes, Instant, Latch, sleep, timeout};
 use crate::runtime::{Platform, Runtime};
 
 /// The index of the group with the map. The meta group is behind it.
 pub(super) const GROUP: usize = 0;
 /// The pause before a node that has failed opens again.
 const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+/// An opening waits for the replay of the log, until that makes no progress for so long. It looks after each pause.
+const REPLAY_PATIENCE: Duration = Duration::from_secs(2);
+const REPLAY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Returns the directory of the node's files, in the one that the user names. So no database opens them by mistake.
 pub(super) fn node_dir<P: Platform>(dir: &Path) -> NodeDir<P> {
@@ -195,6 +199,7 @@ async fn serve_once<P: Platform>(
     };
     let started = node.start();
     if started.is_ok() {
+        node.replay().await;
         shared.show(Some(node.clone()), None);
         opened.take().into_iter().for_each(|opened| opened.keep(Ok(())));
         stopping.wait().await;
@@ -216,6 +221,9 @@ pub(super) struct MapNode<P: Platform> {
     writes: Executor<P>,
     reads: Executor<P>,
     threads: Mutex<P, Vec<P::Join>>,
+    /// The commit index in the log at the opening, and whether that log had entries.
+    committed: u64,
+    had_entries: bool,
 }
 
 fn invalid(why: Failure) -> Error {
@@ -257,8 +265,11 @@ impl<P: Platform> MapNode<P> {
         }
         dir.create().map_err(refused)?;
         let data = (dir, shared.options.clone(), cluster.log_bytes);
+        let membership = Membership::open(place, data, (listener, guard), stopping)?;
         Ok(Arc::new(MapNode {
-            membership: Membership::open(place, data, (listener, guard), stopping)?,
+            committed: membership.node.raft().serve_readers(GroupId::at(GROUP)),
+            had_entries: membership.node.progress(GROUP).1 > BASE.index,
+            membership,
             cluster: cluster.clone(),
             shared: Arc::downgrade(shared),
             runtime: P::Runtime::current(),
@@ -279,6 +290,17 @@ impl<P: Platform> MapNode<P> {
             self.threads.lock().push(thread.map_err(|error| refused(failure!("cannot start a thread: {error}")))?);
         }
         self.membership.start(self, Vec::new()).map_err(refused)
+    }
+
+    /// Waits until the node has applied the entries that its log knows to be committed. A full disk may prevent that.
+    async fn replay(&self) {
+        let (mut applied, mut since) = (self.applied(), Instant::<P>::now());
+        while applied < self.committed && since.elapsed() < REPLAY_PATIENCE && !self.membership.node.has_ended() {
+            sleep::<P>(REPLAY_PAUSE).await;
+            if self.applied() > applied {
+                (applied, since) = (self.applied(), Instant::<P>::now());
+            }
+        }
     }
 
     /// Hands the leadership over, and closes data and connections.
@@ -331,9 +353,20 @@ impl<P: Platform> MapNode<P> {
         self.membership.node.progress(GROUP).0
     }
 
-    /// Returns the data that this node has applied.
-    pub(super) fn view(&self) -> View {
-        View(Ok(self.membership.node.store(GROUP).applied_data()))
+    /// Returns the data that this node has applied. Fails while the node has no copy of the map, or less than before its restart.
+    pub(super) fn view(&self) -> Result<View> {
+        let (node, is_alone) = (&self.membership.node, self.membership.links.members().len() == 1);
+        let is_new = node.is_recovering(GROUP) && !is_alone;
+        let index_min = self.applied().max(self.committed).max(BASE.index + u64::from(is_new || self.had_entries));
+        let data = node.store(GROUP).applied_data();
+        let applied = data.get(APPLIED)?.and_then(|applied| Applied::decode(&applied));
+        let index = applied.map_or(BASE.index, |applied| applied.last.index);
+        if index < index_min {
+            return Err(Error::timed_out(
+                "this node does not have the data of its cluster yet: Replicated::snapshot waits for it",
+            ));
+        }
+        Ok(View(Ok(data)))
     }
 
     /// Returns a value that changes when the connection to a node does.
@@ -356,6 +389,28 @@ impl<P: Platform> MapNode<P> {
         }
         self.with_shared(|shared| _ = shared.writes.receive(answer).and_then(|other| shared.reads.receive(other)));
     }
+}
+
+/// Returns the options of a node's engine, for all its openings. Refuses those that a node cannot honour.
+pub(super) fn node_options(options: Options) -> Result<Options> {
+    if options.compaction_filter.is_some() {
+        return Err(Error::invalid_argument(
+            "Options::compaction_filter would change the data of each node at another time: leave it out, and delete keys by calls",
+        ));
+    }
+    let durability = Durability::Buffered;
+    let options = Options { wal: false, durability, create_if_missing: true, error_if_exists: false, ..options };
+    options.validate().map(|()| options)
+}
+
+/// Applies the options about an existing or missing node, before a cluster admits it.
+pub(super) fn check_presence<P: Platform>(dir: &Path, options: &Options) -> Result<()> {
+    let what = match node_dir::<P>(dir).has_cluster() {
+        true if options.error_if_exists => "has a node, and Options::error_if_exists is set",
+        false if !options.create_if_missing => "has no node, and Options::create_if_missing is off",
+        _ => return Ok(()),
+    };
+    Err(Error::invalid_argument(format_args!("{} {what}", dir.display())))
 }
 
 /// Refuses a directory with other data, beside which a node would begin empty.

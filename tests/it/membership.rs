@@ -146,3 +146,22 @@ fn nodes_return_under_other_addresses() {
     until(|| client.ask(&["GET", "kept"]).then_some(()));
     assert_eq!(client.reply, "1\r\n");
 }
+
+#[test]
+fn a_first_node_that_has_lost_its_disk_serves_no_second_cluster() {
+    let (dir, addresses) = (tempfile::tempdir().expect("a directory"), free_addresses());
+    let (first, ports) = (addresses[0].to_string(), [0, 1].map(|node| addresses[node].port().to_string()));
+    let founding = ["--port", &ports[0], "--cluster-nodes", &first, "--cluster-groups", "1"];
+    let found = |name: &str| {
+        let node = Process::start(&dir.path().join(name), &founding);
+        until(|| (node.connect().line_after("SET apple red") == "+OK\r\n").then_some(()));
+        node
+    };
+    let join = || Process::start(&dir.path().join("joined"), &["--port", &ports[1], "--cluster-join", &first]);
+    [found("lost"), join()].into_iter().for_each(Process::kill);
+
+    let (second, _member) = (found("empty"), join());
+    assert_eq!(second.wait(), Some(1));
+    let refused = command(&dir.path().join("empty"), &founding).output().expect("aikv starts").stderr;
+    assert!(String::from_utf8_lossy(&refused).contains("has founded a second cluster"));
+}

@@ -270,6 +270,65 @@ fn a_backup_or_a_survivor_founds_a_cluster() {
 }
 
 #[test]
+fn options_are_honoured_or_refused() {
+    struct Nothing;
+    impl aidb::lsm::CompactionFilter for Nothing {
+        fn name(&self) -> &str {
+            "nothing"
+        }
+        fn filter(&self, _: usize, _: &[u8], _: &[u8]) -> aidb::lsm::Verdict {
+            aidb::lsm::Verdict::Remove
+        }
+    }
+    let (site, invalid) = (Site::new(11), ErrorKind::InvalidArgument);
+    DB::open(site.path("backup"), Options::default()).unwrap().close().unwrap();
+    let open = |options| Replicated::open(site.path(0), site.alone().founded_on(site.path("backup")), options);
+    let filtered = Options { compaction_filter: Some(std::sync::Arc::new(Nothing)), ..Options::default() };
+    refused(open(filtered.clone()), invalid.clone(), "compaction_filter");
+    refused(open(Options { create_if_missing: false, ..Options::default() }), invalid.clone(), "create_if_missing");
+    refused(open(Options { levels_max: 1, ..Options::default() }), invalid.clone(), "levels_max");
+    assert!(!site.path(0).exists());
+    let once = Options { error_if_exists: true, ..Options::default() };
+    open(once.clone()).unwrap().close().unwrap();
+    refused(open(once), invalid.clone(), "error_if_exists");
+    refused(rescue([site.path(0)], site.path("rescued"), filtered), invalid, "compaction_filter");
+}
+
+#[test]
+fn a_founder_that_has_lost_its_disk_serves_no_second_map() {
+    let site = Site::new(12);
+    let join =
+        |node: usize| Cluster::join(&site.addresses[node], &site.addresses[usize::from(node == 0)]).timeout(PATIENCE);
+    let found = || Replicated::found(site.path(0), join(0), Options::default());
+    found().unwrap();
+    refused(found(), ErrorKind::InvalidArgument, "a cluster already");
+    let nodes = [0, 1, 2].map(|node| site.open(node, join(node)).unwrap());
+    for db in &nodes {
+        until(|| (db.status().ok()?.nodes.iter().filter(|node| node.votes).count() == 3).then_some(()));
+    }
+    nodes[1].put("apple", "red").unwrap();
+    drop(nodes);
+
+    let second = site.open("empty", site.alone()).unwrap();
+    second.put("apple", "green").unwrap();
+    let others = [1, 2].map(|node| site.open(node, join(node)).unwrap());
+    until(|| second.status().err());
+    refused(second.get("apple"), ErrorKind::Closed, "has founded a second cluster");
+    refused(second.local().get("apple"), ErrorKind::Closed, "Cluster::join");
+    drop(second);
+    refused(site.open("empty", site.alone()), ErrorKind::Io, "has founded a second cluster");
+    let _first = site.open(0, join(0)).unwrap();
+    assert_eq!(others[0].get("apple").unwrap().unwrap(), b"red");
+}
+
+#[test]
+fn a_node_without_the_map_shows_no_empty_one() {
+    let site = Site::new(13);
+    refused(site.open(0, site.cluster(0)).unwrap().local().get("apple"), ErrorKind::TimedOut, "does not have the data");
+    assert_eq!(site.open(1, site.alone()).unwrap().local().get("apple").unwrap(), None);
+}
+
+#[test]
 fn a_backup_removes_no_file_of_another() {
     let site = Site::new(10);
     let (db, notes) = (site.open(0, site.alone()).unwrap(), site.path("backup.partial/old/notes"));

@@ -8,6 +8,7 @@
 //! | a known node with its log | accepted, at any address |
 //! | a node with a higher number than all known ones, of this cluster | accepted: it has joined while this node was away |
 //! | a known node with an empty log | accepted until the meta group has had an election. Later it has to join as a new node |
+//! | a node of another cluster | refused. A first node may have to stop, see `rivals` |
 //! | a node that is gone | told so |
 //! | without the [password](super::passwords) | refused, and told no identity |
 
@@ -146,6 +147,23 @@ impl<P: Platform> Links<P> {
             ));
         }
         Ok(node)
+    }
+
+    /// Checks whether a trusted peer that has connected from `ip` is of another cluster, for which this node has to stop.
+    pub(super) fn check_rival(&self, other: &Handshake, ip: IpAddr) -> io::Result<()> {
+        let Handshake { hello, greeting, credentials } = other;
+        let is_rival = match self.cluster() {
+            _ if greeting.cluster == 0 => false,
+            0 => ![0, self.identities().own].contains(&hello.receiver),
+            own => own != greeting.cluster,
+        };
+        if is_rival
+            && let Ok(address) = self.members().program.address(&credentials.address)
+            && self.owner().is_some_and(|owner| owner.has_met_rival(hello, &address.seen_at(ip)))
+        {
+            return Err(broken("its cluster had a node at this address"));
+        }
+        Ok(())
     }
 
     /// Checks that a peer has the number of another node. Adds a node that has joined while this one was away.

@@ -701,6 +701,9 @@ impl<P: Platform> Links<P> {
             return serve_requests::<P>(&owner, || is_trusted.then(|| self.caller(&other)), &mut reader, &mut writer)
                 .await;
         }
+        if is_trusted {
+            self.check_rival(&other, from)?;
+        }
         let node = self.check(&other, from)?;
         if greeting.purpose == Purpose::Client {
             return self.admit_client(node, reader, writer).await;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::address::ListedNode;
-use crate::cluster::bus::format::{FrameKind, PassedClient};
+use crate::cluster::bus::format::{FrameKind, Hello, PassedClient};
 use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::env::NodeId;
 use passwords::Passwords;
@@ -36,6 +36,11 @@ pub trait LinkOwner: Send + Sync {
 
     /// Records that the node at `address` has cluster metadata.
     fn has_met_cluster(&self, address: &ListedNode);
+
+    /// Records that the node at an address belongs to another cluster, and takes this one for a member. Returns whether this node stops.
+    fn has_met_rival(&self, _: &Hello, _: &ListedNode) -> bool {
+        false
+    }
 
     /// Records that the process of a node has ended.
     fn node_ended(&self, node: NodeId);

@@ -1,0 +1,57 @@
+//! [`TermStore`]: the store of the map under one leadership.
+//!
+//! A [`ReplicaStore`] is empty between two leaderships, and has the writes of other leaders in the next one. A command may outlast both.
+//!
+//! **Invariant:** a read succeeds only if the leadership has lasted until its end. A walk shows the moment of its beginning.
+
+use std::sync::Arc;
+
+use crate::base::Result;
+use crate::cluster::ReplicaStore;
+use crate::command::store::{Position, Store, Walk};
+use crate::env::Env;
+use crate::lsm::{Value, WriteBatch};
+use crate::raft::LeaderTerm;
+
+/// See the module.
+#[derive(Clone)]
+pub(super) struct TermStore<E: Env> {
+    pub(super) replica: Arc<ReplicaStore<E>>,
+    pub(super) lead: LeaderTerm,
+}
+
+impl<E: Env> TermStore<E> {
+    fn checked<T>(&self, read: Result<T>) -> Result<T> {
+        self.replica.check_lead(self.lead).and(read)
+    }
+}
+
+impl<E: Env> Store for TermStore<E> {
+    fn get(&self, key: &[u8]) -> Result<Option<Value>> {
+        self.checked(self.replica.get(key))
+    }
+
+    fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {
+        self.checked(self.replica.walk(from, to, backward))
+    }
+
+    fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
+        self.replica.write_under(self.lead, writes).map(|()| Position::default())
+    }
+
+    fn sync_to(&self, position: Position) -> Result<()> {
+        self.replica.sync_to(position)
+    }
+
+    fn sync(&self) -> Result<()> {
+        self.replica.sync()
+    }
+
+    fn freeze(&self) -> Result<Arc<dyn Store>> {
+        self.checked(self.replica.freeze())
+    }
+
+    fn persistent(&self) -> bool {
+        true
+    }
+}
