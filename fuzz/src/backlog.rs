@@ -1,8 +1,8 @@
 //! The backlog of a master on disk, with any frames in its log. It is refused, or a replica gets exactly as many bytes as it lacks.
 
-use super::memory::MemoryEnv;
 use aidb::base::checksum::crc32;
 use aidb::base::coding::Decoder;
+use aidb::log::test_env::TestEnv;
 use aidb::log::{Append, FrameKind, Log, LogOptions};
 use aidb::replication::{DiskBacklog, History, ReplicationId, Stream, StreamPosition};
 use std::path::Path;
@@ -12,7 +12,7 @@ const ID: ReplicationId = ReplicationId([1; 20]);
 
 /// Reads `input` as the offset of the data, u64, and then as frames: a byte that is 0 for a `Meta` frame, and a slice with the payload.
 pub fn backlog(input: &[u8]) {
-    let (env, dir, mut decoder) = (MemoryEnv::default(), Path::new("/backlog"), Decoder::new(input));
+    let (env, dir, mut decoder) = (TestEnv::in_memory(), Path::new("/backlog"), Decoder::new(input));
     // Offsets in the protocol are signed.
     let Some(offset) = decoder.u64().map(|offset| offset & u64::MAX >> 1) else { return };
     let options = LogOptions { segment_bytes: 8192, ..LogOptions::default() };

@@ -1,8 +1,8 @@
 //! Manifests and logs of backups: decoded data survives another encoding unchanged, and does not decode as another backup's.
 
-use super::memory::MemoryEnv;
 use aidb::backup::{list_in, restore_in, verify_in};
 use aidb::env::{Disk, Env};
+use aidb::log::test_env::TestEnv;
 use aidb::lsm::ops::backup::format::{Manifest, seal};
 use aidb::repository::format::{BackupManifest, frame};
 use std::path::Path;
@@ -15,7 +15,7 @@ pub fn manifest(input: &[u8]) {
         let Ok(manifest) = Manifest::decode(bytes, 4) else { continue };
         assert_eq!(Manifest::decode(&manifest.encode(4, None), 4), Ok(manifest.clone()));
         assert!(Manifest::decode(bytes, 5).is_err(), "the bytes of another backup");
-        let (env, dir) = (MemoryEnv::default(), Path::new("/backups"));
+        let (env, dir) = (TestEnv::in_memory(), Path::new("/backups"));
         env.disk().create_dir_all(dir).expect("in memory");
         env.put(&dir.join("BACKUP-000004"), bytes.to_vec());
         assert_eq!(list_in(&env, dir).expect("in memory").backups.len(), 1);

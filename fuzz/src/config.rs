@@ -1,7 +1,7 @@
 //! The settings of `aikv` from any text: as a TOML file and as a command line. Accepted settings can be read through `CONFIG GET` and set
 //! again to the same values; a refusal states its reason.
 
-use super::memory::MemoryEnv;
+use aidb::log::test_env::TestEnv;
 use aidb::server::config::Config;
 use aidb::server::flags::{Invocation, parse};
 use aidb::server::parameters::PARAMETERS;
@@ -15,7 +15,7 @@ pub fn config(input: &[u8]) {
         Ok(()) => survives_another_round(&config),
         Err(message) => assert!(message.starts_with("aikv.toml: "), "{message}"),
     }
-    let env = MemoryEnv::default();
+    let env = TestEnv::in_memory();
     env.put(Path::new("aikv.toml"), input.to_vec());
     let arguments: Vec<String> = text.lines().map(str::to_owned).collect();
     let with_file = [vec!["--config".to_owned(), "aikv.toml".to_owned()], arguments.clone()].concat();

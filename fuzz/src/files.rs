@@ -1,9 +1,9 @@
 //! The small formats of a directory, and a whole engine with damage in any of its files.
 
-use super::memory::MemoryEnv;
 use aidb::aof::record::format::Records;
 use aidb::base::checksum::crc32;
 use aidb::env::{Disk, Env};
+use aidb::log::test_env::TestEnv;
 use aidb::lsm::cold::format::Mark;
 use aidb::lsm::crypt::format::KeyHeader;
 use aidb::lsm::ops::repair::repair_in;
@@ -42,7 +42,7 @@ fn value(key: u8) -> Vec<u8> {
 /// bits with, and whether the file is cut there or removed.
 pub fn damaged(input: &[u8]) {
     let Some((flags, changes)) = input.split_first() else { return };
-    let (env, dir) = (MemoryEnv::default(), Path::new("/db"));
+    let (env, dir) = (TestEnv::in_memory(), Path::new("/db"));
     let encryption = (flags & 1 == 1).then(super::object::ring);
     let options =
         Options { encryption, separated_value_bytes_min: Some(128), durability: Durability::Os, ..Options::default() };
@@ -73,7 +73,7 @@ pub fn damaged(input: &[u8]) {
     }
 }
 
-fn damage(env: &MemoryEnv, dir: &Path, [file, high, low, bits, how]: [u8; 5]) {
+fn damage(env: &TestEnv, dir: &Path, [file, high, low, bits, how]: [u8; 5]) {
     let list = |dir: PathBuf| {
         let entries = env.disk().list(&dir).expect("memory is readable").into_iter();
         entries.filter(|entry| !entry.is_dir).map(move |entry| dir.join(entry.name))

@@ -1,6 +1,6 @@
 //! The properties that each fuzz target asserts for arbitrary bytes.
 //!
-//! `fuzz/targets/NAME.rs` passes libFuzzer's inputs to a function of this crate. `tests/formats.rs` includes the same files and passes
+//! `fuzz/targets/NAME.rs` passes libFuzzer's inputs to a function of this crate. `tests/it/formats` includes the same files and passes
 //! every seed below `corpus/fuzz/NAME/`, so that a stable compiler exercises seeds and properties too. A function returns if its properties
 //! hold, and panics otherwise. `fuzz/run NAME` fuzzes a target.
 
@@ -18,7 +18,6 @@ pub mod index;
 pub mod life;
 pub mod log;
 pub mod manifest;
-pub mod memory;
 pub mod object;
 pub mod psync;
 #[cfg(target_os = "linux")]

@@ -3,10 +3,10 @@
 //!
 //! An input of [`manifest`] is the payload of one commit, then others, each after a byte with its length.
 
-use super::memory::MemoryEnv;
 use aidb::ErrorKind;
 use aidb::aof::manifest::format::{decode, encode};
 use aidb::aof::manifest::{Manifest, ManifestState};
+use aidb::log::test_env::TestEnv;
 use aidb::log::{Append, FrameKind, Log, LogOptions};
 use std::path::Path;
 
@@ -23,7 +23,7 @@ pub fn manifest(input: &[u8]) {
             }
         }
     }
-    let (env, store) = (MemoryEnv::default(), Path::new("/log"));
+    let (env, store) = (TestEnv::in_memory(), Path::new("/log"));
     let dir = &store.join("manifest");
     let mut rest = input;
     let mut kind = FrameKind::Rewrite;

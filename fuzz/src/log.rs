@@ -6,7 +6,6 @@
 //! encrypts: the segments get a key, and with flag 2 the tagged frames are sealed with it. Flag 16 keeps an index, so that segments end
 //! with a footer.
 
-use super::memory::MemoryEnv;
 use super::object::ring;
 use aidb::base::checksum::crc32c;
 use aidb::log::crypt::{SegmentKey, assign_key};
@@ -14,6 +13,7 @@ use aidb::log::format::{
     FRAME_BYTES, FrameHeader, HEADER_BYTES, HEADER_CHECKED_BYTES, SegmentHeader, TAG_BYTES, may_be_frame,
 };
 use aidb::log::names::segment_name;
+use aidb::log::test_env::TestEnv;
 use aidb::log::{Append, Appended, FrameKind, Log, LogOptions, Lsn};
 use std::path::Path;
 
@@ -27,7 +27,7 @@ pub fn segment(input: &[u8]) {
     if flags & 1 != 0 {
         fix_segment_header(&mut header);
     }
-    let env = MemoryEnv::default();
+    let env = TestEnv::in_memory();
     let dir = Path::new("/log");
     let keys = (flags & 8 != 0).then(ring);
     let options = LogOptions { segment_bytes: 8192, index: flags & 16 != 0, keys, ..LogOptions::default() };
@@ -105,7 +105,7 @@ fn fix_frames(header: &SegmentHeader, key: Option<&SegmentKey>, frames: &mut [u8
 
 type Kept = (Lsn, Lsn, FrameKind, u16, u64, u32, Vec<u8>);
 
-fn open(env: &MemoryEnv, dir: &Path, options: &LogOptions) -> aidb::Result<(Log<MemoryEnv>, Vec<Kept>)> {
+fn open(env: &TestEnv, dir: &Path, options: &LogOptions) -> aidb::Result<(Log<TestEnv>, Vec<Kept>)> {
     let mut frames: Vec<Kept> = Vec::new();
     let (log, report) = Log::open(env.clone(), dir, options.clone(), &mut |frame| {
         let (lsn, end, kind, payload) = (frame.lsn, frame.end, frame.kind, frame.payload.to_vec());
@@ -118,7 +118,7 @@ fn open(env: &MemoryEnv, dir: &Path, options: &LogOptions) -> aidb::Result<(Log<
     Ok((log, frames))
 }
 
-fn open_twice(env: &MemoryEnv, dir: &Path, options: &LogOptions) {
+fn open_twice(env: &TestEnv, dir: &Path, options: &LogOptions) {
     let Ok((log, mut frames)) = open(env, dir, options) else { return };
     assert_eq!(log.durable(), log.end(), "what was recovered is durable");
     let parts: &[&[u8]] = &[b"one ", b"more"];

@@ -4,7 +4,6 @@
 //! checksums, so that the fuzzer gets past them. Without it the rest is first read as an object, unchanged, and then archived as an image;
 //! one byte of the resulting object is changed.
 
-use super::memory::MemoryEnv;
 use aidb::aof::archive::format::{
     BLOCK_BYTES, INDEX_ENTRY_BYTES, OBJECT_BYTES_MIN, OBJECT_HEADER_BYTES, ObjectHeader, ObjectSummary, SUMMARY_BYTES,
     TRAILER_BYTES, Trailer, index_crc,
@@ -15,6 +14,7 @@ use aidb::base::checksum::crc32c;
 use aidb::base::coding::{get_u32, get_u64, put_u32};
 use aidb::log::format::{HEADER_BYTES, TAG_BYTES};
 use aidb::log::read::ReadAt;
+use aidb::log::test_env::TestEnv;
 use aidb::log::{KeyRing, LogError};
 use aidb::{ErrorKind, Result};
 use std::ops::Range;
@@ -80,7 +80,7 @@ pub fn object(input: &[u8]) {
 
 /// Writes the object of `image`.
 pub fn written(image: &[u8], compression_level: Option<i32>, keys: Option<&KeyRing>) -> Vec<u8> {
-    let (env, path) = (MemoryEnv::default(), Path::new("/1.upload"));
+    let (env, path) = (TestEnv::in_memory(), Path::new("/1.upload"));
     let image_bytes = image.len() as u64;
     let spec = ObjectSpec { log_id: [7; 16], segment_no: 1, epoch: 1, image_bytes, compression_level, keys };
     let mut writer = ObjectWriter::create(&env, path, &spec).expect("a disk without faults");

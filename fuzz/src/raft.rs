@@ -1,11 +1,11 @@
 //! A node behind the decoding of messages: Raft, the entries that it applies, and the parts of snapshots. The node goes on, or stops with
 //! an error.
 
-use super::memory::MemoryEnv;
 use aidb::Options;
 use aidb::base::coding::Decoder;
 use aidb::cluster;
 use aidb::env::{Mutex, Net, NodeId, StdEnv};
+use aidb::log::test_env::TestEnv;
 use aidb::raft::wire::format::{Message, MessageKind, decode_messages, put_message};
 use aidb::raft::{Entry, EntryId, GroupId, Node, NodeConfig, StateMachine};
 use bytes::Bytes;
@@ -29,7 +29,7 @@ impl Net for Sent {
 }
 
 /// Opens a node of a cluster for its store. Its own Raft never runs.
-fn open_store(env: &MemoryEnv) -> cluster::Node<MemoryEnv> {
+fn open_store(env: &TestEnv) -> cluster::Node<TestEnv> {
     let options = Options { memtable_bytes: 64 << 10, background_threads: 1, ..Options::default() };
     let net = Arc::new(Sent::default());
     cluster::Node::open(env.clone(), Path::new("/node"), options, 1, CONFIG, net).expect("a new node")
@@ -37,7 +37,7 @@ fn open_store(env: &MemoryEnv) -> cluster::Node<MemoryEnv> {
 
 /// Takes the slices of `input` as the parts of a snapshot. The store switches to a snapshot whose parts it has all taken.
 pub fn snapshot_part(input: &[u8]) {
-    let (node, mut decoder) = (open_store(&MemoryEnv::default()), Decoder::new(input));
+    let (node, mut decoder) = (open_store(&TestEnv::in_memory()), Decoder::new(input));
     let store: &dyn StateMachine = &**node.store(0);
     let generation = store.new_life();
     let mut parts = std::iter::from_fn(|| decoder.slice()).chain([&[1][..]]);
@@ -81,7 +81,7 @@ fn take_message(decoder: &mut Decoder<'_>) -> Option<Message> {
 
 /// Passes the messages of `input` to node 1 of a new cluster of three, one in each tick.
 pub fn node(input: &[u8]) {
-    let (env, dir, sent) = (MemoryEnv::default(), Path::new("/raft"), Arc::new(Sent::default()));
+    let (env, dir, sent) = (TestEnv::in_memory(), Path::new("/raft"), Arc::new(Sent::default()));
     let owner = open_store(&env);
     let node = Node::open(env.clone(), dir, CONFIG, sent.clone(), vec![owner.store(0).clone()]).expect("a new node");
     let deliver = |message: &Message| {
@@ -91,7 +91,7 @@ pub fn node(input: &[u8]) {
         node.aside().and_then(|()| node.round(0)).and_then(|_| node.round(0)).is_ok()
     };
     // The other initial members are as new as this one.
-    env.skip(TICK);
+    env.advance(TICK.as_nanos() as u64);
     node.round(0).expect("the first round");
     let questions = std::mem::take(&mut *sent.0.lock());
     assert_eq!(questions.len(), 2);
@@ -101,7 +101,7 @@ pub fn node(input: &[u8]) {
     }
     let mut decoder = Decoder::new(input);
     while take_message(&mut decoder).is_some_and(|message| deliver(&message)) {
-        env.skip(TICK);
+        env.advance(TICK.as_nanos() as u64);
         let (applied, last) = node.progress(GROUP);
         assert!(applied <= last, "entry {applied} is applied, and the log ends with {last}");
     }

@@ -4,11 +4,11 @@
 //! nothing, for one that fits the blocks) and the properties. Then come the numbers of the footer and the range tombstones. All parts are
 //! sealed with correct checksums, so that the fuzzer gets past them.
 
-use super::memory::MemoryEnv;
 use aidb::base::checksum::crc32;
 use aidb::base::coding::{Decoder, get_u64, put_u32};
 use aidb::base::hash::hash64;
 use aidb::base::key::{SeqNum, Tag, ValueKind, compare};
+use aidb::log::test_env::TestEnv;
 use aidb::lsm::cache::BlockCache;
 use aidb::lsm::internal_iterator::InternalIterator;
 use aidb::lsm::ranges::format as ranges;
@@ -230,7 +230,7 @@ pub fn table(input: &[u8]) {
     ranges(input);
     for file in assemble(input).into_iter().chain([input.to_vec()]) {
         let file_no = file.len().checked_sub(FOOTER_BYTES).and_then(|at| get_u64(&file, at)).unwrap_or(FILE_NO);
-        let (env, path) = (MemoryEnv::default(), Path::new("/table"));
+        let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
         env.put(path, file);
         if let Ok(table) = Table::open(&env, path, file_no, None, BlockCache::new(1 << 20)) {
             walk(&Arc::new(table));
@@ -239,7 +239,7 @@ pub fn table(input: &[u8]) {
 }
 
 /// Reads a table in every way. If it verifies, its answers must also be right.
-fn walk(table: &Arc<Table<MemoryEnv>>) {
+fn walk(table: &Arc<Table<TestEnv>>) {
     let verified = table.verify();
     if let Ok(info) = &verified {
         assert_eq!(info, table.info(), "what verifying counted is what the footer says");

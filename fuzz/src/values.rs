@@ -1,7 +1,7 @@
 //! Value files: any bytes as a file, any records in a valid file, and any entries written and read again.
 
-use super::memory::MemoryEnv;
 use aidb::base::coding::Decoder;
+use aidb::log::test_env::TestEnv;
 use aidb::lsm::cache::BlockCache;
 use aidb::lsm::table::Compression;
 use aidb::lsm::values::format::{Footer, HEADER_BYTES, Reference, put_header};
@@ -32,7 +32,7 @@ pub fn file(input: &[u8]) {
 
 /// Reads a file in every way. Each record that the file lists must be found by its reference.
 fn walk(bytes: Vec<u8>, file_no: u64) {
-    let (env, path) = (MemoryEnv::default(), Path::new("/values"));
+    let (env, path) = (TestEnv::in_memory(), Path::new("/values"));
     let file_bytes = bytes.len() as u64;
     env.put(path, bytes);
     let Ok(file) = ValueFile::open(&env, path, file_no, None, BlockCache::new(1 << 16)) else { return };
@@ -61,7 +61,7 @@ fn written(input: &[u8]) {
     if entries.is_empty() || entries.iter().any(|(key, _)| key.len() > 1000) {
         return;
     }
-    let (env, path) = (MemoryEnv::default(), Path::new("/values"));
+    let (env, path) = (TestEnv::in_memory(), Path::new("/values"));
     let compression = [Compression::None, Compression::Lz4, Compression::Snappy][input.len() % 3];
     let mut writer = ValueFileWriter::create(&env, path, FILE_NO, compression, None).expect("a new file");
     let references: Vec<_> =

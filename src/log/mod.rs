@@ -76,8 +76,8 @@ mod sealed_tests;
 pub(crate) mod segment;
 mod segment_lookup;
 pub mod tail;
-#[cfg(test)]
-pub(crate) mod test_env;
+#[doc(hidden)]
+pub mod test_env;
 #[cfg(test)]
 mod tests;
 pub mod types;

@@ -1,5 +1,5 @@
 //! Tests of the programs from a user's view: the server over sockets with a real client, the server as a process that is killed, and the
-//! tool as commands.
+//! tool as commands. Stored formats and released names are tested here too, as each further test program takes time to build.
 
 mod access;
 mod any_client;
@@ -13,6 +13,7 @@ mod db_tool;
 mod differential;
 mod draw;
 mod external_settings;
+mod formats;
 mod http;
 mod kill9;
 mod machines;
@@ -27,6 +28,7 @@ mod protocol;
 mod rdb;
 mod real_client;
 mod reference;
+mod released;
 mod replica;
 #[cfg(target_os = "linux")]
 mod replicated;

@@ -1,7 +1,6 @@
 //! Tests of the whole engine over the operating system: the model, opening, and refused operations.
 #![allow(clippy::disallowed_methods, reason = "these tests damage real files and use real threads")]
 
-mod by_hand;
 mod callbacks;
 mod cold;
 mod compact_range;
@@ -34,6 +33,7 @@ mod txn_retry;
 mod values;
 
 use super::{DB, Options};
+use crate::log::test_env::TestEnv;
 use tempfile::TempDir;
 
 /// Options with which a few hundred entries cause flushes and compactions.
@@ -65,4 +65,12 @@ fn key(number: u64) -> Vec<u8> {
 
 fn value(number: u64) -> Vec<u8> {
     format!("value {number} ").repeat(1 + number as usize % 5).into_bytes()
+}
+
+/// Returns the operating system with a clock of expiry that only [`TestEnv::suspend`] advances.
+fn by_hand() -> TestEnv {
+    let env = TestEnv::system();
+    env.set_wall(0);
+    env.suspend(1);
+    env
 }

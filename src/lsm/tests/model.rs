@@ -3,9 +3,9 @@
 //! Puts, merges, range deletes, ingests and expiring values use the same keys. In half of the runs a compaction filter removes the values
 //! of every seventh key at unpredictable times. Iterations then omit these keys, and gets accept every possible result.
 
-use super::by_hand::ByHand;
-use super::{key, tiny, value};
+use super::{by_hand, key, tiny, value};
 use crate::base::test_scale::scaled;
+use crate::log::test_env::TestEnv;
 use crate::lsm::merge::Append;
 use crate::lsm::{CompactionFilter, DbIterator, Engine, Entry, Options, Snapshot, Verdict, WriteBatch};
 use proptest::prelude::*;
@@ -191,24 +191,24 @@ fn options() -> impl Strategy<Value = Options> {
 
 struct Run {
     dir: tempfile::TempDir,
-    env: ByHand,
+    env: TestEnv,
     options: Options,
-    db: Engine<ByHand>,
+    db: Engine<TestEnv>,
     model: Model,
     /// Each snapshot with the model and the time at its creation.
-    snapshots: Vec<(Snapshot<ByHand>, Model, u64)>,
+    snapshots: Vec<(Snapshot<TestEnv>, Model, u64)>,
 }
 
 impl Run {
     fn new(options: Options) -> Run {
-        let (dir, env) = (tempfile::tempdir().unwrap(), ByHand::new());
+        let (dir, env) = (tempfile::tempdir().unwrap(), by_hand());
         let db = Engine::open_in(env.clone(), dir.path(), options.clone()).unwrap();
         Run { dir, env, options, db, model: Model::new(), snapshots: Vec::new() }
     }
 
     fn apply(&mut self, operation: &Operation) {
         match operation {
-            Operation::Advance(us) => self.env.advance(*us),
+            Operation::Advance(us) => self.env.suspend(*us),
             Operation::Get(number) => self.get(&key(*number)),
             Operation::Walk { low, high, turns } => {
                 walk(self.db.scan(key(*low), key(*high)), &self.range(*low, *high), turns, self.skips());
@@ -422,7 +422,7 @@ fn walk_cursor(iter: DbIterator, expected: &[(Vec<u8>, Vec<u8>)], moves: &[(u8, 
     }
 }
 
-fn check_snapshot(snapshot: &Snapshot<ByHand>, model: &Model, time: u64, skips: fn(&[u8]) -> bool) {
+fn check_snapshot(snapshot: &Snapshot<TestEnv>, model: &Model, time: u64, skips: fn(&[u8]) -> bool) {
     let content = content(model, time, skips);
     let all: Vec<_> = content.iter().map(|(key, value)| (key.clone(), value.clone())).collect();
     walk(snapshot.iter(), &all, &[true, false, false], skips);

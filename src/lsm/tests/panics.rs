@@ -1,64 +1,25 @@
 //! If a thread panics, callers that depend on it get an error instead of waiting forever.
 
 use super::{key, tiny, value};
-use crate::env::{Env, Mono, StdCondvar, StdDisk, StdEnv, StdJoin, Wall};
+use crate::log::test_env::TestEnv;
 use crate::lsm::{DB, Engine, MergeOperator, Options};
 use crate::{Error, ErrorKind};
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 use tempfile::TempDir;
-
-/// The operating system, except that a given thread panics when it reads the clock, once `is_due` is set.
-#[derive(Clone)]
-struct Doomed {
-    thread: &'static str,
-    is_due: Arc<AtomicBool>,
-}
-
-impl Env for Doomed {
-    type RawMutex = parking_lot::RawMutex;
-    type RawRwLock = parking_lot::RawRwLock;
-    type Condvar = StdCondvar;
-    type Join = StdJoin;
-    type Disk = StdDisk;
-
-    fn disk(&self) -> &StdDisk {
-        &StdDisk
-    }
-    fn now(&self) -> Mono {
-        let is_it = || std::thread::current().name() == Some(self.thread);
-        assert!(!(self.is_due.load(Ordering::Relaxed) && is_it()), "it was to");
-        StdEnv.now()
-    }
-    fn wall(&self) -> Wall {
-        StdEnv.wall()
-    }
-    fn sleep(&self, duration: Duration) {
-        StdEnv.sleep(duration);
-    }
-    fn rand_u64(&self) -> u64 {
-        StdEnv.rand_u64()
-    }
-    fn spawn(&self, name: &'static str, body: impl FnOnce() + Send + 'static) -> io::Result<StdJoin> {
-        StdEnv.spawn(name, body)
-    }
-}
 
 #[test]
 #[ignore = "long: run with --ignored, as .ci/run does in turns"]
 fn writers_are_told_which_thread_has_panicked() {
     for (thread, who) in [("aidb-flush", "a flush"), ("aidb-log", "thread"), ("aidb-compact", "a compaction")] {
         let dir = TempDir::new().unwrap();
-        let is_due = Arc::new(AtomicBool::new(false));
-        let env = Doomed { thread, is_due: Arc::clone(&is_due) };
+        let env = TestEnv::system();
         let options = Options { wal_segment_bytes: 16 << 20, memtable_bytes: 64 << 10, ..tiny() };
-        let db = Engine::open_in(env, dir.path(), options).unwrap();
+        let db = Engine::open_in(env.clone(), dir.path(), options).unwrap();
         db.put(key(0), value(0)).unwrap();
         db.flush().unwrap();
-        is_due.store(true, Ordering::Relaxed);
+        env.doom(thread);
         let told = |error: Error| {
             let text = error.to_string();
             assert!(*error.kind() == ErrorKind::Poisoned && text.contains("has panicked"), "{thread}: {text}");

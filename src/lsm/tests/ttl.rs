@@ -1,8 +1,8 @@
 //! Expiring values and compaction filters, over the operating system. The simulator tests a clock that steps back.
 
-use super::by_hand::ByHand;
-use super::{key, tiny};
+use super::{by_hand, key, tiny};
 use crate::base::coding::put_u64;
+use crate::log::test_env::TestEnv;
 use crate::lsm::merge::{AddI64, Append, MergeOperator};
 use crate::lsm::{CompactionFilter, DB, Engine, KeyspaceOptions, Options, TransactionOptions, Verdict, WriteBatch};
 use std::sync::Arc;
@@ -13,14 +13,14 @@ const SOON: Duration = Duration::from_millis(40);
 const LATER: Duration = Duration::from_secs(3600);
 
 /// Returns a clock that stands still, so that nothing expires before a test [waits](wait).
-fn clock() -> ByHand {
-    let env = ByHand::new();
+fn clock() -> TestEnv {
+    let env = by_hand();
     env.set_wall(1_800_000_000_000_000);
     env
 }
 
-fn wait(env: &ByHand) {
-    env.advance(2 * SOON.as_micros() as u64);
+fn wait(env: &TestEnv) {
+    env.suspend(2 * SOON.as_micros() as u64);
 }
 
 fn entries<E: crate::env::Env>(db: &Engine<E>) -> u64 {
@@ -87,11 +87,11 @@ fn the_log_and_read_only_views_know_what_expires() {
 fn what_is_merged_onto_a_value_expires_with_it() {
     let dir = TempDir::new().unwrap();
     let options = Options { merge_operator: Some(Arc::new(Append::new(","))), ..tiny() };
-    let env = ByHand::new();
+    let env = by_hand();
     let open = || Engine::open_in(env.clone(), dir.path(), options.clone()).unwrap();
     let db = open();
     let read =
-        |db: &Engine<ByHand>, key: &str| db.get(key).unwrap().map(|value| String::from_utf8(value.to_vec()).unwrap());
+        |db: &Engine<TestEnv>, key: &str| db.get(key).unwrap().map(|value| String::from_utf8(value.to_vec()).unwrap());
     db.put_with_ttl("a", "0", SOON).unwrap();
     db.put_with_ttl("stays", "0", LATER).unwrap();
     db.merge("a", "1").unwrap();
@@ -99,7 +99,7 @@ fn what_is_merged_onto_a_value_expires_with_it() {
     let snapshot = db.snapshot();
     db.force_compaction().unwrap();
     db.merge("a", "2").unwrap();
-    env.advance(SOON.as_micros() as u64);
+    env.suspend(SOON.as_micros() as u64);
     for round in 0..3 {
         assert_eq!((read(&db, "a"), db.iter().count(), db.iter().rev().count()), (None, 1, 1), "round {round}");
         assert_eq!(
@@ -128,9 +128,9 @@ fn what_is_merged_onto_a_value_expires_with_it() {
 #[test]
 fn a_wrong_wall_clock_neither_drops_nor_keeps_values() {
     const YEAR: u64 = 365 * 86_400_000_000;
-    let (dir, env) = (TempDir::new().unwrap(), ByHand::new());
+    let (dir, env) = (TempDir::new().unwrap(), by_hand());
     let open = || Engine::open_in(env.clone(), dir.path(), tiny()).unwrap();
-    let has = |db: &Engine<ByHand>| ["soon", "later"].map(|key| db.contains_key(key).unwrap());
+    let has = |db: &Engine<TestEnv>| ["soon", "later"].map(|key| db.contains_key(key).unwrap());
     let db = open();
     db.put_with_ttl("soon", "", SOON).unwrap();
     db.put_with_ttl("later", "", LATER).unwrap();
@@ -139,16 +139,16 @@ fn a_wrong_wall_clock_neither_drops_nor_keeps_values() {
         db.force_compaction().unwrap();
         assert_eq!(has(&db), [true, true], "the wall clock shows {wall}");
     }
-    env.advance(SOON.as_micros() as u64);
+    env.suspend(SOON.as_micros() as u64);
     assert_eq!(has(&db), [false, true]);
     drop(db);
     // Closed for half an hour, and then with a wrong clock.
-    env.advance(LATER.as_micros() as u64 / 2);
+    env.suspend(LATER.as_micros() as u64 / 2);
     assert_eq!(open().ttl("later").unwrap(), Some(LATER / 2 - SOON));
     env.set_wall(7);
     assert_eq!(open().ttl("later").unwrap(), Some(LATER / 2 - SOON));
     let db = open();
-    env.advance(LATER.as_micros() as u64 / 2);
+    env.suspend(LATER.as_micros() as u64 / 2);
     assert_eq!(has(&db), [false, false]);
 }
 
@@ -156,7 +156,7 @@ fn a_wrong_wall_clock_neither_drops_nor_keeps_values() {
 #[test]
 fn a_leap_of_years_hides_values_and_removes_them_once_it_is_trusted() {
     const YEAR: u64 = 365 * 86_400_000_000;
-    let (dir, env) = (TempDir::new().unwrap(), ByHand::new());
+    let (dir, env) = (TempDir::new().unwrap(), by_hand());
     let open_in_year = |year: u64| {
         env.set_wall(year * YEAR);
         Engine::open_in(env.clone(), dir.path(), tiny()).unwrap()
@@ -217,10 +217,10 @@ fn a_merge_keeps_the_remaining_time() {
     }
     let dir = TempDir::new().unwrap();
     let options = Options { merge_operator: Some(Arc::new(Joined)), ..tiny() };
-    let env = ByHand::new();
+    let env = by_hand();
     let db = Engine::open_in(env.clone(), dir.path(), options).unwrap();
     db.put_with_ttl("a", "0", SOON).unwrap();
-    env.advance(SOON.as_micros() as u64 / 2);
+    env.suspend(SOON.as_micros() as u64 / 2);
     db.merge("a", "1").unwrap();
     assert_eq!(db.ttl("a").unwrap(), Some(SOON / 2));
     db.flush().unwrap();
@@ -231,7 +231,7 @@ fn a_merge_keeps_the_remaining_time() {
     assert_eq!(transaction.get("a").unwrap().unwrap(), b"0123");
     transaction.commit().unwrap();
     assert_eq!((&db.get("a").unwrap().unwrap()[..], db.ttl("a").unwrap()), (&b"0123"[..], Some(SOON / 2)));
-    env.advance(SOON.as_micros() as u64 / 2);
+    env.suspend(SOON.as_micros() as u64 / 2);
     assert_eq!((db.get("a").unwrap(), db.ttl("a").unwrap()), (None, None));
     db.merge("a", "4").unwrap();
     assert_eq!((&db.get("a").unwrap().unwrap()[..], db.ttl("a").unwrap()), (&b"4"[..], None));

@@ -13,8 +13,6 @@
 
 mod append;
 mod base;
-#[cfg(test)]
-mod faulty;
 #[doc(hidden)]
 pub mod format;
 mod load;

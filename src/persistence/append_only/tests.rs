@@ -1,14 +1,13 @@
 //! Tests command logs in files: which load, which are refused and left unchanged, and the state after a crash.
 #![allow(clippy::disallowed_methods, reason = "looks at the files from outside")]
 
-use super::faulty::Faulty;
 use super::*;
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::StdEnv;
+use crate::log::test_env::TestEnv;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::sync::atomic::Ordering;
 use tempfile::TempDir;
 
 /// Strings by database and key. It implements `SET`, `DEL` and `APPEND`.
@@ -304,20 +303,16 @@ fn a_first_log_that_was_cut_short_is_begun_again() {
 
 #[test]
 fn after_a_failed_write_appends_go_on_when_there_is_room() {
-    let (dir, env) = (tempfile::tempdir().unwrap(), Faulty::default());
+    let (dir, env) = (tempfile::tempdir().unwrap(), TestEnv::system());
     let log = CommandLog::open(env.clone(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
     let set = |key: &str| log.append([(0, &bytes_of(&format!("SET {key} 1"))[..])].into_iter());
     set("a").unwrap();
-    env.faults().writes.store(true, Ordering::SeqCst);
-    env.faults().steps.lock().clear();
+    env.fail_writes(true);
+    env.take_steps();
     assert!(set("b").is_err());
-    assert_eq!(
-        *env.faults().steps.lock(),
-        "scs",
-        "a cut may be durable before the bytes in front of it, unless they are"
-    );
+    assert_eq!(env.take_steps(), "sts", "a cut may be durable before the bytes in front of it, unless they are");
     assert!(log.try_append().is_err() && !log.is_stopped());
-    env.faults().writes.store(false, Ordering::SeqCst);
+    env.fail_writes(false);
     log.try_append().unwrap();
     set("c").unwrap();
     let (data, ..) = load(dir.path(), false).unwrap();
@@ -327,16 +322,16 @@ fn after_a_failed_write_appends_go_on_when_there_is_room() {
 /// The log loads with any part of an increment whose sync failed, and continues once the data is in new files.
 #[test]
 fn a_failed_sync_stops_the_log_until_it_was_written_anew() {
-    let (dir, env) = (tempfile::tempdir().unwrap(), Faulty::default());
+    let (dir, env) = (tempfile::tempdir().unwrap(), TestEnv::system());
     let log = CommandLog::open(env.clone(), paths(dir.path()), Files::default(), &Loaded::default()).unwrap();
     let set = |key: &str| log.append([(0, &bytes_of(&format!("SET {key} 1"))[..])].into_iter());
     let keys =
         || load(dir.path(), true).map(|(data, ..)| data.strings.into_keys().map(|(_, key)| key).collect::<Vec<_>>());
     set("a").unwrap();
-    env.faults().syncs.store(true, Ordering::SeqCst);
+    env.fail_syncs(true);
     assert!(log.sync().is_err());
     assert!(log.prepare().is_err(), "the disk still fails");
-    env.faults().syncs.store(false, Ordering::SeqCst);
+    env.fail_syncs(false);
     let refused = set("b").unwrap_err();
     assert!(
         refused.to_string().contains("BGREWRITEAOF") && refused.to_string().contains("device is gone"),
@@ -416,17 +411,17 @@ fn a_key_that_never_begins_is_not_in_the_base() {
 /// The disk refused the position of a replica during a rewrite. The old files went all the same, and no later sync wrote the position.
 #[test]
 fn annotations_survive_a_rewrite_on_a_failing_disk() {
-    let (dir, env) = (dir_of(&["SET a 1"], 0), Faulty::default());
+    let (dir, env) = (dir_of(&["SET a 1"], 0), TestEnv::system());
     let (_, files, loaded) = load(dir.path(), false).unwrap();
     let log = CommandLog::open(env.clone(), paths(dir.path()), files, &loaded).unwrap();
     let switched = log.switch(log.prepare().unwrap()).unwrap();
     log.defer_annotations(|out| out.extend_from_slice(b"#REACHED:9:0\r\n"));
     fs::write(&switched.base, bytes_of("SET a 1")).unwrap();
-    env.faults().writes.store(true, Ordering::Relaxed);
+    env.fail_writes(true);
     let refused = log.finish(switched, false).unwrap_err().to_string();
     assert!(refused.contains("2.incr.aof"), "the rewrite stops at the annotations: {refused}");
     assert_eq!(*log.sync().unwrap_err().kind(), ErrorKind::NoSpace);
-    env.faults().writes.store(false, Ordering::Relaxed);
+    env.fail_writes(false);
     log.sync().unwrap();
     let read = |name: &str| fs::read(paths(dir.path()).dir().join(name)).unwrap();
     assert_eq!(read("appendonly.aof.1.incr.aof"), bytes_of("SET a 1"));

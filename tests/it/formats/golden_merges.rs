@@ -1,10 +1,10 @@
 //! The golden files of expiring values and merges onto them: a table with operands that have a commit time and with the tombstone of an expired
 //! value, a log record, and an edit of the MANIFEST with the clock of a database whose wall clock was wrong.
 
-use super::fuzz::memory::MemoryEnv;
 use super::golden::TABLE_NO;
 use super::{corpus, rewriting};
 use aidb::base::key::{SeqNum, Tag, ValueKind};
+use aidb::log::test_env::TestEnv;
 use aidb::lsm::batch::format::{Operation, decode_record, put_operation, record_header};
 use aidb::lsm::cache::BlockCache;
 use aidb::lsm::manifest::format::VersionEdit;
@@ -30,7 +30,7 @@ const OPERATIONS: [Operation<'_>; 2] = [
 ];
 
 fn table() -> Vec<u8> {
-    let (env, path) = (MemoryEnv::default(), Path::new("/table"));
+    let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
     let options = TableOptions { compression: Compression::None, ..TableOptions::default() };
     let mut builder = TableBuilder::create(&env, path, TABLE_NO, options).unwrap();
     for (key, seq, kind, value) in ENTRIES {
@@ -79,7 +79,7 @@ fn merges_with_their_commit_times() {
     }
     let bytes = fs::read(corpus(TABLE)).unwrap();
     assert!(bytes == table(), "{TABLE} differs from what is written");
-    let (env, path) = (MemoryEnv::default(), Path::new("/table"));
+    let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
     env.put(path, bytes);
     let table = Table::open(&env, path, TABLE_NO, None, BlockCache::new(1 << 20)).unwrap();
     assert_eq!(&table.verify().unwrap(), table.info());

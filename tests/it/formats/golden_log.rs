@@ -1,15 +1,15 @@
 //! Golden files of the log's second format version: segments with footers, plain and encrypted, archived objects in every
 //! combination, and the manifest of the segments.
 
-use super::fuzz::memory::MemoryEnv;
 use super::fuzz::object::{OneObject, ring, written};
+use super::golden::same_log;
 use super::{corpus, rewriting};
-use crate::golden::same_log;
 use aidb::aof::archive::object::ObjectReader;
 use aidb::aof::manifest::{Attempt, AttemptStatus, Edit, Manifest, ManifestState, SegmentEntry, SegmentStatus};
 use aidb::log::format::{FormatVersion, SegmentHeader};
 use aidb::log::names::segment_name;
 use aidb::log::read::ReadAt;
+use aidb::log::test_env::TestEnv;
 use aidb::log::{Append, FrameKind, KeyRing, Log, LogOptions, Lsn};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -64,7 +64,7 @@ fn log_options(keyed: bool) -> LogOptions {
 }
 
 fn written_segment(keyed: bool) -> Vec<u8> {
-    let env = MemoryEnv::default();
+    let env = TestEnv::in_memory();
     let (log, _) = Log::open(env.clone(), Path::new(DIR), log_options(keyed), &mut |_| Ok(())).unwrap();
     for (kind, count, tag, payload) in FRAMES {
         let end = log.append(&Append { kind, count, first_id: None, tag, parts: &[payload] }).unwrap().end;
@@ -85,7 +85,7 @@ fn sealed_segments() {
         same(name, &bytes);
         let header = SegmentHeader::decode(&bytes).unwrap();
         assert_eq!((header.version, header.key_id), (FormatVersion::V2, if keyed { 2 } else { 0 }));
-        let env = MemoryEnv::default();
+        let env = TestEnv::in_memory();
         env.put(&Path::new(DIR).join(segment_name(1)), fs::read(v2(name)).unwrap());
         let mut frames = Vec::new();
         let (_, report) = Log::open(env, Path::new(DIR), log_options(keyed), &mut |frame| {
@@ -140,7 +140,7 @@ fn manifest_state(edits: &[Edit]) -> ManifestState {
 }
 
 fn written_manifest() -> Vec<u8> {
-    let (env, dir) = (MemoryEnv::default(), Path::new(DIR));
+    let (env, dir) = (TestEnv::in_memory(), Path::new(DIR));
     let (manifest, existed) = Manifest::open(env.clone(), dir).unwrap();
     assert!(!existed);
     manifest.create(manifest_state(&[])).unwrap();
@@ -156,7 +156,7 @@ fn manifest_of_segments() {
         return;
     }
     same_log(&v2("manifest.log"), written_manifest());
-    let (env, dir) = (MemoryEnv::default(), Path::new(DIR));
+    let (env, dir) = (TestEnv::in_memory(), Path::new(DIR));
     env.put(&dir.join("manifest").join(segment_name(1)), fs::read(v2("manifest.log")).unwrap());
     let (manifest, existed) = Manifest::open(env, dir).unwrap();
     assert_eq!((&*manifest.state(), existed), (&manifest_state(&manifest_edits()), true));

@@ -1,5 +1,4 @@
 //! The cost limits of the hot paths, as counts instead of times: allocations of the calling thread.
-#![allow(clippy::disallowed_methods, reason = "tests of the real world")]
 
 use aidb::aof::{Aof, AofConfig, CursorStart, FlushStrategy};
 use aidb::env::StdEnv;

@@ -1,10 +1,10 @@
 //! The golden value files, and the edit that adds one. The tests check their content, and that writing them again gives the same bytes.
 
-use super::fuzz::memory::MemoryEnv;
 use super::golden::same_as;
 use super::rewriting;
 use aidb::Compression;
 use aidb::base::key::{SeqNum, Tag, ValueKind};
+use aidb::log::test_env::TestEnv;
 use aidb::lsm::cache::BlockCache;
 use aidb::lsm::manifest::format::{TreeEdit, VersionEdit};
 use aidb::lsm::table::TableInfo;
@@ -24,7 +24,7 @@ fn entries() -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 fn written() -> Vec<u8> {
-    let (env, path) = (MemoryEnv::default(), Path::new("/values"));
+    let (env, path) = (TestEnv::in_memory(), Path::new("/values"));
     let mut writer = ValueFileWriter::create(&env, path, FILE_NO, Compression::None, None).unwrap();
     for (key, value) in entries() {
         writer.add(&key, &value).unwrap();
@@ -77,7 +77,7 @@ fn files_of_values() {
     }
     for name in FILES {
         same_as(&v4(name), &written());
-        let (env, path) = (MemoryEnv::default(), Path::new("/values"));
+        let (env, path) = (TestEnv::in_memory(), Path::new("/values"));
         env.put(path, fs::read(v4(name)).unwrap());
         let file = ValueFile::open(&env, path, FILE_NO, None, BlockCache::new(0)).unwrap();
         let mut found = Vec::new();

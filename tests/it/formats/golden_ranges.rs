@@ -1,10 +1,10 @@
 //! The golden files of range deletes: a table with a block of them, a table with nothing else, an edit of the MANIFEST that adds such a
 //! table, and a log record.
 
-use super::fuzz::memory::MemoryEnv;
 use super::golden::{TABLE_NO, same, v1};
 use super::rewriting;
 use aidb::base::key::{SeqNum, Tag, ValueKind};
+use aidb::log::test_env::TestEnv;
 use aidb::lsm::batch::format::{Operation, decode_record, put_operation, record_header};
 use aidb::lsm::cache::BlockCache;
 use aidb::lsm::manifest::format::{TreeEdit, VersionEdit};
@@ -24,7 +24,7 @@ fn fragments() -> Vec<Fragment> {
 }
 
 fn written_table(entries: u64) -> (Vec<u8>, TableInfo) {
-    let (env, path) = (MemoryEnv::default(), Path::new("/table"));
+    let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
     let options = TableOptions { block_bytes: 256, compression: Compression::None, ..TableOptions::default() };
     let mut builder = TableBuilder::create(&env, path, TABLE_NO, options).unwrap();
     for number in 0..entries {
@@ -75,7 +75,7 @@ fn range_deletes() {
     }
     for (name, entries) in TABLES {
         same(name, &written_table(entries).0);
-        let (env, path) = (MemoryEnv::default(), Path::new("/table"));
+        let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
         let bytes = fs::read(v1(name)).unwrap();
         env.put(path, bytes.clone());
         let table = Table::open(&env, path, TABLE_NO, None, BlockCache::new(1 << 20)).unwrap();

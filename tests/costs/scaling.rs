@@ -2,11 +2,7 @@
 //!
 //! The cost is a count of events: allocations of the calling thread and their bytes, lookups of blocks, and bytes read from tables. Blocks
 //! are small and tombstones lie in tables, so that the steps of a cursor show as lookups.
-#![allow(clippy::disallowed_methods, reason = "tests of the real world")]
 
-#[path = "scaling/counted.rs"]
-mod counted;
-#[path = "scaling/files.rs"]
 mod files;
 
 use aidb::lsm::merge::Append;

@@ -1,29 +1,37 @@
 //! The log, and the operations of the engine that work on whole directories. Their cost includes the reads of the disk.
 
-use super::counted::Counted;
-use super::{GROWTH_MAX, job, options};
+use super::{EVENT_BYTES, GROWTH_MAX, job, options};
 use aidb::aof::{Aof, AofConfig, CursorStart, FlushStrategy};
+use aidb::log::test_env::TestEnv;
 use aidb::{Engine, RepairOptions, backup};
+use allocation_counter::measure;
 use std::path::Path;
 
 /// The cost of each operation of a run. Small counts are rounded up, because they vary with the share of the background threads.
 struct Costs {
-    env: Counted,
+    env: TestEnv,
     size: u64,
     /// The name, its events, and the most that ten times the size may cost.
     events: Vec<(&'static str, u64, u64)>,
 }
 
 impl Costs {
+    /// Returns the reads of all threads during `work`, and the allocations of the calling thread.
+    fn count(&self, work: impl FnOnce()) -> u64 {
+        let reads = || self.env.reads() + self.env.bytes_read() / EVENT_BYTES;
+        let (before, allocated) = (reads(), measure(work));
+        reads() - before + allocated.count_total + allocated.bytes_total / EVENT_BYTES
+    }
+
     /// Runs `work`, whose cost may grow in proportion to the size.
     fn linear(&mut self, name: &'static str, work: impl FnOnce()) {
-        let events = self.env.events(work);
+        let events = self.count(work);
         self.events.push((name, events, GROWTH_MAX * events.max(self.size)));
     }
 
     /// Runs `work`, whose cost may grow with the logarithm of the size.
     fn logarithmic(&mut self, name: &'static str, work: impl FnOnce()) {
-        let events = self.env.events(work);
+        let events = self.count(work);
         self.events.push((name, events, 3 * events.max(200)));
     }
 }
@@ -31,7 +39,7 @@ impl Costs {
 /// Compares the costs of `run` at `size` and at ten times that size, each in a new directory.
 fn compare(size: u64, run: impl Fn(&mut Costs, &Path, u64)) {
     let [small, large] = [size, 10 * size].map(|size| {
-        let mut costs = Costs { env: Counted::default(), size, events: Vec::new() };
+        let mut costs = Costs { env: TestEnv::system(), size, events: Vec::new() };
         run(&mut costs, tempfile::tempdir().unwrap().path(), size);
         costs.events
     });

@@ -1,11 +1,11 @@
 //! The golden files of encryption: a table, a MANIFEST that lists it, and the log of a backup. Their environment has fixed random numbers,
 //! so that they are written again to the same bytes.
 
-use super::fuzz::memory::MemoryEnv;
 use super::golden::{manifest_edits, same_as, v4};
 use super::rewriting;
 use aidb::KeyRing;
 use aidb::base::key::{SeqNum, Tag, ValueKind};
+use aidb::log::test_env::TestEnv;
 use aidb::lsm::cache::BlockCache;
 use aidb::lsm::crypt::{FileKey, FileKind};
 use aidb::lsm::manifest::format::{
@@ -30,7 +30,7 @@ fn entry(number: u64) -> (Vec<u8>, Tag, Vec<u8>) {
 }
 
 fn written_table() -> (Vec<u8>, TableInfo) {
-    let (env, path) = (MemoryEnv::default(), Path::new("/table"));
+    let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
     let options = TableOptions { block_bytes: 512, encryption: Some(ring()), ..TableOptions::default() };
     let mut builder = TableBuilder::create(&env, path, TABLE_NO, options).unwrap();
     for (key, tag, value) in (0..100).map(entry) {
@@ -46,7 +46,7 @@ fn edits() -> Vec<VersionEdit> {
 }
 
 fn written_manifest() -> Vec<u8> {
-    let key = FileKey::create(&MemoryEnv::default(), Some(&ring()), FileKind::Manifest, MANIFEST_NO);
+    let key = FileKey::create(&TestEnv::in_memory(), Some(&ring()), FileKind::Manifest, MANIFEST_NO);
     let mut bytes = Vec::new();
     put_file_header(&mut bytes, MANIFEST_NO, key.as_ref());
     for edit in edits() {
@@ -70,7 +70,7 @@ fn encrypted_table_and_manifest() {
     }
     same_as(&v4(TABLE), &written_table().0);
     same_as(&v4(MANIFEST), &written_manifest());
-    let (env, path, keys) = (MemoryEnv::default(), Path::new("/table"), ring());
+    let (env, path, keys) = (TestEnv::in_memory(), Path::new("/table"), ring());
     env.put(path, fs::read(v4(TABLE)).unwrap());
     let table = Table::open(&env, path, TABLE_NO, Some(&keys), BlockCache::new(1 << 20)).unwrap();
     assert_eq!((&table.verify().unwrap(), table.info().key_id), (table.info(), 7));

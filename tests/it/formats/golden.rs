@@ -1,12 +1,12 @@
 //! The golden files of the log's and the engine's first format version, and of the MANIFEST's later ones. The tests check their content,
 //! and that writing the current version again gives the same bytes.
 
-use super::fuzz::memory::MemoryEnv;
 use super::golden_encryption::ring;
 use super::golden_log::v2;
 use super::{corpus, rewriting};
 use aidb::base::key::{SeqNum, Tag, ValueKind};
 use aidb::log::names::segment_name;
+use aidb::log::test_env::TestEnv;
 use aidb::log::{Append as LogAppend, FrameKind, Log, LogOptions, Lsn};
 use aidb::lsm::batch::format::{Operation, decode_record, put_operation, record_header};
 use aidb::lsm::cache::BlockCache;
@@ -87,7 +87,7 @@ fn log_options() -> LogOptions {
 }
 
 fn written_segment() -> Vec<u8> {
-    let env = MemoryEnv::default();
+    let env = TestEnv::in_memory();
     let (log, _) = Log::open(env.clone(), Path::new(LOG_DIR), log_options(), &mut |_| Ok(())).unwrap();
     for (kind, count, first_id, tag, payload) in FRAMES {
         let append = LogAppend { kind, count, first_id: Some(first_id), tag, parts: &[payload] };
@@ -104,7 +104,7 @@ fn log_segment() {
         return;
     }
     same_log(&v1("segment.log"), written_segment());
-    let env = MemoryEnv::default();
+    let env = TestEnv::in_memory();
     env.put(&Path::new(LOG_DIR).join(segment_name(1)), fs::read(v1("segment.log")).unwrap());
     let mut frames = Vec::new();
     let (_, report) = Log::open(env, Path::new(LOG_DIR), log_options(), &mut |frame| {
@@ -143,7 +143,7 @@ fn table_entries() -> Vec<(Vec<u8>, Tag, Vec<u8>)> {
 }
 
 fn written_table(compression: Compression) -> Vec<u8> {
-    let (env, path) = (MemoryEnv::default(), Path::new("/table"));
+    let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
     let options = TableOptions { block_bytes: 1024, compression, ..TableOptions::default() };
     let mut builder = TableBuilder::create(&env, path, TABLE_NO, options).unwrap();
     for (key, tag, value) in table_entries() {
@@ -160,7 +160,7 @@ fn tables() {
     }
     for (name, compression) in TABLES {
         same(name, &written_table(compression));
-        let (env, path) = (MemoryEnv::default(), Path::new("/table"));
+        let (env, path) = (TestEnv::in_memory(), Path::new("/table"));
         env.put(path, fs::read(v1(name)).unwrap());
         let table = Arc::new(Table::open(&env, path, TABLE_NO, None, BlockCache::new(1 << 20)).unwrap());
         assert_eq!(&table.verify().unwrap(), table.info());

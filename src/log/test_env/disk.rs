@@ -1,0 +1,178 @@
+//! [`TestDisk`]: the counts and faults that all kinds of [`Files`] have. Only images are really synced, since only they can crash.
+
+use super::State;
+use super::image::ImageDisk;
+use crate::env::{DirEntry, Disk, DiskFile, OpenMode, StdDirLock, StdDisk, SyncKind, new_dir_in_memory};
+use parking_lot::Mutex;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+#[derive(Clone, Default)]
+pub struct TestDisk {
+    pub(super) state: Arc<Mutex<State>>,
+    pub(super) files: Files,
+}
+
+#[derive(Clone, Default)]
+pub(super) enum Files {
+    #[default]
+    Images,
+    System,
+    /// The root of all paths, and the lock that keeps its files.
+    Memory(Arc<(PathBuf, StdDirLock)>),
+}
+
+pub struct TestFile {
+    file: Box<dyn DiskFile>,
+    disk: TestDisk,
+}
+
+impl Files {
+    pub(super) fn in_memory() -> Files {
+        let root = new_dir_in_memory();
+        let lock = StdDisk.create_dir_all(&root).and_then(|()| StdDisk.lock_dir(&root)).expect("a new directory");
+        Files::Memory(Arc::new((root, lock)))
+    }
+}
+
+impl TestDisk {
+    fn images(&self) -> ImageDisk {
+        ImageDisk(Arc::clone(&self.state))
+    }
+
+    /// Returns the path by which [`StdDisk`] knows a file.
+    fn at(&self, path: &Path) -> PathBuf {
+        match &self.files {
+            Files::Memory(root) => root.0.join(path.strip_prefix("/").unwrap_or(path)),
+            _ => path.to_path_buf(),
+        }
+    }
+}
+
+impl Disk for TestDisk {
+    type File = TestFile;
+    type DirLock = Option<StdDirLock>;
+
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<TestFile> {
+        self.state.lock().reads += 1;
+        let file: Box<dyn DiskFile> = match self.files {
+            Files::Images => Box::new(self.images().open(path, mode)?),
+            _ => Box::new(StdDisk.open(&self.at(path), mode)?),
+        };
+        Ok(TestFile { file, disk: self.clone() })
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        match self.files {
+            Files::Images => self.images().rename(from, to),
+            _ => StdDisk.rename(&self.at(from), &self.at(to)),
+        }
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        match self.files {
+            Files::Images => self.images().link(from, to),
+            _ => StdDisk.link(&self.at(from), &self.at(to)),
+        }
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        match self.files {
+            Files::Images => self.images().remove(path),
+            _ => StdDisk.remove(&self.at(path)),
+        }
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
+        let entries = match self.files {
+            Files::Images => self.images().list(dir)?,
+            _ => StdDisk.list(&self.at(dir))?,
+        };
+        self.state.lock().reads += entries.len() as u64;
+        Ok(entries)
+    }
+
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        match self.files {
+            Files::Images => self.images().create_dir_all(dir),
+            _ => StdDisk.create_dir_all(&self.at(dir)),
+        }
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        match self.files {
+            Files::Images => self.images().sync_dir(dir),
+            _ => Ok(()),
+        }
+    }
+
+    /// Takes no lock in memory: its release would remove the files, and tests open a directory again.
+    fn lock_dir(&self, dir: &Path) -> io::Result<Option<StdDirLock>> {
+        matches!(self.files, Files::System).then(|| StdDisk.lock_dir(dir)).transpose()
+    }
+
+    fn free_space(&self, dir: &Path) -> io::Result<u64> {
+        match self.files {
+            Files::Images => self.images().free_space(dir),
+            Files::System => StdDisk.free_space(dir),
+            Files::Memory(_) => Ok(1 << 40),
+        }
+    }
+}
+
+impl TestFile {
+    fn check_write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        if !self.disk.state.lock().writes_fail {
+            return Ok(());
+        }
+        self.file.write_at(&bytes[..bytes.len() / 2], offset)?;
+        Err(io::ErrorKind::StorageFull.into())
+    }
+}
+
+impl DiskFile for TestFile {
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.check_write(bytes, offset)?;
+        self.file.write_at(bytes, offset)
+    }
+
+    fn write_over(&self, bytes: &mut Vec<u8>, offset: u64, end: u64) -> io::Result<()> {
+        self.check_write(bytes, offset)?;
+        self.file.write_over(bytes, offset, end)
+    }
+
+    fn allocate(&self, from: u64, to: u64) -> io::Result<()> {
+        self.check_write(&[], from)?;
+        self.file.allocate(from, to)
+    }
+
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        let count = self.file.read_at(bytes, offset)?;
+        let mut state = self.disk.state.lock();
+        state.reads += 1;
+        state.bytes_read += count as u64;
+        Ok(count)
+    }
+
+    fn begin_writeback(&self, from: u64, to: u64) {
+        self.disk.state.lock().begun.push(from..to);
+    }
+
+    fn sync(&self, kind: SyncKind) -> io::Result<()> {
+        if self.disk.state.lock().syncs_fail {
+            return Err(io::Error::other("the device is gone"));
+        }
+        self.disk.state.lock().steps.push('s');
+        if matches!(self.disk.files, Files::Images) { self.file.sync(kind) } else { Ok(()) }
+    }
+
+    fn truncate(&self, bytes: u64) -> io::Result<()> {
+        self.disk.state.lock().steps.push('t');
+        self.file.truncate(bytes)
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+}

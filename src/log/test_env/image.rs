@@ -1,0 +1,237 @@
+//! [`ImageDisk`]: files in memory with cached and durable content, which can run out of space and lose power.
+
+use super::State;
+use crate::env::{DirEntry, Disk, DiskFile, OpenMode, SyncKind};
+use parking_lot::Mutex;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+#[derive(Clone, Default)]
+pub(super) struct Image {
+    pub(super) cache: Vec<u8>,
+    pub(super) durable: Vec<u8>,
+    pub(super) dirty: Vec<Range<usize>>,
+}
+
+pub(super) type Node = Arc<Mutex<Image>>;
+
+#[derive(Clone)]
+pub(super) struct ImageDisk(pub(super) Arc<Mutex<State>>);
+
+pub(super) struct ImageFile {
+    node: Node,
+    disk: ImageDisk,
+}
+
+impl State {
+    /// The space of a removed file is free at once, even if the file is open.
+    fn give_back(&mut self, removed: Option<Node>) {
+        if let (Some(node), Some(room)) = (removed, &mut self.room) {
+            *room += node.lock().cache.len() as u64;
+        }
+    }
+}
+
+impl ImageDisk {
+    fn take_descriptor(&self) -> io::Result<()> {
+        if self.0.lock().without_descriptors { Err(io::ErrorKind::ResourceBusy.into()) } else { Ok(()) }
+    }
+
+    fn operate(&self) -> io::Result<()> {
+        let mut state = self.0.lock();
+        state.operations += 1;
+        match state.dies_at {
+            Some(at) if state.operations > at => Err(io::Error::other("the process is dead")),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Disk for ImageDisk {
+    type File = ImageFile;
+    type DirLock = ();
+
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<ImageFile> {
+        self.take_descriptor()?;
+        if mode == OpenMode::CreateNew {
+            self.operate()?;
+        }
+        let mut state = self.0.lock();
+        let node = match (state.names.get(path), mode) {
+            (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
+            (Some(node), _) => node.clone(),
+            (None, OpenMode::CreateNew) => {
+                let node = Node::default();
+                state.names.insert(path.to_path_buf(), node.clone());
+                node
+            }
+            (None, _) => return Err(io::ErrorKind::NotFound.into()),
+        };
+        Ok(ImageFile { node, disk: self.clone() })
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.operate()?;
+        let mut state = self.0.lock();
+        let node = state.names.remove(from).ok_or(io::ErrorKind::NotFound)?;
+        let replaced = state.names.insert(to.to_path_buf(), node);
+        state.give_back(replaced);
+        Ok(())
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.operate()?;
+        let mut state = self.0.lock();
+        if state.without_links {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        let node = state.names.get(from).ok_or(io::ErrorKind::NotFound)?.clone();
+        if state.names.contains_key(to) {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        state.names.insert(to.to_path_buf(), node);
+        Ok(())
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        self.operate()?;
+        let mut state = self.0.lock();
+        let removed = state.names.remove(path);
+        let found = removed.is_some();
+        state.give_back(removed);
+        if found { Ok(()) } else { Err(io::ErrorKind::NotFound.into()) }
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
+        let mut state = self.0.lock();
+        let files = state.names.iter().filter(|(path, _)| path.parent() == Some(dir));
+        let entries = files
+            .map(|(path, node)| DirEntry {
+                name: path.file_name().unwrap_or_default().to_os_string(),
+                is_dir: false,
+                bytes: node.lock().cache.len() as u64,
+            })
+            .collect();
+        let hook = state.after_list.take();
+        drop(state);
+        if let Some(hook) = hook {
+            hook();
+        }
+        Ok(entries)
+    }
+
+    fn create_dir_all(&self, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.take_descriptor()?;
+        self.operate()?;
+        let state = &mut *self.0.lock();
+        state.durable_names.retain(|path, _| path.parent() != Some(dir));
+        let entries = state.names.iter().filter(|(path, _)| path.parent() == Some(dir));
+        state.durable_names.extend(entries.map(|(path, node)| (path.clone(), node.clone())));
+        Ok(())
+    }
+
+    fn lock_dir(&self, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn free_space(&self, _: &Path) -> io::Result<u64> {
+        Ok(self.0.lock().room.unwrap_or(u64::MAX))
+    }
+}
+
+impl DiskFile for ImageFile {
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.disk.operate()?;
+        let mut state = self.disk.0.lock();
+        let mut image = self.node.lock();
+        let is_full = state.full_at.contains(&state.writes);
+        state.writes += 1;
+        let bytes = if is_full { &bytes[..bytes.len() / 2] } else { bytes };
+        let (start, end) = (offset as usize, offset as usize + bytes.len());
+        let growth = end.saturating_sub(image.cache.len());
+        if let Some(room) = &mut state.room {
+            if growth as u64 > *room {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            *room -= growth as u64;
+        }
+        if growth > 0 {
+            image.cache.resize(end, 0);
+        }
+        image.cache[start..end].copy_from_slice(bytes);
+        image.dirty.push(start..end);
+        if is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    }
+
+    fn read_at(&self, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
+        let image = self.node.lock();
+        let from = image.cache.get(offset as usize..).unwrap_or_default();
+        let count = from.len().min(bytes.len());
+        bytes[..count].copy_from_slice(&from[..count]);
+        Ok(count)
+    }
+
+    fn sync(&self, _: SyncKind) -> io::Result<()> {
+        self.disk.operate()?;
+        {
+            let mut state = self.disk.0.lock();
+            state.mono += state.sync_takes;
+        }
+        let fails = match &mut self.disk.0.lock().sync_fails_in {
+            None => false,
+            Some(0) => true,
+            Some(left) => {
+                *left -= 1;
+                false
+            }
+        };
+        let dirty: Vec<(Range<usize>, Vec<u8>)> = {
+            let image = &mut *self.node.lock();
+            let ranges = std::mem::take(&mut image.dirty);
+            ranges.into_iter().map(|range| (range.clone(), image.cache[range].to_vec())).collect()
+        };
+        let hook = self.disk.0.lock().during_sync.take();
+        if let Some(hook) = hook {
+            hook();
+        }
+        let image = &mut *self.node.lock();
+        if fails {
+            self.disk.0.lock().sync_fails_in = None;
+            return Err(io::Error::other("the device lost a write"));
+        }
+        for (range, bytes) in dirty {
+            let len = image.durable.len().max(range.end);
+            image.durable.resize(len, 0);
+            image.durable[range].copy_from_slice(&bytes);
+        }
+        Ok(())
+    }
+
+    /// The change is durable at once.
+    fn truncate(&self, bytes: u64) -> io::Result<()> {
+        self.disk.operate()?;
+        let mut state = self.disk.0.lock();
+        let image = &mut *self.node.lock();
+        let (before, len) = (image.cache.len(), bytes as usize);
+        image.cache.truncate(len);
+        image.durable.truncate(len);
+        image.dirty.retain_mut(|range| {
+            range.end = range.end.min(len);
+            range.start < range.end
+        });
+        if let Some(room) = &mut state.room {
+            *room += before.saturating_sub(len) as u64;
+        }
+        Ok(())
+    }
+
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.node.lock().cache.len() as u64)
+    }
+}

@@ -1,0 +1,5 @@
+//! Costs as counts of events. This is a program of its own, because its allocator counts.
+#![allow(clippy::disallowed_methods, reason = "tests of the real world")]
+
+mod allocations;
+mod scaling;
