@@ -6,6 +6,7 @@
 use crate::chooser::{Stream, roll};
 use crate::disk::SimDisk;
 use crate::fault::{Fault, FaultEvent};
+use crate::host;
 use crate::scheduler::{Process, Reason};
 use crate::sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};
 use crate::trace::Event;
@@ -18,8 +19,8 @@ use std::time::Duration;
 /// A handle of the world for the process under test.
 #[derive(Clone, Debug)]
 pub struct SimEnv {
-    process: Process,
-    disk: SimDisk,
+    /// The disk of the process; `None` stands for the process that runs at the time of each call.
+    disk: Option<SimDisk>,
 }
 
 /// Two readings of clocks may differ by so many microseconds because they are rounded.
@@ -93,28 +94,36 @@ pub(crate) fn has_bad_sectors() -> bool {
 }
 
 impl SimEnv {
+    /// The environment of whichever process calls it. It has no state, like `StdEnv`, so that the server can name it anywhere.
+    #[doc(hidden)]
+    pub const RUNNING: SimEnv = SimEnv { disk: None };
+
     pub(crate) fn new(process: Process) -> SimEnv {
-        SimEnv { process, disk: SimDisk::new(process) }
+        SimEnv { disk: Some(SimDisk::new(process)) }
     }
 
     pub(crate) fn process(&self) -> Process {
-        self.process
+        match &self.disk {
+            Some(disk) => disk.process,
+            None => host::process(&host::world()),
+        }
     }
 
     /// Returns the number of this start of the process, from 1.
     pub fn incarnation(&self) -> u64 {
-        self.process.incarnation
+        self.process().incarnation
     }
 
     /// Starts a thread of the workload. Unlike [`Env::spawn`] its body may hold an `Rc`: all fibers share one OS thread.
     pub fn spawn_local(&self, name: impl Into<String>, body: impl FnOnce() + 'static) -> SimJoin {
+        let process = self.process();
         match caller() {
             Caller::Fiber(world, me) => {
-                let fiber = world.spawn(self.process.node, name.into(), Box::new(body));
+                let fiber = world.spawn(process.node, name.into(), Box::new(body));
                 world.switch_point(me);
-                SimJoin { fiber, process: self.process }
+                SimJoin { fiber, process }
             }
-            Caller::Dying => SimJoin { fiber: 0, process: Process { incarnation: 0, ..self.process } },
+            Caller::Dying => SimJoin { fiber: 0, process: Process { incarnation: 0, ..process } },
             Caller::Outside => panic!("{}", world::outside()),
             Caller::Body(_) => panic!("threads start inside Harness::run_process"),
         }
@@ -147,7 +156,7 @@ impl SimEnv {
     ///
     /// `text` is only called when a trace is recorded. The run is the same with and without it.
     pub fn tell(&self, text: impl FnOnce() -> String) {
-        match self.process.node {
+        match self.process().node {
             0 => tell(text),
             node => tell(|| format!("node {node}: {}", text())),
         }
@@ -183,15 +192,19 @@ impl Env for SimEnv {
     type Disk = SimDisk;
 
     fn disk(&self) -> &SimDisk {
-        &self.disk
+        match &self.disk {
+            Some(disk) => disk,
+            None => host::disk(),
+        }
     }
 
     fn now(&self) -> Mono {
         match caller() {
             Caller::Fiber(world, _) | Caller::Body(world) => {
+                let node = self.process().node;
                 let mut core = world.core.borrow_mut();
                 core.now_ns += 1;
-                let now = core.faults.clocks[usize::from(self.process.node)].shows(core.now_ns);
+                let now = core.faults.clocks[usize::from(node)].shows(core.now_ns);
                 core.event(Event::Now, now, 0);
                 Mono(now)
             }
@@ -203,19 +216,20 @@ impl Env for SimEnv {
     fn wall(&self) -> Wall {
         match caller() {
             Caller::Fiber(world, _) => {
+                let node = self.process().node;
                 let mut core = world.core.borrow_mut();
                 if let Some(micros) = core.faults.wall_step() {
-                    let clock = &mut core.faults.clocks[usize::from(self.process.node)];
+                    let clock = &mut core.faults.clocks[usize::from(node)];
                     clock.ahead_us = clock.ahead_us.saturating_add(micros);
                     core.wall_leaps_us += u64::try_from(micros).unwrap_or(0);
                     core.trace_faults();
                 }
-                let wall = core.wall_us(self.process.node);
+                let wall = core.wall_us(node);
                 core.wall_peak_us = core.wall_peak_us.max(wall);
                 core.event(Event::Wall, wall, 0);
                 Wall(wall)
             }
-            Caller::Body(world) => Wall(world.core.borrow().wall_us(self.process.node)),
+            Caller::Body(world) => Wall(world.core.borrow().wall_us(self.process().node)),
             Caller::Dying | Caller::Outside => Wall(0),
         }
     }
@@ -223,10 +237,11 @@ impl Env for SimEnv {
     fn sleep(&self, duration: Duration) {
         if let Caller::Fiber(world, me) = caller() {
             let ns = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
+            let node = self.process().node;
             let passes = {
                 let mut core = world.core.borrow_mut();
                 core.event(Event::Sleep, ns, 0);
-                core.faults.clocks[usize::from(self.process.node)].passes(ns)
+                core.faults.clocks[usize::from(node)].passes(ns)
             };
             world.block_for(me, passes, Reason::Sleep);
         }
@@ -282,7 +297,7 @@ impl Env for SimEnv {
 
     fn limit(&self, name: &'static str, usual: u64) -> u64 {
         let (Caller::Fiber(world, _) | Caller::Body(world)) = caller() else { return usual };
-        if let Some(limit) = world.machines.borrow_mut().get(self.process.node).limits.get(name) {
+        if let Some(limit) = world.machines.borrow_mut().get(self.process().node).limits.get(name) {
             return *limit;
         }
         if !world.core.borrow().faults.config.low_limits {

@@ -74,7 +74,7 @@ fn hash_path(path: &Path) -> u64 {
 /// The disk of a simulated world; see the module.
 #[derive(Clone, Debug)]
 pub struct SimDisk {
-    process: Process,
+    pub(crate) process: Process,
 }
 
 /// An open file of a [`SimDisk`].

@@ -44,7 +44,7 @@ pub(crate) fn world() -> Rc<World> {
 }
 
 /// Returns the process of the running fiber, also while that is being killed.
-fn process(world: &World) -> Process {
+pub(crate) fn process(world: &World) -> Process {
     let core = world.core.borrow();
     let node = world.running().map_or(0, |fiber| core.threads[fiber as usize].node);
     Process { node, incarnation: core.started[usize::from(node)] }

@@ -280,19 +280,18 @@ impl Backend {
         scripts: Arc<Scripts>,
         server_stats: Arc<Stats>,
     ) -> Result<Backend, ServerError> {
-        let env = HostEnv;
         let explain = |error: Error| unopened(config, &error);
         let engine = match config.engine {
             _ if let Some(cluster) = cluster => Some(Arc::new(EngineStore::new(cluster.engine().clone()))),
             EngineKind::Memory => None,
-            EngineKind::Aidb => Some(Arc::new(EngineStore::with_cache(open_engine(env, config)?))),
+            EngineKind::Aidb => Some(Arc::new(EngineStore::with_cache(open_engine(HostEnv, config)?))),
         };
         let stores: Vec<Arc<dyn Store>> = match (cluster, &engine) {
             (Some(cluster), _) => cluster.stores(),
             (None, Some(store)) => vec![store.clone()],
             (None, None) => vec![Arc::new(MemoryStore::in_env(HostEnv).in_place())],
         };
-        if engine.is_none() && env.disk().open(&config.data_dir.join("CURRENT"), OpenMode::Read).is_ok() {
+        if engine.is_none() && HostEnv.disk().open(&config.data_dir.join("CURRENT"), OpenMode::Read).is_ok() {
             let dir = config.data_dir.display();
             tracing::warn!("{dir} holds data on disk too, which this server does not use: see --engine aidb");
         }
@@ -303,7 +302,7 @@ impl Backend {
         };
         let groups: Vec<_> = (0..count).map(open).collect::<Result<_>>().map_err(explain)?;
         let databases = &groups[0];
-        let appending = AppendOnlyLog::new(env, config, databases.clone());
+        let appending = AppendOnlyLog::new(HostEnv, config, databases.clone());
         Ok(Backend {
             groups,
             engine,
