@@ -1,4 +1,4 @@
-//! Encrypts a log, rotates its key, and compresses archived segments. Run with `cargo run --example aof_encryption`.
+//! Encrypts a log, rotates its key, and compresses archived segments. Run with `cargo run --example aof encryption`.
 #![allow(clippy::disallowed_methods, reason = "clears directories and looks at files, outside the log")]
 
 use aidb::aof::archive::FilesystemArchiveStorage;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 const SECRET: &[u8] = b"a very secret record";
 
-fn main() -> aidb::Result<()> {
+pub(crate) fn run() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-aof-encryption");
     // Remove the files of an earlier run.
     let _ = std::fs::remove_dir_all(&dir);

@@ -1,11 +1,11 @@
-//! Follows a growing log, from this process and from another one. Run with `cargo run --example aof_tail`.
+//! Follows a growing log, from this process and from another one. Run with `cargo run --example aof tail`.
 #![allow(clippy::disallowed_methods, reason = "threads of its own, outside the log")]
 
 use aidb::aof::{Aof, AofConfig, CursorStart, Until};
 use aidb::env::StdEnv;
 use std::time::Duration;
 
-fn main() -> aidb::Result<()> {
+pub(crate) fn run() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-aof-tail");
     let (aof, _) = Aof::open(StdEnv, &dir, AofConfig::default())?;
     let first = aof.next_id();

@@ -1,9 +1,9 @@
-//! Appends to a log, and waits until records are durable. Run with `cargo run --example aof_tickets`.
+//! Appends to a log, and waits until records are durable. Run with `cargo run --example aof tickets`.
 
 use aidb::aof::{Aof, AofConfig, FlushStrategy};
 use aidb::env::StdEnv;
 
-fn main() -> aidb::Result<()> {
+pub(crate) fn run() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-aof-tickets");
     // The strategy defines when the log syncs by itself: here after 1,000 records or 50 ms, whichever comes first.
     let strategy = FlushStrategy::BatchedOrPeriodic { records: 1000, ms: 50 };
@@ -34,15 +34,21 @@ fn main() -> aidb::Result<()> {
     let refused = aof.append_if(aof.next_id(), fence - 1, b"so was I, once").unwrap_err();
     println!("refused: {refused}");
 
-    // A ticket is also a future: tasks wait without blocking their thread, under any runtime.
+    #[cfg(feature = "async")]
+    wait_in_a_task(&aof)?;
+    println!("{} records are durable in {}", aof.durable_id(), dir.display());
+    aof.close()
+}
+
+/// A ticket is also a future: tasks wait without blocking their thread, under any runtime.
+#[cfg(feature = "async")]
+fn wait_in_a_task(aof: &Aof<StdEnv>) -> aidb::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime without timers or sockets");
     runtime.block_on(async {
         let tickets = (0..100).map(|number| aof.append(format!("task {number}").as_bytes()));
         for ticket in tickets.collect::<aidb::Result<Vec<_>>>()? {
             ticket.await?;
         }
-        Ok::<(), aidb::Error>(())
-    })?;
-    println!("{} records are durable in {}", aof.durable_id(), dir.display());
-    aof.close()
+        Ok(())
+    })
 }

@@ -1,11 +1,11 @@
-//! Reads a log: one record, a range, by time, the last ones. Run with `cargo run --example aof_read`.
+//! Reads a log: one record, a range, by time, the last ones. Run with `cargo run --example aof read`.
 #![allow(clippy::disallowed_methods, reason = "clears a directory, outside the log")]
 
 use aidb::aof::{Aof, AofConfig, CursorStart, Until};
 use aidb::env::StdEnv;
 use aidb::log::LogError;
 
-fn main() -> aidb::Result<()> {
+pub(crate) fn run() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-aof-read");
     // Remove the files of an earlier run.
     let _ = std::fs::remove_dir_all(&dir);

@@ -1,9 +1,9 @@
-//! The metrics of a log, as numbers and for Prometheus. Run with `cargo run --example aof_metrics`.
+//! The metrics of a log, as numbers and for Prometheus. Run with `cargo run --example aof metrics`.
 
 use aidb::aof::{Aof, AofConfig, FlushStrategy};
 use aidb::env::StdEnv;
 
-fn main() -> aidb::Result<()> {
+pub(crate) fn run() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-aof-metrics");
     let config = AofConfig::builder().flush_strategy(FlushStrategy::Batched(500)).build()?;
     let (aof, _) = Aof::open(StdEnv, &dir, config)?;

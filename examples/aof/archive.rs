@@ -1,4 +1,4 @@
-//! Archives sealed segments to a directory, and reads them back transparently. Run with `cargo run --example aof_archive`.
+//! Archives sealed segments to a directory, and reads them back transparently. Run with `cargo run --example aof archive`.
 #![allow(clippy::disallowed_methods, reason = "clears directories and waits, outside the log")]
 
 use aidb::aof::archive::FilesystemArchiveStorage;
@@ -7,7 +7,7 @@ use aidb::env::StdEnv;
 use std::sync::Arc;
 use std::time::Duration;
 
-fn main() -> aidb::Result<()> {
+pub(crate) fn run() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-aof-archive");
     // Remove the files of an earlier run.
     let _ = std::fs::remove_dir_all(&dir);

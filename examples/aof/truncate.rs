@@ -1,5 +1,5 @@
 //! Frees space: by truncation, and by limits of size and age; a pin protects records from both. Run with
-//! `cargo run --example aof_truncate`.
+//! `cargo run --example aof truncate`.
 #![allow(clippy::disallowed_methods, reason = "clears a directory and waits, outside the log")]
 
 use aidb::aof::{Aof, AofConfig, Retention};
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 const SEGMENT_BYTES: u64 = 1 << 20;
 
-fn main() -> aidb::Result<()> {
+pub(crate) fn run() -> aidb::Result<()> {
     let dir = std::env::temp_dir().join("aidb-aof-truncate");
     // Remove the files of an earlier run.
     let _ = std::fs::remove_dir_all(&dir);
