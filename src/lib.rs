@@ -75,6 +75,7 @@ pub mod lsm;
 pub mod membership;
 #[cfg(feature = "command")]
 pub mod persistence;
+mod precompiled;
 #[cfg(all(feature = "cluster", target_os = "linux"))]
 #[doc(hidden)]
 pub mod raft;

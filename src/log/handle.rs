@@ -198,6 +198,7 @@ impl<E: Env> Log<E> {
     /// log. [`LogError::NextId`](super::LogError::NextId) for an id that is not the next one. [`NoSpace`](crate::ErrorKind::NoSpace) if the
     /// device is full: nothing was appended, and the log continues once there is space. [`Poisoned`](crate::ErrorKind::Poisoned),
     /// [`Closed`](crate::ErrorKind::Closed), and errors of the write.
+    #[inline(never)]
     pub fn append(&self, append: &Append<'_>) -> Result<Appended> {
         let inner = &*self.0;
         let len = inner.admit(append)?;
@@ -271,6 +272,7 @@ impl<E: Env> Log<E> {
     ///
     /// # Panics
     /// If `end` was not yet appended.
+    #[inline(never)]
     pub fn sync_for(&self, end: Lsn, cause: FlushCause) -> Result<()> {
         let inner = &*self.0;
         assert!(end.0 <= inner.end.load(Ordering::Acquire), "sync_to({end}) is past the end of the log");

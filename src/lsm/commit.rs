@@ -207,6 +207,7 @@ impl<E: Env> Leader<E> {
 
 impl<E: Env> Core<E> {
     /// Commits the batch and returns once it is as durable as requested.
+    #[inline(never)]
     pub(super) fn commit(&self, commit: PendingCommit<E>) -> Result<CommitInfo> {
         let durability = commit.durability;
         if commit.batch.is_empty() {
@@ -292,6 +293,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Makes everything committed so far as durable as requested.
+    #[inline(never)]
     pub(super) fn persist(&self, durability: Durability) -> Result<()> {
         self.options.check_durability(durability)?;
         self.check_running()?;

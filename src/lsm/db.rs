@@ -92,7 +92,12 @@ impl<E: Env> Engine<E> {
     /// # Errors
     /// As [`Engine::open`].
     pub fn open_in(env: E, path: impl AsRef<Path>, options: Options) -> Result<Engine<E>> {
-        let core = Arc::new(recovery::open(env, path.as_ref(), options)?);
+        Self::open_dir(env, path.as_ref(), options)
+    }
+
+    #[inline(never)]
+    fn open_dir(env: E, path: &Path, options: Options) -> Result<Engine<E>> {
+        let core = Arc::new(recovery::open(env, path, options)?);
         // From this point on, dropping the handle stops the started threads.
         let engine = Engine(Arc::new(EngineHandle::new(Arc::clone(&core))));
         core.start_threads()?;
@@ -333,6 +338,7 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// As [`Engine::persist`].
+    #[inline(never)]
     pub fn sync_to(&self, lsn: Lsn) -> Result<()> {
         let core = self.core();
         core.options.check_durability(Durability::Sync)?;
@@ -406,6 +412,7 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// A flush or compaction failed; nothing is lost.
+    #[inline(never)]
     pub fn force_compaction(&self) -> Result<()> {
         let core = self.core();
         core.flush_and_wait(None)?;
@@ -431,6 +438,7 @@ impl<E: Env> Engine<E> {
     ///
     /// # Errors
     /// The directory could not be listed, or the engine is closed.
+    #[inline(never)]
     pub fn validate_integrity(&self) -> Result<IntegrityReport> {
         self.core().check_integrity()
     }
@@ -442,6 +450,7 @@ impl<E: Env> Engine<E> {
     }
 
     /// Returns counters and sizes; see [`Statistics`].
+    #[inline(never)]
     pub fn statistics(&self) -> Statistics {
         self.core().statistics()
     }
@@ -510,6 +519,7 @@ impl<E: Env> Engine<E> {
 
 impl<E: Env> Core<E> {
     /// Returns the value of `key` as `held` sees it, or the current one.
+    #[inline(never)]
     pub(super) fn get_at(&self, tree: &Tree<E>, key: &[u8], held: Option<&Snapshot<E>>) -> Result<Option<Value>> {
         let begun = self.timings.begin_get(&self.env);
         let value = self.look_up(tree, key, held);
@@ -555,6 +565,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns true if `key` has a value, for `held` or at present.
+    #[inline(never)]
     pub(super) fn contains_at(&self, tree: &Tree<E>, key: &[u8], held: Option<&Snapshot<E>>) -> Result<bool> {
         self.check_open()?;
         tree.check_there()?;
@@ -569,6 +580,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns an iterator over the entries that `held` sees, or over the current ones.
+    #[inline(never)]
     pub(super) fn iter_at(&self, tree: &Tree<E>, bounds: Bounds, held: Option<&Snapshot<E>>) -> DbIterator {
         if let Err(error) = self.check_open().and_then(|()| tree.check_there()) {
             return DbIterator::failed(error, bounds);
@@ -595,6 +607,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Flushes and compacts the keys within `bounds`.
+    #[inline(never)]
     pub(super) fn compact_range(&self, tree: &Arc<Tree<E>>, bounds: &Bounds) -> Result<()> {
         self.check_caller()?;
         self.check_running()?;
@@ -606,6 +619,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Switches the memtable of `keyspace`, or of each one, and waits until they are tables.
+    #[inline(never)]
     pub(super) fn flush_and_wait(&self, keyspace: Option<u32>) -> Result<()> {
         self.check_caller()?;
         self.check_running()?;
@@ -646,6 +660,7 @@ impl<E: Env> Core<E> {
         self.wake_all();
     }
 
+    #[inline(never)]
     pub(super) fn close(&self) -> Result<()> {
         self.check_process()?;
         self.check_caller()?;

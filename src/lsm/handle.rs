@@ -34,6 +34,7 @@ impl<E: Env> EngineHandle<E> {
 
     /// Returns the engine of a forked child, and opens it if the directory is free. Returns `None` while the parent has the directory.
     #[cold]
+    #[inline(never)]
     pub(super) fn in_child(&self) -> Option<&Engine<E>> {
         let core = &self.core;
         if core.closing.load(Ordering::Relaxed) {

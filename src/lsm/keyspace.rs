@@ -210,6 +210,7 @@ impl<E: Env> Keyspace<E> {
     ///
     /// # Errors
     /// As [`Engine::force_compaction`].
+    #[inline(never)]
     pub fn force_compaction(&self) -> Result<()> {
         self.flush()?;
         self.engine.own().compact_all(std::slice::from_ref(&self.tree))
@@ -240,6 +241,7 @@ impl<E: Env> Engine<E> {
     ///
     /// # Durability
     /// A new keyspace is on disk when the call returns.
+    #[inline(never)]
     pub fn keyspace(&self, name: &str, options: KeyspaceOptions) -> Result<Keyspace<E>> {
         if !(1..=KEYSPACE_NAME_BYTES_MAX).contains(&name.len()) {
             let len = name.len();
@@ -367,6 +369,7 @@ impl<E: Env> Core<E> {
         Ok((Arc::clone(&writing.tree), writing))
     }
 
+    #[inline(never)]
     fn drop_keyspace(&self, name: &str) -> Result<bool> {
         self.check_caller()?;
         self.check_running()?;

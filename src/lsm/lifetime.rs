@@ -46,6 +46,7 @@ impl<E: Env> Keyspace<E> {
 }
 
 impl<E: Env> Core<E> {
+    #[inline(never)]
     fn ttl_of(&self, tree: &Tree<E>, key: &[u8]) -> Result<Option<Duration>> {
         let Some(expiry) = self.expiry_at(tree, key, None)? else { return Ok(None) };
         let left = expiry.saturating_sub(self.clock.now(&self.env));

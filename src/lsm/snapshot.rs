@@ -176,6 +176,7 @@ pub struct Snapshot<E: Env = StdEnv> {
 }
 
 impl<E: Env> Snapshot<E> {
+    #[inline(never)]
     pub(super) fn new(engine: Engine<E>) -> Snapshot<E> {
         let core = engine.own();
         planted!(core.env, "snapshot_moment_first" => {

@@ -231,6 +231,7 @@ impl<E: Env> Cursor<E> {
     }
 
     /// As [`next_ref`](Self::next_ref), also at the end of a frame or of the cursor.
+    #[inline(never)]
     fn next_anywhere(&mut self) -> Option<Result<RecordRef<'_>>> {
         loop {
             match self.prepare() {
@@ -252,6 +253,7 @@ impl<E: Env> Cursor<E> {
     ///
     /// # Errors
     /// As [`next_ref`](Self::next_ref).
+    #[inline(never)]
     pub fn next_within(&mut self, timeout: Duration) -> Option<Result<RecordRef<'_>>> {
         loop {
             match self.prepare() {

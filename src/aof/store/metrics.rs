@@ -92,6 +92,7 @@ impl<E: Env> Aof<E> {
 
     /// Returns all counters in the text format of Prometheus, version 0.0.4. Names begin with `aidb_aof_`. The server that exports the text
     /// can add labels.
+    #[inline(never)]
     pub fn prometheus(&self) -> String {
         let mut text = Text(Exposition::new("aidb_aof"));
         text.flushes(&self.flush_metrics());

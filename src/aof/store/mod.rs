@@ -194,8 +194,13 @@ impl<E: Env> Aof<E> {
     /// field out of range, [`Corruption`](crate::ErrorKind::Corruption) with file and offset, or errors of the disk. A failed open loses
     /// nothing and can be repeated.
     pub fn open(env: E, dir: impl AsRef<Path>, config: AofConfig) -> Result<(Aof<E>, RecoveryReport)> {
+        Self::open_dir(env, dir.as_ref(), config)
+    }
+
+    #[inline(never)]
+    fn open_dir(env: E, dir: &Path, config: AofConfig) -> Result<(Aof<E>, RecoveryReport)> {
         config.validate()?;
-        let dir = &env.disk().absolute(dir.as_ref());
+        let dir = &env.disk().absolute(dir);
         let dir_lock = lock(&env, dir)?;
         // Do this before the log is opened, because that would begin a new log if files are missing.
         let prepared = reconcile::prepare(&env, dir)?;
@@ -265,6 +270,7 @@ impl<E: Env> Aof<E> {
     }
 
     /// Returns all segments, oldest first, archived ones included; the last one is the active one.
+    #[inline(never)]
     pub fn segments(&self) -> Vec<SegmentEntry> {
         self.shared.entries()
     }
@@ -276,6 +282,7 @@ impl<E: Env> Aof<E> {
     ///
     /// # Durability
     /// Everything before the returned position survives a power loss.
+    #[inline(never)]
     pub fn seal(&self) -> Result<Lsn> {
         self.shared.take_background_error()?;
         let next = self.shared.log.seal()?;
@@ -342,6 +349,7 @@ impl<E: Env> Shared<E> {
     }
 
     /// Makes `edit` durable.
+    #[inline(never)]
     fn commit(&self, edit: Edit) -> Result<()> {
         self.manifest.commit(&[edit])
     }
@@ -385,6 +393,7 @@ impl<E: Env> Shared<E> {
         }
     }
 
+    #[inline(never)]
     fn close(&self) -> Result<()> {
         self.check_process()?;
         if self.closing.swap(true, Ordering::AcqRel) {

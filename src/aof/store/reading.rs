@@ -70,8 +70,13 @@ impl<E: Env> Aof<E> {
     /// [`NotFound`](crate::ErrorKind::NotFound) if the directory does not exist; [`Corruption`](crate::ErrorKind::Corruption) for a bad
     /// segment header, a missing segment or a damaged manifest; errors of the disk.
     pub fn open_read_only(env: E, dir: impl AsRef<Path>, config: AofConfig) -> Result<AofReader<E>> {
+        Self::open_dir_read_only(env, dir.as_ref(), config)
+    }
+
+    #[inline(never)]
+    fn open_dir_read_only(env: E, dir: &Path, config: AofConfig) -> Result<AofReader<E>> {
         config.validate()?;
-        let view = StoreView::open(env, dir.as_ref(), &config)?;
+        let view = StoreView::open(env, dir, &config)?;
         let readers = ReaderPool::new(view.clone(), config.open_segments_max, config.readers_max);
         Ok(AofReader { view, readers })
     }

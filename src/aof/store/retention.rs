@@ -44,6 +44,7 @@ impl<E: Env> Aof<E> {
     ///
     /// # Durability
     /// Once this has returned, the records stay removed after a power loss.
+    #[inline(never)]
     pub fn truncate_before(&self, id: u64) -> Result<u64> {
         self.shared.take_background_error()?;
         let (end, next) = self.shared.log.position();
@@ -77,6 +78,7 @@ impl<E: Env> Aof<E> {
     ///
     /// # Durability
     /// Once this has returned, the pin survives a power loss.
+    #[inline(never)]
     pub fn pin(&self, name: &str, id: u64) -> Result<()> {
         let shared = &self.shared;
         let mut keeping = shared.keeping.lock();
@@ -103,6 +105,7 @@ impl<E: Env> Aof<E> {
     ///
     /// # Errors
     /// Errors of the manifest; the pin then stays.
+    #[inline(never)]
     pub fn unpin(&self, name: &str) -> Result<bool> {
         let mut keeping = self.shared.keeping.lock();
         if !keeping.pins.contains_key(name) {

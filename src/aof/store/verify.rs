@@ -110,6 +110,7 @@ impl<E: Env> Aof<E> {
     ///
     /// # Errors
     /// Errors of reading. Damage is not an error: it is in the report.
+    #[inline(never)]
     pub fn verify(&self) -> Result<VerifyReport> {
         let Shared { env, log, archive, manifest, .. } = &*self.shared;
         let (mut report, mut local) = (VerifyReport::default(), BTreeSet::new());
@@ -134,7 +135,11 @@ impl<E: Env> Aof<E> {
     /// # Errors
     /// Errors of listing and reading. Damage is not an error: it is in the report.
     pub fn verify_read_only(env: E, dir: impl AsRef<Path>, config: &AofConfig) -> Result<VerifyReport> {
-        let dir = dir.as_ref();
+        Self::verify_dir(env, dir.as_ref(), config)
+    }
+
+    #[inline(never)]
+    fn verify_dir(env: E, dir: &Path, config: &AofConfig) -> Result<VerifyReport> {
         let (mut report, local) = verify::look_at_store(&env, dir)?;
         let manifest = match ManifestView::open(env.clone(), dir) {
             Ok(manifest) => Arc::new(manifest),
@@ -162,6 +167,7 @@ impl<E: Env> AofReader<E> {
     ///
     /// # Errors
     /// Errors of reading. Damage is not an error: it is in the report.
+    #[inline(never)]
     pub fn verify(&self) -> Result<VerifyReport> {
         let (env, manifest, dir) = (&self.view.env, &self.view.manifest, self.view.local.dir());
         let (mut report, local) = verify::look_at_store(env, dir)?;

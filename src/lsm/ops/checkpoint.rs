@@ -79,9 +79,14 @@ impl<E: Env> Engine<E> {
     /// The checkpoint survives a power loss once this method returns. After an earlier power loss the directory opens complete or is
     /// refused.
     pub fn checkpoint(&self, dir: impl AsRef<Path>) -> Result<CheckpointReport> {
+        self.checkpoint_to(dir.as_ref())
+    }
+
+    #[inline(never)]
+    fn checkpoint_to(&self, dir: &Path) -> Result<CheckpointReport> {
         let core = self.core();
         core.check_running()?;
-        let dir = core.env.disk().absolute(dir.as_ref());
+        let dir = core.env.disk().absolute(dir);
         let made = EngineDirBuilder::fill(&core.env, &dir, core.options.encryption.as_ref(), |fresh| {
             core.fill_checkpoint(fresh)
         });

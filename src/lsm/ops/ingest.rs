@@ -135,6 +135,7 @@ impl<E: Env> Core<E> {
         }
     }
 
+    #[inline(never)]
     fn try_install(&self, tree: &Arc<Tree<E>>, bounds: &Bounds, staged: Written<'_, E>) -> Result<Step<E>> {
         self.flush_overlap(tree, bounds)?;
         self.env.race_point();
@@ -404,6 +405,7 @@ impl<E: Env> Staged<'_, E> {
         Ok(self.builder.as_mut().expect("made above"))
     }
 
+    #[inline(never)]
     fn finish_table(&mut self) -> Result<()> {
         let Some(builder) = self.builder.take() else { return Ok(()) };
         let written = builder.finish()?;

@@ -164,10 +164,15 @@ impl<E: Env> Engine<E> {
     /// # Errors
     /// As [`open_read_only`](Engine::open_read_only).
     pub fn open_read_only_in(env: E, path: impl AsRef<Path>, options: Options) -> Result<ReadOnly<E>> {
+        Self::open_dir_read_only(env, path.as_ref(), options)
+    }
+
+    #[inline(never)]
+    fn open_dir_read_only(env: E, path: &Path, options: Options) -> Result<ReadOnly<E>> {
         options.validate()?;
         let options = Options { create_if_missing: false, error_if_exists: false, ..options };
         let cache = BlockCache::new(options.block_cache_bytes as u64);
-        let dir = env.disk().absolute(path.as_ref());
+        let dir = env.disk().absolute(path);
         let look = ScanContext { env: &env, dir: &dir, options: &options, cache: &cache, known: None };
         let (seen, end) = look.settled()?;
         let inner = Inner {
@@ -192,6 +197,7 @@ impl<E: Env> ReadOnly<E> {
     ///
     /// # Errors
     /// As [`Engine::open_read_only`]. The view then keeps its previous state.
+    #[inline(never)]
     pub fn refresh(&self) -> Result<SeqNum> {
         let Inner { env, dir, options, cache, .. } = &*self.inner;
         let mut last_end = self.inner.looking.lock();
@@ -283,6 +289,7 @@ impl<E: Env> ReadOnly<E> {
         }
     }
 
+    #[inline(never)]
     fn walk(&self, bounds: Bounds) -> DbIterator {
         match self.current() {
             Ok((current, view)) => DbIterator::new(Box::new(SuperSource(current)), view, bounds),
@@ -329,6 +336,7 @@ impl<E: Env> ReadOnly<E> {
     }
 
     /// Reads and checks every block of every table in all keyspaces. The log was checked when it was read.
+    #[inline(never)]
     pub fn verify(&self) -> IntegrityReport {
         let mut report = IntegrityReport::default();
         for current in self.seen().all() {
@@ -338,6 +346,7 @@ impl<E: Env> ReadOnly<E> {
     }
 
     /// Returns sizes of all keyspaces and counters of this view's reads. The writer's counters are not known here.
+    #[inline(never)]
     pub fn statistics(&self) -> Statistics {
         let (seen, cache, counters) = (self.seen(), &self.inner.cache, &self.inner.counters);
         let trees: Vec<_> = seen.all().collect();

@@ -188,6 +188,7 @@ impl<E: Env> Engine<E> {
     /// assert_eq!(db.get("to")?.unwrap(), b"10");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[inline(never)]
     pub fn transaction(&self, options: TransactionOptions) -> Transaction<E> {
         let TransactionOptions { pessimistic, lock_timeout, bytes_max } = options;
         let engine = self.here().clone();
@@ -522,6 +523,7 @@ impl<E: Env> Transaction<E> {
     ///
     /// # Durability
     /// As [`Engine::write_opt`].
+    #[inline(never)]
     pub fn commit_with(self, durability: Durability) -> Result<CommitInfo> {
         let Transaction { engine, snapshot, writes, reads, holdings, .. } = self;
         let core = engine.own();
@@ -590,6 +592,7 @@ impl<E: Env> Transaction<E> {
         }
     }
 
+    #[inline(never)]
     fn merge_at(&mut self, tree: &Arc<Tree<E>>, key: &[u8], operand: &[u8]) -> Result<()> {
         self.lock(tree, key, Mode::Exclusive)?;
         tree.check_merges()?;
@@ -629,6 +632,7 @@ impl<E: Env> Transaction<E> {
         self.write(tree, Operation { keyspace: tree.id, kind, key, value: &value })
     }
 
+    #[inline(never)]
     fn get_at(&self, tree: &Arc<Tree<E>>, key: &[u8]) -> Result<Option<Value>> {
         tree.check_there()?;
         self.own_or(tree, key, || self.get_committed(tree, key))
@@ -677,6 +681,7 @@ impl<E: Env> Transaction<E> {
         keys.iter().map(value).collect()
     }
 
+    #[inline(never)]
     fn get_locked(&mut self, tree: &Arc<Tree<E>>, key: &[u8], mode: Mode) -> Result<Option<Value>> {
         if self.holdings.is_none() {
             return self.get_at(tree, key);
@@ -710,6 +715,7 @@ impl<E: Env> Transaction<E> {
         Ok(())
     }
 
+    #[inline(never)]
     fn iter_at(&self, tree: Result<&Arc<Tree<E>>>, bounds: Bounds) -> DbIterator {
         let core = self.engine.own();
         let there = tree.and_then(|tree| core.check_open().and_then(|()| tree.check_there()).map(|()| tree));
@@ -742,6 +748,7 @@ impl<E: Env> Transaction<E> {
         self.add(Operation { keyspace: tree.id, kind: ValueKind::RangeDelete, key: &key, value: &value })
     }
 
+    #[inline(never)]
     fn write(&mut self, tree: &Arc<Tree<E>>, operation: Operation<'_>) -> Result<()> {
         self.lock(tree, operation.key, Mode::Exclusive)?;
         self.add(operation)

@@ -86,9 +86,14 @@ impl<E: Env> Engine<E> {
     /// # Durability
     /// The backup survives a power loss once this method returns. After an earlier power loss the backup is either complete or absent.
     pub fn backup(&self, dir: impl AsRef<Path>) -> Result<BackupReport> {
+        self.backup_to(dir.as_ref())
+    }
+
+    #[inline(never)]
+    fn backup_to(&self, dir: &Path) -> Result<BackupReport> {
         let core = self.core();
         core.check_running()?;
-        let made = core.backup(&Store::new(&core.env, &core.env.disk().absolute(dir.as_ref())));
+        let made = core.backup(&Store::new(&core.env, &core.env.disk().absolute(dir)));
         // Compacted tables were kept until the copy was complete.
         core.purge_obsolete();
         made

@@ -45,10 +45,15 @@ pub fn purge(dir: impl AsRef<Path>, keep: usize) -> Result<PurgeReport> {
 /// # Errors
 /// As [`purge`].
 pub fn purge_in<E: Env>(env: &E, dir: impl AsRef<Path>, keep: usize) -> Result<PurgeReport> {
+    purge_dir(env, dir.as_ref(), keep)
+}
+
+#[inline(never)]
+fn purge_dir<E: Env>(env: &E, dir: &Path, keep: usize) -> Result<PurgeReport> {
     if keep == 0 {
         return Err(Error::invalid_argument("keep is 0, must be at least 1; to keep nothing remove the directory"));
     }
-    let store = Store::new(env, dir.as_ref());
+    let store = Store::new(env, dir);
     // Return early for a directory without backups. Taking the lock would create a file in a directory that belongs to something else.
     let numbers = store.numbers()?;
     if numbers.is_empty() {

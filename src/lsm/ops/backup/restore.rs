@@ -74,7 +74,18 @@ pub fn restore_in<E: Env>(
     target: impl AsRef<Path>,
     keys: Option<&KeyRing>,
 ) -> Result<RestoreReport> {
-    let (dir, target) = (env.disk().absolute(dir.as_ref()), env.disk().absolute(target.as_ref()));
+    restore_dir(env, dir.as_ref(), number, target.as_ref(), keys)
+}
+
+#[inline(never)]
+fn restore_dir<E: Env>(
+    env: &E,
+    dir: &Path,
+    number: Option<u64>,
+    target: &Path,
+    keys: Option<&KeyRing>,
+) -> Result<RestoreReport> {
+    let (dir, target) = (env.disk().absolute(dir), env.disk().absolute(target));
     let store = Store::new(env, &dir);
     let newest = || match store.numbers()?.last() {
         Some(number) => Ok(*number),

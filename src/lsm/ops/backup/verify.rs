@@ -76,7 +76,12 @@ pub fn verify(dir: impl AsRef<Path>) -> Result<VerifyReport> {
 /// # Errors
 /// As [`verify`].
 pub fn verify_in<E: Env>(env: &E, dir: impl AsRef<Path>, keys: Option<&KeyRing>) -> Result<VerifyReport> {
-    let store = Store::new(env, dir.as_ref());
+    verify_dir(env, dir.as_ref(), keys)
+}
+
+#[inline(never)]
+fn verify_dir<E: Env>(env: &E, dir: &Path, keys: Option<&KeyRing>) -> Result<VerifyReport> {
+    let store = Store::new(env, dir);
     let mut report = VerifyReport::default();
     let (mut named, mut tables, mut logs) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
     let (mut named_values, mut values) = (BTreeSet::new(), BTreeSet::new());

@@ -87,10 +87,15 @@ pub fn repair(path: impl AsRef<Path>, options: RepairOptions) -> Result<RepairRe
 /// # Errors
 /// As [`repair`].
 pub fn repair_in<E: Env>(env: &E, path: impl AsRef<Path>, options: RepairOptions) -> Result<RepairReport> {
+    repair_dir(env, path.as_ref(), options)
+}
+
+#[inline(never)]
+fn repair_dir<E: Env>(env: &E, path: &Path, options: RepairOptions) -> Result<RepairReport> {
     let RepairOptions { dry_run, options } = options;
     options.validate()?;
     let options = Options { create_if_missing: false, error_if_exists: false, ..options };
-    let dirs = Dirs::lock(env, path.as_ref(), &options)?;
+    let dirs = Dirs::lock(env, path, &options)?;
     let mut report = RepairReport { dry_run, ..RepairReport::default() };
     let look = DamageScan::at(env, &dirs, &options, &mut report)?;
     report.needed = look.needs_repair();

@@ -1,0 +1,63 @@
+//! Compiles the engine and the record log for [`StdEnv`] in this crate, so that no program has to.
+//!
+//! Both are generic over their environment, and generic code is compiled by the crate that calls it. An optimised build makes one
+//! exception: it links to a function with `#[inline(never)]`, if a dependency has compiled it for the same types. So each large operation
+//! passes through such a function, whose only type parameter is the environment, and this file calls them all.
+//!
+//! Nothing here ever runs. The linker drops it, with all operations that a program does not use.
+
+use crate::aof::{Aof, AofConfig, CursorStart};
+use crate::env::StdEnv;
+use crate::{DB, Durability, KeyspaceOptions, Options, RepairOptions, Result, TransactionOptions, WriteBatch, backup};
+use std::path::Path;
+use std::time::Duration;
+
+type Calls = fn(&Path, &[u8]) -> Result<()>;
+
+/// The compiler emits every static, and the functions that it names.
+#[expect(dead_code, reason = "only the compiler reads it")]
+static ALL: [Calls; 4] = [engine, transactions, directories, record_log];
+
+fn engine(dir: &Path, key: &[u8]) -> Result<()> {
+    let db = DB::open(dir, Options::default())?;
+    db.sync_to(db.write(WriteBatch::new())?.lsn)?;
+    db.persist(Durability::Sync)?;
+    db.ingest([(key, key)])?;
+    let _ = (db.get(key), db.contains_key(key), db.ttl(key), db.iter(), db.snapshot(), db.statistics());
+    db.keyspace("", KeyspaceOptions::default())?.force_compaction()?;
+    db.drop_keyspace("")?;
+    db.compact_range(key..)?;
+    db.force_compaction()?;
+    db.validate_integrity()?;
+    db.checkpoint(dir)?;
+    db.backup(dir)?;
+    db.close()
+}
+
+fn transactions(dir: &Path, key: &[u8]) -> Result<()> {
+    let mut transaction = DB::open(dir, Options::default())?.transaction(TransactionOptions::default());
+    let _ = (transaction.get(key), transaction.get_for_update(key), transaction.iter());
+    transaction.put(key, key)?;
+    transaction.merge(key, key)?;
+    transaction.commit().map(drop)
+}
+
+fn directories(dir: &Path, _: &[u8]) -> Result<()> {
+    let view = DB::open_read_only(dir, Options::default())?;
+    let _ = (view.refresh(), view.iter(), view.verify(), view.statistics());
+    backup::verify_in(&StdEnv, dir, None)?;
+    backup::purge_in(&StdEnv, dir, 1)?;
+    backup::restore_in(&StdEnv, dir, None, dir, None)?;
+    crate::repair(dir, RepairOptions::default()).map(drop)
+}
+
+fn record_log(dir: &Path, record: &[u8]) -> Result<()> {
+    let (log, _) = Aof::open(StdEnv, dir, AofConfig::default())?;
+    log.append_if(1, 1, record)?.wait()?;
+    let _ = (log.read(1), log.seal(), log.segments(), log.verify(), log.prometheus());
+    let _ = (log.pin("", 1), log.unpin(""), log.truncate_before(1));
+    log.cursor(CursorStart::First)?.next_within(Duration::ZERO);
+    Aof::open_read_only(StdEnv, dir, AofConfig::default())?.verify()?;
+    Aof::verify_read_only(StdEnv, dir, &AofConfig::default())?;
+    log.close()
+}
