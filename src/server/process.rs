@@ -20,7 +20,7 @@ use crate::server::{Server, tls};
 /// The server could not start. The message names the reason and the solution.
 pub fn run(mut config: Config) -> Result<(), String> {
     config.read_passwords(&HostEnv)?;
-    Cluster::load_at_start(HostEnv, &config)?;
+    Cluster::load_at_start(&config)?;
     Ok(Host::run(config.threads, serve(config)).map_err(|error| format!("cannot start: {error}"))??)
 }
 

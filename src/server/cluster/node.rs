@@ -197,7 +197,7 @@ impl Cluster {
         let listener = bind_link_port(members, config)?;
         let node_listener = if has_one_group { Some(bind_node_port(config)?) } else { None };
         if !place.has_joined {
-            load(env, config, members)?;
+            load(config, members)?;
         }
         let keys = options.encryption.clone();
         dir.create()?;

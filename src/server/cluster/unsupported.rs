@@ -51,7 +51,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn load_at_start(_: crate::HostEnv, _: &Config) -> Result<(), ServerError> {
+    pub(crate) fn load_at_start(_: &Config) -> Result<(), ServerError> {
         Ok(())
     }
 

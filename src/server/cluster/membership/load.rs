@@ -68,7 +68,7 @@ impl Cluster {
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub(crate) fn load_at_start(env: HostEnv, config: &Config) -> Result<(), ServerError> {
+    pub(crate) fn load_at_start(config: &Config) -> Result<(), ServerError> {
         if config.value(setting::CLUSTER_LOAD).is_empty() || NodeDir::within(&config.data_dir).has_cluster() {
             return Ok(());
         }
@@ -76,7 +76,7 @@ impl Cluster {
         // The name of this machine may come later.
         let Ok(Some(members)) = config.find_own() else { return Ok(()) };
         config.check_reach(&members)?;
-        load(env, config, &members)
+        load(config, &members)
     }
 }
 
@@ -84,13 +84,13 @@ impl Cluster {
 ///
 /// # Errors
 /// The data cannot be loaded. Nothing has changed, and the text says what to do.
-pub(crate) fn load(env: HostEnv, config: &Config, members: &NodeList) -> Result<(), ServerError> {
+pub(crate) fn load(config: &Config, members: &NodeList) -> Result<(), ServerError> {
     let (source, dir) = (config.value(setting::CLUSTER_LOAD), NodeDir::within(&config.data_dir));
     if source.is_empty() || dir.has(NodeFile::Engine) {
         return Ok(());
     }
     let groups = groups_in(&dir, config)?;
-    let loaded = found(env, config, members, groups, Path::new(&source))
+    let loaded = found(config, members, groups, Path::new(&source))
         .map_err(|why| failure!("cluster-load: {why}; nothing was changed there, and there is no cluster yet"))?;
     let expired = if loaded.expired > 0 { format!(", {} had expired", loaded.expired) } else { String::new() };
     tracing::info!("this cluster begins with {} keys from {source}{expired}", loaded.keys);
@@ -98,43 +98,38 @@ pub(crate) fn load(env: HostEnv, config: &Config, members: &NodeList) -> Result<
 }
 
 /// Creates the data of this node.
-fn found(
-    env: HostEnv,
-    config: &Config,
-    members: &NodeList,
-    groups: usize,
-    source: &Path,
-) -> Result<Loaded, ServerError> {
-    let source = open(env, config, source)?;
+fn found(config: &Config, members: &NodeList, groups: usize, source: &Path) -> Result<Loaded, ServerError> {
+    let source = open(config, source)?;
     let (new, dir) = (config.data_dir.join(NEW_DIR), NodeDir::within(&config.data_dir).0);
 
     NodeDir::new(&new).clear(&[])?;
     note_groups(&NodeDir::new(&new), groups)?;
-    let founding = Bootstrap::begin(env, &new, engine_options(&env, config)?, groups + 1)?;
-    let loaded = fill(env, config, &founding, groups, &source)?;
+    let founding = Bootstrap::begin(HostEnv, &new, engine_options(&HostEnv, config)?, groups + 1)?;
+    let loaded = fill(config, &founding, groups, &source)?;
     let log_bytes = config.value(setting::CLUSTER_LOG_BYTES);
     let member = NodeConfig { number: members.own, nodes: members.len() as u64, lanes: 1, log_bytes };
     founding.finish(member)?;
-    let renamed = env.disk().rename(&new, &dir).and_then(|()| env.disk().sync_dir(&config.data_dir));
+    let renamed = HostEnv.disk().rename(&new, &dir).and_then(|()| HostEnv.disk().sync_dir(&config.data_dir));
     renamed.map_err(|error| failure!("cannot rename {} to {}: {error}", new.display(), dir.display()))?;
     Ok(loaded)
 }
 
 /// Loads the data into the databases of all groups.
-fn fill(env: HostEnv, config: &Config, founding: &Bootstrap<HostEnv>, groups: usize, source: &Found) -> Result<Loaded> {
+fn fill(config: &Config, founding: &Bootstrap<HostEnv>, groups: usize, source: &Found) -> Result<Loaded> {
     let (common, count) = (Arc::<Common>::default(), if groups > 1 { 1 } else { config.databases });
     let open = |group| Databases::open_part(founding.store(group), count, common.clone(), slots_of(group, groups));
     let databases: Vec<Databases<HostEnv>> = (0..groups).map(open).collect::<Result<_>>()?;
     let limits = databases[0].limits();
     setting::LIMITS.iter().for_each(|(setting, limit)| limits.set(*limit, config.value(*setting)));
-    let (mut reported_at, context) = (env.now(), Context { now_ms: env.wall().millis(), seed: env.rand_u64() });
+    let (mut reported_at, context) =
+        (HostEnv.now(), Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() });
     let mut progress = |done: u64, all: u64| {
-        if env.now().since(reported_at) >= TELL {
-            reported_at = env.now();
+        if HostEnv.now().since(reported_at) >= TELL {
+            reported_at = HostEnv.now();
             tracing::info!("cluster-load: {}% is loaded", done * 100 / all.max(1));
         }
     };
-    let mut load = |source| dump::load_parts(&env, &databases, source, context, &mut progress);
+    let mut load = |source| dump::load_parts(&HostEnv, &databases, source, context, &mut progress);
     let loaded = match source {
         Found::File(path) => load(Source::File(path))?,
         Found::Databases { snapshot, .. } => load(Source::Databases(snapshot))?,
@@ -164,36 +159,36 @@ fn move_libraries(from: &dyn Store, to: &dyn Store) -> Result<()> {
 }
 
 /// Finds the data at `path`, and opens it for reading.
-fn open(env: HostEnv, config: &Config, path: &Path) -> Result<Found, ServerError> {
+fn open(config: &Config, path: &Path) -> Result<Found, ServerError> {
     let name = path.display();
     let number = Some(config.value(setting::CLUSTER_LOAD_BACKUP)).filter(|number| *number > 0);
-    if is_repository(&env, &name.to_string()) && !exists(&path.join("CURRENT")) {
-        let backup = Repository::open(env, &name.to_string(), keys(&env, &config.key_file)?)?.backup(number)?;
+    if is_repository(&HostEnv, &name.to_string()) && !exists(&path.join("CURRENT")) {
+        let backup = Repository::open(HostEnv, &name.to_string(), keys(&HostEnv, &config.key_file)?)?.backup(number)?;
         tracing::info!("cluster-load: reading {}", backup.manifest);
         return Ok(Found::Backup(Box::new(backup)));
     }
     if number.is_some() {
         return Err(failure!("{name} has no backups: leave out cluster-load-backup"));
     }
-    let Ok(entries) = env.disk().list(path) else {
+    let Ok(entries) = HostEnv.disk().list(path) else {
         return match exists(path) {
             true => Ok(Found::File(path.to_path_buf())),
             false => Err(failure!("{name}: there is no such file or directory")),
         };
     };
     if exists(&path.join("CURRENT")) {
-        return open_engine(env, config, path);
+        return open_engine(config, path);
     }
     if NodeDir::within(path).has(NodeFile::Engine) {
         return Err(failure!(
             "{name} has the data of a node of a cluster: `aidb export dump.rdb --data-dir {name}` copies it to a file, which can be loaded"
         ));
     }
-    let is_log = |dir: &Path| env.disk().list(dir).is_ok_and(|files| manifest(&files).is_some());
+    let is_log = |dir: &Path| HostEnv.disk().list(dir).is_ok_and(|files| manifest(&files).is_some());
     let (log, dump) = (path.join(config.value(setting::APPENDDIRNAME)), path.join(&config.dbfilename));
     match (manifest(&entries).is_some(), is_log(&log), exists(&dump)) {
-        (true, ..) => open_log(env, path),
-        (_, true, false) => open_log(env, &log),
+        (true, ..) => open_log(path),
+        (_, true, false) => open_log(&log),
         (_, false, true) => Ok(Found::File(dump)),
         (_, true, true) => {
             Err(failure!("{} and {} are both there: name the one that counts", log.display(), dump.display()))
@@ -210,9 +205,9 @@ fn manifest(entries: &[crate::env::DirEntry]) -> Option<&str> {
 }
 
 /// Opens the data of a stopped server on disk, without a change to it.
-fn open_engine(env: HostEnv, config: &Config, dir: &Path) -> Result<Found, ServerError> {
+fn open_engine(config: &Config, dir: &Path) -> Result<Found, ServerError> {
     let name = dir.display();
-    let lock = match env.disk().lock_dir(dir) {
+    let lock = match HostEnv.disk().lock_dir(dir) {
         Ok(lock) => Some(lock),
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
             return Err(failure!("{name} is in use by another process: stop that server first"));
@@ -220,8 +215,9 @@ fn open_engine(env: HostEnv, config: &Config, dir: &Path) -> Result<Found, Serve
         // A backup may be on a disk that is read-only.
         Err(_) => None,
     };
-    let opened = Engine::open_read_only_in(env, dir, engine_options(&env, config)?);
-    let snapshot = opened.and_then(|engine| DatabaseSnapshot::of(Arc::new(StoppedEngine(engine)), env.wall().millis()));
+    let opened = Engine::open_read_only_in(HostEnv, dir, engine_options(&HostEnv, config)?);
+    let snapshot =
+        opened.and_then(|engine| DatabaseSnapshot::of(Arc::new(StoppedEngine(engine)), HostEnv.wall().millis()));
     let snapshot = snapshot.map_err(|error| match error.kind() {
         ErrorKind::Key => format!("{error}; key-file names the file with the keys"),
         _ => format!("cannot read {name}: {error}"),
@@ -230,9 +226,9 @@ fn open_engine(env: HostEnv, config: &Config, dir: &Path) -> Result<Found, Serve
 }
 
 /// Executes the commands of an append-only directory in memory.
-fn open_log(env: HostEnv, dir: &Path) -> Result<Found, ServerError> {
-    let dir = env.disk().absolute(dir);
-    let files = env.disk().list(&dir).map_err(|error| failure!("cannot list {}: {error}", dir.display()))?;
+fn open_log(dir: &Path) -> Result<Found, ServerError> {
+    let dir = HostEnv.disk().absolute(dir);
+    let files = HostEnv.disk().list(&dir).map_err(|error| failure!("cannot list {}: {error}", dir.display()))?;
     let paths = LogPaths {
         data_dir: dir.parent().unwrap_or(&dir).to_path_buf(),
         dir_name: dir.file_name().unwrap_or_default().to_string_lossy().into_owned(),
@@ -240,9 +236,9 @@ fn open_log(env: HostEnv, dir: &Path) -> Result<Found, ServerError> {
     };
     let loaded = (|| {
         let databases = Databases::open(Arc::new(MemoryStore::<HostEnv>::new()), DATABASES)?;
-        let now_ms = env.wall().millis();
-        let mut replayer = Replayer::new(env, &databases, now_ms);
-        let loaded = Files::find(&env, &paths)?.load(&env, &paths, true, &mut replayer)?;
+        let now_ms = HostEnv.wall().millis();
+        let mut replayer = Replayer::new(HostEnv, &databases, now_ms);
+        let loaded = Files::find(&HostEnv, &paths)?.load(&HostEnv, &paths, true, &mut replayer)?;
         if let Some((path, at)) = loaded.torn {
             let path = path.display();
             tracing::warn!("{path} ends within a command or a transaction, at offset {at}: that is left out");
