@@ -89,10 +89,7 @@ fn is_meant(request: &[String], expected: &str) -> bool {
 #[test]
 fn drawn_rules_permit_what_they_do_in_redis() {
     const REQUESTS_PER_USER: usize = 10;
-    let Some(redis) = Redis::start() else {
-        println!("skipped: there is no redis-server");
-        return;
-    };
+    let Some(redis) = Redis::start() else { return };
     let server = InProcess::start(&[]);
     let [mut theirs, mut ours] = [redis.address, server.address()].map(|address| {
         let url = format!("redis://{address}/?protocol=resp3");

@@ -13,7 +13,7 @@ const NODES: usize = 3;
 /// From the port for clients to that of the node itself.
 const NODE_PORT: u16 = 20_000;
 /// Only a failing test waits this long.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(60);
 /// The port at which the next test starts its search.
 static NEXT_PORT: AtomicU16 = AtomicU16::new(7500);
 

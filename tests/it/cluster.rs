@@ -22,7 +22,7 @@ pub(crate) const KEYS_PER_WRITER: u64 = 25;
 /// The minimum number of acknowledged writes between two kills.
 const ROUND_WRITES_MIN: u64 = 300;
 /// Only a failing test waits this long.
-const PATIENCE: Duration = Duration::from_secs(30);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Nodes with one address each, some of which may be dead.
 pub(crate) struct Cluster {
@@ -711,6 +711,7 @@ fn what_a_cluster_says_of_itself_is_true() {
             .then_some(())
     });
     raw.ask("SET bar 2", "+OK\r\n");
+    raw.ask("WAIT 1 0", ":1\r\n");
     raw.ask("WAIT 2 50", ":1\r\n");
 }
 

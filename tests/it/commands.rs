@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 
 use redis::Value;
 
-use crate::support::InProcess;
+use crate::support::{InProcess, redis_version};
 
 /// Commands that Redis 7.0 does not have, with the version that added them.
 pub(crate) const NEWER: &[(&str, &str)] = &[
@@ -92,8 +92,9 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    /// Starts it, unless it is not installed.
+    /// Starts it, if a known version is installed.
     pub(crate) fn start() -> Option<Redis> {
+        redis_version("redis-server")?;
         Redis::start_program("redis-server".as_ref())
     }
 
@@ -213,12 +214,8 @@ fn everything(address: SocketAddr) -> BTreeMap<String, String> {
 
 #[test]
 fn commands_are_described_as_by_redis() {
-    let Some(redis) = Redis::start() else {
-        println!("skipped: there is no redis-server");
-        return;
-    };
-    let info = shown(&ask(&mut connect(redis.address), &["INFO", "server"]));
-    if !info.contains("redis_version:7.0.") {
+    let Some(redis) = Redis::start() else { return };
+    if redis_version("redis-server") != Some("7.0") {
         println!("skipped: the redis-server here is not of version 7.0");
         return;
     }
@@ -246,10 +243,7 @@ fn commands_are_described_as_by_redis() {
 /// Both servers find the same keys in requests, and refuse the same requests.
 #[test]
 fn keys_of_requests_are_found_as_by_redis() {
-    let Some(redis) = Redis::start() else {
-        println!("skipped: there is no redis-server");
-        return;
-    };
+    let Some(redis) = Redis::start() else { return };
     let server = InProcess::start(&[]);
     let (mut theirs, mut ours) = (connect(redis.address), connect(server.address()));
     for request in [

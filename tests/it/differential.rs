@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::{Duration, Instant};
 
 use aidb::command::COMMANDS;
 use aidb::command::registry::{Registry, Spec};
@@ -51,8 +52,17 @@ const UNFORESEEN: &[&str] = &[
     "restore",
 ];
 
-/// Replies that depend on the time of the request, and the tolerated difference.
-const TIMES: &[(&str, i64)] = &[("ttl", 1), ("expiretime", 1), ("pttl", 2000), ("pexpiretime", 2000)];
+/// Commands whose replies depend on the times of requests, and the milliseconds in their unit.
+const TIMES: &[(&str, i64)] = &[
+    ("ttl", 1000),
+    ("expiretime", 1000),
+    ("httl", 1000),
+    ("hexpiretime", 1000),
+    ("pttl", 1),
+    ("pexpiretime", 1),
+    ("hpttl", 1),
+    ("hpexpiretime", 1),
+];
 
 /// Intended differences from Redis 7.0: the command, a part of their reply, a part of ours, and the reason.
 const DIFFERENCES: &[(&str, &str, &str, &str)] = &[
@@ -125,14 +135,21 @@ fn same_numbers(theirs: &str, ours: &str) -> bool {
     theirs.len() == ours.len() && theirs.iter().zip(&ours).all(same)
 }
 
-/// Returns whether replies are equal, or within the tolerance for times.
-fn agree(spec: &Spec, theirs: &str, ours: &str) -> bool {
-    let number = |text: &str| text.strip_prefix("int(")?.strip_suffix(')')?.parse::<i64>().ok();
-    let near = |most| number(theirs).zip(number(ours)).is_some_and(|(theirs, ours)| (theirs - ours).abs() <= most);
+/// Returns whether two replies differ only in times, each by `most` or less. Negative numbers are codes, not times.
+fn near(theirs: &str, ours: &str, most: i64) -> bool {
+    let time = |text: &str| text.parse::<i64>().ok().filter(|time| *time >= 0);
+    let same = |(a, b)| a == b || time(a).zip(time(b)).is_some_and(|(a, b)| (a - b).abs() <= most);
+    let [theirs, ours] = [theirs, ours].map(|text| text.split(['(', ')']));
+    theirs.clone().count() == ours.clone().count() && theirs.zip(ours).all(same)
+}
+
+/// Returns whether replies are equal. Times may differ by the `lag` between the servers, both when they were set and when they are read.
+fn agree(spec: &Spec, theirs: &str, ours: &str, lag: Duration) -> bool {
+    let most_ms = 2 * (lag.as_millis() as i64 + 1);
     let has_scores = matches!(spec.group.name, "sorted-set" | "geo");
     theirs == ours
         || has_scores && same_numbers(theirs, ours)
-        || TIMES.iter().any(|(command, most)| *command == spec.name && near(*most))
+        || TIMES.iter().any(|(command, unit)| *command == spec.name && near(theirs, ours, most_ms / unit + 1))
 }
 
 /// Returns whether Redis leaves the result open. It defines no order by name among different scores, among a set's members, among elements
@@ -173,6 +190,8 @@ fn is_meant(name: &str, theirs: &str, ours: &str) -> bool {
 struct Pair {
     theirs: Connection,
     ours: Connection,
+    /// The longest time that both servers took for a request.
+    lag: Duration,
     meant: usize,
     wrong: Vec<String>,
 }
@@ -187,9 +206,15 @@ impl Pair {
     /// Sends a request to both; returns false for an unintended difference.
     fn compare(&mut self, spec: &Spec, request: &[String]) -> bool {
         let any_order = spec.tips.contains(&"nondeterministic_output_order");
+        if spec.name.ends_with("expire") {
+            // `GT` and `LT` compare with the last deadline, so neither server may still be in the millisecond that set it.
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let began = Instant::now();
         let [theirs, ours] =
             [&mut self.theirs, &mut self.ours].map(|connection| told(ask(connection, request), any_order));
-        if agree(spec, &theirs, &ours) {
+        self.lag = self.lag.max(began.elapsed());
+        if agree(spec, &theirs, &ours, self.lag) {
             return true;
         }
         if is_meant(spec.name, &theirs, &ours) {
@@ -221,10 +246,7 @@ fn random_commands_do_what_they_do_in_redis() {
     const REQUESTS_PER_LOOK: usize = 50;
     const REQUESTS_PER_LARGE: usize = 40;
     const WRONG_MAX: usize = 40;
-    let Some(redis) = Redis::start() else {
-        println!("skipped: there is no redis-server");
-        return;
-    };
+    let Some(redis) = Redis::start() else { return };
     let server = InProcess::start(&[]);
     let requests = if std::env::var_os("AIDB_TEST_WHOLE").is_some() { 100_000 } else { 5_000 };
     let seed = std::env::var("AIDB_TEST_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
@@ -245,7 +267,7 @@ fn random_commands_do_what_they_do_in_redis() {
     let (mut meant, mut wrong, mut called) = (0, Vec::new(), BTreeSet::new());
     for protocol in ["resp2", "resp3"] {
         let [theirs, ours] = [redis.address, server.address()].map(|address| connect(address, protocol));
-        let mut pair = Pair { theirs, ours, meant: 0, wrong: Vec::new() };
+        let mut pair = Pair { theirs, ours, lag: Duration::ZERO, meant: 0, wrong: Vec::new() };
         pair.begin_anew();
         let mut since = Vec::new();
         for number in 0..requests / 2 {

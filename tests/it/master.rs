@@ -4,14 +4,13 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::process::Command;
-use std::time::Instant;
 
 use redis::{Connection, Value};
 
 use crate::commands::{Redis, shown};
 use crate::differential::{ask, connect};
-use crate::replica::{LOGGED, PATIENCE, Writer, expect_same, follow, info};
-use crate::support::{InProcess, Process, Raw, request, until_blocked};
+use crate::replica::{LOGGED, Writer, expect_same, follow, info};
+use crate::support::{InProcess, Process, Raw, eventually, redis_version, request, until_blocked};
 
 fn number(connection: &mut Connection, section: &str, field: &str) -> u64 {
     info(connection, section, field).parse().unwrap_or_default()
@@ -20,14 +19,7 @@ fn number(connection: &mut Connection, section: &str, field: &str) -> u64 {
 /// Waits until `INFO` shows `value`.
 #[track_caller]
 fn until(connection: &mut Connection, section: &str, field: &str, value: &str) {
-    let began = Instant::now();
-    while info(connection, section, field) != value {
-        assert!(
-            began.elapsed() < PATIENCE,
-            "{field} does not become {value}, but {}",
-            info(connection, section, field)
-        );
-    }
+    eventually(&format!("{field} becomes {value}"), || info(connection, section, field) == value);
 }
 
 fn is_copied_by_redis(engine: &str) {
@@ -150,10 +142,7 @@ impl MockReplica {
     fn copy(master: &InProcess) -> MockReplica {
         let (mut link, mut observer) = (master.connect(), connect(master.address(), "resp3"));
         assert!(link.line_after("PSYNC ? -1").starts_with("+FULLRESYNC"));
-        let began = Instant::now();
-        while !info(&mut observer, "replication", "slave0").contains("state=online") {
-            assert!(began.elapsed() < PATIENCE, "the copy does not end");
-        }
+        eventually("the copy ends", || info(&mut observer, "replication", "slave0").contains("state=online"));
         MockReplica { link, observer }
     }
 
@@ -238,13 +227,13 @@ fn failover_changes_the_roles_without_a_copy() {
 
 #[test]
 fn redis_cli_gets_a_snapshot() {
+    let Some(_) = redis_version("redis-cli") else { return };
     let dir = tempfile::tempdir().expect("a directory");
     let master = InProcess::start(&[]);
     ask(&mut connect(master.address(), "resp3"), &["SET", "a", "1"]).expect("a write");
     let (port, file) = (master.address().port().to_string(), dir.path().join("copy.rdb"));
     for option in ["--rdb", "--functions-rdb"] {
-        let got = Command::new("redis-cli").args(["-p", &port, option]).arg(&file).output();
-        let Ok(got) = got else { return };
+        let got = Command::new("redis-cli").args(["-p", &port, option]).arg(&file).output().expect("it runs");
         assert!(got.status.success(), "{option}: {}", String::from_utf8_lossy(&got.stderr));
         let bytes = std::fs::read(&file).expect("a file");
         assert!(bytes.starts_with(b"REDIS0009") && bytes.len() > 50, "{option}");

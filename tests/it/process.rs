@@ -124,7 +124,7 @@ fn a_server_that_ends_executes_no_suspended_write() {
     let server = Process::start(dir.path(), &[]);
     let (mut client, mut writer) = (server.connect(), server.connect());
     client.ask("SET key old", "+OK\r\n");
-    client.ask("CLIENT PAUSE 5000 WRITE", "+OK\r\n");
+    client.ask("CLIENT PAUSE 1000000 WRITE", "+OK\r\n");
     writer.send("GET key\r\nSET key new\r\n");
     writer.expect("$3\r\nold\r\n");
     client.send("SHUTDOWN NOSAVE\r\n");

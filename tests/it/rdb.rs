@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::MetadataExt;
 use std::process::{Command, Stdio};
 
-use crate::support::{Process, Raw, command, request};
+use crate::support::{Process, Raw, command, eventually, request};
 
 const MEMORY: &[&str] = &["--engine", "memory", "--save", "3600 1000"];
 
@@ -77,7 +77,7 @@ fn data_that_cannot_be_saved_is_kept_and_not_added_to() {
     let scratch = dir.path().join("dump.rdb");
     std::fs::create_dir_all(scratch.join("taken")).expect("made");
     server.signal("TERM");
-    while told(&mut client, "rdb_last_bgsave_status") == "ok" {}
+    eventually("a save fails", || told(&mut client, "rdb_last_bgsave_status") != "ok");
     client.ask("GET key", "$5\r\nvalue\r\n");
     assert!(client.line_after("SET key 2").starts_with("-MISCONF"));
     client.send(request(&["EVAL", "return redis.call('GET', 'key')", "0"]));
@@ -122,7 +122,7 @@ fn each_changed_element_counts_for_save_points() {
     client.ask(&format!("SADD set {}", members[..50].join(" ")), ":50\r\n");
     assert_eq!(told(&mut client, "rdb_changes_since_last_save"), "50");
     client.ask(&format!("RPUSH list {}", members[50..].join(" ")), ":50\r\n");
-    while told(&mut client, "rdb_changes_since_last_save") != "0" {}
+    eventually("all is saved", || told(&mut client, "rdb_changes_since_last_save") == "0");
     server.kill();
     Process::start(dir.path(), MEMORY).connect().ask("LLEN list", ":50\r\n");
 }

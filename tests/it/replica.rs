@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use aidb::command::COMMANDS;
 use aidb::command::registry::{Registry, Spec, WRITE};
@@ -14,7 +14,7 @@ use redis::{Connection, Value};
 use crate::commands::{NEWER, Redis, items, shown};
 use crate::differential::{ask, connect, told};
 use crate::draw::Draw;
-use crate::support::{InProcess, Process};
+use crate::support::{InProcess, Process, eventually};
 
 /// Only a failing test waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -65,15 +65,11 @@ pub(crate) fn content(connection: &mut Connection, databases: usize) -> BTreeSet
 #[track_caller]
 pub(crate) fn expect_same(master: SocketAddr, replica: SocketAddr) {
     let (mut master, mut replica) = (connect(master, "resp3"), connect(replica, "resp3"));
-    let began = Instant::now();
-    let offsets = |master: &mut Connection, replica: &mut Connection| {
-        let state = info(replica, "replication", "master_link_status");
-        let offset = info(master, "replication", "master_repl_offset");
-        (state == "up" && offset == info(replica, "replication", "slave_repl_offset"), offset)
-    };
-    while !offsets(&mut master, &mut replica).0 {
-        assert!(began.elapsed() < PATIENCE, "the replica does not catch up");
-    }
+    eventually("the replica catches up", || {
+        info(&mut replica, "replication", "master_link_status") == "up"
+            && info(&mut master, "replication", "master_repl_offset")
+                == info(&mut replica, "replication", "slave_repl_offset")
+    });
     let (theirs, ours) = (content(&mut master, DATABASES), content(&mut replica, DATABASES));
     let differing: Vec<&String> = theirs.symmetric_difference(&ours).take(6).collect();
     assert!(differing.is_empty(), "of {} facts differ: {differing:#?}", theirs.len());
@@ -242,10 +238,7 @@ fn replica_refuses_writes_and_tells_its_role() {
     assert!(role.starts_with(&format!("[slave 127.0.0.1 int({}) connected", master.address.port())), "{role}");
     ask(client, &["CONFIG", "SET", "replica-serve-stale-data", "no"]).expect("a setting");
     drop(master);
-    let began = Instant::now();
-    while info(client, "replication", "master_link_status") != "down" {
-        assert!(began.elapsed() < PATIENCE, "the link stays up");
-    }
+    eventually("the link is down", || info(client, "replication", "master_link_status") == "down");
     assert!(ask(client, &["GET", "a"]).expect_err("the data may be old").contains("Link with MASTER is down"));
     ask(client, &["REPLICAOF", "NO", "ONE"]).expect("a master again");
     ask(client, &["SET", "a", "1"]).expect("a write");

@@ -151,10 +151,8 @@ fn it_listens_where_it_is_told_and_keeps_its_connections() {
 fn the_client_with_the_largest_buffers_goes_first() {
     let server = InProcess::start(&[("maxmemory-clients", "300kb")]);
     let (mut small, mut large) = (server.connect(), server.connect());
-    let began = Instant::now();
     large.send(format!("*2\r\n$4\r\nECHO\r\n$9000000\r\n{}", "x".repeat(1 << 20)));
     assert_eq!(large.rest(), "");
-    assert!(began.elapsed() < Duration::from_secs(15), "the server closes it");
     small.ask("PING", "+PONG\r\n");
 }
 

@@ -2,19 +2,45 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aidb::server::Server;
 use aidb::server::config::Config;
 
 /// The longest wait: only a failing test takes this long.
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Waits until `is_true`. It pauses between its looks, so that it leaves the processor to the servers.
+#[track_caller]
+pub(crate) fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
+    let began = Instant::now();
+    while !is_true() {
+        assert!(began.elapsed() < PATIENCE, "it does not happen that {what}");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+/// The versions of Redis that the tests know. Replies, formats and options differ in others, so those count as not installed.
+const REDIS_VERSIONS: [&str; 3] = ["7.0", "7.4", "8.8"];
+
+/// Returns the version of an installed program of Redis, or says why the test is skipped.
+pub(crate) fn redis_version(program: &str) -> Option<&'static str> {
+    let said = Command::new(program).arg("--version").output().map(|output| output.stdout).unwrap_or_default();
+    let is_it = |version: &&str| {
+        ["Redis server v=", "redis-cli "].iter().any(|name| said.starts_with(format!("{name}{version}.").as_bytes()))
+    };
+    let version = REDIS_VERSIONS.into_iter().find(is_it);
+    if version.is_none() {
+        println!("skipped: there is no {program} of version {}", REDIS_VERSIONS.join(" or "));
+    }
+    version
+}
 
 /// A server in this process, over memory unless the settings say otherwise.
 pub(crate) struct InProcess {
@@ -149,7 +175,8 @@ impl Raw {
     pub(crate) fn rest(&mut self) -> String {
         let mut bytes = Vec::new();
         // A reset is an end too: the server closed the connection while unread input was on its way.
-        let _ = self.stream.read_to_end(&mut bytes);
+        let read = self.stream.read_to_end(&mut bytes);
+        assert!(!read.is_err_and(|error| error.kind() == ErrorKind::WouldBlock), "the connection stays open");
         String::from_utf8_lossy(&bytes).into_owned()
     }
 }

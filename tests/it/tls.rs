@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::{Command, Output};
 
-use crate::support::{InProcess, Raw, free_port};
+use crate::support::{InProcess, Raw, eventually, free_port, redis_version};
 
 const NEW_KEY: [&str; 5] = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"];
 
@@ -15,9 +15,12 @@ struct Files(tempfile::TempDir);
 impl Files {
     /// Makes the CA `ca`, and certificates `server` and `client` of it; `None` if a tool is missing.
     fn new() -> Option<Files> {
-        let is_there = |program: &str, flag: &str| Command::new(program).arg(flag).output().is_ok();
-        if !is_there("openssl", "version") || !is_there("redis-cli", "--version") {
-            eprintln!("openssl or redis-cli is missing: not tested");
+        redis_version("redis-cli")?;
+        let works = |program: &str, flags: &[&str]| {
+            Command::new(program).args(flags).output().is_ok_and(|output| output.status.success())
+        };
+        if !works("openssl", &["version"]) || !works("redis-cli", &["--tls", "--version"]) {
+            println!("skipped: there is no openssl, or redis-cli lacks TLS");
             return None;
         }
         let files = Files(tempfile::tempdir().expect("a directory"));
@@ -187,10 +190,7 @@ fn one_self_signed_certificate_serves_clients_and_replicas() {
     assert_eq!(files.ask(tls, Some("ca"), &["SET", "key", "1"]), "OK");
     assert_ne!(files.ask(tls, Some("first"), &["PING"]), "PONG");
     replica.connect().ask(&format!("REPLICAOF 127.0.0.1 {}", tls.port()), "+OK\r\n");
-    let began = std::time::Instant::now();
-    while replica.connect().line_after("EXISTS key") != ":1\r\n" {
-        assert!(began.elapsed() < crate::replica::PATIENCE, "the replica gets no copy");
-    }
+    eventually("the replica has a copy", || replica.connect().line_after("EXISTS key") == ":1\r\n");
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn renewed_files_come_into_use() {
     let before = serial(&mut admin);
     renew();
     std::fs::copy(files.path("renewed.key"), files.path("server.key")).expect("copied");
-    while serial(&mut admin) == before {}
+    eventually("the certificate is replaced", || serial(&mut admin) != before);
     assert_eq!(files.ask(tls, None, &["PING"]), "PONG");
 }
 

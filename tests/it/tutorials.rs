@@ -139,7 +139,10 @@ fn failure_of(script: &str) -> Option<String> {
 /// Returns whether the programs that `lines` need are installed, or says which is not.
 fn can_run(lines: &[&str]) -> bool {
     let named = ["redis-server", "openssl"].into_iter().filter(|name| lines.iter().any(|line| line.contains(name)));
-    let is_missing = |program: &&str| Command::new(program).arg("--help").output().is_err();
+    let is_missing = |program: &&str| match program.starts_with("redis-") {
+        true => crate::support::redis_version(program).is_none(),
+        false => Command::new(program).arg("--help").output().is_err(),
+    };
     let missing = ["bash", "timeout", "redis-cli"].into_iter().chain(named).find(is_missing);
     missing.inspect(|program| eprintln!("skipped: {program} is not installed")).is_none()
 }

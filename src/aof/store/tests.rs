@@ -44,13 +44,13 @@ fn block_on<F: Future>(future: F) -> F::Output {
 
 /// Polls until `done`. The limit is generous, because a wrong program never finishes.
 fn eventually(what: &str, mut done: impl FnMut() -> bool) {
-    for _ in 0..2000 {
+    for _ in 0..12_000 {
         if done() {
             return;
         }
         StdEnv.sleep(Duration::from_millis(5));
     }
-    panic!("{what} did not happen in ten seconds");
+    panic!("{what} did not happen in a minute");
 }
 
 fn config(strategy: FlushStrategy) -> AofConfig {

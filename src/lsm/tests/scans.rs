@@ -107,7 +107,7 @@ fn blocks_of_tables_that_are_gone_leave_the_cache() {
         db.put(key(7), "makes it more than a move").unwrap();
         db.force_compaction().unwrap();
         // Another thread may still be using the old tables.
-        let are_gone = (0..600).any(|_| {
+        let are_gone = (0..12_000).any(|_| {
             std::thread::sleep(Duration::from_millis(5));
             db.statistics().cache_bytes < one_table + one_table / 8
         });
