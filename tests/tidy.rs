@@ -109,7 +109,8 @@ fn layers(source: &Source, layers: &[Layer]) -> Vec<String> {
         for (at, _) in line.match_indices("crate::") {
             let named: String = line[at + 7..].chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '_').collect();
             let known = layers.iter().any(|layer| layer.module == named);
-            if known && named != module && !layer.below.contains(&named) {
+            let is_for_tests = source.path.ends_with("tests.rs") && line[at..].starts_with("crate::log::test_env");
+            if known && !is_for_tests && named != module && !layer.below.contains(&named) {
                 offences.push(format!("{}:{}: {module} may not use {named}", source.path, number + 1));
             }
         }
@@ -534,16 +535,21 @@ fn cargo_run_starts_the_server() {
 
 #[test]
 fn every_corpus_file_is_used() {
-    let code: String = sources(CODE).into_iter().map(|source| source.text).collect();
+    let code: String =
+        sources(&["tests", "sim/tests", "sim/node", "src"]).into_iter().map(|source| source.text).collect();
     let targets = fs::read_to_string(root().join("fuzz/Cargo.toml")).unwrap_or_default();
+    // A search of all code takes long, and most files ask for the same word.
+    let mut known = BTreeMap::new();
+    let mut is_named =
+        |word: String| *known.entry(word).or_insert_with_key(|word: &String| code.contains(word.as_str()));
     let mut offences = Vec::new();
     for path in files("corpus") {
         let parts: Vec<&str> = path.split('/').collect();
         let used = match parts[1] {
             "fuzz" => targets.contains(&format!("\"{}\"", parts[2])),
             // Read as whole directories by the tests that name them.
-            "sim" | "scripts" => code.contains(&format!("corpus/{}", parts[1])),
-            "formats" => code.contains(parts[parts.len() - 1]),
+            "sim" | "scripts" => is_named(format!("corpus/{}", parts[1])),
+            "formats" => is_named(parts[parts.len() - 1].to_owned()),
             _ => path.ends_with("README.md"),
         };
         if !used {
