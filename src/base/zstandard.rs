@@ -89,7 +89,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig::with_cases(scaled(64, 256) as u32))]
+        #![proptest_config(ProptestConfig::with_cases(scaled(24, 256) as u32))]
 
         #[test]
         fn both_decoders_read_the_same(

@@ -254,6 +254,7 @@ impl<E: Env> SyncGroup<E> {
 mod tests {
     use super::*;
     use crate::env::{EnvJoin, StdEnv};
+    use crate::log::test_env::TestEnv;
     use std::sync::Arc;
     use std::sync::atomic::AtomicBool;
 
@@ -319,9 +320,10 @@ mod tests {
 
     #[test]
     fn nobody_waits_for_one_who_stays_away() {
-        let group = SyncGroup::<StdEnv>::default();
+        // It does not spin: on a busy machine each yield would give the processor away.
+        let (env, group) = (TestEnv::system(), SyncGroup::<TestEnv>::default());
         let lead = |served| {
-            assert_eq!((group.join(&StdEnv), group.close()), (Turn::Lead, 1));
+            assert_eq!((group.join(&env), group.close()), (Turn::Lead, 1));
             group.end(served, Duration::from_micros(10));
         };
         // The second leader waits for a thread that the first claimed to have served; after that the group no longer expects this thread.

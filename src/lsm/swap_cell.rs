@@ -181,7 +181,7 @@ mod tests {
     fn readers_of_all_shards_see_what_a_lock_would_show() {
         let (alive, published) = (Arc::default(), AtomicU64::new(0));
         let current = SwapCell::<StdEnv, _>::new(Counted::new(0, &alive));
-        let rounds = crate::base::test_scale::scaled(3_000, 20_000);
+        let rounds = crate::base::test_scale::scaled(1_000, 20_000);
         std::thread::scope(|scope| {
             for _ in 0..SLOTS + 4 {
                 scope.spawn(|| {

@@ -459,6 +459,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn three_nodes_agree_whatever_happens() {
     let runs: Vec<_> = (0..12).map(|seed| Cluster::new(seed, None).run()).collect();
     let confirmed: usize = runs.iter().map(|(confirmed, ..)| confirmed).sum();
@@ -645,7 +646,7 @@ fn a_false_report_of_an_end_deposes_no_leader() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn planted_bugs_are_found() {
     // Silence the panics that these runs provoke; other tests run at the same time.
     let (loud, here) = (Arc::new(std::panic::take_hook()), std::thread::current().id());

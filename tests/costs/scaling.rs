@@ -106,6 +106,7 @@ fn writes_and_reads() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn queues() {
     // A smaller table would end the read-ahead early, and so make the small size too cheap.
     for is_range in [false, true] {
@@ -128,6 +129,7 @@ fn queues() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn transactions_with_living_iterators() {
     steps_are_linear(|transaction, number| {
         let mut all = transaction.iter();

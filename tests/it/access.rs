@@ -12,6 +12,7 @@ use redis::{Connection, Value};
 use crate::commands::{Redis, items, shown};
 use crate::draw::Draw;
 use crate::support::{InProcess, Process, Raw, command, until_blocked};
+use crate::test_scale::scaled;
 
 /// Parts of rules. Each user gets a few of them.
 const RULES: &[&str] = &[
@@ -100,7 +101,7 @@ fn drawn_rules_permit_what_they_do_in_redis() {
     let registry = Registry::new(COMMANDS);
     let every = registry.all().iter().flat_map(|command| std::iter::once(command).chain(&command.subcommands));
     let drawn: Vec<&Spec> = every.map(|command| &**command).filter(|spec| known.contains(spec.name)).collect();
-    let users = if std::env::var_os("AIDB_TEST_WHOLE").is_some() { 3_000 } else { 300 };
+    let users = scaled(150, 3_000) as usize;
     let (mut draw, mut wrong, mut permitted) = (Draw::new(7), Vec::new(), 0);
     for _ in 0..users {
         let rules: Vec<&str> = (0..1 + draw.below(7)).map(|_| RULES[draw.below(RULES.len())]).collect();

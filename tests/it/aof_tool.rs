@@ -1,6 +1,7 @@
 //! `aidb aof` as a process: its output, its errors, its exit codes.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
+use crate::test_scale::scaled;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -293,7 +294,8 @@ fn a_log_that_is_written_verifies_clean() {
     let writing = ["append", &log, "--segment-bytes", "65536", "--strategy", "batched:10", "--keys", keys];
     let mut writer = command(&writing).spawn().expect("aidb runs");
     let mut input = writer.stdin.take().expect("piped");
-    for _ in 0..20 {
+    let rounds = scaled(6, 20);
+    for _ in 0..rounds {
         input.write_all(&lines(2000)).expect("it reads");
         if Path::new(&log).is_dir() {
             good(&["verify", &log], b"");
@@ -301,7 +303,7 @@ fn a_log_that_is_written_verifies_clean() {
     }
     drop(input);
     assert_eq!(finish(writer).code, Some(0));
-    assert!(good(&["verify", &log], b"").contains(" 40000 records, "));
+    assert!(good(&["verify", &log], b"").contains(&format!(" {} records, ", 2000 * rounds)));
 }
 
 #[test]

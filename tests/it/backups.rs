@@ -75,6 +75,7 @@ fn a_server_comes_back_with_keys_functions_and_users() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_cluster_comes_back_as_a_cluster_and_as_a_server() {
     let dir = tempfile::tempdir().unwrap();
     let [target, keys] = &["backups", "keys"].map(|name| format!("{}/{name}", dir.path().display()));

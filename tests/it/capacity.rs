@@ -115,7 +115,7 @@ fn export(servers: &Servers, more: &[&str]) -> (bool, String) {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn four_nodes_share_three_copies() {
     let mut servers = Servers::start();
     let mut nodes = create(&servers);

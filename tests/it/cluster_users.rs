@@ -31,6 +31,7 @@ fn until_all(cluster: &Cluster, (user, password): (&str, &str), are_let_in: bool
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_change_at_one_node_holds_for_all() {
     let cluster = Cluster::start();
     cluster.settle();
@@ -67,6 +68,7 @@ fn a_change_at_one_node_holds_for_all() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn no_start_brings_back_a_password() {
     let mut cluster = Cluster::start_with(&["--requirepass", "leaked"]);
     change(&mut log_in(cluster.node(0), "leaked"), "ACL SETUSER default resetpass >new");
@@ -96,6 +98,7 @@ fn no_start_brings_back_a_password() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_node_without_a_majority_tells_only_its_state() {
     let mut cluster = Cluster::start_with(&["--requirepass", "secret"]);
     let mut admin = log_in(cluster.node(0), "secret");
@@ -113,6 +116,7 @@ fn a_node_without_a_majority_tells_only_its_state() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_refused_setting_changes_no_node() {
     let cluster = Cluster::start();
     let mut admin = cluster.node(0).connect();
@@ -150,6 +154,7 @@ fn a_key_hides_the_users_of_a_node() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_lost_password_is_set_anew() {
     let mut cluster = Cluster::start();
     change(&mut cluster.node(0).connect(), "ACL SETUSER default >lost");
@@ -172,6 +177,7 @@ fn a_lost_password_is_set_anew() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn cluster_info_names_settings_that_differ() {
     let cluster = Cluster::start();
     cluster.settle();

@@ -1,6 +1,6 @@
 //! Random data commands, sent to this server and to a real one. Replies and values must be equal.
 //!
-//! 5,000 requests run with `cargo test`, 100,000 with the environment variable `AIDB_TEST_WHOLE` set; `AIDB_TEST_SEED` draws others.
+//! The long test sends 5,000 requests, or 100,000 with the environment variable `AIDB_TEST_WHOLE` set; `AIDB_TEST_SEED` draws others.
 //! [`DIFFERENCES`] lists the intended differences. After any other difference both servers restart, so that one error is reported once.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
 
@@ -15,6 +15,7 @@ use redis::{Connection, Value};
 use crate::commands::{Redis, items, shown};
 use crate::draw::Draw;
 use crate::support::InProcess;
+use crate::test_scale::scaled;
 
 /// The groups to draw from.
 const GROUPS: &[&str] =
@@ -243,12 +244,21 @@ impl Pair {
 
 #[test]
 fn random_commands_do_what_they_do_in_redis() {
+    compare_with_redis(800);
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn many_random_commands_do_what_they_do_in_redis() {
+    compare_with_redis(scaled(5_000, 100_000) as usize);
+}
+
+fn compare_with_redis(requests: usize) {
     const REQUESTS_PER_LOOK: usize = 50;
     const REQUESTS_PER_LARGE: usize = 40;
     const WRONG_MAX: usize = 40;
     let Some(redis) = Redis::start() else { return };
     let server = InProcess::start(&[]);
-    let requests = if std::env::var_os("AIDB_TEST_WHOLE").is_some() { 100_000 } else { 5_000 };
     let seed = std::env::var("AIDB_TEST_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
     let known = ask(&mut connect(redis.address, "resp3"), &["COMMAND", "LIST"]).expect("names");
     let known: BTreeSet<String> = items(&known).iter().map(shown).collect();

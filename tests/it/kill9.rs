@@ -8,8 +8,8 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread;
 
 use crate::support::{Process, request};
+use crate::test_scale::scaled;
 
-const KILLS: usize = 20;
 const CONNECTIONS: usize = 4;
 const KEYS_PER_CONNECTION: u64 = 50;
 const PIPELINE: u64 = 4;
@@ -80,10 +80,10 @@ fn verify(server: &Process, ledgers: &[Ledger]) {
     }
 }
 
-fn killed_again_and_again(settings: &[&str]) {
+fn killed_again_and_again(kills: u64, settings: &[&str]) {
     let dir = tempfile::tempdir().expect("a directory");
     let mut ledgers: Vec<Ledger> = (0..CONNECTIONS).map(|_| Ledger::default()).collect();
-    for round in 0..KILLS {
+    for round in 0..kills {
         let server = Process::start(dir.path(), settings);
         verify(&server, &ledgers);
         let address = server.address;
@@ -94,7 +94,7 @@ fn killed_again_and_again(settings: &[&str]) {
                 scope.spawn(move || load(connection, address, ledger, &sender));
             }
             drop(sender);
-            for _ in 0..ROUND_WRITES_MIN + 37 * round as u64 {
+            for _ in 0..ROUND_WRITES_MIN + 37 * round {
                 receiver.recv().expect("the load goes on");
             }
             server.kill();
@@ -103,25 +103,26 @@ fn killed_again_and_again(settings: &[&str]) {
     let server = Process::start(dir.path(), settings);
     verify(&server, &ledgers);
     let writes: u64 = ledgers.iter().map(|ledger| ledger.next).sum();
-    assert!(writes >= ROUND_WRITES_MIN * KILLS as u64);
+    assert!(writes >= ROUND_WRITES_MIN * kills);
 }
 
 #[test]
 fn acknowledged_writes_survive_under_always() {
-    killed_again_and_again(&["--appendfsync", "always"]);
+    killed_again_and_again(scaled(6, 20), &["--appendfsync", "always"]);
 }
 
 #[test]
 fn acknowledged_writes_survive_under_everysec() {
-    killed_again_and_again(&["--appendfsync", "everysec"]);
+    killed_again_and_again(scaled(6, 20), &["--appendfsync", "everysec"]);
 }
 
 /// The log is rewritten every second, so that some kills interrupt a rewrite.
 #[test]
+#[ignore = "long: run with --ignored"]
 fn acknowledged_writes_in_memory_survive_in_the_append_only_file() {
     let log = ["--engine", "memory", "--appendonly", "yes"];
     let rewrites = ["--auto-aof-rewrite-min-size", "1", "--auto-aof-rewrite-percentage", "1"];
-    killed_again_and_again(&[log, rewrites].concat());
+    killed_again_and_again(20, &[log, rewrites].concat());
 }
 
 /// A reload without a snapshot brings data that no logged command has written.

@@ -35,6 +35,9 @@ mod replicated;
 mod sessions;
 mod settings;
 mod support;
+#[path = "../../src/base/test_scale.rs"]
+#[allow(dead_code, unreachable_pub, reason = "public and whole in the simulator, which has the same file")]
+mod test_scale;
 mod tls;
 mod tracking;
 mod tutorials;

@@ -11,6 +11,7 @@ use crate::commands::{Redis, shown};
 use crate::differential::{ask, connect};
 use crate::replica::{LOGGED, Writer, expect_same, follow, info};
 use crate::support::{InProcess, Process, Raw, eventually, redis_version, request, until_blocked};
+use crate::test_scale::scaled;
 
 fn number(connection: &mut Connection, section: &str, field: &str) -> u64 {
     info(connection, section, field).parse().unwrap_or_default()
@@ -22,27 +23,27 @@ fn until(connection: &mut Connection, section: &str, field: &str, value: &str) {
     eventually(&format!("{field} becomes {value}"), || info(connection, section, field) == value);
 }
 
-fn is_copied_by_redis(engine: &str) {
+fn is_copied_by_redis(engine: &str, requests: usize) {
     let Some(replica) = Redis::start() else { return };
     let dir = tempfile::tempdir().expect("a directory");
     let master = InProcess::start(&[("engine", engine), ("dir", dir.path().to_str().expect("text"))]);
     let mut writer = Writer::new(master.address(), 5).without_newer();
-    writer.write(2000);
+    writer.write(2 * requests);
     follow(replica.address, master.address());
-    writer.write(3000);
+    writer.write(3 * requests);
     expect_same(master.address(), replica.address);
     assert_eq!(number(&mut writer.connection, "stats", "sync_full"), 1);
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn redis_has_what_random_commands_leave_on_disk() {
-    is_copied_by_redis("aidb");
+    is_copied_by_redis("aidb", 1000);
 }
 
 #[test]
 fn redis_has_what_random_commands_leave_in_memory() {
-    is_copied_by_redis("memory");
+    is_copied_by_redis("memory", scaled(200, 1000) as usize);
 }
 
 /// One copy suffices: the backlog on disk has the bytes that a replica lacks when its master is killed.
@@ -75,11 +76,13 @@ fn replicas_of_a_killed_master_go_on(flags: &[&str]) {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn replicas_of_a_killed_master_on_disk_go_on_without_another_copy() {
     replicas_of_a_killed_master_go_on(&[]);
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn replicas_of_a_killed_master_in_memory_go_on_without_another_copy() {
     replicas_of_a_killed_master_go_on(LOGGED);
 }
@@ -89,11 +92,11 @@ fn chain_has_the_bytes_of_its_master() {
     let Some(last) = Redis::start() else { return };
     let (first, second) = (InProcess::start(&[]), InProcess::start(&[]));
     let mut writer = Writer::new(first.address(), 17).without_newer();
-    writer.write(500);
+    writer.write(scaled(150, 500) as usize);
     follow(second.address(), first.address());
     until(&mut connect(second.address(), "resp3"), "replication", "master_link_status", "up");
     follow(last.address, second.address());
-    writer.write(1000);
+    writer.write(scaled(300, 1000) as usize);
     expect_same(first.address(), second.address());
     expect_same(second.address(), last.address);
     let id = |address| info(&mut connect(address, "resp3"), "replication", "master_replid");

@@ -26,7 +26,7 @@ fn name(node: &Process) -> String {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn nodes_join_leave_and_are_replaced_under_load() {
     let mut cluster = Cluster::start();
     cluster.settle();
@@ -103,7 +103,7 @@ fn until_whole(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn an_empty_node_that_starts_first_joins_the_others() {
     let mut cluster = Cluster::start();
     found(&cluster);
@@ -117,7 +117,7 @@ fn an_empty_node_that_starts_first_joins_the_others() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn nodes_return_under_other_addresses() {
     let mut cluster = Cluster::start();
     found(&cluster);

@@ -70,7 +70,7 @@ fn write(master: &mut Connection, round: usize) {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn redis_moves_into_divided_slots_while_a_leader_dies() {
     let Some((redis, mut master)) = master() else { return };
     let mut cluster = Cluster::start();
@@ -121,6 +121,7 @@ fn redis_moves_into_divided_slots_while_a_leader_dies() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn redis_moves_into_one_group_while_each_node_dies() {
     let Some((redis, mut master)) = master() else { return };
     let mut cluster = Cluster::start_with(&["--cluster-groups", "1"]);

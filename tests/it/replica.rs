@@ -15,6 +15,7 @@ use crate::commands::{NEWER, Redis, items, shown};
 use crate::differential::{ask, connect, told};
 use crate::draw::Draw;
 use crate::support::{InProcess, Process, eventually};
+use crate::test_scale::scaled;
 
 /// Only a failing test waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
@@ -158,9 +159,10 @@ fn copies_random_commands(engine: &str) {
     let mut writer = Writer::new(master.address, 7);
     // No pause before a copy, in which other replicas could join.
     ask(&mut writer.connection, &["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).expect("a setting");
-    writer.write(2000);
+    let requests = scaled(300, 1000) as usize;
+    writer.write(2 * requests);
     follow(replica.address(), master.address);
-    writer.write(3000);
+    writer.write(3 * requests);
     expect_same(master.address, replica.address());
     ask(&mut writer.connection, &["CONFIG", "SET", "repl-diskless-sync", "no", "rdb-del-sync-files", "yes"])
         .expect("a setting");
@@ -168,7 +170,7 @@ fn copies_random_commands(engine: &str) {
     ask(&mut client, &["REPLICAOF", "NO", "ONE"]).expect("a master");
     ask(&mut client, &["SET", "own", "1"]).expect("a write");
     follow(replica.address(), master.address);
-    writer.write(1000);
+    writer.write(requests);
     expect_same(master.address, replica.address());
 }
 
@@ -184,7 +186,7 @@ fn replica_in_memory_has_what_random_commands_leave() {
 
 /// One full copy must suffice: after a crash the replica goes on behind its data.
 fn killed_replica_goes_on(flags: &[&str]) {
-    const KILLS: usize = 8;
+    let kills = scaled(2, 8);
     let Some(master) = Redis::start() else { return };
     let dir = tempfile::tempdir().expect("a directory");
     let mut writer = Writer::new(master.address, 11);
@@ -194,8 +196,8 @@ fn killed_replica_goes_on(flags: &[&str]) {
     follow(replica.address, master.address);
     writer.write(300);
     expect_same(master.address, replica.address);
-    for kill in 0..KILLS {
-        if kill == KILLS / 2 {
+    for kill in 0..kills {
+        if kill == kills / 2 {
             ask(&mut connect(replica.address, "resp3"), &["BGREWRITEAOF"]).expect("a rewrite");
         }
         writer.write(200);

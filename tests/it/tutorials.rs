@@ -159,10 +159,10 @@ fn follow(page: &str) {
 }
 
 macro_rules! pages {
-    ($($(#[$only:meta])? $name:ident: $page:literal,)*) => {
+    ($($(#[$attribute:meta])* $name:ident: $page:literal,)*) => {
         const PAGES: &[&str] = &[$($page),*];
         $(
-            $(#[$only])?
+            $(#[$attribute])*
             #[test]
             fn $name() {
                 follow($page);
@@ -180,10 +180,16 @@ pages! {
     replication: "server/replication.md",
     tls: "server/tls.md",
     #[cfg(target_os = "linux")] backups: "server/backups.md",
-    #[cfg(target_os = "linux")] cluster_backup_and_recovery: "cluster/backup-and-recovery.md",
+    #[cfg(target_os = "linux")]
+    #[ignore = "long: run with --ignored"]
+    cluster_backup_and_recovery: "cluster/backup-and-recovery.md",
     #[cfg(target_os = "linux")] cluster_clients: "cluster/clients.md",
-    #[cfg(target_os = "linux")] cluster_membership: "cluster/membership.md",
-    #[cfg(target_os = "linux")] cluster_tutorial: "cluster/tutorial.md",
+    #[cfg(target_os = "linux")]
+    #[ignore = "long: run with --ignored"]
+    cluster_membership: "cluster/membership.md",
+    #[cfg(target_os = "linux")]
+    #[ignore = "long: run with --ignored"]
+    cluster_tutorial: "cluster/tutorial.md",
 }
 
 #[test]

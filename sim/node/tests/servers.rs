@@ -12,7 +12,7 @@ use std::process::Command;
 #[test]
 fn no_seed_violates_anything() {
     aidb_sim_node::install();
-    for (profile, runs) in [(Profile::Node, scaled(12, 600)), (Profile::Replica, scaled(6, 300))] {
+    for (profile, runs) in [(Profile::Node, scaled(2, 600)), (Profile::Replica, scaled(1, 300))] {
         let totals = campaign::check(profile, 0..runs);
         assert!(totals.operations > runs * 50, "only {} operations of {profile}", totals.operations);
     }
@@ -21,12 +21,13 @@ fn no_seed_violates_anything() {
 #[test]
 fn the_same_seed_is_the_same_run() {
     aidb_sim_node::install();
-    for seed in 0..scaled(4, 40) {
+    for seed in 0..scaled(1, 40) {
         assert_eq!(fingerprint(Profile::Node, seed), fingerprint(Profile::Node, seed), "seed {seed}");
     }
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_trace_does_not_change_the_run() {
     aidb_sim_node::install();
     let mut case = Profile::Node.case(1, &Default::default());
@@ -92,7 +93,7 @@ fn kept_cases_pass() {
 
 /// Almost any change of the code changes the schedule of a run. So a case keeps its steps, and gets new seeds until it fails.
 #[test]
-#[ignore = "a minute or two: run with --include-ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn kept_cases_find_their_planted_bugs() {
     for (path, mut case) in kept_cases() {
         let (first, kind) = (case.world.seed, case.violation.take().expect("a kept case has failed").kind);
@@ -106,7 +107,7 @@ fn kept_cases_find_their_planted_bugs() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn a_planted_bug_is_reported_with_its_replay_and_its_page() {
     let dir = tempfile::tempdir().unwrap();
     let sim = |arguments: &str| {

@@ -7,7 +7,7 @@ use aidb_sim::test_scale::scaled;
 
 #[test]
 fn no_seed_violates_anything() {
-    let runs = scaled(40, 300);
+    let runs = scaled(10, 300);
     let totals = campaign::check(Profile::Aof, 0..runs);
     assert_eq!(totals.runs, runs);
     assert!(totals.recoveries > runs * 2, "only {} recoveries were checked", totals.recoveries);

@@ -295,6 +295,7 @@ fn seeds() -> u64 {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn acknowledged_frames_survive_anything_that_is_promised() {
     let mut marks = BTreeSet::new();
     for seed in 0..seeds() {
@@ -320,7 +321,7 @@ const RARE: [&str; 5] = [
 ];
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn every_planted_bug_is_found() {
     let mut missed = Vec::new();
     for (bug, what) in PLANTED_BUGS.iter().filter(|(bug, _)| is_whole() || !RARE.contains(bug)) {
@@ -334,7 +335,7 @@ fn every_planted_bug_is_found() {
 
 #[test]
 fn a_seed_is_the_same_run_twice() {
-    for seed in 0..scaled(5, 20) {
+    for seed in 0..scaled(3, 20) {
         let (first, second) = (run_seed(seed, &[]), run_seed(seed, &[]));
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");
     }

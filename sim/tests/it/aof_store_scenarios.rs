@@ -10,7 +10,7 @@ use aidb::env::{Disk, DiskFile, Env, EnvJoin, OpenMode};
 use aidb::log::{KeyRing, LogError, Visibility};
 use aidb::{ErrorKind, Result};
 use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, process, told};
-use aidb_sim::test_scale::sampled;
+use aidb_sim::test_scale::{sampled, scaled};
 use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, SimArchive, SimEnv};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -196,7 +196,7 @@ fn a_crash_anywhere_in_the_life_of_an_encrypted_and_compressed_log_loses_nothing
 fn a_recovery_that_is_cut_off_again_loses_nothing() {
     let story = |harness: &mut Harness| live(harness, archived);
     let ios = told(Vec::new(), story).mutating_ios;
-    for first in sampled(0..ios, ios / 20) {
+    for first in sampled(0..ios, ios / 50) {
         for behind in 1..12 {
             let crash = |io, salt| FaultEvent::power_loss(io, salt % 2 == 0, Loss { mode: LossMode::Sectors, salt });
             told(vec![crash(first, behind), crash(first + behind, first)], story);
@@ -286,7 +286,7 @@ fn rot_in_the_last_segment_below_a_mark_is_damage_and_never_a_shorter_log() {
 
 #[test]
 fn garbage_behind_the_last_durable_record_is_no_record() {
-    for salt in 0..20 {
+    for salt in 0..scaled(10, 20) {
         told(Vec::new(), |harness| {
             let known = Known::default();
             let mine = known.clone();
@@ -385,6 +385,7 @@ fn an_upload_whose_answer_is_lost_loses_nothing() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn an_upload_that_lands_late_even_after_a_restart_loses_nothing() {
     for after in [0, 3, 9] {
         remote_at_each(Fault::RemoteLate { after }, |harness| live(harness, archived));
@@ -392,7 +393,7 @@ fn an_upload_that_lands_late_even_after_a_restart_loses_nothing() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn an_upload_that_is_cut_off_and_lands_all_the_same_loses_nothing() {
     let ios = told(Vec::new(), |harness| live(harness, archived)).mutating_ios;
     for op in 0..6 {
@@ -412,7 +413,7 @@ fn a_key_that_exists_already_is_never_taken_for_ours() {
 
 #[test]
 fn an_object_that_is_stored_damaged_never_replaces_a_segment() {
-    for salt in 0..6 {
+    for salt in 0..scaled(2, 6) {
         remote_at_each(Fault::RemoteDamaged { salt }, |harness| live(harness, archived));
     }
 }

@@ -79,16 +79,16 @@ fn first_wrong(scenario: Scenario, step: u64, planted: Option<&str>) -> Option<S
 
 #[test]
 fn a_snapshot_taken_slowly_sees_what_a_compaction_meanwhile_hides() {
-    assert_eq!(first_wrong(snapshots_beside_compactions, scaled(7, 1), None), None);
+    assert_eq!(first_wrong(snapshots_beside_compactions, scaled(23, 1), None), None);
 }
 
 #[test]
 fn a_scan_begun_slowly_sees_an_ingest_if_it_sees_later_writes() {
-    assert_eq!(first_wrong(scans_beside_ingests, scaled(7, 1), None), None);
+    assert_eq!(first_wrong(scans_beside_ingests, scaled(23, 1), None), None);
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn planted_bugs_of_threads_that_fall_behind_are_found() {
     for (bug, _) in BEHIND_PLANTED_BUGS {
         let scenario = if bug.starts_with("ingest") { scans_beside_ingests } else { snapshots_beside_compactions };

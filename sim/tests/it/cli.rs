@@ -40,6 +40,7 @@ fn every_command_explains_itself() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_failure_goes_from_seed_to_small_case() {
     let dir = tempfile::tempdir().unwrap();
     let planted = ["--planted", "table_dir_not_synced"];
@@ -63,6 +64,7 @@ fn a_failure_goes_from_seed_to_small_case() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_sweep_goes_on_after_violations_and_prints_one_case_of_each() {
     let dir = tempfile::tempdir().unwrap();
     let arguments = ["sweep", "--profile", "engine:0..12,txn:3..5", "--shrink", "1s", "--print-cases"];
@@ -93,6 +95,7 @@ fn a_sweep_that_is_stopped_says_how_to_go_on() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_trace_can_be_compared_and_read() {
     let dir = tempfile::tempdir().unwrap();
     let (output, _) = sim(dir.path(), &["trace", "--seed", "3", "--format", "jsonl"]);

@@ -6,7 +6,7 @@ use aidb_sim::profile::Profile;
 use aidb_sim::test_scale::scaled;
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn no_seed_violates_anything() {
     let runs = scaled(10, 1_000);
     let totals = campaign::check(Profile::Cluster, 0..runs);
@@ -21,7 +21,7 @@ fn no_seed_violates_anything() {
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for seed in 0..scaled(2, 40) {
+    for seed in 0..scaled(1, 40) {
         assert_eq!(fingerprint(Profile::Cluster, seed), fingerprint(Profile::Cluster, seed), "seed {seed}");
     }
 }

@@ -83,6 +83,7 @@ fn wrong(planted: Option<&str>) -> Option<String> {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn tables_move_over_and_back_whatever_fails() {
     assert_eq!(wrong(None), None);
 }

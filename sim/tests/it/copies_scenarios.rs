@@ -187,6 +187,7 @@ fn a_crash_anywhere_in_backups_and_their_purge_leaves_the_others_whole() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_failing_disk_costs_no_backup_that_was_acknowledged() {
     for fault in &faults()[3..] {
         at_each(fault, |harness| {

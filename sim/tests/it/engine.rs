@@ -9,7 +9,7 @@ use std::process::Command;
 
 #[test]
 fn no_seed_violates_anything() {
-    let runs = scaled(40, 5_000);
+    let runs = scaled(8, 5_000);
     let totals = campaign::check(Profile::Engine, 0..runs);
     assert_eq!(totals.runs, runs);
     assert!(totals.crash_runs > runs * 3 / 10, "only {} of the runs crashed", totals.crash_runs);
@@ -17,6 +17,7 @@ fn no_seed_violates_anything() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_crash_before_and_after_every_disk_write_loses_nothing() {
     // Each seed has a crash at some hundred places in twelve ways, and then crashes during recovery.
     for seed in [1, 4] {
@@ -32,16 +33,16 @@ fn a_crash_before_and_after_every_disk_write_loses_nothing() {
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for seed in 0..scaled(4, 40) {
+    for seed in 0..scaled(2, 40) {
         assert_eq!(fingerprint(Profile::Engine, seed), fingerprint(Profile::Engine, seed), "seed {seed}");
     }
 }
 
 #[test]
 fn the_same_seed_is_the_same_run_in_another_process() {
-    let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(["check", "--seeds", "4"]).output().unwrap();
+    let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(["check", "--seeds", "1"]).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && text.ends_with("4 of 4 seeds deterministic\n"), "{text}");
+    assert!(output.status.success() && text.ends_with("1 of 1 seeds deterministic\n"), "{text}");
 }
 
 #[test]

@@ -122,7 +122,7 @@ fn a_replica_applies_each_command_once() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn planted_bugs_of_replicas_are_found() {
     for (bug, _) in FOLLOW_PLANTED_BUGS {
         assert!(wrong(Some(bug)).is_some(), "{bug} is not found");

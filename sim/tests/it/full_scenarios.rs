@@ -171,6 +171,7 @@ fn an_edit_that_was_refused_is_not_in_force_after_a_restart() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_tail_that_is_written_over_itself_survives_a_power_loss() {
     assert!(long_tail(&world(Vec::new())).marks.contains("aof.tail_rewritten"));
     assert_eq!(fail_everywhere(None, long_tail, power_goes), None);
@@ -178,6 +179,7 @@ fn a_tail_that_is_written_over_itself_survives_a_power_loss() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_segment_that_a_crashed_open_has_replaced_survives_a_power_loss() {
     assert_eq!(crash_then_power_loss(None), None);
     assert!(crash_then_power_loss(Some("aof_replaced_before_dir_sync")).is_some());

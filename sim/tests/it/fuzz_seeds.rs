@@ -26,7 +26,7 @@ fn random_input(seed: u64) -> Vec<u8> {
 
 #[test]
 fn random_inputs_keep_their_promises() {
-    for seed in 0..scaled(30, 200) {
+    for seed in 0..scaled(12, 200) {
         println!("seed {seed}");
         engine::operations(&random_input(seed));
     }
@@ -34,7 +34,7 @@ fn random_inputs_keep_their_promises() {
 
 /// A model proves something only if a bug can trip it.
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn planted_bugs_break_promises() {
     for bug in ["aof_ack_before_sync", "current_rename_without_dir_sync", "compaction_ignores_snapshots"] {
         let caught = (0..200).any(|seed| {

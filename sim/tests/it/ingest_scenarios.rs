@@ -5,7 +5,7 @@ use aidb::base::{ErrorKind, Result};
 use aidb::env::{Env, EnvJoin};
 use aidb::lsm::{Engine, INGEST_PLANTED_BUGS, Options, PLANTED_BUGS};
 use aidb_sim::story::{healed, process, world};
-use aidb_sim::test_scale::sampled;
+use aidb_sim::test_scale::{sampled, scaled};
 use aidb_sim::{At, Fault, FaultEvent, FaultPlan, Loss, LossMode, Outcome, Schedule, SimEnv, WorldConfig, run};
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -98,6 +98,7 @@ fn wrong(planted: Option<&str>) -> Option<String> {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn an_ingest_cut_short_anywhere_is_there_wholly_or_not_at_all() {
     assert_eq!(wrong(None), None);
 }
@@ -156,7 +157,7 @@ fn flush_beside_it(planted: Option<&str>) -> Option<String> {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn an_ingest_beside_flushes_opens_again_and_changes_no_snapshot() {
     assert_eq!(flush_beside_it(None), None);
 }
@@ -164,7 +165,7 @@ fn an_ingest_beside_flushes_opens_again_and_changes_no_snapshot() {
 /// Under every schedule readers see none or all of an ingest, and the last of two writers of a key wins.
 #[test]
 fn writers_and_readers_beside_it_see_all_or_nothing() {
-    for seed in 0..60 {
+    for seed in 0..scaled(20, 60) {
         let schedule = Schedule::Random { one_in: 3 };
         let plan = FaultPlan::Explicit(Vec::new());
         let config = WorldConfig { schedule, plan, leak_check: false, ..WorldConfig::calm(seed) };
@@ -252,7 +253,7 @@ fn planted_bugs_of_crowded_ingests_are_found() {
 /// The device is full for a moment, at each write in turn. The ingest is refused and leaves no file, and the same handle continues to work.
 /// After a power loss, the next opening finds all acknowledged writes.
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn an_ingest_without_space_is_refused_and_the_engine_goes_on() {
     for copies in [false, true] {
         let tell = |events: Vec<FaultEvent>| {

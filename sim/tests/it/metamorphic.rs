@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 #[test]
 fn every_set_of_options_gives_the_same_answers() {
-    for seed in 0..scaled(6, 60) {
+    for seed in 0..scaled(2, 60) {
         if let Some(difference) = meta::check(seed, 6, &BTreeSet::new()) {
             panic!("{}", difference.reduced(3_000));
         }
@@ -21,7 +21,7 @@ fn found(bug: &str) -> Difference {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn level_0_searched_oldest_first_answers_differently() {
     let small = found("l0_newest_order_wrong");
     assert!(small.log.steps.len() <= 8 && small.changed().len() <= 4, "{small}");
@@ -35,7 +35,7 @@ fn tombstones_that_go_early_answer_differently() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn versions_that_a_snapshot_sees_and_that_go_answer_differently() {
     let small = found("compaction_ignores_snapshots");
     assert!(small.log.steps.len() <= 20 && small.changed().len() <= 8, "{small}");

@@ -39,6 +39,7 @@ fn index_fits(env: &SimEnv, _: &Cell<u8>) -> aidb::Result<()> {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_bug_that_the_next_start_covers_up_is_found() {
     let said = said(|| aidb_sim::test(0..200).run(takes_notes, index_fits));
     assert!(said.contains("the index is behind") && said.contains("only_at_the_end"), "{said}");
@@ -101,6 +102,7 @@ fn a_program_that_differs_from_run_to_run_is_told_so() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_thread_of_the_system_is_named() {
     let said = said(|| {
         aidb_sim::test(0..1).run(

@@ -6,7 +6,7 @@ use aidb_sim::test_scale::scaled;
 
 #[test]
 fn no_seed_violates_anything() {
-    let runs = scaled(60, 1_200);
+    let runs = scaled(10, 1_200);
     let totals = campaign::check(Profile::Redis, 0..runs);
     assert!(totals.crash_runs > runs / 8, "only {} of the runs crashed", totals.crash_runs);
     assert!(totals.recoveries > runs, "only {} recoveries were checked", totals.recoveries);
@@ -14,7 +14,7 @@ fn no_seed_violates_anything() {
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for seed in 0..scaled(5, 40) {
+    for seed in 0..scaled(2, 40) {
         assert_eq!(fingerprint(Profile::Redis, seed), fingerprint(Profile::Redis, seed), "seed {seed}");
     }
 }

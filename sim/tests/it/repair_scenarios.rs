@@ -197,13 +197,13 @@ fn crash_everywhere(planted: Option<&str>) -> Option<String> {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn a_repair_cut_short_anywhere_is_ended_by_a_second_one() {
     assert_eq!(crash_everywhere(None), None);
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn a_read_that_fails_for_a_moment_loses_nothing() {
     for case in CASES {
         let mut span = Span::default();

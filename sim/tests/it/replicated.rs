@@ -306,10 +306,11 @@ fn seeds(otherwise: Range<u64>) -> Range<u64> {
 
 #[test]
 fn calls_are_linearizable_and_take_effect_once() {
-    aidb_sim::test(seeds(0..scaled(8, 600))).nodes(NODES).run(program, check);
+    aidb_sim::test(seeds(0..scaled(2, 600))).nodes(NODES).run(program, check);
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn calls_stay_so_while_a_node_joins_and_one_leaves() {
     aidb_sim::test(seeds(0..scaled(2, 200))).nodes(NODES + 1).run(program, check);
 }

@@ -9,7 +9,7 @@ use aidb::base::{ErrorKind, Result};
 use aidb::env::{Disk, DiskFile, Env, OpenMode};
 use aidb::lsm::{Durability, Engine, KeyspaceOptions, WriteBatch, WriteOptions};
 use aidb_sim::story::{at_each, crash_at_each, files, flip, healed, process, told, world};
-use aidb_sim::test_scale::sampled;
+use aidb_sim::test_scale::{sampled, scaled};
 use aidb_sim::{At, Fault, FaultEvent, Harness, Loss, LossMode, SimEnv, run};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -343,7 +343,7 @@ fn an_orphan_of_a_crash_is_removed_and_its_number_not_used_again() {
 #[test]
 fn records_across_a_roll_survive_as_a_prefix() {
     for mode in [LossMode::Sectors, LossMode::Garbage, LossMode::Prefix] {
-        for salt in 0..30 {
+        for salt in 0..scaled(10, 30) {
             told(Vec::new(), |harness| {
                 process(harness, |env| {
                     let db = open(env)?;
@@ -401,7 +401,7 @@ fn power_lost_anywhere_in_a_life_leaves_no_name_without_its_file() {
 /// Pebble, RocksDB: a reused log file contains older records after the new ones. They must not return.
 #[test]
 fn records_of_a_log_file_used_again_do_not_come_back() {
-    for salt in 0..20 {
+    for salt in 0..scaled(8, 20) {
         told(Vec::new(), |harness| {
             let known = Known::default();
             let mine = known.clone();

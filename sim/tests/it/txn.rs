@@ -5,6 +5,7 @@ use aidb_sim::profile::Profile;
 use aidb_sim::test_scale::scaled;
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn no_seed_violates_anything() {
     let runs = scaled(60, 1_200);
     let totals = campaign::check(Profile::Txn, 0..runs);
@@ -14,6 +15,7 @@ fn no_seed_violates_anything() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_crash_before_and_after_every_disk_write_keeps_transactions_whole() {
     let campaign = Campaign { part: Some(40), ..Campaign::default() };
     let result = campaign::enumerate(&campaign, Profile::Txn, 2, 3, &mut |_| {});

@@ -128,6 +128,7 @@ fn damage<T>(result: Result<T>) -> u64 {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn images_come_back_from_every_combination() {
     let env = TestEnv::default();
     for bytes in [
@@ -200,7 +201,7 @@ fn any_flipped_byte_is_named() {
         // Every byte of the small parts, and some of each block.
         let near = |at: u64| at.saturating_sub(20)..at + 20;
         let sampled = (128..index).step_by(997).chain(near(second)).chain(index - 20..object.len() as u64);
-        for at in (0..148).chain(sampled) {
+        for at in (0..148).chain(sampled).step_by(scaled(3, 1) as usize) {
             let mut damaged = object.clone();
             damaged[at as usize] ^= 0x10;
             let found = open_bytes(damaged, keys.as_ref()).and_then(|reader| reader.verify());

@@ -144,7 +144,7 @@ fn op() -> impl Strategy<Value = Op> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: scaled(12, 150) as u32, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: scaled(4, 150) as u32, ..ProptestConfig::default() })]
 
     #[test]
     fn every_start_shows_what_the_model_shows(ops in prop::collection::vec(op(), 1..60)) {

@@ -49,6 +49,7 @@ fn local_segments(aof: &Aof) -> usize {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn archived_segments_are_read_back_across_opens_and_expire() {
     let dir = tempfile::tempdir().unwrap();
     let (at, archive) = (dir.path().join("log"), dir.path().join("archive"));

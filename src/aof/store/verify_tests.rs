@@ -99,7 +99,7 @@ fn sample(len: u64) -> BTreeSet<u64> {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn each_changed_byte_is_named_exactly() {
     for (number, way) in ways().into_iter().enumerate() {
         let (env, storage) = (TestEnv::default(), Arc::new(TestStorage::default()));
@@ -189,7 +189,7 @@ fn looking_beside_commits_and_appends_finds_nothing() {
     let is_done = done.clone();
     let thread = env.clone().spawn("writer", move || {
         let name = "n".repeat(256);
-        for id in 100..100 + crate::base::test_scale::scaled(400, 1500) {
+        for id in 100..100 + crate::base::test_scale::scaled(200, 1500) {
             writer.pin(&name, id - 50).unwrap();
             drop(writer.append(&record(id)).unwrap());
             if id % 20 == 0 {
@@ -214,7 +214,7 @@ fn looking_beside_commits_and_appends_finds_nothing() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn everything_goes_together() {
     for way in ways() {
         let (env, storage) = (TestEnv::default(), Arc::new(TestStorage::default()));

@@ -76,7 +76,7 @@ fn a_dead_node_is_replaced_while_a_majority_serves() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn a_group_begins_later_than_the_others() {
     let (dirs, net) = ([(); 4].map(|()| tempfile::tempdir().unwrap()), Running::default());
     let all = |later| -> Vec<Served> {

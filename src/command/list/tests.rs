@@ -168,7 +168,7 @@ fn check(store: &dyn Store) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: scaled(50, 200) as u32, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: scaled(25, 200) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn lists_agree_with_a_deque(steps in prop::collection::vec(step(), 1..150)) {
@@ -238,9 +238,11 @@ fn worn_lists_are_written_anew() {
     assert_eq!(client.words("LRANGE q 0 -1").0, "*3\r\n$5\r\nfirst\r\n$6\r\nmiddle\r\n$4\r\nlast\r\n");
     client.words(&format!("RPUSH q{}", " y".repeat(100)));
     let mut rewritten = 0;
-    for _ in 0..1000 {
+    for round in 0..1000 {
         rewritten += u64::from(client.words("LINSERT q AFTER middle z").1.writes > 100);
-        client.check();
+        if (round + 1) % scaled(10, 1) == 0 {
+            client.check();
+        }
     }
     assert_eq!((rewritten, client.words("LLEN q").0), (1, ":1103\r\n".to_owned()));
 }

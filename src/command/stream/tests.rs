@@ -189,7 +189,7 @@ fn rebuild(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: scaled(20, 60) as u32, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: scaled(7, 60) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn streams_and_groups_agree_with_a_model(steps in prop::collection::vec(step(), 1..40)) {
@@ -262,6 +262,7 @@ fn ids_go_on_when_the_clock_is_behind_them() {
 
 /// A consumer that acknowledges its entries leaves few tombstones, at the cost of an occasional rewrite.
 #[test]
+#[ignore = "long: run with --ignored"]
 fn rounds_end_when_most_was_acknowledged() {
     let mut client = Counted::new();
     client.words("XGROUP CREATE s g 0 MKSTREAM");

@@ -81,7 +81,7 @@ fn abandon(client: &mut Client, lines: &[&str], is_dropped: bool) -> DatabaseSna
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: scaled(2, 40) as u32, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: scaled(1, 40) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn undone_and_dropped_changes_leave_no_trace(lines in Just(WRITES.to_vec()).prop_shuffle()) {

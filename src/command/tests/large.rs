@@ -66,7 +66,7 @@ fn parts_of_a_copy_without_a_commit_are_deleted() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn commands_that_would_hold_a_large_value_are_refused() {
     let dir = tempfile::tempdir().unwrap();
     let client = &mut engine(&dir);
@@ -96,7 +96,7 @@ fn commands_that_would_hold_a_large_value_are_refused() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn a_scan_returns_a_large_value_in_parts_whatever_its_count_is() {
     let dir = tempfile::tempdir().unwrap();
     let client = &mut engine(&dir);

@@ -112,7 +112,7 @@ fn write_anew(client: &Client, has_snapshot: bool) {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn scripts_come_back_from_the_log() {
     for (path, script) in scripts() {
         let dir = tempfile::tempdir().expect("a temporary directory");

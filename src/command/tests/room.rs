@@ -132,7 +132,7 @@ fn evicted_of(policy: &str) -> (Vec<String>, Limited) {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn keys_in_use_stay_and_the_same_keys_go_each_time() {
     for (policy, of_thousand) in
         [("allkeys-lru", 990), ("volatile-lru", 990), ("allkeys-lfu", 990), ("volatile-lfu", 990)]

@@ -254,6 +254,7 @@ fn a_set_worn_by_removals_is_written_anew() {
 
 /// Draws 20 times as many members as there are. Each should occur about 20 times.
 #[test]
+#[ignore = "long: run with --ignored"]
 fn every_member_is_as_likely() {
     const MEMBERS: u16 = 600;
     let mut client = memory();

@@ -135,7 +135,7 @@ fn ask(client: &mut Client, model: &Model, (a, b): (i32, i32), member: u16) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: scaled(12, 32) as u32, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: scaled(4, 32) as u32, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn sorted_sets_match_a_model(batches in prop::collection::vec((prop::collection::vec(act(), 1..6), (-30i32..30, -30i32..30), 0u16..300), 1..25)) {

@@ -145,6 +145,13 @@ impl Disk for ImageDisk {
     }
 }
 
+/// Writes `bytes` at `start`. Unoptimised, `resize` would fill the new part byte by byte.
+fn put(content: &mut Vec<u8>, start: usize, bytes: &[u8]) {
+    let end = start + bytes.len();
+    content.append(&mut vec![0; end.saturating_sub(content.len())]);
+    content[start..end].copy_from_slice(bytes);
+}
+
 impl DiskFile for ImageFile {
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.disk.operate()?;
@@ -161,10 +168,7 @@ impl DiskFile for ImageFile {
             }
             *room -= growth as u64;
         }
-        if growth > 0 {
-            image.cache.resize(end, 0);
-        }
-        image.cache[start..end].copy_from_slice(bytes);
+        put(&mut image.cache, start, bytes);
         image.dirty.push(start..end);
         if is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
@@ -206,9 +210,7 @@ impl DiskFile for ImageFile {
             return Err(io::Error::other("the device lost a write"));
         }
         for (range, bytes) in dirty {
-            let len = image.durable.len().max(range.end);
-            image.durable.resize(len, 0);
-            image.durable[range].copy_from_slice(&bytes);
+            put(&mut image.durable, range.start, &bytes);
         }
         Ok(())
     }

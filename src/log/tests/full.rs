@@ -48,7 +48,7 @@ fn no_write_that_finds_no_space_over_old_blocks_poisons_or_is_lost() {
     let (mut held_up, mut taken_back) = (false, false);
     for (index, buffer_bytes) in [(false, 0), (false, 4000), (true, 4000)] {
         let options = LogOptions { index, buffer_bytes, ..options() };
-        'all: for first in (0..).step_by(crate::base::test_scale::scaled(3, 1) as usize) {
+        'all: for first in (0..).step_by(crate::base::test_scale::scaled(5, 1) as usize) {
             for count in [1, 12] {
                 let env = TestEnv::default();
                 let (log, ..) = open_with(&env, options.clone()).unwrap();

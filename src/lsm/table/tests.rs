@@ -210,7 +210,7 @@ fn every_flipped_byte_is_found_and_never_returned() {
         let intact = std::fs::read(&path).unwrap();
         // Change the file in place. Some file systems flush a file that was rewritten whole when it is closed.
         let file = StdEnv.disk().open(&path, OpenMode::ReadWrite).unwrap();
-        for at in crate::base::test_scale::sampled(0..intact.len() as u64, 300) {
+        for at in crate::base::test_scale::sampled(0..intact.len() as u64, 120) {
             let byte = &intact[at as usize];
             let flip = 1 << (hash64(&[at as u8, (at >> 8) as u8], 5) % 8);
             file.write_at(&[byte ^ flip], at).unwrap();

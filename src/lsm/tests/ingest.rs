@@ -127,7 +127,7 @@ fn writers_of_the_same_keys_go_on_beside_it() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn a_map_is_matched_through_reopening_and_copies() {
     for seed in 0..6u64 {
         let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tempfile::TempDir;
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn writers_are_told_which_thread_has_panicked() {
     for (thread, who) in [("aidb-flush", "a flush"), ("aidb-log", "thread"), ("aidb-compact", "a compaction")] {
         let dir = TempDir::new().unwrap();

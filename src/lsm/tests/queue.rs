@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tempfile::TempDir;
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn a_queue_that_is_filled_everywhere_meanwhile_is_emptied() {
     const WRITERS: u64 = 3;
     const EACH: u64 = 4000;

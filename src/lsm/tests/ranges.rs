@@ -160,7 +160,7 @@ fn a_copy_and_a_read_only_view_have_the_range_tombstones() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn reading_seeks_past_what_is_covered() {
     let dir = TempDir::new().unwrap();
     let options = Options { block_cache_bytes: 64 << 20, ..Options::default() };

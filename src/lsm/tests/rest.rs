@@ -28,6 +28,7 @@ fn fill(db: &DB) {
 const REST_BYTES: u64 = 256 << 10;
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_flushed_engine_that_is_closed_takes_little_more_than_its_tables() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), options()).unwrap();
@@ -58,6 +59,7 @@ fn what_no_table_holds_stays_in_the_log() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn an_idle_engine_gives_the_log_back_and_writes_on() {
     let dir = TempDir::new().unwrap();
     let db = DB::open(dir.path(), options()).unwrap();

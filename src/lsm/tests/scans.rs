@@ -1,7 +1,7 @@
 //! Counts the reads of scans. Long scans read large ranges, short ones read only what they need, and neither changes the cache.
 
 use super::{key, value};
-use crate::lsm::{Compression, DB, Entry, Options, Statistics, WriteBatch};
+use crate::lsm::{Compression, DB, Durability, Entry, Options, Statistics, WriteBatch};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -66,7 +66,10 @@ fn compactions_read_large_stretches_from_the_first_on() {
 
 #[test]
 fn flushes_and_compactions_fill_the_free_room_of_the_cache() {
-    let (dir, options) = (TempDir::new().unwrap(), Options { block_cache_bytes: 1 << 20, ..options() });
+    let (dir, options) = (
+        TempDir::new().unwrap(),
+        Options { block_cache_bytes: 1 << 20, durability: Durability::Buffered, ..options() },
+    );
     let db = DB::open(dir.path(), options).unwrap();
     let fill = |keys: u64| (0..keys).for_each(|number| db.put(key(number), value(number)).unwrap());
     let read = || (0..1000).for_each(|number| assert!(db.get(key(number)).unwrap().is_some()));

@@ -257,7 +257,7 @@ fn overwritten(value_bytes: usize, separated_value_bytes_min: Option<usize>) -> 
 
 /// The figures are at `Options::separated_value_bytes_min`.
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn overwriting_large_values_writes_less() {
     for value_bytes in [1 << 10, 16 << 10] {
         let (within, apart) = (overwritten(value_bytes, None), overwritten(value_bytes, Some(512)));

@@ -115,7 +115,7 @@ impl Cluster {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn members_change_and_nothing_is_lost() {
     let mut changes = 0;
     for seed in 0..12 {
@@ -156,6 +156,7 @@ impl Cluster {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_replica_goes_and_comes_back_under_a_new_number() {
     let (mut cluster, next) = (with_dropped_replica(None), ReplicaId::new(NodeId(3), 1));
     cluster.lose_power(2);

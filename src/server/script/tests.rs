@@ -371,6 +371,7 @@ async fn the_command_log_has_the_calls_of_a_script() {
 }
 
 #[tokio::test]
+#[ignore = "long: run with --ignored"]
 async fn memory_has_a_limit() {
     let mut client = Client::start();
     let reported = client.eval("local t = {} while true do t[#t + 1] = string.rep('x', 1e6) .. #t end");

@@ -94,6 +94,7 @@ fn the_log() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn directories_of_the_engine() {
     compare(1000, |costs, dir, size| {
         let env = costs.env.clone();

@@ -304,7 +304,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(crate::base::test_scale::scaled(24, 400) as u32))]
 
     #[test]
-    #[ignore = "long: run with --ignored, as .ci/run does in turns"]
+    #[ignore = "long: run with --ignored"]
     fn the_plan_ends_even_from_any_metadata(
         nodes in 3u64..8,
         zones in prop_oneof![Just(0), 1u64..5],

@@ -153,7 +153,7 @@ fn agrees_with_the_skip_list_at_every_step() {
 }
 
 #[test]
-#[ignore = "long: run with --ignored, as .ci/run does in turns"]
+#[ignore = "long: run with --ignored"]
 fn agrees_with_the_skip_list_when_deep() {
     for shape in SHAPES {
         let mut draw = Draw(7 << 40);

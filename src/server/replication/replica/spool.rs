@@ -215,7 +215,8 @@ mod tests {
         let path = dir.path().join("replication/spool");
         for (path, stops) in [(None, true), (Some(path.clone()), false)] {
             let (has_stopped, all) = passed_on(path);
-            let expected: Vec<u8> = (0..2 * MEMORY_BYTES_MAX).map(|at| (at / CHUNK_BYTES) as u8).collect();
+            let chunks = (0..2 * MEMORY_BYTES_MAX / CHUNK_BYTES).map(|number| vec![number as u8; CHUNK_BYTES]);
+            let expected = chunks.collect::<Vec<_>>().concat();
             assert!(has_stopped == stops && all == expected);
         }
         assert!(HostEnv.disk().open(&path, OpenMode::Read).is_err(), "no file remains");
