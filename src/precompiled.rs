@@ -8,7 +8,7 @@
 
 use crate::aof::{Aof, AofConfig, CursorStart};
 use crate::env::StdEnv;
-use crate::{DB, Durability, KeyspaceOptions, Options, RepairOptions, Result, TransactionOptions, WriteBatch, backup};
+use crate::{DB, Durability, KeyspaceOptions, Options, Result, TransactionOptions, WriteBatch};
 use std::path::Path;
 use std::time::Duration;
 
@@ -16,7 +16,13 @@ type Calls = fn(&Path, &[u8]) -> Result<()>;
 
 /// The compiler emits every static, and the functions that it names.
 #[expect(dead_code, reason = "only the compiler reads it")]
-static ALL: [Calls; 4] = [engine, transactions, directories, record_log];
+static ALL: &[Calls] = &[
+    engine,
+    transactions,
+    record_log,
+    #[cfg(feature = "server")]
+    maintenance,
+];
 
 fn engine(dir: &Path, key: &[u8]) -> Result<()> {
     let db = DB::open(dir, Options::default())?;
@@ -28,9 +34,6 @@ fn engine(dir: &Path, key: &[u8]) -> Result<()> {
     db.drop_keyspace("")?;
     db.compact_range(key..)?;
     db.force_compaction()?;
-    db.validate_integrity()?;
-    db.checkpoint(dir)?;
-    db.backup(dir)?;
     db.close()
 }
 
@@ -42,7 +45,15 @@ fn transactions(dir: &Path, key: &[u8]) -> Result<()> {
     transaction.commit().map(drop)
 }
 
-fn directories(dir: &Path, _: &[u8]) -> Result<()> {
+/// The tool `aidb` needs these. Few other programs do, so the library alone spares them the time.
+#[cfg(feature = "server")]
+fn maintenance(dir: &Path, _: &[u8]) -> Result<()> {
+    use crate::{RepairOptions, backup};
+    let db = DB::open(dir, Options::default())?;
+    let _ = (db.validate_integrity(), db.checkpoint(dir), db.backup(dir));
+    Aof::open(StdEnv, dir, AofConfig::default())?.0.verify()?;
+    Aof::open_read_only(StdEnv, dir, AofConfig::default())?.verify()?;
+    Aof::verify_read_only(StdEnv, dir, &AofConfig::default())?;
     let view = DB::open_read_only(dir, Options::default())?;
     let _ = (view.refresh(), view.iter(), view.verify(), view.statistics());
     backup::verify_in(&StdEnv, dir, None)?;
@@ -54,10 +65,8 @@ fn directories(dir: &Path, _: &[u8]) -> Result<()> {
 fn record_log(dir: &Path, record: &[u8]) -> Result<()> {
     let (log, _) = Aof::open(StdEnv, dir, AofConfig::default())?;
     log.append_if(1, 1, record)?.wait()?;
-    let _ = (log.read(1), log.seal(), log.segments(), log.verify(), log.prometheus());
+    let _ = (log.read(1), log.seal(), log.segments(), log.prometheus());
     let _ = (log.pin("", 1), log.unpin(""), log.truncate_before(1));
     log.cursor(CursorStart::First)?.next_within(Duration::ZERO);
-    Aof::open_read_only(StdEnv, dir, AofConfig::default())?.verify()?;
-    Aof::verify_read_only(StdEnv, dir, &AofConfig::default())?;
     log.close()
 }
