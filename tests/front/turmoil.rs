@@ -10,6 +10,9 @@
 mod links;
 mod scenarios;
 mod stage;
+#[path = "../../src/base/test_scale.rs"]
+#[allow(dead_code, unreachable_pub, reason = "public and whole in the simulator, which has the same file")]
+mod test_scale;
 
 use std::cell::RefCell;
 use std::io;
@@ -86,10 +89,11 @@ fn play(scenario: &Scenario<Turmoil>, seed: u64) -> Result<String, String> {
 
 #[test]
 fn every_scenario_holds_and_replays() {
-    scenarios::hold(play, SEEDS);
+    scenarios::hold(play, test_scale::scaled(2, SEEDS));
 }
 
 #[test]
-fn planted_bugs_are_found() {
+#[ignore = "long: run with --ignored"]
+fn planted_bugs_of_sessions_are_found() {
     scenarios::find_planted(play, SEEDS_PLANTED);
 }

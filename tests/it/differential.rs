@@ -153,10 +153,15 @@ fn agree(spec: &Spec, theirs: &str, ours: &str, lag: Duration) -> bool {
         || TIMES.iter().any(|(command, unit)| *command == spec.name && near(theirs, ours, most_ms / unit + 1))
 }
 
+/// Returns whether a request takes a range of a sorted set by name.
+pub(crate) fn is_by_name(request: &[String]) -> bool {
+    request[0].ends_with("bylex") || request[0] == "zlexcount" || request.iter().any(|word| word == "BYLEX")
+}
+
 /// Returns whether Redis leaves the result open. It defines no order by name among different scores, among a set's members, among elements
 /// with equal sort texts, or among positions at equal distance, of which a command may request only some.
 fn is_open(theirs: &mut Connection, request: &[String]) -> bool {
-    if request[0].contains("lex") || request.iter().any(|word| word == "BYLEX") {
+    if is_by_name(request) {
         return true;
     }
     if request[0].starts_with("geo") && request.iter().any(|word| word == "COUNT") {

@@ -75,6 +75,9 @@ fn obstacle() -> Option<String> {
     if let Some(program) = PROGRAMS.iter().find(|program| !runs(program)) {
         return Some(format!("there is no {program}"));
     }
+    if crate::support::redis_version("redis-cli").is_none() {
+        return Some("redis-cli has an unknown version".to_owned());
+    }
     let made = Command::new("unshare").args(["--net", "--mount", "true"]).output();
     (!made.is_ok_and(|made| made.status.success())).then(|| "this system makes no namespaces".to_owned())
 }

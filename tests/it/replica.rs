@@ -12,7 +12,7 @@ use aidb::command::registry::{Registry, Spec, WRITE};
 use redis::{Connection, Value};
 
 use crate::commands::{NEWER, Redis, items, shown};
-use crate::differential::{ask, connect, told};
+use crate::differential::{ask, connect, is_by_name, told};
 use crate::draw::Draw;
 use crate::support::{InProcess, Process, eventually};
 use crate::test_scale::scaled;
@@ -89,6 +89,8 @@ pub(crate) struct Writer {
     registry: Registry<aidb::command::CommandFn>,
     /// Commands that the replica does not know are not sent.
     has_newer: bool,
+    /// Redis defines no range of names among different scores, so such ranges are not sent.
+    is_beside_redis: bool,
 }
 
 impl Writer {
@@ -98,12 +100,17 @@ impl Writer {
             draw: Draw::new(seed),
             registry: Registry::new(COMMANDS),
             has_newer: true,
+            is_beside_redis: false,
         }
     }
 
     /// Sends only commands that a Redis 7.0 knows.
     pub(crate) fn without_newer(self) -> Writer {
-        Writer { has_newer: false, ..self }
+        Writer { has_newer: false, ..self.beside_redis() }
+    }
+
+    fn beside_redis(self) -> Writer {
+        Writer { is_beside_redis: true, ..self }
     }
 
     /// Goes on with another master.
@@ -136,6 +143,7 @@ impl Writer {
                 }
             };
             let _ = match self.draw.below(10) {
+                _ if self.is_beside_redis && is_by_name(&request) => Ok(Value::Nil),
                 0 => {
                     let call = ["EVAL", "return redis.pcall(unpack(ARGV))", "0"].map(str::to_owned);
                     ask(&mut self.connection, &[&call[..], &request].concat())
@@ -156,7 +164,7 @@ fn copies_random_commands(engine: &str) {
     let Some(master) = Redis::start() else { return };
     let dir = tempfile::tempdir().expect("a directory");
     let replica = InProcess::start(&[("engine", engine), ("dir", dir.path().to_str().expect("text"))]);
-    let mut writer = Writer::new(master.address, 7);
+    let mut writer = Writer::new(master.address, 7).beside_redis();
     // No pause before a copy, in which other replicas could join.
     ask(&mut writer.connection, &["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).expect("a setting");
     let requests = scaled(300, 1000) as usize;
@@ -189,7 +197,7 @@ fn killed_replica_goes_on(flags: &[&str]) {
     let kills = scaled(2, 8);
     let Some(master) = Redis::start() else { return };
     let dir = tempfile::tempdir().expect("a directory");
-    let mut writer = Writer::new(master.address, 11);
+    let mut writer = Writer::new(master.address, 11).beside_redis();
     ask(&mut writer.connection, &["CONFIG", "SET", "repl-diskless-sync-delay", "0"]).expect("a setting");
     ask(&mut writer.connection, &["CONFIG", "SET", "repl-backlog-size", "64mb"]).expect("a setting");
     let mut replica = Process::start(dir.path(), flags);

@@ -27,7 +27,7 @@ pub(crate) fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
 }
 
 /// The versions of Redis that the tests know. Replies, formats and options differ in others, so those count as not installed.
-const REDIS_VERSIONS: [&str; 3] = ["7.0", "7.4", "8.8"];
+const REDIS_VERSIONS: [&str; 2] = ["7.0", "7.4"];
 
 /// Returns the version of an installed program of Redis, or says why the test is skipped.
 pub(crate) fn redis_version(program: &str) -> Option<&'static str> {

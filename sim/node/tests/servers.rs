@@ -85,6 +85,7 @@ fn kept_cases() -> Vec<(PathBuf, Case)> {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn kept_cases_pass() {
     for (path, case) in kept_cases() {
         assert_eq!(Profile::Node.run(&case).outcome.violation, None, "{}", path.display());

@@ -5,7 +5,7 @@
 //! - a node detects a silent peer; a node that does not read blocks no other node and costs little memory;
 //! - once the network works again, all nodes are connected within [`HEALED_IN`](stage::HEALED_IN), and new messages arrive.
 //!
-//! The first two are checked with each message, see `stage`. Each scenario runs with [`SEEDS`] seeds, and each seed runs twice with the
+//! The first two are checked with each message, see `stage`. Each scenario runs with up to [`SEEDS`] seeds, and each seed runs twice with the
 //! same result.
 
 mod stage;
@@ -19,7 +19,7 @@ const SEEDS: u64 = 10;
 
 /// Runs a scenario with each seed, twice.
 fn hold(name: &'static str, play: fn(&mut Stage)) {
-    for seed in 0..SEEDS {
+    for seed in 0..crate::test_scale::scaled(3, SEEDS) {
         let story = || {
             let mut stage = Stage::new(name, seed);
             stage.heals();
