@@ -60,9 +60,34 @@ impl<E: Env> FilesystemArchiveStorage<E> {
     /// # Errors
     /// Errors of the disk.
     pub fn new(env: E, root: impl AsRef<Path>) -> Result<FilesystemArchiveStorage<E>> {
-        let root = env.disk().absolute(root.as_ref());
-        env.disk().create_dir_all(&root).map_err(|error| Error::io("create directory", &root, error))?;
-        Ok(FilesystemArchiveStorage { env, root, clean: Mutex::<E, _>::new(BTreeSet::new()) })
+        let archive = FilesystemArchiveStorage::at(env, root.as_ref());
+        let created = archive.env.disk().create_dir_all(&archive.root);
+        created.map_err(|error| Error::io("create directory", &archive.root, error))?;
+        Ok(archive)
+    }
+
+    /// Opens the archive in `root`. While that is missing, the archive is empty and takes no object.
+    pub(super) fn at(env: E, root: &Path) -> FilesystemArchiveStorage<E> {
+        FilesystemArchiveStorage { root: env.disk().absolute(root), env, clean: Mutex::<E, _>::new(BTreeSet::new()) }
+    }
+
+    /// Removes a temporary file, unless the directory forbids deletes.
+    fn remove_temporary(&self, path: &Path) -> io::Result<()> {
+        match self.env.disk().remove(path) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
+            removed => removed,
+        }
+    }
+
+    /// As [`Disk::rename_new`], also in a directory that forbids deletes.
+    fn publish(&self, temporary: &Path, path: &Path) -> io::Result<()> {
+        match self.env.disk().link(temporary, path) {
+            Ok(()) => self.remove_temporary(temporary),
+            Err(error) if matches!(error.kind(), io::ErrorKind::AlreadyExists | io::ErrorKind::StorageFull) => {
+                Err(error)
+            }
+            Err(_) => self.env.disk().rename_new(temporary, path),
+        }
     }
 
     /// Returns the file of the object `key`.
@@ -79,7 +104,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
         }
         for entry in self.env.disk().list(dir)? {
             if !entry.is_dir && entry.name.to_string_lossy().starts_with(TEMPORARY) {
-                self.env.disk().remove(&dir.join(entry.name))?;
+                self.remove_temporary(&dir.join(entry.name))?;
             }
         }
         clean.insert(dir.to_path_buf());
@@ -108,13 +133,13 @@ impl<E: Env> FilesystemArchiveStorage<E> {
         disk.create_dir_all(dir)?;
         self.clean(dir)?;
         let temporary = dir.join(format!("{TEMPORARY}{:016x}", self.env.rand_u64()));
-        let renamed = self.write(&temporary, source).and_then(|()| match disk.rename_new(&temporary, path) {
+        let renamed = self.write(&temporary, source).and_then(|()| match self.publish(&temporary, path) {
             Ok(()) => Ok(PutOutcome::Created),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(PutOutcome::Exists),
             Err(error) => Err(error.into()),
         });
         if !matches!(renamed, Ok(PutOutcome::Created)) {
-            let removed = disk.remove(&temporary);
+            let removed = self.remove_temporary(&temporary);
             renamed?;
             removed?;
             disk.sync_dir(dir)?;
@@ -145,7 +170,7 @@ impl<E: Env> FilesystemArchiveStorage<E> {
         file.write_at(mark.as_bytes(), 0)?;
         file.sync(SyncKind::All)?;
         drop(file);
-        match disk.rename_new(&temporary, &path) {
+        match self.publish(&temporary, &path) {
             Ok(()) => disk.sync_dir(&self.root).map(|()| mark),
             // Another log has made the identity at the same time.
             Err(error) => {

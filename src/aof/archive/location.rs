@@ -2,6 +2,7 @@
 //!
 //! The variables of AWS give keys, region and endpoint. An endpoint without TLS must be on this machine, unless `AWS_ALLOW_HTTP` is `true`.
 
+use super::retrying::Retrying;
 use super::{ArchiveStorage, FilesystemArchiveStorage};
 use crate::base::{Error, Result};
 use crate::env::Env;
@@ -41,6 +42,22 @@ pub fn open<E: Env>(env: E, location: &str) -> Result<Arc<dyn ArchiveStorage>> {
         return Ok(Arc::new(S3ArchiveStorage::new(config.build()?)?));
     }
     Ok(Arc::new(FilesystemArchiveStorage::new(env, location)?))
+}
+
+/// Opens a location for a long transfer. A missing directory stays missing. The outages of a bucket are waited out for minutes, unless
+/// the caller `gives_up`.
+///
+/// # Errors
+/// As [`check`]; the settings of S3 are wrong.
+pub fn connect<E: Env>(
+    env: E,
+    location: &str,
+    gives_up: impl Fn() -> bool + Send + Sync + 'static,
+) -> Result<Arc<dyn ArchiveStorage>> {
+    Ok(match is_remote(location) {
+        true => Arc::new(Retrying::new(env.clone(), open(env, location)?, gives_up)),
+        false => Arc::new(FilesystemArchiveStorage::at(env, location.as_ref())),
+    })
 }
 
 #[cfg(feature = "s3")]

@@ -34,6 +34,7 @@ mod object_tests;
 pub mod reconcile;
 #[doc(hidden)]
 pub mod remote;
+mod retrying;
 #[cfg(test)]
 pub(in crate::aof) mod test_storage;
 #[doc(hidden)]

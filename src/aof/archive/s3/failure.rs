@@ -4,6 +4,7 @@
 //! body of `SignatureDoesNotMatch` has the whole request, including a session token. Keys in use are also removed from the remaining text.
 
 use super::config::S3Keys;
+use crate::aof::archive::retrying::CANNOT_CONNECT;
 use crate::base::{Error, ErrorKind};
 use crate::log::LogError;
 use object_store::client::{HttpError, HttpErrorKind};
@@ -129,7 +130,7 @@ fn connection_failure(error: &(dyn StdError + 'static)) -> Option<String> {
     while let Some(error) = cause {
         if let Some(http) = error.downcast_ref::<HttpError>() {
             let what = match http.kind() {
-                HttpErrorKind::Connect => "cannot connect",
+                HttpErrorKind::Connect => CANNOT_CONNECT,
                 HttpErrorKind::Timeout => "timed out",
                 HttpErrorKind::Interrupted | HttpErrorKind::Request => "the connection broke",
                 _ => "the answer is not understood",

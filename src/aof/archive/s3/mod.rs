@@ -75,6 +75,8 @@ pub struct S3ArchiveStorage {
 impl S3ArchiveStorage {
     /// Makes a client for the bucket of `config`. It sends no request, so a missing or forbidden bucket shows at the first call.
     ///
+    /// TLS uses the default provider of rustls. If the process has none yet, this call installs that of `ring`.
+    ///
     /// # Errors
     /// A field out of range, an incomplete pair of keys, a missing profile, or a thread that cannot be started.
     pub fn new(config: S3Config) -> Result<S3ArchiveStorage> {
@@ -421,6 +423,8 @@ where
 
 /// Makes the client, with a checksum in each put if `summing` is set.
 fn client(config: &S3Config, access: &Access, summing: bool) -> Result<AmazonS3> {
+    // Ignore the result: the program may have chosen its ciphers already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
     let options = ClientOptions::new()
         .with_allow_http(config.allow_http)
         .with_timeout(config.request_timeout)

@@ -1,0 +1,120 @@
+//! [`Retrying`]: a storage that waits out the outages of a bucket, for transfers that would otherwise begin anew.
+//!
+//! The client of S3 repeats a request for some seconds. This repeats the whole call for minutes. A delete is not repeated, since no
+//! transfer depends on it.
+
+use super::{ArchiveId, ArchiveStorage, ObjectInfo, ObjectSource, PutOutcome};
+use crate::base::Result;
+use crate::env::Env;
+use crate::log::LogError;
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+/// How long a call is repeated.
+const RETRY_TIME: Duration = Duration::from_secs(300);
+/// The same while no connection has ever succeeded. The address may be wrong.
+const CONNECT_TIME: Duration = Duration::from_secs(12);
+/// The first pause between two calls. Later ones grow to a sixteenth of the outage.
+const PAUSE: Duration = Duration::from_secs(1);
+/// The beginning of the message about a connection that was refused.
+pub(super) const CANNOT_CONNECT: &str = "cannot connect";
+
+/// See the module.
+pub(super) struct Retrying<E: Env> {
+    env: E,
+    storage: Arc<dyn ArchiveStorage>,
+    gives_up: Box<dyn Fn() -> bool + Send + Sync>,
+    has_connected: AtomicBool,
+}
+
+impl<E: Env> Retrying<E> {
+    /// Before each repetition it asks whether the caller `gives_up`.
+    pub(super) fn new(
+        env: E,
+        storage: Arc<dyn ArchiveStorage>,
+        gives_up: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Self {
+        Retrying { env, storage, gives_up: Box::new(gives_up), has_connected: AtomicBool::new(false) }
+    }
+
+    fn retry<T>(&self, call: impl Fn() -> Result<T>) -> Result<T> {
+        let (began, mut has_warned) = (self.env.now(), false);
+        loop {
+            let result = call();
+            let Some(error @ LogError::RemoteStorage { retryable: true, what, .. }) =
+                result.as_ref().err().and_then(LogError::of)
+            else {
+                self.has_connected.store(true, Ordering::Relaxed);
+                return result;
+            };
+            self.has_connected.fetch_or(!what.starts_with(CANNOT_CONNECT), Ordering::Relaxed);
+            let time = if self.has_connected.load(Ordering::Relaxed) { RETRY_TIME } else { CONNECT_TIME };
+            if (self.gives_up)() || self.env.now().since(began) >= time {
+                return result;
+            }
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!("{error}; trying again for {} seconds", time.as_secs());
+            }
+            self.env.sleep(PAUSE.max(self.env.now().since(began) / 16));
+        }
+    }
+}
+
+impl<E: Env> ArchiveStorage for Retrying<E> {
+    fn place(&self) -> Result<Option<ArchiveId>> {
+        self.storage.place()
+    }
+
+    fn put_new(&self, key: &str, source: &dyn ObjectSource) -> Result<PutOutcome> {
+        self.retry(|| self.storage.put_new(key, source))
+    }
+
+    fn head(&self, key: &str) -> Result<Option<u64>> {
+        self.retry(|| self.storage.head(key))
+    }
+
+    fn read(&self, key: &str, range: Range<u64>) -> Result<Vec<u8>> {
+        self.retry(|| self.storage.read(key, range.clone()))
+    }
+
+    fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
+        self.retry(|| self.storage.list(prefix))
+    }
+
+    fn delete(&self, key: &str) -> Result<()> {
+        self.storage.delete(key)
+    }
+}
+
+impl<E: Env> fmt::Debug for Retrying<E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.storage.fmt(f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::aof::archive::FilesystemArchiveStorage;
+    use crate::log::test_env::TestEnv;
+    use std::cell::Cell;
+
+    #[test]
+    fn only_a_passing_failure_is_repeated_and_only_while_the_caller_waits() {
+        for (retryable, gives_up, expected) in [(true, false, 2), (true, true, 1), (false, false, 1)] {
+            let (env, calls) = (TestEnv::default(), Cell::new(0));
+            let storage = Arc::new(FilesystemArchiveStorage::new(env.clone(), "archive").unwrap());
+            let result = Retrying::new(env, storage, move || gives_up).retry(|| match calls.replace(calls.get() + 1) {
+                0 => {
+                    Err(LogError::RemoteStorage { operation: "put", key: "k".into(), what: "503".into(), retryable }
+                        .into())
+                }
+                _ => Ok(()),
+            });
+            assert_eq!((calls.get(), result.is_ok()), (expected, expected == 2));
+        }
+    }
+}
