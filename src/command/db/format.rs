@@ -9,6 +9,7 @@
 //! | `count`, epoch u32 | the same of stores written with layout version 1, as u64; added to the others |
 //! | `ids` | u64: ids of collections have numbers below it, and it is raised before one beyond is given out |
 //! | `copy`, epoch u32, id u64 | the key for which these elements are being copied; no record refers to them yet |
+//! | `feature`, its name | empty: the store has data in a form that only programs with this feature read |
 //! | `function`, name of a library | version u8 = 1, text of the library |
 //!
 //! **Version 1** of the layout ended with a list of dead epochs, whose keys were still to be removed. Opening the databases deletes the
@@ -123,6 +124,16 @@ pub fn decode_counts(bytes: &[u8]) -> Option<(i64, i64)> {
     let mut decoder = Decoder::new(bytes);
     let counts = (decoder.u64()? as i64, decoder.u64()? as i64);
     decoder.is_empty().then_some(counts)
+}
+
+/// Returns the store key that marks the use of a feature.
+pub(super) fn feature_key(name: &str) -> Vec<u8> {
+    [b"\x00feature", name.as_bytes()].concat()
+}
+
+/// Returns the range of all such marks.
+pub(super) fn feature_keys() -> (Vec<u8>, Vec<u8>) {
+    (feature_key(""), b"\x00featurf".to_vec())
 }
 
 const LIBRARY_VERSION: u8 = 1;

@@ -35,6 +35,7 @@ mod collected;
 mod collection_cache;
 mod ctx;
 mod elements;
+pub(super) mod features;
 mod follow;
 pub mod format;
 mod ids;
@@ -568,6 +569,7 @@ struct Stored {
 impl Stored {
     /// Reads the layout and the counters of `count` databases, and creates missing ones. Deletes the data of unused epochs.
     fn read(store: &dyn Store, count: usize) -> Result<Stored> {
+        features::check_features(store)?;
         let stored = store.get(LAYOUT_KEY)?;
         let mut layout = match &stored {
             Some(bytes) => Layout::decode(bytes).ok_or_else(|| damaged("unknown layout of databases"))?,

@@ -111,6 +111,7 @@ impl DatabaseSnapshot {
     /// # Errors
     /// The store fails, or contains other data.
     pub fn of(store: Arc<dyn Store>, now_ms: u64) -> Result<DatabaseSnapshot> {
+        super::features::check_features(&*store)?;
         let layout = match store.get(LAYOUT_KEY)? {
             Some(bytes) => Layout::decode(&bytes).ok_or_else(|| damaged("unknown layout of databases"))?,
             None => Layout { next_epoch: 1, epochs: vec![0] },

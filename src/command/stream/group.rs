@@ -11,6 +11,7 @@ use super::format::{self, Consumer, Keys, Pending, behind, parse_owned, parse_pe
 use super::handle::Stream;
 use super::id::Id;
 use super::logged::Done;
+use crate::command::db::features::Feature;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::{Failure, Outcome};
 use crate::planted;
@@ -232,6 +233,8 @@ impl<'g> Group<'g> {
                 consumer.pending += 1;
                 let number = consumer.number;
                 ctx.put_element(&self.keys.owned(&self.head, number, id), Vec::new());
+            } else {
+                Feature::XNACK.mark(ctx);
             }
             self.head.top = self.head.top.max(id);
         }

@@ -109,3 +109,23 @@ fn a_log_ends_at_a_command_that_cannot_be_parsed() {
     assert!(replay_log(&client, "INCR k 1").unwrap_err().contains("wrong number of arguments for 'incr'"));
     assert_eq!(replay_log(&client, "SET k v;LPUSH k a"), Ok(()), "Redis loads such a log");
 }
+
+#[test]
+fn a_store_names_its_features_and_an_unknown_one_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Arc::new(EngineStore::new(Engine::open_in(StdEnv, dir.path(), Options::default()).unwrap()));
+    let mut client = Client::new(store.clone());
+    for (requests, is_marked) in [(STREAM, false), ("XNACK x g FAIL IDS 1 2", true)] {
+        run_all(&mut client, requests);
+        assert_eq!(store.get(b"\0featurestream-xnack").unwrap().is_some(), is_marked);
+    }
+    client.check();
+    Client::new(store.clone());
+    let mut later = crate::WriteBatch::new();
+    later.put(b"\0featurematrices", "");
+    store.write(&mut later).unwrap();
+    let opened = Databases::<StdEnv>::open(store.clone(), 1).map(drop);
+    for refused in [opened, crate::command::db::DatabaseSnapshot::of(store, 0).map(drop)] {
+        assert!(refused.unwrap_err().to_string().contains("lacks: matrices;"));
+    }
+}
