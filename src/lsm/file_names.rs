@@ -47,6 +47,11 @@ pub(super) enum FileType {
     Other,
 }
 
+/// Returns whether an engine has a file or directory of this name.
+pub(crate) fn is_of_engine(name: &OsStr) -> bool {
+    !matches!(FileType::parse(name), FileType::Other) || [WAL_DIR, RESERVE].iter().any(|own| name == *own)
+}
+
 impl FileType {
     pub(super) fn parse(name: &OsStr) -> FileType {
         let Some(name) = name.to_str() else { return FileType::Other };

@@ -227,6 +227,8 @@ fn a_restore_cut_short_anywhere_is_no_database_or_refused_or_whole() {
             if !restored && harness.files().iter().any(|file| file.path == "/copy/INCOMPLETE") {
                 let refused = healed(harness, |env| Ok(open(env, COPY).err()));
                 assert!(refused.is_some_and(|error| error.to_string().contains("INCOMPLETE")));
+                healed(harness, |env| restore_in(env, BACKUPS, None, COPY, None));
+                assert_eq!(opened_or_refused(harness).ok(), expected, "a second restore replaces the remains");
             }
         });
     }

@@ -8,9 +8,9 @@
 //!
 //! - The log of the new directory begins at 0, as in a new engine, wherever the source log began.
 
-use super::super::file_names::{CURRENT, FileType, INCOMPLETE, WAL_DIR};
+use super::super::file_names::{CURRENT, FileType, INCOMPLETE, WAL_DIR, is_of_engine};
 use crate::base::{Error, Result};
-use crate::env::{DirEntry, Disk, Env, write_file_atomic};
+use crate::env::{DirEntry, Disk, Env, read_file, write_file_atomic};
 use crate::log::{Append, Frame, Log, LogOptions, Lsn};
 use crate::lsm::crypt::KeyRing;
 use crate::lsm::manifest::Manifest;
@@ -64,19 +64,34 @@ impl<'a, E: Env> EngineDirBuilder<'a, E> {
             io::ErrorKind::WouldBlock => Error::locked_by(dir, &error),
             _ => Error::io("lock", dir, error),
         })?;
-        let entries = disk.list(dir).map_err(|error| Error::io("list", dir, error))?;
+        let fresh = EngineDirBuilder { env, dir, keys, _lock: lock };
+        let list = || disk.list(dir).map_err(|error| Error::io("list", dir, error));
+        let mut entries = list()?;
+        if fresh.are_remains(&entries) {
+            fresh.discard();
+            entries = list()?;
+        }
         let is_empty_log = |entry: &DirEntry| {
             entry.name == WAL_DIR && disk.list(&dir.join(WAL_DIR)).is_ok_and(|listed| listed.is_empty())
         };
         let is_nothing =
             |entry: &DirEntry| entry.name == "LOCK" || entry.name == INCOMPLETE_TEMPORARY || is_empty_log(entry);
         match entries.iter().find(|entry| !is_nothing(entry) && !entry.belongs_to_volume()) {
-            None => Ok(EngineDirBuilder { env, dir, keys, _lock: lock }),
+            None => Ok(fresh),
             Some(entry) => {
                 let (dir, name) = (dir.display(), entry.name.display());
                 Err(Error::invalid_argument(format_args!("{dir} is not empty: it holds {name}; name a new directory")))
             }
         }
+    }
+
+    /// Returns whether an interrupted checkpoint or restore has left all these `entries`.
+    fn are_remains(&self, entries: &[DirEntry]) -> bool {
+        entries.iter().any(|entry| entry.name == INCOMPLETE)
+            && entries
+                .iter()
+                .all(|entry| is_of_engine(&entry.name) || entry.name == "LOCK" || entry.belongs_to_volume())
+            && read_file(self.env.disk(), &self.dir.join(INCOMPLETE)).is_ok_and(|text| text == INCOMPLETE_TEXT)
     }
 
     fn mark_incomplete(&self) -> Result<()> {

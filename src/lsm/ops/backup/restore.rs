@@ -49,7 +49,8 @@ impl fmt::Display for RestoreReport {
 
 /// Restores backup `number` of `dir`, or the newest backup, into `target` as an engine's directory.
 ///
-/// `target` must be missing or empty. `dir` does not change, and `target` shares no files with it.
+/// `target` must be missing or empty, or hold only the remains of an interrupted restore. `dir` does not change, and `target` shares no
+/// files with it.
 ///
 /// # Errors
 /// [`NotFound`](crate::ErrorKind::NotFound) if there is no such backup; [`InvalidArgument`](crate::ErrorKind::InvalidArgument) if `target`
