@@ -4,7 +4,7 @@ use aidb::backup::{list_in, restore_in, verify_in};
 use aidb::env::{Disk, Env};
 use aidb::log::test_env::TestEnv;
 use aidb::lsm::ops::backup::format::{Manifest, seal};
-use aidb::repository::format::{BackupManifest, frame};
+use aidb::repository::format::{BackupManifest, frame, frame_with_settings};
 use std::path::Path;
 
 /// Decodes `input` as a manifest and as the payload of one. Then lists, verifies and restores a directory that contains only this manifest.
@@ -28,7 +28,7 @@ pub fn manifest(input: &[u8]) {
 
 /// Decodes `input` as the manifest of a server's backup, and as the fields of one.
 fn server_manifest(input: &[u8]) {
-    let decoded = [input, &frame(input)].map(|bytes| BackupManifest::decode(bytes, 1));
+    let decoded = [input, &frame(input), &frame_with_settings(input)].map(|bytes| BackupManifest::decode(bytes, 1));
     for manifest in decoded.into_iter().flatten() {
         assert!(manifest.new_bytes() <= manifest.bytes());
         assert_eq!(BackupManifest::decode(&manifest.encode(), 1), Ok(manifest));

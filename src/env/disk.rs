@@ -65,6 +65,11 @@ pub trait Disk: Send + Sync + 'static {
     fn link(&self, from: &Path, to: &Path) -> io::Result<()>;
     /// Removes the name of a file; open handles stay usable.
     fn remove(&self, path: &Path) -> io::Result<()>;
+    /// Removes an empty directory. By default it stays.
+    #[doc(hidden)]
+    fn remove_empty_dir(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
     /// Lists a directory, sorted by name.
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>>;
     /// Creates a directory and its missing parents, durably. It syncs the parent of each new directory. It also syncs the parent of the

@@ -46,6 +46,10 @@ impl Disk for StdDisk {
         if memory::holds(path) { memory::remove(path) } else { SystemDisk.remove(path) }
     }
 
+    fn remove_empty_dir(&self, dir: &Path) -> io::Result<()> {
+        if memory::holds(dir) { Ok(()) } else { SystemDisk.remove_empty_dir(dir) }
+    }
+
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         if memory::holds(dir) { memory::list(dir) } else { SystemDisk.list(dir) }
     }

@@ -228,6 +228,10 @@ impl Disk for SystemDisk {
         system::remove(path)
     }
 
+    fn remove_empty_dir(&self, dir: &Path) -> io::Result<()> {
+        fs::remove_dir(dir)
+    }
+
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let mut entries = Vec::new();
         for entry in POOL.with_room(|| system::read_dir(dir))? {

@@ -1,14 +1,19 @@
 //! Adds a backup to a [`Repository`], on the caller's thread.
 //!
-//! 1. Fence off unfinished backups, and delete their pieces.
+//! 1. Fence off unfinished backups, and claim the next number.
 //! 2. Write the RDB file, if there are keys outside the engine.
-//! 3. Read every file of the engine. Share the pieces that the newest backup has. Check the blocks of other files, and write them.
-//! 4. Create the manifest. A backup that fails before deletes its pieces, so that a full target gets its space back.
+//! 3. [Scrub](super::scrub) a share of the old pieces.
+//! 4. Read every file of the engine. Share the sound pieces that the newest backup has. Check the blocks of other files, and write them.
+//! 5. Check that the target lists every piece, and create the manifest.
+//!
+//! A piece is not written if it is among the [remains](super::remains) of an earlier attempt. After a failure in a directory the remains
+//! are deleted, so that a full disk gets its space back.
 
-use super::format::{BackupManifest, PieceId, StoredPiece, manifest_key};
-use super::{Repository, complete};
+use super::Repository;
+use super::catalog::Inventory;
+use super::format::{BackupManifest, Claim, PieceId, StoredPiece, manifest_key};
 use crate::aof::archive::PutOutcome;
-use crate::base::{Error, ErrorKind, Result};
+use crate::base::{Error, Result};
 use crate::command::db::DatabaseSnapshot;
 use crate::command::dump::{RemoteKeys, save_to_sink};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
@@ -16,7 +21,7 @@ use crate::log::sealed::format::seal;
 use crate::lsm::Engine;
 use crate::lsm::ops::pinned::{PinnedFile, PinnedFiles};
 use crate::planted;
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -39,17 +44,54 @@ pub struct BackupSource<'s, E: Env> {
     pub users: Vec<u8>,
 }
 
+/// The facts about a backup that its server adds.
+#[derive(Default)]
+pub struct BackupContext {
+    /// The settings by which the server keeps its data.
+    pub settings: BTreeMap<String, String>,
+    /// The number of its last backup here; 0 for none. Without that or a later one, the target is the wrong one.
+    pub last_number: u64,
+}
+
+/// A new backup.
+pub struct CreatedBackup {
+    /// Its description.
+    pub manifest: BackupManifest,
+    /// The number of earlier pieces that have failed their check meanwhile.
+    pub damaged_pieces: usize,
+}
+
 /// One attempt at a backup.
 struct Upload<E: Env> {
     repository: Repository<E>,
     is_cancelled: Box<dyn Fn() -> bool>,
     piece_bytes: usize,
-    next: Cell<PieceId>,
-    /// The pieces of the newest backup that are still there, by file and position.
-    shared: BTreeMap<(String, usize), StoredPiece>,
+    claim: Claim,
+    /// The pieces at its start.
+    inventory: Inventory,
+    /// The number of the newest backup at its start; 0 for none.
+    newest: u64,
+    /// The earlier attempts whose pieces it may use.
+    resumed: RefCell<BTreeSet<Claim>>,
+    written: RefCell<Vec<PieceId>>,
 }
 
+/// The pieces that a backup may share, by file and position.
+type SharedPieces = BTreeMap<(String, usize), StoredPiece>;
+
 impl<E: Env> Repository<E> {
+    /// As [`create_with`](Self::create_with), without a context.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn create(
+        &self,
+        source: BackupSource<'_, E>,
+        is_cancelled: impl Fn() -> bool + 'static,
+    ) -> Result<BackupManifest> {
+        self.create_with(source, BackupContext::default(), is_cancelled).map(|created| created.manifest)
+    }
+
     /// Adds a backup of `source`. Between two pieces it asks whether it `is_cancelled`.
     ///
     /// # Errors
@@ -57,67 +99,128 @@ impl<E: Env> Repository<E> {
     ///
     /// # Durability
     /// The backup survives a power loss once this returns. Until then it is complete or absent.
-    pub fn create(
+    pub fn create_with(
         &self,
         source: BackupSource<'_, E>,
+        context: BackupContext,
         is_cancelled: impl Fn() -> bool + 'static,
-    ) -> Result<BackupManifest> {
-        let pieces = self.pieces()?;
-        let number = self.take_over(&pieces)?;
+    ) -> Result<CreatedBackup> {
+        if context.last_number == 0 {
+            self.create_dir()?;
+        }
+        let inventory = self.inventory()?;
+        let (newest, number) = self.take_over(&inventory.pieces, context.last_number)?;
         let upload = Rc::new(Upload {
             repository: self.clone(),
             is_cancelled: Box::new(is_cancelled),
             piece_bytes: (self.env.limit("repository.piece_kib", PIECE_KIB) << 10) as usize,
-            next: Cell::new(PieceId { backup: number, attempt: self.env.rand_u64(), index: 0 }),
-            shared: self.shared_pieces(&pieces)?,
+            claim: Claim { backup: number, attempt: (self.env.rand_u64() as u32).max(1) },
+            inventory,
+            newest,
+            resumed: RefCell::default(),
+            written: RefCell::default(),
         });
-        let overtaken = || Error::conflict(format_args!("another process has begun a backup in {}", self.location));
-        // A purge may have removed the fence of a very slow writer.
-        let is_newest = || Ok::<_, Error>(self.manifests()?.range(number..).next().is_none());
-        let written = upload.write(source).and_then(|manifest| is_newest()?.then_some(manifest).ok_or_else(overtaken));
-        let manifest = written.inspect_err(|_| upload.discard())?;
+        let written = upload.begin(source.engine).and_then(|()| upload.write(source, context.settings));
+        let checked = written.and_then(|created| upload.check_arrival(&created.manifest).map(|()| created));
+        if checked.is_err() && !self.is_remote() && upload.check_wanted().is_ok() {
+            upload.discard();
+        }
+        let created = checked?;
         // After an error the manifest may exist, so the pieces stay.
-        match self.storage.put_new(&manifest_key(number), &manifest.encode().as_slice())? {
-            PutOutcome::Created => Ok(manifest),
-            // A request may have been repeated.
-            PutOutcome::Exists if self.manifest(Some(number)).is_ok_and(|there| there == manifest) => Ok(manifest),
-            PutOutcome::Exists => Err(overtaken()),
+        let outcome = self.storage.put_new(&manifest_key(number), &created.manifest.encode().as_slice())?;
+        // A request may have been repeated.
+        if outcome == PutOutcome::Exists && self.intact_manifest(number)?.as_ref() != Some(&created.manifest) {
+            return Err(upload.overtaken());
         }
-    }
-
-    /// Ends the unfinished backups among `pieces`. Returns the number of the next one.
-    fn take_over(&self, pieces: &BTreeMap<PieceId, u64>) -> Result<u64> {
-        let manifests = self.manifests()?;
-        let newest = complete(&manifests).pop().unwrap_or(0);
-        let unfinished: BTreeSet<u64> = pieces.keys().map(|id| id.backup).filter(|number| *number > newest).collect();
-        for number in &unfinished {
-            let key = manifest_key(*number);
-            self.storage.put_new(&key, &b"".as_slice())?;
-            if self.storage.head(&key)? == Some(0) {
-                pieces.keys().filter(|id| id.backup == *number).try_for_each(|id| self.storage.delete(&id.key()))?;
-            }
-        }
-        Ok(manifests.keys().chain(&unfinished).max().map_or(1, |last| last.saturating_add(1)))
-    }
-
-    fn shared_pieces(&self, present: &BTreeMap<PieceId, u64>) -> Result<BTreeMap<(String, usize), StoredPiece>> {
-        let files = match self.manifest(None) {
-            Err(error) if error.is_corruption() || *error.kind() == ErrorKind::NotFound => Vec::new(),
-            newest => newest?.files,
-        };
-        let placed = files.iter().flat_map(|(name, pieces)| (0..).map(|at| (name.clone(), at)).zip(pieces.clone()));
-        Ok(placed.filter(|(_, piece)| present.get(&piece.id) == Some(&piece.bytes)).collect())
+        upload.check_claim()?;
+        let used: BTreeSet<PieceId> = created.manifest.pieces().map(|piece| piece.id).collect();
+        self.sweep(number, upload.remains().map(|(id, _)| id).filter(|id| !used.contains(id)));
+        Ok(created)
     }
 }
 
 impl<E: Env> Upload<E> {
+    /// Lists the pieces of unfinished backups, with their lengths.
+    fn remains(&self) -> impl Iterator<Item = (PieceId, u64)> {
+        self.inventory.pieces.iter().filter(|(id, _)| id.backup > self.newest).map(|(id, bytes)| (*id, *bytes))
+    }
+
+    /// Writes the claim. Remains that have piled up beyond any use are deleted first.
+    fn begin(&self, engine: Option<&Engine<E>>) -> Result<()> {
+        let attempts: BTreeSet<u64> = self.remains().map(|(id, _)| id.backup).collect();
+        let bytes: u64 = self.remains().map(|(_, bytes)| bytes).sum();
+        if attempts.len() > 2 && engine.is_none_or(|engine| bytes / 2 > engine.statistics().total_size) {
+            self.discard();
+        }
+        self.repository.storage.put_new(&self.claim.key(), &b"".as_slice())?;
+        let is_unfinished = |claim: &Claim| attempts.contains(&claim.backup);
+        self.resumed.replace(self.repository.claims()?.into_iter().filter(is_unfinished).collect());
+        Ok(())
+    }
+
+    /// Checks that the attempt is still the latest one, and that the target has kept its pieces. A share may be unmounted at any time.
+    fn check_arrival(&self, manifest: &BackupManifest) -> Result<()> {
+        let pieces = self.repository.pieces()?;
+        // A purge may have removed the fence of a very slow writer.
+        if self.repository.is_overtaken(self.claim)? {
+            return Err(self.overtaken());
+        }
+        planted!(self.repository.env, "repository_put_error_ignored" => return Ok(()));
+        match manifest.pieces().find(|piece| pieces.get(&piece.id) != Some(&piece.bytes)) {
+            Some(piece) => Err(self.lost(piece.id.key())),
+            None if self.newest > 0 && !self.repository.manifests()?.contains_key(&self.newest) => {
+                Err(self.lost(manifest_key(self.newest)))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the manifest has gone to the same place as the claim. Only a later backup removes that.
+    fn check_claim(&self) -> Result<()> {
+        let (repository, number) = (&self.repository, self.claim.backup);
+        if repository.storage.head(&self.claim.key())?.is_some() || repository.numbers()?.last() > Some(&number) {
+            return Ok(());
+        }
+        // Otherwise the wrong place would pass for the target. Ignore the result: the other error says more.
+        let _ = repository.storage.delete(&manifest_key(number));
+        Err(self.lost(self.claim.key()))
+    }
+
+    fn lost(&self, key: String) -> Error {
+        Error::not_found(format_args!("{} has lost {key} during this backup", self.repository.location))
+    }
+
+    fn overtaken(&self) -> Error {
+        Error::conflict(format_args!("another process has begun a backup in {}", self.repository.location))
+    }
+
+    /// Returns the pieces of the newest backup that may be shared, and the number of pieces that have failed their check.
+    fn scrub(&self, now_ms: u64) -> Result<(SharedPieces, usize)> {
+        if self.newest == 0 {
+            return Ok(Default::default());
+        }
+        let newest = match self.repository.intact_manifest(self.newest)? {
+            Some(manifest) => manifest,
+            None => BackupManifest { number: self.newest, ..BackupManifest::default() },
+        };
+        let failed = self.repository.scrub(&self.inventory, &newest, now_ms, &|| self.check_wanted())?;
+        let placed =
+            newest.files.iter().flat_map(|(name, pieces)| (0..).map(|at| (name.clone(), at)).zip(pieces.clone()));
+        Ok((placed.filter(|(_, piece)| !failed.contains(&piece.id)).collect(), failed.len()))
+    }
+
     /// Writes all pieces.
-    fn write(self: &Rc<Self>, source: BackupSource<'_, E>) -> Result<BackupManifest> {
+    fn write(
+        self: &Rc<Self>,
+        source: BackupSource<'_, E>,
+        settings: BTreeMap<String, String>,
+    ) -> Result<CreatedBackup> {
         let BackupSource { origin, now_ms, snapshots, engine, mut remote, users } = source;
         let own_keys = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
         let mut manifest = BackupManifest {
             origin,
-            number: self.next.get().backup,
+            settings,
+            number: self.claim.backup,
             created_ms: now_ms,
             keys: own_keys.chain(remote.iter().map(|part| part.summary().keys)).sum(),
             databases: snapshots.iter().map(|snapshot| snapshot.sizes().count()).max().unwrap_or(1),
@@ -131,7 +234,9 @@ impl<E: Env> Upload<E> {
         if !others.is_empty() || !remote.is_empty() {
             manifest.dump = self.write_dump(&others, &mut remote)?;
         }
-        let Some(engine) = engine else { return Ok(manifest) };
+        drop((others, remote));
+        let (shared, damaged_pieces) = self.scrub(now_ms)?;
+        let Some(engine) = engine else { return Ok(CreatedBackup { manifest, damaged_pieces }) };
         engine.with_pinned_files(|files| {
             // The snapshots have kept their versions in these tables.
             drop(in_engine);
@@ -141,7 +246,8 @@ impl<E: Env> Upload<E> {
             planted!(self.repository.env, "repository_ignores_cut" => {
                 manifest.slices.iter_mut().for_each(|slice| slice.seq = files.seq());
             });
-            Ok(BackupManifest { files: self.write_files(files)?, ..manifest })
+            manifest.files = self.write_files(files, &shared)?;
+            Ok(CreatedBackup { manifest, damaged_pieces })
         })
     }
 
@@ -168,16 +274,25 @@ impl<E: Env> Upload<E> {
         Ok(pieces)
     }
 
-    fn write_files(&self, files: &PinnedFiles<'_, E>) -> Result<Vec<(String, Vec<StoredPiece>)>> {
+    fn write_files(
+        &self,
+        files: &PinnedFiles<'_, E>,
+        shared: &SharedPieces,
+    ) -> Result<Vec<(String, Vec<StoredPiece>)>> {
         let (mut written, mut buffer) = (Vec::new(), Vec::new());
-        files.for_each(|file| self.write_file(&file, &mut buffer).map(|file| written.push(file)))?;
+        files.for_each(|file| self.write_file(&file, shared, &mut buffer).map(|file| written.push(file)))?;
         for (name, bytes) in files.manifest() {
             written.push((name, bytes.chunks(self.piece_bytes).map(|part| self.put(part)).collect::<Result<_>>()?));
         }
         Ok(written)
     }
 
-    fn write_file(&self, file: &PinnedFile<'_>, buffer: &mut Vec<u8>) -> Result<(String, Vec<StoredPiece>)> {
+    fn write_file(
+        &self,
+        file: &PinnedFile<'_>,
+        shared: &SharedPieces,
+        buffer: &mut Vec<u8>,
+    ) -> Result<(String, Vec<StoredPiece>)> {
         let failed = |error| Error::io("read", file.path, error);
         let name = file.path.file_name().expect("a table has a name").to_string_lossy().into_owned();
         let opened = self.repository.env.disk().open(file.path, OpenMode::Read).map_err(failed)?;
@@ -186,7 +301,7 @@ impl<E: Env> Upload<E> {
             self.check_wanted()?;
             buffer.resize((file.bytes - offset).min(self.piece_bytes as u64) as usize, 0);
             opened.read_exact_at(buffer, offset).map_err(failed)?;
-            if let Some(piece) = self.shared.get(&(name.clone(), pieces.len())).filter(|piece| piece.holds(buffer)) {
+            if let Some(piece) = shared.get(&(name.clone(), pieces.len())).filter(|piece| piece.holds(buffer)) {
                 pieces.push(*piece);
                 continue;
             }
@@ -207,16 +322,21 @@ impl<E: Env> Upload<E> {
 
     fn put(&self, content: &[u8]) -> Result<StoredPiece> {
         self.check_wanted()?;
-        let id = self.next.get();
-        self.next.set(PieceId { index: id.index + 1, ..id });
-        let outcome = self.repository.storage.put_new(&id.key(), &content);
-        planted!(self.repository.env, "repository_put_error_ignored" => return Ok(StoredPiece::of(id, content)));
-        outcome.map(|_| StoredPiece::of(id, content))
+        let (storage, piece) = (&self.repository.storage, self.claim.piece(self.written.borrow().len(), content));
+        let is_resumed = |id: &&PieceId| id.claim().is_some_and(|claim| self.resumed.borrow().contains(&claim));
+        let has_arrived = |id: &&PieceId| storage.read(&id.key(), 0..piece.bytes).is_ok_and(|there| there == content);
+        if let Some(id) = self.inventory.copies(&piece).iter().filter(is_resumed).find(has_arrived) {
+            return Ok(StoredPiece::of(*id, content));
+        }
+        self.written.borrow_mut().push(piece.id);
+        let outcome = storage.put_new(&piece.id.key(), &content);
+        planted!(self.repository.env, "repository_put_error_ignored" => return Ok(piece));
+        outcome.map(|_| piece)
     }
 
     fn discard(&self) {
-        let next = self.next.get();
-        // Ignore the result: the next backup deletes the rest.
-        let _ = (0..next.index).try_for_each(|index| self.repository.storage.delete(&PieceId { index, ..next }.key()));
+        let pieces: Vec<PieceId> = self.remains().map(|(id, _)| id).chain(self.written.take()).collect();
+        // Ignore the result: the next backup deletes the rest, or warns of it.
+        let _ = self.repository.discard(self.claim, &pieces);
     }
 }

@@ -1,17 +1,22 @@
 //! Format of a repository of backups. Numbers are little-endian.
 //!
 //! ```text
-//! manifests/000007                         backup 7; an empty one says that this number was given up
-//! pieces/000007-00000000000000ab-000002    the third piece that the attempt `ab` at backup 7 has written
+//! manifests/000007                              backup 7; an empty one says that this number was given up
+//! pieces/000007-00000000000000ab-4294967298     the third piece that attempt 1 at backup 7 has written; its hash ends with `ab`
+//! damaged/000007-00000000000000ab-4294967298    empty: that piece has failed a check
+//! claims/000007-00000001                        empty: that attempt has begun, and later ones may use its pieces
 //! ```
+//!
+//! The name of a piece has its backup, the low 64 bits of its hash, and a serial: the attempt times 2^32, plus a count. An attempt is a
+//! random number from 1. Release 0.1.0 wrote a random number in place of the hash, and the count alone.
 //!
 //! Objects with other names are left alone. In a manifest, `v` is a varint, and slices and lists have their length in front, as a varint.
 //!
 //! | size | field |
 //! |---|---|
 //! | 8 | magic `AIKVBKUP` |
-//! | 4 | format version, 1 |
-//! | 8 | its origin: the random number of the server or cluster |
+//! | 4 | format version: 2 if it has settings, else 1 |
+//! | 8 | its origin: the random number of the server or cluster. A restore keeps the high 32 bits |
 //! | v, v | number of the backup; its time in milliseconds since 1970 |
 //! | v, v | about how many keys it has; the number of databases |
 //! | 1 | 1 if the users and each piece of the RDB file are [encrypted](crate::log::sealed::format), else 0 |
@@ -19,28 +24,34 @@
 //! | list | the files of the engine, each: its name as a slice, and a list of pieces |
 //! | list | the stores in that engine, each: the prefix of its keys as a slice, and its sequence number v |
 //! | list | the pieces of the RDB file |
+//! | list | only in version 2: the settings, each its name and its value as slices of UTF-8 |
 //! | 4 | CRC-32 of all bytes before |
 //!
-//! A piece is: backup v, attempt (8), index v, length v, XXH3-128 of its bytes (16).
+//! A piece is: the three parts of its name (v, 8, v), length v, XXH3-128 of its bytes (16).
 //!
 //! **Validity.** Objects appear whole, so any invalid byte is damage. Names of files consist of letters, digits, `-` and `.`, and begin
 //! with no dot. The format evolves by its version.
 //!
-//! Example: the piece above, with 5 bytes, begins `07 ab00000000000000 02 05`.
+//! Example: the piece above, with 5 bytes, begins `07 ab00000000000000 8280808010 05`.
 
 use crate::base::checksum::crc32;
 use crate::base::coding::{Decoder, put_slice, put_u32, put_u64, put_varint};
 use crate::base::key::SeqNum;
 use crate::command::store::EngineSlice;
+use std::collections::BTreeMap;
 use std::fmt;
+use xxhash_rust::xxh3::xxh3_128;
 
 const MAGIC: &[u8] = b"AIKVBKUP";
 const VERSION: u32 = 1;
+const VERSION_WITH_SETTINGS: u32 = 2;
 pub(super) const MANIFESTS: &str = "manifests/";
 pub(super) const PIECES: &str = "pieces/";
+pub(super) const DAMAGED: &str = "damaged/";
+pub(super) const CLAIMS: &str = "claims/";
 /// The longest manifest; it describes more than 100 TB.
 pub(super) const MANIFEST_BYTES_MAX: u64 = 1 << 30;
-const PIECE_BYTES_MAX: u64 = 64 << 20;
+pub(super) const PIECE_BYTES_MAX: u64 = 64 << 20;
 const DATABASES_MAX: u64 = 1 << 16;
 
 pub(super) fn manifest_key(number: u64) -> String {
@@ -51,23 +62,64 @@ pub(super) fn manifest_number(key: &str) -> Option<u64> {
     key.strip_prefix(MANIFESTS)?.parse().ok().filter(|number| manifest_key(*number) == key)
 }
 
+/// One attempt at a backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Claim {
+    pub(super) backup: u64,
+    pub(super) attempt: u32,
+}
+
+impl Claim {
+    pub(super) fn key(self) -> String {
+        format!("{CLAIMS}{:06}-{:08x}", self.backup, self.attempt)
+    }
+
+    pub(super) fn parse(key: &str) -> Option<Claim> {
+        let (backup, attempt) = key.strip_prefix(CLAIMS)?.split_once('-')?;
+        let claim = Claim { backup: backup.parse().ok()?, attempt: u32::from_str_radix(attempt, 16).ok()? };
+        (claim.key() == key).then_some(claim)
+    }
+
+    /// Names the piece that this attempt writes after `count` others.
+    pub(super) fn piece(self, count: usize, content: &[u8]) -> StoredPiece {
+        let (hash, serial) = (xxh3_128(content), u64::from(self.attempt) << 32 | count as u64);
+        StoredPiece {
+            id: PieceId { backup: self.backup, hash: hash as u64, serial },
+            bytes: content.len() as u64,
+            hash,
+        }
+    }
+}
+
+/// The hash in the name of a piece, and its length. A listing has both.
+pub(super) type Fingerprint = (u64, u64);
+
 /// The name of a piece. It is never used twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PieceId {
     pub(super) backup: u64,
-    pub(super) attempt: u64,
-    pub(super) index: u64,
+    pub(super) hash: u64,
+    pub(super) serial: u64,
 }
 
 impl PieceId {
-    pub(super) fn key(self) -> String {
-        format!("{PIECES}{:06}-{:016x}-{:06}", self.backup, self.attempt, self.index)
+    /// Returns the attempt that has written it; `None` for release 0.1.0, whose names have no hash either.
+    pub(super) fn claim(self) -> Option<Claim> {
+        Some(Claim { backup: self.backup, attempt: (self.serial >> 32) as u32 }).filter(|claim| claim.attempt > 0)
     }
 
-    pub(super) fn parse(key: &str) -> Option<PieceId> {
-        let mut parts = key.strip_prefix(PIECES)?.split('-');
+    pub(super) fn key(self) -> String {
+        self.key_in(PIECES)
+    }
+
+    pub(super) fn key_in(self, prefix: &str) -> String {
+        format!("{prefix}{:06}-{:016x}-{:06}", self.backup, self.hash, self.serial)
+    }
+
+    pub(super) fn parse(prefix: &str, key: &str) -> Option<PieceId> {
+        let mut parts = key.strip_prefix(prefix)?.split('-');
         let mut next = |radix| u64::from_str_radix(parts.next()?, radix).ok();
-        Some(PieceId { backup: next(10)?, attempt: next(16)?, index: next(10)? }).filter(|id| id.key() == key)
+        Some(PieceId { backup: next(10)?, hash: next(16)?, serial: next(10)? }).filter(|id| id.key_in(prefix) == key)
     }
 }
 
@@ -81,7 +133,12 @@ pub(super) struct StoredPiece {
 
 impl StoredPiece {
     pub(super) fn of(id: PieceId, content: &[u8]) -> StoredPiece {
-        StoredPiece { id, bytes: content.len() as u64, hash: xxhash_rust::xxh3::xxh3_128(content) }
+        StoredPiece { id, bytes: content.len() as u64, hash: xxh3_128(content) }
+    }
+
+    /// Returns the fingerprint of each piece that has the same bytes.
+    pub(super) fn fingerprint(&self) -> Fingerprint {
+        (self.hash as u64, self.bytes)
     }
 
     pub(super) fn holds(&self, content: &[u8]) -> bool {
@@ -90,14 +147,14 @@ impl StoredPiece {
 
     fn put(out: &mut Vec<u8>, piece: &StoredPiece) {
         put_varint(out, piece.id.backup);
-        put_u64(out, piece.id.attempt);
-        put_varint(out, piece.id.index);
+        put_u64(out, piece.id.hash);
+        put_varint(out, piece.id.serial);
         put_varint(out, piece.bytes);
         out.extend(piece.hash.to_le_bytes());
     }
 
     fn take(from: &mut Decoder<'_>) -> Option<StoredPiece> {
-        let id = PieceId { backup: from.varint()?, attempt: from.u64()?, index: from.varint()? };
+        let id = PieceId { backup: from.varint()?, hash: from.u64()?, serial: from.varint()? };
         let bytes = from.varint().filter(|bytes| *bytes <= PIECE_BYTES_MAX)?;
         Some(StoredPiece { id, bytes, hash: u128::from_le_bytes(from.take(16)?.try_into().ok()?) })
     }
@@ -116,6 +173,8 @@ pub struct BackupManifest {
     pub keys: u64,
     /// The number of its server's databases.
     pub databases: usize,
+    /// The settings by which its server kept the data, by name.
+    pub settings: BTreeMap<String, String>,
     pub(super) is_encrypted: bool,
     pub(super) users: Vec<u8>,
     pub(super) files: Vec<(String, Vec<StoredPiece>)>,
@@ -129,9 +188,19 @@ impl BackupManifest {
         self.pieces().map(|piece| piece.bytes).sum()
     }
 
-    /// Returns the bytes that no earlier backup had.
+    /// Returns the bytes that were written for it.
     pub fn new_bytes(&self) -> u64 {
         self.pieces().filter(|piece| piece.id.backup == self.number).map(|piece| piece.bytes).sum()
+    }
+
+    /// Returns whether `origin` is its own, or has come from the same data by restores.
+    pub fn is_related_to(&self, origin: u64) -> bool {
+        (self.origin ^ origin) >> 32 == 0
+    }
+
+    /// Returns a new, [related](Self::is_related_to) origin for restored data.
+    pub fn related_origin(&self, random: u64) -> u64 {
+        self.origin ^ (random >> 32).max(1)
     }
 
     /// Returns whether its server had the data in memory.
@@ -161,7 +230,15 @@ impl BackupManifest {
             put_varint(out, slice.seq.0);
         });
         put_list(&mut out, &self.dump, StoredPiece::put);
-        frame(&out)
+        if self.settings.is_empty() {
+            return frame(&out);
+        }
+        put_varint(&mut out, self.settings.len() as u64);
+        self.settings
+            .iter()
+            .flat_map(|(name, value)| [name, value])
+            .for_each(|text| put_slice(&mut out, text.as_bytes()));
+        frame_with_settings(&out)
     }
 
     /// Decodes the manifest of backup `number`.
@@ -172,10 +249,11 @@ impl BackupManifest {
         let checked = bytes.split_last_chunk().filter(|(front, crc)| crc32(&[], &[front]).to_le_bytes() == **crc);
         let fields = checked.and_then(|(front, _)| front.strip_prefix(MAGIC)).ok_or("backup manifest checksum")?;
         let mut from = Decoder::new(fields);
-        if from.u32() != Some(VERSION) {
+        let Some(version @ (VERSION | VERSION_WITH_SETTINGS)) = from.u32() else {
             return Err("a later version has written this backup");
-        }
-        let manifest = take_fields(&mut from).filter(|_| from.is_empty()).ok_or("malformed backup manifest")?;
+        };
+        let manifest =
+            take_fields(&mut from, version).filter(|_| from.is_empty()).ok_or("malformed backup manifest")?;
         (manifest.number == number).then_some(manifest).ok_or("backup manifest of another number")
     }
 }
@@ -190,13 +268,23 @@ impl fmt::Display for BackupManifest {
 
 /// Puts magic, version and checksum around the `fields` of a manifest.
 pub fn frame(fields: &[u8]) -> Vec<u8> {
-    let mut out = [MAGIC, &VERSION.to_le_bytes(), fields].concat();
+    frame_as(VERSION, fields)
+}
+
+/// As [`frame`], for fields that end with settings.
+pub fn frame_with_settings(fields: &[u8]) -> Vec<u8> {
+    frame_as(VERSION_WITH_SETTINGS, fields)
+}
+
+fn frame_as(version: u32, fields: &[u8]) -> Vec<u8> {
+    let mut out = [MAGIC, &version.to_le_bytes(), fields].concat();
     let crc = crc32(&[], &[&out]);
     put_u32(&mut out, crc);
     out
 }
 
-fn take_fields(from: &mut Decoder<'_>) -> Option<BackupManifest> {
+fn take_fields(from: &mut Decoder<'_>, version: u32) -> Option<BackupManifest> {
+    let text = |from: &mut Decoder<'_>| String::from_utf8(from.slice()?.to_vec()).ok();
     Some(BackupManifest {
         origin: from.u64()?,
         number: from.varint()?,
@@ -211,6 +299,10 @@ fn take_fields(from: &mut Decoder<'_>) -> Option<BackupManifest> {
             Some(EngineSlice { prefix, seq: from.varint().map(SeqNum).filter(|seq| *seq <= SeqNum::MAX)? })
         })?,
         dump: take_list(from, StoredPiece::take)?,
+        settings: match version {
+            VERSION => BTreeMap::new(),
+            _ => take_list(from, |from| text(from).zip(text(from)))?.into_iter().collect(),
+        },
     })
 }
 

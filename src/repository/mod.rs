@@ -11,8 +11,9 @@
 //! **Invariants:**
 //! - A backup exists once its manifest does. That is written last, and no object is ever replaced.
 //! - Creating the manifest decides among the writers of a number. A writer that finds an unfinished backup fences it off by an empty
-//!   manifest, and only then deletes its pieces. So of two overlapping backups one fails, and neither harms the other.
+//!   manifest, and only then uses or deletes its pieces. So of two overlapping backups one fails, and neither harms the other.
 //! - A purge deletes manifests before their pieces. It keeps the newest backup, the only one whose pieces a running one may share.
+//! - No backup depends on a delete, or shares a piece that has failed a check.
 //!
 //! **Tripped by** [`PLANTED_BUGS`].
 //!
@@ -20,32 +21,45 @@
 //! |---|---|
 //! | `format` | names of objects, and the bytes of a manifest |
 //! | `create` | adds a backup |
-//! | `read` | reads one back |
+//! | `remains` | the pieces of unfinished backups |
+//! | `scrub` | finds pieces that have rotted |
+//! | `catalog` | lists the backups with their damage, and chooses one |
+//! | `retention`, `purge` | the backups that stay; deletes the others |
+//! | `read`, `restore` | reads one back; fills the directory of a server with it |
 
+mod catalog;
 mod create;
 pub mod format;
+mod purge;
 mod read;
+mod remains;
+pub mod restore;
+mod retention;
+mod scrub;
 #[cfg(test)]
 mod tests;
 
-pub use create::BackupSource;
+pub use catalog::{Choice, ListedBackup};
+pub use create::{BackupContext, BackupSource, CreatedBackup};
 pub use read::OpenBackup;
+pub use retention::{Periods, Retention};
 
 use crate::aof::archive::{ArchiveStorage, ObjectInfo, location};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, Env};
 use crate::log::KeyRing;
-use crate::planted;
 use format::{BackupManifest, MANIFEST_BYTES_MAX, MANIFESTS, PIECES, PieceId, manifest_key, manifest_number};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The planted bugs that the simulator finds by running the whole server: the name and the effect of each.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
+    ("repository_failed_delete_ignored", "a purge deletes the pieces of a backup whose manifest has stayed"),
     ("repository_ignores_cut", "a backup has each group as of the flush, not as of the cut"),
     ("repository_purges_shared", "a purge deletes pieces that a later backup shares"),
     ("repository_put_error_ignored", "a backup lacks a piece that its full target has refused"),
+    ("repository_shares_unread", "a new backup shares a piece that has rotted"),
 ];
 
 /// The file that marks a directory while a restore fills it. The engine refuses such a directory too.
@@ -72,7 +86,33 @@ impl<E: Env> Repository<E> {
     /// # Errors
     /// As [`location::open`].
     pub fn open(env: E, location: &str, keys: Option<KeyRing>) -> Result<Repository<E>> {
-        Ok(Repository { storage: location::open(env.clone(), location)?, env, location: location.to_owned(), keys })
+        let repository = Repository::connect(env, location, keys, || false)?;
+        repository.create_dir().map(|()| repository)
+    }
+
+    /// As [`open`](Self::open), but a missing directory stays missing until the first backup. The outages of a bucket are waited out,
+    /// unless the caller `gives_up`.
+    ///
+    /// # Errors
+    /// As [`location::connect`].
+    pub fn connect(
+        env: E,
+        location: &str,
+        keys: Option<KeyRing>,
+        gives_up: impl Fn() -> bool + Send + Sync + 'static,
+    ) -> Result<Repository<E>> {
+        let storage = location::connect(env.clone(), location, gives_up)?;
+        Ok(Repository { storage, env, location: location.to_owned(), keys })
+    }
+
+    fn is_remote(&self) -> bool {
+        location::is_remote(&self.location)
+    }
+
+    fn create_dir(&self) -> Result<()> {
+        let dir = Path::new(&self.location);
+        let created = if self.is_remote() { Ok(()) } else { self.env.disk().create_dir_all(dir) };
+        created.map_err(|error| Error::io("create directory", dir, error))
     }
 
     /// Lists the numbers of all backups, oldest first.
@@ -100,11 +140,7 @@ impl<E: Env> Repository<E> {
     /// Reads the manifest of a listed backup; `None` if it is damaged, or was deleted meanwhile.
     fn intact_manifest(&self, number: u64) -> Result<Option<BackupManifest>> {
         match self.manifest(Some(number)) {
-            Err(error) if *error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) if error.is_corruption() => {
-                tracing::warn!("backup {number} cannot be restored, and stays until `aidb backup purge`: {error}");
-                Ok(None)
-            }
+            Err(error) if is_lost(&error) => Ok(None),
             manifest => manifest.map(Some),
         }
     }
@@ -119,44 +155,17 @@ impl<E: Env> Repository<E> {
         manifests.filter_map(Result::transpose).find(|read| !read.as_ref().is_ok_and(is_other)).transpose()
     }
 
-    /// Deletes all but the newest `keep` intact backups of `origin`, or of all origins together. Returns how many it has deleted.
-    ///
-    /// A damaged manifest has no origin. While it stays, so do all pieces that it might name.
+    /// Returns whether backup `number` of `origin` is here, or a later one that may have replaced it. A damaged manifest counts.
     ///
     /// # Errors
-    /// `keep` is 0, or the storage fails. The remaining backups are intact.
-    pub fn purge(&self, keep: usize, origin: Option<u64>) -> Result<usize> {
-        if keep == 0 {
-            return Err(Error::invalid_argument("keep is 0, must be at least 1"));
-        }
-        let (pieces, manifests) = (self.pieces()?, self.manifests()?);
-        let numbers = complete(&manifests);
-        let Some(newest) = numbers.last() else { return Ok(0) };
-        let (mut needed, mut old, mut kept) = (BTreeSet::new(), Vec::new(), Vec::new());
-        for &number in numbers.iter().rev() {
-            if origin.is_none() && kept.len() == keep {
-                old.push(number);
-                continue;
-            }
-            let Some(manifest) = self.intact_manifest(number)? else {
-                needed.extend(pieces.keys().filter(|id| id.backup <= number));
-                continue;
-            };
-            let counts = origin.is_none_or(|origin| origin == manifest.origin);
-            if counts && kept.len() == keep {
-                old.push(number);
-            } else {
-                kept.extend(counts.then_some(number));
-                needed.extend(manifest.pieces().map(|piece| piece.id));
+    /// The storage fails.
+    pub fn has_reached(&self, number: u64, origin: u64) -> Result<bool> {
+        for later in self.numbers()?.into_iter().filter(|later| *later >= number) {
+            if self.intact_manifest(later)?.is_none_or(|manifest| manifest.is_related_to(origin)) {
+                return Ok(true);
             }
         }
-        let oldest = kept.last().unwrap_or(newest);
-        planted!(self.env, "repository_purges_shared" => needed.retain(|id| id.backup >= *oldest));
-        let fences = manifests.range(..oldest).filter(|(_, bytes)| **bytes == 0).map(|(number, _)| number);
-        old.iter().rev().chain(fences).try_for_each(|number| self.storage.delete(&manifest_key(*number)))?;
-        let mut unused = pieces.keys().filter(|id| id.backup <= *newest && !needed.contains(id));
-        unused.try_for_each(|id| self.storage.delete(&id.key()))?;
-        Ok(old.len())
+        Ok(false)
     }
 
     /// Lists the length of each manifest.
@@ -166,7 +175,7 @@ impl<E: Env> Repository<E> {
 
     /// Lists the length of each piece.
     fn pieces(&self) -> Result<BTreeMap<PieceId, u64>> {
-        self.list(PIECES, PieceId::parse)
+        self.list(PIECES, |key| PieceId::parse(PIECES, key))
     }
 
     fn list<K: Ord>(&self, prefix: &str, parse: fn(&str) -> Option<K>) -> Result<BTreeMap<K, u64>> {
@@ -178,6 +187,11 @@ impl<E: Env> Repository<E> {
     fn path(&self, key: &str) -> PathBuf {
         Path::new(&self.location).join(key)
     }
+}
+
+/// Returns whether an object is missing or damaged, and not just out of reach.
+fn is_lost(error: &Error) -> bool {
+    error.is_corruption() || *error.kind() == ErrorKind::NotFound
 }
 
 /// Returns the numbers of the manifests that are no fences.

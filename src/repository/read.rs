@@ -1,16 +1,17 @@
 //! [`OpenBackup`]: reads a backup key by key. Restores and checks take this one path.
 //!
 //! The engine's files are fetched into a scratch directory, and the RDB file is read as it arrives. So encrypted data is on no disk in
-//! the clear. Each piece is compared with its hash.
+//! the clear. Each piece is compared with its hash. If that fails, another piece with the same bytes stands in.
 
 use super::Repository;
-use super::format::{BackupManifest, StoredPiece, manifest_key};
+use super::catalog::Inventory;
+use super::format::{BackupManifest, DAMAGED, PieceId, StoredPiece, manifest_key};
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::DatabaseSnapshot;
 use crate::command::dump::{Loaded, load_from, tell_all};
 use crate::command::store::SliceStore;
 use crate::command::{Context, Databases};
-use crate::env::{Disk, DiskFile, Env, OpenMode};
+use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode};
 use crate::log::sealed::format::unseal;
 use crate::lsm::{Engine, Options};
 use crate::persistence::rdb::{Input, read_front};
@@ -18,19 +19,23 @@ use crate::persistence::value::{Content, Head, Piece, PieceResult};
 use std::cell::RefCell;
 use std::io::{self, Cursor, Read};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 /// A backup that is being read; see the module.
 pub struct OpenBackup<E: Env> {
-    repository: Repository<E>,
+    pub(super) repository: Repository<E>,
+    /// Listed when the first piece fails.
+    inventory: OnceLock<Inventory>,
+    /// The pieces that have failed their check.
+    damaged: Mutex<E, Vec<PieceId>>,
     /// Its description.
     pub manifest: BackupManifest,
     /// Its users, as the lines of an ACL file.
     pub users: Vec<u8>,
 }
 
-/// Gets the work that is done, and all work. Fetching and reading each count from 0.
-type Progress<'p> = &'p mut dyn FnMut(u64, u64);
+/// Gets the work that is done, and all work.
+pub(super) type Progress<'p> = &'p mut dyn FnMut(u64, u64);
 
 impl<E: Env> Repository<E> {
     /// Opens backup `number`, or the newest one.
@@ -38,7 +43,13 @@ impl<E: Env> Repository<E> {
     /// # Errors
     /// As [`manifest`](Self::manifest); [`Key`](ErrorKind::Key) if a key is missing.
     pub fn backup(&self, number: Option<u64>) -> Result<OpenBackup<E>> {
-        let mut backup = OpenBackup { repository: self.clone(), manifest: self.manifest(number)?, users: Vec::new() };
+        let mut backup = OpenBackup {
+            repository: self.clone(),
+            manifest: self.manifest(number)?,
+            users: Vec::new(),
+            inventory: OnceLock::new(),
+            damaged: Mutex::<E, _>::default(),
+        };
         backup.users = backup.unseal(&manifest_key(backup.manifest.number), backup.manifest.users.clone())?;
         Ok(backup)
     }
@@ -59,13 +70,21 @@ impl<E: Env> OpenBackup<E> {
         load_from(groups, context, |content| self.read(content, scratch, progress))
     }
 
-    /// Reads every key as [`load`](Self::load) does, and returns their number.
+    /// Reads every key as [`load`](Self::load) does, and returns their number. It marks the damaged pieces that it meets, so that
+    /// no later backup shares them. If all pieces are sound, it removes their marks.
     ///
     /// # Errors
     /// As [`load`](Self::load).
     pub fn verify(&self, scratch: &Path, progress: Progress<'_>) -> Result<u64> {
         let mut count = KeyCount(0);
-        self.read(&mut count, scratch, progress).map(|()| count.0)
+        let read = self.read(&mut count, scratch, progress);
+        let damaged = std::mem::take(&mut *self.damaged.lock());
+        // Ignore the results: the caller may only have the right to read.
+        let _ = damaged.into_iter().try_for_each(|id| self.repository.mark_damaged(id));
+        if read.is_ok() && self.inventory.get().is_none() {
+            let _ = self.remove_marks();
+        }
+        read.map(|()| count.0)
     }
 
     /// Returns the parts of the RDB file. It has all keys of a backup that [is of memory](BackupManifest::is_of_memory).
@@ -73,19 +92,36 @@ impl<E: Env> OpenBackup<E> {
         self.manifest.dump.iter().map(|piece| self.unseal(&piece.id.key(), self.fetch(piece)?))
     }
 
+    fn remove_marks(&self) -> Result<()> {
+        let damaged = self.repository.inventory()?.damaged;
+        let mut marked = self.manifest.pieces().filter(|piece| damaged.contains(&piece.id));
+        marked.try_for_each(|piece| self.repository.storage.delete(&piece.id.key_in(DAMAGED)))
+    }
+
     fn read(&self, content: &mut dyn Content, scratch: &Path, progress: Progress<'_>) -> Result<()> {
+        // The files of an engine count twice: they are fetched, and then read.
+        let dump_bytes: u64 = self.manifest.dump.iter().map(|piece| piece.bytes).sum();
+        let file_bytes = self.manifest.bytes() - dump_bytes;
+        let mut report = |done| progress(done, 2 * file_bytes + dump_bytes);
         if !self.manifest.is_of_memory() {
             let mut created = Vec::new();
-            let fetched = self.fetch_files(scratch, &mut created, progress);
-            let read = fetched.and_then(|()| self.read_engine(content, scratch, progress));
+            let fetched = self.fetch_files(scratch, &mut created, &mut report);
+            let mut report_keys = |done: u64, all: u64| {
+                report(file_bytes + (file_bytes as f64 * done.min(all) as f64 / all.max(1) as f64) as u64)
+            };
+            let read = fetched.and_then(|()| self.read_engine(content, scratch, &mut report_keys));
             created.iter().for_each(|path| drop(self.repository.env.disk().remove(path)));
             read?;
         }
-        if self.manifest.dump.is_empty() { Ok(()) } else { self.read_dump(content) }
+        if self.manifest.dump.is_empty() {
+            Ok(())
+        } else {
+            self.read_dump(content, &mut |done| report(2 * file_bytes + done))
+        }
     }
 
-    fn fetch_files(&self, dir: &Path, created: &mut Vec<PathBuf>, progress: Progress<'_>) -> Result<()> {
-        let (disk, mut done, all) = (self.repository.env.disk(), 0, self.manifest.bytes());
+    fn fetch_files(&self, dir: &Path, created: &mut Vec<PathBuf>, progress: &mut dyn FnMut(u64)) -> Result<()> {
+        let (disk, mut done) = (self.repository.env.disk(), 0);
         disk.create_dir_all(dir).map_err(|error| Error::io("create directory", dir, error))?;
         for (name, pieces) in &self.manifest.files {
             let (path, start) = (dir.join(name), done);
@@ -94,7 +130,7 @@ impl<E: Env> OpenBackup<E> {
             for piece in pieces {
                 file.write_at(&self.fetch(piece)?, done - start).map_err(|error| Error::io("write", &path, error))?;
                 done += piece.bytes;
-                progress(done, all);
+                progress(done);
             }
         }
         Ok(())
@@ -108,8 +144,13 @@ impl<E: Env> OpenBackup<E> {
         tell_all(&self.manifest.slices.iter().map(snapshot).collect::<Result<Vec<_>>>()?, content, progress)
     }
 
-    fn read_dump(&self, content: &mut dyn Content) -> Result<()> {
-        let stream = RefCell::new((self.dump(), Cursor::new(Vec::new())));
+    fn read_dump(&self, content: &mut dyn Content, progress: &mut dyn FnMut(u64)) -> Result<()> {
+        let mut done = 0;
+        let parts = self.dump().inspect(|part| {
+            progress(done);
+            done += part.as_ref().map_or(0, Vec::len) as u64;
+        });
+        let stream = RefCell::new((parts, Cursor::new(Vec::new())));
         let read_next = |bytes: &mut [u8], _| {
             let (parts, current) = &mut *stream.borrow_mut();
             if current.position() == current.get_ref().len() as u64 {
@@ -121,10 +162,26 @@ impl<E: Env> OpenBackup<E> {
     }
 
     fn fetch(&self, piece: &StoredPiece) -> Result<Vec<u8>> {
-        let (key, number) = (piece.id.key(), self.manifest.number);
+        self.fetch_from(piece.id, piece).or_else(|error| {
+            if self.inventory.get().is_none()
+                && let Ok(inventory) = self.repository.inventory()
+            {
+                let _ = self.inventory.set(inventory);
+            }
+            let copies = self.inventory.get().into_iter().flat_map(|inventory| inventory.copies(piece));
+            copies.filter(|id| **id != piece.id).find_map(|id| self.fetch_from(*id, piece).ok()).ok_or(error)
+        })
+    }
+
+    /// Reads the bytes of `piece` from the object `id`.
+    fn fetch_from(&self, id: PieceId, piece: &StoredPiece) -> Result<Vec<u8>> {
+        let (key, number) = (id.key(), self.manifest.number);
         let what = match self.repository.storage.read(&key, 0..piece.bytes) {
             Ok(content) if piece.holds(&content) => return Ok(content),
-            Ok(_) => "has changed; delete it, and the next backup is whole again",
+            Ok(_) => {
+                self.damaged.lock().push(id);
+                "has changed; `aidb backup list` shows the other backups"
+            }
             Err(error) if *error.kind() == ErrorKind::NotFound => "is missing",
             Err(error) => return Err(error),
         };

@@ -43,6 +43,25 @@ impl Served {
         self.repository.create(self.source(), || false)
     }
 
+    /// Begins a backup, and cancels it once it has written a piece.
+    fn interrupt(&self) {
+        let (repository, before) = (self.repository.clone(), self.repository.pieces().unwrap());
+        let has_written = move || repository.pieces().unwrap().keys().any(|id| !before.contains_key(id));
+        self.repository.create(self.source(), has_written).unwrap_err();
+    }
+
+    /// Makes a server on disk whose key `k` is in a table that no compaction rewrites.
+    fn with_table(dir: &Path) -> Served {
+        let served = Served::open(dir, true, None);
+        ask(&served.databases, "set k v");
+        served.engine.as_ref().unwrap().force_compaction().unwrap();
+        served
+    }
+
+    fn soundness(&self) -> Vec<(u64, bool)> {
+        self.repository.catalog().unwrap().iter().map(|backup| (backup.number, backup.is_sound)).collect()
+    }
+
     /// Restores a backup, and returns its key `k`.
     fn restored(&self, number: u64) -> Result<String> {
         let groups = [Databases::open(Arc::new(MemoryStore::<StdEnv>::new()), 2)?];
@@ -83,9 +102,7 @@ fn a_backup_has_its_snapshot_and_no_later_write() {
 #[test]
 fn shared_pieces_outlive_their_first_backup_and_damage_is_named() {
     let dir = tempfile::tempdir().unwrap();
-    let served = Served::open(dir.path(), true, None);
-    ask(&served.databases, "set k v");
-    served.engine.as_ref().unwrap().force_compaction().unwrap();
+    let served = Served::with_table(dir.path());
     let (first, second) = (served.back_up("get k").unwrap(), served.back_up("get k").unwrap());
     assert!(second.new_bytes() < first.new_bytes());
     assert_eq!(served.repository.purge(1, Some(7)).unwrap(), 1);
@@ -134,7 +151,7 @@ fn an_encrypted_backup_shows_nothing_and_needs_its_key() {
 }
 
 #[test]
-fn an_overtaken_backup_fails_and_leaves_nothing() {
+fn an_overtaken_backup_fails_and_the_next_one_removes_its_remains() {
     for step in 0..4 {
         let dir = tempfile::tempdir().unwrap();
         let [slow, fast] = [true, false].map(|is_on_disk| Served::open(dir.path(), is_on_disk, None));
@@ -149,40 +166,50 @@ fn an_overtaken_backup_fails_and_leaves_nothing() {
         assert_eq!(*slow.repository.create(slow.source(), overtake).unwrap_err().kind(), ErrorKind::Conflict);
         let restored = slow.repository.numbers().unwrap().into_iter().map(|number| slow.restored(number).unwrap());
         assert_eq!(restored.collect::<Vec<_>>(), ["fast"]);
-        assert_eq!(slow.repository.pieces().unwrap().len(), 1);
+        let next = slow.back_up("get k").unwrap();
+        slow.repository.purge(1, Some(7)).unwrap();
+        assert_eq!(slow.repository.storage.list("").unwrap().len(), next.pieces().count() + 1);
     }
 }
 
 /// A storage whose writer dies after some steps: before a change, or before its reply.
 #[derive(Debug)]
-struct Dying(Arc<dyn ArchiveStorage>, AtomicI64);
+struct Faulty {
+    storage: Arc<dyn ArchiveStorage>,
+    steps: AtomicI64,
+    /// The prefix of the keys that it refuses to delete.
+    locked: Option<&'static str>,
+}
 
-impl Dying {
+impl Faulty {
     fn change<R>(&self, change: impl FnOnce() -> Result<R>) -> Result<R> {
-        let step = || if self.1.fetch_sub(1, Ordering::Relaxed) > 0 { Ok(()) } else { Err(Error::closed()) };
+        let step = || if self.steps.fetch_sub(1, Ordering::Relaxed) > 0 { Ok(()) } else { Err(Error::closed()) };
         step().and_then(|()| change()).and_then(|result| step().map(|()| result))
     }
 }
 
-impl ArchiveStorage for Dying {
+impl ArchiveStorage for Faulty {
     fn put_new(&self, key: &str, source: &dyn ObjectSource) -> Result<PutOutcome> {
-        self.change(|| self.0.put_new(key, source))
+        self.change(|| self.storage.put_new(key, source))
     }
 
     fn delete(&self, key: &str) -> Result<()> {
-        self.change(|| self.0.delete(key))
+        if self.locked.is_some_and(|prefix| key.starts_with(prefix)) {
+            return Err(Error::read_only());
+        }
+        self.change(|| self.storage.delete(key))
     }
 
     fn head(&self, key: &str) -> Result<Option<u64>> {
-        self.0.head(key)
+        self.storage.head(key)
     }
 
     fn read(&self, key: &str, range: std::ops::Range<u64>) -> Result<Vec<u8>> {
-        self.0.read(key, range)
+        self.storage.read(key, range)
     }
 
     fn list(&self, prefix: &str) -> Result<Vec<ObjectInfo>> {
-        self.0.list(prefix)
+        self.storage.list(prefix)
     }
 }
 
@@ -192,7 +219,8 @@ fn a_crash_at_any_change_leaves_whole_backups() {
         let dir = tempfile::tempdir().unwrap();
         let mut served = Served::open(dir.path(), false, None);
         served.back_up("set k 1").unwrap();
-        served.repository.storage = Arc::new(Dying(served.repository.storage, operation.into()));
+        served.repository.storage =
+            Arc::new(Faulty { storage: served.repository.storage, steps: operation.into(), locked: None });
         let is_created = served.back_up("set k 2").is_ok();
         let is_purged = is_created && served.repository.purge(1, Some(7)).is_ok();
         let served = Served::open(dir.path(), false, None);
@@ -214,4 +242,116 @@ fn a_manifest_names_no_file_outside_its_directory() {
             BackupManifest { databases: 1, files: vec![(name.to_owned(), Vec::new())], ..Default::default() };
         assert_eq!(BackupManifest::decode(&manifest.encode(), 0).is_ok(), is_valid, "{name}");
     }
+}
+
+#[test]
+fn a_rotten_piece_is_sent_again_and_mends_the_earlier_backups() {
+    let dir = tempfile::tempdir().unwrap();
+    let served = Served::with_table(dir.path());
+    flip_a_bit(&served.repository.path(&served.back_up("get k").unwrap().files[0].1[0].id.key()));
+    let damaged_pieces =
+        || served.repository.create_with(served.source(), Default::default(), || false).unwrap().damaged_pieces;
+    assert_eq!([damaged_pieces(), damaged_pieces()], [1, 0]);
+    assert_eq!([1, 2, 3].map(|number| served.restored(number).unwrap()), ["v"; 3]);
+    assert_eq!(served.soundness(), [(1, true), (2, true), (3, true)]);
+    served.repository.purge(1, None).unwrap();
+    assert_eq!(served.repository.storage.list(format::DAMAGED).unwrap(), []);
+}
+
+#[test]
+fn a_rotten_backup_is_listed_as_such_until_a_check_passes() {
+    let dir = tempfile::tempdir().unwrap();
+    let served = Served::open(dir.path(), false, None);
+    let [_, second, _] = [1, 2, 3].map(|value| served.back_up(&format!("set k {value}")).unwrap());
+    let piece = served.repository.path(&second.dump[0].id.key());
+    flip_a_bit(&piece);
+    served.back_up("set k 4").and_then(|_| served.repository.purge(3, Some(7))).unwrap();
+    assert_eq!(served.soundness(), [(1, true), (2, false), (3, true), (4, true)]);
+    for is_sound in [true, false] {
+        flip_a_bit(&piece);
+        let verified = served.repository.backup(Some(2)).unwrap().verify(&served.scratch, &mut |_, _| ());
+        assert_eq!((verified.is_ok(), served.soundness()[1].1), (is_sound, is_sound));
+    }
+}
+
+#[test]
+fn an_attempt_uses_earlier_pieces_only_if_they_are_sound_and_claimed() {
+    for (rots, is_claimed) in [(false, true), (true, true), (false, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let served = Served::with_table(dir.path());
+        served.interrupt();
+        let (first, _) = served.repository.pieces().unwrap().pop_first().unwrap();
+        if rots {
+            flip_a_bit(&served.repository.path(&first.key()));
+        }
+        if !is_claimed {
+            served.repository.storage.delete(&first.claim().unwrap().key()).unwrap();
+        }
+        let next = served.back_up("get k").unwrap();
+        assert_eq!(next.files[0].1[0].id == first, is_claimed && !rots);
+        assert_eq!(served.repository.pieces().unwrap().len(), next.pieces().count());
+        assert_eq!(served.restored(next.number).unwrap(), "v");
+    }
+}
+
+#[test]
+fn refused_deletes_harm_no_backup() {
+    for locked in ["", MANIFESTS, "manifests/000002"] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut served = Served::with_table(dir.path());
+        served.repository.storage =
+            Arc::new(Faulty { storage: served.repository.storage, steps: i64::MAX.into(), locked: Some(locked) });
+        served.interrupt();
+        (2..=4).for_each(|number| assert_eq!(served.back_up(&format!("set k {number}")).unwrap().number, number));
+        served.repository.purge(1, Some(7)).unwrap_err();
+        let numbers = served.repository.numbers().unwrap();
+        assert_eq!(numbers.contains(&3), !locked.ends_with('2'));
+        numbers.into_iter().for_each(|number| assert_eq!(served.restored(number).unwrap(), number.to_string()));
+    }
+}
+
+#[test]
+fn a_backup_fails_if_its_share_is_unmounted_meanwhile() {
+    for is_on_disk in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let served = Served::open(dir.path(), is_on_disk, None);
+        let [share, away] = ["backups", "away"].map(|name| dir.path().join(name));
+        let unmount = move || StdDisk.rename(&share, &away).is_ok() && StdDisk.create_dir_all(&share).is_err();
+        assert!(served.repository.create(served.source(), unmount).unwrap_err().to_string().contains("has lost"));
+    }
+}
+
+#[test]
+fn a_restore_takes_the_newest_backup_only_if_no_other_may_be_meant() {
+    const OTHER: u64 = 1 << 40;
+    // Each backup has its origin and its keys. Then come the choices with and without an operator.
+    for (backups, expected) in [
+        (&[(7, 0), (7, 5)][..], [Some(2), Some(2)]),
+        (&[(7, 5), (7, 0)], [None, Some(2)]),
+        (&[(7, 5), (OTHER, 0)], [None, Some(1)]),
+        (&[(7, 5), (OTHER, 1)], [None, None]),
+        (&[(7, 5), (8, 5)], [None, Some(2)]),
+        (&[(7, 5), (8, 5), (7, 5)], [None, None]),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let repository = Served::open(dir.path(), false, None).repository;
+        for (number, &(origin, keys)) in (1..).zip(backups) {
+            let manifest = BackupManifest { origin, number, keys, databases: 1, ..Default::default() };
+            repository.storage.put_new(&manifest_key(number), &manifest.encode().as_slice()).unwrap();
+        }
+        let choices = [repository.choose(), repository.choose_unattended()];
+        assert_eq!(choices.map(|choice| choice.unwrap().number("").ok().flatten()), expected, "{backups:?}");
+    }
+}
+
+#[test]
+fn settings_follow_the_other_fields_in_version_2() {
+    let settings = [("engine".to_owned(), "memory".to_owned())].into();
+    let manifest = BackupManifest { origin: 7, number: 1, databases: 16, settings, ..Default::default() };
+    let bytes = manifest.encode();
+    assert_eq!(
+        bytes[..bytes.len() - 4],
+        *b"AIKVBKUP\x02\0\0\0\x07\0\0\0\0\0\0\0\x01\0\0\x10\0\0\0\0\0\x01\x06engine\x06memory"
+    );
+    assert_eq!(BackupManifest::decode(&bytes, 1), Ok(manifest));
 }

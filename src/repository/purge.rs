@@ -1,0 +1,105 @@
+//! Deletes the backups that a [`Retention`] does not keep, and the objects that no backup needs.
+//!
+//! A target may refuse any delete, as a bucket with locked objects does. A backup whose manifest stays keeps its pieces. A damaged
+//! manifest has no origin, and keeps all pieces that it might name.
+
+use super::format::{DAMAGED, manifest_key};
+use super::{Repository, Retention, complete};
+use crate::aof::archive::ArchiveStorage;
+use crate::base::{Error, Result};
+use crate::env::Env;
+use crate::planted;
+use std::collections::BTreeSet;
+
+/// The number of refusals in a row after which the other objects of a kind are left alone.
+const REFUSALS_MAX: usize = 4;
+
+impl<E: Env> Repository<E> {
+    /// As [`retain`](Self::retain), for the newest `keep` backups.
+    ///
+    /// # Errors
+    /// `keep` is 0, or as [`retain`](Self::retain).
+    pub fn purge(&self, keep: usize, origin: Option<u64>) -> Result<usize> {
+        if keep == 0 {
+            return Err(Error::invalid_argument("keep is 0, must be at least 1"));
+        }
+        self.retain(&Retention::Count(keep), origin)
+    }
+
+    /// Applies a `retention` to the backups of `origin`. Without one it applies it to all together, and also deletes damaged manifests
+    /// that are older than those that stay. Returns how many backups it has deleted.
+    ///
+    /// # Errors
+    /// The storage fails, or has refused a delete. The remaining backups are intact.
+    pub fn retain(&self, retention: &Retention, origin: Option<u64>) -> Result<usize> {
+        let (manifests, inventory) = (self.manifests()?, self.inventory()?);
+        let all = self.judge(complete(&manifests), &inventory)?;
+        let Some(newest) = all.last().map(|backup| backup.number) else { return Ok(0) };
+        let intact = all.iter().rev().filter_map(|backup| Some((backup.manifest.as_ref().ok()?, backup.is_sound)));
+        let own: Vec<_> = intact.filter(|(backup, _)| origin.is_none_or(|origin| origin == backup.origin)).collect();
+        let kept = retention.kept(&own);
+        let oldest = kept.first().copied().unwrap_or(0);
+        let mut old: BTreeSet<u64> =
+            own.iter().map(|(backup, _)| backup.number).filter(|number| !kept.contains(number)).collect();
+        if origin.is_none() {
+            old.extend(all.iter().map(|backup| backup.number).filter(|number| *number < oldest));
+        }
+        let mut deletes = Deletes { storage: &*self.storage, refusal: None };
+        let mut deleted = deletes.each(old.iter().copied(), manifest_key);
+        // A delete also succeeds while its share is not mounted.
+        let left = self.manifests()?;
+        deleted.retain(|number| left.contains_key(&newest) && !left.contains_key(number));
+        planted!(self.env, "repository_failed_delete_ignored" => let deleted = old.clone());
+        let mut needed = BTreeSet::new();
+        for backup in all.iter().filter(|backup| !deleted.contains(&backup.number)) {
+            match &backup.manifest {
+                Ok(manifest) => needed
+                    .extend(manifest.pieces().flat_map(|piece| [Some(piece.id), inventory.resolve(piece)]).flatten()),
+                Err(error) => {
+                    tracing::warn!(
+                        "backup {} cannot be restored, and stays until `aidb backup purge`: {error}",
+                        backup.number
+                    );
+                    needed.extend(inventory.pieces.keys().filter(|id| id.backup <= backup.number));
+                }
+            }
+        }
+        planted!(self.env, "repository_purges_shared" => needed.retain(|id| id.backup >= oldest));
+        let unused = inventory.pieces.keys().filter(|id| id.backup <= newest && !needed.contains(id));
+        let gone = deletes.each(unused, |id| id.key());
+        let marks = inventory.damaged.iter().filter(|id| gone.contains(id) || !inventory.pieces.contains_key(id));
+        deletes.each(marks, |id| id.key_in(DAMAGED));
+        deletes.each(manifests.range(..oldest).filter(|(_, bytes)| **bytes == 0), |(number, _)| manifest_key(*number));
+        deletes.refusal.map_or(Ok(deleted.len()), Err)
+    }
+}
+
+/// Deletes as many objects as a storage permits.
+struct Deletes<'s> {
+    storage: &'s dyn ArchiveStorage,
+    /// The first error.
+    refusal: Option<Error>,
+}
+
+impl Deletes<'_> {
+    /// Returns those of the `objects` that are gone.
+    fn each<T: Copy + Ord>(&mut self, objects: impl Iterator<Item = T>, key: impl Fn(T) -> String) -> BTreeSet<T> {
+        let (mut gone, mut refusals) = (BTreeSet::new(), 0);
+        for object in objects {
+            match self.storage.delete(&key(object)) {
+                Ok(()) => {
+                    gone.insert(object);
+                    refusals = 0;
+                }
+                Err(error) => {
+                    self.refusal.get_or_insert(error);
+                    refusals += 1;
+                }
+            }
+            if refusals == REFUSALS_MAX {
+                break;
+            }
+        }
+        gone
+    }
+}

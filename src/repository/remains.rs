@@ -1,0 +1,70 @@
+//! The remains of unfinished backups: a later attempt uses their pieces, or deletes them.
+//!
+//! **Invariant:** no backup uses a piece that another process deletes. An attempt writes its own claim, and then uses only pieces whose
+//! claims are still there. A process that deletes remains deletes their claims first, and then stops if it sees the claim or the manifest
+//! of another attempt. So at least one of the two notices the other.
+
+use super::format::{CLAIMS, Claim, PieceId, manifest_key};
+use super::{Repository, complete};
+use crate::base::{Error, Result};
+use crate::env::Env;
+use std::collections::{BTreeMap, BTreeSet};
+
+impl<E: Env> Repository<E> {
+    pub(super) fn claims(&self) -> Result<BTreeSet<Claim>> {
+        Ok(self.list(CLAIMS, Claim::parse)?.into_keys().collect())
+    }
+
+    /// Fences off the unfinished backups. Returns the number of the newest complete one, and that of the next one.
+    ///
+    /// # Errors
+    /// The storage fails, or has no backup from `number_min` on.
+    pub(super) fn take_over(&self, pieces: &BTreeMap<PieceId, u64>, number_min: u64) -> Result<(u64, u64)> {
+        let (claims, manifests) = (self.claims()?, self.manifests()?);
+        let mut newest = complete(&manifests).pop().unwrap_or(0);
+        if newest < number_min {
+            return Err(Error::not_found(format_args!("{} has lost backup {number_min}", self.location)));
+        }
+        let begun = pieces.keys().map(|id| id.backup).chain(claims.iter().map(|claim| claim.backup));
+        let unfinished: BTreeSet<u64> = begun.filter(|number| *number > newest).collect();
+        for number in &unfinished {
+            let key = manifest_key(*number);
+            if !manifests.contains_key(number) {
+                self.storage.put_new(&key, &b"".as_slice())?;
+            }
+            if self.storage.head(&key)? != Some(0) {
+                newest = *number;
+            }
+        }
+        Ok((newest, manifests.keys().chain(&unfinished).max().map_or(1, |last| last.saturating_add(1))))
+    }
+
+    /// Deletes `pieces` of the attempt `own` and of those that it has fenced off, unless another attempt may use them. The claim of `own`
+    /// goes too.
+    pub(super) fn discard(&self, own: Claim, pieces: &[PieceId]) -> Result<()> {
+        let claims: BTreeSet<Claim> = pieces.iter().filter_map(|id| id.claim()).chain([own]).collect();
+        claims.iter().try_for_each(|claim| self.storage.delete(&claim.key()))?;
+        if self.claims()?.iter().any(|other| other.backup >= own.backup) || self.is_overtaken(own)? {
+            return Ok(());
+        }
+        pieces.iter().try_for_each(|id| self.storage.delete(&id.key()))
+    }
+
+    /// Returns whether another process has used or fenced off the number of an attempt, or a later one.
+    pub(super) fn is_overtaken(&self, own: Claim) -> Result<bool> {
+        Ok(self.manifests()?.range(own.backup..).next().is_some())
+    }
+
+    /// Deletes the `unused` remains and the claims up to a complete backup. Later attempts use none of them.
+    pub(super) fn sweep(&self, number: u64, mut unused: impl Iterator<Item = PieceId>) {
+        if let Err(error) = unused.try_for_each(|id| self.storage.delete(&id.key())) {
+            tracing::warn!("the remains of an unfinished backup stay in {}: {error}", self.location);
+        }
+        // Ignore the results: a claim takes no space.
+        let claims = self.claims().unwrap_or_default();
+        let _ = claims
+            .iter()
+            .filter(|claim| claim.backup <= number)
+            .try_for_each(|claim| self.storage.delete(&claim.key()));
+    }
+}

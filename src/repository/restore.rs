@@ -1,0 +1,195 @@
+//! Fills the directory of a single server with a backup, for `aidb restore` and for a server that starts empty.
+//!
+//! The data is built in a directory within the new one, and then moved up. Until then the file `INCOMPLETE` keeps every server away.
+//! After its first line, that file lists the files of the restore that belong to no engine.
+//!
+//! **Invariant:** after a crash the directory has all of the backup, or that mark. A restore deletes only the remains of an earlier one.
+
+use super::read::Progress;
+use super::{INCOMPLETE, OpenBackup};
+use crate::base::{Error, Result};
+use crate::command::dump::Loaded;
+use crate::command::{Context, Databases, EngineStore};
+use crate::env::{DirEntry, Disk, DiskFile, Env, OpenMode, SyncKind, read_file, write_file_atomic};
+use crate::lsm::file_names::is_of_engine;
+use crate::lsm::{Engine, Options};
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+
+/// The file in which a server keeps the origin of its backups. It begins with that number, in hexadecimal digits.
+pub const ORIGIN_FILE: &str = "backup-origin";
+/// The file with the settings by which a restored directory holds its data. Each line has a name, a blank and a value.
+pub const SETTINGS_FILE: &str = "restored-settings";
+/// The first line of that file, until a server has started there.
+pub const UNUSED_LINE: &str = "# No server has started here yet.\n";
+/// The settings that a backup records. A restore ignores all others.
+pub const RECORDED_SETTINGS: [&str; 8] =
+    ["aclfile", "appenddirname", "appendfilename", "appendfsync", "appendonly", "dbfilename", "engine", "save"];
+/// The file with the users, unless the backup names another one.
+pub const USERS_FILE: &str = "users.acl";
+/// The same for the RDB file.
+pub const DUMP_FILE: &str = "dump.rdb";
+const WORK_DIR: &str = "restore.tmp";
+const MARK_TEXT: &str = "A restore into this directory has not finished.\n";
+/// Files that a restore leaves before its mark.
+const TRACES: [&str; 2] = ["LOCK", "INCOMPLETE.tmp"];
+
+/// The contents of a restored directory. A name that comes from a backup must be [free](is_free_name).
+pub struct RestorePlan<'p> {
+    /// The directory. It is created if it is missing.
+    pub dir: &'p Path,
+    /// The name of the RDB file, for a backup that is of memory. Without one, the keys go into an engine.
+    pub dump: Option<&'p str>,
+    /// Further files, with their contents.
+    pub files: Vec<(&'p str, Vec<u8>)>,
+    /// Whether the directory may hold other files, unless they belong to an engine.
+    pub allows_others: bool,
+}
+
+/// Returns whether a backup may choose this name for a file of its directory.
+pub fn is_free_name(name: &str) -> bool {
+    let is_taken = ["", ".", "..", ORIGIN_FILE, SETTINGS_FILE, WORK_DIR].iter().chain(&TRACES).any(|own| name == *own);
+    !is_taken && !is_of_engine(name.as_ref()) && !name.contains(['/', '\\']) && !name.contains(char::is_control)
+}
+
+/// Returns whether `dir` has files of an engine, other than the remains of a restore.
+///
+/// # Errors
+/// The disk fails.
+pub fn has_engine<D: Disk>(disk: &D, dir: &Path) -> io::Result<bool> {
+    Ok(split_remains(disk, dir)?.1.iter().any(|entry| is_of_engine(&entry.name)))
+}
+
+impl<E: Env> OpenBackup<E> {
+    /// Fills a directory. Returns the number of keys that have expired meanwhile, as far as it has read them.
+    ///
+    /// # Errors
+    /// The directory has other data or is in use, the backup is damaged, or a storage fails. The call can be repeated.
+    ///
+    /// # Durability
+    /// The directory survives a power loss once this returns.
+    pub fn restore(&self, plan: &RestorePlan<'_>, progress: Progress<'_>) -> Result<u64> {
+        let (disk, dir) = (self.repository.env.disk(), plan.dir);
+        let failed = |error| Error::io("restore into", dir, error);
+        disk.create_dir_all(dir).map_err(failed)?;
+        // The first check keeps the file of the lock out of a foreign directory.
+        plan.remains(disk)?;
+        let _lock = lock(disk, dir)?;
+        let remains = plan.remains(disk)?;
+        let mut remains = remains.iter().filter(|entry| entry.name != INCOMPLETE);
+        remains.try_for_each(|entry| remove(disk, dir, entry)).and_then(|()| disk.sync_dir(dir)).map_err(failed)?;
+        let names = plan.files.iter().map(|(name, _)| *name).chain(plan.dump);
+        let (work, mark) = (dir.join(WORK_DIR), dir.join(INCOMPLETE));
+        let text = names.fold(MARK_TEXT.to_owned(), |text, name| text + name + "\n");
+        write_file_atomic(disk, &mark, text.as_bytes()).map_err(failed)?;
+        let built = self.build(plan, &work, progress);
+        let moved = built.and_then(|expired| move_all(disk, &work.join("data"), dir).map(|()| expired).map_err(failed));
+        let cleared = remove_all(disk, &work);
+        let expired = moved?;
+        cleared.and_then(|()| disk.remove(&mark)).and_then(|()| disk.sync_dir(dir)).map_err(failed)?;
+        Ok(expired)
+    }
+
+    /// Fills the empty `databases` of a server, whose directory `dir` needs space for the tables of the backup meanwhile.
+    ///
+    /// # Errors
+    /// As [`load`](Self::load).
+    pub fn load_within(&self, dir: &Path, databases: &Databases<E>, progress: Progress<'_>) -> Result<Loaded> {
+        let (env, work) = (&self.repository.env, dir.join(WORK_DIR));
+        let clear = || remove_all(env.disk(), &work).map_err(|error| Error::io("remove", &work, error));
+        clear()?;
+        let context = Context { now_ms: env.wall().millis(), seed: env.rand_u64() };
+        let loaded = self.load(std::slice::from_ref(databases), context, &work, progress)?;
+        clear().map(|()| loaded)
+    }
+
+    /// Writes the files of a server to `data` in `work`, durably.
+    fn build(&self, plan: &RestorePlan<'_>, work: &Path, progress: Progress<'_>) -> Result<u64> {
+        let (env, data) = (&self.repository.env, work.join("data"));
+        let (disk, failed) = (env.disk(), |error| Error::io("write to", &data, error));
+        disk.create_dir_all(&data).map_err(failed)?;
+        let expired = if let Some(name) = plan.dump {
+            assert!(self.manifest.is_of_memory(), "the RDB file has all keys");
+            let (file, mut end) = (disk.open(&data.join(name), OpenMode::CreateNew).map_err(failed)?, 0);
+            for part in self.dump() {
+                let part = part?;
+                file.write_at(&part, end).map_err(failed)?;
+                end += part.len() as u64;
+                progress(end, self.manifest.bytes());
+            }
+            file.sync(SyncKind::All).map_err(failed)?;
+            0
+        } else {
+            let options = Options { encryption: self.repository.keys.clone(), ..Options::default() };
+            let engine = Engine::open_in(env.clone(), &data, options)?;
+            let databases = Databases::open(Arc::new(EngineStore::new(engine.clone())), self.manifest.databases)?;
+            let loaded = self.load_within(work, &databases, progress)?;
+            databases.sync().and_then(|()| engine.close())?;
+            loaded.expired
+        };
+        plan.files
+            .iter()
+            .try_for_each(|(name, bytes)| write_file_atomic(disk, &data.join(name), bytes))
+            .map_err(failed)?;
+        Ok(expired)
+    }
+}
+
+impl RestorePlan<'_> {
+    /// Lists the remains of an earlier restore. Fails if anything else is in the way.
+    fn remains<D: Disk>(&self, disk: &D) -> Result<Vec<DirEntry>> {
+        let (remains, others) = split_remains(disk, self.dir).map_err(|error| Error::io("list", self.dir, error))?;
+        let Some(entry) = others.iter().find(|entry| !self.allows_others || is_of_engine(&entry.name)) else {
+            return Ok(remains);
+        };
+        let (dir, name) = (self.dir.display(), entry.name.display());
+        Err(Error::invalid_argument(format_args!("{dir} is not empty: it holds {name}; name a new directory")))
+    }
+}
+
+/// Returns the entries of `dir` that an interrupted restore has left, and the others.
+fn split_remains<D: Disk>(disk: &D, dir: &Path) -> io::Result<(Vec<DirEntry>, Vec<DirEntry>)> {
+    let mut entries = or_default(disk.list(dir))?;
+    entries.retain(|entry| !entry.belongs_to_volume() && TRACES.iter().all(|name| entry.name != *name));
+    let mark = String::from_utf8(or_default(read_file(disk, &dir.join(INCOMPLETE)))?).unwrap_or_default();
+    let names = match mark.strip_prefix(MARK_TEXT) {
+        None => return Ok(entries.into_iter().partition(|entry| entry.name == WORK_DIR)),
+        // Release 0.1.0 lists none.
+        Some("") => vec![WORK_DIR, USERS_FILE, DUMP_FILE],
+        Some(names) => names.lines().chain([WORK_DIR]).collect(),
+    };
+    Ok(entries.into_iter().partition(|entry| is_of_engine(&entry.name) || names.iter().any(|name| entry.name == *name)))
+}
+
+/// Counts a missing file or directory as an empty one.
+fn or_default<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(T::default()) } else { Err(error) })
+}
+
+fn lock<D: Disk>(disk: &D, dir: &Path) -> Result<D::DirLock> {
+    disk.lock_dir(dir).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => Error::locked_by(dir, &error),
+        _ => Error::io("lock", dir, error),
+    })
+}
+
+fn remove<D: Disk>(disk: &D, dir: &Path, entry: &DirEntry) -> io::Result<()> {
+    let path = dir.join(&entry.name);
+    if entry.is_dir { remove_all(disk, &path) } else { disk.remove(&path) }
+}
+
+fn remove_all<D: Disk>(disk: &D, dir: &Path) -> io::Result<()> {
+    or_default(disk.list(dir))?.iter().try_for_each(|entry| remove(disk, dir, entry))?;
+    or_default(disk.remove_empty_dir(dir))
+}
+
+/// Moves all files but the lock, durably.
+fn move_all<D: Disk>(disk: &D, from: &Path, to: &Path) -> io::Result<()> {
+    disk.create_dir_all(to)?;
+    for entry in disk.list(from)?.iter().filter(|entry| entry.name != "LOCK") {
+        let (from, to) = (from.join(&entry.name), to.join(&entry.name));
+        if entry.is_dir { move_all(disk, &from, &to) } else { disk.rename(&from, &to) }?;
+    }
+    disk.sync_dir(to)
+}

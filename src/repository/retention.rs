@@ -1,0 +1,110 @@
+//! [`Retention`]: decides which backups stay.
+//!
+//! **Invariants:**
+//! - The newest backup stays.
+//! - Only periods with a backup count. So neither a long stop nor a jump of the clock deletes the history.
+//! - A backup without keys replaces none that has some, and a damaged one replaces no sound one.
+
+use super::format::BackupManifest;
+use std::collections::BTreeSet;
+
+/// The rule by which backups stay.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Retention {
+    /// The newest ones, at least 1.
+    Count(usize),
+    /// The newest one of each period. Of the shortest kind of period, the latest one keeps all its backups.
+    Periods(Vec<Periods>),
+}
+
+/// The latest periods of one length.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Periods {
+    /// Their number.
+    pub count: usize,
+    /// The length of each, at least 1.
+    pub length_ms: u64,
+    /// The start of one period, since 1970.
+    pub offset_ms: u64,
+}
+
+impl Periods {
+    fn of(&self, backup: &BackupManifest) -> u64 {
+        backup.created_ms.saturating_sub(self.offset_ms) / self.length_ms
+    }
+}
+
+impl Retention {
+    /// Returns the numbers of those `backups` that stay. They come newest first, each with whether it is sound.
+    pub(super) fn kept(&self, backups: &[(&BackupManifest, bool)]) -> BTreeSet<u64> {
+        let among = |(needs_keys, needs_soundness): (bool, bool)| {
+            let rivals = backups
+                .iter()
+                .filter(|(backup, is_sound)| (backup.keys > 0 || !needs_keys) && (*is_sound || !needs_soundness));
+            self.choose(&rivals.map(|(backup, _)| *backup).collect::<Vec<_>>())
+        };
+        [(false, false), (false, true), (true, false), (true, true)].into_iter().flat_map(among).collect()
+    }
+
+    fn choose(&self, backups: &[&BackupManifest]) -> Vec<u64> {
+        let kinds = match self {
+            Retention::Count(count) => {
+                return backups.iter().take((*count).max(1)).map(|backup| backup.number).collect();
+            }
+            Retention::Periods(kinds) => kinds,
+        };
+        let shortest = kinds.iter().min_by_key(|periods| periods.length_ms);
+        let is_present = |backup| shortest.is_none_or(|periods| periods.of(backup) == periods.of(backups[0]));
+        let mut kept: Vec<_> = backups.iter().filter(|backup| is_present(backup)).collect();
+        for periods in kinds {
+            let mut seen = BTreeSet::new();
+            kept.extend(backups.iter().filter(|backup| seen.insert(periods.of(backup))).take(periods.count));
+        }
+        kept.into_iter().map(|backup| backup.number).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Purges after each backup. Each has its time, its keys and its soundness. Returns the times of those that stay.
+    fn kept(retention: &Retention, backups: impl IntoIterator<Item = (u64, u64, bool)>) -> Vec<u64> {
+        let mut all = Vec::new();
+        for (number, (created_ms, keys, is_sound)) in (1..).zip(backups) {
+            all.push((BackupManifest { number, created_ms, keys, ..BackupManifest::default() }, is_sound));
+            let kept =
+                retention.kept(&all.iter().rev().map(|(backup, is_sound)| (backup, *is_sound)).collect::<Vec<_>>());
+            all.retain(|(backup, _)| kept.contains(&backup.number));
+        }
+        all.iter().map(|(backup, _)| backup.created_ms).collect()
+    }
+
+    fn by_periods(kinds: &[(usize, u64)], times: impl IntoIterator<Item = u64>) -> Vec<u64> {
+        let kinds = kinds.iter().map(|&(count, length_ms)| Periods { count, length_ms, offset_ms: 0 });
+        kept(&Retention::Periods(kinds.collect()), times.into_iter().map(|time| (time, 1, true)))
+    }
+
+    #[test]
+    fn many_backups_in_one_period_push_no_other_period_out() {
+        assert_eq!(by_periods(&[(3, 10)], [0, 10, 20, 21, 30, 31, 32, 33]), [10, 21, 30, 31, 32, 33]);
+    }
+
+    #[test]
+    fn longer_periods_reach_further_back() {
+        assert_eq!(by_periods(&[(3, 100), (2, 10)], (0..=455).step_by(5)), [295, 395, 445, 450, 455]);
+    }
+
+    #[test]
+    fn a_jump_of_the_clock_costs_one_period() {
+        assert_eq!(by_periods(&[(4, 10)], [10, 20, 30, 99_000, 40]), [20, 30, 99_000, 40]);
+    }
+
+    #[test]
+    fn empty_and_damaged_backups_replace_no_better_one() {
+        for (keys, is_sound) in [(0, true), (1, false)] {
+            let backups = (1..=9).map(|time| if time <= 3 { (time, 1, true) } else { (time, keys, is_sound) });
+            assert_eq!(kept(&Retention::Count(2), backups), [2, 3, 8, 9]);
+        }
+    }
+}

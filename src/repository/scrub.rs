@@ -1,0 +1,111 @@
+//! Reads a share of the old pieces during each backup, and marks those that have rotted.
+//!
+//! The share needs no state. The name of a piece gives it a time in each cycle of six days, and the first backup after that time reads it.
+//! Each backup also reads about [`TURN_BYTES`] in turns, so a small repository is read whole each time. Damage comes in bunches: after
+//! one finding, the backup reads every piece that it may share.
+
+use super::Repository;
+use super::catalog::Inventory;
+use super::format::{BackupManifest, DAMAGED, Fingerprint, PIECE_BYTES_MAX, PieceId, StoredPiece};
+use crate::base::{Error, Result};
+use crate::env::{Env, insist};
+use crate::log::LogError;
+use crate::planted;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// With daily backups, a week then covers all pieces.
+const CYCLE_MS: u64 = 6 * 86_400_000;
+const TURN_BYTES: u64 = 64 << 20;
+
+type Pieces = BTreeMap<PieceId, Fingerprint>;
+
+impl<E: Env> Repository<E> {
+    /// Checks the pieces that are due after the `newest` backup. Returns those that the next one must not share.
+    pub(super) fn scrub(
+        &self,
+        inventory: &Inventory,
+        newest: &BackupManifest,
+        now_ms: u64,
+        go_on: &dyn Fn() -> Result<()>,
+    ) -> Result<BTreeSet<PieceId>> {
+        let (usable, lost): (Vec<&StoredPiece>, Vec<_>) = newest.pieces().partition(|piece| inventory.is_usable(piece));
+        let mut failed: BTreeSet<PieceId> = lost.iter().map(|piece| piece.id).collect();
+        planted!(self.env, "repository_shares_unread" => return Ok(failed));
+        let current: Pieces = usable.iter().map(|piece| (piece.id, piece.fingerprint())).collect();
+        let is_older =
+            |id: &PieceId| id.backup < newest.number && !current.contains_key(id) && !inventory.damaged.contains(id);
+        let older = inventory.pieces.iter().filter(|(id, _)| id.claim().is_some() && is_older(id));
+        let (due, rest) = split_due(current.clone(), newest, now_ms);
+        failed.extend(self.check_all(due, true, go_on)?);
+        let older = older.map(|(id, bytes)| (*id, (id.hash, *bytes))).collect();
+        failed.extend(self.check_all(split_due(older, newest, now_ms).0, false, go_on)?);
+        if let Some(first) = failed.first().copied() {
+            failed.extend(self.check_all(rest, true, go_on)?);
+            let (count, first) = (failed.len(), self.path(&first.key()));
+            tracing::warn!(
+                "{count} pieces of earlier backups are damaged or cannot be read, such as {}. This backup needs none of them. Check \
+                 the target, and see `aidb backup list`",
+                first.display()
+            );
+        }
+        Ok(failed)
+    }
+
+    /// Returns those `pieces` that are damaged. With `are_shared`, those that are out of reach count too.
+    fn check_all(&self, pieces: Pieces, are_shared: bool, go_on: &dyn Fn() -> Result<()>) -> Result<Vec<PieceId>> {
+        let mut failed = Vec::new();
+        for (id, fingerprint @ (_, bytes)) in pieces {
+            go_on()?;
+            let read = || self.storage.read(&id.key(), 0..bytes.min(PIECE_BYTES_MAX));
+            let is_failure =
+                |error: &Error| matches!(LogError::of(error), Some(LogError::RemoteStorage { retryable: true, .. }));
+            match if self.is_remote() { read() } else { insist(read) } {
+                Ok(content) if StoredPiece::of(id, &content).fingerprint() == fingerprint => {}
+                // It is deleted or forbidden, as in the cold storage of a bucket.
+                Err(error) if !is_failure(&error) => failed.extend(are_shared.then_some(id)),
+                // Each further piece would wait for minutes too.
+                Err(error) if self.is_remote() => return Err(error),
+                _ => {
+                    self.mark_damaged(id)?;
+                    failed.push(id);
+                }
+            }
+        }
+        Ok(failed)
+    }
+
+    /// Records that a piece has failed a check.
+    pub(super) fn mark_damaged(&self, id: PieceId) -> Result<()> {
+        self.storage.put_new(&id.key_in(DAMAGED), &b"".as_slice()).map(drop)
+    }
+}
+
+/// Returns the `pieces` that are due between the `last` backup and `now_ms`, and the others.
+fn split_due(pieces: Pieces, last: &BackupManifest, now_ms: u64) -> (Pieces, Pieces) {
+    let turns = pieces.values().map(|(_, bytes)| bytes).sum::<u64>().div_ceil(TURN_BYTES).max(1);
+    pieces.into_iter().partition(|(_, (hash, _))| {
+        let cycle = |ms: u64| ms.saturating_add(hash % CYCLE_MS) / CYCLE_MS;
+        cycle(last.created_ms) != cycle(now_ms) || hash % turns == last.number % turns
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_week_of_backups_reads_every_piece_and_each_backup_a_share() {
+        let hashes = (0..1000_u64).map(|serial| (serial, serial.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
+        let all: Pieces = hashes.map(|(serial, hash)| (PieceId { backup: 1, hash, serial }, (hash, 8 << 20))).collect();
+        for (backups, period_ms) in [(7, 86_400_000), (28, 21_600_000), (125, 1)] {
+            let mut read = Pieces::new();
+            for number in 1..=backups {
+                let last = BackupManifest { number, created_ms: number * period_ms, ..BackupManifest::default() };
+                let due = split_due(all.clone(), &last, last.created_ms + period_ms).0;
+                assert!(due.len() < 250, "{} pieces", due.len());
+                read.extend(due);
+            }
+            assert_eq!(read.len(), all.len());
+        }
+    }
+}
