@@ -345,13 +345,13 @@ impl Statistics {
         rewrites("level_read_bytes_total", "Bytes that these read.", |level| level.bytes_read);
         rewrites("level_written_bytes_total", "Bytes that these wrote.", |level| level.bytes_written);
         text.gauge("value_files", "Files of values.", self.value_files as f64);
-        text.gauge("value_bytes", "Bytes in them that tables refer to.", self.value_bytes as f64);
-        text.gauge("value_garbage_bytes", "Bytes in them that none refers to.", self.value_garbage_bytes as f64);
+        text.gauge("value_bytes", "Live bytes in files of values.", self.value_bytes as f64);
+        text.gauge("value_garbage_bytes", "Dead bytes in files of values.", self.value_garbage_bytes as f64);
         text.gauge("keyspaces", "Keyspaces beside the default one.", self.keyspaces as f64);
         text.gauge("visible_seq", "Newest sequence number that readers see.", self.visible_seq.0 as f64);
         text.gauge("memtable_bytes", "Bytes of the memtables being written.", self.memtable_bytes as f64);
         text.gauge("immutable_memtables", "Memtables that wait for their flush.", self.immutable_memtables as f64);
-        text.gauge("immutable_memtable_bytes", "Bytes of these.", self.immutable_memtable_bytes as f64);
+        text.gauge("immutable_memtable_bytes", "Bytes of immutable memtables.", self.immutable_memtable_bytes as f64);
         text.gauge("snapshots", "Live snapshots.", self.snapshots as f64);
         text.gauge("read_amplification", "Places where a get may have to look.", self.read_amplification() as f64);
         text.gauge("space_amplification", "Bytes of all tables over the last level's.", self.space_amplification());
@@ -363,7 +363,7 @@ impl Statistics {
         text.gauge("pinned_bytes", "Bytes of indexes and filters in memory.", self.pinned_bytes as f64);
         text.gauge("memory_bytes", "Bytes of memtables, cache, indexes and filters.", self.memory_bytes() as f64);
         text.counter("table_reads_total", "Reads of data blocks from tables.", self.table_reads);
-        text.counter("table_read_bytes_total", "Bytes of these.", self.table_read_bytes);
+        text.counter("table_read_bytes_total", "Bytes read from tables.", self.table_read_bytes);
         text.counter("gets_total", "Gets of single keys.", self.gets);
         text.gauge(
             "filter_false_positive_rate",
@@ -379,13 +379,21 @@ impl Statistics {
         text.counter("write_batches_total", "Batches committed.", self.write_batches);
         text.counter("write_operations_total", "Operations committed.", self.write_operations);
         text.counter("write_bytes_total", "Bytes of committed operations.", self.write_bytes);
-        text.gauge("write_amplification", "Bytes written to the disk for each of these.", self.write_amplification());
+        text.gauge("write_amplification", "Bytes written to the disk per committed byte.", self.write_amplification());
         text.counter("stall_delays_total", "Groups slowed down.", self.stall_delays);
-        text.gauge("stall_delay_seconds", "Time that these lost.", self.stall_delay_time.as_secs_f64());
         text.counter("stall_stops_total", "Groups stopped.", self.stall_stops);
-        text.gauge("stall_stop_seconds", "Time that these lost.", self.stall_stop_time.as_secs_f64());
+        for (name, help, time) in [
+            ("stall_delay_seconds", "Seconds for which writes were slowed down.", self.stall_delay_time),
+            ("stall_stop_seconds", "Seconds for which writes were stopped.", self.stall_stop_time),
+        ] {
+            let total = format!("{name}_total");
+            text.head(&total, help, "counter");
+            text.series(&total, &[], time.as_secs_f64());
+            // Release 0.1.0 has them as gauges.
+            text.gauge(name, help, time.as_secs_f64());
+        }
         text.counter("wal_frames_total", "Frames appended to the log.", self.wal.appends);
-        text.counter("wal_bytes_total", "Bytes of these.", self.wal.bytes);
+        text.counter("wal_bytes_total", "Bytes appended to the log.", self.wal.bytes);
         text.counter("wal_writes_total", "Writes of the log handed to the operating system.", self.wal.writes);
         text.counter("wal_syncs_total", "Syncs of the log.", self.wal.syncs);
     }
@@ -394,13 +402,17 @@ impl Statistics {
         let pending = self.pending_compaction_bytes as f64;
         text.gauge("pending_compaction_bytes", "Bytes that wait to be compacted.", pending);
         text.counter("flushes_total", "Memtables flushed.", self.flushes);
-        text.counter("flush_bytes_total", "Bytes of the tables they became.", self.flush_bytes);
+        text.counter("flush_bytes_total", "Bytes that flushes wrote.", self.flush_bytes);
         text.counter("compactions_total", "Compactions that rewrote tables.", self.compactions);
         text.counter("compaction_moves_total", "Compactions that only moved tables.", self.compaction_moves);
         text.counter("compaction_drops_total", "Tables removed without being read.", self.compaction_drops);
         text.counter("compaction_read_bytes_total", "Bytes that compactions read.", self.compaction_bytes_read);
-        text.counter("compaction_written_bytes_total", "Bytes that they wrote.", self.compaction_bytes_written);
-        text.counter("compaction_dropped_entries_total", "Entries they dropped.", self.compaction_entries_dropped);
+        text.counter("compaction_written_bytes_total", "Bytes that compactions wrote.", self.compaction_bytes_written);
+        text.counter(
+            "compaction_dropped_entries_total",
+            "Entries that compactions dropped.",
+            self.compaction_entries_dropped,
+        );
         text.counter("background_errors_total", "Flushes and compactions that failed.", self.background_errors);
         text.counter("files_deleted_total", "Obsolete files deleted.", self.files_deleted);
     }

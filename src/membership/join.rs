@@ -196,7 +196,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
     }
 
     /// Returns whether the node at `address` has metadata; `None` if it is silent. The nodes of a new cluster have none.
-    async fn has_cluster_at(&self, address: &ListedNode) -> Option<bool> {
+    pub async fn has_cluster_at(&self, address: &ListedNode) -> Option<bool> {
         let asked = async {
             let (wire, _) = connect(&Sockets::<P>::default(), self.guard, address).await.ok()?;
             Some(Requester::<P>::greet(wire, &self.hello()).await.ok()?.other.greeting.cluster != 0)

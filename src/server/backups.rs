@@ -4,21 +4,26 @@
 //! once a minute. So the schedule survives a restart, and all nodes of a cluster know the backups that one of them makes.
 //!
 //! **Invariant:** a backup has every write that was acknowledged before it was asked for. Old backups are deleted only after a new one,
-//! and only by their origin. So neither a second server nor one that has lost its directory pushes them out.
+//! and only by their origin. So neither a second server nor one that has lost its directory pushes them out. A target that lacks the
+//! [last backup](last) gets no new one, until an operator accepts it.
 
+mod last;
 mod origin;
+pub(crate) mod restore;
 
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use crate::aof::archive::location::is_remote;
 use crate::base::ErrorKind;
-use crate::env::{Condvar, Env, EnvCondvar, Mono};
+use crate::env::{Condvar, Disk, Env, EnvCondvar, Mono, write_file_atomic};
 use crate::log::KeyRing;
 use crate::repository::format::BackupManifest;
-use crate::repository::{BackupSource, Repository};
+use crate::repository::{BackupContext, BackupSource, CreatedBackup, Repository};
 use crate::server::auth::Users;
 use crate::server::cluster::Cluster;
-use crate::server::config::schedule::Schedule;
+use crate::server::config::schedule::{Schedule, retention};
 use crate::server::config::settings::Settings;
 use crate::server::config::{EngineKind, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
@@ -28,6 +33,7 @@ use crate::server::replication::Replication;
 use crate::server::storage::backend::{Backend, keys};
 use crate::server::storage::save::View;
 use crate::server::user::set::{UserSet, format_lines, remove_plain_default};
+use last::LastBackup;
 use origin::Origin;
 
 const TICK: Duration = Duration::from_secs(1);
@@ -50,14 +56,24 @@ pub(crate) struct BackupStatus {
     pub(crate) took: Duration,
     pub(crate) attempts: u64,
     pub(crate) failures: u64,
+    /// The pieces of earlier backups that have failed their check during the last one.
+    pub(crate) damaged_pieces: usize,
+    /// How often old backups could not be deleted.
+    pub(crate) purge_failures: u64,
 }
+
+type SharedOutcome = Arc<OnceLock<Result<(), ServerError>>>;
 
 #[derive(Default)]
 struct State {
     status: BackupStatus,
     has_read_target: bool,
+    /// Set while the target lacks the last backup.
+    loss: Option<ServerError>,
+    /// Whether the running backup accepts such a target.
+    is_anew: bool,
     /// Takes the outcome of the running backup.
-    outcome: Arc<OnceLock<Result<(), ServerError>>>,
+    outcome: SharedOutcome,
     /// The time of the last failure, and the number of failures right before it.
     failed: Option<(Mono, u32)>,
 }
@@ -107,6 +123,16 @@ impl Backups {
         if self.target.is_empty() {
             return Ok(());
         }
+        let (disk, config) = (HostEnv.disk(), self.settings.get());
+        if !self.target.contains("..")
+            && !is_remote(&self.target)
+            && disk.absolute(self.target.as_ref()).starts_with(disk.absolute(&config.data_dir))
+        {
+            tracing::warn!(
+                "backup-target {} is within dir: the loss of that directory takes the backups too",
+                self.target
+            );
+        }
         let backups = self.clone();
         let started = HostEnv.spawn("aikv-backup", move || backups.run());
         started.map(drop).map_err(|error| failure!("cannot start a thread: {error}"))
@@ -120,14 +146,19 @@ impl Backups {
 
     /// Returns the state; `None` without a target.
     pub(crate) fn status(&self) -> Option<BackupStatus> {
-        (!self.target.is_empty()).then(|| self.state.lock().status.clone())
+        let state = (!self.target.is_empty()).then(|| self.state.lock())?;
+        Some(BackupStatus { error: state.status.error.clone().or(state.loss.clone()), ..state.status.clone() })
     }
 
-    /// Asks for a backup. With `waits` it blocks until that has ended.
+    /// Asks for a backup.
     ///
     /// # Errors
-    /// There is no target, another backup runs, or this one fails.
-    pub(crate) fn request(&self, waits: bool) -> Result<(), ReplyError> {
+    /// There is no target, or another backup runs.
+    pub(crate) fn request(&self) -> Result<(), ReplyError> {
+        self.begin(false).map(drop)
+    }
+
+    fn begin(&self, is_anew: bool) -> Result<SharedOutcome, ReplyError> {
         if self.target.is_empty() {
             return Err("ERR backups need a place: start the server with --backup-target".into());
         }
@@ -135,11 +166,17 @@ impl Backups {
         if std::mem::replace(&mut state.status.is_running, true) {
             return Err("ERR a backup is in progress already: see INFO backup".into());
         }
+        state.is_anew = is_anew;
         self.changed.notify_all();
-        if !waits {
-            return Ok(());
-        }
-        let outcome = state.outcome.clone();
+        Ok(state.outcome.clone())
+    }
+
+    /// Asks for a backup, and blocks until it has ended. With `is_anew` the target need not have the last one.
+    ///
+    /// # Errors
+    /// As [`request`](Self::request), or the backup fails.
+    pub(crate) fn request_and_wait(&self, is_anew: bool) -> Result<(), ReplyError> {
+        let (outcome, mut state) = (self.begin(is_anew)?, self.state.lock());
         while outcome.get().is_none() && !self.stopping.is_set() {
             self.changed.wait(&mut state);
         }
@@ -196,13 +233,25 @@ impl Backups {
 
     /// Reads the newest manifest, which another process may have written.
     fn refresh(&self, is_first: bool) {
-        let newest = match self.open().and_then(|repository| repository.manifest(None)) {
+        // A backup that is asked for meanwhile should not wait for this.
+        let repository = self.open(|| true);
+        let newest = match repository.as_ref().map_err(Clone::clone).and_then(|repository| repository.manifest(None)) {
             Ok(newest) => Some(Arc::new(newest)),
             Err(error) if *error.kind() == ErrorKind::NotFound => None,
             Err(error) if is_first => return tracing::warn!("cannot read the backups in {}: {error}", self.target),
             Err(_) => return,
         };
         let is_foreign = newest.as_ref().is_some_and(|newest| self.is_foreign(newest));
+        if is_first && self.has_lost_keys_of(newest.as_deref()) {
+            tracing::warn!(
+                "this server has no keys, and the newest backup in {} has some: see `aidb restore` and backup-restore-if-empty",
+                self.target
+            );
+        }
+        if let Ok(repository) = &repository {
+            // Ignore the result: the next backup meets the same trouble, and reports it.
+            let _ = self.watch_target(repository, newest.as_deref().filter(|_| !is_foreign));
+        }
         let mut state = self.state.lock();
         let is_newer = state.status.newest.as_ref().map(|of| of.number) < newest.as_ref().map(|of| of.number);
         let was_read = std::mem::replace(&mut state.has_read_target, true);
@@ -217,6 +266,39 @@ impl Backups {
             state.status.error = Some(why);
         }
         state.status.newest = newest;
+    }
+
+    /// Returns whether a single master is empty, although a `backup` has keys.
+    fn has_lost_keys_of(&self, backup: Option<&BackupManifest>) -> bool {
+        let is_master = self.cluster.is_none() && !self.replication.follows();
+        is_master
+            && backup.is_some_and(|backup| backup.keys > 0)
+            && self.backend.keyspace().iter().all(|(keys, _)| *keys == 0)
+    }
+
+    /// Notes whether the target has the last backup. If none is remembered, as after an upgrade, the `own_newest` one there counts.
+    fn watch_target(
+        &self,
+        repository: &Repository<HostEnv>,
+        own_newest: Option<&BackupManifest>,
+    ) -> Result<(), ServerError> {
+        let (config, cluster) = (self.settings.get(), self.cluster.as_ref());
+        let Some(last) = LastBackup::read(&config, cluster)? else {
+            return own_newest.map_or(Ok(()), |newest| LastBackup::write(newest, &config, cluster));
+        };
+        let loss = (!last.is_in(repository)?).then(|| self.loss_of(last).about(&self.target));
+        let before = std::mem::replace(&mut self.state.lock().loss, loss.clone());
+        loss.iter().filter(|_| before.is_none()).for_each(|why| tracing::error!("{why}"));
+        Ok(())
+    }
+
+    fn loss_of(&self, last: LastBackup) -> ServerError {
+        let advice = if self.cluster.is_some() { "is the same one at all nodes" } else { "is the right one" };
+        failure!(
+            "the target lacks backup {}, the last one that went there. Check that it is mounted and {advice}; if its backups are gone \
+             for good, send BACKUP ANEW",
+            last.number
+        )
     }
 
     /// Makes a backup, and reports its outcome.
@@ -238,19 +320,32 @@ impl Backups {
     }
 
     fn back_up(&self) -> Result<(), ServerError> {
-        let (repository, stopping) = (self.open()?, self.stopping.clone());
-        let manifest = repository.create(self.source(&repository)?, move || stopping.is_set())?;
+        let is_anew = std::mem::take(&mut self.state.lock().is_anew);
+        let (config, cluster, stopping) = (self.settings.get(), self.cluster.as_ref(), self.stopping.clone());
+        let is_stopping = move || stopping.is_set();
+        let repository = self.open(is_stopping.clone())?;
+        let last = if is_anew { None } else { LastBackup::read(&config, cluster)? };
+        if let Some(last) = last
+            && !last.is_in(&repository)?
+        {
+            return Err(self.loss_of(last));
+        }
+        let context = BackupContext { settings: config.recorded(), last_number: last.map_or(0, |last| last.number) };
+        let CreatedBackup { manifest, damaged_pieces } =
+            repository.create_with(self.source(&repository)?, context, is_stopping)?;
         HostEnv.reached("server.backed_up");
         tracing::info!("{} has {manifest}", self.target);
-        let origin = Some(manifest.origin);
-        self.state.lock().status.newest = Some(Arc::new(manifest));
-        match self.settings.value(setting::BACKUP_KEEP) {
-            0 => Ok(()),
-            keep => repository
-                .purge(keep, origin)
-                .map(drop)
-                .map_err(|error| failure!("it is complete, but old ones stay: {error}")),
+        let (manifest, mut state) = (Arc::new(manifest), self.state.lock());
+        (state.status.newest, state.status.damaged_pieces, state.loss) = (Some(manifest.clone()), damaged_pieces, None);
+        drop(state);
+        let remembered = LastBackup::write(&manifest, &config, cluster);
+        if let Some(Err(error)) =
+            retention(&self.settings.get()).map(|rule| repository.retain(&rule, Some(manifest.origin)))
+        {
+            tracing::warn!("old backups stay in {}: {error}; set backup-keep 0 if it forbids deletes", self.target);
+            self.state.lock().status.purge_failures += 1;
         }
+        remembered.map_err(|why| failure!("it is complete, but cannot be recorded as the last one: {why}"))
     }
 
     fn source(&self, repository: &Repository<HostEnv>) -> Result<BackupSource<'_, HostEnv>, ServerError> {
@@ -289,8 +384,8 @@ impl Backups {
         }
     }
 
-    fn open(&self) -> crate::Result<Repository<HostEnv>> {
-        Repository::open(HostEnv, &self.target, self.keys.clone())
+    fn open(&self, gives_up: impl Fn() -> bool + Send + Sync + 'static) -> crate::Result<Repository<HostEnv>> {
+        Repository::connect(HostEnv, &self.target, self.keys.clone(), gives_up)
     }
 
     fn schedule(&self) -> Option<Schedule> {
@@ -300,4 +395,12 @@ impl Backups {
     fn now_ms(&self) -> u64 {
         self.cluster.as_ref().map_or_else(|| HostEnv.wall().millis(), |cluster| cluster.now_ms())
     }
+}
+
+/// Replaces a small file. A server in memory may have no directory yet.
+fn write_file(path: &Path, bytes: &[u8]) -> Result<(), ServerError> {
+    let disk = HostEnv.disk();
+    let written =
+        disk.create_dir_all(path.parent().unwrap_or(path)).and_then(|()| write_file_atomic(disk, path, bytes));
+    written.map_err(|error| failure!("{}: {error}", path.display()))
 }

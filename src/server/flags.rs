@@ -4,16 +4,20 @@
 //! next `--` (`--bind 127.0.0.1 -::1`, `--save 900 1`). The file of `--config FILE`, or of a first argument without dashes as for
 //! `redis-server`, is read first; `-` stands for the standard input. Flags therefore override the [`file`], wherever they stand. `--include
 //! FILE` reads a `redis.conf` at its place among the flags. Variables `AIKV_NAME` override the file, and flags override them.
+//! Variables `AIKV_DEFAULT_NAME` give way to all of these.
+//!
+//! A container gets the name of a program in front of its flags. After `redis-server`, the defaults are those of Redis.
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
-use crate::env::Env;
+use crate::env::{Env, read_file};
 use crate::server::commands::COMMANDS;
 use crate::server::config::file::{self, source};
 use crate::server::config::parameters::{Effect, PARAMETERS, Parameter, nearest, unknown};
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
+use crate::server::os::version;
 use crate::server::user::set::add;
 use crate::server::words;
 
@@ -44,6 +48,7 @@ pub fn parse_with_variables<E: Env>(
     arguments: &[String],
     variables: &[(OsString, OsString)],
 ) -> Result<Invocation, String> {
+    let (is_like_redis, arguments) = without_program(env, arguments);
     let mut flags: Vec<(&str, Vec<String>)> = Vec::new();
     let (mut file, arguments) = match arguments {
         [first, rest @ ..] if first == source::STDIN || !first.starts_with('-') => (Some(first.clone()), rest),
@@ -56,7 +61,7 @@ pub fn parse_with_variables<E: Env>(
     while let Some(argument) = rest.next() {
         match argument {
             "-h" | "--help" => return Ok(Invocation::Print(help())),
-            "-v" | "-V" | "--version" => return Ok(Invocation::Print(version())),
+            "-v" | "-V" | "--version" => return Ok(Invocation::Print(format!("aikv {}\n", version::full()))),
             _ => {}
         }
         let Some((name, attached)) = split_flag(argument) else {
@@ -86,18 +91,29 @@ pub fn parse_with_variables<E: Env>(
     let is_streamed = file.as_deref().is_some_and(source::is_stream);
     let mut config = match file {
         Some(file) => file::read(env, &COMMANDS, &file)?,
-        None if flags.iter().any(|(name, _)| *name == "include") => Config::like_redis(),
+        None if is_like_redis || flags.iter().any(|(name, _)| *name == "include") => Config::like_redis(),
         None => Config::default(),
     };
     let flagged = || flags.iter().filter_map(|(name, _)| Parameter::find(name));
     config.read_variables(variables, |parameter| flagged().any(|flag| flag.name == parameter.name))?;
     apply(env, &mut config, &flags)?;
+    config.read_defaults(variables)?;
     config.validate()?;
     if is_streamed && crate::server::os::daemon::starts_in_background(&config) {
         return Err("daemonize: the process in the background cannot read a pipe again; write the settings to a file"
             .to_owned());
     }
     Ok(Invocation::Run(Box::new(config)))
+}
+
+/// Removes the name of a program from the front. Returns whether that is Redis or Valkey, and the other arguments.
+fn without_program<'a, E: Env>(env: &E, arguments: &'a [String]) -> (bool, &'a [String]) {
+    let Some((first, rest)) = arguments.split_first() else { return (false, arguments) };
+    let is_redis =
+        !first.starts_with('-') && matches!(first.rsplit('/').next(), Some("redis-server" | "valkey-server"));
+    // A file of settings may have such a name too.
+    let is_text = || read_file(env.disk(), first.as_ref()).is_ok_and(|bytes| !bytes.contains(&0));
+    if (is_redis || first == "aikv") && !is_text() { (is_redis, rest) } else { (false, arguments) }
 }
 
 /// Returns the arguments without the values that other users of the machine must not see.
@@ -194,10 +210,6 @@ fn set_user(config: &mut Config, values: &[String]) -> Result<(), ServerError> {
     add(&mut config.sources.users, name, rules, context)
 }
 
-fn version() -> String {
-    format!("aikv {}\n", env!("CARGO_PKG_VERSION"))
-}
-
 fn help() -> String {
     let mut text =
         "aikv: a Redis-compatible server on AiDb\n\nUsage: aikv [--config FILE] [--NAME VALUE]...\n\n".to_owned();
@@ -280,6 +292,31 @@ mod tests {
         }
         let users = parsed(&["--user", "a", "on", "-@all", "--user b on", "--user", "c on"]).unwrap().sources.users;
         assert_eq!(users.len(), 3);
+    }
+
+    #[test]
+    fn the_name_of_a_program_may_come_first() {
+        for (program, engine) in [("redis-server", "memory"), ("/absent/valkey-server", "memory"), ("aikv", "aidb")] {
+            assert_eq!(parsed(&[program, "--appendonly", "yes"]).unwrap().engine_name(), engine);
+        }
+    }
+
+    #[test]
+    fn defaults_of_an_image_give_way_to_all_other_sources() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("redis.conf").display().to_string();
+        crate::env::write_file_atomic(StdEnv.disk(), path.as_ref(), b"maxclients 1\n").unwrap();
+        let defaults = ["MAXCLIENTS", "PORT", "TIMEOUT", "DATABASES"]
+            .map(|name| (format!("AIKV_DEFAULT_{name}").into(), "9".into()));
+        let variables = [&defaults[..], &[("AIKV_TIMEOUT".into(), "3".into())]].concat();
+        for flag in ["--config", "--include"] {
+            let arguments = [flag, &path, "--port", "2"].map(str::to_owned);
+            let Ok(Invocation::Run(config)) = parse_with_variables(&StdEnv, &arguments, &variables) else {
+                panic!("{flag}")
+            };
+            assert_eq!((config.maxclients, config.port, config.timeout_seconds, config.databases), (1, 2, 3, 9));
+            assert!(config.warnings().is_empty());
+        }
     }
 
     #[test]

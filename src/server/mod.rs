@@ -48,6 +48,8 @@ pub use config::parameters;
 pub use metrics::stats;
 pub use os::allocator;
 pub use os::daemon::{begin_log, log_to_stderr, start_in_background, starts_in_background};
+#[doc(hidden)]
+pub use os::{log_format::log_line, umask::restrict_files, version::set_commit};
 pub use process::run;
 
 use std::fmt;
@@ -59,7 +61,7 @@ use std::time::Duration;
 use crate::env::{Env, Mono};
 use crate::membership::address::random_name;
 use auth::Users;
-use backups::Backups;
+use backups::{Backups, restore};
 use clients::Clients;
 use clients::monitors::Monitors;
 use clients::notify::Notifier;
@@ -89,10 +91,12 @@ use script::Scripts;
 use storage::backend::Backend;
 use storage::loading::Loading;
 use storage::maxmemory::MemoryLimit;
+use storage::password_history;
 use storage::save::{self, Saves};
 use storage::syncer::Syncer;
 use table::names::CommandNames;
 use tls::Tls;
+use user::set::UserSet;
 
 #[cfg(target_os = "linux")]
 #[doc(hidden)]
@@ -130,6 +134,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("cluster_passed_on_late", "a client that was passed on is served by a node that has lost the lead"),
     ("cluster_serves_without_lease", "a node acts on users or functions that have been replaced"),
     ("cluster_start_never_renewed", "a copy of a running node is put back unnoticed, and undoes acknowledged writes"),
+    ("server_forgets_backup_target", "a backup goes to the mount point of a share that is not mounted"),
     ("server_replica_reloads", "a replica goes on with the stream of its master on other data"),
     ("server_settings_unlocked", "two changes of settings at the same time undo each other"),
     ("server_stream_unsynced", "under appendfsync always, replicas get nothing until a client writes"),
@@ -209,6 +214,7 @@ impl Server {
     /// # Panics
     /// Outside a tokio runtime.
     pub fn start(config: Config) -> Result<Arc<Server>, String> {
+        let config = restore::prepare_dir(&COMMANDS, config, &Loading::begin(&HostEnv, false))?;
         Ok(Server::open(config, Arc::default())?.loaded()?)
     }
 
@@ -239,6 +245,7 @@ impl Server {
     /// # Panics
     /// Outside a tokio runtime.
     pub fn start_on<L: Listener>(config: Config, listeners: Vec<L>) -> Result<Arc<Server>, String> {
+        let config = restore::prepare_dir(&COMMANDS, config, &Loading::begin(&HostEnv, false))?;
         let addresses = listeners.iter().filter_map(|listener| listener.local_addr().ok()).collect();
         let server = Server::open_at(config, addresses, Arc::default())?;
         for listener in listeners {
@@ -253,10 +260,9 @@ impl Server {
         addresses: Vec<SocketAddr>,
         stopping: Arc<Latch>,
     ) -> Result<Arc<Server>, ServerError> {
-        config.read_passwords(&HostEnv)?;
         let names = Arc::new(CommandNames::new(&COMMANDS, &config.sources.renamed)?);
         cluster::data_dir_check::check(&config)?;
-        let users = Arc::new(Users::new(&COMMANDS, auth::file::at_start(&COMMANDS, &config)?));
+        let users = Arc::new(Users::new(&COMMANDS, first_users(&mut config)?));
         let (settings, scripts) = (Arc::new(Settings::new(config)), Arc::new(Scripts::new(names.clone())));
         let (stats, latency): (Arc<Stats>, Arc<LatencyLog>) = Default::default();
         let (clients, pubsub, pause, tls): (Arc<Clients>, Arc<PubSub>, Arc<Pause>, Arc<Tls>) = Default::default();
@@ -339,7 +345,13 @@ impl Server {
         let config = self.config();
         self.backend.load(&config)?;
         let mut progress = |read, all| self.loading.note(read, all);
-        self.saves.note_loaded(save::load_at_start(&self.env, &config, &self.backend, &mut progress)?);
+        self.saves.note_loaded(match config.sources.backup_to_load {
+            Some(number) => restore::load(number, &config, &self.backend, &self.loading)?,
+            None => save::load_at_start(&self.env, &config, &self.backend, &mut progress)?,
+        });
+        if self.cluster.is_none() {
+            password_history::write(&config);
+        }
         self.backend.appending().begin_if_missing()?;
         net::node::start(self)?;
         self.replication.resume()?;
@@ -393,6 +405,9 @@ impl Server {
         self.warn_of_unmet(next, &unmet(before, &self.users.all()));
         if next.loglevel != before.loglevel {
             daemon::set_log_level(&next.loglevel);
+        }
+        if next.value(setting::LOG_FORMAT) != before.value(setting::LOG_FORMAT) {
+            os::log_format::set(next.value(setting::LOG_FORMAT));
         }
         if next.engine_bytes(None) != before.engine_bytes(None)
             && let Err(error) = self.backend.resize(&self.env, next)
@@ -450,6 +465,16 @@ impl Server {
     fn uptime(&self) -> Duration {
         self.env.now().since(self.since)
     }
+}
+
+/// Returns the users of the settings, with a changed external password in place of the former one.
+fn first_users(config: &mut Config) -> Result<UserSet, ServerError> {
+    let mut users = auth::file::at_start(&COMMANDS, config)?;
+    config.sources.password_history = password_history::read(config);
+    if config.sources.password_history.apply(&mut users) {
+        tracing::info!("requirepass has changed: it replaces the former password in the rules of the user default");
+    }
+    Ok(users)
 }
 
 /// Waits for [`Server::stop`] and shuts the server down.

@@ -4,14 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::env::Env;
+use crate::server::backups::restore;
 use crate::server::cluster::Cluster;
 use crate::server::cluster::idle::{Idle, Introductions};
 use crate::server::commands::{COMMANDS, task};
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::ServerError;
 use crate::server::host::{Host, HostEnv, Latch, Runtime, timeout, unblock};
+use crate::server::net::probes::Probes;
 use crate::server::os::daemon::Service;
+use crate::server::os::log_format::log_line;
 use crate::server::os::signals::Signals;
+use crate::server::os::version;
+use crate::server::storage::loading::Loading;
 use crate::server::{Server, tls};
 
 /// Runs the server until a signal or `SHUTDOWN` stops it; prints its addresses and how to connect.
@@ -20,14 +25,33 @@ use crate::server::{Server, tls};
 /// The server could not start. The message names the reason and the solution.
 pub fn run(mut config: Config) -> Result<(), String> {
     config.read_passwords(&HostEnv)?;
-    Cluster::load_at_start(&config)?;
     Ok(Host::run(config.threads, serve(config)).map_err(|error| format!("cannot start: {error}"))??)
+}
+
+/// As [`restore::prepare_dir`]. The ports answer probes meanwhile.
+async fn prepare_dir(config: &Config) -> Result<Config, ServerError> {
+    let (config, loading) = (config.clone(), Arc::new(Loading::begin(&HostEnv, false)));
+    if !restore::may_fill(&config) {
+        return restore::prepare_dir(&COMMANDS, config, &loading);
+    }
+    let probes = Probes::answer(&config, &loading)?;
+    let prepared = unblock("restore", move || restore::prepare_dir(&COMMANDS, config, &loading)).await;
+    probes.close().await;
+    prepared?
 }
 
 /// Opens the server. Returns `None` after a signal: a node that joins may wait a minute for its cluster.
 async fn open_unless_stopped(config: &Config, signals: &mut Signals) -> Result<Option<Arc<Server>>, ServerError> {
+    let config = tokio::select! {
+        biased;
+        prepared = prepare_dir(config) => prepared?,
+        _ = signals.received() => {
+            tracing::info!("told to stop before the data was complete: the next start begins anew");
+            return Ok(None);
+        }
+    };
     let stopping = Arc::<Latch>::default();
-    let opening = (config.clone(), stopping.clone());
+    let opening = (config, stopping.clone());
     let mut opened = std::pin::pin!(unblock("open", move || Server::open(opening.0, opening.1)));
     tokio::select! {
         biased;
@@ -41,7 +65,6 @@ async fn open_unless_stopped(config: &Config, signals: &mut Signals) -> Result<O
 }
 
 async fn serve(config: Config) -> Result<(), ServerError> {
-    let data = describe_data(&config);
     let mut signals = Signals::listen()?;
     config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
     let (mut idle, mut service) = (None, None);
@@ -87,7 +110,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
         if let Some((idle, introductions)) = idle.take() {
             Host::spawn("retire", retire(idle, server.clone(), introductions));
         }
-        print_addresses(&server, &data);
+        print_addresses(&server, &describe_data(&server.config()));
         let service = service.get_or_insert_with(|| Service::begin(&server.config()));
         let is_signalled = tokio::select! {
             biased;
@@ -127,9 +150,10 @@ fn describe_data(config: &Config) -> String {
 fn print_addresses(server: &Server, data: &str) {
     let (mut addresses, socket) = (server.endpoints.names(), server.config().value(setting::UNIXSOCKET));
     addresses.extend((!socket.is_empty()).then_some(socket));
-    let (version, addresses) = (env!("CARGO_PKG_VERSION"), addresses.join(" and "));
+    let (version, addresses) = (version::NUMBER, addresses.join(" and "));
     let connect = connect_line(server);
-    Host::print(&format!("aikv {version} listens on {addresses}\ndata {data}\nconnect with: {connect}"));
+    let text = format!("aikv {version} listens on {addresses}\ndata {data}\nconnect with: {connect}");
+    Host::print(&log_line(tracing::Level::INFO, &text));
 }
 
 fn connect_line(server: &Server) -> String {

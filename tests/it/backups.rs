@@ -31,7 +31,7 @@ fn check(client: &mut Client<'_>) {
     READS.iter().for_each(|(args, reply)| assert_eq!(ask(client, args), *reply));
 }
 
-fn tool(words: &[&str]) -> Result<String, String> {
+pub(crate) fn tool(words: &[&str]) -> Result<String, String> {
     let output = Command::new(env!("CARGO_BIN_EXE_aidb")).args(words).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
@@ -64,10 +64,11 @@ fn a_server_comes_back_with_keys_functions_and_users() {
         );
         let client = &mut Client::new(std::slice::from_ref(&server.address));
         WRITES.iter().for_each(|args| drop(ask(client, args)));
-        ["BACKUP", "BACKUP", "FLUSHALL", "BACKUP"]
+        ["BACKUP", "BACKUP", "BACKUP", "FLUSHALL", "BACKUP"]
             .iter()
             .for_each(|command| assert_eq!(ask(client, &[command]), "+OK"));
-        assert_eq!(tool(&["backup", "list", target]).unwrap().lines().count(), 2);
+        assert_eq!(tool(&["backup", "list", target]).unwrap().lines().count(), 3, "the empty one replaces none");
+        assert!(tool(&["restore", target, &format!("{target}.new")]).unwrap_err().contains("--number"));
         assert!(tool(&["backup", "verify", target, "--number", "1"]).unwrap_err().contains("there is no backup 1"));
         assert!(tool(&["backup", "verify", target, "--number", "2"]).unwrap().contains("2 keys read: sound"));
         check_restored(target, &["--number", "2"]);
@@ -180,4 +181,45 @@ fn backups_of_the_first_format_are_restored() {
     let [target, keys] = &["backups", "keys"].map(|name| format!("{}/{name}", dir.path().display()));
     check_restored(target, &["--number", "1", "--key-file", keys]);
     check_restored(target, &["--number", "2"]);
+}
+
+#[test]
+fn a_target_without_the_last_backup_gets_no_other_until_it_is_accepted() {
+    let dir = tempfile::tempdir().unwrap();
+    let [target, away] = &["backups", "away"].map(|name| format!("{}/{name}", dir.path().display()));
+    let start = |target: &str| Process::start(&dir.path().join("data"), &["--backup-target", target]);
+    start(target).connect().ask("BACKUP", "+OK\r\n");
+    fs::rename(target, away).unwrap();
+    let server = start(target);
+    let client = &mut server.connect();
+    await_info(client, "aidb_backup_last_status:err");
+    assert!(client.line_after("BACKUP").contains("BACKUP ANEW") && !Path::new(target).exists());
+    ["BACKUP ANEW", "BACKUP"].iter().for_each(|line| client.ask(line, "+OK\r\n"));
+    await_info(client, "aidb_backup_last_status:ok");
+    drop(server);
+    start(&format!("{target}.other")).connect().ask("BACKUP", "+OK\r\n");
+}
+
+#[test]
+fn every_node_knows_the_last_backup_of_its_cluster() {
+    let target = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start_with(&["--backup-target", target.path().to_str().unwrap(), "--cluster-groups", "1"]);
+    until(|| (cluster.node(0).connect().line_after("BACKUP") == "+OK\r\n").then_some(()));
+    fs::remove_dir_all(target.path()).unwrap();
+    for address in &cluster.addresses {
+        let mut node = Raw::connect((address.ip(), address.port() + 20_000).into());
+        let reply = until(|| Some(node.line_after("BACKUP")).filter(|reply| !reply.contains("CLUSTER")));
+        assert!(reply.contains("BACKUP ANEW"), "{reply}");
+    }
+}
+
+#[test]
+fn a_check_of_an_empty_mount_point_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    for [command, verb] in [["aof", "verify"], ["aof", "list"], ["aof", "metrics"], ["backup", "verify"]] {
+        assert!(
+            tool(&[command, verb, dir.path().to_str().unwrap()]).unwrap_err().contains("mounted"),
+            "{command} {verb}"
+        );
+    }
 }

@@ -196,3 +196,26 @@ fn cluster_info_names_settings_that_differ() {
     changed.ask("CONFIG SET requirepass \"\" hash-max-listpack-entries 512", OK);
     until_differing("");
 }
+
+#[test]
+fn a_changed_password_file_holds_for_all_nodes_and_an_unchanged_one_undoes_nothing() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "old").unwrap();
+    let mut cluster = Cluster::start_with(&["--requirepass-file", file.path().to_str().unwrap()]);
+    let restart = |cluster: &mut Cluster| {
+        cluster.nodes[2].take().unwrap().terminate();
+        cluster.revive(2);
+    };
+    let path = cluster.dir.path().join("2/password-history");
+    change(&mut log_in(cluster.node(0), "old"), "ACL SETUSER app on >word");
+    let history = until(|| std::fs::read(&path).ok());
+    std::fs::write(&file, "new").unwrap();
+    restart(&mut cluster);
+    until_all(&cluster, ("default", "old"), false);
+    until(|| std::fs::read(&path).ok().filter(|next| *next != history));
+    change(&mut log_in(cluster.node(0), "new"), "CONFIG SET requirepass third");
+    until_all(&cluster, ("default", "third"), true);
+    restart(&mut cluster);
+    let http = crate::http::open_port(&mut log_in(cluster.node(2), "third"));
+    assert!(crate::http::get(http, "/").1.contains("a password of the settings has no effect"));
+}

@@ -48,7 +48,7 @@ fn a_node_has_the_metrics_of_the_alerts_and_is_not_ready_without_a_majority() {
     let address = open_port(&mut cluster.node(0).connect());
     until(|| (get(address, "/readyz").0 == 200).then_some(()));
     let metrics = get(address, "/metrics").1;
-    let words = include_str!("../../dist/prometheus/alerts.yml").split([' ', '(', '[', '\n']);
+    let words = include_str!("../../dist/prometheus/alerts.yml").split([' ', '(', ')', '[', '\n']);
     words
         .filter(|word| word.starts_with("aidb_"))
         .for_each(|name| assert!(metrics.contains(&format!("TYPE {name} ")), "{name}"));
@@ -103,6 +103,7 @@ fn odd_requests_are_refused_and_silent_peers_lock_nobody_out() {
     ] {
         assert_eq!(&exchange(address, request)[9..12], status);
     }
+    assert!(exchange(address, "GET /healthz HTTP/1.1\r\n\r\n").contains("\r\ndate: "));
     let mut silent: Vec<Raw> = (0..50).map(|_| Raw::connect(address)).collect();
     assert_eq!(get(address, "/readyz").0, 200);
     let _ = silent[0].try_send("GET /healthz HTTP/1.1\r\n\r\n");

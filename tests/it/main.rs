@@ -22,6 +22,7 @@ mod master;
 mod membership;
 mod moving_in;
 mod operation;
+mod outputs;
 mod peers;
 mod process;
 mod protocol;
@@ -32,6 +33,7 @@ mod released;
 mod replica;
 #[cfg(target_os = "linux")]
 mod replicated;
+mod restores;
 mod sessions;
 mod settings;
 mod support;

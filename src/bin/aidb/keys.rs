@@ -1,5 +1,6 @@
 //! The file of encryption keys, for every command on a database or log that may be encrypted.
 
+use crate::output::tell;
 use aidb::{KeyRing, Options};
 use std::path::{Path, PathBuf};
 
@@ -16,6 +17,13 @@ impl KeyFile {
     /// Reads the keys, if a file is named. No error contains any part of them.
     pub(crate) fn ring(&self) -> Result<Option<KeyRing>, String> {
         self.key_file.as_deref().map(read).transpose()
+    }
+
+    /// Warns that the keys do not protect the RDB file at `path`, if there are keys.
+    pub(crate) fn warn_of_plain(&self, path: &Path) {
+        if self.key_file.is_some() {
+            tell(format_args!("aidb: warning: {} is not encrypted, since RDB files never are", path.display()));
+        }
     }
 
     /// Returns the engine's options with these keys.

@@ -6,6 +6,8 @@
 
 mod aof;
 mod bench;
+#[path = "../aikv/commit.rs"]
+mod commit;
 mod dump;
 mod inspect;
 mod keys;
@@ -15,15 +17,22 @@ mod operate;
 mod output;
 mod rdb;
 mod repository;
+mod signals;
 
 use clap::{Parser, Subcommand};
 use keys::KeyFile;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::LazyLock;
+
+static VERSION: LazyLock<String> = LazyLock::new(|| match commit::COMMIT {
+    "" => env!("CARGO_PKG_VERSION").to_owned(),
+    commit => format!("{} ({commit})", env!("CARGO_PKG_VERSION")),
+});
 
 /// Operates AiDb databases and logs: benchmarks, looking, verification, copies, appending, reading.
 #[derive(Parser)]
-#[command(name = "aidb", version, arg_required_else_help = true)]
+#[command(name = "aidb", version = &**VERSION, arg_required_else_help = true)]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -109,9 +118,9 @@ enum Command {
     Restore {
         /// The backup directory, or the backup-target of a server.
         backups: PathBuf,
-        /// The new directory; must not exist or be empty.
+        /// The new directory; must not exist, or hold nothing but the remains of an interrupted restore.
         target: PathBuf,
-        /// Which backup, else the newest.
+        /// Which backup, else the newest. Needed if the newest one of a server may be the wrong one.
         #[arg(long)]
         number: Option<u64>,
         #[command(flatten)]
@@ -146,7 +155,12 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let result = match Arguments::parse().command {
+    let command = Arguments::parse().command;
+    if !matches!(command, Command::Aof(_) | Command::Bench(_)) {
+        // Copies of the data are for their owner, as the files of the server are.
+        rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+    }
+    let result = match command {
         Command::Aof(command) => aof::run(&command),
         Command::Backup(command) => operate::backup(&command),
         Command::Bench(options) => bench::run(&options),

@@ -110,14 +110,14 @@ pub(crate) enum Backup {
         #[command(flatten)]
         keys: KeyFile,
     },
-    /// Lists the backups, oldest first. Exits with 1 if one cannot be read.
+    /// Lists the backups, oldest first. Exits with 1 if one is known to be damaged.
     List {
         /// The backup directory, or the backup-target of a server.
         backups: PathBuf,
     },
     /// Reads every byte of every backup of a database, or every key of one backup of a server. Exits with 1 on damage.
     ///
-    /// The backup of a server is copied to TMPDIR meanwhile.
+    /// The backup of a server is copied to TMPDIR meanwhile. A damaged piece is marked, so that the next backup sends it again.
     Verify {
         /// Which backup of a server, else the newest.
         #[arg(long)]
@@ -128,6 +128,8 @@ pub(crate) enum Backup {
         keys: KeyFile,
     },
     /// Removes all but the newest backups, and what an interrupted one left.
+    ///
+    /// Among the backups of a server, empty and damaged ones replace no better one.
     Purge {
         /// The backup directory, or the backup-target of a server.
         backups: PathBuf,
@@ -188,6 +190,9 @@ pub(crate) fn backup(command: &Backup) -> Result<(), String> {
         Backup::Verify { backups, keys, .. } => {
             let report =
                 backup::verify_in(&StdEnv, backups, keys.ring()?.as_ref()).map_err(|error| error.to_string())?;
+            if report.backups == 0 && report.problems.is_empty() {
+                return Err(format!("there are no backups in {}: is its volume mounted?", backups.display()));
+            }
             say(&report.to_string())?;
             match report.problems.iter().find(|problem| *problem.kind() == ErrorKind::Key) {
                 Some(missing) => Err(missing.to_string()),

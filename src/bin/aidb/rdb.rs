@@ -179,6 +179,7 @@ pub(crate) fn export(options: &Export) -> Result<(), String> {
     let (store, databases) = data.open(false)?;
     let snapshot = databases.freeze(StdEnv.wall().millis()).map_err(|error| error.to_string())?;
     let saved = save(file, vec![snapshot])?;
+    data.keys.warn_of_plain(file);
     store.engine().close().map_err(|error| error.to_string())?;
     say(&format!("{}: {} keys exported, {} bytes", file.display(), saved.keys, saved.bytes))
 }
@@ -211,6 +212,7 @@ fn export_nodes(dir: &Path, options: &Export) -> Result<(), String> {
         }
     }
     let saved = save(file, latest.moments)?;
+    data.keys.warn_of_plain(file);
     let of = if nodes.len() == 1 { "a node".to_owned() } else { format!("{} nodes", nodes.len()) };
     nodes.into_iter().try_for_each(cluster::Stopped::close).map_err(|error| error.to_string())?;
     let last = latest.last.iter().map(|last| last.map_or("-".to_owned(), |last| last.index.to_string()));

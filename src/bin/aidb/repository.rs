@@ -1,28 +1,32 @@
 //! `aidb backup` and `aidb restore` on the backups of a server, at its `backup-target`.
-//!
-//! A restore builds the data in a directory within the new one, and then moves the files up. Until then the file `INCOMPLETE` keeps every
-//! server away.
 
 use crate::aof::time;
 use crate::keys::KeyFile;
 use crate::output::{say, tell};
 use crate::rdb::bar;
-use aidb::command::{Context, Databases, EngineStore};
-use aidb::env::{Disk, DiskFile, Env, OpenMode, StdDisk, StdEnv, SyncKind, write_file_atomic, write_file_atomic_as};
-use aidb::repository::{INCOMPLETE, OpenBackup, Repository, is_repository};
-use aidb::{DB, Error, ErrorKind, KeyRing, Options, Result};
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use crate::signals;
+use aidb::env::{Disk, Env, StdDisk, StdEnv};
+use aidb::repository::format::BackupManifest;
+use aidb::repository::restore::{
+    DUMP_FILE, ORIGIN_FILE, RECORDED_SETTINGS, RestorePlan, SETTINGS_FILE, UNUSED_LINE, USERS_FILE, is_free_name,
+};
+use aidb::repository::{ListedBackup, Repository, is_repository};
+use aidb::{Error, ErrorKind, Result};
+use std::collections::BTreeMap;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
-use std::sync::Arc;
+use std::time::Duration;
 
-const WORK_DIR: &str = "restore.tmp";
-const USERS: &str = "users.acl";
-const DUMP: &str = "dump.rdb";
+/// The least time between two lines of progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Opens the backups of a server; `None` if `location` has none.
 pub(crate) fn find(location: &Path, keys: &KeyFile) -> Result<Option<Repository<StdEnv>>, String> {
     let Some(location) = location.to_str().filter(|location| is_repository(&StdEnv, location)) else { return Ok(None) };
-    Repository::open(StdEnv, location, keys.ring()?).map(Some).map_err(words)
+    // The operator sees why a command waits for its bucket.
+    let warnings = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(std::io::stderr);
+    let _ = warnings.with_target(false).with_ansi(false).try_init();
+    Repository::connect(StdEnv, location, keys.ring()?, || false).map(Some).map_err(words)
 }
 
 fn words(error: Error) -> String {
@@ -30,11 +34,20 @@ fn words(error: Error) -> String {
     format!("{error}{advice}")
 }
 
+fn time_of(manifest: &BackupManifest) -> String {
+    time(manifest.created_ms.saturating_mul(1000))
+}
+
 pub(crate) fn list(repository: &Repository<StdEnv>) -> Result<(), String> {
     let mut outcome = Ok(());
-    for number in repository.numbers().map_err(words)? {
-        match repository.manifest(Some(number)) {
-            Ok(manifest) => say(&format!("{}  {manifest}", time(manifest.created_ms.saturating_mul(1000))))?,
+    for ListedBackup { number, manifest, is_sound } in repository.catalog().map_err(words)? {
+        match manifest {
+            Ok(manifest) if is_sound => say(&format!("{}  {manifest}", time_of(&manifest)))?,
+            Ok(manifest) => {
+                say(&format!("{}  {manifest}, DAMAGED", time_of(&manifest)))?;
+                outcome =
+                    Err(format!("backup {number} is damaged: `aidb backup verify --number {number}` names the piece"));
+            }
             Err(error) => outcome = Err(words(error)),
         }
     }
@@ -48,10 +61,11 @@ pub(crate) fn purge(repository: &Repository<StdEnv>, keep: usize) -> Result<(), 
 pub(crate) fn verify(repository: &Repository<StdEnv>, number: Option<u64>) -> Result<(), String> {
     let backup = repository.backup(number).map_err(words)?;
     let scratch = std::env::temp_dir().join(format!("aidb-verify-{:016x}", StdEnv.rand_u64()));
+    signals::exit_on_signal(Some(scratch.clone()))?;
     let created = std::fs::DirBuilder::new().mode(0o700).create(&scratch);
     created.map_err(|error| format!("cannot create {}: {error}; see TMPDIR", scratch.display()))?;
-    let verified = with_progress(|progress| backup.verify(&scratch, progress));
-    let _ = std::fs::remove_dir(&scratch);
+    let verified = with_progress("read", |progress| backup.verify(&scratch, progress));
+    let _ = std::fs::remove_dir_all(&scratch);
     let keys = verified.map_err(|error| match error.kind() {
         ErrorKind::NoSpace => format!("{error}; TMPDIR needs space for {} bytes", backup.manifest.bytes()),
         _ => words(error),
@@ -66,84 +80,77 @@ pub(crate) fn restore(
     dir: &Path,
     keys: &KeyFile,
 ) -> Result<(), String> {
+    signals::exit_on_signal(None)?;
+    let choose = || repository.choose()?.number("Choose one with --number N; `aidb backup list` shows all.");
+    let number = if number.is_some() { number } else { choose().map_err(words)? };
     let backup = repository.backup(number).map_err(words)?;
-    fill(&backup, &StdDisk.absolute(dir), keys.ring()?).map_err(words)?;
-    let (manifest, dir) = (&backup.manifest, dir.display());
-    let flags = [
-        manifest.is_of_memory().then(|| " --engine memory".to_owned()),
-        (manifest.databases > 16).then(|| format!(" --databases {}", manifest.databases)),
-        keys.key_file.as_ref().map(|file| format!(" --key-file {}", file.display())),
-        (!backup.users.is_empty()).then(|| format!(" --aclfile {USERS}")),
-    ];
-    say(&format!("{dir}: restored {manifest}, of {}", time(manifest.created_ms.saturating_mul(1000))))?;
+    let (manifest, mut settings) = (&backup.manifest, settings_of(&backup.manifest));
+    let users = settings.remove("aclfile").unwrap_or(USERS_FILE.to_owned());
+    let lines: String = settings.iter().map(|(name, value)| format!("{name} {value}\n")).collect();
+    let origin = format!("{:016x}\n", manifest.related_origin(StdEnv.rand_u64()));
+    let plan = RestorePlan {
+        dir: &StdDisk.absolute(dir),
+        dump: manifest.is_of_memory().then(|| settings.get("dbfilename").map_or(DUMP_FILE, String::as_str)),
+        files: vec![
+            (&users, backup.users.clone()),
+            (SETTINGS_FILE, (UNUSED_LINE.to_owned() + &lines).into()),
+            (ORIGIN_FILE, origin.into()),
+        ],
+        allows_others: false,
+    };
+    let expired = with_progress("restored", |progress| backup.restore(&plan, progress)).map_err(words)?;
+    say(&format!("{}: restored {manifest}, of {}", dir.display(), time_of(manifest)))?;
+    if expired > 0 {
+        tell(format_args!("aidb: {expired} keys have expired since the backup"));
+    }
+    plan.dump.iter().for_each(|name| keys.warn_of_plain(&dir.join(name)));
     let is_open = |line: &str| line.starts_with("user default on ") && line.split(' ').any(|rule| rule == "nopass");
     if String::from_utf8_lossy(&backup.users).lines().any(is_open) {
-        tell(format_args!("aidb: {USERS} lets the user default in without a password, whatever requirepass says"));
+        tell(format_args!("aidb: {users} lets the user default in without a password, whatever requirepass says"));
     }
-    say(&format!("serve it with: aikv --dir {dir}{}", flags.into_iter().flatten().collect::<String>()))
+    settings.retain(|name, _| name != "engine" || manifest.is_of_memory());
+    settings.extend(keys.key_file.iter().map(|file| ("key-file".to_owned(), file.display().to_string())));
+    if !backup.users.is_empty() || manifest.settings.contains_key("aclfile") {
+        settings.insert("aclfile".to_owned(), users);
+    }
+    let flags: String = settings.iter().map(|(name, value)| format!(" --{name} {}", quoted(value))).collect();
+    say(&format!("serve it with: aikv --dir {}{flags}", quoted(&dir.to_string_lossy())))
 }
 
-fn fill(backup: &OpenBackup<StdEnv>, dir: &Path, keys: Option<KeyRing>) -> Result<()> {
-    let failed = |error| Error::io("restore into", dir, error);
-    let check_empty =
-        || match StdDisk.list(dir).map_err(failed)?.iter().find(|of| of.name != "LOCK" && !of.belongs_to_volume()) {
-            None => Ok(()),
-            Some(entry) => {
-                let (dir, name) = (dir.display(), entry.name.display());
-                Err(Error::invalid_argument(format_args!("{dir} is not empty: it holds {name}; name a new directory")))
-            }
-        };
-    StdDisk.create_dir_all(dir).map_err(failed)?;
-    // The first check keeps the file of the lock out of a foreign directory.
-    check_empty()?;
-    let _lock = StdDisk.lock_dir(dir).map_err(failed)?;
-    check_empty()?;
-    let (work, mark) = (dir.join(WORK_DIR), dir.join(INCOMPLETE));
-    write_file_atomic(&StdDisk, &mark, b"A restore into this directory has not finished.\n").map_err(failed)?;
-    let built = build(backup, &work, keys);
-    if built.is_ok() {
-        for entry in StdDisk.list(&work.join("data")).map_err(failed)?.iter().filter(|entry| entry.name != "LOCK") {
-            std::fs::rename(work.join("data").join(&entry.name), dir.join(&entry.name)).map_err(failed)?;
-        }
-        StdDisk.sync_dir(dir).map_err(failed)?;
+/// Returns the settings by which the restored directory holds its data.
+fn settings_of(manifest: &BackupManifest) -> BTreeMap<String, String> {
+    let mut settings = manifest.settings.clone();
+    settings.retain(|name, value| RECORDED_SETTINGS.contains(&&**name) && is_free_name(value));
+    let mut set = |name: &str, value: &str| settings.insert(name.to_owned(), value.to_owned());
+    let recorded_engine = set("engine", if manifest.is_of_memory() { "memory" } else { "aidb" });
+    // Release 0.1.0 has recorded no settings. A log loses the least.
+    if manifest.is_of_memory() && recorded_engine.is_none() {
+        set("appendonly", "yes");
     }
-    let cleared =
-        std::fs::remove_dir_all(&work).and_then(|()| StdDisk.remove(&mark)).and_then(|()| StdDisk.sync_dir(dir));
-    built.and(cleared.map_err(failed))
+    if manifest.databases > 16 {
+        set("databases", &manifest.databases.to_string());
+    }
+    settings
 }
 
-/// Writes the files of a server to `data` in `work`, durably.
-fn build(backup: &OpenBackup<StdEnv>, work: &Path, keys: Option<KeyRing>) -> Result<()> {
-    let data = work.join("data");
-    let failed = |error| Error::io("write to", &data, error);
-    StdDisk.create_dir_all(&data).map_err(failed)?;
-    if backup.manifest.is_of_memory() {
-        let (file, mut end) = (StdDisk.open(&data.join(DUMP), OpenMode::CreateNew).map_err(failed)?, 0);
-        for part in backup.dump() {
-            let part = part?;
-            file.write_at(&part, end).map_err(failed)?;
-            end += part.len() as u64;
-        }
-        file.sync(SyncKind::All).map_err(failed)?;
-    } else {
-        let engine = DB::open(&data, Options { encryption: keys, ..Options::default() })?;
-        let groups = [Databases::open(Arc::new(EngineStore::new(engine.clone())), backup.manifest.databases)?];
-        let context = Context { now_ms: StdEnv.wall().millis(), seed: StdEnv.rand_u64() };
-        let loaded = with_progress(|progress| backup.load(&groups, context, &work.join("backup"), progress))?;
-        groups[0].sync().and_then(|()| engine.close())?;
-        if loaded.expired > 0 {
-            tell(format_args!("aidb: {} keys have expired since the backup", loaded.expired));
-        }
-    }
-    let hide = |path: &Path| std::fs::set_permissions(path, PermissionsExt::from_mode(0o600));
-    write_file_atomic_as(&StdDisk, &data.join(USERS), &backup.users, hide).map_err(failed)
+/// Returns a value for a shell. The server joins the words of a flag, so single blanks need no quotes.
+fn quoted(value: &str) -> String {
+    let is_plain = |word: &str| {
+        !word.is_empty() && word.chars().all(|letter| letter.is_alphanumeric() || "/._-+:,=@".contains(letter))
+    };
+    if value.split(' ').all(is_plain) { value.to_owned() } else { format!("'{}'", value.replace('\'', r"'\''")) }
 }
 
-fn with_progress<R>(work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> R) -> R {
-    let bar = bar("{percent}%", 0);
+/// Shows a bar on a terminal, and otherwise lines for a log.
+fn with_progress<R>(verb: &str, work: impl FnOnce(&mut dyn FnMut(u64, u64)) -> R) -> R {
+    let (bar, mut shown) = (bar("{percent}%", 100), (StdEnv.now(), 0));
     let result = work(&mut |done, all| {
-        bar.set_length(all);
-        bar.set_position(done);
+        let percent = done * 100 / all.max(1);
+        bar.set_position(percent);
+        if bar.is_hidden() && percent != shown.1 && StdEnv.now().since(shown.0) >= PROGRESS_INTERVAL {
+            shown = (StdEnv.now(), percent);
+            tell(format_args!("aidb: {percent}% {verb}"));
+        }
     });
     bar.finish_and_clear();
     result

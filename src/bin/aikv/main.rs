@@ -1,5 +1,6 @@
 //! `aikv`: the Redis-compatible server on AiDb. It reads the command line, starts the server, and turns a failure into exit code 1.
 
+mod commit;
 #[cfg(all(feature = "jemalloc", target_os = "linux"))]
 mod jemalloc;
 mod title;
@@ -15,6 +16,7 @@ use aidb::server::flags::{Invocation, parse_with_variables, without_secrets};
 fn main() -> ExitCode {
     #[cfg(all(feature = "jemalloc", target_os = "linux"))]
     server::allocator::set_allocator(jemalloc::ALLOCATOR);
+    server::set_commit(commit::COMMIT);
     let arguments: Result<Vec<String>, _> = std::env::args_os().skip(1).map(OsString::into_string).collect();
     let arguments = match arguments {
         Ok(arguments) => arguments,
@@ -42,7 +44,10 @@ fn main() -> ExitCode {
                 started => started.map(drop),
             }
         }
-        Ok(Invocation::Run(config)) => server::begin_log(&config).and_then(|()| server::run(*config)),
+        Ok(Invocation::Run(config)) => {
+            server::restrict_files(&config);
+            server::begin_log(&config).and_then(|()| server::run(*config))
+        }
         Err(why) => Err(why),
     };
     match outcome {
@@ -52,6 +57,6 @@ fn main() -> ExitCode {
 }
 
 fn failure(why: &str) -> ExitCode {
-    let _ = writeln!(std::io::stderr(), "aikv: {why}");
+    let _ = writeln!(std::io::stderr(), "{}", server::log_line(tracing::Level::ERROR, &format!("aikv: {why}")));
     ExitCode::FAILURE
 }

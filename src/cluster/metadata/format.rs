@@ -29,6 +29,9 @@ const USERS: &[u8] = b"\x00rosterusers";
 /// The key of the users of a backup. It is no part of the metadata.
 #[doc(hidden)]
 pub const FIRST_USERS: &[u8] = b"\x00firstusers";
+/// The same for the origin of the backups of a restored cluster, in hexadecimal digits.
+#[doc(hidden)]
+pub const FIRST_ORIGIN: &[u8] = b"\x00firstorigin";
 /// The range of all keys.
 pub const KEYS: (&[u8], &[u8]) = (HEAD, b"\x00roster\xff");
 

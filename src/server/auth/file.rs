@@ -41,7 +41,7 @@ pub(crate) fn format(users: &UserSet, name: &str) -> Result<Vec<u8>, ServerError
 }
 
 /// Returns the path of the ACL file, which lies in `dir` unless its name is absolute.
-fn path_of(config: &Config) -> Option<PathBuf> {
+pub(crate) fn path_of(config: &Config) -> Option<PathBuf> {
     Some(config.value(setting::ACLFILE)).filter(|name| !name.is_empty()).map(|name| config.data_dir.join(name))
 }
 
@@ -70,7 +70,10 @@ pub(crate) fn at_start(commands: &'static CommandTable, config: &Config) -> Resu
 /// Reads the users of the ACL file for `ACL LOAD`. Blocks on the disk.
 pub(crate) fn load(commands: &'static CommandTable, config: &Config) -> Result<UserSet, ReplyError> {
     let path = path_of(config).ok_or(NO_FILE)?;
-    read(commands, &path, config).map_err(|why| ReplyError::because(format_args!("{why}. {UNCHANGED}")))
+    let mut users =
+        read(commands, &path, config).map_err(|why| ReplyError::because(format_args!("{why}. {UNCHANGED}")))?;
+    config.sources.password_history.replace_retired(&mut users);
+    Ok(users)
 }
 
 /// Writes users to the ACL file. Blocks on the disk.

@@ -8,13 +8,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::env::{Disk, Env, read_file, write_file_atomic};
+use super::write_file;
+use crate::env::{Env, read_file};
 use crate::repository::Repository;
 use crate::repository::format::BackupManifest;
+use crate::repository::restore::ORIGIN_FILE;
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
-
-const FILE: &str = "backup-origin";
 
 /// See the module.
 pub(super) struct Origin {
@@ -27,7 +27,7 @@ pub(super) struct Origin {
 impl Origin {
     /// Reads the origin of `dir`. Without a file it draws one, which [`begin_backup`](Self::begin_backup) stores.
     pub(super) fn read(dir: &Path) -> Result<Origin, ServerError> {
-        let path = dir.join(FILE);
+        let path = dir.join(ORIGIN_FILE);
         let text = match read_file(HostEnv.disk(), &path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => format!("{:x}", HostEnv.rand_u64()).into_bytes(),
             read => read.map_err(|error| failure!("{}: {error}", path.display()))?,
@@ -40,6 +40,11 @@ impl Origin {
             }
             _ => Err(failure!("{} has no hexadecimal numbers: delete it", path.display())),
         }
+    }
+
+    /// Returns the file of a directory that continues the origin of `backup`.
+    pub(super) fn after(backup: &BackupManifest) -> Vec<u8> {
+        encode(&[backup.origin, backup.created_ms])
     }
 
     /// Returns whether this is one of the last backups of this directory.
@@ -61,9 +66,11 @@ impl Origin {
             }
             None => vec![self.number, now_ms],
         };
-        let words: Vec<String> = line.iter().map(|number| format!("{number:016x}")).collect();
-        let (disk, path, text) = (HostEnv.disk(), self.dir.join(FILE), words.join(" ") + "\n");
-        let written = disk.create_dir_all(&self.dir).and_then(|()| write_file_atomic(disk, &path, text.as_bytes()));
-        written.map(|()| line[0]).map_err(|error| failure!("{}: {error}", path.display()))
+        write_file(&self.dir.join(ORIGIN_FILE), &encode(&line)).map(|()| line[0])
     }
+}
+
+fn encode(numbers: &[u64]) -> Vec<u8> {
+    let words: Vec<String> = numbers.iter().map(|number| format!("{number:016x}")).collect();
+    (words.join(" ") + "\n").into_bytes()
 }

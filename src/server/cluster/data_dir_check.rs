@@ -57,7 +57,7 @@ pub(crate) fn check(config: &Config) -> Result<(), ServerError> {
         (config.data_dir.display(), exists(&NodeDir::within(&config.data_dir).path(NodeFile::Engine)));
     if HostEnv.disk().open(&config.data_dir.join(INCOMPLETE), OpenMode::Read).is_ok() {
         return Err(failure!(
-            "a restore into {dir} did not finish (it holds {INCOMPLETE}): empty it, and restore again"
+            "a restore into {dir} did not finish (it holds {INCOMPLETE}): restore again, or empty it"
         ));
     }
     if is_node(&config.data_dir) {

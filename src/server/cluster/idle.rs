@@ -60,6 +60,7 @@ impl Idle {
             ("unixsocket", ""),
             ("backup-target", ""),
             ("backup-every", "0"),
+            ("backup-restore-if-empty", "no"),
         ];
         changes.into_iter().try_for_each(|(name, value)| idle.set(name, value))?;
         Ok(idle)

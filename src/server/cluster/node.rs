@@ -40,6 +40,7 @@ use crate::server::error::{ReplyError, ServerError, failure};
 use crate::server::host::{Host, HostEnv, Mutex, Runtime, run_blocking, sleep, timeout};
 use crate::server::storage::backend::engine_options;
 use crate::server::storage::{Replicated, TakeView};
+use crate::server::user::set::UserSet;
 
 /// How long a request waits for an election.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
@@ -73,6 +74,8 @@ pub(crate) struct Cluster {
     pub(super) lease: Lease,
     /// The revision of the users in force; 0 for those of the settings.
     pub(super) users_revision: AtomicU64,
+    /// The users of the settings whose passwords the cluster lacked at the start.
+    pub(super) overridden_users: OnceLock<UserSet>,
     /// The checksums of its settings at the last look.
     pub(super) checksums: Mutex<BTreeMap<String, u32>>,
 }
@@ -197,7 +200,7 @@ impl Cluster {
         let listener = bind_link_port(members, config)?;
         let node_listener = if has_one_group { Some(bind_node_port(config)?) } else { None };
         if !place.has_joined {
-            load(config, members)?;
+            load(config, members, &mut |_, _| ())?;
         }
         let keys = options.encryption.clone();
         dir.create()?;
@@ -223,6 +226,7 @@ impl Cluster {
             marks: Arc::default(),
             lease: Lease::default(),
             users_revision: AtomicU64::new(0),
+            overridden_users: OnceLock::new(),
             checksums: Mutex::default(),
         })))
     }
@@ -252,6 +256,7 @@ impl Cluster {
         self.warn_of_protected_mode();
         self.links.spawn("status", self.clone().log_changes());
         self.links.spawn("lease", self.clone().keep_lease());
+        self.links.spawn("password", self.clone().share_changed_password());
         self.links.spawn("name", self.clone().follow_own_name(self.parts.settings.get()));
         Ok(())
     }

@@ -33,6 +33,7 @@ impl Service<HostEnv> for Cluster {
                 metadata.set(common.name, Some(&config.get(common)));
             }
         }
+        Cluster::restore_origin(metadata, store)?;
         self.restore_users(metadata, store)
     }
 

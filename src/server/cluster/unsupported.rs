@@ -51,7 +51,7 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn load_at_start(_: &Config) -> Result<(), ServerError> {
+    pub(crate) fn load_at_start(_: &CommandTable, _: &Config, _: &mut dyn FnMut(u64, u64)) -> Result<(), ServerError> {
         Ok(())
     }
 
@@ -62,6 +62,7 @@ impl Cluster {
     pub(crate) async fn wait_for_name(_: &CommandTable, _: &Config) {}
 
     unreachable_methods! {
+        fn backup_origin() -> Result<u64, ServerError>;
         fn close() -> crate::Result<()>;
         fn common_among(&[(&str, &str)], &Config) -> Vec<(&'static str, String)>;
         fn confirm_blocking(Vec<(usize, LeaderTerm)>) -> Vec<usize>;
@@ -76,6 +77,7 @@ impl Cluster {
         fn has_one_group() -> bool;
         fn has_shared_users() -> bool;
         fn health() -> Health;
+        fn ignores_a_password() -> bool;
         fn invite(&ListedNode) -> Result<(), ReplyError>;
         fn is_complete() -> bool;
         fn is_leaving() -> bool;
@@ -97,6 +99,7 @@ impl Cluster {
         fn share_setting(&str, Option<&str>) -> Result<(), ReplyError>;
         fn share_settings(&[(&str, String)]) -> Result<(), ReplyError>;
         fn share_users(&[(&str, String)], impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, ReplyError>) -> Result<(), ReplyError>;
+        fn shared_setting(&str) -> Result<Option<String>, ServerError>;
         fn spread(&[u8], &[u8]) -> ();
         fn syncs() -> (u64, std::time::Duration);
         fn view_for_backup() -> Result<(View, UserSet), ServerError>;

@@ -14,6 +14,8 @@ use crate::server::Server;
 use crate::server::cluster::Cluster;
 use crate::server::cluster::view::{Health, Report};
 use crate::server::error::ReplyError;
+use crate::server::metrics::figures::FigureList;
+use crate::server::metrics::figures::FigureValue::{Decimal, Status};
 
 const DISABLED: &str = "ERR This instance has cluster support disabled";
 
@@ -189,52 +191,56 @@ fn help_cluster(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
 
 fn info(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     let Some(report) = of(server, state) else { return Flow::Continue };
-    state.out.verbatim("txt", info_text(server, &report).as_bytes());
+    let mut list = FigureList::default();
+    add_figures(server, &report, &mut list);
+    state.out.verbatim("txt", list.lines().as_bytes());
     Flow::Continue
 }
 
-/// Returns the reply to `CLUSTER INFO`.
-pub(crate) fn info_text(server: &Server, report: &Report) -> String {
+/// Adds the figures of `CLUSTER INFO`.
+#[rustfmt::skip]
+pub(crate) fn add_figures(server: &Server, report: &Report, list: &mut FigureList) {
     let served: u16 = report.ranges().iter().map(|(range, _)| range.end() - range.start() + 1).sum();
     let led = |node: usize| report.leaders.iter().filter(|leader| **leader == Some(node)).count();
     let masters = (0..report.nodes.len()).filter(|node| led(*node) > 0).count();
     let connected = report.nodes.iter().filter(|node| node.connected).count();
-    let mut text = String::new();
-    let mut field = |name: &str, value: &dyn std::fmt::Display| {
-        let _ = write!(text, "{name}:{value}\r\n");
-    };
-    field("cluster_enabled", &1);
-    field("cluster_state", &if served == SLOTS && !report.lacks_lease { "ok" } else { "fail" });
-    field("cluster_slots_assigned", &SLOTS);
-    field("cluster_slots_ok", &served);
-    field("cluster_slots_pfail", &0);
-    field("cluster_slots_fail", &(SLOTS - served));
-    field("cluster_known_nodes", &report.nodes.len());
-    field("cluster_size", &masters);
-    field("cluster_current_epoch", &report.term);
-    field("cluster_my_epoch", &report.term);
+    list.field("cluster_enabled", 1);
+    list.gauge("cluster_state", Status(served == SLOTS && !report.lacks_lease, "ok", "fail"), "1 if all hash slots are served, else 0.");
+    list.gauge("cluster_slots_assigned", SLOTS, "Hash slots that belong to a group.");
+    list.gauge("cluster_slots_ok", served, "Hash slots with a leader.");
+    list.gauge("cluster_slots_pfail", 0, "Always 0, since a hash slot has a leader or has none.");
+    list.gauge("cluster_slots_fail", SLOTS - served, "Hash slots without a leader.");
+    list.gauge("cluster_known_nodes", report.nodes.len(), "Nodes of the cluster.");
+    list.gauge("cluster_size", masters, "Nodes that lead a group.");
+    list.gauge("cluster_current_epoch", report.term, "The epoch of the cluster, which grows with elections.");
+    list.gauge("cluster_my_epoch", report.term, "The epoch of this node, which is that of the cluster.");
     let idle =
         || Health { status: "this server is in no cluster yet, see CLUSTER MEET".to_owned(), ..Health::default() };
     let health = cluster_of(server).map_or_else(idle, |cluster| cluster.health());
-    field("cluster_stats_messages_sent", &health.sent.messages);
-    field("cluster_stats_messages_received", &health.received.messages);
-    field("cluster_stats_bytes_sent", &health.sent.bytes);
-    field("cluster_stats_bytes_received", &health.received.bytes);
-    field("aidb_cluster_status", &health.status);
-    field("aidb_cluster_nodes_connected", &connected);
-    field("aidb_cluster_groups", &report.leaders.len());
-    field("aidb_cluster_copies", &health.copies);
-    field("aidb_cluster_copies_missing", &health.copies_missing);
-    field("aidb_cluster_groups_here", &health.groups_here);
-    field("aidb_cluster_groups_led_here", &led(report.own));
-    field("aidb_cluster_groups_without_leader", &report.leaders.iter().filter(|leader| leader.is_none()).count());
-    field("aidb_cluster_elections", &health.elections);
-    field("aidb_cluster_log_entries", &report.entries);
-    field("aidb_cluster_log_applied", &report.applied);
-    field("aidb_cluster_clock_correction_ms", &report.clock_correction_ms);
-    field("aidb_cluster_settings_differing", &health.differing.len());
-    field("aidb_cluster_settings_differing_names", &health.differing.join(","));
-    text
+    list.counter("cluster_stats_messages_sent", health.sent.messages, "Messages sent to other nodes.")
+        .named(&["cluster_messages_sent_total"]);
+    list.counter("cluster_stats_messages_received", health.received.messages, "Messages received from other nodes.")
+        .named(&["cluster_messages_received_total"]);
+    list.gauge("cluster_stats_bytes_sent", health.sent.bytes, "Bytes of messages sent to other nodes.");
+    list.gauge("cluster_stats_bytes_received", health.received.bytes, "Bytes of messages received from other nodes.");
+    list.field("aidb_cluster_status", health.status);
+    list.gauge("aidb_cluster_nodes_connected", connected, "Nodes that this one reaches, itself included.");
+    list.gauge("aidb_cluster_groups", report.leaders.len(), "Groups of hash slots.");
+    list.gauge("aidb_cluster_copies", health.copies, "Copies that each group should have.");
+    list.gauge("aidb_cluster_copies_missing", health.copies_missing, "Copies of groups that are not available.");
+    list.gauge("aidb_cluster_groups_here", health.groups_here, "Groups with a copy at this node.");
+    list.gauge("aidb_cluster_groups_led_here", led(report.own), "Groups that this node leads.");
+    list.gauge("aidb_cluster_groups_without_leader", report.leaders.iter().filter(|leader| leader.is_none()).count(),
+        "Groups without a leader.");
+    list.counter("aidb_cluster_elections", health.elections, "Elections in the groups of this node.");
+    list.gauge("aidb_cluster_log_entries", report.entries, "Entries appended to the logs of this node's groups.");
+    list.gauge("aidb_cluster_log_applied", report.applied, "Entries applied in this node's groups.");
+    list.gauge("aidb_cluster_clock_correction_ms", report.clock_correction_ms,
+        "As aidb_cluster_clock_correction_seconds, in milliseconds.");
+    list.gauge("aidb_cluster_clock_correction_seconds", Decimal(report.clock_correction_ms as f64 / 1000.0, 3),
+        "Seconds from this node's clock to that of the cluster.");
+    list.gauge("aidb_cluster_settings_differing", health.differing.len(), "Settings in which connected nodes differ from this one.");
+    list.field("aidb_cluster_settings_differing_names", health.differing.join(","));
 }
 
 fn keyslot(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {

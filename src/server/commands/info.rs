@@ -15,8 +15,10 @@ use crate::server::Server;
 use crate::server::clients::ClientInfo;
 use crate::server::clients::pubsub::ChannelKind;
 use crate::server::config::setting;
+use crate::server::metrics::figures::FigureList;
+use crate::server::metrics::figures::FigureValue::{Decimal, Parts, Status};
 use crate::server::metrics::stats::Calls;
-use crate::server::os::system_memory;
+use crate::server::os::{system_memory, version};
 use crate::server::table::REDIS_VERSION;
 
 mod disk;
@@ -24,7 +26,10 @@ mod memory;
 
 pub(crate) use memory::human;
 
-type Section = (&'static str, fn(&Server, &mut String));
+type Section = (&'static str, fn(&Server, &mut FigureList));
+
+/// The sections with a line for each command. `INFO` has them only on request.
+const OF_COMMANDS: [&str; 2] = ["Commandstats", "Latencystats"];
 
 const SECTIONS: &[Section] = &[
     ("Server", server_section),
@@ -38,7 +43,7 @@ const SECTIONS: &[Section] = &[
     ("Commandstats", command_section),
     ("Errorstats", error_section),
     ("Latencystats", latency_section),
-    ("Cluster", |server, text| field(text, "cluster_enabled", u8::from(server.is_divided()))),
+    ("Cluster", cluster_section),
     ("Keyspace", keyspace_section),
     ("TLS", tls_section),
     ("AiDb", aidb_section),
@@ -60,208 +65,225 @@ fn info(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 /// Returns the reply to `INFO` with these arguments.
-pub(crate) fn text(server: &Server, wanted: &[&[u8]]) -> String {
+fn text(server: &Server, wanted: &[&[u8]]) -> String {
     let named =
         |words: &[&str]| wanted.iter().any(|name| words.iter().any(|word| name.eq_ignore_ascii_case(word.as_bytes())));
     let all = named(&["all", "everything"]);
     let default = wanted.is_empty() || named(&["default"]);
     let mut text = String::with_capacity(4096);
-    for (name, write) in SECTIONS {
+    for (name, add) in SECTIONS {
         if all
-            || default && !["Commandstats", "Latencystats"].contains(name)
+            || default && !OF_COMMANDS.contains(name)
             || wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(name.as_bytes()))
         {
             if !text.is_empty() {
                 text.push_str("\r\n");
             }
-            let _ = write!(text, "# {name}\r\n");
-            write(server, &mut text);
+            let mut list = FigureList::default();
+            add(server, &mut list);
+            let _ = write!(text, "# {name}\r\n{}", list.lines());
         }
     }
     text
 }
 
-pub(super) fn field(text: &mut String, name: &str, value: impl std::fmt::Display) {
-    let _ = write!(text, "{name}:{value}\r\n");
+/// Returns the figures of all sections, but for those of single commands.
+pub(crate) fn figures(server: &Server) -> FigureList {
+    let mut list = FigureList::default();
+    SECTIONS.iter().filter(|(name, _)| !OF_COMMANDS.contains(name)).for_each(|(_, add)| add(server, &mut list));
+    list
 }
 
-fn server_section(server: &Server, text: &mut String) {
+#[rustfmt::skip]
+fn cluster_section(server: &Server, list: &mut FigureList) {
+    list.gauge("cluster_enabled", server.is_divided(), "1 if clients have to route by hash slot.");
+}
+
+#[rustfmt::skip]
+fn server_section(server: &Server, list: &mut FigureList) {
     let uptime = server.uptime().as_secs();
-    field(text, "redis_version", REDIS_VERSION);
-    field(text, "redis_git_sha1", "00000000");
-    field(text, "redis_git_dirty", 0);
-    field(text, "redis_build_id", "0000000000000000");
-    field(text, "redis_mode", server.mode());
-    field(text, "aidb_version", env!("CARGO_PKG_VERSION"));
-    field(text, "os", format_args!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
-    field(text, "arch_bits", usize::BITS);
-    field(text, "multiplexing_api", "tokio");
-    field(text, "process_id", std::process::id());
-    field(text, "process_supervised", "no");
-    field(text, "run_id", &server.run_id);
-    field(text, "tcp_port", server.port());
-    field(text, "server_time_usec", server.env.wall().0);
-    field(text, "uptime_in_seconds", uptime);
-    field(text, "uptime_in_days", uptime / 86_400);
-    field(text, "hz", 10);
-    field(text, "configured_hz", 10);
-    field(text, "lru_clock", (server.env.wall().0 / 1_000_000) & 0xff_ffff);
+    list.field("redis_version", REDIS_VERSION);
+    let commit = version::commit().unwrap_or("00000000");
+    list.field("redis_git_sha1", commit.trim_end_matches("-dirty"));
+    list.field("redis_git_dirty", commit.ends_with("-dirty"));
+    list.field("redis_build_id", "0000000000000000");
+    list.field("redis_mode", server.mode());
+    list.field("aidb_version", version::NUMBER);
+    list.field("aidb_commit", version::commit().unwrap_or_default());
+    list.field("os", format!("{} {}", std::env::consts::OS, std::env::consts::ARCH));
+    list.field("arch_bits", usize::BITS);
+    list.field("multiplexing_api", "tokio");
+    list.gauge("process_id", std::process::id(), "The number of the server's process.");
+    list.field("process_supervised", "no");
+    list.field("run_id", &server.run_id);
+    list.field("tcp_port", server.port());
+    list.field("server_time_usec", server.env.wall().0);
+    list.gauge("uptime_in_seconds", uptime, "Seconds since the server started.");
+    list.field("uptime_in_days", uptime / 86_400);
+    list.field("hz", 10);
+    list.field("configured_hz", 10);
+    list.field("lru_clock", (server.env.wall().0 / 1_000_000) & 0xff_ffff);
     let line = system_memory::text(&server.env, Path::new("/proc/self/cmdline")).unwrap_or_default();
-    field(text, "executable", line.split('\0').next().unwrap_or_default());
+    list.field("executable", line.split('\0').next().unwrap_or_default());
     let file = server.config().sources.origin.as_ref().map(|origin| origin.path.display().to_string());
-    field(text, "config_file", file.unwrap_or_default());
+    list.field("config_file", file.unwrap_or_default());
 }
 
-fn clients_section(server: &Server, text: &mut String) {
-    field(text, "connected_clients", server.clients.len());
-    field(text, "cluster_connections", 0);
-    field(text, "maxclients", server.config().maxclients);
+#[rustfmt::skip]
+fn clients_section(server: &Server, list: &mut FigureList) {
+    list.gauge("connected_clients", server.clients.len(), "Open connections of clients.");
+    list.gauge("cluster_connections", 0, "Always 0; see aidb_cluster_nodes_connected.");
+    list.gauge("maxclients", server.config().maxclients, "The most clients at a time.").named(&["max_clients", "config_maxclients"]);
     let clients = server.clients.all();
     let notes = |look: fn(&ClientInfo) -> usize| clients.iter().map(move |client| client.notes(|notes| look(notes)));
-    field(text, "client_recent_max_input_buffer", notes(|notes| notes.input_bytes).max().unwrap_or(0));
-    field(text, "client_recent_max_output_buffer", notes(|notes| notes.buffer_bytes).max().unwrap_or(0));
-    field(text, "blocked_clients", clients.iter().filter(|client| client.is_blocked()).count());
-    field(text, "tracking_clients", server.tracking.sizes().clients);
-    field(text, "pubsub_clients", notes(|notes| usize::from(notes.listens())).sum::<usize>());
-    field(text, "watching_clients", notes(|notes| usize::from(notes.watched > 0)).sum::<usize>());
-    field(text, "clients_in_timeout_table", 0);
-    field(text, "total_watched_keys", notes(|notes| notes.watched).sum::<usize>());
+    list.gauge("client_recent_max_input_buffer", notes(|notes| notes.input_bytes).max().unwrap_or(0),
+        "Bytes of the largest input buffer of a client.").named(&["client_recent_max_input_buffer_bytes"]);
+    list.gauge("client_recent_max_output_buffer", notes(|notes| notes.buffer_bytes).max().unwrap_or(0),
+        "Bytes of the largest output buffer of a client.").named(&["client_recent_max_output_buffer_bytes"]);
+    list.gauge("blocked_clients", clients.iter().filter(|client| client.is_blocked()).count(), "Clients that wait in a blocking command.");
+    list.gauge("tracking_clients", server.tracking.sizes().clients, "Clients with CLIENT TRACKING on.");
+    list.gauge("pubsub_clients", notes(|notes| usize::from(notes.listens())).sum::<usize>(), "Clients with subscriptions.");
+    list.gauge("watching_clients", notes(|notes| usize::from(notes.watched > 0)).sum::<usize>(), "Clients that watch keys.");
+    list.gauge("clients_in_timeout_table", 0, "Always 0, since each blocked client has its own timer.");
+    list.gauge("total_watched_keys", notes(|notes| notes.watched).sum::<usize>(), "Watched keys, summed over all clients.");
     let [awaited, awaited_until_removed] = server.backend.databases().awaited_keys();
-    field(text, "total_blocking_keys", awaited);
-    field(text, "total_blocking_keys_on_nokey", awaited_until_removed);
+    list.gauge("total_blocking_keys", awaited, "Keys that blocked clients wait for.");
+    list.gauge("total_blocking_keys_on_nokey", awaited_until_removed, "Keys whose deletion unblocks a client.");
 }
 
-fn persistence_section(server: &Server, text: &mut String) {
+#[rustfmt::skip]
+fn persistence_section(server: &Server, list: &mut FigureList) {
     let refuses = server.backend.refuses_writes() || server.syncer.is_failing();
-    field(text, "loading", u8::from(!server.loading.is_over()));
-    field(text, "async_loading", 0);
+    list.gauge("loading", !server.loading.is_over(), "1 while the server loads its data.").named(&["loading_dump_file"]);
+    list.field("async_loading", 0);
     if !server.loading.is_over() {
         let (read, all) = server.loading.progress();
-        field(text, "loading_start_time", server.loading.began_seconds);
-        field(text, "loading_total_bytes", all);
-        field(text, "loading_loaded_bytes", read);
-        field(text, "loading_loaded_perc", format_args!("{:.2}", read as f64 * 100.0 / all.max(1) as f64));
+        list.field("loading_start_time", server.loading.began_seconds);
+        list.field("loading_total_bytes", all);
+        list.field("loading_loaded_bytes", read);
+        list.field("loading_loaded_perc", Decimal(read as f64 * 100.0 / all.max(1) as f64, 2));
         let left = server.uptime().as_secs_f64() * all.saturating_sub(read) as f64 / read.max(1) as f64;
-        field(text, "loading_eta_seconds", format_args!("{left:.0}"));
+        list.field("loading_eta_seconds", Decimal(left, 0));
     }
     let (saves, now) = (server.saves.progress(), server.env.now());
     let seconds = |time: Option<Duration>| time.map_or(-1, |time| time.as_secs() as i64);
-    field(text, "rdb_changes_since_last_save", server.saves.unsaved_changes());
-    field(text, "rdb_bgsave_in_progress", u8::from(saves.began.is_some()));
-    field(text, "rdb_last_save_time", saves.last_seconds);
-    field(text, "rdb_last_bgsave_status", if saves.failed.is_none() { "ok" } else { "err" });
-    field(text, "rdb_last_bgsave_time_sec", seconds(saves.took));
-    field(text, "rdb_current_bgsave_time_sec", seconds(saves.began.map(|began| now.since(began))));
-    field(text, "rdb_saves", saves.saves);
+    list.gauge("rdb_changes_since_last_save", server.saves.unsaved_changes(), "Changes of keys since the last snapshot.");
+    list.gauge("rdb_bgsave_in_progress", saves.began.is_some(), "1 while a snapshot is being written.");
+    list.gauge("rdb_last_save_time", saves.last_seconds, "Time of the last snapshot or of the start, in seconds since 1970.")
+        .named(&["rdb_last_save_timestamp_seconds"]);
+    list.gauge("rdb_last_bgsave_status", Status(saves.failed.is_none(), "ok", "err"), "0 if the last snapshot has failed, else 1.");
+    list.gauge("rdb_last_bgsave_time_sec", seconds(saves.took), "Seconds that the last snapshot took, or -1.")
+        .named(&["rdb_last_bgsave_duration_sec"]);
+    list.gauge("rdb_current_bgsave_time_sec", seconds(saves.began.map(|began| now.since(began))),
+        "Seconds since the running snapshot began, or -1.").named(&["rdb_current_bgsave_duration_sec"]);
+    list.counter("rdb_saves", saves.saves, "Snapshots written.");
     // Nothing forks here, so nothing is copied on writes.
-    zeros(text, &["rdb_last_cow_size", "current_cow_peak", "current_cow_size", "current_cow_size_age"]);
-    zeros(text, &["module_fork_in_progress", "module_fork_last_cow_size"]);
+    list.zeros(&["rdb_last_cow_size", "current_cow_peak", "current_cow_size", "current_cow_size_age"]);
+    list.zeros(&["module_fork_in_progress", "module_fork_last_cow_size"]);
     let (written, all) = server.saves.keys();
-    field(text, "current_fork_perc", format_args!("{:.2}", written as f64 * 100.0 / all.max(1) as f64));
-    field(text, "current_save_keys_processed", written);
-    field(text, "current_save_keys_total", all);
-    field(text, "rdb_last_load_keys_expired", saves.loaded.expired);
-    field(text, "rdb_last_load_keys_loaded", saves.loaded.keys);
+    list.field("current_fork_perc", Decimal(written as f64 * 100.0 / all.max(1) as f64, 2));
+    list.field("current_save_keys_processed", written);
+    list.field("current_save_keys_total", all);
+    list.gauge("rdb_last_load_keys_expired", saves.loaded.expired, "Expired keys that the load at the start has skipped.")
+        .named(&["rdb_last_load_expired_keys"]);
+    list.gauge("rdb_last_load_keys_loaded", saves.loaded.keys, "Keys loaded from a snapshot at the start.")
+        .named(&["rdb_last_load_loaded_keys"]);
     let report = server.backend.appending().report();
-    field(text, "aof_enabled", u8::from(server.config().logs_writes()));
-    field(text, "aof_rewrite_in_progress", u8::from(report.writing.is_some()));
-    field(text, "aof_rewrite_scheduled", 0);
-    field(text, "aof_last_rewrite_time_sec", seconds(report.last));
-    field(text, "aof_current_rewrite_time_sec", seconds(report.writing));
-    field(text, "aof_last_bgrewrite_status", if report.failures == 0 { "ok" } else { "err" });
-    field(text, "aof_rewrites", report.count);
-    field(text, "aof_rewrites_consecutive_failures", report.failures);
-    field(text, "aof_last_write_status", if refuses { "err" } else { "ok" });
-    field(text, "aof_last_cow_size", 0);
+    list.gauge("aof_enabled", server.config().logs_writes(), "1 if writes are logged on disk.");
+    list.gauge("aof_rewrite_in_progress", report.writing.is_some(), "1 while the append-only file is being rewritten.");
+    list.gauge("aof_rewrite_scheduled", 0, "Always 0, since no rewrite waits for a snapshot.");
+    list.gauge("aof_last_rewrite_time_sec", seconds(report.last), "Seconds that the last rewrite of the append-only file took, or -1.")
+        .named(&["aof_last_rewrite_duration_sec"]);
+    list.gauge("aof_current_rewrite_time_sec", seconds(report.writing), "Seconds since the running rewrite began, or -1.")
+        .named(&["aof_current_rewrite_duration_sec"]);
+    list.gauge("aof_last_bgrewrite_status", Status(report.failures == 0, "ok", "err"),
+        "0 if the last rewrite of the append-only file has failed, else 1.");
+    list.field("aof_rewrites", report.count);
+    list.field("aof_rewrites_consecutive_failures", report.failures);
+    list.gauge("aof_last_write_status", Status(!refuses, "ok", "err"), "0 while the disk refuses writes or syncs, else 1.");
+    list.field("aof_last_cow_size", 0);
     if let Some((bytes, base)) = report.bytes.or(server.backend.log_bytes().map(|bytes| (bytes, 0))) {
-        field(text, "aof_current_size", bytes);
-        field(text, "aof_base_size", base);
-        field(text, "aof_pending_rewrite", 0);
-        field(text, "aof_buffer_length", 0);
-        field(text, "aof_pending_bio_fsync", 0);
-        field(text, "aof_delayed_fsync", 0);
+        list.gauge("aof_current_size", bytes, "Bytes in the log of writes.").named(&["aof_current_size_bytes"]);
+        list.gauge("aof_base_size", base, "Bytes of the append-only file after its last load or rewrite.").named(&["aof_base_size_bytes"]);
+        list.field("aof_pending_rewrite", 0);
+        list.field("aof_buffer_length", 0);
+        list.field("aof_pending_bio_fsync", 0);
+        list.gauge("aof_delayed_fsync", 0, "Always 0; see aidb_disk_sync_seconds_total for slow syncs.");
     }
 }
 
-fn stats_section(server: &Server, text: &mut String) {
+#[rustfmt::skip]
+fn stats_section(server: &Server, list: &mut FigureList) {
     let stats = &server.stats;
-    field(text, "total_connections_received", stats.connections.get());
-    field(text, "total_commands_processed", stats.commands.get());
-    field(text, "instantaneous_ops_per_sec", stats.commands_per_second.get());
-    field(text, "total_net_input_bytes", stats.input_bytes.get());
-    field(text, "total_net_output_bytes", stats.output_bytes.get());
-    field(text, "instantaneous_input_kbps", kilobytes(stats.input_bytes_per_second.get()));
-    field(text, "instantaneous_output_kbps", kilobytes(stats.output_bytes_per_second.get()));
-    field(text, "rejected_connections", stats.rejected.get());
-    field(text, "sync_full", server.replication.replicas.full.get());
-    field(text, "sync_partial_ok", server.replication.replicas.partial.get());
-    field(text, "sync_partial_err", server.replication.replicas.refused.get());
-    field(text, "expired_subkeys", server.backend.stats().expired_fields.load(Ordering::Relaxed));
-    field(text, "expired_keys", server.backend.stats().expired_keys.load(Ordering::Relaxed));
-    field(text, "expired_stale_perc", "0.00");
-    zeros(text, &["expired_time_cap_reached_count", "evicted_clients", "total_forks", "migrate_cached_sockets"]);
-    zeros(
-        text,
-        &["slave_expires_tracked_keys", "active_defrag_hits", "active_defrag_misses", "active_defrag_key_hits"],
-    );
-    zeros(
-        text,
-        &[
-            "active_defrag_key_misses",
-            "io_threads_active",
-            "io_threaded_reads_processed",
-            "io_threaded_writes_processed",
-        ],
-    );
-    for (reason, count) in ["auth", "cmd", "key", "channel"].iter().zip(server.users.log.counts()) {
-        field(text, &format!("acl_access_denied_{reason}"), count);
-    }
-    field(text, "total_reads_processed", stats.reads.get());
-    field(text, "total_writes_processed", stats.writes.get());
-    field(text, "client_query_buffer_limit_disconnections", stats.input_overflows.get());
-    field(text, "client_output_buffer_limit_disconnections", server.clients.output_overflows());
-    field(text, "expire_cycle_cpu_milliseconds", stats.expire_nanos.get() / 1_000_000);
-    zeros(text, &["current_eviction_exceeded_time", "total_eviction_exceeded_time"]);
-    zeros(text, &["current_active_defrag_time", "total_active_defrag_time"]);
-    zeros(text, &["dump_payload_sanitizations", "reply_buffer_shrinks", "reply_buffer_expands"]);
-    field(text, "evicted_keys", server.backend.stats().evicted_keys.load(Ordering::Relaxed));
-    field(text, "keyspace_hits", server.backend.stats().keyspace_hits.load(Ordering::Relaxed));
-    field(text, "keyspace_misses", server.backend.stats().keyspace_misses.load(Ordering::Relaxed));
-    field(text, "pubsub_channels", server.pubsub.names(ChannelKind::Channel, None).len());
-    field(text, "pubsub_patterns", server.pubsub.names(ChannelKind::Pattern, None).len());
-    field(text, "pubsubshard_channels", server.pubsub.names(ChannelKind::Shard, None).len());
+    list.counter("total_connections_received", stats.connections.get(), "Connections accepted.").named(&["connections_received_total"]);
+    list.counter("total_commands_processed", stats.commands.get(), "Commands executed.").named(&["commands_processed_total"]);
+    list.field("instantaneous_ops_per_sec", stats.commands_per_second.get());
+    list.counter("total_net_input_bytes", stats.input_bytes.get(), "Bytes received from clients.").named(&["net_input_bytes_total"]);
+    list.counter("total_net_output_bytes", stats.output_bytes.get(), "Bytes sent to clients.").named(&["net_output_bytes_total"]);
+    list.field("instantaneous_input_kbps", Decimal(stats.input_bytes_per_second.get() as f64 / 1024.0, 2));
+    list.field("instantaneous_output_kbps", Decimal(stats.output_bytes_per_second.get() as f64 / 1024.0, 2));
+    list.counter("rejected_connections", stats.rejected.get(), "Connections that were refused.");
+    list.gauge("sync_full", server.replication.replicas.full.get(), "Full copies for replicas.").named(&["replica_resyncs_full"]);
+    list.gauge("sync_partial_ok", server.replication.replicas.partial.get(), "Replicas that have continued from the backlog.")
+        .named(&["replica_partial_resync_accepted"]);
+    list.gauge("sync_partial_err", server.replication.replicas.refused.get(), "Replicas that could not continue from the backlog.")
+        .named(&["replica_partial_resync_denied"]);
+    list.counter("expired_subkeys", server.backend.stats().expired_fields.load(Ordering::Relaxed), "Fields of hashes that have expired.");
+    list.counter("expired_keys", server.backend.stats().expired_keys.load(Ordering::Relaxed), "Keys that have expired.");
+    list.field("expired_stale_perc", "0.00");
+    list.field("expired_time_cap_reached_count", 0);
+    list.counter("evicted_clients", 0, "Always 0, since evicted clients are not counted.");
+    list.zeros(&["total_forks", "migrate_cached_sockets", "slave_expires_tracked_keys"]);
+    list.zeros(&["active_defrag_hits", "active_defrag_misses", "active_defrag_key_hits", "active_defrag_key_misses"]);
+    list.zeros(&["io_threads_active", "io_threaded_reads_processed", "io_threaded_writes_processed"]);
+    let [logins, commands, keys, channels] = server.users.log.counts();
+    list.counter("acl_access_denied_auth", logins, "Failed logins.");
+    list.counter("acl_access_denied_cmd", commands, "Requests refused since the user lacks the command.");
+    list.counter("acl_access_denied_key", keys, "Requests refused since the user lacks a key.");
+    list.counter("acl_access_denied_channel", channels, "Requests refused since the user lacks a channel.");
+    list.counter("total_reads_processed", stats.reads.get(), "Reads from the sockets of clients.").named(&["total_reads_processed"]);
+    list.counter("total_writes_processed", stats.writes.get(), "Writes to the sockets of clients.").named(&["total_writes_processed"]);
+    list.counter("client_query_buffer_limit_disconnections", stats.input_overflows.get(), "Clients closed for too much input.");
+    list.counter("client_output_buffer_limit_disconnections", server.clients.output_overflows(), "Clients closed for too much output.");
+    list.counter("expire_cycle_cpu_milliseconds", stats.expire_nanos.get() / 1_000_000, "Milliseconds spent on removing expired keys.")
+        .named(&["expire_cycle_cpu_time_ms_total"]);
+    list.zeros(&["current_eviction_exceeded_time", "total_eviction_exceeded_time"]);
+    list.zeros(&["current_active_defrag_time", "total_active_defrag_time"]);
+    list.zeros(&["dump_payload_sanitizations", "reply_buffer_shrinks", "reply_buffer_expands"]);
+    list.counter("evicted_keys", server.backend.stats().evicted_keys.load(Ordering::Relaxed), "Keys evicted under maxmemory.");
+    list.counter("keyspace_hits", server.backend.stats().keyspace_hits.load(Ordering::Relaxed), "Reads that have found their key.");
+    list.counter("keyspace_misses", server.backend.stats().keyspace_misses.load(Ordering::Relaxed), "Reads of a missing key.");
+    list.gauge("pubsub_channels", server.pubsub.names(ChannelKind::Channel, None).len(), "Channels with subscribers.");
+    list.gauge("pubsub_patterns", server.pubsub.names(ChannelKind::Pattern, None).len(), "Patterns with subscribers.");
+    list.gauge("pubsubshard_channels", server.pubsub.names(ChannelKind::Shard, None).len(), "Sharded channels with subscribers.");
     let tracking = server.tracking.sizes();
-    field(text, "tracking_total_keys", tracking.keys);
-    field(text, "tracking_total_items", tracking.items);
-    field(text, "tracking_total_prefixes", tracking.prefixes);
-    field(text, "latest_fork_usec", 0);
-    field(text, "total_error_replies", stats.errors.get());
-    field(text, "unexpected_error_replies", server.replication.replica.unexpected_errors());
+    list.gauge("tracking_total_keys", tracking.keys, "Keys that clients track.");
+    list.gauge("tracking_total_items", tracking.items, "Pairs of a tracked key and its client.");
+    list.gauge("tracking_total_prefixes", tracking.prefixes, "Prefixes of keys that clients track.");
+    list.gauge("latest_fork_usec", 0, "Always 0, since the server never forks.").named(&["latest_fork_seconds"]);
+    list.counter("total_error_replies", stats.errors.get(), "Error replies sent to clients.").named(&["total_error_replies"]);
+    list.counter("unexpected_error_replies", server.replication.replica.unexpected_errors(), "Writes of the master that have failed here.")
+        .named(&["unexpected_error_replies"]);
 }
 
-/// Writes 0 for fields about features that this server lacks; monitoring tools read them by name.
-fn zeros(text: &mut String, names: &[&str]) {
-    names.iter().for_each(|name| field(text, name, 0));
-}
-
-fn command_section(server: &Server, text: &mut String) {
+fn command_section(server: &Server, list: &mut FigureList) {
     for (name, Calls { calls, rejected, failed, time, .. }) in server.stats.calls() {
         let micros = time.as_nanos() as f64 / 1000.0;
         let each = micros / calls.max(1) as f64;
         let value = format!(
             "calls={calls},usec={micros:.0},usec_per_call={each:.2},rejected_calls={rejected},failed_calls={failed}"
         );
-        field(text, &format!("cmdstat_{name}"), value);
+        list.field(format!("cmdstat_{name}"), value);
     }
 }
 
-fn error_section(server: &Server, text: &mut String) {
+fn error_section(server: &Server, list: &mut FigureList) {
     for (code, count) in server.stats.error_codes() {
-        field(text, &format!("errorstat_{code}"), format_args!("count={count}"));
+        list.field(format!("errorstat_{code}"), format!("count={count}"));
     }
 }
 
-fn latency_section(server: &Server, text: &mut String) {
+fn latency_section(server: &Server, list: &mut FigureList) {
     let percentiles = server.config().value(setting::LATENCY_TRACKING_INFO_PERCENTILES);
     for (name, calls) in server.stats.calls().into_iter().filter(|(_, calls)| calls.histogram.calls() > 0) {
         let tell = |percent: &str| {
@@ -269,60 +291,63 @@ fn latency_section(server: &Server, text: &mut String) {
             format!("p{percent}={at:.3}")
         };
         let reported: Vec<String> = percentiles.split_whitespace().map(tell).collect();
-        field(text, &format!("latency_percentiles_usec_{name}"), reported.join(","));
+        list.field(format!("latency_percentiles_usec_{name}"), reported.join(","));
     }
 }
 
-fn replication_section(server: &Server, text: &mut String) {
-    if !server.replication.replica.report(&server.replication, &mut |name, value| field(text, name, value)) {
-        field(text, "role", "master");
+fn replication_section(server: &Server, list: &mut FigureList) {
+    if !server.replication.replica.report(&server.replication, list) {
+        list.field("role", "master");
     }
-    server.replication.report_replicas(&server.run_id, &mut |name, value| field(text, name, value));
+    server.replication.report_replicas(&server.run_id, list);
 }
 
-fn cpu_section(server: &Server, text: &mut String) {
+#[rustfmt::skip]
+fn cpu_section(server: &Server, list: &mut FigureList) {
     let (user, system) = cpu_seconds(server).unwrap_or((0.0, 0.0));
-    field(text, "used_cpu_sys", format_args!("{system:.6}"));
-    field(text, "used_cpu_user", format_args!("{user:.6}"));
-    field(text, "used_cpu_sys_children", "0.000000");
-    field(text, "used_cpu_user_children", "0.000000");
+    list.counter("used_cpu_sys", Decimal(system, 6), "Processor seconds in the kernel.").named(&["cpu_sys_seconds_total"]);
+    list.counter("used_cpu_user", Decimal(user, 6), "Processor seconds outside the kernel.").named(&["cpu_user_seconds_total"]);
+    list.counter("used_cpu_sys_children", Decimal(0.0, 6), "Always 0, since the server has no child processes.")
+        .named(&["cpu_sys_children_seconds_total"]);
+    list.counter("used_cpu_user_children", Decimal(0.0, 6), "Always 0, since the server has no child processes.")
+        .named(&["cpu_user_children_seconds_total"]);
 }
 
-fn keyspace_section(server: &Server, text: &mut String) {
+fn keyspace_section(server: &Server, list: &mut FigureList) {
     for (index, (keys, expires)) in server.backend.keyspace().into_iter().enumerate() {
         if keys > 0 {
-            field(text, &format!("db{index}"), format_args!("keys={keys},expires={expires},avg_ttl=0"));
+            list.field(
+                format!("db{index}"),
+                Parts(vec![("keys", keys.into()), ("expires", expires.into()), ("avg_ttl", 0.into())]),
+            );
         }
     }
 }
 
 /// Tells until when the certificates in use are valid.
-fn tls_section(server: &Server, text: &mut String) {
+fn tls_section(server: &Server, list: &mut FigureList) {
     for (name, serial, seconds) in server.tls.certificates() {
-        field(text, &format!("tls_{name}_cert_serial"), serial);
-        field(text, &format!("tls_{name}_cert_expires_in_seconds"), seconds);
+        list.field(format!("tls_{name}_cert_serial"), serial);
+        list.field(format!("tls_{name}_cert_expires_in_seconds"), seconds);
     }
 }
 
-fn aidb_section(server: &Server, text: &mut String) {
+#[rustfmt::skip]
+fn aidb_section(server: &Server, list: &mut FigureList) {
     let config = server.config();
     let (syncs, failures) = server.syncer.counts();
-    field(text, "aidb_engine", config.engine_name());
-    field(text, "aidb_data_dir", config.data_dir.display());
-    field(text, "aidb_appendfsync", config.appendfsync.word());
+    list.field("aidb_engine", config.engine_name());
+    list.field("aidb_data_dir", config.data_dir.display().to_string());
+    list.field("aidb_appendfsync", config.appendfsync.word());
     let unmet: Vec<&str> = crate::server::config::unmet::unmet(&server.config(), &server.users.all())
         .into_iter()
         .map(|(name, _)| name)
         .collect();
-    field(text, "aidb_settings_without_effect", unmet.join(","));
-    field(text, "aidb_batches", server.stats.batches.get());
-    field(text, "aidb_write_failures", server.stats.write_failures.get());
-    field(text, "aidb_syncs", syncs);
-    field(text, "aidb_sync_failures", failures);
-}
-
-fn kilobytes(bytes: u64) -> String {
-    format!("{:.2}", bytes as f64 / 1024.0)
+    list.field("aidb_settings_without_effect", unmet.join(","));
+    list.counter("aidb_batches", server.stats.batches.get(), "Batches of data commands executed.");
+    list.counter("aidb_write_failures", server.stats.write_failures.get(), "Writes that the storage has refused.");
+    list.counter("aidb_syncs", syncs, "Syncs under appendfsync.");
+    list.counter("aidb_sync_failures", failures, "Syncs that have failed.");
 }
 
 pub(super) fn resident_bytes(server: &Server) -> Option<u64> {

@@ -4,10 +4,11 @@ use super::task::Task;
 use super::{Command, Flow, SYNTAX, SessionState};
 use crate::command::registry::{ADMIN, FAST, Keys, LOADING, NO_ASYNC_LOADING, NO_MULTI, NOSCRIPT, SERVER, STALE, acl};
 use crate::server::Server;
+use crate::server::config::setting;
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("backup", backup, "[ASYNC]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI)
+    Command::new("backup", backup, "[ASYNC|ANEW]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI)
         .docs(SERVER, "1.0.0", "O(bytes)", "Adds a backup of the server or its cluster to backup-target."),
     Command::new("bgrewriteaof", rewrite, "", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
         .docs(SERVER, "1.0.0", "O(1)", "Writes the append-only file anew, in the background."),
@@ -22,8 +23,9 @@ pub(super) const COMMANDS: &[Command] = &[
 
 fn backup(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     match args {
-        [_] => Flow::Run(Task::Backup),
-        [_, option] if option.eq_ignore_ascii_case(b"async") => state.reply(server.backups.request(false)),
+        [_] => Flow::Run(Task::Backup { is_anew: false }),
+        [_, option] if option.eq_ignore_ascii_case(b"anew") => Flow::Run(Task::Backup { is_anew: true }),
+        [_, option] if option.eq_ignore_ascii_case(b"async") => state.reply(server.backups.request()),
         _ => state.refuse(SYNTAX),
     }
 }
@@ -32,6 +34,8 @@ fn rewrite(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     if !server.backend.appending().rewrite() {
         return state.refuse("ERR Background append only file rewriting already in progress");
     }
+    let config = server.config();
+    config.warn_of_plain(&config.data_dir.join(config.value(setting::APPENDDIRNAME)));
     state.out.simple("Background append only file rewriting started");
     Flow::Continue
 }

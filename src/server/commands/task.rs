@@ -19,8 +19,8 @@ const WRITERS_WAIT_MAX: Duration = Duration::from_secs(24 * 3600);
 pub(crate) enum Task {
     /// Writes a snapshot.
     Save,
-    /// Adds a backup to the target.
-    Backup,
+    /// Adds a backup to the target; with `is_anew` also to one that has lost the earlier ones.
+    Backup { is_anew: bool },
     /// Writes a snapshot if `saves` is set, then loads the file in place.
     Reload { saves: bool },
     /// Stops the server, after a snapshot if there is to be one. If that fails, the server stops only with `force`. With `waits`, replicas
@@ -51,7 +51,7 @@ pub(super) fn begin(server: &Server, state: &mut SessionState, task: Task) -> Fl
 pub(crate) fn carry_out(server: &Server, task: Task) -> Result<(), ReplyError> {
     match task {
         Task::Save => server.saves.save(),
-        Task::Backup => server.backups.request(true),
+        Task::Backup { is_anew } => server.backups.request_and_wait(is_anew),
         Task::Reload { saves } => server.saves.reload(saves),
         Task::Rewrite => config::file::rewrite(
             &server.env,

@@ -1,4 +1,4 @@
-//! Settings from outside the settings file and the flags: variables `AIKV_NAME`, and files with passwords.
+//! Settings from outside the settings file and the flags: variables `AIKV_NAME` and `AIKV_DEFAULT_NAME`, and files with passwords.
 //!
 //! **Invariants:** `CONFIG REWRITE` copies no such value into the settings file. An empty variable or file never removes a password.
 
@@ -13,6 +13,7 @@ use crate::env::Env;
 use crate::server::error::{ServerError, failure};
 
 const PREFIX: &str = "AIKV_";
+const DEFAULT_PREFIX: &str = "AIKV_DEFAULT_";
 /// Each password, with the setting that names its file.
 const PASSWORD_FILES: [(&Parameter, Setting<String>); 2] = [
     (setting::REQUIREPASS.parameter, setting::REQUIREPASS_FILE),
@@ -29,16 +30,41 @@ impl Config {
         variables: &[(OsString, OsString)],
         has_flag: impl Fn(&Parameter) -> bool,
     ) -> Result<(), ServerError> {
+        let is_default = |variable: &OsString| variable.to_string_lossy().starts_with(DEFAULT_PREFIX);
+        let variables = variables.iter().filter(|(variable, _)| !is_default(variable));
+        let dir_of_file = self.has(setting::DIR.parameter).then(|| self.data_dir.clone());
+        self.read_prefixed(PREFIX, variables, |_, parameter| has_flag(parameter))?;
+        if let Some(dir) = dir_of_file.filter(|dir| *dir != self.data_dir) {
+            let (used, dir) = (self.data_dir.display(), dir.display());
+            self.sources.warnings.push(format!("dir is {used} by a variable, and not {dir} as the file says"));
+        }
+        Ok(())
+    }
+
+    /// Applies the variables with defaults, as an image has them, to the settings that nothing else has set.
+    ///
+    /// # Errors
+    /// A value is refused.
+    pub(crate) fn read_defaults(&mut self, variables: &[(OsString, OsString)]) -> Result<(), ServerError> {
+        self.read_prefixed(DEFAULT_PREFIX, variables.iter(), Config::has)
+    }
+
+    fn read_prefixed<'v>(
+        &mut self,
+        prefix: &str,
+        variables: impl Iterator<Item = &'v (OsString, OsString)>,
+        is_decided: impl Fn(&Config, &Parameter) -> bool,
+    ) -> Result<(), ServerError> {
         for (variable, value) in variables {
             let variable = variable.to_string_lossy();
-            let Some(name) = variable.strip_prefix(PREFIX) else { continue };
-            match parameter_of(name, &value.to_string_lossy()) {
-                Ok(parameter) if has_flag(parameter) => {}
+            let Some(name) = variable.strip_prefix(prefix) else { continue };
+            match parameter_of(prefix, name, &value.to_string_lossy()) {
+                Ok(parameter) if is_decided(self, parameter) => {}
                 Ok(parameter) => {
                     let text = value.to_str().ok_or_else(|| failure!("{variable}: this is not UTF-8 text"))?;
                     self.set_external(parameter, text).map_err(|why| why.about(&variable))?;
                 }
-                Err(why) => self.sources.ignored.push(format!("the variable {variable} is ignored: {why}")),
+                Err(why) => self.sources.warnings.push(format!("the variable {variable} is ignored: {why}")),
             }
         }
         Ok(())
@@ -61,6 +87,11 @@ impl Config {
                 return Err(failure!("{} and {file} are both set: leave one out", password.name));
             }
             let line = only_line(env, Path::new(&path)).map_err(|why| failure!("{file} {path}: {why}"))?;
+            if line.trim() != line {
+                self.sources.warnings.push(format!(
+                    "{file} {path}: the spaces at the start or end of its line are part of the password"
+                ));
+            }
             self.set_external(password, &line)?;
         }
         Ok(())
@@ -103,12 +134,12 @@ impl Config {
 }
 
 /// Returns the setting of a variable, or the reason to ignore it.
-fn parameter_of(name: &str, value: &str) -> Result<&'static Parameter, String> {
+fn parameter_of(prefix: &str, name: &str, value: &str) -> Result<&'static Parameter, String> {
     let name = name.to_ascii_lowercase().replace('_', "-");
     let Some(parameter) = Parameter::find(if name == "data-dir" { "dir" } else { &name }) else {
         let names: Vec<&str> = PARAMETERS.iter().map(|parameter| parameter.name).collect();
         let near = nearest(&name, &names).map(|near| near.to_ascii_uppercase().replace('-', "_"));
-        return Err(near.map_or("it names no setting".to_owned(), |near| format!("did you mean {PREFIX}{near}?")));
+        return Err(near.map_or("it names no setting".to_owned(), |near| format!("did you mean {prefix}{near}?")));
     };
     if name.ends_with("port") && value.contains("://") {
         return Err("it is the address of a service, as Kubernetes sets it".to_owned());

@@ -18,6 +18,7 @@ mod external;
 pub(crate) mod file;
 pub(crate) mod output_limits;
 pub mod parameters;
+mod restored;
 pub(crate) mod schedule;
 pub(crate) mod setting;
 pub(crate) mod settings;
@@ -26,7 +27,7 @@ pub(crate) mod value;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crate::aof::archive::location;
@@ -34,6 +35,7 @@ use crate::command::eviction::{By, Frequency, MaxMemory, Policy};
 use crate::membership::address::{ListedNode, parse_nodes};
 use crate::server::error::ServerError;
 use crate::server::table::CommandTable;
+use crate::server::user::history::PasswordHistory;
 use crate::server::user::rules::RuleContext;
 use crate::server::user::set::UserSet;
 use event_classes::EventClasses;
@@ -228,8 +230,14 @@ pub(crate) struct Sources {
     /// Those of them that come from variables, or from files with passwords.
     external: Given,
     has_read_passwords: bool,
-    /// Warnings about variables.
-    ignored: Vec<String>,
+    /// Warnings about variables and files with passwords.
+    warnings: Vec<String>,
+    /// Whether `backup-every` is a bare number.
+    period_lacks_unit: bool,
+    /// The backup that a server in memory loads at its start.
+    pub(crate) backup_to_load: Option<u64>,
+    /// The former passwords of the user `default`.
+    pub(crate) password_history: PasswordHistory,
     /// Numbers used instead of given ones that are out of bounds, by setting.
     replaced: BTreeMap<&'static str, i64>,
     /// Renamed commands, each with its new name. An empty name disables the command.
@@ -272,6 +280,9 @@ impl Config {
             return Err("dbfilename can't be a path, just a filename".to_owned());
         }
         self.store(parameter.name, &text)?;
+        if parameter.name == setting::BACKUP_EVERY.name() {
+            self.sources.period_lacks_unit = value.trim().parse().is_ok_and(|seconds: u32| seconds > 0);
+        }
         self.sources.replaced.remove(parameter.name);
         if number != given {
             self.sources.replaced.insert(parameter.name, number);
@@ -333,7 +344,11 @@ impl Config {
         let empty = empty.map(|origin| format!("{}: there are no settings in it", origin.path.display()));
         let silent = Some(self.events.silent().show()).filter(|letters| !letters.is_empty());
         let silent = silent.map(|letters| format!("notify-keyspace-events: the classes {letters} have no events here"));
-        replaced.chain(empty).chain(silent).chain(self.sources.ignored.clone()).collect()
+        let period = self.sources.period_lacks_unit.then(|| self.value(setting::BACKUP_EVERY).show());
+        let period = period.map(|period| {
+            format!("backup-every: a number without a unit counts seconds, here {period}; write 24h or 1d for a day")
+        });
+        replaced.chain(empty).chain(silent).chain(period).chain(self.sources.warnings.clone()).collect()
     }
 
     /// Returns the limit for the buffers of all clients together, in bytes; 0 disables it.
@@ -413,6 +428,16 @@ impl Config {
         self.data_dir.join(&self.dbfilename)
     }
 
+    /// Warns that `key-file` does not protect a file in a format of Redis, if the data is encrypted.
+    pub(crate) fn warn_of_plain(&self, path: &Path) {
+        if self.engine == EngineKind::Aidb && !self.key_file.as_os_str().is_empty() {
+            tracing::warn!(
+                "{} is not encrypted: key-file protects no RDB or append-only file; BACKUP makes an encrypted copy",
+                path.display()
+            );
+        }
+    }
+
     /// Returns true if writes are also logged on disk, by the engine or in an append-only file.
     pub(super) fn logs_writes(&self) -> bool {
         self.engine == EngineKind::Aidb || self.value(setting::APPENDONLY)
@@ -443,6 +468,9 @@ impl Config {
         location::check(&target).map_err(|error| format!("backup-target: {error}"))?;
         if target.is_empty() && Schedule::of(self).is_some() {
             return Err("backup-every: backups need a place; start the server with --backup-target".to_owned());
+        }
+        if target.is_empty() && self.value(setting::BACKUP_RESTORE_IF_EMPTY) {
+            return Err("backup-restore-if-empty: name the place of the backups with --backup-target".to_owned());
         }
         let in_cluster = self.is_in_cluster();
         if self.value(setting::CLUSTER_NODES).is_empty() && !self.value(setting::CLUSTER_LOAD).is_empty() {

@@ -1,13 +1,17 @@
-//! [`Schedule`]: the times of backups, from `backup-every` and `backup-at`.
+//! [`Schedule`]: the times of backups, from `backup-every` and `backup-at`; and how long they stay, from `backup-keep`.
 //!
 //! The wall clock is divided into periods, and each is to have one backup. So a server that was down makes up for it once, and restarts
 //! do not shift the time.
 
 use super::value::SettingValue;
 use super::{Config, setting};
+use crate::repository::{Periods, Retention};
 use crate::server::error::ServerError;
 
 const UNITS: [(char, u32); 4] = [('d', 86_400), ('h', 3600), ('m', 60), ('s', 1)];
+const HOUR_MS: u64 = 3_600_000;
+/// The units of `backup-keep`, with their hours. There is no `m`, which could delete months in place of minutes.
+const AGES: [(&str, u64); 5] = [("h", 1), ("d", 24), ("w", 7 * 24), ("mo", 30 * 24), ("y", 365 * 24)];
 
 /// A length of time in seconds.
 #[derive(Clone, Copy)]
@@ -54,8 +58,7 @@ pub(crate) struct Schedule {
 impl Schedule {
     pub(crate) fn of(config: &Config) -> Option<Schedule> {
         let period_ms = u64::from(config.value(setting::BACKUP_EVERY).0) * 1000;
-        (period_ms > 0)
-            .then(|| Schedule { period_ms, offset_ms: u64::from(config.value(setting::BACKUP_AT).0) * 60_000 })
+        (period_ms > 0).then(|| Schedule { period_ms, offset_ms: offset_ms(config) })
     }
 
     /// Returns whether the current period lacks its backup. One from the future, made under a wrong clock, does not count.
@@ -70,9 +73,76 @@ impl Schedule {
     }
 }
 
+/// The value of `backup-keep`.
+pub(crate) enum Keep {
+    /// Periods of the schedule, or backups without one; 0 for all.
+    Count(u32),
+    /// Numbers of periods, each with its entry of [`AGES`].
+    Ages(Vec<(u32, (&'static str, u64))>),
+}
+
+impl SettingValue for Keep {
+    fn parse(text: &str) -> Result<Keep, ServerError> {
+        if let Ok(count) = text.parse() {
+            return Ok(Keep::Count(count));
+        }
+        let age = |word: &str| {
+            AGES.iter()
+                .find_map(|unit| Some((word.strip_suffix(unit.0)?.parse().ok().filter(|count| *count > 0)?, *unit)))
+        };
+        let ages: Option<Vec<_>> = text.to_ascii_lowercase().replace(',', " ").split_whitespace().map(age).collect();
+        let ages = ages.filter(|ages| !ages.is_empty());
+        ages.map(Keep::Ages).ok_or_else(|| "argument must be a number, or ages such as 24h 7d 4w 12mo 2y".into())
+    }
+
+    fn show(&self) -> String {
+        match self {
+            Keep::Count(count) => count.to_string(),
+            Keep::Ages(ages) => {
+                ages.iter().map(|(count, (unit, _))| format!("{count}{unit}")).collect::<Vec<_>>().join(" ")
+            }
+        }
+    }
+}
+
+/// Returns the rule by which backups stay; `None` if all do.
+pub(crate) fn retention(config: &Config) -> Option<Retention> {
+    let periods = |count: u32, length_ms| Periods { count: count as usize, length_ms, offset_ms: offset_ms(config) };
+    Some(match (config.value(setting::BACKUP_KEEP), Schedule::of(config)) {
+        (Keep::Count(0), _) => return None,
+        (Keep::Count(count), None) => Retention::Count(count as usize),
+        (Keep::Count(count), Some(schedule)) => Retention::Periods(vec![periods(count, schedule.period_ms)]),
+        (Keep::Ages(ages), _) => {
+            Retention::Periods(ages.iter().map(|(count, (_, hours))| periods(*count, hours * HOUR_MS)).collect())
+        }
+    })
+}
+
+fn offset_ms(config: &Config) -> u64 {
+    u64::from(config.value(setting::BACKUP_AT).0) * 60_000
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_number_keeps_periods_only_with_a_schedule() {
+        let mut config = Config::default();
+        let periods = |count, hours| Periods { count, length_ms: hours * HOUR_MS, offset_ms: 0 };
+        for (name, value, expected) in [
+            ("backup-keep", "3", Some(Retention::Count(3))),
+            ("backup-every", "6h", Some(Retention::Periods(vec![periods(3, 6)]))),
+            ("backup-keep", "24H, 4w", Some(Retention::Periods(vec![periods(24, 1), periods(4, 168)]))),
+            ("backup-keep", "0", None),
+        ] {
+            config.set(name, value).unwrap();
+            assert_eq!(retention(&config), expected);
+        }
+        for value in ["", "-1", "12m", "0d", "7 4w"] {
+            assert!(config.set("backup-keep", value).is_err(), "{value}");
+        }
+    }
 
     #[test]
     fn each_period_gets_one_backup() {

@@ -11,10 +11,10 @@ use super::output_limits::OutputLimits;
 use super::parameters::Effect::{AtStart, Live};
 use super::parameters::SettingKind::{Flag, Text, Word};
 use super::parameters::{ANY, MAX, Parameter, bytes, number};
-use super::schedule::{Period, TimeOfDay};
+use super::schedule::{Keep, Period, TimeOfDay};
 use super::value::{
-    BytesOrPart, ClientAuth, DefaultChannels, DisklessLoad, EndpointType, EventReach, FileMode, Groups, Master,
-    Setting, SettingValue, Supervisor,
+    BytesOrPart, ClientAuth, DefaultChannels, DisklessLoad, EndpointType, EventReach, FileMode, Groups, LogFormat,
+    Master, Setting, SettingValue, Supervisor,
 };
 use super::{AppendFsync, Config, DebugCommand, EngineKind, SavePoint, Secret};
 use crate::command::limits::Limit;
@@ -108,6 +108,8 @@ settings! {
         "goes to the background once it serves";
     LOGFILE: String = compat "logfile", Text, AtStart, "",
         "file that the log goes to, else the standard error";
+    LOG_FORMAT: LogFormat = compat "log-format", Word(LogFormat::WORDS), Live, "legacy",
+        "form of the lines of the log: legacy (plain text), logfmt or json";
     PIDFILE: String = compat "pidfile", Text, AtStart, "",
         "file with the number of the process, while it runs";
     SUPERVISED: Supervisor = compat "supervised", Word(Supervisor::WORDS), AtStart, "no",
@@ -176,14 +178,18 @@ settings! {
         "memory of the cache for blocks and, up to half, for whole keys";
     KEY_FILE in key_file: PathBuf = storage "key-file", Text, AtStart, "",
         "encrypts data on disk: on each line a number from 1 and 64 hexadecimal digits; the last key is for new files";
+    DATA_UMASK: FileMode = storage "data-umask", Text, AtStart, "77",
+        "rights that new files of data and backups lack, in octal; 27 lets the group read them";
     BACKUP_TARGET: String = storage "backup-target", Text, AtStart, "",
         "where backups go: a directory or s3://BUCKET/PREFIX, the same for all nodes of a cluster";
     BACKUP_EVERY: Period = storage "backup-every", Text, Live, "0",
         "time between backups, as 1d, 6h, 30m or 90s; 0 = only by the command BACKUP";
     BACKUP_AT: TimeOfDay = storage "backup-at", Text, Live, "00:00",
         "time of day in UTC from which these periods count";
-    BACKUP_KEEP: usize = storage "backup-keep", number(0, MAX), Live, "7",
-        "backups that are kept, 0 = all";
+    BACKUP_KEEP: Keep = storage "backup-keep", Text, Live, "7",
+        "periods of the schedule that keep a backup, or backups if there is none; or ages, as 24h 7d 4w 12mo; 0 = all";
+    BACKUP_RESTORE_IF_EMPTY: bool = storage "backup-restore-if-empty", Flag, AtStart, "no",
+        "a server or cluster that starts without data restores the newest backup of backup-target";
     APPENDONLY: bool = storage "appendonly", Flag, Live, "no",
         "log writes of the memory engine in files of Redis; the aidb engine always has a log of its own";
     APPENDDIRNAME: String = compat "appenddirname", Text, AtStart, "appendonlydir",

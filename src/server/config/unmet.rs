@@ -30,7 +30,7 @@ pub(crate) fn unmet(config: &Config, users: &UserSet) -> Vec<Unmet> {
         (
             "key-file",
             !is_on_disk && !config.key_file.as_os_str().is_empty(),
-            "RDB and append-only files of data in memory are not encrypted; --engine aidb encrypts its data",
+            "the files and backups of data in memory are not encrypted; --engine aidb encrypts its data",
         ),
         (
             "tls-auth-clients-user",
@@ -73,9 +73,20 @@ pub(crate) fn unmet(config: &Config, users: &UserSet) -> Vec<Unmet> {
             "the rules of the user default decide who may log in",
         ),
     ];
+    let rules = rules.into_iter().chain(restore_rules(config));
     let is_changed = |name: &&'static str| Parameter::find(name).is_some_and(|found| !is(name, found.default));
     let kept = config.without_effect().filter(is_changed).filter_map(|name| Some((name, instead(config, name)?)));
-    rules.into_iter().filter(|(_, applies, _)| *applies).map(|(name, _, why)| (name, why)).chain(kept).collect()
+    rules.filter(|(_, applies, _)| *applies).map(|(name, _, why)| (name, why)).chain(kept).collect()
+}
+
+/// Lists the kinds of servers that restore no backup at their start.
+fn restore_rules(config: &Config) -> [(&'static str, bool, &'static str); 2] {
+    let (name, restores) = (setting::BACKUP_RESTORE_IF_EMPTY.name(), config.value(setting::BACKUP_RESTORE_IF_EMPTY));
+    let is_unlisted = config.is_in_cluster() && config.value(setting::CLUSTER_NODES).is_empty();
+    [
+        (name, restores && config.value(setting::REPLICAOF).is_some(), "a replica gets its data from its master"),
+        (name, restores && is_unlisted, "only the first node of cluster-nodes restores a cluster"),
+    ]
 }
 
 /// Tells what this server does instead of a setting of Redis; `None` if that is what the changed setting asks for.

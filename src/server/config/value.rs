@@ -113,6 +113,10 @@ words! {
     enum DefaultChannels { All = "allchannels", None = "resetchannels" }
 }
 words! {
+    /// The form of the lines of the log.
+    enum LogFormat { Legacy = "legacy", Logfmt = "logfmt", Json = "json" }
+}
+words! {
     /// The program that watches the server.
     enum Supervisor { No = "no", Upstart = "upstart", Systemd = "systemd", Auto = "auto" }
 }

@@ -2,11 +2,12 @@
 //!
 //! Names that begin with `redis_` serve the dashboards of redis_exporter. Each numeric field `aidb_*` of `INFO` is a metric of its name.
 
-use super::figures::{InfoFields, count, part};
+use std::collections::BTreeMap;
+
 use super::health;
-use super::metric_names::{COUNTERS, GAUGES, OWN_COUNTERS, OWN_TEXTS, RENAMED_COUNTERS, RENAMED_GAUGES};
-use crate::base::exposition::Exposition;
+use crate::base::exposition::{Exposition, MetricKind};
 use crate::server::Server;
+use crate::server::metrics::figures::{Figure, FigureList};
 use crate::server::metrics::stats::Calls;
 
 const GAUGE: &str = "gauge";
@@ -14,51 +15,63 @@ const COUNTER: &str = "counter";
 /// Databases that have series while they are empty.
 const EMPTY_DATABASES_MAX: usize = 16;
 
-pub(super) fn text(server: &Server, fields: &InfoFields) -> String {
-    let mut redis = Exposition::new("redis");
-    show_fields(&mut redis, fields);
+pub(super) fn text(server: &Server, fields: &FigureList) -> String {
+    let (mut redis, mut own) = (Exposition::new("redis"), Exposition::new("aidb"));
+    for figure in fields.iter() {
+        match figure.name.strip_prefix("aidb_") {
+            Some(name) => show(&mut own, name, figure),
+            None => show(&mut redis, &figure.name, figure),
+        }
+    }
     show_instance(&mut redis, server, fields);
     show_commands(&mut redis, server);
-    show_replication(&mut redis, fields);
+    show_replicas(&mut redis, fields);
+    show_own(&mut own, server, fields);
     let engine = server.backend.engine().map(|engine| engine.statistics().to_prometheus());
-    redis.into_text() + &own_text(server, fields) + &engine.unwrap_or_default()
+    redis.into_text() + &own.into_text() + &engine.unwrap_or_default()
 }
 
-/// Adds the metric of a field, if the server has that field.
-fn show(text: &mut Exposition, fields: &InfoFields, (field, name): (&str, &str), kind: &str, labels: &[(&str, &str)]) {
-    if let Some(value) = fields.number(field) {
-        text.head(name, &format!("The field {field} of INFO or CLUSTER INFO."), kind);
-        text.series(name, labels, value);
+/// Adds the metric of a figure, if it has one.
+fn show(text: &mut Exposition, name: &str, figure: &Figure) {
+    let Some((metric, value)) = figure.metric.as_ref().zip(figure.value.number()) else { return };
+    let (kind, name) = match metric.kind {
+        MetricKind::Counter => (COUNTER, format!("{name}_total")),
+        MetricKind::Gauge => (GAUGE, name.to_owned()),
+    };
+    for name in metric.names.iter().copied().chain(metric.names.is_empty().then_some(&*name)) {
+        text.head(name, metric.help, kind);
+        text.series(name, &borrowed(&metric.labels), value);
     }
 }
 
-fn show_fields(text: &mut Exposition, fields: &InfoFields) {
-    GAUGES.iter().for_each(|name| show(text, fields, (name, name), GAUGE, &[]));
-    RENAMED_GAUGES.iter().for_each(|names| show(text, fields, *names, GAUGE, &[]));
-    COUNTERS.iter().for_each(|name| show(text, fields, (name, &format!("{name}_total")), COUNTER, &[]));
-    RENAMED_COUNTERS.iter().for_each(|names| show(text, fields, *names, COUNTER, &[]));
+fn borrowed<'l>(labels: &'l [(&'l str, String)]) -> Vec<(&'l str, &'l str)> {
+    labels.iter().map(|(label, value)| (*label, &**value)).collect()
 }
 
-fn show_instance(text: &mut Exposition, server: &Server, fields: &InfoFields) {
-    text.gauge("up", "The server runs.", 1.0);
-    text.gauge("start_time_seconds", "Its start, in seconds since 1970.", server.loading.began_seconds as f64);
+fn show_instance(text: &mut Exposition, server: &Server, fields: &FigureList) {
+    text.gauge("up", "1 while the server runs.", 1.0);
+    text.gauge("start_time_seconds", "Time of the start, in seconds since 1970.", server.loading.began_seconds as f64);
     let labels =
         ["role", "redis_version", "redis_build_id", "redis_mode", "os", "maxmemory_policy", "tcp_port", "run_id"];
-    text.head("instance_info", "Its role and version.", GAUGE);
-    text.series("instance_info", &labels.map(|label| (label, fields.text(label))), 1);
+    text.head("instance_info", "Always 1; the labels have the role and the version of the server.", GAUGE);
+    text.series("instance_info", &borrowed(&labels.map(|label| (label, fields.text(label)))), 1);
     let slowest = server.slowlog.newest(1).pop();
     text.gauge("slowlog_length", "Commands in the slow log.", server.slowlog.len() as f64);
-    text.gauge("slowlog_last_id", "The number of the last one.", slowest.as_ref().map_or(0.0, |slow| slow.id as f64));
+    text.gauge(
+        "slowlog_last_id",
+        "The number of the last slow command.",
+        slowest.as_ref().map_or(0.0, |slow| slow.id as f64),
+    );
     let seconds = slowest.map_or(0.0, |slow| slow.took.as_secs_f64());
-    text.gauge("last_slow_execution_duration_seconds", "The time of the last one.", seconds);
-    for (name, figure) in [("db_keys", "keys"), ("db_keys_expiring", "expires")] {
-        text.head(name, &format!("The figure {figure} of a database."), GAUGE);
-        for db in 0..server.backend.databases().count() {
-            let label = format!("db{db}");
-            if db < EMPTY_DATABASES_MAX || !fields.text(&label).is_empty() {
-                text.series(name, &[("db", &label)], count(fields.text(&label), figure));
-            }
-        }
+    text.gauge("last_slow_execution_duration_seconds", "Seconds that the last slow command took.", seconds);
+    for (name, part, help) in [
+        ("db_keys", "keys", "Keys in a database."),
+        ("db_keys_expiring", "expires", "Keys with an expiry in a database."),
+    ] {
+        text.head(name, help, GAUGE);
+        let empty = (0..server.backend.databases().count().min(EMPTY_DATABASES_MAX)).map(|db| (db, 0));
+        let counts: BTreeMap<_, _> = empty.chain(fields.numbered("db").map(|(db, of)| (db, of.count(part)))).collect();
+        counts.iter().for_each(|(db, count)| text.series(name, &[("db", &format!("db{db}"))], count));
     }
     text.head("errors_total", "Error replies with a code.", COUNTER);
     // A script may begin its error with any data.
@@ -76,7 +89,7 @@ fn show_commands(text: &mut Exposition, server: &Server) {
         commands.iter().for_each(|(command, calls)| text.series(name, &[("cmd", command)], figure(calls)));
     };
     counter("commands_total", "Calls of a command.", |of| of.calls as f64);
-    counter("commands_duration_seconds_total", "Time of these calls.", |of| of.time.as_secs_f64());
+    counter("commands_duration_seconds_total", "Seconds spent on a command.", |of| of.time.as_secs_f64());
     counter("commands_rejected_calls_total", "Calls that were not executed.", |of| of.rejected as f64);
     counter("commands_failed_calls_total", "Calls that ended with an error.", |of| of.failed as f64);
     let timed = || commands.iter().filter(|(_, calls)| calls.histogram.calls() > 0);
@@ -102,32 +115,25 @@ fn show_commands(text: &mut Exposition, server: &Server) {
     }
 }
 
-fn show_replication(text: &mut Exposition, fields: &InfoFields) {
-    let master = ["master_host", "master_port"].map(|label| (label, fields.text(label)));
-    show(text, fields, ("master_link_status", "master_link_up"), GAUGE, &master);
-    show(text, fields, ("slave_read_only", "slave_info"), GAUGE, &[master[0], master[1], ("read_only", "1")]);
-    for name in ["master_last_io_seconds_ago", "master_sync_in_progress", "slave_repl_offset"] {
-        show(text, fields, (name, name), GAUGE, &master);
-    }
-    for (name, figure) in [("connected_slave_offset_bytes", "offset"), ("connected_slave_lag_seconds", "lag")] {
-        text.head(name, &format!("The {figure} of a replica."), GAUGE);
+fn show_replicas(text: &mut Exposition, fields: &FigureList) {
+    for (name, part, help) in [
+        ("connected_slave_offset_bytes", "offset", "Offset that a replica has acknowledged."),
+        ("connected_slave_lag_seconds", "lag", "Seconds since the last acknowledgement of a replica."),
+    ] {
+        text.head(name, help, GAUGE);
         for (_, replica) in fields.numbered("slave") {
             let labels = [("slave_ip", "ip"), ("slave_port", "port"), ("slave_state", "state")];
-            text.series(name, &labels.map(|(label, name)| (label, part(replica, name))), count(replica, figure));
+            text.series(name, &borrowed(&labels.map(|(label, part)| (label, replica.part(part)))), replica.count(part));
         }
     }
 }
 
-fn own_text(server: &Server, fields: &InfoFields) -> String {
-    let mut text = Exposition::new("aidb");
-    text.gauge("ready", "Whether /readyz succeeds.", health::serves_all(server).is_ok().into());
-    for (name, _) in fields.with_prefix("aidb_").filter(|(name, _)| !OWN_TEXTS.contains(name)) {
-        let (suffix, kind) = if OWN_COUNTERS.contains(&name) { ("_total", COUNTER) } else { ("", GAUGE) };
-        show(&mut text, fields, (&format!("aidb_{name}"), &format!("{name}{suffix}")), kind, &[]);
-    }
+fn show_own(text: &mut Exposition, server: &Server, fields: &FigureList) {
+    text.gauge("ready", "1 if /readyz succeeds, else 0.", health::serves_all(server).is_ok().into());
+    text.head("build_info", "Always 1; the labels have the version and the commit of the program.", GAUGE);
+    text.series("build_info", &[("version", &fields.text("aidb_version")), ("commit", &fields.text("aidb_commit"))], 1);
     text.head("certificate_expiry_seconds", "Time until a certificate expires.", GAUGE);
     for (name, _, seconds) in server.tls.certificates() {
         text.series("certificate_expiry_seconds", &[("certificate", name)], seconds);
     }
-    text.into_text()
 }

@@ -4,9 +4,7 @@
 //! [`REQUEST_BYTES_MAX`], and lives for [`CONNECTION_TIME`]. Beyond [`CONNECTIONS_MAX`] the oldest one is closed, so that silent peers
 //! cannot lock a probe out. The figures are read on one blocking thread, at most once in [`FRESH_TIME`].
 
-mod figures;
 mod health;
-mod metric_names;
 mod metrics;
 mod page;
 
@@ -14,7 +12,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use hyper::body::{Body, Incoming};
 use hyper::server::conn::http1;
@@ -22,10 +20,12 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, header};
 use hyper_util::rt::TokioIo;
 
+use crate::env::Env;
 use crate::runtime::Listener;
 use crate::server::Server;
-use crate::server::host::{Instant, Task, TcpListener, TcpStream, accept_each, sleep, timeout, unblock};
-use figures::InfoFields;
+use crate::server::commands::{cluster, info};
+use crate::server::host::{HostEnv, Instant, Task, TcpListener, TcpStream, accept_each, sleep, timeout, unblock};
+use crate::server::storage::loading::Loading;
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const CONNECTION_TIME: Duration = Duration::from_secs(10);
@@ -48,7 +48,33 @@ struct Documents {
 
 /// Serves connections until the server stops, also while it loads its data.
 pub(crate) async fn accept(server: Arc<Server>, listener: TcpListener) {
-    let mut open = VecDeque::<Task>::new();
+    let each = |stream, peer| {
+        let server = server.clone();
+        serve(stream, move |request| respond(server.clone(), request, peer))
+    };
+    tokio::select! {
+        biased;
+        () = server.stopping.wait() => {}
+        () = accept_bounded(listener, each) => {}
+    }
+}
+
+/// The tasks of open connections, oldest first. They end with it.
+#[derive(Default)]
+struct OpenConnections(VecDeque<Task>);
+
+impl Drop for OpenConnections {
+    fn drop(&mut self) {
+        self.0.iter().for_each(Task::abort);
+    }
+}
+
+/// Runs `serve` for each connection, within the limits of the module.
+pub(crate) async fn accept_bounded<F: Future<Output = ()> + Send + 'static>(
+    listener: TcpListener,
+    serve: impl Fn(TcpStream, SocketAddr) -> F,
+) {
+    let OpenConnections(open) = &mut OpenConnections::default();
     let next = || async {
         sleep(ACCEPT_PAUSE).await;
         Listener::accept(&listener).await
@@ -59,27 +85,34 @@ pub(crate) async fn accept(server: Arc<Server>, listener: TcpListener) {
             open.pop_front().iter().for_each(Task::abort);
         }
         if !listener.is_one_too_many(&stream) {
-            open.push_back(Task::spawn("http", serve(server.clone(), stream, peer)));
+            open.push_back(Task::spawn("http", timeout(CONNECTION_TIME, serve(stream, peer))));
         }
     };
-    tokio::select! {
-        biased;
-        () = server.stopping.wait() => {}
-        () = accept_each(next, welcome) => {}
-    }
-    open.iter().for_each(Task::abort);
+    accept_each(next, welcome).await;
 }
 
-async fn serve(server: Arc<Server>, stream: TcpStream, peer: SocketAddr) {
+/// Serves a connection while a restore fills the directory, and there is no server yet.
+pub(crate) async fn serve_restoring(stream: TcpStream, loading: &Loading) {
+    let percent = loading.percent();
+    let respond = move |request: Request<Incoming>| {
+        std::future::ready(match request.uri().path() {
+            "/healthz" => line(StatusCode::OK, "ok"),
+            _ => line(StatusCode::SERVICE_UNAVAILABLE, &format!("the data is being restored: {percent}%")),
+        })
+    };
+    serve(stream, respond).await;
+}
+
+async fn serve<F: Future<Output = Response<String>>>(stream: TcpStream, respond: impl Fn(Request<Incoming>) -> F) {
     let service = service_fn(|request| {
-        let server = server.clone();
-        async move { Ok::<_, Infallible>(respond(server, request, peer).await) }
+        let response = respond(request);
+        async move { Ok::<_, Infallible>(response.await) }
     });
     let mut builder = http1::Builder::new();
-    // The date would come from a clock that the simulator does not know.
+    // That date would come from a clock that the simulator does not know.
     builder.keep_alive(false).half_close(true).auto_date_header(false).max_buf_size(REQUEST_BYTES_MAX);
     // Ignore the result: a malformed request has its reply, and a log line for each would fill the disk.
-    let _ = timeout(CONNECTION_TIME, builder.serve_connection(TokioIo::new(stream), service)).await;
+    let _ = builder.serve_connection(TokioIo::new(stream), service).await;
 }
 
 async fn respond(server: Arc<Server>, request: Request<Incoming>, peer: SocketAddr) -> Response<String> {
@@ -119,8 +152,9 @@ async fn documents(server: Arc<Server>) -> Result<Arc<Documents>, &'static str> 
     }
     // The thread has the lock, since it may outlive this connection.
     let made = unblock("figures", move || {
-        let fields = InfoFields::read(&server);
-        let (metrics, page) = (metrics::text(&server, &fields), page::html(&server, &fields));
+        let (mut fields, report) = (info::figures(&server), server.cluster.as_ref().map(|cluster| cluster.report()));
+        report.iter().for_each(|report| cluster::add_figures(&server, report, &mut fields));
+        let (metrics, page) = (metrics::text(&server, &fields), page::html(&server, &fields, report.as_ref()));
         last.insert(Arc::new(Documents { made: Instant::now(), metrics, page })).clone()
     });
     made.await.map_err(|_| health::STOPPING)
@@ -134,10 +168,11 @@ fn response(status: StatusCode, kind: &'static str, body: String) -> Response<St
     Response::builder()
         .status(status)
         .header(header::CONTENT_TYPE, kind)
+        .header(header::DATE, httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_micros(HostEnv.wall().0)))
         .header(header::ALLOW, "GET, HEAD")
         .header(header::CACHE_CONTROL, "no-store")
         .header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
         .header(header::CONTENT_SECURITY_POLICY, "default-src 'none'; style-src 'unsafe-inline'")
         .body(body)
-        .expect("the headers are constants")
+        .expect("the headers are plain text")
 }

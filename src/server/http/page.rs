@@ -2,13 +2,14 @@
 //!
 //! **Invariant:** all text passes [`escaped`]. Texts of errors stay in the log, since they may name keys or places.
 
-use super::figures::{InfoFields, count, part};
 use super::health;
 use crate::server::Server;
 use crate::server::cluster::view::Report;
 use crate::server::commands::info::human;
 use crate::server::config::schedule::Schedule;
 use crate::server::config::setting;
+use crate::server::metrics::figures::{FigureList, FigureValue};
+use crate::server::user::DEFAULT;
 
 const STYLE: &str = include_str!("page.css");
 /// Less free space needs attention, and so does less than a fifth of the tables' size.
@@ -18,13 +19,13 @@ const CERTIFICATE_SECONDS_MIN: u64 = 14 * 86_400;
 /// A figure: its label, and its value if the server has one.
 type Row = (&'static str, Option<String>);
 
-pub(super) fn html(server: &Server, fields: &InfoFields) -> String {
+pub(super) fn html(server: &Server, fields: &FigureList, report: Option<&Report>) -> String {
     let problems = problems(server, fields);
     let banner = match problems.is_empty() {
         true => "<section class=good><h2>Nothing needs attention</h2></section>".to_owned(),
         false => format!("<section class=bad><h2>Needs attention</h2><ul>{}</ul></section>", each("li", &problems)),
     };
-    let role = match (&fields.cluster, fields.text("role")) {
+    let role = match (report, &*fields.text("role")) {
         (Some(_), _) => "node of a cluster".to_owned(),
         (_, "slave") => format!("replica of {}:{}", fields.text("master_host"), fields.text("master_port")),
         _ => "server".to_owned(),
@@ -32,7 +33,7 @@ pub(super) fn html(server: &Server, fields: &InfoFields) -> String {
     let (port, version, uptime) =
         (fields.text("tcp_port"), fields.text("aidb_version"), time(server.uptime().as_secs()));
     let about = escaped(&format!("{role} · port {port} · version {version} · up for {uptime}"));
-    let nodes = fields.cluster.as_ref().map(|report| nodes(report, fields)).unwrap_or_default();
+    let nodes = report.map(|report| nodes(report, fields)).unwrap_or_default();
     format!(
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>\
          <meta http-equiv=refresh content=5><title>aikv</title><style>{STYLE}</style>\
@@ -43,15 +44,23 @@ pub(super) fn html(server: &Server, fields: &InfoFields) -> String {
     )
 }
 
-fn problems(server: &Server, fields: &InfoFields) -> Vec<String> {
+fn problems(server: &Server, fields: &FigureList) -> Vec<String> {
     let number = |name| fields.number(name).unwrap_or(0.0);
     let free_min = FREE_BYTES_MIN.max(number("aidb_disk_table_bytes") / 5.0);
+    let ignores_password = fields.text("aidb_settings_without_effect").split(',').any(|name| name == "requirepass")
+        && server.users.all()[DEFAULT].is_on
+        || server.cluster.as_ref().is_some_and(|cluster| cluster.ignores_a_password());
     let rules = [
+        (
+            ignores_password,
+            "a password of the settings has no effect, since stored users win; see ACL LOAD and ACL SETUSER",
+        ),
         (fields.number("aidb_disk_free_bytes").is_some_and(|free| free < free_min), "the disk is nearly full"),
         (number("aidb_disk_background_errors") > 0.0, "a flush or compaction has failed; the log has the reason"),
         (fields.text("rdb_last_bgsave_status") == "err", "the last snapshot has failed; the log has the reason"),
         (fields.text("aidb_backup_last_status") == "err", "the last backup has failed; the log has the reason"),
         (number("aidb_backup_late") > 0.0, "a backup is late"),
+        (number("aidb_backup_last_damaged_pieces") > 0.0, "the last backup has found damage in earlier ones"),
         (fields.text("master_link_status") == "down", "the link to the master is down"),
         (number("aidb_cluster_nodes_connected") < number("cluster_known_nodes"), "a node does not answer"),
         (number("aidb_cluster_copies_missing") > 0.0, "copies are missing"),
@@ -64,7 +73,7 @@ fn problems(server: &Server, fields: &InfoFields) -> Vec<String> {
     health::serves_all(server).err().into_iter().chain(found).map(str::to_owned).chain(expiring).collect()
 }
 
-fn nodes(report: &Report, fields: &InfoFields) -> String {
+fn nodes(report: &Report, fields: &FigureList) -> String {
     let rows = report.nodes.iter().enumerate().map(|(at, node)| {
         let state = match node.connected {
             true if at == report.own => "this node",
@@ -79,25 +88,25 @@ fn nodes(report: &Report, fields: &InfoFields) -> String {
     let [copies, missing, status] =
         ["copies", "copies_missing", "status"].map(|of| fields.text(&format!("aidb_cluster_{of}")));
     let notes =
-        [status, &format!("{copies} copies of each group, {missing} missing. The figures below are this node's.")];
+        [status, format!("{copies} copies of each group, {missing} missing. The figures below are this node's.")];
     section("Nodes", &(table(["address", "state", "groups led"], rows) + &each("p", &notes)))
 }
 
-fn replicas(fields: &InfoFields) -> String {
+fn replicas(fields: &FigureList) -> String {
     let end = fields.number("master_repl_offset").unwrap_or(0.0) as u64;
-    let row = |(_, of)| {
-        let behind = human(end.saturating_sub(count(of, "offset")));
-        [format!("{}:{}", part(of, "ip"), part(of, "port")), part(of, "state").to_owned(), behind]
+    let row = |(_, of): (_, &FigureValue)| {
+        let behind = human(end.saturating_sub(of.count("offset")));
+        [format!("{}:{}", of.part("ip"), of.part("port")), of.part("state"), behind]
     };
     let rows: Vec<_> = fields.numbered("slave").map(row).collect();
     if rows.is_empty() { String::new() } else { section("Replicas", &table(["address", "state", "behind"], rows)) }
 }
 
-fn cards(server: &Server, fields: &InfoFields) -> String {
+fn cards(server: &Server, fields: &FigureList) -> String {
     let plain = |name| fields.number(name).map(|number| number.to_string());
     let bytes = |name| fields.number(name).map(|bytes| human(bytes as u64));
     let rate = |name| fields.number(name).map(|kilobytes| format!("{}/s", human((kilobytes * 1024.0) as u64)));
-    let keys: u64 = fields.numbered("db").map(|(_, of)| count(of, "keys")).sum();
+    let keys: u64 = fields.numbered("db").map(|(_, of)| of.count("keys")).sum();
     let syncs =
         fields.number("aidb_disk_syncs").filter(|syncs| *syncs > 0.0).zip(fields.number("aidb_disk_sync_seconds"));
     let config = server.config();

@@ -27,7 +27,7 @@ const PAUSES_MAX: usize = 1000;
 
 /// The protocol of a port. `INFO` and the line for users name the first port in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum PortKind {
+pub(super) enum PortKind {
     Plain,
     Tls,
     Http,
@@ -125,6 +125,12 @@ pub(crate) fn bind(config: &Config, passed: Vec<TcpListener>) -> Result<Vec<Boun
         return Err(failure!("none of the addresses {} can be bound; see --bind", config.bind.join(" ")));
     }
     Ok(bound)
+}
+
+/// Binds those of the configured addresses that are free. systemd may hold others.
+pub(super) fn bind_free(config: &Config) -> Result<Vec<(PortKind, TcpListener)>, ServerError> {
+    let fixed = endpoints(config)?.into_iter().filter(|endpoint| endpoint.address.port() != 0);
+    Ok(fixed.filter_map(|endpoint| Some((endpoint.kind, bind_one(endpoint, config).ok()?))).collect())
 }
 
 /// Binds `wanted`, without optional addresses that cannot be bound. With `tells_overlap` an optional address that is in use is an error

@@ -15,6 +15,7 @@ use crate::server::config::value::FileMode;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
 use crate::server::host::HostEnv;
+use crate::server::os::umask;
 
 /// A Unix socket in use.
 pub(crate) struct Local {
@@ -64,6 +65,8 @@ pub(crate) fn bind(config: &Config) -> Result<Option<Local>, ServerError> {
     let FileMode(mode) = config.value(setting::UNIXSOCKETPERM);
     if mode != 0 {
         rustix::fs::chmod(&local.path, Mode::from_raw_mode(mode)).map_err(|error| failed(error.into()))?;
+    } else {
+        umask::exempt(&local.path, 0o777);
     }
     Ok(Some(local))
 }

@@ -20,7 +20,9 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use super::log_format::{self, LineFormat};
 use super::syslog::Syslog;
+use super::umask;
 use crate::env::{Disk, DiskFile, Env, OpenMode, write_file_atomic};
 use crate::server::config::value::Supervisor;
 use crate::server::config::{Config, setting};
@@ -45,7 +47,9 @@ impl LogFile {
         let _alone = self.writing.lock();
         let disk = HostEnv.disk();
         let file = match disk.open(&self.path, OpenMode::ReadWrite) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => disk.open(&self.path, OpenMode::CreateNew)?,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                disk.open(&self.path, OpenMode::CreateNew).inspect(|_| umask::exempt(&self.path, 0o666))?
+            }
             opened => opened?,
         };
         file.write_at(line, file.len()?)
@@ -87,7 +91,7 @@ fn filter(level: &str) -> LevelFilter {
 
 fn begin(level: &str, writer: BoxMakeWriter, colours: bool, syslog: Option<Syslog>) {
     let (filter, handle) = reload::Layer::new(filter(level));
-    let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_target(false).with_ansi(colours);
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(colours).event_format(LineFormat);
     // The system's log has its own times and levels.
     let copies = syslog.map(|syslog| {
         let copies = tracing_subscriber::fmt::layer().with_writer(syslog).with_target(false).with_ansi(false);
@@ -112,6 +116,7 @@ fn begin_on_stderr(level: &str, syslog: Option<Syslog>) {
 /// # Errors
 /// The file cannot be written.
 pub fn begin_log(config: &Config) -> Result<(), String> {
+    log_format::set(config.value(setting::LOG_FORMAT));
     let (name, syslog) = (config.value(setting::LOGFILE), Syslog::of(config)?);
     if name.is_empty() {
         begin_on_stderr(&config.loglevel, syslog);
@@ -177,6 +182,7 @@ impl Service {
         let path = (!name.is_empty()).then(|| HostEnv.disk().absolute(Path::new(&name)));
         let pid_file = path.filter(|path| {
             let written = write_file_atomic(HostEnv.disk(), path, format!("{}\n", std::process::id()).as_bytes());
+            let written = written.map(|()| umask::exempt(path, 0o666));
             written.inspect_err(|error| tracing::warn!("cannot write the pidfile {name}: {error}")).is_ok()
         });
         let service = Service { pid_file, supervisor: supervisor(config) };

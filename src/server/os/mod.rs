@@ -3,6 +3,9 @@
 pub(crate) mod activation;
 pub mod allocator;
 pub(crate) mod daemon;
+pub(crate) mod log_format;
 pub(crate) mod signals;
 mod syslog;
 pub(crate) mod system_memory;
+pub(crate) mod umask;
+pub(crate) mod version;

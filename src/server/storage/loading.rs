@@ -16,6 +16,7 @@ use crate::server::table::Registered;
 
 /// How long connections wait for the data before the server answers without it.
 const GRACE_TIME: Duration = Duration::from_millis(100);
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 pub(crate) const REFUSAL: &[u8] = b"LOADING Redis is loading the dataset in memory";
 
 /// The progress of the load; see the module.
@@ -48,6 +49,23 @@ impl Loading {
     pub(crate) fn note(&self, read_bytes: u64, all_bytes: u64) {
         self.read_bytes.store(read_bytes, Ordering::Relaxed);
         self.all_bytes.store(all_bytes, Ordering::Relaxed);
+    }
+
+    /// Returns a function that [notes](Self::note) the progress of a restore, and logs it from time to time.
+    pub(crate) fn reporter(&self) -> impl FnMut(u64, u64) {
+        let mut reported_at = HostEnv.now();
+        move |done, all| {
+            self.note(done, all);
+            if HostEnv.now().since(reported_at) >= REPORT_INTERVAL {
+                reported_at = HostEnv.now();
+                tracing::info!("{}% of the data is loaded", self.percent());
+            }
+        }
+    }
+
+    pub(crate) fn percent(&self) -> u64 {
+        let (done, all) = self.progress();
+        done * 100 / all.max(1)
     }
 
     /// Returns the bytes read and the size of the file.

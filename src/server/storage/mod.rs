@@ -16,6 +16,7 @@ pub(crate) mod blocking;
 pub(crate) mod leadership;
 pub(crate) mod loading;
 pub(crate) mod maxmemory;
+pub(crate) mod password_history;
 pub(crate) mod save;
 pub(crate) mod syncer;
 

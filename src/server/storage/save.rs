@@ -144,6 +144,7 @@ impl Saves {
             let (changes, View { snapshots, mut remote }) = view()?;
             let dir = path.parent().unwrap_or(path);
             env.disk().create_dir_all(dir).map_err(|error| Error::io("create", dir, error))?;
+            self.settings.get().warn_of_plain(path);
             let here = snapshots.iter().flat_map(DatabaseSnapshot::sizes).map(|(keys, _)| keys);
             let all = here.chain(remote.iter().map(|part| part.summary().keys)).sum();
             let go_on = &mut |written| {

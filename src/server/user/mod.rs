@@ -5,6 +5,7 @@
 
 mod absent;
 pub(crate) mod commands;
+pub(crate) mod history;
 mod pattern;
 pub(crate) mod rules;
 pub(crate) mod selector;

@@ -98,7 +98,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
     if let Some(bytes) = options.segment_bytes {
         config = config.segment_bytes(bytes);
     }
-    if let Some(archive) = options.archived.config()? {
+    if let Some(archive) = options.archived.for_writing()? {
         config = config.archive(archive);
     }
     let config = config.build().map_err(words)?;

@@ -3,7 +3,7 @@
 //! Opens the log for writing, since it moves segments; no other process may have it open.
 
 use super::Output;
-use super::location::{StoreLocation, existing, words};
+use super::location::{StoreLocation, with_log, words};
 use aidb::aof::archive::location;
 use aidb::aof::{Aof, AofConfig, ArchiveConfig, SegmentStatus};
 use aidb::env::{Env, StdEnv};
@@ -46,7 +46,11 @@ pub(crate) struct Options {
 
 /// Archives the sealed segments.
 pub(super) fn run(options: &Options) -> Result<(), String> {
-    let storage = location::open(StdEnv, &options.to).map_err(words)?;
+    let storage = match location::is_remote(&options.to) {
+        true => location::connect(StdEnv, &options.to, || false),
+        false => location::open(StdEnv, &options.to),
+    }
+    .map_err(words)?;
     let archive =
         ArchiveConfig { prefix: options.prefix.clone(), local_segments: options.keep, ..ArchiveConfig::new(storage) };
     let config = AofConfig {
@@ -55,7 +59,7 @@ pub(super) fn run(options: &Options) -> Result<(), String> {
         encryption: options.location.keys.ring()?,
         ..AofConfig::default()
     };
-    let (aof, _) = Aof::open(StdEnv, existing(&options.location.dir)?, config).map_err(words)?;
+    let (aof, _) = Aof::open(StdEnv, with_log(&options.location.dir)?, config).map_err(words)?;
     let done = archive_all(&aof, options);
     let closed = aof.close().map_err(words);
     done?;

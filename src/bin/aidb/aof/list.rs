@@ -4,7 +4,7 @@
 //! changes nothing, so it works beside the process that appends. It does not contact the archive.
 
 use super::Output;
-use super::location::{existing, words};
+use super::location::{with_log, words};
 use super::show::{hex, time};
 use aidb::aof::manifest::ManifestView;
 use aidb::aof::{SegmentEntry, SegmentStatus};
@@ -36,7 +36,7 @@ pub(super) struct Segment {
 
 /// Prints the segments.
 pub(super) fn run(options: &Options) -> Result<(), String> {
-    let mut segments = read_all(existing(&options.dir)?)?;
+    let mut segments = read_all(with_log(&options.dir)?)?;
     let first = segments.first().map_or(u64::MAX, |segment| segment.header.segment_no);
     let archived = archived(&options.dir, first)?;
     let bounds: Vec<_> = segments.iter().map(|segment| (segment.header.base_lsn, segment.header.base_id)).collect();

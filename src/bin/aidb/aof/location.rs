@@ -2,9 +2,12 @@
 
 use crate::keys::read;
 use aidb::aof::ArchiveConfig;
+use aidb::aof::archive::{ArchiveStorage, location};
+use aidb::env::{Disk, StdDisk, StdEnv};
 use aidb::log::KeyRing;
 use clap::Args;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The option of commands that read payloads.
 #[derive(Args, Clone, Debug, Default)]
@@ -47,11 +50,30 @@ pub(super) fn existing(dir: &Path) -> Result<&Path, String> {
     }
 }
 
+/// Returns `dir` if it has files of a log. The mount point of a missing volume has none.
+pub(super) fn with_log(dir: &Path) -> Result<&Path, String> {
+    let entries = StdDisk.list(existing(dir)?).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let is_segment = |name: &str| name.strip_suffix(".log").is_some_and(|number| number.parse::<u64>().is_ok());
+    match entries.iter().any(|entry| entry.name == "manifest" || entry.name.to_str().is_some_and(is_segment)) {
+        true => Ok(dir),
+        false => Err(format!("{} has no log: is its volume mounted?", dir.display())),
+    }
+}
+
 impl Archived {
-    /// Returns the archive, if one is named.
-    pub(super) fn config(&self) -> Result<Option<ArchiveConfig>, String> {
+    /// Returns the archive, if one is named, for a command that appends.
+    pub(super) fn for_writing(&self) -> Result<Option<ArchiveConfig>, String> {
+        self.config(|target| location::open(StdEnv, target))
+    }
+
+    /// The same for a command that reads. It creates no directory, and waits out the outages of a bucket.
+    pub(super) fn for_reading(&self) -> Result<Option<ArchiveConfig>, String> {
+        self.config(|target| location::connect(StdEnv, target, || false))
+    }
+
+    fn config(&self, open: fn(&str) -> aidb::Result<Arc<dyn ArchiveStorage>>) -> Result<Option<ArchiveConfig>, String> {
         let Some(target) = &self.archive else { return Ok(None) };
-        let archive = ArchiveConfig::new(aidb::aof::archive::location::open(aidb::env::StdEnv, target).map_err(words)?);
+        let archive = ArchiveConfig::new(open(target).map_err(words)?);
         Ok(Some(ArchiveConfig { prefix: self.prefix.clone(), ..archive }))
     }
 }

@@ -4,7 +4,7 @@
 
 use super::Output;
 use super::list::read_all;
-use super::location::{StoreLocation, existing, words};
+use super::location::{StoreLocation, with_log, words};
 use aidb::aof::{Aof, AofConfig, CursorStart};
 use aidb::env::StdEnv;
 use clap::Args;
@@ -25,7 +25,7 @@ pub(crate) struct Options {
 
 /// Prints the metrics.
 pub(super) fn run(options: &Options) -> Result<(), String> {
-    let dir = existing(&options.location.dir)?;
+    let dir = with_log(&options.location.dir)?;
     let config = AofConfig { encryption: options.location.keys.ring()?, ..AofConfig::default() };
     let reader = Aof::open_read_only(StdEnv, dir, config).map_err(words)?;
     let segments = read_all(dir)?;

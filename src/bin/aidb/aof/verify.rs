@@ -3,7 +3,7 @@
 //! Reads without a lock and changes nothing. Only encrypted objects of an archive need their keys: other checksums cover the stored bytes.
 
 use super::Output;
-use super::location::{Archived, StoreLocation, existing, words};
+use super::location::{Archived, StoreLocation, with_log, words};
 use aidb::aof::{Aof, AofConfig};
 use aidb::env::StdEnv;
 use clap::Args;
@@ -28,8 +28,8 @@ pub(crate) struct Options {
 
 /// Prints each fault and their number, and fails if there is one.
 pub(super) fn run(options: &Options) -> Result<(), String> {
-    let dir = existing(&options.location.dir)?;
-    let (encryption, archive) = (options.location.keys.ring()?, options.archived.config()?);
+    let dir = with_log(&options.location.dir)?;
+    let (encryption, archive) = (options.location.keys.ring()?, options.archived.for_reading()?);
     let config = AofConfig { encryption, archive, ..AofConfig::default() };
     let report = Aof::verify_read_only(StdEnv, dir, &config).map_err(words)?;
     let mut output = Output::new();

@@ -3,13 +3,19 @@
 use std::sync::Arc;
 
 use crate::base::Error;
-use crate::cluster::metadata::stored;
+use crate::cluster::metadata::format::FIRST_ORIGIN;
+use crate::cluster::metadata::{ClusterMetadata, stored};
+use crate::command::store::Store;
 use crate::persistence::rdb::SaveOptions;
 use crate::server::cluster::node::Cluster;
 use crate::server::cluster::view::LeaseState;
 use crate::server::error::ServerError;
 use crate::server::storage::save::View;
 use crate::server::user::set::{UserSet, parse_shared};
+
+/// The entry among the common settings that has the origin of a restored cluster.
+const ORIGIN: &str = "backup-origin";
+const NOT_FORMED: &str = "the cluster has not formed yet: see CLUSTER INFO";
 
 impl Cluster {
     /// Returns whether this node follows the schedule: the leader of the only group, or else the first node that answers. The choice
@@ -22,9 +28,31 @@ impl Cluster {
         is_chosen && self.lease_state() == LeaseState::Held && self.leaderless().is_empty()
     }
 
-    /// Returns the number of the cluster.
+    /// Returns the origin of its backups: the number of the cluster, unless that has begun with a backup.
     pub(crate) fn backup_origin(&self) -> Result<u64, ServerError> {
-        Ok(self.known_metadata().ok_or("the cluster has not formed yet: see CLUSTER INFO")?.cluster)
+        let metadata = self.known_metadata().ok_or(NOT_FORMED)?;
+        Ok(metadata
+            .settings
+            .get(ORIGIN)
+            .and_then(|origin| u64::from_str_radix(origin, 16).ok())
+            .unwrap_or(metadata.cluster))
+    }
+
+    /// Gives the first metadata of a cluster the origin that its load has left in `store`.
+    pub(crate) fn restore_origin(first: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
+        first.set(ORIGIN, store.get(FIRST_ORIGIN)?.as_deref().and_then(|origin| str::from_utf8(origin).ok()));
+        Ok(())
+    }
+
+    /// Returns the value of a [shared setting](Self::share_setting).
+    ///
+    /// # Errors
+    /// This node may lack the latest one.
+    pub(crate) fn shared_setting(&self, name: &str) -> Result<Option<String>, ServerError> {
+        if self.lease_state() != LeaseState::Held {
+            return Err("this node waits for a majority: see CLUSTER INFO".into());
+        }
+        Ok(self.known_metadata().ok_or(NOT_FORMED)?.settings.get(name).cloned())
     }
 
     /// Returns a cut of all groups, and the users. Blocks.

@@ -8,49 +8,55 @@
 //! The source is only read. A load that ends early leaves no cluster, and the next start begins it anew. The other nodes of the list start
 //! with empty directories, and get the data as snapshots: see [`Bootstrap`].
 //!
+//! With `backup-restore-if-empty`, the first node on the list loads the newest backup. A silent node may have a cluster with later data.
+//! So the first node waits until every other one has answered that it has none.
+//!
 //! **Limits:** the data of an append-only file has to fit into memory, since its commands are executed there first.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::settings::{applicant, guard_of};
 use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::Bootstrap;
-use crate::cluster::metadata::format::FIRST_USERS;
+use crate::cluster::metadata::format::{FIRST_ORIGIN, FIRST_USERS};
 use crate::command::db::format::function_keys;
 use crate::command::db::{Common, DatabaseSnapshot};
 use crate::command::dump::{self, Loaded, Source};
 use crate::command::slot::slots_of;
 use crate::command::store::{StoppedEngine, Store};
 use crate::command::{Context, Databases, MemoryStore, Replayer};
-use crate::env::{Disk, Env, OpenMode};
+use crate::env::{Disk, Env, NodeId, OpenMode};
 use crate::lsm::{Engine, WriteBatch};
 use crate::membership::NodeSettings;
 use crate::membership::node_dir::NodeFile;
 use crate::membership::node_list::NodeList;
 use crate::persistence::append_only::{Files, LogPaths};
 use crate::raft::NodeConfig;
-use crate::repository::{OpenBackup, Repository, is_repository};
+use crate::repository::{Choice, OpenBackup, Repository, is_repository};
 use crate::server::cluster::node::{Cluster, groups_in, note_groups};
 use crate::server::cluster::{NodeDir, data_dir_check};
 use crate::server::config::{Config, setting};
 use crate::server::error::{ServerError, failure};
-use crate::server::host::HostEnv;
+use crate::server::host::{Host, HostEnv, Runtime, run_blocking};
 use crate::server::storage::backend::{engine_options, keys};
+use crate::server::table::CommandTable;
 
 /// The directory that is being filled, in that of the server.
 const NEW_DIR: &str = "cluster.new";
 /// The directory for the files of a backup, within it.
 const SCRATCH_DIR: &str = "backup";
-/// The interval of the messages about a long load.
-const TELL: Duration = Duration::from_secs(5);
+/// The pause between two questions to the other nodes.
+const PAUSE: Duration = Duration::from_millis(200);
 /// Databases that an append-only file may use.
 const DATABASES: usize = 16;
 
 /// The data that `cluster-load` names.
 enum Found {
     File(PathBuf),
-    Backup(Box<OpenBackup<HostEnv>>),
+    /// With the origin of the new cluster.
+    Backup(Box<OpenBackup<HostEnv>>, u64),
     Databases {
         snapshot: DatabaseSnapshot,
         /// Keeps a server from starting on the directory that is read.
@@ -58,25 +64,38 @@ enum Found {
     },
 }
 
+/// Gets the work that is done, and all work.
+type Progress<'p> = &'p mut dyn FnMut(u64, u64);
+
 fn exists(path: &Path) -> bool {
     HostEnv.disk().open(path, OpenMode::Read).is_ok()
 }
 
 impl Cluster {
-    /// Loads the data that `cluster-load` names, unless there is a cluster already. A program calls it before it handles signals, so that a
-    /// signal ends a long load.
+    /// Loads the data with which the settings begin a cluster, unless there is a cluster already. Blocks.
     ///
     /// # Errors
     /// As [`open`](Self::open).
-    pub(crate) fn load_at_start(config: &Config) -> Result<(), ServerError> {
-        if config.value(setting::CLUSTER_LOAD).is_empty() || NodeDir::within(&config.data_dir).has_cluster() {
+    pub(crate) fn load_at_start(
+        commands: &'static CommandTable,
+        config: &Config,
+        progress: Progress<'_>,
+    ) -> Result<(), ServerError> {
+        let dir = NodeDir::within(&config.data_dir);
+        if dir.has_cluster() || dir.has(NodeFile::Replaced) {
             return Ok(());
         }
         data_dir_check::check(config)?;
-        // The name of this machine may come later.
+        // A server that is not on the list joins.
         let Ok(Some(members)) = config.find_own() else { return Ok(()) };
         config.check_reach(&members)?;
-        load(config, &members)
+        if !config.value(setting::CLUSTER_LOAD).is_empty() {
+            return load(config, &members, progress);
+        }
+        if members.own != NodeId(1) {
+            return Ok(());
+        }
+        restore(commands, config, &members, progress).map_err(|why| why.about(setting::BACKUP_RESTORE_IF_EMPTY))
     }
 }
 
@@ -84,60 +103,105 @@ impl Cluster {
 ///
 /// # Errors
 /// The data cannot be loaded. Nothing has changed, and the text says what to do.
-pub(crate) fn load(config: &Config, members: &NodeList) -> Result<(), ServerError> {
-    let (source, dir) = (config.value(setting::CLUSTER_LOAD), NodeDir::within(&config.data_dir));
-    if source.is_empty() || dir.has(NodeFile::Engine) {
+pub(crate) fn load(config: &Config, members: &NodeList, progress: Progress<'_>) -> Result<(), ServerError> {
+    let name = config.value(setting::CLUSTER_LOAD);
+    if name.is_empty() || NodeDir::within(&config.data_dir).has(NodeFile::Engine) {
         return Ok(());
     }
-    let groups = groups_in(&dir, config)?;
-    let loaded = found(config, members, groups, Path::new(&source))
-        .map_err(|why| failure!("cluster-load: {why}; nothing was changed there, and there is no cluster yet"))?;
-    let expired = if loaded.expired > 0 { format!(", {} had expired", loaded.expired) } else { String::new() };
-    tracing::info!("this cluster begins with {} keys from {source}{expired}", loaded.keys);
-    Ok(())
+    open(config, Path::new(&name))
+        .and_then(|source| found(config, members, (&name, source), progress))
+        .map_err(|why| failure!("cluster-load: {why}; nothing was changed there, and there is no cluster yet"))
 }
 
-/// Creates the data of this node.
-fn found(config: &Config, members: &NodeList, groups: usize, source: &Path) -> Result<Loaded, ServerError> {
-    let source = open(config, source)?;
+/// Loads the newest backup of `backup-target`, if all nodes on the list are empty.
+fn restore(
+    commands: &'static CommandTable,
+    config: &Config,
+    members: &NodeList,
+    progress: Progress<'_>,
+) -> Result<(), ServerError> {
+    let (target, guard) = (config.value(setting::BACKUP_TARGET), guard_of(config)?);
+    let applicant = applicant(commands, config, &guard)?;
+    let ask = |node| run_blocking(|| Host::current().block_on(applicant.has_cluster_at(members.node(node))));
+    let repository = Repository::connect(HostEnv, &target, keys(&HostEnv, &config.key_file)?, || false)?;
+    let mut has_warned = false;
+    loop {
+        let answers: Vec<_> = members.others().map(|node| (node, ask(node))).collect();
+        if answers.iter().any(|(_, has_cluster)| *has_cluster == Some(true)) {
+            return Ok(());
+        }
+        let Some((silent, _)) = answers.iter().find(|(_, has_cluster)| has_cluster.is_none()) else { break };
+        if !std::mem::replace(&mut has_warned, true) {
+            if repository.choose_unattended().is_ok_and(|choice| choice == Choice::Nothing) {
+                tracing::warn!("{target} has no backup to restore");
+                return Ok(());
+            }
+            tracing::warn!(
+                "the restore waits for all other nodes, which may have later data: start {}",
+                members.node(*silent)
+            );
+        }
+        run_blocking(|| HostEnv.sleep(PAUSE));
+    }
+    let advice = format!("Start this node with --cluster-load {target} --cluster-load-backup N");
+    let Some(number) = repository.choose_unattended()?.number(&advice)? else {
+        tracing::warn!("{target} has no backup to restore");
+        return Ok(());
+    };
+    let backup = repository.backup(Some(number))?;
+    tracing::info!("all nodes are empty: restoring {}", backup.manifest);
+    let origin = backup.manifest.origin;
+    found(config, members, (&target, Found::Backup(Box::new(backup), origin)), progress)
+}
+
+/// Creates the data of this node from a source with its name.
+fn found(
+    config: &Config,
+    members: &NodeList,
+    (name, source): (&str, Found),
+    progress: Progress<'_>,
+) -> Result<(), ServerError> {
+    let groups = groups_in(&NodeDir::within(&config.data_dir), config)?;
     let (new, dir) = (config.data_dir.join(NEW_DIR), NodeDir::within(&config.data_dir).0);
 
     NodeDir::new(&new).clear(&[])?;
     note_groups(&NodeDir::new(&new), groups)?;
     let founding = Bootstrap::begin(HostEnv, &new, engine_options(&HostEnv, config)?, groups + 1)?;
-    let loaded = fill(config, &founding, groups, &source)?;
+    let loaded = fill(config, &founding, groups, &source, progress)?;
     let log_bytes = config.value(setting::CLUSTER_LOG_BYTES);
     let member = NodeConfig { number: members.own, nodes: members.len() as u64, lanes: 1, log_bytes };
     founding.finish(member)?;
     let renamed = HostEnv.disk().rename(&new, &dir).and_then(|()| HostEnv.disk().sync_dir(&config.data_dir));
     renamed.map_err(|error| failure!("cannot rename {} to {}: {error}", new.display(), dir.display()))?;
-    Ok(loaded)
+    let expired = if loaded.expired > 0 { format!(", {} had expired", loaded.expired) } else { String::new() };
+    tracing::info!("this cluster begins with {} keys from {name}{expired}", loaded.keys);
+    Ok(())
 }
 
 /// Loads the data into the databases of all groups.
-fn fill(config: &Config, founding: &Bootstrap<HostEnv>, groups: usize, source: &Found) -> Result<Loaded> {
+fn fill(
+    config: &Config,
+    founding: &Bootstrap<HostEnv>,
+    groups: usize,
+    source: &Found,
+    progress: Progress<'_>,
+) -> Result<Loaded> {
     let (common, count) = (Arc::<Common>::default(), if groups > 1 { 1 } else { config.databases });
     let open = |group| Databases::open_part(founding.store(group), count, common.clone(), slots_of(group, groups));
     let databases: Vec<Databases<HostEnv>> = (0..groups).map(open).collect::<Result<_>>()?;
     let limits = databases[0].limits();
     setting::LIMITS.iter().for_each(|(setting, limit)| limits.set(*limit, config.value(*setting)));
-    let (mut reported_at, context) =
-        (HostEnv.now(), Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() });
-    let mut progress = |done: u64, all: u64| {
-        if HostEnv.now().since(reported_at) >= TELL {
-            reported_at = HostEnv.now();
-            tracing::info!("cluster-load: {}% is loaded", done * 100 / all.max(1));
-        }
-    };
-    let mut load = |source| dump::load_parts(&HostEnv, &databases, source, context, &mut progress);
+    let context = Context { now_ms: HostEnv.wall().millis(), seed: HostEnv.rand_u64() };
+    let mut load = |source| dump::load_parts(&HostEnv, &databases, source, context, progress);
     let loaded = match source {
         Found::File(path) => load(Source::File(path))?,
         Found::Databases { snapshot, .. } => load(Source::Databases(snapshot))?,
-        Found::Backup(backup) => {
-            let mut users = WriteBatch::new();
-            users.put(FIRST_USERS, &backup.users);
-            founding.store(groups).write(&mut users)?;
-            backup.load(&databases, context, &config.data_dir.join(NEW_DIR).join(SCRATCH_DIR), &mut progress)?
+        Found::Backup(backup, origin) => {
+            let mut first = WriteBatch::new();
+            first.put(FIRST_USERS, &backup.users);
+            first.put(FIRST_ORIGIN, format!("{origin:016x}"));
+            founding.store(groups).write(&mut first)?;
+            backup.load(&databases, context, &config.data_dir.join(NEW_DIR).join(SCRATCH_DIR), progress)?
         }
     };
     if groups > 1 {
@@ -163,9 +227,12 @@ fn open(config: &Config, path: &Path) -> Result<Found, ServerError> {
     let name = path.display();
     let number = Some(config.value(setting::CLUSTER_LOAD_BACKUP)).filter(|number| *number > 0);
     if is_repository(&HostEnv, &name.to_string()) && !exists(&path.join("CURRENT")) {
-        let backup = Repository::open(HostEnv, &name.to_string(), keys(&HostEnv, &config.key_file)?)?.backup(number)?;
+        let repository = Repository::connect(HostEnv, &name.to_string(), keys(&HostEnv, &config.key_file)?, || false)?;
+        let choose = || repository.choose()?.number("Choose one with --cluster-load-backup N");
+        let backup = repository.backup(if number.is_some() { number } else { choose()? })?;
+        let origin = backup.manifest.related_origin(HostEnv.rand_u64());
         tracing::info!("cluster-load: reading {}", backup.manifest);
-        return Ok(Found::Backup(Box::new(backup)));
+        return Ok(Found::Backup(Box::new(backup), origin));
     }
     if number.is_some() {
         return Err(failure!("{name} has no backups: leave out cluster-load-backup"));

@@ -3,6 +3,8 @@
 //! Each node has the users of its own settings until the first change. That change starts from the users of the node that receives it. From
 //! then on the metadata counts. The users are one value, the lines of an ACL file, so a change is never half done.
 //!
+//! A password from a file or a variable is the exception: a node that starts with a changed one puts it in force for all.
+//!
 //! **Invariant:** a restart never brings back users that this node has given up. A node accepts clients before it has replayed the
 //! metadata, so it keeps the latest users in the file `USERS` too, and reads that first. The file has the value as the metadata stores it,
 //! [encrypted](crate::log::sealed::format) if the data is.
@@ -12,6 +14,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use crate::cluster::bus::request::format::RequestKind;
 use crate::cluster::metadata::format::{FIRST_USERS, decode_users, encode_users};
@@ -24,10 +27,15 @@ use crate::server::cluster::node::Cluster;
 use crate::server::cluster::view::LeaseState;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError, failure};
-use crate::server::host::HostEnv;
-use crate::server::user::DEFAULT;
+use crate::server::host::{HostEnv, sleep, unblock};
+use crate::server::storage::password_history;
+use crate::server::user::history::PasswordHistory;
 use crate::server::user::rules::RuleContext;
 use crate::server::user::set::{UserSet, format_lines, parse_lines, parse_shared};
+use crate::server::user::{DEFAULT, User};
+
+/// The pause between two attempts to share a changed password.
+const PAUSE: Duration = Duration::from_millis(50);
 
 impl Cluster {
     /// Returns the users of the cluster with which this node has stopped; `None` if those of the settings count.
@@ -56,12 +64,15 @@ impl Cluster {
             self.write_users(&kept);
         }
         tracing::info!("the users of the cluster count, not requirepass or the users of this node's settings");
+        let mut overridden = UserSet::clone(&self.parts.users.all());
+        overridden.retain(|_, own| lacks_password_of(&users, own));
+        let _ = self.overridden_users.set(overridden);
         self.users_revision.store(kept.revision, Ordering::Relaxed);
         Ok(Some(users))
     }
 
     /// Shares the users of the backup with which the cluster begins, if that has any. Those of this node's settings fill the gaps,
-    /// and a user `default` that needs a password there keeps needing it.
+    /// and a user `default` that needs a password there keeps needing it. An external password replaces that of the backup.
     pub(crate) fn restore_users(&self, first: &mut ClusterMetadata, store: &dyn Store) -> Result<(), ServerError> {
         let Some(lines) = store.get(FIRST_USERS)?.filter(|lines| !lines.is_empty()) else { return Ok(()) };
         let context = RuleContext { commands: self.parts.users.commands, all_channels: false };
@@ -71,8 +82,47 @@ impl Cluster {
         if let Some(restored) = users.get_mut(DEFAULT).filter(|restored| restored.is_open()) {
             Arc::make_mut(restored).log_in_as(&own);
         }
+        let config = self.parts.settings.get();
+        if config.is_external(setting::REQUIREPASS.parameter) {
+            PasswordHistory::new(PasswordHistory::UNKNOWN, config.requirepass.reveal()).apply(&mut users);
+        }
         first.set_users(format_lines(&users));
         Ok(())
+    }
+
+    /// Puts the password of this start in force for all nodes, if it has changed, and then remembers it.
+    pub(crate) async fn share_changed_password(self: Arc<Self>) {
+        let config = self.parts.settings.get();
+        let mut is_pending = config.sources.password_history.has_changed;
+        while is_pending {
+            sleep(PAUSE).await;
+            if self.lease_state() == LeaseState::Held && self.known_metadata().is_some() {
+                let (cluster, history) = (self.clone(), config.sources.password_history.clone());
+                is_pending = !matches!(unblock("password", move || cluster.share_password(&history)).await, Ok(Ok(())));
+            }
+        }
+        // Ignore the result: the next start repeats all this.
+        let _ = unblock("password", move || password_history::write(&config)).await;
+    }
+
+    fn share_password(self: &Arc<Self>, history: &PasswordHistory) -> Result<(), ReplyError> {
+        self.compare_and_set(RequestKind::Users, &[], |metadata| {
+            let Some(shared) = &metadata.users else { return Ok(None) };
+            let mut users = parse_shared(self.parts.users.commands, &shared.lines).map_err(ReplyError::because)?;
+            if !history.clone().apply(&mut users) {
+                return Ok(None);
+            }
+            tracing::info!(
+                "requirepass has changed since the last start: it replaces the former password at all nodes"
+            );
+            Ok(Some(encode_users(&SharedUsers { revision: shared.revision, lines: format_lines(&users) })))
+        })
+    }
+
+    /// Returns whether this node has started with a password that the user of that name in the cluster still lacks.
+    pub(crate) fn ignores_a_password(&self) -> bool {
+        let users = self.parts.users.all();
+        self.overridden_users.get().is_some_and(|own| own.values().any(|own| lacks_password_of(&users, own)))
     }
 
     /// Returns whether this node lets in the users of the cluster.
@@ -137,6 +187,11 @@ impl Cluster {
             );
         }
     }
+}
+
+fn lacks_password_of(users: &UserSet, own: &User) -> bool {
+    let user = users.get(&own.name).filter(|user| user.is_on);
+    user.is_some_and(|user| own.passwords.iter().any(|password| !user.passwords.contains(password)))
 }
 
 fn revision_of(metadata: &ClusterMetadata) -> u64 {

@@ -8,86 +8,84 @@
 
 use std::fmt::Write as _;
 
-use super::{field, resident_bytes};
+use super::resident_bytes;
 use crate::server::Server;
 use crate::server::config::parameters::Parameter;
+use crate::server::metrics::figures::FigureList;
+use crate::server::metrics::figures::FigureValue::Decimal;
 use crate::server::os::allocator::{self, Figures};
 use crate::server::os::system_memory;
 
-pub(crate) fn section(server: &Server, text: &mut String) {
+#[rustfmt::skip]
+pub(crate) fn section(server: &Server, list: &mut FigureList) {
     let used = server.memory.note_memory_peak();
     let resident = resident_bytes(server).unwrap_or(used.total());
     let (peak, total) = (server.stats.memory_peak.get(), system_memory::memory_bytes(&server.env).unwrap_or(0));
     let config = server.config();
-    let sized = |text: &mut String, name: &str, bytes: u64| {
-        field(text, name, bytes);
-        field(text, &format!("{name}_human"), human(bytes));
-    };
     let percent = |part: u64, whole: u64| format!("{:.2}%", 100.0 * part as f64 / whole.max(1) as f64);
-    let ratio = |a: u64, b: u64| format!("{:.2}", a as f64 / b.max(1) as f64);
-    sized(text, "used_memory", used.total());
-    sized(text, "used_memory_rss", resident);
-    sized(text, "used_memory_peak", peak);
-    field(text, "used_memory_peak_perc", percent(used.total(), peak));
-    field(text, "used_memory_overhead", used.buffers + used.lua);
-    field(text, "used_memory_startup", 0);
-    field(text, "used_memory_dataset", used.data);
-    field(text, "used_memory_dataset_perc", percent(used.data, used.total()));
+    let ratio = |a: u64, b: u64| Decimal(a as f64 / b.max(1) as f64, 2);
+    list.gauge("used_memory", used.total(), "Bytes that count against maxmemory.").named(&["memory_used_bytes"]);
+    list.field("used_memory_human", human(used.total()));
+    list.gauge("used_memory_rss", resident, "Bytes of the process in physical memory.").named(&["memory_used_rss_bytes"]);
+    list.field("used_memory_rss_human", human(resident));
+    list.gauge("used_memory_peak", peak, "The most bytes that were in use.").named(&["memory_used_peak_bytes"]);
+    list.field("used_memory_peak_human", human(peak));
+    list.field("used_memory_peak_perc", percent(used.total(), peak));
+    list.gauge("used_memory_overhead", used.buffers + used.lua, "Bytes of buffers and of Lua.").named(&["memory_used_overhead_bytes"]);
+    list.gauge("used_memory_startup", 0, "Always 0, since the program itself is not counted.").named(&["memory_used_startup_bytes"]);
+    list.gauge("used_memory_dataset", used.data, "Bytes of the data in memory, or of the engine.").named(&["memory_used_dataset_bytes"]);
+    list.field("used_memory_dataset_perc", percent(used.data, used.total()));
     let allocator = allocator::figures().unwrap_or_else(|| {
         // As Redis does with an allocator without figures, count the process without Lua.
         let pages = resident.saturating_sub(used.lua);
         Figures { allocated: used.total(), active: pages, resident: pages, retained: 0 }
     });
-    field(text, "allocator_allocated", allocator.allocated);
-    field(text, "allocator_active", allocator.active);
-    field(text, "allocator_resident", allocator.resident);
-    sized(text, "total_system_memory", total);
-    scripts(server, used.lua, text);
-    sized(text, "maxmemory", config.max_memory().bytes);
+    list.gauge("allocator_allocated", allocator.allocated, "Bytes that the server has allocated.").named(&["allocator_allocated_bytes"]);
+    list.gauge("allocator_active", allocator.active, "Bytes in pages that hold an allocation.").named(&["allocator_active_bytes"]);
+    list.gauge("allocator_resident", allocator.resident, "Bytes of the allocator in physical memory.").named(&["allocator_resident_bytes"]);
+    list.gauge("total_system_memory", total, "Bytes of memory in the machine.").named(&["total_system_memory_bytes"]);
+    list.field("total_system_memory_human", human(total));
+    scripts(server, used.lua, list);
+    list.gauge("maxmemory", config.max_memory().bytes, "The limit for used memory in bytes, or 0.")
+        .named(&["memory_max_bytes", "config_maxmemory"]);
+    list.field("maxmemory_human", human(config.max_memory().bytes));
     let policy = Parameter::find("maxmemory-policy").map(|parameter| config.get(parameter).to_ascii_lowercase());
-    field(text, "maxmemory_policy", policy.unwrap_or_default());
+    list.field("maxmemory_policy", policy.unwrap_or_default());
     let over = |a: u64, b: u64| a as i64 - b as i64;
-    field(text, "allocator_frag_ratio", ratio(allocator.active, allocator.allocated));
-    field(text, "allocator_frag_bytes", over(allocator.active, allocator.allocated));
-    field(text, "allocator_rss_ratio", ratio(allocator.resident, allocator.active));
-    field(text, "allocator_rss_bytes", over(allocator.resident, allocator.active));
-    field(text, "rss_overhead_ratio", ratio(resident, allocator.resident));
-    field(text, "rss_overhead_bytes", over(resident, allocator.resident));
-    field(text, "mem_fragmentation_ratio", ratio(resident, used.total()));
-    field(text, "mem_fragmentation_bytes", over(resident, used.total()));
-    field(text, "mem_clients_normal", used.buffers);
-    field(text, "mem_allocator", allocator::name());
-    for name in [
-        "mem_not_counted_for_evict",
-        "mem_replication_backlog",
-        "mem_total_replication_buffers",
-        "mem_clients_slaves",
-        "mem_cluster_links",
-        "mem_aof_buffer",
-        "active_defrag_running",
-        "lazyfree_pending_objects",
-        "lazyfreed_objects",
-    ] {
-        field(text, name, 0);
-    }
+    list.gauge("allocator_frag_ratio", ratio(allocator.active, allocator.allocated), "Active bytes of the allocator per allocated byte.");
+    list.gauge("allocator_frag_bytes", over(allocator.active, allocator.allocated),
+        "Active bytes of the allocator that are not allocated.");
+    list.gauge("allocator_rss_ratio", ratio(allocator.resident, allocator.active), "Resident bytes of the allocator per active byte.");
+    list.gauge("allocator_rss_bytes", over(allocator.resident, allocator.active), "Resident bytes of the allocator that are not active.");
+    list.field("rss_overhead_ratio", ratio(resident, allocator.resident));
+    list.field("rss_overhead_bytes", over(resident, allocator.resident));
+    list.gauge("mem_fragmentation_ratio", ratio(resident, used.total()), "Resident bytes of the process per used byte.");
+    list.gauge("mem_fragmentation_bytes", over(resident, used.total()), "Resident bytes of the process beyond the used ones.");
+    list.gauge("mem_clients_normal", used.buffers, "Bytes in the buffers of clients.");
+    list.field("mem_allocator", allocator::name());
+    list.zeros(&["mem_not_counted_for_evict", "mem_replication_backlog", "mem_total_replication_buffers"]);
+    list.gauge("mem_clients_slaves", 0, "Always 0, since replicas share the backlog.");
+    list.zeros(&["mem_cluster_links", "mem_aof_buffer", "active_defrag_running", "lazyfree_pending_objects", "lazyfreed_objects"]);
 }
 
 /// Lua states run both scripts and functions. Their memory is reported under scripts.
-fn scripts(server: &Server, lua: u64, text: &mut String) {
+#[rustfmt::skip]
+fn scripts(server: &Server, lua: u64, list: &mut FigureList) {
     let known = server.scripts.known();
-    field(text, "used_memory_lua", lua);
-    field(text, "used_memory_vm_eval", lua);
-    field(text, "used_memory_lua_human", human(lua));
-    field(text, "used_memory_scripts_eval", known.script_bytes);
-    field(text, "number_of_cached_scripts", known.scripts);
-    field(text, "number_of_functions", known.functions);
-    field(text, "number_of_libraries", known.libraries);
-    field(text, "used_memory_vm_functions", 0);
-    field(text, "used_memory_vm_total", lua);
-    field(text, "used_memory_vm_total_human", human(lua));
-    field(text, "used_memory_functions", known.library_bytes);
-    field(text, "used_memory_scripts", known.script_bytes + known.library_bytes);
-    field(text, "used_memory_scripts_human", human((known.script_bytes + known.library_bytes) as u64));
+    list.gauge("used_memory_lua", lua, "Bytes that Lua uses.").named(&["memory_used_lua_bytes"]);
+    list.field("used_memory_vm_eval", lua);
+    list.field("used_memory_lua_human", human(lua));
+    list.field("used_memory_scripts_eval", known.script_bytes);
+    list.gauge("number_of_cached_scripts", known.scripts, "Scripts that EVALSHA can call.");
+    list.gauge("number_of_functions", known.functions, "Functions that FCALL can call.");
+    list.gauge("number_of_libraries", known.libraries, "Loaded libraries of functions.");
+    list.field("used_memory_vm_functions", 0);
+    list.field("used_memory_vm_total", lua);
+    list.field("used_memory_vm_total_human", human(lua));
+    list.gauge("used_memory_functions", known.library_bytes, "Bytes of the source of libraries.").named(&["memory_used_functions_bytes"]);
+    list.gauge("used_memory_scripts", known.script_bytes + known.library_bytes, "Bytes of the source of scripts and libraries.")
+        .named(&["memory_used_scripts_bytes"]);
+    list.field("used_memory_scripts_human", human((known.script_bytes + known.library_bytes) as u64));
 }
 
 /// Formats a number of bytes with its unit.

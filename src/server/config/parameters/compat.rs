@@ -144,7 +144,6 @@ pub(super) const KEPT: &[Parameter] = &[
     kept("hash-seed", SettingKind::Text, ""),
     kept("list-max-ziplist-entries", number(MIN, MAX), "512"),
     kept("list-max-ziplist-value", bytes(0, ANY), "64"),
-    kept("log-format", SettingKind::Word(&["legacy", "logfmt", "json"]), "legacy"),
     kept("log-timestamp-format", SettingKind::Word(&["legacy", "iso8601", "milliseconds"]), "legacy"),
     kept("lookahead", number(1, MAX), "16"),
     kept("lua-enable-insecure-api", SettingKind::Flag, "no"),

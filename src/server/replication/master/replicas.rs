@@ -17,6 +17,8 @@ use crate::server::config::output_limits::OutputLimit;
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::ServerError;
 use crate::server::host::{HostEnv, Mutex};
+use crate::server::metrics::figures::FigureList;
+use crate::server::metrics::figures::FigureValue::Parts;
 use crate::server::metrics::stats::Counter;
 use crate::server::replication::Replication;
 use crate::server::storage::backend::keys;
@@ -374,13 +376,14 @@ impl Replication {
     }
 
     /// Writes the fields of `INFO replication` about replicas.
-    pub(crate) fn report_replicas(&self, run_id: &str, field: &mut dyn FnMut(&str, String)) {
+    #[rustfmt::skip]
+    pub(crate) fn report_replicas(&self, run_id: &str, list: &mut FigureList) {
         let (now, config) = (self.env.now(), self.config());
         let replicas: Vec<Arc<ReplicaLink>> = self.replicas.all.lock().values().cloned().collect();
-        field("connected_slaves", replicas.len().to_string());
+        list.gauge("connected_slaves", replicas.len(), "Connected replicas.");
         if config.value(setting::MIN_REPLICAS_TO_WRITE) > 0 {
             let good = self.replicas.count_good(now, config.value(setting::MIN_REPLICAS_MAX_LAG));
-            field("min_slaves_good_slaves", good.to_string());
+            list.field("min_slaves_good_slaves", good);
         }
         for (number, link) in replicas.iter().enumerate() {
             let state = match link.phase() {
@@ -390,35 +393,31 @@ impl Replication {
             };
             let lag = if link.phase() == SyncPhase::Online { link.silent_seconds(now) } else { 0 };
             let (address, port, acked) = (link.address(), link.port, link.acked.load(Ordering::Relaxed));
-            let text = format!("ip={address},port={port},state={state},offset={acked},lag={lag}");
-            field(&format!("slave{number}"), text);
+            let parts = [("ip", address.into()), ("port", port.into()), ("state", state.into()), ("offset", acked.into()), ("lag", lag.into())];
+            list.field(format!("slave{number}"), Parts(parts.into()));
         }
-        field("master_failover_state", self.failover.word().to_owned());
+        list.field("master_failover_state", self.failover.word());
         let databases = self.backend.databases();
-        let stream = databases.stream();
-        if !stream.is_on() {
-            let followed = databases.stream_state().ok().flatten();
-            let offset = if followed.is_some() { self.replica.applied() } else { 0 };
-            field("master_replid", followed.map_or(run_id.to_owned(), |(_, history)| history.id.to_string()));
-            field("master_replid2", "0".repeat(40));
-            field("master_repl_offset", offset.to_string());
-            field("second_repl_offset", "-1".to_owned());
-            field("repl_backlog_active", "0".to_owned());
-            field("repl_backlog_size", config.value(setting::REPL_BACKLOG_SIZE).to_string());
-            field("repl_backlog_first_byte_offset", "0".to_owned());
-            field("repl_backlog_histlen", "0".to_owned());
-            return;
-        }
-        let report = stream.report();
-        let former = report.history.former.first();
-        field("master_replid", report.history.id.to_string());
-        field("master_replid2", former.map_or("0".repeat(40), |former| former.id.to_string()));
-        field("master_repl_offset", report.position.offset.to_string());
-        field("second_repl_offset", former.map_or("-1".to_owned(), |former| (former.end + 1).to_string()));
-        field("repl_backlog_active", "1".to_owned());
-        field("repl_backlog_size", config.value(setting::REPL_BACKLOG_SIZE).to_string());
-        field("repl_backlog_first_byte_offset", (report.backlog_start + 1).to_string());
-        field("repl_backlog_histlen", (report.position.offset - report.backlog_start).to_string());
+        let report = databases.stream().is_on().then(|| databases.stream().report());
+        let (id, offset) = match &report {
+            Some(report) => (report.history.id.to_string(), report.position.offset),
+            None if let Ok(Some((_, followed))) = databases.stream_state() => (followed.id.to_string(), self.replica.applied()),
+            None => (run_id.to_owned(), 0),
+        };
+        let former = report.as_ref().and_then(|report| report.history.former.first());
+        let start = report.as_ref().map(|report| report.backlog_start);
+        list.field("master_replid", id);
+        list.field("master_replid2", former.map_or("0".repeat(40), |former| former.id.to_string()));
+        list.gauge("master_repl_offset", offset, "Offset of the end of the replication stream.");
+        list.gauge("second_repl_offset", former.map_or(-1, |former| former.end as i64 + 1),
+            "Offset up to which the former replication ID holds, or -1.");
+        list.gauge("repl_backlog_active", report.is_some(), "1 if the server keeps a backlog for replicas.")
+            .named(&["repl_backlog_is_active"]);
+        list.gauge("repl_backlog_size", config.value(setting::REPL_BACKLOG_SIZE), "The most bytes of the backlog in memory.")
+            .named(&["replication_backlog_bytes"]);
+        list.gauge("repl_backlog_first_byte_offset", start.map_or(0, |start| start + 1), "Offset of the oldest byte in the backlog.");
+        list.gauge("repl_backlog_histlen", start.map_or(0, |start| offset - start), "Bytes in the backlog.")
+            .named(&["repl_backlog_history_bytes"]);
     }
 }
 

@@ -16,6 +16,8 @@ use crate::server::config::value::Master;
 use crate::server::config::{Config, setting};
 use crate::server::error::{ReplyError, ServerError};
 use crate::server::host::Mutex;
+use crate::server::metrics::figures::FigureList;
+use crate::server::metrics::figures::FigureValue::Status;
 use crate::server::replication::Replication;
 use crate::server::storage::loading;
 use crate::server::table::Registered;
@@ -166,7 +168,8 @@ impl ReplicaState {
     }
 
     /// Writes the fields of `INFO replication` that only a replica has. Returns false for a master.
-    pub(crate) fn report(&self, replication: &Replication, field: &mut dyn FnMut(&str, String)) -> bool {
+    #[rustfmt::skip]
+    pub(crate) fn report(&self, replication: &Replication, list: &mut FigureList) -> bool {
         let following = self.following.lock();
         let Some((host, port)) = &following.master else { return false };
         let (link, phase) = following.slowest();
@@ -178,33 +181,36 @@ impl ReplicaState {
             _ => -1,
         };
         let is_copying = phase.state == LinkState::Copying;
-        field("role", "slave".to_owned());
-        field("master_host", host.clone());
-        field("master_port", port.to_string());
-        field("master_link_status", if is_up { "up" } else { "down" }.to_owned());
-        field("master_last_io_seconds_ago", heard.to_string());
-        field("master_sync_in_progress", u8::from(is_copying).to_string());
-        field("slave_read_repl_offset", read(&link.received).to_string());
-        field("slave_repl_offset", read(&link.applied).to_string());
+        let master = [("master_host", host.clone()), ("master_port", port.to_string())];
+        list.field("role", "slave");
+        list.field("master_host", host.clone());
+        list.field("master_port", *port);
+        list.gauge("master_link_status", Status(is_up, "up", "down"), "1 while the stream of the master arrives, else 0.")
+            .named(&["master_link_up"]).labelled(&master);
+        list.gauge("master_last_io_seconds_ago", heard, "Seconds since the master has sent anything, or -1.").labelled(&master);
+        list.gauge("master_sync_in_progress", is_copying, "1 during a full copy from the master.").labelled(&master);
+        list.field("slave_read_repl_offset", read(&link.received));
+        list.gauge("slave_repl_offset", read(&link.applied), "Offset up to which the stream of the master is applied.").labelled(&master);
         if is_copying {
             let (all, copied) = (phase.copy_bytes.unwrap_or(0), read(&link.copied_bytes));
-            field("master_sync_total_bytes", all.to_string());
-            field("master_sync_read_bytes", copied.to_string());
-            field("master_sync_left_bytes", all.saturating_sub(copied).to_string());
+            list.field("master_sync_total_bytes", all);
+            list.field("master_sync_read_bytes", copied);
+            list.field("master_sync_left_bytes", all.saturating_sub(copied));
             let part = if all == 0 { 0.0 } else { copied as f64 * 100.0 / all as f64 };
-            field("master_sync_perc", format!("{part:.2}"));
-            field("master_sync_last_io_seconds_ago", heard.to_string());
+            list.field("master_sync_perc", format!("{part:.2}"));
+            list.field("master_sync_last_io_seconds_ago", heard);
         }
         if !is_up {
             let seconds = if following.was_linked() { now.since(phase.down_since).as_secs() as i64 } else { -1 };
-            field("master_link_down_since_seconds", seconds.to_string());
+            list.field("master_link_down_since_seconds", seconds);
         }
         if !is_up && !phase.error.is_empty() {
-            field("master_link_error", phase.error.replace(char::is_control, " "));
+            list.field("master_link_error", phase.error.replace(char::is_control, " "));
         }
-        field("slave_priority", config.value(setting::REPLICA_PRIORITY).to_string());
-        field("slave_read_only", "1".to_owned());
-        field("replica_announced", u8::from(config.value(setting::REPLICA_ANNOUNCED)).to_string());
+        list.gauge("slave_priority", config.value(setting::REPLICA_PRIORITY), "Rank of this replica when Sentinel chooses a master.");
+        list.gauge("slave_read_only", 1, "1 at a replica; the labels name its master.")
+            .named(&["slave_info"]).labelled(&master).labelled(&[("read_only", "1".to_owned())]);
+        list.field("replica_announced", config.value(setting::REPLICA_ANNOUNCED));
         true
     }
 }

@@ -1,0 +1,27 @@
+//! Ends a long command at SIGTERM or SIGINT. The first process of a container would otherwise ignore them.
+
+use std::io;
+use std::path::PathBuf;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// From now on a signal removes the directory `scratch`, and ends the process with the status that a shell reports for that signal.
+pub(crate) fn exit_on_signal(scratch: Option<PathBuf>) -> Result<(), String> {
+    listen(scratch).map_err(|error| format!("cannot listen for signals: {error}"))
+}
+
+fn listen(scratch: Option<PathBuf>) -> io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
+    for kind in [SignalKind::terminate(), SignalKind::interrupt()] {
+        let _entered = runtime.enter();
+        let (mut signals, scratch) = (signal(kind)?, scratch.clone());
+        runtime.spawn(async move {
+            signals.recv().await;
+            // The command may still add files.
+            let is_refilled =
+                |dir| std::fs::remove_dir_all(dir).is_err_and(|error| error.kind() == io::ErrorKind::DirectoryNotEmpty);
+            while scratch.as_ref().is_some_and(is_refilled) {}
+            std::process::exit(128 + kind.as_raw_value());
+        });
+    }
+    std::thread::Builder::new().spawn(move || runtime.block_on(std::future::pending::<()>())).map(drop)
+}

@@ -1,0 +1,7 @@
+//! The commit from which the programs are built. Only they know it, so that a commit does not compile the library again.
+
+/// From the variable `AIDB_COMMIT` of the build, or else from git. It is empty outside a checkout.
+pub(crate) const COMMIT: &str = match option_env!("AIDB_COMMIT") {
+    Some(commit) => commit,
+    None => git_version::git_version!(args = ["--always", "--abbrev=8", "--exclude=*", "--dirty"], fallback = ""),
+};

@@ -1,0 +1,78 @@
+//! [`LastBackup`]: the backup by which a server recognises its target.
+//!
+//! An unmounted share, an emptied bucket and another endpoint all look like a new target. So a single server remembers its last backup in
+//! the file `backup-last`, and a cluster in a common setting. The text has its number, its origin in hexadecimal digits, and
+//! `backup-target`. It says nothing about a target of another name.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+
+use super::write_file;
+use crate::env::{Env, read_file};
+use crate::planted;
+use crate::repository::Repository;
+use crate::repository::format::BackupManifest;
+use crate::server::cluster::Cluster;
+use crate::server::config::{Config, setting};
+use crate::server::error::{ServerError, failure};
+use crate::server::host::HostEnv;
+
+const NAME: &str = "backup-last";
+
+/// See the module.
+#[derive(Clone, Copy)]
+pub(super) struct LastBackup {
+    pub(super) number: u64,
+    origin: u64,
+}
+
+impl LastBackup {
+    /// Reads the last backup to the present target, if there was one.
+    pub(super) fn read(config: &Config, cluster: Option<&Arc<Cluster>>) -> Result<Option<LastBackup>, ServerError> {
+        planted!(HostEnv, "server_forgets_backup_target" => return Ok(None));
+        let path = config.data_dir.join(NAME);
+        let text = match cluster {
+            Some(cluster) => cluster.shared_setting(&setting_name(config))?,
+            None => match read_file(HostEnv.disk(), &path) {
+                Ok(bytes) => Some(String::from_utf8_lossy(&bytes).into_owned()),
+                Err(error) if error.kind() == ErrorKind::NotFound => None,
+                Err(error) => return Err(failure!("{}: {error}", path.display())),
+            },
+        };
+        let Some(text) = text else { return Ok(None) };
+        let mut words = text.trim_end_matches('\n').splitn(3, ' ');
+        let mut next = |radix| u64::from_str_radix(words.next()?, radix).ok();
+        let (number, origin) =
+            next(10).zip(next(16)).ok_or_else(|| failure!("{} is damaged: delete it", path.display()))?;
+        Ok((words.next() == Some(&target_of(config))).then_some(LastBackup { number, origin }))
+    }
+
+    /// Remembers a backup. In a cluster it blocks until all nodes know it.
+    pub(super) fn write(
+        backup: &BackupManifest,
+        config: &Config,
+        cluster: Option<&Arc<Cluster>>,
+    ) -> Result<(), ServerError> {
+        let text = format!("{} {:016x} {}", backup.number, backup.origin, target_of(config));
+        match cluster {
+            Some(cluster) => {
+                cluster.share_setting(&setting_name(config), Some(&text)).map_err(|error| error.reason().into())
+            }
+            None => write_file(&config.data_dir.join(NAME), (text + "\n").as_bytes()),
+        }
+    }
+
+    /// Returns whether a repository has this backup, or a later one in its place.
+    pub(super) fn is_in(self, repository: &Repository<HostEnv>) -> Result<bool, ServerError> {
+        Ok(repository.has_reached(self.number, self.origin)?)
+    }
+}
+
+/// The nodes of a cluster may mount their target under different names.
+fn setting_name(config: &Config) -> String {
+    format!("{NAME}-{:08x}", crc32fast::hash(target_of(config).as_bytes()))
+}
+
+fn target_of(config: &Config) -> String {
+    config.value(setting::BACKUP_TARGET).trim_end_matches('/').to_owned()
+}

@@ -1,0 +1,130 @@
+//! `backup-restore-if-empty`: a server that starts without data restores the newest backup of its target.
+//!
+//! Data on disk is restored before the server opens it. Data in memory is loaded in place of a snapshot, so no file is left that a later
+//! start would prefer to a newer backup. The server continues the origin of the backup, and with that its retention.
+//!
+//! **Invariants:** a directory with files of data is never restored, even if they have no keys. The server starts empty only if the
+//! target has no backup; any other trouble ends the start.
+
+use std::sync::Arc;
+
+use super::last::LastBackup;
+use super::origin::Origin;
+use super::write_file;
+use crate::command::dump::Loaded;
+use crate::env::{Disk, Env};
+use crate::repository::restore::{ORIGIN_FILE, RestorePlan, SETTINGS_FILE, has_engine};
+use crate::repository::{INCOMPLETE, OpenBackup, Repository};
+use crate::server::auth;
+use crate::server::cluster::Cluster;
+use crate::server::config::{Config, EngineKind, setting};
+use crate::server::error::{ServerError, failure};
+use crate::server::host::HostEnv;
+use crate::server::storage::backend::{Backend, keys};
+use crate::server::storage::loading::Loading;
+use crate::server::table::CommandTable;
+use crate::server::user::DEFAULT;
+
+/// Returns whether the settings may fill an empty directory, which may take hours.
+pub(crate) fn may_fill(config: &Config) -> bool {
+    config.value(setting::BACKUP_RESTORE_IF_EMPTY) && config.value(setting::REPLICAOF).is_none()
+        || !config.value(setting::CLUSTER_LOAD).is_empty()
+}
+
+/// Gives an empty directory the data that the settings name, before a server opens it. Returns the settings of that server. Blocks.
+///
+/// # Errors
+/// That data cannot be read, or the settings do not fit it. The text names the way out.
+pub(crate) fn prepare_dir(
+    commands: &'static CommandTable,
+    mut config: Config,
+    loading: &Loading,
+) -> Result<Config, ServerError> {
+    config.read_passwords(&HostEnv)?;
+    config.adopt_restored()?;
+    if may_fill(&config) && config.is_in_cluster() {
+        Cluster::load_at_start(commands, &config, &mut loading.reporter())?;
+    } else if may_fill(&config) {
+        restore_if_empty(commands, &mut config, loading).map_err(|why| why.about(setting::BACKUP_RESTORE_IF_EMPTY))?;
+    }
+    Ok(config)
+}
+
+/// Loads the backup that [`prepare_dir`] has chosen into the memory of a server.
+pub(crate) fn load(number: u64, config: &Config, backend: &Backend, loading: &Loading) -> Result<Loaded, ServerError> {
+    let loaded = open(config)?
+        .backup(Some(number))
+        .and_then(|backup| backup.load_within(&config.data_dir, backend.databases(), &mut loading.reporter()));
+    let loaded = loaded.and_then(|loaded| backend.scripts.open(backend.databases()).map(|()| loaded));
+    loaded.map_err(|error| failure!("{}: {error}", setting::BACKUP_RESTORE_IF_EMPTY))
+}
+
+fn open(config: &Config) -> Result<Repository<HostEnv>, ServerError> {
+    Ok(Repository::connect(HostEnv, &config.value(setting::BACKUP_TARGET), keys(&HostEnv, &config.key_file)?, || {
+        false
+    })?)
+}
+
+fn restore_if_empty(
+    commands: &'static CommandTable,
+    config: &mut Config,
+    loading: &Loading,
+) -> Result<(), ServerError> {
+    let dir = config.data_dir.clone();
+    let has_engine = has_engine(HostEnv.disk(), &dir).map_err(|error| failure!("{}: {error}", dir.display()))?;
+    let has_files = Config { engine: EngineKind::Memory, ..config.clone() }.has_data() && !config.has_file(INCOMPLETE);
+    if has_engine || config.has_file("cluster/CURRENT") || has_files {
+        return Ok(());
+    }
+    let Some(backup) = choose(config)? else { return Ok(()) };
+    tracing::info!("{} has no data: restoring {}", dir.display(), backup.manifest);
+    restore_users(commands, config, &backup.users)?;
+    let files = vec![
+        (ORIGIN_FILE, Origin::after(&backup.manifest)),
+        (SETTINGS_FILE, format!("engine {}\n", config.engine_name()).into()),
+    ];
+    if config.engine == EngineKind::Memory {
+        config.sources.backup_to_load = Some(backup.manifest.number);
+        return files.iter().try_for_each(|(name, bytes)| write_file(&dir.join(name), bytes));
+    }
+    backup.restore(&RestorePlan { dir: &dir, dump: None, files, allows_others: true }, &mut loading.reporter())?;
+    // The ACL file may have been among the remains of an earlier restore.
+    restore_users(commands, config, &backup.users)
+}
+
+fn choose(config: &Config) -> Result<Option<OpenBackup<HostEnv>>, ServerError> {
+    let (repository, target, dir) = (open(config)?, config.value(setting::BACKUP_TARGET), config.data_dir.display());
+    if let Some(last) = LastBackup::read(config, None)?
+        && !last.is_in(&repository)?
+    {
+        return Err(failure!("{target} lacks backup {}: mount it, or start without this setting", last.number));
+    }
+    let advice = format!("Restore one with `aidb restore {target} {dir} --number N`, and start the server again");
+    let Some(number) = repository.choose_unattended()?.number(&advice)? else {
+        tracing::warn!("{target} has no backup to restore: this server starts empty");
+        return Ok(None);
+    };
+    let backup = repository.backup(Some(number))?;
+    if backup.manifest.keys == 0 {
+        tracing::warn!("the newest backup has no keys: `aidb backup list {target}` shows the earlier ones");
+    }
+    Ok(Some(backup))
+}
+
+/// Takes the users of a backup, unless the operator has some. An ACL file in the directory was lost with it.
+fn restore_users(commands: &'static CommandTable, config: &mut Config, lines: &[u8]) -> Result<(), ServerError> {
+    if let Some(path) = auth::file::path_of(config) {
+        let disk = HostEnv.disk();
+        let is_lost = disk.absolute(&path).starts_with(disk.absolute(&config.data_dir))
+            && !config.has_file(&config.value(setting::ACLFILE));
+        return if is_lost { write_file(&path, lines) } else { Ok(()) };
+    }
+    if config.sources.users.is_empty() && !lines.is_empty() {
+        config.sources.users = auth::file::parse(commands, lines, "the users of the backup", config)?;
+        let password = config.requirepass.reveal();
+        if let Some(user) = config.sources.users.get_mut(DEFAULT).filter(|_| !password.is_empty()) {
+            Arc::make_mut(user).set_password(password);
+        }
+    }
+    Ok(())
+}

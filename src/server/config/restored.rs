@@ -1,0 +1,117 @@
+//! The settings by which a server keeps its data: a backup records them, and a restored directory has them in a file.
+//!
+//! **Invariant:** a server never starts empty beside restored data. The recorded settings fill the gaps in those of the operator. Where
+//! the two name different engines, the start is refused.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+
+use super::parameters::Parameter;
+use super::{Config, EngineKind, setting};
+use crate::env::{Disk, Env, OpenMode, read_file, write_file_atomic};
+use crate::repository::INCOMPLETE;
+use crate::repository::restore::{RECORDED_SETTINGS, SETTINGS_FILE, UNUSED_LINE};
+use crate::server::error::{ServerError, failure};
+use crate::server::host::HostEnv;
+
+impl Config {
+    /// Returns the settings that a backup records. A cluster has none.
+    pub(crate) fn recorded(&self) -> BTreeMap<String, String> {
+        let usual = Config { engine: self.engine, ..Config::default() };
+        let is_recorded = |parameter: &&Parameter| match (parameter.name, self.engine) {
+            _ if self.is_in_cluster() => false,
+            ("engine", EngineKind::Memory) => true,
+            ("aclfile" | "appendfsync", _) | (_, EngineKind::Memory) => self.get(parameter) != usual.get(parameter),
+            _ => false,
+        };
+        let recorded = RECORDED_SETTINGS.into_iter().filter_map(Parameter::find).filter(is_recorded);
+        let mut settings: BTreeMap<_, _> =
+            recorded.map(|parameter| (parameter.name.to_owned(), self.get(parameter))).collect();
+        let dir = HostEnv.disk().absolute(&self.data_dir);
+        if let Some(file) = settings.get_mut("aclfile")
+            && let Ok(name) = dir.join(&*file).strip_prefix(&dir)
+        {
+            *file = name.display().to_string();
+        }
+        settings
+    }
+
+    /// Fits these settings and a restored directory together. Other directories stay as they are.
+    ///
+    /// # Errors
+    /// The settings would hide the restored data, or the disk fails.
+    pub(crate) fn adopt_restored(&mut self) -> Result<(), ServerError> {
+        let (disk, path) = (HostEnv.disk(), self.data_dir.join(SETTINGS_FILE));
+        if self.is_in_cluster() || disk.open(&path, OpenMode::Read).is_err() || self.has_file(INCOMPLETE) {
+            return Ok(());
+        }
+        let failed = |why: &dyn std::fmt::Display| failure!("{}: {why}", path.display());
+        let text = String::from_utf8_lossy(&read_file(disk, &path).map_err(|error| failed(&error))?).into_owned();
+        let lines = || {
+            text.lines()
+                .filter_map(|line| line.split_once(' '))
+                .filter_map(|(name, value)| Some((Parameter::find(name)?, value)))
+        };
+        let mut restored = Config { data_dir: self.data_dir.clone(), ..Config::default() };
+        lines().try_for_each(|(parameter, value)| restored.set(parameter.name, value)).map_err(|why| failed(&why))?;
+        let takes_all = restored.has_data() && self.needs_settings_of(&restored)?;
+        for (parameter, value) in
+            lines().filter(|(parameter, _)| takes_all || ["appendfsync", "databases"].contains(&parameter.name))
+        {
+            if !self.has(parameter) {
+                tracing::info!("{} is {value}, as {} says", parameter.name, path.display());
+                self.set(parameter.name, value)?;
+            }
+        }
+        self.validate()?;
+        let Some(rest) = text.strip_prefix(UNUSED_LINE) else { return Ok(()) };
+        if self.engine == EngineKind::Memory && !self.has_data() {
+            match disk.rename(&restored.dump_path(), &self.dump_path()) {
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    return Err(failure!("cannot rename {}: {error}", restored.dump_path().display()));
+                }
+                _ => {}
+            }
+        }
+        // Ignore the result: a server in memory may start from a disk that is read-only.
+        let _ = disk.sync_dir(&self.data_dir).and_then(|()| write_file_atomic(disk, &path, rest.as_bytes()));
+        Ok(())
+    }
+
+    /// Returns whether these settings alone would not show the `restored` data, or not keep its changes.
+    fn needs_settings_of(&self, restored: &Config) -> Result<bool, ServerError> {
+        if self.engine == restored.engine {
+            let has_chosen = self.has(setting::SAVE.parameter) || self.has(setting::APPENDONLY.parameter);
+            return Ok(!has_chosen && !self.logs_writes() && self.save_points.is_empty());
+        }
+        match (self.has(setting::ENGINE.parameter), self.has_data()) {
+            // An RDB file beside data on disk is only an export.
+            (false, has_data) => Ok(!has_data || self.engine == EngineKind::Memory),
+            (true, true) => Ok(false),
+            (true, false) => {
+                let (dir, engine) = (self.data_dir.display(), restored.engine_name());
+                let tool = if self.engine == EngineKind::Aidb { "import" } else { "export" };
+                Err(failure!(
+                    "{dir} has restored data for --engine {engine}: choose that one, or convert it with `aidb {tool}`"
+                ))
+            }
+        }
+    }
+
+    /// Returns whether the directory has files that this engine loads.
+    pub(crate) fn has_data(&self) -> bool {
+        let (log_dir, log) = (self.value(setting::APPENDDIRNAME), self.value(setting::APPENDFILENAME));
+        match self.engine {
+            EngineKind::Aidb => self.has_file("CURRENT"),
+            EngineKind::Memory => {
+                [&self.dbfilename, &format!("{log_dir}/{log}.manifest"), &log].iter().any(|name| self.has_file(name))
+            }
+        }
+    }
+
+    /// Returns whether the directory has a file, be it unreadable.
+    pub(crate) fn has_file(&self, name: &str) -> bool {
+        let opened = HostEnv.disk().open(&self.data_dir.join(name), OpenMode::Read);
+        !opened.is_err_and(|error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory))
+    }
+}

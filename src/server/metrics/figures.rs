@@ -1,0 +1,180 @@
+//! [`FigureList`]: the figures of a server at one moment, each with its type. `INFO`, `/metrics` and the status page all read it.
+//!
+//! A figure is declared where it is computed. A gauge or a counter is a metric too, and has a help text. The metric has the name of the
+//! figure, after `redis_` unless that begins with `aidb_`; a counter adds `_total`.
+
+use std::borrow::Cow;
+use std::fmt::{self, Write as _};
+
+use crate::base::exposition::MetricKind;
+
+/// The value of a figure. It is displayed as `INFO` has it.
+pub(crate) enum FigureValue {
+    Integer(i128),
+    /// With the number of its decimal places.
+    Decimal(f64, usize),
+    /// Whether a state is good, with the words for a good and for a bad one.
+    Status(bool, &'static str, &'static str),
+    Text(String),
+    /// Named values, such as `keys=1,expires=0`.
+    Parts(Vec<(&'static str, FigureValue)>),
+}
+
+impl FigureValue {
+    /// Returns it as a number, if it is one. A good state is 1, and a bad one 0.
+    pub(crate) fn number(&self) -> Option<f64> {
+        match self {
+            FigureValue::Integer(number) => Some(*number as f64),
+            FigureValue::Decimal(number, _) => Some(*number),
+            FigureValue::Status(is_good, ..) => Some((*is_good).into()),
+            FigureValue::Text(_) | FigureValue::Parts(_) => None,
+        }
+    }
+
+    /// Returns one of its parts as text; empty if it is absent.
+    pub(crate) fn part(&self, name: &str) -> String {
+        self.find(name).map(ToString::to_string).unwrap_or_default()
+    }
+
+    /// Returns one of its parts as a count; 0 if it is absent.
+    pub(crate) fn count(&self, name: &str) -> u64 {
+        self.find(name).and_then(FigureValue::number).unwrap_or_default() as u64
+    }
+
+    fn find(&self, name: &str) -> Option<&FigureValue> {
+        let FigureValue::Parts(parts) = self else { return None };
+        parts.iter().find(|(part, _)| *part == name).map(|(_, value)| value)
+    }
+}
+
+impl fmt::Display for FigureValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            FigureValue::Integer(number) => write!(f, "{number}"),
+            FigureValue::Decimal(number, places) => write!(f, "{number:.places$}"),
+            FigureValue::Status(is_good, good, bad) => f.write_str(if *is_good { good } else { bad }),
+            FigureValue::Text(text) => f.write_str(text),
+            FigureValue::Parts(parts) => {
+                f.write_str(&parts.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(","))
+            }
+        }
+    }
+}
+
+macro_rules! values {
+    ($($type:ty),* => |$value:ident| $converted:expr) => {$(
+        impl From<$type> for FigureValue {
+            fn from($value: $type) -> FigureValue {
+                $converted
+            }
+        }
+    )*};
+}
+
+values!(bool, u16, u32, u64, usize, i32, i64 => |number| FigureValue::Integer(number as i128));
+values!(&str, &String, String => |text| FigureValue::Text(text.to_string()));
+
+/// One field of `INFO` or `CLUSTER INFO`.
+pub(crate) struct Figure {
+    pub(crate) name: Cow<'static, str>,
+    pub(crate) value: FigureValue,
+    pub(crate) metric: Option<Metric>,
+}
+
+/// A figure as Prometheus sees it.
+pub(crate) struct Metric {
+    pub(crate) kind: MetricKind,
+    pub(crate) help: &'static str,
+    /// Its names after the prefix, unless it has that of its figure.
+    pub(crate) names: &'static [&'static str],
+    pub(crate) labels: Vec<(&'static str, String)>,
+}
+
+impl Metric {
+    /// Gives it the names that redis_exporter uses.
+    pub(crate) fn named(&mut self, names: &'static [&'static str]) -> &mut Metric {
+        self.names = names;
+        self
+    }
+
+    pub(crate) fn labelled(&mut self, labels: &[(&'static str, String)]) -> &mut Metric {
+        self.labels.extend_from_slice(labels);
+        self
+    }
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct FigureList(Vec<Figure>);
+
+impl FigureList {
+    /// Adds a figure that is no metric.
+    pub(crate) fn field(&mut self, name: impl Into<Cow<'static, str>>, value: impl Into<FigureValue>) {
+        self.0.push(Figure { name: name.into(), value: value.into(), metric: None });
+    }
+
+    /// Adds 0 for features that this server lacks; monitoring tools read them by name.
+    pub(crate) fn zeros(&mut self, names: &[&'static str]) {
+        names.iter().for_each(|name| self.field(*name, 0));
+    }
+
+    /// Adds a number that rises and falls.
+    pub(crate) fn gauge(
+        &mut self,
+        name: &'static str,
+        value: impl Into<FigureValue>,
+        help: &'static str,
+    ) -> &mut Metric {
+        self.metric(MetricKind::Gauge, name, value.into(), help)
+    }
+
+    /// Adds a number that only rises.
+    pub(crate) fn counter(
+        &mut self,
+        name: &'static str,
+        value: impl Into<FigureValue>,
+        help: &'static str,
+    ) -> &mut Metric {
+        self.metric(MetricKind::Counter, name, value.into(), help)
+    }
+
+    fn metric(&mut self, kind: MetricKind, name: &'static str, value: FigureValue, help: &'static str) -> &mut Metric {
+        assert!(value.number().is_some(), "the metric {name} is a number");
+        self.field(name, value);
+        self.0.last_mut().expect("it was just added").metric.insert(Metric {
+            kind,
+            help,
+            names: &[],
+            labels: Vec::new(),
+        })
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Figure> {
+        self.0.iter()
+    }
+
+    /// Returns a figure as text; empty if it is absent.
+    pub(crate) fn text(&self, name: &str) -> String {
+        self.get(name).map(ToString::to_string).unwrap_or_default()
+    }
+
+    pub(crate) fn number(&self, name: &str) -> Option<f64> {
+        self.get(name)?.number()
+    }
+
+    /// Lists figures such as `db0` or `slave1`, with their numbers.
+    pub(crate) fn numbered(&self, prefix: &str) -> impl Iterator<Item = (usize, &FigureValue)> {
+        self.iter().filter_map(move |figure| Some((figure.name.strip_prefix(prefix)?.parse().ok()?, &figure.value)))
+    }
+
+    fn get(&self, name: &str) -> Option<&FigureValue> {
+        self.iter().find(|figure| figure.name == name).map(|figure| &figure.value)
+    }
+
+    /// Returns the lines of `INFO`.
+    pub(crate) fn lines(&self) -> String {
+        let mut text = String::new();
+        self.iter().for_each(|figure| _ = write!(text, "{}:{}\r\n", figure.name, figure.value));
+        text
+    }
+}

@@ -1,0 +1,52 @@
+//! [`Probes`]: answers at the ports of a server that cannot open yet, since its data is being restored.
+//!
+//! A supervisor would otherwise end a long restore again and again. The HTTP port is alive and not ready. The port for clients answers
+//! `LOADING` and closes the connection. The port for TLS only accepts connections.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::endpoints::{PortKind, bind_free};
+use crate::server::config::Config;
+use crate::server::error::ServerError;
+use crate::server::host::{Task, TcpStream, sleep};
+use crate::server::http;
+use crate::server::storage::loading::{Loading, REFUSAL};
+
+/// The tasks that accept; see the module.
+pub(crate) struct Probes(Vec<Task>);
+
+impl Probes {
+    pub(crate) fn answer(config: &Config, loading: &Arc<Loading>) -> Result<Probes, ServerError> {
+        let accept = |(kind, listener)| {
+            let loading = loading.clone();
+            Task::spawn(
+                "probes",
+                http::accept_bounded(listener, move |stream, _| answer(kind, stream, loading.clone())),
+            )
+        };
+        Ok(Probes(bind_free(config)?.into_iter().map(accept).collect()))
+    }
+
+    /// Frees the ports.
+    pub(crate) async fn close(self) {
+        self.0.iter().for_each(Task::abort);
+        while !self.0.iter().all(Task::is_finished) {
+            sleep(Duration::from_millis(1)).await;
+        }
+    }
+}
+
+async fn answer(kind: PortKind, mut stream: TcpStream, loading: Arc<Loading>) {
+    match kind {
+        PortKind::Http => http::serve_restoring(stream, &loading).await,
+        PortKind::Plain => {
+            // Ignore the results: the client tries again in any case.
+            let _ = stream.read(&mut [0; 4096]).await;
+            let _ = stream.write_all(&[b"-", REFUSAL, b"\r\n"].concat()).await;
+        }
+        PortKind::Tls => {}
+    }
+}

@@ -1,0 +1,26 @@
+//! `data-umask`: the rights of new files. The mask holds for the whole process, so that no file of data is open even for a moment.
+//!
+//! The log, the pid file and the Unix socket are for other programs. They get the rights that the inherited mask permits.
+
+use std::path::Path;
+use std::sync::OnceLock;
+
+use rustix::fs::{Mode, RawMode};
+
+use crate::server::config::{Config, setting};
+
+static INHERITED: OnceLock<Mode> = OnceLock::new();
+
+/// Applies `data-umask` to this process. The owner keeps all rights.
+pub fn restrict_files(config: &Config) {
+    let mask = Mode::from_raw_mode(config.value(setting::DATA_UMASK).0 as RawMode) - Mode::RWXU;
+    let _ = INHERITED.set(rustix::process::umask(mask));
+}
+
+/// Gives a new file without data those of the rights in `mode` that the inherited mask permits.
+pub(crate) fn exempt(path: &Path, mode: RawMode) {
+    if let Some(inherited) = INHERITED.get() {
+        // Ignore the result: some file systems have no rights.
+        let _ = rustix::fs::chmod(path, Mode::from_raw_mode(mode) - *inherited);
+    }
+}

@@ -1,0 +1,22 @@
+//! The number of this release, and the commit of the program. The library does not know that commit, so the program passes it.
+
+use std::sync::OnceLock;
+
+pub(crate) const NUMBER: &str = env!("CARGO_PKG_VERSION");
+
+static COMMIT: OnceLock<&str> = OnceLock::new();
+
+/// Sets the commit that `--version` and `INFO` show. Later calls do nothing.
+pub fn set_commit(commit: &'static str) {
+    let _ = COMMIT.set(commit);
+}
+
+/// Returns the commit, with the suffix `-dirty` if files had changed since.
+pub(crate) fn commit() -> Option<&'static str> {
+    COMMIT.get().copied().filter(|commit| !commit.is_empty())
+}
+
+/// Returns number and commit.
+pub(crate) fn full() -> String {
+    commit().map_or(NUMBER.to_owned(), |commit| format!("{NUMBER} ({commit})"))
+}

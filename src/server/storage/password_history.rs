@@ -1,0 +1,63 @@
+//! The file `password-history`, which keeps a [`PasswordHistory`] between two starts. It is encrypted if the data is.
+
+use std::io::ErrorKind;
+
+use super::backend::keys;
+use crate::env::{Disk, Env, read_file, write_file_atomic};
+use crate::log::KeyRing;
+use crate::log::sealed::format::{seal, unseal};
+use crate::repository::restore::SETTINGS_FILE;
+use crate::server::config::{Config, EngineKind, setting};
+use crate::server::error::ServerError;
+use crate::server::host::HostEnv;
+use crate::server::user::history::PasswordHistory;
+
+const FILE: &str = "password-history";
+
+fn is_external(config: &Config) -> bool {
+    config.is_external(setting::REQUIREPASS.parameter)
+}
+
+/// Returns whether stored rules may come to override the password. A cluster may get its first password later.
+fn is_kept(config: &Config) -> bool {
+    let stores_rules = config.sources.origin.is_some() || !config.value(setting::ACLFILE).is_empty();
+    config.is_in_cluster() || is_external(config) && stores_rules
+}
+
+/// Reads the history, and continues it with the password of this start.
+pub(crate) fn read(config: &Config) -> PasswordHistory {
+    let path = config.data_dir.join(FILE);
+    let read = || match read_file(HostEnv.disk(), &path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            Ok(if config.has_file(SETTINGS_FILE) { PasswordHistory::UNKNOWN.to_vec() } else { Vec::new() })
+        }
+        bytes => Ok(unseal(data_keys(config)?.as_ref(), &path, &bytes?)?),
+    };
+    // Its key may be retired. A password that has no effect then shows as such.
+    let warn = |why: &ServerError| {
+        tracing::warn!("cannot read {}: {why}; a change of the password may be missed", path.display())
+    };
+    let stored = if is_external(config) && is_kept(config) { read().inspect_err(warn).ok() } else { None };
+    PasswordHistory::new(&stored.unwrap_or_default(), config.requirepass.reveal())
+}
+
+/// Stores the history, once the password of this start is in force.
+pub(crate) fn write(config: &Config) {
+    let (disk, path) = (HostEnv.disk(), config.data_dir.join(FILE));
+    let write = || -> Result<(), ServerError> {
+        let bytes = seal(&HostEnv, data_keys(config)?.as_ref(), config.sources.password_history.encode());
+        if read_file(disk, &path).is_ok_and(|stored| stored == bytes) {
+            return Ok(());
+        }
+        Ok(disk.create_dir_all(&config.data_dir).and_then(|()| write_file_atomic(disk, &path, &bytes))?)
+    };
+    if is_kept(config)
+        && let Err(why) = write()
+    {
+        tracing::warn!("cannot write {}: {why}; the next start may miss a change of the password", path.display());
+    }
+}
+
+fn data_keys(config: &Config) -> Result<Option<KeyRing>, ServerError> {
+    if config.engine == EngineKind::Aidb { keys(&HostEnv, &config.key_file) } else { Ok(None) }
+}

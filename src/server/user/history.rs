@@ -1,0 +1,105 @@
+//! [`PasswordHistory`]: lets a changed password from a file or a variable replace the one that stored rules have.
+//!
+//! An ACL file, a backup and the metadata of a cluster all hold the hash of the password of `default`, and their rules win over
+//! `requirepass`. So a server remembers the `requirepass` of its last start. When that has changed, the former one is retired.
+//!
+//! The stored form is a list of digests of 32 bytes: that of the last password, then the retired ones. A digest is the SHA-256 of a
+//! password's hash, since the hash itself lets a node join. The lack of a password counts as an empty one.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use super::set::UserSet;
+use super::{DEFAULT, Hash, User, hash};
+
+/// See the module. By default it changes no user.
+#[derive(Clone, Default)]
+pub(crate) struct PasswordHistory {
+    /// The hash of the password of this start.
+    current: Hash,
+    retired: BTreeSet<Hash>,
+    /// Whether that password is external, and another one than at the last start.
+    pub(crate) has_changed: bool,
+}
+
+impl fmt::Debug for PasswordHistory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PasswordHistory").finish_non_exhaustive()
+    }
+}
+
+impl PasswordHistory {
+    /// The stored form of a last password that is not known, as after a restore.
+    pub(crate) const UNKNOWN: &[u8] = &[0; 32];
+
+    /// Continues the `stored` history with the password of this start. Without one, it retires nothing.
+    pub(crate) fn new(stored: &[u8], password: &str) -> PasswordHistory {
+        let (digests, current) = (stored.as_chunks::<32>().0, hash(password.as_bytes()));
+        let is_other = |digest: &Hash| *digest != hash(&current);
+        PasswordHistory {
+            current,
+            retired: digests.iter().copied().filter(is_other).collect(),
+            has_changed: digests.first().is_some_and(is_other),
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        [hash(&self.current)].iter().chain(&self.retired).flatten().copied().collect()
+    }
+
+    /// As [`replace_retired`](Self::replace_retired). After a change, a user that knows no password of this history loses all its own.
+    pub(crate) fn apply(&mut self, users: &mut UserSet) -> bool {
+        let user = &users[DEFAULT];
+        if self.has_changed && !self.has_retired(user) && !user.passwords.contains(&self.current) {
+            self.retired.extend(user.passwords.iter().map(|password| hash(password)));
+        }
+        self.replace_retired(users)
+    }
+
+    /// Gives the user `default` the current password in place of retired ones. Returns whether it had any.
+    pub(crate) fn replace_retired(&self, users: &mut UserSet) -> bool {
+        let user = users.get_mut(DEFAULT).expect("there is always a user default");
+        if !self.has_retired(user) {
+            return false;
+        }
+        let user = Arc::make_mut(user);
+        user.passwords.retain(|password| !self.retired.contains(&hash(password)) && *password != self.current);
+        user.passwords.push(self.current);
+        user.needs_no_password = false;
+        true
+    }
+
+    fn has_retired(&self, user: &User) -> bool {
+        let none = user.needs_no_password.then(|| hash(b""));
+        user.passwords.iter().chain(&none).any(|password| self.retired.contains(&hash(password)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Starts with each password in turn, always with the same stored rules. Returns the passwords that let in at the end.
+    fn accepted(rules: &str, starts: &[&str]) -> String {
+        let passwords = rules.bytes().map(|letter| hash(&[letter])).collect();
+        let user = Arc::new(User { passwords, ..User::default_with(rules) });
+        let (mut stored, mut users) = (Vec::new(), UserSet::new());
+        for password in starts {
+            users.insert(DEFAULT.to_vec(), user.clone());
+            let mut history = PasswordHistory::new(&stored, password);
+            history.apply(&mut users);
+            stored = history.encode();
+        }
+        "abcx".chars().filter(|letter| users[DEFAULT].accepts(&[*letter as u8])).collect()
+    }
+
+    #[test]
+    fn only_a_changed_password_overrides_the_rules() {
+        assert_eq!(accepted("x", &["a", "a"]), "x");
+        assert_eq!(accepted("ax", &["a", "b", "c", "c"]), "cx");
+        assert_eq!(accepted("a", &["a", "b", "a"]), "a");
+        assert_eq!(accepted("x", &["a", "b", "b"]), "b");
+        assert_eq!(accepted("", &["", "a"]), "a");
+    }
+}

@@ -1,0 +1,79 @@
+//! The outputs of the programs beside replies: the rights of their files, the form of the log, and their version.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a test is the outside world")]
+
+use crate::backups::tool;
+use crate::cluster::{refusal, text};
+use crate::support::{Process, command, image};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+fn rights(path: impl AsRef<Path>) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+#[test]
+fn data_is_for_its_owner_and_a_plain_copy_gets_a_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let [data, keys, log, export] =
+        &["data", "keys", "log", "export"].map(|name| format!("{}/{name}", dir.path().display()));
+    fs::write(keys, format!("1 {}", "ab".repeat(32))).unwrap();
+    let server = Process::start(
+        data.as_ref(),
+        &["--key-file", keys, "--logfile", log, "--backup-target", &format!("{data}/backups")],
+    );
+    ["SET a 1", "SAVE", "BACKUP"].iter().for_each(|line| server.connect().ask(line, "+OK\r\n"));
+    server.connect().line_after("BGREWRITEAOF");
+    server.terminate();
+    image(data.as_ref()).keys().for_each(|file| assert_eq!(rights(Path::new(data).join(file)), 0o600, "{file:?}"));
+    assert_eq!(fs::read_to_string(log).unwrap().matches("is not encrypted").count(), 2);
+    assert_eq!(rights(log), rights(keys), "other programs still read the log");
+    tool(&["export", export, "--data-dir", data, "--key-file", keys]).unwrap();
+    assert_eq!(rights(export), 0o600);
+    Process::start(data.as_ref(), &["--key-file", keys, "--data-umask", "027"]).connect().ask("SAVE", "+OK\r\n");
+    assert_eq!(rights(format!("{data}/dump.rdb")), 0o640);
+}
+
+#[test]
+fn the_log_warns_of_likely_mistakes_in_the_chosen_format() {
+    let dir = tempfile::tempdir().unwrap();
+    let password = &format!("{}/a \"password\"", dir.path().display());
+    fs::write(password, "word \n").unwrap();
+    let log = |format| {
+        let flags = [
+            "--log-format",
+            format,
+            "--requirepass-file",
+            password,
+            "--backup-target",
+            password,
+            "--backup-every",
+            "24",
+        ];
+        refusal(dir.path(), &[&flags[..], &["--aclfile", "missing"]].concat())
+    };
+    let lines: Vec<serde_json::Value> = log("json").lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    for (level, words) in [("warning", "counts seconds"), ("warning", "\"password\": the spaces"), ("error", "aclfile")]
+    {
+        assert!(
+            lines.iter().any(|line| line["level"] == level && line["message"].as_str().unwrap().contains(words)),
+            "{lines:?}"
+        );
+    }
+    assert!(log("logfmt").contains(" level=warning message=\"backup-every"));
+}
+
+#[test]
+fn both_programs_and_info_have_one_version() {
+    let dir = tempfile::tempdir().unwrap();
+    let info = text(&mut Process::start(dir.path(), &["--engine", "memory"]).connect(), "INFO server");
+    let [number, commit] =
+        ["aidb_version:", "aidb_commit:"].map(|name| info.lines().find_map(|line| line.strip_prefix(name)).unwrap());
+    let server = String::from_utf8(command(dir.path(), &["--version"]).output().unwrap().stdout).unwrap();
+    for said in [server, tool(&["--version"]).unwrap()] {
+        assert!(
+            said.split_whitespace().nth(1) == Some(number) && said.contains(commit.trim_end_matches("-dirty")),
+            "{said}"
+        );
+    }
+}
