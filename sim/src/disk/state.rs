@@ -75,6 +75,10 @@ pub(crate) struct DiskState {
     pub(crate) grows_in_order: bool,
     /// A directory that stands for a volume of its own, and the bytes that its files may still grow by.
     pub(crate) quota: Option<(&'static str, u64)>,
+    /// A directory in the root that stands for a share which is not mounted. Its paths lead to `/mount-point` meanwhile.
+    pub(crate) unmounted: Option<&'static str>,
+    /// A directory whose files cannot be removed.
+    pub(crate) undeletable: Option<&'static str>,
 }
 
 fn kind(kind: io::ErrorKind) -> io::Error {
@@ -94,6 +98,8 @@ impl DiskState {
             history: None,
             grows_in_order,
             quota: None,
+            unmounted: None,
+            undeletable: None,
         }
     }
 
@@ -164,13 +170,19 @@ impl DiskState {
         }
     }
 
+    /// Returns the entry of `dir` to which `name` leads.
+    fn mounted<'a>(&self, dir: u32, name: &'a OsStr) -> &'a OsStr {
+        if dir == ROOT && self.unmounted.is_some_and(|share| name == share) { "mount-point".as_ref() } else { name }
+    }
+
     fn find(&self, path: &Path) -> io::Result<u32> {
         let mut at = ROOT;
         for component in path.components() {
             match component {
                 Component::RootDir | Component::CurDir => {}
                 Component::Normal(name) => {
-                    at = *self.dir(at)?.seen.get(name).ok_or_else(|| kind(io::ErrorKind::NotFound))?;
+                    at =
+                        *self.dir(at)?.seen.get(self.mounted(at, name)).ok_or_else(|| kind(io::ErrorKind::NotFound))?;
                 }
                 Component::ParentDir | Component::Prefix(_) => return Err(kind(io::ErrorKind::InvalidInput)),
             }
@@ -183,7 +195,7 @@ impl DiskState {
         let name = path.file_name().ok_or_else(|| kind(io::ErrorKind::InvalidInput))?;
         let dir = self.find(path.parent().unwrap_or(Path::new("/")))?;
         self.dir(dir)?;
-        Ok((dir, name))
+        Ok((dir, self.mounted(dir, name)))
     }
 
     fn add(&mut self, dir: u32, name: &OsStr, inode: u32) -> u64 {
@@ -254,6 +266,9 @@ impl DiskState {
 
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<u32> {
         let inode = self.find(path)?;
+        if self.undeletable.is_some_and(|dir| path.starts_with(dir)) {
+            return Err(kind(io::ErrorKind::PermissionDenied));
+        }
         if matches!(self.nodes[inode as usize], Node::Dir(_)) {
             return Err(kind(io::ErrorKind::IsADirectory));
         }

@@ -1,12 +1,15 @@
 //! Backups and health checks: the steps of operators, and the checks of saved files and of each node's `backup-target`.
 //!
-//! The target is on the node's own disk, so every fault of that disk reaches it. A quota also fills the target alone.
+//! The target is on the node's own disk, so every fault of that disk reaches it. The target alone also fills up, rots, vanishes and
+//! refuses deletes. The nodes of a cluster share no target here, so the operator accepts the next one with `BACKUP ANEW`.
 //!
 //! **Invariants:** at any moment each listed backup can be restored, and is a cut. An acknowledged one stays until a later one exists, and
 //! has the writes, the library and the user from before its request. After the last fault a backup succeeds, and all nodes are ready.
+//! Rot excuses only the backups that need the rotten piece. Once a later backup is acknowledged, those are no longer listed as sound. No
+//! backup is acknowledged while the target of the last one has vanished.
 
-use super::case::Metadata;
-use super::client::{Client, Connection, deadline};
+use super::case::{Metadata, TargetFault};
+use super::client::{Client, Connection, Outcome, deadline};
 use super::data::{COUNTERS, counter_key};
 use super::shared::{Shared, State, world};
 use crate::check::cut::{self, Backup};
@@ -15,7 +18,7 @@ use crate::{Harness, SimEnv};
 use aidb::command::db::find_command;
 use aidb::command::{Context, Databases, MemoryStore, Plan, dump};
 use aidb::env::{Disk, Env, write_file_atomic};
-use aidb::repository::Repository;
+use aidb::repository::{ListedBackup, Repository};
 use aidb::resp::{Encoder, Protocol};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -33,13 +36,17 @@ pub(super) struct TargetCopy {
     /// The time of the request, if a backup has just been acknowledged.
     requested: Option<Time>,
     files: Vec<(String, Vec<u8>)>,
+    /// The pieces that have rotted, in that order.
+    rotten: Vec<String>,
+    /// How many of them had rotted before the acknowledged request.
+    rotten_before: usize,
 }
 
 impl TargetCopy {
     pub(super) fn of(node: u8, requested: Option<Time>) -> TargetCopy {
         let all = world().disks[usize::from(node)].borrow().files().into_iter();
         let files = all.filter_map(|file| Some((file.path.strip_prefix(TARGET)?.to_owned(), file.bytes))).collect();
-        TargetCopy { node, requested, files }
+        TargetCopy { node, requested, files, rotten: rotten(node), rotten_before: 0 }
     }
 
     fn open(&self, env: &SimEnv, dir: &str) -> aidb::Result<Repository<SimEnv>> {
@@ -54,17 +61,65 @@ impl TargetCopy {
     }
 }
 
+fn rotten(node: u8) -> Vec<String> {
+    let damage = world().disks[usize::from(node)].borrow().damage.clone();
+    damage.iter().filter_map(|damage| Some(damage.path.strip_prefix(TARGET)?.to_owned())).collect()
+}
+
 impl Client {
     /// Asks a node for a backup, and keeps its target as it is afterwards.
     pub(super) fn back_up(&mut self, node: u8, free_bytes: Option<u32>) -> Result<(), String> {
-        let requested = self.shared.with(State::tick);
+        let (requested, rotten_before) = (self.shared.with(State::tick), rotten(node).len());
         let set_quota = |quota| world().disks[usize::from(node)].borrow_mut().quota = quota;
         set_quota(free_bytes.map(|bytes| (TARGET, bytes.into())));
-        let outcome = self.ask_node(node, "BACKUP");
+        let mut outcome = self.ask_node(node, "BACKUP");
+        let is_other_target =
+            matches!(&outcome, Outcome::Failed(text) | Outcome::Refused(text) if text.contains("BACKUP ANEW"));
+        if is_other_target
+            && self.shared.topology().is_cluster()
+            && world().disks[usize::from(node)].borrow().unmounted.is_none()
+        {
+            self.shared.with(|state| state.open_anews += 1);
+            outcome = self.ask_node(node, "BACKUP ANEW");
+            self.shared.with(|state| state.open_anews -= u32::from(!matches!(outcome, Outcome::Open)));
+        }
         set_quota(None);
         let requested = outcome.clone().reply().map(|_| requested);
-        self.shared.with(|state| state.targets.push(TargetCopy::of(node, requested)));
+        let copy =
+            TargetCopy { rotten_before: requested.map_or(0, |_| rotten_before), ..TargetCopy::of(node, requested) };
+        self.shared.with(|state| state.targets.push(copy));
         requested.map(drop).ok_or_else(|| format!("no backup succeeds; node {node}, {outcome:?}"))
+    }
+
+    /// Asks a node for a backup, and for another one after a fault of its target.
+    pub(super) fn harm_target(&mut self, node: u8, fault: TargetFault) {
+        let (has_backup, world) = (self.back_up(node, None).is_ok(), world());
+        let disk = || world.disks[usize::from(node)].borrow_mut();
+        self.tell(node, || format!("harms its backup-target: {fault:?}"));
+        match fault {
+            TargetFault::Rot(salt) => {
+                disk().rot_below("/backups/pieces/0", salt.into());
+                _ = self.back_up(node, None);
+            }
+            TargetFault::RefuseDeletes(of_manifests) => {
+                disk().undeletable = Some(if of_manifests { "/backups/manifests" } else { TARGET });
+                let outcome = self.back_up(node, None);
+                disk().undeletable = None;
+                if let Some(why) = outcome.err().filter(|why| why.contains("permission denied")) {
+                    self.env.violation("lost-backup", format!("a backup depends on a delete; {why}"));
+                }
+            }
+            // A server cannot know a target before its first backup.
+            TargetFault::Vanish if !has_backup || self.shared.with(|state| state.open_anews > 0) => {}
+            TargetFault::Vanish => {
+                disk().unmounted = Some("backups");
+                let is_acknowledged = self.ask_node(node, "BACKUP").reply().is_some();
+                let is_unmounted = disk().unmounted.take().is_some();
+                if is_unmounted && is_acknowledged {
+                    self.env.violation("lost-backup", format!("a backup has gone to a mount point; node {node}"));
+                }
+            }
+        }
     }
 
     /// Asks a node's HTTP port whether it is ready.
@@ -118,17 +173,23 @@ fn judge_target(
 ) -> Result<(), (&'static str, String)> {
     let broken = |error: aidb::Error| ("lost-backup", format!("a backup cannot be restored; {error}"));
     let repository = target.open(env, dir).map_err(broken)?;
-    let numbers = repository.numbers().map_err(broken)?;
-    let (newest, is_replaced) = (numbers.last().copied().unwrap_or(0), shared.node(target.node, |of| of.is_replaced));
+    let listed = repository.catalog().map_err(broken)?;
+    let (newest, is_replaced) =
+        (listed.last().map_or(0, |backup| backup.number), shared.node(target.node, |of| of.is_replaced));
     if newest < (*least).max(target.requested.is_some().into()) && !is_replaced {
         return Err(("lost-backup", "an acknowledged backup is gone".to_owned()));
     }
     if target.requested.is_some() {
         *least = newest;
     }
-    for number in numbers {
+    for ListedBackup { number, is_sound, .. } in listed {
         let (backup, groups) = (repository.backup(Some(number)).map_err(broken)?, [empty_databases(env)]);
-        backup.load(&groups, CONTEXT, Path::new("/scratch"), &mut |_, _| {}).map_err(broken)?;
+        let mut excuses =
+            target.rotten.iter().skip(if is_sound || number == newest { target.rotten_before } else { 0 });
+        match backup.load(&groups, CONTEXT, Path::new("/scratch"), &mut |_, _| {}) {
+            Err(error) if excuses.any(|piece| error.to_string().contains(piece)) => continue,
+            loaded => loaded.map_err(broken)?,
+        };
         // A replica may lag.
         let began = target.requested.filter(|_| number == newest && !is_replaced && !shared.topology().has_replicas());
         if !shared.may_have_lost() {

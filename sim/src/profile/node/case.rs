@@ -150,6 +150,8 @@ pub enum Action {
     Save(bool),
     /// `BACKUP`, perhaps while its target has only so many bytes left.
     Backup(Option<u32>),
+    /// `BACKUP`, and again after a fault of its target.
+    HarmTarget(TargetFault),
     /// `DEBUG RELOAD`; if true with `NOSAVE`, which goes back to the saved file.
     Reload(bool),
     /// Asks the master for a `FAILOVER`.
@@ -163,14 +165,34 @@ pub enum Action {
 impl Action {
     pub(super) fn is_of_operator(&self) -> bool {
         use Action::{
-            Arrange, AwaitHealth, Backup, Beside, Cut, Failover, Forget, Join, Move, Reload, Restore, RollBack, Save,
-            StepClock, Stop, Wipe,
+            Arrange, AwaitHealth, Backup, Beside, Cut, Failover, Forget, HarmTarget, Join, Move, Reload, Restore,
+            RollBack, Save, StepClock, Stop, Wipe,
         };
         matches!(
             self,
-            AwaitHealth | Stop(..) | Cut(..) | Join(_) | Forget(..) | Wipe(_) | Restore | Move(_) | Backup(_)
+            AwaitHealth
+                | Stop(..)
+                | Cut(..)
+                | Join(_)
+                | Forget(..)
+                | Wipe(_)
+                | Restore
+                | Move(_)
+                | Backup(_)
+                | HarmTarget(_)
         ) || matches!(self, RollBack | StepClock(_) | Save(_) | Reload(_) | Failover | Arrange(..) | Beside(..))
     }
+}
+
+/// A fault of a `backup-target`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TargetFault {
+    /// A bit flips in the piece that this number chooses.
+    Rot(u32),
+    /// Its share is not mounted for a while.
+    Vanish,
+    /// It refuses deletes for a while; if true, only those of manifests.
+    RefuseDeletes(bool),
 }
 
 /// A setting on the command line.

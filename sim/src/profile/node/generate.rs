@@ -3,7 +3,7 @@
 //! A quarter of the runs are gentle. They have no faults, and one operator who stops nodes in an orderly way and waits in between.
 
 use super::backups;
-use super::case::{Action, FOLLOWER, Flag, Form, MASTER, Metadata, Op, Step, Stop, Topology, Workload};
+use super::case::{Action, FOLLOWER, Flag, Form, MASTER, Metadata, Op, Step, Stop, TargetFault, Topology, Workload};
 use super::commands::{ANYWHERE, IN_CLUSTER, OUTSIDE_CLUSTER};
 use super::data::COUNTERS;
 use super::focus::{self, Focus};
@@ -124,7 +124,12 @@ impl Generator {
         for step in &mut workload.steps {
             let Step::Client { op: Op { action, .. }, .. } = step else { continue };
             let delay_ms = self.one_of(&[0, 0, 2, 20]);
-            let backup = Action::Backup(self.one_in(4).then(|| self.below(2000)));
+            let backup = match self.below(8) {
+                0 | 1 => Action::HarmTarget(TargetFault::Rot(self.below(1000))),
+                2 => Action::HarmTarget(TargetFault::Vanish),
+                3 => Action::HarmTarget(TargetFault::RefuseDeletes(self.one_in(2))),
+                _ => Action::Backup(self.one_in(4).then(|| self.below(2000))),
+            };
             match action {
                 Action::Save(_) if self.one_in(2) => *action = backup,
                 Action::Beside(_, _, second) if **second == Action::Save(false) => **second = backup,

@@ -30,7 +30,7 @@
 //! | members, replicas | `supervisor.rs`, `check/replicas.rs` | `false-refusal`, `copy-dropped`, `empty-voter` |
 //! | leases, subscribers, liveness | `healing.rs` | `lost-lease`, `late-lease`, `lost-message`, `lost-write`, `no-progress` |
 //!
-//! **Limits:** data at rest is never damaged. The worker threads of tokio, the kernel's TCP, Unix sockets and the TLS port are left to
+//! **Limits:** only backups are damaged at rest. The worker threads of tokio, the kernel's TCP, Unix sockets and the TLS port are left to
 //! `tests/it`.
 
 mod backups;

@@ -106,6 +106,8 @@ pub(super) struct State {
     /// Saved files, each with the time of its request.
     pub(super) backups: Vec<(Time, Vec<u8>)>,
     pub(super) targets: Vec<TargetCopy>,
+    /// The requests `BACKUP ANEW` that may still arrive.
+    pub(super) open_anews: u32,
     pub(super) lineage: Lineage,
     /// The acknowledged numbers of that text.
     pub(super) extensions: BTreeSet<u32>,

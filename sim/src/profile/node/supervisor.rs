@@ -119,7 +119,11 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
         let disk = &world().disks[usize::from(node)];
         let starts = shared.node(node, |of| {
             match of.next_disk.take() {
-                Some(next) => (*disk.borrow_mut(), of.older_disk) = (next, None),
+                Some(mut next) => {
+                    // A copy has the files, and not the passing faults of its backup-target.
+                    (next.unmounted, next.undeletable) = (None, None);
+                    (*disk.borrow_mut(), of.older_disk) = (next, None);
+                }
                 None => of.older_disk = keeps_copies.then(|| disk.borrow().clone()),
             }
             (of.starts, of.is_running, of.is_stopping) = (of.starts + 1, true, false);
