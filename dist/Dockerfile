@@ -11,7 +11,9 @@ RUN useradd --system --uid 999 --user-group aikv \
 USER 999
 WORKDIR /data
 VOLUME /data
-# Protected mode refuses other machines until there is a password.
-ENV AIKV_DIR=/data AIKV_BIND=0.0.0.0
+# These are defaults: a file, a flag or AIKV_DIR wins. Protected mode refuses other machines until there is a password.
+ENV AIKV_DEFAULT_DIR=/data AIKV_DEFAULT_BIND=0.0.0.0
 EXPOSE 6379
+# Any reply counts, also NOAUTH and LOADING. Replace this check if a file or a flag chooses another port.
+HEALTHCHECK --interval=10s --timeout=8s --start-period=5m CMD redis-cli -p "${AIKV_PORT:-6379}" PING >/dev/null || exit 1
 ENTRYPOINT ["aikv"]

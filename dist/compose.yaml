@@ -13,6 +13,13 @@ x-node: &node
     - --http-port=9121
     - --backup-target=/backups
     - --backup-every=1d
+    - --backup-restore-if-empty=yes
+  # The image has no client for HTTP.
+  healthcheck:
+    test: [CMD, bash, -c, 'exec 3<>/dev/tcp/127.0.0.1/9121 && printf "GET /readyz?reads HTTP/1.0\r\n\r\n" >&3 && grep -q "200 OK" <&3']
+    interval: 10s
+    timeout: 5s
+    start_period: 1h
   secrets: [password, secret]
   restart: unless-stopped
   stop_grace_period: 1m

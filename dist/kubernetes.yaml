@@ -30,6 +30,8 @@ spec:
   serviceName: aikv-nodes
   replicas: 3
   podManagementPolicy: Parallel
+  # A restarted node catches up before the next one stops.
+  minReadySeconds: 15
   selector: { matchLabels: { app: aikv } }
   template:
     metadata:
@@ -55,14 +57,16 @@ spec:
             - --cluster-secret-file=/run/secrets/secret
             - --requirepass-file=/run/secrets/password
             - --http-port=9121
-          # For AIKV_BACKUP_TARGET, AIKV_BACKUP_EVERY and the keys of S3.
+          # For AIKV_BACKUP_TARGET, AIKV_BACKUP_EVERY, AIKV_BACKUP_RESTORE_IF_EMPTY and the keys of S3.
           envFrom: [{ secretRef: { name: aikv-backups, optional: true } }]
           ports: [{ name: redis, containerPort: 6379 }, { name: http, containerPort: 9121 }]
-          # The port answers once the node has found its name and opened its data.
+          # The port answers once the node has found its name and opened its data, and during a restore.
           startupProbe: { httpGet: { path: /healthz, port: http }, periodSeconds: 2, failureThreshold: 1800 }
           livenessProbe: { httpGet: { path: /healthz, port: http }, timeoutSeconds: 5, failureThreshold: 6 }
           # On a full disk, clients still have to read and delete.
           readinessProbe: { httpGet: { path: "/readyz?reads", port: http }, periodSeconds: 2 }
+          # The service stops sending clients before the node stops.
+          lifecycle: { preStop: { exec: { command: [sleep, "5"] } } }
           resources: { requests: { cpu: 500m, memory: 1Gi } }
           securityContext: { allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: { drop: [ALL] } }
           volumeMounts: [{ name: data, mountPath: /data }, { name: secrets, mountPath: /run/secrets, readOnly: true }]

@@ -4,21 +4,22 @@ rule_files: [alerts.yml]
 tests:
   - interval: 1m
     input_series:
-      - { series: 'up{job="aikv"}', values: 1x30 0x30 }
-      - { series: 'aidb_ready{job="aikv"}', values: 1x30 0x30 }
-      - { series: 'aidb_disk_free_bytes{job="aikv"}', values: 3e10x30 1e10x30 }
-      - { series: 'aidb_disk_table_bytes{job="aikv"}', values: 1e11x61 }
-      - { series: 'aidb_disk_sync_seconds_total{job="aikv"}', values: 0+1x30 60+30x30 }
-      - { series: 'aidb_disk_syncs_total{job="aikv"}', values: 0+60x61 }
-      - { series: 'aidb_disk_write_stall_seconds_total{job="aikv"}', values: 0+1x30 60+30x30 }
-      - { series: 'aidb_backup_last_status{job="aikv"}', values: 1x30 0x30 }
-      - { series: 'aidb_backup_late{job="aikv"}', values: 0x30 1x30 }
-      - { series: 'redis_master_link_up{job="aikv"}', values: 1x30 0x30 }
-      - { series: 'redis_connected_slave_lag_seconds{job="aikv"}', values: 1x30 45x30 }
-      - { series: 'aidb_cluster_copies_missing{job="aikv"}', values: 0x30 32x30 }
-      - { series: 'aidb_cluster_elections_total{job="aikv"}', values: 32+1x30 96+32x30 }
-      - { series: 'aidb_cluster_groups{job="aikv"}', values: 32x61 }
-      - { series: 'aidb_certificate_expiry_seconds{job="aikv"}', values: 2e6x30 1e6x30 }
+      - { series: 'up{job="pods"}', values: 1x30 0x30 }
+      - { series: 'aidb_ready{job="pods"}', values: 1x30 0x30 }
+      - { series: 'aidb_disk_free_bytes{job="pods"}', values: 3e10x30 1e10x30 }
+      - { series: 'aidb_disk_table_bytes{job="pods"}', values: 1e11x61 }
+      - { series: 'aidb_disk_sync_seconds_total{job="pods"}', values: 0+1x30 60+30x30 }
+      - { series: 'aidb_disk_syncs_total{job="pods"}', values: 0+60x61 }
+      - { series: 'aidb_disk_write_stall_seconds_total{job="pods"}', values: 0+1x30 60+30x30 }
+      - { series: 'aidb_backup_last_status{job="pods"}', values: 1x30 0x30 }
+      - { series: 'aidb_backup_last_damaged_pieces{job="pods"}', values: 0x30 1x30 }
+      - { series: 'aidb_backup_late{job="pods"}', values: 0x30 1x30 }
+      - { series: 'redis_master_link_up{job="pods"}', values: 1x30 0x30 }
+      - { series: 'redis_connected_slave_lag_seconds{job="pods"}', values: 1x30 45x30 }
+      - { series: 'aidb_cluster_copies_missing{job="pods"}', values: 0x30 32x30 }
+      - { series: 'aidb_cluster_elections_total{job="pods"}', values: 32+1x30 96+32x30 }
+      - { series: 'aidb_cluster_groups{job="pods"}', values: 32x61 }
+      - { series: 'aidb_certificate_expiry_seconds{job="pods"}', values: 2e6x30 1e6x30 }
     promql_expr_test:
       - { expr: ALERTS, eval_time: 30m, exp_samples: [] }
       - expr: count by (alertname) (ALERTS{alertstate="firing"})
@@ -30,9 +31,20 @@ tests:
           - { labels: '{alertname="AikvSlowSyncs"}', value: 1 }
           - { labels: '{alertname="AikvWriteStalls"}', value: 1 }
           - { labels: '{alertname="AikvBackupFailed"}', value: 1 }
+          - { labels: '{alertname="AikvBackupDamaged"}', value: 1 }
           - { labels: '{alertname="AikvBackupLate"}', value: 1 }
           - { labels: '{alertname="AikvReplicaLinkDown"}', value: 1 }
           - { labels: '{alertname="AikvReplicaLags"}', value: 1 }
           - { labels: '{alertname="AikvCopiesMissing"}', value: 1 }
           - { labels: '{alertname="AikvFrequentElections"}', value: 1 }
           - { labels: '{alertname="AikvCertificateExpires"}', value: 1 }
+  # A server vanishes from the targets. The problems of other programs do not count.
+  - interval: 1m
+    input_series:
+      - { series: 'aidb_ready{job="pods",instance="aikv"}', values: 1x10 }
+      - { series: 'up{job="pods",instance="other"}', values: 0x30 }
+      - { series: 'redis_master_link_up{job="pods",instance="other"}', values: 0x30 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="AikvAbsent"}', value: 1 }]

@@ -1,12 +1,18 @@
-# Alert rules for a Prometheus that scrapes the http-port of each server as the job `aikv`.
+# Alert rules for a Prometheus that scrapes the http-port of each server. They find the servers by their metrics.
+# One that has not answered for a day needs the label `job` or `app` with the value `aikv`.
 groups:
   - name: aikv
     rules:
       - alert: AikvDown
-        expr: up{job="aikv"} == 0
+        expr: (up{job="aikv"} or up{app="aikv"} or (up and on (job, instance) last_over_time(aidb_ready[1d]))) == 0
         for: 1m
         labels: { severity: critical }
         annotations: { summary: "The server does not answer." }
+      - alert: AikvAbsent
+        expr: group by (job, namespace) (last_over_time(aidb_ready[1d])) unless on (job, namespace) aidb_ready or on () absent(aidb_ready)
+        for: 5m
+        labels: { severity: critical }
+        annotations: { summary: "Prometheus has no figures of any server here." }
       - alert: AikvNotReady
         expr: aidb_ready == 0
         for: 2m
@@ -32,18 +38,22 @@ groups:
         for: 15m
         labels: { severity: warning }
         annotations: { summary: "The last backup has failed. The log has the reason." }
+      - alert: AikvBackupDamaged
+        expr: max_over_time(aidb_backup_last_damaged_pieces[1h]) > 0
+        labels: { severity: warning }
+        annotations: { summary: "The target has damaged earlier backups. `aidb backup list` shows which are sound." }
       - alert: AikvBackupLate
         expr: aidb_backup_late == 1
         for: 5m
         labels: { severity: critical }
         annotations: { summary: "One and a half periods have passed without a backup." }
       - alert: AikvReplicaLinkDown
-        expr: redis_master_link_up{job="aikv"} == 0
+        expr: redis_master_link_up == 0 and on (job, instance) aidb_ready
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "The replica has no link to its master." }
       - alert: AikvReplicaLags
-        expr: redis_connected_slave_lag_seconds{job="aikv"} > 30
+        expr: redis_connected_slave_lag_seconds > 30 and on (job, instance) aidb_ready
         for: 5m
         labels: { severity: warning }
         annotations: { summary: "A replica acknowledges nothing." }
