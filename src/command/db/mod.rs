@@ -569,8 +569,10 @@ struct Stored {
 impl Stored {
     /// Reads the layout and the counters of `count` databases, and creates missing ones. Deletes the data of unused epochs.
     fn read(store: &dyn Store, count: usize) -> Result<Stored> {
-        features::check_features(store)?;
         let stored = store.get(LAYOUT_KEY)?;
+        if stored.is_some() {
+            features::check_features(store)?;
+        }
         let mut layout = match &stored {
             Some(bytes) => Layout::decode(bytes).ok_or_else(|| damaged("unknown layout of databases"))?,
             None => Layout::default(),
