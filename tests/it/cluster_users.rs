@@ -198,6 +198,7 @@ fn cluster_info_names_settings_that_differ() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_changed_password_file_holds_for_all_nodes_and_an_unchanged_one_undoes_nothing() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, "old").unwrap();

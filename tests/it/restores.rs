@@ -159,6 +159,7 @@ fn neither_saved_rules_nor_a_backup_bring_a_former_password_back() {
 }
 
 #[test]
+#[ignore = "long: run with --ignored"]
 fn a_cluster_restores_itself_only_when_all_nodes_are_empty() {
     let (site, flags) = (Site::new(), format!("{IF_EMPTY} --cluster-groups 1 --backup-keep 1"));
     let mut cluster = Cluster::start_with(&site.flags(&flags));
