@@ -102,7 +102,7 @@ impl Fiber {
 
 /// Returns control to the world until the fiber is resumed.
 ///
-/// Unwinds if it was resumed to be killed.
+/// Unwinds if it was resumed to be killed, unless it does so already.
 #[expect(unsafe_code, reason = "the yielder is only reachable by reference inside the coroutine's first function")]
 pub(crate) fn suspend(world: &World) {
     let yielder = pool::YIELDER.get();
@@ -110,7 +110,7 @@ pub(crate) fn suspend(world: &World) {
     // SAFETY: set by the fiber that is running (at its start, or by `resume`), whose first frame, which owns the yielder,
     // is live as long as the fiber runs.
     unsafe { (*yielder).suspend(()) };
-    if world.killing() {
+    if world.killing() && !world.is_unwinding() {
         resume_unwind(Box::new(Killed));
     }
 }

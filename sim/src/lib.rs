@@ -104,6 +104,8 @@ mod fiber;
 mod harness;
 #[doc(hidden)]
 pub mod host;
+#[cfg(all(feature = "replicated", target_os = "linux"))]
+mod map;
 mod net;
 mod nodes;
 mod page;
@@ -130,6 +132,8 @@ pub use disk::{FileContent, SimDirLock, SimDisk, SimFile};
 pub use env::SimEnv;
 pub use fault::{At, Cut, Fault, FaultConfig, FaultEvent, FaultPlan, Loss, LossMode, Rate};
 pub use harness::{Exit, Harness, run};
+#[cfg(all(feature = "replicated", target_os = "linux"))]
+pub use map::{map, map_with};
 pub use net::{Message, SimNet};
 pub use page::page;
 pub use sync::{SimCondvar, SimJoin, SimRawMutex, SimRawRwLock};

@@ -89,7 +89,7 @@ unsafe impl lock_api::RawMutex for SimRawMutex {
                 world.switch_point(me);
                 let lock = number(&self.number, &world);
                 let mut waited = 0;
-                while !self.take(me + 1) {
+                while !self.take(me + 1) && !world.killing() {
                     waited = 1;
                     let owner = self.word.load(Relaxed).wrapping_sub(1);
                     world.block_for_lock(me, Reason::Lock { lock, owner });
@@ -183,7 +183,7 @@ unsafe impl lock_api::RawRwLock for SimRawRwLock {
                         let core = world.core.borrow();
                         core.writers_first && core.writer_waits(lock)
                     };
-                    if !kept_out && self.take_shared() {
+                    if !kept_out && self.take_shared() || world.killing() {
                         break;
                     }
                     waited = 1;
@@ -228,7 +228,7 @@ unsafe impl lock_api::RawRwLock for SimRawRwLock {
                 world.switch_point(me);
                 let lock = number(&self.number, &world);
                 let mut waited = 0;
-                while !self.take_exclusive() {
+                while !self.take_exclusive() && !world.killing() {
                     waited = 1;
                     world.block_for_lock(me, Reason::Write { lock });
                 }

@@ -25,7 +25,7 @@ pub const REPLAY: &str = "SIM_REPLAY";
 
 /// The number of starts of a program before the faults stop.
 const STARTS_MAX: u32 = 40;
-/// The maximum number of runs to shrink a failure.
+/// The maximum number of runs to shrink a failure, by default.
 const SHRINK_RUNS: u64 = 1_000;
 /// The version of the file that a failure writes.
 const FORMAT: u32 = 1;
@@ -42,7 +42,8 @@ const FORMAT: u32 = 1;
 ///
 /// [`Test::nodes`] runs a program on several nodes instead.
 ///
-/// A panic anywhere is a violation. So are a deadlock, a thread that does not end, and an error of the check.
+/// A panic is a violation, except in a command or query of `Replicated`, whose call fails instead. So are a deadlock, a thread that does
+/// not end, and an error of the check.
 ///
 /// # Rules for the program
 /// - Clocks, threads, locks, files and random numbers come from its `Env`, not from `std`.
@@ -73,7 +74,7 @@ const FORMAT: u32 = 1;
 /// );
 /// ```
 pub fn test(seeds: Range<u64>) -> Test {
-    Test { seeds, faults: None, planted: BTreeSet::new(), looks_at_crashes: true }
+    Test { seeds, faults: None, planted: BTreeSet::new(), looks_at_crashes: true, shrink_runs: SHRINK_RUNS }
 }
 
 /// A test that was created by [`test`](test()).
@@ -83,6 +84,7 @@ pub struct Test {
     faults: Option<Box<dyn Fn(u64) -> FaultConfig>>,
     planted: BTreeSet<String>,
     looks_at_crashes: bool,
+    shrink_runs: u64,
 }
 
 type Part<K, E> = Rc<dyn Fn(&SimEnv, &K) -> Result<(), E>>;
@@ -97,6 +99,12 @@ impl Test {
     /// Enables a bug that the program queries with [`Env::planted`](aidb::env::Env::planted), to verify that the test finds it.
     pub fn plant(mut self, bug: impl Into<String>) -> Test {
         self.planted.insert(bug.into());
+        self
+    }
+
+    /// Limits the runs that shrink a failure. The default is 1,000. With fewer, the report comes sooner and may list needless faults.
+    pub fn shrink_runs(mut self, runs: u64) -> Test {
+        self.shrink_runs = runs;
         self
     }
 
@@ -167,7 +175,7 @@ impl Test {
         let seed = world.seed;
         // Shrinking a long run takes minutes; `--nocapture` shows this meanwhile.
         eprintln!("seed {seed} fails, and is being shrunk: {violation}");
-        Some(match smaller(&Tried { world, run, violation: None }) {
+        Some(match smaller(&Tried { world, run, violation: None }, self.shrink_runs) {
             Ok((small, runs)) => report(name, &small, Some((faults, runs)), view),
             Err(_) => format!("seed {seed}: {violation}\n{DIFFERS}\n  replay:  {REPLAY}={seed} cargo test {name}"),
         })
@@ -263,8 +271,8 @@ impl Trial for Tried<'_> {
 }
 
 /// Returns the smallest failing run, and the number of runs to find it.
-fn smaller<'a>(trial: &Tried<'a>) -> Result<(Tried<'a>, u64), String> {
-    Ok(Shrinker::new(trial, Bounds::runs(SHRINK_RUNS))?.exhaust(|shrinker| {
+fn smaller<'a>(trial: &Tried<'a>, runs: u64) -> Result<(Tried<'a>, u64), String> {
+    Ok(Shrinker::new(trial, Bounds::runs(runs))?.exhaust(|shrinker| {
         shrinker.conditions();
         shrinker.faults();
         shrinker.losses();

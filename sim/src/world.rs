@@ -51,6 +51,9 @@ pub(crate) struct World {
     pub(crate) observer: OnceCell<Observer>,
     killing: Cell<bool>,
     panicking: Cell<bool>,
+    /// The fibers within [`catch_panic`], and those of them that unwind.
+    catching: RefCell<Vec<u32>>,
+    unwinding: RefCell<Vec<u32>>,
     running: Cell<Option<u32>>,
     dying_ops: Cell<u32>,
     crash: Cell<Option<Crash>>,
@@ -137,6 +140,9 @@ pub(crate) fn note_panic(message: String) -> bool {
     }
     match world.running.get() {
         None => current::BODY_PANIC.set(Some(message)),
+        Some(fiber) if world.catching.borrow().contains(&fiber) && world.core.try_borrow_mut().is_ok() => {
+            world.unwinding.borrow_mut().push(fiber);
+        }
         Some(fiber) => {
             world.panicking.set(true);
             // The panic may come from within the simulator, while the core is borrowed.
@@ -146,6 +152,17 @@ pub(crate) fn note_panic(message: String) -> bool {
         }
     }
     true
+}
+
+/// Runs `work`, whose panic is no violation. The process lives on, so the destructors on the way work as usual. But the fiber is not
+/// preempted in them, since a kill could not unwind it a second time.
+pub(crate) fn catch_panic<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
+    let run = || std::panic::catch_unwind(std::panic::AssertUnwindSafe(work));
+    let Caller::Fiber(world, me) = caller() else { return run() };
+    world.catching.borrow_mut().push(me);
+    let outcome = run();
+    [&world.catching, &world.unwinding].iter().for_each(|fibers| fibers.borrow_mut().retain(|fiber| *fiber != me));
+    if world.killing() { Err(Box::new(fiber::Killed)) } else { outcome }
 }
 
 /// Takes the recorded message of a panic in the body.
@@ -184,6 +201,8 @@ impl World {
             violation: RefCell::new(None),
             killing: Cell::new(false),
             panicking: Cell::new(false),
+            catching: RefCell::default(),
+            unwinding: RefCell::default(),
             running: Cell::new(None),
             dying_ops: Cell::new(0),
             crash: Cell::new(None),
@@ -206,6 +225,12 @@ impl World {
     /// Returns the fiber that runs, also while it is being killed.
     pub(crate) fn running(&self) -> Option<u32> {
         self.running.get()
+    }
+
+    /// Returns whether the running fiber unwinds towards a [`catch_panic`].
+    #[inline]
+    pub(crate) fn is_unwinding(&self) -> bool {
+        std::thread::panicking() && self.running().is_some_and(|fiber| self.unwinding.borrow().contains(&fiber))
     }
 
     pub(crate) fn killing(&self) -> bool {
@@ -256,6 +281,9 @@ impl World {
 
     #[inline]
     fn pass(&self, me: u32, yields: bool) {
+        if self.is_unwinding() {
+            return;
+        }
         if let Some(pulse) = &self.pulse {
             pulse.step();
         }

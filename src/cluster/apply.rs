@@ -56,6 +56,7 @@ impl<E: Env> ReplicaStore<E> {
         let commit = self.engine.write_opt(batch, buffered())?;
         self.tabled.lock().since.push_back((commit.seq, last.index));
         entries.iter().for_each(|entry| self.saw_applied(LeaderTerm(entry.mark.term), &entry.data));
+        self.on_applied.get().iter().for_each(|tell| tell(last.index, entries));
         Ok(())
     }
 
@@ -79,7 +80,9 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
     fn switch_to(&self, generation: Generation) -> Result<()> {
         self.begin_generation(generation)?;
         // After an open or a restored snapshot, all data is in tables.
-        *self.tabled.lock() = FlushedIndex { index: self.applied_to(generation)?.index, since: VecDeque::new() };
+        let index = self.applied_to(generation)?.index;
+        *self.tabled.lock() = FlushedIndex { index, since: VecDeque::new() };
+        self.on_applied.get().iter().for_each(|tell| tell(index, &[]));
         Ok(())
     }
 

@@ -32,8 +32,8 @@ use crate::planted;
 use crate::raft::{Entry, Generation, GroupId, LeaderTerm, not_leader};
 use ::bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque, btree_map};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 
 /// The most bytes of writes that may wait for a majority.
 const PENDING_BYTES_MAX: usize = 512 << 20;
@@ -53,8 +53,12 @@ pub struct ReplicaStore<E: Env> {
     /// The index of the group.
     pub(super) group: usize,
     pub(super) cuts: Arc<Cuts<E>>,
+    pub(crate) on_applied: OnceLock<Box<OnApplied>>,
     pending: RwLock<E, Pending>,
 }
+
+/// Gets the new applied index, with the entries up to it. After a snapshot it gets none. It runs in the rounds, and must not block.
+type OnApplied = dyn Fn(u64, &[Entry]) + Send + Sync;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Phase {
@@ -213,6 +217,7 @@ impl<E: Env> ReplicaStore<E> {
             tabled: Mutex::<E, _>::default(),
             group: index,
             cuts: cuts.clone(),
+            on_applied: OnceLock::new(),
             pending: RwLock::<E, _>::new(Pending::default()),
         };
         Ok((0..groups).map(|index| Arc::new(store(index))).collect())
@@ -269,6 +274,12 @@ impl<E: Env> ReplicaStore<E> {
     /// Refuses writes with this error, or accepts them again.
     pub(super) fn note_room(&self, room: Result<()>) {
         self.pending.write().full = room.err();
+    }
+
+    /// Fails while the nodes have no space for writes without a range delete.
+    #[cfg(feature = "replicated")]
+    pub(crate) fn check_room(&self) -> Result<()> {
+        self.pending.read().full.clone().map_or(Ok(()), Err)
     }
 
     /// Returns the bytes of writes that wait for a majority.

@@ -109,12 +109,12 @@ impl<E: Env> Stopped<E> {
         Ok(Latest { moments: snapshots.collect::<Result<_>>()?, last })
     }
 
-    /// Returns the latest copy of a group, among those of `nodes` that have got all data.
+    /// Returns the latest copy of a group with its last index, among those of `nodes` that have got all data.
     #[cfg(feature = "replicated")]
-    pub(crate) fn latest_store(nodes: &[Stopped<E>], group: usize) -> Result<Option<Arc<dyn Store>>> {
+    pub(crate) fn latest_store(nodes: &[Stopped<E>], group: usize) -> Result<Option<(Arc<dyn Store>, u64)>> {
         Stopped::check_alike(nodes)?;
         let complete = nodes.iter().filter(|node| !node.lacks_past);
-        Ok(Stopped::latest_copy(complete, group).map(|(store, _)| store.clone() as _))
+        Ok(Stopped::latest_copy(complete, group).map(|(store, last)| (store.clone() as _, last.index)))
     }
 
     fn latest_copy<'n>(

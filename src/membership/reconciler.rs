@@ -237,6 +237,7 @@ impl<P: Platform> Membership<P> {
         }
         *self.reconciler.known.lock() = Some(metadata.clone());
         self.adoptions.notify();
+        self.service().iter().for_each(|service| service.adopted());
         Ok(())
     }
 

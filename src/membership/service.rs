@@ -55,6 +55,9 @@ pub trait Service<P: Platform>: Send + Sync {
         Ok(())
     }
 
+    /// Handles new metadata, once that is in force.
+    fn adopted(&self) {}
+
     /// Returns the passwords that let a node in.
     fn passwords(&self) -> Passwords {
         Passwords::default()

@@ -116,6 +116,8 @@ pub(super) struct RaftCore<E: Env> {
     last_at_tick: Option<u64>,
     /// The next frame records the commit index, even without entries.
     owes_commit: bool,
+    /// The leader announces each commit at once.
+    is_prompt: bool,
 }
 
 /// A ready state of the crate whose frame is not durable yet.
@@ -240,6 +242,7 @@ impl<E: Env> RaftCore<E> {
             succession: None,
             last_at_tick: None,
             owes_commit: false,
+            is_prompt: false,
         };
         // A crash may have come between the first snapshot and the state that ends the recovery. The replica may be a voter by now.
         let has_snapshot = nodes == 0 && core.members().contains(own);
@@ -371,6 +374,14 @@ impl<E: Env> RaftCore<E> {
     pub(super) fn record_commit(&mut self) {
         let is_idle = self.last_at_tick.replace(self.last()) == Some(self.last());
         self.owes_commit = is_idle && self.node.raft.raft_log.committed > self.durable_commit();
+    }
+
+    /// Sets whether the leader announces each commit at once, and not with the next entries or heartbeat.
+    pub(super) fn set_prompt(&mut self, is_prompt: bool) {
+        if std::mem::replace(&mut self.is_prompt, is_prompt) != is_prompt {
+            self.node.skip_bcast_commit(!is_prompt);
+            self.node.ping();
+        }
     }
 
     /// Returns the commit index that survives a crash.

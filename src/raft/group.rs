@@ -39,6 +39,8 @@ const PATIENCE_MIN: u32 = 20;
 const PATIENCE_MAX: u32 = 1200;
 /// Ticks between two attempts to apply committed entries when the disk is full.
 const APPLY_AGAIN_TICKS: u32 = 10;
+/// Ticks for which a replica with readers keeps its log short after the disk has refused it space.
+const THRIFT_TICKS: u32 = 50;
 /// Ticks in which a transfer must commit the work in flight.
 const HAND_OVER_TICKS: u32 = 10;
 /// Committed entries, and their bytes, that a follower buffers until the next tick: one batch applies as fast as one entry.
@@ -80,6 +82,12 @@ pub(super) struct GroupShared<E: Env> {
     pub(super) settled: AtomicU64,
     /// The program reads this replica even without a leader.
     pub(super) has_readers: AtomicBool,
+    /// The bytes of log that stay for those readers, unless the disk is full.
+    pub(super) history_bytes: AtomicU64,
+    /// Readers wait at a follower. So the leader announces each commit, and followers apply it at once.
+    pub(super) is_prompt: AtomicBool,
+    /// The leadership that the next tick tries to transfer.
+    pub(super) unwanted_lead: AtomicU64,
 }
 
 impl<E: Env> GroupShared<E> {
@@ -113,6 +121,9 @@ impl<E: Env> GroupShared<E> {
             target_number: AtomicU64::new(0),
             settled: AtomicU64::new(0),
             has_readers: AtomicBool::new(false),
+            history_bytes: AtomicU64::new(0),
+            is_prompt: AtomicBool::new(false),
+            unwanted_lead: AtomicU64::new(0),
         }
     }
 
@@ -181,6 +192,8 @@ pub(super) struct GroupDriver<E: Env> {
     apply_in: u32,
     /// The state machine knows that writes cannot commit for lack of space.
     is_held_up: bool,
+    /// The ticks that are left of [`THRIFT_TICKS`].
+    thrift_ticks: u32,
     /// Followers that were offered a snapshot and have not caught up since, with its index.
     copying: BTreeMap<ReplicaId, u64>,
     pub(super) leaving: Option<LeaderTransfer>,
@@ -206,6 +219,7 @@ impl<E: Env> GroupDriver<E> {
             stuck: None,
             apply_in: 0,
             is_held_up: false,
+            thrift_ticks: 0,
             copying: BTreeMap::new(),
             leaving: None,
             preferred_ticks: 0,
@@ -310,6 +324,9 @@ impl<E: Env> GroupDriver<E> {
     /// Records whether the node has space for more entries, and tells the state machine whether writes can commit.
     pub(super) fn look_at_room(&mut self, full: Option<&Error>) {
         self.group.is_full.store(full.is_some(), Ordering::Relaxed);
+        if full.is_some() && self.group.has_readers.load(Ordering::Relaxed) {
+            self.thrift_ticks = THRIFT_TICKS;
+        }
         let without = if self.core.is_leader() { self.core.without_room(full.is_some()) } else { None };
         if without.is_some() != std::mem::replace(&mut self.is_held_up, without.is_some()) {
             self.group.machine.has_room(without.map_or(Ok(()), |others| Err(no_room(full, &others))));
@@ -322,6 +339,7 @@ impl<E: Env> GroupDriver<E> {
             return Ok(());
         }
         self.apply_in = self.apply_in.saturating_sub(1);
+        self.thrift_ticks = self.thrift_ticks.saturating_sub(1);
         self.apply()?;
         self.core.tick();
         if self.group.has_readers.load(Ordering::Relaxed) && !self.group.is_full.load(Ordering::Relaxed) {
@@ -355,7 +373,8 @@ impl<E: Env> GroupDriver<E> {
         let mut ready = self.core.successors();
         let is_full = self.group.is_full.load(Ordering::Relaxed);
         let has_vote = self.core.members().votes(self.core.own());
-        let to = if ends || is_full || self.core.is_of_the_past() || !has_vote {
+        let is_unwanted = self.lead == Some(LeaderTerm(self.group.unwanted_lead.swap(0, Ordering::Relaxed)));
+        let to = if ends || is_unwanted || is_full || self.core.is_of_the_past() || !has_vote {
             ready.max_by_key(|replica| self.core.match_index(*replica))
         } else if keeps_lead {
             None
@@ -382,18 +401,24 @@ impl<E: Env> GroupDriver<E> {
         self.copying.retain(|replica, _| !core.is_close(*replica));
         let durable = self.group.machine.durable();
         planted!(self.group.env, "raft_cut_to_applied" => let durable = core.applied_to());
-        let wants_flush = core.log().bytes_from(durable + 1) > bytes_max / 2;
-        let lacked = core.match_index_min().filter(|_| bytes <= bytes_max);
+        // The log itself may have filled the disk, with data that is deleted by now.
+        let is_thrifty = self.thrift_ticks > 0;
+        let wants_flush =
+            core.log().bytes_from(durable + 1) > bytes_max / 2 || is_thrifty && durable < core.applied_to();
+        let lacked = core.match_index_min().filter(|_| bytes <= bytes_max && !is_thrifty);
         // Keep the entries that nearly caught-up followers still need.
         let close = core.others().filter(|other| core.is_close(*other)).map(|other| core.match_index(other));
         let copied = self.copying.iter().map(|(other, offered)| core.match_index(*other).max(*offered));
         let followed = close.chain(copied).min().filter(|_| bytes <= bytes_max * SNAPSHOT_LOGS);
-        ([lacked, followed].into_iter().flatten().fold(durable, u64::min), wants_flush)
+        let history_bytes = self.group.history_bytes.load(Ordering::Relaxed).min(bytes_max / 2);
+        let history = (history_bytes > 0 && !is_thrifty).then(|| core.log().index_before_last(history_bytes));
+        ([lacked, followed, history].into_iter().flatten().fold(durable, u64::min), wants_flush)
     }
 
     /// Publishes the leader and the term, and notifies watchers and state machine of changes.
     pub(super) fn see(&mut self) {
         let group = &self.group;
+        self.core.set_prompt(group.is_prompt.load(Ordering::Relaxed));
         let lead = self.core.lead().map(LeaderTerm);
         if self.lead != lead {
             if let Some(lost) = self.lead {
@@ -570,7 +595,8 @@ impl<E: Env> GroupDriver<E> {
         self.committed.extend(settled.committed);
         let bytes = || self.committed.iter().map(|entry| entry.data.len()).sum::<usize>();
         let has_change = self.committed.iter().any(|entry| is_change(&entry.data));
-        if self.core.is_leader() || has_change || self.committed.len() >= HELD_ENTRIES || bytes() >= HELD_BYTES {
+        let is_awaited = self.core.is_leader() || self.group.is_prompt.load(Ordering::Relaxed);
+        if is_awaited || has_change || self.committed.len() >= HELD_ENTRIES || bytes() >= HELD_BYTES {
             self.apply()?;
         }
         let applied = self.core.applied_to();

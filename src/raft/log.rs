@@ -402,6 +402,17 @@ impl<E: Env> GroupLog<E> {
         self.log.end().0.saturating_sub(self.location(index))
     }
 
+    /// Returns the last index that at least `bytes` bytes of log follow, or else that of the base.
+    pub(super) fn index_before_last(&self, bytes: u64) -> u64 {
+        let position = self.log.end().0.saturating_sub(bytes);
+        let (mut low, mut high) = (self.entries.base().index, self.entries.last().index);
+        while low < high {
+            let middle = low + (high - low).div_ceil(2);
+            (low, high) = if self.location(middle + 1) <= position { (middle, high) } else { (low, middle - 1) };
+        }
+        low
+    }
+
     /// Returns the position where the entry at `index` begins, or the end of the log if the entry does not exist yet.
     fn location(&self, index: u64) -> u64 {
         // The data may be empty and lie at the end of a file, so take the position of the entry's head.

@@ -3,13 +3,20 @@
 //! Both are filled in a directory beside their own, and get their name by one rename. So a directory of that name is complete.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::SystemTime;
 
-use super::View;
-use super::format::user_key;
-use super::node::{GROUP, Shared, node_dir, node_options};
+use super::data::{check_size, checked};
+use super::expiry::{put_deadline, system_time};
+use super::format::{DEADLINE_KEYS, USER_KEYS, user_key};
+use super::node::{GROUP, node_dir, node_options};
+use super::supervisor::Shared;
+use super::{Revision, View};
 use crate::base::{Error, Result};
 use crate::cluster::{Bootstrap, Stopped};
-use crate::env::{DirEntry, Disk, NodeId, StdEnv};
+use crate::command::MemoryStore;
+use crate::command::store::Store;
+use crate::env::{DirEntry, Disk, NodeId, OpenMode, StdEnv};
 use crate::lsm::{Durability, Engine, Entry, Options, WriteBatch};
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::raft::NodeConfig;
@@ -18,16 +25,15 @@ use crate::runtime::Platform;
 /// The bytes of one write while data is copied.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Passes `entries` to `write` in batches, with the keys that `key_of` returns.
+/// Passes `entries` to `write` in batches, to which `add` adds each.
 fn copy(
     entries: impl Iterator<Item = Result<Entry>>,
-    key_of: impl Fn(Vec<u8>) -> Result<Vec<u8>>,
+    add: impl Fn(&mut WriteBatch, Entry) -> Result<()>,
     mut write: impl FnMut(WriteBatch) -> Result<()>,
 ) -> Result<()> {
     let mut batch = WriteBatch::new();
     for entry in entries {
-        let Entry { key, value } = entry?;
-        batch.put(key_of(key)?, value);
+        add(&mut batch, entry?)?;
         if batch.bytes() >= BATCH_BYTES {
             write(std::mem::take(&mut batch))?;
         }
@@ -73,7 +79,17 @@ pub(super) fn write<P: Platform>(view: &View, dir: &Path, options: &Options) -> 
     }
     create::<P>(&dir, |partial| {
         let engine = Engine::open_in(env, partial, Options { durability: Durability::Buffered, ..plain(options) })?;
-        copy(view.iter(), Ok, |batch| engine.write(batch).map(drop))?;
+        let add = |batch: &mut WriteBatch, Entry { key, value }| {
+            let ttl = |deadline: SystemTime| {
+                deadline.duration_since(system_time(P::current().wall().millis())).unwrap_or_default()
+            };
+            match view.expires_at(&key)? {
+                Some(deadline) => batch.put_with_ttl(key, value, ttl(deadline)),
+                None => batch.put(key, value),
+            }
+            Ok(())
+        };
+        copy(view.iter(), add, |batch| engine.write(batch).map(drop))?;
         engine.flush()?;
         engine.close()
     })
@@ -92,16 +108,20 @@ pub(super) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
         let what = format!("{} has the keyspace {name}, and a replicated map has none", backup.display());
         return Err(Error::invalid_argument(what));
     }
-    let entries = source.iter().map(|entry| {
-        entry.and_then(|entry| super::data::check_size(entry.key.len() + entry.value.len()).map(|()| entry))
-    });
+    let add = |batch: &mut WriteBatch, Entry { key, value }| {
+        check_size(key.len() + value.len())?;
+        let (deadline_us, key) = (source.expiry(&key)?, user_key(checked(&key)?));
+        deadline_us.into_iter().for_each(|deadline_us| put_deadline(batch, &key, &value, deadline_us.div_ceil(1000)));
+        batch.put(key, value);
+        Ok(())
+    };
     // It lies within the directory of the node, so only an earlier start has written there.
     let dir = node_dir::<P>(&shared.dir).0;
     partial_of::<P>(&dir).clear(&[])?;
     create::<P>(&dir, |partial| {
         let bootstrap = Bootstrap::begin(P::current(), partial, shared.options.clone(), 2)?;
-        let (store, key_of) = (bootstrap.store(GROUP), |key: Vec<u8>| super::data::checked(&key).map(user_key));
-        copy(entries, key_of, |mut batch| store.write(&mut batch).map(drop))?;
+        let store = bootstrap.store(GROUP);
+        copy(source.iter(), add, |mut batch| store.write(&mut batch).map(drop))?;
         let log_bytes = shared.cluster.log_bytes;
         bootstrap.finish(NodeConfig { number: NodeId(1), nodes: nodes as u64, lanes: 1, log_bytes })
     })
@@ -115,14 +135,44 @@ pub(super) fn found<P: Platform>(shared: &Shared<P>, backup: &Path, nodes: usize
 /// # Errors
 /// A node runs, is damaged or belongs to another cluster; none has the data; `backup` or its `.partial` is not empty; or the disk fails.
 pub fn rescue(nodes: impl IntoIterator<Item: AsRef<Path>>, backup: impl AsRef<Path>, options: Options) -> Result<()> {
+    let nodes = nodes.into_iter().map(|dir| (StdEnv, dir.as_ref().to_owned()));
+    read_stopped(nodes, options.clone(), |view| write::<StdEnv>(&view, backup.as_ref(), &options))
+}
+
+/// Passes the latest data of stopped nodes to `read`.
+fn read_stopped<P: Platform, T>(
+    nodes: impl Iterator<Item = (P, PathBuf)>,
+    options: Options,
+    read: impl FnOnce(View) -> Result<T>,
+) -> Result<T> {
     let options = node_options(options)?;
-    let open = |dir: &Path| match node_dir::<StdEnv>(dir) {
-        node if node.has(NodeFile::Engine) => Stopped::open(&StdEnv, &node.0, options.clone()),
-        _ => Err(Error::not_found(format_args!("{} is not the directory of a node", dir.display()))),
+    let open = |(env, dir): (P, PathBuf)| match has_node(&env, &dir) {
+        true => Stopped::open(&env, &node_dir::<P>(&dir).0, options.clone()),
+        false => Err(Error::not_found(format_args!("{} is not the directory of a node", dir.display()))),
     };
-    let nodes: Vec<_> = nodes.into_iter().map(|dir| open(dir.as_ref())).collect::<Result<_>>()?;
+    let nodes: Vec<_> = nodes.map(open).collect::<Result<_>>()?;
     let lacks_data = || Error::not_found("none of these nodes had got the data of its cluster: name another one");
-    let latest = Stopped::latest_store(&nodes, GROUP)?.ok_or_else(lacks_data)?;
-    write::<StdEnv>(&View(Ok(latest)), backup.as_ref(), &options)?;
-    nodes.into_iter().try_for_each(Stopped::close)
+    let (store, index) = Stopped::latest_store(&nodes, GROUP)?.ok_or_else(lacks_data)?;
+    let read = read(View { store: Ok(store), revision: Revision::after(0, index) })?;
+    nodes.into_iter().try_for_each(Stopped::close).map(|()| read)
+}
+
+fn has_node<P: Platform>(env: &P, dir: &Path) -> bool {
+    env.disk().open(&node_dir::<P>(dir).path(NodeFile::Engine), OpenMode::Read).is_ok()
+}
+
+/// Copies the map into memory, as [`rescue`] reads it from the stopped nodes that `machines` have in `dir`. The simulator calls it.
+#[doc(hidden)]
+pub fn load_stopped<P: Platform>(machines: &[P], dir: &Path, options: Options) -> Result<View> {
+    let nodes = machines.iter().filter(|env| has_node(*env, dir)).map(|env| (env.clone(), dir.to_owned()));
+    read_stopped(nodes, options, |View { store, revision }| {
+        let (store, memory, mut batch) = (store?, MemoryStore::<P>::new(), WriteBatch::new());
+        let mut walk = store.walk(DEADLINE_KEYS.0, USER_KEYS.1, false)?;
+        while let Some(key) = walk.key() {
+            batch.put(key, walk.value()?);
+            walk.next()?;
+        }
+        memory.write(&mut batch)?;
+        Ok(View { store: Ok(Arc::new(memory)), revision })
+    })
 }

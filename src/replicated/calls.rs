@@ -6,29 +6,36 @@ use std::time::Duration;
 
 #[cfg(doc)]
 use super::Replicated;
-use super::View;
 use super::cluster::address;
 use super::data::{check_size, checked};
-use super::format::{Request, USER_KEYS, split_number, user_key};
-use super::node::{GROUP, MapNode, Shared};
-use super::promise::Call;
+use super::format::{NEVER, Reply, Request, USER_KEYS, numbered, split_number, user_key};
+use super::lane::{Charge, Lane};
+use super::node::MapNode;
+use super::promise::{Call, Promise};
+use super::runner::guarded;
+use super::supervisor::Shared;
+use super::{Revision, StatusChanges, View, Watch};
 use crate::base::key::ValueKind;
 use crate::base::{Error, Result};
 use crate::cluster::bus::request::format::RequestKind;
 use crate::cluster::format::{Write, begin_entry, put_write};
-use crate::env::{Mono, StdEnv};
+use crate::env::StdEnv;
+use crate::lsm::ttl;
 use crate::lsm::{Value, WriteBatch};
 use crate::membership::changes::Unanswered;
 use crate::runtime::Platform;
-use crate::runtime::tasks::sleep;
+use crate::runtime::tasks::{sleep, timeout, unblock};
 
-/// The pause between two checks whether this node has applied an entry.
-const APPLY_PAUSE: Duration = Duration::from_millis(1);
+/// The pause between two checks whether this node has its copy of the map.
+const COPY_PAUSE: Duration = Duration::from_millis(10);
+/// The memory of the task that waits for a view.
+const TASK_BYTES: usize = 8 << 10;
 
 /// The calls of [`Replicated`] for `async` code, on any runtime; see [`Replicated::to_async`]. Cheap to clone.
 ///
 /// A call begins when its method returns, and not when it is awaited. Writes take effect in that order, also through clones. A read sees a
-/// write once that one's [`Call`] has ended. Errors are those of the blocking calls.
+/// write once that one's [`Call`] has ended. Errors are those of the blocking calls, and [`WouldBlock`](crate::ErrorKind::WouldBlock)
+/// while [too many calls](super::Cluster::waiting_bytes_max) wait.
 ///
 /// ```no_run
 /// # async fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
@@ -41,29 +48,71 @@ const APPLY_PAUSE: Duration = Duration::from_millis(1);
 /// # }
 /// ```
 #[derive(Clone)]
-pub struct AsyncReplicated<P: Platform = StdEnv>(pub(super) Arc<Shared<P>>);
+pub struct AsyncReplicated<P: Platform = StdEnv> {
+    pub(super) shared: Arc<Shared<P>>,
+    /// The time from the beginning of a call to its deadline.
+    pub(super) time: Option<Duration>,
+    pub(super) waiting_bytes_max: u64,
+}
 
-/// Returns the writes of a batch as an entry, with the keys of the group.
-fn entry_of(batch: &WriteBatch) -> Result<Vec<u8>> {
+/// Returns the request for a batch.
+fn request_of(batch: &WriteBatch) -> Result<Vec<u8>> {
     batch.accepted()?;
     check_size(batch.bytes())?;
-    let mut entry = begin_entry();
+    let (mut entry, expires) = (begin_entry(), batch.iter().any(|write| write.kind == ValueKind::PutTtl));
     for write in batch.iter() {
         let key = user_key(checked(write.key)?);
         match (write.keyspace, write.kind) {
+            (0, ValueKind::PutTtl) => {
+                let mut value = write.value.to_vec();
+                ttl::format::set_expiry(&mut value, 0);
+                let (ttl_us, value) = ttl::format::decode(&value).expect("the batch has encoded it");
+                put_write(&mut entry, Write::Put(&key, &numbered(ttl_us.div_ceil(1000), value)));
+            }
+            (0, ValueKind::Put) if expires => put_write(&mut entry, Write::Put(&key, &numbered(NEVER, write.value))),
             (0, ValueKind::Put) => put_write(&mut entry, Write::Put(&key, write.value)),
             (0, ValueKind::Delete) => put_write(&mut entry, Write::Delete(&key)),
             (0, ValueKind::RangeDelete) => {
                 let end = if write.value.is_empty() { USER_KEYS.1.to_vec() } else { user_key(checked(write.value)?) };
                 put_write(&mut entry, Write::DeleteRange(&key, Some(&end)));
             }
-            _ => return Err(Error::invalid_argument("a replicated map has no keyspaces, merges or keys that expire")),
+            _ => return Err(Error::invalid_argument("a replicated map has no keyspaces or merges")),
         }
     }
-    Ok(entry)
+    Ok(if expires { Request::Expiring(&entry) } else { Request::Write(&entry) }.encode())
 }
 
 impl<P: Platform> AsyncReplicated<P> {
+    /// Returns the same calls, each with a deadline `time` after its beginning, in place of [`Cluster::timeout`](super::Cluster::timeout).
+    ///
+    /// At its deadline a call fails with [`TimedOut`](crate::ErrorKind::TimedOut), and is withdrawn. A write that may have reached the leader
+    /// fails with [`Unknown`](crate::ErrorKind::Unknown). Prefer this to the timeout of a runtime, after which the call would go on.
+    #[must_use = "only the returned calls have the deadline"]
+    pub fn with_timeout(&self, time: Duration) -> AsyncReplicated<P> {
+        AsyncReplicated { time: Some(time), ..self.clone() }
+    }
+
+    /// Puts a request into a lane. `finish` gets its reply, and holds `more_bytes` until then.
+    fn enqueue<T: Send + 'static>(
+        &self,
+        lane: &Arc<Lane<P>>,
+        (request, more_bytes): (Vec<u8>, usize),
+        finish: impl FnOnce(Reply, Charge, Promise<T, P>) + Send + 'static,
+    ) -> Call<T, P> {
+        let charge = check_size(request.len())
+            .and_then(|()| lane.backlog.charge(request.capacity() + more_bytes, self.waiting_bytes_max));
+        let stopped = || Error::timed_out("the node has stopped before it had caught up with the leader");
+        let (promise, mut call) = if lane.writes { Call::new() } else { Call::or_else(stopped) };
+        match charge {
+            Ok(charge) => {
+                let ticket = lane.push(request, self.time, Box::new(move |reply| finish(reply, charge, promise)));
+                call.place = ticket.map(|ticket| (Arc::downgrade(lane), ticket));
+            }
+            Err(error) => promise.keep(Err(error)),
+        }
+        call
+    }
+
     /// Begins a call with the bytes of its request. `convert` turns its reply into its outcome.
     fn begin<T: Send + 'static>(
         &self,
@@ -71,13 +120,12 @@ impl<P: Platform> AsyncReplicated<P> {
         request: Result<Vec<u8>>,
         convert: fn(Option<Vec<u8>>) -> T,
     ) -> Call<T, P> {
-        let request = match request.and_then(|request| check_size(request.len()).map(|()| request)) {
-            Ok(request) => request,
-            Err(error) => return Call::failed(error),
+        let finish = move |reply: Reply, charge, promise: Promise<T, P>| {
+            drop(charge);
+            promise.keep(reply.map(convert));
         };
-        let (promise, call) = Call::new();
-        self.0.lane(writes).push(request, Box::new(move |reply| promise.keep(reply.map(convert))));
-        call
+        let lane = if writes { &self.shared.writes } else { &self.shared.reads };
+        request.map_or_else(Call::failed, |request| self.enqueue(lane, (request, 0), finish))
     }
 
     /// Begins a [`get`](Replicated::get).
@@ -93,6 +141,13 @@ impl<P: Platform> AsyncReplicated<P> {
         self.write(batch)
     }
 
+    /// Begins a [`put_with_ttl`](Replicated::put_with_ttl).
+    pub fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Call<(), P> {
+        let mut batch = WriteBatch::new();
+        batch.put_with_ttl(key, value, ttl);
+        self.write(batch)
+    }
+
     /// Begins a [`delete`](Replicated::delete).
     pub fn delete(&self, key: impl AsRef<[u8]>) -> Call<(), P> {
         let mut batch = WriteBatch::new();
@@ -102,7 +157,7 @@ impl<P: Platform> AsyncReplicated<P> {
 
     /// Begins a [`write`](Replicated::write).
     pub fn write(&self, batch: WriteBatch) -> Call<(), P> {
-        self.begin(true, entry_of(&batch).map(|entry| Request::Write(&entry).encode()), drop)
+        self.begin(true, request_of(&batch), drop)
     }
 
     /// Begins a [`compare_and_set`](Replicated::compare_and_set).
@@ -125,53 +180,131 @@ impl<P: Platform> AsyncReplicated<P> {
 
     /// Begins a [`snapshot`](Replicated::snapshot).
     pub fn snapshot(&self) -> Call<View, P> {
-        let stopped = || Error::timed_out("the node has stopped before it had caught up with the leader");
-        let ((promise, call), shared, since) = (Call::or_else(stopped), self.0.clone(), P::current().now());
-        let finish = move |reply: Result<Option<Vec<u8>>>| {
-            let index = reply.map(|index| index.as_deref().and_then(split_number).map_or(u64::MAX, |(index, _)| index));
-            match index.and_then(|index| Ok((index, shared.node()?))) {
-                Ok((index, node)) => {
-                    let own = node.clone();
-                    node.spawn("view", async move { promise.keep(own.view_at(index, since).await) });
-                }
-                Err(error) => promise.keep(Err(error)),
-            }
+        self.read_view(0, |_, view| async { Ok(view) })
+    }
+
+    /// Begins a [`query`](Replicated::query).
+    pub fn query(&self, name: &str, argument: impl AsRef<[u8]>) -> Call<Vec<u8>, P> {
+        let Some(query) = self.shared.cluster.queries.get(name).cloned() else {
+            return Call::failed(Error::invalid_argument(format_args!(
+                "this node has no query {name:?}: add it by Cluster::query"
+            )));
         };
-        self.0.lane(false).push(Request::Index.encode(), Box::new(finish));
-        call
+        let (name, argument) = (name.to_owned(), argument.as_ref().to_vec());
+        self.read_view(argument.len(), |node, view| async move {
+            let (_turn, time, own) = (node.queries.acquire().await, node.cluster.command_time(), name.clone());
+            let running =
+                unblock::<P, _, _>("query", move || guarded::<P, _>("query", &own, || query(&view, &argument)));
+            let stuck = |_| {
+                Error::timed_out(format!(
+                    "the query {name:?} has not returned in {time:?}; see Cluster::command_timeout"
+                ))
+            };
+            timeout::<P, _>(time, running).await.map_err(stuck)?.unwrap_or_else(|_| Err(Error::closed()))
+        })
+    }
+
+    /// Begins a call that passes a current view to `read`, which holds `bytes`.
+    fn read_view<T: Send + 'static, F: Future<Output = Result<T>> + Send>(
+        &self,
+        bytes: usize,
+        read: impl FnOnce(Arc<MapNode<P>>, View) -> F + Send + 'static,
+    ) -> Call<T, P> {
+        let (shared, time, since) = (self.shared.clone(), self.time, P::current().now());
+        shared.node().iter().for_each(|node| node.ask_for_promptness());
+        self.enqueue(
+            &self.shared.reads,
+            (Request::Index.encode(), bytes + TASK_BYTES),
+            move |reply, charge, promise| {
+                let index =
+                    reply.map(|index| index.as_deref().and_then(split_number).map_or(u64::MAX, |(index, _)| index));
+                let (index, node) = match index.and_then(|index| Ok((index, shared.node()?))) {
+                    Ok(found) => found,
+                    Err(error) => return promise.keep(Err(error)),
+                };
+                node.clone().spawn("view", async move {
+                    let left = time.map(|time| time.saturating_sub(P::current().now().since(since)));
+                    let work = async {
+                        let view = node.view_at(index, left.unwrap_or(node.cluster.timeout)).await?;
+                        read(node.clone(), view).await
+                    };
+                    let outcome = within::<P, _>(left, work).await;
+                    drop(charge);
+                    promise.keep(outcome.unwrap_or_else(|| Err(Error::timed_out("the read has passed its deadline"))));
+                });
+            },
+        )
+    }
+
+    /// As [`watch`](Replicated::watch).
+    pub fn watch(&self, prefix: impl AsRef<[u8]>, after: Revision) -> Watch<P> {
+        Watch::new(self.shared.clone(), prefix.as_ref(), after)
+    }
+
+    /// As [`changes`](Replicated::changes).
+    pub fn changes(&self) -> StatusChanges<P> {
+        StatusChanges::new(self.shared.clone())
+    }
+
+    /// Begins a [`hand_over`](Replicated::hand_over).
+    pub fn hand_over(&self) -> Call<(), P> {
+        let time = self.time.unwrap_or(self.shared.cluster.timeout);
+        self.at_node("hand-over", |node| async move { node.hand_over(time).await })
     }
 
     /// Begins a [`forget`](Replicated::forget).
     pub fn forget(&self, node: impl AsRef<str>) -> Call<(), P> {
-        let (own, name) = match self.0.node().and_then(|own| Ok((own.name_of(node.as_ref())?, own))) {
-            Ok((name, own)) => (own, name),
-            Err(error) => return Call::failed(error),
-        };
-        let ((promise, call), node) = (Call::new(), own.clone());
-        own.spawn("forget", async move {
-            let changed = node.membership.request_change(RequestKind::Forget, name.as_bytes(), &mut false).await;
-            promise.keep(changed.map_err(|why| match why {
+        let (address, time) = (node.as_ref().to_owned(), self.time);
+        self.at_node("forget", |node| async move {
+            let name = node.name_of(&address)?;
+            let changed =
+                within::<P, _>(time, node.membership.request_change(RequestKind::Forget, name.as_bytes(), &mut false))
+                    .await;
+            changed.unwrap_or(Err(Unanswered::Unknown)).map_err(|why| match why {
                 Unanswered::Refused(why) => Error::invalid_argument(why),
                 Unanswered::Unknown => Error::unknown(node.obstacle()),
                 Unanswered::NoLeader => Error::timed_out(node.obstacle()),
-            }));
-        });
-        call
+            })
+        })
+    }
+
+    /// Begins a call that is a task of the open node.
+    fn at_node<F: Future<Output = Result<()>> + Send + 'static>(
+        &self,
+        name: &'static str,
+        task: impl FnOnce(Arc<MapNode<P>>) -> F,
+    ) -> Call<(), P> {
+        self.shared.node().map_or_else(Call::failed, |node| {
+            let ((promise, call), task) = (Call::new(), task(node.clone()));
+            node.spawn(name, async move { promise.keep(task.await) });
+            call
+        })
+    }
+}
+
+/// Completes with `work`, or with none after `time`.
+async fn within<P: Platform, F: Future>(time: Option<Duration>, work: F) -> Option<F::Output> {
+    match time {
+        Some(time) => timeout::<P, _>(time, work).await.ok(),
+        None => Some(work.await),
     }
 }
 
 impl<P: Platform> MapNode<P> {
-    /// Returns a view once this node has applied the entry at `index`. The call was made at `since`.
-    async fn view_at(&self, index: u64, since: Mono) -> Result<View> {
-        // A node that leaves drops its data.
-        let has_entry = || self.applied() >= index && self.membership.has_replica(GROUP);
-        while P::current().now().since(since) < self.cluster.timeout {
-            if let Some(Ok(view)) = has_entry().then(|| self.view()).filter(|_| has_entry()) {
-                return Ok(view);
+    /// Returns a view once this node has applied the entry at `index`. Waits for `time` at most.
+    async fn view_at(&self, index: u64, time: Duration) -> Result<View> {
+        let wait = async {
+            self.feed.reach(index).await;
+            loop {
+                match self.view() {
+                    Ok(view) if view.revision.index > index => return Ok(view),
+                    Err(error) if !error.is_retryable() => return Err(error),
+                    _ => sleep::<P>(COPY_PAUSE).await,
+                }
             }
-            sleep::<P>(APPLY_PAUSE).await;
-        }
-        Err(Error::timed_out(format_args!("this node has not caught up with the leader in {:?}", self.cluster.timeout)))
+        };
+        let late = |_| Error::timed_out(format_args!("this node has not caught up with the leader in {time:?}"));
+        timeout::<P, _>(time, wait).await.map_err(late)?
     }
 
     /// Returns the name that the metadata has for the node at an address.
@@ -187,6 +320,6 @@ impl<P: Platform> MapNode<P> {
 
 impl<P: Platform> fmt::Debug for AsyncReplicated<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AsyncReplicated").field("dir", &self.0.dir).finish_non_exhaustive()
+        f.debug_struct("AsyncReplicated").field("dir", &self.shared.dir).finish_non_exhaustive()
     }
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Data;
+use super::{Data, View};
 use crate::base::Result;
 use crate::env::NodeId;
 use crate::failure;
@@ -16,7 +16,11 @@ use crate::membership::addresses::NodeAddresses;
 use crate::membership::node_list::NodeList;
 use crate::membership::{Failure, NodeSettings, Program};
 
-type Command = dyn Fn(&mut Data<'_>, &[u8]) -> Result<Vec<u8>> + Send + Sync;
+pub(super) type Command = dyn Fn(&mut Data<'_>, &[u8]) -> Result<Vec<u8>> + Send + Sync;
+type Query = dyn Fn(&View, &[u8]) -> Result<Vec<u8>> + Send + Sync;
+
+/// The default of [`Cluster::command_timeout`].
+const COMMAND_TIME: Duration = Duration::from_secs(20);
 
 /// The nodes of a cluster and this one among them, with the commands that it can run.
 ///
@@ -42,9 +46,13 @@ pub struct Cluster {
     pub(super) secret_file: Option<PathBuf>,
     pub(super) backup: Option<PathBuf>,
     pub(super) commands: BTreeMap<String, Arc<Command>>,
+    pub(super) queries: BTreeMap<String, Arc<Query>>,
     pub(super) timeout: Duration,
+    command_timeout: Option<Duration>,
+    pub(super) waiting_bytes_max: u64,
     pub(super) memory: Duration,
     pub(super) log_bytes: u64,
+    pub(super) history_bytes: u64,
 }
 
 /// A network that knows the addresses of its nodes, such as that of the simulator.
@@ -71,9 +79,13 @@ impl Cluster {
             secret_file: None,
             backup: None,
             commands: BTreeMap::new(),
+            queries: BTreeMap::new(),
             timeout: Duration::from_secs(10),
+            command_timeout: None,
+            waiting_bytes_max: 256 << 20,
             memory: Duration::from_secs(24 * 3600),
             log_bytes: 1 << 30,
+            history_bytes: 16 << 20,
         }
     }
 
@@ -97,8 +109,8 @@ impl Cluster {
 
     /// Lets a new cluster begin with the data of a [backup](super::Replicated::backup), or of any closed database without keyspaces.
     ///
-    /// The first node of the list reads it, and the others get the data from that one. The directory is only read. Once there is a
-    /// cluster, the setting has no effect. Keys that expire in the database stay for ever.
+    /// The first node of the list reads it. The others ignore the setting, and get the data from that one. The directory is only read. Once
+    /// there is a cluster, the setting has no effect. Keys that expire keep their deadlines.
     pub fn founded_on(self, backup: impl Into<PathBuf>) -> Cluster {
         Cluster { backup: Some(backup.into()), ..self }
     }
@@ -119,8 +131,40 @@ impl Cluster {
         self
     }
 
-    /// Sets how long a call looks for a leader and waits for its answer. The default is 10 seconds. The time begins anew whenever an
-    /// earlier call of the handle gets its answer.
+    /// Adds a query for [`query`](super::Replicated::query): a function that reads a current view, and writes nothing.
+    ///
+    /// It runs at the node that calls it, beside the commands and up to 15 other queries. A panic fails only its call.
+    pub fn query(
+        mut self,
+        name: impl Into<String>,
+        run: impl Fn(&View, &[u8]) -> Result<Vec<u8>> + Send + Sync + 'static,
+    ) -> Cluster {
+        self.queries.insert(name.into(), Arc::new(run));
+        self
+    }
+
+    /// Sets how long a command or a query may run. The default is 20 seconds, or the [`timeout`](Self::timeout) if that is longer.
+    ///
+    /// Then its call fails without an effect. After a command, the leader also hands over, and the other writes go on. The function keeps
+    /// its thread until it returns. A node refuses a command of which three calls are stuck there.
+    pub fn command_timeout(self, time: Duration) -> Cluster {
+        Cluster { command_timeout: Some(time), ..self }
+    }
+
+    pub(super) fn command_time(&self) -> Duration {
+        self.command_timeout.unwrap_or(self.timeout.max(COMMAND_TIME))
+    }
+
+    /// Limits the memory of the writes that wait at this node, and likewise that of the reads. The default is 256 MiB.
+    ///
+    /// Beyond it, [`async` calls](super::AsyncReplicated) fail at once with [`WouldBlock`](crate::ErrorKind::WouldBlock). A call counts 400
+    /// bytes beside its keys and values. A single call always passes, and so do blocking calls, since their threads limit them.
+    pub fn waiting_bytes_max(self, bytes: u64) -> Cluster {
+        Cluster { waiting_bytes_max: bytes, ..self }
+    }
+
+    /// Sets how long a call looks for a leader and waits for its answer. The default is 10 seconds. The time begins anew whenever the
+    /// leader ends an earlier call, of any node. [`with_timeout`](super::AsyncReplicated::with_timeout) sets a deadline instead.
     pub fn timeout(self, timeout: Duration) -> Cluster {
         Cluster { timeout, ..self }
     }
@@ -135,6 +179,13 @@ impl Cluster {
     /// the least is 1 MiB.
     pub fn log_bytes(self, bytes: u64) -> Cluster {
         Cluster { log_bytes: bytes.max(1 << 20), ..self }
+    }
+
+    /// Sets the bytes of log that this node keeps at least for [watches](super::Replicated::watch) that are behind. The default is 16 MiB,
+    /// and the most is half of [`log_bytes`](Self::log_bytes). A node keeps none while its disk is full, and has none after it has copied
+    /// all data.
+    pub fn history_bytes(self, bytes: u64) -> Cluster {
+        Cluster { history_bytes: bytes, ..self }
     }
 
     /// Returns the same settings for the only first node of a cluster.

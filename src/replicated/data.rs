@@ -1,27 +1,24 @@
-//! The keys of the user in the store of a group: [`Data`] for a command, a [`View`] for a reader, and the [`Scan`] of both.
+//! [`Data`]: the map as a command reads and writes it, and the limits of keys and calls.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt;
-use std::ops::{Bound, RangeBounds};
-use std::sync::Arc;
+use std::ops::RangeBounds;
+use std::time::{Duration, SystemTime};
 
-use super::format::{USER_KEYS, user_key};
+use super::expiry::{Staging, deadline_of, millis, system_time};
+use super::format::{NEVER, numbered, successor, user_key};
+use super::scan::{Scan, SharedHidden, span, split_put};
 use crate::base::{Error, Result};
-use crate::command::store::{Store, Walk};
+use crate::command::store::{Store, Tree};
+use crate::lsm::Value;
 use crate::lsm::db_iter::Bounds;
-use crate::lsm::{Entry, Value, WriteBatch};
 
 /// The longest key. The engine takes a little more, and the difference is for prefixes.
-const KEY_BYTES_MAX: usize = 65_000;
+pub(super) const KEY_BYTES_MAX: usize = 65_000;
 /// The most bytes of one call, and of the writes of one command.
 pub(super) const CALL_BYTES_MAX: usize = 100 << 20;
 /// The bytes that a write needs in an entry, beside its key and value.
 const WRITE_BYTES: usize = 9;
-
-/// New values and deletions, by the keys of the group.
-type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
-
-static UNCHANGED: Changes = BTreeMap::new();
 
 /// Checks the length of a key.
 pub(super) fn checked(key: &[u8]) -> Result<&[u8]> {
@@ -45,13 +42,47 @@ pub(super) fn check_size(bytes: usize) -> Result<()> {
 /// No other write comes between its reads and its writes. These take effect together when the command returns `Ok`.
 pub struct Data<'a> {
     store: &'a dyn Store,
-    changes: Changes,
+    now_ms: u64,
+    writes: CommandWrites,
+    hidden: SharedHidden,
     bytes: usize,
 }
 
+/// The writes of a command, by the keys of the group. They take effect in the order of these fields.
+#[derive(Default)]
+pub(super) struct CommandWrites {
+    ranges: Vec<(Vec<u8>, Vec<u8>)>,
+    deletes: BTreeSet<Vec<u8>>,
+    /// Each value has its deadline in front.
+    puts: Tree,
+}
+
+impl CommandWrites {
+    pub(super) fn stage(&self, staging: &mut Staging<'_>) -> Result<()> {
+        self.ranges.iter().for_each(|(low, high)| staging.delete_range(low, high));
+        self.deletes.iter().try_for_each(|key| staging.delete(key))?;
+        let mut cursor = self.puts.cursor();
+        cursor.seek(&[]);
+        while let Some(key) = cursor.key() {
+            let (deadline_ms, value) = split_put(cursor.value());
+            staging.put(key, value, deadline_ms)?;
+            cursor.next();
+        }
+        Ok(())
+    }
+}
+
 impl<'a> Data<'a> {
-    pub(super) fn new(store: &'a dyn Store) -> Data<'a> {
-        Data { store, changes: Changes::new(), bytes: 0 }
+    pub(super) fn new(store: &'a dyn Store, now_ms: u64) -> Data<'a> {
+        Data { store, now_ms, writes: CommandWrites::default(), hidden: SharedHidden::default(), bytes: 0 }
+    }
+
+    /// Returns the time of the cluster at which this command takes effect, in whole milliseconds.
+    ///
+    /// It follows the median of the nodes' clocks. No later command gets an earlier time, whichever node leads. Every key that
+    /// [expires](Self::put_with_ttl) until this time is gone.
+    pub fn now(&self) -> SystemTime {
+        system_time(self.now_ms)
     }
 
     /// Returns the value of a key.
@@ -60,15 +91,49 @@ impl<'a> Data<'a> {
     /// The key is too long, the disk fails, or this node leads no more. Return the error from the command.
     pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
         let key = user_key(checked(key.as_ref())?);
-        self.changes.get(&key).map_or_else(|| self.store.get(&key), |new| Ok(new.as_deref().map(Value::from)))
+        match self.writes.puts.get(&key) {
+            Some(put) => Ok(Some(split_put(&put).1.into())),
+            None if self.is_deleted(&key) => Ok(None),
+            None => self.store.get(&key),
+        }
     }
 
-    /// Sets the value of a key.
+    /// Returns when a key expires; none if it stays, or does not exist.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
+    pub fn expires_at(&self, key: impl AsRef<[u8]>) -> Result<Option<SystemTime>> {
+        let key = user_key(checked(key.as_ref())?);
+        let deadline_ms = match self.writes.puts.get(&key) {
+            Some(put) => Some(split_put(&put).0).filter(|deadline_ms| *deadline_ms != NEVER),
+            None if self.is_deleted(&key) => None,
+            None => deadline_of(self.store, &key)?,
+        };
+        Ok(deadline_ms.map(system_time))
+    }
+
+    fn is_deleted(&self, key: &[u8]) -> bool {
+        self.hidden.lock().around(key).is_some()
+    }
+
+    /// Sets the value of a key. The key does not expire, even if it did before.
     ///
     /// # Errors
     /// The key has more than 65,000 bytes, or the command's writes more than 100 MiB.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
-        self.change(key.as_ref(), Some(value.as_ref()))
+        self.put_with_ttl(key, value, Duration::MAX)
+    }
+
+    /// Sets the value of a key, which expires `ttl` after [`now`](Self::now); see
+    /// [`Replicated::put_with_ttl`](super::Replicated::put_with_ttl).
+    ///
+    /// # Errors
+    /// As [`put`](Self::put).
+    pub fn put_with_ttl(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
+        let key = self.count_write(key.as_ref(), value.as_ref().len())?;
+        self.writes.deletes.remove(&key);
+        self.writes.puts.insert(&key, &numbered(self.now_ms.saturating_add(millis(ttl)), value.as_ref()), 0);
+        Ok(())
     }
 
     /// Removes a key.
@@ -76,168 +141,64 @@ impl<'a> Data<'a> {
     /// # Errors
     /// As [`put`](Self::put).
     pub fn delete(&mut self, key: impl AsRef<[u8]>) -> Result<()> {
-        self.change(key.as_ref(), None)
-    }
-
-    fn change(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<()> {
-        let key = user_key(checked(key)?);
-        let size = |value: Option<&[u8]>| WRITE_BYTES + key.len() + value.map_or(0, <[u8]>::len);
-        let bytes = self.bytes + size(value) - self.changes.get(&key).map_or(0, |before| size(before.as_deref()));
-        check_size(bytes)?;
-        self.bytes = bytes;
-        self.changes.insert(key, value.map(<[u8]>::to_vec));
+        let key = self.count_write(key.as_ref(), 0)?;
+        self.hidden.lock().add(&key, &successor(&key));
+        self.writes.puts.remove(&key);
+        self.writes.deletes.insert(key);
         Ok(())
     }
 
-    /// Scans the keys in a range.
-    pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Scan<'_> {
-        Scan::new(Ok(self.store), &self.changes, Bounds::from_range(&range))
-    }
-
-    /// Scans the keys that begin with `prefix`.
-    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Scan<'_> {
-        Scan::new(Ok(self.store), &self.changes, Bounds::from_prefix(prefix.as_ref()))
-    }
-
-    /// Adds the command's writes to `batch`.
-    pub(super) fn finish(self, batch: &mut WriteBatch) {
-        for (key, value) in self.changes {
-            match value {
-                Some(value) => batch.put(key, value),
-                None => batch.delete(key),
-            }
-        }
-    }
-}
-
-/// The map at one moment, read from this node's disk; see [`snapshot`](super::Replicated::snapshot) and
-/// [`local`](super::Replicated::local).
-///
-/// Later writes do not change it. While it lives, the node keeps the values that they replace.
-#[derive(Clone)]
-pub struct View(pub(super) Result<Arc<dyn Store>>);
-
-impl View {
-    /// Returns the value of a key.
+    /// Removes all keys in a range. That is one short write, however many they are.
     ///
     /// # Errors
-    /// The key is too long, the disk fails, or the node is closed.
-    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
-        self.0.clone()?.get(&user_key(checked(key.as_ref())?))
+    /// The command's writes have more than 100 MiB.
+    pub fn delete_range<K: AsRef<[u8]>>(&mut self, range: impl RangeBounds<K>) -> Result<()> {
+        let (low, high) = span(Bounds::from_range(&range));
+        if low < high {
+            self.set_bytes(self.bytes + WRITE_BYTES + low.len() + high.len())?;
+            self.hidden.lock().add(&low, &high);
+            self.writes.puts.remove_range(&low, Some(&high), &mut Default::default());
+            self.writes.ranges.push((low, high));
+        }
+        Ok(())
     }
 
-    /// Scans all keys.
-    pub fn iter(&self) -> Scan<'_> {
-        self.prefix("")
+    /// Counts the bytes of a write, in place of an earlier one of the same key. Returns the key of the group.
+    fn count_write(&mut self, key: &[u8], value_bytes: usize) -> Result<Vec<u8>> {
+        let key = user_key(checked(key)?);
+        let size = |value_bytes| WRITE_BYTES + key.len() + value_bytes;
+        let put = self.writes.puts.get(&key).map(|put| split_put(&put).1.len());
+        let before = put.or(self.writes.deletes.contains(&key).then_some(0));
+        self.set_bytes(self.bytes + size(value_bytes) - before.map_or(0, size))?;
+        Ok(key)
     }
 
-    /// Scans the keys in a range.
-    pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Scan<'_> {
+    fn set_bytes(&mut self, bytes: usize) -> Result<()> {
+        check_size(bytes).map(|()| self.bytes = bytes)
+    }
+
+    /// Scans the keys in a range, as they are now. The command may write meanwhile.
+    pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Scan<'a> {
         self.scan(Bounds::from_range(&range))
     }
 
-    /// Scans the keys that begin with `prefix`.
-    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Scan<'_> {
+    /// Scans the keys that begin with `prefix`, as they are now. The command may write meanwhile.
+    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Scan<'a> {
         self.scan(Bounds::from_prefix(prefix.as_ref()))
     }
 
-    fn scan(&self, bounds: Bounds) -> Scan<'_> {
-        Scan::new(self.0.as_deref().map_err(Error::clone), &UNCHANGED, bounds)
-    }
-}
-
-impl<'a> IntoIterator for &'a View {
-    type Item = Result<Entry>;
-    type IntoIter = Scan<'a>;
-
-    fn into_iter(self) -> Scan<'a> {
-        self.iter()
-    }
-}
-
-/// Keys with their values, in the order of their bytes; `rev()` turns it. It ends after an error.
-#[must_use = "a scan reads nothing until it is iterated"]
-pub struct Scan<'a> {
-    store: Result<&'a dyn Store>,
-    changes: &'a Changes,
-    /// The keys that are left: from `low` to below `high`.
-    low: Vec<u8>,
-    high: Vec<u8>,
-    /// The walks from the front and from the back, once they have begun.
-    walks: [Option<Box<dyn Walk + 'a>>; 2],
-}
-
-impl<'a> Scan<'a> {
-    fn new(store: Result<&'a dyn Store>, changes: &'a Changes, Bounds { low, high }: Bounds) -> Scan<'a> {
-        let high = high.map_or_else(|| USER_KEYS.1.to_vec(), |high| user_key(&high));
-        Scan { store, changes, low: user_key(&low), high, walks: [None, None] }
+    fn scan(&self, bounds: Bounds) -> Scan<'a> {
+        Scan::new(Ok(self.store), bounds).below(&self.writes.puts, &self.hidden)
     }
 
-    fn step(&mut self, backward: bool) -> Result<Option<Entry>> {
-        while self.low < self.high {
-            let walk = match &mut self.walks[usize::from(backward)] {
-                Some(walk) => walk,
-                none => none.insert(self.store.clone()?.walk(&self.low, &self.high, backward)?),
-            };
-            let left = (Bound::Included(&self.low[..]), Bound::Excluded(&self.high[..]));
-            let stored = walk.key().filter(|key| RangeBounds::<[u8]>::contains(&left, *key));
-            let mut changed = self.changes.range::<[u8], _>(left);
-            let changed = if backward { changed.next_back() } else { changed.next() };
-            let comes_first =
-                |key: &[u8]| stored.is_none_or(|stored| if backward { key >= stored } else { key <= stored });
-            let (key, value) = match (changed.filter(|(key, _)| comes_first(key)), stored) {
-                (Some((key, value)), _) => (key.clone(), value.as_deref().map(Value::from)),
-                (None, Some(key)) => (key.to_vec(), Some(Value::from(walk.value()?))),
-                (None, None) => break,
-            };
-            if stored == Some(&key) {
-                walk.next()?;
-            }
-            match backward {
-                true => self.high.clone_from(&key),
-                false => self.low = [&key[..], &[0]].concat(),
-            }
-            if let Some(value) = value {
-                return Ok(Some(Entry { key: key[USER_KEYS.0.len()..].to_vec(), value }));
-            }
-        }
-        Ok(None)
-    }
-
-    fn advance(&mut self, backward: bool) -> Option<Result<Entry>> {
-        self.step(backward).inspect_err(|_| self.high.clear()).transpose()
-    }
-}
-
-impl Iterator for Scan<'_> {
-    type Item = Result<Entry>;
-
-    fn next(&mut self) -> Option<Result<Entry>> {
-        self.advance(false)
-    }
-}
-
-impl DoubleEndedIterator for Scan<'_> {
-    fn next_back(&mut self) -> Option<Result<Entry>> {
-        self.advance(true)
+    pub(super) fn finish(self) -> CommandWrites {
+        self.writes
     }
 }
 
 impl fmt::Debug for Data<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Data").field("writes", &self.changes.len()).finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for View {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("View").finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for Scan<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Scan").finish_non_exhaustive()
+        f.debug_struct("Data").field("written_bytes", &self.bytes).finish_non_exhaustive()
     }
 }
 
@@ -246,6 +207,7 @@ mod tests {
     use super::*;
     use crate::command::MemoryStore;
     use crate::env::StdEnv;
+    use crate::lsm::{Entry, WriteBatch};
     use proptest::collection::{btree_map, vec};
     use proptest::prelude::*;
 
@@ -253,30 +215,62 @@ mod tests {
         vec(prop_oneof![Just(0), Just(1), Just(0xff)], 0..3)
     }
 
+    fn store_of(keys: impl Iterator<Item: AsRef<[u8]>>) -> MemoryStore<StdEnv> {
+        let (store, mut batch) = (MemoryStore::new(), WriteBatch::new());
+        keys.for_each(|key| batch.put(user_key(key.as_ref()), "old"));
+        [b"j\xff", b"l\0"].iter().for_each(|beside| batch.put(beside, "not the user's"));
+        store.write(&mut batch).unwrap();
+        store
+    }
+
+    fn pair(entry: Result<Entry>) -> (Vec<u8>, Vec<u8>) {
+        entry.map(|entry| (entry.key, entry.value.to_vec())).unwrap()
+    }
+
     proptest! {
         #[test]
-        fn a_command_scans_its_own_writes_from_both_ends(
-            stored in btree_map(key(), Just(b"old".to_vec()), 0..12),
-            changes in btree_map(key(), any::<bool>(), 0..8),
-            prefix in key(),
-            turns in vec(any::<bool>(), 24),
+        fn a_scan_shows_the_writes_before_it_from_both_ends(
+            mut model in btree_map(key(), Just(b"old".to_vec()), 0..12),
+            steps in vec((0..12u8, key(), key()), 0..60),
         ) {
-            let (store, mut batch, mut model) = (MemoryStore::<StdEnv>::new(), WriteBatch::new(), stored.clone());
-            stored.iter().for_each(|(key, value)| batch.put(user_key(key), value));
-            [b"j\xff", b"l\0"].iter().for_each(|beside| batch.put(beside, "not the user's"));
-            store.write(&mut batch).unwrap();
-            let mut data = Data::new(&store);
-            for (key, is_put) in changes {
-                if is_put { data.put(&key, "new") } else { data.delete(&key) }.unwrap();
-                if is_put { model.insert(key, b"new".to_vec()) } else { model.remove(&key) };
+            let store = store_of(model.keys());
+            let mut data = Data::new(&store, 0);
+            let (mut scan, mut wanted) = (data.prefix(""), model.clone());
+            for (step, key, other) in steps {
+                match step {
+                    0 | 1 => drop((data.put(&key, &other), model.insert(key, other.clone()))),
+                    2..=4 => drop((data.delete(&key), model.remove(&key))),
+                    5 => {
+                        data.delete_range(key.clone()..other.clone()).unwrap();
+                        model.retain(|of, _| !(&key..&other).contains(&of));
+                    }
+                    6 => (scan, wanted) = (data.range(key.clone()..), model.clone().split_off(&key)),
+                    7 => {
+                        (scan, wanted) = (data.prefix(&key), model.clone());
+                        wanted.retain(|of, _| of.starts_with(&key));
+                    }
+                    8 | 9 => prop_assert_eq!(scan.next().map(pair), wanted.pop_first()),
+                    _ => prop_assert_eq!(scan.next_back().map(pair), wanted.pop_last()),
+                }
+                prop_assert_eq!(data.get(&other).unwrap().map(Vec::from), model.get(&other).cloned());
             }
-            let (mut scan, mut wanted) = (data.prefix(&prefix), model.iter().filter(|(key, _)| key.starts_with(&prefix)));
-            for backward in turns {
-                let (got, wanted) = if backward { (scan.next_back(), wanted.next_back()) } else { (scan.next(), wanted.next()) };
-                let got = got.map(|entry| entry.map(|entry| (entry.key, entry.value.to_vec())).unwrap());
-                prop_assert_eq!(got, wanted.map(|(key, value)| (key.clone(), value.clone())));
-            }
-            prop_assert_eq!(data.range(..=prefix.clone()).count(), model.range(..=prefix.clone()).count());
+            prop_assert!(data.prefix("").map(pair).eq(model.clone()));
+            let mut staging = Staging::new(&store, false);
+            data.finish().stage(&mut staging).unwrap();
+            store.write(&mut staging.batch).unwrap();
+            prop_assert!(Data::new(&store, 0).prefix("").map(pair).eq(model));
         }
+    }
+
+    #[test]
+    fn the_keys_taken_from_an_end_become_one_range() {
+        let store = store_of((0..100u8).map(|key| [key]));
+        let mut data = Data::new(&store, 0);
+        for _ in 0..40 {
+            data.delete(pair(data.prefix("").next().unwrap()).0).unwrap();
+            data.delete(pair(data.prefix("").next_back().unwrap()).0).unwrap();
+        }
+        let around = |key: u8| data.hidden.lock().around(&user_key(&[key])).unwrap();
+        assert_eq!((around(0), around(99)), (around(37), around(62)));
     }
 }

@@ -13,6 +13,10 @@
 //! | 4 | command | slice: name; maybe: key of `call_once`; slice: argument |
 //! | 5 | get | slice: key |
 //! | 6 | index of a current view | |
+//! | 7 | write with keys that expire | as 2. Each value has its time to live (8) in front, or [`NEVER`] |
+//!
+//! An ASK frame without a body says that readers wait at the sender. This frame, request 7 and [`Verdict::Queued`] go only to nodes of
+//! [`VERSION_WITH_EXPIRY`].
 //!
 //! An [`Answer`] is the body of a TOLD frame: the number of the attempt (8), its [`Verdict`] (1), and each [`Reply`] as a slice. A reply
 //! is empty, or 1 and a value, or 2, the kind of an error (1) and its text.
@@ -21,16 +25,22 @@
 //! |---|---|
 //! | `k`, a key of the user | its value |
 //! | `n` | the number of the last session (8) |
-//! | `s`, session (8) | its last executed call (8), the time of that (8) |
+//! | `s`, session (8) | its last executed call (8), the time of that (8); the first call whose reply is stored (8), if there is one |
+//! | `h`, node (8) | the session of that node's handle (8), the number of the attempt that has begun it (8) |
 //! | `r`, session (8), the number of a call modulo 256 (1) | the number of that call (8), its reply. An empty reply has no key |
 //! | `o`, the key of a `call_once` | its reply |
 //! | `t`, time (8), the key of a `call_once` | empty |
+//! | `c` | the time of the cluster at the last write (8) |
+//! | `d`, a key of the user | its deadline (8), a hash of its value (8) |
+//! | `e`, deadline (8), a key of the user | empty. It counts only while `d` has the same deadline |
 //!
-//! Numbers in keys are big-endian. Times are milliseconds since 1970.
+//! Numbers in keys are big-endian. Times are milliseconds since 1970. In an entry, the delete of a key directly after that of its `e` is an
+//! expiry.
 //!
 //! Example: attempt 1 with a get of `a` is `0100000000000000 0000000000000000 0000000000000000 05 02 6b61`.
 
 use crate::base::coding::{Decoder, get_u64, put_slice, put_u64};
+use crate::base::hash::hash64;
 use crate::base::{Error, ErrorKind};
 
 /// The most calls of an attempt. A session keeps the replies to so many.
@@ -42,6 +52,52 @@ pub const USER_KEYS: (&[u8], &[u8]) = (b"k", b"l");
 pub const SESSION_KEYS: (&[u8], &[u8]) = (b"s", b"t");
 /// The key of the number of the last session.
 pub const LAST_SESSION: &[u8] = b"n";
+/// The key of the cluster's time.
+pub(super) const TIME: &[u8] = b"c";
+/// The keys of the deadlines, and those of their schedule.
+pub(super) const DEADLINE_KEYS: (&[u8], &[u8]) = (b"d", b"e");
+pub(super) const SCHEDULE_KEYS: (&[u8], &[u8]) = (b"e", b"f");
+
+/// The deadline, or the time to live, of a key that does not expire.
+pub const NEVER: u64 = u64::MAX;
+/// The first version of the protocol whose leaders let keys expire.
+pub const VERSION_WITH_EXPIRY: u32 = 7;
+
+/// Returns the error for bytes that this version cannot read.
+pub(super) fn malformed(what: &str) -> Error {
+    Error::invalid_argument(format_args!("{what} is not understood: a later version has written it"))
+}
+
+/// Returns the key of the deadline for a [`user_key`], or the end of the deadlines for that of the user's keys.
+pub(super) fn deadline_key(key: &[u8]) -> Vec<u8> {
+    key.strip_prefix(USER_KEYS.0).map_or_else(|| DEADLINE_KEYS.1.to_vec(), |key| [DEADLINE_KEYS.0, key].concat())
+}
+
+/// Returns the stored deadline of a key with `value`.
+pub(super) fn deadline_record(deadline_ms: u64, value: &[u8]) -> Vec<u8> {
+    numbered(deadline_ms, &hash64(value, 0).to_le_bytes())
+}
+
+/// Returns the key in the schedule for a [`user_key`].
+pub(super) fn schedule_key(deadline_ms: u64, key: &[u8]) -> Vec<u8> {
+    [SCHEDULE_KEYS.0, &deadline_ms.to_be_bytes(), key.get(1..).unwrap_or_default()].concat()
+}
+
+/// Reads the deadline and the key of the user from a [`schedule_key`].
+pub(super) fn scheduled(key: &[u8]) -> Option<(u64, &[u8])> {
+    let (deadline, key) = key.strip_prefix(SCHEDULE_KEYS.0)?.split_first_chunk()?;
+    Some((u64::from_be_bytes(*deadline), key))
+}
+
+/// Returns the key of the session that the handle of a node has.
+pub(super) fn handle_key(node: u64) -> Vec<u8> {
+    [b"h", &node.to_be_bytes()[..]].concat()
+}
+
+/// Returns the first key after `key`.
+pub(super) fn successor(key: &[u8]) -> Vec<u8> {
+    [key, &[0]].concat()
+}
 
 /// Returns the key of the group for a key of the user.
 pub fn user_key(key: &[u8]) -> Vec<u8> {
@@ -66,6 +122,11 @@ pub fn replies_key(session: u64) -> Vec<u8> {
 /// Returns the key of the reply to a call.
 pub fn reply_key(session: u64, call: u64) -> Vec<u8> {
     [replies_key(session), vec![(call % CALLS_MAX as u64) as u8]].concat()
+}
+
+/// Returns whether a key is a [`reply_key`].
+pub(super) fn is_reply_key(key: &[u8]) -> bool {
+    key.starts_with(b"r")
 }
 
 /// Returns the key of the reply to a `call_once`.
@@ -108,6 +169,18 @@ impl SessionRecord {
         numbered(self.last_call, &self.used_ms.to_le_bytes())
     }
 
+    /// As [`encode`](Self::encode), with the first call whose reply is stored.
+    pub(super) fn encode_with(self, first_stored: Option<u64>) -> Vec<u8> {
+        let mut value = self.encode();
+        first_stored.into_iter().for_each(|call| put_u64(&mut value, call));
+        value
+    }
+
+    /// Reads that call from the stored value.
+    pub(super) fn first_stored(value: &[u8]) -> Option<u64> {
+        get_u64(value, 16)
+    }
+
     /// Reads the stored value.
     pub fn decode(value: &[u8]) -> Option<SessionRecord> {
         Some(SessionRecord { last_call: get_u64(value, 0)?, used_ms: get_u64(value, 8)? })
@@ -129,6 +202,8 @@ pub enum Request<'a> {
     Get(&'a [u8]),
     /// Asks for an index up to which the log has all acknowledged writes.
     Index,
+    /// As `Write`, with a time to live in front of each value.
+    Expiring(&'a [u8]),
 }
 
 fn put_maybe(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
@@ -170,6 +245,10 @@ impl<'a> Request<'a> {
                 put_slice(&mut out, key);
             }
             Request::Index => out.push(6),
+            Request::Expiring(writes) => {
+                out.push(7);
+                put_slice(&mut out, writes);
+            }
         }
         out
     }
@@ -182,8 +261,14 @@ impl<'a> Request<'a> {
             4 => Request::Command { name: from.slice()?, once: take_maybe(from)?, argument: from.slice()? },
             5 => Request::Get(from.slice()?),
             6 => Request::Index,
+            7 => Request::Expiring(from.slice()?),
             _ => return None,
         })
+    }
+
+    /// Returns whether the request with these bytes needs a leader of [`VERSION_WITH_EXPIRY`].
+    pub(super) fn needs_expiry(encoded: &[u8]) -> bool {
+        matches!(Request::take(&mut Decoder::new(encoded)), Some(Request::Expiring(_)))
     }
 
     /// Returns whether it changes nothing, and so needs no session.
@@ -281,6 +366,8 @@ pub enum Verdict {
     Lost = 3,
     /// The session has expired, and the attempt has executed nothing.
     Expired = 4,
+    /// The attempt waits behind other work, which makes progress. Its answer follows.
+    Queued = 5,
 }
 
 /// The answer to an attempt.
@@ -305,7 +392,8 @@ impl Answer {
     /// Reads the body of a frame. Returns `None` if it is malformed.
     pub fn decode(body: &[u8]) -> Option<Answer> {
         let mut from = Decoder::new(body);
-        let verdicts = [Verdict::Done, Verdict::Refused, Verdict::NotLeader, Verdict::Lost, Verdict::Expired];
+        let verdicts =
+            [Verdict::Done, Verdict::Refused, Verdict::NotLeader, Verdict::Lost, Verdict::Expired, Verdict::Queued];
         let (attempt, verdict, mut replies) = (from.u64()?, *verdicts.get(usize::from(from.u8()?))?, Vec::new());
         while !from.is_empty() && replies.len() < CALLS_MAX {
             replies.push(from.slice()?.to_vec());
@@ -351,6 +439,9 @@ mod tests {
     #[test]
     fn the_stored_keys_stay() {
         assert_eq!(reply_key(2, 257), b"r\0\0\0\0\0\0\0\x02\x01");
+        assert_eq!((deadline_key(b"kx"), deadline_key(USER_KEYS.1)), (b"dx".to_vec(), b"e".to_vec()));
+        assert_eq!(schedule_key(258, b"kx"), b"e\0\0\0\0\0\0\x01\x02x");
+        assert_eq!(scheduled(&schedule_key(258, b"kx")), Some((258, &b"x"[..])));
         assert_eq!(session_of(&session_key(2)), Some(2));
         assert_eq!(expiry_key(258, b"x"), b"t\0\0\0\0\0\0\x01\x02x");
         assert_eq!(SessionRecord { last_call: 1, used_ms: 2 }.encode(), b"\x01\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\0");

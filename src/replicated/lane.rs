@@ -1,245 +1,285 @@
-//! [`Lane`]: takes the calls of a handle to the leader, in their order, until each has an outcome.
+//! [`Lane`]: the calls of a handle that have no outcome yet, in their order, with their timeouts and their memory.
 //!
-//! A handle has a lane for its writes and one for its reads. A lane has one attempt under way, with all calls that waited when it began.
-//! So busy callers share messages and syncs. An attempt without an answer is repeated, at whichever node leads then. The session makes that
-//! harmless: see `executor`.
+//! A handle has a lane for its writes and one for its reads. A `driver` takes the calls of each to the leader.
 //!
 //! **Invariants:**
 //! - A call fails with [`Unknown`](crate::ErrorKind::Unknown) unless each of its attempts is known not to have executed it.
 //!   **Tripped by** `replicated_open_call_refused`.
-//! - A call that may have been executed is never sent under another session. **Tripped by** `replicated_repeated_after_expiry`.
+//! - The place of a call gives its number in the session. So a call that the leader may know leaves only from the front, even if its caller
+//!   has an outcome already.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::format::{Answer, Attempt, CALLS_MAX, Reply, Request, Verdict, decode_reply, split_number};
-use super::node::{MapNode, Shared};
-use crate::base::{Error, Result};
-use crate::env::{Mono, Mutex, NodeId};
+use super::format::{Answer, Reply, Verdict};
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::{Mono, Mutex};
 use crate::planted;
 use crate::runtime::Platform;
-use crate::runtime::tasks::{Changes, sleep, timeout};
+use crate::runtime::tasks::{Changes, timeout};
 
-/// An attempt takes no further call beyond so many bytes.
-const ATTEMPT_BYTES: usize = 1 << 20;
-/// The first wait for an answer. It doubles with each attempt in vain, and grows by itself for so many bytes.
-const PATIENCE: Duration = Duration::from_secs(1);
-const PATIENCE_BYTES: usize = 4 << 20;
-/// The pause after an answer that has ended no call.
-const PAUSE: Duration = Duration::from_millis(20);
+/// The memory of a call beside its request.
+const CALL_BYTES: u64 = 400;
 
-/// A call without an outcome.
+/// Gets the outcome of a call.
+pub(super) type Finish = Box<dyn FnOnce(Reply) + Send>;
+
+/// The number and the memory of the calls that have not ended.
+#[derive(Default)]
+pub(super) struct Backlog {
+    pub(super) calls: AtomicU64,
+    pub(super) bytes: AtomicU64,
+    emptied: Changes,
+}
+
+/// The share of one call in a [`Backlog`], until it is dropped.
+pub(super) struct Charge(Arc<Backlog>, u64);
+
+impl Backlog {
+    /// Counts a call, unless others wait and all together exceed `bytes_max`.
+    pub(super) fn charge(self: &Arc<Self>, request_bytes: usize, bytes_max: u64) -> Result<Charge> {
+        let charge = Charge(self.clone(), request_bytes as u64 + CALL_BYTES);
+        let (calls, bytes) =
+            (self.calls.fetch_add(1, Ordering::Relaxed), self.bytes.fetch_add(charge.1, Ordering::Relaxed));
+        if bytes > 0 && bytes + charge.1 > bytes_max {
+            let what = format!(
+                "{calls} calls with {bytes} bytes wait already: await some, or raise Cluster::waiting_bytes_max"
+            );
+            return Err(Error::new(ErrorKind::WouldBlock, what));
+        }
+        Ok(charge)
+    }
+
+    /// Completes when all calls have ended. A view or a query ends after it has left its lane.
+    pub(super) async fn drained(&self) {
+        self.emptied.until(|| self.calls.load(Ordering::SeqCst) == 0).await;
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.0.bytes.fetch_sub(self.1, Ordering::Relaxed);
+        if self.0.calls.fetch_sub(1, Ordering::SeqCst) == 1 {
+            self.0.emptied.notify();
+        }
+    }
+}
+
 struct Waiting {
     request: Vec<u8>,
-    /// The moment at which it was made.
+    /// The moment at which it was made, and its own time from then on.
     since: Mono,
-    /// An attempt may have executed it, or still may.
-    is_open: bool,
-    finish: Box<dyn FnOnce(Reply) + Send>,
+    time: Option<Duration>,
+    /// None once the caller has an outcome.
+    finish: Option<Finish>,
 }
 
 #[derive(Default)]
-struct Inbox {
-    calls: VecDeque<Waiting>,
+struct Calls {
+    /// By their tickets, which count from 1.
+    waiting: BTreeMap<u64, Waiting>,
+    last_ticket: u64,
+    /// The calls up to this ticket are in the attempt under way.
+    sent_to: u64,
+    /// The calls up to this ticket are *open*: an attempt may have executed them, or still may.
+    open_to: u64,
+    /// The calls without an outcome: those with a deadline of their own, and the others.
+    deadlines: BTreeSet<(Mono, u64)>,
+    patient: BTreeSet<u64>,
+    /// The last progress of the leader. The time of a patient call does not run while it waits behind others that go on.
+    progress_at: Mono,
+    /// The moment until which the timer sleeps.
+    alarm: Option<Mono>,
     /// The error for all further calls.
     closed: Option<Error>,
+}
+
+impl Calls {
+    /// Returns the next moment at which a call times out, and its ticket.
+    fn next_due(&self, patience: Duration) -> Option<(Mono, u64)> {
+        let patient =
+            self.patient.first().map(|first| (self.waiting[first].since.max(self.progress_at).after(patience), *first));
+        patient.into_iter().chain(self.deadlines.first().copied()).min()
+    }
+
+    fn take_finish(&mut self, ticket: u64) -> Option<Finish> {
+        let call = self.waiting.get_mut(&ticket)?;
+        match call.time {
+            Some(time) => self.deadlines.remove(&(call.since.after(time), ticket)),
+            None => self.patient.remove(&ticket),
+        };
+        call.finish.take()
+    }
 }
 
 /// The calls of one kind; see the module.
 #[derive(Default)]
 pub(super) struct Lane<P: Platform> {
-    inbox: Mutex<P, Inbox>,
+    pub(super) writes: bool,
+    /// The time of a call without a deadline.
+    patience: Duration,
+    calls: Mutex<P, Calls>,
+    pub(super) backlog: Arc<Backlog>,
+    /// Announce a new call, a withdrawn one, and an earlier alarm.
     filled: Changes,
+    thinned: Changes,
+    rearmed: Changes,
     /// The number of the attempt under way, and the way to its sender.
-    awaited: Mutex<P, Option<(u64, oneshot::Sender<Answer>)>>,
+    pub(super) awaited: Mutex<P, Option<(u64, oneshot::Sender<Answer>)>>,
 }
 
 impl<P: Platform> Lane<P> {
-    /// Adds a call behind all earlier ones. `finish` gets its outcome.
-    pub(super) fn push(&self, request: Vec<u8>, finish: Box<dyn FnOnce(Reply) + Send>) {
-        let mut inbox = self.inbox.lock();
-        if let Some(error) = inbox.closed.clone() {
-            drop(inbox);
-            return finish(Err(error));
+    pub(super) fn new(writes: bool, patience: Duration) -> Arc<Lane<P>> {
+        Arc::new(Lane { writes, patience, ..Lane::default() })
+    }
+
+    /// Adds a call after all earlier ones, with a deadline after `time`. Returns its ticket, unless the lane is closed.
+    pub(super) fn push(&self, request: Vec<u8>, time: Option<Duration>, finish: Finish) -> Option<u64> {
+        let mut calls = self.calls.lock();
+        if let Some(error) = calls.closed.clone() {
+            drop(calls);
+            finish(Err(error));
+            return None;
         }
-        inbox.calls.push_back(Waiting { request, since: P::current().now(), is_open: false, finish });
-        drop(inbox);
+        calls.last_ticket += 1;
+        let (ticket, since) = (calls.last_ticket, P::current().now());
+        let due = since.after(time.unwrap_or(self.patience));
+        calls.waiting.insert(ticket, Waiting { request, since, time, finish: Some(finish) });
+        _ = if time.is_some() { calls.deadlines.insert((due, ticket)) } else { calls.patient.insert(ticket) };
+        if calls.alarm.take_if(|alarm| due < *alarm).is_some() {
+            self.rearmed.notify();
+        }
+        drop(calls);
         self.filled.notify();
+        Some(ticket)
     }
 
     /// Refuses further calls. The earlier ones go on.
     pub(super) fn close(&self, error: Error) {
-        self.inbox.lock().closed.get_or_insert(error);
+        self.calls.lock().closed.get_or_insert(error);
         self.filled.notify();
+        self.thinned.notify();
+    }
+
+    /// Ends a call with an error that promises no effect. If that is not sure, the call goes on, or with `insists` its outcome is unknown.
+    /// Returns whether this has ended the call.
+    pub(super) fn withdraw(&self, ticket: u64, error: Error, insists: bool) -> bool {
+        let mut calls = self.calls.lock();
+        let is_known = ticket <= calls.sent_to.max(calls.open_to);
+        let is_open = is_known && self.writes;
+        planted!(P::current(), "replicated_open_call_refused" => let is_open = false);
+        let Some(finish) = (insists || !is_open).then(|| calls.take_finish(ticket)).flatten() else { return false };
+        if !is_known {
+            calls.waiting.remove(&ticket);
+        }
+        drop(calls);
+        finish(Err(if is_open { Error::unknown(error) } else { error }));
+        self.thinned.notify();
+        true
+    }
+
+    /// Ends each call whose time is over, with the error that `timed_out` returns for that time. Never completes.
+    pub(super) async fn keep_time(&self, timed_out: impl Fn(Duration) -> Error) {
+        loop {
+            let now = P::current().now();
+            let (alarm, over) = {
+                let mut calls = self.calls.lock();
+                let next = calls.next_due(self.patience);
+                let over = next.filter(|(due, _)| *due <= now).map(|(_, ticket)| (ticket, calls.waiting[&ticket].time));
+                (*calls.alarm.insert(next.map_or(Mono(u64::MAX), |(due, _)| due)), over)
+            };
+            let rearmed = self.rearmed.until(|| self.calls.lock().alarm.is_none());
+            match over {
+                Some((ticket, time)) => _ = self.withdraw(ticket, timed_out(time.unwrap_or(self.patience)), true),
+                None if alarm == Mono(u64::MAX) => rearmed.await,
+                None => _ = timeout::<P, _>(alarm.since(now), rearmed).await,
+            }
+        }
+    }
+
+    /// Waits for a call. Returns the ticket of the first one; none if the lane is closed and empty.
+    pub(super) async fn first(&self) -> Option<u64> {
+        let mut first = None;
+        let has_news = || {
+            let calls = self.calls.lock();
+            first = calls.waiting.keys().next().copied();
+            first.is_some() || calls.closed.is_some()
+        };
+        self.filled.until(has_news).await;
+        first
+    }
+
+    /// Completes when the lane is closed, and no caller waits for an outcome.
+    pub(super) async fn deserted(&self) {
+        let is_deserted = |calls: &Calls| calls.closed.is_some() && calls.next_due(self.patience).is_none();
+        self.thinned.until(|| is_deserted(&self.calls.lock())).await;
+    }
+
+    /// Begins an attempt with the first calls, as long as `take` accepts their requests.
+    pub(super) fn begin_attempt(&self, mut take: impl FnMut(u64, &[u8]) -> bool) {
+        let mut calls = self.calls.lock();
+        let taken = calls.waiting.iter().take_while(|(ticket, call)| take(**ticket, &call.request));
+        calls.sent_to = taken.last().map_or(0, |(ticket, _)| *ticket);
+    }
+
+    /// Records that the attempt under way may execute its calls without an answer.
+    pub(super) fn leave_open(&self) {
+        let mut calls = self.calls.lock();
+        if self.writes {
+            calls.open_to = calls.open_to.max(calls.sent_to);
+        }
+    }
+
+    /// Ends the attempt under way. Its calls that have timed out are dropped, unless they are open.
+    pub(super) fn end_attempt(&self) {
+        let mut calls = self.calls.lock();
+        let (sent_to, open_to) = (std::mem::take(&mut calls.sent_to), calls.open_to);
+        calls.waiting.extract_if(..=sent_to, |ticket, call| *ticket > open_to && call.finish.is_none()).for_each(drop);
+    }
+
+    /// Lists the tickets of the open calls.
+    pub(super) fn open(&self) -> Vec<u64> {
+        let calls = self.calls.lock();
+        calls.waiting.range(..=calls.open_to).map(|(ticket, _)| *ticket).collect()
+    }
+
+    /// Removes the first call if its caller has an outcome. Returns whether it has.
+    pub(super) fn pop_ended(&self) -> bool {
+        self.calls
+            .lock()
+            .waiting
+            .first_entry()
+            .filter(|first| first.get().finish.is_none())
+            .map(|first| first.remove())
+            .is_some()
+    }
+
+    /// Ends the first call, which is in the attempt under way, with the leader's reply.
+    pub(super) fn reply(&self, ticket: u64, reply: Reply) {
+        let mut calls = self.calls.lock();
+        let finish = calls.take_finish(ticket);
+        assert_eq!(calls.waiting.pop_first().map(|(first, _)| first), Some(ticket), "calls end in their order");
+        calls.progress_at = P::current().now();
+        drop(calls);
+        if let Some(finish) = finish {
+            finish(reply);
+        }
     }
 
     /// Passes an answer to the attempt under way. Returns it if it is for another one.
     pub(super) fn receive(&self, answer: Answer) -> Option<Answer> {
-        let awaited = self.awaited.lock().take_if(|(attempt, _)| *attempt == answer.attempt);
-        match awaited {
-            Some((_, sender)) => sender.send(answer).err(),
-            None => Some(answer),
+        let mut awaited = self.awaited.lock();
+        if awaited.as_ref().is_none_or(|(attempt, _)| *attempt != answer.attempt) {
+            return Some(answer);
         }
+        if answer.verdict == Verdict::Queued {
+            self.calls.lock().progress_at = P::current().now();
+            return None;
+        }
+        awaited.take()?.1.send(answer).err()
     }
-}
-
-/// The task that empties a lane.
-pub(super) struct Driver<P: Platform> {
-    shared: Arc<Shared<P>>,
-    writes: bool,
-    calls: VecDeque<Waiting>,
-    /// The session of the writes, 0 for none.
-    session: u64,
-    /// The number of the first of `calls` in the session.
-    first_call: u64,
-    patience: Duration,
-    /// The moment of the last reply. The time of a call does not run while it waits behind others that go on.
-    answered_at: Mono,
-    /// The number of the last attempt. It begins anywhere, since an answer to an earlier process may still arrive.
-    attempt: u64,
-}
-
-impl<P: Platform> Driver<P> {
-    pub(super) fn new(shared: Arc<Shared<P>>, writes: bool) -> Driver<P> {
-        let attempt = P::current().rand_u64();
-        Driver {
-            shared,
-            writes,
-            calls: VecDeque::new(),
-            session: 0,
-            first_call: 1,
-            patience: PATIENCE,
-            answered_at: Mono(0),
-            attempt,
-        }
-    }
-
-    /// Runs until the lane is closed and empty.
-    pub(super) async fn run(mut self) {
-        let shared = self.shared.clone();
-        let lane = shared.lane(self.writes);
-        loop {
-            let has_news = |inbox: &Inbox| !inbox.calls.is_empty() || inbox.closed.is_some();
-            if self.calls.is_empty() {
-                lane.filled.until(|| has_news(&lane.inbox.lock())).await;
-            }
-            self.calls.append(&mut lane.inbox.lock().calls);
-            let Some(since) = self.calls.front().map(|first| first.since.max(self.answered_at)) else { return };
-            let left = shared.cluster.timeout.saturating_sub(P::current().now().since(since));
-            match (shared.failure(), shared.leader()) {
-                (Some(failure), _) => self.give_up(failure),
-                _ if left.is_zero() => self.give_up(shared.timed_out()),
-                (None, Some((node, leader))) => self.attempt(&node, leader, left).await,
-                (None, None) => {
-                    let may_go_on = || shared.leader().is_some() || shared.failure().is_some();
-                    // Ignore the result: the loop looks again.
-                    let _ = timeout::<P, _>(left, shared.changes.until(may_go_on)).await;
-                }
-            }
-        }
-    }
-
-    /// Ends the first call.
-    fn finish(&mut self, reply: Reply) {
-        self.first_call += 1;
-        if let Some(call) = self.calls.pop_front() {
-            (call.finish)(reply);
-        }
-    }
-
-    /// Ends the first call with an error that promises no effect, if that is true.
-    fn give_up(&mut self, error: Error) {
-        let is_open = self.calls.front().is_some_and(|first| first.is_open);
-        planted!(P::current(), "replicated_open_call_refused" => let is_open = false);
-        self.finish(Err(if is_open { Error::unknown(error) } else { error }));
-    }
-
-    /// Sends the first calls to `leader`, or the request for a session. Waits for `left` at most.
-    async fn attempt(&mut self, node: &Arc<MapNode<P>>, leader: NodeId, left: Duration) {
-        self.attempt = self.attempt.wrapping_add(1);
-        let (mut body, mut count) = (Attempt::head(self.attempt, self.session, self.first_call), 0);
-        if self.writes && self.session == 0 {
-            body.extend(Request::Begin.encode());
-        } else {
-            for call in self.calls.iter().take(CALLS_MAX) {
-                if count > 0 && body.len() + call.request.len() > ATTEMPT_BYTES {
-                    break;
-                }
-                body.extend_from_slice(&call.request);
-                count += 1;
-            }
-        }
-        let patience = self.patience.saturating_mul(1 + (body.len() / PATIENCE_BYTES) as u32).min(left);
-        match self.exchange(node, leader, body, patience).await {
-            Some(answer) if answer.verdict != Verdict::Lost => {
-                self.patience = PATIENCE;
-                self.conclude(answer, count).await;
-            }
-            answer => {
-                self.patience = self.patience.saturating_mul(2);
-                self.calls.iter_mut().take(count).for_each(|call| call.is_open = self.writes);
-                if answer.is_some() {
-                    // A leader that is stepping down gives up each attempt at once.
-                    sleep::<P>(PAUSE).await;
-                }
-            }
-        }
-    }
-
-    /// Sends an attempt, and waits for its answer while that can still come.
-    async fn exchange(
-        &mut self,
-        node: &Arc<MapNode<P>>,
-        leader: NodeId,
-        body: Vec<u8>,
-        patience: Duration,
-    ) -> Option<Answer> {
-        let ((sender, answer), shared) = (oneshot::channel(), self.shared.clone());
-        *shared.lane(self.writes).awaited.lock() = Some((self.attempt, sender));
-        let connection = node.connection(leader);
-        node.send(leader, self.writes, body);
-        // A leader that hands over still answers, so only another one is a reason to stop waiting.
-        let is_lost = || {
-            let has_other = shared.leader().is_some_and(|(_, now)| now != leader);
-            has_other || node.connection(leader) != connection || shared.failure().is_some()
-        };
-        tokio::select! {
-            biased;
-            answer = timeout::<P, _>(patience, answer) => answer.ok()?.ok(),
-            () = shared.changes.until(is_lost) => None,
-        }
-    }
-
-    /// Acts on the answer to an attempt with `count` calls.
-    async fn conclude(&mut self, Answer { verdict, replies, .. }: Answer, count: usize) {
-        let mut replies: Vec<Reply> = replies.iter().map(|reply| understood(decode_reply(reply))).collect();
-        let refusal = if verdict == Verdict::Refused { replies.pop().and_then(Result::err) } else { None };
-        if count == 0 {
-            let number = |reply: Reply| Some(split_number(&reply.ok()??)?.0);
-            self.session = replies.pop().and_then(number).unwrap_or(0);
-        }
-        for reply in replies.into_iter().take(count) {
-            self.answered_at = P::current().now();
-            self.finish(reply);
-        }
-        match (verdict, refusal) {
-            (Verdict::Expired, _) => {
-                self.session = 0;
-                planted!(P::current(), "replicated_repeated_after_expiry" => return);
-                while self.calls.front().is_some_and(|first| first.is_open) {
-                    self.give_up(Error::timed_out("the cluster has forgotten this handle's earlier calls"));
-                }
-            }
-            (_, Some(refusal)) if self.calls.front().is_some_and(|first| !first.is_open) => self.give_up(refusal),
-            (Verdict::Done, _) => {}
-            _ => sleep::<P>(PAUSE).await,
-        }
-    }
-}
-
-fn understood(reply: Option<Reply>) -> Reply {
-    reply.unwrap_or_else(|| Err(Error::unknown("the leader runs a later version, whose reply is not understood")))
 }

@@ -29,21 +29,41 @@ mod backup;
 mod calls;
 mod cluster;
 mod data;
+mod driver;
 mod executor;
+mod expiry;
+mod feed;
 #[doc(hidden)]
 pub mod format;
+mod full_disk;
 mod lane;
+mod leader;
 mod node;
 mod promise;
+mod revision;
+mod runner;
+mod scan;
+mod statistics;
 mod status;
+mod supervisor;
 mod term_store;
+mod view;
+mod wakeup;
+mod watch;
 
+#[doc(hidden)]
+pub use backup::load_stopped;
 pub use backup::rescue;
 pub use calls::AsyncReplicated;
 pub use cluster::{Cluster, KnownNodes};
-pub use data::{Data, Scan, View};
+pub use data::Data;
 pub use promise::Call;
-pub use status::{NodeStatus, Status};
+pub use revision::Revision;
+pub use scan::Scan;
+pub use statistics::Statistics;
+pub use status::{NodeStatus, Status, StatusChanges};
+pub use view::View;
+pub use watch::{Change, ChangeKind, Watch};
 
 #[doc(inline)]
 pub use crate::runtime::Platform;
@@ -51,13 +71,15 @@ pub use crate::runtime::Platform;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::base::{Error, Result, while_dropping};
 use crate::env::{EnvJoin, StdEnv};
 use crate::lsm::{Options, Value, WriteBatch};
 use crate::membership::node_dir::NodeFile;
 use crate::runtime::Runtime;
-use node::{Shared, check_presence, node_dir, node_options, supervise};
+use node::{check_presence, node_dir, node_options};
+use supervisor::{Shared, supervise};
 
 /// Bugs that a test can switch on in this layer, each with its effect.
 #[doc(hidden)]
@@ -66,6 +88,11 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("replicated_repeated_after_expiry", "a call is executed again under a new session"),
     ("replicated_reply_unconfirmed", "a leader answers a read before a majority has confirmed it"),
     ("replicated_session_not_recorded", "a repeated call is executed again"),
+    ("replicated_watch_repeats_entry", "a watch that goes on within an entry repeats the first writes of that"),
+    ("replicated_watch_skips_gap", "a watch leaves out the entries that are not in memory"),
+    ("replicated_expiry_early", "a key expires before its deadline"),
+    ("replicated_schedule_not_loaded", "a leader lets no key of an earlier one expire"),
+    ("replicated_time_not_stored", "the time of a new leader may lie before that of the last write"),
 ];
 
 /// This process's node of a replicated map; see the [module](self). Threads share it by reference.
@@ -146,7 +173,7 @@ impl<P: Platform> Replicated<P> {
             ended.keep(outcome.unwrap_or_else(|error| Err(Error::io("start the threads for", &path, error))));
         };
         let running = Some((env.spawn("aidb-node", run).map_err(no_thread)?, ending));
-        let db = Replicated { calls: AsyncReplicated(shared), running };
+        let db = Replicated { calls: AsyncReplicated { shared, time: None, waiting_bytes_max: u64::MAX }, running };
         match opening.wait() {
             Ok(()) => Ok(db),
             Err(error) => Err(db.close().err().unwrap_or(error)),
@@ -169,6 +196,18 @@ impl<P: Platform> Replicated<P> {
         self.calls.put(key, value).wait()
     }
 
+    /// Sets the value of a key, which expires after `ttl` by the [time of the cluster](Data::now). Any later write of the key replaces that
+    /// deadline.
+    ///
+    /// The leader then deletes the key, and watches see [`ChangeKind::Expire`]. No key expires while a command runs. If most clocks jump
+    /// forward, keys expire early by as much. `examples/lease_lock.rs` has a lock that is safe even then.
+    ///
+    /// # Errors
+    /// A node runs a release without keys that expire. Those [of all calls](Self#errors-of-all-calls).
+    pub fn put_with_ttl(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
+        self.calls.put_with_ttl(key, value, ttl).wait()
+    }
+
     /// Removes a key.
     ///
     /// # Errors
@@ -180,7 +219,7 @@ impl<P: Platform> Replicated<P> {
     /// Applies all puts, deletes and range deletes of a batch, or none.
     ///
     /// # Errors
-    /// Those [of all calls](Self#errors-of-all-calls). A batch with keyspaces, merges or keys that expire is an invalid argument.
+    /// Those [of all calls](Self#errors-of-all-calls). A batch with keyspaces or merges is an invalid argument.
     pub fn write(&self, batch: WriteBatch) -> Result<()> {
         self.calls.write(batch).wait()
     }
@@ -211,6 +250,33 @@ impl<P: Platform> Replicated<P> {
         self.calls.call_once(key, name, argument).wait()
     }
 
+    /// Runs a [query](Cluster::query) on a [current view](Self::snapshot), and returns its reply. No node writes anything for it.
+    ///
+    /// # Errors
+    /// The error of the query. This node lacks the query, or that has panicked. As [`snapshot`](Self::snapshot).
+    pub fn query(&self, name: &str, argument: impl AsRef<[u8]>) -> Result<Vec<u8>> {
+        self.calls.query(name, argument).wait()
+    }
+
+    /// Returns the changes of the keys that begin with `prefix`, after a revision. It misses and repeats none, or says that the revision is
+    /// gone; see [`Watch`].
+    ///
+    /// ```no_run
+    /// # fn example(db: &aidb::replicated::Replicated) -> aidb::Result<()> {
+    /// let view = db.snapshot()?;
+    /// println!("{} settings", view.prefix("setting/").count());
+    /// let changes = db.watch("setting/", view.revision());
+    /// drop(view);
+    /// for change in changes {
+    ///     println!("{:?}", change?);
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch(&self, prefix: impl AsRef<[u8]>, after: Revision) -> Watch<P> {
+        self.calls.watch(prefix, after)
+    }
+
     /// Returns a current view, for scans and for several reads of one moment. It has every write that was acknowledged before the call.
     ///
     /// # Errors
@@ -224,12 +290,16 @@ impl<P: Platform> Replicated<P> {
     ///
     /// The reads of the view fail with [`TimedOut`](crate::ErrorKind::TimedOut) until a node with an empty directory has got the map.
     pub fn local(&self) -> View {
-        self.calls.0.node().and_then(|node| node.view()).unwrap_or_else(|error| View(Err(error)))
+        self.calls
+            .shared
+            .node()
+            .and_then(|node| node.view())
+            .unwrap_or_else(|error| View { store: Err(error), revision: Revision::default() })
     }
 
     /// Returns the same calls for `async` code. They fail once this handle is closed.
     pub fn to_async(&self) -> AsyncReplicated<P> {
-        self.calls.clone()
+        AsyncReplicated { waiting_bytes_max: self.calls.shared.cluster.waiting_bytes_max, ..self.calls.clone() }
     }
 
     /// Returns the leader, the nodes and their lag, as this node knows them.
@@ -237,7 +307,25 @@ impl<P: Platform> Replicated<P> {
     /// # Errors
     /// The node has ended, or opens its directory again.
     pub fn status(&self) -> Result<Status> {
-        Ok(self.calls.0.node()?.status())
+        Ok(self.calls.shared.node()?.status())
+    }
+
+    /// Returns the [status](Self::status) now, and again whenever the leader, the term, the nodes or their connections change.
+    pub fn changes(&self) -> StatusChanges<P> {
+        self.calls.changes()
+    }
+
+    /// Returns the figures of this node's disk, calls and commands. Those of the directory are zero while it is not open.
+    pub fn statistics(&self) -> Statistics {
+        self.calls.shared.statistics()
+    }
+
+    /// Lets another node lead, if this one does. No call fails by that.
+    ///
+    /// # Errors
+    /// The cluster has no other node, or none takes over in [time](Cluster::timeout).
+    pub fn hand_over(&self) -> Result<()> {
+        self.calls.hand_over().wait()
     }
 
     /// Removes the node with this address from the cluster. If it runs, it hands its work over, and its calls fail from then on.
@@ -256,7 +344,7 @@ impl<P: Platform> Replicated<P> {
     /// # Errors
     /// `dir` or its `.partial` is not empty, the disk fails, or as [`snapshot`](Self::snapshot).
     pub fn backup(&self, dir: impl AsRef<Path>) -> Result<()> {
-        backup::write::<P>(&self.snapshot()?, dir.as_ref(), &self.calls.0.options)
+        backup::write::<P>(&self.snapshot()?, dir.as_ref(), &self.calls.shared.options)
     }
 
     /// Lets the calls that have begun end, hands the leadership over, and closes the data. Dropping the handle does the same, without the
@@ -271,7 +359,7 @@ impl<P: Platform> Replicated<P> {
     /// Ends the node, unless it has ended. Returns the outcome of its work.
     fn stop(&mut self) -> Option<Call<(), P>> {
         let (thread, ending) = self.running.take()?;
-        self.calls.0.close();
+        self.calls.shared.close();
         thread.join();
         Some(ending)
     }
@@ -285,6 +373,6 @@ impl<P: Platform> Drop for Replicated<P> {
 
 impl<P: Platform> fmt::Debug for Replicated<P> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Replicated").field("dir", &self.calls.0.dir).finish_non_exhaustive()
+        f.debug_struct("Replicated").field("dir", &self.calls.shared.dir).finish_non_exhaustive()
     }
 }

@@ -1,18 +1,21 @@
-//! The life of a node: [`supervise`] opens it, and again after a failure of its disk or to join anew. [`MapNode`] is one opening, and
-//! [`Shared`] outlives them.
+//! [`MapNode`]: one opening of a node, and the checks of its directory and options.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::Semaphore;
 
 use super::backup::found;
 use super::executor::Executor;
-use super::format::{Answer, Attempt};
-use super::lane::{Driver, Lane};
-use super::promise::Promise;
-use super::{Cluster, View};
+use super::expiry::stored_number;
+use super::feed::{Feed, Promptness};
+use super::format::{Answer, Attempt, TIME, VERSION_WITH_EXPIRY};
+use super::leader::TermState;
+use super::runner::CommandRunner;
+use super::supervisor::Shared;
+use super::{Cluster, Revision, View};
 use crate::base::{Error, ErrorKind, Result, report_panic};
 use crate::cluster::bus::format::FrameKind;
 use crate::cluster::format::{APPLIED, Applied};
@@ -27,13 +30,15 @@ use crate::membership::bus::transport::{Guard, Sockets};
 use crate::membership::node_dir::{NodeDir, NodeFile};
 use crate::membership::{Failure, Membership, NodeSettings, Place, Program, Service};
 use crate::raft::{BASE, GroupId, LeadPin, LeaderTerm};
-use crate::runtime::tasks::{Changes, Instant, Latch, sleep, timeout};
+use crate::runtime::tasks::{Instant, Latch, sleep};
 use crate::runtime::{Platform, Runtime};
 
 /// The index of the group with the map. The meta group is behind it.
 pub(super) const GROUP: usize = 0;
-/// The pause before a node that has failed opens again.
-const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+/// The most queries that run at once.
+const QUERIES_MAX: usize = 16;
+/// The pause between two attempts to hand over.
+const HAND_OVER_PAUSE: Duration = Duration::from_millis(50);
 /// An opening waits for the replay of the log, until that makes no progress for so long. It looks after each pause.
 const REPLAY_PATIENCE: Duration = Duration::from_secs(2);
 const REPLAY_PAUSE: Duration = Duration::from_millis(10);
@@ -41,175 +46,6 @@ const REPLAY_PAUSE: Duration = Duration::from_millis(10);
 /// Returns the directory of the node's files, in the one that the user names. So no database opens them by mistake.
 pub(super) fn node_dir<P: Platform>(dir: &Path) -> NodeDir<P> {
     NodeDir::new(dir.join("node"))
-}
-
-/// The state of a handle.
-pub(super) struct Shared<P: Platform> {
-    pub(super) cluster: Arc<Cluster>,
-    pub(super) dir: PathBuf,
-    pub(super) options: Options,
-    writes: Lane<P>,
-    reads: Lane<P>,
-    state: Mutex<P, State<P>>,
-    /// Announces changes of the state, of leaders and of connections.
-    pub(super) changes: Changes,
-}
-
-#[derive(Default)]
-struct State<P: Platform> {
-    node: Option<Arc<MapNode<P>>>,
-    /// Ends the present opening.
-    stopping: Arc<Latch>,
-    /// The lanes are closed and empty.
-    is_drained: bool,
-    /// The reason why the last opening has ended.
-    setback: Option<Error>,
-    /// The reason why the node has ended for good.
-    failure: Option<Error>,
-}
-
-impl<P: Platform> Shared<P> {
-    pub(super) fn new(dir: &Path, cluster: Cluster, options: Options) -> Shared<P> {
-        Shared {
-            cluster: Arc::new(cluster),
-            dir: P::current().disk().absolute(dir),
-            options,
-            writes: Lane::default(),
-            reads: Lane::default(),
-            state: Default::default(),
-            changes: Changes::default(),
-        }
-    }
-
-    pub(super) fn lane(&self, writes: bool) -> &Lane<P> {
-        if writes { &self.writes } else { &self.reads }
-    }
-
-    /// Returns the open node.
-    pub(super) fn node(&self) -> Result<Arc<MapNode<P>>> {
-        let state = self.state.lock();
-        let why =
-            || state.setback.as_ref().map_or("to join its cluster anew".to_owned(), |error| format!("after: {error}"));
-        let opens = || Error::timed_out(format_args!("this node opens its directory again, {}", why()));
-        state.failure.clone().map_or_else(|| state.node.clone().ok_or_else(opens), Err)
-    }
-
-    pub(super) fn failure(&self) -> Option<Error> {
-        self.state.lock().failure.clone()
-    }
-
-    /// Returns the open node, with the leader if it reaches one.
-    pub(super) fn leader(&self) -> Option<(Arc<MapNode<P>>, NodeId)> {
-        let node = self.node().ok()?;
-        let leader = node.membership.reached_leader(GROUP)?;
-        Some((node, leader))
-    }
-
-    /// Returns the error of a call whose time is over.
-    pub(super) fn timed_out(&self) -> Error {
-        let time = self.cluster.timeout;
-        let of_node = |node: Arc<MapNode<P>>| {
-            Error::timed_out(format!("no leader has answered in {time:?}: {}", node.obstacle()))
-        };
-        self.node().map_or_else(|error| error, of_node)
-    }
-
-    /// Refuses further calls. The node stops when the earlier ones have ended.
-    pub(super) fn close(&self) {
-        [&self.writes, &self.reads].into_iter().for_each(|lane| lane.close(Error::closed()));
-    }
-
-    /// Ends the node for good, and all calls with `error`, unless it has ended before.
-    fn fail(&self, error: Error) {
-        let mut state = self.state.lock();
-        let (error, stopping) = (state.failure.get_or_insert(error).clone(), state.stopping.clone());
-        drop(state);
-        [&self.writes, &self.reads].into_iter().for_each(|lane| lane.close(error.clone()));
-        stopping.set();
-        self.changes.notify();
-    }
-
-    /// Begins an opening. Returns the latch that ends it; none if the handle is closed.
-    fn begin(&self) -> Option<Arc<Latch>> {
-        let mut state = self.state.lock();
-        state.stopping = Arc::default();
-        (!state.is_drained && state.failure.is_none()).then(|| state.stopping.clone())
-    }
-
-    /// Shows the calls an open node, or why there is none.
-    fn show(&self, node: Option<Arc<MapNode<P>>>, setback: Option<Error>) {
-        let mut state = self.state.lock();
-        (state.node, state.setback) = (node, setback);
-        drop(state);
-        self.changes.notify();
-    }
-}
-
-/// Runs the node until the handle is closed or the node fails. `opened` gets the outcome of the first opening. Returns the failure.
-pub(super) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promise<(), P>) -> Result<()> {
-    let (own, (sender, drained)) = (shared.clone(), oneshot::channel());
-    P::Runtime::spawn("calls", async move {
-        tokio::join!(biased; Driver::new(own.clone(), true).run(), Driver::new(own.clone(), false).run());
-        let mut state = own.state.lock();
-        state.is_drained = true;
-        state.stopping.set();
-        // Ignore the result: the supervisor may have panicked.
-        let _ = sender.send(());
-    });
-    let mut opened = Some(opened);
-    let ended = serve(&shared, &mut opened).await;
-    shared.fail(ended.clone().err().unwrap_or_else(Error::closed));
-    let _ = drained.await;
-    opened.into_iter().for_each(|opened| opened.keep(ended.clone()));
-    ended
-}
-
-/// Opens the node again and again, as a supervisor would start a server. A failure of the first opening is final.
-async fn serve<P: Platform>(shared: &Arc<Shared<P>>, opened: &mut Option<Promise<(), P>>) -> Result<()> {
-    let mut ended = Ok(());
-    while let Some(stopping) = shared.begin() {
-        if ended.is_err() && timeout::<P, _>(REOPEN_PAUSE, stopping.wait()).await.is_ok() {
-            break;
-        }
-        ended = serve_once(shared, stopping, opened).await;
-        match &ended {
-            Err(error) if opened.is_none() && may_pass(error) => shared.show(None, Some(error.clone())),
-            Err(_) => break,
-            Ok(()) => {}
-        }
-    }
-    ended
-}
-
-/// Returns whether a failure may be over at the next opening. An earlier opening may still hold the lock.
-fn may_pass(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Poisoned | ErrorKind::Locked)
-}
-
-/// Opens the node, and runs it until it has to stop. That is no failure if its directory stands in for one that the cluster knows.
-async fn serve_once<P: Platform>(
-    shared: &Arc<Shared<P>>,
-    stopping: Arc<Latch>,
-    opened: &mut Option<Promise<(), P>>,
-) -> Result<()> {
-    let node = match MapNode::open(shared, stopping.clone()) {
-        // The handle was closed while the node waited for its admission.
-        Err(_) if stopping.is_set() => return Ok(()),
-        node => node?,
-    };
-    let started = node.start();
-    if started.is_ok() {
-        node.replay().await;
-        shared.show(Some(node.clone()), None);
-        opened.take().into_iter().for_each(|opened| opened.keep(Ok(())));
-        stopping.wait().await;
-    }
-    let failure = started.err().or_else(|| node.failure());
-    failure.iter().filter(|failure| !may_pass(failure)).for_each(|failure| shared.fail(failure.clone()));
-    shared.show(None, failure.clone());
-    let closed = node.stop().await;
-    // A node that the cluster has let go while it ran has not failed.
-    shared.failure().or(failure).filter(|_| !node.has_left()).map_or(closed, Err)
 }
 
 /// One opening of a node.
@@ -224,6 +60,13 @@ pub(super) struct MapNode<P: Platform> {
     /// The commit index in the log at the opening, and whether that log had entries.
     committed: u64,
     had_entries: bool,
+    pub(super) term_state: Mutex<P, TermState>,
+    pub(super) commands: CommandRunner<P>,
+    pub(super) queries: Semaphore,
+    pub(super) feed: Arc<Feed<P>>,
+    pub(super) promptness: Mutex<P, Promptness>,
+    /// The last time at which the data here is known to have been current, 0 for none.
+    pub(super) current_ms: AtomicU64,
 }
 
 fn invalid(why: Failure) -> Error {
@@ -246,7 +89,7 @@ fn listen<P: Platform>(own: &ListedNode) -> Result<Sockets<P>, Failure> {
 
 impl<P: Platform> MapNode<P> {
     /// Opens the directory, after joining a cluster or loading a backup if the settings ask for that. Blocks.
-    fn open(shared: &Arc<Shared<P>>, stopping: Arc<Latch>) -> Result<Arc<MapNode<P>>> {
+    pub(super) fn open(shared: &Arc<Shared<P>>, stopping: Arc<Latch>) -> Result<Arc<MapNode<P>>> {
         let (cluster, dir) = (&shared.cluster, node_dir::<P>(&shared.dir));
         let own = cluster.check_secret().and_then(|()| cluster.own()).map_err(invalid)?;
         check_dir::<P>(&shared.dir)?;
@@ -267,7 +110,7 @@ impl<P: Platform> MapNode<P> {
         let data = (dir, shared.options.clone(), cluster.log_bytes);
         let membership = Membership::open(place, data, (listener, guard), stopping)?;
         Ok(Arc::new(MapNode {
-            committed: membership.node.raft().serve_readers(GroupId::at(GROUP)),
+            committed: membership.node.raft().serve_readers(GroupId::at(GROUP), cluster.history_bytes),
             had_entries: membership.node.progress(GROUP).1 > BASE.index,
             membership,
             cluster: cluster.clone(),
@@ -276,11 +119,24 @@ impl<P: Platform> MapNode<P> {
             writes: Executor::default(),
             reads: Executor::default(),
             threads: Default::default(),
+            term_state: Default::default(),
+            commands: CommandRunner::default(),
+            queries: Semaphore::new(QUERIES_MAX),
+            feed: shared.feed.clone(),
+            promptness: Default::default(),
+            current_ms: AtomicU64::new(0),
         }))
     }
 
-    fn start(self: &Arc<Self>) -> Result<()> {
-        for (name, writes) in [("aidb-commands", true), ("aidb-reads", false)] {
+    pub(super) fn start(self: &Arc<Self>) -> Result<()> {
+        let feed = self.feed.clone();
+        feed.publish(self.applied(), &[]);
+        self.membership
+            .node
+            .store(GROUP)
+            .on_applied
+            .get_or_init(|| Box::new(move |index, entries| feed.publish(index, entries)));
+        for (name, writes) in [("aidb-writes", true), ("aidb-reads", false)] {
             let node = self.clone();
             let run = move || {
                 let died = |message: &str| node.with_shared(|shared| shared.fail(Error::panicked(name, message)));
@@ -293,7 +149,7 @@ impl<P: Platform> MapNode<P> {
     }
 
     /// Waits until the node has applied the entries that its log knows to be committed. A full disk may prevent that.
-    async fn replay(&self) {
+    pub(super) async fn replay(&self) {
         let (mut applied, mut since) = (self.applied(), Instant::<P>::now());
         while applied < self.committed && since.elapsed() < REPLAY_PATIENCE && !self.membership.node.has_ended() {
             sleep::<P>(REPLAY_PAUSE).await;
@@ -301,12 +157,31 @@ impl<P: Platform> MapNode<P> {
                 (applied, since) = (self.applied(), Instant::<P>::now());
             }
         }
+        let written_ms = self.view().and_then(|view| stored_number(&*view.store?, TIME));
+        self.current_ms.fetch_max(written_ms.ok().flatten().unwrap_or(0), Ordering::Relaxed);
+    }
+
+    /// Transfers the leadership of the map, if this node has it. Tries for `time`.
+    pub(super) async fn hand_over(&self, time: Duration) -> Result<()> {
+        let (raft, group, since) = (self.membership.node.raft(), GroupId::at(GROUP), Instant::<P>::now());
+        while let Some(lead) = raft.lead(group) {
+            if self.membership.links.members().len() == 1 {
+                return Err(Error::invalid_argument("this cluster has no other node that could lead"));
+            }
+            if since.elapsed() >= time {
+                return Err(Error::timed_out(format_args!("no other node has taken the leadership in {time:?}")));
+            }
+            raft.hand_over(group, lead);
+            sleep::<P>(HAND_OVER_PAUSE).await;
+        }
+        Ok(())
     }
 
     /// Hands the leadership over, and closes data and connections.
-    async fn stop(&self) -> Result<()> {
+    pub(super) async fn stop(&self) -> Result<()> {
         self.membership.leave().await;
         [&self.writes, &self.reads].into_iter().for_each(Executor::close);
+        self.commands.close();
         let threads = std::mem::take(&mut *self.threads.lock());
         threads.into_iter().for_each(|thread| _ = thread.join());
         let closed = self.membership.close();
@@ -314,13 +189,13 @@ impl<P: Platform> MapNode<P> {
         closed
     }
 
-    fn has_left(&self) -> bool {
+    pub(super) fn has_left(&self) -> bool {
         self.membership.links.dismissal().is_some_and(|dismissal| dismissal.is_orderly)
             && !self.membership.is_replaced()
     }
 
     /// Returns why the node cannot go on, not even by joining anew.
-    fn failure(&self) -> Option<Error> {
+    pub(super) fn failure(&self) -> Option<Error> {
         let membership = Some(&self.membership).filter(|membership| !membership.is_replaced())?;
         let why =
             membership.failure().map(String::from).or(membership.links.dismissal().map(|word| word.why.clone()))?;
@@ -366,7 +241,23 @@ impl<P: Platform> MapNode<P> {
                 "this node does not have the data of its cluster yet: Replicated::snapshot waits for it",
             ));
         }
-        Ok(View(Ok(data)))
+        Ok(View { store: Ok(data), revision: Revision::after(self.membership.links.cluster(), index) })
+    }
+
+    /// Fails if a node ran a release without keys that expire when it was last connected.
+    pub(super) fn check_upgraded(&self, node: NodeId) -> Result<()> {
+        if self.membership.links.last_version(node).is_none_or(|version| version >= VERSION_WITH_EXPIRY) {
+            return Ok(());
+        }
+        let address = self.membership.links.members().address(node).map(ToString::to_string).unwrap_or_default();
+        Err(Error::invalid_argument(format_args!(
+            "{address} runs a release without keys that expire: upgrade all nodes first"
+        )))
+    }
+
+    /// As [`check_upgraded`](Self::check_upgraded), for all nodes.
+    pub(super) fn check_all_upgraded(&self) -> Result<()> {
+        self.membership.links.members().others().try_for_each(|node| self.check_upgraded(node))
     }
 
     /// Returns a value that changes when the connection to a node does.
@@ -438,6 +329,10 @@ impl<P: Platform> Service<P> for MapNode<P> {
     }
 
     fn receive_question(self: Arc<Self>, from: NodeId, kind: FrameKind, body: &[u8]) -> bool {
+        if body.is_empty() {
+            self.be_prompt();
+            return kind == FrameKind::Ask;
+        }
         match kind {
             FrameKind::Told => Answer::decode(body).map(|answer| self.tell(self.membership.number, answer)),
             _ => Attempt::decode(body)
@@ -447,10 +342,18 @@ impl<P: Platform> Service<P> for MapNode<P> {
     }
 
     fn changed(&self) {
-        self.with_shared(|shared| shared.changes.notify());
+        self.review_promptness();
+        self.writes.wake();
+        self.with_shared(Shared::notify);
+    }
+
+    fn adopted(&self) {
+        self.changed();
     }
 
     fn tick(&self) {
         self.membership.check_end();
+        self.local_age();
+        self.changed();
     }
 }

@@ -2,9 +2,10 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
+use super::lane::Lane;
 use crate::base::{Error, Result};
 use crate::env::{Condvar, EnvCondvar, Mutex, StdEnv};
 use crate::runtime::Platform;
@@ -16,9 +17,13 @@ struct Slot<T, P: Platform> {
 
 /// A call that has begun. Await it on any runtime, or [`wait`](Self::wait) for it.
 ///
-/// The call goes on if this is dropped; only its outcome is lost.
+/// The call goes on if this is dropped; only its outcome is lost. [`cancel`](Self::cancel) withdraws it.
 #[must_use = "the call runs anyway, and may fail"]
-pub struct Call<T, P: Platform = StdEnv>(Arc<Slot<T, P>>);
+pub struct Call<T, P: Platform = StdEnv> {
+    slot: Arc<Slot<T, P>>,
+    /// Its lane, and its ticket there.
+    pub(super) place: Option<(Weak<Lane<P>>, u64)>,
+}
 
 /// The other end of a [`Call`].
 pub(super) struct Promise<T, P: Platform> {
@@ -36,7 +41,7 @@ impl<T, P: Platform> Call<T, P> {
     /// Begins a call that fails with the error of `dropped` if its promise is dropped.
     pub(super) fn or_else(dropped: fn() -> Error) -> (Promise<T, P>, Call<T, P>) {
         let slot = Arc::new(Slot { state: Mutex::<P, _>::new((None, None)), filled: Condvar::<P>::default() });
-        (Promise { slot: Some(slot.clone()), dropped }, Call(slot))
+        (Promise { slot: Some(slot.clone()), dropped }, Call { slot, place: None })
     }
 
     /// Returns a call that was refused before it began.
@@ -46,16 +51,28 @@ impl<T, P: Platform> Call<T, P> {
         call
     }
 
+    /// Withdraws the call, unless it has ended or may have reached the leader. If this returns true, the call never takes effect, and
+    /// fails with [`TimedOut`](crate::ErrorKind::TimedOut). Otherwise it goes on.
+    pub fn cancel(&self) -> bool {
+        let Some((lane, ticket)) = &self.place else { return false };
+        lane.upgrade().is_some_and(|lane| lane.withdraw(*ticket, Error::timed_out("the call was cancelled"), false))
+    }
+
+    /// Takes the outcome, if the call has ended.
+    pub(super) fn take(&self) -> Option<Result<T>> {
+        self.slot.state.lock().0.take()
+    }
+
     /// Blocks until the call has ended.
     ///
     /// # Errors
     /// Those of the call.
     pub fn wait(self) -> Result<T> {
-        let mut state = self.0.state.lock();
+        let mut state = self.slot.state.lock();
         loop {
             match state.0.take() {
                 Some(outcome) => return outcome,
-                None => self.0.filled.wait(&mut state),
+                None => self.slot.filled.wait(&mut state),
             }
         }
     }
@@ -65,7 +82,7 @@ impl<T, P: Platform> Future for Call<T, P> {
     type Output = Result<T>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<T>> {
-        let mut state = self.0.state.lock();
+        let mut state = self.slot.state.lock();
         state.1 = Some(context.waker().clone());
         state.0.take().map_or(Poll::Pending, Poll::Ready)
     }

@@ -1,9 +1,19 @@
-//! [`Status`]: the cluster as one node sees it.
+//! [`Status`]: the cluster as one node sees it. [`StatusChanges`] waits for the next one.
 
 use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_core::Stream;
 
 use super::node::{GROUP, MapNode};
+use super::supervisor::Shared;
 use crate::cluster::metadata::NodeState;
+use crate::env::StdEnv;
+use crate::log::notifier::WakerKey;
 use crate::runtime::Platform;
 
 /// The cluster as one node sees it; see [`Replicated::status`](super::Replicated::status). It prints as a line for each node.
@@ -16,6 +26,25 @@ pub struct Status {
     pub leader: Option<String>,
     /// All nodes, in the order in which they came.
     pub nodes: Vec<NodeStatus>,
+    /// The latest term that this node knows. Each election begins a higher one.
+    pub term: u64,
+    /// The time since [`local`](super::Replicated::local) was last known to be current, to about two seconds. It is zero while the node keeps up
+    /// with a leader. After a restart it counts from the last write that the node has; none if that is not known.
+    pub local_age: Option<Duration>,
+}
+
+impl Status {
+    /// Returns whether this node leads. A leader that is cut off notices that within two seconds, and another one may lead meanwhile. So
+    /// work that must never run twice needs a lock with a lease.
+    pub fn is_leader(&self) -> bool {
+        self.leader.as_ref() == Some(&self.own)
+    }
+
+    /// Returns the status without the figures that change all the time.
+    fn outline(&self) -> Status {
+        let nodes = self.nodes.iter().map(|node| NodeStatus { lag: node.lag.map(|_| 0), ..node.clone() }).collect();
+        Status { nodes, local_age: None, ..self.clone() }
+    }
 }
 
 /// One node of a [`Status`].
@@ -48,7 +77,84 @@ impl fmt::Display for Status {
     }
 }
 
+/// The [`Status`] now, and after each change; see [`Replicated::changes`](super::Replicated::changes).
+///
+/// It is an [`Iterator`] that blocks, and a [`Stream`] for any runtime. A slow reader gets only the latest status. When the node ends, the
+/// last status has no leader, and then this ends too.
+#[must_use = "it does nothing until it is iterated"]
+pub struct StatusChanges<P: Platform = StdEnv> {
+    shared: Arc<Shared<P>>,
+    last: Option<Status>,
+    waker: WakerKey,
+}
+
+impl<P: Platform> StatusChanges<P> {
+    pub(super) fn new(shared: Arc<Shared<P>>) -> StatusChanges<P> {
+        StatusChanges { shared, last: None, waker: WakerKey::default() }
+    }
+
+    /// Awaits the next status; none once the node has ended.
+    pub async fn recv(&mut self) -> Option<Status> {
+        std::future::poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
+    }
+
+    fn step(&mut self) -> Poll<Option<Status>> {
+        let has_ended = self.shared.failure().is_some();
+        let without_node = || self.last.clone().map(|last| Status { leader: None, ..last });
+        let status = self.shared.node().ok().map(|node| node.status()).or_else(without_node);
+        let outline = status.as_ref().map(Status::outline);
+        match std::mem::replace(&mut self.last, outline) != self.last {
+            true => Poll::Ready(status),
+            false if has_ended => Poll::Ready(None),
+            false => Poll::Pending,
+        }
+    }
+}
+
+impl<P: Platform> Iterator for StatusChanges<P> {
+    type Item = Status;
+
+    fn next(&mut self) -> Option<Status> {
+        self.shared.clone().status_changed.wait(None, || self.step())?
+    }
+}
+
+impl<P: Platform> Stream for StatusChanges<P> {
+    type Item = Status;
+
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Status>> {
+        let changes = self.get_mut();
+        changes.shared.status_changed.enter(&mut changes.waker, context);
+        changes.step()
+    }
+}
+
+impl<P: Platform> Drop for StatusChanges<P> {
+    fn drop(&mut self) {
+        self.shared.status_changed.leave(&mut self.waker);
+    }
+}
+
+impl<P: Platform> fmt::Debug for StatusChanges<P> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StatusChanges").finish_non_exhaustive()
+    }
+}
+
 impl<P: Platform> MapNode<P> {
+    /// Records whether the data here is current, and returns its [age](Status::local_age).
+    pub(super) fn local_age(&self) -> Option<Duration> {
+        let (membership, now_ms) = (&self.membership, self.membership.now_ms());
+        let keeps_up = |leader| {
+            leader == membership.number || membership.links.applied(leader).is_some_and(|index| index <= self.applied())
+        };
+        if membership.reached_leader(GROUP).is_some_and(keeps_up) {
+            self.current_ms.store(now_ms, Ordering::Relaxed);
+        }
+        let current_ms = self.current_ms.load(Ordering::Relaxed);
+        (current_ms != 0).then(|| Duration::from_millis(now_ms.saturating_sub(current_ms)))
+    }
+
     pub(super) fn own_address(&self) -> String {
         self.membership.links.members().node(self.membership.number).to_string()
     }
@@ -71,6 +177,8 @@ impl<P: Platform> MapNode<P> {
             own: self.own_address(),
             leader: leader.map(ToString::to_string),
             nodes: members.all().map(describe).collect(),
+            term: membership.node.term(GROUP),
+            local_age: self.local_age(),
         }
     }
 

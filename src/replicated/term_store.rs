@@ -5,8 +5,9 @@
 //! **Invariant:** a read succeeds only if the leadership has lasted until its end. A walk shows the moment of its beginning.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::base::Result;
+use crate::base::{Error, Result};
 use crate::cluster::ReplicaStore;
 use crate::command::store::{Position, Store, Walk};
 use crate::env::Env;
@@ -18,10 +19,15 @@ use crate::raft::LeaderTerm;
 pub(super) struct TermStore<E: Env> {
     pub(super) replica: Arc<ReplicaStore<E>>,
     pub(super) lead: LeaderTerm,
+    /// Set when the leader gives up the command that reads here, and goes on with other writes.
+    pub(super) is_revoked: Option<Arc<AtomicBool>>,
 }
 
 impl<E: Env> TermStore<E> {
     fn checked<T>(&self, read: Result<T>) -> Result<T> {
+        if self.is_revoked.as_ref().is_some_and(|is_revoked| is_revoked.load(Ordering::SeqCst)) {
+            return Err(Error::timed_out("the leader has given this command up"));
+        }
         self.replica.check_lead(self.lead).and(read)
     }
 }

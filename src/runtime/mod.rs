@@ -42,6 +42,15 @@ pub trait Platform: Env + Default {
     fn is_crash(_payload: &(dyn Any + Send)) -> bool {
         false
     }
+
+    /// Runs code of the user whose panic the caller reports as an error. A simulated test does not fail by that panic.
+    ///
+    /// # Errors
+    /// The payload of the panic.
+    #[doc(hidden)]
+    fn catch_panic<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
+        std::panic::catch_unwind(std::panic::AssertUnwindSafe(work))
+    }
 }
 
 impl Platform for StdEnv {

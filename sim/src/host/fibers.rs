@@ -52,6 +52,10 @@ impl Platform for SimEnv {
     fn is_crash(payload: &(dyn Any + Send)) -> bool {
         payload.is::<crate::fiber::Killed>()
     }
+
+    fn catch_panic<T>(work: impl FnOnce() -> T) -> std::thread::Result<T> {
+        crate::world::catch_panic(work)
+    }
 }
 
 impl Runtime for Fibers {

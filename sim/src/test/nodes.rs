@@ -135,6 +135,17 @@ impl SimNode {
         SimNet::new(self.number(), self.count())
     }
 
+    /// Runs `async` code on the calling thread, until it completes. It may await calls and watches of `Replicated`, channels and
+    /// [`sleep`](Self::sleep). The timers, sockets and tasks of tokio do not exist in a simulation.
+    pub fn block_on<F: Future>(&self, future: F) -> F::Output {
+        host::block_on(future)
+    }
+
+    /// Completes after `time` on this node's clock, within [`block_on`](Self::block_on).
+    pub fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send + use<> {
+        host::sleep_until(self.env.now().after(time).0)
+    }
+
     /// Reports that this node has done its work, and blocks until all have. Its other threads go on meanwhile.
     pub fn done(&self) {
         while self.awaits_others() {

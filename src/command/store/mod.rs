@@ -16,7 +16,7 @@ pub(crate) use engine::SliceStore;
 pub use engine::{EngineStore, StoppedEngine};
 pub use memory::MemoryStore;
 pub(in crate::command) use memory::{Edit, LogId};
-pub(in crate::command) use tree::Tree;
+pub(crate) use tree::Tree;
 
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result};

@@ -218,6 +218,13 @@ impl<E: Env> ReadOnly<E> {
         ReadOnly { until: Some(seq), ..self.clone() }
     }
 
+    /// Returns when the value of `key` expires, in microseconds since 1970.
+    #[cfg(all(feature = "replicated", target_os = "linux"))]
+    pub(crate) fn expiry(&self, key: &[u8]) -> Result<Option<u64>> {
+        let (current, view) = self.current()?;
+        current.get(key, view.seq, &self.inner.counters)?.map_or(Ok(None), |found| current.expiry(key, found, &view))
+    }
+
     fn seen(&self) -> Arc<Seen<E>> {
         Arc::clone(&self.inner.seen.read())
     }

@@ -804,6 +804,11 @@ impl<P: Platform> Links<P> {
         peer.map_or(0, |peer| peer.version.load(Ordering::Relaxed))
     }
 
+    /// Returns the version that a node understood on its last connection; none if it has had none since the start.
+    pub(crate) fn last_version(&self, node: NodeId) -> Option<u32> {
+        Some(self.peer(node)?.version.load(Ordering::Relaxed)).filter(|version| *version != 0)
+    }
+
     /// Returns whether a connected node understands more than Raft messages.
     pub fn takes_requests(&self, node: NodeId) -> bool {
         self.version(node) >= VERSION_WITH_REQUESTS

@@ -1,9 +1,11 @@
 //! The calls of a program that embeds a [`Node`], and reads its own replica whichever node leads.
 
 use super::Node;
+use crate::base::Result;
 use crate::env::Env;
 use crate::raft::core::RaftCore;
-use crate::raft::types::GroupId;
+use crate::raft::members::without_change;
+use crate::raft::{Entry, GroupId, LeaderTerm};
 use std::sync::atomic::Ordering;
 
 impl<E: Env> Node<E> {
@@ -12,10 +14,37 @@ impl<E: Env> Node<E> {
         work(&mut self.worker_of(group).state.lock().parts[group.index() / self.workers.len()].core)
     }
 
-    /// Lets the log record the commit index of a group from now on. Returns the recorded one: the rounds apply the entries up to it
-    /// without a leader.
-    pub(crate) fn serve_readers(&self, group: GroupId) -> u64 {
+    /// Lets the log record the commit index of a group from now on, and keep its last `history_bytes`. Returns the recorded index: the
+    /// rounds apply the entries up to it without a leader.
+    pub(crate) fn serve_readers(&self, group: GroupId, history_bytes: u64) -> u64 {
         self.group(group).has_readers.store(true, Ordering::Relaxed);
+        self.group(group).history_bytes.store(history_bytes, Ordering::Relaxed);
         self.with_core(group, |core| core.durable_commit())
+    }
+
+    /// Reads about `bytes` of applied entries, from the index `from` on. Returns `None` if the log has dropped that entry. Blocks.
+    pub(crate) fn applied_entries(&self, group: GroupId, from: u64, bytes: u64) -> Result<Option<Vec<Entry>>> {
+        self.with_core(group, |core| {
+            let (applied, log) = (core.applied_to(), core.log());
+            if from <= log.entries().base().index {
+                return Ok(None);
+            }
+            Ok(Some(log.read(from, applied + 1, bytes)?.into_iter().map(without_change).collect()))
+        })
+    }
+
+    /// Sets whether each commit is announced and applied at once. That doubles the messages of a write.
+    pub(crate) fn set_prompt(&self, group: GroupId, is_prompt: bool) {
+        self.group(group).is_prompt.store(is_prompt, Ordering::Relaxed);
+    }
+
+    /// Lets the next tick try once to transfer a leadership.
+    pub(crate) fn hand_over(&self, group: GroupId, lead: LeaderTerm) {
+        self.group(group).unwanted_lead.store(lead.0, Ordering::Relaxed);
+    }
+
+    /// Returns the size of the log in bytes.
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.log.bytes()
     }
 }

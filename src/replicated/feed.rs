@@ -1,0 +1,143 @@
+//! [`Feed`]: the entries that this node has applied, for its watches and views.
+//!
+//! The history of the map is the Raft log, so watches add no write. While a watch exists, the last entries stay in memory. A watch that is
+//! further behind reads the log.
+//!
+//! A follower usually learns of a commit with the next entry or heartbeat. While readers wait at one, it asks all nodes to be *prompt*.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use super::node::{GROUP, MapNode};
+use super::promise::Call;
+use super::wakeup::Wakeup;
+use crate::base::Error;
+use crate::cluster::bus::format::FrameKind;
+use crate::env::{Mono, Mutex};
+use crate::raft::{Entry, GroupId};
+use crate::runtime::Platform;
+use crate::runtime::tasks::{Changes, run_blocking};
+
+/// The most bytes of entries in memory.
+const RECENT_BYTES_MAX: u64 = 4 << 20;
+/// A watch reads so many bytes of the log at once, or one entry.
+const READ_BYTES: u64 = 256 << 10;
+/// A node stays prompt for so long after a request. A node with readers repeats that after the pause.
+const PROMPT_TIME: Duration = Duration::from_secs(3);
+const PROMPT_PAUSE: Duration = Duration::from_millis(500);
+
+/// Consecutive entries, and their memory.
+#[derive(Default)]
+struct Recent {
+    entries: VecDeque<Entry>,
+    bytes: usize,
+}
+
+/// See the module. It outlives the openings of a node.
+#[derive(Default)]
+pub(super) struct Feed<P: Platform> {
+    applied: AtomicU64,
+    recent: Mutex<P, Recent>,
+    /// The number of watches.
+    pub(super) watches: AtomicU64,
+    /// Wakes the watches.
+    pub(super) wakeup: Wakeup<P>,
+    /// Wakes the tasks that wait for an index.
+    advanced: Changes,
+    /// Held during a read of the log, which delays the rounds.
+    reading: tokio::sync::Mutex<()>,
+}
+
+impl<P: Platform> Feed<P> {
+    /// Records the applied index, with the last `entries` up to it.
+    pub(super) fn publish(&self, applied: u64, entries: &[Entry]) {
+        let (mut recent, size) = (self.recent.lock(), |entry: &Entry| size_of::<Entry>() + entry.data.len());
+        let is_watched = self.watches.load(Ordering::Relaxed) > 0;
+        if !is_watched || self.applied() + entries.len() as u64 != applied {
+            *recent = Recent::default();
+        }
+        if is_watched {
+            recent.entries.extend(entries.iter().cloned());
+            recent.bytes += entries.iter().map(size).sum::<usize>();
+            while recent.bytes as u64 > P::current().limit("replicated.recent_bytes", RECENT_BYTES_MAX) {
+                recent.bytes -= recent.entries.pop_front().as_ref().map_or(0, size);
+            }
+        }
+        self.applied.store(applied, Ordering::Release);
+        drop(recent);
+        self.wakeup.notify();
+        self.advanced.notify();
+    }
+
+    pub(super) fn applied(&self) -> u64 {
+        self.applied.load(Ordering::Acquire)
+    }
+
+    /// Completes when the entry at `index` is applied.
+    pub(super) async fn reach(&self, index: u64) {
+        self.advanced.until(|| self.applied() >= index).await;
+    }
+
+    /// Returns the entry at `index`, if it is in memory.
+    pub(super) fn recent(&self, index: u64) -> Option<Entry> {
+        let recent = self.recent.lock();
+        recent.entries.get(usize::try_from(index.checked_sub(recent.entries.front()?.mark.index)?).ok()?).cloned()
+    }
+}
+
+/// The moment until which a node is prompt, and that of its next request to the others.
+#[derive(Default)]
+pub(super) struct Promptness {
+    until: Mono,
+    asks_at: Mono,
+}
+
+impl<P: Platform> MapNode<P> {
+    /// Begins to read applied entries from `index` on; there are none if the log has dropped them. Wakes the watches afterwards. The call
+    /// fails as closed if this opening ends first.
+    pub(super) fn read_log(self: &Arc<Self>, index: u64) -> Call<Option<Vec<Entry>>, P> {
+        let ((promise, call), node) = (Call::or_else(Error::closed), self.clone());
+        self.spawn("history", async move {
+            let _alone = node.feed.reading.lock().await;
+            let bytes = P::current().limit("replicated.read_bytes", READ_BYTES);
+            promise.keep(run_blocking::<P, _>(|| {
+                node.membership.node.raft().applied_entries(GroupId::at(GROUP), index, bytes)
+            }));
+            node.feed.wakeup.notify();
+        });
+        call
+    }
+
+    /// Makes this node prompt for a while.
+    pub(super) fn be_prompt(&self) {
+        let mut promptness = self.promptness.lock();
+        promptness.until = P::current().now().after(PROMPT_TIME);
+        self.membership.node.raft().set_prompt(GroupId::at(GROUP), true);
+    }
+
+    /// Makes all nodes prompt for a while, unless this one leads.
+    pub(super) fn ask_for_promptness(&self) {
+        let (now, mut promptness) = (P::current().now(), self.promptness.lock());
+        if now < promptness.asks_at
+            || self.membership.reached_leader(GROUP).is_none_or(|leader| leader == self.membership.number)
+        {
+            return;
+        }
+        promptness.asks_at = now.after(PROMPT_PAUSE);
+        drop(promptness);
+        self.be_prompt();
+        let others = self.membership.links.members().others().filter(|node| self.check_upgraded(*node).is_ok());
+        others.for_each(|node| self.membership.links.ask(node, FrameKind::Ask, Vec::new()));
+    }
+
+    /// Keeps the nodes prompt while this one has watches. Ends the promptness for which no node asks any more.
+    pub(super) fn review_promptness(&self) {
+        if self.feed.watches.load(Ordering::Relaxed) > 0 {
+            self.ask_for_promptness();
+        }
+        let promptness = self.promptness.lock();
+        self.membership.node.raft().set_prompt(GroupId::at(GROUP), P::current().now() < promptness.until);
+    }
+}

@@ -1,0 +1,89 @@
+//! [`Revision`]: a place in the history of a replicated map.
+
+use std::cmp::Ordering;
+use std::fmt;
+use std::hash::{Hash, Hasher};
+use std::str::FromStr;
+
+use crate::base::Error;
+
+/// A place in the history of a map. It means the same at every node, and later places are greater.
+///
+/// The default is the place before the first write. To store a revision, use its text:
+///
+/// ```
+/// # let revision = aidb::replicated::Revision::default();
+/// let text = revision.to_string();
+/// assert_eq!(revision, text.parse()?);
+/// # Ok::<(), aidb::Error>(())
+/// ```
+#[derive(Clone, Copy, Default)]
+pub struct Revision {
+    /// The number of the cluster; 0 if it was not known. Comparisons leave it out.
+    pub(super) cluster: u64,
+    /// The index of an entry in the log, and the number of its writes that lie before this place.
+    pub(super) index: u64,
+    pub(super) writes: u32,
+}
+
+impl Revision {
+    /// Returns the place after the entry at `index`.
+    pub(super) fn after(cluster: u64, index: u64) -> Revision {
+        Revision { cluster, index: index + 1, writes: 0 }
+    }
+}
+
+impl Ord for Revision {
+    fn cmp(&self, other: &Revision) -> Ordering {
+        (self.index, self.writes).cmp(&(other.index, other.writes))
+    }
+}
+
+impl PartialOrd for Revision {
+    fn partial_cmp(&self, other: &Revision) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Revision {
+    fn eq(&self, other: &Revision) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Revision {}
+
+impl Hash for Revision {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        (self.index, self.writes).hash(state);
+    }
+}
+
+impl fmt::Display for Revision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}@{:x}", self.index, self.writes, self.cluster)
+    }
+}
+
+impl fmt::Debug for Revision {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
+
+impl FromStr for Revision {
+    type Err = Error;
+
+    fn from_str(text: &str) -> Result<Revision, Error> {
+        let parse = || {
+            let (place, cluster) = text.split_once('@')?;
+            let (index, writes) = place.split_once('.')?;
+            Some(Revision {
+                cluster: u64::from_str_radix(cluster, 16).ok()?,
+                index: index.parse().ok()?,
+                writes: writes.parse().ok()?,
+            })
+        };
+        parse().ok_or_else(|| Error::invalid_argument(format_args!("{text:?} is no revision, such as 17.2@5f3a")))
+    }
+}

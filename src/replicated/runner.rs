@@ -1,0 +1,183 @@
+//! [`CommandRunner`]: runs the commands of the user on a thread of their own, so that the leader can give one up.
+//!
+//! No thread can be ended from outside. So a command that exceeds its time keeps its thread, and later ones get a new thread. Its reads
+//! fail from then on, and its writes are dropped. It holds nothing that keeps the node from closing or opening.
+
+use std::panic::resume_unwind;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use super::cluster::Command;
+use super::data::{CommandWrites, Data};
+use super::term_store::TermStore;
+use crate::base::panics::message;
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::{Condvar, EnvCondvar, EnvJoin, Mono, Mutex};
+use crate::runtime::Platform;
+
+/// The most threads that one command may keep. Further calls of it are refused until one of them returns.
+const STUCK_MAX: usize = 3;
+
+/// The reply and the writes of a command.
+type Effect = Result<(Vec<u8>, CommandWrites)>;
+
+/// Runs the command or query `name`, and turns its panic into an error.
+pub(super) fn guarded<P: Platform, T>(kind: &str, name: &str, run: impl FnOnce() -> Result<T>) -> Result<T> {
+    P::catch_panic(run).unwrap_or_else(|payload| {
+        if P::is_crash(&*payload) {
+            resume_unwind(payload);
+        }
+        let what = format!("the {kind} {name:?} has panicked, and changed nothing: {}", message(&*payload));
+        Err(Error::new(ErrorKind::Panicked, what))
+    })
+}
+
+/// One call of a command.
+pub(super) struct Invocation<P: Platform> {
+    pub(super) name: String,
+    pub(super) command: Arc<Command>,
+    pub(super) argument: Vec<u8>,
+    pub(super) store: TermStore<P>,
+    pub(super) now_ms: u64,
+}
+
+/// The exchange with one thread.
+#[derive(Default)]
+struct CommandThread<P: Platform> {
+    slots: Mutex<P, (Option<Invocation<P>>, Option<Effect>)>,
+    changed: Condvar<P>,
+    is_retired: Arc<AtomicBool>,
+}
+
+impl<P: Platform> CommandThread<P> {
+    fn serve(&self) {
+        while let Some(Invocation { name, command, argument, store, now_ms }) = self.next() {
+            let store = TermStore { is_revoked: Some(self.is_retired.clone()), ..store };
+            let mut data = Data::new(&store, now_ms);
+            let effect =
+                guarded::<P, _>("command", &name, || command(&mut data, &argument)).map(|reply| (reply, data.finish()));
+            self.slots.lock().1 = Some(effect);
+            self.changed.notify_all();
+        }
+    }
+
+    fn next(&self) -> Option<Invocation<P>> {
+        let mut slots = self.slots.lock();
+        while slots.0.is_none() && !self.is_retired.load(Ordering::SeqCst) {
+            self.changed.wait(&mut slots);
+        }
+        slots.0.take()
+    }
+
+    /// Waits for the effect of an invocation, at most `until`, and only until the thread is retired.
+    fn call(&self, invocation: Invocation<P>, until: Mono) -> Option<Effect> {
+        self.slots.lock().0 = Some(invocation);
+        self.changed.notify_all();
+        let mut slots = self.slots.lock();
+        while slots.1.is_none() && !self.is_retired.load(Ordering::SeqCst) {
+            let left = Some(until.since(P::current().now())).filter(|left| !left.is_zero())?;
+            self.changed.wait_for(&mut slots, left);
+        }
+        slots.1.take()
+    }
+
+    fn retire(&self) {
+        self.is_retired.store(true, Ordering::SeqCst);
+        drop(self.slots.lock());
+        self.changed.notify_all();
+    }
+}
+
+struct Threads<P: Platform> {
+    current: Option<(Arc<CommandThread<P>>, P::Join)>,
+    /// The command that runs, and its beginning.
+    running: Option<(String, Mono)>,
+    /// The commands that were given up.
+    stuck: Vec<(String, Weak<CommandThread<P>>)>,
+    is_closed: bool,
+}
+
+impl<P: Platform> Default for Threads<P> {
+    fn default() -> Self {
+        Threads { current: None, running: None, stuck: Vec::new(), is_closed: false }
+    }
+}
+
+/// See the module. One thread at a time calls [`run`](Self::run).
+#[derive(Default)]
+pub(super) struct CommandRunner<P: Platform>(Mutex<P, Threads<P>>);
+
+impl<P: Platform> CommandRunner<P> {
+    /// Returns the effect of a command; none if it has exceeded `time`, or the runner is closed.
+    pub(super) fn run(&self, invocation: Invocation<P>, time: Duration) -> Option<Effect> {
+        let now = P::current().now();
+        let thread = match self.begin(&invocation.name, now).transpose()? {
+            Ok(thread) => thread,
+            Err(error) => return Some(Err(error)),
+        };
+        let effect = thread.call(invocation, now.after(time));
+        let mut threads = self.0.lock();
+        if let Some((name, _)) = threads.running.take().filter(|_| effect.is_none()) {
+            thread.retire();
+            threads.current = None;
+            threads.stuck.push((name, Arc::downgrade(&thread)));
+        }
+        effect.filter(|_| !threads.is_closed)
+    }
+
+    /// Returns the thread for a command, unless the runner is closed.
+    fn begin(&self, name: &str, now: Mono) -> Result<Option<Arc<CommandThread<P>>>> {
+        let mut threads = self.0.lock();
+        if threads.is_closed {
+            return Ok(None);
+        }
+        threads.stuck.retain(|(_, thread)| thread.strong_count() > 0);
+        if threads.stuck.iter().filter(|(stuck, _)| stuck == name).count() >= STUCK_MAX {
+            return Err(Error::timed_out(format_args!(
+                "{STUCK_MAX} earlier calls of the command {name:?} are stuck at the leader: restart its process"
+            )));
+        }
+        if threads.current.is_none() {
+            let thread = Arc::new(CommandThread::default());
+            let own = thread.clone();
+            let started = P::current().spawn("aidb-commands", move || own.serve());
+            let no_thread = |error| Error::new(ErrorKind::Io, format!("the leader cannot start a thread: {error}"));
+            threads.current = Some((thread, started.map_err(no_thread)?));
+        }
+        threads.running = Some((name.to_owned(), now));
+        Ok(threads.current.as_ref().map(|(thread, _)| thread.clone()))
+    }
+
+    /// Returns the command that runs, and its time so far.
+    pub(super) fn running(&self) -> Option<(String, Duration)> {
+        self.0.lock().running.clone().map(|(name, since)| (name, P::current().now().since(since)))
+    }
+
+    /// Lists the commands that were given up, and have not returned.
+    pub(super) fn stuck(&self) -> Vec<String> {
+        self.0
+            .lock()
+            .stuck
+            .iter()
+            .filter(|(_, thread)| thread.strong_count() > 0)
+            .map(|(name, _)| name.clone())
+            .collect()
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.0.lock().is_closed
+    }
+
+    /// Gives up the command that runs, and all later ones.
+    pub(super) fn close(&self) {
+        let mut threads = self.0.lock();
+        threads.is_closed = true;
+        if let Some((thread, join)) = threads.current.take() {
+            thread.retire();
+            if threads.running.is_none() {
+                join.join();
+            }
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! [`Scan`]: the keys of a range, from a store and from the writes of a command on top of it.
+//!
+//! A command that takes the first key again and again would pass all its earlier deletes each time. So a scan that has passed deleted keys
+//! joins them to one [`Hidden`] range, and the next scan begins after it.
+
+use std::fmt;
+use std::sync::Arc;
+
+use super::format::{USER_KEYS, split_number, successor, user_key};
+use crate::base::Result;
+use crate::command::store::{Store, Tree, Walk};
+use crate::lsm::db_iter::Bounds;
+use crate::lsm::{Entry, Value};
+
+/// Ranges in which a command has deleted all keys of the store: the end of each, by its first key. No two touch. A clone costs nothing.
+#[derive(Clone, Default)]
+pub(super) struct Hidden(Tree);
+
+/// The present ranges of a command, which its scans extend. No operation of the environment runs under this lock.
+pub(super) type SharedHidden = Arc<parking_lot::Mutex<Hidden>>;
+
+impl Hidden {
+    /// Returns the range that begins before `key`, and ends there or later.
+    fn reaching(&self, key: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+        let mut cursor = self.0.cursor();
+        cursor.seek_below(key);
+        cursor.key().filter(|_| cursor.value() >= key).map(|low| (low.to_vec(), cursor.value().to_vec()))
+    }
+
+    /// Returns the range that has `key`.
+    pub(super) fn around(&self, key: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
+        (self.0.len() > 0).then(|| self.reaching(&successor(key)))?
+    }
+
+    /// Adds the keys from `low` to below `high`.
+    pub(super) fn add(&mut self, low: &[u8], high: &[u8]) {
+        let low = self.reaching(low).map_or_else(|| low.to_vec(), |(low, _)| low);
+        let high = self.around(high).map_or_else(|| high.to_vec(), |(_, high)| high);
+        self.0.remove_range(&low, Some(&high), &mut Default::default());
+        self.0.insert(&low, &high, 0);
+    }
+}
+
+/// Reads the deadline and the value of a command's put.
+pub(super) fn split_put(put: &[u8]) -> (u64, &[u8]) {
+    split_number(put).expect("each put has its deadline in front")
+}
+
+/// Returns the bounds as keys of the group. No key is as long as the bytes that are cut off.
+pub(super) fn span(Bounds { low, high }: Bounds) -> (Vec<u8>, Vec<u8>) {
+    let key = |bound: Vec<u8>| user_key(&bound[..bound.len().min(super::data::KEY_BYTES_MAX + 1)]);
+    (key(low), high.map_or_else(|| USER_KEYS.1.to_vec(), key))
+}
+
+/// Keys with their values, in the order of their bytes; `rev()` turns it. It ends after an error.
+///
+/// It shows the moment at which it was created. A command may write while it scans.
+#[must_use = "a scan reads nothing until it is iterated"]
+pub struct Scan<'a> {
+    store: Result<&'a dyn Store>,
+    /// The writes of the command when the scan was created.
+    puts: Option<Tree>,
+    hidden: Option<(Hidden, SharedHidden)>,
+    /// The keys that are left: from `low` to below `high`.
+    low: Vec<u8>,
+    high: Vec<u8>,
+    /// The walks from the front and from the back, once they have begun.
+    walks: [Option<Box<dyn Walk + 'a>>; 2],
+}
+
+impl<'a> Scan<'a> {
+    pub(super) fn new(store: Result<&'a dyn Store>, bounds: Bounds) -> Scan<'a> {
+        let (low, high) = span(bounds);
+        Scan { store, puts: None, hidden: None, low, high, walks: [None, None] }
+    }
+
+    /// Adds the writes of a command.
+    pub(super) fn below(self, puts: &Tree, hidden: &SharedHidden) -> Scan<'a> {
+        Scan { puts: Some(puts.clone()), hidden: Some((hidden.lock().clone(), hidden.clone())), ..self }
+    }
+
+    /// Moves a walk to its next key that is not hidden. Returns that key, if the scan has it left.
+    fn next_stored(&mut self, backward: bool) -> Result<Option<Vec<u8>>> {
+        let walk = match &mut self.walks[usize::from(backward)] {
+            Some(walk) => walk,
+            none => none.insert(self.store.clone()?.walk(&self.low, &self.high, backward)?),
+        };
+        let is_left = |key: &&[u8]| *self.low <= **key && **key < *self.high;
+        if let Some((hidden, shared)) = &self.hidden {
+            let mut passed = 0;
+            while let Some((low, high)) = walk.key().filter(is_left).and_then(|key| hidden.around(key)) {
+                passed += 1;
+                if walk.key() != Some(&low) || !backward {
+                    walk.seek(if backward { &low } else { &high })?;
+                }
+                if backward && walk.key() == Some(&low) {
+                    walk.next()?;
+                }
+            }
+            match walk.key().filter(is_left) {
+                _ if passed < 2 => {}
+                Some(key) if backward => shared.lock().add(&successor(key), &self.high),
+                key => shared.lock().add(&self.low, key.unwrap_or(&self.high)),
+            }
+        }
+        Ok(walk.key().filter(is_left).map(<[u8]>::to_vec))
+    }
+
+    /// Returns the next put of the command, unless the key `stored` comes first.
+    fn next_put(&self, backward: bool, stored: Option<&[u8]>) -> Option<(Vec<u8>, Value)> {
+        let mut cursor = self.puts.as_ref()?.cursor();
+        if backward {
+            cursor.seek_below(&self.high)
+        } else {
+            cursor.seek(&self.low)
+        }
+        let key = cursor.key().filter(|key| *self.low <= **key && **key < *self.high)?;
+        let comes_first = stored.is_none_or(|stored| if backward { key >= stored } else { key <= stored });
+        comes_first.then(|| (key.to_vec(), split_put(cursor.value()).1.into()))
+    }
+
+    fn step(&mut self, backward: bool) -> Result<Option<Entry>> {
+        if self.low >= self.high {
+            return Ok(None);
+        }
+        let stored = self.next_stored(backward)?;
+        let put = self.next_put(backward, stored.as_deref());
+        let walk = self.walks[usize::from(backward)].as_mut().expect("it has begun");
+        let (key, value) = match (put, stored) {
+            (Some(put), _) => put,
+            (None, Some(key)) => (key, Value::from(walk.value()?)),
+            (None, None) => return Ok(None),
+        };
+        if walk.key() == Some(&key) {
+            walk.next()?;
+        }
+        match backward {
+            true => self.high.clone_from(&key),
+            false => self.low = successor(&key),
+        }
+        Ok(Some(Entry { key: key[USER_KEYS.0.len()..].to_vec(), value }))
+    }
+
+    fn advance(&mut self, backward: bool) -> Option<Result<Entry>> {
+        self.step(backward).inspect_err(|_| self.high.clear()).transpose()
+    }
+}
+
+impl Iterator for Scan<'_> {
+    type Item = Result<Entry>;
+
+    fn next(&mut self) -> Option<Result<Entry>> {
+        self.advance(false)
+    }
+}
+
+impl DoubleEndedIterator for Scan<'_> {
+    fn next_back(&mut self) -> Option<Result<Entry>> {
+        self.advance(true)
+    }
+}
+
+impl fmt::Debug for Scan<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Scan").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,51 @@
+//! [`Statistics`]: the disk, the queue and the commands of one node.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::supervisor::Shared;
+use crate::env::Disk;
+use crate::runtime::Platform;
+
+/// The figures of one node; see [`Replicated::statistics`](super::Replicated::statistics).
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct Statistics {
+    /// The calls of this handle that have not ended.
+    pub waiting_calls: u64,
+    /// Their memory; see [`Cluster::waiting_bytes_max`](super::Cluster::waiting_bytes_max).
+    pub waiting_bytes: u64,
+    /// The watches of this handle.
+    pub watches: u64,
+    /// The command that this node runs as the leader, and its time so far.
+    pub running_command: Option<(String, Duration)>,
+    /// The commands that have exceeded [their time](super::Cluster::command_timeout) here, and still keep a thread each.
+    pub stuck_commands: Vec<String>,
+    /// The bytes of entries in the node's log.
+    pub log_bytes: u64,
+    /// The free bytes on its disk, if the system reports them.
+    pub free_bytes: Option<u64>,
+    /// The figures of the engine with the map, such as its size on the disk.
+    pub engine: crate::lsm::Statistics,
+}
+
+impl<P: Platform> Shared<P> {
+    pub(super) fn statistics(&self) -> Statistics {
+        let backlogs = [&self.writes.backlog, &self.reads.backlog];
+        let of_handle = Statistics {
+            waiting_calls: backlogs.iter().map(|backlog| backlog.calls.load(Ordering::Relaxed)).sum(),
+            waiting_bytes: backlogs.iter().map(|backlog| backlog.bytes.load(Ordering::Relaxed)).sum(),
+            watches: self.feed.watches.load(Ordering::Relaxed),
+            free_bytes: P::current().disk().free_space(&self.dir).ok(),
+            ..Statistics::default()
+        };
+        let Ok(node) = self.node() else { return of_handle };
+        Statistics {
+            running_command: node.commands.running(),
+            stuck_commands: node.commands.stuck(),
+            log_bytes: node.membership.node.raft().log_bytes(),
+            engine: node.membership.node.engine().statistics(),
+            ..of_handle
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! The life of a node: [`supervise`] opens it, and again after a failure of its disk or to join anew. [`Shared`] outlives the openings.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::Cluster;
+use super::driver::Driver;
+use super::feed::Feed;
+use super::lane::Lane;
+use super::node::{GROUP, MapNode};
+use super::promise::Promise;
+use super::wakeup::Wakeup;
+use crate::base::{Error, ErrorKind, Result};
+use crate::env::{Disk, Mutex, NodeId};
+use crate::lsm::Options;
+use crate::runtime::tasks::{Changes, Latch, timeout};
+use crate::runtime::{Platform, Runtime};
+
+/// The pause before a node that has failed opens again.
+const REOPEN_PAUSE: Duration = Duration::from_secs(1);
+
+/// The state of a handle.
+pub(super) struct Shared<P: Platform> {
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) dir: PathBuf,
+    pub(super) options: Options,
+    pub(super) writes: Arc<Lane<P>>,
+    pub(super) reads: Arc<Lane<P>>,
+    pub(super) feed: Arc<Feed<P>>,
+    state: Mutex<P, State<P>>,
+    /// Announces changes of the state, of leaders and of connections.
+    pub(super) changes: Changes,
+    /// Announces the same to the program.
+    pub(super) status_changed: Wakeup<P>,
+}
+
+#[derive(Default)]
+struct State<P: Platform> {
+    node: Option<Arc<MapNode<P>>>,
+    /// Ends the present opening.
+    stopping: Arc<Latch>,
+    /// The lanes are closed and empty.
+    is_drained: bool,
+    /// The reason why the last opening has ended.
+    setback: Option<Error>,
+    /// The reason why the node has ended for good.
+    failure: Option<Error>,
+}
+
+impl<P: Platform> Shared<P> {
+    pub(super) fn new(dir: &Path, cluster: Cluster, options: Options) -> Shared<P> {
+        Shared {
+            writes: Lane::new(true, cluster.timeout),
+            reads: Lane::new(false, cluster.timeout),
+            cluster: Arc::new(cluster),
+            dir: P::current().disk().absolute(dir),
+            options,
+            feed: Arc::default(),
+            status_changed: Wakeup::default(),
+            state: Default::default(),
+            changes: Changes::default(),
+        }
+    }
+
+    /// Announces a change of the state, of leaders or of connections.
+    pub(super) fn notify(&self) {
+        self.changes.notify();
+        self.status_changed.notify();
+        self.feed.wakeup.notify();
+    }
+
+    /// Returns the open node.
+    pub(super) fn node(&self) -> Result<Arc<MapNode<P>>> {
+        let state = self.state.lock();
+        let why =
+            || state.setback.as_ref().map_or("to join its cluster anew".to_owned(), |error| format!("after: {error}"));
+        let opens = || Error::timed_out(format_args!("this node opens its directory again, {}", why()));
+        state.failure.clone().map_or_else(|| state.node.clone().ok_or_else(opens), Err)
+    }
+
+    pub(super) fn failure(&self) -> Option<Error> {
+        self.state.lock().failure.clone()
+    }
+
+    /// Returns the open node, with the leader if it reaches one.
+    pub(super) fn leader(&self) -> Option<(Arc<MapNode<P>>, NodeId)> {
+        let node = self.node().ok()?;
+        let leader = node.membership.reached_leader(GROUP)?;
+        Some((node, leader))
+    }
+
+    /// Returns the error of a call whose time is over.
+    pub(super) fn timed_out(&self, time: Duration) -> Error {
+        let of_node = |node: Arc<MapNode<P>>| {
+            Error::timed_out(format!("no leader has answered in {time:?}: {}", node.obstacle()))
+        };
+        self.node().map_or_else(|error| error, of_node)
+    }
+
+    /// Refuses further calls. The node stops when the earlier ones have ended.
+    pub(super) fn close(&self) {
+        [&self.writes, &self.reads].into_iter().for_each(|lane| lane.close(Error::closed()));
+    }
+
+    /// Ends the node for good, and all calls with `error`, unless it has ended before.
+    pub(super) fn fail(&self, error: Error) {
+        let mut state = self.state.lock();
+        let (error, stopping) = (state.failure.get_or_insert(error).clone(), state.stopping.clone());
+        drop(state);
+        [&self.writes, &self.reads].into_iter().for_each(|lane| lane.close(error.clone()));
+        stopping.set();
+        self.notify();
+    }
+
+    /// Begins an opening. Returns the latch that ends it; none if the handle is closed.
+    fn begin(&self) -> Option<Arc<Latch>> {
+        let mut state = self.state.lock();
+        state.stopping = Arc::default();
+        (!state.is_drained && state.failure.is_none()).then(|| state.stopping.clone())
+    }
+
+    /// Shows the calls an open node, or why there is none.
+    fn show(&self, node: Option<Arc<MapNode<P>>>, setback: Option<Error>) {
+        let mut state = self.state.lock();
+        (state.node, state.setback) = (node, setback);
+        drop(state);
+        self.notify();
+    }
+}
+
+/// Runs the node until the handle is closed or the node fails. `opened` gets the outcome of the first opening. Returns the failure.
+pub(super) async fn supervise<P: Platform>(shared: Arc<Shared<P>>, opened: Promise<(), P>) -> Result<()> {
+    let (own, (sender, drained)) = (shared.clone(), oneshot::channel());
+    P::Runtime::spawn("calls", async move {
+        tokio::join!(biased; Driver::run(&own, &own.writes), Driver::run(&own, &own.reads));
+        own.reads.backlog.drained().await;
+        let mut state = own.state.lock();
+        state.is_drained = true;
+        state.stopping.set();
+        // Ignore the result: the supervisor may have panicked.
+        let _ = sender.send(());
+    });
+    let mut opened = Some(opened);
+    let ended = serve(&shared, &mut opened).await;
+    shared.fail(ended.clone().err().unwrap_or_else(Error::closed));
+    let _ = drained.await;
+    opened.into_iter().for_each(|opened| opened.keep(ended.clone()));
+    ended
+}
+
+/// Opens the node again and again, as a supervisor would start a server. A failure of the first opening is final.
+async fn serve<P: Platform>(shared: &Arc<Shared<P>>, opened: &mut Option<Promise<(), P>>) -> Result<()> {
+    let mut ended = Ok(());
+    while let Some(stopping) = shared.begin() {
+        if ended.is_err() && timeout::<P, _>(REOPEN_PAUSE, stopping.wait()).await.is_ok() {
+            break;
+        }
+        ended = serve_once(shared, stopping, opened).await;
+        match &ended {
+            Err(error) if opened.is_none() && may_pass(error) => shared.show(None, Some(error.clone())),
+            Err(_) => break,
+            Ok(()) => {}
+        }
+    }
+    ended
+}
+
+/// Returns whether a failure may be over at the next opening. An earlier opening may still hold the lock.
+fn may_pass(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Poisoned | ErrorKind::Locked)
+}
+
+/// Opens the node, and runs it until it has to stop. That is no failure if its directory stands in for one that the cluster knows.
+async fn serve_once<P: Platform>(
+    shared: &Arc<Shared<P>>,
+    stopping: Arc<Latch>,
+    opened: &mut Option<Promise<(), P>>,
+) -> Result<()> {
+    let node = match MapNode::open(shared, stopping.clone()) {
+        // The handle was closed while the node waited for its admission.
+        Err(_) if stopping.is_set() => return Ok(()),
+        node => node?,
+    };
+    let started = node.start();
+    if started.is_ok() {
+        node.replay().await;
+        shared.show(Some(node.clone()), None);
+        opened.take().into_iter().for_each(|opened| opened.keep(Ok(())));
+        stopping.wait().await;
+    }
+    let failure = started.err().or_else(|| node.failure());
+    failure.iter().filter(|failure| !may_pass(failure)).for_each(|failure| shared.fail(failure.clone()));
+    shared.show(None, failure.clone());
+    let closed = node.stop().await;
+    // A node that the cluster has let go while it ran has not failed.
+    shared.failure().or(failure).filter(|_| !node.has_left()).map_or(closed, Err)
+}

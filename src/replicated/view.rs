@@ -1,0 +1,82 @@
+//! [`View`]: the map at one moment, for a reader.
+
+use std::fmt;
+use std::ops::RangeBounds;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use super::data::checked;
+use super::expiry::{deadline_of, system_time};
+use super::format::user_key;
+use super::{Revision, Scan};
+use crate::base::{Error, Result};
+use crate::command::store::Store;
+use crate::lsm::db_iter::Bounds;
+use crate::lsm::{Entry, Value};
+
+/// The map at one moment, read from this node's disk; see [`snapshot`](super::Replicated::snapshot) and
+/// [`local`](super::Replicated::local).
+///
+/// Later writes do not change it, and no key expires in it. While it lives, the node keeps the values that they replace.
+#[derive(Clone)]
+pub struct View {
+    pub(super) store: Result<Arc<dyn Store>>,
+    pub(super) revision: Revision,
+}
+
+impl View {
+    /// Returns the value of a key.
+    ///
+    /// # Errors
+    /// The key is too long, the disk fails, or the node is closed.
+    pub fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>> {
+        self.store.clone()?.get(&user_key(checked(key.as_ref())?))
+    }
+
+    /// Returns when a key expires, by the time of the cluster; none if it stays, or does not exist.
+    ///
+    /// # Errors
+    /// As [`get`](Self::get).
+    pub fn expires_at(&self, key: impl AsRef<[u8]>) -> Result<Option<SystemTime>> {
+        Ok(deadline_of(&*self.store.clone()?, &user_key(checked(key.as_ref())?))?.map(system_time))
+    }
+
+    /// Returns its place in the history of the map. A [watch](super::Replicated::watch) from there yields exactly the later changes.
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// Scans all keys.
+    pub fn iter(&self) -> Scan<'_> {
+        self.prefix("")
+    }
+
+    /// Scans the keys in a range.
+    pub fn range<K: AsRef<[u8]>>(&self, range: impl RangeBounds<K>) -> Scan<'_> {
+        self.scan(Bounds::from_range(&range))
+    }
+
+    /// Scans the keys that begin with `prefix`.
+    pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Scan<'_> {
+        self.scan(Bounds::from_prefix(prefix.as_ref()))
+    }
+
+    fn scan(&self, bounds: Bounds) -> Scan<'_> {
+        Scan::new(self.store.as_deref().map_err(Error::clone), bounds)
+    }
+}
+
+impl<'a> IntoIterator for &'a View {
+    type Item = Result<Entry>;
+    type IntoIter = Scan<'a>;
+
+    fn into_iter(self) -> Scan<'a> {
+        self.iter()
+    }
+}
+
+impl fmt::Debug for View {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("View").field("revision", &self.revision).finish_non_exhaustive()
+    }
+}

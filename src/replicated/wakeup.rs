@@ -1,0 +1,50 @@
+//! [`Wakeup`]: lets threads and tasks repeat a step whenever something has changed, until it is ready.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use crate::log::notifier::{Notifier, WakerKey};
+use crate::runtime::Platform;
+
+/// See the module. A step runs under no lock.
+#[derive(Default)]
+pub(super) struct Wakeup<P: Platform> {
+    changes: AtomicU64,
+    notifier: Notifier<P>,
+}
+
+impl<P: Platform> Wakeup<P> {
+    /// Announces a change. Call it after the change.
+    pub(super) fn notify(&self) {
+        self.changes.fetch_add(1, Ordering::SeqCst);
+        self.notifier.notify();
+    }
+
+    /// Blocks until `step` is ready, for `time` at most.
+    pub(super) fn wait<T>(&self, time: Option<Duration>, mut step: impl FnMut() -> Poll<T>) -> Option<T> {
+        let env = P::current();
+        let until = time.map(|time| env.now().after(time));
+        loop {
+            let seen = self.changes.load(Ordering::SeqCst);
+            if let Poll::Ready(ready) = step() {
+                return Some(ready);
+            }
+            let left = until.map(|until| until.since(env.now()));
+            if left == Some(Duration::ZERO) {
+                return None;
+            }
+            self.notifier.wait(&env, left, || self.changes.load(Ordering::SeqCst) != seen);
+        }
+    }
+
+    /// Wakes a task at the next change. Call it before the step.
+    pub(super) fn enter(&self, key: &mut WakerKey, context: &Context<'_>) {
+        self.notifier.enter(key, context.waker());
+    }
+
+    /// Forgets a task.
+    pub(super) fn leave(&self, key: &mut WakerKey) {
+        self.notifier.leave(key);
+    }
+}
