@@ -1,4 +1,5 @@
-//! Three nodes of `Replicated` beside three of etcd, on this machine: calls a second, and processor time for a call.
+//! Three nodes of `Replicated` beside three of etcd, on this machine: calls a second, processor time for a call, and the
+//! time from a put to its watcher at another node.
 //!
 //! ```sh
 //! ETCD=/path/to/etcd cargo bench --bench replicated
@@ -12,7 +13,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use aidb::Options;
 use aidb::replicated::{Cluster, Replicated};
@@ -22,6 +23,9 @@ const KEYS: u64 = 1000;
 const VALUE: [u8; 100] = [b'v'; 100];
 /// The callers at each node.
 const CALLERS: [usize; 2] = [1, 32];
+/// The puts for each pair of a writing and a watching node, and the pause before each.
+const WATCHED_PUTS: usize = 200;
+const WATCH_PAUSE: Duration = Duration::from_millis(10);
 const HOST: &str = "127.0.0.1";
 
 /// Lets `callers` threads call for [`TIME`], each with the function that `connect` returns. Returns the number of calls.
@@ -38,16 +42,42 @@ fn load<F: FnMut(&[u8])>(callers: usize, connect: impl Fn() -> F + Sync) -> u64 
     })
 }
 
+fn now_us() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap().as_micros() as u64
+}
+
+/// Pauses, and returns the time at which `put` begins.
+fn timed_put(put: impl FnOnce()) -> u64 {
+    std::thread::sleep(WATCH_PAUSE);
+    let began = now_us();
+    put();
+    began
+}
+
+/// Returns [`WATCHED_PUTS`] times as one line.
+fn times(next: impl FnMut() -> u64) -> String {
+    std::iter::repeat_with(next).take(WATCHED_PUTS).map(|time| time.to_string()).collect::<Vec<_>>().join(" ")
+}
+
 fn address(node: usize) -> String {
     format!("{HOST}:{}", 23_790 + node)
 }
 
-/// Runs one node. Each line of its input starts a load, and each line of its output has the number of calls.
+/// Runs one node. Each line of its input starts a load, and each line of its output has the number of calls, or their times.
 fn node(dir: &str, number: usize) {
     let db = Replicated::open(dir, Cluster::new(address(number), (0..3).map(address)), Options::default()).unwrap();
     db.put("ready", "").unwrap();
     println!("0");
     for line in std::io::stdin().lines().map(Result::unwrap) {
+        if line == "watch" {
+            let mut watch = db.watch("watched", db.snapshot().unwrap().revision());
+            println!("0");
+            println!("{}", times(|| watch.next().unwrap().map(|_| now_us()).unwrap()));
+            continue;
+        } else if line == "announce" {
+            println!("{}", times(|| timed_put(|| db.put("watched", VALUE).unwrap())));
+            continue;
+        }
         let (what, callers) = line.split_once(' ').unwrap();
         let call = |key: &[u8]| if what == "put" { db.put(key, VALUE) } else { db.get(key).map(drop) }.unwrap();
         println!("{}", load(callers.parse().unwrap(), || call));
@@ -76,6 +106,30 @@ impl Etcd {
     /// Puts or gets a key. Returns whether etcd has answered with a message, which it does after a success.
     fn call(&mut self, is_put: bool, key: &[u8]) -> std::io::Result<bool> {
         let path = if is_put { "/etcdserverpb.KV/Put" } else { "/etcdserverpb.KV/Range" };
+        let value = if is_put { [&[0x12, VALUE.len() as u8], &VALUE[..]].concat() } else { Vec::new() };
+        self.send(path, &[&[0x0a, key.len() as u8], key, &value].concat(), true)?;
+        Ok(self.receive()?.is_some() && self.receive()?.is_none())
+    }
+
+    /// Watches a key. Returns a function that waits for its next change.
+    fn watch(mut self, key: &'static [u8]) -> std::io::Result<impl FnMut()> {
+        self.send(
+            "/etcdserverpb.Watch/Watch",
+            &[&[0x0a, key.len() as u8 + 2, 0x0a, key.len() as u8], key].concat(),
+            false,
+        )?;
+        self.receive()?;
+        let mut unread = 0;
+        Ok(move || {
+            while unread == 0 {
+                unread = self.receive().unwrap().unwrap().windows(key.len()).filter(|bytes| *bytes == key).count();
+            }
+            unread -= 1;
+        })
+    }
+
+    /// Begins a stream with one message.
+    fn send(&mut self, path: &str, message: &[u8], is_last: bool) -> std::io::Result<()> {
         let fields = [
             (":method", "POST"),
             (":scheme", "http"),
@@ -86,21 +140,24 @@ impl Etcd {
         let literal = |(name, value): (&str, &str)| {
             [&[0, name.len() as u8], name.as_bytes(), &[value.len() as u8], value.as_bytes()].concat()
         };
-        let value = if is_put { [&[0x12, VALUE.len() as u8], &VALUE[..]].concat() } else { Vec::new() };
-        let message = [&[0x0a, key.len() as u8], key, &value].concat();
-        let data = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
-        let request = [frame(1, 4, self.stream, &fields.map(literal).concat()), frame(0, 1, self.stream, &data)];
+        let data = [&[0][..], &(message.len() as u32).to_be_bytes(), message].concat();
+        let request =
+            [frame(1, 4, self.stream, &fields.map(literal).concat()), frame(0, is_last.into(), self.stream, &data)];
         self.socket.get_mut().write_all(&request.concat())?;
         self.stream += 2;
-        let mut has_message = false;
+        Ok(())
+    }
+
+    /// Returns the next data of the stream; none at its end.
+    fn receive(&mut self) -> std::io::Result<Option<Vec<u8>>> {
         loop {
             let mut head = [0; 9];
             self.socket.read_exact(&mut head)?;
             let mut body = vec![0; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
             self.socket.read_exact(&mut body)?;
             match (head[3], head[4] & 1) {
-                (0, _) => has_message = true,
-                (1, 1) => return Ok(has_message),
+                (0, _) => return Ok(Some(body)),
+                (1, 1) => return Ok(None),
                 // Settings and pings are acknowledged.
                 (4, 0) => self.socket.get_mut().write_all(&frame(4, 1, 0, &[]))?,
                 (6, 0) => self.socket.get_mut().write_all(&frame(6, 1, 0, &body))?,
@@ -120,8 +177,16 @@ impl Nodes {
     }
 
     fn replies(&mut self) -> u64 {
-        let line = |child: &mut Child| BufReader::new(child.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap();
-        self.0.iter_mut().map(|child| line(child).parse::<u64>().unwrap()).sum()
+        (0..3).map(|node| self.line(node).parse::<u64>().unwrap()).sum()
+    }
+
+    fn line(&mut self, node: usize) -> String {
+        BufReader::new(self.0[node].stdout.as_mut().unwrap()).lines().next().unwrap().unwrap()
+    }
+
+    fn ask(&mut self, node: usize, request: &str) -> String {
+        writeln!(self.0[node].stdin.as_ref().unwrap(), "{request}").unwrap();
+        self.line(node)
     }
 
     /// Returns the calls a second of a load, and the microseconds of processor time for each.
@@ -165,6 +230,34 @@ fn start_etcd(program: &str, dir: &Path) -> Nodes {
     nodes
 }
 
+/// Prints the time from a put to its watcher, over all pairs of two nodes. The systems take turns.
+fn compare_watches(own: &mut Nodes) {
+    let mut delays = [Vec::new(), Vec::new()];
+    let mut note = |system: usize, puts: String, arrivals: String| {
+        let delay = |(put, arrival): (&str, &str)| arrival.parse::<i64>().unwrap() - put.parse::<i64>().unwrap();
+        delays[system].extend(puts.split(' ').zip(arrivals.split(' ')).map(delay));
+    };
+    for (writer, watcher) in [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)] {
+        own.ask(watcher, "watch");
+        note(0, own.ask(writer, "announce"), own.line(watcher));
+        let mut next = Etcd::connect(watcher).unwrap().watch(b"watched").unwrap();
+        let arrivals = std::thread::spawn(move || {
+            times(|| {
+                next();
+                now_us()
+            })
+        });
+        let mut etcd = Etcd::connect(writer).unwrap();
+        note(1, times(|| timed_put(|| assert!(etcd.call(true, b"watched").unwrap()))), arrivals.join().unwrap());
+    }
+    delays.iter_mut().for_each(|delays| delays.sort_unstable());
+    println!("\n| from a put to its watcher | ms | etcd | ratio |\n|---|--:|--:|--:|");
+    for percentile in [50, 99] {
+        let [time, peer] = [0, 1].map(|system| delays[system][delays[system].len() * percentile / 100] as f64 / 1000.0);
+        println!("| p{percentile} | {time:.1} | {peer:.1} | {:.2} |", time / peer);
+    }
+}
+
 fn main() {
     if let [_, dir, number] = &std::env::args().collect::<Vec<_>>()[..]
         && let Ok(number) = number.parse()
@@ -203,4 +296,5 @@ fn main() {
             "| {what} | {callers} | {rate:.0} | {peer_rate:.0} | {rates:.2} | {time:.0} | {peer_time:.0} | {times:.2} |"
         );
     }
+    compare_watches(&mut own);
 }

@@ -1,11 +1,12 @@
 //! `Replicated` on real sockets and disks: its calls, its operations, and the errors of bad use. The simulator tests its faults.
 #![allow(clippy::disallowed_methods, reason = "real directories and threads")]
 
+use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use aidb::replicated::{Cluster, Data, Replicated, View, rescue};
+use aidb::replicated::{ChangeKind, Cluster, Data, Replicated, View, rescue};
 use aidb::{DB, Error, ErrorKind, Options, Result, WriteBatch};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -132,8 +133,8 @@ fn a_call_that_fails_changes_nothing() {
     refused(db.put("large", vec![0; 100 << 20]), ErrorKind::InvalidArgument, "100 MiB at once");
     let mut batch = WriteBatch::new();
     batch.put("plain", "value");
-    batch.put_with_ttl("short", "value", PATIENCE);
-    refused(db.write(batch), ErrorKind::InvalidArgument, "keys that expire");
+    batch.merge("sum", "1");
+    refused(db.write(batch), ErrorKind::InvalidArgument, "merges");
     assert_eq!(keys(&db.snapshot().unwrap()), [""; 0]);
     assert_eq!(db.call_once("order", "count", "n").unwrap(), [1], "a failure is not remembered");
     db.put(vec![0; 65_000], "value").unwrap();
@@ -338,6 +339,80 @@ fn a_backup_removes_no_file_of_another() {
     assert_eq!(std::fs::read(&notes).unwrap(), b"mine");
     std::fs::remove_file(notes).unwrap();
     db.backup(site.path("backup")).unwrap();
+}
+
+/// A node of `examples/replicated.rs` in a process of its own, which is killed when this is dropped.
+struct ExampleNode(Child);
+
+impl ExampleNode {
+    fn ask(&mut self, request: &str) -> String {
+        writeln!(self.0.stdin.as_ref().unwrap(), "{request}").unwrap();
+        BufReader::new(self.0.stdout.as_mut().unwrap()).lines().next().unwrap().unwrap()
+    }
+}
+
+impl Drop for ExampleNode {
+    fn drop(&mut self) {
+        drop((self.0.kill(), self.0.wait()));
+    }
+}
+
+#[test]
+#[ignore = "long: needs RELEASED_EXAMPLE, the example `replicated` as the release d9d3cbf builds it"]
+fn nodes_of_the_last_release_are_upgraded_one_by_one() {
+    let Some(program) = std::env::var_os("RELEASED_EXAMPLE") else { return eprintln!("skipped: set RELEASED_EXAMPLE") };
+    let site = Site::new(14);
+    let start = |node: usize| {
+        let mut command = Command::new(&program);
+        command.arg(site.path(node)).arg(&site.addresses[node]).args(&site.addresses[..3]);
+        ExampleNode(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap())
+    };
+    let upgrade = |node| site.open(node, site.cluster(node).command("book", |_, _| Ok(b"anew".into()))).unwrap();
+    let [mut first, mut second, mut third] = [0, 1, 2].map(start);
+    first.ask("fill");
+    assert_eq!(first.ask("ada"), "ada: 1A");
+
+    // An old node leads a new one.
+    drop(first);
+    let db = upgrade(0);
+    let mut watch = db.watch("taken/", db.snapshot().unwrap().revision());
+    db.hand_over().unwrap();
+    assert_eq!((second.ask("grace"), db.call("book", "alan").unwrap()), ("grace: 1B".to_owned(), b"2A".to_vec()));
+    refused(db.put_with_ttl("taken/lease", "", PATIENCE), ErrorKind::InvalidArgument, "upgrade all nodes first");
+
+    // A new node leads an old one.
+    drop(second);
+    let other = upgrade(1);
+    other.snapshot().unwrap();
+    drop(third);
+    db.put("taken/edsger", "2B").unwrap();
+    third = start(2);
+    assert_eq!(
+        ["ada", "barbara", "count"].map(|request| third.ask(request)),
+        ["ada: 1A", "barbara: anew", "4 seats are taken"]
+    );
+    refused(db.put_with_ttl("taken/lease", "", PATIENCE), ErrorKind::InvalidArgument, "upgrade all nodes first");
+
+    drop(third);
+    let last = upgrade(2);
+    last.put_with_ttl("taken/lease", "", Duration::from_millis(10)).unwrap();
+    for key in ["grace", "alan", "edsger", "lease"] {
+        assert_eq!(watch.next_timeout(PATIENCE).unwrap().unwrap().key, format!("taken/{key}").as_bytes());
+    }
+    assert_eq!(watch.next_timeout(PATIENCE).unwrap().unwrap().kind, ChangeKind::Expire);
+}
+
+#[test]
+fn a_directory_of_the_last_release_keeps_its_keys_and_replies() {
+    // The example `replicated` has left it, as one node that was killed after two guests.
+    let (site, archive) = (Site::new(15), concat!(env!("CARGO_MANIFEST_DIR"), "/corpus/formats/v7/replicated.tar.gz"));
+    assert!(Command::new("tar").args(["-xzf", archive, "-C"]).arg(site.path("")).status().unwrap().success());
+    let db = site.open("", site.alone()).unwrap();
+    assert_eq!(keys(&db.snapshot().unwrap()), ["free/2A", "free/2B", "taken/ada", "taken/grace"]);
+    assert_eq!(db.call_once("grace", "book", "grace").unwrap(), b"1B");
+    db.put_with_ttl("taken/ada", "1A", Duration::ZERO).unwrap();
+    let kinds: Vec<_> = db.watch("taken/ada", Default::default()).take(3).map(|change| change.unwrap().kind).collect();
+    assert_eq!(kinds, [ChangeKind::Put, ChangeKind::Put, ChangeKind::Expire]);
 }
 
 #[test]

@@ -9,6 +9,11 @@
 //!
 //! `REPLICATED_SEEDS=FROM..TO` runs other seeds.
 
+mod examples;
+mod leases;
+mod scenarios;
+mod watches;
+
 use super::programs::said;
 use aidb::env::{Env, EnvJoin};
 use aidb::replicated::{Cluster, Data, KnownNodes, Replicated, View};
@@ -125,8 +130,14 @@ impl Evidence {
     fn append(&self, db: &Map, key: &'static str, count: u64) -> Result<()> {
         let numbers: Vec<u32> = (0..count).map(|_| self.begin(key, Call::Append)).collect();
         self.bursts.borrow_mut().push(numbers[0]..self.clock.get());
+        // Some calls have a short deadline, and some are cancelled.
+        let calls = |number: u32| match number % 7 {
+            0 => db.to_async().with_timeout(Duration::from_millis((number % 30).into())),
+            _ => db.to_async(),
+        };
         let begun: Vec<_> =
-            numbers.iter().map(|number| db.to_async().call("append", format!("{key},{number}"))).collect();
+            numbers.iter().map(|number| calls(*number).call("append", format!("{key},{number}"))).collect();
+        numbers.iter().zip(&begun).filter(|(number, _)| *number % 7 == 1).for_each(|(_, call)| _ = call.cancel());
         numbers.into_iter().zip(begun).try_for_each(|(number, call)| self.end((key, number), call.wait().map(text)))
     }
 
@@ -179,6 +190,26 @@ impl Evidence {
         };
         Replicated::open_in(env, dir, cluster, Options { memtable_bytes: 64 << 10, ..Options::default() })
     }
+}
+
+fn open_map(node: &SimNode, cluster: Cluster) -> Result<Map> {
+    Replicated::open_in(
+        node.env(),
+        "/db",
+        cluster.log_bytes(1 << 20),
+        Options { memtable_bytes: 64 << 10, ..Options::default() },
+    )
+}
+
+/// Reads a number; none is 0.
+fn number(value: Option<Value>) -> u64 {
+    value.map_or(0, |value| text(value.into()).parse().unwrap())
+}
+
+/// Checks that `run` finds a planted bug, and says `finding`.
+fn finds(bug: &str, finding: &str, run: fn(aidb_sim::Test)) {
+    let said = said(|| run(aidb_sim::test(0..200).plant(bug).shrink_runs(0)));
+    assert!(said.contains(finding), "{bug}: {said}");
 }
 
 /// Waits until a node serves.
@@ -321,7 +352,7 @@ fn the_checkers_find_each_planted_bug() {
     let twice = "has taken effect twice";
     let findings = ["was refused, and has taken effect", twice, "is not linearizable", twice];
     for ((bug, _), finding) in aidb::replicated::PLANTED_BUGS.iter().zip(findings) {
-        let said = said(|| aidb_sim::test(0..5000).plant(*bug).nodes(NODES).run(program, check));
+        let said = said(|| aidb_sim::test(0..5000).plant(*bug).shrink_runs(0).nodes(NODES).run(program, check));
         println!("{bug}: {}", said.lines().take(2).collect::<String>());
         assert!(said.contains(finding), "{bug}: {said}");
     }

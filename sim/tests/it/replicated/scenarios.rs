@@ -1,0 +1,289 @@
+//! Slow, stuck and panicking commands, withdrawn calls, restarts and a full disk, in simulated time and without other faults.
+
+use super::{Map, open_map};
+use aidb::env::{Env, Mutex};
+use aidb::replicated::{ChangeKind, Cluster, Data, Replicated, Revision};
+use aidb::{Error, ErrorKind, Options, Result, WriteBatch};
+use aidb_sim::{FaultConfig, SimEnv, SimNode};
+use std::cell::Cell;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Runs a program whose only error is [`kill`].
+fn scenario<K: Default + 'static>(nodes: u8, program: impl Fn(&SimNode, &K) -> Result<()> + 'static) {
+    scenario_on(None, nodes, program);
+}
+
+fn scenario_on<K: Default + 'static>(
+    capacity_bytes: Option<u64>,
+    nodes: u8,
+    program: impl Fn(&SimNode, &K) -> Result<()> + 'static,
+) {
+    let test = aidb_sim::test(0..1).faults(move |_| FaultConfig { capacity_bytes, ..FaultConfig::default() });
+    let is_kill = |error: &Error| assert_eq!(error.to_string(), "killed");
+    test.shrink_runs(0).nodes(nodes).run(move |node, known| program(node, known).inspect_err(is_kill), |_, _| Ok(()));
+}
+
+/// Ends the process without closing the node.
+fn kill(node: &SimNode, db: Map) -> Result<()> {
+    node.env().spawn_local("holder", move || {
+        SimEnv::default().sleep(1000 * SECOND);
+        drop(db);
+    });
+    Err(Error::not_found("killed"))
+}
+
+fn kind<T: std::fmt::Debug>(result: Result<T>) -> ErrorKind {
+    result.unwrap_err().kind().clone()
+}
+
+/// Takes as many tenths of a second as the first byte of its key says.
+fn slow(data: &mut Data, key: &[u8]) -> Result<Vec<u8>> {
+    data.put(key, "")?;
+    SimEnv::default().sleep(SECOND / 10 * key[0].into());
+    Ok(Vec::new())
+}
+
+/// Returns settings with the command `audit`, which reads after `time`, and the place for the outcome of that.
+fn auditing(node: &SimNode, time: Duration) -> (Cluster, Arc<OnceLock<[bool; 2]>>) {
+    let failed = Arc::new(OnceLock::new());
+    let own = failed.clone();
+    let audit = move |data: &mut Data, _: &[u8]| {
+        data.put("audited", "")?;
+        SimEnv::default().sleep(time);
+        own.set([data.get("apple").is_err(), data.prefix("").any(|entry| entry.is_err())]).expect("it runs once");
+        Ok(Vec::new())
+    };
+    (Cluster::over(node.net()).command("audit", audit), failed)
+}
+
+fn noise(env: &SimEnv, bytes: usize) -> Vec<u8> {
+    let seed = env.bits();
+    (0..bytes as u64 / 8).flat_map(|index| aidb_sim::roll(seed, "", index).to_le_bytes()).collect()
+}
+
+#[test]
+fn no_call_times_out_while_the_leader_makes_progress() {
+    scenario(3, |node, _: &()| {
+        let db = open_map(node, Cluster::over(node.net()).command("slow", slow).timeout(2 * SECOND))?;
+        db.to_async().with_timeout(30 * SECOND).put("apple", "red").wait()?;
+        let calls = [12, 1, 1, 12].map(|tenths| db.to_async().call("slow", [tenths]));
+        calls.into_iter().try_for_each(|call| call.wait().map(drop))?;
+        node.done();
+        db.close()
+    });
+}
+
+#[test]
+fn a_stuck_command_fails_and_its_leader_hands_over() {
+    scenario(3, |node, has_called: &Cell<bool>| {
+        let (cluster, failed) = auditing(node, 4 * SECOND);
+        let db = open_map(node, cluster.command_timeout(SECOND))?;
+        db.put("apple", "red")?;
+        let (mut changes, before) = (db.changes(), db.status()?);
+        if before.is_leader() && !has_called.replace(true) {
+            assert_eq!(kind(db.call("audit", "")), ErrorKind::TimedOut);
+            assert!(changes.any(|status| status.term > before.term && status.leader.is_some() && !status.is_leader()));
+            db.put("apple", "green")?;
+            assert_eq!((db.get("audited")?, db.statistics().stuck_commands), (None, vec!["audit".to_owned()]));
+            db.close()?;
+            assert_eq!((failed.get(), changes.last().unwrap().leader), (None, None), "closing waits for no command");
+            let _again = open_map(node, Cluster::over(node.net()))?;
+            node.env().sleep(3 * SECOND);
+            assert_eq!(failed.get(), Some(&[true; 2]));
+        }
+        node.done();
+        assert!(has_called.get());
+        Ok(())
+    });
+}
+
+#[test]
+fn the_reads_of_a_deposed_command_fail() {
+    scenario(3, |node, _: &()| {
+        let (cluster, failed) = auditing(node, 6 * SECOND);
+        let db = open_map(node, cluster)?;
+        db.put("apple", "red")?;
+        node.env().sleep(SECOND);
+        if db.status()?.is_leader() {
+            assert_eq!(kind(db.call("audit", "")), ErrorKind::Unknown);
+            assert_eq!(failed.get(), Some(&[true; 2]));
+        }
+        node.env().sleep(SECOND);
+        db.close()
+    });
+}
+
+#[test]
+fn a_panic_fails_only_its_call() {
+    scenario(1, |node, _: &()| {
+        let lock = Mutex::<SimEnv, ()>::new(());
+        let cluster =
+            Cluster::over(node.net()).query("look", |_, _| panic!("refused")).command("pay", move |data, _| {
+                let (_held, mut scan) = (lock.lock(), data.prefix(""));
+                data.put("paid", "")?;
+                panic!("refused after {:?}", scan.next())
+            });
+        let db = open_map(node, cluster)?;
+        for outcome in [db.call("pay", ""), db.query("look", ""), db.call("pay", "")] {
+            assert_eq!(kind(outcome), ErrorKind::Panicked);
+        }
+        assert_eq!(db.get("paid")?, None);
+        db.close()
+    });
+}
+
+#[test]
+fn waiting_calls_are_limited_and_can_be_withdrawn() {
+    scenario(1, |node, _: &()| {
+        let db = open_map(node, Cluster::over(node.net()).command("slow", slow).waiting_bytes_max(4000))?;
+        let calls = db.to_async();
+        db.put("large", [0; 8000])?;
+        let running = calls.with_timeout(2 * SECOND).call("slow", [30]);
+        node.block_on(node.sleep(SECOND / 2));
+        let (cancelled, late, kept) = (calls.put("a", ""), calls.with_timeout(SECOND).put("b", ""), calls.put("c", ""));
+        assert_eq!(kind(calls.put("d", [0; 3000]).wait()), ErrorKind::WouldBlock);
+        assert_eq!((db.statistics().waiting_calls, db.statistics().running_command.unwrap().0), (4, "slow".to_owned()));
+        assert_eq!((running.cancel(), cancelled.cancel(), cancelled.cancel()), (false, true, false));
+        assert_eq!(
+            [kind(cancelled.wait()), kind(late.wait()), kind(running.wait())],
+            [ErrorKind::TimedOut, ErrorKind::TimedOut, ErrorKind::Unknown]
+        );
+        node.block_on(kept)?;
+        assert_eq!(db.snapshot()?.range("a".."e").map(|entry| entry.unwrap().key).collect::<Vec<_>>(), [b"c"]);
+        assert_eq!(db.statistics().waiting_bytes, 0);
+        db.close()
+    });
+}
+
+#[test]
+fn a_killed_node_has_its_data_without_the_others() {
+    scenario(3, |node, was_killed: &[Cell<bool>; 3]| {
+        if !was_killed[usize::from(node.number()) - 1].replace(true) {
+            let db = open_map(node, Cluster::over(node.net()))?;
+            db.put([node.number()], "")?;
+            node.env().sleep(2 * SECOND);
+            return kill(node, db);
+        }
+        // No two nodes run at the same time.
+        node.env().sleep(6 * SECOND * node.number().into());
+        let db = open_map(node, Cluster::over(node.net()))?;
+        assert_eq!(db.local().iter().collect::<Result<Vec<_>>>()?.len(), 3);
+        assert!(db.status()?.local_age.unwrap() > 6 * SECOND);
+        db.close()
+    });
+}
+
+#[test]
+fn replies_are_not_kept_and_queries_write_nothing() {
+    scenario(1, |node, _: &()| {
+        let cluster = Cluster::over(node.net())
+            .command("echo", |_, text| Ok(text.into()))
+            .query("echo", |_, text| Ok(text.into()));
+        let open = || Replicated::open_in(node.env(), "/db", cluster.clone().log_bytes(4 << 20), Options::default());
+        for _ in 0..3 {
+            let db = open()?;
+            (0..5).try_for_each(|_| db.call("echo", noise(&node.env(), 1000)).map(drop))?;
+            let before = db.snapshot()?.revision();
+            assert_eq!((db.query("echo", "hello")?, db.snapshot()?.revision()), (b"hello".to_vec(), before));
+            db.close()?;
+        }
+        let engine = aidb::lsm::Engine::open_read_only_in(node.env(), "/db/node", Options::default())?;
+        assert_eq!(engine.iter().filter(|entry| entry.as_ref().unwrap().value.len() > 1000).count(), 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_watch_yields_each_kind_of_change_until_its_revision_is_gone() {
+    scenario(1, |node, _: &()| {
+        let (db, mut batch) = (open_map(node, Cluster::over(node.net()))?, WriteBatch::new());
+        batch.delete_range("a".."z");
+        batch.put_with_ttl("job/1", "", SECOND);
+        batch.put("other", "");
+        batch.delete("job/2");
+        db.write(batch)?;
+        let mut watch = db.watch("job/", Revision::default());
+        let range = ChangeKind::DeleteRange { end: Some(b"job0".into()) };
+        let wanted = [
+            ("job/", range, false),
+            ("job/1", ChangeKind::Put, false),
+            ("job/2", ChangeKind::Delete, true),
+            ("job/1", ChangeKind::Expire, true),
+        ];
+        for (key, kind, ends_batch) in wanted {
+            let change = watch.next().unwrap()?;
+            assert_eq!((change.key, change.kind, change.ends_batch), (key.into(), kind, ends_batch));
+        }
+        assert_eq!(watch.next_timeout(SECOND)?, None);
+        assert_eq!(kind(db.watch("", "2.0@1".parse()?).next().unwrap()), ErrorKind::NotFound, "another cluster");
+        (0..20).try_for_each(|_| db.put("other", vec![0; 250_000]))?;
+        node.env().sleep(SECOND);
+        assert_eq!((kind(watch.next().unwrap()), watch.next().is_none()), (ErrorKind::NotFound, true));
+        let mut watch = db.watch("", db.snapshot()?.revision());
+        db.close()?;
+        assert_eq!(kind(watch.next().unwrap()), ErrorKind::Closed);
+        Ok(())
+    });
+}
+
+#[test]
+fn keys_expire_in_a_cluster_that_begins_with_a_backup() {
+    scenario(1, |node, _: &()| {
+        let (db, mut batch) = (open_map(node, Cluster::over(node.net()))?, WriteBatch::new());
+        // They are more than one batch removes.
+        (0..200u8).for_each(|key| batch.put_with_ttl([key; 400], "", 5 * SECOND));
+        batch.put("kept", "");
+        db.write(batch)?;
+        db.backup("/backup")?;
+        db.close()?;
+        let cluster = Cluster::over(node.net()).log_bytes(1 << 20).founded_on("/backup");
+        let open = || Replicated::open_in(node.env(), "/next", cluster.clone(), Options::default());
+        assert!(open()?.snapshot()?.expires_at([7; 400])?.is_some());
+        node.env().sleep(5 * SECOND);
+        let db = open()?;
+        assert_eq!((db.get([199; 400])?, db.snapshot()?.iter().count()), (None, 1));
+        db.close()
+    });
+}
+
+/// Fills the disk, restarts, and deletes all keys by `delete`.
+fn free_a_full_disk(memtable_bytes: usize, delete: fn(&Map, u8) -> Result<()>) {
+    scenario_on(Some(3 << 20), 1, move |node, _: &()| {
+        let (cluster, value) = (Cluster::over(node.net()).log_bytes(8 << 20), noise(&node.env(), 10_000));
+        let open = || {
+            Replicated::open_in(node.env(), "/db", cluster.clone(), Options { memtable_bytes, ..Options::default() })
+        };
+        let db = open()?;
+        let written = (0..=255).take_while(|key| db.put([*key], &value).is_ok()).count();
+        drop(db);
+        let db = open()?;
+        delete(&db, written.try_into().expect("the disk fills"))?;
+        node.env().sleep(5 * SECOND);
+        (0..20).try_for_each(|key| db.put([key], &value))?;
+        db.close()
+    });
+}
+
+#[test]
+#[ignore = "long: fills three disks"]
+fn a_range_delete_frees_a_full_disk_after_a_restart() {
+    for memtable_bytes in [64 << 20, 1 << 20, 64 << 10] {
+        free_a_full_disk(memtable_bytes, |db, last| {
+            let mut batch = WriteBatch::new();
+            batch.delete_range([0]..=[last]);
+            db.write(batch)
+        });
+    }
+}
+
+#[test]
+fn deletes_of_keys_free_a_full_disk_after_a_restart() {
+    free_a_full_disk(1 << 20, |db, last| {
+        let mut batch = WriteBatch::new();
+        (0..=last).for_each(|key| batch.delete([key]));
+        db.write(batch)
+    });
+}
