@@ -24,7 +24,7 @@ use super::term_store::TermStore;
 use crate::base::{Error, ErrorKind, Result};
 use crate::cluster::format::{Write, writes};
 use crate::command::store::Store;
-use crate::env::{MutexGuard, NodeId};
+use crate::env::{Mono, MutexGuard, NodeId};
 use crate::lsm::WriteBatch;
 use crate::planted;
 use crate::raft::{LeaderTerm, not_leader};
@@ -35,6 +35,8 @@ const REPLY_BYTES_MAX: usize = 8 << 20;
 /// An answer takes no further reply beyond so many bytes, or after so much time. Then the other nodes have their turn.
 const ANSWER_BYTES: usize = 8 << 20;
 const TURN: Duration = Duration::from_millis(50);
+/// After a stuck command, the next one waits so long for the hand-over to begin. It might get stuck too, and prevent that.
+const HAND_OVER_TIME: Duration = Duration::from_millis(500);
 
 /// The state of a leadership. Each write is staged under its lock.
 #[derive(Default)]
@@ -48,6 +50,8 @@ pub(super) struct TermState {
     allowance: Allowance,
     /// A call is between its reads and its writes. The time stands still for it.
     is_in_call: bool,
+    /// No command begins before this moment.
+    commands_from: Mono,
 }
 
 /// A session during an attempt.
@@ -148,6 +152,9 @@ impl<'n, P: Platform> Leader<'n, P> {
             let mut state = self.state()?;
             let reply = match request {
                 _ if is_repeated && call <= session.last_call => self.recorded(session.number, call)?,
+                Request::Command { .. } if P::current().now() < state.commands_from => {
+                    return Ok(if replies.is_empty() { Verdict::NotLeader } else { Verdict::Done });
+                }
                 _ if is_repeated || !self.prepare(&mut state, request)? => break,
                 Request::Begin => self.begin_session(&mut state, from, attempt.number)?,
                 Request::Get(key) => {
@@ -312,6 +319,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         );
         if !node.commands.is_closed() {
             tracing::warn!("{what}");
+            node.term_state.lock().commands_from = P::current().now().after(HAND_OVER_TIME);
             // Ignore the result: without a successor this node goes on.
             self.node.spawn("hand-over", async move { _ = node.hand_over(node.cluster.timeout).await });
         }

@@ -80,11 +80,14 @@ fn no_call_times_out_while_the_leader_makes_progress() {
 fn a_stuck_command_fails_and_its_leader_hands_over() {
     scenario(3, |node, has_called: &Cell<bool>| {
         let (cluster, failed) = auditing(node, 4 * SECOND);
-        let db = open_map(node, cluster.command_timeout(SECOND))?;
+        let own = node.number();
+        let db = open_map(node, cluster.command_timeout(SECOND).command("where", move |_, _| Ok(vec![own])))?;
         db.put("apple", "red")?;
         let (mut changes, before) = (db.changes(), db.status()?);
         if before.is_leader() && !has_called.replace(true) {
-            assert_eq!(kind(db.call("audit", "")), ErrorKind::TimedOut);
+            let [stuck, next] = ["audit", "where"].map(|name| db.to_async().call(name, ""));
+            assert_eq!(kind(stuck.wait()), ErrorKind::TimedOut);
+            assert_ne!(next.wait()?, [own]);
             assert!(changes.any(|status| status.term > before.term && status.leader.is_some() && !status.is_leader()));
             db.put("apple", "green")?;
             assert_eq!((db.get("audited")?, db.statistics().stuck_commands), (None, vec!["audit".to_owned()]));
