@@ -74,6 +74,10 @@ impl<E: Env> Core<E> {
             Ok(table) => table,
             Err(error) => {
                 self.remove_unused_files(&[values.abandon(), vec![number]].concat());
+                if !self.options.wal && self.space.is_full() && full.iter().any(|full| full.memtable.has_ranges()) {
+                    // The table had the reserve. The caller's own log would take that space, and the next open needs it.
+                    self.space.reserve.fill();
+                }
                 return Err(error);
             }
         };

@@ -40,6 +40,9 @@ const AHEAD_BYTES_MAX: u64 = 1 << 20;
 const AHEAD_PART: u64 = 16;
 /// The fraction of it that is reserved for votes and terms.
 const PROMISES_PART: usize = 4;
+/// A log that was opened on a full disk has only 64 KiB. So entries up to this size, such as deletes, leave less for votes and terms.
+const SHORT_BYTES: usize = 32 << 10;
+const SHORT_PROMISES_BYTES: usize = 8 << 10;
 
 /// Attempts to open a file while the process has no file descriptor left, and the pause between them.
 const OPENS_MAX: u32 = 100;
@@ -204,9 +207,12 @@ impl<E: Env> NodeLog<E> {
     /// # Errors
     /// The device fails.
     pub(super) fn make_room(&self, bytes: usize) -> Result<Room> {
+        let promises_bytes = self.ahead_bytes / PROMISES_PART;
+        let promises_bytes =
+            if bytes <= SHORT_BYTES { promises_bytes.min(SHORT_PROMISES_BYTES) } else { promises_bytes };
         match self.log.reserve(bytes + self.ahead_bytes) {
             Ok(()) => Ok(Room::Enough),
-            Err(error) if error.is_transient() => match self.log.reserve(bytes + self.ahead_bytes / PROMISES_PART) {
+            Err(error) if error.is_transient() => match self.log.reserve(bytes + promises_bytes) {
                 Ok(()) => Ok(Room::Last(error)),
                 Err(again) if again.is_transient() => Ok(Room::Nothing(error)),
                 Err(error) => Err(error),

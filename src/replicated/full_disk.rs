@@ -9,10 +9,10 @@ use crate::base::Result;
 use crate::base::key::ValueKind;
 use crate::lsm::WriteBatch;
 
-/// The allowance is this part of the log's size, within these limits. That is a quarter of the space that the log keeps ahead.
+/// The allowance is this part of the log's size, within these limits. The log has more space left, even after a restart.
 const LOG_PART: u64 = 1024;
 const BYTES_MIN: u64 = 4 << 10;
-const BYTES_MAX: u64 = 256 << 10;
+const BYTES_MAX: u64 = 32 << 10;
 /// The bytes that an entry needs in the log beside its writes.
 const ENTRY_BYTES: u64 = 192;
 

@@ -49,7 +49,7 @@ mod supervisor;
 mod term_store;
 mod view;
 mod wakeup;
-mod watch;
+mod watcher;
 
 #[doc(hidden)]
 pub use backup::load_stopped;
@@ -63,7 +63,7 @@ pub use scan::Scan;
 pub use statistics::Statistics;
 pub use status::{NodeStatus, Status, StatusChanges};
 pub use view::View;
-pub use watch::{Change, ChangeKind, Watch};
+pub use watcher::{Change, ChangeKind, Watch};
 
 #[doc(inline)]
 pub use crate::runtime::Platform;

@@ -28,8 +28,8 @@ pub struct Status {
     pub nodes: Vec<NodeStatus>,
     /// The latest term that this node knows. Each election begins a higher one.
     pub term: u64,
-    /// The time since [`local`](super::Replicated::local) was last known to be current, to about two seconds. It is zero while the node keeps up
-    /// with a leader. After a restart it counts from the last write that the node has; none if that is not known.
+    /// The time since [`local`](super::Replicated::local) was last known to be current, to about two seconds. It is zero while the node
+    /// keeps up with a leader. After a restart it counts from the last write that the node has; none if that is not known.
     pub local_age: Option<Duration>,
 }
 
