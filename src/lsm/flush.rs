@@ -73,11 +73,11 @@ impl<E: Env> Core<E> {
         let table = match written {
             Ok(table) => table,
             Err(error) => {
-                self.remove_unused_files(&[values.abandon(), vec![number]].concat());
-                if !self.options.wal && self.space.is_full() && full.iter().any(|full| full.memtable.has_ranges()) {
-                    // The table had the reserve. The caller's own log would take that space, and the next open needs it.
-                    self.space.reserve.fill();
+                if !self.options.wal && self.space.is_full() {
+                    // The table may have got the reserve. The caller's own log would take that space as soon as it is free.
+                    self.space.reserve.take_back(&table_path(&self.dir, number));
                 }
+                self.remove_unused_files(&[values.abandon(), vec![number]].concat());
                 return Err(error);
             }
         };

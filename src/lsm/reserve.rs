@@ -106,6 +106,17 @@ impl<E: Env> Reserve<E> {
         }
         is_given
     }
+
+    /// Turns the file of a failed table into the reserve, if there is none.
+    pub(super) fn take_back(&self, path: &Path) {
+        let mut bytes = self.bytes.lock();
+        if *bytes == 0 && self.env.disk().rename(path, &self.path).is_ok() {
+            *bytes = self.try_fill(self.bytes_max.load(Ordering::Relaxed)).unwrap_or(0);
+            // Ignore the result: nothing reads the file.
+            let _ =
+                self.env.disk().open(&self.path, OpenMode::ReadWrite).and_then(|file| write_zeros(&file, 0, *bytes));
+        }
+    }
 }
 
 #[cfg(test)]
