@@ -27,7 +27,7 @@ use crate::planted;
 use ::bytes::Bytes;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The entry before the first one of every group's log. It is a constant, so that new nodes agree on it.
@@ -55,6 +55,8 @@ pub(super) struct NodeLog<E: Env> {
     /// For each worker, the position before which its groups need nothing.
     needed: Vec<AtomicU64>,
     ahead_bytes: usize,
+    /// The disk has refused space since the last file was dropped.
+    was_full: AtomicBool,
     /// The number of waits for a sync, and their nanoseconds.
     syncs: [AtomicU64; 2],
 }
@@ -153,7 +155,8 @@ impl<E: Env> NodeLog<E> {
         let mut groups: Vec<GroupLog<E>> = found.into_iter().enumerate().map(group).collect();
         let needed = (0..log_config.workers).map(|_| AtomicU64::new(0)).collect();
         let ahead_bytes = (options.segment_bytes / AHEAD_PART).min(AHEAD_BYTES_MAX) as usize;
-        let log = NodeLog { env: env.clone(), log, needed, ahead_bytes, syncs: Default::default() };
+        let log =
+            NodeLog { env: env.clone(), log, needed, ahead_bytes, was_full: false.into(), syncs: Default::default() };
         if is_new {
             let mut frame = Vec::new();
             let begun = groups.iter_mut().filter(|group| group.has_begun);
@@ -210,7 +213,7 @@ impl<E: Env> NodeLog<E> {
         let promises_bytes = self.ahead_bytes / PROMISES_PART;
         let promises_bytes =
             if bytes <= SHORT_BYTES { promises_bytes.min(SHORT_PROMISES_BYTES) } else { promises_bytes };
-        match self.log.reserve(bytes + self.ahead_bytes) {
+        match self.log.reserve(bytes + self.ahead_bytes).inspect_err(|_| self.was_full.store(true, Ordering::Relaxed)) {
             Ok(()) => Ok(Room::Enough),
             Err(error) if error.is_transient() => match self.log.reserve(bytes + promises_bytes) {
                 Ok(()) => Ok(Room::Last(error)),
@@ -319,7 +322,13 @@ impl<E: Env> NodeLog<E> {
     /// # Errors
     /// There is no space, or the device fails. The log works without the prepared file.
     pub(super) fn keep_ahead(&self) -> Result<()> {
+        let bytes_when_full = self.was_full.load(Ordering::Relaxed).then(|| self.bytes());
         self.give_back()?;
+        if bytes_when_full.is_some_and(|before| self.bytes() < before) {
+            // The dropped files would stay as spares.
+            self.was_full.store(false, Ordering::Relaxed);
+            self.log.release_space();
+        }
         if self.log.wants_spare() {
             self.log.prepare_spare()?;
         }
@@ -487,6 +496,10 @@ impl<E: Env> GroupLog<E> {
                 self.entries.compact(state.base.index);
             } else {
                 self.entries = EntryIndex::new(state.base);
+            }
+            if state.base != self.state.base {
+                // An open file would keep its space after it is deleted.
+                *self.reader.get_mut() = None;
             }
             self.state = state;
         }
