@@ -1,6 +1,6 @@
-//! Rewrites requests for the command log, so that they have the same effect at any time and never block.
+//! Rewrites requests from a log or a master, so that they depend on no clock and never block. Other programs log such requests.
 //!
-//! | request | logged as |
+//! | request | applied as |
 //! |---|---|
 //! | `SET`, `GETEX` and others with the option `EX` or `PX` | the same with `PXAT` |
 //! | `SETEX`, `PSETEX` | `SET` with `PXAT` |
@@ -10,11 +10,8 @@
 //! | `BLPOP`, `BRPOP`, `BZPOPMIN`, `BZPOPMAX` | `LMPOP` and `ZMPOP` on the same keys |
 //! | `BLMPOP`, `BZMPOP`, `BLMOVE`, `BRPOPLPUSH` | the same without a B and a timeout |
 //!
-//! A pop from the first of several keys is logged by the command itself, as a pop from that key. The forms above serve requests that arrive in
-//! a log or from a master.
-//!
-//! Commands and options that Redis 7.4 lacks log their effect as commands of that version, so that every replica can follow. `XNACK` alone
-//! has no such form.
+//! Releases up to d9d3cbf logged `EX 50 EX 1000` as `PXAT t EX 1000`. That request ran before `t`, so its last option counts from `t` at the
+//! latest. The key never expires early.
 //!
 //! Malformed requests stay unchanged, since they fail in any case.
 
@@ -25,7 +22,7 @@ use std::ops::Range;
 
 type Words<'a> = Vec<Cow<'a, [u8]>>;
 
-/// Returns the logged form of request `args` of command `name`, executed at `now_ms`; `None` if it needs no change.
+/// Returns the form to apply of request `args` of command `name`, which arrives at `now_ms`; `None` if it needs no change.
 pub(super) fn request<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a>> {
     match name.as_bytes() {
         [b'b', ..] => without_waiting(name, args),
@@ -78,15 +75,7 @@ fn with_times<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a
         Some(Cow::Owned(at.to_string().into_bytes()))
     };
     let (when, becomes) = match name {
-        "set" | "getex" | "increx" | "msetex" | "hsetex" | "hgetex" => {
-            let data = data_positions(name, args)?;
-            let mut options = (2..args.len()).filter(|at| !data.contains(at));
-            let (at, when) = options.find_map(|at| Some((at, When::from_option(args[at])?)))?;
-            let mut words = same(args);
-            words[at + 1] = time(when, args.get(at + 1)?)?;
-            words[at] = word("PXAT");
-            return Some(words);
-        }
+        "set" | "getex" | "increx" | "msetex" | "hsetex" | "hgetex" => return with_last_option(name, args, now_ms),
         "setex" | "psetex" => {
             let when = if name == "setex" { When::InSeconds } else { When::InMillis };
             let [_, key, text, value] = args else { return None };
@@ -115,6 +104,28 @@ fn with_times<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a
     Some(words)
 }
 
+/// Replaces all options that give a time by one `PXAT`, if the last of them is relative.
+fn with_last_option<'a>(name: &str, args: &[&'a [u8]], now_ms: u64) -> Option<Words<'a>> {
+    let data = data_positions(name, args)?;
+    let (mut positions, mut options) = ((2..args.len()).filter(|at| !data.contains(at)), Vec::new());
+    while let Some(at) = positions.next() {
+        let when = When::from_option(args[at]);
+        // The operand of `IFEQ` and its like may look like an option too.
+        if when.is_some() || args[at].get(..2).is_some_and(|front| front.eq_ignore_ascii_case(b"if")) {
+            positions.next()?;
+        }
+        options.extend(when.map(|when| (at, when)));
+    }
+    let (&(last, when @ (When::InSeconds | When::InMillis)), earlier) = options.split_last()? else { return None };
+    let logged = earlier.first().filter(|(_, when)| *when == When::AtMillis);
+    let logged = logged.and_then(|(at, _)| u64::try_from(parse_integer(args[at + 1])?).ok());
+    let expiry = when.resolve(parse_integer(args[last + 1])?, logged.map_or(now_ms, |logged| logged.min(now_ms)))?;
+    let mut words = same(args);
+    (words[last], words[last + 1]) = (word("PXAT"), Cow::Owned(expiry.to_string().into_bytes()));
+    earlier.iter().rev().for_each(|(at, _)| drop(words.drain(*at..at + 2)));
+    Some(words)
+}
+
 /// Returns the positions of the values, further keys and fields of a request. They may look like options.
 fn data_positions(name: &str, args: &[&[u8]]) -> Option<Range<usize>> {
     let counted = |at: usize, step: usize| {
@@ -138,6 +149,10 @@ mod tests {
         for (request, becomes) in [
             ("set k v EX 5 GET", "set k v PXAT 6000 GET"),
             ("set k v nx px 5", "set k v nx PXAT 1005"),
+            ("set k v EX x NX EX 7", "set k v NX PXAT 8000"),
+            ("set k v IFEQ ex EX 7", "set k v IFEQ ex PXAT 8000"),
+            ("set k v PXAT 900 EX 1 EX 7", "set k v PXAT 7900"),
+            ("getex k PXAT 51000 PX 7", "getex k PXAT 1007"),
             ("set k v KEEPTTL", ""),
             ("set ex px", ""),
             ("set k v pxat 5", ""),
