@@ -18,7 +18,7 @@ impl CommandNames {
     /// Renames commands. Each pair has the original name and the new one; an empty new name disables the command.
     ///
     /// # Errors
-    /// There is no such command, or another command has the new name.
+    /// There is no such command, or two commands get the same name.
     pub(crate) fn new(table: &'static CommandTable, renamed: &[(String, String)]) -> Result<CommandNames, ServerError> {
         let mut names = CommandNames { table, renamed: BTreeMap::new() };
         for (old, new) in renamed {
@@ -26,8 +26,15 @@ impl CommandNames {
             let command = names.get(old.as_bytes()).ok_or_else(|| wrong("there is no such command"))?;
             names.renamed.insert(old.to_ascii_lowercase().into_bytes(), None);
             if !new.is_empty() {
-                if names.get(new.as_bytes()).is_some() {
+                if names.renamed.get(new.to_ascii_lowercase().as_bytes()).is_some_and(Option::is_some) {
                     return Err(wrong("another command has that name"));
+                }
+                // The file may be older than that command.
+                if let Some(hidden) = names.get(new.as_bytes()) {
+                    tracing::warn!(
+                        "rename-command {old} hides the command {0}: to keep that, rename {0} first",
+                        hidden.name.to_uppercase()
+                    );
                 }
                 names.renamed.insert(new.to_ascii_lowercase().into_bytes(), Some(command));
             }
@@ -73,6 +80,9 @@ mod tests {
         let mut request: [&[u8]; 2] = [b"GUARDED", b"get"];
         assert!(names.find(&mut request).is_some() && request[0] == b"config");
         assert!(renamed(&[("nothing", "")]).unwrap_err().to_string().contains("no such command"));
-        assert!(renamed(&[("get", "set")]).unwrap_err().to_string().contains("another command has that name"));
+        assert_eq!(renamed(&[("bgsave", "BACKUP")]).unwrap().get(b"backup").unwrap().name, "bgsave");
+        assert!(
+            renamed(&[("get", "x"), ("set", "X")]).unwrap_err().to_string().contains("another command has that name")
+        );
     }
 }
