@@ -228,7 +228,10 @@ impl Table {
     /// Notifies the readers of `key` of its change, and removes them from the table.
     fn notify_readers(&mut self, clients: &Clients, key: &[u8], author: Option<u64>) {
         for id in self.readers.remove(key).unwrap_or_default() {
-            self.notify(clients, id, Some(&[key]), author);
+            // A client that has changed to prefixes since its read is notified by those alone.
+            if self.trackers.get(&id).is_some_and(|tracker| !tracker.targets.broadcast) {
+                self.notify(clients, id, Some(&[key]), author);
+            }
         }
     }
 
@@ -319,6 +322,13 @@ mod tests {
         tracking.changed(None, [&b"d"[..], b"d", b"x"].into_iter());
         tracking.changed(None, std::iter::once(&b"d"[..]));
         assert_eq!(received(&reader), ">2 $10 invalidate *1 $1 d ", "once, until it is read again");
+        tracking.read(reader.id, vec![key("d")]);
+        tracking.begin(
+            &reader,
+            &TrackingOptions { broadcast: true, prefixes: vec![key("")], ..TrackingOptions::default() },
+        );
+        tracking.changed(None, std::iter::once(&b"d"[..]));
+        assert_eq!(received(&reader), ">2 $10 invalidate *1 $1 d ", "by its prefix alone");
         tracking.flushed();
         assert_eq!((received(&reader), tracking.sizes().items), (">2 $10 invalidate _ ".into(), 0));
         tracking.end(reader.id);
