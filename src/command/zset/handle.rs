@@ -111,6 +111,8 @@ impl<'a, 'c> Zset<'a, 'c> {
     pub(in crate::command) fn score(&self, name: &[u8]) -> Result<Option<f64>, Failure> {
         match &self.body {
             Body::Packed(packed) => packed.score(name),
+            // The last members of an emptied set stay in the store until it is saved.
+            Body::Pages(_, 0) | Body::Ranked(_, 0) => Ok(None),
             Body::Pages(Pages { keys, .. }, _) | Body::Ranked(Ranked { keys, .. }, _) => {
                 members::score(self.ctx, keys, name)
             }
