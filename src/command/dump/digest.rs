@@ -1,6 +1,7 @@
 //! Digests of values, for tests. They do not depend on the layout, so a test can compare a value before and after a reload.
 //!
-//! The order counts for elements of lists and entries of streams, but not for members of sets, sorted sets and hashes.
+//! The order counts for elements of lists and entries of streams, but not for members of sets, sorted sets and hashes. The last
+//! contact of a consumer does not count, since replicas do not learn of it.
 
 use super::{Receiver, tell};
 use crate::base::Result;
@@ -29,6 +30,7 @@ impl Receiver for Value {
         match piece {
             // A string may come in pieces of any size.
             Piece::Text(bytes) => self.in_order.update(bytes),
+            Piece::Consumer { name, .. } => self.in_order.update(format!("Consumer {name:?}\n")),
             piece if self.is_ordered => self.in_order.update(format!("{piece:?}\n")),
             piece => add(&mut self.in_any_order, of(&[format!("{piece:?}").as_bytes()])),
         }
@@ -57,7 +59,7 @@ fn value(ctx: &mut Ctx<'_>, key: &[u8]) -> std::result::Result<Digest, Failure> 
     Ok(of(&[header.kind.name().as_bytes(), &has_expiry, &in_order, &value.in_any_order]))
 }
 
-/// Returns the digest of all keys with their values.
+/// Returns the digest of all keys with their values and expiry times.
 ///
 /// # Errors
 /// The store fails.
@@ -66,7 +68,9 @@ pub fn digest(snapshot: &DatabaseSnapshot) -> Result<Digest> {
     for db in 0..snapshot.sizes().count() {
         let visited = snapshot.visit(db, &mut |ctx, key| {
             let value = value(ctx, key)?;
-            add(&mut sum, of(&[db.to_string().as_bytes(), b" ", key, b" ", &value]));
+            let expiry = ctx.header(key)?.and_then(|header| header.expiry);
+            let front = expiry.map_or_else(|| db.to_string(), |at| format!("{db}@{at}"));
+            add(&mut sum, of(&[front.as_bytes(), b" ", key, b" ", &value]));
             Ok(())
         });
         visited.map_err(Failure::into_error)?;
