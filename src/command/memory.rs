@@ -5,7 +5,7 @@
 use super::format::Kind;
 use super::number::integer;
 use super::registry::{Keys, READONLY, SERVER};
-use super::{Command, Ctx, Failure, Outcome};
+use super::{Command, Ctx, Failure, Outcome, stream};
 use crate::resp::Encoder;
 
 /// The number of sampled elements, unless the client sets it.
@@ -42,6 +42,10 @@ fn usage(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let elements = match header.split {
         None => 0,
         Some((_, bytes)) if header.kind == Kind::String => bytes,
+        Some((id, len)) if header.kind == Kind::Stream && samples > 0 => {
+            ctx.reads(false);
+            elements(ctx, id, len, samples.min(len))? + stream::group_bytes(ctx, key)?
+        }
         Some((id, len)) => {
             // A sorted set stores each member twice: by name and by score.
             let entries = if header.kind == Kind::Zset { 2 * len } else { len };
@@ -62,7 +66,7 @@ fn elements(ctx: &Ctx<'_>, id: u64, len: u64, samples: u64) -> Result<u64, Failu
         bytes += (raw.len() + value.len()) as u64;
         seen += 1;
     }
-    Ok(bytes * len.max(seen) / seen)
+    Ok(bytes * len.max(seen) / seen.max(1))
 }
 
 #[cfg(test)]

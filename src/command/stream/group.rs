@@ -386,6 +386,21 @@ pub(super) fn walk_groups(
     Ok(())
 }
 
+/// Estimates the bytes of the groups of the stream at `key`, with their consumers and pending entries.
+///
+/// # Errors
+/// The store fails.
+pub(in crate::command) fn group_bytes(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<u64, Failure> {
+    /// The usual size of an element. A pending entry has two: one for its group, and one for its consumer.
+    const ELEMENT_BYTES: u64 = 60;
+    let (Some(stream), mut elements) = (Stream::open(ctx, key)?, 0) else { return Ok(0) };
+    walk_groups(ctx, &stream, &mut |group| {
+        elements += 1 + group.head.consumers + 2 * group.head.pending;
+        Ok(())
+    })?;
+    Ok(elements * ELEMENT_BYTES)
+}
+
 fn unknown() -> Failure {
     damaged("an unknown kind of pending entry").into()
 }

@@ -42,6 +42,7 @@ mod trim;
 pub(super) use check::check;
 pub(super) use claim::COMMANDS as CLAIM;
 pub(super) use entries::COMMANDS as ENTRIES;
+pub(super) use group::group_bytes;
 pub(super) use groups::COMMANDS as GROUPS;
 pub(super) use idempotent::COMMANDS as IDEMPOTENT;
 pub(super) use info::COMMANDS as INFO;
