@@ -84,12 +84,15 @@ pub(super) fn parse_option(when: When, text: &[u8], now_ms: u64, command: &str) 
     Ok(u64::try_from(at).expect("positive plus the time"))
 }
 
-/// Sets the expiry of an existing key. A time in the past removes the key.
+/// Sets the expiry of an existing key, and logs that. A time in the past removes the key.
 pub(super) fn expire_at(ctx: &mut Ctx<'_>, key: &[u8], at: i64) -> Outcome {
     match u64::try_from(at) {
         Ok(at) if at > ctx.now_ms => {
             ctx.set_expiry(key, Some(at))?;
             ctx.note(key, Class::Generic, "expire");
+            if ctx.is_logged() {
+                ctx.instead(&[b"PEXPIREAT", key, at.to_string().as_bytes()]);
+            }
         }
         _ => {
             ctx.remove(key)?;
@@ -151,6 +154,7 @@ fn expire(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> O
     let at = when.resolve(integer(args[2])?, ctx.now_ms).ok_or_else(|| invalid(ctx.command))?;
     let header = ctx.header(args[1])?;
     let applies = header.is_some_and(|header| conditions.allow(header.expiry, at));
+    ctx.instead_nothing();
     if applies {
         expire_at(ctx, args[1], at)?;
     }

@@ -22,7 +22,7 @@
 //! | [`eviction`] | the eviction policies |
 //! | [`replica`] | loads the snapshot of a master, and applies its stream |
 //! | [`append_only`] | loads, begins and rewrites the command log of databases in memory |
-//! | `replay`, `propagation` | loads a command log; rewrites requests for the log |
+//! | `replay`, `propagation` | loads a command log; rewrites its requests that depend on a clock |
 //! | [`slot`], [`glob`], [`number`], [`long_double`] | pure helpers |
 
 pub mod append_only;

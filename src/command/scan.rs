@@ -4,7 +4,7 @@
 //! stores nothing for it, and it survives a restart. A key never changes its position, so a scan returns every key that exists from the
 //! first call to the last. Keys with the same position are returned together; there are 2^46 positions.
 //!
-//! **Limits:** a call of `SCAN` reads `COUNT` keys, and those with the same position as the last one. On disk it ends earlier once it has
+//! **Limits:** a call of `SCAN` reads `COUNT` keys, expired or not, and those with the same position as the last one. On disk it ends earlier once it has
 //! passed 32 tombstones for each of them, or its reply has a quarter of the memory that a command may take.
 //!
 //! Source: `scanGenericCommand` of Redis 7.0, for options and error texts.
@@ -91,8 +91,8 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     }
     let end = ctx.scan_end(cursor, count)?;
     let (mut found, mut examined, mut last, mut next) = (Found::default(), 0, cursor, end.unwrap_or(0));
-    let bytes_max = ctx.collected().scan_bytes_max();
-    ctx.walk_keys_below(cursor, end, &mut |position, key, header| {
+    let (bytes_max, now_ms) = (ctx.collected().scan_bytes_max(), ctx.now_ms);
+    ctx.walk_records(cursor, end, &mut |position, key, header| {
         if (examined >= count || found.bytes.len() >= bytes_max) && position != last {
             next = position;
             return ControlFlow::Break(());
@@ -100,7 +100,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         examined += 1;
         last = position;
         let typed = kind.is_none_or(|kind: &[u8]| kind.eq_ignore_ascii_case(header.kind.name().as_bytes()));
-        if typed && pattern.is_none_or(|pattern| glob::matches(pattern, key)) {
+        if typed && !header.expired(now_ms) && pattern.is_none_or(|pattern| glob::matches(pattern, key)) {
             found.push(key);
         }
         ControlFlow::Continue(())
@@ -111,20 +111,26 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Returns the first key at or after a random position. The probability of a key is proportional to the gap before it.
+/// Returns the first key from a position on, with its position.
+fn first_from(ctx: &mut Ctx<'_>, from: u64) -> Result<Option<(u64, Vec<u8>)>, Failure> {
+    let mut first = None;
+    ctx.walk_keys(from, &mut |position, key, _| {
+        first = Some((position, key.to_vec()));
+        ControlFlow::Break(())
+    })?;
+    Ok(first)
+}
+
+/// Draws a slot and then a key of it, each in proportion to the gap before it.
 fn randomkey(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let start = ctx.random() % POSITION_END;
-    let mut chosen: Option<Vec<u8>> = None;
-    for from in [start, 0] {
-        if chosen.is_none() {
-            ctx.walk_keys(from, &mut |_, key, _| {
-                chosen = Some(key.to_vec());
-                ControlFlow::Break(())
-            })?;
-        }
+    let start = (ctx.random() % POSITION_END) >> 32 << 32;
+    let mut chosen = first_from(ctx, start)?.map_or_else(|| first_from(ctx, 0), |first| Ok(Some(first)))?;
+    if let Some(slot) = chosen.as_ref().map(|(position, _)| position >> 32) {
+        let within = slot << 32 | ctx.random() >> 32;
+        chosen = first_from(ctx, within)?.filter(|(position, _)| position >> 32 == slot).or(chosen);
     }
     match chosen {
-        Some(key) => out.bulk(&key),
+        Some((_, key)) => out.bulk(&key),
         None => out.null(),
     }
     Ok(())

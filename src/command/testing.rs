@@ -97,7 +97,7 @@ impl Store for Counting {
 pub(super) struct Counted {
     pub(super) store: Arc<Counting>,
     pub(super) databases: Databases<StdEnv>,
-    context: Context,
+    pub(super) context: Context,
 }
 
 impl Counted {

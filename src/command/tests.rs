@@ -17,12 +17,14 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
+mod details;
 mod events;
 mod in_place;
 mod large;
 mod later;
 mod logged;
 mod orders;
+mod overlap;
 mod parts;
 mod planted;
 mod room;
@@ -501,7 +503,9 @@ impl Client {
                 Vec::new()
             }
             Step::Maintain(limit) => {
-                self.databases.maintain(&mut self.plan, self.context, *limit, &mut |_| {}).expect("a store that works");
+                self.databases
+                    .remove_expired(&mut self.plan, self.context, *limit, &mut |_| {})
+                    .expect("a store that works");
                 Vec::new()
             }
         }
@@ -509,9 +513,12 @@ impl Client {
 
     /// Compares the counters with a full scan, once no expired key is left.
     fn check_sizes(&mut self) {
-        while self.databases.maintain(&mut self.plan, self.context, 1000, &mut |_| {}).expect("a store that works").more
-        {
-        }
+        while self
+            .databases
+            .remove_expired(&mut self.plan, self.context, 1000, &mut |_| {})
+            .expect("a store that works")
+            .more
+        {}
         self.check();
         for db in 0..DATABASES {
             self.db = db;
@@ -638,7 +645,8 @@ fn expired_keys_are_removed_once_and_nothing_is_looked_for_until_the_next_is_due
     client.context.now_ms += 10;
     let mut removed = Vec::new();
     loop {
-        let done = client.databases.maintain(&mut client.plan, client.context, 100, &mut |_| {}).expect("memory works");
+        let done =
+            client.databases.remove_expired(&mut client.plan, client.context, 100, &mut |_| {}).expect("memory works");
         removed.push(done.expired);
         if !done.more {
             break;
@@ -648,13 +656,17 @@ fn expired_keys_are_removed_once_and_nothing_is_looked_for_until_the_next_is_due
     let walks = store.walks.load(Ordering::Relaxed);
     for _ in 0..100 {
         client.context.now_ms += 1;
-        client.databases.maintain(&mut client.plan, client.context, 100, &mut |_| {}).expect("memory works");
+        client.databases.remove_expired(&mut client.plan, client.context, 100, &mut |_| {}).expect("memory works");
     }
     assert_eq!(store.walks.load(Ordering::Relaxed), walks, "nothing is due");
     client.run(&["SET", "sooner", "v", "PX", "5"]);
     client.context.now_ms += 5;
     assert_eq!(
-        client.databases.maintain(&mut client.plan, client.context, 100, &mut |_| {}).expect("memory works").expired,
+        client
+            .databases
+            .remove_expired(&mut client.plan, client.context, 100, &mut |_| {})
+            .expect("memory works")
+            .expired,
         1
     );
     client.check();
@@ -735,7 +747,7 @@ fn maintenance_deletes_an_unfinished_load_once_the_store_takes_writes() {
     drop(loading);
     for refuses in [true, false] {
         store.refuses.store(refuses, Ordering::Relaxed);
-        client.databases.maintain(&mut client.plan, client.context, 100, &mut |_| {}).unwrap();
+        client.databases.remove_expired(&mut client.plan, client.context, 100, &mut |_| {}).unwrap();
         assert_eq!((records(), client.databases.check().unwrap()), (refuses, Vec::new()));
     }
 }
@@ -808,7 +820,7 @@ fn sessions_on_many_threads_lose_no_update() {
                     }
                     batch.commit().expect("memory works");
                     if round % 10 == 0 {
-                        databases.maintain(&mut plan, context, 20, &mut |_| {}).expect("memory works");
+                        databases.remove_expired(&mut plan, context, 20, &mut |_| {}).expect("memory works");
                     }
                 }
             });

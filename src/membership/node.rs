@@ -233,8 +233,13 @@ impl<P: Platform> Membership<P> {
 
     /// Returns the time of the cluster, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
-        planted!(P::current(), "cluster_own_clock" => return P::current().wall().millis());
-        self.links.clocks.now_ms()
+        self.now_us() / 1000
+    }
+
+    /// As [`now_ms`](Self::now_ms), in microseconds.
+    pub fn now_us(&self) -> u64 {
+        planted!(P::current(), "cluster_own_clock" => return P::current().wall().0);
+        self.links.clocks.now_us()
     }
 
     /// Returns the term in which this node serves a group, if it does.

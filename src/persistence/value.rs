@@ -142,6 +142,15 @@ pub struct Head<'h> {
     pub kind: Kind,
 }
 
+/// How much a key is used. A snapshot has the figure by which its server evicts keys, or none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyUse {
+    /// The seconds since its last use, for LRU.
+    pub idle_seconds: Option<u32>,
+    /// Its logarithmic counter, for LFU.
+    pub frequency: Option<u8>,
+}
+
 /// Receives the content of a snapshot in the order of the file. It takes effect only if all of it was accepted.
 pub trait Content {
     /// Receives a property of the snapshot, such as `redis-ver` or `repl-id`. By default it is ignored.
@@ -166,6 +175,10 @@ pub trait Content {
     /// Receives the number of keys that a database will have. It may be wrong. By default it is ignored.
     fn size(&mut self, db: u64, keys: u64) {
         let _ = (db, keys);
+    }
+    /// Receives the use of the next key, if the snapshot has it. By default it is ignored.
+    fn key_use(&mut self, used: KeyUse) {
+        let _ = used;
     }
     /// Starts a key.
     fn key(&mut self, head: Head<'_>) -> PieceResult;

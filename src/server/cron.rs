@@ -13,6 +13,7 @@ use crate::env::Env;
 use crate::server::Server;
 use crate::server::config::{EngineKind, setting};
 use crate::server::host::{Host, Interval, Runtime};
+use crate::server::publisher::SERVER;
 
 const TICK: Duration = Duration::from_millis(100);
 const TICKS_PER_SECOND: u64 = 10;
@@ -21,7 +22,7 @@ const STEP_KEYS_MAX: usize = 200;
 
 /// Runs until the server stops.
 pub(super) async fn run(server: Arc<Server>) {
-    let [looking, expiring] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
+    let [looking, expiring, evicting] = [(); 3].map(|()| Arc::new(AtomicBool::new(false)));
     let mut timer = Interval::new(TICK);
     let mut before = [0; 3];
     for tick in 0_u64.. {
@@ -31,7 +32,13 @@ pub(super) async fn run(server: Arc<Server>) {
             () = timer.tick() => {}
         }
         start_unless_running("maintain", &server, &looking, move |server| run_blocking_checks(server, tick));
-        start_unless_running("expire", &server, &expiring, expire);
+        start_unless_running("expire", &server, &expiring, |server| {
+            expire(server);
+            server.publisher.flush();
+        });
+        if server.backend.databases().is_limited() {
+            start_unless_running("evict", &server, &evicting, |server| server.memory.enforce_limit(server.now_ms()));
+        }
         if tick % TICKS_PER_SECOND == 0 {
             let stats = &server.stats;
             let now = [&stats.commands, &stats.input_bytes, &stats.output_bytes].map(|counter| counter.get());
@@ -73,10 +80,10 @@ fn run_blocking_checks(server: &Arc<Server>, tick: u64) {
         server.replication.check_replicas(tick / TICKS_PER_SECOND);
         server.backend.probe_writes();
         server.memory.note_memory_peak();
+        server.scripts.collect_garbage();
         note_stalls(server);
         server.tls.renew(&server.settings);
     }
-    server.memory.enforce_limit(|| server.now_ms());
     server.replication.advance_failover();
     server.publisher.sync_for_replicas();
 }
@@ -101,7 +108,9 @@ fn expire(server: &Arc<Server>) {
     while server.expires_actively.load(Ordering::Relaxed) && !server.pause.holds_data(&server.env) {
         let began = server.env.now();
         let context = Context { now_ms: server.now_ms(), seed: server.env.rand_u64() };
-        let maintained = server.publisher.announcing(|note| server.backend.maintain(context, STEP_KEYS_MAX, note));
+        let maintained = server
+            .backend
+            .remove_expired(context, STEP_KEYS_MAX, &|group, plan| server.publisher.announce(group, plan, SERVER));
         let took = server.env.now().since(began);
         server.stats.expire_nanos.add(took.as_nanos() as u64);
         server.latency.note("expire-cycle", took);
@@ -117,7 +126,7 @@ fn expire(server: &Arc<Server>) {
 
 /// In a cluster, waits until the writes so far are committed. Pending writes take memory, and delay those of clients.
 fn await_majority(server: &Server) {
-    server.cluster.iter().for_each(|cluster| drop(cluster.confirm_blocking(cluster.leads())));
+    server.cluster.iter().for_each(|cluster| drop(server.publisher.confirm_blocking(cluster, cluster.leads())));
 }
 
 /// Closes the clients with the largest buffers until all buffers fit into `bytes_max` (`maxmemory-clients`); 0 disables the limit.

@@ -284,12 +284,7 @@ impl Server {
         let syncer = backend.start_syncer(latency.clone())?;
         let loading = Arc::new(Loading::begin(&HostEnv, config.engine == EngineKind::Memory));
         let saves = Saves::new(backend.clone(), settings.clone(), loading.clone(), tracking.clone(), replicated);
-        let publisher = Arc::new(Publisher {
-            notifier: notifier.clone(),
-            backend: backend.clone(),
-            syncer: syncer.clone(),
-            cluster: cluster.clone(),
-        });
+        let publisher = Arc::new(Publisher::new(notifier.clone(), backend.clone(), syncer.clone(), cluster.clone()));
         let replication = Arc::new(Replication::new(
             commands::find_data,
             publisher.clone(),
@@ -454,7 +449,12 @@ impl Server {
 
     /// Returns the time by which keys expire, in milliseconds since 1970. The nodes of a cluster have nearly the same.
     fn now_ms(&self) -> u64 {
-        self.cluster.as_ref().map_or_else(|| self.env.wall().millis(), |cluster| cluster.now_ms())
+        self.now_us() / 1000
+    }
+
+    /// As [`now_ms`](Self::now_ms), in microseconds.
+    fn now_us(&self) -> u64 {
+        self.cluster.as_ref().map_or_else(|| self.env.wall().0, |cluster| cluster.now_us())
     }
 
     fn port(&self) -> u16 {

@@ -71,7 +71,7 @@ fn life(env: &SimEnv) -> Result<()> {
             let diverged = follower.commit(at as u64, &mut |_| ())?;
             assert_eq!(diverged, Some(Vec::new()));
             assert_eq!(ask(&databases, LATER, 0, &["GET", "due"]), "$-1\r\n", "clients see no expired key");
-            databases.maintain(&mut Plan::new(), LATER, 10, &mut |_| ())?;
+            databases.remove_expired(&mut Plan::new(), LATER, 10, &mut |_| ())?;
         }
     }
     databases.store().sync()

@@ -5,12 +5,12 @@
 //! wrong. [`CommitFailure::rewrite`] replaces those replies with the error.
 
 use super::blocked::{BlockOptions, BlockedClient, EmptyReply};
-use super::changes::{Called, Change, Class, Message};
-use super::ctx::{Ctx, epoch_of};
+use super::changes::{Called, Change, Class, Message, Notice};
+use super::ctx::Ctx;
 use super::format::{self, LAYOUT_KEY, Layout};
-use super::locking::{Access, KeyLocks, LongCommandGuard, Reached};
+use super::locking::{KeyLocks, Scope};
 use super::overlay::{BatchOverlay, Delta, KeyState, Refusal, TouchedKey};
-use super::{Context, Count, Databases, Db, Guarded, Plan, State, stripe};
+use super::{Context, Databases, Db, Plan, State, only_reads};
 use crate::base::{Error, ErrorKind};
 use crate::command::CommandFn;
 use crate::command::Failure;
@@ -18,7 +18,7 @@ use crate::command::format::{self as keys, Header, Zone};
 use crate::command::registry::{REACHES, READONLY, Spec, WRITE};
 use crate::command::slot::{SLOTS, slot};
 use crate::command::store::{ElementTrees, Position};
-use crate::env::{Env, MutexGuard};
+use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::planted;
 use crate::replication::StreamPosition;
@@ -34,13 +34,11 @@ use std::sync::atomic::Ordering;
 pub struct Batch<'d, E: Env> {
     pub(super) databases: &'d Databases<E>,
     trees: Option<ElementTrees<'d>>,
-    // Fields drop in this order: stripes before the layout.
-    pub(super) stripes: Vec<MutexGuard<'d, E, Guarded<E>>>,
-    reached: Reached<'d, E>,
-    access: Access<'d, E>,
-    long: Option<LongCommandGuard<'d, E>>,
+    pub(super) locks: KeyLocks<'d, E>,
     pub(super) plan: &'d mut Plan,
     pub(super) context: Context,
+    /// The microseconds beyond the time of the context.
+    pub(super) micros: u16,
     /// Blocked clients that this batch has served, with their replies.
     pub(super) served: Vec<(Arc<BlockedClient<E>>, Vec<u8>)>,
     /// The options for blocking the client of the last command.
@@ -128,7 +126,7 @@ impl<E: Env> Drop for Batch<'_, E> {
 impl<'d, E: Env> Batch<'d, E> {
     pub(super) fn begin(
         databases: &'d Databases<E>,
-        held: KeyLocks<'d, E>,
+        locks: KeyLocks<'d, E>,
         plan: &'d mut Plan,
         context: Context,
     ) -> Batch<'d, E> {
@@ -139,18 +137,16 @@ impl<'d, E: Env> Batch<'d, E> {
         plan.work.logged.on = databases.is_logged.load(Ordering::Relaxed) || databases.stream.is_on();
         plan.work.changes.all = databases.common.tells_all.load(Ordering::Relaxed);
         plan.work.collected.bytes_max = databases.common.collected_bytes_max.load(Ordering::Relaxed);
-        let KeyLocks { stripes, access, long } = held;
-        let (reached, served, exchanged) = (Reached::new(databases), Vec::new(), Vec::new());
+        plan.work.changes.may_merge = databases.common.has_no_events.load(Ordering::Relaxed);
+        let (served, exchanged) = (Vec::new(), Vec::new());
         let (terms, is_limited) = (BlockOptions::default(), databases.is_limited());
         Batch {
             databases,
             trees: databases.element_trees(),
-            stripes,
-            reached,
-            access,
-            long,
+            locks,
             plan,
             context,
+            micros: 0,
             served,
             terms,
             retry_ms: None,
@@ -159,20 +155,6 @@ impl<'d, E: Env> Batch<'d, E> {
             taken: 0,
             stream_position: None,
         }
-    }
-
-    /// Acquires the planned locks again.
-    pub(super) fn lock(&mut self) {
-        let databases = self.databases;
-        self.stripes
-            .extend(self.plan.locks.stripes.iter().map(|&stripe| databases.stripes[usize::from(stripe)].0.lock()));
-    }
-
-    /// Returns the data guarded by the lock of a planned key.
-    pub(super) fn stripe_mut(&mut self, key: &[u8]) -> &mut Guarded<E> {
-        let stripe = stripe(keys::key_hash(key));
-        let at = self.plan.locks.stripes.binary_search(&stripe).expect("a change of a key that was planned for");
-        &mut self.stripes[at]
     }
 
     /// Returns the number of changes so far.
@@ -203,8 +185,9 @@ impl<'d, E: Env> Batch<'d, E> {
             self.take_room(args);
         }
         let is_full = self.is_limited && spec.has(REACHES) && !self.databases.fits_memory(0);
+        let shares = self.plan.locks.scope == Scope::SharedReads && only_reads(spec);
         let mut ctx = self.ctx(db);
-        ctx.is_full = is_full;
+        (ctx.is_full, ctx.shares) = (is_full, shares);
         ctx.reading = spec.has(READONLY);
         ctx.reaches = spec.has(REACHES);
         if ctx.reaches && ctx.slots != (0..SLOTS) {
@@ -215,8 +198,8 @@ impl<'d, E: Env> Batch<'d, E> {
         ctx.work.writes_data |= spec.has(WRITE);
         let result = ctx.run(run, spec, args, out);
         ctx.work.reads.note(spec, args);
-        if !self.reached.numbers.is_empty() {
-            self.keep_reached();
+        if shares && !ctx.shares {
+            self.plan.locks.raise(Scope::Keys);
         }
         let mut came = Executed::Done;
         if let Err(failure) = result {
@@ -248,57 +231,34 @@ impl<'d, E: Env> Batch<'d, E> {
         std::mem::take(&mut self.plan.work.called)
     }
 
-    /// Takes the messages published by the commands so far. The caller sends them once the batch is in the store.
-    pub fn take_messages(&mut self) -> Vec<Message> {
-        std::mem::take(&mut self.plan.work.messages)
-    }
-
-    /// Moves the locks that a command acquired while running to those of the batch.
-    fn keep_reached(&mut self) {
-        for (number, guard) in self.reached.numbers.drain(..).zip(self.reached.stripes.drain(..)) {
-            if let Err(at) = self.plan.locks.stripes.binary_search(&number) {
-                self.plan.locks.stripes.insert(at, number);
-                self.stripes.insert(at, guard);
-            }
-        }
+    /// Adds a message to those of the commands so far.
+    #[doc(hidden)]
+    pub fn publish(&mut self, message: Message) {
+        self.plan.work.changes.publish(message);
     }
 
     /// Reverts the changes of the running command.
     pub(super) fn undo(&mut self) {
         planted!(self.databases, "cmd_undo_keeps_elements" => self.plan.work.elements.begin_command());
-        planted!(self.databases, "cmd_expired_keeps_elements" => self.plan.work.elements.forget_expired());
         planted!(self.databases, "cmd_directory_outlives_undo" => self.plan.work.companions.begin_command());
-        planted!(self.databases, "cmd_undo_keeps_elements" => self.plan.work.in_place.begin_command());
-        self.plan.work.undo(self.trees);
+        let mut start = self.plan.work.take_command_start();
+        planted!(self.databases, "cmd_undo_keeps_elements" => start.in_place = usize::MAX);
+        self.ctx(0).undo_to(start);
     }
 
     /// Returns the context of one command in database `db`.
     pub(super) fn ctx(&mut self, db: usize) -> Ctx<'_> {
-        let state = self.access.state();
+        let (databases, state) = (self.databases, self.locks.access.state());
         Ctx {
-            store: &*self.databases.store,
             trees: self.trees,
-            shared: self.databases,
-            state,
-            stripes: &self.plan.locks.stripes,
-            locks: &mut self.reached,
-            exclusive: self.plan.locks.exclusive,
-            has_time: self.long.is_some(),
-            reading: false,
-            reaches: false,
-            slots: self.databases.slots.clone(),
-            uses: self.databases.uses(self.context.now_ms),
+            locks: Some(&mut self.locks.keys),
+            exclusive: self.plan.locks.scope == Scope::Layout,
+            slots: databases.slots.clone(),
+            uses: databases.uses(self.context.now_ms),
             looks: self.plan.looks,
-            is_called: false,
-            is_served: false,
-            is_full: false,
             rights: self.plan.rights.as_deref(),
-            command: "",
-            now_ms: self.context.now_ms,
-            seed: self.context.seed,
-            db,
-            epoch: epoch_of(state, &self.plan.work, db),
-            work: &mut self.plan.work,
+            micros: self.micros,
+            ..Ctx::unlocked(&*databases.store, databases, state, &mut self.plan.work, self.context, db)
         }
     }
 
@@ -309,6 +269,7 @@ impl<'d, E: Env> Batch<'d, E> {
         if has_layout {
             self.note_exchanged();
         }
+        self.plan.work.compact_batch(self.trees);
         self.plan.work.begin_command();
         self.context = self.context.next();
     }
@@ -317,7 +278,7 @@ impl<'d, E: Env> Batch<'d, E> {
     #[cold]
     fn note_exchanged(&mut self) {
         let epochs = self.plan.work.layout.iter().flat_map(|layout| &layout.epochs);
-        for (db, (epoch, committed)) in epochs.zip(&self.access.state().dbs).enumerate() {
+        for (db, (epoch, committed)) in epochs.zip(&self.locks.access.state().dbs).enumerate() {
             if *epoch != committed.epoch && !self.exchanged.contains(&db) {
                 self.exchanged.push(db);
             }
@@ -368,7 +329,7 @@ impl<'d, E: Env> Batch<'d, E> {
         let is_foreign = work.refusal == Refusal::Follows;
         planted!(self.databases, "repl_read_expires" => let is_foreign = is_foreign && !work.has_run);
         planted!(self.databases, "repl_maintains" => let is_foreign = is_foreign && work.has_run);
-        if work.changed && (work.only_looks || is_foreign || self.stream_position.is_none() && is_still()) {
+        if work.changed && (is_foreign || self.stream_position.is_none() && is_still()) {
             // Keep the expired keys in the store: this batch removed them only for its own reads.
             (work.changed, work.layout) = (false, None);
             work.changes.drop_modifying();
@@ -401,14 +362,11 @@ impl<'d, E: Env> Batch<'d, E> {
                 if tally.expired_fields > 0 {
                     stats.expired_fields.fetch_add(tally.expired_fields, Ordering::Relaxed);
                 }
-                if tally.expired > 0 {
-                    stats.expired_keys.fetch_add(tally.expired, Ordering::Relaxed);
+                if !self.plan.work.expired.is_empty() {
+                    stats.expired_keys.fetch_add(self.plan.work.expired.len() as u64, Ordering::Relaxed);
                 }
                 self.databases.due.sooner(collected.due);
-                for (raw, touch) in self.plan.work.touches.drain(..) {
-                    // A lost touch does no harm, and in memory this cannot fail.
-                    let _ = self.databases.store.get_touched(&raw, &|_| touch);
-                }
+                self.databases.apply_touches(&mut self.plan.work);
                 self.tell();
                 Ok(Commit { position: Some(position) })
             }
@@ -420,7 +378,6 @@ impl<'d, E: Env> Batch<'d, E> {
     #[cold]
     fn fail(&mut self, error: Error) -> CommitFailure {
         self.plan.work.changes.clear();
-        self.plan.work.messages.clear();
         let replies = std::mem::take(&mut self.plan.work.replies);
         planted!(self.databases, "cmd_refusal_untold" => let replies = Default::default());
         let failure = CommitFailure { error, replies };
@@ -442,24 +399,15 @@ impl<'d, E: Env> Batch<'d, E> {
 
     /// Notifies watchers of the changes, which are in the store by then.
     fn tell(&mut self) {
-        if self.databases.interesting.load(Ordering::Acquire) == 0 {
+        let databases = self.databases;
+        if databases.watchers.is_empty() {
             return;
         }
-        planted!(self.databases, "cmd_watch_after_unlock" => {
-            self.stripes.clear();
-            self.lock();
-        });
-        for at in 0..self.changes() {
-            let Some(change) = self.plan.work.changes.get(at) else { break };
-            if !change.modifies {
-                continue;
-            }
-            let stripe = stripe(keys::key_hash(change.key));
-            if let Ok(held) = self.plan.locks.stripes.binary_search(&stripe) {
-                let expired = change.class == Class::Expired;
-                planted!(self.databases, "cmd_watch_raises_itself" => let expired = false);
-                self.stripes[held].interests.raise(change.db, change.key, expired);
-            }
+        planted!(databases, "cmd_watch_after_unlock" => self.locks.keys.interrupt());
+        for change in self.plan.changes().filter(|change| change.modifies) {
+            let expired = change.class == Class::Expired;
+            planted!(databases, "cmd_watch_raises_itself" => let expired = false);
+            databases.watchers.raise(databases.lock_of(change.key), change.db, change.key, expired);
         }
         for db in std::mem::take(&mut self.exchanged) {
             self.tell_exchanged(db);
@@ -468,7 +416,8 @@ impl<'d, E: Env> Batch<'d, E> {
 
     /// Raises the watches of a flushed or swapped database, for all keys that existed before or exist after it.
     fn tell_exchanged(&mut self, db: usize) {
-        let (store, now_ms, epoch) = (&self.databases.store, self.context.now_ms, self.access.state().dbs[db].epoch);
+        let (store, now_ms, epoch) =
+            (&self.databases.store, self.context.now_ms, self.locks.access.state().dbs[db].epoch);
         let mut changed = |existed: bool, key: &[u8]| {
             let mut raw = Vec::new();
             keys::put_record_key(&mut raw, epoch, keys::position(key, keys::key_hash(key)), key);
@@ -476,7 +425,7 @@ impl<'d, E: Env> Batch<'d, E> {
             let there = || store.get(&raw).map_or(true, |record| record.is_some_and(|record| exists(&record, now_ms)));
             existed || there()
         };
-        self.stripes.iter().for_each(|stripe| stripe.interests.raise_all(db, &mut changed));
+        self.databases.watchers.raise_all(db, &mut changed);
     }
 
     /// Switches the databases to other epochs at the commit. These epochs already have keys, and `counts` has their numbers. `libraries`
@@ -488,7 +437,7 @@ impl<'d, E: Env> Batch<'d, E> {
         for (name, text) in libraries {
             work.writes.put(format::function_key(name), format::encode_library(text));
         }
-        work.layout = Some(Layout { epochs, ..self.access.state().layout() });
+        work.layout = Some(Layout { epochs, ..self.locks.access.state().layout() });
         work.deltas = counts;
         work.changed = true;
     }
@@ -496,16 +445,10 @@ impl<'d, E: Env> Batch<'d, E> {
     /// Writes a batch that changes no epoch.
     fn write_counted(&mut self) -> Result<Position, Error> {
         let work = &mut self.plan.work;
-        let state = self.access.state();
+        let state = self.locks.access.state();
         work.deltas.retain(|delta| (delta.keys, delta.expires) != (0, 0));
-        if work.deltas.is_empty() {
-            return self.databases.write(&mut work.writes, &work.logged);
-        }
-        let stripe = self.plan.locks.stripes[0];
-        planted!(self.databases, "cmd_count_outside_stripe" => let stripe = 0);
-        let counts = &mut self.stripes[0].counts;
-        counts.retain(|count| state.of_epoch(count.epoch).is_some());
-        let position = write_counts(self.databases, counts, stripe, work)?;
+        let is_live = |epoch| state.of_epoch(epoch).is_some();
+        let position = write_counts(self.databases, self.locks.keys.last_lock(), &is_live, work)?;
         for delta in &work.deltas {
             state.of_epoch(delta.epoch).expect("a batch without flush writes to live epochs").add(*delta);
         }
@@ -514,9 +457,7 @@ impl<'d, E: Env> Batch<'d, E> {
 
     /// Writes a batch that changes epochs. It holds the exclusive lock.
     fn write_layout(&mut self, layout: Layout) -> Result<Position, Error> {
-        let Access::Exclusive(state) = &mut self.access else {
-            unreachable!("flush and swap assert the exclusive lock")
-        };
+        let state = self.locks.access.state_mut();
         let work = &mut self.plan.work;
         // These deletions come last, since the batch may have written to a database before it flushed it.
         let made = (state.next_epoch..layout.next_epoch)
@@ -529,9 +470,7 @@ impl<'d, E: Env> Batch<'d, E> {
         }
         work.writes.put(LAYOUT_KEY, layout.encode());
         work.deltas.retain(|delta| layout.epochs.contains(&delta.epoch) && (delta.keys, delta.expires) != (0, 0));
-        let counts = &mut self.stripes[0].counts;
-        counts.retain(|count| layout.epochs.contains(&count.epoch));
-        let position = write_counts(self.databases, counts, 0, work)?;
+        let position = write_counts(self.databases, 0, &|epoch| layout.epochs.contains(&epoch), work)?;
         let mut dbs = Vec::with_capacity(layout.epochs.len());
         for &epoch in &layout.epochs {
             let db = Db::new(epoch, state.of_epoch(epoch).map_or((0, 0), Db::counts));
@@ -540,7 +479,7 @@ impl<'d, E: Env> Batch<'d, E> {
         }
         work.exchanged = state.dbs.iter().zip(&dbs).any(|(old, new)| old.epoch != new.epoch);
         *self.databases.sizes.lock() = dbs.clone();
-        **state = State { dbs, next_epoch: layout.next_epoch };
+        *state = State { dbs, next_epoch: layout.next_epoch };
         Ok(position)
     }
 }
@@ -625,30 +564,20 @@ fn move_time(
     }
 }
 
-/// Writes a batch with its changes to the counters of one stripe, whose lock is held.
+/// Writes a batch with its changes to the [counts](super::counts).
 fn write_counts<E: Env>(
     databases: &Databases<E>,
-    counts: &mut Vec<Count>,
-    stripe: u16,
+    hint: u32,
+    is_live: &dyn Fn(u32) -> bool,
     work: &mut BatchOverlay,
 ) -> Result<Position, Error> {
     let BatchOverlay { deltas, writes, logged, .. } = work;
-    if !databases.store.persistent() {
+    if deltas.is_empty() || !databases.store.persistent() {
         return databases.write(writes, logged);
     }
-    let mut after = counts.clone();
-    for delta in deltas.iter() {
-        let at = after.iter().position(|count| count.epoch == delta.epoch).unwrap_or_else(|| {
-            after.push(Count { epoch: delta.epoch, keys: 0, expires: 0 });
-            after.len() - 1
-        });
-        let count = &mut after[at];
-        (count.keys, count.expires) = (count.keys + delta.keys, count.expires + delta.expires);
-        writes.put(format::count_key(delta.epoch, stripe), format::encode_counts((count.keys, count.expires)));
-    }
-    let position = databases.write(writes, logged)?;
-    *counts = after;
-    Ok(position)
+    let mut stripe = databases.counts.take(hint);
+    planted!(databases, "cmd_count_outside_stripe" => stripe.number = 0);
+    stripe.write(deltas, is_live, writes, |writes| databases.write(writes, logged))
 }
 
 /// Adds the deletion of all data of an epoch.
@@ -674,6 +603,12 @@ impl Plan {
 
     /// Lists the messages published in the last batch, in order. The list is empty if its commit failed.
     pub fn messages(&self) -> &[Message] {
-        &self.work.messages
+        self.work.changes.messages()
+    }
+
+    /// Lists the changes and the messages of the last batch, in the order of their commands.
+    #[doc(hidden)]
+    pub fn notices(&self) -> impl Iterator<Item = Notice<'_>> {
+        self.work.changes.notices()
     }
 }

@@ -14,11 +14,11 @@
 use super::batch::Batch;
 use super::changes::Class;
 use super::rights::Rights;
-use super::{Ctx, Databases, Guarded, stripe};
+use super::{Ctx, Databases};
 use crate::command::format::key_hash;
 use crate::command::registry::{Keys, Spec};
 use crate::command::{CommandFn, Failure};
-use crate::env::{Env, Mutex, MutexGuard};
+use crate::env::{Env, Mutex};
 use crate::planted;
 use crate::resp::{Encoder, Protocol};
 use std::sync::Arc;
@@ -93,8 +93,8 @@ pub struct BlockedClient<E: Env> {
     args: Vec<Vec<u8>>,
     /// The positions of the keys that it waits for.
     keys: Vec<usize>,
-    /// The numbers of the locks for further keys that it changes.
-    targets: Vec<u16>,
+    /// The hashes of further keys that it changes.
+    targets: Vec<u64>,
     protocol: Protocol,
     /// Whether an error ends the wait.
     pub(super) fails: bool,
@@ -111,8 +111,8 @@ impl<E: Env> BlockedClient<E> {
         self.retry_ms.map(Duration::from_millis)
     }
 
-    /// Returns the further locks that are needed to serve this client.
-    pub(super) fn targets(&self) -> &[u16] {
+    /// Returns the hashes of the further keys that are locked to serve this client.
+    pub(super) fn targets(&self) -> &[u64] {
         &self.targets
     }
 
@@ -148,15 +148,6 @@ impl<E: Env> BlockedClient<E> {
 }
 
 impl<E: Env> Databases<E> {
-    /// Lists the locks that a batch still lacks to serve the clients blocked on its keys. `numbers` are those of the held locks.
-    pub(super) fn missing_targets(&self, held: &[MutexGuard<'_, E, Guarded<E>>], numbers: &[u16]) -> Vec<u16> {
-        if self.interesting.load(Ordering::Acquire) == 0 {
-            return Vec::new();
-        }
-        let targets = held.iter().flat_map(|stripe| stripe.interests.targets());
-        targets.filter(|target| numbers.binary_search(target).is_err()).collect()
-    }
-
     /// Returns the number of keys in this process that clients are blocked on, and of those whose removal would end a wait.
     #[doc(hidden)]
     pub fn awaited_keys(&self) -> [u64; 2] {
@@ -170,10 +161,7 @@ impl<E: Env> Databases<E> {
         planted!(self, "cmd_leaver_served" => *waits = true);
         drop(waits);
         for &at in &waiter.keys {
-            let key = &waiter.args[at];
-            let _state = self.state.read();
-            let mut stripe = self.stripe_of(key).lock();
-            stripe.interests.change(self, waiter.db, key, |key| {
+            self.change_watchers(waiter.db, &waiter.args[at], &mut |key| {
                 key.waiters.retain(|other| !Arc::ptr_eq(other, waiter));
             });
         }
@@ -197,7 +185,7 @@ impl<E: Env> Batch<'_, E> {
         let (mut keys, mut targets) = (Vec::new(), Vec::new());
         request.spec.key_positions(request.args, &mut |at| keys.push(at));
         if empty.first_key {
-            targets = keys.drain(1..).map(|at| stripe(key_hash(request.args[at]))).collect();
+            targets = keys.drain(1..).map(|at| key_hash(request.args[at])).collect();
         }
         let terms = std::mem::take(&mut self.terms);
         let mut args: Vec<Vec<u8>> = request.args.iter().map(|arg| arg.to_vec()).collect();
@@ -216,18 +204,14 @@ impl<E: Env> Batch<'_, E> {
             deliver: request.deliver,
             waits: Mutex::<E, _>::new(true),
         });
-        planted!(self.databases, "cmd_waiter_lost" => {
-            self.stripes.clear();
-            self.lock();
-        });
+        planted!(self.databases, "cmd_waiter_lost" => self.locks.keys.interrupt());
         for (number, &at) in waiter.keys.iter().enumerate() {
             let key = &waiter.args[at];
             if waiter.keys[..number].iter().any(|&earlier| waiter.args[earlier] == *key) {
                 continue;
             }
             let databases = self.databases;
-            let interests = &mut self.stripe_mut(key).interests;
-            interests.change(databases, waiter.db, key, |key| {
+            databases.change_watchers(waiter.db, key, &mut |key| {
                 planted!(databases, "cmd_waiter_jumps_queue" => return key.waiters.push_front(waiter.clone()));
                 key.waiters.push_back(waiter.clone());
             });
@@ -235,18 +219,9 @@ impl<E: Env> Batch<'_, E> {
         waiter
     }
 
-    /// As [`serve`](Self::serve), after commands that `took` some time. Keys that have expired meanwhile serve nobody.
-    #[doc(hidden)]
-    pub fn serve_after(&mut self, from: usize, took: Duration) {
-        if self.databases.interesting.load(Ordering::Acquire) > 0 {
-            self.context.now_ms += took.as_millis() as u64;
-            self.serve(from);
-        }
-    }
-
     /// Serves the clients blocked on keys that changed from change number `from` on.
     pub fn serve(&mut self, from: usize) {
-        if self.databases.interesting.load(Ordering::Acquire) == 0 {
+        if self.databases.watchers.is_empty() {
             return;
         }
         let mut at = from;
@@ -259,8 +234,7 @@ impl<E: Env> Batch<'_, E> {
         }
         if self.plan.work.layout.is_some() {
             for db in 0..self.ctx(0).db_count() {
-                let awaited: Vec<_> = self.stripes.iter().flat_map(|stripe| stripe.interests.awaited(db)).collect();
-                awaited.iter().for_each(|key| self.serve_key(db, key));
+                self.databases.watchers.awaited(db).iter().for_each(|key| self.serve_key(db, key));
             }
         }
     }
@@ -276,11 +250,7 @@ impl<E: Env> Batch<'_, E> {
     }
 
     fn serve_key(&mut self, db: usize, key: &[u8]) {
-        let waiters = match self.stripe_mut(key).interests.get_mut(db, key) {
-            Some(interested) => Vec::from_iter(interested.waiters.iter().cloned()),
-            None => return,
-        };
-        for waiter in waiters {
+        for waiter in self.databases.watchers.waiters(self.databases.lock_of(key), db, key) {
             let mut waits = waiter.waits.lock();
             if !*waits || !waiter.is_permitted() {
                 continue;

@@ -1,8 +1,9 @@
-//! [`Changes`]: the changed keys of a batch, for watchers, blocked clients and notifications.
+//! [`Changes`]: the changed keys and the messages of a batch, for watchers, blocked clients and notifications.
 //!
 //! Commands record each change with its event. If a command fails, its changes are dropped. The list is read once after the commit, in
 //! order.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -60,6 +61,14 @@ pub struct Message {
     pub text: Vec<u8>,
 }
 
+/// A change or a message, as subscribers get them.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub enum Notice<'a> {
+    Change(Change<'a>),
+    Message(&'a Message),
+}
+
 /// A command called by a script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Called {
@@ -74,7 +83,7 @@ pub struct Called {
 }
 
 #[derive(Debug)]
-struct Noted {
+pub(super) struct Noted {
     db: u32,
     class: Class,
     event: &'static str,
@@ -87,8 +96,13 @@ struct Noted {
 pub(super) struct Changes {
     noted: Vec<Noted>,
     keys: Vec<u8>,
-    /// The number of changes before the running command.
-    kept: usize,
+    messages: Vec<Message>,
+    /// The number of changes before each message.
+    message_places: Vec<usize>,
+    /// The number of changes before the innermost running command.
+    call_start: usize,
+    /// Whether one change of each key is enough.
+    pub(super) may_merge: bool,
     /// Whether to record new and missed keys.
     pub(super) all: bool,
     /// Whether a replaced key counts as new, as when another key is renamed to it.
@@ -99,26 +113,68 @@ impl Changes {
     pub(super) fn clear(&mut self) {
         self.noted.clear();
         self.keys.clear();
-        self.kept = 0;
+        self.messages.clear();
+        self.message_places.clear();
     }
 
-    pub(super) fn begin_command(&mut self) {
-        self.kept = self.noted.len();
-        self.replaces = false;
+    /// Starts a command, also one that a script calls.
+    pub(super) fn begin_call(&mut self) {
+        (self.call_start, self.replaces) = (self.noted.len(), false);
     }
 
-    /// Drops the changes of the running command, except for expired keys.
-    pub(super) fn undo(&mut self) {
-        self.undo_to(self.kept);
+    /// Drops all but the first changes and messages. Returns the missed keys among them, which are [reported](Self::restore) anyway.
+    pub(super) fn undo_to(&mut self, changes: usize, messages: usize) -> Vec<Noted> {
+        self.messages.truncate(messages);
+        self.message_places.truncate(messages);
+        self.noted.drain(changes..).filter(|noted| noted.class == Class::Missed).collect()
     }
 
-    /// Drops all but the first `kept` changes, except for expired and missed keys.
-    pub(super) fn undo_to(&mut self, kept: usize) {
-        let mut at = 0;
-        self.noted.retain(|noted| {
-            at += 1;
-            at <= kept || matches!(noted.class, Class::Expired | Class::Missed)
-        });
+    pub(super) fn restore(&mut self, missed: Vec<Noted>) {
+        self.noted.extend(missed);
+    }
+
+    /// Returns the memory of the changes.
+    pub(super) fn bytes(&self) -> usize {
+        self.noted.len() * size_of::<Noted>() + self.keys.len()
+    }
+
+    /// Drops the repeated changes from number `from` on, if nobody gets their events.
+    pub(super) fn compact(&mut self, from: usize) {
+        let Some(start) = self.noted[from..].iter().map(|noted| noted.key.start).min().filter(|_| self.may_merge)
+        else {
+            return;
+        };
+        let (keys, mut seen) = (self.keys.split_off(start), BTreeSet::new());
+        for Noted { db, class, event, modifies, key } in self.noted.split_off(from) {
+            let key = &keys[key.start - start..key.end - start];
+            if seen.insert((db, key, class, modifies)) {
+                self.note(db as usize, key, (class, event), modifies);
+            }
+        }
+    }
+
+    pub(super) fn publish(&mut self, message: Message) {
+        self.messages.push(message);
+        self.message_places.push(self.noted.len());
+    }
+
+    pub(super) fn messages(&self) -> &[Message] {
+        &self.messages
+    }
+
+    pub(super) fn take_messages(&mut self) -> Vec<Message> {
+        self.message_places.clear();
+        std::mem::take(&mut self.messages)
+    }
+
+    /// Lists changes and messages in the order of their commands.
+    pub(super) fn notices(&self) -> impl Iterator<Item = Notice<'_>> {
+        let (mut changes, mut messages) =
+            (self.iter().enumerate().peekable(), self.messages.iter().zip(&self.message_places).peekable());
+        std::iter::from_fn(move || {
+            let change = changes.next_if(|(at, _)| messages.peek().is_none_or(|(_, place)| at < place));
+            change.map(|(_, change)| Notice::Change(change)).or_else(|| Some(Notice::Message(messages.next()?.0)))
+        })
     }
 
     #[inline]
@@ -132,7 +188,7 @@ impl Changes {
     pub(super) fn note_new(&mut self, db: usize, key: &[u8]) {
         let mut at = self.noted.len();
         self.note(db, key, (Class::New, "new"), false);
-        for earlier in (self.kept..at).rev() {
+        for earlier in (self.call_start..at).rev() {
             let Change { db: other, key: name, class, event, .. } = self.show(&self.noted[earlier]);
             if other == db && name == key {
                 if matches!(class, Class::Expired | Class::Missed) || event == "del" {

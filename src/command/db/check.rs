@@ -16,12 +16,13 @@ type Times = BTreeSet<(u8, u64, u64, Vec<u8>)>;
 
 impl<E: Env> Databases<E> {
     /// Compares counters, times, elements, layout and the data in memory with the records, under the exclusive lock. Returns the
-    /// differences. Do not call it while [`maintain`](Self::maintain) runs, which holds the earliest due time meanwhile.
+    /// differences. Do not call it while [`remove_expired`](Self::remove_expired) runs, which holds the earliest due time meanwhile.
     ///
     /// # Errors
     /// The store fails.
     pub fn check(&self) -> Result<Vec<String>> {
-        let state = self.state.write();
+        let alone = self.lock_exclusive();
+        let state = alone.access.state();
         let mut wrong = Vec::new();
         let layout = self.store.get(LAYOUT_KEY)?.and_then(|bytes| Layout::decode(&bytes));
         if layout.as_ref() != Some(&state.layout()) {

@@ -1,6 +1,6 @@
 //! Keeps the [`Companion`] of each collection in use: state in memory that saves commands reads of the store.
 //!
-//! A batch takes a companion out of the cache under the key's lock, so no other batch has it. The batch changes it along with the
+//! A batch takes a companion out of the cache under the key's lock. A second reader of the key does without it. The batch changes it along with the
 //! collection, and returns it after a successful commit. A lost companion is rebuilt from the store.
 //!
 //! **Invariants:** a companion in the cache matches the store. Undoing a command drops the companions that it changed. A failed or dropped
@@ -54,10 +54,10 @@ impl Taken {
         self.changed.clear();
     }
 
-    pub(super) fn undo(&mut self) {
-        for id in self.changed.drain(..) {
-            self.companions.remove(&id);
-        }
+    /// Lists each changed companion once.
+    pub(super) fn compact(&mut self) {
+        self.changed.sort_unstable();
+        self.changed.dedup();
     }
 
     /// Returns the current position, for [`undo_to`](Self::undo_to).
@@ -182,7 +182,7 @@ mod tests {
         taken.begin_command();
         taken.keep(2, of_pages(3), true);
         taken.keep(3, of_pages(3), false);
-        taken.undo();
+        taken.undo_to(0);
         assert_eq!([1, 2, 3].map(|id| taken.take(id).is_some()), [true, false, true]);
     }
 

@@ -16,15 +16,16 @@ use super::collection_cache::Companion;
 use super::elements::Merged;
 use super::last_use::LastUses;
 use super::locking::Reach;
-use super::overlay::{BatchOverlay, Key, KeyState, Memo};
+use super::overlay::{BatchOverlay, Key, KeyState, Memo, Refusal};
 use super::rights::Rights;
-use super::{State, damaged};
+use super::{Context, State, damaged};
 use crate::base::Result;
 use crate::base::hash::scatter;
 use crate::command::Failure;
 use crate::command::eviction::Uses;
 use crate::command::format::{self, Encoding, Header, Kind, USER_KEY_BYTES_MAX, Zone};
 use crate::command::limits::{Limit, Limits};
+use crate::command::slot::SLOTS;
 use crate::command::store::{Edit, ElementTrees, Store};
 use crate::command::string::{self, format::WHOLE_BYTES_MAX};
 use crate::lsm::Value;
@@ -53,6 +54,10 @@ pub(super) trait BatchServices: Sync {
     fn copies_in_parts(&self) -> bool {
         false
     }
+    /// Returns whether expired keys stay in the store at this time.
+    fn is_expiry_paused(&self, _now_ms: u64) -> bool {
+        false
+    }
     /// Records that the store may have the mark of a copy.
     fn note_copy_mark(&self) {}
 }
@@ -65,12 +70,11 @@ pub struct Ctx<'c> {
     pub(super) shared: &'c dyn BatchServices,
     pub(super) state: &'c State,
     pub(super) work: &'c mut BatchOverlay,
-    /// Numbers of the locks held, ascending.
-    pub(super) stripes: &'c [u16],
-    /// Acquires further locks while the command runs.
-    pub(super) locks: &'c mut dyn Reach,
+    /// The locks of the batch; `None` if no other thread sees the data.
+    pub(super) locks: Option<&'c mut dyn Reach>,
     pub(super) exclusive: bool,
-    pub(super) has_time: bool,
+    /// Whether other batches may read the keys of the command meanwhile.
+    pub(super) shares: bool,
     pub(super) reading: bool,
     /// Whether the command may access keys that it does not name; see [`Failure::Unlocked`].
     pub(super) reaches: bool,
@@ -89,8 +93,10 @@ pub struct Ctx<'c> {
     pub(super) rights: Option<&'c dyn Rights>,
     /// The name of the running command, for error texts.
     pub command: &'static str,
-    /// The time of the batch, in milliseconds since 1970.
+    /// The time of the command, in milliseconds since 1970.
     pub now_ms: u64,
+    /// The microseconds beyond `now_ms`.
+    pub(super) micros: u16,
     pub(super) seed: u64,
     pub(super) db: usize,
     pub(super) epoch: u32,
@@ -124,6 +130,66 @@ impl Object<'_> {
 }
 
 impl<'c> Ctx<'c> {
+    /// Creates the context for database `db` of data that no other thread sees.
+    #[inline]
+    pub(super) fn unlocked(
+        store: &'c dyn Store,
+        shared: &'c dyn BatchServices,
+        state: &'c State,
+        work: &'c mut BatchOverlay,
+        context: Context,
+        db: usize,
+    ) -> Ctx<'c> {
+        Ctx {
+            epoch: epoch_of(state, work, db),
+            store,
+            trees: None,
+            shared,
+            state,
+            work,
+            locks: None,
+            exclusive: false,
+            shares: false,
+            reading: false,
+            reaches: false,
+            slots: 0..SLOTS,
+            uses: None,
+            looks: true,
+            is_called: false,
+            is_served: false,
+            is_full: false,
+            rights: None,
+            command: "",
+            now_ms: context.now_ms,
+            micros: 0,
+            seed: context.seed,
+            db,
+        }
+    }
+
+    /// Returns the time of the command, in microseconds since 1970.
+    #[doc(hidden)]
+    pub fn now_us(&self) -> u64 {
+        self.now_ms * 1000 + u64::from(self.micros)
+    }
+
+    /// Returns whether expired data has to stay in the store: at a replica, and while writes are paused.
+    pub(in crate::command) fn keeps_expired(&self) -> bool {
+        self.work.refusal == Refusal::Follows || self.shared.is_expiry_paused(self.now_ms)
+    }
+
+    /// Takes the keys of a read for this batch alone, because the command has to change something.
+    ///
+    /// # Errors
+    /// Another batch reads one of them.
+    pub(in crate::command) fn exclude_readers(&mut self) -> Result<(), Failure> {
+        if self.shares && self.locks.as_mut().is_some_and(|locks| !locks.upgrade(&mut self.work.lacked)) {
+            return Err(Failure::Unlocked);
+        }
+        self.shares = false;
+        Ok(())
+    }
+
     /// Returns the number of this database.
     pub fn db(&self) -> usize {
         self.db
@@ -505,6 +571,7 @@ impl<'c> Ctx<'c> {
     /// Sets an element, or removes it.
     #[inline]
     pub(in crate::command) fn set_element(&mut self, raw: &[u8], value: Option<impl AsRef<[u8]> + Into<Vec<u8>>>) {
+        assert!(!self.shares, "{} writes under a shared lock", self.command);
         match self.trees {
             Some(trees) => self.work.in_place.change(
                 trees,
@@ -596,9 +663,7 @@ impl<'c> Ctx<'c> {
             if !self.slots.contains(&((position >> 32) as u16)) {
                 return Err(Failure::CROSS_SLOT);
             }
-            let stripe = super::stripe(hash);
-            if planned.is_none() && self.stripes.binary_search(&stripe).is_err() && !self.reach(stripe) {
-                self.work.wanted.push(stripe);
+            if planned.is_none() && !self.reach(hash) {
                 return Err(Failure::Unlocked);
             }
             self.work.memo = Memo { address, len: bytes.len(), hash, position, epoch: self.epoch, seen: None };
@@ -610,10 +675,11 @@ impl<'c> Ctx<'c> {
         Ok(Key { bytes, hash: memo.hash, position: memo.position })
     }
 
-    #[cold]
-    fn reach(&mut self, stripe: u16) -> bool {
+    /// Returns whether the batch has the lock of a key, or gets it now.
+    fn reach(&mut self, hash: u64) -> bool {
+        let Some(locks) = self.locks.as_mut().filter(|locks| !locks.holds(hash)) else { return true };
         assert!(self.reaches, "{} touches a key that was not planned for", self.command);
-        self.locks.reach(stripe, self.stripes)
+        locks.reach(hash, &mut self.work.lacked)
     }
 
     /// Finds the entry of a key in the batch.
@@ -630,21 +696,24 @@ impl<'c> Ctx<'c> {
 
     /// Removes an expired key.
     fn expire(&mut self, key: &Key<'_>) -> Result<(), Failure> {
+        self.exclude_readers()?;
         let at = self.entry(key)?;
-        if let Some(Header { split: Some((id, _)), .. }) = self.work.entries[at].header() {
-            let (low, high) = format::element_range(self.epoch, id);
-            self.work.elements.expire_range(low, high);
-        }
-        self.work.tally.expired += 1;
-        self.log_expiry(key);
-        self.note(key.bytes, Class::Expired, "expired");
-        self.work.expire(at);
+        self.remove_expired(at, key.bytes);
         Ok(())
     }
 
-    fn log_expiry(&mut self, key: &Key<'_>) {
+    /// Removes the expired key of an entry.
+    pub(super) fn remove_expired(&mut self, at: usize, key: &[u8]) {
+        let split = self.work.entries[at].header().and_then(|header| header.split);
+        planted!(self, "cmd_expired_keeps_elements" => let split = None);
+        if let Some((id, _)) = split {
+            self.delete_collection(id);
+        }
+        self.note(key, Class::Expired, "expired");
+        self.work.expired.push(at);
+        self.work.set(at, KeyState::Absent);
         planted!(self, "cmd_expiry_unlogged" => return);
-        self.work.logged.expired(self.db, key.bytes);
+        self.also(&[b"DEL", key]);
     }
 
     /// Reads a record from the store.
@@ -711,6 +780,7 @@ impl<'c> Ctx<'c> {
     /// Changes a key in the batch, without its elements. Returns the previous header.
     #[inline]
     fn stage_record(&mut self, key: &Key<'_>, now: KeyState) -> Result<Option<Header>, Failure> {
+        assert!(!self.shares, "{} writes under a shared lock", self.command);
         let at = self.entry(key)?;
         let mut old = self.work.entries[at].header();
         if old.is_some_and(|old| self.has_expired(&old)) {

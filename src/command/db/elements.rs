@@ -5,7 +5,7 @@
 //! ([`Merged`]), so each sees the changes of earlier ones.
 //!
 //! **Invariants:** a deleted range hides only the data in the store. Later writes into the range are in the map, so the commit writes
-//! ranges first, then single keys. Ranges neither overlap nor touch. `undo` restores the exact state from the start of the command.
+//! ranges first, then single keys. Ranges neither overlap nor touch. An undo restores the exact state of its mark.
 
 use super::collected::Collected;
 use super::inline_key::InlineKey;
@@ -13,7 +13,7 @@ use crate::base::Result;
 use crate::command::store::{Store, Walk};
 use crate::lsm::WriteBatch;
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, btree_map};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::iter::Peekable;
 use std::ops::Bound;
 
@@ -30,6 +30,12 @@ enum Undo {
     RangeRemoved(Vec<u8>, Vec<u8>),
 }
 
+impl Undo {
+    fn value_bytes(&self) -> usize {
+        if let Undo::Entry(_, Some(Some(value))) = self { value.len() } else { 0 }
+    }
+}
+
 /// Changed elements; see the module.
 #[derive(Debug, Default)]
 pub(super) struct Elements {
@@ -37,8 +43,8 @@ pub(super) struct Elements {
     /// Maps the first key of each deleted range to its end.
     ranges: BTreeMap<Vec<u8>, Vec<u8>>,
     undo: Vec<Undo>,
-    /// Ranges of collections that expired during the running command.
-    expired: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The memory of the values in `undo`.
+    undo_bytes: usize,
 }
 
 /// Returns the bounds of keys from `from` to below `to`. If they are in the wrong order, the range is empty.
@@ -57,39 +63,36 @@ impl Elements {
 
     pub(super) fn begin_command(&mut self) {
         self.undo.clear();
-        self.expired.clear();
-    }
-
-    /// Forgets the expired ranges, as if an undo had to revert them as well.
-    pub(super) fn forget_expired(&mut self) {
-        self.expired.clear();
-    }
-
-    /// Reverts every change since [`begin_command`](Self::begin_command), except for expiries.
-    pub(super) fn undo(&mut self) {
-        while !self.undo.is_empty() {
-            self.undo_step();
-        }
-        for (from, to) in std::mem::take(&mut self.expired) {
-            self.delete_range(&from, &to);
-        }
-        self.undo.clear();
+        self.undo_bytes = 0;
     }
 
     /// Returns the current position, for [`undo_to`](Self::undo_to).
-    pub(super) fn mark(&self) -> (usize, usize) {
-        (self.undo.len(), self.expired.len())
+    pub(super) fn mark(&self) -> usize {
+        self.undo.len()
     }
 
-    /// Reverts every change since `mark`, except for expiries.
-    pub(super) fn undo_to(&mut self, (steps, expired): (usize, usize)) {
-        while self.undo.len() > steps {
+    /// Reverts every change since `mark`.
+    pub(super) fn undo_to(&mut self, mark: usize) {
+        while self.undo.len() > mark {
             self.undo_step();
         }
-        let expired = self.expired[expired..].to_vec();
-        for (from, to) in &expired {
-            self.delete_range(from, to);
-        }
+    }
+
+    /// Returns the memory for an undo, or more.
+    pub(super) fn undo_bytes(&self) -> usize {
+        self.undo.len() * size_of::<Undo>() + self.undo_bytes
+    }
+
+    /// Keeps only the state of each element before the running command.
+    pub(super) fn compact(&mut self) {
+        let mut seen = BTreeSet::new();
+        self.undo.retain(|step| !matches!(step, Undo::Entry(key, _) if !seen.insert(key.clone())));
+        self.undo_bytes = self.undo.iter().map(Undo::value_bytes).sum();
+    }
+
+    fn save(&mut self, step: Undo) {
+        self.undo_bytes += step.value_bytes();
+        self.undo.push(step);
     }
 
     fn undo_step(&mut self) {
@@ -100,12 +103,6 @@ impl Elements {
             Some(Undo::RangeRemoved(from, to)) => drop(self.ranges.insert(from, to)),
             None => {}
         }
-    }
-
-    /// Removes the elements of an expired collection. An undo does not restore them.
-    pub(super) fn expire_range(&mut self, from: Vec<u8>, to: Vec<u8>) {
-        self.delete_range(&from, &to);
-        self.expired.push((from, to));
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -132,16 +129,9 @@ impl Elements {
 
     /// Sets an element, or removes it.
     pub(super) fn set(&mut self, key: &[u8], new: New) {
-        match self.entries.entry(InlineKey::from(key)) {
-            btree_map::Entry::Occupied(mut entry) => {
-                let old = entry.insert(new);
-                self.undo.push(Undo::Entry(entry.key().clone(), Some(old)));
-            }
-            btree_map::Entry::Vacant(entry) => {
-                self.undo.push(Undo::Entry(entry.key().clone(), None));
-                entry.insert(new);
-            }
-        }
+        let key = InlineKey::from(key);
+        let old = self.entries.insert(key.clone(), new);
+        self.save(Undo::Entry(key, old));
     }
 
     /// Removes all elements from `from` to below `to`.
@@ -152,7 +142,7 @@ impl Elements {
         while let Some((key, _)) = self.entries.range::<[u8], _>(between(from, to)).next() {
             let key = key.clone();
             let old = self.entries.remove(&*key);
-            self.undo.push(Undo::Entry(key, old));
+            self.save(Undo::Entry(key, old));
         }
         let (mut from, mut to) = (from.to_vec(), to.to_vec());
         // Merge ranges that overlap or touch.
@@ -368,60 +358,61 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn reads_walks_undo_and_commit_agree_with_a_map(stored in prop::collection::btree_map(0u8..40, any::<u8>(), 0..30), steps in prop::collection::vec(step(), 0..40)) {
-            let store = MemoryStore::<crate::env::StdEnv>::new();
-            let mut writes = WriteBatch::new();
-            stored.iter().for_each(|(key, value)| writes.put([*key], [*value]));
-            store.write(&mut writes).expect("memory works");
-            let (mut elements, mut model) = (Elements::default(), stored);
-            let mut kept = model.clone();
-            let mut marked = (elements.mark(), model.clone());
-            for step in steps {
-                match step {
-                    Step::Put(key, value) => {
-                        elements.set(&[key], Some(vec![value]));
-                        model.insert(key, value);
-                    }
-                    Step::Delete(key) => {
-                        elements.set(&[key], None);
-                        model.remove(&key);
-                    }
-                    Step::DeleteRange(from, to) => {
-                        elements.delete_range(&[from], &[to]);
-                        model.retain(|key, _| *key < from || *key >= to);
-                    }
-                    Step::Keep => {
-                        elements.begin_command();
-                        kept = model.clone();
-                        marked = (elements.mark(), model.clone());
-                    }
-                    Step::Undo => {
-                        elements.undo();
-                        model = kept.clone();
-                        marked = (elements.mark(), model.clone());
-                    }
-                    Step::Mark => marked = (elements.mark(), model.clone()),
-                    Step::UndoToMark => {
-                        elements.undo_to(marked.0);
-                        model = marked.1.clone();
-                    }
-                }
-                for key in 0..40u8 {
-                    let stored = store.get(&[key]).expect("memory works");
-                    let found = elements.get(&[key]).unwrap_or(stored.as_deref()).map(|value| value[0]);
-                    prop_assert_eq!(found, model.get(&key).copied());
-                }
-                let mut expected: Vec<(u8, u8)> = model.range(5..35).map(|(key, value)| (*key, *value)).collect();
-                prop_assert_eq!(collect(&elements, &store, false), expected.clone());
-                expected.reverse();
-                prop_assert_eq!(collect(&elements, &store, true), expected);
-            }
-            elements.write_to(&mut writes);
-            store.write(&mut writes).expect("memory works");
-            let nothing = Elements::default();
-            let expected: Vec<(u8, u8)> = model.range(5..35).map(|(key, value)| (*key, *value)).collect();
-            prop_assert_eq!(collect(&nothing, &store, false), expected);
-        }
-    }
+           #[test]
+           fn reads_walks_undo_and_commit_agree_with_a_map(stored in prop::collection::btree_map(0u8..40, any::<u8>(), 0..30), steps in prop::collection::vec(step(), 0..40)) {
+               let store = MemoryStore::<crate::env::StdEnv>::new();
+               let mut writes = WriteBatch::new();
+               stored.iter().for_each(|(key, value)| writes.put([*key], [*value]));
+               store.write(&mut writes).expect("memory works");
+               let (mut elements, mut model) = (Elements::default(), stored);
+               let mut kept = model.clone();
+               let mut marked = (elements.mark(), model.clone());
+               for step in steps {
+                   match step {
+                       Step::Put(key, value) => {
+                           elements.set(&[key], Some(vec![value]));
+                           model.insert(key, value);
+                       }
+                       Step::Delete(key) => {
+                           elements.set(&[key], None);
+                           model.remove(&key);
+                       }
+                       Step::DeleteRange(from, to) => {
+                           elements.delete_range(&[from], &[to]);
+                           model.retain(|key, _| *key < from || *key >= to);
+                       }
+                       Step::Keep => {
+                           elements.begin_command();
+                           kept = model.clone();
+                           marked = (elements.mark(), model.clone());
+                       }
+                       Step::Undo => {
+                           elements.compact();
+    elements.undo_to(0);
+                           model = kept.clone();
+                           marked = (elements.mark(), model.clone());
+                       }
+                       Step::Mark => marked = (elements.mark(), model.clone()),
+                       Step::UndoToMark => {
+                           elements.undo_to(marked.0);
+                           model = marked.1.clone();
+                       }
+                   }
+                   for key in 0..40u8 {
+                       let stored = store.get(&[key]).expect("memory works");
+                       let found = elements.get(&[key]).unwrap_or(stored.as_deref()).map(|value| value[0]);
+                       prop_assert_eq!(found, model.get(&key).copied());
+                   }
+                   let mut expected: Vec<(u8, u8)> = model.range(5..35).map(|(key, value)| (*key, *value)).collect();
+                   prop_assert_eq!(collect(&elements, &store, false), expected.clone());
+                   expected.reverse();
+                   prop_assert_eq!(collect(&elements, &store, true), expected);
+               }
+               elements.write_to(&mut writes);
+               store.write(&mut writes).expect("memory works");
+               let nothing = Elements::default();
+               let expected: Vec<(u8, u8)> = model.range(5..35).map(|(key, value)| (*key, *value)).collect();
+               prop_assert_eq!(collect(&nothing, &store, false), expected);
+           }
+       }
 }

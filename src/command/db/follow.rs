@@ -36,12 +36,9 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 /// A time before every expiry.
 const NEVER: Context = Context { now_ms: 0, seed: 0 };
-/// The pause between two attempts to take locks for a long command.
-const PAUSE: Duration = Duration::from_millis(1);
 /// Memory that is kept for the next batch: its arguments, and the replies, which nobody reads.
 const BYTES_KEPT: usize = 4 << 20;
 
@@ -219,16 +216,7 @@ impl<'d, E: Env> Follower<'d, E> {
         self.plan.clear();
         self.requests.iter().for_each(|request| self.plan.add(request.spec, &args[request.args.clone()]));
         loop {
-            let env = &self.env;
-            let again = || {
-                env.sleep(PAUSE);
-                true
-            };
-            let held = match self.plan.has_time() {
-                true => self.databases.hold_long(&mut self.plan, again).expect("it tries until it has the locks"),
-                false => self.databases.hold_in_line(&mut self.plan),
-            };
-            let mut batch = self.databases.begin_with(held, &mut self.plan, NEVER);
+            let mut batch = self.databases.begin(&mut self.plan, NEVER);
             batch.follow(position);
             if let Some(diverged) = run_all(&mut batch, &self.requests, &args, &mut self.replies)? {
                 if !diverged.is_empty() {
@@ -265,7 +253,7 @@ impl<'d, E: Env> Follower<'d, E> {
     }
 }
 
-/// Runs the commands of a batch, up to one that fails. Returns that one, or `None` if the batch lacks locks or time.
+/// Runs the commands of a batch, up to one that fails. Returns that one, or `None` if the batch lacks locks.
 ///
 /// # Errors
 /// The store has failed under a command. The data does not differ for that, so the batch has to be repeated.
@@ -351,7 +339,7 @@ impl<E: Env> Batch<'_, E> {
     /// Adds changes of the libraries of functions.
     fn put_functions(&mut self, functions: &WriteBatch, requests: &[Vec<Vec<u8>>]) {
         if !functions.is_empty() {
-            requests.iter().for_each(|request| self.plan.work.logged.push(0, request, false));
+            requests.iter().for_each(|request| self.plan.work.logged.push(0, request));
             self.plan.work.writes.append(functions);
             self.plan.work.changed = true;
         }
@@ -430,7 +418,8 @@ impl<E: Env> Databases<E> {
     }
 
     /// Returns how often the databases were reopened.
-    pub(super) fn openings(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn openings(&self) -> u64 {
         self.openings.load(Ordering::Acquire)
     }
 

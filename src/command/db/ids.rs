@@ -63,6 +63,10 @@ impl<E: Env> BatchServices for Databases<E> {
         Ok(numbers.next - 1)
     }
 
+    fn is_expiry_paused(&self, now_ms: u64) -> bool {
+        self.stands_still(now_ms)
+    }
+
     fn take_companion(&self, id: u64) -> Option<Companion> {
         self.companions.take(id)
     }

@@ -18,9 +18,12 @@ use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, Result};
 use crate::command::store::{Edit, ElementTrees, LogId, Tree};
 use crate::lsm::WriteBatch;
+use std::collections::BTreeMap;
 
 /// A longer list frees its memory after its batch.
 const KEPT_STEPS_MAX: usize = 4096;
+/// The approximate memory of a step, here and in its log.
+const STEP_BYTES: usize = 96;
 
 #[derive(Debug)]
 struct Step {
@@ -36,9 +39,9 @@ pub(super) struct InPlace {
     steps: Vec<Step>,
     /// The undo logs of the steps.
     logs: Vec<LogId>,
-    /// The number of steps before the running command.
-    command_start: usize,
     grown: usize,
+    /// The bytes of the entries that the logs keep.
+    kept_bytes: usize,
 }
 
 impl InPlace {
@@ -47,8 +50,26 @@ impl InPlace {
         self.steps.len()
     }
 
-    pub(super) fn begin_command(&mut self) {
-        self.command_start = self.steps.len();
+    /// Returns the memory for an undo, or more.
+    pub(super) fn undo_bytes(&self) -> usize {
+        self.steps.len() * STEP_BYTES + self.kept_bytes
+    }
+
+    /// Keeps only the state of each element before change number `from`.
+    pub(super) fn compact(&mut self, trees: Option<ElementTrees<'_>>, from: usize) {
+        let (Some(trees), mut counts) = (trees, BTreeMap::<LogId, usize>::new()) else { return };
+        let steps = self.steps.split_off(from);
+        steps.iter().for_each(|step| *counts.entry(step.log).or_default() += 1);
+        for (log, count) in &mut counts {
+            self.kept_bytes -= trees.0.compact(*log, count);
+        }
+        // Logs have no key in common, so only the number of steps in each matters.
+        for step in steps {
+            if let Some(count @ 1..) = counts.get_mut(&step.log) {
+                *count -= 1;
+                self.steps.push(step);
+            }
+        }
     }
 
     /// Changes the element at `key`.
@@ -60,11 +81,7 @@ impl InPlace {
         self.steps.push(Step { log, grown: self.grown, is_first_of_log });
         let added = if let Edit::Set(value) = edit { key.len() + value.len() } else { 0 };
         self.grown = (self.grown + added).saturating_sub(replaced);
-    }
-
-    /// Reverts the changes of the running command.
-    pub(super) fn undo(&mut self, trees: Option<ElementTrees<'_>>) {
-        self.undo_to(trees, self.command_start);
+        self.kept_bytes += replaced;
     }
 
     /// Reverts all but the first `len` changes.
@@ -105,7 +122,7 @@ impl InPlace {
         }
         self.steps.clear();
         self.logs.clear();
-        (self.command_start, self.grown) = (0, 0);
+        (self.kept_bytes, self.grown) = (0, 0);
     }
 }
 

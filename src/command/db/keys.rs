@@ -2,7 +2,7 @@
 
 use super::ctx::records_from;
 use super::damaged;
-use super::overlay::{KeyState, TouchedKey};
+use super::overlay::{BatchOverlay, KeyState};
 use super::{Context, Ctx, Databases, Plan};
 use crate::command::Failure;
 use crate::command::format::{self, Header, POSITION_END};
@@ -40,7 +40,11 @@ impl Ctx<'_> {
     /// # Errors
     /// The store fails; earlier keys were visited.
     pub fn walk_keys(&mut self, from: u64, visit: &mut VisitKey<'_>) -> Result<(), Failure> {
-        self.walk_keys_below(from, None, visit)
+        let now_ms = self.now_ms;
+        self.walk_records(from, None, &mut |position, key, header| match header.expired(now_ms) {
+            true => ControlFlow::Continue(()),
+            false => visit(position, key, header),
+        })
     }
 
     /// Returns the position before which one call of a scan for `count` keys has to end, because many tombstones lie ahead of `from`.
@@ -53,8 +57,8 @@ impl Ctx<'_> {
         Ok(last.map(|position| position + 1).filter(|end| *end < POSITION_END))
     }
 
-    /// As [`walk_keys`](Self::walk_keys), for the positions below `end`.
-    pub(in crate::command) fn walk_keys_below(
+    /// As [`walk_keys`](Self::walk_keys), for the positions below `end`, and with expired keys.
+    pub(in crate::command) fn walk_records(
         &mut self,
         from: u64,
         end: Option<u64>,
@@ -63,14 +67,13 @@ impl Ctx<'_> {
         if from >= POSITION_END {
             return Ok(());
         }
-        let now_ms = self.now_ms;
         let mut show = |raw: &[u8], header: &Header| {
             let (position, key) = format::parse_record_key(raw).ok_or_else(|| damaged("unknown key of a record"))?;
-            Ok::<_, Failure>(!header.expired(now_ms) && visit(position, key, header).is_break())
+            Ok::<_, Failure>(visit(position, key, header).is_break())
         };
         let (low, high) = records_from(self.epoch, from);
         let high = end.map_or(high, |end| records_from(self.epoch, end).0);
-        let mut changed = self.changed_records(from).into_iter().take_while(|(raw, _)| *raw < high).peekable();
+        let mut changed = self.work.changed_records(self.epoch, from).take_while(|(raw, _)| *raw < high).peekable();
         let mut stored = self.store.walk(&low, &high, false)?;
         loop {
             let changed_first = match (stored.key(), changed.peek()) {
@@ -97,19 +100,19 @@ impl Ctx<'_> {
             }
         }
     }
+}
 
-    /// Lists this database's changed keys from position `from` on, in store order, with their new headers.
-    fn changed_records(&self, from: u64) -> Vec<(Vec<u8>, Option<Header>)> {
-        let changed = |entry: &&TouchedKey| {
-            entry.epoch == self.epoch && entry.position >= from && !matches!(entry.now, KeyState::Unchanged)
-        };
-        let mut list: Vec<(Vec<u8>, Option<Header>)> = Vec::new();
-        for entry in self.work.entries.iter().filter(changed) {
+impl BatchOverlay {
+    /// Lists the changed keys from a position of an epoch on, in store order, with their new headers.
+    fn changed_records(&mut self, epoch: u32, from: u64) -> impl Iterator<Item = (Vec<u8>, Option<Header>)> {
+        for (at, entry) in self.entries.iter().enumerate().skip(self.ordered.len()) {
             let mut raw = Vec::new();
-            format::put_record_key(&mut raw, entry.epoch, entry.position, entry.key(&self.work.keys));
-            list.push((raw, entry.header()));
+            format::put_record_key(&mut raw, entry.epoch, entry.position, entry.key(&self.keys));
+            self.ordered.insert(raw, at);
         }
-        list.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-        list
+        let entries = self.ordered.range(records_from(epoch, from).0..).map(|(raw, at)| (raw, &self.entries[*at]));
+        entries
+            .filter(|(_, entry)| !matches!(entry.now, KeyState::Unchanged))
+            .map(|(raw, entry)| (raw.clone(), entry.header()))
     }
 }

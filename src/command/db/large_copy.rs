@@ -9,7 +9,7 @@
 //! **Limits:** in a cluster the copy is one write, since all pending writes wait in memory. It counts as [collected](super::collected).
 
 use super::format::{copy_key, copy_keys, parse_copy_key};
-use super::{Context, Ctx, Databases, Plan, damaged, records};
+use super::{Ctx, Databases, Plan, damaged, records};
 use crate::base::Result;
 use crate::command::Failure;
 use crate::env::Env;
@@ -66,13 +66,13 @@ impl<E: Env> Databases<E> {
 
     /// Deletes the elements of copies that no batch has completed. After a failure the next call tries again.
     pub(super) fn delete_abandoned_copies(&self, plan: &mut Plan) -> Result<()> {
-        if self.is_busy() || !self.may_have_copy_marks.swap(false, Ordering::AcqRel) {
+        if !self.may_have_copy_marks.swap(false, Ordering::AcqRel) {
             return Ok(());
         }
         let delete = |(mark, key): (Vec<u8>, Vec<u8>)| {
             plan.clear();
             plan.add_key(&key);
-            let _locked = self.begin(plan, Context::default());
+            let _locked = self.lock(plan);
             if self.store.get(&mark)?.is_none() {
                 return Ok(());
             }

@@ -10,12 +10,12 @@
 //! When a group of a cluster gets another leader, its databases are [reopened](Databases::reopen), and may issue the same epochs again. A
 //! load writes nothing from then on.
 
+use super::locking::Scope;
 use super::overlay::{BatchOverlay, Delta, Refusal};
-use super::snapshot::Alone;
 use super::stream::put_records;
-use super::{Context, Ctx, Databases, Db, LAYOUT_KEY, Layout, Plan, STRIPES, State, batch};
+use super::{Context, Ctx, Databases, Db, LAYOUT_KEY, Layout, Plan, State, batch};
 use crate::base::{Error, ErrorKind, Result};
-use crate::command::slot::SLOTS;
+use crate::command::eviction::Uses;
 use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::planted;
@@ -28,12 +28,12 @@ use std::sync::atomic::Ordering;
 pub struct Loading<'d, E: Env> {
     databases: &'d Databases<E>,
     state: State,
-    stripes: Vec<u16>,
-    alone: Alone,
     work: BatchOverlay,
     /// Libraries of functions by name.
     libraries: BTreeMap<Vec<u8>, Vec<u8>>,
     context: Context,
+    /// Makes the touches of keys, if the policy evicts by them.
+    uses: Option<Uses>,
     counts: Vec<Delta>,
     /// The earliest expiry time.
     due: u64,
@@ -53,7 +53,8 @@ impl<E: Env> Databases<E> {
     /// The store fails.
     pub fn begin_loading(&self, context: Context) -> Result<Loading<'_, E>> {
         self.begin_uses(context.now_ms);
-        let mut state = self.state.write();
+        let mut alone = self.lock_exclusive();
+        let state = alone.access.state_mut();
         let count = u32::try_from(state.dbs.len()).expect("databases are far fewer");
         let first = state.next_epoch;
         let next_epoch =
@@ -63,16 +64,15 @@ impl<E: Env> Databases<E> {
         self.store.write(&mut writes)?;
         state.next_epoch = next_epoch;
         let opening = self.openings();
-        drop(state);
+        drop(alone);
         let dbs = (first..next_epoch).map(|epoch| Arc::new(Db::new(epoch, (0, 0)))).collect();
         Ok(Loading {
             databases: self,
             state: State { dbs, next_epoch },
-            stripes: (0..STRIPES as u16).collect(),
-            alone: Alone,
             work: BatchOverlay::default(),
             libraries: BTreeMap::new(),
             context,
+            uses: self.saved_uses(context.now_ms),
             counts: Vec::new(),
             due: u64::MAX,
             stream: None,
@@ -93,30 +93,12 @@ impl<E: Env> Loading<'_, E> {
     pub fn ctx(&mut self, db: usize) -> Ctx<'_> {
         self.work.begin_command();
         self.context = self.context.next();
+        let databases = self.databases;
         Ctx {
-            store: &*self.databases.store,
-            trees: self.databases.element_trees(),
-            shared: self.databases,
-            stripes: &self.stripes,
-            locks: &mut self.alone,
-            exclusive: false,
-            has_time: true,
-            reading: false,
-            reaches: false,
-            slots: 0..SLOTS,
-            uses: None,
-            looks: true,
-            is_called: false,
-            is_served: false,
-            is_full: false,
-            rights: None,
+            trees: databases.element_trees(),
+            uses: self.uses,
             command: "load",
-            now_ms: self.context.now_ms,
-            seed: self.context.seed,
-            db,
-            epoch: self.state.dbs[db].epoch,
-            state: &self.state,
-            work: &mut self.work,
+            ..Ctx::unlocked(&*databases.store, databases, &self.state, &mut self.work, self.context, db)
         }
     }
 
@@ -160,12 +142,8 @@ impl<E: Env> Loading<'_, E> {
             write_in_opening(self.databases, self.opening, &mut self.work.writes)?;
         }
         self.due = self.due.min(collected.due);
-        for delta in &self.work.deltas {
-            match self.counts.iter_mut().find(|sum| sum.epoch == delta.epoch) {
-                Some(sum) => (sum.keys, sum.expires) = (sum.keys + delta.keys, sum.expires + delta.expires),
-                None => self.counts.push(*delta),
-            }
-        }
+        self.work.deltas.iter().for_each(|delta| _ = delta.add_to(&mut self.counts));
+        self.databases.apply_touches(&mut self.work);
         self.databases.companions.give_back(&mut self.work.companions);
         self.work.reset();
         Ok(())
@@ -190,7 +168,7 @@ impl<E: Env> Loading<'_, E> {
     pub fn finish_if(mut self, still: &dyn Fn() -> bool) -> Result<bool> {
         self.write()?;
         let mut plan = Plan::new();
-        plan.locks.exclusive = true;
+        plan.locks.raise(Scope::Layout);
         let mut batch = self.databases.begin(&mut plan, self.context);
         let changes = self.databases.term.lock();
         let is_over = self.stream.as_ref().is_some_and(|(term, ..)| *term != self.databases.term_after(*changes));

@@ -1,14 +1,17 @@
 //! [`Logged`]: the entries of a batch for the command log, and for the stream to replicas.
 //!
-//! A command that has changed data is logged as it arrived, in a [form that has the same effect at any time](super::super::propagation). A
-//! command whose effect depends on random numbers, the clock or existing data calls [`Ctx::instead`] with another form. An expired key is
-//! logged as removed before the command that found it. So loading a log later gives the same data.
+//! A command that has changed data is logged as it arrived. If its effect depends on random numbers, the clock or a wait, it calls
+//! [`Ctx::instead`]. So do commands and options that Redis 7.4 lacks, so that every replica can follow; `XNACK` alone has no older form. An
+//! expired key is logged as removed before the command that found it.
+//!
+//! **Invariant: the log has what was done.** An entry is the client's request, or is built from parsed values; no request is edited. An
+//! undo drops all entries since its mark. So loading the log at any time gives the same data. **Tripped by** `cmd_first_expiry_logged`.
 //!
 //! A script, or another command that calls commands, is not logged itself. Each command that it calls is logged ([`Ctx::run`]).
 //!
 //! Without a log and a stream, nothing is recorded here, and each command only checks a flag.
 
-use super::super::{CommandFn, Failure, Outcome, propagation};
+use super::super::{CommandFn, Failure, Outcome};
 use super::format::LAYOUT_KEY;
 use super::overlay::Refusal;
 use super::{Batch, Ctx, DatabaseSnapshot, Databases};
@@ -30,8 +33,6 @@ use std::sync::atomic::Ordering;
 struct Command {
     db: u32,
     bytes: Range<usize>,
-    /// An undo keeps this entry, as it keeps the removal of the expired key.
-    lasts: bool,
     /// Replicas show consecutive entries with the same number at once.
     group: u32,
 }
@@ -43,8 +44,6 @@ pub(super) struct Logged {
     pub(super) on: bool,
     commands: Vec<Command>,
     bytes: Vec<u8>,
-    /// The number of entries before the running command.
-    kept: usize,
     /// The running command is not logged as it arrived.
     replaced: bool,
     /// The current group. The commands of a transaction form one.
@@ -58,11 +57,11 @@ impl Logged {
     /// Collects commands that are about no database.
     pub(super) fn aside<'a>(commands: &[impl AsRef<[&'a [u8]]>]) -> Logged {
         let mut logged = Logged::default();
-        commands.iter().for_each(|command| logged.push(0, command.as_ref(), false));
+        commands.iter().for_each(|command| logged.push(0, command.as_ref()));
         logged
     }
 
-    /// Returns the bytes of all commands, if none was undone.
+    /// Returns the bytes of all commands.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -70,18 +69,12 @@ impl Logged {
     pub(super) fn clear(&mut self) {
         self.commands.clear();
         self.bytes.clear();
-        (self.kept, self.group) = (0, 0);
+        self.group = 0;
         (self.is_transaction, self.relayed) = (false, None);
     }
 
     pub(super) fn begin_command(&mut self) {
-        self.kept = self.commands.len();
         self.group += u32::from(!self.is_transaction);
-    }
-
-    /// Drops the entries of the running command, except for expired keys.
-    pub(super) fn undo(&mut self) {
-        self.undo_to(self.kept);
     }
 
     /// Returns the current position, for [`undo_to`](Self::undo_to).
@@ -89,27 +82,16 @@ impl Logged {
         self.commands.len()
     }
 
-    /// Drops all but the first `kept` entries, except for expired keys.
+    /// Drops all but the first `kept` entries.
     pub(super) fn undo_to(&mut self, kept: usize) {
-        let mut at = 0;
-        self.commands.retain(|command| {
-            at += 1;
-            at <= kept || command.lasts
-        });
+        self.commands.truncate(kept);
+        self.bytes.truncate(self.commands.last().map_or(0, |command| command.bytes.end));
     }
 
-    pub(super) fn push<A: AsRef<[u8]>>(&mut self, db: usize, args: &[A], lasts: bool) {
+    pub(super) fn push<A: AsRef<[u8]>>(&mut self, db: usize, args: &[A]) {
         let start = self.bytes.len();
         put_command(&mut self.bytes, args);
-        self.commands.push(Command { db: db as u32, bytes: start..self.bytes.len(), lasts, group: self.group });
-    }
-
-    /// Records the removal of an expired key.
-    #[inline]
-    pub(super) fn expired(&mut self, db: usize, key: &[u8]) {
-        if self.on {
-            self.push(db, &[&b"DEL"[..], key], true);
-        }
+        self.commands.push(Command { db: db as u32, bytes: start..self.bytes.len(), group: self.group });
     }
 
     /// Returns whether there is no command.
@@ -160,7 +142,7 @@ impl Ctx<'_> {
     /// Logs another command before the running one, which is logged too.
     pub(in crate::command) fn also(&mut self, args: &[&[u8]]) {
         if self.is_logged() {
-            self.work.logged.push(self.db, args, false);
+            self.work.logged.push(self.db, args);
         }
     }
 
@@ -199,10 +181,7 @@ impl Ctx<'_> {
     fn log_changed(&mut self, changed: bool, spec: &Spec, args: &[&[u8]]) {
         let logged = &mut self.work.logged;
         if changed && !logged.replaced && spec.has(WRITE) {
-            match propagation::request(spec.name, args, self.now_ms) {
-                Some(args) => logged.push(self.db, &args, false),
-                None => logged.push(self.db, args, false),
-            }
+            logged.push(self.db, args);
             logged.replaced = true;
         }
     }
@@ -296,8 +275,7 @@ impl<E: Env> Databases<E> {
         self.store.write(&mut writes).map(|_| true)
     }
 
-    /// Replaces the command log while no batch runs, so that the store and the log match. Waits until no long command runs, without
-    /// blocking other threads.
+    /// Replaces the command log while no batch runs, so that the store and the log match.
     pub fn change_log<R>(&self, change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> R) -> R {
         let _alone = self.lock_exclusive();
         self.change_log_alone(change)
@@ -313,10 +291,10 @@ impl<E: Env> Databases<E> {
         now_ms: u64,
         change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> Result<R>,
     ) -> Result<(R, DatabaseSnapshot)> {
-        let state = self.lock_exclusive();
+        let alone = self.lock_exclusive();
         // Bytes without data move the position during a turn alone.
         let _turn = self.stream.turn();
-        let snapshot = self.snapshot_of(&state, now_ms)?;
+        let snapshot = self.snapshot_of(alone.access.state(), now_ms)?;
         let (history, position) = (self.stream_history()?, self.stream_state()?.map(|(position, _)| position));
         let changed = self.change_log_alone(change)?;
         if let Some(log) = self.command_log().filter(|_| history.is_some()) {

@@ -1,10 +1,10 @@
 //! Removes expired keys and expired fields of hashes in the background.
 //!
-//! The server calls [`Databases::maintain`] from its timer. Each call does a bounded amount of work, and locks keys as a session does. It
+//! The server calls [`Databases::remove_expired`] from its timer. Each call does a bounded amount of work, and locks keys as a session does. It
 //! is not needed for correctness, since readers never see expired keys. A search begins at the earliest expiry time possible, which skips
 //! the tombstones of earlier removals. It runs only when something may have expired.
 
-use super::{Batch, Change, Context, Databases, Plan, records};
+use super::{Batch, Context, Databases, Plan, records};
 use crate::base::Result;
 use crate::command::format::Zone;
 use crate::command::{Failure, hash};
@@ -33,19 +33,20 @@ struct DueScan {
 }
 
 impl<E: Env> Databases<E> {
-    /// Removes up to `limit` expired keys of each database, and up to `limit` expired fields from each of as many hashes. Reports each key.
-    /// It also deletes the data of an unfinished load, if the store has refused that before, and that of unfinished copies.
+    /// Removes up to `limit` expired keys of each database, and up to `limit` expired fields from each of as many hashes. Calls `notify`
+    /// for each batch, under its locks. It also deletes the data of an unfinished load, if the store has refused that before, and that of unfinished copies.
     ///
     /// # Errors
     /// The store fails. Earlier removals are kept.
-    pub fn maintain(
+    pub fn remove_expired(
         &self,
         plan: &mut Plan,
         context: Context,
         limit: usize,
-        tell: &mut dyn FnMut(&Change<'_>),
+        notify: &mut dyn FnMut(&Plan),
     ) -> Result<Maintained> {
         let mut done = Maintained::default();
+        self.begin_uses(context.now_ms);
         self.delete_leftovers();
         self.delete_abandoned_copies(plan)?;
         let follows = self.follows();
@@ -54,19 +55,14 @@ impl<E: Env> Databases<E> {
             // The master removes expired keys, and its stream says so.
             return Ok(done);
         }
-        if self.is_busy() {
-            // Maintenance would wait for the locks of the long command.
-            return Ok(done);
-        }
         let Some(from) = self.due.begin_look(context.now_ms) else { return Ok(done) };
         // The epochs are read once, because a swap may move one to a database that was searched already.
         let epochs = self.state.read().layout().epochs;
         for (db, zone) in (0..self.count()).flat_map(|db| [(db, Zone::Expiry), (db, Zone::Fields)]) {
             let epoch = epochs[db];
             planted!(self, "cmd_due_swapped_away" => let epoch = self.state.read().dbs[db].epoch);
-            match self.remove_due(plan, context, DueScan { zone, db, epoch, from, limit }) {
+            match self.remove_due(plan, context, DueScan { zone, db, epoch, from, limit }, notify) {
                 Ok(removed) => {
-                    plan.changes().for_each(|change| tell(&change));
                     done.expired += if zone == Zone::Expiry { removed } else { 0 };
                     done.more |= removed >= limit;
                 }
@@ -99,12 +95,32 @@ impl<E: Env> Databases<E> {
     }
 
     /// Removes expired data, the earliest first, and reports when more will expire. Returns the number of keys or fields.
-    fn remove_due(&self, plan: &mut Plan, context: Context, look: DueScan) -> Result<usize> {
-        let due = self.list_due(context.now_ms, look)?;
-        plan.work.changes.clear();
-        if due.is_empty() {
-            return Ok(0);
-        }
+    fn remove_due(
+        &self,
+        plan: &mut Plan,
+        context: Context,
+        look: DueScan,
+        notify: &mut dyn FnMut(&Plan),
+    ) -> Result<usize> {
+        // A waiter keeps its free keys from later requests, so remove those first.
+        let is_free = |raw: &Vec<u8>| records::parse_time_key(look.zone, raw).is_none_or(|(.., key)| self.is_free(key));
+        let (free, locked): (Vec<_>, Vec<_>) = self.list_due(context.now_ms, look)?.into_iter().partition(is_free);
+        [free, locked]
+            .iter()
+            .filter(|due| !due.is_empty())
+            .map(|due| self.remove_listed(plan, context, look, due, notify))
+            .sum()
+    }
+
+    /// Removes the data of some entries of the index, in one batch.
+    fn remove_listed(
+        &self,
+        plan: &mut Plan,
+        context: Context,
+        look: DueScan,
+        due: &[Vec<u8>],
+        notify: &mut dyn FnMut(&Plan),
+    ) -> Result<usize> {
         let listed = |raw: &'_ [u8]| records::parse_time_key(look.zone, raw).map(|(time, _, key)| (time, key.to_vec()));
         plan.clear();
         due.iter().filter_map(|raw| listed(raw)).for_each(|(_, key)| plan.add_key(&key));
@@ -115,7 +131,7 @@ impl<E: Env> Databases<E> {
             return Ok(0);
         }
         let mut fields = 0;
-        for raw in &due {
+        for raw in due {
             let Some((time, key)) = listed(raw) else { continue };
             batch.begin_command();
             let mut ctx = batch.ctx(look.db);
@@ -131,7 +147,7 @@ impl<E: Env> Databases<E> {
         }
         // A consumer blocked on the key gets an error when the key is gone.
         batch.serve(0);
-        batch.commit().map_err(|failure| failure.error().clone())?;
+        batch.commit_telling(notify).map_err(|failure| failure.error().clone())?;
         let has_more = fields >= look.limit;
         planted!(self, "cmd_due_fields_forgotten" => let has_more = false);
         if has_more {

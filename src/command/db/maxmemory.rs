@@ -4,7 +4,9 @@
 //! - The counted memory is the size of the store's data ([`InMemory::held_bytes`](crate::command::store::InMemory)), plus the buffers and
 //!   script states that the layer above reports.
 //! - A command with [`DENYOOM`] starts only if the counted memory and its arguments are within the limit ([`Batch::admits`]), or if
-//!   [`Databases::make_room`] has reported that keys are being evicted. Otherwise it is refused.
+//!   [`Databases::evict`] has reported that keys are being evicted. Otherwise it is refused.
+//! - **The limit refuses only what cannot be freed.** A locked key can be evicted later, so it is no reason to refuse. No key is evicted for
+//!   a request that exceeds the limit alone.
 //! - An eviction is a deletion: watchers are notified, the command log has an entry, and elements and counters are updated.
 //!
 //! **Eviction** chooses keys without locks, and checks them again under their locks. For LRU and LFU policies, it samples a few random keys
@@ -16,7 +18,8 @@
 use super::batch::Batch;
 use super::ctx::Ctx;
 use super::last_use::LastUses;
-use super::{Change, Class, Context, Databases, Plan, records};
+use super::overlay::BatchOverlay;
+use super::{Class, Context, Databases, Plan, records};
 use crate::base::Result;
 use crate::base::hash::scatter;
 use crate::command::Failure;
@@ -25,15 +28,16 @@ use crate::command::format::Zone;
 use crate::command::registry::{DENYOOM, Spec};
 use crate::command::store::InMemory;
 use crate::env::{Env, Mutex};
+use crate::persistence::value::KeyUse;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The size of the pool of candidates for eviction.
 const POOL_MAX: usize = 16;
 /// The most keys evicted in one batch.
 const GROUP_MAX: u64 = 64;
-/// Eviction gives up after so many groups in which every key was used or locked.
-const ROUNDS_MAX: u32 = 64;
-/// It also gives up after so many random keys that no longer exist.
+/// Eviction pauses after so many groups in which every key was used or locked.
+const ROUNDS_MAX: u32 = 16;
+/// It gives up after so many random keys that no longer exist.
 const MISSES_MAX: u32 = 1000;
 /// The most bytes that one call frees beyond the required ones. This bounds its time when the limit is far exceeded.
 const SPARE_BYTES: u64 = 64 << 10;
@@ -48,6 +52,8 @@ pub(super) struct MemoryLimit<E: Env> {
     beside: AtomicU64,
     /// The settings of an LFU policy, which every read needs.
     frequency: AtomicU64,
+    /// The time of the touch that new keys get.
+    used_seconds: AtomicU64,
     settings: Mutex<E, MaxMemory>,
     pool: Mutex<E, Pool>,
 }
@@ -58,6 +64,7 @@ impl<E: Env> Default for MemoryLimit<E> {
             limit: AtomicU64::new(0),
             beside: AtomicU64::new(0),
             frequency: AtomicU64::new(0),
+            used_seconds: AtomicU64::new(0),
             settings: Mutex::<E, _>::new(MaxMemory::default()),
             pool: Mutex::<E, _>::new(Pool::default()),
         }
@@ -123,6 +130,12 @@ impl<E: Env> Databases<E> {
         self.room.beside.store(bytes, Ordering::Relaxed);
     }
 
+    /// Returns the memory in use besides the data.
+    #[doc(hidden)]
+    pub fn bytes_beside(&self) -> u64 {
+        self.room.beside.load(Ordering::Relaxed)
+    }
+
     /// Returns whether there is a limit.
     #[inline]
     pub fn is_limited(&self) -> bool {
@@ -138,12 +151,7 @@ impl<E: Env> Databases<E> {
     /// Returns the counted memory in bytes: the data, and the rest in use.
     pub fn counted_bytes(&self) -> u64 {
         let held = self.store.in_memory().map_or(0, |memory| memory.held_bytes() as u64);
-        held + self.room.beside.load(Ordering::Relaxed)
-    }
-
-    #[doc(hidden)]
-    pub fn has_room(&self, coming: u64) -> bool {
-        self.fits_memory(coming)
+        held + self.bytes_beside()
     }
 
     /// Returns whether `coming` more bytes are within the limit.
@@ -153,53 +161,79 @@ impl<E: Env> Databases<E> {
         limit == 0 || self.counted_bytes().saturating_add(coming) <= limit
     }
 
-    #[doc(hidden)]
-    pub fn make_room(
-        &self,
-        context: Context,
-        coming: u64,
-        bytes_max: u64,
-        tell: &mut dyn FnMut(&Change<'_>),
-    ) -> Result<Eviction> {
-        self.evict_to_fit(context, coming, bytes_max, tell)
-    }
-
-    /// Evicts keys until `coming` more bytes are within the limit, and reports each key. It stops after freeing slightly more than
-    /// `bytes_max`.
+    /// Evicts keys until `coming` more bytes are within the limit. It stops after freeing slightly more than `bytes_max`. Calls `notify`
+    /// for each batch, under its locks.
     ///
     /// The caller must hold no locks.
     ///
     /// # Errors
     /// The command log fails. Keys evicted before stay evicted.
-    pub fn evict_to_fit(
+    pub fn evict(
         &self,
-        context: Context,
+        mut context: Context,
         coming: u64,
         bytes_max: u64,
-        tell: &mut dyn FnMut(&Change<'_>),
+        notify: &mut dyn FnMut(&Plan),
     ) -> Result<Eviction> {
-        if self.follows() {
-            // The master evicts keys, and its stream says so.
-            return Ok(Eviction::Enough);
-        }
-        let (mut context, mut in_vain) = (context, 0);
-        let enough = self.counted_bytes().saturating_sub(bytes_max.saturating_add(SPARE_BYTES));
-        while !self.fits_memory(coming) {
-            if self.counted_bytes() < enough {
-                return Ok(Eviction::Some);
+        loop {
+            match self.try_evict(context, coming, bytes_max, notify)? {
+                Some(Eviction::Some) if self.is_all_locked() => {}
+                Some(eviction) => return Ok(eviction),
+                None => {}
             }
-            let settings = *self.room.settings.lock();
             context = context.next();
+            let (settings, mut plan) = (*self.room.settings.lock(), Plan::new());
             let chosen = self.choose(&settings, context, self.group(coming))?;
-            if chosen.is_empty() || in_vain == ROUNDS_MAX {
-                return Ok(Eviction::Nothing);
+            chosen.iter().for_each(|candidate| plan.add_key(&candidate.key));
+            let batch = self.begin(&mut plan, context);
+            if !self.fits_memory(coming) {
+                // The keys were used during the wait, and would be each time.
+                self.evict_chosen(batch, Policy { by: By::Chance, ..settings.policy }, &chosen, notify)?;
             }
-            let mut plan = Plan::new();
-            let gone = self.evict(&mut plan, context, settings.policy, &chosen)?;
-            in_vain = if gone == 0 { in_vain + 1 } else { 0 };
-            plan.changes().for_each(|change| tell(&change));
         }
-        Ok(Eviction::Enough)
+    }
+
+    /// As [`evict`](Self::evict), but it never waits. Returns `None` if it finds only keys that other batches use.
+    #[doc(hidden)]
+    pub fn try_evict(
+        &self,
+        mut context: Context,
+        coming: u64,
+        bytes_max: u64,
+        notify: &mut dyn FnMut(&Plan),
+    ) -> Result<Option<Eviction>> {
+        // A replica evicts nothing: its master does, and the stream says so.
+        if self.follows() || self.fits_memory(coming) {
+            return Ok(Some(Eviction::Enough));
+        }
+        if coming > self.room.limit.load(Ordering::Relaxed) {
+            return Ok(Some(Eviction::Nothing));
+        }
+        let (enough, mut in_vain) = (self.counted_bytes().saturating_sub(bytes_max.saturating_add(SPARE_BYTES)), 0);
+        while !self.fits_memory(coming) {
+            context = context.next();
+            let (settings, mut plan) = (*self.room.settings.lock(), Plan::new());
+            let mut chosen = self.choose(&settings, context, self.group(coming))?;
+            if chosen.is_empty() {
+                return Ok(Some(Eviction::Nothing));
+            }
+            if self.counted_bytes() < enough || self.is_all_locked() {
+                return Ok(Some(Eviction::Some));
+            }
+            chosen.retain(|candidate| self.is_free(&candidate.key));
+            chosen.iter().for_each(|candidate| plan.add_key(&candidate.key));
+            let gone = match self.try_hold(&mut plan) {
+                Some(held) => {
+                    self.evict_chosen(self.begin_with(held, &mut plan, context), settings.policy, &chosen, notify)?
+                }
+                None => 0,
+            };
+            in_vain = if gone == 0 { in_vain + 1 } else { 0 };
+            if in_vain == ROUNDS_MAX {
+                return Ok(None);
+            }
+        }
+        Ok(Some(Eviction::Enough))
     }
 
     /// Returns the number of keys to evict next: half of the estimate from the average size, since the evicted keys may be larger.
@@ -296,11 +330,13 @@ impl<E: Env> Databases<E> {
     }
 
     /// Evicts the chosen keys, except for those used or changed since. Returns their number.
-    fn evict(&self, plan: &mut Plan, context: Context, policy: Policy, chosen: &[Candidate]) -> Result<u64> {
-        chosen.iter().for_each(|candidate| plan.add_key(&candidate.key));
-        // A long script holds one of the locks, so the next round chooses other keys.
-        let Some(held) = self.hold(plan) else { return Ok(0) };
-        let mut batch = self.begin_with(held, plan, context);
+    fn evict_chosen(
+        &self,
+        mut batch: Batch<'_, E>,
+        policy: Policy,
+        chosen: &[Candidate],
+        notify: &mut dyn FnMut(&Plan),
+    ) -> Result<u64> {
         let mut gone = 0;
         for Candidate { db, key, touch, .. } in chosen {
             batch.begin_command();
@@ -318,7 +354,7 @@ impl<E: Env> Databases<E> {
         }
         // A consumer blocked on the key gets an error when the key is gone.
         batch.serve(0);
-        batch.commit().map_err(|failure| failure.error().clone())?;
+        batch.commit_telling(notify).map_err(|failure| failure.error().clone())?;
         self.common.stats.evicted_keys.fetch_add(gone, Ordering::Relaxed);
         Ok(gone)
     }
@@ -335,6 +371,21 @@ impl<E: Env> Databases<E> {
         Some(Uses::new(now_ms, (packed > 0).then(frequency)))
     }
 
+    /// As [`uses`](Self::uses) for the touches in an RDB file, which has them only if the policy evicts by them. Snapshots and loads
+    /// without a time go by that of the last write or maintenance.
+    pub(super) fn saved_uses(&self, now_ms: u64) -> Option<Uses> {
+        let uses = self.uses(now_ms.max(self.room.used_seconds.load(Ordering::Relaxed) * 1000))?;
+        matches!(self.room.settings.lock().policy.by, By::LastUse | By::Frequency).then_some(uses)
+    }
+
+    /// Gives the written records of a batch the touches that its commands have set.
+    pub(super) fn apply_touches(&self, work: &mut BatchOverlay) {
+        for (raw, touch) in work.touches.drain(..) {
+            // A lost touch does no harm, and in memory this cannot fail.
+            let _ = self.store.get_touched(&raw, &|_| touch);
+        }
+    }
+
     /// Makes `now_ms` the last use of keys created from here on.
     #[inline]
     pub(in crate::command) fn begin_uses(&self, now_ms: u64) {
@@ -342,6 +393,9 @@ impl<E: Env> Databases<E> {
             && let Some(memory) = self.store.in_memory()
         {
             memory.begin_touch(uses.first());
+            if self.room.used_seconds.load(Ordering::Relaxed) != now_ms / 1000 {
+                self.room.used_seconds.store(now_ms / 1000, Ordering::Relaxed);
+            }
         }
     }
 }
@@ -408,6 +462,17 @@ impl Ctx<'_> {
             self.work.touches.push((raw, touch));
         }
         Ok(())
+    }
+
+    /// Returns the use of a key for an RDB file, if the policy evicts by it.
+    pub(in crate::command) fn saved_use(&mut self, key: &[u8]) -> Result<KeyUse, Failure> {
+        match self.uses {
+            Some(_) => Ok(KeyUse {
+                idle_seconds: self.idle_seconds(key)?,
+                frequency: self.use_frequency(key)?.map(|count| count as u8),
+            }),
+            None => Ok(KeyUse::default()),
+        }
     }
 
     /// Returns whether an LFU policy is selected, but the store does not track the frequency of uses.

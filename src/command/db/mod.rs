@@ -4,22 +4,30 @@
 //!
 //! ```text
 //! plan.clear(); plan.add(spec, args) for each request        collects the key locks that it needs
-//! databases.begin(&mut plan, context)                        acquires all of them, in order
+//! databases.begin(&mut plan, context)                        acquires all of them at once
 //! batch.execute(db, run, spec, args, out) for each request   reads see the batch's own changes
 //! batch.commit()                                             one store write, then the locks are released
 //! databases.sync_to(commit.position)                         only if replies wait for the sync
 //! ```
 //!
 //! **Invariants**
-//! - Locks are taken in one order: layout, key stripes ascending, ids. A thread holds one batch at a time.
-//! - A key is read and written only under its stripe lock, or under the exclusive layout lock (asserted).
+//! - Locks are taken in one order: keys, layout, a stripe of counts, ids. A thread holds one batch at a time.
+//! - A key is read only under its lock, and written only under its exclusive lock (asserted).
 //! - The counters of a database match its records. The zones of times list exactly the records that have a time. The elements in the store
 //!   belong to records or to marks of copies ([`Databases::check`]). Only `Batch::commit` updates them, from each key's state before and after the batch.
 //! - A failed commit changes nothing: counters and layout change only after the store has accepted the write.
 //! - The number of a collection is issued only once the store has a bound above it, so every number is unique.
 //!
-//! Each stripe counts the changes of the batches that locked it first. So batches that create keys share no lock, and `DBSIZE` is a sum in
-//! memory.
+//! **Commands run on many threads, and act as if they ran one at a time.** Each rule for that is an invariant of one module:
+//!
+//! | rule | module |
+//! |---|---|
+//! | fairness | `lock_table` |
+//! | isolation, time | `locking` |
+//! | the log | `logged` |
+//! | undo | `overlay` |
+//! | `maxmemory` | `maxmemory` |
+//! | messages | `publisher` of the server |
 //!
 //! **In a cluster** each group of slots has its own `Databases` ([`Databases::open_part`]). All of a process share limits, statistics and
 //! scripts in [`Common`]. Keys of other slots are refused. A command that accesses keys it does not name sees only those in the slot of its
@@ -33,11 +41,13 @@ mod changes;
 mod check;
 mod collected;
 mod collection_cache;
+mod counts;
 mod ctx;
 mod elements;
 pub(super) mod features;
 mod follow;
 pub mod format;
+mod former_names;
 mod ids;
 mod in_place;
 mod inline_key;
@@ -45,6 +55,7 @@ mod keys;
 mod large_copy;
 mod last_use;
 mod loading;
+mod lock_table;
 mod locking;
 mod logged;
 mod maintain;
@@ -62,7 +73,7 @@ mod watchers;
 
 pub use batch::{Batch, Commit, CommitFailure, Executed};
 pub use blocked::{BlockOptions, BlockedClient, EmptyReply, ReplyCallback, Request};
-pub use changes::{Called, Change, Class, Message};
+pub use changes::{Called, Change, Class, Message, Notice};
 pub(in crate::command) use collection_cache::Companion;
 pub use ctx::{Ctx, Object};
 pub use elements::Merged;
@@ -70,7 +81,7 @@ pub(in crate::command) use follow::put_functions;
 pub use follow::{Diverged, FindCommand, Follower, find_command};
 pub use keys::VisitKey;
 pub use loading::Loading;
-pub use locking::KeyLocks;
+pub use locking::{KeyLocks, Ticket};
 pub use maintain::Maintained;
 pub use maxmemory::{Eviction, bytes_of};
 pub use overlay::UndoPoint;
@@ -86,7 +97,7 @@ use self::last_use::LastUses;
 use self::overlay::{BatchOverlay, Delta, Refusal};
 use super::format::{self as records, Zone};
 use super::limits::Limits;
-use super::registry::{EXCLUSIVE, Spec};
+use super::registry::{BLOCKING, EXCLUSIVE, REACHES, READONLY, Spec};
 use super::slot::SLOTS;
 use super::store::{ElementTrees, Position, Store};
 use crate::base::{Error, ErrorKind, Result};
@@ -94,13 +105,15 @@ use crate::env::{Env, Mutex, RwLock};
 use crate::lsm::WriteBatch;
 use crate::persistence::append_only::CommandLog;
 use crate::replication::{self, Stream};
-use locking::LongCommands;
+use counts::{Counts, StoredCounts, read_counts};
+use lock_table::LockTable;
+use locking::{LockSet, Scope};
 use maxmemory::MemoryLimit;
 use next_expiry::NextExpiry;
 use std::any::Any;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use watchers::KeyWatchers;
 
@@ -115,37 +128,6 @@ pub use self::{
     snapshot::DatabaseSnapshot as Moment,
     watchers::{WatchFlag as Watch, WatchedKey as Watched},
 };
-
-/// The number of key locks. A batch takes dozens, so with fewer locks, batches would nearly always conflict.
-const STRIPES: usize = 4096;
-
-/// After this many batches without a lock that they need, the next one takes all.
-const WIDENED_MAX: u32 = 4;
-
-/// One key lock, alone on its cache line.
-#[repr(align(64))]
-struct Stripe<E: Env>(Mutex<E, Guarded<E>>);
-
-/// The data guarded by a key lock, besides the keys.
-struct Guarded<E: Env> {
-    /// The counts of the batches that took this lock first.
-    counts: Vec<Count>,
-    interests: KeyWatchers<E>,
-}
-
-impl<E: Env> Stripe<E> {
-    fn new() -> Stripe<E> {
-        Stripe(Mutex::<E, _>::new(Guarded { counts: Vec::new(), interests: KeyWatchers::default() }))
-    }
-}
-
-/// The keys of an epoch as one stripe has counted them. The number is negative if this stripe counted removals of keys that others created.
-#[derive(Clone, Copy, Debug)]
-struct Count {
-    epoch: u32,
-    keys: i64,
-    expires: i64,
-}
 
 /// The inputs of a command besides the data and its arguments. They are the same wherever the command is applied.
 #[derive(Clone, Copy, Debug, Default)]
@@ -166,19 +148,18 @@ impl Context {
 /// Numbered databases over a store. Shared by reference between sessions.
 pub struct Databases<E: Env> {
     store: Arc<dyn Store>,
-    stripes: Vec<Stripe<E>>,
+    locks: Arc<LockTable<E>>,
+    counts: Counts<E>,
     state: RwLock<E, State>,
     /// The same as in `state`, for callers that only need sizes and may hold other locks.
     sizes: Mutex<E, Vec<Arc<Db>>>,
     ids: Ids<E>,
     due: NextExpiry,
-    /// The number of watched and awaited keys.
-    interesting: AtomicUsize,
+    watchers: KeyWatchers<E>,
     companions: CollectionCache<E>,
     /// The log of commands that change data, if any. It changes only while no batch runs.
     log: RwLock<E, Option<Arc<CommandLog<E>>>>,
     is_logged: AtomicBool,
-    long: LongCommands<E>,
     is_on_disk: bool,
     last_uses: Option<LastUses>,
     room: MemoryLimit<E>,
@@ -212,6 +193,8 @@ pub struct Common {
     awaited_keys: [AtomicU64; 2],
     /// Whether to record events for new and missed keys.
     tells_all: AtomicBool,
+    /// Whether no client gets keyspace events, so that one change of each key is enough.
+    has_no_events: AtomicBool,
     /// The time until which expired keys stay, in milliseconds since 1970.
     still_until_ms: AtomicU64,
     /// The most memory for the elements of one command; 0 for any amount.
@@ -304,18 +287,6 @@ impl Stats {
     }
 }
 
-/// The locks that a batch needs.
-#[derive(Default)]
-struct LockSet {
-    stripes: Vec<u16>,
-    /// Whether the layout of the databases is locked exclusively.
-    exclusive: bool,
-    /// How often a lock was missing.
-    widened: u32,
-    /// Whether the command runs long.
-    has_time: bool,
-}
-
 /// A session's next batch: the locks that it needs, and memory that one batch after the other uses.
 #[derive(Default)]
 pub struct Plan {
@@ -334,8 +305,7 @@ impl Plan {
 
     /// Removes every request.
     pub fn clear(&mut self) {
-        self.locks = LockSet { stripes: std::mem::take(&mut self.locks.stripes), ..LockSet::default() };
-        self.locks.stripes.clear();
+        self.locks.clear();
         self.work.planned.clear();
         self.notes_reads = false;
         self.rights = None;
@@ -343,18 +313,15 @@ impl Plan {
 
     /// Adds the locks that the last batch lacked ([`Executed::Unlocked`]), or all locks if that happens repeatedly.
     pub fn widen(&mut self) {
-        self.locks.widened += 1;
-        self.locks.stripes.append(&mut self.work.wanted);
-        self.locks.exclusive |= std::mem::take(&mut self.work.wants_all);
-        self.locks.has_time |= std::mem::take(&mut self.work.wants_time);
-        if self.locks.widened >= WIDENED_MAX {
-            self.add_all();
-        }
+        self.locks.widen(&mut self.work.lacked);
     }
 
-    /// Returns true if the command should run long: the caller takes its locks with [`Databases::hold_long`].
-    pub fn has_time(&self) -> bool {
-        self.locks.has_time
+    /// Removes every request, and lets the next ones share the locks of the keys that they only read. A read may then be
+    /// [`Executed::Unlocked`] too, for example when it finds an expired key.
+    #[doc(hidden)]
+    pub fn clear_for_shared_reads(&mut self) {
+        self.clear();
+        self.locks.scope = Scope::SharedReads;
     }
 
     /// Sets whether the client's commands leave the last use of keys unchanged.
@@ -369,7 +336,7 @@ impl Plan {
 
     /// Adds the locks of all keys.
     pub fn add_all(&mut self) {
-        self.locks.stripes = (0..STRIPES as u16).collect();
+        self.locks.raise(Scope::All);
     }
 
     /// Adds the locks of watched keys, to check them.
@@ -379,19 +346,27 @@ impl Plan {
 
     /// Adds the locks of one request, which must have as many arguments as `spec` requires.
     pub fn add(&mut self, spec: &Spec, args: &[&[u8]]) {
-        spec.key_positions(args, &mut |at| self.add_key(args[at]));
-        self.locks.exclusive |= spec.has(EXCLUSIVE);
+        let hashes = if only_reads(spec) { &mut self.locks.read } else { &mut self.locks.written };
+        spec.key_positions(args, &mut |at| {
+            let hash = self.work.planned.add(args[at]);
+            hashes.extend((hashes.last() != Some(&hash)).then_some(hash));
+        });
+        if spec.flags & (EXCLUSIVE | REACHES) != 0 {
+            self.locks.raise(if spec.has(EXCLUSIVE) { Scope::Layout } else { Scope::Keys });
+        }
     }
 
-    fn add_key(&mut self, key: &[u8]) {
-        self.locks.stripes.extend(self.work.planned.add(key).map(stripe));
+    /// Adds the exclusive lock of a key.
+    #[doc(hidden)]
+    pub fn add_key(&mut self, key: &[u8]) {
+        self.locks.written.push(self.work.planned.add(key));
     }
 }
 
-/// Returns the lock number for the hash of a key.
+/// Returns whether a command can share the locks of its keys. `PFCOUNT` stores its result in the value.
 #[inline]
-fn stripe(key_hash: u64) -> u16 {
-    (key_hash % STRIPES as u64) as u16
+fn only_reads(spec: &Spec) -> bool {
+    spec.flags & (READONLY | BLOCKING) == READONLY && spec.name != "pfcount"
 }
 
 /// Returns the error for a stored record or system entry that no version of this program wrote.
@@ -418,13 +393,9 @@ impl<E: Env> Databases<E> {
         common: Arc<Common>,
         slots: Range<u16>,
     ) -> Result<Databases<E>> {
-        let mut stripes: Vec<Stripe<E>> = (0..STRIPES).map(|_| Stripe::new()).collect();
         let stored = Stored::read(&*store, count)?;
         let (planted, (low, high)) = (store.clone(), format::copy_keys());
         let may_have_copy_marks = AtomicBool::new(store.walk(&low, &high, false)?.key().is_some());
-        for (stripe, count) in stored.counts {
-            stripes[usize::from(stripe)].0.get_mut().counts.push(count);
-        }
         Ok(Databases {
             ids: Ids::open(&*store)?,
             is_on_disk: store.in_memory().is_none(),
@@ -432,14 +403,14 @@ impl<E: Env> Databases<E> {
             room: MemoryLimit::default(),
             companions: CollectionCache::of(&*store),
             store,
-            stripes,
+            locks: Arc::new(LockTable::new(slots.len())),
+            counts: Counts::new(stored.counts),
             sizes: Mutex::<E, _>::new(stored.state.dbs.clone()),
             state: RwLock::<E, _>::new(stored.state),
             due: NextExpiry::default(),
-            interesting: AtomicUsize::new(0),
+            watchers: KeyWatchers::default(),
             log: RwLock::<E, _>::new(None),
             is_logged: AtomicBool::new(false),
-            long: LongCommands::default(),
             common,
             slots,
             term: Mutex::<E, _>::new(0),
@@ -460,7 +431,7 @@ impl<E: Env> Databases<E> {
 
     /// Acquires the locks of `plan` and starts a batch. Blocks while another batch holds one of them.
     pub fn begin<'d>(&'d self, plan: &'d mut Plan, context: Context) -> Batch<'d, E> {
-        let held = self.hold_in_line(plan);
+        let held = self.lock(plan);
         self.begin_with(held, plan, context)
     }
 
@@ -484,6 +455,12 @@ impl<E: Env> Databases<E> {
         self.common.tells_all.store(all, Ordering::Relaxed);
     }
 
+    /// Sets whether clients get keyspace events. If not, [`Plan::changes`] may leave out repeated changes of a key by one script.
+    #[doc(hidden)]
+    pub fn set_has_events(&self, has_events: bool) {
+        self.common.has_no_events.store(!has_events, Ordering::Relaxed);
+    }
+
     /// Keeps expired keys in the store until `until_ms`: reads do not remove them.
     pub fn stand_still(&self, until_ms: u64) {
         self.common.still_until_ms.store(until_ms, Ordering::Relaxed);
@@ -494,8 +471,8 @@ impl<E: Env> Databases<E> {
     }
 
     /// Returns the lock of a key.
-    fn stripe_of(&self, key: &[u8]) -> &Mutex<E, Guarded<E>> {
-        &self.stripes[usize::from(stripe(records::key_hash(key)))].0
+    fn lock_of(&self, key: &[u8]) -> u32 {
+        self.locks.lock_of(records::key_hash(key))
     }
 
     /// Returns the store.
@@ -562,8 +539,7 @@ impl<E: Env> Databases<E> {
 /// The stored state of databases when they are opened.
 struct Stored {
     state: State,
-    /// By stripe.
-    counts: Vec<(u16, Count)>,
+    counts: StoredCounts,
 }
 
 impl Stored {
@@ -622,26 +598,4 @@ fn strange_epochs(store: &dyn Store, layout: &Layout) -> Result<Vec<u32>> {
         }
     }
     Ok(strange)
-}
-
-/// Reads each stripe's counters for an epoch. Returns the sum.
-fn read_counts(store: &dyn Store, epoch: u32, by_stripe: &mut Vec<(u16, Count)>) -> Result<(u64, u64)> {
-    let (low, high) = format::count_range(epoch);
-    let mut walk = store.walk(&low, &high, false)?;
-    let mut sum = (0, 0);
-    while let Some(key) = walk.key() {
-        let counts = format::decode_counts(walk.value()?).ok_or_else(|| damaged("unknown key counters"))?;
-        if let Some(stripe) = format::stripe_of(key) {
-            if usize::from(stripe) >= STRIPES {
-                return Err(damaged("unknown key counters"));
-            }
-            by_stripe.push((stripe, Count { epoch, keys: counts.0, expires: counts.1 }));
-        }
-        sum = (sum.0 + counts.0, sum.1 + counts.1);
-        walk.next()?;
-    }
-    match (u64::try_from(sum.0), u64::try_from(sum.1)) {
-        (Ok(keys), Ok(expires)) if expires <= keys => Ok((keys, expires)),
-        _ => Err(damaged("key counters below zero")),
-    }
 }

@@ -4,8 +4,9 @@
 //! fails itself. In that case everything since its [`UndoPoint`] is undone.
 
 use super::changes::{Called, Message};
-use super::ctx::Ctx;
-use super::overlay::{Memo, UndoPoint};
+use super::ctx::{Ctx, epoch_of};
+use super::locking::Scope;
+use super::overlay::{Lasting, Memo, UndoPoint};
 use crate::command::registry::{DENYOOM, EXCLUSIVE, READONLY, Spec, WHOLE, WRITE};
 use crate::command::slot::SLOTS;
 use crate::command::{CommandFn, Failure, Outcome};
@@ -22,8 +23,11 @@ impl Ctx<'_> {
         if spec.flags & WHOLE != 0 && self.slots != (0..SLOTS) {
             return Err(Failure::ALL_SLOTS);
         }
-        if spec.flags & EXCLUSIVE != 0 && !self.exclusive {
-            self.work.wants_all = true;
+        if spec.has(EXCLUSIVE) && !self.exclusive {
+            self.work.lacked.raise(Scope::Layout);
+            return Err(Failure::Unlocked);
+        }
+        if spec.has(WHOLE) && self.locks.as_mut().is_some_and(|locks| !locks.reach_all(&mut self.work.lacked)) {
             return Err(Failure::Unlocked);
         }
         // Once a command has changed something, finish it.
@@ -35,6 +39,7 @@ impl Ctx<'_> {
         (self.command, self.reading, self.is_called) = (spec.name, spec.has(READONLY), true);
         // The arguments of another call may have had the same addresses.
         self.work.memo = Memo::default();
+        self.work.changes.begin_call();
         self.work.writes_data |= spec.has(WRITE);
         let result = self.run(run, spec, args, out);
         self.work.reads.note(spec, args);
@@ -62,31 +67,37 @@ impl Ctx<'_> {
         self.work.mark()
     }
 
-    /// Reverts the changes of the running command since `mark`, except for the removal of expired data.
+    /// Reverts the changes of the running command since `mark`. Expired keys stay removed, since the command may have failed for that.
     pub fn undo_to(&mut self, mark: UndoPoint) {
-        self.work.undo_to(self.trees, mark);
-        self.select(self.db);
+        let (db, Lasting { expired, missed }) = (self.db, self.work.undo_to(self.trees, mark));
+        // An expiry time or a swap of databases may be undone too, so judge each key again.
+        for at in expired {
+            let entry = &self.work.entries[at];
+            let home = (0..self.db_count()).find(|db| epoch_of(self.state, self.work, *db) == entry.epoch);
+            if let Some(home) = home.filter(|_| entry.header().is_some_and(|header| header.expired(self.now_ms))) {
+                let key = entry.key(&self.work.keys).to_vec();
+                self.select(home);
+                self.remove_expired(at, &key);
+            }
+        }
+        self.work.changes.restore(missed);
+        self.select(db);
+    }
+
+    /// Frees memory between two calls. Afterwards the running command can only be undone as a whole.
+    #[doc(hidden)]
+    pub fn compact_undo(&mut self) {
+        self.work.compact_command(self.trees);
     }
 
     /// Publishes a message once the batch is in the store.
     pub fn publish(&mut self, message: Message) {
-        self.work.messages.push(message);
+        self.work.changes.publish(message);
     }
 
     /// Records a call by the running command, for monitoring.
     pub fn note_call(&mut self, called: Called) {
         self.work.called.push(called);
-    }
-
-    /// Returns whether the running command may take long. Then it blocks only threads that need its locks.
-    pub fn has_time(&self) -> bool {
-        self.has_time
-    }
-
-    /// Requests to run again as a long command. The running command must return the resulting failure.
-    pub fn want_time(&mut self) -> Failure {
-        self.work.wants_time = true;
-        Failure::Unlocked
     }
 }
 

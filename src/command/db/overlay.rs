@@ -7,24 +7,30 @@
 //! Elements of collections are in [`Elements`] or [`InPlace`], notifications in [`Changes`], companions of collections in [`Taken`], and
 //! entries for the command log in [`Logged`].
 //!
-//! **Invariants:** `deltas` is the sum of (after - before) over all entries. When a command fails, its entries return to their state before
-//! that command.
+//! **Invariants**
+//! - `deltas` is the sum of (after - before) over all entries.
+//! - **Undo** costs what was changed, not how often. It passes only the changes since its mark. Whenever the saved states have doubled,
+//!   those of repeated changes are dropped.
+//!
+//! **Limits:** in memory, the elements of a deleted range or collection stay until the commit, also if the same batch has written them.
 
 use super::blocked::BlockOptions;
-use super::changes::{Called, Changes, Message};
+use super::changes::{Called, Changes, Noted};
 use super::collected::Collected;
 use super::collection_cache::Taken;
 use super::elements::Elements;
 use super::format::Layout;
 use super::in_place::InPlace;
+use super::locking::LockSet;
 use super::logged::Logged;
 use super::planned::PlannedKeys;
 use super::reads::Reads;
-use crate::base::hash::Map;
+use crate::base::hash::{Map, Set};
 use crate::command::Failure;
 use crate::command::format::{Header, key_hash, position};
 use crate::command::store::ElementTrees;
 use crate::lsm::WriteBatch;
+use std::collections::BTreeMap;
 
 /// Up to this many entries, a lookup is a linear search.
 const LINEAR_MAX: usize = 16;
@@ -33,6 +39,8 @@ const POOL_MAX: usize = 64;
 const POOL_BYTES_MAX: usize = 4096;
 /// A batch larger than this frees its memory.
 const KEEP_BYTES_MAX: usize = 1 << 20;
+/// Less memory for an undo is not worth a compaction. It is small in tests, so that they compact.
+const COMPACTED_BYTES_MIN: usize = if cfg!(test) { 256 } else { 1 << 20 };
 const NONE: u32 = u32::MAX;
 
 /// The state of a key in the batch.
@@ -44,6 +52,12 @@ pub(super) enum KeyState {
     Absent,
     /// Set to `record`, which begins with this header.
     Present { record: Vec<u8>, header: Header },
+}
+
+impl KeyState {
+    fn bytes(&self) -> usize {
+        size_of::<KeyState>() + if let KeyState::Present { record, .. } = self { record.capacity() } else { 0 }
+    }
 }
 
 /// A user key with its hash and position.
@@ -104,10 +118,21 @@ pub(super) struct Delta {
     pub(super) expires: i64,
 }
 
+impl Delta {
+    /// Adds it to the sum of its epoch. Returns that sum.
+    pub(super) fn add_to(self, sums: &mut Vec<Delta>) -> Delta {
+        let Some(sum) = sums.iter_mut().find(|sum| sum.epoch == self.epoch) else {
+            sums.push(self);
+            return self;
+        };
+        (sum.keys, sum.expires) = (sum.keys + self.keys, sum.expires + self.expires);
+        *sum
+    }
+}
+
 /// The events of a batch, added to the shared counters at its end.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
-    pub(super) expired: u64,
     pub(super) expired_fields: u64,
     pub(super) hits: u64,
     pub(super) misses: u64,
@@ -159,7 +184,11 @@ pub(super) struct BatchOverlay {
     pub(super) entries: Vec<TouchedKey>,
     pub(super) keys: Vec<u8>,
     index: Map<u64, u32>,
-    undo: Vec<(u32, KeyState)>,
+    /// The numbers of entries by their store keys. Only commands that list keys extend it.
+    pub(super) ordered: BTreeMap<Vec<u8>, usize>,
+    undo: UndoLog,
+    /// The entries whose keys were removed because they had expired.
+    pub(super) expired: Vec<usize>,
     pub(super) deltas: Vec<Delta>,
     pool: Vec<Vec<u8>>,
     pub(super) layout: Option<Layout>,
@@ -182,22 +211,14 @@ pub(super) struct BatchOverlay {
     pub(super) terms: BlockOptions,
     /// The milliseconds after which the running command may find data, although no key changes.
     pub(super) retry_ms: Option<u64>,
-    /// Locks that a command needed and the batch did not hold.
-    pub(super) wanted: Vec<u16>,
-    /// A command needed the exclusive lock.
-    pub(super) wants_all: bool,
-    /// A command takes long, and must run again as a long command.
-    pub(super) wants_time: bool,
-    /// Messages to publish once the batch is in the store.
-    pub(super) messages: Vec<Message>,
+    /// The locks that commands needed beyond the plan.
+    pub(super) lacked: LockSet,
     /// Commands called by the running one.
     pub(super) called: Vec<Called>,
     /// Whether a command that may write has run.
     pub(super) writes_data: bool,
     /// Whether any command has run.
     pub(super) has_run: bool,
-    /// Whether to discard all changes of the batch, even the removal of expired keys.
-    pub(super) only_looks: bool,
     pub(super) reads: Reads,
     /// The commit has flushed or swapped a database.
     pub(super) exchanged: bool,
@@ -206,16 +227,35 @@ pub(super) struct BatchOverlay {
 }
 
 /// A position within a command, to which it can revert.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct UndoPoint {
     undo: usize,
-    elements: (usize, usize),
-    in_place: usize,
+    expired: usize,
+    elements: usize,
+    pub(super) in_place: usize,
     changes: usize,
     companions: usize,
     logged: usize,
     messages: usize,
     layout: Option<Layout>,
+}
+
+/// The earlier states of the entries that the running command has changed.
+#[derive(Debug, Default)]
+struct UndoLog {
+    states: Vec<(u32, KeyState)>,
+    bytes: usize,
+    command_start: UndoPoint,
+    /// The memory for an undo after the last compaction: within the running command, and between commands.
+    compacted_in_command: usize,
+    compacted_in_batch: usize,
+}
+
+/// The part of undone commands that takes effect anyway.
+pub(super) struct Lasting {
+    /// Entries whose keys may have expired.
+    pub(super) expired: Vec<usize>,
+    pub(super) missed: Vec<Noted>,
 }
 
 impl BatchOverlay {
@@ -227,12 +267,18 @@ impl BatchOverlay {
         }
         if self.keys.capacity() + self.raw.capacity() > KEEP_BYTES_MAX || self.index.capacity() > KEEP_BYTES_MAX / 64 {
             (self.keys, self.raw) = (Vec::new(), Vec::new());
-            (self.entries, self.index, self.undo) = (Vec::new(), Map::default(), Vec::new());
+            (self.entries, self.index, self.undo) = Default::default();
         }
         self.keys.clear();
         if !self.index.is_empty() {
             self.index.clear();
         }
+        if !self.ordered.is_empty() {
+            self.ordered.clear();
+        }
+        self.expired.clear();
+        self.lacked.clear();
+        self.undo.compacted_in_batch = 0;
         self.planned.rewind();
         self.deltas.clear();
         self.elements.reset();
@@ -243,73 +289,95 @@ impl BatchOverlay {
         self.layout = None;
         self.exchanged = false;
         self.called.clear();
-        (self.writes_data, self.has_run, self.only_looks) = (false, false, false);
+        (self.writes_data, self.has_run) = (false, false);
         if !self.writes.is_empty() {
             self.writes = WriteBatch::default();
         }
         self.tally = Tally::default();
         self.replies.clear();
-        self.messages.clear();
         self.touches.clear();
         self.changed = false;
     }
 
-    /// Starts a command: [`undo`](Self::undo) keeps all earlier changes.
+    /// Starts a command. No earlier change can be undone alone any more.
     pub(super) fn begin_command(&mut self) {
         self.memo = Memo::default();
         (self.terms, self.retry_ms) = (BlockOptions::default(), None);
         self.elements.begin_command();
-        self.in_place.begin_command();
-        self.changes.begin_command();
+        self.changes.begin_call();
         self.companions.begin_command();
         self.logged.begin_command();
-        while let Some((_, now)) = self.undo.pop() {
+        while let Some((_, now)) = self.undo.states.pop() {
             self.recycle(now);
+        }
+        (self.undo.bytes, self.undo.compacted_in_command) = (0, 0);
+        self.undo.command_start = self.mark();
+    }
+
+    /// Takes the position at which the running command began.
+    pub(super) fn take_command_start(&mut self) -> UndoPoint {
+        std::mem::take(&mut self.undo.command_start)
+    }
+
+    /// Drops the saved states of repeated changes, before a command begins.
+    #[inline]
+    pub(super) fn compact_batch(&mut self, trees: Option<ElementTrees<'_>>) {
+        if self.in_place.undo_bytes() > 2 * self.undo.compacted_in_batch + COMPACTED_BYTES_MIN {
+            self.in_place.compact(trees, 0);
+            self.undo.compacted_in_batch = self.in_place.undo_bytes();
         }
     }
 
-    /// Reverts every change since [`begin_command`](Self::begin_command).
-    pub(super) fn undo(&mut self, trees: Option<ElementTrees<'_>>) {
-        self.elements.undo();
-        self.in_place.undo(trees);
-        self.changes.undo();
-        self.companions.undo();
-        self.logged.undo();
-        while let Some((at, now)) = self.undo.pop() {
-            let undone = self.replace(at as usize, now);
-            self.recycle(undone);
+    /// Drops the saved states of repeated changes by the running command. Only marks at its start stay valid.
+    pub(super) fn compact_command(&mut self, trees: Option<ElementTrees<'_>>) {
+        let bytes = |work: &Self| {
+            work.undo.bytes + work.elements.undo_bytes() + work.in_place.undo_bytes() + work.changes.bytes()
+        };
+        if bytes(self) <= 2 * self.undo.compacted_in_command + COMPACTED_BYTES_MIN {
+            return;
         }
+        let mut seen = Set::default();
+        self.undo.states.retain(|(at, _)| seen.insert(*at));
+        self.undo.bytes = self.undo.states.iter().map(|(_, state)| state.bytes()).sum();
+        self.elements.compact();
+        self.companions.compact();
+        self.in_place.compact(trees, self.undo.command_start.in_place);
+        self.changes.compact(self.undo.command_start.changes);
+        self.undo.compacted_in_command = bytes(self);
     }
 
     /// Returns the current position within the running command.
     pub(super) fn mark(&self) -> UndoPoint {
         UndoPoint {
-            undo: self.undo.len(),
+            undo: self.undo.states.len(),
+            expired: self.expired.len(),
             elements: self.elements.mark(),
             in_place: self.in_place.len(),
             changes: self.changes.len(),
             companions: self.companions.mark(),
             logged: self.logged.mark(),
-            messages: self.messages.len(),
+            messages: self.changes.messages().len(),
             layout: self.layout.clone(),
         }
     }
 
     /// Reverts every change since `mark`, a position within the running command.
-    pub(super) fn undo_to(&mut self, trees: Option<ElementTrees<'_>>, mark: UndoPoint) {
+    pub(super) fn undo_to(&mut self, trees: Option<ElementTrees<'_>>, mark: UndoPoint) -> Lasting {
         self.memo = Memo::default();
         self.elements.undo_to(mark.elements);
         self.in_place.undo_to(trees, mark.in_place);
-        self.changes.undo_to(mark.changes);
         self.companions.undo_to(mark.companions);
         self.logged.undo_to(mark.logged);
-        self.messages.truncate(mark.messages);
         self.layout = mark.layout;
-        while self.undo.len() > mark.undo
-            && let Some((at, now)) = self.undo.pop()
+        while self.undo.states.len() > mark.undo
+            && let Some((at, now)) = self.undo.states.pop()
         {
             let undone = self.replace(at as usize, now);
             self.recycle(undone);
+        }
+        Lasting {
+            expired: self.expired.split_off(mark.expired),
+            missed: self.changes.undo_to(mark.changes, mark.messages),
         }
     }
 
@@ -369,14 +437,8 @@ impl BatchOverlay {
     /// Changes a key. The change can be undone.
     pub(super) fn set(&mut self, at: usize, now: KeyState) {
         let old = self.replace(at, now);
-        self.undo.push((at as u32, old));
-        self.changed = true;
-    }
-
-    /// Removes an expired key. An undo keeps that removal, since it may be the reason why the command failed.
-    pub(super) fn expire(&mut self, at: usize) {
-        let old = self.replace(at, KeyState::Absent);
-        self.recycle(old);
+        self.undo.bytes += old.bytes();
+        self.undo.states.push((at as u32, old));
         self.changed = true;
     }
 
@@ -386,14 +448,8 @@ impl BatchOverlay {
         let old = std::mem::replace(&mut entry.now, now);
         let after = entry.delta();
         if before != after {
-            let (epoch, keys, expires) = (entry.epoch, after.0 - before.0, after.1 - before.1);
-            match self.deltas.iter_mut().find(|delta| delta.epoch == epoch) {
-                Some(delta) => {
-                    delta.keys += keys;
-                    delta.expires += expires;
-                }
-                None => self.deltas.push(Delta { epoch, keys, expires }),
-            }
+            Delta { epoch: entry.epoch, keys: after.0 - before.0, expires: after.1 - before.1 }
+                .add_to(&mut self.deltas);
         }
         old
     }

@@ -52,11 +52,11 @@ impl PlannedKeys {
         self.keys.get(at).is_some_and(|planned| self.bytes[planned.raw.clone()][records::RECORD_PREFIX_BYTES..] == *key)
     }
 
-    /// Adds a key. Returns its hash; `None` if it repeats the last one.
+    /// Adds a key. Returns its hash.
     #[inline]
-    pub(super) fn add(&mut self, key: &[u8]) -> Option<u64> {
+    pub(super) fn add(&mut self, key: &[u8]) -> u64 {
         if self.is_at(self.keys.len().wrapping_sub(1), key) {
-            return None;
+            return self.keys[self.keys.len() - 1].hash;
         }
         let (hash, start) = (records::key_hash(key), self.bytes.len());
         if self.keys.len() < KEYS_MAX && key.len() <= KEY_BYTES_MAX {
@@ -64,7 +64,7 @@ impl PlannedKeys {
             records::put_record_key(&mut self.bytes, 0, position, key);
             self.keys.push(Planned { raw: start..self.bytes.len(), hash, position });
         }
-        Some(hash)
+        hash
     }
 
     /// Finds a key, if it is the one found last or follows closely.
@@ -80,7 +80,7 @@ impl<E: Env> Batch<'_, E> {
     /// Prepares the lookups of the planned keys in database `db`. It changes nothing.
     #[doc(hidden)]
     pub fn warm(&mut self, db: usize) {
-        if self.stripes.len() < KEYS_MIN {
+        if self.plan.work.planned.keys.len() < KEYS_MIN {
             return;
         }
         let epoch = self.ctx(db).epoch;

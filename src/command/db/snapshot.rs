@@ -8,13 +8,12 @@ use super::ctx::BatchServices;
 use super::follow::stream_state;
 use super::format::{LAYOUT_KEY, Layout, decode_library, function_keys};
 use super::last_use::LastUses;
-use super::locking::Reach;
 use super::overlay::BatchOverlay;
-use super::{Context, Ctx, Databases, Db, Plan, STRIPES, State, damaged, read_counts, records};
+use super::{Context, Ctx, Databases, Db, Plan, State, damaged, read_counts, records};
 use crate::base::Result;
+use crate::command::eviction::Uses;
 use crate::command::format::Zone;
 use crate::command::limits::Limits;
-use crate::command::slot::SLOTS;
 use crate::command::store::{EngineSlice, Store};
 use crate::command::{Failure, Outcome};
 use crate::env::Env;
@@ -28,6 +27,8 @@ pub struct DatabaseSnapshot {
     store: Arc<dyn Store>,
     state: State,
     now_ms: u64,
+    /// Reads the touches of keys, if the policy evicts by them.
+    uses: Option<Uses>,
 }
 
 /// Receives a key, and may read it.
@@ -55,15 +56,6 @@ impl BatchServices for Unwritten {
 
     fn last_uses(&self) -> Option<&LastUses> {
         None
-    }
-}
-
-/// Takes no locks, for a caller that has the data for itself.
-pub(super) struct Alone;
-
-impl Reach for Alone {
-    fn reach(&mut self, _: u16, _: &[u16]) -> bool {
-        true
     }
 }
 
@@ -98,10 +90,11 @@ impl<E: Env> Databases<E> {
     }
 
     pub(super) fn snapshot_of(&self, state: &State, now_ms: u64) -> Result<DatabaseSnapshot> {
+        let uses = self.saved_uses(now_ms);
         let now_ms = if self.stream.is_on() || self.follows() { 0 } else { now_ms };
         let store = self.store.freeze()?;
         let dbs = state.dbs.iter().map(|db| Arc::new(Db::new(db.epoch, db.counts()))).collect();
-        Ok(DatabaseSnapshot { store, state: State { dbs, next_epoch: state.next_epoch }, now_ms })
+        Ok(DatabaseSnapshot { store, state: State { dbs, next_epoch: state.next_epoch }, now_ms, uses })
     }
 }
 
@@ -118,7 +111,7 @@ impl DatabaseSnapshot {
         };
         let db = |epoch: &u32| Ok(Arc::new(Db::new(*epoch, read_counts(&*store, *epoch, &mut Vec::new())?)));
         let dbs = layout.epochs.iter().map(db).collect::<Result<_>>()?;
-        Ok(DatabaseSnapshot { store, state: State { dbs, next_epoch: layout.next_epoch }, now_ms })
+        Ok(DatabaseSnapshot { store, state: State { dbs, next_epoch: layout.next_epoch }, now_ms, uses: None })
     }
 
     /// Returns the place of the data, if all of it is in an engine.
@@ -173,7 +166,6 @@ impl DatabaseSnapshot {
     /// The store or `visit` fails.
     pub fn visit(&self, db: usize, visit: &mut VisitKeyOf<'_>) -> Outcome {
         let epoch = self.state.dbs[db].epoch;
-        let stripes: Vec<u16> = (0..STRIPES as u16).collect();
         let shared = Unwritten(AtomicU64::new(1 << 47), Limits::default());
         let mut work = BatchOverlay::default();
         let (low, high) = records::epoch_range(Zone::Record, epoch);
@@ -181,31 +173,9 @@ impl DatabaseSnapshot {
         while let Some(raw) = walk.key() {
             let (_, key) = records::parse_record_key(raw).ok_or_else(|| damaged("unknown store key"))?;
             work.reset();
-            let mut ctx = Ctx {
-                store: &*self.store,
-                trees: None,
-                shared: &shared,
-                state: &self.state,
-                work: &mut work,
-                stripes: &stripes,
-                locks: &mut Alone,
-                exclusive: false,
-                has_time: true,
-                reading: false,
-                reaches: false,
-                slots: 0..SLOTS,
-                uses: None,
-                looks: true,
-                is_called: false,
-                is_served: false,
-                is_full: false,
-                rights: None,
-                command: "save",
-                now_ms: self.now_ms,
-                seed: 0,
-                db,
-                epoch,
-            };
+            let context = Context { now_ms: self.now_ms, seed: 0 };
+            let mut ctx = Ctx::unlocked(&*self.store, &shared, &self.state, &mut work, context, db);
+            (ctx.command, ctx.uses) = ("save", self.uses);
             visit(&mut ctx, key)?;
             walk.next()?;
         }

@@ -1,22 +1,23 @@
 //! [`KeyWatchers`]: the clients that watch a key, or are blocked on it.
 //!
-//! Each key lock guards a table of its watched and awaited keys. A shared counter lets batches skip the tables while all are empty. After
+//! Watched and awaited keys are listed by their lock, in shards. Counters let batches skip the shards that are empty. After
 //! its write is in the store, a batch raises the watches of the changed keys. It serves blocked clients as part of itself
 //! ([`waiting`](super::blocked)), so no other client sees the element in between.
 //!
-//! **Invariants:** a table is accessed only under its lock, or under the exclusive layout lock. A raised watch stays raised. A blocked
-//! client is in the queue of each of its keys until it is served or leaves.
+//! **Invariants:** a watch or a wait begins under the lock of its key. It ends without that lock, so no slow script delays a timeout. A
+//! raised watch stays raised. A blocked client is in the queue of each of its keys until it is served or leaves.
 
 use super::batch::Batch;
 use super::blocked::BlockedClient;
 use super::{Context, Databases, Plan};
 use crate::base::Result;
 use crate::command::Failure;
-use crate::env::Env;
-use crate::planted;
+use crate::env::{Env, Mutex};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+const SHARDS: usize = 64;
 
 /// Records whether a key that a client watches has changed.
 #[derive(Debug, Default)]
@@ -45,102 +46,135 @@ pub struct WatchedKey {
 }
 
 pub(super) struct Interested<E: Env> {
+    db: usize,
+    key: Vec<u8>,
     /// Each watch, and whether the key existed when the watch began.
     watches: Vec<(Arc<WatchFlag>, bool)>,
     pub(super) waiters: VecDeque<Arc<BlockedClient<E>>>,
 }
 
 impl<E: Env> Interested<E> {
+    fn is(&self, db: usize, key: &[u8]) -> bool {
+        self.db == db && self.key == key
+    }
+
     /// Returns whether a client is blocked on the key, and whether its removal would end a wait.
     fn awaited(&self) -> [bool; 2] {
         [!self.waiters.is_empty(), self.waiters.iter().any(|waiter| waiter.fails)]
     }
 }
 
-/// The watched and awaited keys of one lock; see the module.
-pub(super) struct KeyWatchers<E: Env>(BTreeMap<Name, Interested<E>>);
+struct Shard<E: Env> {
+    by_lock: Mutex<E, BTreeMap<u32, Vec<Interested<E>>>>,
+    /// The number of its keys.
+    len: AtomicUsize,
+}
+
+/// The watched and awaited keys; see the module.
+pub(super) struct KeyWatchers<E: Env> {
+    shards: Vec<Shard<E>>,
+    len: AtomicUsize,
+}
 
 impl<E: Env> Default for KeyWatchers<E> {
     fn default() -> Self {
-        KeyWatchers(BTreeMap::new())
+        let shard = |_| Shard { by_lock: Mutex::<E, _>::default(), len: AtomicUsize::new(0) };
+        KeyWatchers { shards: (0..SHARDS).map(shard).collect(), len: AtomicUsize::new(0) }
     }
 }
 
-/// Identifies a key in a table: the database, then the key, so that a database is a range.
-type Name = (usize, Vec<u8>);
-
 impl<E: Env> KeyWatchers<E> {
-    pub(super) fn get_mut(&mut self, db: usize, key: &[u8]) -> Option<&mut Interested<E>> {
-        if self.0.is_empty() { None } else { self.0.get_mut(&(db, key.to_vec())) }
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.len.load(Ordering::Acquire) == 0
     }
 
-    /// Changes the watches and waiters of a key, and updates the shared count of such keys.
-    pub(super) fn change(
-        &mut self,
-        databases: &Databases<E>,
-        db: usize,
-        key: &[u8],
-        change: impl FnOnce(&mut Interested<E>),
-    ) {
-        let before = self.0.len();
-        let name = (db, key.to_vec());
-        let interested =
-            self.0.entry(name.clone()).or_insert_with(|| Interested { watches: Vec::new(), waiters: VecDeque::new() });
-        let awaited = interested.awaited();
-        change(interested);
-        for ((count, was), is) in databases.common.awaited_keys.iter().zip(awaited).zip(interested.awaited()) {
+    /// Visits the keys of a lock, which the caller holds.
+    fn visit(&self, lock: u32, visit: &mut dyn FnMut(&Interested<E>)) {
+        let shard = &self.shards[lock as usize % SHARDS];
+        if shard.len.load(Ordering::Acquire) > 0 {
+            shard.by_lock.lock().get(&lock).into_iter().flatten().for_each(visit);
+        }
+    }
+
+    /// Visits the keys of database `db`. The caller holds all locks.
+    fn visit_all(&self, db: usize, visit: &mut dyn FnMut(&Interested<E>)) {
+        for shard in self.shards.iter().filter(|shard| shard.len.load(Ordering::Acquire) > 0) {
+            shard.by_lock.lock().values().flatten().filter(|known| known.db == db).for_each(&mut *visit);
+        }
+    }
+
+    /// Lists the clients that are blocked on a key, in order.
+    pub(super) fn waiters(&self, lock: u32, db: usize, key: &[u8]) -> Vec<Arc<BlockedClient<E>>> {
+        let mut waiters = Vec::new();
+        self.visit(lock, &mut |known| waiters.extend(known.waiters.iter().filter(|_| known.is(db, key)).cloned()));
+        waiters
+    }
+
+    /// Raises the watches of a changed key. An expiry affects only the watches that began while the key existed.
+    pub(super) fn raise(&self, lock: u32, db: usize, key: &[u8], expired: bool) {
+        self.visit(lock, &mut |known| {
+            let raised = known.watches.iter().filter(|(_, existed)| known.is(db, key) && (*existed || !expired));
+            raised.for_each(|(watch, _)| watch.raise());
+        });
+    }
+
+    /// Raises the watches of all keys in database `db` for which `changed` returns true. It gets whether the key existed, and its name.
+    pub(super) fn raise_all(&self, db: usize, changed: &mut dyn FnMut(bool, &[u8]) -> bool) {
+        let mut watches = Vec::new();
+        self.visit_all(db, &mut |known| {
+            watches.extend(known.watches.iter().map(|watch| (known.key.clone(), watch.clone())))
+        });
+        for (key, (watch, existed)) in watches {
+            if !watch.is_raised() && changed(existed, &key) {
+                watch.raise();
+            }
+        }
+    }
+
+    /// Appends the hashes of the further keys that the clients blocked under a lock write.
+    pub(super) fn put_targets(&self, lock: u32, hashes: &mut Vec<u64>) {
+        self.visit(lock, &mut |known| hashes.extend(known.waiters.iter().flat_map(|waiter| waiter.targets())));
+    }
+
+    /// Lists the keys of database `db` on which clients are blocked.
+    pub(super) fn awaited(&self, db: usize) -> Vec<Vec<u8>> {
+        let mut keys = Vec::new();
+        self.visit_all(db, &mut |known| keys.extend(known.waiters.front().map(|_| known.key.clone())));
+        keys
+    }
+}
+
+impl<E: Env> Databases<E> {
+    /// Changes the watches and waiters of a key, and updates the counts of such keys.
+    pub(super) fn change_watchers(&self, db: usize, key: &[u8], change: &mut dyn FnMut(&mut Interested<E>)) {
+        let lock = self.lock_of(key);
+        let shard = &self.watchers.shards[lock as usize % SHARDS];
+        let (lens, mut by_lock) = ([&shard.len, &self.watchers.len], shard.by_lock.lock());
+        let keys = by_lock.entry(lock).or_default();
+        let at = keys.iter().position(|known| known.is(db, key)).unwrap_or_else(|| {
+            lens.iter().for_each(|len| _ = len.fetch_add(1, Ordering::AcqRel));
+            keys.push(Interested { db, key: key.to_vec(), watches: Vec::new(), waiters: VecDeque::new() });
+            keys.len() - 1
+        });
+        let awaited = keys[at].awaited();
+        change(&mut keys[at]);
+        for ((count, was), is) in self.common.awaited_keys.iter().zip(awaited).zip(keys[at].awaited()) {
             match (was, is) {
                 (false, true) => _ = count.fetch_add(1, Ordering::Relaxed),
                 (true, false) => _ = count.fetch_sub(1, Ordering::Relaxed),
                 _ => {}
             }
         }
-        if interested.watches.is_empty() && interested.waiters.is_empty() {
-            self.0.remove(&name);
+        if keys[at].watches.is_empty() && keys[at].waiters.is_empty() {
+            lens.iter().for_each(|len| _ = len.fetch_sub(1, Ordering::AcqRel));
+            keys.swap_remove(at);
         }
-        match self.0.len().cmp(&before) {
-            std::cmp::Ordering::Less => drop(databases.interesting.fetch_sub(1, Ordering::AcqRel)),
-            std::cmp::Ordering::Equal => {}
-            std::cmp::Ordering::Greater => drop(databases.interesting.fetch_add(1, Ordering::AcqRel)),
-        }
-    }
-
-    fn of(&self, db: usize) -> impl Iterator<Item = (&Name, &Interested<E>)> {
-        self.0.range((db, Vec::new())..(db + 1, Vec::new()))
-    }
-
-    /// Raises the watches of a changed key. An expiry affects only the watches that began while the key existed.
-    pub(super) fn raise(&mut self, db: usize, key: &[u8], expired: bool) {
-        if let Some(interested) = self.get_mut(db, key) {
-            let told = interested.watches.iter().filter(|(_, existed)| *existed || !expired);
-            told.for_each(|(watch, _)| watch.raise());
+        if keys.is_empty() {
+            by_lock.remove(&lock);
         }
     }
 
-    /// Raises the watches of all keys in database `db` for which `changed` returns true. It gets whether the key existed, and its name.
-    pub(super) fn raise_all(&self, db: usize, changed: &mut dyn FnMut(bool, &[u8]) -> bool) {
-        for ((_, key), interested) in self.of(db) {
-            for (watch, existed) in interested.watches.iter().filter(|(watch, _)| !watch.is_raised()) {
-                if changed(*existed, key) {
-                    watch.raise();
-                }
-            }
-        }
-    }
-
-    /// Lists the further locks that may be needed to serve the clients blocked here.
-    pub(super) fn targets(&self) -> impl Iterator<Item = u16> {
-        self.0.values().flat_map(|interested| interested.waiters.iter()).flat_map(|waiter| waiter.targets()).copied()
-    }
-
-    /// Lists the keys of database `db` on which clients are blocked.
-    pub(super) fn awaited(&self, db: usize) -> Vec<Vec<u8>> {
-        let awaited = self.of(db).filter(|(_, interested)| !interested.waiters.is_empty());
-        awaited.map(|((_, key), _)| key.clone()).collect()
-    }
-}
-
-impl<E: Env> Databases<E> {
     /// Starts to watch `key`: a change raises `watch`.
     ///
     /// # Errors
@@ -155,35 +189,31 @@ impl<E: Env> Databases<E> {
     ) -> Result<WatchedKey> {
         plan.clear();
         plan.add_key(key);
-        let mut batch = self.begin(plan, context);
-        batch.begin_command();
-        let header = match batch.ctx(db).header(key) {
-            Ok(header) => header,
-            Err(Failure::Store(error)) => return Err(error),
-            Err(_) => None,
-        };
-        // Watching a key removes nothing, even if the key has expired.
-        batch.plan.work.only_looks = true;
-        // The batch may hold several locks, if a client is blocked on the key: serving it may need others.
-        let guarded = batch.stripe_mut(key);
-        planted!(self, "cmd_watch_under_first_lock" => let guarded = &mut *batch.stripes[0]);
-        guarded.interests.change(self, db, key, |key| key.watches.push((watch.clone(), header.is_some())));
-        let watched = WatchedKey { db, key: key.to_vec(), expiry: header.and_then(|header| header.expiry) };
-        batch.commit().map_err(|failure| failure.error().clone())?;
-        Ok(watched)
+        self.begin(plan, context).watch(db, key, watch)
     }
 
     /// Ends a watch.
     pub fn unwatch(&self, keys: &[WatchedKey], watch: &Arc<WatchFlag>) {
         for WatchedKey { db, key, .. } in keys {
-            let _state = self.state.read();
-            let mut stripe = self.stripe_of(key).lock();
-            stripe.interests.change(self, *db, key, |key| key.watches.retain(|(other, _)| !Arc::ptr_eq(other, watch)));
+            self.change_watchers(*db, key, &mut |key| key.watches.retain(|(other, _)| !Arc::ptr_eq(other, watch)));
         }
     }
 }
 
 impl<E: Env> Batch<'_, E> {
+    /// As [`Databases::watch`], for a planned key. Watching removes no expired key, so the caller drops the batch.
+    #[doc(hidden)]
+    pub fn watch(&mut self, db: usize, key: &[u8], watch: &Arc<WatchFlag>) -> Result<WatchedKey> {
+        self.begin_command();
+        let header = match self.ctx(db).header(key) {
+            Ok(header) => header,
+            Err(Failure::Store(error)) => return Err(error),
+            Err(_) => None,
+        };
+        self.databases.change_watchers(db, key, &mut |key| key.watches.push((watch.clone(), header.is_some())));
+        Ok(WatchedKey { db, key: key.to_vec(), expiry: header.and_then(|header| header.expiry) })
+    }
+
     /// Returns true if none of the watched keys has changed or expired. The plan must include them.
     pub fn unchanged(&self, keys: &[WatchedKey], watch: &WatchFlag) -> bool {
         let now_ms = self.context.now_ms;

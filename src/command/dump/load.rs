@@ -11,7 +11,7 @@ use crate::command::number::parse_integer;
 use crate::command::slot::{part_of, slot};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::persistence::rdb::{Input, open, read_beside, read_front, read_opened};
-use crate::persistence::value::{Content, Head, Piece, PieceError, PieceResult};
+use crate::persistence::value::{Content, Head, KeyUse, Piece, PieceError, PieceResult};
 use crate::planted;
 use crate::replication::{History, ReplicationId, StreamPosition};
 use std::collections::BTreeMap;
@@ -57,6 +57,8 @@ struct Loader<'d, E: Env> {
     now_ms: u64,
     /// The current key, with its part and its database, unless it is skipped.
     key: Option<(usize, usize, Vec<u8>, ValueBuilder)>,
+    /// The use of that key.
+    used: KeyUse,
     /// Bytes since the last write, and the number at which the next one is due.
     gathered: usize,
     batch_bytes: usize,
@@ -277,6 +279,7 @@ impl<'d, E: Env> Loader<'d, E> {
             origin: Origin::Detached,
             now_ms: context.now_ms,
             key: None,
+            used: KeyUse::default(),
             gathered: 0,
             loaded: Loaded::default(),
             position: StreamPosition::default(),
@@ -381,6 +384,10 @@ impl<E: Env> Content for Loader<'_, E> {
         self.seen.entry(db).or_insert_with(|| SeenKeys::expecting(keys));
     }
 
+    fn key_use(&mut self, used: KeyUse) {
+        self.used = used;
+    }
+
     fn key(&mut self, head: Head<'_>) -> PieceResult {
         if head.expiry.is_some_and(|expiry| expiry <= self.now_ms) {
             self.loaded.expired += 1;
@@ -424,9 +431,13 @@ impl<E: Env> Content for Loader<'_, E> {
     }
 
     fn end_key(&mut self) -> PieceResult {
+        let KeyUse { idle_seconds, frequency } = std::mem::take(&mut self.used);
         let Some((part, db, key, taker)) = self.key.take() else { return Ok(()) };
         self.gathered += taker.gathered();
-        let exists = self.with_part(part, |loading| taker.end(&mut loading.ctx(db), &key).map_err(refusal))?;
+        let exists = self.with_part(part, |loading| {
+            let ctx = &mut loading.ctx(db);
+            ctx.set_use(&key, idle_seconds, frequency).and_then(|()| taker.end(ctx, &key)).map_err(refusal)
+        })?;
         self.loaded.keys += u64::from(exists);
         self.settle()
     }

@@ -6,6 +6,7 @@ use super::{Receiver, ValueBuilder, tell};
 use crate::base::{ErrorKind, Result};
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::number::parse_integer;
+use crate::command::propagation::words;
 use crate::command::registry::{DENYOOM, GENERIC, Keys, READONLY, WRITE, acl};
 use crate::command::{Command, Failure, Outcome, hash};
 use crate::persistence::rdb::{self, format::VERSION_CHECKED};
@@ -130,8 +131,8 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
         ctx.instead(&[b"DEL", key]);
     } else {
-        if ctx.is_logged() && rdb::payload_version(payload) != Some(VERSION_CHECKED) {
-            log_restored(ctx, key, expiry)?;
+        if ctx.is_logged() {
+            log_restored(ctx, key, payload, expiry, &options)?;
         }
         ctx.set_use(key, options.idle_seconds, options.frequency)?;
         ctx.note(key, Class::Generic, "restore");
@@ -141,11 +142,21 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 /// Logs a restored key in a form that every replica reads. Each server refuses the payloads of some others.
-fn log_restored(ctx: &mut Ctx<'_>, key: &[u8], expiry: Option<u64>) -> Outcome {
+fn log_restored(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>, options: &Options) -> Outcome {
     let at = expiry.unwrap_or(0).to_string();
+    let log = |ctx: &mut Ctx<'_>, payload: &[u8]| {
+        let idle = options.idle_seconds.map(|seconds| ("IDLETIME", seconds.to_string()));
+        let used = idle.or(options.frequency.map(|count| ("FREQ", count.to_string())));
+        let used = used.iter().flat_map(|(name, number)| [name.as_bytes(), number.as_bytes()]);
+        ctx.instead(&words(b"RESTORE", key, [at.as_bytes(), payload, b"REPLACE", b"ABSTTL"].into_iter().chain(used)));
+    };
+    if rdb::payload_version(payload) == Some(VERSION_CHECKED) {
+        log(ctx, payload);
+        return Ok(());
+    }
     if ctx.header(key)?.is_none_or(|header| header.fields.is_none()) {
         if let Some(payload) = payload_of(ctx, key)? {
-            ctx.instead(&[b"RESTORE", key, at.as_bytes(), &payload, b"REPLACE", b"ABSTTL"]);
+            log(ctx, &payload);
         }
         return Ok(());
     }

@@ -7,7 +7,7 @@ use crate::command::db::{DatabaseSnapshot, damaged};
 use crate::env::Env;
 use crate::persistence::rdb::format::{VALKEY_VERSION, VERSION, VERSION_CHECKED, VERSION_TIMED};
 use crate::persistence::rdb::{Body, SaveOptions, Saver, Sink, put_about, put_database, put_library};
-use crate::persistence::value::{Piece, Shape};
+use crate::persistence::value::{KeyUse, Piece, Shape};
 use crate::replication::{ReplicationId, StreamPosition};
 use std::path::Path;
 
@@ -25,12 +25,13 @@ struct Writer<'s, E: Env> {
     saver: &'s mut Saver<E>,
     key: &'s [u8],
     expiry: Option<u64>,
+    used: KeyUse,
     body: Option<Body>,
 }
 
 impl<E: Env> Receiver for Writer<'_, E> {
     fn begin(&mut self, shape: Shape) {
-        self.body = Some(self.saver.begin_key(self.key, self.expiry, shape));
+        self.body = Some(self.saver.begin_key(self.key, self.expiry, self.used, shape));
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> Result<()> {
@@ -331,7 +332,7 @@ fn write_keys<E: Env>(
         if *keys == before {
             begin(saver);
         }
-        let mut writer = Writer { saver, key, expiry: header.expiry, body: None };
+        let mut writer = Writer { saver, key, expiry: header.expiry, used: ctx.saved_use(key)?, body: None };
         tell(ctx, key, header.kind, &mut writer)?;
         let Some(body) = writer.body else { return Ok(()) };
         if !body.end(&mut saver.out) {

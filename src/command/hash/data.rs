@@ -1,6 +1,7 @@
 //! [`Hash`]: the fields of one key during a command.
 //!
-//! It is a [`Table`] whose cells have values and expiry times. Expired fields are removed when the hash is opened.
+//! It is a [`Table`] whose cells have values and expiry times. Expired fields are removed when the hash is opened. A replica
+//! has to keep them until its master removes them, so there a read of a large hash only hides them.
 
 use super::super::member_table::format::Cell;
 use super::super::member_table::{MemberChange, Table};
@@ -28,7 +29,12 @@ impl<'k> Hash<'k> {
     /// # Errors
     /// The key has another type, or the store fails.
     pub(super) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Hash<'k>>, Failure> {
-        Ok(open_table(ctx, key)?.map(Hash))
+        Ok(open_table(ctx, key, false)?.map(Hash))
+    }
+
+    /// As [`open`](Self::open), for a command that only finds or lists fields.
+    pub(super) fn read(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Hash<'k>>, Failure> {
+        Ok(read_table(ctx, key)?.map(Hash))
     }
 
     /// Opens the hash of a key, or an empty one if there is no such key.
@@ -110,19 +116,29 @@ impl<'k> Hash<'k> {
 /// # Errors
 /// The key has another type, or the store fails.
 pub(in crate::command) fn value_of(ctx: &mut Ctx<'_>, key: &[u8], field: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
-    match Hash::open(ctx, key)? {
+    match Hash::read(ctx, key)? {
         Some(hash) => hash.find(ctx, field, |cell| cell.value.to_vec()),
         None => Ok(None),
     }
 }
 
+/// As [`Hash::read`].
+pub(super) fn read_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Table<'k>>, Failure> {
+    open_table(ctx, key, true)
+}
+
 /// Opens the table of a hash without its expired fields.
-pub(super) fn open_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Table<'k>>, Failure> {
-    let Some(table) = Table::open(ctx, key, Kind::Hash)? else { return Ok(None) };
+fn open_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8], may_hide: bool) -> Result<Option<Table<'k>>, Failure> {
+    let Some(mut table) = Table::open(ctx, key, Kind::Hash)? else { return Ok(None) };
     planted!(ctx, "cmd_due_field_shown" => return Ok(Some(table)));
     if table.header().fields.is_none_or(|next| next > ctx.now_ms) {
         return Ok(Some(table));
     }
+    if may_hide && table.header().split.is_some() && ctx.keeps_expired() {
+        table.hide_due(ctx.now_ms);
+        return Ok(Some(table));
+    }
+    ctx.exclude_readers()?;
     remove_due(ctx, key, table, usize::MAX)?;
     Table::open(ctx, key, Kind::Hash)
 }

@@ -128,7 +128,7 @@ pub(super) fn save_expiry(
 
 /// `HTTL`, `HPTTL`, `HEXPIRETIME` and `HPEXPIRETIME`.
 pub(super) fn tell(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let hash = Hash::open(ctx, args[1])?;
+    let hash = Hash::read(ctx, args[1])?;
     let fields = fields(ctx, &args[2..], NOT_POSITIVE)?;
     // The base of the returned times: now, or 1970.
     let base = when.resolve(0, ctx.now_ms).unwrap_or(0) as u64;

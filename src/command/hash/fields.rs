@@ -69,7 +69,7 @@ fn value(
 }
 
 pub(super) fn hget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let hash = Hash::open(ctx, args[1])?;
+    let hash = Hash::read(ctx, args[1])?;
     if !value(ctx, hash.as_ref(), args[2], out, |value, out| out.bulk(value))? {
         out.null();
     }
@@ -77,7 +77,7 @@ pub(super) fn hget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
 }
 
 pub(super) fn hmget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let hash = Hash::open(ctx, args[1])?;
+    let hash = Hash::read(ctx, args[1])?;
     out.array(args.len() - 2);
     for field in &args[2..] {
         if !value(ctx, hash.as_ref(), field, out, |value, out| out.bulk(value))? {
@@ -88,7 +88,7 @@ pub(super) fn hmget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Out
 }
 
 pub(super) fn hstrlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let hash = Hash::open(ctx, args[1])?;
+    let hash = Hash::read(ctx, args[1])?;
     if !value(ctx, hash.as_ref(), args[2], out, |value, out| out.integer(value.len() as i64))? {
         out.integer(0);
     }
@@ -96,14 +96,14 @@ pub(super) fn hstrlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> O
 }
 
 pub(super) fn hexists(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let hash = Hash::open(ctx, args[1])?;
+    let hash = Hash::read(ctx, args[1])?;
     let found = value(ctx, hash.as_ref(), args[2], out, |_, _| ())?;
     out.integer(i64::from(found));
     Ok(())
 }
 
 pub(super) fn hlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let len = Hash::open(ctx, args[1])?.map_or(Ok(0), |hash| hash.len())?;
+    let len = Hash::read(ctx, args[1])?.map_or(Ok(0), |hash| hash.shown_len(ctx))?;
     out.integer(len as i64);
     Ok(())
 }
@@ -115,8 +115,8 @@ pub(super) fn tell_all(
     (fields, values): (bool, bool),
     out: &mut Encoder,
 ) -> Outcome {
-    let hash = Hash::open(ctx, args[1])?;
-    let len = hash.as_ref().map_or(Ok(0), |hash| hash.len())? as usize;
+    let hash = Hash::read(ctx, args[1])?;
+    let len = hash.as_ref().map_or(Ok(0), |hash| hash.shown_len(ctx))? as usize;
     if fields && values {
         out.map(len)
     } else {

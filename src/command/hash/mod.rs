@@ -70,7 +70,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(HASH, "7.4.0", "O(fields)", "Tells how many milliseconds fields have left.").tips(&["nondeterministic_output"]),
     Command::new("hrandfield", random::hrandfield, "key [count [WITHVALUES]]", Keys::FIRST, READONLY)
         .docs(HASH, "6.2.0", "O(fields told)", "Tells fields picked by chance.").tips(&["nondeterministic_output"]),
-    Command::new("hscan", |ctx, args, out| member_table::scan(ctx, args, out, data::open_table), "key cursor [MATCH pattern] [COUNT count] [NOVALUES]", Keys::FIRST, READONLY)
+    Command::new("hscan", |ctx, args, out| member_table::scan(ctx, args, out, data::read_table), "key cursor [MATCH pattern] [COUNT count] [NOVALUES]", Keys::FIRST, READONLY)
         .docs(HASH, "2.8.0", "O(1) a call", "Lists fields with their values, some with each call.").tips(&["nondeterministic_output"]),
     Command::new("hset", |ctx, args, out| { out.integer(fields::set_all(ctx, args)?); Ok(()) }, "key (field value)+", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(HASH, "2.0.0", "O(fields)", "Sets fields."),

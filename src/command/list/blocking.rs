@@ -72,6 +72,11 @@ fn transfer_or_wait(
     // destination, the client gets that error.
     let is_awaited = !ctx.is_served() || ctx.header(from.0)?.is_some_and(|header| header.kind == Kind::List);
     if is_awaited && transfer(ctx, from, to, out)? {
+        let name = |end: End| -> &[u8] { if end == End::Left { b"LEFT" } else { b"RIGHT" } };
+        match ctx.command {
+            "brpoplpush" => ctx.instead(&[b"RPOPLPUSH", from.0, to.0]),
+            _ => ctx.instead(&[b"LMOVE", from.0, to.0, name(from.1), name(to.1)]),
+        }
         return Ok(());
     }
     ctx.while_waiting(BlockOptions { fails: true, ..BlockOptions::default() });

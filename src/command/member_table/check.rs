@@ -65,7 +65,14 @@ impl Seen {
     }
 
     fn packed(&mut self, header: &Header, payload: &[u8], report: &mut dyn FnMut(String)) {
-        let table = Table { key: &[], header: *header, payload: payload.to_vec(), removed: 0, changed: false };
+        let table = Table {
+            key: &[],
+            header: *header,
+            payload: payload.to_vec(),
+            removed: 0,
+            changed: false,
+            hidden_until: None,
+        };
         let mut len = 0;
         for entry in table.entries() {
             match entry {

@@ -85,12 +85,14 @@ pub(super) struct Table<'k> {
     removed: u32,
     /// The record differs from the one in the store.
     changed: bool,
+    /// Reads pass over the fields that have expired at this time.
+    hidden_until: Option<u64>,
 }
 
 impl<'k> Table<'k> {
     /// Creates an empty table, for a new key or to replace a value.
     pub(super) fn new(key: &'k [u8], kind: Kind) -> Table<'k> {
-        Table { key, header: Header::new(kind), payload: Vec::new(), removed: 0, changed: false }
+        Table { key, header: Header::new(kind), payload: Vec::new(), removed: 0, changed: false, hidden_until: None }
     }
 
     /// Opens the table of a key; `None` if there is no such key.
@@ -103,7 +105,7 @@ impl<'k> Table<'k> {
             Some(_) => format::decode_removed(&payload).ok_or_else(|| damaged("unknown payload of a hash or set"))?,
             None => 0,
         };
-        Ok(Some(Table { key, header, payload, removed, changed: false }))
+        Ok(Some(Table { key, header, payload, removed, changed: false, hidden_until: None }))
     }
 
     /// Returns the header of the record, including unsaved changes.
@@ -149,7 +151,8 @@ impl<'k> Table<'k> {
         let mut raw = ctx.element_key(id);
         format::put_member_key(&mut raw, member);
         let Some(stored) = ctx.element(&raw)? else { return Ok(None) };
-        Ok(Some(read(element(self.header.kind, &raw[SORT_KEY_AT..], &stored)?.1)))
+        let (_, cell) = element(self.header.kind, &raw[SORT_KEY_AT..], &stored)?;
+        Ok(self.shows(&cell).then(|| read(cell)))
     }
 
     /// Calls `decide` with the cell of a member, or `None` if it does not exist, and applies the change that it returns.
@@ -429,6 +432,30 @@ impl<'k> Table<'k> {
     }
 
     // --- times --------------------------------------------------------------------------------------------------------
+
+    /// Hides the expired fields of a split table from [`find`](Self::find), [`walk`](Self::walk) and scans. The table must not change.
+    pub(super) fn hide_due(&mut self, now_ms: u64) {
+        self.hidden_until = Some(now_ms);
+    }
+
+    fn shows(&self, cell: &Cell<'_>) -> bool {
+        cell.expiry.zip(self.hidden_until).is_none_or(|(expiry, now_ms)| expiry > now_ms)
+    }
+
+    /// Counts the members that are not hidden.
+    pub(super) fn shown_len(&self, ctx: &Ctx<'_>) -> Result<u64, Failure> {
+        let Some(((id, mut size), now_ms)) = self.header.split.zip(self.hidden_until) else { return self.len() };
+        let (low, high) =
+            (time_key(ctx, id, self.header.fields.unwrap_or(0), &[]), time_key(ctx, id, now_ms.saturating_add(1), &[]));
+        if let Some(hidden) = ctx.count_elements(&low, &high) {
+            return Ok(size - hidden);
+        }
+        let mut walk = ctx.elements(&low, &high, false)?;
+        while walk.next()?.is_some() {
+            size -= 1;
+        }
+        Ok(size)
+    }
 
     /// Removes up to `limit` expired fields. Returns their number.
     ///

@@ -98,7 +98,7 @@ impl<'a> Options<'a> {
             }
             examined += 1;
             last = hash;
-            if self.pattern.is_none_or(|pattern| glob::matches(pattern, member)) {
+            if table.shows(&cell) && self.pattern.is_none_or(|pattern| glob::matches(pattern, member)) {
                 found.push(member);
                 if self.values {
                     found.push(cell.value);

@@ -22,7 +22,10 @@ impl Table<'_> {
     /// # Errors
     /// The store fails. Earlier members were visited.
     pub(in crate::command) fn walk(&self, ctx: &Ctx<'_>, from: u32, visit: &mut Visit<'_>) -> Outcome {
-        self.walk_below(ctx, from, None, visit)
+        self.walk_below(ctx, from, None, &mut |hash, member, cell| match self.shows(&cell) {
+            true => visit(hash, member, cell),
+            false => ControlFlow::Continue(()),
+        })
     }
 
     /// Returns the hash before which one call of a scan for `count` members has to end, because many tombstones lie ahead of `from`.
@@ -32,7 +35,7 @@ impl Table<'_> {
         Ok(ctx.horizon(&low, &high, count)?.and_then(|raw| format::hash_of(&raw[SORT_KEY_AT..]).checked_add(1)))
     }
 
-    /// As [`walk`](Self::walk). In a split table it ends before the hash `end`.
+    /// As [`walk`](Self::walk), with hidden fields. In a split table it ends before the hash `end`.
     pub(super) fn walk_below(&self, ctx: &Ctx<'_>, from: u32, end: Option<u32>, visit: &mut Visit<'_>) -> Outcome {
         let Some((id, _)) = self.header.split else {
             let mut entries = self.entries().collect::<Result<Vec<_>, _>>()?;

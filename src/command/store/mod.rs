@@ -233,6 +233,9 @@ pub(in crate::command) trait LockedTrees: Sync {
 
     fn revert_last(&self, log: LogId);
 
+    /// Drops the repeated changes of elements among the last `count` of a log, and lowers `count`. Returns the bytes of the freed entries.
+    fn compact(&self, log: LogId, count: &mut usize) -> usize;
+
     /// Returns the number of logs that are neither committed nor reverted.
     fn open_logs(&self) -> usize;
 }

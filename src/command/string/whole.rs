@@ -9,6 +9,7 @@ use crate::command::number::parse_integer;
 use crate::command::registry::keys::{Begin, Find, KeySpec, OnKey};
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, STRING, WRITE};
 use crate::command::{Command, Failure, Outcome};
+use crate::planted;
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
@@ -163,6 +164,7 @@ impl<'a> Options<'a> {
 /// Logs a `SET` without conditions instead of the running command.
 pub(super) fn log_set(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: NewExpiry) {
     match expiry {
+        _ if !ctx.is_logged() => {}
         NewExpiry::None => ctx.instead(&[b"SET", key, value]),
         NewExpiry::Keep => ctx.instead(&[b"SET", key, value, b"KEEPTTL"]),
         NewExpiry::At(at) => ctx.instead(&[b"SET", key, value, b"PXAT", at.to_string().as_bytes()]),
@@ -229,9 +231,8 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         return Ok(());
     }
     put(ctx, key, value, expiry)?;
-    if options.comparison.is_some() {
-        log_set(ctx, key, value, expiry);
-    }
+    planted!(ctx, "cmd_first_expiry_logged" => let expiry = Options::parse(&args[3..args.len().min(5)], true).and_then(|first| first.new_expiry(ctx)).unwrap_or(expiry));
+    log_set(ctx, key, value, expiry);
     if !options.get {
         out.ok();
     }
@@ -251,6 +252,7 @@ fn setnx(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn setex(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let at = expire::parse_option(when, args[2], ctx.now_ms, ctx.command)?;
     put(ctx, args[1], args[3], NewExpiry::At(at))?;
+    log_set(ctx, args[1], args[3], NewExpiry::At(at));
     out.ok();
     Ok(())
 }
@@ -271,6 +273,7 @@ fn getdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let options = Options::parse(&args[2..], false)?;
     let key = args[1];
+    ctx.instead_nothing();
     if !reply_value(ctx, key, out)? {
         return Ok(());
     }
@@ -280,6 +283,7 @@ fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     } else if options.persist && ctx.header(key)?.is_some_and(|header| header.expiry.is_some()) {
         ctx.set_expiry(key, None)?;
         ctx.note(key, Class::Generic, "persist");
+        ctx.instead(&[b"PERSIST", key]);
     }
     Ok(())
 }

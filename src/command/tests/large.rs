@@ -22,7 +22,7 @@ fn count_elements(client: &Client) -> usize {
 }
 
 fn maintain(client: &Client) {
-    client.databases.maintain(&mut Plan::new(), client.context, 10, &mut |_| ()).unwrap();
+    client.databases.remove_expired(&mut Plan::new(), client.context, 10, &mut |_| ()).unwrap();
     assert_eq!(client.databases.check().unwrap(), Vec::<String>::new());
 }
 

@@ -148,7 +148,7 @@ proptest! {
 fn the_log_has_effects_where_commands_would_differ() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let mut client = logged(&dir, 5000);
-    let requests = "SADD s a;SPOP s;SPOP s;SET k 1 EX 10;EXPIRE k -1;SET f 1;INCRBYFLOAT f 0.5;GET f;RPUSH l x;BLPOP none l 0;\
+    let requests = "SADD s a;SPOP s;SPOP s;SET k 1 EX 5 NX EX 10;GETEX k PX 1 PX 7;EXPIRE k -1;SET f 1;INCRBYFLOAT f 0.5;GET f;RPUSH l x;BLPOP none l 0;\
                     HSET h a 1 b 2;HPEXPIRE h 1 FIELDS 1 a;SET t 1 PX 5;SADD t a;DEL none";
     for request in requests.split(';') {
         client.run(&request.split(' ').collect::<Vec<_>>());
@@ -158,7 +158,7 @@ fn the_log_has_effects_where_commands_would_differ() {
     client.run(&["APPEND", "t", "2"]);
     drop(client);
     let log = load_aof(dir.path().join("appendonlydir/appendonly.aof.1.incr.aof")).expect("a whole log");
-    let expected = "SELECT 0;SADD s a;SREM s a;SET k 1 PXAT 15000;DEL k;SET f 1;SET f 1.5 KEEPTTL;RPUSH l x;\
+    let expected = "SELECT 0;SADD s a;SREM s a;SET k 1 PXAT 15000;PEXPIREAT k 5007;DEL k;SET f 1;SET f 1.5 KEEPTTL;RPUSH l x;\
                     LPOP l;HSET h a 1 b 2;HPEXPIREAT h 5001 FIELDS 1 a;SET t 1 PXAT 5005;HDEL h a;\
                     MULTI;DEL t;APPEND t 2;EXEC";
     assert_eq!(log.iter().map(|command| command.join(" ")).collect::<Vec<_>>().join(";"), expected);
@@ -195,7 +195,7 @@ fn keys_that_made_room_are_gone_from_the_log() {
     client.databases.set_max_memory(MaxMemory { bytes: 100_000, policy, samples: 5, ..MaxMemory::default() });
     for number in 0..2000 {
         client.run(&["SET", &format!("key:{number}"), &"v".repeat(100)]);
-        let made = client.databases.evict_to_fit(client.context, 200, u64::MAX, &mut |_| {});
+        let made = client.databases.evict(client.context, 200, u64::MAX, &mut |_| {});
         assert_eq!(made.expect("room on the disk"), Eviction::Enough);
     }
     assert!(client.databases.stats().evicted_keys.load(Ordering::Relaxed) > 1000);

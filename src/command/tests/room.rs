@@ -44,7 +44,10 @@ impl Limited {
             assert_eq!(change.event, "evicted");
             evicted.push(String::from_utf8_lossy(change.key).into_owned());
         };
-        client.databases.evict_to_fit(client.context, coming, bytes_max, tell).expect("memory works")
+        client
+            .databases
+            .evict(client.context, coming, bytes_max, &mut |plan| plan.changes().for_each(|change| tell(&change)))
+            .expect("memory works")
     }
 
     /// Runs a request as the server does. Returns the reply.

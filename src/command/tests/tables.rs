@@ -194,7 +194,7 @@ proptest! {
             client.context = client.context.next();
             client.context.now_ms += 7;
             if batch.len() == 1 {
-                client.databases.maintain(&mut client.plan, client.context, 50, &mut |_| ()).expect("memory works");
+                client.databases.remove_expired(&mut client.plan, client.context, 50, &mut |_| ()).expect("memory works");
             }
         }
         model.pass(client.context.now_ms);
@@ -209,7 +209,12 @@ fn due_fields_are_removed_in_slices() {
     client.batch(&[Act::Add(Of::Hash, 0..250, false).request(), Act::Expire(0..250, 10).request()]);
     client.context.now_ms += 10;
     let mut sizes = Vec::new();
-    while client.databases.maintain(&mut client.plan, client.context, 100, &mut |_| ()).expect("memory works").more {
+    while client
+        .databases
+        .remove_expired(&mut client.plan, client.context, 100, &mut |_| ())
+        .expect("memory works")
+        .more
+    {
         sizes.push(client.only_header().split.map(|(_, size)| size));
         client.check();
     }

@@ -106,6 +106,8 @@ impl Pages {
     /// Loads the directory on first use.
     fn load(&mut self, ctx: &mut Ctx<'_>) -> Result<&mut Directory, Failure> {
         if self.directory.is_none() {
+            // A second reader would have to read all fences.
+            ctx.exclude_readers()?;
             let taken = match ctx.take_companion(self.id) {
                 Some(Companion::Directory(directory)) => directory,
                 _ => Box::new(self.read_fences(ctx)?),

@@ -84,6 +84,11 @@ impl<P: Platform> Clocks<P> {
         mono_ms::<P>().saturating_add_signed(self.offset())
     }
 
+    /// As [`now_ms`](Self::now_ms), in microseconds.
+    pub fn now_us(&self) -> u64 {
+        (P::current().now().0 / 1000).saturating_add_signed(self.offset().saturating_mul(1000))
+    }
+
     /// As [`now_ms`](Self::now_ms), or 0 until the nodes have agreed on that.
     pub(super) fn agreed_ms(&self) -> u64 {
         if self.reports.lock().is_agreed { self.now_ms() } else { 0 }

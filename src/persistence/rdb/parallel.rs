@@ -5,7 +5,7 @@
 
 use crate::base::{Error, Result};
 use crate::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex};
-use crate::persistence::value::{Content, Head, Kind, Piece, PieceError, PieceResult, StreamId, StreamState};
+use crate::persistence::value::{Content, Head, KeyUse, Kind, Piece, PieceError, PieceResult, StreamId, StreamState};
 use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
@@ -26,6 +26,7 @@ enum Call {
     Size(u64, u64),
     Offset(u64),
     Key { db: u64, key: Span, expiry: Option<u64>, kind: Kind },
+    KeyUse(KeyUse),
     EndKey,
     Text(Span),
     Item(Span),
@@ -77,6 +78,10 @@ impl Part {
             Call::Database(db) => return content.database(*db),
             Call::Size(db, keys) => {
                 content.size(*db, *keys);
+                return Ok(());
+            }
+            Call::KeyUse(used) => {
+                content.key_use(*used);
                 return Ok(());
             }
             Call::Offset(_) => return Ok(()),
@@ -170,6 +175,10 @@ impl<E: Env, R> Content for Sender<E, R> {
 
     fn offset(&mut self, offset: u64) {
         self.part.items.push(Call::Offset(offset));
+    }
+
+    fn key_use(&mut self, used: KeyUse) {
+        self.part.items.push(Call::KeyUse(used));
     }
 
     fn key(&mut self, Head { db, key, expiry, kind }: Head<'_>) -> PieceResult {

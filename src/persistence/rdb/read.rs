@@ -5,7 +5,7 @@ use super::format::{self, VALKEY_VERSION, VERSION_WITH_CHECKSUM};
 use super::input::Input;
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
-use crate::persistence::value::{Content, Head, Kind};
+use crate::persistence::value::{Content, Head, KeyUse, Kind};
 use std::path::Path;
 
 /// Attributes of the next key.
@@ -114,8 +114,9 @@ fn read_content(input: &mut Input<'_>, content: &mut dyn Content, progress: &mut
                 let (name, value) = (input.string()?, input.string()?);
                 input.explain(offset, content.about(&name, &value))?;
             }
-            format::IDLE => skip_lens(input, 1)?,
-            format::FREQUENCY => skip_bytes(input, 1)?,
+            format::IDLE => content
+                .key_use(KeyUse { idle_seconds: Some(input.len()?.try_into().unwrap_or(u32::MAX)), frequency: None }),
+            format::FREQUENCY => content.key_use(KeyUse { idle_seconds: None, frequency: Some(input.byte()?) }),
             format::LIBRARY => {
                 let code = input.string()?;
                 input.explain(offset, content.library(&code))?;

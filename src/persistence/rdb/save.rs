@@ -1,12 +1,12 @@
 //! [`Saver`]: writes a snapshot to disk, or passes it on as it grows. A file gets its name only once it is complete and durable.
 
 use super::format::{self, VERSION};
-use super::write::{Body, put_about, put_front, temporary};
+use super::write::{Body, put_about, put_front, put_key_front, temporary};
 use crate::base::checksum::Crc64;
 use crate::base::coding::put_u64;
 use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind};
-use crate::persistence::value::Shape;
+use crate::persistence::value::{KeyUse, Shape};
 use crate::planted;
 use std::path::{Path, PathBuf};
 
@@ -105,8 +105,9 @@ impl<E: Env> Saver<E> {
     }
 
     /// Starts a key, in the form that the version and the options of this snapshot ask for.
-    pub(crate) fn begin_key(&mut self, key: &[u8], expiry: Option<u64>, shape: Shape) -> Body {
-        Body::of_key_in(&mut self.out, self.version, key, expiry, shape, self.options.compresses)
+    pub(crate) fn begin_key(&mut self, key: &[u8], expiry: Option<u64>, used: KeyUse, shape: Shape) -> Body {
+        put_key_front(&mut self.out, expiry, used);
+        Body::of_key_in(&mut self.out, self.version, key, None, shape, self.options.compresses)
     }
 
     /// Writes the collected bytes once they are large enough. Call it after every few pieces.

@@ -7,7 +7,7 @@ use super::lzf;
 use super::stream;
 use crate::base::checksum::Crc64;
 use crate::base::coding::put_u64;
-use crate::persistence::value::{Kind, Piece, Shape};
+use crate::persistence::value::{KeyUse, Kind, Piece, Shape};
 use std::path::Path;
 
 /// Shorter strings are not compressed.
@@ -82,6 +82,19 @@ pub struct Body {
     stream: stream::Packer,
 }
 
+/// Appends what precedes a key: its expiry and its use.
+pub(super) fn put_key_front(out: &mut Vec<u8>, expiry: Option<u64>, used: KeyUse) {
+    if let Some(expiry) = expiry {
+        out.push(format::EXPIRY_MILLIS);
+        put_u64(out, expiry);
+    }
+    if let Some(seconds) = used.idle_seconds {
+        out.push(format::IDLE);
+        format::put_len(out, seconds.into());
+    }
+    out.extend(used.frequency.into_iter().flat_map(|count| [format::FREQUENCY, count]));
+}
+
 impl Body {
     /// Starts a key of a file, whose long strings are compressed.
     pub fn of_key(out: &mut Vec<u8>, key: &[u8], expiry: Option<u64>, shape: Shape) -> Body {
@@ -103,10 +116,7 @@ impl Body {
         compresses: bool,
     ) -> Body {
         let is_valkey = version == format::VALKEY_VERSION;
-        if let Some(expiry) = expiry {
-            out.push(format::EXPIRY_MILLIS);
-            put_u64(out, expiry);
-        }
+        put_key_front(out, expiry, KeyUse::default());
         out.push(form(&shape, is_valkey));
         put_string_as(out, key, compresses);
         Body::begin(out, shape, compresses, is_valkey)

@@ -26,13 +26,6 @@ pub(crate) enum ChannelKind {
     Shard = 2,
 }
 
-impl ChannelKind {
-    /// Returns the kind of the channel that a script's message goes to.
-    pub(crate) fn of(message: &command::Message) -> ChannelKind {
-        if message.shard { ChannelKind::Shard } else { ChannelKind::Channel }
-    }
-}
-
 /// A published message.
 #[derive(Clone, Debug)]
 pub(crate) struct Message {
@@ -43,40 +36,14 @@ pub(crate) struct Message {
 
 impl From<command::Message> for Message {
     fn from(message: command::Message) -> Message {
-        Message { kind: ChannelKind::of(&message), channel: message.channel, text: message.text }
+        let kind = if message.shard { ChannelKind::Shard } else { ChannelKind::Channel };
+        Message { kind, channel: message.channel, text: message.text }
     }
 }
 
-/// Messages about writes that are not committed yet, each with the group of slots that commits the write.
-#[derive(Debug, Default)]
-pub(crate) struct Withheld(Vec<(usize, bool, Message)>);
-
-impl Withheld {
-    /// Adds messages published by scripts and transactions.
-    pub(crate) fn messages(&mut self, group: usize, messages: impl Iterator<Item = Message>) {
-        self.0.extend(messages.map(|message| (group, false, message)));
-    }
-
-    /// Moves all messages of `other` to the end of this list.
-    pub(crate) fn append(&mut self, other: &mut Withheld) {
-        self.0.append(&mut other.0);
-    }
-
-    /// Adds a keyspace event, which only subscribers of this node receive.
-    pub(crate) fn event(&mut self, group: usize, channel: &[u8], text: &[u8]) {
-        let message = Message { kind: ChannelKind::Channel, channel: channel.to_vec(), text: text.to_vec() };
-        self.0.push((group, true, message));
-    }
-
-    /// Lists the groups whose commits the messages wait for.
-    pub(crate) fn groups(&self) -> impl Iterator<Item = usize> + '_ {
-        self.0.iter().map(|(group, ..)| *group)
-    }
-
-    /// Takes all messages, and drops those of groups that are `lost`: the outcome of their writes is unknown.
-    pub(crate) fn take<'l>(&mut self, lost: &'l [usize]) -> impl Iterator<Item = (bool, Message)> + use<'l> {
-        let all = std::mem::take(&mut self.0).into_iter();
-        all.filter(|(group, ..)| !lost.contains(group)).map(|(_, is_event, message)| (is_event, message))
+impl From<Message> for command::Message {
+    fn from(message: Message) -> command::Message {
+        command::Message { shard: message.kind == ChannelKind::Shard, channel: message.channel, text: message.text }
     }
 }
 
@@ -127,7 +94,16 @@ impl PubSub {
 
     /// Sends a message to the subscribers; returns their number.
     pub(crate) fn publish(&self, kind: ChannelKind, channel: &[u8], message: &[u8]) -> usize {
+        Self::deliver(&self.by_kind.lock(), kind, channel, message)
+    }
+
+    /// Sends messages to their subscribers, with no others between them.
+    pub(crate) fn publish_all<'m>(&self, messages: impl Iterator<Item = &'m Message>) {
         let by_kind = self.by_kind.lock();
+        messages.for_each(|Message { kind, channel, text }| _ = Self::deliver(&by_kind, *kind, channel, text));
+    }
+
+    fn deliver(by_kind: &[Listeners; 3], kind: ChannelKind, channel: &[u8], message: &[u8]) -> usize {
         let mut receivers = 0;
         if let Some(clients) = by_kind[kind as usize].get(channel) {
             let word: &[u8] = if kind == ChannelKind::Shard { b"smessage" } else { b"message" };

@@ -93,6 +93,7 @@ impl Cluster {
         fn master() -> (Option<usize>, Report);
         fn moved(u16, bool) -> String;
         fn now_ms() -> u64;
+        fn now_us() -> u64;
         fn pin_lead(usize) -> Option<(LeaderTerm, LeadPin)>;
         fn report() -> Report;
         fn share_libraries(&dyn Fn() -> Result<WriteBatch, ReplyError>) -> Result<(), ReplyError>;

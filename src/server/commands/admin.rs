@@ -5,7 +5,6 @@ use super::{Command, Flow, SYNTAX, SessionState, integer};
 use crate::command::registry::{
     ADMIN, ALLOW_BUSY, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, READONLY, SERVER, STALE, help,
 };
-use crate::env::Env;
 use crate::server::Server;
 use crate::server::table::REDIS_VERSION;
 
@@ -44,7 +43,7 @@ fn lolwut(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 }
 
 fn time(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
-    let micros = server.env.wall().0;
+    let micros = server.now_us();
     state.out.array(2);
     state.out.bulk((micros / 1_000_000).to_string().as_bytes());
     state.out.bulk((micros % 1_000_000).to_string().as_bytes());

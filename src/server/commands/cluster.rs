@@ -385,17 +385,16 @@ fn keys_in_slot(server: &Server, state: &mut SessionState, args: &[&[u8]], lists
         return state.refuse(if lists { "ERR Invalid slot or number of keys" } else { "ERR Invalid slot" });
     };
     let (context, mut found, mut keys) = (state.context(server), 0, Vec::new());
-    let walked = server.backend.patiently(part_of(slot, server.backend.groups().len()), |databases| {
-        databases.walk_slot(context, 0, slot, &mut |key| {
-            if found == count {
-                return ControlFlow::Break(());
-            }
-            found += 1;
-            if lists {
-                keys.push(key.to_vec());
-            }
-            ControlFlow::Continue(())
-        })
+    let databases = &server.backend.groups()[part_of(slot, server.backend.groups().len())];
+    let walked = databases.walk_slot(context, 0, slot, &mut |key| {
+        if found == count {
+            return ControlFlow::Break(());
+        }
+        found += 1;
+        if lists {
+            keys.push(key.to_vec());
+        }
+        ControlFlow::Continue(())
     });
     match walked {
         Err(failure) => state.out.error(failure.text().as_bytes()),

@@ -233,11 +233,13 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
             writes: None,
             times,
             may_wait: false,
-            may_queue: false,
+            turn: None,
+            locks_all: false,
+            clock: &|| server.now_us(),
             client,
             listener: None,
             tracking: &server.tracking,
-            announce: &|plan| server.publisher.announce(plan, client),
+            announce: &|plan| server.publisher.announce(group, plan, client),
             notes_reads: false,
             admits_all: true,
             principal: None,
@@ -245,10 +247,6 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
         let ran = server.backend.execute(&mut plan, run, &mut out);
         state.wrote |= ran.wrote;
         done += ran.requests;
-        match &ran.failure {
-            Some(error) => server.backend.write_failed(error),
-            None => server.publisher.withhold(&plan, group, &mut state.withheld),
-        }
     }
     out.bytes().to_vec()
 }

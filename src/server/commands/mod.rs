@@ -32,6 +32,7 @@ use std::sync::LazyLock;
 
 use crate::command;
 use crate::command::registry::{self, Registry, Spec};
+use crate::resp::Encoder;
 use crate::server::Server;
 use crate::server::table::{CommandTable, Dispatch, HandlerId};
 
@@ -101,11 +102,21 @@ pub(super) type Handler = fn(&Server, &mut SessionState, &[&[u8]]) -> Flow;
 /// The row of a session command.
 pub(super) type Command = registry::Command<Handler>;
 
-/// Finds the function of a data command of the server, which includes scripts.
+/// Finds the function that applies a request of a master. Its messages join the batch too, and so keep their place among the events.
 pub(crate) fn find_data(args: &[&[u8]]) -> Option<(command::CommandFn, &'static Spec)> {
     let command = COMMANDS.get(args[0])?.called(args).ok()?;
     match command.run {
         Dispatch::Data(run) => Some((run, command)),
+        Dispatch::Session(_) if matches!(command.name, "publish" | "spublish") => Some((publish_in_batch, command)),
         Dispatch::Session(_) => None,
     }
+}
+
+fn publish_in_batch(ctx: &mut command::Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> command::Outcome {
+    ctx.publish(command::Message {
+        shard: ctx.command == "spublish",
+        channel: args[1].to_vec(),
+        text: args[2].to_vec(),
+    });
+    Ok(())
 }

@@ -12,12 +12,13 @@ use crate::command::Context;
 use crate::resp::{Encoder, Protocol};
 use crate::server::Server;
 use crate::server::auth::{Access, Principal};
-use crate::server::clients::pubsub::{Message, Withheld};
+use crate::server::clients::pubsub::Message;
 use crate::server::clients::{Client, call};
 use crate::server::error::ReplyError;
 use crate::server::metrics::slowlog::SlowCommand;
 use crate::server::replication::master::replicas::ReplicaOptions;
 use crate::server::replication::master::sender::SyncRequest;
+use crate::server::storage::turn::{LockedOut, Turn};
 
 /// The error reply to invalid options.
 pub(crate) const SYNTAX: &str = "ERR syntax error";
@@ -60,8 +61,8 @@ pub(crate) struct SessionState {
     pub(crate) tracks: ClientTracking,
     /// Messages to publish once the running transaction is stored.
     pub(crate) messages: Option<Vec<Message>>,
-    /// In a cluster, messages of a transaction that is not committed yet.
-    pub(crate) withheld: Withheld,
+    /// The wait of the next request for its locks.
+    pub(crate) turn: Turn,
     /// The slow command that blocks the client: its arguments and its log entry.
     pub(crate) slow: Option<(Vec<Vec<u8>>, SlowCommand)>,
     /// Whether the running command has failed with an unknown outcome.
@@ -101,8 +102,8 @@ pub(crate) enum Flow {
     Elect(usize),
     /// Retry the request once this node holds a lease, or after a timeout.
     Lease,
-    /// Retry the request when its keys in this group of slots are no longer locked.
-    Queue(usize),
+    /// Retry the request when it has got its [`Turn`].
+    Queue,
 }
 
 impl SessionState {
@@ -121,7 +122,7 @@ impl SessionState {
             subscriptions: Subscriptions::default(),
             tracks: ClientTracking::default(),
             messages: None,
-            withheld: Withheld::default(),
+            turn: Turn::None,
             slow: None,
             has_unknown_outcome: false,
             seed,
@@ -207,6 +208,14 @@ impl SessionState {
     pub(crate) fn refuse(&mut self, text: impl AsRef<[u8]>) -> Flow {
         self.out.error(text);
         Flow::Continue
+    }
+
+    /// Queues a request that has not got its locks, or refuses it.
+    pub(crate) fn locked_out(&mut self, why: LockedOut) -> Flow {
+        match why {
+            LockedOut::Queued => Flow::Queue,
+            LockedOut::Busy(text) => self.refuse(text),
+        }
     }
 
     /// Replies with an error. If the outcome of the request is unknown, the session ends instead, as after such a write of data: programs

@@ -210,7 +210,7 @@ fn sunsubscribe(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Fl
 /// Publishes a message. Within a transaction, holds it until the transaction is stored.
 fn send(server: &Server, state: &mut SessionState, kind: ChannelKind, args: &[&[u8]]) -> Flow {
     let receivers = match &mut state.messages {
-        None => server.publisher.publish(kind, args[1], args[2]),
+        None => server.publisher.publish(state.client.id, kind, args[1], args[2]),
         Some(messages) => {
             messages.push(Message { kind, channel: args[1].to_vec(), text: args[2].to_vec() });
             server.pubsub.receivers(kind, args[1])

@@ -4,6 +4,8 @@
 //! all of it or nothing, also after a crash. Session commands run in order among the others. As in Redis, a command that fails does not
 //! undo the others. If the storage refuses the batch, the whole transaction fails.
 //!
+//! A script among the commands may find a further key locked. The transaction is then undone, and starts again with that lock.
+//!
 //! Source: `multi.c` of Redis 7.0, for the error texts.
 
 use std::sync::Arc;
@@ -14,22 +16,24 @@ use super::{Command, Flow, SessionState};
 use crate::command::Commit;
 use crate::command::db::{Called, CommitFailure, Eviction, Executed, WatchFlag, WatchedKey};
 use crate::command::registry::{
-    ALLOW_BUSY, DENYOOM, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, REACHES, SKIP_SLOWLOG, STALE, TRANSACTIONS, WRITE,
+    ALLOW_BUSY, DENYOOM, FAST, Keys, LOADING, NO_MULTI, NOSCRIPT, REACHES, SKIP_SLOWLOG, STALE, TRANSACTIONS, WHOLE,
+    WRITE,
 };
 use crate::command::slot::slot;
-use crate::command::{Context, Databases, Failure, Plan};
+use crate::command::{Context, Failure, Plan};
 use crate::env::Env;
 use crate::planted;
 use crate::server::Server;
-use crate::server::clients::pubsub::Message;
 use crate::server::host::HostEnv;
 use crate::server::metrics::stats::Calls;
 use crate::server::script::{Scripts, changes_data};
-use crate::server::storage::backend::retry_until_done;
 use crate::server::table::{Dispatch, Registered};
 use crate::server::user::selector::Denial;
 
 const FLAGS: u32 = NOSCRIPT | LOADING | STALE | FAST | ALLOW_BUSY;
+/// The session commands that a transaction may execute twice.
+const REPEATABLE: [&str; 9] =
+    ["echo", "info", "ping", "publish", "script|exists", "script|load", "select", "spublish", "time"];
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
@@ -149,16 +153,19 @@ fn watch(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     if state.queue.is_some() {
         return state.refuse("ERR WATCH inside MULTI is not allowed");
     }
+    let (databases, mut plan) = (&server.backend.groups()[state.group], Plan::new());
+    args[1..].iter().for_each(|key| plan.add_key(key));
+    let mut batch = match state.turn.hold(databases, &mut plan) {
+        Ok(held) => databases.begin_with(held, &mut plan, state.context(server)),
+        Err(why) => return state.locked_out(why),
+    };
     for key in &args[1..] {
-        let context = state.context(server);
         let watching = &mut state.watching;
         if watching.keys.iter().any(|watched| watched.db == state.db && watched.key == *key) {
             continue;
         }
         watching.group = state.group;
-        let watch =
-            |databases: &Databases<HostEnv>| databases.watch(&mut Plan::new(), context, state.db, key, &watching.watch);
-        match server.backend.patiently(state.group, watch) {
+        match batch.watch(state.db, key, &watching.watch) {
             Ok(watched) => {
                 watching.keys.push(watched);
                 let count = watching.keys.len();
@@ -186,7 +193,7 @@ pub(crate) fn forget(server: &Server, state: &mut SessionState) {
     let Watching { watch, keys, group } = std::mem::take(&mut state.watching);
     if !keys.is_empty() {
         state.client.notes(|notes| notes.watched = 0);
-        server.backend.patiently(group, |databases| databases.unwatch(&keys, &watch));
+        server.backend.groups()[group].unwatch(&keys, &watch);
     }
 }
 
@@ -197,16 +204,31 @@ fn exec(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         return state.refuse("EXECABORT Transaction discarded because of previous errors.");
     }
     let flow = execute(server, state, &queue);
-    forget(server, state);
+    match flow {
+        Flow::Queue => state.queue = Some(queue),
+        _ => forget(server, state),
+    }
     flow
 }
 
-/// Adds the locks that EXEC needs for a queue.
-pub(crate) fn add_locks(plan: &mut Plan, state: &SessionState, queue: &Queue) {
+fn may_reach(requests: &[(&'static Registered, Vec<&[u8]>)]) -> bool {
+    requests.iter().any(|(command, _)| command.has(REACHES))
+}
+
+/// Adds the locks that a transaction needs.
+fn add_locks(plan: &mut Plan, state: &SessionState, requests: &[(&'static Registered, Vec<&[u8]>)]) {
     plan.add_watched(&state.watching.keys);
-    for (command, args) in queue.requests().filter(|(command, _)| matches!(command.run, Dispatch::Data(_))) {
-        plan.add(command, &args);
-        if command.has(REACHES) {
+    let may_start_again = may_reach(requests);
+    for (command, args) in requests {
+        let needs_all = match command.run {
+            Dispatch::Data(_) => {
+                plan.add(command, args);
+                command.has(WHOLE)
+            }
+            Dispatch::Session(_) => may_start_again && !REPEATABLE.contains(&command.name),
+        };
+        planted!(HostEnv, "cmd_listing_unlocked" => let needs_all = false);
+        if needs_all {
             plan.add_all();
         }
     }
@@ -217,7 +239,7 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     plan.note_reads(state.tracks.notes_reads());
     plan.only_looks(state.only_looks);
     plan.guard(state.principal.clone());
-    add_locks(&mut plan, state, queue);
+    add_locks(&mut plan, state, &requests);
     if let Some(refusal) = server.backend.groups()[state.group].write_refusal()
         && requests
             .iter()
@@ -230,13 +252,21 @@ fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     if room.made == Eviction::Nothing && requests.iter().any(|(command, _)| command.has(DENYOOM)) {
         return state.refuse(format!("EXECABORT Transaction discarded because of: {}", Failure::OUT_OF_MEMORY.text()));
     }
-    let flow = retry_until_done(&mut plan, |plan| attempt(server, state, &requests, plan, context));
+    if room.locks_all {
+        plan.add_all();
+    }
+    let flow = loop {
+        match attempt(server, state, &requests, &mut plan, context) {
+            Some(flow) => break flow,
+            None => plan.widen(),
+        }
+    };
     server.memory.evict_after(context, room);
     let flushes = requests.iter().any(|(command, _)| command.name == "flushall");
     if flow == Flow::Continue && server.saves.has_to_save(&plan, flushes) { Flow::Run(Task::Emptied) } else { flow }
 }
 
-/// Executes the requests of a transaction. Returns `None`, with nothing changed, if a script among them needs all databases or more time.
+/// Executes the requests of a transaction. Returns `None`, with nothing changed, if a script among them needs more locks.
 fn attempt(
     server: &Server,
     state: &mut SessionState,
@@ -244,12 +274,14 @@ fn attempt(
     plan: &mut Plan,
     context: Context,
 ) -> Option<Flow> {
-    let held = match server.backend.hold(state.group, plan) {
+    let databases = &server.backend.groups()[state.group];
+    let held = match state.turn.hold(databases, plan) {
         Ok(held) => held,
-        Err(text) => return Some(state.refuse(text)),
+        Err(why) => return Some(state.locked_out(why)),
     };
     state.gather();
-    let mut batch = server.backend.groups()[state.group].begin_with(held, plan, context);
+    let mut batch = databases.begin_with(held, plan, context);
+    batch.read_clock(may_reach(requests), &|| server.now_us());
     // Memory for the whole transaction was checked before, so do not stop halfway.
     batch.admit_all();
     batch.begin_transaction();
@@ -272,9 +304,6 @@ fn attempt(
                     (state.db, state.messages) = (db, None);
                     return None;
                 }
-                if let Some(messages) = &mut state.messages {
-                    messages.extend(batch.take_messages().into_iter().map(Message::from));
-                }
             }
             Dispatch::Session(handler) => match super::COMMANDS.run(handler, server, state, args) {
                 Flow::Continue => {}
@@ -282,29 +311,26 @@ fn attempt(
                 other => flow = other,
             },
         }
+        state.messages.iter_mut().flat_map(std::mem::take).for_each(|message| batch.publish(message.into()));
         let mut one = Calls::default();
         one.count(state.out.errors() > errors, server.env.now().since(began), server.stats.histograms());
         calls.push((command.name, one));
         called.push(batch.take_called());
     }
     note(server, state, requests, &calls, &called);
-    batch.serve_after(0, calls.iter().map(|(_, calls)| calls.time).sum());
+    // Keys that have expired meanwhile serve no blocked client.
+    batch.read_clock(false, &|| server.now_us());
+    batch.serve(0);
     server.tracking.read(state.client.id, batch.take_reads());
     let has_write = batch.has_write();
-    let committed = batch.commit_telling(|plan| server.publisher.announce(plan, state.client.id));
-    conclude(server, state, plan, committed, has_write);
+    let committed = batch.commit_telling(|plan| server.publisher.announce(state.group, plan, state.client.id));
+    conclude(server, state, committed, has_write);
     Some(flow)
 }
 
-/// Publishes the messages of a transaction that is committed, or else replaces its reply by the error.
-fn conclude(
-    server: &Server,
-    state: &mut SessionState,
-    plan: &Plan,
-    committed: Result<Commit, CommitFailure>,
-    has_write: bool,
-) {
-    let messages = state.messages.take().unwrap_or_default();
+/// Records the write of a transaction, or replaces its reply by the error.
+fn conclude(server: &Server, state: &mut SessionState, committed: Result<Commit, CommitFailure>, has_write: bool) {
+    state.messages = None;
     match committed {
         Ok(commit) => {
             state.syncs |= has_write && server.settings.syncs_always();
@@ -312,8 +338,6 @@ fn conclude(
                 state.wrote = true;
                 server.backend.write_succeeded();
             }
-            server.publisher.withhold(plan, state.group, &mut state.withheld);
-            publish(server, state, messages);
         }
         Err(failure) => {
             server.backend.write_failed(failure.error());
@@ -358,16 +382,6 @@ fn note(
         observe::executed(server, state, &Execution { command, args, took: calls.time, called, waits: false });
     }
     server.stats.count(state.client.id, calls, Vec::new());
-}
-
-/// Publishes the messages of a transaction, in a cluster once it is committed.
-fn publish(server: &Server, state: &mut SessionState, messages: Vec<Message>) {
-    if server.cluster.is_some() {
-        return state.withheld.messages(state.group, messages.into_iter());
-    }
-    for Message { kind, channel, text } in messages {
-        server.publisher.publish(kind, &channel, &text);
-    }
 }
 
 /// Returns the command that a request calls. The error is the reply if there is none.

@@ -14,13 +14,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicPtr, Ordering};
 
 use mlua::ffi::{self, lua_CFunction, lua_State};
-use mlua::{Function, IntoLuaMulti, LightUserData, Lua, Table};
+use mlua::{Function, HookTriggers, IntoLuaMulti, LightUserData, Lua, Table, VmState};
 
 use super::api::error_table;
 use super::reply::{self, ReplyWriter};
 use super::stack::{Item, Stack};
 use super::vm::{Control, ErrorReply, raise};
+use crate::env::{Env, Mono};
 use crate::resp::{Encoder, spell};
+use crate::server::host::HostEnv;
 
 /// The arguments of a call, or the error reply if they are none.
 pub(super) type Words<'a, 'w> = Result<&'a mut [&'w [u8]], &'static str>;
@@ -34,6 +36,9 @@ pub(super) trait Host {
 
     /// Replies whether the client may send a request.
     fn check(&mut self, words: Words<'_, '_>, out: &mut Encoder) -> Result<(), CallError>;
+
+    /// Learns that the script still runs at this time.
+    fn note_time(&mut self, _now: Mono) {}
 }
 
 /// Why a call has no reply.
@@ -82,7 +87,7 @@ fn with_words<R>(stack: &Stack, take: impl FnOnce(Words<'_, '_>) -> R) -> R {
             Item::Text(text) => words.push(text),
             Item::Number(number) => {
                 let whole = Some(number as i64).filter(|whole| *whole < i64::MAX);
-                let whole = whole.filter(|whole| (*whole as f64).to_bits() == number.to_bits());
+                let whole = whole.filter(|whole| *whole as f64 == number);
                 numbers.push((words.len(), whole.map_or_else(|| spell(number), |whole| whole.to_string())));
                 words.push(&[]);
             }
@@ -142,6 +147,24 @@ impl HostSlot {
         // SAFETY: these are the upvalues of `watched`.
         let watch = |lua: &Lua, upvalues: (Function, Table, Function)| unsafe { closure(lua, watched, upvalues) };
         host.raw_set("watch", lua.create_function(watch)?)
+    }
+
+    /// Sets the hook of the slot's state. After so many `instructions` it passes the time to the host, and to `check`.
+    pub(super) fn set_hook(
+        self: &Arc<Self>,
+        lua: &Lua,
+        instructions: u32,
+        check: impl Fn(&Lua, Mono) -> mlua::Result<VmState> + Send + 'static,
+    ) -> mlua::Result<()> {
+        let slot = self.clone();
+        lua.set_global_hook(HookTriggers::new().every_nth_instruction(instructions), move |lua, _| {
+            let now = HostEnv.now();
+            // SAFETY: Lua runs the hook between two instructions, when no other function uses the invocation.
+            if let Some(running) = unsafe { slot.running() } {
+                running.host.note_time(now);
+            }
+            check(lua, now)
+        })
     }
 
     /// Calls `run`, which runs a script. Meanwhile the functions use `invocation`.

@@ -14,9 +14,9 @@
 //! | [`api`], [`reply`] | the table `redis`; replies as Lua values |
 //! | [`json`], [`msgpack`], [`pack`], [`bits`] | `cjson`, `cmsgpack`, `struct`, `bit` |
 //!
-//! **A script that runs long** is undone after 10 ms. It then begins again on a thread where it blocks only clients that need its locks:
-//! see [`Databases::hold_long`](crate::command::Databases::hold_long). Those clients wait for at most `busy-reply-threshold`, and then get
-//! the error BUSY. `SCRIPT KILL` can end a script even after it has written, because none of its changes is stored yet.
+//! **A script that runs long** passes the other sessions to another thread after 10 ms, so it blocks only clients that need its locks. Those
+//! wait until it has run for `busy-reply-threshold`, and then get the error BUSY. `SCRIPT KILL` can end a script even after it has written,
+//! because none of its changes is stored yet.
 
 mod api;
 mod bits;
@@ -51,6 +51,8 @@ use vm::{Control, End, Vm};
 
 /// The most idle Lua states to keep.
 const IDLE_MAX: usize = 64;
+/// The idle states that stay although no script has used them since the last collection of garbage.
+const IDLE_MIN: usize = 2;
 
 /// A call of a session command for which there is no session: by a script, or by a master. It has all rights.
 pub(crate) struct GuestCall<'c> {
@@ -146,10 +148,19 @@ impl Scripts {
         self.threshold_ms.store(threshold.as_millis() as u64, Ordering::Relaxed);
     }
 
+    fn threshold(&self) -> Duration {
+        Duration::from_millis(self.threshold_ms.load(Ordering::Relaxed).max(1))
+    }
+
+    /// Returns the time before a script can have run for `busy-reply-threshold`.
+    pub(super) fn time_until_busy(&self) -> Duration {
+        let longest = self.running.lock().iter().map(|run| HostEnv.now().since(run.since)).max();
+        self.threshold().saturating_sub(longest.unwrap_or_default())
+    }
+
     /// Returns the BUSY error if a script has run for longer than `busy-reply-threshold`.
     pub(super) fn busy(&self) -> Option<&'static str> {
-        let threshold = Duration::from_millis(self.threshold_ms.load(Ordering::Relaxed).max(1));
-        let now = HostEnv.now();
+        let (threshold, now) = (self.threshold(), HostEnv.now());
         let running = self.running.lock();
         running.iter().find(|run| now.since(run.since) >= threshold).map(|run| run.busy_text())
     }
@@ -218,10 +229,26 @@ impl Scripts {
         idle + self.running.lock().iter().map(|run| run.control.held_bytes()).sum::<usize>()
     }
 
+    /// Returns the memory that [`collect_garbage`](Self::collect_garbage) would not free in time, in bytes.
+    pub(super) fn lasting_bytes(&self) -> usize {
+        self.idle.lock().iter().rev().take(IDLE_MIN).map(Vm::live_bytes).sum()
+    }
+
+    /// Frees the garbage of idle states, and the states that are no longer needed.
+    pub(super) fn collect_garbage(&self) {
+        let mut idle = self.idle.lock();
+        let spare = idle.len().saturating_sub(IDLE_MIN);
+        let unused: Vec<Vm> = idle.extract_if(..spare, |vm| !std::mem::take(&mut vm.was_used)).collect();
+        let littered: Vec<Vm> = idle.extract_if(.., |vm| vm.has_garbage()).collect();
+        drop((idle, unused));
+        littered.into_iter().filter_map(|vm| vm.collected().ok()).for_each(|vm| self.keep(vm));
+    }
+
     /// Returns a state to the pool, if it can be reused.
-    pub(crate) fn keep(&self, vm: Vm) {
+    pub(crate) fn keep(&self, mut vm: Vm) {
         let mut idle = self.idle.lock();
         if idle.len() < IDLE_MAX && vm.is_reusable() {
+            vm.was_used = true;
             idle.push(vm);
         }
     }

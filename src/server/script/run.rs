@@ -1,7 +1,7 @@
 //! The commands that run scripts, and `redis.call`, which runs commands for scripts.
 //!
 //! **Invariants:** a call that fails is undone alone. A script that fails is undone as a whole. A script cannot use `pcall` to catch the
-//! end that a locked key, the time limit or `SCRIPT KILL` forces on it.
+//! end that a locked key or `SCRIPT KILL` forces on it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +13,7 @@ use super::body::Body;
 use super::host::{CallError, Given, Host, Invocation, Words};
 use super::vm::{Control, End, ScriptLine, Vm, text_of};
 use super::{GuestCall, Running, Scripts, has_side_effects, sha1};
-use crate::command::db::{Called, Ctx, Message};
+use crate::command::db::{Called, Ctx};
 use crate::command::registry::{
     self, BLOCKING, Keys, NO_MANDATORY_KEYS, NOSCRIPT, REACHES, READONLY, SCRIPTING, SKIP_MONITOR, STALE, WRITE,
 };
@@ -21,8 +21,7 @@ use crate::command::{self, Failure, Outcome};
 use crate::env::{Env, Mono};
 use crate::planted;
 use crate::resp::{Encoder, Protocol};
-use crate::server::clients::pubsub::ChannelKind;
-use crate::server::host::HostEnv;
+use crate::server::host::{self, HostEnv, Runtime};
 use crate::server::table::{Dispatch, HandlerId, Registered};
 
 type Command = registry::Command<command::CommandFn>;
@@ -49,8 +48,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key_flags(&["RO access"]),
 ];
 
-/// The time limit of a script while other sessions wait for its thread.
-const HURRIED: Duration = Duration::from_millis(10);
+/// After this time a script passes the other sessions to another thread, and can be killed.
+const LONG: Duration = Duration::from_millis(10);
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const WRITES: &str = "ERR Write commands are not allowed from read-only scripts.";
 const NO_MEMORY: Failure =
@@ -177,13 +176,13 @@ impl Drop for Listed<'_> {
 }
 
 impl<'s> Listed<'s> {
-    fn new(scripts: &'s Scripts, vm: &Vm, task: &Task<'_>) -> Listed<'s> {
+    fn new(scripts: &'s Scripts, control: &Arc<Control>, task: &Task<'_>) -> Listed<'s> {
         let run = Arc::new(Running {
             name: task.name.to_owned(),
             request: task.args.iter().map(|arg| arg.to_vec()).collect(),
             is_function: task.named,
-            since: HostEnv.now(),
-            control: vm.control.clone(),
+            since: control.began(),
+            control: control.clone(),
         });
         scripts.running.lock().push(run.clone());
         Listed(scripts, run)
@@ -193,27 +192,26 @@ impl<'s> Listed<'s> {
 fn run(ctx: &mut Ctx<'_>, scripts: &Scripts, vm: Vm, task: &Task<'_>, out: &mut Encoder) -> Outcome {
     let mark = ctx.mark();
     let db = ctx.db();
-    vm.begin(ctx.random(), (!ctx.has_time()).then_some(HURRIED));
-    let listed = ctx.has_time().then(|| Listed::new(scripts, &vm, task));
-    let (start, control) = (out.len(), &*vm.control);
-    let mut calls = Calls { ctx, scripts, control, reads: task.reads, end: None };
+    vm.begin(ctx.random(), None);
+    let (start, control) = (out.len(), &vm.control);
+    let mut calls = Calls { ctx, scripts, control, task, listed: None, yields_after: LONG, end: None };
     let ran = vm.run(&task.function, Invocation::new(&mut calls, control, task.given, out), task.named);
+    let Calls { ctx, end, listed, .. } = calls;
     drop(listed);
-    let Calls { ctx, end, .. } = calls;
     ctx.select(db);
     let outcome = match (end, control.why()) {
         (None, End::No) => finish(scripts, vm, task, ran),
-        (None, End::Killed) => {
+        (None, _) => {
             let text = "ERR Script killed by user with SCRIPT KILL...".to_owned();
             Err(failed(task.name, text, control.location()))
         }
-        (end, _) => {
+        (Some(end), _) => {
             drop(ran);
             // It runs again. A function may have changed variables of its library, so that gets another state.
             if !task.named && vm.reset_hook().is_ok() {
                 scripts.keep(vm);
             }
-            Err(end.unwrap_or_else(|| ctx.want_time()))
+            Err(end)
         }
     };
     outcome.inspect_err(|_| {
@@ -256,18 +254,23 @@ fn failed(name: &str, text: String, location: Option<ScriptLine>) -> Failure {
 }
 
 /// The state behind `redis.call` while a script runs.
-struct Calls<'a, 'c, 'v> {
+struct Calls<'a, 'c, 's, 'v> {
     ctx: &'a mut Ctx<'c>,
-    scripts: &'v Scripts,
-    control: &'v Control,
-    reads: bool,
+    scripts: &'s Scripts,
+    control: &'v Arc<Control>,
+    task: &'v Task<'v>,
+    listed: Option<Listed<'s>>,
+    /// The running time at which it next offers its sessions to another thread.
+    yields_after: Duration,
     /// The failure that forces the script to end, if a call met one.
     end: Option<Failure>,
 }
 
-impl Host for Calls<'_, '_, '_> {
+impl Host for Calls<'_, '_, '_, '_> {
     fn call(&mut self, words: Words<'_, '_>, out: &mut Encoder) -> Result<(), CallError> {
         let began = HostEnv.now();
+        self.note_time(began);
+        self.ctx.compact_undo();
         if self.end.is_some() || self.control.is_over(began) {
             return Err(CallError::Ended);
         }
@@ -277,6 +280,16 @@ impl Host for Calls<'_, '_, '_> {
             (Ok(()), []) => Err(CallError::Reply(NOT_ALLOWED.into())),
             (Err(_), _) if self.end.is_some() => Err(CallError::Ended),
             (outcome, _) => outcome.map_err(CallError::Reply),
+        }
+    }
+
+    fn note_time(&mut self, now: Mono) {
+        let time = now.since(self.control.began());
+        if time >= self.yields_after {
+            self.listed.get_or_insert_with(|| Listed::new(self.scripts, self.control, self.task));
+            // The runtime may have had no thread for them, so the offer is repeated.
+            host::Host::yield_thread();
+            self.yields_after = 2 * time;
         }
     }
 
@@ -296,7 +309,7 @@ impl Host for Calls<'_, '_, '_> {
     }
 }
 
-impl Calls<'_, '_, '_> {
+impl Calls<'_, '_, '_, '_> {
     fn execute(&mut self, args: &mut [&[u8]], began: Mono, out: &mut Encoder) -> Result<(), Vec<u8>> {
         let unknown = || b"ERR Unknown Redis command called from script".to_vec();
         let found = self.scripts.names.find(args).ok_or_else(unknown)?;
@@ -312,7 +325,7 @@ impl Calls<'_, '_, '_> {
         if let Some(rights) = rights {
             rights.check_call(command, args)?;
         }
-        if self.reads && (command.has(WRITE) || has_side_effects(command.name)) {
+        if self.task.reads && (command.has(WRITE) || has_side_effects(command.name)) {
             return Err(WRITES.into());
         }
         let db = self.ctx.db();
@@ -341,8 +354,8 @@ impl Calls<'_, '_, '_> {
             Dispatch::Session(_) if command.name == "time" => {
                 // All calls of a script see the same time, which also decides which keys have expired.
                 out.array(2);
-                out.bulk((self.ctx.now_ms / 1000).to_string().as_bytes());
-                out.bulk((self.ctx.now_ms % 1000 * 1000).to_string().as_bytes());
+                out.bulk((self.ctx.now_us() / 1_000_000).to_string().as_bytes());
+                out.bulk((self.ctx.now_us() % 1_000_000).to_string().as_bytes());
                 Ok(())
             }
             Dispatch::Session(handler) => self.ask_session(command, handler, args, out),
@@ -361,10 +374,7 @@ impl Calls<'_, '_, '_> {
         let (client, db) = (self.scripts.client.clone(), self.ctx.db());
         let mut call = GuestCall { handler, args, client, db, messages: Some(Vec::new()), out };
         self.scripts.sessions().ok_or_else(ends)?.call(&mut call);
-        for message in call.messages.unwrap_or_default() {
-            let shard = message.kind == ChannelKind::Shard;
-            self.ctx.publish(Message { shard, channel: message.channel, text: message.text });
-        }
+        call.messages.into_iter().flatten().for_each(|message| self.ctx.publish(message.into()));
         self.ctx.select(call.db);
         Ok(())
     }

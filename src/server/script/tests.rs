@@ -54,11 +54,13 @@ impl Client {
                     writes: None,
                     times: &mut Vec::new(),
                     may_wait: false,
-                    may_queue: false,
+                    turn: None,
+                    locks_all: false,
+                    clock: &|| context.now_ms * 1000,
                     client: 0,
                     listener: None,
                     tracking: &self.server.tracking,
-                    announce: &|plan| self.server.publisher.announce(plan, 0),
+                    announce: &|plan| self.server.publisher.announce(0, plan, 0),
                     notes_reads: false,
                     admits_all: false,
                     principal: None,
@@ -66,7 +68,6 @@ impl Client {
                 let mut plan = Plan::new();
                 let ran = self.server.backend.execute(&mut plan, run, &mut self.state.out);
                 assert_eq!(ran.requests, 1);
-                self.server.publisher.withhold(&plan, 0, &mut self.state.withheld);
             }
         }
         std::mem::take(self.state.out.buffer())
@@ -132,6 +133,20 @@ async fn values_become_replies() {
     }
     let nested = client.eval("local t = {} t[1] = t return t");
     assert!(nested.contains("-ERR reached lua stack limit"), "{nested}");
+}
+
+#[tokio::test]
+async fn a_negative_zero_is_passed_on_as_zero() {
+    assert_eq!(Client::start().eval("return redis.call('INCRBY', 'k', -tonumber('0'))"), ":0");
+}
+
+#[tokio::test]
+async fn the_garbage_of_a_script_is_freed_and_never_counts() {
+    let mut client = Client::start();
+    client.eval("local rows = {} for i = 1, 30000 do rows[i] = {i} end");
+    assert!(client.server.scripts.lasting_bytes() < 500_000);
+    client.server.scripts.collect_garbage();
+    assert!(client.server.scripts.held_bytes() < 500_000);
 }
 
 #[tokio::test]
@@ -390,7 +405,7 @@ async fn what_ends_a_script_is_told_apart() {
     vm.begin(1, Some(std::time::Duration::ZERO));
     let began = StdEnv.now();
     while StdEnv.now() == began {}
-    assert!(vm.control.is_over(StdEnv.now()) && vm.control.why() == End::Again);
+    assert!(vm.control.is_over(StdEnv.now()) && vm.control.why() == End::TimedOut);
 }
 
 const LIBRARY: &str = "#!lua name=lib

@@ -27,6 +27,8 @@ use crate::server::host::{HostEnv, Mutex};
 const MEMORY_BYTES_MAX: usize = 256 << 20;
 /// A state that holds more bytes than this after a script is discarded.
 const KEPT_BYTES_MAX: usize = 16 << 20;
+/// An idle state may keep so much garbage.
+const GARBAGE_BYTES_MAX: usize = 256 << 10;
 /// Compiled scripts that a state caches.
 const COMPILED_MAX: usize = 1000;
 /// Stack levels to search for the script's position.
@@ -38,8 +40,8 @@ const HOOK_INSTRUCTIONS: u32 = 100_000;
 pub(super) enum End {
     /// It may continue.
     No,
-    /// It must be executed again, because it takes long or needs another lock.
-    Again,
+    /// It has exceeded its time limit.
+    TimedOut,
     /// `SCRIPT KILL` or the shutdown ends it.
     Killed,
 }
@@ -97,6 +99,10 @@ impl Control {
         self.random.store(seed, Ordering::Relaxed);
     }
 
+    pub(super) fn began(&self) -> Mono {
+        Mono(self.began.load(Ordering::Relaxed))
+    }
+
     /// Ends the script at its next check.
     pub(super) fn end(&self, why: End) {
         self.end.store(why as u8, Ordering::Release);
@@ -105,7 +111,7 @@ impl Control {
     pub(super) fn why(&self) -> End {
         match self.end.load(Ordering::Acquire) {
             0 => End::No,
-            1 => End::Again,
+            1 => End::TimedOut,
             _ => End::Killed,
         }
     }
@@ -113,11 +119,8 @@ impl Control {
     /// Checks the time limit. Returns true if the script has to end.
     pub(super) fn is_over(&self, now: Mono) -> bool {
         let time = self.time.load(Ordering::Relaxed);
-        if self.why() == End::No && time < u64::MAX {
-            let began = Mono(self.began.load(Ordering::Relaxed));
-            if now.since(began) > Duration::from_nanos(time) {
-                self.end(End::Again);
-            }
+        if self.why() == End::No && time < u64::MAX && now.since(self.began()) > Duration::from_nanos(time) {
+            self.end(End::TimedOut);
         }
         self.why() != End::No
     }
@@ -292,6 +295,10 @@ pub(crate) struct Vm {
     compiled: Map<String, Function>,
     /// The libraries that have run in this state, by address, with the code of their functions.
     pub(super) functions: Map<usize, (Arc<Library>, Functions)>,
+    /// Whether a script has run since the pool last looked for states to drop.
+    pub(super) was_used: bool,
+    /// Its memory after the last full collection of garbage.
+    collected_bytes: usize,
 }
 
 impl Vm {
@@ -313,6 +320,8 @@ impl Vm {
             globals: made.raw_get("globals")?,
             run: made.raw_get("run")?,
             load: made.raw_get("load")?,
+            was_used: false,
+            collected_bytes: lua.used_memory(),
             lua,
             control,
             host: slot,
@@ -327,9 +336,9 @@ impl Vm {
     pub(super) fn reset_hook(&self) -> mlua::Result<()> {
         let watched = self.control.clone();
         *watched.location.lock() = None;
-        self.lua.set_global_hook(HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS), move |lua, _| {
+        self.host.set_hook(&self.lua, HOOK_INSTRUCTIONS, move |lua, now| {
             watched.held.store(lua.used_memory(), Ordering::Relaxed);
-            if watched.is_over(HostEnv.now()) { Err(raise(lua, &watched)) } else { Ok(VmState::Continue) }
+            if watched.is_over(now) { Err(raise(lua, &watched)) } else { Ok(VmState::Continue) }
         })
     }
 
@@ -374,6 +383,26 @@ impl Vm {
     /// Returns the memory of the state in bytes.
     pub(super) fn held_bytes(&self) -> usize {
         self.lua.used_memory()
+    }
+
+    /// Returns the memory of the state without the garbage that is due to be collected.
+    pub(super) fn live_bytes(&self) -> usize {
+        self.held_bytes().min(self.collected_bytes + GARBAGE_BYTES_MAX)
+    }
+
+    pub(super) fn has_garbage(&self) -> bool {
+        self.live_bytes() < self.held_bytes()
+    }
+
+    /// Returns the state without its garbage.
+    pub(super) fn collected(self) -> mlua::Result<Vm> {
+        // Each cycle only halves the table of strings, and Lua's buffer.
+        let mut before = usize::MAX;
+        while self.held_bytes() + GARBAGE_BYTES_MAX / 8 < before {
+            before = self.held_bytes();
+            self.lua.gc_collect()?;
+        }
+        Ok(Vm { collected_bytes: self.held_bytes(), ..self })
     }
 
     /// Returns true if the state is unchanged, and small enough to keep.

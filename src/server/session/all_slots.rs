@@ -17,7 +17,6 @@ use crate::command::Plan;
 use crate::command::number::parse_cursor;
 use crate::resp::Encoder;
 use crate::server::Server;
-use crate::server::clients::pubsub::Withheld;
 use crate::server::commands::SessionState;
 use crate::server::storage::backend::CommandRun;
 use crate::server::table::request::Request;
@@ -30,12 +29,11 @@ pub(super) fn execute(
     request: &Request,
     args: &[&[u8]],
     groups: &[usize],
-    withheld: &mut Withheld,
 ) -> bool {
     let mut wrote = false;
     let mut ask = |state: &mut SessionState, group: usize| {
         let mut out = Encoder::new(state.out.protocol);
-        wrote |= execute_in(server, state, plan, request, args, (group, withheld), &mut out);
+        wrote |= execute_in(server, state, plan, request, args, group, &mut out);
         out.bytes().to_vec()
     };
     let reply = match request.command.map(|command| command.name) {
@@ -68,7 +66,7 @@ fn execute_in(
     plan: &mut Plan,
     request: &Request,
     args: &[&[u8]],
-    (group, withheld): (usize, &mut Withheld),
+    group: usize,
     out: &mut Encoder,
 ) -> bool {
     let client = state.client.id;
@@ -81,21 +79,18 @@ fn execute_in(
         writes: None,
         times: &mut Vec::<Duration>::new(),
         may_wait: false,
-        may_queue: false,
+        turn: None,
+        locks_all: false,
+        clock: &|| server.now_us(),
         client,
         listener: None,
         tracking: &server.tracking,
-        announce: &|plan| server.publisher.announce(plan, client),
+        announce: &|plan| server.publisher.announce(group, plan, client),
         notes_reads: false,
         admits_all: true,
         principal: None,
     };
-    let ran = server.backend.execute(plan, run, out);
-    match &ran.failure {
-        Some(error) => server.backend.write_failed(error),
-        None => server.publisher.withhold(plan, group, withheld),
-    }
-    ran.wrote
+    server.backend.execute(plan, run, out).wrote
 }
 
 /// Chooses an index with a probability in proportion to its weight.

@@ -29,7 +29,6 @@ use crate::env::Env;
 use crate::planted;
 use crate::resp::Encoder;
 use crate::server::Server;
-use crate::server::clients::pubsub::Withheld;
 use crate::server::cluster::Cluster;
 use crate::server::cluster::view::LeaseState;
 use crate::server::commands::{SessionState, integer, transaction};
@@ -133,8 +132,6 @@ pub(super) struct PendingReplies {
     pins: Vec<LeadPin>,
     /// The slots of all admitted requests.
     slots: Vec<u16>,
-    /// Messages to publish when the replies leave.
-    pub(super) withheld: Withheld,
 }
 
 fn refuse<T>(text: impl Into<String>) -> Result<T, RouteError> {
@@ -450,8 +447,11 @@ impl PendingReplies {
         waiting: &mut Option<BlockedRequest>,
     ) -> bool {
         let Some(cluster) = &server.cluster else { return true };
-        planted!(HostEnv, "cluster_event_before_commit" => server.publisher.release(&mut self.withheld, &[]));
-        let lost = if self.replies.is_empty() { Vec::new() } else { cluster.confirm_writes(&self.leads).await };
+        let lost = if self.replies.is_empty() {
+            Vec::new()
+        } else {
+            server.publisher.confirm(cluster, &self.leads, state.client.id).await
+        };
         self.pins.clear();
         let is_unknown = self.replies.iter().any(|reply| reply.wrote && lost.contains(&reply.group));
         let ends = cluster.has_one_group();
@@ -459,7 +459,6 @@ impl PendingReplies {
             // Wait for the new leader, which the replies name.
             cluster.wait_for_leaders(&lost).await;
         }
-        server.publisher.release(&mut self.withheld, &lost);
         let has_tls = state.client.has_tls();
         let mut goes_on =
             lost.is_empty() || self.correct(&mut state.out, &lost, ends, &|slot| cluster.moved(slot, has_tls));

@@ -25,18 +25,17 @@ use crate::server::Server;
 use crate::server::commands::observe::{self, Execution};
 use crate::server::commands::state::Replies;
 use crate::server::commands::task::Task;
-use crate::server::commands::{COMMANDS, Flow, SessionState, transaction};
+use crate::server::commands::{COMMANDS, Flow, SessionState};
 use crate::server::host::{HostEnv, run_blocking};
 use crate::server::metrics::stats::Calls;
 use crate::server::storage::backend::{BlockedRequest, CommandRun, Ran};
 use crate::server::storage::blocking::{LONG, prefetch};
+use crate::server::storage::turn::Turn;
 use crate::server::table::request::{BATCH_BYTES_MAX, Request, Requests};
 use crate::server::table::{HandlerId, Registered};
 
 /// The largest argument list kept between batches: 128 KiB.
 const ARGS_KEPT_MAX: usize = 8192;
-/// How often a request queues for its locks. If others still take them first, it blocks its thread.
-const QUEUED_MAX: u8 = 3;
 
 /// The result of [`Executor::execute`].
 pub(super) struct Done {
@@ -79,8 +78,6 @@ pub(super) struct Executor {
     /// An empty list, whose memory the next batch uses for its arguments.
     spare: Vec<&'static [u8]>,
     plan: Plan,
-    /// How often the next request has queued for its locks.
-    queued: u8,
     pub(super) last_command: &'static str,
     /// The execution time of each request of a run.
     times: Vec<Duration>,
@@ -118,13 +115,15 @@ impl Executor {
             && state.out.len() < BATCH_BYTES_MAX
         {
             self.step(server, state, Requests { list: &requests[done.next..], args: &args }, &mut done);
+            if done.flow != Flow::Queue {
+                // A request that was put off or refused leaves its locks to others.
+                state.turn = Turn::None;
+            }
         }
         if let Some(command) = requests[..done.next].last().and_then(|request| request.command) {
             self.last_command = command.name;
         }
         if done.next > 0 {
-            self.queued = 0;
-            server.backend.lock_queue.wake();
             server.stats.commands.add(done.next as u64);
             server.stats.batches.add(1);
         }
@@ -136,14 +135,6 @@ impl Executor {
             self.spare = recycle(args);
         }
         done
-    }
-
-    /// Waits until the locks are free that the last run has not got.
-    pub(super) async fn queue(&mut self, server: &Server, group: usize) {
-        HostEnv.reached("server.queued_for_locks");
-        let databases = &server.backend.groups()[group];
-        let are_free = server.backend.lock_queue.wait(|| databases.try_hold(&mut self.plan).is_some()).await;
-        self.queued = if are_free { self.queued + 1 } else { QUEUED_MAX };
     }
 
     /// Adds the counted calls and the new error replies to the statistics.
@@ -182,12 +173,6 @@ impl Executor {
         let answered = match routed {
             Ok(Routed::Group(admitted, group)) => self.run_batch(server, state, requests, admitted, group, done),
             Ok(Routed::Everywhere(groups)) => self.run_everywhere(server, state, requests, &groups),
-            Ok(Routed::Session(call)) if self.is_locked_out(server, state, call.command) => {
-                let group = call.awaits_commit.then_some(state.group);
-                self.owed.note(0..0, RoutedRequests { requests: 1, group }, 0, false);
-                done.flow = Flow::Queue(state.group);
-                0
-            }
             Ok(Routed::Session(call)) => self.run_session(server, state, requests.args_of(first), call, done),
             Err(Stopped::Answered(flow)) => {
                 let refused = first.command.or_else(|| COMMANDS.get(requests.args_of(first)[0]));
@@ -248,18 +233,7 @@ impl Executor {
         }
     }
 
-    /// Returns whether `command` is an EXEC that has to queue for its locks. The plan then has them.
-    fn is_locked_out(&mut self, server: &Server, state: &SessionState, command: &Registered) -> bool {
-        let Some(queue) = state.queue.as_ref().filter(|_| command.name == "exec" && self.queued < QUEUED_MAX) else {
-            return false;
-        };
-        let databases = &server.backend.groups()[state.group];
-        self.plan.clear();
-        transaction::add_locks(&mut self.plan, state, queue);
-        !databases.is_busy() && databases.try_hold(&mut self.plan).is_none()
-    }
-
-    /// Executes a session command. Returns 1.
+    /// Executes a session command. Returns 1, or 0 if it has to queue for its locks.
     fn run_session(
         &mut self,
         server: &Server,
@@ -271,8 +245,12 @@ impl Executor {
         let (errors, began) = (state.out.errors(), server.env.now());
         let flow = COMMANDS.run(call.handler, server, state, args);
         done.flow = if state.withdraw_unknown() { Flow::Close } else { flow };
+        if flow == Flow::Queue {
+            let group = call.awaits_commit.then_some(state.group);
+            self.owed.note(0..0, RoutedRequests { requests: 1, group }, 0, false);
+            return 0;
+        }
         let (reply, wrote) = (state.reply_at..state.out.len(), state.take_wrote(server));
-        self.owed.withheld.append(&mut state.withheld);
         if call.awaits_commit {
             self.owed.note(reply.clone(), RoutedRequests { requests: 1, group: Some(state.group) }, 1, wrote);
         }
@@ -313,11 +291,13 @@ impl Executor {
             writes: always.then_some(&mut self.writes),
             times: &mut self.times,
             may_wait: true,
-            may_queue: self.queued < QUEUED_MAX,
+            turn: Some(&mut state.turn),
+            locks_all: room.locks_all,
+            clock: &|| server.now_us(),
             client,
             listener: (state.replies == Replies::On).then_some(&*state.client),
             tracking: &server.tracking,
-            announce: &|plan| server.publisher.announce(plan, client),
+            announce: &|plan| server.publisher.announce(group, plan, client),
             notes_reads: state.tracks.notes_reads(),
             admits_all: room.is_granted,
             principal: Some(&state.principal),
@@ -328,7 +308,7 @@ impl Executor {
         done.sync |= (ran.wrote || ran.has_write) && always;
         self.owed.note(ran.start..state.out.len(), admitted, ran.requests, ran.wrote);
         if ran.is_locked_out {
-            done.flow = Flow::Queue(group);
+            done.flow = Flow::Queue;
         }
         if ran.requests == 0 {
             return 0;
@@ -338,14 +318,10 @@ impl Executor {
             self.owed.bind(waiting);
         }
         self.record(server, state, Requests { list: requests, args }, &mut ran, done.waiting.is_some());
-        match &ran.failure {
-            Some(error) => server.backend.write_failed(error),
-            None => {
-                server.publisher.withhold(&self.plan, group, &mut self.owed.withheld);
-                if server.saves.has_to_save(&self.plan, requests.iter().any(Request::flushes_all)) {
-                    done.flow = Flow::Run(Task::Emptied);
-                }
-            }
+        if !ran.is_refused
+            && server.saves.has_to_save(&self.plan, requests[..ran.requests].iter().any(Request::flushes_all))
+        {
+            done.flow = Flow::Run(Task::Emptied);
         }
         if ran.wrote {
             state.note_write(server);
@@ -369,8 +345,7 @@ impl Executor {
     ) -> usize {
         let (request, start, errors, began) =
             (&requests.list[0], state.out.len(), state.out.errors(), server.env.now());
-        let wrote =
-            all_slots::execute(server, state, &mut self.plan, request, requests.args, groups, &mut self.owed.withheld);
+        let wrote = all_slots::execute(server, state, &mut self.plan, request, requests.args, groups);
         self.owed.note_everywhere(&(start..state.out.len()), groups, wrote);
         if let Some(command) = request.command {
             let (args, took) = (requests.args_of(request), server.env.now().since(began));

@@ -47,7 +47,7 @@ use crate::server::commands::task::{self, Task};
 use crate::server::commands::wait::Copies;
 use crate::server::commands::{Flow, SessionState, observe, subscribe, transaction};
 use crate::server::error::ReplyError;
-use crate::server::host::{HostEnv, Instant, sleep_until, timeout, unblock};
+use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep_until, timeout, unblock};
 use crate::server::replication::master::sender::{self, SyncRequest};
 use crate::server::storage::backend::BlockedRequest;
 use crate::server::table::request::BATCH_BYTES_MAX;
@@ -210,9 +210,14 @@ impl Session {
             }
         }
         if self.next < self.parser.len() {
+            let has_waited = self.state.turn.wait(&self.server.scripts).await;
             let done = self.executor.execute(&self.server, &mut self.state, &self.parser, &self.input, self.next);
             let executed = done.next - std::mem::replace(&mut self.next, done.next);
             self.finish(done, executed).await;
+            if has_waited {
+                // The locks may be reserved for the next session now. It runs before the replies are sent, so that the queue dissolves.
+                Host::yield_now().await;
+            }
         }
     }
 
@@ -233,13 +238,12 @@ impl Session {
         }
         self.executor.count_errors(&self.server, &mut self.state, false);
         match done.flow {
-            Flow::Continue => {}
+            Flow::Continue | Flow::Queue => {}
             Flow::Close => self.ending = true,
             Flow::Sleep(pause) => self.hold = BlockedOn::Pause(Instant::now() + pause),
             Flow::Run(task) => self.carry_out(task).await,
             Flow::ReplicaLink(request) => (self.sync_request, self.ending) = (Some(request), true),
             Flow::Copy(wanted) => self.hold = BlockedOn::Copies(wanted.begin(&self.server)),
-            Flow::Queue(group) => self.executor.queue(&self.server, group).await,
             Flow::Lease => {
                 self.server.cluster.as_ref().expect("only nodes of a cluster have leases").wait_for_lease().await
             }
@@ -253,7 +257,7 @@ impl Session {
         if done.paused && matches!(self.hold, BlockedOn::No) {
             self.hold = BlockedOn::Paused;
         }
-        let is_put_off = done.paused || executed == 0 && matches!(done.flow, Flow::Queue(_));
+        let is_put_off = done.paused || executed == 0 && done.flow == Flow::Queue;
         let repeated = if is_put_off { None } else { self.retry.take().filter(|_| executed == 1) };
         if let Some(waiting) = done.waiting {
             let timeout = Duration::from_millis(waiting.empty.timeout_ms);

@@ -17,28 +17,29 @@ use super::blocking::prefetch::Prefetcher;
 use super::blocking::store::YieldingStore;
 use super::leadership::{LeadPin, LeaderBinding};
 use super::syncer::Syncer;
+use super::turn::{LockedOut, Turn};
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::{self, BlockedClient, Called, CommitFailure, Common, EmptyReply, Executed, KeyLocks, Rights};
 use crate::command::eviction::MaxMemory;
-use crate::command::registry::{REACHES, Spec, WRITE};
+use crate::command::registry::{REACHES, Spec, WHOLE, WRITE};
 use crate::command::slot::{part_of, slot, slots_of};
 use crate::command::store::Store;
-use crate::command::{self, Batch, Change, Context, Databases, EngineStore, MemoryStore, Plan};
+use crate::command::{self, Batch, Context, Databases, EngineStore, MemoryStore, Plan};
 use crate::env::{Disk, Env, OpenMode, read_file, take_device_reads};
 use crate::lsm::crypt::KeyRing;
 use crate::lsm::{Engine, Options};
+use crate::planted;
 use crate::resp::{Encoder, Protocol};
 use crate::server::auth::{Access, Principal};
 use crate::server::clients::tracking::Tracking;
 use crate::server::clients::{Client, call};
 use crate::server::config::{Config, EngineKind, setting};
 use crate::server::error::{ServerError, failure};
-use crate::server::host::{HostEnv, Mutex, run_blocking};
+use crate::server::host::{HostEnv, Mutex};
 use crate::server::metrics::latency::LatencyLog;
 use crate::server::metrics::stats::Stats;
 use crate::server::os::system_memory;
 use crate::server::script::Scripts;
-use crate::server::storage::blocking::lock_queue::LockQueue;
 use crate::server::table::Dispatch;
 use crate::server::table::request::{BATCH_BYTES_MAX, Request};
 
@@ -51,7 +52,6 @@ pub(crate) struct Backend {
     appending: Arc<AppendOnlyLog>,
     pub(crate) scripts: Arc<Scripts>,
     pub(crate) prefetcher: Prefetcher,
-    pub(crate) lock_queue: LockQueue,
     server_stats: Arc<Stats>,
     /// Whether the storage refused the last write.
     refuses_writes: AtomicBool,
@@ -59,24 +59,8 @@ pub(crate) struct Backend {
     pub(crate) sync_nanos: AtomicU64,
 }
 
-/// The pause between two attempts to take locks that a script may hold.
-const PAUSE: Duration = Duration::from_millis(1);
-/// Attempts without a pause. Locks are usually held for microseconds, unless their holder blocks or runs long.
-const TRIES_AT_ONCE: usize = 20;
-/// Attempts before the reply blames a script. Locks that are held briefly are free by then.
-const TRIES_MIN: usize = 20;
-
-/// Repeats `attempt` until it succeeds. An attempt that needs more locks or more time changes nothing and returns `None`; the next one gets
-/// them.
-pub(crate) fn retry_until_done<R>(plan: &mut Plan, mut attempt: impl FnMut(&mut Plan) -> Option<R>) -> R {
-    loop {
-        let done = if plan.has_time() { run_blocking(|| attempt(plan)) } else { attempt(plan) };
-        if let Some(done) = done {
-            return done;
-        }
-        plan.widen();
-    }
-}
+/// A command in a pipeline sees a time that is at most this old. A script always reads the clock.
+const CLOCK_AGE_MAX: Duration = Duration::from_micros(50);
 
 /// Consecutive data commands that are executed as one batch.
 pub(crate) struct CommandRun<'a> {
@@ -88,16 +72,20 @@ pub(crate) struct CommandRun<'a> {
     pub(crate) group: usize,
     /// The selected database.
     pub(crate) db: usize,
-    /// The time that the commands see, and the seed of their random choices.
+    /// The seed of their random choices.
     pub(crate) context: Context,
+    /// Returns the microseconds since 1970. It is called under the locks.
+    pub(crate) clock: &'a dyn Fn() -> u64,
     /// Collects the positions of replies to writes, if the caller needs them.
     pub(crate) writes: Option<&'a mut Vec<Range<usize>>>,
     /// Collects the execution time of each request, without locks and storage.
     pub(crate) times: &'a mut Vec<Duration>,
     /// Whether a blocking command may block the client.
     pub(crate) may_wait: bool,
-    /// Whether to execute nothing if a key is locked, so that the caller can wait in the [`LockQueue`].
-    pub(crate) may_queue: bool,
+    /// The wait of the session for locked keys. Without one, the thread blocks.
+    pub(crate) turn: Option<&'a mut Turn>,
+    /// Whether to lock all keys.
+    pub(crate) locks_all: bool,
     /// The client's identifier.
     pub(crate) client: u64,
     /// The client whose messages go in front of the replies, if they arrived before the data was read.
@@ -123,6 +111,61 @@ impl CommandRun<'_> {
         }
         out.len()
     }
+
+    fn read_clock(&self, batch: &mut Batch<'_, HostEnv>, may_reach: bool) {
+        planted!(HostEnv, "server_clock_before_locks" => return);
+        batch.read_clock(may_reach, self.clock);
+    }
+
+    /// Executes the requests that fit into `batch`, up to one that needs more locks.
+    fn execute(&mut self, batch: &mut Batch<'_, HostEnv>, ran: &mut Ran, out: &mut Encoder) {
+        let mut before = HostEnv.now();
+        let mut clock_read = before;
+        for request in self.requests {
+            let (start, changes, errors) = (out.len(), batch.changes(), out.errors());
+            let (command, spec) = data_command(request);
+            let args = &self.args[request.args.clone()];
+            // Earlier requests are stored first if that may make room, or if this one reads all keys without their locks.
+            if ran.requests > 0 && (!batch.admits(spec, args) || spec.has(WHOLE) && batch.has_write()) {
+                break;
+            }
+            if ran.requests == 0 || spec.has(REACHES) {
+                self.read_clock(batch, spec.has(REACHES));
+            }
+            let came = batch.execute(self.db, command, spec, args, out);
+            if came == Executed::Unlocked {
+                break;
+            }
+            ran.called.extend(batch.take_called().into_iter().map(|called| (ran.requests, called)));
+            let now = HostEnv.now();
+            if now.since(clock_read) >= CLOCK_AGE_MAX {
+                self.read_clock(batch, false);
+                clock_read = now;
+            }
+            batch.serve(changes);
+            self.times.push(now.since(before));
+            before = now;
+            if out.errors() > errors {
+                ran.failed.push(ran.requests);
+            }
+            ran.requests += 1;
+            if let Executed::Empty(empty) = came
+                && self.may_wait
+            {
+                out.truncate(start);
+                ran.waiting = Some(block(self, batch, request, out.protocol, empty));
+                break;
+            }
+            if let Some(writes) = &mut self.writes
+                && spec.flags & (WRITE | REACHES) != 0
+            {
+                writes.push(start..out.len());
+            }
+            if out.len() >= BATCH_BYTES_MAX {
+                break;
+            }
+        }
+    }
 }
 
 /// The result of a run.
@@ -138,8 +181,8 @@ pub(crate) struct Ran {
     pub(crate) wrote: bool,
     /// Whether it had a write, also one that changed nothing. Such a reply rests on the writes of others, which may not be synced yet.
     pub(crate) has_write: bool,
-    /// Why the store refused the writes. All of them are then answered with an error.
-    pub(crate) failure: Option<Error>,
+    /// Whether the store refused the writes. All of them are then answered with an error.
+    pub(crate) is_refused: bool,
     /// Indexes of the requests that were answered with an error.
     pub(crate) failed: Vec<usize>,
     /// Commands that its scripts called, each with the index of the request.
@@ -261,17 +304,6 @@ fn data_command(request: &Request) -> (command::CommandFn, &'static Spec) {
     }
 }
 
-/// Takes the locks of a plan if they are free or become free within [`TRIES_AT_ONCE`] attempts.
-fn hold_soon<'d>(databases: &'d Databases<HostEnv>, plan: &mut Plan) -> Option<KeyLocks<'d, HostEnv>> {
-    (0..TRIES_AT_ONCE).find_map(|_| {
-        let held = databases.try_hold(plan);
-        if held.is_none() {
-            HostEnv.relax();
-        }
-        held
-    })
-}
-
 impl Backend {
     /// Opens the data that `config` names, or the data of a node of a `cluster`. The caller must then call [`load`](Self::load).
     pub(crate) fn open(
@@ -309,7 +341,6 @@ impl Backend {
             appending,
             scripts,
             prefetcher: Prefetcher::default(),
-            lock_queue: LockQueue::default(),
             server_stats,
             refuses_writes: AtomicBool::new(false),
             sync_nanos: AtomicU64::new(0),
@@ -328,47 +359,12 @@ impl Backend {
         Ok(())
     }
 
-    /// Takes the locks of a group that a plan needs. While a long script holds them, the caller waits for a limited time, without
-    /// blocking other sessions.
-    ///
-    /// # Errors
-    /// The locks cannot be taken. The error is the text of the reply.
-    pub(crate) fn hold(&self, group: usize, plan: &mut Plan) -> Result<KeyLocks<'_, HostEnv>, &'static str> {
-        let (databases, mut tries, mut busy) = (&self.groups[group], 0, None);
-        let mut again = || {
-            HostEnv.sleep(PAUSE);
-            tries += 1;
-            busy = self.scripts.busy().filter(|_| tries >= TRIES_MIN);
-            busy.is_none()
-        };
-        let held = if plan.has_time() {
-            databases.hold_long(plan, again)
-        } else if let Some(held) = hold_soon(databases, plan) {
-            Some(held)
-        } else {
-            run_blocking(|| {
-                loop {
-                    if let Some(held) = databases.hold(plan) {
-                        return Some(held);
-                    }
-                    if !again() {
-                        return None;
-                    }
-                }
-            })
-        };
-        held.ok_or_else(|| busy.unwrap_or("BUSY Redis is busy running a script."))
-    }
-
-    /// Runs `work`, which takes locks of a group. If a script may hold them for long, other sessions continue meanwhile.
-    pub(crate) fn patiently<R>(&self, group: usize, work: impl FnOnce(&Databases<HostEnv>) -> R) -> R {
-        let databases = &self.groups[group];
-        if databases.is_busy() { run_blocking(|| work(databases)) } else { work(databases) }
-    }
-
     /// Executes a run as one batch and appends its replies to `out`.
     pub(crate) fn execute(&self, plan: &mut Plan, mut run: CommandRun<'_>, out: &mut Encoder) -> Ran {
-        plan.clear();
+        plan.clear_for_shared_reads();
+        if run.locks_all {
+            plan.add_all();
+        }
         plan.note_reads(run.notes_reads);
         for request in run.requests {
             let spec = data_command(request).1;
@@ -380,7 +376,12 @@ impl Backend {
                 plan.guard(principal.clone());
             }
         }
-        let ran = retry_until_done(plan, |plan| self.attempt(plan, &mut run, out));
+        let ran = loop {
+            match self.attempt(plan, &mut run, out) {
+                Some(ran) => break ran,
+                None => plan.widen(),
+            }
+        };
         self.prefetcher.note(take_device_reads(), 0);
         ran
     }
@@ -390,27 +391,25 @@ impl Backend {
         self.prefetcher.fetch(keys, |key| self.groups[self.group_of(key)].prefetch(db, key)).await;
     }
 
-    /// As [`hold`](Self::hold); `None` if the caller has to queue. A run does that only before its first attempt.
-    fn hold_for(
-        &self,
-        run: &mut CommandRun<'_>,
-        plan: &mut Plan,
-    ) -> Result<Option<KeyLocks<'_, HostEnv>>, &'static str> {
-        let databases = &self.groups[run.group];
-        if std::mem::take(&mut run.may_queue) && !databases.is_busy() {
-            return Ok(databases.try_hold(plan));
+    /// Takes the locks of a run.
+    fn hold(&self, run: &mut CommandRun<'_>, plan: &mut Plan) -> Result<KeyLocks<'_, HostEnv>, LockedOut> {
+        let (databases, mut busy) = (&self.groups[run.group], "");
+        match &mut run.turn {
+            Some(turn) => turn.hold(databases, plan),
+            None => databases
+                .hold_while(plan, &mut || self.scripts.busy().inspect(|text| busy = text).is_none())
+                .ok_or(LockedOut::Busy(busy)),
         }
-        self.hold(run.group, plan).map(Some)
     }
 
-    /// Executes a run. Returns `None`, with nothing changed, if its first request needs more locks or more time.
+    /// Executes a run. Returns `None`, with nothing changed, if its first request needs more locks.
     fn attempt(&self, plan: &mut Plan, run: &mut CommandRun<'_>, out: &mut Encoder) -> Option<Ran> {
         let noted = run.writes.as_ref().map_or(0, |writes| writes.len());
         let mut ran = Ran { start: out.len(), ..Ran::default() };
-        let held = match self.hold_for(run, plan) {
-            Ok(Some(held)) => held,
-            Ok(None) => return Some(Ran { is_locked_out: true, ..ran }),
-            Err(text) => {
+        let held = match self.hold(run, plan) {
+            Ok(held) => held,
+            Err(LockedOut::Queued) => return Some(Ran { is_locked_out: true, ..ran }),
+            Err(LockedOut::Busy(text)) => {
                 out.error(text);
                 run.times.push(Duration::ZERO);
                 return Some(Ran { requests: 1, failed: vec![0], ..ran });
@@ -425,46 +424,9 @@ impl Backend {
             batch.admit_all();
         }
         batch.warm(run.db);
-        let mut before = HostEnv.now();
-        for request in run.requests {
-            let (start, changes, errors) = (out.len(), batch.changes(), out.errors());
-            let (command, spec) = data_command(request);
-            let args = &run.args[request.args.clone()];
-            if ran.requests > 0 && !batch.admits(spec, args) {
-                // The request may fit once the earlier ones are stored.
-                break;
-            }
-            let came = batch.execute(run.db, command, spec, args, out);
-            if came == Executed::Unlocked {
-                if ran.requests > 0 {
-                    break;
-                }
-                return None;
-            }
-            ran.called.extend(batch.take_called().into_iter().map(|called| (ran.requests, called)));
-            let now = HostEnv.now();
-            batch.serve_after(changes, now.since(before));
-            run.times.push(now.since(before));
-            before = now;
-            if out.errors() > errors {
-                ran.failed.push(ran.requests);
-            }
-            ran.requests += 1;
-            if let Executed::Empty(empty) = came
-                && run.may_wait
-            {
-                out.truncate(start);
-                ran.waiting = Some(block(run, &mut batch, request, out.protocol, empty));
-                break;
-            }
-            if let Some(writes) = &mut run.writes
-                && spec.flags & (WRITE | REACHES) != 0
-            {
-                writes.push(start..out.len());
-            }
-            if out.len() >= BATCH_BYTES_MAX {
-                break;
-            }
+        run.execute(&mut batch, &mut ran, out);
+        if ran.requests == 0 {
+            return None;
         }
         run.tracking.read(run.client, batch.take_reads());
         ran.has_write = batch.has_write();
@@ -491,12 +453,13 @@ impl Backend {
             self.groups[waiting.group].leave(&waiting.waiter);
             out.error(failure.to_string());
         }
-        ran.failure = Some(failure.error().clone());
+        self.write_failed(failure.error());
+        ran.is_refused = true;
     }
 
     /// Unblocks a client. Returns false if its reply has been or is being delivered.
     pub(crate) fn leave(&self, waiting: &BlockedRequest) -> bool {
-        self.patiently(waiting.group, |databases| databases.leave(&waiting.waiter))
+        self.groups[waiting.group].leave(&waiting.waiter)
     }
 
     /// Returns the databases of a server outside a cluster. In a cluster it returns those of the first group, which shares limits and
@@ -590,15 +553,15 @@ impl Backend {
     }
 
     /// Removes some of the expired keys of each group; returns whether more are left.
-    pub(crate) fn maintain(
+    pub(crate) fn remove_expired(
         &self,
         context: Context,
         keys_max: usize,
-        tell: &mut dyn FnMut(&Change<'_>),
+        announce: &dyn Fn(usize, &Plan),
     ) -> Result<bool> {
         let (mut plan, mut more) = (Plan::new(), false);
-        for databases in &self.groups {
-            match databases.maintain(&mut plan, context, keys_max, tell) {
+        for (group, databases) in self.groups.iter().enumerate() {
+            match databases.remove_expired(&mut plan, context, keys_max, &mut |plan| announce(group, plan)) {
                 Ok(done) => more |= done.more,
                 // Another node leads the group and removes these keys.
                 Err(error) if *error.kind() == ErrorKind::NotLeader => {}
@@ -618,8 +581,13 @@ impl Backend {
         let databases = self.databases();
         // Most servers want no events of missed and new keys.
         databases.tell_all(config.events.has(b'm') || config.events.has(b'n'));
+        databases.set_has_events(!config.events.is_empty());
         setting::LIMITS.iter().for_each(|(setting, limit)| databases.limits().set(*limit, config.value(*setting)));
-        databases.set_max_memory(if is_loaded { config.max_memory() } else { MaxMemory::default() });
+        databases.set_max_memory(if is_loaded {
+            config.max_memory()
+        } else {
+            MaxMemory { bytes: 0, ..config.max_memory() }
+        });
         databases.set_collected_bytes_max(config.collected_bytes_max(system_memory::allowed_bytes(&HostEnv)));
         self.appending.adopt(config);
     }

@@ -2,7 +2,10 @@
 //!
 //! Before commands that take memory, keys are evicted until their arguments fit. After commands that have written, keys are evicted until
 //! the limit holds again. Whenever a reply leaves, the limit therefore holds, if the policy allows eviction. For the eviction itself see
-//! [`Databases::make_room`](crate::command::Databases::make_room).
+//! [`Databases::evict`](crate::command::Databases::evict).
+//!
+//! A session never waits for the keys that it evicts. If all candidates are locked, its request queues for all keys, and evicts afterwards.
+//! Memory that no eviction has to make up for is left out: the garbage of scripts, and a request above the limit.
 
 use std::sync::Arc;
 
@@ -30,6 +33,8 @@ pub(crate) struct Before {
     pub(crate) requests_max: usize,
     /// Whether they run although other sessions may take the room first, since keys are evicted for those too.
     pub(crate) is_granted: bool,
+    /// Whether they have to wait for all earlier requests, which hold the keys to evict.
+    pub(crate) locks_all: bool,
     counted_bytes: u64,
 }
 
@@ -68,7 +73,13 @@ impl MemoryLimit {
     ) -> Before {
         let databases = self.backend.databases();
         if !databases.is_limited() {
-            return Before { made: Eviction::Enough, requests_max: usize::MAX, is_granted: false, counted_bytes: 0 };
+            return Before {
+                made: Eviction::Enough,
+                requests_max: usize::MAX,
+                is_granted: false,
+                locks_all: false,
+                counted_bytes: 0,
+            };
         }
         let (mut coming, mut requests_max) = (0, usize::MAX);
         // Scripts call commands that take memory.
@@ -80,10 +91,15 @@ impl MemoryLimit {
             }
             coming += bytes;
         }
-        let made = if coming == 0 { Eviction::Enough } else { self.make_room(context, coming, coming) };
+        if coming > COMING_BYTES_MAX && databases.bytes_beside() >= coming {
+            // The request has been counted while it arrived.
+            databases.set_bytes_beside(self.bytes_beside().saturating_sub(coming));
+        }
+        let made = if coming == 0 { Some(Eviction::Enough) } else { self.make_room(context, coming, coming) };
+        let (locks_all, made) = (made.is_none(), made.unwrap_or(Eviction::Some));
         let is_granted = coming > 0 && made != Eviction::Nothing && databases.evicts();
         planted!(HostEnv, "server_room_taken_by_others" => let is_granted = made == Eviction::Some);
-        Before { made, requests_max, is_granted, counted_bytes: databases.counted_bytes() }
+        Before { made, requests_max, is_granted, locks_all, counted_bytes: databases.counted_bytes() }
     }
 
     /// If the limit is exceeded, evicts as many bytes as the commands have added.
@@ -106,15 +122,16 @@ impl MemoryLimit {
         !self.backend.databases().fits_memory(WRITE_BYTES) && !self.backend.databases().evicts()
     }
 
-    fn make_room(&self, context: Context, coming: u64, bytes_max: u64) -> Eviction {
+    /// Returns `None` if the keys to evict are locked.
+    fn make_room(&self, context: Context, coming: u64, bytes_max: u64) -> Option<Eviction> {
         if self.pause.holds_data(&HostEnv) {
             // During a pause no key may be evicted.
-            return Eviction::Enough;
+            return Some(Eviction::Enough);
         }
         let databases = self.backend.databases();
-        let made = databases.evict_to_fit(context, coming, bytes_max, &mut |change| self.notifier.changed(change));
+        let made = databases.try_evict(context, coming, bytes_max, &mut |plan| self.notifier.evicted(plan));
         // Ignore a failure of the log: the next commands meet the same failure and report it.
-        made.unwrap_or(Eviction::Some)
+        made.unwrap_or(Some(Eviction::Some))
     }
 
     /// Returns the memory in use.
@@ -130,14 +147,24 @@ impl MemoryLimit {
         used
     }
 
-    /// Counts the memory besides the data, and evicts keys until the limit holds. Called periodically.
-    pub(crate) fn enforce_limit(&self, now_ms: impl FnOnce() -> u64) {
+    /// Returns the memory besides the data that counts towards the limit.
+    fn bytes_beside(&self) -> u64 {
+        let limit = self.notifier.settings.get().max_memory().bytes;
+        let counted =
+            self.clients.all().into_iter().filter(|client| client.notes(|notes| notes.input_bytes as u64 <= limit));
+        counted.map(|client| client.held_bytes()).sum::<u64>() + self.backend.scripts.lasting_bytes() as u64
+    }
+
+    /// Counts the memory besides the data, and evicts keys until the limit holds. Called periodically, on a thread that may wait for locks.
+    pub(crate) fn enforce_limit(&self, now_ms: u64) {
         let databases = self.backend.databases();
-        if databases.is_limited() {
-            let used = self.note_memory_peak();
-            databases.set_bytes_beside(used.buffers + used.lua);
-            let context = Context { now_ms: now_ms(), seed: HostEnv.rand_u64() };
-            self.make_room(context, 0, u64::MAX);
+        self.note_memory_peak();
+        self.backend.scripts.collect_garbage();
+        databases.set_bytes_beside(self.bytes_beside());
+        if !self.pause.holds_data(&HostEnv) {
+            let context = Context { now_ms, seed: HostEnv.rand_u64() };
+            // Ignore a failure of the log: the next commands meet the same failure and report it.
+            let _ = databases.evict(context, 0, u64::MAX, &mut |plan| self.notifier.evicted(plan));
         }
     }
 }

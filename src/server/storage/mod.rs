@@ -19,6 +19,7 @@ pub(crate) mod maxmemory;
 pub(crate) mod password_history;
 pub(crate) mod save;
 pub(crate) mod syncer;
+pub(crate) mod turn;
 
 /// Takes the view of a snapshot, and blocks until all data in it is committed. Its argument freezes the data of this server.
 pub(crate) type TakeView = Box<dyn FnOnce(Box<dyn FnOnce() -> Result<View> + Send>) -> Result<View> + Send>;

@@ -91,7 +91,7 @@ impl Client {
             Op::Exec { db, watch, pause_us, commands } => self.exec(plan, id, (*db).into(), watch, *pause_us, commands),
             Op::Maintain { limit } => {
                 let (_clock, context) = self.opened.context(id.into());
-                if let Err(error) = self.opened.databases.maintain(plan, context, (*limit).into(), &mut |_| {}) {
+                if let Err(error) = self.opened.databases.remove_expired(plan, context, (*limit).into(), &mut |_| {}) {
                     self.shared.complain(|| format!("maintain in step {id}"), &error);
                 }
             }

@@ -24,6 +24,10 @@ impl<E: Env> LockedTrees for MemoryStore<E> {
         self.change_tree(log.shard(), |undo, tree| undo.revert_last(log, tree));
     }
 
+    fn compact(&self, log: LogId, count: &mut usize) -> usize {
+        self.shards[log.shard()].write().undo.compact(log, count)
+    }
+
     fn open_logs(&self) -> usize {
         self.shards.iter().map(|shard| shard.read().undo.open()).sum()
     }

@@ -9,6 +9,7 @@
 use super::super::tree::{Removed, Tree};
 use crate::base::coding::{get_u64, put_u64};
 use crate::lsm::Value;
+use std::collections::BTreeSet;
 
 /// No zone begins with its first byte.
 const KEY_PREFIX: &[u8] = b"\xffundo";
@@ -16,7 +17,7 @@ const KEY_PREFIX: &[u8] = b"\xffundo";
 const KEPT_STEPS_MAX: usize = 128;
 
 /// Names the log of one batch in one shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::command) struct LogId(u64);
 
 impl LogId {
@@ -152,6 +153,27 @@ impl UndoLogs {
         if log.steps.is_empty() {
             log.end(&mut Removed::default());
         }
+    }
+
+    /// See [`LockedTrees::compact`](super::super::LockedTrees::compact).
+    pub(super) fn compact(&mut self, id: LogId, count: &mut usize) -> usize {
+        let Some(log) = self.find(Some(id)).map(|at| &mut self.logs[at]) else { return 0 };
+        let first = log.steps.len() - *count;
+        let start = log.steps[first].key_at;
+        let (keys, mut steps) = (log.keys.split_off(start), log.steps.split_off(first).into_iter().peekable());
+        let (mut seen, mut freed) = (BTreeSet::new(), 0);
+        while let Some(Step { key_at, before }) = steps.next() {
+            let key = &keys[key_at - start..steps.peek().map_or(keys.len(), |next| next.key_at - start)];
+            match before {
+                Before::Value(old) if !seen.insert(key) => freed += old.map_or(0, |old| key.len() + old.len()),
+                before => {
+                    log.steps.push(Step { key_at: log.keys.len(), before });
+                    log.keys.extend_from_slice(key);
+                }
+            }
+        }
+        *count = log.steps.len() - first;
+        freed
     }
 
     /// Makes the changes of a log final.

@@ -1,6 +1,6 @@
 //! The section of `INFO` about memory, in the fields of Redis.
 //!
-//! `used_memory` is the memory that `maxmemory` counts: the data with its overhead, buffers of clients, and Lua. With the data on disk it
+//! `used_memory` is the data with its overhead, buffers of clients, and Lua. With the data on disk it
 //! includes the memory of the engine instead of the data. `used_memory_rss` is the system's figure, and also has the memory that the
 //! allocator retains.
 //!

@@ -14,9 +14,9 @@ use crate::env::Env;
 use crate::replication::{History, StreamPosition};
 use crate::resp::{Encoder, Protocol};
 use crate::server::clients::Client;
-use crate::server::clients::pubsub::Withheld;
 use crate::server::error::{ServerError, failure};
 use crate::server::host::{Host, HostEnv, Runtime};
+use crate::server::publisher::SERVER;
 use crate::server::replication::Replication;
 use crate::server::script::GuestCall;
 use crate::server::table::Dispatch;
@@ -213,12 +213,9 @@ impl Applier {
         targets: &[Target<'_, HostEnv>],
         applier: &mut StreamApplier<'_, HostEnv>,
     ) -> Result<(), ServerError> {
-        let (replication, mut withheld) = (&self.replication, Withheld::default());
+        let replication = &self.replication;
         await_end_of_pause(replication)?;
-        let applied = applier.commit(&mut |group, plan| {
-            replication.publisher.announce(plan, 0);
-            replication.publisher.withhold(plan, group, &mut withheld);
-        });
+        let applied = applier.commit(&mut |group, plan| replication.publisher.announce(group, plan, SERVER));
         let applied = applied.map_err(|error| {
             if !replication.stopping.is_set() {
                 replication.backend.write_failed(&error);
@@ -228,7 +225,7 @@ impl Applier {
         if applier.is_over() {
             return Ok(());
         }
-        replication.publisher.release(&mut withheld, &self.confirm(targets));
+        self.confirm(targets);
         if applied.changes_functions {
             replication.backend.scripts.open(replication.backend.databases())?;
             self.check_libraries()?;
@@ -279,21 +276,21 @@ impl Applier {
         }
     }
 
-    /// In a cluster, waits until a majority has the writes to `targets`. Returns the groups that this node has lost. They leave the link,
+    /// In a cluster, waits until a majority has the writes to `targets`. The groups that this node has lost leave the link,
     /// since its offsets do not hold for them.
-    fn confirm(&self, targets: &[Target<'_, HostEnv>]) -> Vec<usize> {
-        let Some(cluster) = &self.replication.cluster else { return Vec::new() };
+    fn confirm(&self, targets: &[Target<'_, HostEnv>]) {
+        let Some(cluster) = &self.replication.cluster else { return };
         let mut unconfirmed: Vec<usize> = targets.iter().map(|target| target.group).collect();
         loop {
             let leads: Vec<_> = unconfirmed.iter().filter_map(|group| Some((*group, cluster.lead(*group)?))).collect();
             // Look at the terms behind the leaderships: each leadership begins with a new term.
             let is_filled = |group: usize| targets.iter().any(|of| of.group == group && of.databases.term() == of.term);
             let leads: Vec<_> = leads.into_iter().filter(|(group, _)| is_filled(*group)).collect();
-            let lost = cluster.confirm_blocking(leads.clone());
+            let lost = self.replication.publisher.confirm_blocking(cluster, leads.clone());
             unconfirmed.retain(|group| lost.contains(group) || leads.iter().all(|(led, _)| led != group));
             if !unconfirmed.iter().any(|group| is_filled(*group)) || self.replication.stopping.is_set() {
                 self.status.members.lock().retain(|member| !unconfirmed.contains(&member.group));
-                return unconfirmed;
+                return;
             }
             self.replication.env.sleep(CONFIRM_PAUSE);
         }

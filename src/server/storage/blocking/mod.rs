@@ -5,9 +5,8 @@
 //!
 //! ```text
 //! waits for the disk, for time or for another thread   the environment calls it: see `set_wait_hook`
-//! waits for keys that another batch has                `Backend::hold`, if the `LockQueue` takes too long
 //! reads many entries, or writes much at once           `YieldingStore`
-//! a script                                             begins again with time: `retry_until_done`
+//! a script                                             `Calls::note_time`, after 10 ms
 //! ```
 //!
 //! Reads that wait for the disk therefore run in parallel, one for each session, and no work is repeated for them. While they are frequent,
@@ -18,7 +17,6 @@
 
 use std::time::Duration;
 
-pub(crate) mod lock_queue;
 pub(crate) mod prefetch;
 pub(super) mod store;
 

@@ -1,0 +1,162 @@
+//! Batches that overlap act as if they ran one at a time.
+
+use super::*;
+use crate::command::db::{Batch, Ticket, find_command};
+use crate::command::registry::{Keys, REACHES};
+use crate::command::{Command, Ctx, Failure, Outcome, db, eviction, registry};
+use std::pin::Pin;
+use std::task::{self, Waker};
+
+/// Calls each of its arguments as a request, as a script does.
+const CALL: &[Command] = &[Command::new("call", call, "(request)+", Keys::NONE, REACHES)];
+
+fn call(ctx: &mut Ctx<'_>, requests: &[&[u8]], out: &mut Encoder) -> Outcome {
+    requests[1..].iter().try_for_each(|request| {
+        let args: Vec<&[u8]> = request.split(|byte| *byte == b'_').collect();
+        let (run, spec) = find_command(&args).ok_or(Failure::SYNTAX)?;
+        ctx.compact_undo();
+        ctx.call(run, spec, &args, out)
+    })
+}
+
+/// A request of a session, with its plan.
+struct Session {
+    args: Vec<&'static [u8]>,
+    plan: Plan,
+}
+
+fn session(request: &'static str) -> Session {
+    let (args, mut plan) = (Vec::from_iter(request.split(' ').map(str::as_bytes)), Plan::new());
+    plan.clear_for_shared_reads();
+    plan.add(command(&args).1, &args);
+    Session { args, plan }
+}
+
+fn command(args: &[&[u8]]) -> (CommandFn, &'static registry::Spec) {
+    static OWN: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(&[CALL]));
+    find_command(args).or_else(|| OWN.get(args[0]).map(|row| (row.run, &**row))).unwrap()
+}
+
+fn execute(batch: &mut Batch<'_, StdEnv>, args: &[&[u8]]) -> Executed {
+    let (run, spec) = command(args);
+    batch.execute(0, run, spec, args, &mut Encoder::default())
+}
+
+impl Session {
+    /// Executes the request unless it would have to wait. It keeps its locks.
+    fn begin<'s>(&'s mut self, client: &'s Client) -> Option<Batch<'s, StdEnv>> {
+        let held = client.databases.try_hold(&mut self.plan)?;
+        let mut batch = client.databases.begin_with(held, &mut self.plan, client.context);
+        (execute(&mut batch, &self.args) != Executed::Unlocked).then_some(batch)
+    }
+}
+
+fn runs(client: &Client, request: &'static str) -> bool {
+    session(request).begin(client).is_some_and(|batch| batch.commit().is_ok())
+}
+
+fn has_turn(ticket: &mut Ticket<StdEnv>) -> bool {
+    Pin::new(ticket).poll(&mut task::Context::from_waker(Waker::noop())).is_ready()
+}
+
+fn with_bug(bug: &'static str) -> Client {
+    Client::new(Arc::new(Refusing { bug, ..Refusing::default() }))
+}
+
+#[test]
+fn readers_share_a_key_until_one_has_to_remove_it() {
+    let mut client = with_bug("");
+    client.batch(&[words("SET k v"), words("SET old v PX 1")]);
+    client.context.now_ms += 5;
+    let mut reader = session("MGET k old");
+    let held = client.databases.try_hold(&mut reader.plan);
+    assert_eq!(["GET k", "SET k w", "GET old"].map(|request| runs(&client, request)), [true, false, false]);
+    drop(held);
+    assert!(runs(&client, "GET old") && client.databases.size(0) == (1, 0));
+}
+
+#[test]
+fn later_requests_do_not_overtake_one_that_waits() {
+    for (bug, request) in [("", "MGET a b"), ("", "FLUSHDB"), ("cmd_lock_jumps_queue", "MGET a b")] {
+        let (client, mut slow) = (with_bug(bug), session("SET a 1"));
+        let holder = slow.begin(&client);
+        let [mut first, mut second] =
+            [request, "SET b 1"].map(|request| client.databases.ticket(&mut session(request).plan));
+        assert!(!has_turn(&mut first) && !has_turn(&mut second) && !runs(&client, "SET b 2"));
+        drop(holder);
+        assert!(has_turn(&mut first) && !has_turn(&mut second));
+        assert_eq!(client.databases.redeem(first, &mut session(request).plan).is_some(), bug.is_empty());
+        assert!(has_turn(&mut second));
+    }
+}
+
+#[test]
+fn a_script_that_lists_keys_runs_alone() {
+    for request in ["CALL KEYS_*", "CALL SCAN_0", "CALL DBSIZE", "CALL RANDOMKEY"] {
+        let (client, mut script, mut other) = (with_bug(""), session(request), session("SET a 1"));
+        assert!(other.begin(&client).is_some_and(|_running| !runs(&client, request) && runs(&client, "KEYS *")));
+        assert!(script.begin(&client).is_some_and(|_running| !runs(&client, "SET a 1")));
+    }
+}
+
+#[test]
+fn a_script_reaches_no_key_that_was_used_at_a_later_time() {
+    let (client, mut script) = (with_bug(""), session("CALL GET_k"));
+    for outcome in [Executed::Unlocked, Executed::Done] {
+        let mut batch = client.databases.begin(&mut script.plan, client.context);
+        batch.read_clock(true, &|| START_MS * 1000);
+        assert_eq!(runs(&client, "SET k v"), outcome == Executed::Unlocked);
+        assert_eq!(execute(&mut batch, &script.args), outcome);
+        drop(batch);
+        script.plan.widen();
+    }
+}
+
+#[test]
+fn a_failed_script_expires_only_keys_that_had_expired_before_it() {
+    let mut client = with_bug("");
+    client.batch(&[words("SET k old PX 1"), words("MOVE k 1"), words("MSET k live other live")]);
+    client.context.now_ms += 5;
+    let mut script = session("CALL SET_other_v_PXAT_1 GET_other SWAPDB_0_1 GET_k FAIL");
+    assert!(script.begin(&client).is_none());
+    script.plan.widen();
+    script.begin(&client).unwrap().commit().unwrap();
+    assert_eq!(
+        Vec::from_iter(script.plan.changes().map(|change| (change.db, change.key, change.event))),
+        [(1, &b"k"[..], "expired")]
+    );
+    assert_eq!([0, 1].map(|db| client.databases.size(db).0), [2, 0]);
+}
+
+#[test]
+fn an_undo_keeps_each_changed_value_once() {
+    for store in [MemoryStore::<StdEnv>::new(), MemoryStore::new().in_place()] {
+        let mut client = Client::new(Arc::new(store));
+        client.batch(&[words("SETRANGE whole 9000 x"), words("SETRANGE pieces 50000 x")]);
+        client.databases.set_has_events(false);
+        let mut script = session(
+            format!(
+                "CALL{} FAIL",
+                " SETBIT_whole_7_1 SETBIT_pieces_7_1 SETBIT_whole_7_0 SETBIT_pieces_7_0 SETBIT_pieces_9_1".repeat(400)
+            )
+            .leak(),
+        );
+        let peak = allocation_counter::measure(|| _ = script.begin(&client).unwrap().commit().unwrap()).bytes_max;
+        assert!(peak < 1 << 20, "{peak} bytes");
+        assert_eq!(["whole", "pieces"].map(|key| client.run(&["BITCOUNT", key])), [":4\n", ":4\n"]);
+        assert!(client.databases.check().unwrap().is_empty());
+    }
+}
+
+#[test]
+fn eviction_gives_up_neither_for_locked_keys_nor_the_cache_for_one_value() {
+    let mut client = Client::new(Arc::new(MemoryStore::<StdEnv>::new()));
+    client.run(&["SET", "k", &"x".repeat(90_000)]);
+    let (bytes, policy) =
+        (client.databases.counted_bytes(), eviction::Policy { by: eviction::By::LastUse, volatile: false });
+    client.databases.set_max_memory(eviction::MaxMemory { bytes, policy, samples: 5, ..Default::default() });
+    let evict = |coming| client.databases.try_evict(client.context, coming, coming, &mut |_| ()).unwrap();
+    assert_eq!((evict(bytes + 1), client.databases.size(0).0), (Some(db::Eviction::Nothing), 1));
+    assert!(session("GET k").begin(&client).is_some_and(|_running| evict(1000).is_none()));
+    assert_eq!(evict(1000), Some(db::Eviction::Enough));
+}

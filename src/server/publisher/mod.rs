@@ -1,0 +1,186 @@
+//! [`Publisher`]: passes messages and keyspace events to subscribers, replicas and other nodes, once their writes are committed.
+//!
+//! **Invariant: messages follow the order.** The messages and events of a group leave in the order of its commits. Those of one batch leave
+//! together, in the order of its commands. A single server sends them under the locks of the batch, and a node queues them there in its
+//! [`Outbox`]. **Tripped by** `cluster_messages_by_session`.
+
+mod outbox;
+
+use std::sync::Arc;
+
+use crate::command::Plan;
+use crate::command::db::Notice;
+use crate::env::Env;
+use crate::planted;
+use crate::server::clients::notify::Notifier;
+use crate::server::clients::pubsub::{ChannelKind, Message};
+use crate::server::cluster::Cluster;
+use crate::server::host::{HostEnv, Mutex};
+use crate::server::storage::backend::Backend;
+use crate::server::storage::leadership::LeaderTerm;
+use crate::server::storage::syncer::Syncer;
+use outbox::{Outbox, Source};
+
+/// The author of changes that no client has requested, such as expiries. No client has this identifier.
+pub(crate) const SERVER: u64 = 0;
+
+/// A message on its way.
+struct Post {
+    /// Whether it is a keyspace event. Replicas make their own.
+    is_event: bool,
+    message: Message,
+}
+
+impl Post {
+    fn event(channel: &[u8], text: &[u8]) -> Post {
+        Post {
+            is_event: true,
+            message: Message { kind: ChannelKind::Channel, channel: channel.to_vec(), text: text.to_vec() },
+        }
+    }
+}
+
+/// The entries of the outbox that a confirmation will cover.
+struct Covered {
+    sources: Vec<Source>,
+    last: u64,
+}
+
+/// Publishes for a server; see the module.
+pub(crate) struct Publisher {
+    pub(crate) notifier: Notifier,
+    pub(crate) backend: Arc<Backend>,
+    pub(crate) syncer: Arc<Syncer>,
+    pub(crate) cluster: Option<Arc<Cluster>>,
+    outbox: Mutex<Outbox>,
+}
+
+impl Publisher {
+    pub(crate) fn new(
+        notifier: Notifier,
+        backend: Arc<Backend>,
+        syncer: Arc<Syncer>,
+        cluster: Option<Arc<Cluster>>,
+    ) -> Publisher {
+        Publisher { notifier, backend, syncer, cluster, outbox: Mutex::default() }
+    }
+
+    /// Publishes a message of client `author`, at replicas and other nodes too; returns the number of subscribers on this node.
+    pub(crate) fn publish(&self, author: u64, kind: ChannelKind, channel: &[u8], text: &[u8]) -> usize {
+        if let Some(mut outbox) =
+            self.cluster.as_ref().map(|_| self.outbox.lock()).filter(|outbox| outbox.has_client(author))
+        {
+            let message = Message { kind, channel: channel.to_vec(), text: text.to_vec() };
+            outbox.push(author, None, vec![Post { is_event: false, message }]);
+            return self.notifier.pubsub.receivers(kind, channel);
+        }
+        self.pass_on(kind, channel, text);
+        self.notifier.pubsub.publish(kind, channel, text)
+    }
+
+    /// Passes a message to replicas and other nodes.
+    fn pass_on(&self, kind: ChannelKind, channel: &[u8], text: &[u8]) {
+        if let Some(cluster) = self.cluster.as_ref().filter(|_| kind == ChannelKind::Channel) {
+            cluster.spread(channel, text);
+        }
+        let command: &[u8] = if kind == ChannelKind::Shard { b"SPUBLISH" } else { b"PUBLISH" };
+        if let Err(error) = self.backend.databases().tell(&[command, channel, text]) {
+            self.backend.write_failed(&error);
+        }
+        self.sync_for_replicas();
+    }
+
+    /// Requests a sync if replicas wait for one. Under `appendfsync always` only the writes of clients sync by themselves, and `PING`,
+    /// messages and expiries would stay behind.
+    pub(crate) fn sync_for_replicas(&self) {
+        planted!(HostEnv, "server_stream_unsynced" => return);
+        if self.notifier.settings.syncs_always() && self.backend.databases().stream().awaits_sync() {
+            self.syncer.tick();
+        }
+    }
+
+    /// Announces a batch of client `author` in `group`: its changes to clients that track keys, its events and its messages. The caller
+    /// holds the locks of the batch.
+    pub(crate) fn announce(&self, group: usize, plan: &Plan, author: u64) {
+        self.notifier.tracking.committed(plan, author);
+        if plan.messages().is_empty() && self.notifier.settings.events().is_empty() {
+            return;
+        }
+        let mut posts = Vec::new();
+        for notice in plan.notices() {
+            match notice {
+                Notice::Change(change) => {
+                    self.notifier.events_of(&change, &mut |channel, text| posts.push(Post::event(channel, text)))
+                }
+                Notice::Message(message) => posts.push(Post { is_event: false, message: message.clone().into() }),
+            }
+        }
+        planted!(HostEnv, "cluster_event_before_commit" => return self.send(&posts));
+        match &self.cluster {
+            _ if posts.is_empty() => {}
+            Some(_) => self.outbox.lock().push(author, Some(self.source(group)), posts),
+            None => self.send(&posts),
+        }
+    }
+
+    /// Sends messages with no others between them. Events go to all nodes if `cluster-keyspace-events` says so.
+    fn send(&self, posts: &[Post]) {
+        for Post { is_event, message: Message { kind, channel, text } } in posts {
+            if !is_event {
+                self.pass_on(*kind, channel, text);
+            } else if let Some(cluster) = self.cluster.as_ref().filter(|_| self.notifier.settings.spreads_events()) {
+                cluster.spread(channel, text);
+            }
+        }
+        self.notifier.pubsub.publish_all(posts.iter().map(|post| &post.message));
+    }
+
+    /// As [`Cluster::confirm_writes`] for a session of `client`. The messages of the confirmed writes leave before it returns.
+    pub(crate) async fn confirm(&self, cluster: &Cluster, leads: &[(usize, LeaderTerm)], client: u64) -> Vec<usize> {
+        let covered = self.covered(leads);
+        let lost = cluster.confirm_writes(leads).await;
+        planted!(HostEnv, "cluster_messages_by_session" => if lost.is_empty() {
+            self.send(&self.outbox.lock().take_of(client));
+            return lost;
+        });
+        self.release(covered, &lost);
+        lost
+    }
+
+    /// As [`confirm`](Self::confirm), for a thread that may block.
+    pub(crate) fn confirm_blocking(&self, cluster: &Arc<Cluster>, leads: Vec<(usize, LeaderTerm)>) -> Vec<usize> {
+        let covered = self.covered(&leads);
+        let lost = cluster.confirm_blocking(leads);
+        self.release(covered, &lost);
+        lost
+    }
+
+    /// Confirms and sends the messages that no session waits for, such as those of expiries. It blocks meanwhile.
+    pub(crate) fn flush(&self) {
+        let Some(cluster) = &self.cluster else { return };
+        let groups = self.outbox.lock().groups();
+        if !groups.is_empty() {
+            self.confirm_blocking(
+                cluster,
+                groups.into_iter().filter_map(|group| Some((group, cluster.lead(group)?))).collect(),
+            );
+        }
+    }
+
+    fn source(&self, group: usize) -> Source {
+        Source { group, opening: self.backend.groups()[group].openings() }
+    }
+
+    fn covered(&self, leads: &[(usize, LeaderTerm)]) -> Option<Covered> {
+        let last = self.outbox.lock().last()?;
+        Some(Covered { sources: leads.iter().map(|(group, _)| self.source(*group)).collect(), last })
+    }
+
+    fn release(&self, covered: Option<Covered>, lost: &[usize]) {
+        let Some(Covered { mut sources, last }) = covered else { return };
+        sources.retain(|source| !lost.contains(&source.group));
+        // Send under the lock, or another thread could overtake these messages.
+        let mut outbox = self.outbox.lock();
+        self.send(&outbox.take(&sources, last, |source| source != self.source(source.group)));
+    }
+}

@@ -1,0 +1,119 @@
+//! [`Outbox`]: the messages of a node whose writes a majority has not confirmed yet.
+//!
+//! Batches add their messages under their locks, after their writes. So a confirmation of a group covers all entries that were here when it
+//! was requested, whichever session has requested it.
+//!
+//! **Invariant:** an entry leaves after all earlier ones of its group, and of its client.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use super::Post;
+
+/// A group of slots under one leadership of this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Source {
+    pub(super) group: usize,
+    /// How often its databases have been reopened.
+    pub(super) opening: u64,
+}
+
+struct Entry {
+    number: u64,
+    client: u64,
+    /// `None` for a `PUBLISH` that only waits for earlier messages of its client.
+    source: Option<Source>,
+    is_confirmed: bool,
+    posts: Vec<Post>,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(super) struct Outbox {
+    entries: VecDeque<Entry>,
+    added: u64,
+}
+
+impl Outbox {
+    pub(super) fn push(&mut self, client: u64, source: Option<Source>, posts: Vec<Post>) {
+        self.added += 1;
+        self.entries.push_back(Entry { number: self.added, client, source, is_confirmed: source.is_none(), posts });
+    }
+
+    pub(super) fn has_client(&self, client: u64) -> bool {
+        self.entries.iter().rev().any(|entry| entry.client == client)
+    }
+
+    /// Returns the number of the last entry, unless none waits.
+    pub(super) fn last(&self) -> Option<u64> {
+        self.entries.back().map(|entry| entry.number)
+    }
+
+    pub(super) fn groups(&self) -> BTreeSet<usize> {
+        self.entries.iter().filter_map(|entry| Some(entry.source?.group)).collect()
+    }
+
+    /// Records that the entries of the `confirmed` sources up to number `last` are committed, and takes all that may leave. It drops the
+    /// unconfirmed entries of leaderships that are over: the outcome of their writes is unknown.
+    pub(super) fn take(&mut self, confirmed: &[Source], last: u64, is_over: impl Fn(Source) -> bool) -> Vec<Post> {
+        let (mut posts, mut waiting_sources, mut waiting_clients) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        self.entries.retain_mut(|entry| {
+            entry.is_confirmed |=
+                entry.number <= last && entry.source.is_some_and(|source| confirmed.contains(&source));
+            let is_behind = waiting_clients.contains(&entry.client)
+                || entry.source.is_some_and(|source| waiting_sources.contains(&source));
+            let waits = if entry.is_confirmed { is_behind } else { !entry.source.is_some_and(&is_over) };
+            if waits {
+                waiting_sources.extend(entry.source);
+                waiting_clients.insert(entry.client);
+            } else if entry.is_confirmed {
+                posts.append(&mut entry.posts);
+            }
+            waits
+        });
+        posts
+    }
+
+    /// Takes the entries of one client out of their order. Only a planted bug does that.
+    pub(super) fn take_of(&mut self, client: u64) -> Vec<Post> {
+        let (own, others) = std::mem::take(&mut self.entries).into_iter().partition(|entry| entry.client == client);
+        self.entries = others;
+        own.into_iter().flat_map(|entry| entry.posts).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const A: Source = Source { group: 0, opening: 1 };
+    const B: Source = Source { group: 1, opening: 1 };
+
+    /// Fills an outbox with messages whose texts are their numbers.
+    fn outbox(entries: &[(u64, Option<Source>)]) -> Outbox {
+        let mut outbox = Outbox::default();
+        entries
+            .iter()
+            .zip(1..)
+            .for_each(|((client, source), text)| outbox.push(*client, *source, vec![Post::event(b"c", &[text])]));
+        outbox
+    }
+
+    fn texts(posts: &[Post]) -> Vec<u8> {
+        posts.iter().map(|post| post.message.text[0]).collect()
+    }
+
+    #[test]
+    fn a_confirmation_releases_the_earlier_messages_of_all_clients() {
+        let mut outbox = outbox(&[(1, Some(A)), (2, Some(B)), (3, Some(A)), (4, Some(A))]);
+        assert_eq!(texts(&outbox.take(&[A], 3, |_| false)), [1, 3]);
+        assert_eq!(texts(&outbox.take(&[A, B], 4, |_| false)), [2, 4]);
+    }
+
+    #[test]
+    fn messages_wait_for_earlier_ones_of_their_client_until_those_are_lost() {
+        let mut outbox = outbox(&[(1, Some(B)), (1, None), (1, Some(A)), (2, Some(A))]);
+        assert!(outbox.take(&[A], 4, |_| false).is_empty());
+        assert_eq!(texts(&outbox.take(&[], 4, |source| source == B)), [2, 3, 4]);
+        assert_eq!(outbox.last(), None);
+    }
+}

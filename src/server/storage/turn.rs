@@ -1,0 +1,69 @@
+//! [`Turn`]: a session waits for the locks of its next request, and occupies no thread meanwhile.
+//!
+//! A request that finds a key locked is not executed. The session first completes its earlier requests, since those may wait for a sync.
+//! Then it queues, and takes the request through all stages again: rights, pauses and leaders may have changed.
+//!
+//! Behind a script that has run for `busy-reply-threshold`, the wait ends with the error BUSY.
+
+use std::time::Duration;
+
+use crate::command::db::{KeyLocks, Ticket};
+use crate::command::{Databases, Plan};
+use crate::env::Env;
+use crate::server::host::{HostEnv, timeout};
+use crate::server::script::Scripts;
+
+/// The shortest wait before the reply blames a script. Locks that are held briefly are free by then.
+const WAIT_MIN: Duration = Duration::from_millis(20);
+/// After this time a waiter sees a lower `busy-reply-threshold`.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// The wait of a session's next request; see the module.
+#[derive(Debug, Default)]
+pub(crate) enum Turn {
+    #[default]
+    None,
+    Ticket(Ticket<HostEnv>),
+    /// The wait has ended with this error reply.
+    Busy(&'static str),
+}
+
+/// Why a request does not get its locks.
+pub(crate) enum LockedOut {
+    /// The session has to [`wait`](Turn::wait), and to repeat the request.
+    Queued,
+    Busy(&'static str),
+}
+
+impl Turn {
+    /// Takes the locks of `plan` if they are free, or reserved for this session.
+    pub(crate) fn hold<'d>(
+        &mut self,
+        databases: &'d Databases<HostEnv>,
+        plan: &mut Plan,
+    ) -> Result<KeyLocks<'d, HostEnv>, LockedOut> {
+        let held = match std::mem::take(self) {
+            Turn::None => databases.try_hold(plan),
+            Turn::Ticket(ticket) => databases.redeem(ticket, plan),
+            Turn::Busy(text) => return Err(LockedOut::Busy(text)),
+        };
+        held.ok_or_else(|| {
+            *self = Turn::Ticket(databases.ticket(plan));
+            LockedOut::Queued
+        })
+    }
+
+    /// Waits until the locks are reserved for this session. It must then execute its request at once. Returns false if
+    /// the request has not queued.
+    pub(crate) async fn wait(&mut self, scripts: &Scripts) -> bool {
+        let Turn::Ticket(ticket) = self else { return false };
+        HostEnv.reached("server.queued_for_locks");
+        while timeout(scripts.time_until_busy().clamp(WAIT_MIN, WAIT_MAX), &mut *ticket).await.is_err() {
+            if let Some(text) = scripts.busy() {
+                *self = Turn::Busy(text);
+                break;
+            }
+        }
+        true
+    }
+}
