@@ -38,30 +38,75 @@ fn a_trace_does_not_change_the_run() {
     assert!(traced.trace.iter().any(|event| event.note.contains("listens on")), "the server's output is in it");
 }
 
-/// Lets four clients write three times as much as a cache holds. Returns whether one of them is refused.
-fn is_cache_refusing(seed: u64, planted: &[&str]) -> bool {
+fn case_without_faults(seed: u64, topology: Topology, flags: &[&str], steps: Vec<Step>, planted: &[&str]) -> Case {
     aidb_sim_node::install();
-    let step = |id: u32| {
-        let action = Action::Send((0..16).map(|key| format!("SET cached{id}.{key} {:016000} EX 3600", 0)).collect());
-        Step::Client { id, client: (id % 4) as u8, op: Op { pause_ms: 0, node: 1, action } }
-    };
-    let flags = ["engine memory", "maxmemory 1mb", "maxmemory-policy volatile-lru"];
     let workload = Workload {
-        topology: Topology::Single,
+        topology,
         has_names: false,
         old_nodes: Vec::new(),
-        flags: flags.map(|text| Flag { node: None, text: text.to_owned() }).into(),
+        flags: flags.iter().map(|&text| Flag { node: None, text: text.to_owned() }).collect(),
         segment_bytes_max: None,
         is_hasty: false,
         patience_ms: 3000,
         away_ms_max: 0,
         last_blow: None,
-        steps: (1..=12).map(step).collect(),
+        steps,
     };
     let mut case = Profile::Node.case(seed, &Default::default());
     case.workload = workload.into();
-    (case.world.faults, case.world.record_trace) = (Default::default(), true);
+    case.world.faults = Default::default();
     case.world.planted = planted.iter().map(|name| (*name).to_owned()).collect();
+    case
+}
+
+/// Checks that races of scripts find a bug, and pass without it.
+fn races_find(bug: &str, topology: Topology, kind: &str) {
+    let violation = |seed: u64, planted: &[&str]| {
+        let step = |id| Step::Client {
+            id,
+            client: 0,
+            op: Op { pause_ms: 0, node: 1, action: if id == 0 { Action::AwaitHealth } else { Action::Race } },
+        };
+        let case = case_without_faults(seed, topology, &[], (0..8).map(step).collect(), planted);
+        Profile::Node.run(&case).outcome.violation.map(|violation| violation.kind)
+    };
+    let seed = (0..100)
+        .find(|seed| violation(*seed, &[bug]).is_some_and(|found| found == kind))
+        .expect("a seed finds the bug");
+    assert_eq!(violation(seed, &[]), None);
+}
+
+#[test]
+fn time_follows_the_order_of_scripts() {
+    races_find("server_clock_before_locks", Topology::Single, "time-goes-back");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn messages_follow_the_order_of_commits() {
+    races_find("cluster_messages_by_session", Topology::Cluster { nodes: 3, groups: 1 }, "messages-apart");
+}
+
+#[test]
+fn scripts_that_list_keys_are_isolated() {
+    races_find("cmd_listing_unlocked", Topology::Single, "script-not-isolated");
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn a_replica_gets_the_last_of_two_expiry_times() {
+    races_find("cmd_first_expiry_logged", Topology::Replicas(2), "no-progress");
+}
+
+/// Lets four clients write three times as much as a cache holds. Returns whether one of them is refused.
+fn is_cache_refusing(seed: u64, planted: &[&str]) -> bool {
+    let step = |id: u32| {
+        let action = Action::Send((0..16).map(|key| format!("SET cached{id}.{key} {:016000} EX 3600", 0)).collect());
+        Step::Client { id, client: (id % 4) as u8, op: Op { pause_ms: 0, node: 1, action } }
+    };
+    let flags = ["engine memory", "maxmemory 1mb", "maxmemory-policy volatile-lru"];
+    let mut case = case_without_faults(seed, Topology::Single, &flags, (1..=12).map(step).collect(), planted);
+    case.world.record_trace = true;
     let outcome = Profile::Node.run(&case).outcome;
     assert_eq!(outcome.violation, None);
     outcome.trace.iter().any(|event| event.note.contains("OOM command"))

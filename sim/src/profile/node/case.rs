@@ -117,6 +117,8 @@ pub enum Action {
     Ballast(u32),
     /// Sends requests on a connection of their own. Blanks separate their words, and replies are not judged.
     Send(Vec<String>),
+    /// Sends scripts on several connections at once.
+    Race,
     /// Gives metadata a new value.
     Change(Metadata),
     /// Uses metadata.

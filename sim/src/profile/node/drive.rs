@@ -160,6 +160,7 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
         Action::Listen(ms) => client.listen(node, *ms),
         Action::Ballast(bytes) => client.ballast(at, *bytes),
         Action::Send(requests) => client.send_unjudged(node, requests),
+        Action::Race => _ = client.race(at),
         Action::Change(what) => client.change(at, *what),
         Action::Probe(what) => client.probe(at, *what),
         Action::Tune(count) => client.tune(at, *count),

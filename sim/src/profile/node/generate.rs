@@ -60,6 +60,9 @@ pub(super) fn case(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, Workl
     if generator.one_in(3) {
         generator.add_backups(&mut workload);
     }
+    if generator.one_in(3) {
+        generator.add_races(&mut workload);
+    }
     let world = WorldConfig { seed, faults, planted: planted.clone(), steps_max: STEPS_MAX, ..WorldConfig::default() };
     let schedule = if schedule == 0 { Schedule::BySeed } else { Schedule::Random { one_in: schedule } };
     (WorldConfig { schedule, ..world }, workload)
@@ -111,6 +114,19 @@ impl Generator {
             away_ms_max: self.one_of(&[20, 500, 4000]),
             last_blow: self.one_in(3).then(|| self.node()),
             steps,
+        }
+    }
+
+    /// Puts a race after some steps of the applications.
+    fn add_races(&mut self, workload: &mut Workload) {
+        for at in (0..workload.steps.len()).rev() {
+            if let Step::Client { client, op, .. } = &workload.steps[at]
+                && !op.action.is_of_operator()
+                && self.one_in(15)
+            {
+                let (id, op) = (workload.steps.len() as u32, Op { pause_ms: 0, node: op.node, action: Action::Race });
+                workload.steps.insert(at + 1, Step::Client { id, client: *client, op });
+            }
         }
     }
 

@@ -44,6 +44,7 @@ mod generate;
 mod healing;
 mod metadata;
 mod operator;
+mod race;
 mod shared;
 mod supervisor;
 
