@@ -3,6 +3,8 @@
 mod commit;
 #[cfg(all(feature = "jemalloc", target_os = "linux"))]
 mod jemalloc;
+#[cfg(target_os = "linux")]
+mod lua_strings;
 mod title;
 
 use std::ffi::OsString;
