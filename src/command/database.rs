@@ -14,16 +14,19 @@ use crate::resp::Encoder;
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("dbsize", dbsize, "", Keys::NONE, READONLY | FAST | WHOLE)
-        .docs(SERVER, "1.0.0", "O(1)", "Counts the keys of the database.").categories(acl::KEYSPACE)
+        .docs(SERVER, "1.0.0", "O(1)", "Counts the keys in the selected database.").categories(acl::KEYSPACE)
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"]),
     Command::new("flushall", |ctx, args, out| flush(ctx, true, args, out), "[ASYNC|SYNC]", Keys::NONE, WRITE | EXCLUSIVE | WHOLE)
-        .docs(SERVER, "1.0.0", "O(1)", "Empties every database.").categories(acl::DANGEROUS | acl::KEYSPACE)
+        .docs(SERVER, "1.0.0", "O(1)",
+            "Deletes every key in every database.").categories(acl::DANGEROUS | acl::KEYSPACE)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Command::new("flushdb", |ctx, args, out| flush(ctx, false, args, out), "[ASYNC|SYNC]", Keys::NONE, WRITE | EXCLUSIVE | WHOLE)
-        .docs(SERVER, "1.0.0", "O(1)", "Empties the database.").categories(acl::DANGEROUS | acl::KEYSPACE)
+        .docs(SERVER, "1.0.0", "O(1)",
+            "Deletes every key in the selected database.").categories(acl::DANGEROUS | acl::KEYSPACE)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Command::new("swapdb", swapdb, "index1 index2", Keys::NONE, WRITE | EXCLUSIVE | FAST | WHOLE)
-        .docs(SERVER, "4.0.0", "O(1)", "Exchanges two databases.").categories(acl::DANGEROUS | acl::KEYSPACE),
+        .docs(SERVER, "4.0.0", "O(1)",
+            "Exchanges the contents of two databases.").categories(acl::DANGEROUS | acl::KEYSPACE),
 ];
 
 fn dbsize(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {

@@ -13,24 +13,25 @@ use crate::resp::Encoder;
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("expire", |ctx, args, out| expire(ctx, When::InSeconds, args, out), "key seconds [NX|XX|GT|LT]", Keys::FIRST, WRITE | FAST)
-        .docs(GENERIC, "1.0.0", "O(1)", "Lets a key expire after some seconds."),
+        .docs(GENERIC, "1.0.0", "O(1)", "Sets a key's time to live in seconds."),
     Command::new("expireat", |ctx, args, out| expire(ctx, When::AtSeconds, args, out), "key unix-time-seconds [NX|XX|GT|LT]", Keys::FIRST, WRITE | FAST)
-        .docs(GENERIC, "1.2.0", "O(1)", "Lets a key expire at a time in seconds."),
+        .docs(GENERIC, "1.2.0", "O(1)", "Makes a key expire at a Unix time in seconds."),
     Command::new("expiretime", |ctx, args, out| tell(ctx, When::AtSeconds, args, out), "key", Keys::FIRST, READONLY | FAST)
-        .docs(GENERIC, "7.0.0", "O(1)", "Tells the time, in seconds, when a key expires."),
+        .docs(GENERIC, "7.0.0", "O(1)", "Returns the Unix time in seconds at which a key expires."),
     Command::new("persist", persist, "key", Keys::FIRST, WRITE | FAST)
-        .docs(GENERIC, "2.2.0", "O(1)", "Keeps a key from expiring."),
+        .docs(GENERIC, "2.2.0", "O(1)", "Clears a key's time to live."),
     Command::new("pexpire", |ctx, args, out| expire(ctx, When::InMillis, args, out), "key milliseconds [NX|XX|GT|LT]", Keys::FIRST, WRITE | FAST)
-        .docs(GENERIC, "2.6.0", "O(1)", "Lets a key expire after some milliseconds."),
+        .docs(GENERIC, "2.6.0", "O(1)", "Sets a key's time to live in milliseconds."),
     Command::new("pexpireat", |ctx, args, out| expire(ctx, When::AtMillis, args, out), "key unix-time-milliseconds [NX|XX|GT|LT]", Keys::FIRST, WRITE | FAST)
-        .docs(GENERIC, "2.6.0", "O(1)", "Lets a key expire at a time in milliseconds."),
+        .docs(GENERIC, "2.6.0", "O(1)", "Makes a key expire at a Unix time in milliseconds."),
     Command::new("pexpiretime", |ctx, args, out| tell(ctx, When::AtMillis, args, out), "key", Keys::FIRST, READONLY | FAST)
-        .docs(GENERIC, "7.0.0", "O(1)", "Tells the time, in milliseconds, when a key expires."),
+        .docs(GENERIC, "7.0.0", "O(1)", "Returns the Unix time in milliseconds at which a key expires."),
     Command::new("pttl", |ctx, args, out| tell(ctx, When::InMillis, args, out), "key", Keys::FIRST, READONLY | FAST)
-        .docs(GENERIC, "2.6.0", "O(1)", "Tells how many milliseconds a key has left.")
+        .docs(GENERIC, "2.6.0", "O(1)", "Returns a key's remaining time to live in milliseconds.")
         .tips(&["nondeterministic_output"]),
     Command::new("ttl", |ctx, args, out| tell(ctx, When::InSeconds, args, out), "key", Keys::FIRST, READONLY | FAST)
-        .docs(GENERIC, "1.0.0", "O(1)", "Tells how many seconds a key has left.").tips(&["nondeterministic_output"]),
+        .docs(GENERIC, "1.0.0", "O(1)",
+            "Returns a key's remaining time to live in seconds.").tips(&["nondeterministic_output"]),
 ];
 
 /// The form in which a time is given.

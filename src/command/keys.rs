@@ -19,45 +19,46 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(GENERIC, "6.2.0", "O(bytes of the value)", "Copies a value to another key.")
         .key_flags(&["RO access", "OW update"]),
     Command::new("del", del, "(key)+", Keys::ALL, WRITE)
-        .docs(GENERIC, "1.0.0", "O(keys)", "Removes keys.").key_flags(&["RM delete"])
+        .docs(GENERIC, "1.0.0", "O(keys)", "Deletes keys.").key_flags(&["RM delete"])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
     Command::new("exists", exists, "(key)+", Keys::ALL, READONLY | FAST)
-        .docs(GENERIC, "1.0.0", "O(keys)", "Counts which of the keys exist.").key_flags(&["RO"])
+        .docs(GENERIC, "1.0.0", "O(keys)", "Counts how many of the given keys exist.").key_flags(&["RO"])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
     Command::new("move", move_to, "key db", Keys::FIRST, WRITE | FAST)
-        .docs(GENERIC, "1.0.0", "O(1)", "Takes a key to another database.").key_flags(&["RW access update"]),
+        .docs(GENERIC, "1.0.0", "O(1)", "Transfers a key to a different database.").key_flags(&["RW access update"]),
     Command::container("object", OBJECT)
-        .docs(GENERIC, "2.2.3", "", "Tells how a value is kept."),
+        .docs(GENERIC, "2.2.3", "", "Inspects how a key is stored and used."),
     Command::new("rename", |ctx, args, out| rename(ctx, false, args, out), "key newkey", Keys::Range { first: 1, last: 2, step: 1 }, WRITE)
-        .docs(GENERIC, "1.0.0", "O(1)", "Gives a value another key.").key_flags(&["RW access delete", "OW update"]),
+        .docs(GENERIC, "1.0.0", "O(1)",
+            "Renames a key, replacing any key of the new name.").key_flags(&["RW access delete", "OW update"]),
     Command::new("renamenx", |ctx, args, out| rename(ctx, true, args, out), "key newkey", Keys::Range { first: 1, last: 2, step: 1 }, WRITE | FAST)
-        .docs(GENERIC, "1.0.0", "O(1)", "Gives a value another key unless that one exists.")
+        .docs(GENERIC, "1.0.0", "O(1)", "Renames a key unless the new name is taken.")
         .key_flags(&["RW access delete", "OW insert"]),
     Command::new("touch", exists, "(key)+", Keys::ALL, READONLY | FAST)
-        .docs(GENERIC, "3.2.1", "O(keys)", "Counts which of the keys exist, and marks them as used.").key_flags(&["RO"])
+        .docs(GENERIC, "3.2.1", "O(keys)", "Marks keys as used and returns how many exist.").key_flags(&["RO"])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
     Command::new("type", kind, "key", Keys::FIRST, READONLY | FAST)
-        .docs(GENERIC, "1.0.0", "O(1)", "Names the type of a value.").key_flags(&["RO"]),
+        .docs(GENERIC, "1.0.0", "O(1)", "Returns the type of a key's value.").key_flags(&["RO"]),
     Command::new("unlink", del, "(key)+", Keys::ALL, WRITE | FAST)
-        .docs(GENERIC, "4.0.0", "O(keys)", "Removes keys, as DEL does.").key_flags(&["RM delete"])
+        .docs(GENERIC, "4.0.0", "O(keys)", "Deletes keys, as DEL does.").key_flags(&["RM delete"])
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
 ];
 
 #[rustfmt::skip]
 const OBJECT: &[Command] = &[
     Command::new("object|encoding", object_encoding, "key", Keys::SECOND, READONLY)
-        .docs(GENERIC, "2.2.3", "O(1)", "Names the form in which Redis would keep the value.").key_flags(&["RO"])
+        .docs(GENERIC, "2.2.3", "O(1)", "Returns the encoding that Redis would use for the value.").key_flags(&["RO"])
         .tips(&["nondeterministic_output"]),
     Command::new("object|freq", object_freq, "key", Keys::SECOND, READONLY)
-        .docs(GENERIC, "4.0.0", "O(1)", "Tells how often a key is used, under an LFU policy.").key_flags(&["RO"])
+        .docs(GENERIC, "4.0.0", "O(1)", "Returns a key's access counter under an LFU policy.").key_flags(&["RO"])
         .tips(&["nondeterministic_output"]),
     Command::new("object|help", object_help, "", Keys::NONE, LOADING | STALE)
-        .docs(GENERIC, "6.2.0", "O(1)", "Lists these."),
+        .docs(GENERIC, "6.2.0", "O(1)", "Lists the subcommands."),
     Command::new("object|idletime", object_idletime, "key", Keys::SECOND, READONLY)
-        .docs(GENERIC, "2.2.3", "O(1)", "Tells for how many seconds a key was not used.").key_flags(&["RO"])
+        .docs(GENERIC, "2.2.3", "O(1)", "Returns the seconds since a key was last used.").key_flags(&["RO"])
         .tips(&["nondeterministic_output"]),
     Command::new("object|refcount", object_refcount, "key", Keys::SECOND, READONLY)
-        .docs(GENERIC, "2.2.3", "O(1)", "Tells how many keys share the value.").key_flags(&["RO"])
+        .docs(GENERIC, "2.2.3", "O(1)", "Returns how many keys share the value.").key_flags(&["RO"])
         .tips(&["nondeterministic_output"]),
 ];
 

@@ -18,7 +18,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("lcs", lcs, "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
         Keys::Range { first: 1, last: 2, step: 1 }, READONLY)
         .docs(STRING, "7.0.0", "O(N*M) for strings of N and M bytes",
-            "Finds the longest bytes in the same order in two strings."),
+            "Computes the longest common subsequence of two strings."),
 ];
 
 #[derive(Default)]

@@ -14,13 +14,13 @@ const SAMPLES: u64 = 5;
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::container("memory", MEMORY)
-        .docs(SERVER, "4.0.0", "", "Tells how much memory is used."),
+        .docs(SERVER, "4.0.0", "", "Reports memory usage."),
 ];
 
 #[rustfmt::skip]
 const MEMORY: &[Command] = &[
     Command::new("memory|usage", usage, "key [SAMPLES count]", Keys::SECOND, READONLY)
-        .docs(SERVER, "4.0.0", "O(samples)", "Tells how many bytes a key takes.").key_flags(&["RO"]),
+        .docs(SERVER, "4.0.0", "O(samples)", "Estimates the size of a key and its value in bytes.").key_flags(&["RO"]),
 ];
 
 fn usage(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {

@@ -20,14 +20,15 @@ use std::ops::ControlFlow;
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("keys", keys, "pattern", Keys::NONE, READONLY | WHOLE)
-        .docs(GENERIC, "1.0.0", "O(keys in the database)", "Lists the keys that a pattern matches, all at once.")
+        .docs(GENERIC, "1.0.0", "O(keys in the database)",
+            "Returns every key that matches a glob pattern, in one reply.")
         .categories(acl::DANGEROUS | acl::KEYSPACE)
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"]),
     Command::new("randomkey", randomkey, "", Keys::NONE, READONLY | WHOLE)
-        .docs(GENERIC, "1.0.0", "O(1)", "Picks any key.")
+        .docs(GENERIC, "1.0.0", "O(1)", "Returns a random key.")
         .tips(&["request_policy:all_shards", "nondeterministic_output"]),
     Command::new("scan", scan, "cursor [MATCH pattern] [COUNT count] [TYPE type]", Keys::NONE, READONLY | WHOLE)
-        .docs(GENERIC, "2.8.0", "O(1) a call", "Lists the keys, some with each call.")
+        .docs(GENERIC, "2.8.0", "O(1) per call", "Returns the next page of the database's keys.")
         .tips(&["nondeterministic_output", "request_policy:special"]),
 ];
 

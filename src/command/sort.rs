@@ -31,12 +31,12 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("sort", |ctx, args, out| sort(ctx, args, true, out),
         "key [BY pattern] [LIMIT offset count] [GET pattern]+ [ASC|DESC] [ALPHA] [STORE destination]",
         Keys::Found(|args, found| keys(args, true, found)), WRITE | DENYOOM | REACHES)
-        .docs(GENERIC, "1.0.0", "O(N*log(N))", "Tells or stores the elements of a value in order.")
+        .docs(GENERIC, "1.0.0", "O(N*log(N))", "Returns or stores the elements of a list, set or sorted set in order.")
         .categories(CATEGORIES).key_specs(&[SORTED, REACHED, STORED]),
     Command::new("sort_ro", |ctx, args, out| sort(ctx, args, false, out),
         "key [BY pattern] [LIMIT offset count] [GET pattern]+ [ASC|DESC] [ALPHA]",
         Keys::Found(|args, found| keys(args, false, found)), READONLY | REACHES)
-        .docs(GENERIC, "7.0.0", "O(N*log(N))", "Tells the elements of a value in order.")
+        .docs(GENERIC, "7.0.0", "O(N*log(N))", "Returns the elements of a list, set or sorted set in order.")
         .categories(CATEGORIES).key_specs(&[SORTED, REACHED]),
 ];
 

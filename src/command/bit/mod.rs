@@ -26,7 +26,7 @@ use super::{Command, Failure};
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("bitcount", range::bitcount, "key [start end [BYTE|BIT]]", Keys::FIRST, READONLY)
-        .docs(BITMAP, "2.6.0", "O(bytes of the range)", "Counts the bits that are set."),
+        .docs(BITMAP, "2.6.0", "O(bytes of the range)", "Counts the 1 bits in a string, or in a range of it."),
     Command::new("bitfield", field::bitfield,
         "key [GET encoding offset | [OVERFLOW WRAP|SAT|FAIL] (SET encoding offset value:integer | INCRBY encoding offset increment)]+",
         Keys::FIRST, WRITE | DENYOOM)
@@ -38,11 +38,12 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(BITMAP, "2.6.0", "O(bytes of all strings)", "Combines strings bit by bit and stores the result.")
         .key_flags(&["OW update", "RO access"]),
     Command::new("bitpos", range::bitpos, "key bit [start [end [BYTE|BIT]]]", Keys::FIRST, READONLY)
-        .docs(BITMAP, "2.8.7", "O(bytes of the range)", "Finds the first bit that is set, or not set."),
+        .docs(BITMAP, "2.8.7", "O(bytes of the range)", "Returns the position of the first 1 or 0 in a string."),
     Command::new("getbit", single::getbit, "key offset", Keys::FIRST, READONLY | FAST)
-        .docs(BITMAP, "2.2.0", "O(1)", "Tells a bit."),
+        .docs(BITMAP, "2.2.0", "O(1)", "Returns the bit at an offset of a string."),
     Command::new("setbit", single::setbit, "key offset value:integer", Keys::FIRST, WRITE | DENYOOM)
-        .docs(BITMAP, "2.2.0", "O(1)", "Sets or clears a bit and tells what it was.").key_flags(&["RW access update"]),
+        .docs(BITMAP, "2.2.0", "O(1)",
+            "Writes one bit of a string and returns its old value.").key_flags(&["RW access update"]),
 ];
 
 /// Parses a bit offset. With `width`, also accepts the index of an integer of that width: `#2` begins at bit 2 * `width`.

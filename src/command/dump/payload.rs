@@ -16,10 +16,10 @@ use crate::resp::Encoder;
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("dump", dump, "key", Keys::FIRST, READONLY)
-        .docs(GENERIC, "2.6.0", "O(bytes of the value)", "Tells a value as bytes that RESTORE takes.")
+        .docs(GENERIC, "2.6.0", "O(bytes of the value)", "Serializes a key's value for RESTORE.")
         .key_flags(&["RO access"]).tips(&["nondeterministic_output"]),
     Command::new("restore", restore, "key ttl:integer serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds:integer] [FREQ frequency:integer]", Keys::FIRST, WRITE | DENYOOM)
-        .docs(GENERIC, "2.6.0", "O(bytes of the value)", "Makes a key from what DUMP has told.")
+        .docs(GENERIC, "2.6.0", "O(bytes of the value)", "Creates a key from the output of DUMP.")
         .categories(acl::DANGEROUS | acl::KEYSPACE).key_flags(&["OW update"]),
 ];
 

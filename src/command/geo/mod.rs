@@ -31,42 +31,44 @@ const MEMBER_KEYS: &[KeySpec] = &storing_at(5);
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("geoadd", points::geoadd, "key [NX|XX] [CH] (longitude latitude member)+", Keys::FIRST, WRITE | DENYOOM)
-        .docs(GEO, "3.2.0", "O(log(N)) a member", "Adds members with their places, or gives them other places."),
+        .docs(GEO, "3.2.0", "O(log(N)) per member", "Adds members with coordinates to a geo set, or moves them."),
     Command::new("geodist", points::geodist, "key member1 member2 [M|KM|FT|MI]", Keys::FIRST, READONLY)
-        .docs(GEO, "3.2.0", "O(1)", "Tells how far two members are from each other."),
+        .docs(GEO, "3.2.0", "O(1)", "Measures the distance from one member of a geo set to another."),
     Command::new("geohash", points::geohash, "key [member]+", Keys::FIRST, READONLY)
-        .docs(GEO, "3.2.0", "O(members told)", "Tells the places of members as geohashes."),
+        .docs(GEO, "3.2.0", "O(members returned)", "Returns the geohash of each given member."),
     Command::new("geopos", points::geopos, "key [member]+", Keys::FIRST, READONLY)
-        .docs(GEO, "3.2.0", "O(members told)", "Tells longitude and latitude of members."),
+        .docs(GEO, "3.2.0", "O(members returned)", "Returns the coordinates of each given member."),
     Command::new("georadius", |ctx, args, out| search::search(ctx, GeoCommand::Point { stores: true }, args, out),
         "key longitude latitude radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count) [ANY]] [ASC|DESC] [STORE key | STOREDIST key]",
         RADIUS, WRITE | DENYOOM)
-        .docs(GEO, "3.2.0", "O(log(N) + members in the cells around)", "Finds the members around a place, and may store them.")
+        .docs(GEO, "3.2.0", "O(log(N) + members in nearby cells)",
+            "Returns or stores the members within a radius of a point.")
         .key_specs(POINT_KEYS).deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE with BYRADIUS"),
     Command::new("georadius_ro", |ctx, args, out| search::search(ctx, GeoCommand::Point { stores: false }, args, out),
         "key longitude latitude radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count) [ANY]] [ASC|DESC]",
         Keys::FIRST, READONLY)
-        .docs(GEO, "3.2.10", "O(log(N) + members in the cells around)", "Finds the members around a place.")
+        .docs(GEO, "3.2.10", "O(log(N) + members in nearby cells)", "Returns the members within a radius of a point.")
         .deprecated("6.2.0", "GEOSEARCH with BYRADIUS"),
     Command::new("georadiusbymember", |ctx, args, out| search::search(ctx, GeoCommand::Member { stores: true }, args, out),
         "key member radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count) [ANY]] [ASC|DESC] [STORE key | STOREDIST key]",
         RADIUS, WRITE | DENYOOM)
-        .docs(GEO, "3.2.0", "O(log(N) + members in the cells around)", "Finds the members around one, and may store them.")
+        .docs(GEO, "3.2.0", "O(log(N) + members in nearby cells)",
+            "Returns or stores the members within a radius of a member.")
         .key_specs(MEMBER_KEYS).deprecated("6.2.0", "GEOSEARCH and GEOSEARCHSTORE with BYRADIUS and FROMMEMBER"),
     Command::new("georadiusbymember_ro", |ctx, args, out| search::search(ctx, GeoCommand::Member { stores: false }, args, out),
         "key member radius M|KM|FT|MI [WITHCOORD] [WITHDIST] [WITHHASH] [(COUNT count) [ANY]] [ASC|DESC]",
         Keys::FIRST, READONLY)
-        .docs(GEO, "3.2.10", "O(log(N) + members in the cells around)", "Finds the members around one.")
+        .docs(GEO, "3.2.10", "O(log(N) + members in nearby cells)", "Returns the members within a radius of a member.")
         .deprecated("6.2.0", "GEOSEARCH with BYRADIUS and FROMMEMBER"),
     Command::new("geosearch", |ctx, args, out| search::search(ctx, GeoCommand::Search, args, out),
         "key (FROMMEMBER member | FROMLONLAT longitude latitude) ((BYRADIUS radius) M|KM|FT|MI | (BYBOX width) height M|KM|FT|MI) \
          [ASC|DESC] [(COUNT count) [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]", Keys::FIRST, READONLY)
-        .docs(GEO, "6.2.0", "O(log(N) + members in the cells around)", "Finds the members within a circle or a box."),
+        .docs(GEO, "6.2.0", "O(log(N) + members in nearby cells)", "Returns the members within a circle or a box."),
     Command::new("geosearchstore", |ctx, args, out| search::search(ctx, GeoCommand::SearchStore, args, out),
         "destination source (FROMMEMBER member | FROMLONLAT longitude latitude) \
          ((BYRADIUS radius) M|KM|FT|MI | (BYBOX width) height M|KM|FT|MI) [ASC|DESC] [(COUNT count) [ANY]] [STOREDIST]",
         Keys::Range { first: 1, last: 2, step: 1 }, WRITE | DENYOOM)
-        .docs(GEO, "6.2.0", "O(log(N) + members in the cells around)", "Stores the members within a circle or a box.")
+        .docs(GEO, "6.2.0", "O(log(N) + members in nearby cells)", "Stores the members within a circle or a box.")
         .key_flags(&["OW update", "RO access"]),
 ];
 

@@ -28,16 +28,18 @@ use crate::resp::Encoder;
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("pfadd", pfadd, "key [element]+", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(HYPERLOGLOG, "2.8.9", "O(elements)", "Counts elements that were not seen before.").key_flags(&["RW insert"]),
+        .docs(HYPERLOGLOG, "2.8.9", "O(elements)", "Records elements in a HyperLogLog.").key_flags(&["RW insert"]),
     Command::new("pfcount", pfcount, "(key)+", Keys::ALL, READONLY)
-        .docs(HYPERLOGLOG, "2.8.9", "O(keys)", "Tells about how many different elements were counted.").key_flags(&["RW access"]),
+        .docs(HYPERLOGLOG, "2.8.9", "O(keys)",
+            "Estimates the number of distinct elements in HyperLogLogs.").key_flags(&["RW access"]),
     Command::new("pfdebug", debug::pfdebug, "subcommand key", Keys::SECOND, WRITE | DENYOOM | ADMIN | SYSCMD)
-        .docs(HYPERLOGLOG, "2.8.9", "", "Shows the registers of a value and their form.").key_flags(&["RW access"]),
+        .docs(HYPERLOGLOG, "2.8.9", "",
+            "Inspects the registers and the encoding of a HyperLogLog.").key_flags(&["RW access"]),
     Command::new("pfmerge", pfmerge, "destkey [sourcekey]+", Keys::ALL, WRITE | DENYOOM)
-        .docs(HYPERLOGLOG, "2.8.9", "O(keys)", "Adds to one value what others have counted.")
+        .docs(HYPERLOGLOG, "2.8.9", "O(keys)", "Stores the union of HyperLogLogs.")
         .key_flags(&["RW access insert", "RO access"]),
     Command::new("pfselftest", debug::pfselftest, "", Keys::NONE, ADMIN | SYSCMD)
-        .docs(HYPERLOGLOG, "2.8.9", "", "Checks that registers keep what they are given and that estimates are good."),
+        .docs(HYPERLOGLOG, "2.8.9", "", "Tests the HyperLogLog registers and the accuracy of estimates."),
 ];
 
 /// The value has a valid header, but is cut short.

@@ -21,19 +21,20 @@ const TWO: Keys = Keys::Range { first: 1, last: 2, step: 1 };
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("blmove", blmove, "source destination LEFT|RIGHT LEFT|RIGHT timeout", TWO, WRITE | DENYOOM | NOSCRIPT | BLOCKING)
-        .docs(LIST, "6.2.0", "O(1)", "Takes an element from an end of a list to an end of another; waits for one.")
+        .docs(LIST, "6.2.0", "O(1)", "Moves an element between the ends of two lists, or blocks until it can.")
         .key_flags(&["RW access delete", "RW insert"]),
     Command::new("blmpop", blmpop, "timeout numkeys (key)+ LEFT|RIGHT [COUNT count]", Keys::Counted(2), WRITE | BLOCKING)
-        .docs(LIST, "7.0.0", "O(keys + elements told)", "Takes elements from the first list that has any; waits for one.")
+        .docs(LIST, "7.0.0", "O(keys + elements returned)",
+            "Pops elements from the first non-empty list, or blocks until it can.")
         .key_flags(&["RW access delete"]),
     Command::new("blpop", |ctx, args, out| pop(ctx, End::Left, args, out), "(key)+ timeout", BUT_LAST, WRITE | NOSCRIPT | BLOCKING)
-        .docs(LIST, "2.0.0", "O(keys)", "Takes the first element of the first list that has one; waits for it.")
+        .docs(LIST, "2.0.0", "O(keys)", "Pops the head of the first non-empty list, or blocks until it can.")
         .key_flags(&["RW access delete"]),
     Command::new("brpop", |ctx, args, out| pop(ctx, End::Right, args, out), "(key)+ timeout", BUT_LAST, WRITE | NOSCRIPT | BLOCKING)
-        .docs(LIST, "2.0.0", "O(keys)", "Takes the last element of the first list that has one; waits for it.")
+        .docs(LIST, "2.0.0", "O(keys)", "Pops the tail of the first non-empty list, or blocks until it can.")
         .key_flags(&["RW access delete"]),
     Command::new("brpoplpush", brpoplpush, "source destination timeout", TWO, WRITE | DENYOOM | NOSCRIPT | BLOCKING)
-        .docs(LIST, "2.2.0", "O(1)", "Takes the last element of a list to the front of another; waits for one.")
+        .docs(LIST, "2.2.0", "O(1)", "Moves the tail of one list to the head of another, or blocks until it can.")
         .key_flags(&["RW access delete", "RW insert"]).deprecated("6.2.0", "BLMOVE with RIGHT and LEFT"),
 ];
 

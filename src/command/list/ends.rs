@@ -16,26 +16,30 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("llen", llen, "key", Keys::FIRST, READONLY | FAST)
         .docs(LIST, "1.0.0", "O(1)", "Counts the elements of a list.").key_flags(&["RO"]),
     Command::new("lmove", lmove, "source destination LEFT|RIGHT LEFT|RIGHT", Keys::Range { first: 1, last: 2, step: 1 }, WRITE | DENYOOM)
-        .docs(LIST, "6.2.0", "O(1)", "Takes an element from an end of a list to an end of another.")
+        .docs(LIST, "6.2.0", "O(1)", "Moves an element between the ends of two lists.")
         .key_flags(&["RW access delete", "RW insert"]),
     Command::new("lmpop", lmpop, "numkeys (key)+ LEFT|RIGHT [COUNT count]", Keys::Counted(1), WRITE)
-        .docs(LIST, "7.0.0", "O(keys + elements told)", "Takes elements from the first list that has any.")
+        .docs(LIST, "7.0.0", "O(keys + elements returned)", "Pops elements from the first non-empty list.")
         .key_flags(&["RW access delete"]),
     Command::new("lpop", |ctx, args, out| pop(ctx, End::Left, args, out), "key [count]", Keys::FIRST, WRITE | FAST)
-        .docs(LIST, "1.0.0", "O(elements told)", "Takes the first elements of a list.").key_flags(&["RW access delete"]),
+        .docs(LIST, "1.0.0", "O(elements returned)",
+            "Pops elements from the head of a list.").key_flags(&["RW access delete"]),
     Command::new("lpush", |ctx, args, out| push(ctx, End::Left, false, args, out), "key (element)+", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(LIST, "1.0.0", "O(1) an element", "Adds elements before the first one.").key_flags(&["RW insert"]),
+        .docs(LIST, "1.0.0", "O(1) per element", "Adds elements at the head of a list.").key_flags(&["RW insert"]),
     Command::new("lpushx", |ctx, args, out| push(ctx, End::Left, true, args, out), "key (element)+", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(LIST, "2.2.0", "O(1) an element", "Adds elements before the first one of a list that exists.").key_flags(&["RW insert"]),
+        .docs(LIST, "2.2.0", "O(1) per element",
+            "Adds elements at the head of a list, if the list exists.").key_flags(&["RW insert"]),
     Command::new("rpop", |ctx, args, out| pop(ctx, End::Right, args, out), "key [count]", Keys::FIRST, WRITE | FAST)
-        .docs(LIST, "1.0.0", "O(elements told)", "Takes the last elements of a list.").key_flags(&["RW access delete"]),
+        .docs(LIST, "1.0.0", "O(elements returned)",
+            "Pops elements from the tail of a list.").key_flags(&["RW access delete"]),
     Command::new("rpoplpush", rpoplpush, "source destination", Keys::Range { first: 1, last: 2, step: 1 }, WRITE | DENYOOM)
-        .docs(LIST, "1.2.0", "O(1)", "Takes the last element of a list to the front of another.")
+        .docs(LIST, "1.2.0", "O(1)", "Moves the tail of one list to the head of another.")
         .key_flags(&["RW access delete", "RW insert"]).deprecated("6.2.0", "LMOVE with RIGHT and LEFT"),
     Command::new("rpush", |ctx, args, out| push(ctx, End::Right, false, args, out), "key (element)+", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(LIST, "1.0.0", "O(1) an element", "Adds elements behind the last one.").key_flags(&["RW insert"]),
+        .docs(LIST, "1.0.0", "O(1) per element", "Adds elements at the tail of a list.").key_flags(&["RW insert"]),
     Command::new("rpushx", |ctx, args, out| push(ctx, End::Right, true, args, out), "key (element)+", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(LIST, "2.2.0", "O(1) an element", "Adds elements behind the last one of a list that exists.").key_flags(&["RW insert"]),
+        .docs(LIST, "2.2.0", "O(1) per element",
+            "Adds elements at the tail of a list, if the list exists.").key_flags(&["RW insert"]),
 ];
 
 const fn push_event(end: End) -> &'static str {

@@ -16,19 +16,21 @@ use std::ops::ControlFlow;
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("lindex", lindex, "key index", Keys::FIRST, READONLY)
-        .docs(LIST, "1.0.0", "O(1), more where elements were put in or taken out", "Tells the element at an index."),
+        .docs(LIST, "1.0.0", "O(1), more after edits in the middle", "Returns the list element at an index."),
     Command::new("linsert", linsert, "key BEFORE|AFTER pivot element", Keys::FIRST, WRITE | DENYOOM)
-        .docs(LIST, "2.2.0", "O(elements up to the pivot)", "Adds an element beside another.").key_flags(&["RW insert"]),
+        .docs(LIST, "2.2.0", "O(elements up to the pivot)",
+            "Inserts a list element next to a pivot element.").key_flags(&["RW insert"]),
     Command::new("lpos", lpos, "key element [RANK rank] [COUNT num-matches:integer] [MAXLEN len]", Keys::FIRST, READONLY)
-        .docs(LIST, "6.0.6", "O(elements compared)", "Finds the indexes of an element."),
+        .docs(LIST, "6.0.6", "O(elements compared)", "Returns the indexes at which a list holds a value."),
     Command::new("lrange", lrange, "key start stop", Keys::FIRST, READONLY)
-        .docs(LIST, "1.0.0", "O(elements told)", "Tells a range of elements."),
+        .docs(LIST, "1.0.0", "O(elements returned)", "Returns the list elements between two indexes."),
     Command::new("lrem", lrem, "key count element", Keys::FIRST, WRITE)
-        .docs(LIST, "1.0.0", "O(elements compared)", "Removes elements that are equal to one.").key_flags(&["RW delete"]),
+        .docs(LIST, "1.0.0", "O(elements compared)",
+            "Removes occurrences of a value from a list.").key_flags(&["RW delete"]),
     Command::new("lset", lset, "key index element", Keys::FIRST, WRITE | DENYOOM)
-        .docs(LIST, "1.0.0", "O(1), more where elements were put in or taken out", "Replaces the element at an index."),
+        .docs(LIST, "1.0.0", "O(1), more after edits in the middle", "Replaces the list element at an index."),
     Command::new("ltrim", ltrim, "key start stop", Keys::FIRST, WRITE)
-        .docs(LIST, "1.0.0", "O(1)", "Removes all elements outside a range.").key_flags(&["RW delete"]),
+        .docs(LIST, "1.0.0", "O(1)", "Keeps only the list elements between two indexes.").key_flags(&["RW delete"]),
 ];
 
 fn lrange(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {

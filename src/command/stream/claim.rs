@@ -17,12 +17,12 @@ use std::ops::ControlFlow;
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("xautoclaim", xautoclaim, "key group consumer min-idle-time start:string [COUNT count] [JUSTID]", Keys::FIRST, WRITE | FAST)
-        .docs(STREAM, "6.2.0", "O(count)", "Gives a consumer the entries that have been pending for long.")
+        .docs(STREAM, "6.2.0", "O(count)", "Finds idle pending entries and assigns them to a consumer.")
         .key_flags(&["RW delete"]).tips(&["nondeterministic_output"]),
     Command::new("xclaim", xclaim,
         "key group consumer min-idle-time (id)+ [IDLE ms:integer] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]",
         Keys::FIRST, WRITE | FAST)
-        .docs(STREAM, "5.0.0", "O(ids)", "Gives a consumer entries that are pending for another.")
+        .docs(STREAM, "5.0.0", "O(IDs)", "Assigns the given pending entries to a consumer.")
         .tips(&["nondeterministic_output"]),
 ];
 

@@ -17,20 +17,21 @@ use std::ops::ControlFlow;
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("xadd", xadd, "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id (field value)+", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(STREAM, "5.0.0", "O(1), and O(entries removed) to trim", "Adds an entry behind all others; creates the stream unless told not to.")
+        .docs(STREAM, "5.0.0", "O(1), plus O(entries removed) to trim", "Appends an entry to a stream.")
         .tips(&["nondeterministic_output"]),
     Command::new("xdel", xdel, "key (id)+", Keys::FIRST, WRITE | FAST)
-        .docs(STREAM, "5.0.0", "O(ids)", "Removes entries by id.").key_flags(&["RW delete"]),
+        .docs(STREAM, "5.0.0", "O(IDs)", "Deletes stream entries by ID.").key_flags(&["RW delete"]),
     Command::new("xlen", xlen, "key", Keys::FIRST, READONLY | FAST)
-        .docs(STREAM, "5.0.0", "O(1)", "Counts the entries.").key_flags(&["RO"]),
+        .docs(STREAM, "5.0.0", "O(1)", "Counts the entries of a stream.").key_flags(&["RO"]),
     Command::new("xrange", |ctx, args, out| xrange(ctx, args, false, out), "key start:string end:string [COUNT count]", Keys::FIRST, READONLY)
-        .docs(STREAM, "5.0.0", "O(entries told)", "Tells the entries of a range of ids."),
+        .docs(STREAM, "5.0.0", "O(entries returned)", "Returns the stream entries between two IDs, oldest first."),
     Command::new("xrevrange", |ctx, args, out| xrange(ctx, args, true, out), "key end:string start:string [COUNT count]", Keys::FIRST, READONLY)
-        .docs(STREAM, "5.0.0", "O(entries told)", "Tells the entries of a range of ids, the last one first."),
+        .docs(STREAM, "5.0.0", "O(entries returned)", "Returns the stream entries between two IDs, newest first."),
     Command::new("xsetid", xsetid, "key last-id [ENTRIESADDED entries-added:integer] [MAXDELETEDID max-deleted-entry-id]", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(STREAM, "5.0.0", "O(1)", "Sets the id that the next entry has to be behind."),
+        .docs(STREAM, "5.0.0", "O(1)", "Sets the last ID of a stream."),
     Command::new("xtrim", xtrim, "key (MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED])", Keys::FIRST, WRITE)
-        .docs(STREAM, "5.0.0", "O(entries removed)", "Removes the oldest entries.").key_flags(&["RW delete"])
+        .docs(STREAM, "5.0.0", "O(entries removed)",
+            "Deletes the oldest entries of a stream.").key_flags(&["RW delete"])
         .tips(&["nondeterministic_output"]),
 ];
 

@@ -18,17 +18,19 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
 #[rustfmt::skip]
 const XGROUP: &[Command] = &[
     Command::new("xgroup|create", create, "key groupname id|$ [MKSTREAM] [ENTRIESREAD entries-read:integer]", Keys::SECOND, WRITE | DENYOOM)
-        .docs(STREAM, "5.0.0", "O(1)", "Makes a group that begins behind an id, or at the end.").key_flags(&["RW insert"]),
+        .docs(STREAM, "5.0.0", "O(1)",
+            "Adds a consumer group that starts reading after an ID.").key_flags(&["RW insert"]),
     Command::new("xgroup|createconsumer", create_consumer, "key groupname consumername", Keys::SECOND, WRITE | DENYOOM)
-        .docs(STREAM, "6.2.0", "O(1)", "Makes a consumer in a group.").key_flags(&["RW insert"]),
+        .docs(STREAM, "6.2.0", "O(1)", "Adds a consumer to a group.").key_flags(&["RW insert"]),
     Command::new("xgroup|delconsumer", del_consumer, "key groupname consumername", Keys::SECOND, WRITE)
-        .docs(STREAM, "5.0.0", "O(entries pending for it)", "Removes a consumer with all that is pending for it.").key_flags(&["RW delete"]),
+        .docs(STREAM, "5.0.0", "O(its pending entries)",
+            "Removes a consumer and its pending entries from a group.").key_flags(&["RW delete"]),
     Command::new("xgroup|destroy", destroy, "key groupname", Keys::SECOND, WRITE)
-        .docs(STREAM, "5.0.0", "O(1)", "Removes a group.").key_flags(&["RW delete"]),
+        .docs(STREAM, "5.0.0", "O(1)", "Deletes a consumer group.").key_flags(&["RW delete"]),
     Command::new("xgroup|help", help_xgroup, "", Keys::NONE, LOADING | STALE)
-        .docs(STREAM, "5.0.0", "O(1)", "Lists these."),
+        .docs(STREAM, "5.0.0", "O(1)", "Lists the subcommands."),
     Command::new("xgroup|setid", set_id, "key groupname id|$ [ENTRIESREAD entries-read:integer]", Keys::SECOND, WRITE)
-        .docs(STREAM, "5.0.0", "O(1)", "Sets the id behind which a group goes on.").key_flags(&["RW update"]),
+        .docs(STREAM, "5.0.0", "O(1)", "Sets the ID after which a group continues reading.").key_flags(&["RW update"]),
 ];
 
 fn help_xgroup(_: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {

@@ -17,19 +17,20 @@ use std::ops::ControlFlow;
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::container("xinfo", XINFO)
-        .docs(STREAM, "5.0.0", "", "Tells what is known of streams."),
+        .docs(STREAM, "5.0.0", "", "Inspects streams and their consumer groups."),
 ];
 
 #[rustfmt::skip]
 const XINFO: &[Command] = &[
     Command::new("xinfo|consumers", consumers, "key groupname", Keys::SECOND, READONLY)
-        .docs(STREAM, "5.0.0", "O(consumers)", "Tells the consumers of a group.").tips(&["nondeterministic_output"]),
+        .docs(STREAM, "5.0.0", "O(consumers)", "Lists the consumers of a group.").tips(&["nondeterministic_output"]),
     Command::new("xinfo|groups", groups, "key", Keys::SECOND, READONLY)
-        .docs(STREAM, "5.0.0", "O(groups)", "Tells the consumer groups."),
+        .docs(STREAM, "5.0.0", "O(groups)", "Lists the consumer groups of a stream."),
     Command::new("xinfo|help", help_xinfo, "", Keys::NONE, LOADING | STALE)
-        .docs(STREAM, "5.0.0", "O(1)", "Lists these."),
+        .docs(STREAM, "5.0.0", "O(1)", "Lists the subcommands."),
     Command::new("xinfo|stream", stream, "key [FULL [COUNT count]]", Keys::SECOND, READONLY)
-        .docs(STREAM, "5.0.0", "O(entries told)", "Tells length, ids and counts of a stream; all it has with FULL."),
+        .docs(STREAM, "5.0.0", "O(entries returned)",
+            "Returns a stream's length, IDs and counters. FULL adds its contents."),
 ];
 
 /// The number of entries of each kind in the reply of `FULL`.

@@ -14,11 +14,11 @@ use std::ops::ControlFlow;
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("xack", xack, "key group (id)+", Keys::FIRST, WRITE | FAST)
-        .docs(STREAM, "5.0.0", "O(ids)", "Tells a group that entries were dealt with."),
+        .docs(STREAM, "5.0.0", "O(IDs)", "Acknowledges pending entries of a consumer group."),
     Command::new("xnack", xnack, "key group SILENT|FAIL|FATAL (IDS numids:integer (id)+) [RETRYCOUNT count] [FORCE]", Keys::FIRST, WRITE | FAST)
-        .docs(STREAM, "8.8.0", "O(ids)", "Returns pending entries to their group, so that any consumer may claim them at once."),
+        .docs(STREAM, "8.8.0", "O(IDs)", "Releases pending entries, so that any consumer can claim them at once."),
     Command::new("xpending", xpending, "key group [[IDLE min-idle-time:integer] start:string end:string count [consumer]]", Keys::FIRST, READONLY)
-        .docs(STREAM, "5.0.0", "O(entries told)", "Tells which entries of a group were delivered and not acknowledged.")
+        .docs(STREAM, "5.0.0", "O(entries returned)", "Lists a group's delivered but unacknowledged entries.")
         .tips(&["nondeterministic_output"]),
 ];
 

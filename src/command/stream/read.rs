@@ -23,11 +23,12 @@ use std::ops::ControlFlow;
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("xread", xread, "[COUNT count] [BLOCK milliseconds] (STREAMS (key)+ (id)+)", Keys::Found(keys), READONLY | BLOCKING)
-        .docs(STREAM, "5.0.0", "O(entries told)", "Tells the entries of streams behind an id; waits for some.")
+        .docs(STREAM, "5.0.0", "O(entries returned)", "Returns the stream entries after an ID. Can block for new ones.")
         .key_specs(&[behind_streams(1)]),
     Command::new("xreadgroup", xreadgroup, "(GROUP group consumer) [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time:integer] [NOACK] (STREAMS (key)+ (id)+)",
         Keys::Found(keys), WRITE | BLOCKING)
-        .docs(STREAM, "5.0.0", "O(entries told)", "Hands new entries to a consumer of a group, or tells it what it has; waits for some.")
+        .docs(STREAM, "5.0.0", "O(entries returned)",
+            "Delivers new or pending entries to a consumer of a group. Can block.")
         .key_specs(&[behind_streams(4)]),
 ];
 

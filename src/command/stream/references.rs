@@ -16,10 +16,12 @@ use crate::resp::Encoder;
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("xackdel", |ctx, args, out| remove(ctx, args[1], Some(args[2]), &args[3..], out),
         "key group [KEEPREF|DELREF|ACKED] (IDS numids:integer (id)+)", Keys::FIRST, WRITE | FAST)
-        .docs(STREAM, "8.2.0", "O(ids * groups)", "Acknowledges entries for a group, and removes them.").key_flags(&["RW update delete"]),
+        .docs(STREAM, "8.2.0", "O(IDs * groups)",
+            "Acknowledges entries for a group and deletes them.").key_flags(&["RW update delete"]),
     Command::new("xdelex", |ctx, args, out| remove(ctx, args[1], None, &args[2..], out),
         "key [KEEPREF|DELREF|ACKED] (IDS numids:integer (id)+)", Keys::FIRST, WRITE | FAST)
-        .docs(STREAM, "8.2.0", "O(ids * groups)", "Removes entries by id; options say what becomes of pending ones.").key_flags(&["RW delete"]),
+        .docs(STREAM, "8.2.0", "O(IDs * groups)",
+            "Deletes stream entries by ID, with a policy for pending ones.").key_flags(&["RW delete"]),
 ];
 
 // The replies for an id, with the numbers of Redis.

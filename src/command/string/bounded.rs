@@ -19,7 +19,8 @@ use crate::resp::{Encoder, Protocol};
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("increx", increx, "key [BYFLOAT increment:double | BYINT increment] [SATURATE] [LBOUND bound] [UBOUND bound] [EX seconds | \
         PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(STRING, "8.8.0", "O(1)", "Adds to a number within bounds, and changes when it expires.").key_flags(&["RW access update"]),
+        .docs(STRING, "8.8.0", "O(1)",
+            "Adds to a key's number, with optional bounds and expiry.").key_flags(&["RW access update"]),
 ];
 
 /// The arithmetic of integers, or of numbers with a fraction.

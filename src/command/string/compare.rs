@@ -16,12 +16,13 @@ use xxhash_rust::xxh3::Xxh3Default;
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("delex", delex, "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]", Keys::FIRST, WRITE | FAST)
-        .docs(STRING, "8.4.0", "O(bytes of the string)", "Removes a key if its value or digest meets a condition.")
+        .docs(STRING, "8.4.0", "O(bytes of the string)", "Deletes a key if its value or digest meets a condition.")
         .key_flags(&["RW delete variable_flags"]).key_flags_by(|args| if args.len() > 2 { "RW delete" } else { "RM delete" }),
     Command::new("delifeq", |ctx, args, out| remove_if(ctx, args[1], Some(Comparison::equal_to(args[2])), out), "key value", Keys::FIRST, WRITE | FAST)
-        .docs(STRING, "9.0.0", "O(bytes of the string)", "Removes a string if it has a value.").key_flags(&["RM delete"]),
+        .docs(STRING, "9.0.0", "O(bytes of the string)",
+            "Deletes a key if it holds the given string.").key_flags(&["RM delete"]),
     Command::new("digest", digest, "key", Keys::FIRST, READONLY | FAST)
-        .docs(STRING, "8.4.0", "O(bytes of the string)", "Tells a hash of a string."),
+        .docs(STRING, "8.4.0", "O(bytes of the string)", "Returns the digest of a string."),
 ];
 
 const DIGEST_DIGITS: usize = 16;

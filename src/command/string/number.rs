@@ -12,15 +12,17 @@ use crate::resp::{Encoder, decimal};
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("decr", |ctx, args, out| add(ctx, args[1], -1, out), "key", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(STRING, "1.0.0", "O(1)", "Subtracts 1 from a number.").key_flags(&["RW access update"]),
+        .docs(STRING, "1.0.0", "O(1)", "Subtracts 1 from the integer at a key.").key_flags(&["RW access update"]),
     Command::new("decrby", decrby, "key decrement", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(STRING, "1.0.0", "O(1)", "Subtracts from a number.").key_flags(&["RW access update"]),
+        .docs(STRING, "1.0.0", "O(1)",
+            "Subtracts an amount from the integer at a key.").key_flags(&["RW access update"]),
     Command::new("incr", |ctx, args, out| add(ctx, args[1], 1, out), "key", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(STRING, "1.0.0", "O(1)", "Adds 1 to a number.").key_flags(&["RW access update"]),
+        .docs(STRING, "1.0.0", "O(1)", "Adds 1 to the integer at a key.").key_flags(&["RW access update"]),
     Command::new("incrby", |ctx, args, out| add(ctx, args[1], integer(args[2])?, out), "key increment", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(STRING, "1.0.0", "O(1)", "Adds to a number.").key_flags(&["RW access update"]),
+        .docs(STRING, "1.0.0", "O(1)", "Adds an amount to the integer at a key.").key_flags(&["RW access update"]),
     Command::new("incrbyfloat", incrbyfloat, "key increment:double", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(STRING, "2.6.0", "O(1)", "Adds to a number with a fraction.").key_flags(&["RW access update"]),
+        .docs(STRING, "2.6.0", "O(1)",
+            "Adds a floating-point amount to the number at a key.").key_flags(&["RW access update"]),
 ];
 
 /// `INCR`, `DECR`, `INCRBY` and `DECRBY`.

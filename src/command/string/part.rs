@@ -13,15 +13,15 @@ use crate::resp::Encoder;
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("append", append, "key value", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(STRING, "2.0.0", "O(1)", "Adds to the end of a string.").key_flags(&["RW insert"]),
+        .docs(STRING, "2.0.0", "O(1)", "Appends bytes to a string.").key_flags(&["RW insert"]),
     Command::new("getrange", getrange, "key start end", Keys::FIRST, READONLY)
-        .docs(STRING, "2.4.0", "O(bytes told)", "Tells a part of a string."),
+        .docs(STRING, "2.4.0", "O(bytes returned)", "Returns the bytes of a string between two offsets."),
     Command::new("setrange", setrange, "key offset value", Keys::FIRST, WRITE | DENYOOM)
-        .docs(STRING, "2.2.0", "O(bytes written)", "Overwrites a part of a string."),
+        .docs(STRING, "2.2.0", "O(bytes written)", "Writes bytes into a string at an offset."),
     Command::new("strlen", strlen, "key", Keys::FIRST, READONLY | FAST)
-        .docs(STRING, "2.2.0", "O(1)", "Tells how many bytes a string has.").key_flags(&["RO"]),
+        .docs(STRING, "2.2.0", "O(1)", "Returns the size of a string in bytes.").key_flags(&["RO"]),
     Command::new("substr", getrange, "key start end", Keys::FIRST, READONLY)
-        .docs(STRING, "1.0.0", "O(bytes told)", "Tells a part of a string.").deprecated("2.0.0", "GETRANGE"),
+        .docs(STRING, "1.0.0", "O(bytes returned)", "Alias of GETRANGE.").deprecated("2.0.0", "GETRANGE"),
 ];
 
 fn strlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {

@@ -10,11 +10,12 @@ use crate::resp::Encoder;
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("zadd", |ctx, args, out| zadd(ctx, args, false, out),
         "key [NX|XX] [GT|LT] [CH] [INCR] (score member)+", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(SORTED_SET, "1.2.0", "O(log(N)) a member", "Adds members, or gives them other scores."),
+        .docs(SORTED_SET, "1.2.0", "O(log(N)) per member", "Sets the scores of sorted set members, adding new ones."),
     Command::new("zincrby", |ctx, args, out| zadd(ctx, args, true, out), "key increment member", Keys::FIRST, WRITE | DENYOOM | FAST)
-        .docs(SORTED_SET, "1.2.0", "O(log(N))", "Adds to the score of a member.").key_flags(&["RW access update"]),
+        .docs(SORTED_SET, "1.2.0", "O(log(N))", "Adds an amount to a member's score.").key_flags(&["RW access update"]),
     Command::new("zrem", zrem, "key (member)+", Keys::FIRST, WRITE | FAST)
-        .docs(SORTED_SET, "1.2.0", "O(log(N)) a member", "Removes members.").key_flags(&["RW delete"]),
+        .docs(SORTED_SET, "1.2.0", "O(log(N)) per member",
+            "Removes members from a sorted set.").key_flags(&["RW delete"]),
 ];
 
 const NOT_A_NUMBER: Failure = Failure::Text("ERR resulting score is not a number (NaN)");

@@ -14,13 +14,16 @@ const BUT_LAST: Keys = Keys::Range { first: 1, last: -2, step: 1 };
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("bzmpop", bzmpop, "timeout:double numkeys (key)+ MIN|MAX [COUNT count]", Keys::Counted(2), WRITE | BLOCKING)
-        .docs(SORTED_SET, "7.0.0", "O(keys + log(N) a member)", "Removes members from one end of the first set that has some; waits for them.")
+        .docs(SORTED_SET, "7.0.0", "O(keys + log(N) per member)",
+            "Pops members from the first non-empty sorted set, or blocks until it can.")
         .key_flags(&["RW access delete"]),
     Command::new("bzpopmax", |ctx, args, out| first(ctx, args, true, out), "(key)+ timeout:double", BUT_LAST, WRITE | NOSCRIPT | BLOCKING | FAST)
-        .docs(SORTED_SET, "5.0.0", "O(log(N))", "Removes the member with the highest score of the first set that has one; waits for it.")
+        .docs(SORTED_SET, "5.0.0", "O(log(N))",
+            "Pops the highest member of the first non-empty sorted set, or blocks until it can.")
         .key_flags(&["RW access delete"]),
     Command::new("bzpopmin", |ctx, args, out| first(ctx, args, false, out), "(key)+ timeout:double", BUT_LAST, WRITE | NOSCRIPT | BLOCKING | FAST)
-        .docs(SORTED_SET, "5.0.0", "O(log(N))", "Removes the member with the lowest score of the first set that has one; waits for it.")
+        .docs(SORTED_SET, "5.0.0", "O(log(N))",
+            "Pops the lowest member of the first non-empty sorted set, or blocks until it can.")
         .key_flags(&["RW access delete"]),
 ];
 

@@ -24,26 +24,33 @@ const STORING: &[&str] = &["OW update", "RO access"];
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("zdiff", |ctx, args, out| tell(ctx, ZsetOperation::Difference, args, out), "numkeys (key)+ [WITHSCORES]", Keys::Counted(1), READONLY)
-        .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))", "Tells the members of the first set that no other has."),
+        .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
+            "Returns the members that only the first sorted set contains."),
     Command::new("zdiffstore", |ctx, args, out| keep(ctx, ZsetOperation::Difference, args, "zdiffstore", out), "destination numkeys (key)+",
         Keys::FirstAndCounted(2), WRITE | DENYOOM)
-        .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))", "Stores the members of the first set that no other has.")
+        .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
+            "Stores the members that only the first sorted set contains.")
         .key_flags(STORING),
     Command::new("zinter", |ctx, args, out| tell(ctx, ZsetOperation::Intersection, args, out),
         "numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]", Keys::Counted(1), READONLY)
-        .docs(SORTED_SET, "6.2.0", "O(members of the smallest set * sets)", "Tells the members that all sets have."),
+        .docs(SORTED_SET, "6.2.0", "O(members of the smallest set * sets)",
+            "Returns the members common to all given sorted sets."),
     Command::new("zintercard", zintercard, "numkeys (key)+ [LIMIT limit]", Keys::Counted(1), READONLY)
-        .docs(SORTED_SET, "7.0.0", "O(members of the smallest set * sets)", "Counts the members that all sets have."),
+        .docs(SORTED_SET, "7.0.0", "O(members of the smallest set * sets)",
+            "Counts the members common to all given sorted sets."),
     Command::new("zinterstore", |ctx, args, out| keep(ctx, ZsetOperation::Intersection, args, "zinterstore", out),
         "destination numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT]", Keys::FirstAndCounted(2), WRITE | DENYOOM)
-        .docs(SORTED_SET, "2.0.0", "O(members of the smallest set * sets)", "Stores the members that all sets have.")
+        .docs(SORTED_SET, "2.0.0", "O(members of the smallest set * sets)",
+            "Stores the members common to all given sorted sets.")
         .key_flags(STORING),
     Command::new("zunion", |ctx, args, out| tell(ctx, ZsetOperation::Union, args, out),
         "numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]", Keys::Counted(1), READONLY)
-        .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))", "Tells the members that any set has."),
+        .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
+            "Returns the members found in any of the given sorted sets."),
     Command::new("zunionstore", |ctx, args, out| keep(ctx, ZsetOperation::Union, args, "zunionstore", out),
         "destination numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT]", Keys::FirstAndCounted(2), WRITE | DENYOOM)
-        .docs(SORTED_SET, "2.0.0", "O(members of all sets * log(N))", "Stores the members that any set has.")
+        .docs(SORTED_SET, "2.0.0", "O(members of all sets * log(N))",
+            "Stores the members found in any of the given sorted sets.")
         .key_flags(STORING),
 ];
 

@@ -20,10 +20,10 @@ use std::ops::ControlFlow;
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("zrandmember", zrandmember, "key [count [WITHSCORES]]", Keys::FIRST, READONLY)
-        .docs(SORTED_SET, "6.2.0", "O(log(N)) a member", "Tells members picked by chance.")
+        .docs(SORTED_SET, "6.2.0", "O(log(N)) per member", "Returns random members of a sorted set.")
         .tips(&["nondeterministic_output"]),
     Command::new("zscan", zscan, "key cursor [MATCH pattern] [COUNT count] [NOSCORES]", Keys::FIRST, READONLY)
-        .docs(SORTED_SET, "2.8.0", "O(1) a call", "Lists the members, some with each call.")
+        .docs(SORTED_SET, "2.8.0", "O(1) per call", "Returns the next page of a sorted set's members and scores.")
         .tips(&["nondeterministic_output"]),
 ];
 

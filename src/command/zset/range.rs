@@ -14,30 +14,32 @@ use crate::resp::{Encoder, Protocol};
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("zrange", |ctx, args, out| range(ctx, args, None, None, out),
         "key start:string stop:string [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]", Keys::FIRST, READONLY)
-        .docs(SORTED_SET, "1.2.0", "O(log(N) + members told)", "Lists the members of a range."),
+        .docs(SORTED_SET, "1.2.0", "O(log(N) + members returned)",
+            "Returns a range of a sorted set by rank, score or name."),
     Command::new("zrangebylex", |ctx, args, out| range(ctx, args, Some(By::Name), Some(false), out),
         "key min max [LIMIT offset count]", Keys::FIRST, READONLY)
-        .docs(SORTED_SET, "2.8.9", "O(log(N) + members told)", "Lists members by name.")
+        .docs(SORTED_SET, "2.8.9", "O(log(N) + members returned)", "Returns the members between two names, ascending.")
         .deprecated("6.2.0", "ZRANGE with BYLEX"),
     Command::new("zrangebyscore", |ctx, args, out| range(ctx, args, Some(By::Score), Some(false), out),
         "key min:double max:double [WITHSCORES] [LIMIT offset count]", Keys::FIRST, READONLY)
-        .docs(SORTED_SET, "1.0.5", "O(log(N) + members told)", "Lists members by score.")
+        .docs(SORTED_SET, "1.0.5", "O(log(N) + members returned)", "Returns the members between two scores, ascending.")
         .deprecated("6.2.0", "ZRANGE with BYSCORE"),
     Command::new("zrangestore", zrangestore, "dst src min:string max:string [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
         Keys::Range { first: 1, last: 2, step: 1 }, WRITE | DENYOOM)
-        .docs(SORTED_SET, "6.2.0", "O(log(N) + members kept)", "Keeps the members of a range in another key.")
+        .docs(SORTED_SET, "6.2.0", "O(log(N) + members stored)", "Copies a range of a sorted set to another key.")
         .key_flags(&["OW update", "RO access"]),
     Command::new("zrevrange", |ctx, args, out| range(ctx, args, Some(By::Rank), Some(true), out),
         "key start stop [WITHSCORES]", Keys::FIRST, READONLY)
-        .docs(SORTED_SET, "1.2.0", "O(log(N) + members told)", "Lists the members of a range, from the end.")
+        .docs(SORTED_SET, "1.2.0", "O(log(N) + members returned)", "Returns the members between two ranks, descending.")
         .deprecated("6.2.0", "ZRANGE with REV"),
     Command::new("zrevrangebylex", |ctx, args, out| range(ctx, args, Some(By::Name), Some(true), out),
         "key max min [LIMIT offset count]", Keys::FIRST, READONLY)
-        .docs(SORTED_SET, "2.8.9", "O(log(N) + members told)", "Lists members by name, from the end.")
+        .docs(SORTED_SET, "2.8.9", "O(log(N) + members returned)", "Returns the members between two names, descending.")
         .deprecated("6.2.0", "ZRANGE with REV and BYLEX"),
     Command::new("zrevrangebyscore", |ctx, args, out| range(ctx, args, Some(By::Score), Some(true), out),
         "key max:double min:double [WITHSCORES] [LIMIT offset count]", Keys::FIRST, READONLY)
-        .docs(SORTED_SET, "2.2.0", "O(log(N) + members told)", "Lists members by score, from the end.")
+        .docs(SORTED_SET, "2.2.0", "O(log(N) + members returned)",
+            "Returns the members between two scores, descending.")
         .deprecated("6.2.0", "ZRANGE with REV and BYSCORE"),
 ];
 

@@ -9,19 +9,19 @@ use crate::resp::Encoder;
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("zcard", zcard, "key", Keys::FIRST, READONLY | FAST)
-        .docs(SORTED_SET, "1.2.0", "O(1)", "Counts the members.").key_flags(&["RO"]),
+        .docs(SORTED_SET, "1.2.0", "O(1)", "Counts the members of a sorted set.").key_flags(&["RO"]),
     Command::new("zcount", |ctx, args, out| count(ctx, args, Bounds::scores(args[2], args[3])?, out), "key min:double max:double", Keys::FIRST, READONLY | FAST)
-        .docs(SORTED_SET, "2.0.0", "O(log(N))", "Counts the members whose scores lie in a range."),
+        .docs(SORTED_SET, "2.0.0", "O(log(N))", "Counts the members between two scores."),
     Command::new("zlexcount", |ctx, args, out| count(ctx, args, Bounds::names(args[2], args[3])?, out), "key min max", Keys::FIRST, READONLY | FAST)
-        .docs(SORTED_SET, "2.8.9", "O(log(N))", "Counts the members of a range, by their names."),
+        .docs(SORTED_SET, "2.8.9", "O(log(N))", "Counts the members between two names."),
     Command::new("zmscore", zmscore, "key (member)+", Keys::FIRST, READONLY | FAST)
-        .docs(SORTED_SET, "6.2.0", "O(members told)", "Tells the scores of members."),
+        .docs(SORTED_SET, "6.2.0", "O(members returned)", "Returns the scores of several members."),
     Command::new("zrank", |ctx, args, out| zrank(ctx, args, false, out), "key member [WITHSCORE]", Keys::FIRST, READONLY | FAST)
-        .docs(SORTED_SET, "2.0.0", "O(log(N))", "Tells how many members stand before one."),
+        .docs(SORTED_SET, "2.0.0", "O(log(N))", "Returns a member's rank, counted from the lowest score."),
     Command::new("zrevrank", |ctx, args, out| zrank(ctx, args, true, out), "key member [WITHSCORE]", Keys::FIRST, READONLY | FAST)
-        .docs(SORTED_SET, "2.0.0", "O(log(N))", "Tells how many members stand behind one."),
+        .docs(SORTED_SET, "2.0.0", "O(log(N))", "Returns a member's rank, counted from the highest score."),
     Command::new("zscore", zscore, "key member", Keys::FIRST, READONLY | FAST)
-        .docs(SORTED_SET, "1.2.0", "O(1)", "Tells the score of a member."),
+        .docs(SORTED_SET, "1.2.0", "O(1)", "Returns a member's score."),
 ];
 
 fn zcard(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {

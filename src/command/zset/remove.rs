@@ -11,23 +11,26 @@ use crate::resp::Encoder;
 #[rustfmt::skip]
 pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("zmpop", zmpop, "numkeys (key)+ MIN|MAX [COUNT count]", Keys::Counted(1), WRITE)
-        .docs(SORTED_SET, "7.0.0", "O(keys + log(N) a member)", "Removes members from one end of the first set that has some.")
+        .docs(SORTED_SET, "7.0.0", "O(keys + log(N) per member)", "Pops members from the first non-empty sorted set.")
         .key_flags(&["RW access delete"]),
     Command::new("zpopmax", |ctx, args, out| zpop(ctx, args, true, out), "key [count]", Keys::FIRST, WRITE | FAST)
-        .docs(SORTED_SET, "5.0.0", "O(log(N)) a member", "Removes the members with the highest scores.")
+        .docs(SORTED_SET, "5.0.0", "O(log(N)) per member", "Pops the members with the highest scores.")
         .key_flags(&["RW access delete"]),
     Command::new("zpopmin", |ctx, args, out| zpop(ctx, args, false, out), "key [count]", Keys::FIRST, WRITE | FAST)
-        .docs(SORTED_SET, "5.0.0", "O(log(N)) a member", "Removes the members with the lowest scores.")
+        .docs(SORTED_SET, "5.0.0", "O(log(N)) per member", "Pops the members with the lowest scores.")
         .key_flags(&["RW access delete"]),
     Command::new("zremrangebylex", |ctx, args, out| remove(ctx, args, by_sort_key(Bounds::names(args[2], args[3])?), "zremrangebylex", out),
         "key min max", Keys::FIRST, WRITE)
-        .docs(SORTED_SET, "2.8.9", "O(log(N) + members removed)", "Removes members by name.").key_flags(&["RW delete"]),
+        .docs(SORTED_SET, "2.8.9", "O(log(N) + members removed)",
+            "Removes the members between two names.").key_flags(&["RW delete"]),
     Command::new("zremrangebyrank", |ctx, args, out| remove(ctx, args, Query::Ranks(integer(args[2])?, integer(args[3])?), "zremrangebyrank", out),
         "key start stop", Keys::FIRST, WRITE)
-        .docs(SORTED_SET, "2.0.0", "O(log(N) + members removed)", "Removes members by rank.").key_flags(&["RW delete"]),
+        .docs(SORTED_SET, "2.0.0", "O(log(N) + members removed)",
+            "Removes the members between two ranks.").key_flags(&["RW delete"]),
     Command::new("zremrangebyscore", |ctx, args, out| remove(ctx, args, by_sort_key(Bounds::scores(args[2], args[3])?), "zremrangebyscore", out),
         "key min:double max:double", Keys::FIRST, WRITE)
-        .docs(SORTED_SET, "1.2.0", "O(log(N) + members removed)", "Removes members by score.").key_flags(&["RW delete"]),
+        .docs(SORTED_SET, "1.2.0", "O(log(N) + members removed)",
+            "Removes the members between two scores.").key_flags(&["RW delete"]),
 ];
 
 fn by_sort_key(bounds: Bounds<'_>) -> Query<'_> {

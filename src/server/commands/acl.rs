@@ -21,7 +21,7 @@ const PASSWORD_BITS_MAX: i64 = 4096;
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::container("acl", SUBCOMMANDS).docs(SERVER, "6.0.0", "", "Manages users and what each may do."),
+    Command::container("acl", SUBCOMMANDS).docs(SERVER, "6.0.0", "", "Manages users and their permissions."),
 ];
 
 #[rustfmt::skip]
@@ -29,22 +29,22 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("acl|cat", cat, "[category]", Keys::NONE, FLAGS)
         .docs(SERVER, "6.0.0", "O(commands)", "Lists the categories, or the commands of one."),
     Command::new("acl|deluser", delete_user, "(username)+", Keys::NONE, ADMIN | FLAGS)
-        .docs(SERVER, "6.0.0", "O(users given)", "Deletes users, and ends their connections.")
+        .docs(SERVER, "6.0.0", "O(users given)", "Deletes users and closes their connections.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Command::new("acl|dryrun", dry_run, "username command [arg]+", Keys::NONE, ADMIN | FLAGS)
         .docs(SERVER, "7.0.0", "O(1)", "Checks whether a user may send a request, without executing it."),
     Command::new("acl|genpass", generate_password, "[bits:integer]", Keys::NONE, FLAGS)
         .docs(SERVER, "6.0.0", "O(1)", "Returns a random password of 256 bits, or of the number given."),
     Command::new("acl|getuser", get_user, "username", Keys::NONE, ADMIN | FLAGS)
-        .docs(SERVER, "6.0.0", "O(rules)", "Returns the rules of a user by kind."),
+        .docs(SERVER, "6.0.0", "O(rules)", "Returns a user's flags, password hashes and permissions."),
     Command::new("acl|help", |_, state, _| { help(&mut state.out, SUBCOMMANDS); Flow::Continue }, "", Keys::NONE, LOADING | STALE)
         .docs(SERVER, "6.0.0", "O(1)", "Lists the subcommands."),
     Command::new("acl|list", list, "", Keys::NONE, ADMIN | FLAGS)
         .docs(SERVER, "6.0.0", "O(users)", "Returns every user as a line of an ACL file."),
     Command::new("acl|load", |server, state, _| task::begin(server, state, Task::LoadUsers), "", Keys::NONE, ADMIN | FLAGS)
-        .docs(SERVER, "6.0.0", "O(users)", "Replaces the users by those of the ACL file."),
+        .docs(SERVER, "6.0.0", "O(users)", "Replaces all users with those in the ACL file."),
     Command::new("acl|log", log, "[count:integer|RESET]", Keys::NONE, ADMIN | FLAGS)
-        .docs(SERVER, "6.0.0", "O(entries)", "Lists refused requests, newest first, or removes them from the log."),
+        .docs(SERVER, "6.0.0", "O(entries)", "Lists denied requests, newest first, or clears the list."),
     Command::new("acl|save", |server, state, _| task::begin(server, state, Task::SaveUsers), "", Keys::NONE, ADMIN | FLAGS)
         .docs(SERVER, "6.0.0", "O(users)", "Writes the users to the ACL file.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),

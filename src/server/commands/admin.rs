@@ -11,23 +11,24 @@ use crate::server::table::REDIS_VERSION;
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("lolwut", lolwut, "[VERSION version:integer]", Keys::NONE, READONLY | FAST)
-        .docs(SERVER, "5.0.0", "O(1)", "Tells the version, as a greeting."),
+        .docs(SERVER, "5.0.0", "O(1)", "Returns a greeting with the server's version."),
     Command::container("module", MODULE)
-        .docs(SERVER, "4.0.0", "", "Tells about modules, of which this server has none."),
+        .docs(SERVER, "4.0.0", "", "Inspects modules. This server loads none."),
     Command::new("time", time, "", Keys::NONE, LOADING | STALE | FAST)
-        .docs(SERVER, "2.6.0", "O(1)", "Tells the server's clock: seconds since 1970, and microseconds.")
+        .docs(SERVER, "2.6.0", "O(1)", "Returns the server's Unix time in seconds and microseconds.")
         .tips(&["nondeterministic_output"]),
     Command::new("shutdown", shutdown, "[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]", Keys::NONE,
         ADMIN | NOSCRIPT | LOADING | STALE | NO_MULTI | ALLOW_BUSY)
-        .docs(SERVER, "1.0.0", "O(1)", "Syncs the data and ends the server."),
+        .docs(SERVER, "1.0.0", "O(1)", "Syncs the data to disk and stops the server."),
 ];
 
 #[rustfmt::skip]
 const MODULE: &[Command] = &[
     Command::new("module|help", |_, state, _| { help(&mut state.out, MODULE); Flow::Continue }, "", Keys::NONE, LOADING | STALE)
-        .docs(SERVER, "5.0.0", "O(1)", "Lists these."),
+        .docs(SERVER, "5.0.0", "O(1)", "Lists the subcommands."),
     Command::new("module|list", |_, state, _| { state.out.array(0); Flow::Continue }, "", Keys::NONE, ADMIN | NOSCRIPT)
-        .docs(SERVER, "4.0.0", "O(1)", "Lists the modules that are loaded: none.").tips(&["nondeterministic_output_order"]),
+        .docs(SERVER, "4.0.0", "O(1)",
+            "Returns an empty list: this server loads no modules.").tips(&["nondeterministic_output_order"]),
 ];
 
 /// For some versions Redis draws a picture above this line.

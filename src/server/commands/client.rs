@@ -16,53 +16,54 @@ const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::container("client", SUBCOMMANDS)
-        .docs(CONNECTION, "2.4.0", "", "Names, lists and ends connections."),
+        .docs(CONNECTION, "2.4.0", "", "Inspects and manages client connections."),
 ];
 
 #[rustfmt::skip]
 const SUBCOMMANDS: &[Command] = &[
     Command::new("client|caching", tracking::caching, "YES|NO", Keys::NONE, FLAGS)
-        .docs(CONNECTION, "6.0.0", "O(1)", "Says whether changes of what the next command reads are told."),
+        .docs(CONNECTION, "6.0.0", "O(1)", "Turns tracking on or off for the next command."),
     Command::new("client|capa", |_, state, _| state.ok(), "(capability)+", Keys::NONE, FLAGS)
-        .docs(CONNECTION, "8.0.0", "O(1)", "Names abilities of the client; none of them has an effect."),
+        .docs(CONNECTION, "8.0.0", "O(1)", "Declares client capabilities. Has no effect."),
     Command::new("client|getname", get_name, "", Keys::NONE, FLAGS)
-        .docs(CONNECTION, "2.6.9", "O(1)", "Tells the name of this connection."),
+        .docs(CONNECTION, "2.6.9", "O(1)", "Returns this connection's name."),
     Command::new("client|getredir", tracking::redirect, "", Keys::NONE, FLAGS)
-        .docs(CONNECTION, "6.0.0", "O(1)", "Tells which connection hears of changes instead of this one."),
+        .docs(CONNECTION, "6.0.0", "O(1)",
+            "Returns the ID of the client that receives this connection's invalidations."),
     Command::new("client|help", subcommands, "", Keys::NONE, LOADING | STALE)
-        .docs(CONNECTION, "5.0.0", "O(1)", "Lists these."),
+        .docs(CONNECTION, "5.0.0", "O(1)", "Lists the subcommands."),
     Command::new("client|id", id, "", Keys::NONE, FLAGS)
-        .docs(CONNECTION, "5.0.0", "O(1)", "Tells the number of this connection."),
+        .docs(CONNECTION, "5.0.0", "O(1)", "Returns this connection's ID."),
     Command::new("client|info", info, "", Keys::NONE, FLAGS)
         .docs(CONNECTION, "6.2.0", "O(1)", "Describes this connection.").tips(NONDETERMINISTIC),
     Command::new("client|kill", kill, "(ip-port | (ID client-id | TYPE NORMAL|MASTER|SLAVE|REPLICA|PUBSUB | USER username \
         | ADDR ip-port | LADDR ip-port | SKIPME yes-no | MAXAGE maxage)+)", Keys::NONE, ADMIN | FLAGS)
-        .docs(CONNECTION, "2.4.0", "O(connections)", "Ends the connections that fit."),
+        .docs(CONNECTION, "2.4.0", "O(connections)", "Closes the connections that match the filters."),
     Command::new("client|list", list, "[TYPE NORMAL|MASTER|REPLICA|PUBSUB] [ID (client-id)+]",
         Keys::NONE, ADMIN | FLAGS)
-        .docs(CONNECTION, "2.4.0", "O(connections)", "Describes connections, a line each.").tips(NONDETERMINISTIC),
+        .docs(CONNECTION, "2.4.0", "O(connections)", "Describes connections, one per line.").tips(NONDETERMINISTIC),
     Command::new("client|no-evict", no_evict, "ON|OFF", Keys::NONE, ADMIN | FLAGS)
-        .docs(CONNECTION, "7.0.0", "O(1)", "Spares this connection when memory runs out."),
+        .docs(CONNECTION, "7.0.0", "O(1)", "Exempts this connection from client eviction."),
     Command::new("client|no-touch", no_touch, "ON|OFF", Keys::NONE, FLAGS)
-        .docs(CONNECTION, "7.2.0", "O(1)", "Leaves untouched when keys were last used."),
+        .docs(CONNECTION, "7.2.0", "O(1)", "Keeps this connection's commands from marking keys as used."),
     Command::new("client|pause", pause, "timeout:integer [WRITE|ALL]", Keys::NONE, ADMIN | FLAGS)
-        .docs(CONNECTION, "3.0.0", "O(1)", "Lets all clients wait, or those that write, for some milliseconds."),
+        .docs(CONNECTION, "3.0.0", "O(1)", "Delays all commands, or only writes, for a number of milliseconds."),
     Command::new("client|reply", reply, "ON|OFF|SKIP", Keys::NONE, FLAGS)
-        .docs(CONNECTION, "3.2.0", "O(1)", "Switches replies off and on, or drops the next one."),
+        .docs(CONNECTION, "3.2.0", "O(1)", "Turns replies on or off, or skips the next one."),
     Command::new("client|setinfo", set_info, "(LIB-NAME libname | LIB-VER libver)", Keys::NONE, FLAGS)
-        .docs(CONNECTION, "7.2.0", "O(1)", "Notes the client's library or its version.")
+        .docs(CONNECTION, "7.2.0", "O(1)", "Records the name or version of the client library.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Command::new("client|tracking", tracking::track, "ON|OFF [REDIRECT client-id] [PREFIX prefix]+ [BCAST] [OPTIN] [OPTOUT] \
         [NOLOOP]", Keys::NONE, FLAGS)
-        .docs(CONNECTION, "6.0.0", "O(prefixes)", "Tells this connection of changes of keys that it has read."),
+        .docs(CONNECTION, "6.0.0", "O(prefixes)", "Turns invalidation messages for client-side caching on or off."),
     Command::new("client|trackinginfo", tracking::info, "", Keys::NONE, FLAGS)
-        .docs(CONNECTION, "6.2.0", "O(1)", "Tells how this connection hears of changes."),
+        .docs(CONNECTION, "6.2.0", "O(1)", "Returns this connection's tracking options."),
     Command::new("client|unblock", unblock, "client-id [TIMEOUT|ERROR]", Keys::NONE, ADMIN | FLAGS)
-        .docs(CONNECTION, "5.0.0", "O(connections)", "Ends the waiting of a connection for a key."),
+        .docs(CONNECTION, "5.0.0", "O(connections)", "Interrupts another connection's blocking command."),
     Command::new("client|unpause", unpause, "", Keys::NONE, ADMIN | FLAGS)
-        .docs(CONNECTION, "6.2.0", "O(connections)", "Ends a pause."),
+        .docs(CONNECTION, "6.2.0", "O(connections)", "Ends a CLIENT PAUSE."),
     Command::new("client|setname", rename, "connection-name", Keys::NONE, FLAGS)
-        .docs(CONNECTION, "2.6.9", "O(1)", "Names this connection."),
+        .docs(CONNECTION, "2.6.9", "O(1)", "Sets this connection's name."),
 ];
 
 fn subcommands(_: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {

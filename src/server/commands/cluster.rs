@@ -21,69 +21,71 @@ const DISABLED: &str = "ERR This instance has cluster support disabled";
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::container("cluster", SUBCOMMANDS).docs(CLUSTER, "3.0.0", "", "Holds what concerns the cluster."),
+    Command::container("cluster", SUBCOMMANDS).docs(CLUSTER, "3.0.0", "", "Inspects and manages the cluster."),
     Command::new("readonly", no_effect, "", Keys::NONE, LOADING | STALE | FAST)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: every node reads what is true.")
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: reads are linearizable on every node.")
         .categories(acl::CONNECTION),
     Command::new("readwrite", no_effect, "", Keys::NONE, LOADING | STALE | FAST)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: every node reads what is true.")
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: reads are linearizable on every node.")
         .categories(acl::CONNECTION),
 ];
 
 #[rustfmt::skip]
 const SUBCOMMANDS: &[Command] = &[
     Command::new("cluster|addslots", add_slots, "(slot:integer)+", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect on a server that is in no cluster yet: the nodes share the slots by themselves."),
+        .docs(CLUSTER, "3.0.0", "O(1)",
+            "Accepted without effect before a node joins: slots are assigned automatically."),
     Command::new("cluster|addslotsrange", add_slots, "(start-slot:integer end-slot:integer)+", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
-        .docs(CLUSTER, "7.0.0", "O(1)", "As CLUSTER ADDSLOTS."),
+        .docs(CLUSTER, "7.0.0", "O(1)", "Behaves like CLUSTER ADDSLOTS."),
     Command::new("cluster|countkeysinslot", |server, state, args| keys_in_slot(server, state, args, false), "slot:integer", Keys::NONE, STALE)
-        .docs(CLUSTER, "3.0.0", "O(keys in the slot)", "Counts the keys of a slot."),
+        .docs(CLUSTER, "3.0.0", "O(keys in the slot)", "Counts the keys in a hash slot."),
     Command::new("cluster|failover", keeps_leaders, "[FORCE|TAKEOVER]", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Is refused: leaders change by themselves."),
+        .docs(CLUSTER, "3.0.0", "O(1)", "Returns an error: failover is automatic."),
     Command::new("cluster|forget", forget, "node-id", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Lets a node go: a dead one at once, a living one once others have its data."),
+        .docs(CLUSTER, "3.0.0", "O(1)", "Removes a node: at once if it is down, otherwise after its data has moved."),
     Command::new("cluster|getkeysinslot", |server, state, args| keys_in_slot(server, state, args, true), "slot:integer count:integer",
         Keys::NONE, STALE)
-        .docs(CLUSTER, "3.0.0", "O(count)", "Lists keys of a slot.").tips(&["nondeterministic_output"]),
+        .docs(CLUSTER, "3.0.0", "O(count)", "Lists the keys in a hash slot.").tips(&["nondeterministic_output"]),
     Command::new("cluster|help", help_cluster, "", Keys::NONE, LOADING | STALE)
-        .docs(CLUSTER, "5.0.0", "O(1)", "Lists these."),
+        .docs(CLUSTER, "5.0.0", "O(1)", "Lists the subcommands."),
     Command::new("cluster|info", info, "", Keys::NONE, STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Tells whether the cluster works, and its size.")
+        .docs(CLUSTER, "3.0.0", "O(1)", "Returns the health and size of the cluster.")
         .tips(&["nondeterministic_output"]),
     Command::new("cluster|keyslot", keyslot, "key:string", Keys::NONE, STALE)
-        .docs(CLUSTER, "3.0.0", "O(bytes)", "Tells the slot of a key."),
+        .docs(CLUSTER, "3.0.0", "O(bytes)", "Computes a key's hash slot."),
     Command::new("cluster|links", links, "", Keys::NONE, STALE)
-        .docs(CLUSTER, "7.0.0", "O(nodes)", "Tells the connections to other nodes.")
+        .docs(CLUSTER, "7.0.0", "O(nodes)", "Lists the connections to other nodes.")
         .tips(&["nondeterministic_output"]),
     Command::new("cluster|meet", meet, "ip port:integer [cluster-bus-port:integer]", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Makes two servers nodes of one cluster. One of them must be in none yet."),
+        .docs(CLUSTER, "3.0.0", "O(1)", "Joins two servers in one cluster. At least one must not be in a cluster yet."),
     Command::new("cluster|myid", myid, "", Keys::NONE, STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Tells the name of this node."),
+        .docs(CLUSTER, "3.0.0", "O(1)", "Returns this node's ID."),
     Command::new("cluster|myshardid", myid, "", Keys::NONE, STALE)
-        .docs(CLUSTER, "7.2.0", "O(1)", "Tells the name of this node's shard, which is its own.")
+        .docs(CLUSTER, "7.2.0", "O(1)", "Returns this node's shard ID. Each node is a shard of its own.")
         .tips(&["nondeterministic_output"]),
     Command::new("cluster|nodes", nodes, "", Keys::NONE, STALE)
-        .docs(CLUSTER, "3.0.0", "O(nodes)", "Tells all nodes as text, and the slots of each.")
+        .docs(CLUSTER, "3.0.0", "O(nodes)", "Lists all nodes and their slots as text.")
         .tips(&["nondeterministic_output"]),
     Command::new("cluster|replicas", replicas, "node-id", Keys::NONE, ADMIN | STALE)
-        .docs(CLUSTER, "5.0.0", "O(1)", "Lists the replicas of a node. There are none: each node leads slots.")
+        .docs(CLUSTER, "5.0.0", "O(1)", "Returns an empty list: every node is a master.")
         .tips(&["nondeterministic_output"]),
     Command::new("cluster|replicate", no_effect, "node-id", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: each node has copies of slots that others lead."),
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: replicas are placed automatically."),
     Command::new("cluster|reset", reset, "[HARD|SOFT]", Keys::NONE, ADMIN | NOSCRIPT | STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect on a node that the cluster removes, and is refused on others.").arity(-2),
+        .docs(CLUSTER, "3.0.0", "O(1)",
+            "Has no effect on a node that is being removed. Returns an error on others.").arity(-2),
     Command::new("cluster|set-config-epoch", no_effect, "config-epoch:integer", Keys::NONE, ADMIN | NO_ASYNC_LOADING | STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: the nodes count their elections by themselves."),
+        .docs(CLUSTER, "3.0.0", "O(1)", "Has no effect: epochs follow from elections."),
     Command::new("cluster|setslot", keeps_slots, "slot:integer (IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE)", Keys::NONE,
         ADMIN | NO_ASYNC_LOADING | STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "Is refused: slots stay in their groups."),
+        .docs(CLUSTER, "3.0.0", "O(1)", "Returns an error: a slot never leaves its Raft group."),
     Command::new("cluster|shards", shards, "", Keys::NONE, STALE)
-        .docs(CLUSTER, "7.0.0", "O(nodes)", "Tells each node with its slots.")
+        .docs(CLUSTER, "7.0.0", "O(nodes)", "Lists each node with its slot ranges.")
         .tips(&["nondeterministic_output"]),
     Command::new("cluster|slaves", replicas, "node-id", Keys::NONE, ADMIN | STALE)
-        .docs(CLUSTER, "3.0.0", "O(1)", "As CLUSTER REPLICAS.").tips(&["nondeterministic_output"]),
+        .docs(CLUSTER, "3.0.0", "O(1)", "Alias of CLUSTER REPLICAS.").tips(&["nondeterministic_output"]),
     Command::new("cluster|slots", slots, "", Keys::NONE, STALE)
-        .docs(CLUSTER, "3.0.0", "O(nodes)", "Tells where to send requests for which slots.")
+        .docs(CLUSTER, "3.0.0", "O(nodes)", "Lists each slot range with the node that serves it.")
         .tips(&["nondeterministic_output"]),
 ];
 

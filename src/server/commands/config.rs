@@ -25,15 +25,15 @@ pub(super) const COMMANDS: &[Command] = &[
 #[rustfmt::skip]
 const SUBCOMMANDS: &[Command] = &[
     Command::new("config|get", get, "(parameter)+", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.0.0", "O(settings)", "Tells the settings that glob patterns match."),
+        .docs(SERVER, "2.0.0", "O(settings)", "Returns the settings whose names match glob patterns."),
     Command::new("config|help", subcommands, "", Keys::NONE, LOADING | STALE)
-        .docs(SERVER, "5.0.0", "O(1)", "Lists these."),
+        .docs(SERVER, "5.0.0", "O(1)", "Lists the subcommands."),
     Command::new("config|resetstat", reset_stat, "", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.0.0", "O(1)", "Sets the counters of INFO back to zero."),
+        .docs(SERVER, "2.0.0", "O(1)", "Resets the counters of INFO."),
     Command::new("config|rewrite", rewrite, "", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.8.0", "O(1)", "Writes the settings to the file they came from."),
+        .docs(SERVER, "2.8.0", "O(1)", "Saves the current settings to the configuration file."),
     Command::new("config|set", set, "(parameter value)+", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.0.0", "O(settings given)", "Changes settings, all of those given or none.")
+        .docs(SERVER, "2.0.0", "O(settings given)", "Changes settings atomically.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
 ];
 

@@ -16,21 +16,21 @@ const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user i
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("ping", ping, "[message]", Keys::NONE, FAST)
-        .docs(CONNECTION, "1.0.0", "O(1)", "Answers PONG, or the message.")
+        .docs(CONNECTION, "1.0.0", "O(1)", "Returns PONG, or the given message.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Command::new("echo", echo, "message", Keys::NONE, LOADING | STALE | FAST)
-        .docs(CONNECTION, "1.0.0", "O(1)", "Answers the message."),
+        .docs(CONNECTION, "1.0.0", "O(1)", "Returns its argument."),
     Command::new("hello", hello, "[protover [AUTH username password] [SETNAME clientname]]", Keys::NONE, OPENING)
         .docs(CONNECTION, "6.0.0", "O(1)",
-            "Chooses the protocol and tells about the server; may give password and name at once."),
+            "Selects the protocol version and describes the server. Can also authenticate."),
     Command::new("auth", auth, "[username] password", Keys::NONE, OPENING)
-        .docs(CONNECTION, "1.0.0", "O(1)", "Gives the password."),
+        .docs(CONNECTION, "1.0.0", "O(1)", "Logs in with a password and an optional user name."),
     Command::new("select", select, "index", Keys::NONE, LOADING | STALE | FAST)
-        .docs(CONNECTION, "1.0.0", "O(1)", "Goes to another database."),
+        .docs(CONNECTION, "1.0.0", "O(1)", "Switches this connection to another database."),
     Command::new("reset", reset, "", Keys::NONE, OPENING)
-        .docs(CONNECTION, "6.2.0", "O(1)", "Takes the session back to how it began."),
+        .docs(CONNECTION, "6.2.0", "O(1)", "Restores this connection's initial state."),
     Command::new("quit", quit, "", Keys::NONE, OPENING)
-        .docs(CONNECTION, "1.0.0", "O(1)", "Ends the connection.").arity(-1),
+        .docs(CONNECTION, "1.0.0", "O(1)", "Asks the server to disconnect.").arity(-1),
 ];
 
 fn ping(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {

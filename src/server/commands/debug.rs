@@ -26,22 +26,22 @@ const POPULATE_KEYS: usize = 1000;
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("debug", debug, "", Keys::NONE, ADMIN | NOSCRIPT | LOADING | STALE | SYSCMD)
-        .docs(SERVER, "1.0.0", "", "Holds switches for tests.").arity(-2),
+        .docs(SERVER, "1.0.0", "", "Inspects and controls the server for tests.").arity(-2),
 ];
 
 const LINES: &[(&str, &str)] = &[
-    ("DIGEST", "Tells one number for all data, which changes with it."),
-    ("DIGEST-VALUE [key ...]", "Tells such a number for each of some values."),
-    ("ERROR message", "Answers with an error."),
+    ("DIGEST", "Returns a digest of all data."),
+    ("DIGEST-VALUE [key ...]", "Returns a digest of each given key's value."),
+    ("ERROR message", "Returns the message as an error."),
     ("LOG message", "Writes a line to the log."),
-    ("OBJECT key", "Tells how a value is kept, and the length of its DUMP."),
-    ("POPULATE count [prefix] [size]", "Makes keys, but for those that there are."),
-    ("PROTOCOL type", "Answers with something of a type of the protocol."),
-    ("RELOAD [NOSAVE]", "Writes the RDB file, unless told not to, and loads it. A replica loads nothing."),
-    ("SET-ACTIVE-EXPIRE 0|1", "Stops or starts the removal of expired keys that nobody asks for."),
-    ("SLEEP seconds", "Answers after a pause, in which this connection is not served."),
+    ("OBJECT key", "Returns a value's encoding and the length of its DUMP."),
+    ("POPULATE count [prefix] [size]", "Creates test keys. Existing keys are kept."),
+    ("PROTOCOL type", "Returns a sample reply of a RESP type."),
+    ("RELOAD [NOSAVE]", "Saves and loads the RDB file. NOSAVE skips the save. A replica loads nothing."),
+    ("SET-ACTIVE-EXPIRE 0|1", "Turns the background removal of expired keys off or on."),
+    ("SLEEP seconds", "Blocks this connection for the given time."),
     ("STRINGMATCH-LEN length pattern", "Matches a pattern against a long text."),
-    ("HELP", "Lists these."),
+    ("HELP", "Lists the subcommands."),
 ];
 
 fn debug(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {

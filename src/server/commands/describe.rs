@@ -19,30 +19,33 @@ const UNORDERED: &[&str] = &["nondeterministic_output_order"];
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("command", every, "", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.8.13", "O(commands)", "Describes every command to clients.").categories(acl::CONNECTION)
+        .docs(SERVER, "2.8.13", "O(commands)", "Describes every command.").categories(acl::CONNECTION)
         .tips(UNORDERED).arity(-1).subcommands(SUBCOMMANDS),
 ];
 
 #[rustfmt::skip]
 const SUBCOMMANDS: &[Command] = &[
     Command::new("command|count", count, "", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.8.13", "O(1)", "Tells how many commands there are.").categories(acl::CONNECTION),
+        .docs(SERVER, "2.8.13", "O(1)", "Counts the server's commands.").categories(acl::CONNECTION),
     Command::new("command|docs", docs, "[command-name]+", Keys::NONE, FLAGS)
-        .docs(SERVER, "7.0.0", "O(commands asked for)", "Tells what commands are for and which arguments they take.")
+        .docs(SERVER, "7.0.0", "O(commands given)", "Returns the summaries and arguments of commands.")
         .categories(acl::CONNECTION).tips(UNORDERED),
     Command::new("command|getkeys", get_keys, "command [arg]+", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.8.13", "O(arguments)", "Finds the keys in a request.").categories(acl::CONNECTION),
+        .docs(SERVER, "2.8.13", "O(arguments)",
+            "Returns the keys that a request would access.").categories(acl::CONNECTION),
     Command::new("command|getkeysandflags", get_keys_and_flags, "command [arg]+", Keys::NONE, FLAGS)
-        .docs(SERVER, "7.0.0", "O(arguments)", "Finds the keys in a request, and what happens to each.")
+        .docs(SERVER, "7.0.0", "O(arguments)", "Returns the keys that a request would access, and how.")
         .categories(acl::CONNECTION),
     Command::new("command|help", subcommands, "", Keys::NONE, FLAGS)
-        .docs(SERVER, "5.0.0", "O(1)", "Lists these.").categories(acl::CONNECTION),
+        .docs(SERVER, "5.0.0", "O(1)", "Lists the subcommands.").categories(acl::CONNECTION),
     Command::new("command|info", info, "[command-name]+", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.8.13", "O(commands asked for)", "Describes commands to clients.").categories(acl::CONNECTION)
+        .docs(SERVER, "2.8.13", "O(commands given)",
+            "Returns the arity, flags and key positions of commands.").categories(acl::CONNECTION)
         .tips(UNORDERED),
     Command::new("command|list", list, "[FILTERBY (MODULE module-name | ACLCAT category | PATTERN pattern)]",
         Keys::NONE, FLAGS)
-        .docs(SERVER, "7.0.0", "O(commands)", "Lists the names of commands, all or some.").categories(acl::CONNECTION)
+        .docs(SERVER, "7.0.0", "O(commands)",
+            "Lists command names, with an optional filter.").categories(acl::CONNECTION)
         .tips(UNORDERED),
 ];
 

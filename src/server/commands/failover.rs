@@ -12,7 +12,7 @@ use crate::server::replication::failover::FailoverPlan;
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("failover", failover, "[TO host port:integer [FORCE]] [ABORT] [TIMEOUT milliseconds:integer]", Keys::NONE,
         ADMIN | NOSCRIPT | STALE)
-        .docs(SERVER, "6.2.0", "O(1)", "Makes a replica the master, and this server its replica."),
+        .docs(SERVER, "6.2.0", "O(1)", "Promotes a replica to master and makes this server its replica."),
 ];
 
 fn failover(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {

@@ -54,7 +54,8 @@ const SECTIONS: &[Section] = &[
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("info", info, "[section]+", Keys::NONE, LOADING | STALE)
-        .docs(SERVER, "1.0.0", "O(1)", "Tells the server's figures, all or some sections.").categories(acl::DANGEROUS)
+        .docs(SERVER, "1.0.0", "O(1)",
+            "Reports the server's state and counters, by section.").categories(acl::DANGEROUS)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
 ];
 

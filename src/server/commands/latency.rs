@@ -11,25 +11,25 @@ const TIPS: &[&str] = &["nondeterministic_output", "request_policy:all_nodes", "
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::container("latency", SUBCOMMANDS)
-        .docs(SERVER, "2.8.13", "", "Tells what took long."),
+        .docs(SERVER, "2.8.13", "", "Inspects latency spikes."),
 ];
 
 #[rustfmt::skip]
 const SUBCOMMANDS: &[Command] = &[
     Command::new("latency|doctor", doctor, "", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.8.13", "O(1)", "Explains what took long, and what to do.").tips(TIPS),
+        .docs(SERVER, "2.8.13", "O(1)", "Explains the recorded latency spikes and suggests remedies.").tips(TIPS),
     Command::new("latency|graph", graph, "event", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.8.13", "O(1)", "Draws when an event took how long.").tips(TIPS),
+        .docs(SERVER, "2.8.13", "O(1)", "Draws the latency spikes of an event as text.").tips(TIPS),
     Command::new("latency|help", subcommands, "", Keys::NONE, LOADING | STALE)
-        .docs(SERVER, "2.8.13", "O(1)", "Lists these."),
+        .docs(SERVER, "2.8.13", "O(1)", "Lists the subcommands."),
     Command::new("latency|histogram", histogram, "[command]+", Keys::NONE, FLAGS)
-        .docs(SERVER, "7.0.0", "O(commands)", "Tells how many calls of commands took how long.").tips(TIPS),
+        .docs(SERVER, "7.0.0", "O(commands)", "Returns a latency histogram for each command.").tips(TIPS),
     Command::new("latency|history", history, "event", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.8.13", "O(1)", "Tells when an event took how long.").tips(TIPS),
+        .docs(SERVER, "2.8.13", "O(1)", "Returns the time and duration of each spike of an event.").tips(TIPS),
     Command::new("latency|latest", latest, "", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.8.13", "O(1)", "Tells for each event when it took long last, and how long at worst.").tips(TIPS),
+        .docs(SERVER, "2.8.13", "O(1)", "Returns the latest and the longest spike of each event.").tips(TIPS),
     Command::new("latency|reset", reset, "[event]+", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.8.13", "O(1)", "Forgets events, or all of them.")
+        .docs(SERVER, "2.8.13", "O(1)", "Clears the spikes of the given events, or of all.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
 ];
 

@@ -9,18 +9,18 @@ use crate::server::os::allocator::{self, Figures};
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("memory|doctor", doctor, "", Keys::NONE, 0)
-        .docs(SERVER, "4.0.0", "O(1)", "Says whether the use of memory is as it should be.")
+        .docs(SERVER, "4.0.0", "O(1)", "Checks memory usage for problems.")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Command::new("memory|help", subcommands, "", Keys::NONE, LOADING | STALE)
-        .docs(SERVER, "4.0.0", "O(1)", "Lists these."),
+        .docs(SERVER, "4.0.0", "O(1)", "Lists the subcommands."),
     Command::new("memory|malloc-stats", malloc_stats, "", Keys::NONE, 0)
-        .docs(SERVER, "4.0.0", "O(1)", "Tells the figures of the allocator, if it has any.")
+        .docs(SERVER, "4.0.0", "O(1)", "Returns statistics of the allocator, if it keeps any.")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
     Command::new("memory|purge", |_, state, _| state.ok(), "", Keys::NONE, 0)
-        .docs(SERVER, "4.0.0", "O(1)", "Does nothing: the allocator gives memory back by itself.")
+        .docs(SERVER, "4.0.0", "O(1)", "Has no effect: the allocator releases memory automatically.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Command::new("memory|stats", stats, "", Keys::NONE, 0)
-        .docs(SERVER, "4.0.0", "O(clients)", "Tells what memory is used for.")
+        .docs(SERVER, "4.0.0", "O(clients)", "Returns a breakdown of memory usage.")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
 ];
 

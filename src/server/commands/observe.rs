@@ -19,23 +19,23 @@ const FLAGS: Flags = ADMIN | LOADING | STALE;
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("monitor", monitor, "", Keys::NONE, ADMIN | NOSCRIPT | LOADING | STALE)
-        .docs(SERVER, "1.0.0", "", "Shows every command that is executed, until the connection ends or is reset."),
+        .docs(SERVER, "1.0.0", "", "Streams every executed command to this connection."),
     Command::container("slowlog", SUBCOMMANDS)
-        .docs(SERVER, "2.2.12", "", "Tells which commands took long."),
+        .docs(SERVER, "2.2.12", "", "Inspects the log of slow commands."),
 ];
 
 #[rustfmt::skip]
 const SUBCOMMANDS: &[Command] = &[
     Command::new("slowlog|get", get, "[count]", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.2.12", "O(entries)", "Tells the newest entries, 10 unless a count is given.")
+        .docs(SERVER, "2.2.12", "O(entries)", "Returns the latest slow commands, 10 by default.")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"]),
     Command::new("slowlog|help", subcommands, "", Keys::NONE, LOADING | STALE)
-        .docs(SERVER, "6.2.0", "O(1)", "Lists these."),
+        .docs(SERVER, "6.2.0", "O(1)", "Lists the subcommands."),
     Command::new("slowlog|len", len, "", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.2.12", "O(1)", "Tells how many entries there are.")
+        .docs(SERVER, "2.2.12", "O(1)", "Counts the entries of the slow log.")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"]),
     Command::new("slowlog|reset", reset, "", Keys::NONE, FLAGS)
-        .docs(SERVER, "2.2.12", "O(entries)", "Forgets all entries.")
+        .docs(SERVER, "2.2.12", "O(entries)", "Empties the slow log.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
 ];
 

@@ -17,11 +17,11 @@ const ADDRESS_BYTES_MAX: usize = 255;
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("psync", psync, "replicationid offset:integer", Keys::NONE, COPY)
-        .docs(SERVER, "2.8.0", "", "Copies the data, or what is missing of it, and then all changes. Replicas use it.").arity(-3),
+        .docs(SERVER, "2.8.0", "", "Starts or resumes a replication stream. Sent by replicas.").arity(-3),
     Command::new("replconf", replconf, "", Keys::NONE, ADMIN | NOSCRIPT | LOADING | STALE | ALLOW_BUSY)
-        .docs(SERVER, "3.0.0", "O(1)", "Tells the properties of a replica. Replicas use it.").arity(-1),
+        .docs(SERVER, "3.0.0", "O(1)", "Reports a replica's options and offset. Sent by replicas.").arity(-1),
     Command::new("sync", sync, "", Keys::NONE, COPY)
-        .docs(SERVER, "1.0.0", "", "Copies the data, and then all changes. Old replicas use it."),
+        .docs(SERVER, "1.0.0", "", "Starts a replication stream with a full copy. Sent by old replicas."),
 ];
 
 /// Returns the reason why this server cannot serve a replica now, which has the data at `known` already.

@@ -11,12 +11,12 @@ const FOLLOW: Flags = ADMIN | NOSCRIPT | NO_ASYNC_LOADING | STALE;
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replicaof", replicaof, "(host port | NO ONE)", Keys::NONE, FOLLOW)
-        .docs(SERVER, "5.0.0", "O(1)", "Copies another server and follows its changes, or with NO ONE follows none any more."),
+        .docs(SERVER, "5.0.0", "O(1)", "Starts replicating from a master, or stops with NO ONE."),
     Command::new("role", role, "", Keys::NONE, NOSCRIPT | LOADING | STALE | FAST)
-        .docs(SERVER, "2.8.12", "O(1)", "Tells whether the server is a master or follows one, and how far.")
+        .docs(SERVER, "2.8.12", "O(1)", "Returns whether the server is a master or a replica, and its offset.")
         .categories(acl::ADMIN | acl::DANGEROUS),
     Command::new("slaveof", replicaof, "(host port | NO ONE)", Keys::NONE, FOLLOW)
-        .docs(SERVER, "1.0.0", "O(1)", "Does what REPLICAOF does.").deprecated("5.0.0", "REPLICAOF"),
+        .docs(SERVER, "1.0.0", "O(1)", "Alias of REPLICAOF.").deprecated("5.0.0", "REPLICAOF"),
 ];
 
 fn replicaof(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {

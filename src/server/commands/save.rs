@@ -11,11 +11,11 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("backup", backup, "[ASYNC|ANEW]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI)
         .docs(SERVER, "1.0.0", "O(bytes)", "Adds a backup of the server or its cluster to backup-target."),
     Command::new("bgrewriteaof", rewrite, "", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
-        .docs(SERVER, "1.0.0", "O(1)", "Writes the append-only file anew, in the background."),
+        .docs(SERVER, "1.0.0", "O(1)", "Rewrites the append-only file in the background."),
     Command::new("bgsave", bgsave, "[SCHEDULE]", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING)
-        .docs(SERVER, "1.0.0", "O(1)", "Begins to write all databases to the RDB file."),
+        .docs(SERVER, "1.0.0", "O(1)", "Writes all databases to the RDB file in the background."),
     Command::new("lastsave", lastsave, "", Keys::NONE, LOADING | STALE | FAST)
-        .docs(SERVER, "1.0.0", "O(1)", "Tells when the RDB file was written, in seconds since 1970.")
+        .docs(SERVER, "1.0.0", "O(1)", "Returns the Unix time at which the RDB file was last written.")
         .categories(acl::ADMIN | acl::DANGEROUS).tips(&["nondeterministic_output"]),
     Command::new("save", save, "", Keys::NONE, ADMIN | NOSCRIPT | NO_ASYNC_LOADING | NO_MULTI)
         .docs(SERVER, "1.0.0", "O(keys)", "Writes all databases to the RDB file."),

@@ -16,55 +16,55 @@ use crate::server::script::library::{Edit, Library};
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::container("script", SCRIPT).docs(SCRIPTING, "2.6.0", "", "Holds what concerns scripts."),
-    Command::container("function", FUNCTION).docs(SCRIPTING, "7.0.0", "", "Holds what concerns functions."),
+    Command::container("script", SCRIPT).docs(SCRIPTING, "2.6.0", "", "Manages cached Lua scripts."),
+    Command::container("function", FUNCTION).docs(SCRIPTING, "7.0.0", "", "Manages libraries of Lua functions."),
 ];
 
 #[rustfmt::skip]
 const SCRIPT: &[Command] = &[
     Command::new("script|exists", exists, "(sha1)+", Keys::NONE, NOSCRIPT)
-        .docs(SCRIPTING, "2.6.0", "O(digests)", "Tells which scripts are known, by their digests.")
+        .docs(SCRIPTING, "2.6.0", "O(digests)", "Checks which SHA-1 digests belong to cached scripts.")
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"]),
     Command::new("script|flush", flush_scripts, "[ASYNC|SYNC]", Keys::NONE, NOSCRIPT)
-        .docs(SCRIPTING, "2.6.0", "O(scripts)", "Forgets all scripts.").arity(-2)
+        .docs(SCRIPTING, "2.6.0", "O(scripts)", "Empties the script cache.").arity(-2)
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Command::new("script|help", help_scripts, "", Keys::NONE, LOADING | STALE)
-        .docs(SCRIPTING, "5.0.0", "O(1)", "Lists these."),
+        .docs(SCRIPTING, "5.0.0", "O(1)", "Lists the subcommands."),
     Command::new("script|kill", kill_script, "", Keys::NONE, NOSCRIPT | ALLOW_BUSY)
-        .docs(SCRIPTING, "2.6.0", "O(1)", "Ends the script that runs long; nothing that it did is kept.")
+        .docs(SCRIPTING, "2.6.0", "O(1)", "Stops a long-running script and discards its writes.")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
     Command::new("script|load", load_script, "script", Keys::NONE, NOSCRIPT | STALE)
-        .docs(SCRIPTING, "2.6.0", "O(bytes)", "Makes a script known and tells its digest.")
+        .docs(SCRIPTING, "2.6.0", "O(bytes)", "Caches a script and returns its SHA-1 digest.")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
 ];
 
 #[rustfmt::skip]
 const FUNCTION: &[Command] = &[
     Command::new("function|delete", delete, "library-name", Keys::NONE, WRITE | NOSCRIPT)
-        .docs(SCRIPTING, "7.0.0", "O(1)", "Removes a library.")
+        .docs(SCRIPTING, "7.0.0", "O(1)", "Removes a function library.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Command::new("function|dump", dump, "", Keys::NONE, NOSCRIPT)
-        .docs(SCRIPTING, "7.0.0", "O(bytes)", "Tells all libraries as one string, for `FUNCTION RESTORE`."),
+        .docs(SCRIPTING, "7.0.0", "O(bytes)", "Serializes all libraries for FUNCTION RESTORE."),
     Command::new("function|flush", flush_functions, "[ASYNC|SYNC]", Keys::NONE, WRITE | NOSCRIPT)
-        .docs(SCRIPTING, "7.0.0", "O(libraries)", "Removes all libraries.").arity(-2)
+        .docs(SCRIPTING, "7.0.0", "O(libraries)", "Removes all function libraries.").arity(-2)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Command::new("function|help", help_functions, "", Keys::NONE, LOADING | STALE)
-        .docs(SCRIPTING, "7.0.0", "O(1)", "Lists these."),
+        .docs(SCRIPTING, "7.0.0", "O(1)", "Lists the subcommands."),
     Command::new("function|kill", kill_function, "", Keys::NONE, NOSCRIPT | ALLOW_BUSY)
-        .docs(SCRIPTING, "7.0.0", "O(1)", "Ends the function that runs long; nothing that it did is kept.")
+        .docs(SCRIPTING, "7.0.0", "O(1)", "Stops a long-running function and discards its writes.")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"]),
     Command::new("function|list", list, "[LIBRARYNAME library-name-pattern] [WITHCODE]", Keys::NONE, NOSCRIPT)
-        .docs(SCRIPTING, "7.0.0", "O(functions)", "Tells the libraries and their functions.").arity(-2)
+        .docs(SCRIPTING, "7.0.0", "O(functions)", "Lists the libraries and their functions.").arity(-2)
         .tips(&["nondeterministic_output_order"]),
     Command::new("function|load", load_library, "[REPLACE] function-code", Keys::NONE, WRITE | DENYOOM | NOSCRIPT)
-        .docs(SCRIPTING, "7.0.0", "O(bytes)", "Adds a library.")
+        .docs(SCRIPTING, "7.0.0", "O(bytes)", "Loads a function library from its source code.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Command::new("function|restore", restore, "serialized-value [FLUSH|APPEND|REPLACE]", Keys::NONE,
         WRITE | DENYOOM | NOSCRIPT)
-        .docs(SCRIPTING, "7.0.0", "O(bytes)", "Adds the libraries of a string that `FUNCTION DUMP` told.")
+        .docs(SCRIPTING, "7.0.0", "O(bytes)", "Loads libraries from the output of FUNCTION DUMP.")
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"]),
     Command::new("function|stats", stats, "", Keys::NONE, NOSCRIPT | ALLOW_BUSY)
-        .docs(SCRIPTING, "7.0.0", "O(1)", "Tells what runs long, and how many functions there are.")
+        .docs(SCRIPTING, "7.0.0", "O(1)", "Reports a long-running function, and counts libraries and functions.")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"]),
 ];
 

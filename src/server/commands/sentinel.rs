@@ -17,29 +17,30 @@ const FLAGS: u32 = NOSCRIPT | LOADING | STALE;
 
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[
-    Command::container("sentinel", SUBCOMMANDS).docs(CLUSTER, "2.8.4", "", "Tells clients of Redis Sentinel which node leads."),
+    Command::container("sentinel", SUBCOMMANDS).docs(CLUSTER, "2.8.4", "",
+        "Lets Redis Sentinel clients discover the leader."),
 ];
 
 #[rustfmt::skip]
 const SUBCOMMANDS: &[Command] = &[
     Command::new("sentinel|ckquorum", quorum, "master-name", Keys::NONE, FLAGS)
-        .docs(CLUSTER, "2.8.4", "O(nodes)", "Tells whether a majority of the nodes runs."),
+        .docs(CLUSTER, "2.8.4", "O(nodes)", "Checks whether a majority of the nodes is up."),
     Command::new("sentinel|get-master-addr-by-name", address, "master-name", Keys::NONE, FLAGS)
-        .docs(CLUSTER, "2.8.4", "O(1)", "Tells the address and the port of the leader."),
+        .docs(CLUSTER, "2.8.4", "O(1)", "Returns the leader's address and port."),
     Command::new("sentinel|help", help_sentinel, "", Keys::NONE, FLAGS)
-        .docs(CLUSTER, "6.2.0", "O(1)", "Lists these."),
+        .docs(CLUSTER, "6.2.0", "O(1)", "Lists the subcommands."),
     Command::new("sentinel|master", master, "master-name", Keys::NONE, FLAGS)
-        .docs(CLUSTER, "2.8.4", "O(nodes)", "Tells the state of the leader."),
+        .docs(CLUSTER, "2.8.4", "O(nodes)", "Returns the leader's state."),
     Command::new("sentinel|masters", masters, "", Keys::NONE, FLAGS)
-        .docs(CLUSTER, "2.8.4", "O(nodes)", "Tells the state of the leader, in a list."),
+        .docs(CLUSTER, "2.8.4", "O(nodes)", "Returns the leader's state as a list of one."),
     Command::new("sentinel|myid", myid, "", Keys::NONE, FLAGS)
-        .docs(CLUSTER, "6.2.0", "O(1)", "Tells the name of this node."),
+        .docs(CLUSTER, "6.2.0", "O(1)", "Returns this node's ID."),
     Command::new("sentinel|replicas", replicas, "master-name", Keys::NONE, FLAGS)
-        .docs(CLUSTER, "5.0.0", "O(1)", "Lists replicas to read from: none."),
+        .docs(CLUSTER, "5.0.0", "O(1)", "Returns an empty list: there are no read replicas."),
     Command::new("sentinel|sentinels", sentinels, "master-name", Keys::NONE, FLAGS)
         .docs(CLUSTER, "2.8.4", "O(nodes)", "Lists the other nodes."),
     Command::new("sentinel|slaves", replicas, "master-name", Keys::NONE, FLAGS)
-        .docs(CLUSTER, "2.8.0", "O(1)", "As SENTINEL REPLICAS."),
+        .docs(CLUSTER, "2.8.0", "O(1)", "Alias of SENTINEL REPLICAS."),
 ];
 
 /// Returns the state of the cluster, and the leader if there is one. Other ports than that of a node know no such command.

@@ -18,40 +18,40 @@ const INSPECT: u32 = PUBSUB | LOADING | STALE;
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("subscribe", subscribe, "(channel)+", Keys::NONE, LISTEN)
-        .docs(MESSAGES, "2.0.0", "O(channels)", "Listens to channels."),
+        .docs(MESSAGES, "2.0.0", "O(channels)", "Subscribes to channels."),
     Command::new("unsubscribe", unsubscribe, "[channel]+", Keys::NONE, LISTEN)
-        .docs(MESSAGES, "2.0.0", "O(channels)", "Ends listening to channels, or to all."),
+        .docs(MESSAGES, "2.0.0", "O(channels)", "Unsubscribes from the given channels, or from all."),
     Command::new("psubscribe", psubscribe, "(pattern)+", Keys::NONE, LISTEN)
-        .docs(MESSAGES, "2.0.0", "O(patterns)", "Listens to all channels that match patterns."),
+        .docs(MESSAGES, "2.0.0", "O(patterns)", "Subscribes to the channels that match glob patterns."),
     Command::new("punsubscribe", punsubscribe, "[pattern]+", Keys::NONE, LISTEN)
-        .docs(MESSAGES, "2.0.0", "O(patterns)", "Ends listening to patterns, or to all."),
+        .docs(MESSAGES, "2.0.0", "O(patterns)", "Unsubscribes from the given patterns, or from all."),
     Command::new("ssubscribe", ssubscribe, "(shardchannel)+", Keys::ALL, LISTEN)
-        .docs(MESSAGES, "7.0.0", "O(channels)", "Listens to channels of a slot.").key_flags(&["not_key"]),
+        .docs(MESSAGES, "7.0.0", "O(channels)", "Subscribes to shard channels.").key_flags(&["not_key"]),
     Command::new("sunsubscribe", sunsubscribe, "[shardchannel]+", Keys::ALL, LISTEN)
-        .docs(MESSAGES, "7.0.0", "O(channels)", "Ends listening to channels of a slot, or to all.")
+        .docs(MESSAGES, "7.0.0", "O(channels)", "Unsubscribes from the given shard channels, or from all.")
         .key_flags(&["not_key"]),
     Command::new("publish", publish, "channel message", Keys::NONE, INSPECT | FAST)
-        .docs(MESSAGES, "2.0.0", "O(listeners and patterns)", "Sends a message to who listens to a channel."),
+        .docs(MESSAGES, "2.0.0", "O(subscribers + patterns)", "Sends a message to the subscribers of a channel."),
     Command::new("spublish", spublish, "shardchannel message", Keys::FIRST, INSPECT | FAST)
-        .docs(MESSAGES, "7.0.0", "O(listeners)", "Sends a message to who listens to a channel of a slot.")
+        .docs(MESSAGES, "7.0.0", "O(subscribers)", "Sends a message to the subscribers of a shard channel.")
         .key_flags(&["not_key"]),
-    Command::container("pubsub", SUBCOMMANDS).docs(MESSAGES, "2.8.0", "", "Tells who listens to what."),
+    Command::container("pubsub", SUBCOMMANDS).docs(MESSAGES, "2.8.0", "", "Inspects channels and subscriptions."),
 ];
 
 #[rustfmt::skip]
 const SUBCOMMANDS: &[Command] = &[
     Command::new("pubsub|channels", channels, "[pattern]", Keys::NONE, INSPECT)
-        .docs(MESSAGES, "2.8.0", "O(channels)", "Lists channels that somebody listens to.").arity(-2),
+        .docs(MESSAGES, "2.8.0", "O(channels)", "Lists the channels that have subscribers.").arity(-2),
     Command::new("pubsub|help", subcommands, "", Keys::NONE, LOADING | STALE)
-        .docs(MESSAGES, "6.2.0", "O(1)", "Lists these.").categories(acl::SLOW),
+        .docs(MESSAGES, "6.2.0", "O(1)", "Lists the subcommands.").categories(acl::SLOW),
     Command::new("pubsub|numpat", numpat, "", Keys::NONE, INSPECT)
-        .docs(MESSAGES, "2.8.0", "O(1)", "Counts the patterns that somebody listens to."),
+        .docs(MESSAGES, "2.8.0", "O(1)", "Counts the patterns that have subscribers."),
     Command::new("pubsub|numsub", numsub, "[channel]+", Keys::NONE, INSPECT)
-        .docs(MESSAGES, "2.8.0", "O(channels asked for)", "Counts who listens to each channel.").arity(-2),
+        .docs(MESSAGES, "2.8.0", "O(channels given)", "Counts the subscribers of each given channel.").arity(-2),
     Command::new("pubsub|shardchannels", shard_channels, "[pattern]", Keys::NONE, INSPECT)
-        .docs(MESSAGES, "7.0.0", "O(channels)", "Lists channels of slots that somebody listens to.").arity(-2),
+        .docs(MESSAGES, "7.0.0", "O(channels)", "Lists the shard channels that have subscribers.").arity(-2),
     Command::new("pubsub|shardnumsub", shard_numsub, "[shardchannel]+", Keys::NONE, INSPECT)
-        .docs(MESSAGES, "7.0.0", "O(channels asked for)", "Counts who listens to each channel of a slot.").arity(-2),
+        .docs(MESSAGES, "7.0.0", "O(channels given)", "Counts the subscribers of each given shard channel.").arity(-2),
 ];
 
 /// The subscriptions of a session, by kind.

@@ -38,16 +38,16 @@ const REPEATABLE: [&str; 9] =
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("multi", multi, "", Keys::NONE, FLAGS)
-        .docs(TRANSACTIONS, "1.2.0", "O(1)", "Begins to queue commands."),
+        .docs(TRANSACTIONS, "1.2.0", "O(1)", "Opens a transaction: later commands are queued until EXEC."),
     Command::new("exec", exec, "", Keys::NONE, NOSCRIPT | LOADING | STALE | SKIP_SLOWLOG)
-        .docs(TRANSACTIONS, "1.2.0", "that of the commands", "Executes the queued commands at once."),
+        .docs(TRANSACTIONS, "1.2.0", "Varies with the commands", "Runs the queued commands atomically."),
     Command::new("discard", discard, "", Keys::NONE, FLAGS)
-        .docs(TRANSACTIONS, "2.0.0", "O(commands)", "Forgets the queued commands."),
+        .docs(TRANSACTIONS, "2.0.0", "O(commands)", "Drops the queued commands and ends the transaction."),
     Command::new("watch", watch, "(key)+", Keys::ALL, FLAGS)
-        .docs(TRANSACTIONS, "2.2.0", "O(keys)", "Lets the next transaction depend on keys that stay as they are.")
+        .docs(TRANSACTIONS, "2.2.0", "O(keys)", "Makes the next EXEC fail if any of the given keys changes.")
         .key_flags(&["RO"]),
     Command::new("unwatch", unwatch, "", Keys::NONE, FLAGS)
-        .docs(TRANSACTIONS, "2.2.0", "O(keys)", "Forgets the watched keys."),
+        .docs(TRANSACTIONS, "2.2.0", "O(keys)", "Stops watching all keys."),
 ];
 
 /// Requests queued for EXEC.

@@ -22,10 +22,10 @@ const NOT_INTEGER: &str = "ERR value is not an integer or out of range";
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("wait", wait, "numreplicas:integer timeout:integer", Keys::NONE, BLOCKING)
-        .docs(GENERIC, "3.0.0", "O(1)", "Tells how many replicas have what the session has written.")
+        .docs(GENERIC, "3.0.0", "O(1)", "Waits for replicas to acknowledge this connection's writes.")
         .categories(acl::CONNECTION).tips(TIPS),
     Command::new("waitaof", waitaof, "numlocal:integer numreplicas:integer timeout:integer", Keys::NONE, BLOCKING)
-        .docs(GENERIC, "7.2.0", "O(1)", "Waits until the disk has what the session has written.")
+        .docs(GENERIC, "7.2.0", "O(1)", "Waits until this connection's writes are synced to disk.")
         .categories(acl::CONNECTION).tips(TIPS),
 ];
 

@@ -32,19 +32,21 @@ const KEYS: Keys = Keys::Counted(2);
 #[rustfmt::skip]
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("eval", |ctx, args, out| eval(ctx, args, out, false), "script numkeys [key]+ [arg]+", KEYS, FLAGS)
-        .docs(SCRIPTING, "2.6.0", "that of the script", "Runs a script.").key_flags(&["RW access update"]),
+        .docs(SCRIPTING, "2.6.0", "Varies with the script", "Runs a Lua script.").key_flags(&["RW access update"]),
     Command::new("evalsha", |ctx, args, out| evalsha(ctx, args, out, false), "sha1 numkeys [key]+ [arg]+", KEYS, FLAGS)
-        .docs(SCRIPTING, "2.6.0", "that of the script", "Runs a script that the server knows, by its digest.")
+        .docs(SCRIPTING, "2.6.0", "Varies with the script", "Runs the cached script with a SHA-1 digest.")
         .key_flags(&["RW access update"]),
     Command::new("eval_ro", |ctx, args, out| eval(ctx, args, out, true), "script numkeys [key]+ [arg]+", KEYS, FLAGS | READONLY)
-        .docs(SCRIPTING, "7.0.0", "that of the script", "Runs a script that only reads.").key_flags(&["RO access"]),
+        .docs(SCRIPTING, "7.0.0", "Varies with the script",
+            "Runs a Lua script that may not write.").key_flags(&["RO access"]),
     Command::new("evalsha_ro", |ctx, args, out| evalsha(ctx, args, out, true), "sha1 numkeys [key]+ [arg]+", KEYS, FLAGS | READONLY)
-        .docs(SCRIPTING, "7.0.0", "that of the script", "Runs a script that the server knows and that only reads.")
+        .docs(SCRIPTING, "7.0.0", "Varies with the script", "Runs a cached script that may not write.")
         .key_flags(&["RO access"]),
     Command::new("fcall", |ctx, args, out| fcall(ctx, args, out, false), "function numkeys [key]+ [arg]+", KEYS, FLAGS)
-        .docs(SCRIPTING, "7.0.0", "that of the function", "Calls a function.").key_flags(&["RW access update"]),
+        .docs(SCRIPTING, "7.0.0", "Varies with the function",
+            "Calls a function of a loaded library.").key_flags(&["RW access update"]),
     Command::new("fcall_ro", |ctx, args, out| fcall(ctx, args, out, true), "function numkeys [key]+ [arg]+", KEYS, FLAGS | READONLY)
-        .docs(SCRIPTING, "7.0.0", "that of the function", "Calls a function that only reads.")
+        .docs(SCRIPTING, "7.0.0", "Varies with the function", "Calls a function that may not write.")
         .key_flags(&["RO access"]),
 ];
 
