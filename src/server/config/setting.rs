@@ -69,121 +69,121 @@ macro_rules! settings {
 
 settings! {
     PORT in port: u16 = server "port", number(0, 65535), Live, "6379",
-        "TCP port, 0 for any free one";
+        "TCP port; 0 = none if tls-port or unixsocket is set, otherwise any free port";
     BIND in bind: Vec<String> = server "bind", Text, Live, "127.0.0.1",
-        "addresses to listen on, - before one that may be missing";
+        "addresses to listen on; a leading - makes an address optional";
     PROTECTED_MODE in protected_mode: bool = server "protected-mode", Flag, Live, "yes",
-        "refuse other machines while no password is set";
+        "refuse remote clients while no password is set";
     REQUIREPASS in requirepass: Secret = server "requirepass", Text, Live, "",
-        "password that clients must give";
+        "password of the default user";
     REQUIREPASS_FILE: String = server "requirepass-file", Text, AtStart, "",
-        "file with that password on its only line";
+        "file whose only line is the password of the default user";
     HTTP_PORT: u16 = server "http-port", number(0, 65535), Live, "0",
         "TCP port for metrics, health checks and a status page, without a password; 0 = none";
     HTTP_BIND: Vec<String> = server "http-bind", Text, Live, "",
-        "addresses of that port; empty for those of bind";
+        "addresses on which http-port listens; empty = same as bind";
     MAXCLIENTS in maxclients: usize = server "maxclients", number(1, u32::MAX as i64), Live, "10000",
-        "most clients at a time";
+        "maximum number of connected clients";
     TIMEOUT in timeout_seconds: u64 = server "timeout", number(0, MAX), Live, "0",
-        "seconds until an idle client is closed, 0 = never";
+        "seconds before an idle client is disconnected, 0 = never";
     TCP_KEEPALIVE in tcp_keepalive_seconds: u64 = server "tcp-keepalive", number(0, MAX), Live, "300",
         "seconds between keep-alive probes, 0 = none";
     TCP_BACKLOG in tcp_backlog: u32 = server "tcp-backlog", number(0, MAX), AtStart, "511",
-        "connections waiting to be accepted";
+        "maximum number of connections waiting to be accepted";
     THREADS in threads: usize = server "threads", number(0, 1024), AtStart, "0",
-        "threads executing commands, 0 = one a core";
+        "number of threads that run commands, 0 = one per core";
     PROTO_MAX_BULK_LEN in proto_max_bulk_len: i64 = server "proto-max-bulk-len", bytes(1 << 20, ANY), Live, "512mb",
-        "longest argument, at most 512mb";
+        "maximum size of one argument, capped at 512mb";
     CLIENT_QUERY_BUFFER_LIMIT in query_buffer_bytes_max: u64 = server "client-query-buffer-limit", bytes(1 << 20, ANY), Live, "1gb",
-        "most unexecuted input of a client, at most 1gb";
+        "maximum buffered input per client, capped at 1gb";
     LOGLEVEL in loglevel: String = server "loglevel", Word(&["debug", "verbose", "notice", "warning", "nothing"]), Live, "notice",
-        "debug, verbose, notice or warning";
+        "log verbosity: debug, verbose, notice, warning or nothing";
     ACLFILE: String = compat "aclfile", Text, AtStart, "",
-        "file with the users, in dir unless it is a path, for ACL LOAD and ACL SAVE";
+        "file of users for ACL LOAD and ACL SAVE; a bare name is relative to dir";
     ACL_PUBSUB_DEFAULT: DefaultChannels = compat "acl-pubsub-default", Word(DefaultChannels::WORDS), Live, "resetchannels",
-        "whether new users have all channels or none";
+        "channel permissions of new users: allchannels or resetchannels (none)";
     ACLLOG_MAX_LEN: usize = compat "acllog-max-len", number(0, ANY), Live, "128",
-        "refused requests that ACL LOG keeps";
+        "maximum number of entries in ACL LOG";
     DAEMONIZE: bool = compat "daemonize", Flag, AtStart, "no",
-        "goes to the background once it serves";
+        "run in the background after startup";
     LOGFILE: String = compat "logfile", Text, AtStart, "",
         "file that the log goes to, else the standard error";
     LOG_FORMAT: LogFormat = compat "log-format", Word(LogFormat::WORDS), Live, "legacy",
         "form of the lines of the log: legacy (plain text), logfmt or json";
     PIDFILE: String = compat "pidfile", Text, AtStart, "",
-        "file with the number of the process, while it runs";
+        "file that holds the process ID while the server runs";
     SUPERVISED: Supervisor = compat "supervised", Word(Supervisor::WORDS), AtStart, "no",
-        "tells systemd when it serves and when it ends: systemd, auto (if there is one) or no";
+        "notify systemd of startup and shutdown: systemd, auto (if detected) or no";
     UNIXSOCKET: String = compat "unixsocket", Text, AtStart, "",
-        "path of a socket to listen on as well; alone with port 0";
+        "path of a Unix socket to listen on";
     UNIXSOCKETPERM: FileMode = compat "unixsocketperm", Text, AtStart, "0",
-        "its permissions, such as 770; 0 = as they come";
+        "permissions of the Unix socket in octal, such as 770; 0 = by the umask";
     UNIXSOCKETGROUP: String = compat "unixsocketgroup", Text, AtStart, "",
-        "its group, by name or number";
+        "group that owns the Unix socket, by name or ID";
     CLUSTER_NODES: String = cluster "cluster-nodes", Text, AtStart, "",
-        "1 or 3 to 7 nodes, the same list for each, as HOST:PORT,..";
+        "initial nodes of a cluster (1, or 3 to 7) as HOST:PORT,...; the same on each node";
     CLUSTER_LOAD: String = cluster "cluster-load", Text, AtStart, "",
-        "data with which a new cluster begins: the directory of a single server, a file, or a backup-target";
+        "initial data of a new cluster: a server's directory, an RDB file, an AOF directory or a backup-target";
     CLUSTER_LOAD_BACKUP: u64 = cluster "cluster-load-backup", number(0, ANY), AtStart, "0",
-        "number of the backup there, 0 = the newest";
+        "number of the backup that cluster-load restores, 0 = the newest";
     CLUSTER_JOIN: String = cluster "cluster-join", Text, AtStart, "",
-        "a node of an existing cluster, as HOST:PORT, that this server joins";
+        "join the cluster of the node at HOST:PORT";
     CLUSTER_ENABLED: bool = compat "cluster-enabled", Flag, AtStart, "no",
-        "without a list or a node to join: wait for `redis-cli --cluster create` or `add-node`";
+        "wait for `redis-cli --cluster create` or `add-node`, unless cluster-nodes or cluster-join is set";
     CLUSTER_COPIES: u64 = cluster "cluster-copies", number(3, 16), Live, "3",
-        "nodes that keep each key; CONFIG SET changes it for all; unless set, at least as many as cluster-nodes lists";
+        "copies of each key, cluster-wide; if unset, at least the number of cluster-nodes";
     CLUSTER_REPLACE_AFTER: u64 = cluster "cluster-replace-after", number(0, MAX), Live, "1800",
-        "seconds until the copies of a silent node are made anew, 0 = never; CONFIG SET changes it for all";
+        "seconds before an unreachable node's copies are rebuilt elsewhere, cluster-wide; 0 = never";
     AVAILABILITY_ZONE: String = compat "availability-zone", Text, Live, "",
-        "nodes that may fail together have the same; the copies of a key go to different ones";
+        "failure domain of this node; the copies of a key are spread over zones";
     CLUSTER_KEYSPACE_EVENTS: EventReach = cluster "cluster-keyspace-events", Word(EventReach::WORDS), Live, "own",
-        "own: clients of this node get the events of the slots that it leads; all: those of all nodes get them";
+        "send this node's keyspace events to its own clients (own) or to those of every node (all)";
     CLUSTER_IGNORE_USERS: bool = cluster "cluster-ignore-users", Flag, AtStart, "no",
-        "let in the users of this node's settings, not those of the cluster: the way back after a lost password";
+        "authenticate with this node's settings instead of the cluster's users, to reset a lost password";
     CLUSTER_LOG_BYTES: u64 = cluster "cluster-log-bytes", bytes(1 << 20, 1 << 40), AtStart, "1gb",
-        "log kept for nodes that were away; who misses more copies all data";
+        "size of the Raft log kept for lagging nodes; a node further behind gets a snapshot";
     CLUSTER_SECRET_FILE: String = cluster "cluster-secret-file", Text, AtStart, "",
-        "secret that nodes on several machines share: the same file for each, see docs/cluster/deploying.md";
+        "file with the secret that all nodes share; required across machines";
     CLUSTER_GROUPS: Groups = cluster "cluster-groups", Word(Groups::WORDS), AtStart, "32",
-        "32 for clients of Redis Cluster; 1 looks like a single server to any client";
+        "number of Raft groups: 32 for Redis Cluster clients, 1 to appear as a single server";
     CLUSTER_WAIT: Duration = cluster "cluster-wait", number(0, 3600), Live, "5",
         "seconds that a connection waits for a leader, with cluster-groups 1";
     CLUSTER_SENTINEL_PORT: u16 = cluster "cluster-sentinel-port", number(0, 65535), AtStart, "0",
-        "port of the node itself and for clients of Sentinel, with cluster-groups 1, 0 = port + 20000";
+        "port for node administration and Sentinel clients, with cluster-groups 1; 0 = port + 20000";
     CLUSTER_PORT: u16 = compat "cluster-port", number(0, 65535), AtStart, "0",
-        "port for other nodes, 0 = as in cluster-nodes";
+        "port for traffic between nodes, 0 = as in cluster-nodes";
     CLUSTER_ANNOUNCE_IP: String = compat "cluster-announce-ip", Text, Live, "",
-        "address that clients are told, if it is another one";
+        "IP address advertised to clients";
     CLUSTER_ANNOUNCE_HOSTNAME: String = compat "cluster-announce-hostname", Text, Live, "",
-        "name that clients are told";
+        "host name advertised to clients";
     CLUSTER_ANNOUNCE_PORT: u16 = compat "cluster-announce-port", number(0, 65535), Live, "0",
-        "port that clients are told, 0 = as in cluster-nodes";
+        "port advertised to clients, 0 = as in cluster-nodes";
     CLUSTER_ANNOUNCE_TLS_PORT: u16 = compat "cluster-announce-tls-port", number(0, 65535), Live, "0",
-        "the same for clients with TLS, 0 = tls-port";
+        "TLS port advertised to clients, 0 = tls-port";
     CLUSTER_ANNOUNCE_BUS_PORT: u16 = compat "cluster-announce-bus-port", number(0, 65535), Live, "0",
-        "port for nodes that CLUSTER NODES tells";
+        "port for traffic between nodes, as advertised in CLUSTER NODES";
     CLUSTER_PREFERRED_ENDPOINT_TYPE: EndpointType = compat "cluster-preferred-endpoint-type", Word(EndpointType::WORDS), Live, "ip",
-        "what clients are sent to: ip, hostname or unknown-endpoint; unless set, as cluster-nodes is written";
+        "address in redirections: ip, hostname or unknown-endpoint; if unset, as in cluster-nodes";
     ENGINE in engine: EngineKind = storage "engine", Word(EngineKind::WORDS), AtStart, "aidb",
-        "aidb (on disk) or memory";
+        "storage engine: aidb (on disk) or memory";
     DIR in data_dir: PathBuf = storage "dir", Text, AtStart, "data",
-        "directory of the data";
+        "data directory";
     DATABASES in databases: usize = storage "databases", number(1, MAX), AtStart, "16",
-        "databases that SELECT reaches";
+        "number of databases";
     APPENDFSYNC in appendfsync: AppendFsync = storage "appendfsync", Word(AppendFsync::WORDS), Live, "everysec",
-        "when a write is on the device: always (before the reply), everysec or no";
+        "when to sync writes: always, everysec or no";
     MEMTABLE_BYTES in memtable_bytes: usize = storage "memtable-bytes", bytes(64 << 10, 4 << 30), AtStart, "64mb",
-        "memory a memtable may take";
+        "size at which a memtable is flushed to disk";
     BLOCK_CACHE_BYTES in block_cache_bytes: usize = storage "block-cache-bytes", bytes(0, 1 << 40), AtStart, "256mb",
-        "memory of the cache for blocks and, up to half, for whole keys";
+        "size of the block cache; up to half of it caches hot keys";
     KEY_FILE in key_file: PathBuf = storage "key-file", Text, AtStart, "",
         "encrypts data on disk: on each line a number from 1 and 64 hexadecimal digits; the last key is for new files";
     DATA_UMASK: FileMode = storage "data-umask", Text, AtStart, "77",
         "rights that new files of data and backups lack, in octal; 27 lets the group read them";
     BACKUP_TARGET: String = storage "backup-target", Text, AtStart, "",
-        "where backups go: a directory or s3://BUCKET/PREFIX, the same for all nodes of a cluster";
+        "backup destination: a directory or s3://BUCKET/PREFIX; the same on all nodes of a cluster";
     BACKUP_EVERY: Period = storage "backup-every", Text, Live, "0",
-        "time between backups, as 1d, 6h, 30m or 90s; 0 = only by the command BACKUP";
+        "interval between backups, such as 1d, 6h, 30m or 90s; 0 = only on BACKUP";
     BACKUP_AT: TimeOfDay = storage "backup-at", Text, Live, "00:00",
         "time of day in UTC from which these periods count";
     BACKUP_KEEP: Keep = storage "backup-keep", Text, Live, "7",
@@ -191,167 +191,167 @@ settings! {
     BACKUP_RESTORE_IF_EMPTY: bool = storage "backup-restore-if-empty", Flag, AtStart, "no",
         "a server or cluster that starts without data restores the newest backup of backup-target";
     APPENDONLY: bool = storage "appendonly", Flag, Live, "no",
-        "log writes of the memory engine in files of Redis; the aidb engine always has a log of its own";
+        "keep an append-only file (AOF) with the memory engine; the aidb engine always logs writes";
     APPENDDIRNAME: String = compat "appenddirname", Text, AtStart, "appendonlydir",
-        "directory of these files, in dir";
+        "name of the AOF directory within dir";
     APPENDFILENAME: String = compat "appendfilename", Text, AtStart, "appendonly.aof",
-        "what their names begin with";
+        "prefix of the AOF's file names";
     AOF_LOAD_TRUNCATED: bool = compat "aof-load-truncated", Flag, Live, "yes",
-        "whether a log whose last command does not end is loaded";
+        "load an AOF even if its last command is incomplete";
     AOF_USE_RDB_PREAMBLE: bool = compat "aof-use-rdb-preamble", Flag, Live, "yes",
-        "whether a log written anew begins with RDB or commands";
+        "write the base of a rewritten AOF as RDB instead of commands";
     AUTO_AOF_REWRITE_PERCENTAGE: u64 = compat "auto-aof-rewrite-percentage", number(0, MAX), Live, "100",
-        "growth in percent after which the log is written anew, 0 = never";
+        "growth of the AOF in percent that triggers a rewrite, 0 = never";
     AOF_TIMESTAMP_ENABLED: bool = compat "aof-timestamp-enabled", Flag, Live, "no",
-        "whether the log tells when commands were written: `#TS:` and seconds since 1970";
+        "add Unix timestamps to the AOF as `#TS:` lines";
     NO_APPENDFSYNC_ON_REWRITE: bool = compat "no-appendfsync-on-rewrite", Flag, Live, "no",
-        "whether everysec syncs wait while the log is written anew, and a power loss may take more";
+        "suspend everysec syncs during an AOF rewrite; a power loss may then lose more writes";
     AUTO_AOF_REWRITE_MIN_SIZE: u64 = compat "auto-aof-rewrite-min-size", bytes(0, ANY), Live, "64mb",
-        "least bytes for that";
+        "minimum AOF size for an automatic rewrite";
     SAVE in save_points: Vec<SavePoint> = storage "save", Text, Live, "",
-        "saves data in memory: `3600 1 60 10000` after 3600 s if 1 key or element changed, 60 s if 10000 did";
+        "save points of the memory engine, as pairs of seconds and changes: `3600 1 60 10000`";
     RDBCOMPRESSION: bool = compat "rdbcompression", Flag, Live, "yes",
-        "whether snapshots have long strings compressed";
+        "compress long strings in RDB files";
     RDBCHECKSUM: bool = compat "rdbchecksum", Flag, Live, "yes",
-        "whether snapshots end with a checksum";
+        "end RDB files with a checksum";
     STOP_WRITES_ON_BGSAVE_ERROR: bool = compat "stop-writes-on-bgsave-error", Flag, Live, "yes",
-        "whether writes are refused after a snapshot that failed, if there are save points";
+        "refuse writes after a failed snapshot, if save points are set";
     SHUTDOWN_ON_SIGTERM: String = compat "shutdown-on-sigterm", Text, Live, "default",
-        "how SIGTERM ends: default, or some of save, nosave, now, force";
+        "SHUTDOWN options for SIGTERM: default, or any of save, nosave, now, force";
     SHUTDOWN_ON_SIGINT: String = compat "shutdown-on-sigint", Text, Live, "default",
-        "the same for SIGINT";
+        "SHUTDOWN options for SIGINT: default, or any of save, nosave, now, force";
     MAXMEMORY: u64 = compat "maxmemory", bytes(0, ANY), Live, "0",
-        "most memory for data in memory, as 100mb; on disk a bound for caches; 0 = no limit";
+        "limit on data (memory engine) or on caches (aidb engine), such as 100mb; 0 = no limit";
     MAXMEMORY_POLICY: String = compat "maxmemory-policy", Word(&["volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl", "allkeys-lru", "allkeys-lfu", "allkeys-random", "noeviction"]), Live, "noeviction",
-        "which keys of data in memory go when that is used up, or noeviction: writes are refused";
+        "keys that the memory engine evicts at maxmemory; noeviction refuses writes instead";
     MAXMEMORY_SAMPLES: usize = compat "maxmemory-samples", number(1, 64), Live, "5",
-        "keys that are looked at for each that goes";
+        "number of keys sampled per eviction";
     LFU_LOG_FACTOR: u32 = compat "lfu-log-factor", number(0, MAX), Live, "10",
-        "the higher, the more uses it takes to count one more, under policies by frequency";
+        "damping of the LFU counter: a higher factor needs more accesses per increment";
     LFU_DECAY_TIME: u32 = compat "lfu-decay-time", number(0, MAX), Live, "1",
-        "minutes without use that take one from that count, 0 = never";
+        "idle minutes per decrement of the LFU counter, 0 = no decay";
     NOTIFY_KEYSPACE_EVENTS in events: EventClasses = compat "notify-keyspace-events", Text, Live, "",
-        "changes of keys that are published: letters of Redis, such as KEA for all, or none";
+        "classes of keyspace events to publish, such as KEA; empty = none";
     SLOWLOG_LOG_SLOWER_THAN in slowlog_slower_than: i64 = compat "slowlog-log-slower-than", number(-1, ANY), Live, "10000",
-        "microseconds from which SLOWLOG has a command, -1 = none";
+        "minimum duration in microseconds of a command in SLOWLOG, -1 = off";
     LATENCY_MONITOR_THRESHOLD: u64 = compat "latency-monitor-threshold", number(0, ANY), Live, "0",
-        "milliseconds from which LATENCY notes what took long, 0 = never";
+        "minimum duration in milliseconds of an event in LATENCY, 0 = off";
     LATENCY_TRACKING: bool = compat "latency-tracking", Flag, Live, "yes",
-        "whether LATENCY HISTOGRAM counts how long commands take";
+        "record command latencies for LATENCY HISTOGRAM";
     LATENCY_TRACKING_INFO_PERCENTILES: String = compat "latency-tracking-info-percentiles", Text, Live, "50 99 99.9",
-        "what INFO latencystats tells of that";
+        "percentiles reported by INFO latencystats";
     CLIENT_OUTPUT_BUFFER_LIMIT: OutputLimits = compat "client-output-buffer-limit", Text, Live, "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60",
-        "bytes that may wait for a client of class normal, replica or pubsub: `pubsub 32mb 8mb 60`";
+        "limits on unsent replies: class (normal, replica, pubsub), hard limit, soft limit, seconds";
     MAXMEMORY_CLIENTS: BytesOrPart = compat "maxmemory-clients", Text, Live, "0",
-        "memory for buffers of all clients, as 100mb or 5% of maxmemory; the largest are closed beyond it, 0 = no limit";
+        "limit on all client buffers, such as 100mb or 5% of maxmemory; evicts the largest clients; 0 = no limit";
     TRACKING_TABLE_MAX_KEYS: usize = compat "tracking-table-max-keys", number(0, ANY), Live, "1000000",
-        "keys noted for CLIENT TRACKING, 0 = all";
+        "maximum number of keys that CLIENT TRACKING remembers, 0 = no limit";
     SLOWLOG_MAX_LEN in slowlog_entries_max: usize = compat "slowlog-max-len", number(0, ANY), Live, "128",
-        "commands that SLOWLOG keeps";
+        "maximum number of entries in SLOWLOG";
     BUSY_REPLY_THRESHOLD: u64 = compat "busy-reply-threshold", number(0, ANY), Live, "5000",
-        "milliseconds that clients wait for what a script has locked, then they are told BUSY";
+        "milliseconds that a client waits for a script's keys before it gets BUSY";
     HASH_MAX_LISTPACK_ENTRIES: u64 = compat "hash-max-listpack-entries", bytes(0, ANY), Live, "512",
-        "fields up to which OBJECT ENCODING calls a hash listpack";
+        "maximum fields of a hash that OBJECT ENCODING reports as listpack";
     HASH_MAX_LISTPACK_VALUE: u64 = compat "hash-max-listpack-value", bytes(0, ANY), Live, "64",
-        "bytes that each of them has at most";
+        "maximum size of a field or value in a hash reported as listpack";
     SET_MAX_INTSET_ENTRIES: u64 = compat "set-max-intset-entries", bytes(0, ANY), Live, "512",
-        "integers up to which OBJECT ENCODING calls a set of them intset";
+        "maximum members of an integer set that OBJECT ENCODING reports as intset";
     SET_MAX_LISTPACK_ENTRIES: u64 = compat "set-max-listpack-entries", bytes(0, ANY), Live, "128",
-        "members up to which it calls another set listpack";
+        "maximum members of a set that OBJECT ENCODING reports as listpack";
     SET_MAX_LISTPACK_VALUE: u64 = compat "set-max-listpack-value", bytes(0, ANY), Live, "64",
-        "bytes that each of them has at most";
+        "maximum size of a member in a set reported as listpack";
     ZSET_MAX_LISTPACK_ENTRIES: u64 = compat "zset-max-listpack-entries", bytes(0, ANY), Live, "128",
-        "members up to which it calls a sorted set listpack";
+        "maximum members of a sorted set that OBJECT ENCODING reports as listpack";
     ZSET_MAX_LISTPACK_VALUE: u64 = compat "zset-max-listpack-value", bytes(0, ANY), Live, "64",
-        "bytes that each of them has at most";
+        "maximum size of a member in a sorted set reported as listpack";
     STREAM_NODE_MAX_ENTRIES: u64 = compat "stream-node-max-entries", bytes(0, ANY), Live, "100",
-        "entries that XADD and XTRIM remove together after ~, 0 for any number";
+        "entries that XADD and XTRIM with ~ trim as one unit, 0 = any number";
     DBFILENAME in dbfilename: String = compat "dbfilename", Text, Live, "dump.rdb",
-        "the RDB file in the directory of the data, which is loaded at start if data is in memory";
+        "name of the RDB file within dir; the memory engine loads it at startup";
     REPLICAOF: Option<Master> = compat "replicaof", Text, AtStart, "",
-        "master whose data is copied and followed: host and port";
+        "host and port of the master to replicate";
     MASTERAUTH: String = compat "masterauth", Text, Live, "",
-        "password for the master";
+        "password with which a replica logs in to its master";
     MASTERAUTH_FILE: String = compat "masterauth-file", Text, AtStart, "",
-        "file with that password on its only line";
+        "file whose only line is the password for the master";
     MASTERUSER: String = compat "masteruser", Text, Live, "",
-        "user for the master, if it is not default";
+        "user as which a replica logs in to its master; empty = default";
     REPL_TIMEOUT: Duration = compat "repl-timeout", number(1, MAX), Live, "60",
-        "seconds of silence after which the link to the master counts as broken";
+        "seconds without traffic before a replication link times out";
     REPL_PING_REPLICA_PERIOD: u64 = compat "repl-ping-replica-period", number(1, MAX), Live, "10",
-        "seconds between signs of life for replicas";
+        "seconds between a master's pings to its replicas";
     REPL_BACKLOG_SIZE: u64 = compat "repl-backlog-size", bytes(1, ANY), Live, "1mb",
-        "changes kept for replicas that come back, in bytes";
+        "size of the backlog in memory, from which reconnecting replicas catch up";
     REPL_BACKLOG_DISK_SIZE: u64 = compat "repl-backlog-disk-size", bytes(0, ANY), Live, "1gb",
-        "the same on disk, at most a quarter of the free space; 0 = none";
+        "size of the backlog on disk, capped at a quarter of the free space; 0 = none";
     REPL_DISKLESS_LOAD: DisklessLoad = compat "repl-diskless-load", Word(DisklessLoad::WORDS), Live, "disabled",
         "flush-before-load: a replica deletes its data before a full copy; otherwise it needs space for both";
     REPL_BACKLOG_TTL: u64 = compat "repl-backlog-ttl", number(0, ANY), Live, "3600",
-        "seconds for which they are kept after the last replica has left, 0 = for ever";
+        "seconds to keep the backlog after the last replica disconnects, 0 = forever";
     MIN_REPLICAS_TO_WRITE: u64 = compat "min-replicas-to-write", number(0, MAX), Live, "0",
-        "replicas that must follow closely, or writes are refused";
+        "refuse writes unless this many replicas are within min-replicas-max-lag";
     MIN_REPLICAS_MAX_LAG: u64 = compat "min-replicas-max-lag", number(0, MAX), Live, "10",
-        "seconds since the last acknowledgement of a replica that follows closely";
+        "maximum seconds since a replica's last acknowledgement, for min-replicas-to-write";
     SHUTDOWN_TIMEOUT: Duration = compat "shutdown-timeout", number(0, MAX), Live, "10",
-        "seconds that a shutdown waits for replicas to get all data";
+        "seconds that a shutdown waits for replicas to catch up";
     REPLICA_SERVE_STALE_DATA: bool = compat "replica-serve-stale-data", Flag, Live, "yes",
-        "whether a replica answers reads while the link to its master is down";
+        "serve reads on a replica while the link to its master is down";
     REPLICA_PRIORITY: u64 = compat "replica-priority", number(0, MAX), Live, "100",
-        "rank by which Sentinel chooses a new master, lowest first, 0 = never";
+        "order in which Sentinel promotes replicas, lowest first; 0 = never";
     REPLICA_ANNOUNCE_IP: String = compat "replica-announce-ip", Text, Live, "",
-        "address that the master is told, for its clients";
+        "IP address that a replica advertises to its master";
     REPLICA_ANNOUNCE_PORT: u16 = compat "replica-announce-port", number(0, 65535), Live, "0",
-        "port that the master is told, 0 = port, or tls-port with tls-replication";
+        "port that a replica advertises to its master; 0 = port, or tls-port with tls-replication";
     REPLICA_ANNOUNCED: bool = compat "replica-announced", Flag, Live, "yes",
-        "whether Sentinel tells clients of this replica";
+        "let Sentinel list this replica to clients";
     ENABLE_PROTECTED_CONFIGS: DebugCommand = compat "enable-protected-configs", Word(DebugCommand::WORDS), AtStart, "no",
-        "if set: who may change dbfilename by CONFIG SET: no (nobody), local (clients on this machine) or yes";
+        "allow CONFIG SET dbfilename: no, local (clients on this machine) or yes; enforced only if set";
     SOCKET_MARK_ID: u32 = compat "socket-mark-id", number(0, u32::MAX as i64), AtStart, "0",
-        "mark of the server's packets for the firewall of Linux, 0 = none";
+        "firewall mark of the server's packets on Linux, 0 = none";
     BIND_SOURCE_ADDR: Option<IpAddr> = compat "bind-source-addr", Text, Live, "",
-        "the address of this machine from which a replica connects to its master";
+        "source address of a replica's connection to its master";
     SYSLOG_ENABLED: bool = compat "syslog-enabled", Flag, AtStart, "no",
-        "whether the system's log gets the log as well";
+        "also send the log to syslog";
     SYSLOG_IDENT: String = compat "syslog-ident", Text, AtStart, "redis",
-        "the name of the server there";
+        "program name in syslog";
     SYSLOG_FACILITY: String = compat "syslog-facility", Word(&["user", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7"]), AtStart, "local0",
-        "the facility there: user, or local0 to local7";
+        "syslog facility: user, or local0 to local7";
     ENABLE_DEBUG_COMMAND in debug_command: DebugCommand = compat "enable-debug-command", Word(DebugCommand::WORDS), AtStart, "no",
-        "who may use DEBUG, which is for tests: no (nobody), local (clients on this machine) or yes";
+        "allow DEBUG: no, local (clients on this machine) or yes";
     TLS_PORT: u16 = compat "tls-port", number(0, 65535), Live, "0",
-        "TCP port for clients with TLS, alone with port 0; 0 = none";
+        "TCP port for TLS clients, 0 = none";
     TLS_CERT_FILE: String = compat "tls-cert-file", Text, Live, "",
         "the server's certificate and its chain, in PEM format";
     TLS_KEY_FILE: String = compat "tls-key-file", Text, Live, "",
-        "the private key of that certificate, without a password";
+        "unencrypted private key for tls-cert-file";
     TLS_CA_CERT_FILE: String = compat "tls-ca-cert-file", Text, Live, "",
-        "the CAs that sign certificates of clients and masters";
+        "CA certificates that verify clients and masters";
     TLS_CA_CERT_DIR: String = compat "tls-ca-cert-dir", Text, Live, "",
-        "a directory of such certificates";
+        "directory of CA certificates that verify clients and masters";
     TLS_AUTH_CLIENTS: ClientAuth = compat "tls-auth-clients", Word(ClientAuth::WORDS), Live, "yes",
-        "whether clients need a certificate: yes, no, or optional (checked if there is one)";
+        "require client certificates: yes, no, or optional (verified if presented)";
     TLS_AUTH_CLIENTS_USER: String = compat "tls-auth-clients-user", Text, Live, "off",
         "the field of a client's certificate that names its user: CN, URI or off";
     TLS_AUTO_RELOAD_INTERVAL: Duration = compat "tls-auto-reload-interval", number(0, MAX), Live, "60",
-        "seconds until renewed files are in use, 0 = by CONFIG SET only";
+        "seconds between checks for renewed certificates, 0 = only on CONFIG SET";
     TLS_REPLICATION: bool = compat "tls-replication", Flag, Live, "no",
-        "whether the link to a master uses TLS";
+        "connect to the master over TLS";
     TLS_CLIENT_CERT_FILE: String = compat "tls-client-cert-file", Text, Live, "",
-        "the certificate for a master, else that of the server";
+        "certificate that a replica presents to its master; empty = tls-cert-file";
     TLS_CLIENT_KEY_FILE: String = compat "tls-client-key-file", Text, Live, "",
-        "the private key of that certificate";
+        "private key for tls-client-cert-file";
     TLS_PROTOCOLS: String = compat "tls-protocols", Text, Live, "",
-        "versions, such as \"TLSv1.2 TLSv1.3\"; empty for both";
+        "allowed TLS versions, such as \"TLSv1.2 TLSv1.3\"; empty = both";
     TLS_CIPHERS: String = compat "tls-ciphers", Text, Live, "",
-        "ciphers of TLS 1.2 in the words of OpenSSL; empty for all";
+        "allowed TLS 1.2 ciphers, in OpenSSL syntax; empty = all";
     TLS_CIPHERSUITES: String = compat "tls-ciphersuites", Text, Live, "",
-        "the same for TLS 1.3";
+        "allowed TLS 1.3 cipher suites, in OpenSSL syntax; empty = all";
     TLS_PREFER_SERVER_CIPHERS: bool = compat "tls-prefer-server-ciphers", Flag, Live, "no",
-        "whether the server's order of ciphers counts";
+        "choose the cipher by the server's order instead of the client's";
     TLS_SESSION_CACHING: bool = compat "tls-session-caching", Flag, Live, "yes",
-        "whether clients that come back save a part of the handshake";
+        "let clients resume TLS sessions";
     TLS_SESSION_CACHE_SIZE: usize = compat "tls-session-cache-size", number(0, MAX), Live, "20480",
-        "sessions that are kept for that";
+        "maximum number of cached TLS sessions";
 }
 
 /// Settings that limit the small values in the sense of `OBJECT ENCODING`.
