@@ -24,6 +24,27 @@ use crate::server::words;
 /// Flags that are no settings.
 const DIRECTIVES: [&str; 4] = ["config", "include", "rename-command", "user"];
 
+/// The text of `-h`, which fits a terminal of 80 by 24.
+const SHORT_HELP: &str = "\
+aikv: a Redis-compatible server on AiDb
+
+Usage:   aikv [--config FILE] [--NAME VALUE]...
+Example: aikv --port 6380 --dir /var/lib/aikv --appendfsync always
+
+  --config FILE         settings in TOML, or a redis.conf; flags override it
+  --port PORT           TCP port [6379]
+  --bind ADDRESS...     addresses to listen on [127.0.0.1]
+  --requirepass TEXT    password of the default user
+  --dir DIR             data directory [data]
+  --engine NAME         storage engine: aidb (on disk) or memory [aidb]
+  --appendfsync WHEN    when to sync writes: always, everysec or no [everysec]
+  --maxmemory SIZE      memory limit, such as 2gb; on disk it limits the caches
+  --http-port PORT      port for metrics, health checks and a status page
+  --cluster-nodes LIST  initial nodes of a cluster, as HOST:PORT,...
+
+--help lists every setting. --version prints the version.
+";
+
 /// The action that the command line requests.
 #[derive(Debug)]
 pub enum Invocation {
@@ -60,7 +81,8 @@ pub fn parse_with_variables<E: Env>(
     let mut rest = arguments.iter().map(String::as_str).peekable();
     while let Some(argument) = rest.next() {
         match argument {
-            "-h" | "--help" => return Ok(Invocation::Print(help())),
+            "-h" => return Ok(Invocation::Print(SHORT_HELP.to_owned())),
+            "--help" => return Ok(Invocation::Print(help())),
             "-v" | "-V" | "--version" => return Ok(Invocation::Print(format!("aikv {}\n", version::full()))),
             _ => {}
         }
@@ -213,12 +235,13 @@ fn set_user(config: &mut Config, values: &[String]) -> Result<(), ServerError> {
 fn help() -> String {
     let mut text =
         "aikv: a Redis-compatible server on AiDb\n\nUsage: aikv [--config FILE] [--NAME VALUE]...\n\n".to_owned();
-    text += "  --config FILE               settings in TOML, or a redis.conf; - is the standard input; flags win\n";
-    text += "  --include FILE              a further redis.conf, which wins over the flags before it\n";
+    text +=
+        "  --config FILE               settings in TOML, or a redis.conf; - is the standard input; flags override it\n";
+    text += "  --include FILE              an additional redis.conf, which overrides the flags before it\n";
     text += "  --user NAME RULES           a user, with the rules of ACL SETUSER\n";
-    text += "  --rename-command OLD NEW    gives a command another name, or none with \"\"\n";
-    text += "  --help, --version\n";
-    text += "\nEach setting is also a variable: AIKV_HTTP_PORT for --http-port. It wins over the file.\n";
+    text += "  --rename-command OLD NEW    renames a command, or disables it with \"\"\n";
+    text += "  -h, --help, --version       prints the common flags, all flags, or the version\n";
+    text += "\nEach setting is also a variable: AIKV_HTTP_PORT for --http-port. It overrides the file.\n";
     let explained = PARAMETERS.iter().filter(|parameter| !parameter.help.is_empty());
     for section in ["server", "storage", "cluster", "compat"] {
         let _ = writeln!(text, "\n[{section}] in the file, or as flags:");
@@ -228,7 +251,7 @@ fn help() -> String {
     }
     let others = PARAMETERS.iter().filter(|parameter| matches!(parameter.effect, Effect::Kept | Effect::Fixed));
     let others: Vec<&str> = others.filter(|other| other.help.is_empty()).map(|other| other.name).collect();
-    text += "\n[compat], accepted for Redis' sake and without effect:\n ";
+    text += "\n[compat], accepted for compatibility with Redis, without effect:\n ";
     let mut column = 1;
     for name in others {
         if column + name.len() > 110 {
@@ -350,6 +373,19 @@ mod tests {
         assert!(refusal(&["--port", "1", "2", "--x"]).contains("--x"));
         assert!(refusal(&["--config", "/nonexistent.toml"]).contains("/nonexistent.toml"));
         assert!(refusal(&["-p", "1"]).contains("unexpected argument \"-p\""));
+    }
+
+    #[test]
+    fn short_help_fits_a_screen_and_has_the_real_defaults() {
+        let text = parsed(&["-h"]).unwrap_err();
+        assert!(text.lines().count() < 24 && text.lines().all(|line| line.len() <= 80), "{text}");
+        for line in text.lines().filter_map(|line| line.strip_prefix("  --")) {
+            let (name, rest) = line.split_once(' ').unwrap();
+            assert!(is_known(name), "{name}");
+            if let Some((_, shown)) = rest.split_once('[') {
+                assert_eq!(shown.trim_end_matches(']'), Parameter::find(name).unwrap().default, "{name}");
+            }
+        }
     }
 
     #[test]
