@@ -6,16 +6,16 @@ use clap::Args;
 
 /// Run each seed twice in this process and once in another, and compare
 ///
-/// Compared are the hash over all events, their number, and the final state. A pointer or a hash map's order that leaks into a
+/// Compares the hash of all events, their number, and the final state. A pointer or a hash map's order that leaks into a
 /// decision shows only between processes.
 #[derive(Args)]
 pub(crate) struct Command {
-    /// The seeds, as A..B or as a number of them
+    /// The seeds, as A..B or as a count
     #[arg(long, default_value = "50")]
     seeds: Seeds,
     #[command(flatten)]
     common: Common,
-    /// Print the fingerprints only: what the other process is asked for
+    /// Print only the fingerprints (used for the second process)
     #[arg(long, hide = true)]
     fingerprints: bool,
 }

@@ -9,7 +9,7 @@ use clap::Args;
 pub(crate) struct Command {
     /// A seed, a .simcase file, or a .jsonl trace
     a: String,
-    /// The other one
+    /// The run to compare it with
     b: String,
     /// How many common events to show before the first difference
     #[arg(long, default_value_t = 5)]

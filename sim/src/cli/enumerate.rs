@@ -16,7 +16,7 @@ pub(crate) struct Command {
     /// The seed of the workload
     #[arg(long, short, default_value_t = 0)]
     seed: u64,
-    /// At how many places a second crash is tried during the recovery from the first
+    /// Number of crash points whose recovery is crashed again
     #[arg(long, default_value_t = 50)]
     double: u64,
     #[command(flatten)]

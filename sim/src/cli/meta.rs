@@ -7,16 +7,16 @@ use clap::Args;
 
 /// Run one operation log under many sets of options and compare every answer
 ///
-/// A difference is reduced: the log, then its steps, then the options towards the plain ones.
+/// A difference is shrunk: first the log, then its steps, then the options.
 #[derive(Args)]
 pub(crate) struct Command {
-    /// The seeds, as A..B or as a number of them
+    /// The seeds, as A..B or as a count
     #[arg(long, default_value = "100")]
     seeds: Seeds,
-    /// How many random sets of options for each log
+    /// Random option sets per log
     #[arg(long, default_value_t = 8)]
     sets: u64,
-    /// How often to try something smaller
+    /// Maximum number of shrinking attempts
     #[arg(long, default_value_t = 3_000)]
     tries: u64,
     #[command(flatten)]

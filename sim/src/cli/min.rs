@@ -12,10 +12,10 @@ use std::path::PathBuf;
 pub(crate) struct Command {
     /// A .simcase file, or a seed
     case: String,
-    /// Where to write the small case [default: FILE with .min.simcase, or ./failures/]
+    /// Where to write the shrunk case [default: FILE with .min.simcase, or ./failures/]
     #[arg(long, short)]
     output: Option<PathBuf>,
-    /// How many runs to spend at most
+    /// Maximum number of runs
     #[arg(long, default_value_t = 20_000)]
     runs: u64,
     #[command(flatten)]

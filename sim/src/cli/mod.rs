@@ -29,7 +29,7 @@ use std::time::Duration;
 /// Runs AiDb in a simulated world: one seed decides every thread switch, crash and disk fault, and replays exactly.
 ///
 /// Start with `sim swarm --seeds 0..2000`. A violation prints the one line that replays it and writes a .simcase into
-/// ./failures/; `sim min FILE` makes that small, `sim trace FILE` shows what happened.
+/// ./failures/; `sim min FILE` shrinks it, and `sim trace FILE` prints its events.
 #[derive(Parser)]
 #[command(name = "sim", version, arg_required_else_help = true)]
 struct Cli {
@@ -84,10 +84,10 @@ fn planted(asked: &[String], known: &[(&str, &str)]) -> Result<BTreeSet<String>,
 /// How parallel and how long.
 #[derive(Args, Clone)]
 struct Effort {
-    /// Worlds at once [default: one for each core]
+    /// Number of parallel runs [default: one per core]
     #[arg(long, short)]
     jobs: Option<usize>,
-    /// Stop after this time, such as 90s, 10m or 2h [default: when all is done]
+    /// Stop after this time, such as 90s, 10m or 2h [default: no limit]
     #[arg(long, value_parser = duration)]
     time: Option<Duration>,
     /// Stop after this many failures

@@ -18,7 +18,7 @@ const BESIDE: &[Beside] = &[(Profile::Aof, aidb::aof::STORE_PLANTED_BUGS), (Prof
 pub(crate) struct Command {
     /// Only these bugs [default: all]
     names: Vec<String>,
-    /// How many seeds to try for each
+    /// Maximum number of seeds per bug
     #[arg(long, default_value_t = 5_000)]
     seeds: u64,
     /// Only list the bugs

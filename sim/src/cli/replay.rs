@@ -5,7 +5,7 @@ use crate::check::checker;
 use clap::Args;
 use std::path::PathBuf;
 
-/// Run a .simcase again; says whether it still fails, and whether it is still the same run
+/// Replay a .simcase, and report whether it still fails and whether the run is identical
 #[derive(Args)]
 pub(crate) struct Command {
     /// The .simcase files

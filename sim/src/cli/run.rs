@@ -4,7 +4,7 @@ use super::{Common, report};
 use crate::shrink::{Size, finished};
 use clap::Args;
 
-/// Run one seed and say what happened
+/// Run one seed and print the result
 #[derive(Args)]
 pub(crate) struct Command {
     /// The seed

@@ -14,10 +14,10 @@ pub(crate) struct Command {
     seed: Option<u64>,
     /// A .simcase file
     file: Option<String>,
-    /// How to print it
+    /// Output format
     #[arg(long, value_enum, default_value_t = Format::Text)]
     format: Format,
-    /// Write it to FILE as a page for a browser, which needs nothing else
+    /// Write the trace to FILE as a self-contained HTML page
     #[arg(long, value_name = "FILE", conflicts_with = "format")]
     html: Option<PathBuf>,
     #[command(flatten)]

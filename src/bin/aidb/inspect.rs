@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 pub(crate) const GET_HELP: &str = "Examples:
-  aidb get /srv/db user:7                  print a value as it is
+  aidb get /srv/db user:7                  print the raw value
   aidb get /srv/db --keyspace events '\\x00\\x07'
-                                           a key of two bytes, of a keyspace";
+                                           a binary key in a keyspace";
 
 pub(crate) const SCAN_HELP: &str =
-    "Each line is a key, a tab and a value, both escaped as `\\x00`; so can keys be given.
+    "Each line is a key, a tab and a value, both escaped as `\\x00`. Keys in arguments take the same escapes.
 
 Examples:
   aidb scan /srv/db                        every key
@@ -26,7 +26,7 @@ pub(crate) struct Get {
     dir: PathBuf,
     /// The key.
     key: String,
-    /// The keyspace, else the default one.
+    /// The keyspace to read instead of the default one.
     #[arg(long)]
     keyspace: Option<String>,
     #[command(flatten)]
@@ -44,19 +44,19 @@ pub(crate) struct Scan {
     /// Keys before this one.
     #[arg(long, conflicts_with = "prefix")]
     to: Option<String>,
-    /// Keys that begin with this.
+    /// Keys with this prefix.
     #[arg(long)]
     prefix: Option<String>,
-    /// At most so many.
+    /// Maximum number of keys to print.
     #[arg(long)]
     limit: Option<usize>,
-    /// From the last key to the first.
+    /// Scans in descending order.
     #[arg(long)]
     reverse: bool,
-    /// Without values.
+    /// Prints keys without their values.
     #[arg(long)]
     keys: bool,
-    /// The keyspace, else the default one.
+    /// The keyspace to read instead of the default one.
     #[arg(long)]
     keyspace: Option<String>,
     #[command(flatten)]

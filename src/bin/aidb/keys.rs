@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 /// The option of commands on a database.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub(crate) struct KeyFile {
-    /// File of the encryption keys, if there are any: on each line a number and 64 hexadecimal digits; the last one is for new files,
-    /// which a last line of only 0 leaves plain.
+    /// File of encryption keys: a number and 64 hexadecimal digits per line. The last key encrypts new files.
+    /// A last line of only 0 leaves new files unencrypted.
     #[arg(long, value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
 }

@@ -30,7 +30,7 @@ static VERSION: LazyLock<String> = LazyLock::new(|| match commit::COMMIT {
     commit => format!("{} ({commit})", env!("CARGO_PKG_VERSION")),
 });
 
-/// Operates AiDb databases and logs: benchmarks, looking, verification, copies, appending, reading.
+/// Inspects, verifies, backs up, repairs and benchmarks AiDb databases and record logs.
 #[derive(Parser)]
 #[command(name = "aidb", version = &**VERSION, arg_required_else_help = true)]
 struct Arguments {
@@ -40,7 +40,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Works on an append-only log: appends, reads, lists, verifies, archives.
+    /// Appends to, reads, verifies and archives a record log.
     #[command(subcommand)]
     Aof(aof::Command),
     /// Adds, lists, verifies and purges backups.
@@ -49,7 +49,7 @@ enum Command {
     /// Measures the engine with db_bench's workloads and checks every answer.
     #[command(after_help = bench::HELP)]
     Bench(Box<bench::Options>),
-    /// Makes a directory that opens as the database is now, sharing its tables through hard links.
+    /// Creates a point-in-time copy of a database that shares its tables through hard links.
     ///
     /// Opens the database, which recovers it if it was not closed; no other process may have it open.
     #[command(after_help = operate::CHECKPOINT_HELP)]
@@ -61,17 +61,17 @@ enum Command {
         #[command(flatten)]
         keys: KeyFile,
     },
-    /// Compacts a database, or a range of its keys, and gives the space of what was deleted back.
+    /// Compacts a database or a key range, and reclaims the space of deleted data.
     ///
     /// Opens the database, which recovers it if it was not closed; no other process may have it open.
     #[command(after_help = operate::COMPACT_HELP)]
     Compact(operate::Compact),
-    /// Prints what a file of a database holds: a table, a segment of its log, a MANIFEST, CURRENT, a backup's manifest or log.
+    /// Decodes one file: a table, a log segment, a MANIFEST, CURRENT, or a backup's manifest or log.
     ///
     /// Changes nothing. Exits with 1 on damage, which is printed with its offset.
     #[command(after_help = dump::HELP)]
     Dump(dump::Options),
-    /// Writes the data of the server to an RDB file, which Redis and Valkey load.
+    /// Exports a server's data to an RDB file for Redis or Valkey.
     ///
     /// Opens the data, which recovers it if it was not closed; the server must not be running.
     #[command(after_help = rdb::EXPORT_HELP)]
@@ -81,9 +81,9 @@ enum Command {
     /// Changes nothing; another process may have the database open. Exits with 1 if there is no such key.
     #[command(after_help = inspect::GET_HELP)]
     Get(inspect::Get),
-    /// Loads an RDB file of Redis or Valkey into the data of the server, all of it or nothing.
+    /// Imports an RDB file or an AOF directory into a server's data, atomically.
     ///
-    /// The server must not be running. The directory is made if it is missing.
+    /// The server must not be running. A missing directory is created.
     #[command(after_help = rdb::IMPORT_HELP)]
     Import(rdb::Import),
     /// Prints the levels of a database, with each table.
@@ -99,21 +99,21 @@ enum Command {
     #[cfg(feature = "manuals")]
     #[command(hide = true)]
     Manuals { dir: PathBuf },
-    /// Makes a damaged database one that opens again: saves what is readable and says what is lost.
+    /// Salvages the readable data of a damaged database, and reports the losses.
     ///
-    /// Nothing is removed: what is replaced is moved to the directory `lost` in the database's. No other process may have the
-    /// database open. Leaves a sound one as it is. Exits with 1 if entries are lost.
+    /// Deletes nothing: replaced files move to the subdirectory `lost`. No other process may have the database open.
+    /// An undamaged database is not changed. Exits with 1 if entries are lost.
     #[command(after_help = operate::REPAIR_HELP)]
     Repair {
         /// The database's directory.
         dir: PathBuf,
-        /// Only says what would be done.
+        /// Reports the planned repair without changing anything.
         #[arg(long)]
         dry_run: bool,
         #[command(flatten)]
         keys: KeyFile,
     },
-    /// Makes a database, or a server's directory, of a backup.
+    /// Restores a backup into a new directory, for a database or a server.
     #[command(after_help = operate::RESTORE_HELP)]
     Restore {
         /// The backup directory, or the backup-target of a server.
@@ -143,7 +143,7 @@ enum Command {
         #[command(flatten)]
         keys: KeyFile,
     },
-    /// Reads every table of a database and the log that it needs, and checks them: checksums, order, and that they agree.
+    /// Checks a database's tables and log for checksum errors, key order and consistency.
     ///
     /// Changes nothing; another process may have it open. Exits with 1 on damage.
     Verify {

@@ -8,7 +8,7 @@ use std::path::Path;
 
 const SERVER_ABOUT: &str = "aikv answers Redis clients, with its data on disk or in memory, alone or as a node of a cluster.
 
-Each flag is also a setting of the file, and a variable: AIKV_HTTP_PORT for --http-port. Flags win over variables, and those over the file. \
+Each flag is also a setting of the file, and a variable: AIKV_HTTP_PORT for --http-port. Flags override variables, which override the file. \
 The service reads /etc/aikv/aikv.toml and /etc/default/aikv. The manual is in /usr/share/doc/aikv, and aidb(1) restores backups.";
 
 /// Fills `man` and `completions` in `dir`.
@@ -37,7 +37,7 @@ fn server() -> Command {
         .about("a Redis-compatible server on AiDb")
         .long_about(SERVER_ABOUT)
         .arg(flag("config", "settings in TOML, or a redis.conf"))
-        .arg(flag("include", "a further redis.conf"))
+        .arg(flag("include", "an additional redis.conf"))
         .arg(flag("user", "the name of a user, and the rules of ACL SETUSER"))
         .args(PARAMETERS.iter().filter(|of| !of.help.is_empty()).map(|of| setting(of).hide_possible_values(true)))
 }

@@ -37,7 +37,7 @@ pub(crate) const COMPACT_HELP: &str = "Examples:
 pub(crate) struct Compact {
     /// The database's directory.
     dir: PathBuf,
-    /// Only this keyspace; with a range and without this, the default one.
+    /// The keyspace to compact [default: all, or the default keyspace if a range is given].
     #[arg(long)]
     keyspace: Option<String>,
     /// Keys at or after this one.
@@ -85,11 +85,11 @@ pub(crate) fn checkpoint(dir: &Path, target: &Path, keys: &KeyFile) -> Result<()
 }
 
 pub(crate) const BACKUP_HELP: &str = "Examples:
-  aidb backup create /srv/db /backups/db   add a backup of now
+  aidb backup create /srv/db /backups/db   add a backup
   aidb backup list /backups/db
   aidb backup verify /backups/db           read every byte
   aidb backup purge /backups/db --keep 7   keep the newest seven
-  aidb restore /backups/db /srv/db.new     make a database of the newest one";
+  aidb restore /backups/db /srv/db.new     restore the newest one";
 
 pub(crate) const RESTORE_HELP: &str = "Examples:
   aidb restore /backups/db /srv/db.new             the newest backup
@@ -105,7 +105,7 @@ pub(crate) enum Backup {
     Create {
         /// The database's directory.
         dir: PathBuf,
-        /// The backup directory; made if it is missing.
+        /// The backup directory; created if missing.
         backups: PathBuf,
         #[command(flatten)]
         keys: KeyFile,

@@ -24,16 +24,16 @@ pub(crate) const IMPORT_HELP: &str = "Examples:
 
 pub(crate) const EXPORT_HELP: &str = "Examples:
   aidb export dump.rdb --data-dir data     then `redis-server --dbfilename dump.rdb` loads it
-  aidb export dump.rdb --data-dir n1       of a node of a cluster: all that it has, with writes whose outcome nobody was told
-  aidb export dump.rdb --data-dir n1 --with n4 --with n5     of several nodes: the latest copy of each slot";
+  aidb export dump.rdb --data-dir n1       from a cluster node, including unacknowledged writes
+  aidb export dump.rdb --data-dir n1 --with n4 --with n5     from several nodes: the latest copy of each slot";
 
 /// Which data.
 #[derive(clap::Args)]
 pub(crate) struct Data {
-    /// The directory of the server's data, which must not be running.
+    /// The data directory of a stopped server.
     #[arg(long, value_name = "DIR", default_value = "data")]
     data_dir: PathBuf,
-    /// How many databases there are at least; the server's setting of that name.
+    /// Minimum number of databases, as in the server's setting `databases`.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=1 << 16))]
     databases: u32,
     #[command(flatten)]
@@ -70,9 +70,9 @@ impl Data {
 /// The arguments of `aidb import`.
 #[derive(clap::Args)]
 pub(crate) struct Import {
-    /// The RDB file, or the append-only directory, which needs data that is empty.
+    /// An RDB file or an AOF directory. An AOF needs a data directory without keys.
     file: PathBuf,
-    /// Puts an RDB file in the place of keys that are there; else they are a reason to refuse.
+    /// Replaces all existing keys with those of the RDB file. Without it, existing keys are an error.
     #[arg(long)]
     replace: bool,
     #[command(flatten)]
@@ -82,12 +82,12 @@ pub(crate) struct Import {
 /// The arguments of `aidb export`.
 #[derive(clap::Args)]
 pub(crate) struct Export {
-    /// The RDB file to write; one that is there is replaced when the new one is whole.
+    /// The RDB file to write. An existing file is replaced atomically.
     file: PathBuf,
-    /// The directory of a further stopped node of the same cluster; may be repeated.
+    /// The directory of another stopped node of the same cluster; may be repeated.
     #[arg(long, value_name = "DIR")]
     with: Vec<PathBuf>,
-    /// Exports the other slots of a cluster although the nodes have no copy of some.
+    /// Skips the slots of which the given nodes have no copy.
     #[arg(long)]
     partial: bool,
     #[command(flatten)]

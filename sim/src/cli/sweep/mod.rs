@@ -35,10 +35,10 @@ const LINES_MAX: usize = 40;
 /// How often the sweep checks the clock and signals, and an idle worker checks for work.
 const LOOK: Duration = Duration::from_millis(20);
 
-/// Run seeds until the time is over, go on after violations, and report each cause once, with a small case
+/// Run seeds up to a time limit, and report each distinct violation once, with a shrunk case
 ///
-/// Violations are one if they differ only in numbers, names and operations. The first case of each is shrunk meanwhile. Ctrl-C and SIGTERM
-/// end a sweep early: it prints what it has found and the command that goes on. Fails if there was a violation.
+/// Violations that differ only in numbers, names and operations count as one. The first case of each is shrunk. Ctrl-C and SIGTERM
+/// stop a sweep early: it prints its findings and the command that resumes it. Fails if there was a violation.
 #[derive(Args)]
 pub(crate) struct Command {
     /// The profiles, which get equal shares of the time; NAME:A..B for seeds of its own [default: all]
@@ -50,10 +50,10 @@ pub(crate) struct Command {
     /// Begin no run after this time, such as 90s, 10m or 2h [default: when all seeds are done]
     #[arg(long, value_parser = duration)]
     time: Option<Duration>,
-    /// Worlds at once [default: one for each core]
+    /// Number of parallel runs [default: one per core]
     #[arg(long, short)]
     jobs: Option<usize>,
-    /// How long to shrink the case of each cause at most
+    /// Time limit for shrinking each case
     #[arg(long, value_name = "TIME", value_parser = duration, default_value = "60s")]
     shrink: Duration,
     /// Print each shrunk case in full, as a .simcase on one line
@@ -62,7 +62,7 @@ pub(crate) struct Command {
     /// Switch a planted bug on, by name; may be given more than once
     #[arg(long = "planted", value_name = "BUG")]
     planted: Vec<String>,
-    /// Answer the questions of a sweep: what its other processes are asked for
+    /// Run as a worker process of another sweep
     #[arg(long, hide = true)]
     worker: bool,
 }

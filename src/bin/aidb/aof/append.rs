@@ -29,13 +29,13 @@ const RECORD_BYTES_MAX: u64 = 1 << 30;
 pub(crate) struct Options {
     #[command(flatten)]
     location: StoreLocation,
-    /// When records become durable that are not waited for.
+    /// When to sync records that are not waited for.
     #[arg(long, default_value = "batched:1000,periodic:100")]
     strategy: Strategy,
-    /// How records are told apart.
+    /// How the input is split into records.
     #[arg(long, value_enum, default_value_t = Input::Lines)]
     input: Input,
-    /// Records of a batch, which is recovered whole or not at all.
+    /// Records per atomic batch.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     batch: u16,
     /// Waits for each batch to be durable before the next is read.
@@ -46,14 +46,14 @@ pub(crate) struct Options {
     print_ids: bool,
     #[command(flatten)]
     archived: Archived,
-    /// Bytes of a segment file [default: the log's].
+    /// Size of a segment file in bytes [default: the log's].
     #[arg(long)]
     segment_bytes: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Input {
-    /// A record is a line without its end.
+    /// One record per line, without the newline.
     Lines,
     /// A record follows its length, 4 bytes little-endian.
     Prefixed,

@@ -27,16 +27,16 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 pub(crate) struct Options {
     #[command(flatten)]
     location: StoreLocation,
-    /// Where the segments go.
+    /// The archive: a directory or s3://BUCKET/PREFIX.
     #[arg(long, value_name = "TARGET")]
     to: String,
     /// The prefix of all keys in the target.
     #[arg(long, default_value = "aidb")]
     prefix: String,
-    /// Ends the segment being written first, so that it goes too.
+    /// Seals the active segment first, so that it is archived too.
     #[arg(long)]
     seal: bool,
-    /// How many archived segments stay local, the newest.
+    /// Number of recent archived segments to keep on the local disk.
     #[arg(long, default_value_t = 1)]
     keep: usize,
     /// Level of zstd, 1 to 22 [default: not compressed].

@@ -15,8 +15,8 @@ use std::path::PathBuf;
 /// Shown below the list of options.
 pub(super) const HELP: &str = "\
 Columns: offset in the file, position in the log, kind, records, first id, time, how far the log was known to be durable
-when the frame was made, tag, bytes of payload. The dump ends at the first offset that holds no good frame and says why;
-a segment that is being written, or that a crash ended, ends so too. Exits with 1 if a good frame follows such a offset.";
+when the frame was written, tag, payload size. The dump stops at the first offset without a valid frame, and prints the reason.
+That is normal in an active segment or after a crash. Exits with 1 if a valid frame follows that offset.";
 
 /// Options of `aidb aof dump`.
 #[derive(Args, Clone, Debug)]
@@ -28,7 +28,7 @@ pub(crate) struct Options {
     /// Shows the records too.
     #[arg(long, value_enum)]
     records: Option<Shown>,
-    /// Shows at most so many frames.
+    /// Maximum number of frames to print.
     #[arg(long)]
     limit: Option<usize>,
 }
@@ -42,7 +42,7 @@ impl Options {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Shown {
-    /// As text, with escapes for all that is not printable ASCII.
+    /// As text, with bytes outside printable ASCII escaped.
     Text,
     /// As hexadecimal digits.
     Hex,

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 pub(crate) struct Options {
     /// The log's directory.
     dir: PathBuf,
-    /// One JSON object a line instead of the table.
+    /// Prints one JSON object per line instead of a table.
     #[arg(long)]
     json: bool,
 }

@@ -11,7 +11,7 @@ use clap::Args;
 
 /// Shown below the list of options.
 pub(super) const HELP: &str = "\
-Of local segments only. Records count once the log says that they are durable.
+Covers local segments only. A record counts once the log marks it as durable.
 
 Example, for the textfile collector of node_exporter:
   aidb aof metrics /data/log > /var/lib/node_exporter/log.prom.new && mv /var/lib/node_exporter/log.prom{.new,}";

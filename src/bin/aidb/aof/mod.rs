@@ -37,21 +37,21 @@ pub(crate) enum Command {
     /// Appends records from standard input.
     #[command(after_help = append::HELP)]
     Append(append::Options),
-    /// Uploads every sealed segment, verifies it, and gives its local space back.
+    /// Uploads and verifies every sealed segment, then frees its local space.
     #[command(after_help = archive::HELP)]
     Archive(archive::Options),
-    /// Lists the segments, those in the archive too.
+    /// Lists local and archived segments.
     List(list::Options),
     /// Prints the frames of a segment file or of an archived one.
     #[command(after_help = dump::HELP)]
     Dump(dump::Options),
-    /// Prints the last records, or those from some position on, and goes on as the log grows.
+    /// Prints records from the end or from a position, and can follow new ones.
     #[command(after_help = tail::HELP)]
     Tail(tail::Options),
-    /// Reads every byte of a log and names what is damaged.
+    /// Checks every byte of a log and reports damage.
     #[command(after_help = verify::HELP)]
     Verify(verify::Options),
-    /// Prints what is known of a log's directory in the text format of Prometheus.
+    /// Prints the metrics of a log in Prometheus text format.
     #[command(after_help = metrics::HELP)]
     Metrics(metrics::Options),
 }

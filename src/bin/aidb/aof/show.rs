@@ -6,11 +6,11 @@ use std::fmt::Write;
 /// How the bytes of a record are shown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Format {
-    /// As they are, each record followed by a line's end.
+    /// The raw bytes of each record, then a newline.
     Text,
-    /// Two digits a byte, after id, position and time.
+    /// ID, position, time, and the bytes in hexadecimal.
     Hex,
-    /// An object on a line of its own: id, lsn, ts_us, tag, and text, or hex if it is not UTF-8.
+    /// One object per line: id, lsn, ts_us, tag, and text, or hex if it is not UTF-8.
     Json,
 }
 

@@ -14,12 +14,9 @@ use std::time::Duration;
 
 /// Shown below the list of options.
 pub(super) const HELP: &str = "\
-Text is each record followed by a line's end, hex is id, position, time and digits, json one object a line: id, lsn, ts_us,
-tag, and text, or hex if the record is not UTF-8.
-
-By default records are shown once the log says that they are durable, which it does with the next append or after a second
-without one. Archived segments that are no longer local are shown with --archive only. Damage in the newest segment looks like its end: see
-aidb aof verify.
+By default a record is printed once the log marks it as durable: at the next append, or after an idle second.
+Segments that exist only in the archive need --archive. Damage in the newest segment looks like the end of the log;
+`aidb aof verify` detects it.
 
 Examples:
   aidb aof tail /data/log -n 20
@@ -34,31 +31,31 @@ pub(crate) struct Options {
     location: StoreLocation,
     #[command(flatten)]
     archived: Archived,
-    /// Begins so many records before the end [default: 10].
+    /// Starts this many records before the end [default: 10].
     #[arg(short = 'n', long = "lines", value_name = "RECORDS", conflicts_with_all = ["from_id", "from_lsn", "from_time"])]
     last: Option<u64>,
-    /// Begins at this record.
+    /// Starts at this record.
     #[arg(long, value_name = "ID", conflicts_with_all = ["from_lsn", "from_time"])]
     from_id: Option<u64>,
-    /// Begins at the first batch at or after this position.
+    /// Starts at the first batch at or after this position.
     #[arg(long, value_name = "LSN", conflicts_with = "from_time")]
     from_lsn: Option<u64>,
-    /// Begins at this time, microseconds since 1970.
+    /// Starts at this Unix time in microseconds.
     #[arg(long, value_name = "US")]
     from_time: Option<u64>,
-    /// Ends before this record.
+    /// Stops before this record.
     #[arg(long, value_name = "ID")]
     until_id: Option<u64>,
-    /// Ends after so many records.
+    /// Maximum number of records to print.
     #[arg(long, value_name = "RECORDS")]
     count: Option<u64>,
-    /// Waits for more at the end.
+    /// Keeps printing records as they are appended.
     #[arg(short, long)]
     follow: bool,
-    /// Shows records as soon as they are written, which a power loss may take back.
+    /// Also prints unsynced records, which a power loss may discard.
     #[arg(long)]
     written: bool,
-    /// How records are shown.
+    /// Output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     format: Format,
 }

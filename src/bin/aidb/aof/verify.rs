@@ -10,12 +10,12 @@ use clap::Args;
 
 /// Shown below the list of options.
 pub(super) const HELP: &str = "\
-Each fault is a line of its own: file, offset, which check fails. The offset is that of the changed byte if one byte explains
-the damage, else where the damaged frame or header begins. Exits with 1 if there is a fault. Torn bytes are no fault: the writer
-was ended while it wrote them, and nobody was told that they are durable. Works beside the process that appends.
+Prints one line per fault: file, offset and failed check. The offset is that of the changed byte if one byte explains the damage,
+otherwise the start of the damaged frame or header. Exits with 1 if there is a fault. A torn tail is no fault, since it was never
+acknowledged as durable. Another process may append meanwhile.
 
-Archived objects are looked at with --archive only, whole; those that are encrypted need the keys. Which there are the
-manifest says: where that is damaged, none is looked at.";
+With --archive, archived objects are checked in full; encrypted ones need their keys. The manifest lists these objects, so none
+is checked if the manifest is damaged.";
 
 /// Options of `aidb aof verify`.
 #[derive(Args, Clone, Debug)]

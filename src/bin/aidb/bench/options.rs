@@ -37,7 +37,7 @@ pub(crate) struct Options {
     /// Workloads to run, separated by commas or spaces.
     #[arg(value_name = "WORKLOAD", value_delimiter = ',', ignore_case = true)]
     positional: Vec<Workload>,
-    /// The same, as an option.
+    /// Workloads to run, given as an option.
     #[arg(long = "workloads", visible_alias = "benchmarks", value_name = "LIST", value_delimiter = ',')]
     listed: Vec<Workload>,
     /// Number of keys.
@@ -46,16 +46,16 @@ pub(crate) struct Options {
     /// Operations of each workload that is not a fill [default: --num].
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     pub reads: Option<u64>,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=16 << 20))]
     pub value_bytes: u32,
-    /// Bytes of a key: the key's number in decimal.
+    /// Key size in bytes. A key is its number in decimal.
     #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub key_bytes: u32,
     /// Threads that share the operations of a workload.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub threads: u32,
-    /// Entries of a batch in fillbatch.
+    /// Entries per batch in fillbatch.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub batch: u32,
     /// Entries read after each seek in seekrandom.
@@ -67,31 +67,31 @@ pub(crate) struct Options {
     /// Directory to work in, kept afterwards [default: a temporary one, removed afterwards].
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Decides every random draw.
+    /// Seed of the random number generator.
     #[arg(long, default_value_t = 42)]
     pub seed: u64,
-    /// Bytes of the block cache [default: the engine's].
+    /// Block cache size in bytes [default: the engine's].
     #[arg(long)]
     pub cache_bytes: Option<usize>,
-    /// Bytes of a memtable [default: the engine's].
+    /// Memtable size in bytes [default: the engine's].
     #[arg(long)]
     pub memtable_bytes: Option<usize>,
-    /// How memtables are built [default: the engine's].
+    /// Memtable data structure [default: the engine's].
     #[arg(long, value_enum)]
     pub memtable: Option<Memtable>,
     /// Compression of table blocks [default: the engine's].
     #[arg(long, value_enum)]
     pub compression: Option<BlockCompression>,
-    /// Filter bits for each key; 0 for none [default: the engine's].
+    /// Bloom filter bits per key; 0 for none [default: the engine's].
     #[arg(long)]
     pub filter_bits: Option<u8>,
-    /// Bytes from which on a value goes to a file of values [default: none does].
+    /// Stores values of at least this many bytes in separate files [default: off].
     #[arg(long, value_name = "BYTES")]
     pub separate_from: Option<usize>,
     /// Writes the results as JSON to FILE, or to standard output instead of the table.
     #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = "-")]
     pub json: Option<PathBuf>,
-    /// After a workload that writes, does not wait for flush and compaction, so that amplification leaves them out.
+    /// Skips the wait for flushes and compactions after writes. Amplification then excludes them.
     #[arg(long)]
     pub no_settle: bool,
     /// Shows no progress bar, even on a terminal.
@@ -102,11 +102,11 @@ pub(crate) struct Options {
 /// The durability of each write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum WriteDurability {
-    /// Nothing: the last writes may die with the process.
+    /// Buffered in the process: a crash may lose the last writes.
     Buffered,
-    /// The operating system: the last writes may die with the power.
+    /// Written to the operating system: a power loss may lose the last writes.
     Os,
-    /// The disk.
+    /// Synced to disk.
     Sync,
 }
 
@@ -140,7 +140,7 @@ pub(crate) enum Memtable {
 /// How table blocks are compressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum BlockCompression {
-    /// Stored as they are.
+    /// No compression.
     None,
     /// LZ4.
     Lz4,

@@ -23,7 +23,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 pub(crate) const HELP: &str = "\
-Lines that begin with # say where in the file something lies, and what is wrong. Keys and values are escaped as `\\x00`.
+Lines that begin with # give file offsets and report damage. Keys and values are escaped as `\\x00`.
 
 Examples:
   aidb dump /srv/db/000012.sst             footer, properties, index, blocks, entries
@@ -36,7 +36,7 @@ Examples:
 pub(crate) struct Options {
     /// A file of a database's directory, of its log or of a backup directory.
     file: PathBuf,
-    /// Shows at most so many entries, records or edits.
+    /// Maximum number of entries, records or edits to print.
     #[arg(long)]
     limit: Option<usize>,
     #[command(flatten)]
