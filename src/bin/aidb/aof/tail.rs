@@ -16,7 +16,7 @@ use std::time::Duration;
 pub(super) const HELP: &str = "\
 By default a record is printed once the log marks it as durable: at the next append, or after an idle second.
 Segments that exist only in the archive need --archive. Damage in the newest segment looks like the end of the log;
-`aidb aof verify` detects it.
+check it with `aidb aof verify`.
 
 Examples:
   aidb aof tail /data/log -n 20
