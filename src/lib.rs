@@ -1,9 +1,10 @@
-//! AiDb: an embedded key-value store, and a Redis-compatible server on top of it. Every failure can be replayed.
+//! AiDb: an embedded key-value store, and a Redis-compatible server on top of it. Every simulated failure can be replayed.
 //!
 //! | to | use |
 //! |---|---|
 //! | keep an ordered map of byte strings on disk | [`DB`], [`Options`], [`WriteBatch`], [`Snapshot`], [`Transaction`] |
 //! | keep a log of records on disk | [`aof::Aof`] |
+//! | share one durable map between several processes, on Linux | `replicated::Replicated` |
 //! | call the engine, or the log, from tasks of tokio | `LSMStorageEngine`, `async_aof::Aof` |
 //! | test your program with simulated crashes, torn writes and full disks | the crate `aidb-sim`, beside this one in the repository |
 //! | run the engine in another environment than the operating system | [`Engine`], [`Env`](env::Env) |
@@ -18,19 +19,20 @@
 //! # Features
 //! | feature | default | adds |
 //! |---|---|---|
-//! | `server` | yes | the module `server`, and the programs `aikv` and `aidb`; includes `async`, `command` and `cluster` |
+//! | `server` | yes | the module `server`, and the programs `aikv` and `aidb`; includes `async`, `command` and `replicated` |
 //! | `jemalloc` | yes | the allocator of `aikv`, on Linux; the library never chooses one |
 //! | `zstd` | yes | compression with the C library; without it such data is still read |
 //! | `async` | with `server` | `LSMStorageEngine` and `async_aof`, for programs on tokio |
 //! | `command` | with `server` | `persistence`, which reads and writes the files of Redis; the server's data commands |
-//! | `cluster` | with `server` | Raft and the nodes of the server's cluster, on Linux only |
+//! | `replicated` | with `server` | the module `replicated`, on Linux; needs tokio and a C compiler |
+//! | `cluster` | with `replicated` | Raft without a network, on Linux |
 //! | `s3` | no | an archive of the log in S3, `aof::archive::s3` |
 //!
 //! With `default-features = false` the crate needs neither tokio nor a C compiler.
 //!
 //! # Stability
-//! Every public path of a release keeps compiling. Items that this documentation hides are public for the simulator and the fuzz targets;
-//! hidden items that are added from now on are no promise, and may change in any release.
+//! Every public path of a release keeps compiling. Items that this documentation hides are public for the simulator and the fuzz targets.
+//! Hidden items added after 0.1.0 are the exception: they may change in any release.
 //!
 //! # Example
 //! ```

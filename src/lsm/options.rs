@@ -66,7 +66,7 @@ pub struct Options {
     /// Bytes in a memtable before it is flushed. 4 KiB to 4 GiB, default 64 MiB. Larger ones mean fewer, larger tables
     /// and a longer replay at open.
     pub memtable_bytes: usize,
-    /// The implementation of memtables. Default [`MemtableKind::Wide`], the faster one.
+    /// The implementation of memtables. Default [`MemtableKind::Wide`], which is faster than `MemtableKind::default()`.
     pub memtable: MemtableKind,
     /// Full memtables that may wait for their flush before writes stop. 1 to 16, default 2.
     pub immutable_memtables_max: usize,

@@ -14,11 +14,14 @@ use crate::planted;
 use std::sync::Arc;
 
 /// The data structure of a memtable.
+///
+/// [`Options::default`](crate::Options::default) chooses [`Wide`](Self::Wide). `MemtableKind::default()` differs: it returns
+/// [`SkipList`](Self::SkipList), so name the variant that you want.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MemtableKind {
     /// A B+tree of wide nodes that contain the first bytes of their keys. A lookup causes few cache misses.
     Wide,
-    /// A skip list: simpler, and about an eighth smaller with values of 100 bytes. The reference.
+    /// A skip list: simpler, and about an eighth smaller with values of 100 bytes.
     #[default]
     SkipList,
 }
