@@ -519,8 +519,9 @@ fn memory_is_missed_where_a_command_is_queued() {
 fn data_stands_still_during_a_pause() {
     let server = InProcess::start(&[]);
     let (mut client, mut waiter) = (server.connect(), server.connect());
-    client.send([request(&["SET", "k", "v", "PX", "1"]), request(&["CLIENT", "PAUSE", "100000", "WRITE"])].concat());
-    client.expect("+OK\r\n+OK\r\n");
+    // The key is stored after the pause has begun, so it cannot be removed before.
+    client.send("MULTI\r\nCLIENT PAUSE 100000 WRITE\r\nSET k v PX 1\r\nEXEC\r\n");
+    client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n+OK\r\n+OK\r\n");
     while client.line_after("EXISTS k") != ":0\r\n" {}
     client.ask("DBSIZE", ":1\r\n");
     client.send(request(&["EVAL", "#!lua flags=no-writes\nreturn redis.call('GET', KEYS[1])", "1", "k"]));
