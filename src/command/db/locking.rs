@@ -14,7 +14,7 @@
 
 use super::lock_table::{Claim, LockTable, RequestId, WHOLE};
 use super::{Batch, Databases, Plan, State};
-use crate::env::Env;
+use crate::env::{Condvar, Env, EnvCondvar, Mutex};
 use crate::planted;
 use lock_api::{RwLockReadGuard, RwLockWriteGuard};
 use std::collections::BTreeSet;
@@ -22,6 +22,7 @@ use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 /// After so many attempts that lacked a lock, the next one locks all keys.
 const ATTEMPTS_MAX: u32 = 4;
@@ -199,6 +200,7 @@ impl<'d, E: Env> HeldKeys<'d, E> {
     /// Lets other batches have the keys for a moment. Only planted bugs do that.
     pub(super) fn interrupt(&self) {
         self.databases.locks.release(&self.claims[1..]);
+        Condvar::<E>::default().wait_for(&mut Mutex::<E, _>::new(()).lock(), Duration::from_millis(1));
         self.databases.locks.acquire(&self.claims[1..], &mut || true);
     }
 }
