@@ -107,7 +107,7 @@ settings! {
     DAEMONIZE: bool = compat "daemonize", Flag, AtStart, "no",
         "run in the background after startup";
     LOGFILE: String = compat "logfile", Text, AtStart, "",
-        "file that the log goes to, else the standard error";
+        "log file; empty = standard error";
     LOG_FORMAT: LogFormat = compat "log-format", Word(LogFormat::WORDS), Live, "legacy",
         "form of the lines of the log: legacy (plain text), logfmt or json";
     PIDFILE: String = compat "pidfile", Text, AtStart, "",
@@ -177,7 +177,7 @@ settings! {
     BLOCK_CACHE_BYTES in block_cache_bytes: usize = storage "block-cache-bytes", bytes(0, 1 << 40), AtStart, "256mb",
         "size of the block cache; up to half of it caches hot keys";
     KEY_FILE in key_file: PathBuf = storage "key-file", Text, AtStart, "",
-        "encrypts data on disk: on each line a number from 1 and 64 hexadecimal digits; the last key is for new files";
+        "file of keys that encrypt data on disk; the last key encrypts new files";
     DATA_UMASK: FileMode = storage "data-umask", Text, AtStart, "77",
         "rights that new files of data and backups lack, in octal; 27 lets the group read them";
     BACKUP_TARGET: String = storage "backup-target", Text, AtStart, "",
@@ -185,7 +185,7 @@ settings! {
     BACKUP_EVERY: Period = storage "backup-every", Text, Live, "0",
         "interval between backups, such as 1d, 6h, 30m or 90s; 0 = only on BACKUP";
     BACKUP_AT: TimeOfDay = storage "backup-at", Text, Live, "00:00",
-        "time of day in UTC from which these periods count";
+        "time of day in UTC from which backup-every counts";
     BACKUP_KEEP: Keep = storage "backup-keep", Text, Live, "7",
         "periods of the schedule that keep a backup, or backups if there is none; or ages, as 24h 7d 4w 12mo; 0 = all";
     BACKUP_RESTORE_IF_EMPTY: bool = storage "backup-restore-if-empty", Flag, AtStart, "no",
