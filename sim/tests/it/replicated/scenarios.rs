@@ -271,6 +271,18 @@ fn free_a_full_disk(memtable_bytes: usize, delete: fn(&Map, u8) -> Result<()>) {
 }
 
 #[test]
+#[ignore = "fails: a range delete frees no space on a full disk of 3 MiB"]
+fn a_range_delete_frees_a_full_disk_after_a_restart() {
+    for memtable_bytes in [64 << 20, 1 << 20, 64 << 10] {
+        free_a_full_disk(memtable_bytes, |db, last| {
+            let mut batch = WriteBatch::new();
+            batch.delete_range([0]..=[last]);
+            db.write(batch)
+        });
+    }
+}
+
+#[test]
 fn deletes_of_keys_free_a_full_disk_after_a_restart() {
     free_a_full_disk(1 << 20, |db, last| {
         let mut batch = WriteBatch::new();
