@@ -3,72 +3,36 @@
 //! The server's sessions use [`db::Databases`], and run the commands in [`COMMANDS`]. Commands are deterministic: state, arguments, time
 //! and seed determine the reply and the write batch, so replicas stay equal.
 //!
+//! A module uses only those in the rows above it. `tests/tidy.rs` holds the code to this table.
+//!
 //! | module | content |
 //! |---|---|
-//! | [`registry`] | commands as rows beside their functions: arity, flags, keys, documentation |
-//! | [`store`] | the storage: the engine, or memory |
-//! | [`format`](mod@format) | the format of store keys and records |
-//! | [`db`] | databases: locks, batches, counters, epochs, expiry |
-//! | `bit` | commands on the bits of strings |
-//! | `hash`, `set` | commands on hashes and sets |
-//! | `geo` | commands on geographic points |
-//! | [`hyperloglog`] | estimates of the number of distinct elements |
-//! | [`hashed`] | the tables of hashes and sets |
-//! | `string`, `keys`, `expire`, `scan`, `sort`, `memory`, `database` | the commands, one family a file |
-//! | `list` | the commands on lists |
-//! | [`dump`] | exports and imports values and whole databases |
-//! | `zset` | the commands on sorted sets |
-//! | `stream` | the commands on streams |
-//! | [`eviction`] | the eviction policies |
-//! | [`replica`] | loads the snapshot of a master, and applies its stream |
-//! | [`append_only`] | loads, begins and rewrites the command log of databases in memory |
-//! | `replay`, `propagation` | loads a command log; rewrites its requests that depend on a clock |
-//! | [`slot`], [`glob`], [`number`], [`long_double`] | pure helpers |
+//! | `model`, `registry` | store keys, records, slots, numbers and errors; the rows that describe commands |
+//! | `store` | ordered bytes: the engine, or memory |
+//! | `db` | the databases: locks, batches, counters, epochs, expiry. They know no type |
+//! | `types` | strings, lists and the other types, each with its format and its commands |
+//! | `keyspace` | the commands on keys of any type |
+//! | `transfer` | `DUMP`, RDB files, command logs, and the stream of a master |
 
-pub mod append_only;
 pub mod db;
-pub mod format;
-pub mod glob;
-pub mod hyperloglog;
-pub mod list;
-pub mod long_double;
-pub mod member_table;
-pub mod number;
+mod keyspace;
+mod model;
 pub mod registry;
-pub mod replica;
-pub mod slot;
 pub mod store;
-pub mod stream;
-pub mod string;
-pub mod zset;
-
-mod bit;
-mod changes;
-mod database;
-pub mod dump;
-pub mod eviction;
-mod expire;
-mod failure;
-mod geo;
-mod hash;
-mod keys;
-mod lcs;
-pub mod limits;
-mod member;
-mod memory;
-mod packed;
-mod propagation;
-mod replay;
-mod scan;
-mod set;
-mod sort;
+mod transfer;
+mod types;
 
 pub use db::{Batch, Change, Class, Commit, CommitFailure, Context, Ctx, Databases, Message, Plan};
-pub use failure::Failure;
-pub use replay::Replayer;
+pub use model::failure::Failure;
+pub use model::{eviction, format, glob, limits, long_double, number, slot};
 pub use store::{EngineStore, MemoryStore, Store};
+pub use transfer::replay::Replayer;
+pub use transfer::{append_only, dump, replica};
+pub use types::{hyperloglog, list, member_table, stream, string, zset};
 
 use crate::resp::Encoder;
+use keyspace::{database, expire, keys, memory, scan, sort};
+use types::{bit, geo, hash, lcs, set};
 
 /// Names of the first release.
 #[doc(hidden)]

@@ -1,10 +1,10 @@
 //! A test client that counts store accesses, over databases in memory.
 
-use super::db::{Context, Databases, Plan};
-use super::registry::Registry;
-use super::store::{MemoryStore, Position, Store, Walk};
-use super::{COMMANDS, CommandFn};
 use crate::base::Result;
+use crate::command::db::{Context, Databases, Plan};
+use crate::command::registry::Registry;
+use crate::command::store::{MemoryStore, Position, Store, Walk};
+use crate::command::{COMMANDS, CommandFn};
 use crate::env::StdEnv;
 use crate::lsm::{Value, WriteBatch};
 use crate::resp::{Encoder, Protocol};

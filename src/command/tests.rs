@@ -1,13 +1,13 @@
 //! Tests the commands against the replies of Redis, and the stores against each other.
 #![allow(clippy::disallowed_methods, reason = "reads scripts of the source tree")]
 
-use super::CommandFn;
-use super::db::{Context, Databases, Executed, Plan};
-use super::format::{Encoding, Zone};
-use super::registry::{Registered, Registry};
-use super::store::{EngineStore, MemoryStore, Position, Store, Walk};
 use crate::base::test_scale::scaled;
 use crate::base::{Error, Result};
+use crate::command::CommandFn;
+use crate::command::db::{Context, Databases, Executed, Plan};
+use crate::command::model::format::{Encoding, Zone};
+use crate::command::registry::{Registered, Registry};
+use crate::command::store::{EngineStore, MemoryStore, Position, Store, Walk};
 use crate::env::StdEnv;
 use crate::lsm::{Engine, Options, Value, WriteBatch};
 use crate::resp::{Encoder, Protocol};
@@ -36,7 +36,7 @@ mod zset_costs;
 const START_MS: u64 = 1_750_000_000_000;
 const DATABASES: usize = 16;
 
-static COMMANDS: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(super::COMMANDS));
+static COMMANDS: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(crate::command::COMMANDS));
 
 /// Finds the command that a request calls, or the error that it gets.
 fn called(args: &[&[u8]]) -> Result<&'static Registered<CommandFn>, Vec<u8>> {

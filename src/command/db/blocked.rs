@@ -15,7 +15,7 @@ use super::batch::Batch;
 use super::changes::Class;
 use super::rights::Rights;
 use super::{Ctx, Databases};
-use crate::command::format::key_hash;
+use crate::command::model::format::key_hash;
 use crate::command::registry::{Keys, Spec};
 use crate::command::{CommandFn, Failure};
 use crate::env::{Env, Mutex};

@@ -1,11 +1,11 @@
 //! Checks everything the databases store besides the records: counters, times, elements, layout. For tests and tools.
 
-use super::super::{list, member_table, stream, string, zset};
 use super::collection_cache::Companion;
 use super::format::{LAYOUT_KEY, Layout, parse_copy_key};
 use super::{Databases, Db, read_counts, records};
 use crate::base::Result;
-use crate::command::format::{Header, Kind, Zone};
+use crate::command::model::format::{Header, Kind, Zone};
+use crate::command::types::{list, member_table, stream, string, zset};
 use crate::env::Env;
 use std::collections::{BTreeMap, BTreeSet};
 

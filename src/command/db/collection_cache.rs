@@ -9,10 +9,10 @@
 //! **Limits:** the cache holds [`BYTES_MAX`]; only the most recently used companion may be larger.
 
 use crate::base::hash::Map;
-use crate::command::list::OpenEnds;
-use crate::command::member_table::Sample;
 use crate::command::store::Store;
-use crate::command::zset::Directory;
+use crate::command::types::list::OpenEnds;
+use crate::command::types::member_table::Sample;
+use crate::command::types::zset::Directory;
 use crate::env::{Env, Mutex};
 use std::collections::BTreeMap;
 

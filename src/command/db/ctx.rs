@@ -5,7 +5,7 @@
 //! absent, and its removal joins the batch.
 //!
 //! **A collection** is a record. Small collections lie whole in it; large ones have elements in the store under an id
-//! ([`format`](crate::command::format)). The module of the type takes the record with [`collection`](Ctx::collection). It changes elements
+//! ([`format`](crate::command::model::format)). The module of the type takes the record with [`collection`](Ctx::collection). It changes elements
 //! with [`element`](Ctx::element), [`put_element`](Ctx::put_element) and similar methods, and writes the record back.
 //!
 //! **Invariants:** a key is accessed only under its lock (asserted). If the record of elements is deleted or gets another id, the same
@@ -22,12 +22,12 @@ use super::{Context, State, damaged};
 use crate::base::Result;
 use crate::base::hash::scatter;
 use crate::command::Failure;
-use crate::command::eviction::Uses;
-use crate::command::format::{self, Encoding, Header, Kind, USER_KEY_BYTES_MAX, Zone};
-use crate::command::limits::{Limit, Limits};
-use crate::command::slot::SLOTS;
+use crate::command::model::eviction::Uses;
+use crate::command::model::format::{self, Encoding, Header, Kind, USER_KEY_BYTES_MAX, Zone};
+use crate::command::model::limits::{Limit, Limits};
+use crate::command::model::slot::SLOTS;
 use crate::command::store::{Edit, ElementTrees, Store};
-use crate::command::string::{self, format::WHOLE_BYTES_MAX};
+use crate::command::types::string::{self, format::WHOLE_BYTES_MAX};
 use crate::lsm::Value;
 use crate::planted;
 use std::any::Any;

@@ -15,8 +15,8 @@
 //! **Version 1** of the layout ended with a list of dead epochs, whose keys were still to be removed. Opening the databases deletes the
 //! data of all epochs that no database has, and writes version 2.
 
-use super::super::format::Zone;
 use crate::base::coding::{Decoder, put_u32, put_u64};
+use crate::command::model::format::Zone;
 
 /// Store key of the layout.
 pub const LAYOUT_KEY: &[u8] = b"\x00layout";

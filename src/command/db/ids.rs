@@ -11,7 +11,7 @@ use super::damaged;
 use super::format::{IDS_KEY, decode_bound, encode_bound};
 use super::last_use::LastUses;
 use crate::base::Result;
-use crate::command::limits::Limits;
+use crate::command::model::limits::Limits;
 use crate::command::store::Store;
 use crate::env::{Env, Mutex};
 use crate::lsm::WriteBatch;

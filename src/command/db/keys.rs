@@ -5,7 +5,7 @@ use super::damaged;
 use super::overlay::{BatchOverlay, KeyState};
 use super::{Context, Ctx, Databases, Plan};
 use crate::command::Failure;
-use crate::command::format::{self, Header, POSITION_END};
+use crate::command::model::format::{self, Header, POSITION_END};
 use crate::env::Env;
 use std::ops::ControlFlow;
 

@@ -15,7 +15,7 @@ use super::overlay::{BatchOverlay, Delta, Refusal};
 use super::stream::put_records;
 use super::{Context, Ctx, Databases, Db, LAYOUT_KEY, Layout, Plan, State, batch};
 use crate::base::{Error, ErrorKind, Result};
-use crate::command::eviction::Uses;
+use crate::command::model::eviction::Uses;
 use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::planted;

@@ -18,7 +18,7 @@
 //! Source: the lock manager of Calvin (Thomson et al. 2012, 3.2).
 
 use crate::base::prefetch::prefetch;
-use crate::command::slot::SLOTS;
+use crate::command::model::slot::SLOTS;
 use crate::env::{Condvar, Env, EnvCondvar, Mutex, MutexGuard};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -11,13 +11,13 @@
 //!
 //! Without a log and a stream, nothing is recorded here, and each command only checks a flag.
 
-use super::super::{CommandFn, Failure, Outcome};
+use super::change_count::changes;
 use super::format::LAYOUT_KEY;
 use super::overlay::Refusal;
 use super::{Batch, Ctx, DatabaseSnapshot, Databases};
 use crate::base::Result;
-use crate::command::changes::changes;
 use crate::command::registry::{Spec, WRITE};
+use crate::command::{CommandFn, Failure, Outcome};
 use crate::env::Env;
 use crate::lsm::WriteBatch;
 use crate::persistence::append_only::format::put_command;

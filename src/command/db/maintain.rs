@@ -6,8 +6,9 @@
 
 use super::{Batch, Context, Databases, Plan, records};
 use crate::base::Result;
-use crate::command::format::Zone;
-use crate::command::{Failure, hash};
+use crate::command::Failure;
+use crate::command::model::format::Zone;
+use crate::command::types::hash;
 use crate::env::Env;
 use crate::planted;
 

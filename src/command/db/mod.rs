@@ -33,10 +33,11 @@
 //! scripts in [`Common`]. Keys of other slots are refused. A command that accesses keys it does not name sees only those in the slot of its
 //! named key.
 //!
-//! **Limits:** user keys up to [`USER_KEY_BYTES_MAX`](super::format::USER_KEY_BYTES_MAX); one batch writes at most 2 GiB.
+//! **Limits:** user keys up to [`USER_KEY_BYTES_MAX`](crate::command::model::format::USER_KEY_BYTES_MAX); one batch writes at most 2 GiB.
 
 mod batch;
 mod blocked;
+mod change_count;
 mod changes;
 mod check;
 mod collected;
@@ -95,12 +96,12 @@ use self::format::{LAYOUT_KEY, Layout};
 use self::ids::Ids;
 use self::last_use::LastUses;
 use self::overlay::{BatchOverlay, Delta, Refusal};
-use super::format::{self as records, Zone};
-use super::limits::Limits;
-use super::registry::{BLOCKING, EXCLUSIVE, REACHES, READONLY, Spec};
-use super::slot::SLOTS;
-use super::store::{ElementTrees, Position, Store};
 use crate::base::{Error, ErrorKind, Result};
+use crate::command::model::format::{self as records, Zone};
+use crate::command::model::limits::Limits;
+use crate::command::model::slot::SLOTS;
+use crate::command::registry::{BLOCKING, EXCLUSIVE, REACHES, READONLY, Spec};
+use crate::command::store::{ElementTrees, Position, Store};
 use crate::env::{Env, Mutex, RwLock};
 use crate::lsm::WriteBatch;
 use crate::persistence::append_only::CommandLog;
@@ -423,7 +424,7 @@ impl<E: Env> Databases<E> {
         })
     }
 
-    /// Returns whether a [planted bug](super::PLANTED_BUGS) is switched on.
+    /// Returns whether a [planted bug](crate::command::PLANTED_BUGS) is switched on.
     #[inline(always)]
     pub(super) fn planted(&self, name: &'static str) -> bool {
         E::HAS_PLANTED_BUGS && self.store.planted(name)

@@ -27,7 +27,7 @@ use super::planned::PlannedKeys;
 use super::reads::Reads;
 use crate::base::hash::{Map, Set};
 use crate::command::Failure;
-use crate::command::format::{Header, key_hash, position};
+use crate::command::model::format::{Header, key_hash, position};
 use crate::command::store::ElementTrees;
 use crate::lsm::WriteBatch;
 use std::collections::BTreeMap;

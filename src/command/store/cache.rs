@@ -182,7 +182,7 @@ impl<E: Env> RecordCache<E> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::format::{key_hash, position, put_record_key};
+    use crate::command::model::format::{key_hash, position, put_record_key};
     use crate::env::StdEnv;
     use std::cell::Cell;
 

@@ -139,7 +139,7 @@ pub trait Store: Send + Sync {
         usual
     }
 
-    /// Returns whether a [planted bug](super::PLANTED_BUGS) is switched on. Only a test can do that.
+    /// Returns whether a [planted bug](crate::command::PLANTED_BUGS) is switched on. Only a test can do that.
     fn planted(&self, _name: &'static str) -> bool {
         false
     }

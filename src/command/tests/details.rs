@@ -1,9 +1,9 @@
 //! Repeated arguments, hash tags, replicas and reloads, where the stored form differs from that of Redis.
 
 use super::*;
-use crate::command::dump;
-use crate::command::eviction::{By, Frequency, MaxMemory, Policy};
+use crate::command::model::eviction::{By, Frequency, MaxMemory, Policy};
 use crate::command::testing::Counted;
+use crate::command::transfer::dump;
 use crate::replication::ReplicationId;
 
 fn numbered(front: &str, count: usize, item: &str) -> String {

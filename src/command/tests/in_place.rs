@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::command::db::DatabaseSnapshot;
-use crate::command::dump::digest;
+use crate::command::transfer::dump::digest;
 
 /// Writes on the keys of [`fill`]: of single elements, of ranges, and of whole collections.
 const WRITES: &[&str] = &[

@@ -1,9 +1,10 @@
 //! Tests that loading the command log, at any time, gives the content of the databases.
 
 use super::*;
+use crate::command::Replayer;
 use crate::command::db::Eviction;
-use crate::command::eviction::{MaxMemory, Policy};
-use crate::command::{Replayer, dump};
+use crate::command::model::eviction::{MaxMemory, Policy};
+use crate::command::transfer::dump;
 use crate::persistence::append_only::{CommandLog, Files, LogPaths, load_aof};
 
 fn paths(dir: &tempfile::TempDir) -> LogPaths {

@@ -1,6 +1,6 @@
 //! Tests the order of replies. Programs rely on it, even if Redis does not promise it.
 
-use crate::command::limits::Limit;
+use crate::command::model::limits::Limit;
 use crate::command::testing::Counted;
 
 /// Returns the strings in a reply.

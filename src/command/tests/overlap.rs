@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::command::db::{Batch, Ticket, find_command};
+use crate::command::model::eviction;
 use crate::command::registry::{Keys, REACHES};
-use crate::command::{Command, Ctx, Failure, Outcome, db, eviction, registry};
+use crate::command::{Command, Ctx, Failure, Outcome, db, registry};
 use std::pin::Pin;
 use std::task::{self, Waker};
 

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::command::db::Common;
-use crate::command::slot::{SLOTS, slot};
+use crate::command::model::slot::{SLOTS, slot};
 use std::ops::{ControlFlow, Range};
 
 /// Creates a client of databases with these slots.

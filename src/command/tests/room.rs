@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::command::db::{Eviction, bytes_of};
-use crate::command::eviction::{MaxMemory, Policy};
+use crate::command::model::eviction::{MaxMemory, Policy};
 
 const POLICIES: [&str; 8] = [
     "volatile-lru",

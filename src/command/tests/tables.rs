@@ -1,7 +1,7 @@
 //! Tests hashes and sets against maps, with enough members to be split, worn and rewritten; random members; the cost of commands; RESP3.
 
 use super::*;
-use crate::command::format::{Header, Zone, element_range};
+use crate::command::model::format::{Header, Zone, element_range};
 use std::collections::BTreeMap;
 
 /// The type of the key that a step changes.

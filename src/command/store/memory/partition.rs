@@ -11,8 +11,8 @@
 //!
 //! So within one partition a shard has the order of all keys, and an ordered walk moves from partition to partition.
 
-use crate::command::format::Zone;
-use crate::command::slot::SLOTS;
+use crate::command::model::format::Zone;
+use crate::command::model::slot::SLOTS;
 use crate::lsm::table::format::head_behind;
 use std::ops::RangeInclusive;
 

@@ -5,7 +5,7 @@ use super::super::tree::{Cursor, Removed, Tree};
 use super::undo::{LogId, UndoLogs};
 use crate::base::hash::scatter;
 use crate::base::key::ValueKind;
-use crate::command::format::Zone;
+use crate::command::model::format::Zone;
 use crate::lsm::Value;
 use crate::lsm::batch::format::Operation;
 

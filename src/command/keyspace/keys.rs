@@ -1,0 +1,277 @@
+//! Commands on keys of any type: existence, names, copies, and information about a key.
+//!
+//! The dispatcher has checked the number of arguments. The plan includes every key, in any database.
+//!
+//! Source: `db.c` and `object.c` of Redis 7.0, for the order of checks and the error texts.
+
+use crate::command::db::{Class, Ctx, Object};
+use crate::command::model::format::{Encoding, Kind};
+use crate::command::model::number::{integer_32, parse_integer};
+use crate::command::registry::{DENYOOM, FAST, GENERIC, Keys, LOADING, READONLY, STALE, WRITE, help};
+use crate::command::types::{hash, list, set, string, zset};
+use crate::command::{Command, Failure, Outcome};
+use crate::resp::Encoder;
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("copy", copy, "source destination [DB destination-db] [REPLACE]",
+        Keys::Range { first: 1, last: 2, step: 1 }, WRITE | DENYOOM)
+        .docs(GENERIC, "6.2.0", "O(bytes of the value)", "Copies a value to another key.")
+        .key_flags(&["RO access", "OW update"]),
+    Command::new("del", del, "(key)+", Keys::ALL, WRITE)
+        .docs(GENERIC, "1.0.0", "O(keys)", "Deletes keys.").key_flags(&["RM delete"])
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
+    Command::new("exists", exists, "(key)+", Keys::ALL, READONLY | FAST)
+        .docs(GENERIC, "1.0.0", "O(keys)", "Counts how many of the given keys exist.").key_flags(&["RO"])
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
+    Command::new("move", move_to, "key db", Keys::FIRST, WRITE | FAST)
+        .docs(GENERIC, "1.0.0", "O(1)", "Transfers a key to a different database.").key_flags(&["RW access update"]),
+    Command::container("object", OBJECT)
+        .docs(GENERIC, "2.2.3", "", "Inspects how a key is stored and used."),
+    Command::new("rename", |ctx, args, out| rename(ctx, false, args, out), "key newkey", Keys::Range { first: 1, last: 2, step: 1 }, WRITE)
+        .docs(GENERIC, "1.0.0", "O(1)",
+            "Renames a key, replacing any key of the new name.").key_flags(&["RW access delete", "OW update"]),
+    Command::new("renamenx", |ctx, args, out| rename(ctx, true, args, out), "key newkey", Keys::Range { first: 1, last: 2, step: 1 }, WRITE | FAST)
+        .docs(GENERIC, "1.0.0", "O(1)", "Renames a key unless the new name is taken.")
+        .key_flags(&["RW access delete", "OW insert"]),
+    Command::new("touch", exists, "(key)+", Keys::ALL, READONLY | FAST)
+        .docs(GENERIC, "3.2.1", "O(keys)", "Marks keys as used and returns how many exist.").key_flags(&["RO"])
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
+    Command::new("type", kind, "key", Keys::FIRST, READONLY | FAST)
+        .docs(GENERIC, "1.0.0", "O(1)", "Returns the type of a key's value.").key_flags(&["RO"]),
+    Command::new("unlink", del, "(key)+", Keys::ALL, WRITE | FAST)
+        .docs(GENERIC, "4.0.0", "O(keys)", "Deletes keys, as DEL does.").key_flags(&["RM delete"])
+        .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
+];
+
+#[rustfmt::skip]
+const OBJECT: &[Command] = &[
+    Command::new("object|encoding", object_encoding, "key", Keys::SECOND, READONLY)
+        .docs(GENERIC, "2.2.3", "O(1)", "Returns the encoding that Redis would use for the value.").key_flags(&["RO"])
+        .tips(&["nondeterministic_output"]),
+    Command::new("object|freq", object_freq, "key", Keys::SECOND, READONLY)
+        .docs(GENERIC, "4.0.0", "O(1)", "Returns a key's access counter under an LFU policy.").key_flags(&["RO"])
+        .tips(&["nondeterministic_output"]),
+    Command::new("object|help", object_help, "", Keys::NONE, LOADING | STALE)
+        .docs(GENERIC, "6.2.0", "O(1)", "Lists the subcommands."),
+    Command::new("object|idletime", object_idletime, "key", Keys::SECOND, READONLY)
+        .docs(GENERIC, "2.2.3", "O(1)", "Returns the seconds since a key was last used.").key_flags(&["RO"])
+        .tips(&["nondeterministic_output"]),
+    Command::new("object|refcount", object_refcount, "key", Keys::SECOND, READONLY)
+        .docs(GENERIC, "2.2.3", "O(1)", "Returns how many keys share the value.").key_flags(&["RO"])
+        .tips(&["nondeterministic_output"]),
+];
+
+const SAME_OBJECT: Failure = Failure::Text("ERR source and destination objects are the same");
+
+/// `DEL` and `UNLINK`.
+fn del(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let mut removed = 0;
+    for key in &args[1..] {
+        if ctx.remove(key)? {
+            ctx.note(key, Class::Generic, "del");
+            removed += 1;
+        }
+    }
+    out.integer(removed);
+    Ok(())
+}
+
+/// `EXISTS` and `TOUCH`: a key named twice counts twice.
+fn exists(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let mut found = 0;
+    if ctx.command == "touch" {
+        ctx.uses_keys();
+    } else {
+        ctx.only_looks();
+    }
+    for key in &args[1..] {
+        found += i64::from(ctx.header(key)?.is_some());
+    }
+    out.integer(found);
+    Ok(())
+}
+
+fn kind(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    ctx.only_looks();
+    out.simple(ctx.header(args[1])?.map_or("none", |header| header.kind.name()));
+    Ok(())
+}
+
+/// `RENAME`, and `RENAMENX` if `only_absent`.
+fn rename(ctx: &mut Ctx<'_>, only_absent: bool, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (from, to) = (args[1], args[2]);
+    if ctx.header(from)?.is_none() {
+        return Err(Failure::NO_KEY);
+    }
+    let same = from == to;
+    if only_absent && (same || ctx.header(to)?.is_some()) {
+        out.integer(0);
+        return Ok(());
+    }
+    if !same {
+        ctx.rename(from, to, ctx.db())?;
+        ctx.note(from, Class::Generic, "rename_from");
+        ctx.note(to, Class::Generic, "rename_to");
+    }
+    if only_absent {
+        out.integer(1)
+    } else {
+        out.ok()
+    }
+    Ok(())
+}
+
+/// Parses a database number. If there is no such database, it fails with `range`.
+fn database(ctx: &Ctx<'_>, text: &[u8], range: Failure) -> Result<usize, Failure> {
+    let number = integer_32(text)?;
+    usize::try_from(number).ok().filter(|&db| db < ctx.db_count()).ok_or(range)
+}
+
+fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (from, to) = (args[1], args[2]);
+    let (mut to_db, mut replace) = (ctx.db(), false);
+    let mut rest = &args[3..];
+    loop {
+        rest = match rest {
+            [] => break,
+            [name, tail @ ..] if name.eq_ignore_ascii_case(b"replace") => {
+                replace = true;
+                tail
+            }
+            [name, number, tail @ ..] if name.eq_ignore_ascii_case(b"db") => {
+                to_db = database(ctx, number, Failure::DB_RANGE)?;
+                tail
+            }
+            _ => return Err(Failure::SYNTAX),
+        };
+    }
+    let db = ctx.db();
+    if to_db == db && from == to {
+        return Err(SAME_OBJECT);
+    }
+    ctx.reads(true);
+    let exists = ctx.header(from)?.is_some();
+    ctx.reads(false);
+    let copies = exists && (replace || !exists_in(ctx, to_db, to)?);
+    if copies {
+        ctx.copy(from, to, to_db)?;
+        note_in(ctx, to_db, to, "copy_to");
+    }
+    out.integer(i64::from(copies));
+    Ok(())
+}
+
+/// Records an event for a key in another database.
+fn note_in(ctx: &mut Ctx<'_>, db: usize, key: &[u8], event: &'static str) {
+    let here = ctx.db();
+    ctx.select(db);
+    ctx.note(key, Class::Generic, event);
+    ctx.select(here);
+}
+
+fn exists_in(ctx: &mut Ctx<'_>, db: usize, key: &[u8]) -> Result<bool, Failure> {
+    let here = ctx.db();
+    ctx.select(db);
+    let header = ctx.header(key);
+    ctx.select(here);
+    Ok(header?.is_some())
+}
+
+fn move_to(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (key, db) = (args[1], ctx.db());
+    let to_db = database(ctx, args[2], Failure::DB_RANGE)?;
+    if to_db == db {
+        return Err(SAME_OBJECT);
+    }
+    let moves = ctx.header(key)?.is_some() && !exists_in(ctx, to_db, key)?;
+    if moves {
+        ctx.rename(key, key, to_db)?;
+        ctx.note(key, Class::Generic, "move_from");
+        note_in(ctx, to_db, key, "move_to");
+    }
+    out.integer(i64::from(moves));
+    Ok(())
+}
+
+/// Calls `tell` with the value of a key to write the reply. This does not count as a use of the key.
+fn object(ctx: &mut Ctx<'_>, key: &[u8], out: &mut Encoder, tell: impl Fn(&Object<'_>, &mut Encoder)) -> Outcome {
+    ctx.only_looks();
+    match ctx.get(key)? {
+        Some(object) => tell(&object, out),
+        None => out.null(),
+    }
+    Ok(())
+}
+
+/// Returns the encoding that Redis would choose.
+fn encoding(object: &Object<'_>) -> &'static str {
+    match object.header().kind {
+        Kind::String => string::encoding(object),
+        Kind::List => list::encoding(object.header().encoding),
+        Kind::Zset => zset::encoding(object.header()),
+        Kind::Hash => hash::encoding(object.header()),
+        Kind::Set => set::encoding(object.header()),
+        kind => kind.name(),
+    }
+}
+
+fn object_encoding(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    object(ctx, args[2], out, |object, out| out.bulk(encoding(object).as_bytes()))
+}
+
+/// Redis shares small integers between keys, and reports a constant reference count for them.
+fn object_refcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    const SHARED_INTEGERS: i64 = 10_000;
+    const SHARED_REFERENCES: i64 = i32::MAX as i64;
+    object(ctx, args[2], out, |object, out| {
+        let number = parse_integer(object.payload()).filter(|_| encoding(object) == "int");
+        let shared = number.is_some_and(|number| (0..SHARED_INTEGERS).contains(&number));
+        out.integer(if shared && object.header().encoding == Encoding::ByValue { SHARED_REFERENCES } else { 1 });
+    })
+}
+
+const IDLE_UNKNOWN: Failure = Failure::Text(
+    "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between policies at \
+     runtime LRU and LFU data will take some time to adjust.",
+);
+const FREQUENCY_UNKNOWN: Failure = Failure::Text(
+    "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching between \
+     policies at runtime LRU and LFU data will take some time to adjust.",
+);
+
+const FREQUENCY_ON_DISK: Failure = Failure::Text(
+    "ERR access frequency is not tracked for data on disk, whatever the maxmemory policy. Data in memory has it: see --engine memory",
+);
+
+fn object_idletime(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let tell = |ctx: &mut Ctx<'_>| ctx.idle_seconds(args[2])?.ok_or(IDLE_UNKNOWN);
+    object_use(ctx, args[2], out, tell)
+}
+
+fn object_freq(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let unknown = |ctx: &Ctx<'_>| if ctx.lacks_frequency() { FREQUENCY_ON_DISK } else { FREQUENCY_UNKNOWN };
+    let tell = |ctx: &mut Ctx<'_>| ctx.use_frequency(args[2])?.ok_or_else(|| unknown(ctx));
+    object_use(ctx, args[2], out, tell)
+}
+
+/// Replies with a number about the uses of a key.
+fn object_use(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    out: &mut Encoder,
+    tell: impl Fn(&mut Ctx<'_>) -> Result<u32, Failure>,
+) -> Outcome {
+    ctx.only_looks();
+    if ctx.get(key)?.is_some() {
+        out.integer(i64::from(tell(ctx)?));
+    } else {
+        out.null();
+    }
+    Ok(())
+}
+
+fn object_help(_: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
+    help(out, OBJECT);
+    Ok(())
+}

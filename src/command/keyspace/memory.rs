@@ -1,0 +1,98 @@
+//! `MEMORY USAGE`: the stored size of a key, with its name and all its data.
+//!
+//! The size of a record is exact. For a large collection, the size of its first elements gives an estimate for the rest.
+
+use crate::command::model::format::Kind;
+use crate::command::model::number::integer;
+use crate::command::registry::{Keys, READONLY, SERVER};
+use crate::command::types::stream;
+use crate::command::{Command, Ctx, Failure, Outcome};
+use crate::resp::Encoder;
+
+/// The number of sampled elements, unless the client sets it.
+const SAMPLES: u64 = 5;
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::container("memory", MEMORY)
+        .docs(SERVER, "4.0.0", "", "Reports memory usage."),
+];
+
+#[rustfmt::skip]
+const MEMORY: &[Command] = &[
+    Command::new("memory|usage", usage, "key [SAMPLES count]", Keys::SECOND, READONLY)
+        .docs(SERVER, "4.0.0", "O(samples)", "Estimates the size of a key and its value in bytes.").key_flags(&["RO"]),
+];
+
+fn usage(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let key = args[2];
+    let samples = match &args[3..] {
+        [] => SAMPLES,
+        [name, count] if name.eq_ignore_ascii_case(b"samples") => {
+            u64::try_from(integer(count)?).map_err(|_| Failure::SYNTAX)?
+        }
+        _ => return Err(Failure::SYNTAX),
+    };
+    ctx.only_looks();
+    let Some(object) = ctx.get(key)? else {
+        out.null();
+        return Ok(());
+    };
+    let header = *object.header();
+    let record = (key.len() + header.payload_at + object.payload().len()) as u64;
+    let elements = match header.split {
+        None => 0,
+        Some((_, bytes)) if header.kind == Kind::String => bytes,
+        Some((id, len)) if header.kind == Kind::Stream && samples > 0 => {
+            ctx.reads(false);
+            elements(ctx, id, len, samples.min(len))? + stream::group_bytes(ctx, key)?
+        }
+        Some((id, len)) => {
+            // A sorted set stores each member twice: by name and by score.
+            let entries = if header.kind == Kind::Zset { 2 * len } else { len };
+            elements(ctx, id, entries, if samples == 0 { u64::MAX } else { samples })?
+        }
+    };
+    out.integer((record + elements) as i64);
+    Ok(())
+}
+
+/// Estimates the bytes of a collection with `len` elements from the first `samples`.
+fn elements(ctx: &Ctx<'_>, id: u64, len: u64, samples: u64) -> Result<u64, Failure> {
+    let low = ctx.element_key(id);
+    let high = [&low[..], &[0xff]].concat();
+    let (mut walk, mut seen, mut bytes) = (ctx.elements(&low, &high, false)?, 0, 0);
+    while seen < samples {
+        let Some((raw, value)) = walk.next()? else { return Ok(bytes) };
+        bytes += (raw.len() + value.len()) as u64;
+        seen += 1;
+    }
+    Ok(bytes * len.max(seen) / seen.max(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::command::testing::Counted;
+
+    #[test]
+    fn usage_follows_the_value_and_costs_its_samples() {
+        let mut client = Counted::new();
+        let members: Vec<String> = (1000..3000).map(|number| format!("member{number}")).collect();
+        client.words("SET s abc");
+        client.words("SETRANGE long 99999 x");
+        client.words(&format!("SADD t {}", members.join(" ")));
+        client.words(&format!("RPUSH l {}", members.join(" ")));
+        let mut usage = |request: &str| {
+            let (reply, cost) = client.words(request);
+            assert!(cost.steps <= 7 || request.ends_with(" 0"), "{request}: {cost:?}");
+            reply[1..].trim_end().parse::<usize>().expect("a number")
+        };
+        assert!((4..20).contains(&usage("MEMORY USAGE s")));
+        assert!((100_000..100_100).contains(&usage("MEMORY USAGE long")));
+        for key in ["t", "l"] {
+            let (some, all) = (usage(&format!("MEMORY USAGE {key}")), usage(&format!("MEMORY USAGE {key} SAMPLES 0")));
+            assert!(all > 2000 * 10 && some.abs_diff(all) < all / 20, "{key}: {some} of {all}");
+        }
+        assert_eq!(client.words("MEMORY USAGE nothing").0, "$-1\r\n");
+    }
+}

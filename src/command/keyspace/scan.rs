@@ -1,0 +1,139 @@
+//! Commands that iterate over a database: `KEYS`, `SCAN`, `RANDOMKEY`.
+//!
+//! They iterate by position: hash slot, then hash of the key. A `SCAN` cursor is the position where the next call begins, so the server
+//! stores nothing for it, and it survives a restart. A key never changes its position, so a scan returns every key that exists from the
+//! first call to the last. Keys with the same position are returned together; there are 2^46 positions.
+//!
+//! **Limits:** a call of `SCAN` reads `COUNT` keys, expired or not, and those with the same position as the last one. On disk it ends earlier once it has
+//! passed 32 tombstones for each of them, or its reply has a quarter of the memory that a command may take.
+//!
+//! Source: `scanGenericCommand` of Redis 7.0, for options and error texts.
+
+use crate::command::db::Ctx;
+use crate::command::model::format::POSITION_END;
+use crate::command::model::glob;
+use crate::command::model::number::{integer, parse_cursor};
+use crate::command::registry::{GENERIC, Keys, READONLY, WHOLE, acl};
+use crate::command::{Command, Failure, Outcome};
+use crate::resp::Encoder;
+use std::ops::ControlFlow;
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("keys", keys, "pattern", Keys::NONE, READONLY | WHOLE)
+        .docs(GENERIC, "1.0.0", "O(keys in the database)",
+            "Returns every key that matches a glob pattern, in one reply.")
+        .categories(acl::DANGEROUS | acl::KEYSPACE)
+        .tips(&["request_policy:all_shards", "nondeterministic_output_order"]),
+    Command::new("randomkey", randomkey, "", Keys::NONE, READONLY | WHOLE)
+        .docs(GENERIC, "1.0.0", "O(1)", "Returns a random key.")
+        .tips(&["request_policy:all_shards", "nondeterministic_output"]),
+    Command::new("scan", scan, "cursor [MATCH pattern] [COUNT count] [TYPE type]", Keys::NONE, READONLY | WHOLE)
+        .docs(GENERIC, "2.8.0", "O(1) per call", "Returns the next page of the database's keys.")
+        .tips(&["nondeterministic_output", "request_policy:special"]),
+];
+
+/// The keys found so far.
+#[derive(Default)]
+struct Found {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl Found {
+    fn push(&mut self, key: &[u8]) {
+        self.bytes.extend_from_slice(key);
+        self.ends.push(self.bytes.len());
+    }
+
+    fn reply(&self, out: &mut Encoder) {
+        out.array(self.ends.len());
+        let mut start = 0;
+        for &end in &self.ends {
+            out.bulk(&self.bytes[start..end]);
+            start = end;
+        }
+    }
+}
+
+fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (pattern, mut found) = (args[1], Found::default());
+    let (collected, mut counted) = (ctx.collected().clone(), Ok(()));
+    ctx.walk_keys(0, &mut |_, key, _| {
+        if glob::matches(pattern, key) {
+            found.push(key);
+            counted = collected.add(key.len());
+        }
+        if counted.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    counted.map_err(|error| collected.explain(ctx.command, error.into()))?;
+    found.reply(out);
+    Ok(())
+}
+
+fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let cursor = parse_cursor(args[1]).ok_or(Failure::Text("ERR invalid cursor"))?;
+    let (mut count, mut pattern, mut kind) = (10, None, None);
+    let (options, rest) = args[2..].as_chunks::<2>();
+    for [name, value] in options {
+        match name.to_ascii_lowercase().as_slice() {
+            b"count" => {
+                count = integer(value)?;
+                if count < 1 {
+                    return Err(Failure::SYNTAX);
+                }
+            }
+            b"match" => pattern = Some(*value).filter(|&pattern| pattern != b"*"),
+            b"type" => kind = Some(*value),
+            _ => return Err(Failure::SYNTAX),
+        }
+    }
+    if !rest.is_empty() {
+        return Err(Failure::SYNTAX);
+    }
+    let end = ctx.scan_end(cursor, count)?;
+    let (mut found, mut examined, mut last, mut next) = (Found::default(), 0, cursor, end.unwrap_or(0));
+    let (bytes_max, now_ms) = (ctx.collected().scan_bytes_max(), ctx.now_ms);
+    ctx.walk_records(cursor, end, &mut |position, key, header| {
+        if (examined >= count || found.bytes.len() >= bytes_max) && position != last {
+            next = position;
+            return ControlFlow::Break(());
+        }
+        examined += 1;
+        last = position;
+        let typed = kind.is_none_or(|kind: &[u8]| kind.eq_ignore_ascii_case(header.kind.name().as_bytes()));
+        if typed && !header.expired(now_ms) && pattern.is_none_or(|pattern| glob::matches(pattern, key)) {
+            found.push(key);
+        }
+        ControlFlow::Continue(())
+    })?;
+    out.array(2);
+    out.bulk(next.to_string().as_bytes());
+    found.reply(out);
+    Ok(())
+}
+
+/// Returns the first key from a position on, with its position.
+fn first_from(ctx: &mut Ctx<'_>, from: u64) -> Result<Option<(u64, Vec<u8>)>, Failure> {
+    let mut first = None;
+    ctx.walk_keys(from, &mut |position, key, _| {
+        first = Some((position, key.to_vec()));
+        ControlFlow::Break(())
+    })?;
+    Ok(first)
+}
+
+/// Draws a slot and then a key of it, each in proportion to the gap before it.
+fn randomkey(ctx: &mut Ctx<'_>, _: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let start = (ctx.random() % POSITION_END) >> 32 << 32;
+    let mut chosen = first_from(ctx, start)?.map_or_else(|| first_from(ctx, 0), |first| Ok(Some(first)))?;
+    if let Some(slot) = chosen.as_ref().map(|(position, _)| position >> 32) {
+        let within = slot << 32 | ctx.random() >> 32;
+        chosen = first_from(ctx, within)?.filter(|(position, _)| position >> 32 == slot).or(chosen);
+    }
+    match chosen {
+        Some((_, key)) => out.bulk(&key),
+        None => out.null(),
+    }
+    Ok(())
+}

@@ -1,0 +1,194 @@
+//! Eviction policies of `maxmemory-policy`, and the meaning of an entry's touch.
+//!
+//! A touch is a 32-bit number that storage in memory keeps for each entry, and updates on each use.
+//!
+//! | policies by | bits | content |
+//! |---|---|---|
+//! | frequency (`lfu`) | upper 24 | the minute of the last use, since 1970 |
+//! | | lower 8 | a counter of uses: the higher it is, the less likely a use increases it; minutes without use decrease it |
+//! | all others | 32 | the second of the last use, since 1970 |
+//!
+//! After a switch between LRU and LFU, touches have little meaning until the keys are used again. All functions here are pure, so that a
+//! simulated server evicts the same keys each time.
+//!
+//! Source: `evict.c` of Redis 7.0, for names and figures.
+
+/// The criterion for choosing a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum By {
+    /// Evict no key, and refuse commands that need memory.
+    #[default]
+    Nothing,
+    /// The least recently used key.
+    LastUse,
+    /// The least frequently used key.
+    Frequency,
+    /// The key that expires first.
+    Expiry,
+    /// A random key.
+    Chance,
+}
+
+/// An eviction policy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Policy {
+    /// Whether only keys with an expiry may be evicted.
+    pub volatile: bool,
+    /// The criterion.
+    pub by: By,
+}
+
+const fn policy(volatile: bool, by: By) -> Policy {
+    Policy { volatile, by }
+}
+
+const POLICIES: [(&str, Policy); 8] = [
+    ("volatile-lru", policy(true, By::LastUse)),
+    ("volatile-lfu", policy(true, By::Frequency)),
+    ("volatile-random", policy(true, By::Chance)),
+    ("volatile-ttl", policy(true, By::Expiry)),
+    ("allkeys-lru", policy(false, By::LastUse)),
+    ("allkeys-lfu", policy(false, By::Frequency)),
+    ("allkeys-random", policy(false, By::Chance)),
+    ("noeviction", policy(false, By::Nothing)),
+];
+
+impl Policy {
+    /// Finds a policy by its name in the setting, in any case.
+    pub fn find(name: &str) -> Option<Policy> {
+        POLICIES.iter().find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, policy)| *policy)
+    }
+}
+
+/// The settings of the LFU counter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Frequency {
+    /// With a greater factor, the counter needs more uses to grow: `lfu-log-factor`.
+    pub log_factor: u32,
+    /// Minutes without use after which the counter decreases by one, 0 for never: `lfu-decay-time`.
+    pub decay_minutes: u32,
+}
+
+impl Default for Frequency {
+    fn default() -> Frequency {
+        Frequency { log_factor: 10, decay_minutes: 1 }
+    }
+}
+
+/// The memory limit and the eviction policy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MaxMemory {
+    /// The limit in bytes; 0 for none.
+    pub bytes: u64,
+    /// The policy.
+    pub policy: Policy,
+    /// The number of keys to sample for each evicted key.
+    pub samples: usize,
+    /// For LFU policies.
+    pub frequency: Frequency,
+}
+
+/// The counter of a new entry. It protects the entry until it had a chance to be used.
+const COUNTER_FIRST: u32 = 5;
+const COUNTER_MAX: u32 = 255;
+const MINUTES: u32 = (1 << 24) - 1;
+
+/// Updates touches for uses at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Uses {
+    now_seconds: u32,
+    frequency: Option<Frequency>,
+}
+
+impl Uses {
+    /// Creates it for `now_ms`. An LFU policy passes its settings.
+    pub fn new(now_ms: u64, frequency: Option<Frequency>) -> Uses {
+        Uses { now_seconds: (now_ms / 1000) as u32, frequency }
+    }
+
+    fn minute(self) -> u32 {
+        (self.now_seconds / 60) & MINUTES
+    }
+
+    /// Returns the touch of a new entry.
+    pub fn first(self) -> u32 {
+        match self.frequency {
+            None => self.now_seconds,
+            Some(_) => self.minute() << 8 | COUNTER_FIRST,
+        }
+    }
+
+    /// Returns the touch after another use.
+    #[inline]
+    pub fn again(self, touch: u32, random: u64) -> u32 {
+        let Some(Frequency { log_factor, .. }) = self.frequency else { return self.now_seconds };
+        let counter = self.counter(touch);
+        let rarity = u64::from(counter.saturating_sub(COUNTER_FIRST)) * u64::from(log_factor) + 1;
+        let more = counter < COUNTER_MAX && random.is_multiple_of(rarity);
+        self.minute() << 8 | (counter + u32::from(more))
+    }
+
+    /// Returns the touch for an idle time, unless the policy is LFU.
+    pub(in crate::command) fn idle(self, seconds: u32) -> Option<u32> {
+        self.frequency.is_none().then(|| self.now_seconds.saturating_sub(seconds))
+    }
+
+    /// Returns the touch for a frequency, if the policy is LFU.
+    pub(in crate::command) fn used(self, frequency: u8) -> Option<u32> {
+        self.frequency.map(|_| self.minute() << 8 | u32::from(frequency))
+    }
+
+    /// Returns the seconds since the last use, unless the policy is LFU.
+    pub fn idle_seconds(self, touch: u32) -> Option<u32> {
+        self.frequency.is_none().then(|| self.now_seconds.saturating_sub(touch))
+    }
+
+    /// Returns the frequency of uses, from 0 to 255, if the policy is LFU.
+    pub fn frequency(self, touch: u32) -> Option<u32> {
+        self.frequency.map(|_| self.counter(touch))
+    }
+
+    /// Returns the counter of a touch after its decay.
+    fn counter(self, touch: u32) -> u32 {
+        let decay = self.frequency.map_or(0, |frequency| frequency.decay_minutes);
+        let minutes = self.minute().wrapping_sub(touch >> 8) & MINUTES;
+        (touch & COUNTER_MAX).saturating_sub(minutes.checked_div(decay).unwrap_or(0))
+    }
+
+    /// Returns the rank of a touch for eviction: entries with a greater rank are evicted first.
+    pub(in crate::command) fn dispensable(self, touch: u32) -> u32 {
+        self.frequency(touch).map_or(!touch, |counter| COUNTER_MAX - counter)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::hash::scatter;
+
+    #[test]
+    fn touches_tell_the_second_of_the_last_use() {
+        let at = |seconds: u64| Uses::new(seconds * 1000, None);
+        let touch = at(1_700_000_000).again(at(5).first(), 7);
+        assert_eq!(at(1_700_000_042).idle_seconds(touch), Some(42));
+        assert_eq!(at(1_699_999_999).idle_seconds(touch), Some(0), "the clock went back");
+        assert!(at(0).dispensable(at(1).first()) > at(0).dispensable(at(2).first()), "the older one goes first");
+    }
+
+    /// The figures come from Redis' documentation of `lfu-log-factor`: the number of hits, and the approximate counter after them.
+    #[test]
+    fn the_counter_grows_as_the_logarithm_of_uses_and_shrinks_with_time() {
+        for (log_factor, hits, about) in
+            [(0, 100, 105), (1, 1000, 49), (10, 1000, 18), (10, 100_000, 142), (100, 100_000, 49)]
+        {
+            let uses = Uses::new(0, Some(Frequency { log_factor, decay_minutes: 1 }));
+            let counter =
+                uses.frequency((0..hits).fold(uses.first(), |touch, hit| uses.again(touch, scatter(hit)))).unwrap();
+            assert!(counter.abs_diff(about) <= 5 + about / 5, "factor {log_factor}, {hits} hits: {counter}");
+        }
+        let frequency = Some(Frequency { log_factor: 0, decay_minutes: 2 });
+        let touch = (0..20).fold(Uses::new(0, frequency).first(), |touch, _| Uses::new(0, frequency).again(touch, 0));
+        let after = |minutes: u64| Uses::new(minutes * 60_000, frequency).frequency(touch);
+        assert_eq!([after(0), after(1), after(10), after(100)], [Some(25), Some(25), Some(20), Some(0)]);
+    }
+}

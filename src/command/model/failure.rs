@@ -1,0 +1,114 @@
+//! The errors of commands, with the texts that clients know.
+
+use crate::base::Error;
+use crate::command::db::{EmptyReply, damaged};
+use std::borrow::Cow;
+
+/// Begins the error reply of a command whose store has failed.
+const STORE_PREFIX: &str = "ERR storage: ";
+
+/// Parts of the error replies that depend on the stored data, and not on the request alone.
+const OF_DATA: &[&str] = &[
+    "WRONGTYPE",
+    "BUSYKEY",
+    "BUSYGROUP",
+    "NOGROUP",
+    "INVALIDOBJ",
+    "no such key",
+    "key does not exist",
+    "requires the key to exist",
+    "ERR index out of range",
+    "value is not",
+    "would overflow",
+    "would produce NaN",
+    "resulting score",
+    "could not decode requested",
+    "can't be converted",
+    "exceeds maximum allowed size",
+    "smaller than",
+    "exhausted the last possible ID",
+];
+
+/// A command's error reply.
+#[derive(Clone, Debug)]
+pub enum Failure {
+    /// A fixed text, with its code.
+    Text(&'static str),
+    /// A formatted text, with its code.
+    Message(String),
+    /// The store failed.
+    Store(Error),
+    /// A blocking command found nothing, so its client may block.
+    Empty(EmptyReply),
+    /// The command accesses a key that it did not name, and whose lock the batch does not hold. Its changes are undone, and it runs again
+    /// in a batch with that lock: see [`Plan::widen`](crate::command::Plan::widen).
+    Unlocked,
+}
+
+impl Failure {
+    /// The key has another type than the command needs.
+    pub const WRONG_TYPE: Failure = Failure::Text("WRONGTYPE Operation against a key holding the wrong kind of value");
+    /// The options are invalid.
+    pub const SYNTAX: Failure = Failure::Text("ERR syntax error");
+    /// An argument or a value is not an integer.
+    pub const NOT_INTEGER: Failure = Failure::Text("ERR value is not an integer or out of range");
+    /// An argument or a value is not a number.
+    pub const NOT_FLOAT: Failure = Failure::Text("ERR value is not a valid float");
+    /// The key does not exist.
+    pub const NO_KEY: Failure = Failure::Text("ERR no such key");
+    /// The command needs memory, and the limit is reached.
+    pub const OUT_OF_MEMORY: Failure = Failure::Text("OOM command not allowed when used memory > 'maxmemory'.");
+    /// A restart would lose the written data.
+    pub const UNSAVED: Failure = Failure::Text(
+        "MISCONF a restart would lose what is written now: the server is about to end, or its last snapshot has failed, as its log \
+         says. BGSAVE tries again, and the setting stop-writes-on-bgsave-error lets writes go on",
+    );
+    /// The databases copy those of a master.
+    pub const READ_ONLY: Failure = Failure::Text("READONLY You can't write against a read only replica.");
+    /// Too few replicas follow closely (`min-replicas-to-write`).
+    pub const LACKS_REPLICAS: Failure = Failure::Text("NOREPLICAS Not enough good replicas to write.");
+    /// The command accesses a key that belongs to other databases.
+    pub const CROSS_SLOT: Failure = Failure::Text(
+        "CROSSSLOT Keys in request don't hash to the same slot: those that it reaches without naming them",
+    );
+    /// The command needs all keys of a node, but these databases have only some of them.
+    pub const ALL_SLOTS: Failure =
+        Failure::Text("ERR in a cluster this command is not for scripts: it concerns the keys of all slots");
+    /// There is no database with this number.
+    pub const DB_RANGE: Failure = Failure::Text("ERR DB index is out of range");
+
+    /// Returns the store's error, where no other failure is possible.
+    pub fn into_error(self) -> Error {
+        match self {
+            Failure::Store(error) => error,
+            other => damaged(&other.text()),
+        }
+    }
+
+    /// Returns the cause in the text of an error reply, if the store has failed. Scripts pass such a text on.
+    pub(in crate::command) fn store_cause(text: &str) -> Option<&str> {
+        text.strip_prefix(STORE_PREFIX)
+    }
+
+    /// Returns whether the request that got this error reply would succeed on other data.
+    pub(in crate::command) fn depends_on_data(text: &str) -> bool {
+        OF_DATA.iter().any(|part| text.contains(part))
+    }
+
+    /// Returns the text of the error reply.
+    pub fn text(&self) -> Cow<'_, str> {
+        match self {
+            Failure::Text(text) => Cow::Borrowed(text),
+            Failure::Message(text) => Cow::Borrowed(text),
+            Failure::Store(error) => Cow::Owned(format!("{STORE_PREFIX}{error}")),
+            Failure::Unlocked => Cow::Borrowed("ERR a key is in use"),
+            Failure::Empty(_) => Cow::Borrowed("ERR there is nothing to wait for here"),
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        Failure::Store(error)
+    }
+}

@@ -1,0 +1,102 @@
+//! The life of the command log of databases in memory: [`load`] at the start, [`begin`] for existing data, and [`rewrite`].
+//!
+//! The server and the simulator call them, one at a time. Clients may write meanwhile, except during a load.
+
+use super::dump;
+use crate::base::Result;
+use crate::command::db::DatabaseSnapshot;
+use crate::command::{Databases, Replayer};
+use crate::env::Env;
+use crate::persistence::append_only::{CommandLog, Files, Loaded, LogPaths};
+use std::path::Path;
+use std::sync::Arc;
+
+/// A time before every expiry. A base keeps expired keys: a replica that copies them later waits for their removal in the stream.
+const BASE_MS: u64 = 0;
+
+/// The result of a [`load`].
+#[derive(Debug)]
+pub struct LoadedLog {
+    /// The figures of its files.
+    pub files: Loaded,
+    /// Whether the log keeps no position in a replication stream until it is rewritten.
+    pub needs_rewrite: bool,
+}
+
+/// Loads the log at `paths` into empty databases, and attaches it for further commands. Returns `None` if there is no log.
+///
+/// The data gets the position in a replication stream that the log names. Clients must not write before that stream goes on.
+///
+/// # Errors
+/// As [`Files::load`] and [`CommandLog::open`].
+pub fn load<E: Env>(
+    env: &E,
+    databases: &Databases<E>,
+    paths: &LogPaths,
+    takes_torn: bool,
+) -> Result<Option<LoadedLog>> {
+    let files = Files::find(env, paths)?;
+    if files.is_empty() {
+        return Ok(None);
+    }
+    let mut replayer = Replayer::new(env.clone(), databases, env.wall().millis());
+    let loaded = files.load(env, paths, takes_torn, &mut replayer)?;
+    let annotated = replayer.into_position();
+    let needs_rewrite = annotated.is_replaced();
+    if let Some((history, position)) = annotated.finish() {
+        databases.write_records(&databases.stream().turn(), Some(&history), position)?;
+    }
+    let log = CommandLog::open(env.clone(), paths.clone(), files, &loaded)?;
+    databases.change_log(|current| *current = Some(Arc::new(log)));
+    Ok(Some(LoadedLog { files: loaded, needs_rewrite }))
+}
+
+/// Creates a log for databases that may hold data; returns its size in bytes. Its base is an RDB file if it `has_snapshot`.
+///
+/// # Errors
+/// The disk fails, and the databases have no log.
+pub fn begin<E: Env>(
+    env: &E,
+    databases: &Databases<E>,
+    paths: &LogPaths,
+    has_snapshot: bool,
+    is_dated: bool,
+) -> Result<u64> {
+    let (log, switched) = CommandLog::begin(env.clone(), paths.clone())?;
+    log.set_dated(is_dated);
+    let log = Arc::new(log);
+    let ((), snapshot) = databases.freeze_with_log(BASE_MS, |current| {
+        *current = Some(log.clone());
+        Ok(())
+    })?;
+    let written = write_base(env, &snapshot, &switched.base, has_snapshot);
+    let finished = written.and_then(|()| log.finish(switched, has_snapshot));
+    if finished.is_err() {
+        databases.change_log(|log| *log = None);
+    }
+    finished.map(|()| log.bytes())
+}
+
+/// Replaces the logged commands by the current data, if there is a log; returns its size in bytes.
+///
+/// # Errors
+/// The disk fails, and the log goes on with its files.
+pub fn rewrite<E: Env>(env: &E, databases: &Databases<E>, has_snapshot: bool) -> Result<u64> {
+    let Some(log) = databases.command_log() else { return Ok(0) };
+    let prepared = log.prepare()?;
+    let (switched, snapshot) = databases.freeze_with_log(BASE_MS, |_| log.switch(prepared))?;
+    if let Err(error) = write_base(env, &snapshot, &switched.base, has_snapshot) {
+        log.give_up(&switched);
+        return Err(error);
+    }
+    log.finish(switched, has_snapshot)?;
+    Ok(log.bytes())
+}
+
+fn write_base<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path, has_snapshot: bool) -> Result<()> {
+    if has_snapshot {
+        dump::save_front(env, snapshot, path).map(drop)
+    } else {
+        dump::save_commands(env, snapshot, path).map(drop)
+    }
+}

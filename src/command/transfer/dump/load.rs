@@ -1,0 +1,444 @@
+//! Loads all databases from a file. They replace the current ones only after the whole file was read.
+
+use super::ValueBuilder;
+use super::payload::refusal;
+use super::seen::SeenKeys;
+use super::tell_all;
+use crate::base::{Error, ErrorKind, Result};
+use crate::command::db::{Context, DatabaseSnapshot, Databases, Loading};
+use crate::command::model::format::key_hash;
+use crate::command::model::number::parse_integer;
+use crate::command::model::slot::{part_of, slot};
+use crate::env::{Disk, DiskFile, Env, OpenMode};
+use crate::persistence::rdb::{Input, open, read_beside, read_front, read_opened};
+use crate::persistence::value::{Content, Head, KeyUse, Piece, PieceError, PieceResult};
+use crate::planted;
+use crate::replication::{History, ReplicationId, StreamPosition};
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The size at which collected data is written to the store.
+const BATCH_BYTES: usize = if cfg!(test) { 1 << 10 } else { 4 << 20 };
+/// The same in a running cluster. A node applies a batch at once, and sends no heartbeats meanwhile.
+const REPLICATED_BATCH_BYTES: usize = 128 << 10;
+
+/// The least length of a file that is read on a thread of its own.
+const PARALLEL_BYTES_MIN: u64 = 1 << 20;
+
+/// The result of a load.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Loaded {
+    /// Keys of all databases.
+    pub keys: u64,
+    /// Expired keys that were skipped.
+    pub expired: u64,
+}
+
+/// Tells how the data of a load relates to a replication stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Origin {
+    /// It will belong to none.
+    Detached,
+    /// It goes on with the stream that the file names, if there is one.
+    File,
+    /// It comes from a master.
+    Master,
+}
+
+/// The state of a load.
+struct Loader<'d, E: Env> {
+    /// One for each group of slots, unless its keys are skipped. There is one group outside a cluster.
+    parts: Vec<Option<Loading<'d, E>>>,
+    /// The number of databases of each group.
+    count: usize,
+    origin: Origin,
+    now_ms: u64,
+    /// The current key, with its part and its database, unless it is skipped.
+    key: Option<(usize, usize, Vec<u8>, ValueBuilder)>,
+    /// The use of that key.
+    used: KeyUse,
+    /// Bytes since the last write, and the number at which the next one is due.
+    gathered: usize,
+    batch_bytes: usize,
+    loaded: Loaded,
+    /// The position in a replication stream that the file names, and the id of that stream.
+    position: StreamPosition,
+    stream: Option<ReplicationId>,
+    /// The number of keys of the current database, if the file says it.
+    keys: u64,
+    /// The keys so far, by database.
+    seen: BTreeMap<u64, SeenKeys>,
+    /// The number of keys that the file announces.
+    announced: u64,
+    /// The number of keys of groups that are skipped.
+    skipped: u64,
+    /// The libraries of a master, if there are several groups: they lie in none of them.
+    shared_libraries: Vec<Vec<u8>>,
+}
+
+/// Replaces all databases with the content of the RDB file at `path`. Calls `progress` with the bytes read so far, and the length of the
+/// file. The data gets the position in a stream that the file names. Then it keeps expired keys, which the stream has
+/// to remove. Clients must not write before that stream goes on.
+///
+/// # Errors
+/// [`ErrorKind::Persistence`](crate::ErrorKind::Persistence) with the offset of the error in the file; or the store or the device fails.
+/// The databases are then unchanged.
+pub fn load<E: Env>(
+    env: &E,
+    databases: &Databases<E>,
+    path: &Path,
+    context: Context,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Loaded> {
+    let mut loader = Loader { origin: Origin::File, ..Loader::begin([Some(databases)], context)? };
+    read_whole(env, &mut loader, path, progress)?;
+    if let Some(id) = loader.stream {
+        let master = databases.stream_history()?.and_then(|history| history.master);
+        let position = loader.position;
+        let loading = loader.parts[0].as_mut().expect("the only part stays");
+        loading.set_stream(databases.term(), position, History { master, ..History::new(id) });
+    }
+    let loaded = loader.loaded;
+    assert!(loader.finish_if(&|| true)?, "nothing speaks against it");
+    Ok(loaded)
+}
+
+/// The source of the data with which a cluster begins.
+#[derive(Clone, Copy)]
+pub enum Source<'s> {
+    /// An RDB file.
+    File(&'s Path),
+    /// The databases of a stopped server.
+    Databases(&'s DatabaseSnapshot),
+}
+
+/// Fills the empty databases of each group of slots. With several groups, only database 0 may have keys.
+///
+/// # Errors
+/// As [`load`]. Some groups may have the data by then, so the caller drops all of them.
+pub fn load_parts<'d, E: Env>(
+    env: &E,
+    groups: impl IntoIterator<Item = &'d Databases<E>>,
+    source: Source<'_>,
+    context: Context,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Loaded> {
+    load_from(groups, context, |loader| match source {
+        Source::File(path) => read_whole(env, loader, path, progress),
+        Source::Databases(snapshot) => tell_all(std::slice::from_ref(snapshot), loader, progress),
+    })
+}
+
+/// As [`load_parts`], with the keys that `read` passes on.
+pub(crate) fn load_from<'d, E: Env>(
+    groups: impl IntoIterator<Item = &'d Databases<E>>,
+    context: Context,
+    read: impl FnOnce(&mut dyn Content) -> Result<()>,
+) -> Result<Loaded> {
+    let mut loader = Loader::begin(groups.into_iter().map(Some), context)?;
+    read(&mut loader)?;
+    let loaded = loader.loaded;
+    assert!(loader.finish_if(&|| true)?, "nobody else uses them");
+    Ok(loaded)
+}
+
+/// As [`load`] for a server that has clients, so that the data belongs to no stream afterwards. It checks `still` once no other thread can
+/// change the databases. If that returns false, they stay unchanged, and the result is `None`.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_if<E: Env>(
+    env: &E,
+    databases: &Databases<E>,
+    path: &Path,
+    context: Context,
+    progress: &mut dyn FnMut(u64, u64),
+    still: &dyn Fn() -> bool,
+) -> Result<Option<Loaded>> {
+    reload_if(env, databases, path, context, false, progress, still)
+}
+
+/// As [`load_if`]. If the file `may_differ` from the current data, the command log takes no command until it is rewritten.
+///
+/// # Errors
+/// As [`load`].
+#[doc(hidden)]
+pub fn reload_if<E: Env>(
+    env: &E,
+    databases: &Databases<E>,
+    path: &Path,
+    context: Context,
+    may_differ: bool,
+    progress: &mut dyn FnMut(u64, u64),
+    still: &dyn Fn() -> bool,
+) -> Result<Option<Loaded>> {
+    let mut loader = Loader::begin([Some(databases)], context)?;
+    loader.parts.iter_mut().flatten().filter(|_| may_differ).for_each(Loading::expect_other_data);
+    read_whole(env, &mut loader, path, progress)?;
+    let loaded = loader.loaded;
+    Ok(loader.finish_if(still)?.then_some(loaded))
+}
+
+/// Reads a file beside the current databases.
+fn read_whole<E: Env>(
+    env: &E,
+    loader: &mut dyn Content,
+    path: &Path,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<()> {
+    let (file, end) = open(env, path)?;
+    if end < PARALLEL_BYTES_MIN {
+        read_opened(&file, path, end, loader, progress)?;
+        return Ok(());
+    }
+    let (name, done) = (path.to_path_buf(), Arc::new(AtomicU64::new(0)));
+    let noted = done.clone();
+    let read = move |content: &mut dyn Content| {
+        read_opened(&file, &name, end, content, &mut |read, _| noted.store(read, Ordering::Relaxed))
+    };
+    read_beside(env, path, read, loader, &mut || progress(done.load(Ordering::Relaxed), end))?;
+    progress(end, end);
+    Ok(())
+}
+
+/// Replaces all databases with the snapshot at the beginning of the file at `path`. Returns the offset of its end.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_front<E: Env>(env: &E, databases: &Databases<E>, path: &Path, context: Context) -> Result<u64> {
+    let opened = env.disk().open(path, OpenMode::Read).and_then(|file| Ok((file.len()?, file)));
+    let (end, file) = opened.map_err(|error| Error::io("read", path, error))?;
+    let read_at = |bytes: &mut [u8], at: u64| file.read_at(bytes, at);
+    let mut input = Input::new(path, 0, end, &read_at);
+    let mut loader = Loader::begin([Some(databases)], context)?;
+    read_front(&mut input, &mut loader)?;
+    loader.finish_if(&|| true)?;
+    Ok(input.offset())
+}
+
+/// A snapshot from a master that was read completely, and has not replaced the databases yet.
+pub struct Received<'d, E: Env>(Loader<'d, E>);
+
+/// Reads a snapshot beside the current databases of each group of slots; the keys of groups without databases are skipped. `read` passes it on,
+/// on a thread of its own, and `tick` is called every few thousand keys. Expired keys are kept, since the master removes them. Returns the
+/// result of `read` too.
+///
+/// A group whose leader changes meanwhile is skipped from then on.
+///
+/// # Errors
+/// As [`load`], or no group is left.
+pub fn receive<'d, E: Env, R: Send + 'static>(
+    env: &E,
+    groups: impl IntoIterator<Item = Option<&'d Databases<E>>>,
+    name: &Path,
+    read: impl FnOnce(&mut dyn Content) -> Result<R> + Send + 'static,
+    tick: &mut dyn FnMut(),
+) -> Result<(Received<'d, E>, R)> {
+    let mut loader = Loader { origin: Origin::Master, ..Loader::begin(groups, Context { now_ms: 0, seed: 0 })? };
+    let read = read_beside(env, name, read, &mut loader, tick)?;
+    Ok((Received(loader), read))
+}
+
+impl<E: Env> Received<'_, E> {
+    /// Returns the number of keys that were loaded, that the snapshot has, and that the master has announced.
+    pub fn keys(&self) -> [u64; 3] {
+        [self.0.loaded.keys, self.0.loaded.keys + self.0.skipped, self.0.announced]
+    }
+
+    /// Returns the libraries of functions, if there are several groups. Otherwise they are part of the databases.
+    pub fn shared_libraries(&self) -> Option<&[Vec<u8>]> {
+        (self.0.parts.len() > 1).then_some(&self.0.shared_libraries)
+    }
+
+    /// Replaces the databases of a group, unless `term` is over. `offset` is the position of the data in the stream of `history`. Returns
+    /// whether it did.
+    ///
+    /// # Errors
+    /// The store fails. The databases are then unchanged.
+    pub fn finish(&mut self, group: usize, term: u64, offset: u64, history: History) -> Result<bool> {
+        let Some(mut loading) = self.0.parts[group].take() else { return Ok(false) };
+        loading.set_stream(term, StreamPosition { offset, ..self.0.position }, history);
+        match loading.finish_if(&|| true) {
+            Err(error) if *error.kind() == ErrorKind::NotLeader => Ok(false),
+            finished => finished,
+        }
+    }
+}
+
+impl<'d, E: Env> Loader<'d, E> {
+    fn begin(groups: impl IntoIterator<Item = Option<&'d Databases<E>>>, context: Context) -> Result<Loader<'d, E>> {
+        let begin = |databases: Option<&'d Databases<E>>| databases.map(|of| of.begin_loading(context)).transpose();
+        let parts: Vec<_> = groups.into_iter().map(begin).collect::<Result<_>>()?;
+        let is_replicated = parts.iter().flatten().any(Loading::is_replicated);
+        Ok(Loader {
+            batch_bytes: if is_replicated { REPLICATED_BATCH_BYTES } else { BATCH_BYTES },
+            count: parts.iter().flatten().next().map_or(0, Loading::count),
+            parts,
+            origin: Origin::Detached,
+            now_ms: context.now_ms,
+            key: None,
+            used: KeyUse::default(),
+            gathered: 0,
+            loaded: Loaded::default(),
+            position: StreamPosition::default(),
+            stream: None,
+            keys: 0,
+            seen: BTreeMap::new(),
+            announced: 0,
+            skipped: 0,
+            shared_libraries: Vec::new(),
+        })
+    }
+
+    /// Replaces the databases, if `still` returns true. Returns whether it did.
+    fn finish_if(self, still: &dyn Fn() -> bool) -> Result<bool> {
+        self.parts.into_iter().flatten().try_fold(true, |all, part| Ok(part.finish_if(still)? && all))
+    }
+
+    /// Works on a part, unless it is skipped. If another node leads its group now, the load goes on with the other parts.
+    fn with_part<R: Default>(
+        &mut self,
+        part: usize,
+        work: impl FnOnce(&mut Loading<'d, E>) -> Result<R, PieceError>,
+    ) -> Result<R, PieceError> {
+        let Some(loading) = &mut self.parts[part] else { return Ok(R::default()) };
+        match work(loading) {
+            Err(PieceError::Failed(error))
+                if *error.kind() == ErrorKind::NotLeader && self.parts.iter().flatten().count() > 1 =>
+            {
+                self.parts[part] = None;
+                Ok(R::default())
+            }
+            done => done,
+        }
+    }
+
+    /// Writes the collected data once it is large enough.
+    fn settle(&mut self) -> PieceResult {
+        if self.gathered < self.batch_bytes {
+            return Ok(());
+        }
+        self.gathered = 0;
+        (0..self.parts.len()).try_for_each(|part| self.with_part(part, |loading| Ok(loading.write()?)))
+    }
+}
+
+/// Returns the name in the first line of a library: `#!lua name=..`.
+pub(in crate::command) fn library_name(code: &[u8]) -> Option<&[u8]> {
+    let line = code.strip_prefix(b"#!")?.split(|&byte| byte == b'\n').next()?;
+    line.split(|&byte| byte == b' ').find_map(|word| word.strip_prefix(b"name=")).filter(|name| !name.is_empty())
+}
+
+impl<E: Env> Loader<'_, E> {
+    /// Returns whether a planted bug is switched on.
+    #[inline(always)]
+    fn planted(&self, name: &'static str) -> bool {
+        E::HAS_PLANTED_BUGS && self.parts.iter().flatten().any(|part| part.planted(name))
+    }
+}
+
+impl<E: Env> Content for Loader<'_, E> {
+    fn about(&mut self, name: &[u8], value: &[u8]) -> PieceResult {
+        let number = || parse_integer(value).and_then(|number| u64::try_from(number).ok());
+        match name {
+            // It is -1 if the stream begins with a SELECT.
+            b"repl-stream-db" => self.position.database = number().and_then(|db| u32::try_from(db).ok()).unwrap_or(0),
+            b"repl-offset" => self.position.offset = number().unwrap_or(0),
+            b"repl-id" => self.stream = ReplicationId::parse(value),
+            _ => {}
+        }
+        planted!(self, "repl_stream_db_lost" => self.position.database = 0);
+        if self.origin == Origin::File && self.stream.is_some() {
+            self.now_ms = 0;
+            self.parts.iter_mut().flatten().for_each(Loading::keep_expired);
+        }
+        Ok(())
+    }
+
+    fn library(&mut self, code: &[u8]) -> PieceResult {
+        let name = library_name(code).ok_or_else(|| PieceError::Wrong("a library of functions has no name".into()))?;
+        if self.origin == Origin::Master && self.parts.len() > 1 {
+            self.shared_libraries.push(code.to_vec());
+            return Ok(());
+        }
+        if self.with_part(0, |loading| Ok(loading.add_library(name, code)))? {
+            return Ok(());
+        }
+        Err(PieceError::Wrong(format!("the library of functions {:?} is there twice", String::from_utf8_lossy(name))))
+    }
+
+    fn database(&mut self, db: u64) -> PieceResult {
+        self.keys = 0;
+        let count = self.count;
+        if db < count as u64 || self.parts.len() > 1 {
+            return Ok(());
+        }
+        Err(PieceError::Wrong(format!("database {db}, and there are {count}; the setting `databases` makes more")))
+    }
+
+    fn size(&mut self, db: u64, keys: u64) {
+        self.announced += keys;
+        self.keys = keys;
+        self.seen.entry(db).or_insert_with(|| SeenKeys::expecting(keys));
+    }
+
+    fn key_use(&mut self, used: KeyUse) {
+        self.used = used;
+    }
+
+    fn key(&mut self, head: Head<'_>) -> PieceResult {
+        if head.expiry.is_some_and(|expiry| expiry <= self.now_ms) {
+            self.loaded.expired += 1;
+            return Ok(());
+        }
+        let part = if self.parts.len() == 1 { 0 } else { part_of(slot(head.key), self.parts.len()) };
+        let db = head.db as usize;
+        if db >= self.count {
+            let keys = match self.keys {
+                0 => "keys".to_owned(),
+                1 => "1 key".to_owned(),
+                keys => format!("{keys} keys"),
+            };
+            return Err(PieceError::Wrong(format!(
+                "database {db} has {keys}, and a cluster has database 0 alone, unless it has --cluster-groups 1"
+            )));
+        }
+        if self.parts[part].is_none() {
+            self.skipped += 1;
+            return Ok(());
+        }
+        let seen = self.seen.entry(head.db).or_insert_with(|| SeenKeys::expecting(0));
+        let exists = |loading: &mut Loading<'_, E>| Ok(loading.ctx(db).header(head.key).map_err(refusal)?.is_some());
+        if seen.add(key_hash(head.key)) && self.with_part(part, exists)? {
+            return Err(PieceError::Wrong(format!("key {:?} is there twice", String::from_utf8_lossy(head.key))));
+        }
+        self.gathered += head.key.len() + 16;
+        self.key = Some((part, db, head.key.to_vec(), ValueBuilder::new(head.kind, head.expiry)));
+        Ok(())
+    }
+
+    fn piece(&mut self, piece: Piece<'_>) -> PieceResult {
+        if !self.key.as_mut().is_some_and(|(.., taker)| taker.gather(piece)) {
+            return Ok(());
+        }
+        let Some((part, db, key, mut taker)) = self.key.take() else { return Ok(()) };
+        self.gathered += taker.gathered();
+        self.with_part(part, |loading| taker.put(&mut loading.ctx(db), &key).map_err(refusal))?;
+        self.key = self.parts[part].is_some().then_some((part, db, key, taker));
+        self.settle()
+    }
+
+    fn end_key(&mut self) -> PieceResult {
+        let KeyUse { idle_seconds, frequency } = std::mem::take(&mut self.used);
+        let Some((part, db, key, taker)) = self.key.take() else { return Ok(()) };
+        self.gathered += taker.gathered();
+        let exists = self.with_part(part, |loading| {
+            let ctx = &mut loading.ctx(db);
+            ctx.set_use(&key, idle_seconds, frequency).and_then(|()| taker.end(ctx, &key)).map_err(refusal)
+        })?;
+        self.loaded.keys += u64::from(exists);
+        self.settle()
+    }
+}

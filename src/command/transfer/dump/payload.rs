@@ -1,0 +1,200 @@
+//! `DUMP` and `RESTORE`: a value as bytes, in the format of the Redis family.
+//!
+//! Source: `cluster.c` of Redis 7.0, for the order of checks and the error texts.
+
+use super::{Receiver, ValueBuilder, tell};
+use crate::base::{ErrorKind, Result};
+use crate::command::db::{Class, Ctx, damaged};
+use crate::command::model::number::parse_integer;
+use crate::command::registry::{DENYOOM, GENERIC, Keys, READONLY, WRITE, acl};
+use crate::command::transfer::propagation::words;
+use crate::command::types::hash;
+use crate::command::{Command, Failure, Outcome};
+use crate::persistence::rdb::{self, format::VERSION_CHECKED};
+use crate::persistence::value::{Piece, PieceError, Shape};
+use crate::resp::Encoder;
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("dump", dump, "key", Keys::FIRST, READONLY)
+        .docs(GENERIC, "2.6.0", "O(bytes of the value)", "Serializes a key's value for RESTORE.")
+        .key_flags(&["RO access"]).tips(&["nondeterministic_output"]),
+    Command::new("restore", restore, "key ttl:integer serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds:integer] [FREQ frequency:integer]", Keys::FIRST, WRITE | DENYOOM)
+        .docs(GENERIC, "2.6.0", "O(bytes of the value)", "Creates a key from the output of DUMP.")
+        .categories(acl::DANGEROUS | acl::KEYSPACE).key_flags(&["OW update"]),
+];
+
+/// A value that is being converted to a payload.
+#[derive(Default)]
+struct Payload {
+    out: Vec<u8>,
+    body: Option<rdb::Body>,
+}
+
+impl Receiver for Payload {
+    fn begin(&mut self, shape: Shape) {
+        self.body = Some(rdb::Body::of_payload(&mut self.out, shape));
+    }
+
+    fn piece(&mut self, piece: Piece<'_>) -> Result<()> {
+        self.body.iter_mut().for_each(|body| body.piece(&mut self.out, piece));
+        Ok(())
+    }
+}
+
+/// Returns the payload of a key; `None` if there is no such key.
+fn payload_of(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
+    let Some(header) = ctx.header(key)? else { return Ok(None) };
+    let mut payload = Payload::default();
+    tell(ctx, key, header.kind, &mut payload)?;
+    // Without a body, the last fields of the hash have just expired.
+    let Some(body) = payload.body else { return Ok(None) };
+    if !body.end(&mut payload.out) {
+        return Err(damaged("a value has other elements than it counts").into());
+    }
+    rdb::end_payload(&mut payload.out);
+    Ok(Some(payload.out))
+}
+
+fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    match payload_of(ctx, args[1])? {
+        Some(payload) => out.bulk(&payload),
+        None => out.null(),
+    }
+    Ok(())
+}
+
+/// Options of `RESTORE`.
+#[derive(Default)]
+struct Options {
+    replace: bool,
+    absolute: bool,
+    idle_seconds: Option<u32>,
+    frequency: Option<u8>,
+}
+
+impl Options {
+    fn parse(args: &[&[u8]]) -> Result<Options, Failure> {
+        let mut options = Options::default();
+        let mut rest = args;
+        while let [name, tail @ ..] = rest {
+            rest = tail;
+            match (name.to_ascii_lowercase().as_slice(), tail) {
+                (b"replace", _) => options.replace = true,
+                (b"absttl", _) => options.absolute = true,
+                (b"idletime", [seconds, tail @ ..]) if options.frequency.is_none() => {
+                    let seconds = u64::try_from(parse_integer(seconds).ok_or(Failure::NOT_INTEGER)?);
+                    let seconds = seconds.map_err(|_| Failure::Text("ERR Invalid IDLETIME value, must be >= 0"))?;
+                    options.idle_seconds = Some(u32::try_from(seconds).unwrap_or(u32::MAX));
+                    rest = tail;
+                }
+                (b"freq", [count, tail @ ..]) if options.idle_seconds.is_none() => {
+                    let count = u8::try_from(parse_integer(count).ok_or(Failure::NOT_INTEGER)?);
+                    let count = count.map_err(|_| Failure::Text("ERR Invalid FREQ value, must be >= 0 and <= 255"))?;
+                    options.frequency = Some(count);
+                    rest = tail;
+                }
+                _ => return Err(Failure::SYNTAX),
+            }
+        }
+        Ok(options)
+    }
+}
+
+fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (key, payload) = (args[1], args[3]);
+    let options = Options::parse(&args[4..])?;
+    let exists = ctx.header(key)?.is_some();
+    if exists && !options.replace {
+        return Err(Failure::Text("BUSYKEY Target key name already exists."));
+    }
+    let ttl = parse_integer(args[2]).ok_or(Failure::NOT_INTEGER)?;
+    let ttl = u64::try_from(ttl).map_err(|_| Failure::Text("ERR Invalid TTL value, must be >= 0"))?;
+    if !rdb::is_whole(payload) {
+        return Err(Failure::Text("ERR DUMP payload version or checksum are wrong"));
+    }
+    let expiry = match ttl {
+        0 => None,
+        ttl if options.absolute => Some(ttl),
+        ttl => Some(ctx.now_ms.saturating_add(ttl)),
+    };
+    if exists {
+        ctx.remove(key)?;
+    }
+    let is_gone = expiry.is_some_and(|expiry| expiry <= ctx.now_ms);
+    if !take(ctx, key, payload, expiry.filter(|_| !is_gone))? {
+        return Err(BAD_DATA);
+    }
+    if is_gone {
+        ctx.remove(key)?;
+        if exists {
+            ctx.note(key, Class::Generic, "del");
+        }
+        ctx.instead(&[b"DEL", key]);
+    } else {
+        if ctx.is_logged() {
+            log_restored(ctx, key, payload, expiry, &options)?;
+        }
+        ctx.set_use(key, options.idle_seconds, options.frequency)?;
+        ctx.note(key, Class::Generic, "restore");
+    }
+    out.ok();
+    Ok(())
+}
+
+/// Logs a restored key in a form that every replica reads. Each server refuses the payloads of some others.
+fn log_restored(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>, options: &Options) -> Outcome {
+    let at = expiry.unwrap_or(0).to_string();
+    let log = |ctx: &mut Ctx<'_>, payload: &[u8]| {
+        let idle = options.idle_seconds.map(|seconds| ("IDLETIME", seconds.to_string()));
+        let used = idle.or(options.frequency.map(|count| ("FREQ", count.to_string())));
+        let used = used.iter().flat_map(|(name, number)| [name.as_bytes(), number.as_bytes()]);
+        ctx.instead(&words(b"RESTORE", key, [at.as_bytes(), payload, b"REPLACE", b"ABSTTL"].into_iter().chain(used)));
+    };
+    if rdb::payload_version(payload) == Some(VERSION_CHECKED) {
+        log(ctx, payload);
+        return Ok(());
+    }
+    if ctx.header(key)?.is_none_or(|header| header.fields.is_none()) {
+        if let Some(payload) = payload_of(ctx, key)? {
+            log(ctx, &payload);
+        }
+        return Ok(());
+    }
+    // No payload with expiring fields suits both Redis and Valkey.
+    ctx.instead(&[b"DEL", key]);
+    hash::log_fields(ctx, key)?;
+    if expiry.is_some() {
+        ctx.instead(&[b"PEXPIREAT", key, at.as_bytes()]);
+    }
+    Ok(())
+}
+
+const BAD_DATA: Failure = Failure::Text("ERR Bad data format");
+
+/// Creates a key from a payload. Returns whether the value has any content.
+fn take(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>) -> Result<bool, Failure> {
+    let mut taker = ValueBuilder::new(rdb::payload_kind(payload).ok_or(BAD_DATA)?, expiry);
+    let read = rdb::read_payload(payload, &mut |piece| {
+        if taker.gather(piece) {
+            taker.put(ctx, key).map_err(refusal)?;
+        }
+        Ok(())
+    });
+    match read {
+        Err(error) if matches!(error.kind(), ErrorKind::Persistence { .. }) => Err(BAD_DATA),
+        read => read.map_err(Failure::from),
+    }?;
+    taker.end(ctx, key).map_err(|failure| match failure {
+        Failure::Text(_) => BAD_DATA,
+        failure => failure,
+    })
+}
+
+/// Converts the failure into an error for the reader of a file.
+pub(super) fn refusal(failure: Failure) -> PieceError {
+    match failure {
+        Failure::Store(error) => PieceError::Failed(error),
+        failure => PieceError::Wrong(failure.text().into_owned()),
+    }
+}

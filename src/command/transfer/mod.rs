@@ -1,0 +1,14 @@
+//! Moves data into the databases and out of them.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`dump`] | exports and imports values and whole databases |
+//! | [`replica`] | loads the snapshot of a master, and applies its stream |
+//! | [`append_only`] | loads, begins and rewrites the command log of databases in memory |
+//! | [`replay`] | runs the commands of a log |
+
+pub mod append_only;
+pub mod dump;
+pub(super) mod propagation;
+pub(super) mod replay;
+pub mod replica;

@@ -1,0 +1,138 @@
+//! [`Replayer`]: runs the commands of a log on databases, as if no time passed.
+//!
+//! One thread calls it at startup, before the first client connects. Nothing expires during a load, since the log itself removes expired
+//! keys. Keys that have expired since are removed at their next access. So each command finds the same data as when it was logged.
+//!
+//! A command that this server does not know, or cannot parse, ends the load.
+
+use super::{dump, propagation};
+use crate::base::Result;
+use crate::command::db::{Context, Databases, Executed, Plan, put_functions};
+use crate::command::model::number::parse_integer;
+use crate::command::registry::{Registered, Registry};
+use crate::command::{COMMANDS, CommandFn, Failure};
+use crate::env::Env;
+use crate::lsm::WriteBatch;
+use crate::persistence::append_only::Replay;
+use crate::replication::AnnotatedPosition;
+use crate::resp::{Encoder, Protocol};
+use std::path::Path;
+
+/// A time before every expiry.
+const NEVER: Context = Context { now_ms: 0, seed: 0 };
+
+/// Runs logged commands; see the module.
+pub struct Replayer<'d, E: Env> {
+    env: E,
+    databases: &'d Databases<E>,
+    commands: Registry<CommandFn>,
+    plan: Plan,
+    replies: Encoder,
+    db: usize,
+    now_ms: u64,
+    annotated: AnnotatedPosition,
+    /// Whether the current batch has other commands than `SELECT`.
+    has_data: bool,
+}
+
+impl<'d, E: Env> Replayer<'d, E> {
+    /// Replays into `databases`. Logs of other programs may have times relative to now; `now_ms` is that time.
+    pub fn new(env: E, databases: &'d Databases<E>, now_ms: u64) -> Replayer<'d, E> {
+        // Loaded keys count as used at this time.
+        databases.begin_uses(now_ms);
+        let (commands, replies) = (Registry::new(COMMANDS), Encoder::new(Protocol::Resp2));
+        let annotated = AnnotatedPosition::default();
+        Replayer { env, databases, commands, plan: Plan::new(), replies, db: 0, now_ms, annotated, has_data: false }
+    }
+
+    /// Returns the annotations of the loaded log about a replication stream.
+    pub(in crate::command) fn into_position(self) -> AnnotatedPosition {
+        self.annotated
+    }
+
+    fn select(&mut self, args: &[&[u8]]) -> Result<(), String> {
+        let number =
+            args.get(1).and_then(|number| parse_integer(number)).and_then(|number| usize::try_from(number).ok());
+        let count = self.databases.count();
+        self.db = number.filter(|&number| number < count).ok_or_else(|| {
+            let wanted = args.get(1).map(|number| String::from_utf8_lossy(number)).unwrap_or_default();
+            format!("database {wanted} is selected, and there are {count}; the setting databases makes more")
+        })?;
+        Ok(())
+    }
+}
+
+impl<E: Env> Replayer<'_, E> {
+    /// Changes the libraries of functions. They are loaded at the end.
+    fn function(&self, args: &[&[u8]]) -> Result<(), String> {
+        let mut writes = WriteBatch::new();
+        put_functions(&mut writes, args)?;
+        self.databases.store().write(&mut writes).map(drop).map_err(|error| error.to_string())
+    }
+}
+
+/// Finds the command of a request.
+fn find<'c>(commands: &'c Registry<CommandFn>, args: &[&[u8]]) -> Result<&'c Registered<CommandFn>, String> {
+    let command = commands.get(args[0]).filter(|command| {
+        command.subcommands.is_empty() || args.get(1).is_none_or(|name| command.subcommand(name).is_some())
+    });
+    let name = args.iter().take(2).map(|word| String::from_utf8_lossy(word));
+    let command = command.ok_or_else(|| format!("unknown command '{}'", name.collect::<Vec<_>>().join(" ")))?;
+    command.called(args).map_err(|error| String::from_utf8_lossy(&error).into_owned())
+}
+
+/// Judges the error `reply` of a logged command. Redis loads a log in which a command does not fit the data, so that is only a warning.
+fn failed(name: &str, reply: &[u8]) -> Result<(), String> {
+    let reply = String::from_utf8_lossy(reply);
+    let error = reply.trim_start_matches('-').trim_end();
+    if !Failure::depends_on_data(error) {
+        return Err(format!("'{name}' cannot be applied: {error}"));
+    }
+    tracing::warn!("'{name}' in the command log does not fit the data, and has no effect: {error}");
+    Ok(())
+}
+
+impl<E: Env> Replay for Replayer<'_, E> {
+    fn snapshot(&mut self, path: &Path) -> Result<u64> {
+        dump::load_front(&self.env, self.databases, path, NEVER)
+    }
+
+    fn remark(&mut self, line: &[u8]) {
+        self.annotated.annotate(line);
+    }
+
+    fn end_batch(&mut self) {
+        self.annotated.end_batch(std::mem::take(&mut self.has_data));
+    }
+
+    fn command(&mut self, args: &[&[u8]]) -> Result<(), String> {
+        if args[0].eq_ignore_ascii_case(b"select") {
+            return self.select(args);
+        }
+        self.has_data = true;
+        if args[0].eq_ignore_ascii_case(b"function") {
+            return self.function(args);
+        }
+        let named = find(&self.commands, args)?;
+        let lasting = propagation::request(named.name, args, self.now_ms);
+        let lasting: Option<Vec<&[u8]>> = lasting.as_ref().map(|args| args.iter().map(|arg| &arg[..]).collect());
+        let args = lasting.as_deref().unwrap_or(args);
+        let command = find(&self.commands, args)?;
+        self.plan.clear();
+        self.plan.add(command, args);
+        loop {
+            self.replies.clear(0);
+            let mut batch = self.databases.begin(&mut self.plan, NEVER);
+            batch.admit_all();
+            let came = batch.execute(self.db, command.run, command, args, &mut self.replies);
+            if self.replies.bytes().starts_with(b"-") {
+                return failed(command.name, self.replies.bytes());
+            }
+            if came != Executed::Unlocked {
+                return batch.commit().map(drop).map_err(|failure| failure.error().to_string());
+            }
+            drop(batch);
+            self.plan.widen();
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! [`StreamApplier`]: parses the stream of a master, and passes each command to the [`Follower`] of its target.
+//!
+//! The stream begins at the earliest position of all targets. A target that is ahead skips the commands before its own position.
+//!
+//! **With several groups of slots** a command goes to the group of its keys, and a transaction is whole within each group:
+//!
+//! | command | goes to |
+//! |---|---|
+//! | `MSET`, `MSETNX`, `MSETEX`, `DEL`, `UNLINK` | each group, with its own keys |
+//! | `FLUSHALL`, `FLUSHDB` | each group |
+//! | `PUBLISH`, `FUNCTION` | the caller that has group 0 |
+//! | `SPUBLISH` | the caller that has the group of the channel |
+//! | others with keys of several groups, data of other databases than 0, `MOVE`, `SWAPDB` | none: the stream stops there |
+
+use super::{TakeOther, Target};
+use crate::base::{Error, ErrorKind, Result};
+use crate::command::Plan;
+use crate::command::db::{Diverged, FindCommand, Follower};
+use crate::command::model::number::parse_integer;
+use crate::command::model::slot::{part_of, slot};
+use crate::command::registry::Spec;
+use crate::command::types::string;
+use crate::env::Env;
+use crate::resp::{Limits, Parser};
+
+/// The most commands and bytes of a batch. A transaction may exceed them.
+const BATCH_COMMANDS_MAX: u64 = 4096;
+const BATCH_BYTES_MAX: usize = 1 << 20;
+/// The longest command, and its longest argument.
+const COMMAND_BYTES_MAX: usize = 3 << 30;
+
+const ONE_GROUP: &str = "--cluster-groups 1 makes a cluster that takes it";
+
+/// Applies a stream to the targets of a connection; see the module.
+pub struct StreamApplier<'d, E: Env> {
+    parser: Parser,
+    commands_max: usize,
+    router: Router<'d, E>,
+}
+
+/// Passes commands to the followers of their groups.
+struct Router<'d, E: Env> {
+    /// By group: its follower, and the offset of its data when the connection began.
+    followers: Vec<Option<(Follower<'d, E>, u64)>>,
+    find: FindCommand,
+    /// The offset behind the commands that were taken before.
+    offset: u64,
+    /// With several groups: the database that the stream has selected, and whether it is within a transaction.
+    database: u32,
+    is_in_transaction: bool,
+}
+
+/// The result of a batch.
+#[derive(Debug, Default)]
+pub struct Applied {
+    /// For each target, the command that has failed. Such a target has nothing of the batch, so the connection has to end.
+    pub diverged: Vec<Diverged>,
+    /// Whether libraries of functions have changed.
+    pub changes_functions: bool,
+}
+
+impl<'d, E: Env> StreamApplier<'d, E> {
+    /// Applies a stream to `targets`, which are among so many `groups` of slots, from their earliest position on. `find` returns the
+    /// functions of commands.
+    ///
+    /// # Errors
+    /// The store fails, or a target has no position.
+    pub fn new(env: &E, groups: usize, targets: &[Target<'d, E>], find: FindCommand) -> Result<StreamApplier<'d, E>> {
+        let followers = (0..groups).map(|_| None).collect();
+        let mut router = Router { followers, find, offset: u64::MAX, database: 0, is_in_transaction: false };
+        for Target { group, databases, term } in targets {
+            let state = databases.stream_state()?;
+            let (position, _) = state.ok_or_else(|| Error::invalid_argument("the data was replaced meanwhile"))?;
+            let follower = Follower::new(env.clone(), databases, *term, position.database, find);
+            router.followers[*group] = Some((follower, position.offset));
+            if position.offset < router.offset {
+                (router.offset, router.database) = (position.offset, position.database);
+            }
+        }
+        let parser = Parser::new(Limits { bulk_bytes_max: COMMAND_BYTES_MAX as i64, ..Limits::default() });
+        let commands_max = env.limit("repl_batch_commands", BATCH_COMMANDS_MAX) as usize;
+        Ok(StreamApplier { parser, commands_max, router })
+    }
+
+    /// Returns the offset behind the commands that were taken.
+    pub fn offset(&self) -> u64 {
+        self.router.offset
+    }
+
+    /// Returns whether the terms of all targets are over.
+    pub fn is_over(&self) -> bool {
+        self.router.followers.iter().all(Option::is_none)
+    }
+
+    /// Takes whole commands from the front of `buffer`, at most those of a batch. Returns false if it needs more bytes. Commands that are
+    /// not about data go to `other`.
+    ///
+    /// # Errors
+    /// A command is malformed or cannot be applied. The text names it, and the way out.
+    pub fn take(&mut self, buffer: &mut Vec<u8>, other: &mut TakeOther<'_>) -> Result<bool, String> {
+        let (router, parser) = (&mut self.router, &mut self.parser);
+        let offset = router.offset;
+        // Stop at the position of the next target that is ahead, so that it gets all commands of a call or none.
+        let ahead = router.followers.iter().flatten().filter(|(_, from)| *from > offset).map(|(_, from)| from - offset);
+        let stop = ahead.min().and_then(|bytes| usize::try_from(bytes).ok()).filter(|bytes| *bytes <= buffer.len());
+        let end = stop.unwrap_or(buffer.len());
+        let parsed = parser.parse(&mut buffer[..end], self.commands_max, BATCH_BYTES_MAX);
+        parsed.map_err(|(_, error)| format!("behind offset {offset}: {error}"))?;
+        let mut args = Vec::new();
+        for number in 0..parser.len() {
+            args.clear();
+            args.extend(parser.request(number, buffer).iter());
+            let taken = router.take(&args, other);
+            taken.map_err(|why| format!("a command behind offset {offset} cannot be applied: {why}"))?;
+        }
+        let consumed = parser.consume();
+        router.begun().for_each(|follower| follower.relay(&buffer[..consumed]));
+        buffer.drain(..consumed);
+        router.offset += consumed as u64;
+        match consumed {
+            0 if stop.is_some() => Err(format!("no command ends at offset {}, where data stands", offset + end as u64)),
+            0 if end > COMMAND_BYTES_MAX => {
+                Err(format!("the command behind offset {offset} is longer than {COMMAND_BYTES_MAX} bytes"))
+            }
+            _ => Ok(consumed > 0),
+        }
+    }
+
+    /// Returns whether a batch may end here: the stream is not within a transaction.
+    pub fn may_commit(&self) -> bool {
+        let router = &self.router;
+        !router.is_in_transaction && router.followers.iter().flatten().all(|(follower, _)| follower.may_commit())
+    }
+
+    /// Writes one batch with the new position to each target. Calls `tell` with its group and its changes, under its locks. A target whose
+    /// term is over gets no further commands.
+    ///
+    /// # Errors
+    /// The store fails. Each target has its whole batch or nothing of it.
+    pub fn commit(&mut self, tell: &mut dyn FnMut(usize, &Plan)) -> Result<Applied> {
+        let Router { followers, offset, database, .. } = &mut self.router;
+        let (is_divided, mut applied) = (followers.len() > 1, Applied::default());
+        for (group, target) in followers.iter_mut().enumerate() {
+            let Some((follower, _)) = target.as_mut().filter(|(_, from)| from < offset) else { continue };
+            if is_divided {
+                follower.select(*database);
+            }
+            applied.changes_functions |= follower.changes_functions();
+            match follower.commit(*offset, &mut |plan| tell(group, plan)) {
+                Ok(Some(diverged)) => applied.diverged.extend(diverged),
+                Err(error) if *error.kind() != ErrorKind::NotLeader => return Err(error),
+                _ => *target = None,
+            }
+        }
+        Ok(applied)
+    }
+}
+
+impl<'d, E: Env> Router<'d, E> {
+    /// Lists the followers whose positions the stream has reached.
+    fn begun(&mut self) -> impl Iterator<Item = &mut Follower<'d, E>> {
+        let offset = self.offset;
+        self.followers.iter_mut().flatten().filter(move |(_, from)| *from <= offset).map(|(follower, _)| follower)
+    }
+
+    /// Returns the follower of a group, if the stream has reached its position.
+    fn follower(&mut self, group: usize) -> Option<&mut Follower<'d, E>> {
+        let (follower, from) = self.followers[group].as_mut()?;
+        (*from <= self.offset).then_some(follower)
+    }
+
+    fn group_of(&self, key: &[u8]) -> usize {
+        part_of(slot(key), self.followers.len())
+    }
+
+    fn take(&mut self, args: &[&[u8]], other: &mut TakeOther<'_>) -> Result<(), String> {
+        if self.followers.len() == 1 {
+            let is_taken = self.follower(0).map_or(Ok(true), |follower| follower.take(args))?;
+            return if is_taken { Ok(()) } else { other(args) };
+        }
+        let is = |name: &str| args[0].eq_ignore_ascii_case(name.as_bytes());
+        if is("multi") || is("exec") {
+            self.is_in_transaction = is("multi");
+        } else if is("select") {
+            let number = args.get(1).and_then(|number| u32::try_from(parse_integer(number)?).ok());
+            self.database = number.ok_or("malformed command 'select'")?;
+        } else if is("publish") || is("spublish") || is("function") {
+            let group = args.get(1).filter(|_| is("spublish")).map_or(0, |channel| self.group_of(channel));
+            return if self.follower(group).is_some() { other(args) } else { Ok(()) };
+        } else {
+            return match (self.find)(args) {
+                Some((_, spec)) => self.divide(spec, args),
+                None => other(args),
+            };
+        }
+        Ok(())
+    }
+
+    /// Passes a data command to the groups of its keys.
+    fn divide(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<(), String> {
+        let (name, mut groups) = (spec.name, Vec::new());
+        spec.key_positions(args, &mut |at| groups.push(self.group_of(args[at])));
+        groups.sort_unstable();
+        groups.dedup();
+        match (name, self.database, &groups[..]) {
+            ("flushall", ..) | ("flushdb", 0, _) => (0..self.followers.len()).try_for_each(|to| self.give(to, args)),
+            ("flushdb", ..) => Ok(()),
+            (_, 1.., _) | ("move" | "swapdb", ..) => {
+                Err(format!("'{name}' uses another database than 0, which alone a cluster has; {ONE_GROUP}"))
+            }
+            (_, _, [group]) => self.give(*group, args),
+            ("mset" | "msetnx", ..) => groups.iter().try_for_each(|to| self.give_own(*to, b"MSET", &args[1..], 2)),
+            ("msetex", _, [_, ..]) => groups.iter().try_for_each(|to| self.give_own_expiring(*to, args)),
+            ("del" | "unlink", ..) => groups.iter().try_for_each(|to| self.give_own(*to, args[0], &args[1..], 1)),
+            (_, _, []) => Err(format!("'{name}' names no key, so no slot can take it; {ONE_GROUP}")),
+            _ if groups.iter().all(|group| self.follower(*group).is_none()) => Ok(()),
+            _ => Err(format!("'{name}' has keys of several slots; give them one hash tag, or {ONE_GROUP}")),
+        }
+    }
+
+    fn give(&mut self, group: usize, args: &[&[u8]]) -> Result<(), String> {
+        let Some(follower) = self.follower(group) else { return Ok(()) };
+        follower.select(0);
+        follower.take(args).map(drop)
+    }
+
+    /// Passes the command `name` to a group with its own keys. Each key stands first among `step` arguments.
+    fn give_own(&mut self, group: usize, name: &[u8], items: &[&[u8]], step: usize) -> Result<(), String> {
+        let own = items.chunks(step).filter(|item| self.group_of(item[0]) == group).flatten().copied();
+        let args: Vec<&[u8]> = std::iter::once(name).chain(own).collect();
+        self.give(group, &args)
+    }
+
+    /// Passes `MSETEX` to a group with its own keys. The master has checked the condition, on all keys.
+    fn give_own_expiring(&mut self, group: usize, args: &[&[u8]]) -> Result<(), String> {
+        let (pairs, options) = string::counted_pairs(args).map_err(|failure| failure.text().into_owned())?;
+        let own: Vec<_> = pairs.iter().filter(|[key, _]| self.group_of(key) == group).copied().collect();
+        let is_condition = |word: &[u8]| word.eq_ignore_ascii_case(b"nx") || word.eq_ignore_ascii_case(b"xx");
+        let count = own.len().to_string();
+        let mut request = [&[args[0], count.as_bytes()], own.as_flattened()].concat();
+        request.extend(options.iter().filter(|word| !is_condition(word)));
+        self.give(group, &request)
+    }
+}

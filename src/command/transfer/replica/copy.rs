@@ -1,0 +1,130 @@
+//! [`load_copy`]: loads the snapshot of a master while it arrives.
+
+use super::{TakeOther, Target};
+use crate::base::{Error, Result};
+use crate::command::transfer::dump;
+use crate::env::Env;
+use crate::persistence::rdb::{Input, read_front};
+use crate::persistence::value::Content;
+use crate::replication::History;
+use crate::replication::psync::{ID_BYTES, SnapshotEnd};
+use std::cell::RefCell;
+use std::io;
+use std::path::Path;
+
+/// The name of the snapshot in errors.
+const NAME: &str = "the master's snapshot";
+
+/// The snapshot that a master has announced.
+#[derive(Clone, Debug)]
+pub struct AnnouncedCopy {
+    /// The stream that goes on behind it.
+    pub history: History,
+    /// Its position there.
+    pub offset: u64,
+    /// Its end.
+    pub end: SnapshotEnd,
+}
+
+/// The result of [`load_copy`].
+#[derive(Debug)]
+pub struct LoadedCopy {
+    /// The number of keys that were loaded.
+    pub keys: u64,
+    /// Bytes of the stream that were read with the end of the snapshot.
+    pub rest: Vec<u8>,
+}
+
+/// Bytes that have arrived, of which a part was read.
+#[derive(Default)]
+struct Arrived {
+    bytes: Vec<u8>,
+    start: usize,
+}
+
+impl Arrived {
+    fn rest(&self) -> &[u8] {
+        &self.bytes[self.start..]
+    }
+
+    /// Copies the next bytes, and waits if there are none.
+    fn read(&mut self, more: &impl Fn(&mut Vec<u8>) -> io::Result<()>, to: &mut [u8]) -> io::Result<usize> {
+        if self.rest().is_empty() {
+            self.bytes.clear();
+            self.start = 0;
+            more(&mut self.bytes)?;
+        }
+        let count = self.rest().len().min(to.len());
+        to[..count].copy_from_slice(&self.rest()[..count]);
+        self.start += count;
+        Ok(count)
+    }
+}
+
+/// Loads a snapshot beside the data of `targets`, which are among so many `groups` of slots, and replaces that data with it. Targets whose term
+/// is over stay unchanged, and are removed.
+///
+/// `more` waits for bytes and appends at least one, on a thread of its own. `tick` is called every few thousand keys.
+///
+/// With several groups the libraries of functions lie outside of them. If group 0 is a target, `share` gets the commands that replace them.
+///
+/// # Errors
+/// The snapshot is damaged, ends early or has data that the targets cannot hold; or the store fails. Each target has its old data or the new.
+pub fn load_copy<E: Env>(
+    env: &E,
+    (groups, targets): (usize, &mut Vec<Target<'_, E>>),
+    AnnouncedCopy { history, offset, end }: AnnouncedCopy,
+    more: impl Fn(&mut Vec<u8>) -> io::Result<()> + Send + 'static,
+    tick: &mut dyn FnMut(),
+    share: &mut TakeOther<'_>,
+) -> Result<LoadedCopy> {
+    let databases = |group| targets.iter().find(|target| target.group == group).map(|target| target.databases);
+    let read = move |content: &mut dyn Content| read_snapshot(&more, end, content);
+    let (mut received, rest) = dump::receive(env, (0..groups).map(databases), Path::new(NAME), read, tick)?;
+    let [keys, all, announced] = received.keys();
+    if let Some(libraries) = received.shared_libraries()
+        && targets.iter().any(|target| target.group == 0 && target.databases.term() == target.term)
+    {
+        let flushed = share(&[b"FUNCTION", b"FLUSH"]);
+        let shared = flushed.and_then(|()| libraries.iter().try_for_each(|code| share(&[b"FUNCTION", b"LOAD", code])));
+        shared.map_err(Error::invalid_argument)?;
+    }
+    for target in std::mem::take(targets) {
+        if received.finish(target.group, target.term, offset, history.clone())? {
+            targets.push(target);
+        }
+    }
+    if all != announced {
+        tracing::warn!("the snapshot of the master has {all} keys, but it has announced {announced}");
+    }
+    Ok(LoadedCopy { keys, rest })
+}
+
+/// Passes a snapshot to `content`, and checks its end. Returns the bytes behind it that were read already.
+fn read_snapshot(
+    more: &impl Fn(&mut Vec<u8>) -> io::Result<()>,
+    end: SnapshotEnd,
+    content: &mut dyn Content,
+) -> Result<Vec<u8>> {
+    let (name, arrived) = (Path::new(NAME), RefCell::new(Arrived::default()));
+    let read_at = |bytes: &mut [u8], _: u64| arrived.borrow_mut().read(more, bytes);
+    let mut input = Input::streamed(name, &read_at);
+    read_front(&mut input, content)?;
+    let (bytes, mut rest) = (input.offset(), [input.read_ahead(), arrived.borrow().rest()].concat());
+    match end {
+        SnapshotEnd::After(expected) if bytes != expected => {
+            return Err(Error::persistence(name, bytes, format_args!("it ends here, and not after {expected} bytes")));
+        }
+        SnapshotEnd::After(_) => {}
+        SnapshotEnd::Before(mark) => {
+            while rest.len() < ID_BYTES {
+                more(&mut rest).map_err(|error| Error::io("read", name, error))?;
+            }
+            if !rest.starts_with(&mark) {
+                return Err(Error::persistence(name, bytes, "the mark of its end is missing"));
+            }
+            rest.drain(..ID_BYTES);
+        }
+    }
+    Ok(rest)
+}

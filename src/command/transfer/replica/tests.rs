@@ -1,0 +1,159 @@
+//! Tests of streams that are divided among groups of slots.
+
+use super::*;
+use crate::command::db::{Common, find_command};
+use crate::command::model::slot::{part_of, slot, slots_of};
+use crate::command::{Context, MemoryStore, Plan};
+use crate::env::StdEnv;
+use crate::persistence::append_only::format::put_command;
+use crate::resp::{Encoder, Protocol};
+use std::sync::Arc;
+
+const GROUPS: usize = 2;
+const ID: ReplicationId = ReplicationId([1; 20]);
+
+/// Returns groups that follow a master, each at offset 0 of the stream [`ID`]. Key `b` belongs to the first, and `a` to the second.
+fn groups() -> Vec<Databases<StdEnv>> {
+    assert_eq!([b"b", b"a"].map(|key| part_of(slot(key), GROUPS)), [0, 1]);
+    let (common, master) = (Arc::<Common>::default(), Some(("master".to_owned(), 1)));
+    let open = |group| {
+        let store = Arc::new(MemoryStore::<StdEnv>::new().in_place());
+        let databases = Databases::open_part(store, 1, common.clone(), slots_of(group, GROUPS)).unwrap();
+        assert!(databases.obey(0, 1, master.as_ref()).unwrap().is_some());
+        let history = History { master: master.clone(), ..History::new(ID) };
+        databases.write_records(&databases.stream().turn(), Some(&history), Some(StreamPosition::default())).unwrap();
+        databases
+    };
+    (0..GROUPS).map(open).collect()
+}
+
+fn targets<'d>(groups: &'d [Databases<StdEnv>], chosen: &[usize]) -> Vec<Target<'d, StdEnv>> {
+    let target = |group: &usize| Target { group: *group, databases: &groups[*group], term: groups[*group].term() };
+    chosen.iter().map(target).collect()
+}
+
+/// Applies the requests of a stream from the position of the targets on. Returns the commands that are not about data.
+fn apply(targets: &[Target<'_, StdEnv>], requests: &str) -> Result<Vec<String>, String> {
+    let mut stream = Vec::new();
+    requests.split(';').for_each(|request| put_command(&mut stream, &request.split(' ').collect::<Vec<_>>()));
+    let mut applier = StreamApplier::new(&StdEnv, GROUPS, targets, find_command).unwrap();
+    stream.drain(..applier.offset() as usize);
+    let mut others = Vec::new();
+    let mut other = |args: &[&[u8]]| {
+        others.push(String::from_utf8(args.join(&b' ')).unwrap());
+        Ok(())
+    };
+    while applier.take(&mut stream, &mut other)? {
+        if applier.may_commit()
+            && let Some(failed) = applier.commit(&mut |_, _| ()).unwrap().diverged.first()
+        {
+            return Err(format!("{}, of data: {}", failed.command, failed.is_of_data()));
+        }
+    }
+    Ok(others)
+}
+
+fn ask(databases: &Databases<StdEnv>, request: &str) -> String {
+    let args: Vec<&[u8]> = request.split(' ').map(str::as_bytes).collect();
+    let ((run, spec), mut plan) = (find_command(&args).unwrap(), Plan::new());
+    let mut out = Encoder::new(Protocol::Resp2);
+    plan.add(spec, &args);
+    let mut batch = databases.begin(&mut plan, Context::default());
+    let _ = batch.execute(0, run, spec, &args, &mut out);
+    batch.commit().unwrap();
+    String::from_utf8_lossy(out.bytes()).trim_end().rsplit('\n').next().unwrap().to_owned()
+}
+
+fn values(groups: &[Databases<StdEnv>]) -> [String; 2] {
+    [ask(&groups[0], "GET b"), ask(&groups[1], "GET a")]
+}
+
+#[test]
+fn each_group_gets_its_keys() {
+    let groups = groups();
+    let stream = "MSET a 1 b 2 {a}x 3;FLUSHALL;MSETNX a 5 b 6 {b}x 7;DEL {a}x {b}x;SELECT 3;FLUSHDB;SELECT 0;INCR a";
+    assert_eq!(apply(&targets(&groups, &[0, 1]), stream), Ok(Vec::new()));
+    assert_eq!((values(&groups), groups[0].size(0).0, groups[1].size(0).0), (["6", "6"].map(String::from), 1, 1));
+}
+
+#[test]
+fn each_group_gets_its_expiring_keys() {
+    let groups = groups();
+    assert_eq!(apply(&targets(&groups, &[0, 1]), "MSETEX 3 a 1 b 2 {b}x 3 NX PXAT 77"), Ok(Vec::new()));
+    assert_eq!((values(&groups), groups[0].size(0), groups[1].size(0)), (["2", "1"].map(String::from), (2, 2), (1, 1)));
+}
+
+#[test]
+fn position_stays_before_a_command_that_fails() {
+    for (stream, failure) in
+        [("INCR b;SET b 5 LATER;INCR b", "set, of data: false"), ("INCR b;LPUSH b 1", "lpush, of data: true")]
+    {
+        let groups = groups();
+        assert_eq!(apply(&targets(&groups, &[0]), stream).unwrap_err(), failure);
+        assert_eq!((groups[0].stream_state().unwrap().unwrap().0.offset, groups[0].size(0).0), (0, 0));
+    }
+}
+
+#[test]
+fn group_that_is_ahead_skips_its_commands() {
+    let groups = groups();
+    let first = "MULTI;INCR a;INCR b;EXEC;PUBLISH news 1;SELECT 5";
+    let all = format!("{first};PUBLISH news 2;SELECT 0;INCR a;INCR b");
+    assert_eq!(apply(&targets(&groups, &[0]), first).unwrap(), ["PUBLISH news 1"]);
+    assert_eq!(groups[0].stream_state().unwrap().unwrap().0.database, 5);
+    assert_eq!(apply(&targets(&groups, &[0, 1]), &all).unwrap(), ["PUBLISH news 2"]);
+    assert_eq!(values(&groups), ["2", "2"]);
+}
+
+#[test]
+fn commands_that_no_group_can_take_are_named() {
+    for (stream, reason) in [
+        ("RENAME a b", "'rename' has keys of several slots"),
+        ("SELECT 1;SET a 1", "'set' uses another database"),
+        ("MOVE a 1", "'move' uses another database"),
+    ] {
+        let refusal = apply(&targets(&groups(), &[0, 1]), stream).unwrap_err();
+        assert!(refusal.contains(reason), "{refusal}");
+    }
+}
+
+#[test]
+fn group_that_is_ahead_asks_for_itself_when_the_id_changes() {
+    let groups = groups();
+    apply(&targets(&groups, &[0, 1]), "INCR a").unwrap();
+    apply(&targets(&groups, &[0]), "INCR a;INCR b").unwrap();
+    let left = |targets: &[Target<'_, StdEnv>]| targets.iter().map(|target| target.group).collect::<Vec<_>>();
+    for (id, kept) in [(ID, &[0, 1][..]), (ReplicationId([2; 20]), &[1])] {
+        let mut targets = targets(&groups, &[0, 1]);
+        let known = common_state(&mut targets).unwrap().unwrap();
+        go_on(&mut targets, known, Some(id)).unwrap();
+        assert_eq!(left(&targets), kept);
+    }
+    let mut targets = targets(&groups, &[0, 1]);
+    assert_eq!((common_state(&mut targets).unwrap().unwrap().1.id, left(&targets)), (ID, vec![0]));
+}
+
+#[test]
+fn later_order_stays_in_force() {
+    let groups = groups();
+    let (before, group) = (targets(&groups, &[0]), &groups[0]);
+    group.reopen(|| ()).and_then(|()| group.resume_following()).unwrap();
+    assert!(ask(group, "SET b 1").starts_with("-READONLY"));
+    assert!(group.obey(group.term(), 2, None).unwrap().is_some());
+    // The next leader has not learned of the second order yet.
+    group.reopen(|| ()).and_then(|()| group.resume_following()).unwrap();
+    assert!(group.obey(group.term(), 1, Some(&("master".to_owned(), 1))).unwrap().is_none());
+    assert_eq!(ask(group, "SET b 1"), "+OK");
+    assert!(group.next_term(before[0].term).is_none() && group.stream_state().unwrap().is_none());
+}
+
+#[test]
+fn load_writes_nothing_for_a_later_leader() {
+    let groups = groups();
+    let mut loading = groups[0].begin_loading(Context::default()).unwrap();
+    apply(&targets(&groups, &[0]), "SET b 1").unwrap();
+    loading.add_library(b"name", b"text");
+    groups[0].reopen(|| ()).unwrap();
+    assert!(!loading.finish_if(&|| true).unwrap());
+    assert_eq!(ask(&groups[0], "GET b"), "1");
+}

@@ -1,0 +1,110 @@
+//! `BITOP`: combines strings bit by bit. Shorter strings count as padded with zeros.
+
+use crate::command::db::{Class, Ctx};
+use crate::command::model::format::Encoding;
+use crate::command::types::string::Body;
+use crate::command::{Failure, Outcome};
+use crate::resp::Encoder;
+use std::ops::ControlFlow;
+
+/// Combines two bytes.
+type Combine = fn(u8, u8) -> u8;
+
+/// Combines the result so far with the next string.
+fn combine(ctx: &Ctx<'_>, found: &mut [u8], next: &Body<'_>, combine: Combine) -> Outcome {
+    let mut at = 0;
+    next.visit(ctx, 0, next.len(), &mut |part| {
+        found[at..at + part.len()].iter_mut().zip(part).for_each(|(byte, other)| *byte = combine(*byte, *other));
+        at += part.len();
+        ControlFlow::Continue(())
+    })?;
+    found[at..].iter_mut().for_each(|byte| *byte = combine(*byte, 0));
+    Ok(())
+}
+
+/// The meaning of an operation.
+#[derive(Clone, Copy)]
+enum BitOperation {
+    /// Combines all strings in turn.
+    All(Combine),
+    Not,
+    /// Combines the union of the later strings with the first one.
+    First(Combine),
+    /// Finds the bits that exactly one string has.
+    One,
+}
+
+impl BitOperation {
+    fn parse(name: &[u8], sources: usize) -> Result<BitOperation, Failure> {
+        let name = name.to_ascii_uppercase();
+        let operation = match name.as_slice() {
+            b"AND" => BitOperation::All(|a, b| a & b),
+            b"OR" => BitOperation::All(|a, b| a | b),
+            b"XOR" => BitOperation::All(|a, b| a ^ b),
+            b"NOT" => BitOperation::Not,
+            b"DIFF" => BitOperation::First(|later, first| first & !later),
+            b"DIFF1" => BitOperation::First(|later, first| later & !first),
+            b"ANDOR" => BitOperation::First(|later, first| later & first),
+            b"ONE" => BitOperation::One,
+            _ => return Err(Failure::SYNTAX),
+        };
+        let wanted = match operation {
+            BitOperation::Not if sources > 1 => "a single source key",
+            BitOperation::First(_) if sources < 2 => "at least two source keys",
+            _ => return Ok(operation),
+        };
+        Err(Failure::Message(format!("ERR BITOP {} must be called with {wanted}.", String::from_utf8_lossy(&name))))
+    }
+
+    /// Computes the result into `found`, which has zeros.
+    fn run(self, ctx: &Ctx<'_>, found: &mut [u8], first: &Body<'_>, later: &[Body<'_>]) -> Outcome {
+        let copied: Combine = |_, b| b;
+        match self {
+            BitOperation::All(operation) => {
+                combine(ctx, found, first, copied)?;
+                later.iter().try_for_each(|source| combine(ctx, found, source, operation))
+            }
+            BitOperation::Not => combine(ctx, found, first, |_, b| !b),
+            BitOperation::First(operation) => {
+                later.iter().try_for_each(|source| combine(ctx, found, source, |a, b| a | b))?;
+                combine(ctx, found, first, operation)
+            }
+            BitOperation::One => {
+                let mut seen = vec![0; found.len()];
+                std::iter::once(first).chain(later).try_for_each(|source| {
+                    let mut bytes = found.iter_mut().zip(&mut seen);
+                    source.visit(ctx, 0, source.len(), &mut |part| {
+                        for (next, (once, seen)) in part.iter().zip(&mut bytes) {
+                            (*once, *seen) = (*once & !next | next & !*seen, *seen | next);
+                        }
+                        ControlFlow::Continue(())
+                    })
+                })
+            }
+        }
+    }
+}
+
+pub(super) fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (key, sources) = (args[2], &args[3..]);
+    let operation = BitOperation::parse(args[1], sources.len())?;
+    ctx.reads(true);
+    let sources = sources.iter().map(|source| Body::open_or_new(ctx, source)).collect::<Result<Vec<_>, _>>()?;
+    ctx.reads(false);
+    let mut found = vec![0; sources.iter().map(Body::len).max().unwrap_or(0) as usize];
+    if !found.is_empty() {
+        operation.run(ctx, &mut found, &sources[0], &sources[1..])?;
+        ctx.put_string(key, Encoding::Raw, None, &[&found])?;
+        ctx.note(key, Class::String, "set");
+    } else if ctx.remove(key)? {
+        ctx.note(key, Class::Generic, "del");
+    }
+    // Redis 7.4 lacks these operations.
+    match operation {
+        BitOperation::First(_) | BitOperation::One if found.is_empty() => ctx.instead(&[b"DEL", key]),
+        BitOperation::First(_) | BitOperation::One => ctx.instead(&[b"SET", key, &found]),
+        BitOperation::All(_) | BitOperation::Not => {}
+    }
+    out.integer(found.len() as i64);
+    Ok(())
+}

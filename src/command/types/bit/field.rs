@@ -1,0 +1,222 @@
+//! `BITFIELD`: a string as an array of integers, 1 to 64 bits wide, that begin at any bit.
+//!
+//! All operations are parsed before the first one runs. The string then grows to the last bit that any of them writes, even for an overflow
+//! that has to `FAIL`.
+
+use super::offset;
+use crate::command::db::{Class, Ctx};
+use crate::command::model::number::{integer, parse_integer};
+use crate::command::types::string::Body;
+use crate::command::{Failure, Outcome};
+use crate::resp::Encoder;
+
+/// The handling of a number that does not fit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Overflow {
+    /// Drop its upper bits.
+    Wrap,
+    /// Use the nearest number that fits.
+    Saturate,
+    /// Change nothing.
+    Fail,
+}
+
+#[derive(Clone, Copy)]
+enum Action {
+    Get,
+    Set(i64),
+    Add(i64),
+}
+
+/// The type of an integer: `i5`, `u63`.
+#[derive(Clone, Copy)]
+struct Type {
+    signed: bool,
+    bits: u32,
+}
+
+impl Type {
+    fn parse(text: &[u8]) -> Result<Type, Failure> {
+        let (signed, bits) = match text {
+            [b'i', bits @ ..] => (true, bits),
+            [b'u', bits @ ..] => (false, bits),
+            _ => (false, &text[..0]),
+        };
+        let most = if signed { 64 } else { 63 };
+        let bits = parse_integer(bits).and_then(|bits| u32::try_from(bits).ok());
+        match bits.filter(|bits| (1..=most).contains(bits)) {
+            Some(bits) => Ok(Type { signed, bits }),
+            None => Err(Failure::Text(
+                "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.",
+            )),
+        }
+    }
+
+    /// Interprets the lowest bits of a number as this type.
+    fn wrap(self, number: i128) -> i128 {
+        let rest = 128 - self.bits;
+        if self.signed { number << rest >> rest } else { ((number << rest) as u128 >> rest) as i128 }
+    }
+
+    /// Fits a number into the type. Returns `None` if it overflows and should fail.
+    fn fit(self, number: i128, overflow: Overflow) -> Option<i128> {
+        let (min, max) = match self.signed {
+            true => (-(1i128 << (self.bits - 1)), (1 << (self.bits - 1)) - 1),
+            false => (0, (1i128 << self.bits) - 1),
+        };
+        match overflow {
+            _ if (min..=max).contains(&number) => Some(number),
+            Overflow::Wrap => Some(self.wrap(number)),
+            Overflow::Saturate => Some(number.clamp(min, max)),
+            Overflow::Fail => None,
+        }
+    }
+}
+
+struct Operation {
+    action: Action,
+    kind: Type,
+    offset: u64,
+    overflow: Overflow,
+}
+
+/// Parses all operations of a request.
+fn parse(args: &[&[u8]]) -> Result<Vec<Operation>, Failure> {
+    let (mut operations, mut overflow, mut rest) = (Vec::new(), Overflow::Wrap, args);
+    while let [name, tail @ ..] = rest {
+        let name = name.to_ascii_lowercase();
+        if let (b"overflow", [how, tail @ ..]) = (&name[..], tail) {
+            overflow = match how.to_ascii_lowercase().as_slice() {
+                b"wrap" => Overflow::Wrap,
+                b"sat" => Overflow::Saturate,
+                b"fail" => Overflow::Fail,
+                _ => return Err(Failure::Text("ERR Invalid OVERFLOW type specified")),
+            };
+            rest = tail;
+            continue;
+        }
+        let takes = match &name[..] {
+            b"get" => 2,
+            b"set" | b"incrby" => 3,
+            _ => return Err(Failure::SYNTAX),
+        };
+        let (own, tail) = tail.split_at_checked(takes).ok_or(Failure::SYNTAX)?;
+        let kind = Type::parse(own[0])?;
+        let offset = offset(own[1], Some(kind.bits))?;
+        let action = match &name[..] {
+            b"get" => Action::Get,
+            b"set" => Action::Set(integer(own[2])?),
+            _ => Action::Add(integer(own[2])?),
+        };
+        operations.push(Operation { action, kind, offset, overflow });
+        rest = tail;
+    }
+    Ok(operations)
+}
+
+impl Operation {
+    fn writes(&self) -> bool {
+        !matches!(self.action, Action::Get)
+    }
+
+    /// Returns the first byte with bits of the integer, the number of such bytes, and the bits that follow the integer in the last one.
+    fn position(&self) -> (u64, usize, u32) {
+        let (first, end) = (self.offset / 8, self.offset + u64::from(self.kind.bits));
+        let len = (end.div_ceil(8) - first) as usize;
+        (first, len, ((first + len as u64) * 8 - end) as u32)
+    }
+
+    /// Reads the integer; bits beyond the string are 0.
+    fn read(&self, ctx: &Ctx<'_>, body: Option<&Body<'_>>) -> Result<i128, Failure> {
+        let ((first, len, behind), mut bytes) = (self.position(), [0; 9]);
+        if let Some(body) = body {
+            body.read(ctx, first, &mut bytes[..len])?;
+        }
+        let all = bytes[..len].iter().fold(0i128, |all, byte| all << 8 | i128::from(*byte));
+        Ok(self.kind.wrap(all >> behind))
+    }
+
+    fn write(&self, ctx: &mut Ctx<'_>, body: &mut Body<'_>, number: i128) -> Outcome {
+        let ((first, len, behind), mut bytes) = (self.position(), [0; 9]);
+        body.read(ctx, first, &mut bytes[..len])?;
+        let (mask, number) = (((1u128 << self.kind.bits) - 1) << behind, (number as u128) << behind);
+        for (at, byte) in bytes[..len].iter_mut().rev().enumerate() {
+            let (mask, new) = ((mask >> (8 * at)) as u8, (number >> (8 * at)) as u8);
+            *byte = *byte & !mask | new & mask;
+        }
+        body.write(ctx, first, &bytes[..len])
+    }
+}
+
+/// Returns how `BITFIELD` uses its key.
+pub(super) fn uses(args: &[&[u8]]) -> &'static str {
+    let writes =
+        parse(args.get(2..).unwrap_or_default()).map_or(true, |operations| operations.iter().any(Operation::writes));
+    if writes { "RW access update" } else { "RO access" }
+}
+
+pub(super) fn bitfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    execute(ctx, args[1], &parse(&args[2..])?, out)
+}
+
+pub(super) fn bitfield_ro(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let operations = parse(&args[2..])?;
+    if operations.iter().any(Operation::writes) {
+        return Err(Failure::Text("ERR BITFIELD_RO only supports the GET subcommand"));
+    }
+    execute(ctx, args[1], &operations, out)
+}
+
+fn execute(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], out: &mut Encoder) -> Outcome {
+    let last = operations.iter().filter(|operation| operation.writes()).map(|operation| {
+        let (first, len, _) = operation.position();
+        first + len as u64
+    });
+    let Some(len) = last.max() else {
+        ctx.reads(true);
+        let body = Body::open(ctx, key)?;
+        out.array(operations.len());
+        for operation in operations {
+            out.integer(operation.read(ctx, body.as_ref())? as i64);
+        }
+        return Ok(());
+    };
+    let mut body = Body::open_or_new(ctx, key)?;
+    let grows = !body.exists() || len > body.len();
+    body.reach(ctx, len)?;
+    let mut changed = false;
+    out.array(operations.len());
+    for operation in operations {
+        let old = operation.read(ctx, Some(&body))?;
+        let (new, reply) = match operation.action {
+            Action::Get => (None, Some(old)),
+            Action::Set(value) => {
+                // For an unsigned integer, the bits of a negative number stand for a large one.
+                let value = if operation.kind.signed { i128::from(value) } else { i128::from(value as u64) };
+                let new = operation.kind.fit(value, operation.overflow);
+                (new, new.map(|_| old))
+            }
+            Action::Add(value) => {
+                let new = operation.kind.fit(old + i128::from(value), operation.overflow);
+                (new, new)
+            }
+        };
+        if let Some(new) = new {
+            changed |= grows || new != old;
+            operation.write(ctx, &mut body, new)?;
+        }
+        match reply {
+            Some(number) => out.integer(number as i64),
+            None => out.null(),
+        }
+    }
+    if changed || grows {
+        body.save(ctx)?;
+    } else {
+        body.save_encoding(ctx)?;
+    }
+    if changed {
+        ctx.note(key, Class::String, "setbit");
+    }
+    Ok(())
+}

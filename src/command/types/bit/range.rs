@@ -1,0 +1,147 @@
+//! `BITCOUNT` and `BITPOS`: bits in a range of bytes or of bits. Its bounds may count from the end.
+
+use crate::command::db::Ctx;
+use crate::command::model::number::integer;
+use crate::command::types::string::Body;
+use crate::command::{Failure, Outcome};
+use crate::resp::Encoder;
+use std::ops::{ControlFlow, Range};
+
+/// The first and the last position of a range, as the client gives them.
+#[derive(Clone, Copy)]
+struct Bounds {
+    start: i64,
+    /// `None` for the end of the string.
+    end: Option<i64>,
+    /// Bits in a position: 8, or 1.
+    unit: u64,
+}
+
+impl Bounds {
+    const ALL: Bounds = Bounds { start: 0, end: None, unit: 8 };
+
+    /// Returns the range of bits within a string of `len` bytes.
+    fn of(self, len: u64) -> Range<u64> {
+        let positions = (len * 8 / self.unit) as i64;
+        let from_start = |position: i64| if position < 0 { (positions + position).max(0) } else { position };
+        let end = self.end.map_or(positions, |end| from_start(end).min(positions - 1) + 1);
+        from_start(self.start).min(positions) as u64 * self.unit..end as u64 * self.unit
+    }
+}
+
+/// Parses `BYTE` or `BIT`, and returns the bits in a position.
+fn unit(text: &[u8]) -> Result<u64, Failure> {
+    match text {
+        _ if text.eq_ignore_ascii_case(b"byte") => Ok(8),
+        _ if text.eq_ignore_ascii_case(b"bit") => Ok(1),
+        _ => Err(Failure::SYNTAX),
+    }
+}
+
+/// Returns the bits of a byte that lie in a range; `first` is the number of its first bit.
+fn inside(range: &Range<u64>, first: u64) -> u8 {
+    let before = range.start.saturating_sub(first).min(8);
+    let behind = (first + 8).saturating_sub(range.end).min(8);
+    ((0xffu32 >> before) & (0xff << behind)) as u8
+}
+
+/// Calls back with the bytes that hold a range of bits: the number of the first bit, and the bytes, without the bits outside the range.
+fn visit(
+    ctx: &Ctx<'_>,
+    body: &Body<'_>,
+    range: &Range<u64>,
+    outside: u8,
+    each: &mut dyn FnMut(u64, &[u8]) -> ControlFlow<()>,
+) -> Outcome {
+    let mut first = range.start / 8 * 8;
+    let mut at = |bytes: &[u8]| {
+        let begins = first;
+        first += bytes.len() as u64 * 8;
+        each(begins, bytes)
+    };
+    // The bytes at the borders are visited separately.
+    let (inner_start, inner_end) = (range.start.div_ceil(8) * 8, range.end / 8 * 8);
+    let border = |bit: u64| {
+        let (mut byte, mask) = ([0], inside(range, bit));
+        body.read(ctx, bit / 8, &mut byte)?;
+        Ok::<_, Failure>([byte[0] & mask | outside & !mask])
+    };
+    if range.start < inner_start && at(&border(inner_start - 8)?).is_break() {
+        return Ok(());
+    }
+    let mut stopped = false;
+    if inner_start < inner_end {
+        body.visit(ctx, inner_start / 8, inner_end / 8, &mut |bytes| {
+            let flow = at(bytes);
+            stopped = flow.is_break();
+            flow
+        })?;
+    }
+    if !stopped && inner_end < range.end && inner_end >= inner_start {
+        let _ = at(&border(inner_end)?);
+    }
+    Ok(())
+}
+
+pub(super) fn bitcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let bounds = match &args[2..] {
+        [] => Bounds::ALL,
+        [start, end] => Bounds { start: integer(start)?, end: Some(integer(end)?), unit: 8 },
+        [start, end, name] => Bounds { start: integer(start)?, end: Some(integer(end)?), unit: unit(name)? },
+        _ => return Err(Failure::SYNTAX),
+    };
+    let mut count = 0;
+    // If both bounds lie before the beginning, and the first is behind the last, the range is empty.
+    let is_backward = bounds.start < 0 && bounds.end.is_some_and(|end| end < bounds.start);
+    if let Some(body) = Body::open(ctx, args[1])?.filter(|_| !is_backward) {
+        let range = bounds.of(body.len());
+        if range.start < range.end {
+            visit(ctx, &body, &range, 0, &mut |_, bytes| {
+                count += bytes.iter().map(|byte| i64::from(byte.count_ones())).sum::<i64>();
+                ControlFlow::Continue(())
+            })?;
+        }
+    }
+    out.integer(count);
+    Ok(())
+}
+
+pub(super) fn bitpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let set = match integer(args[2])? {
+        0 => false,
+        1 => true,
+        _ => return Err(Failure::Text("ERR The bit argument must be 1 or 0.")),
+    };
+    let bounds = match &args[3..] {
+        [] => Bounds::ALL,
+        [start] => Bounds { start: integer(start)?, ..Bounds::ALL },
+        [start, end] => Bounds { start: integer(start)?, end: Some(integer(end)?), unit: 8 },
+        [start, end, name] => {
+            let (start, unit) = (integer(start)?, unit(name)?);
+            Bounds { start, end: Some(integer(end)?), unit }
+        }
+        _ => return Err(Failure::SYNTAX),
+    };
+    let Some(body) = Body::open(ctx, args[1])? else {
+        // The string has only zeros.
+        out.integer(if set { -1 } else { 0 });
+        return Ok(());
+    };
+    let range = bounds.of(body.len());
+    if range.start >= range.end {
+        out.integer(-1);
+        return Ok(());
+    }
+    let (passed, mut found) = (if set { 0 } else { 0xff }, None);
+    visit(ctx, &body, &range, passed, &mut |first, bytes| match bytes.iter().position(|&byte| byte != passed) {
+        Some(at) => {
+            found = Some(first + at as u64 * 8 + u64::from((bytes[at] ^ passed).leading_zeros()));
+            ControlFlow::Break(())
+        }
+        None => ControlFlow::Continue(()),
+    })?;
+    // The first zero follows the string, unless the client has given the end.
+    let behind = (!set && bounds.end.is_none()).then_some(range.end);
+    out.integer(found.or(behind).map_or(-1, |bit| bit as i64));
+    Ok(())
+}

@@ -1,0 +1,45 @@
+//! `SETBIT` and `GETBIT`.
+
+use super::offset;
+use crate::command::db::{Class, Ctx};
+use crate::command::model::number::parse_integer;
+use crate::command::types::string::Body;
+use crate::command::{Failure, Outcome};
+use crate::resp::Encoder;
+
+/// Returns the mask of a bit in its byte.
+fn mask(offset: u64) -> u8 {
+    0x80 >> (offset % 8)
+}
+
+pub(super) fn setbit(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (key, offset) = (args[1], offset(args[2], None)?);
+    let on = match parse_integer(args[3]) {
+        Some(0) => false,
+        Some(1) => true,
+        _ => return Err(Failure::Text("ERR bit is not an integer or out of range")),
+    };
+    let mut body = Body::open_or_new(ctx, key)?;
+    let (at, mask, mut byte) = (offset / 8, mask(offset), [0]);
+    body.read(ctx, at, &mut byte)?;
+    let old = byte[0] & mask != 0;
+    if old != on || at >= body.len() {
+        byte[0] ^= if old == on { 0 } else { mask };
+        body.write(ctx, at, &byte)?;
+        body.save(ctx)?;
+        ctx.note(key, Class::String, "setbit");
+    } else {
+        body.save_encoding(ctx)?;
+    }
+    out.integer(i64::from(old));
+    Ok(())
+}
+
+pub(super) fn getbit(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (offset, mut byte) = (offset(args[2], None)?, [0]);
+    if let Some(body) = Body::open(ctx, args[1])? {
+        body.read(ctx, offset / 8, &mut byte)?;
+    }
+    out.integer(i64::from(byte[0] & mask(offset) != 0));
+    Ok(())
+}

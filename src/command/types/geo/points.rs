@@ -1,0 +1,71 @@
+//! `GEOADD`, and the commands that return the position of members: `GEOPOS`, `GEOHASH`, `GEODIST`.
+
+use super::area::distance;
+use super::{grid, parse_point, reply_distance, reply_point, unit};
+use crate::command::types::zset::{AddOptions, Zset, add};
+use crate::command::{Ctx, Failure, Outcome};
+use crate::resp::Encoder;
+
+pub(super) fn geoadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (mut options, mut rest) = (AddOptions::default(), &args[2..]);
+    while let [name, tail @ ..] = rest {
+        match name.to_ascii_lowercase().as_slice() {
+            b"nx" => options.only_absent = true,
+            b"xx" => options.only_present = true,
+            b"ch" => options.changed = true,
+            _ => break,
+        }
+        rest = tail;
+    }
+    let (members, odd) = rest.as_chunks::<3>();
+    if members.is_empty() || !odd.is_empty() || options.only_absent && options.only_present {
+        return Err(Failure::SYNTAX);
+    }
+    let members = members
+        .iter()
+        .map(|[longitude, latitude, name]| Ok((grid::score(parse_point(longitude, latitude)?), *name)))
+        .collect::<Result<Vec<_>, Failure>>()?;
+    add(ctx, args[1], options, &members, out)
+}
+
+/// Replies for each member: `tell` formats its point, and `absent` replies for a missing one.
+fn each(
+    ctx: &mut Ctx<'_>,
+    args: &[&[u8]],
+    out: &mut Encoder,
+    absent: fn(&mut Encoder),
+    tell: impl Fn(grid::GeoPoint, &mut Encoder),
+) -> Outcome {
+    let zset = Zset::open(ctx, args[1])?;
+    out.array(args.len() - 2);
+    for name in &args[2..] {
+        match zset.as_ref().map_or(Ok(None), |zset| zset.score(name))? {
+            Some(score) => tell(grid::point_of(score), out),
+            None => absent(out),
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn geopos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    each(ctx, args, out, Encoder::null_array, reply_point)
+}
+
+pub(super) fn geohash(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    each(ctx, args, out, Encoder::null, |point, out| out.bulk(grid::letters(point).as_bytes()))
+}
+
+pub(super) fn geodist(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let unit = match &args[4..] {
+        [] => 1.0,
+        [name] => unit(name)?,
+        _ => return Err(Failure::SYNTAX),
+    };
+    let zset = Zset::open(ctx, args[1])?;
+    let score = |name| zset.as_ref().map_or(Ok(None), |zset| zset.score(name));
+    match (score(args[2])?, score(args[3])?) {
+        (Some(a), Some(b)) => reply_distance(distance(grid::point_of(a), grid::point_of(b)) / unit, out),
+        _ => out.null(),
+    }
+    Ok(())
+}

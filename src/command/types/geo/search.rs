@@ -1,0 +1,284 @@
+//! `GEOSEARCH` and similar commands: find the members within a circle or a box, and return or store them.
+//!
+//! Options are parsed in order with the set open, since the centre may be one of its members.
+
+use super::area::{Area, Shape};
+use super::grid::{self, GeoPoint};
+use super::{parse_point, reply_distance, reply_point, unit};
+use crate::command::model::number::integer;
+use crate::command::types::zset::{ScoredMember, Zset, parse_score, store};
+use crate::command::{Ctx, Failure, Outcome};
+use crate::resp::Encoder;
+use std::ops::ControlFlow;
+
+/// A command of the family.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum GeoCommand {
+    /// `GEORADIUS`: a point and a radius precede the options.
+    Point { stores: bool },
+    /// `GEORADIUSBYMEMBER`: a member and a radius precede the options.
+    Member { stores: bool },
+    /// `GEOSEARCH`.
+    Search,
+    /// `GEOSEARCHSTORE`.
+    SearchStore,
+}
+
+impl GeoCommand {
+    /// Returns whether options define the search area.
+    fn searches(self) -> bool {
+        matches!(self, GeoCommand::Search | GeoCommand::SearchStore)
+    }
+}
+
+/// The destination of the result.
+#[derive(Clone, Copy)]
+struct Target<'a> {
+    key: &'a [u8],
+    /// Whether the scores are distances.
+    distances: bool,
+}
+
+/// The parsed request.
+#[derive(Default)]
+struct Query<'a> {
+    /// The centre; `None` if it is a member of a missing set.
+    middle: Option<GeoPoint>,
+    has_middle: bool,
+    shape: Option<Shape>,
+    /// The unit of distances, in metres.
+    unit: f64,
+    with_distance: bool,
+    with_score: bool,
+    with_point: bool,
+    /// Whether the farthest members come first; `None` if the order does not matter.
+    descending: Option<bool>,
+    count: Option<u64>,
+    any: bool,
+    target: Option<Target<'a>>,
+}
+
+fn length(text: &[u8], refusal: &'static str) -> Result<f64, Failure> {
+    parse_score(text).ok_or(Failure::Text(refusal))
+}
+
+impl<'a> Query<'a> {
+    fn set_radius(&mut self, radius: &[u8], name: &[u8]) -> Outcome {
+        let radius = length(radius, "ERR need numeric radius")?;
+        if radius < 0.0 {
+            return Err(Failure::Text("ERR radius cannot be negative"));
+        }
+        self.unit = unit(name)?;
+        self.shape = Some(Shape::Circle(radius * self.unit));
+        Ok(())
+    }
+
+    fn set_box(&mut self, width: &[u8], height: &[u8], name: &[u8]) -> Outcome {
+        let (width, height) = (length(width, "ERR need numeric width")?, length(height, "ERR need numeric height")?);
+        if width < 0.0 || height < 0.0 {
+            return Err(Failure::Text("ERR height or width cannot be negative"));
+        }
+        self.unit = unit(name)?;
+        self.shape = Some(Shape::Box(width * self.unit, height * self.unit));
+        Ok(())
+    }
+
+    /// Sets the centre to a member.
+    fn set_member(&mut self, zset: Option<&Zset<'_, '_>>, name: &[u8]) -> Outcome {
+        self.has_middle = true;
+        if let Some(zset) = zset {
+            let score = zset.score(name)?.ok_or(Failure::Text("ERR could not decode requested zset member"))?;
+            self.middle = Some(grid::point_of(score));
+        }
+        Ok(())
+    }
+
+    /// Parses the arguments before the options. Returns their number.
+    fn begin(&mut self, zset: Option<&Zset<'_, '_>>, kind: GeoCommand, args: &[&'a [u8]]) -> Result<usize, Failure> {
+        match kind {
+            GeoCommand::Point { .. } => {
+                self.middle = Some(parse_point(args[2], args[3])?);
+                self.set_radius(args[4], args[5])?;
+                Ok(6)
+            }
+            GeoCommand::Member { .. } => {
+                // If the set does not exist, Redis does not check the radius.
+                if zset.is_some() {
+                    self.set_member(zset, args[2])?;
+                    self.set_radius(args[3], args[4])?;
+                }
+                Ok(5)
+            }
+            GeoCommand::Search => Ok(2),
+            GeoCommand::SearchStore => {
+                self.target = Some(Target { key: args[1], distances: false });
+                Ok(3)
+            }
+        }
+    }
+
+    fn parse(&mut self, zset: Option<&Zset<'_, '_>>, kind: GeoCommand, args: &[&'a [u8]]) -> Outcome {
+        let searches = kind.searches();
+        let stores = matches!(kind, GeoCommand::Point { stores: true } | GeoCommand::Member { stores: true });
+        let (mut by_point, mut rest) = (None, args);
+        while let [name, tail @ ..] = rest {
+            rest = match (&name.to_ascii_lowercase()[..], tail) {
+                (b"withdist", _) => set(&mut self.with_distance, tail),
+                (b"withhash", _) => set(&mut self.with_score, tail),
+                (b"withcoord", _) => set(&mut self.with_point, tail),
+                (b"any", _) => set(&mut self.any, tail),
+                (b"asc", _) => set_to(&mut self.descending, false, tail),
+                (b"desc", _) => set_to(&mut self.descending, true, tail),
+                (b"count", [count, tail @ ..]) => {
+                    let count = u64::try_from(integer(count)?).ok().filter(|count| *count > 0);
+                    self.count = Some(count.ok_or(Failure::Text("ERR COUNT must be > 0"))?);
+                    tail
+                }
+                (b"store" | b"storedist", [key, tail @ ..]) if stores => {
+                    self.target = Some(Target { key, distances: name.len() > b"store".len() });
+                    tail
+                }
+                (b"storedist", _) if kind == GeoCommand::SearchStore => {
+                    self.target = self.target.map(|target| Target { distances: true, ..target });
+                    tail
+                }
+                (b"frommember", [name, tail @ ..]) if searches && by_point != Some(true) => {
+                    by_point = Some(false);
+                    self.set_member(zset, name)?;
+                    tail
+                }
+                (b"fromlonlat", [longitude, latitude, tail @ ..]) if searches && by_point != Some(false) => {
+                    by_point = Some(true);
+                    (self.middle, self.has_middle) = (Some(parse_point(longitude, latitude)?), true);
+                    tail
+                }
+                (b"byradius", [radius, unit, tail @ ..]) if searches && !matches!(self.shape, Some(Shape::Box(..))) => {
+                    self.set_radius(radius, unit)?;
+                    tail
+                }
+                (b"bybox", [width, height, unit, tail @ ..])
+                    if searches && !matches!(self.shape, Some(Shape::Circle(_))) =>
+                {
+                    self.set_box(width, height, unit)?;
+                    tail
+                }
+                _ => return Err(Failure::SYNTAX),
+            };
+        }
+        Ok(())
+    }
+
+    /// Refuses options that exclude each other; `called` is the command's name in the request.
+    fn check(&self, kind: GeoCommand, called: &[u8]) -> Outcome {
+        let called = String::from_utf8_lossy(called);
+        let searches = kind.searches();
+        let text = if self.target.is_some() && (self.with_distance || self.with_score || self.with_point) {
+            let what = if searches { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
+            format!("ERR {what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
+        } else if searches && !self.has_middle {
+            format!("ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for {called}")
+        } else if searches && self.shape.is_none() {
+            format!("ERR exactly one of BYRADIUS and BYBOX can be specified for {called}")
+        } else if self.any && self.count.is_none() {
+            "ERR the ANY argument requires COUNT argument".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Failure::Message(text))
+    }
+
+    /// Finds the members, in the requested order.
+    fn run(&self, zset: &mut Zset<'_, '_>) -> Result<Vec<Found>, Failure> {
+        let (Some(middle), Some(shape)) = (self.middle, self.shape) else { return Ok(Vec::new()) };
+        let area = Area { middle, shape };
+        let enough = self.count.filter(|_| self.any);
+        let is_enough = |found: &Vec<Found>| enough.is_some_and(|enough| found.len() as u64 >= enough);
+        let mut found = Vec::new();
+        for cell in area.cells() {
+            if is_enough(&found) {
+                break;
+            }
+            let (low, high) = cell.scores();
+            zset.visit_scores(low, high, &mut |score, name| {
+                let point = grid::point_of(score);
+                if let Some(distance) = area.holds(point) {
+                    found.push(Found { name: name.to_vec(), score, point, distance });
+                }
+                if is_enough(&found) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+        }
+        // With a limit, the result must be sorted, to contain the nearest members.
+        let descending = self.descending.or((self.count.is_some() && !self.any).then_some(false));
+        match descending {
+            Some(false) => found.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
+            Some(true) => found.sort_by(|a, b| b.distance.total_cmp(&a.distance)),
+            None => {}
+        }
+        found.truncate(self.count.map_or(usize::MAX, |count| usize::try_from(count).unwrap_or(usize::MAX)));
+        Ok(found)
+    }
+
+    fn reply(&self, found: &[Found], out: &mut Encoder) {
+        let told = [self.with_distance, self.with_score, self.with_point].iter().filter(|told| **told).count();
+        out.array(found.len());
+        for member in found {
+            if told > 0 {
+                out.array(1 + told);
+            }
+            out.bulk(&member.name);
+            if self.with_distance {
+                reply_distance(member.distance / self.unit, out);
+            }
+            if self.with_score {
+                out.integer(member.score as i64);
+            }
+            if self.with_point {
+                reply_point(member.point, out);
+            }
+        }
+    }
+}
+
+/// Sets an option without a value. Returns the remaining arguments.
+fn set<'r, 'a>(option: &mut bool, rest: &'r [&'a [u8]]) -> &'r [&'a [u8]] {
+    *option = true;
+    rest
+}
+
+/// As [`set`], for an option that excludes others.
+fn set_to<'r, 'a>(option: &mut Option<bool>, value: bool, rest: &'r [&'a [u8]]) -> &'r [&'a [u8]] {
+    *option = Some(value);
+    rest
+}
+
+/// A member within the area.
+struct Found {
+    name: Vec<u8>,
+    score: f64,
+    point: GeoPoint,
+    /// The distance from the centre, in metres.
+    distance: f64,
+}
+
+/// Runs every command of the family.
+pub(super) fn search(ctx: &mut Ctx<'_>, kind: GeoCommand, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let source = if kind == GeoCommand::SearchStore { args[2] } else { args[1] };
+    ctx.reads(true);
+    let mut zset = Zset::open(ctx, source)?;
+    let mut query = Query::default();
+    let options = query.begin(zset.as_ref(), kind, args)?;
+    query.parse(zset.as_ref(), kind, &args[options..])?;
+    query.check(kind, args[0])?;
+    let found = zset.as_mut().map_or(Ok(Vec::new()), |zset| query.run(zset))?;
+    drop(zset);
+    let Some(target) = query.target else {
+        query.reply(&found, out);
+        return Ok(());
+    };
+    let scored = |found: Found| (if target.distances { found.distance / query.unit } else { found.score }, found.name);
+    let mut entries: Vec<ScoredMember> = found.into_iter().map(scored).collect();
+    entries.sort_by(|a, b| a.0.total_cmp(&b.0).then_with(|| a.1.cmp(&b.1)));
+    ctx.reads(false);
+    let event = if kind == GeoCommand::SearchStore { "geosearchstore" } else { "georadiusstore" };
+    store(ctx, target.key, &entries, event, out)
+}

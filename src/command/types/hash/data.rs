@@ -1,0 +1,176 @@
+//! [`Hash`]: the fields of one key during a command.
+//!
+//! It is a [`Table`] whose cells have values and expiry times. Expired fields are removed when the hash is opened. A replica
+//! has to keep them until its master removes them, so there a read of a large hash only hides them.
+
+use crate::command::db::{Class, Ctx};
+use crate::command::model::format::{Encoding, Header, Kind};
+use crate::command::model::limits::Limit;
+use crate::command::types::member_table::format::Cell;
+use crate::command::types::member_table::{MemberChange, Table};
+use crate::command::{Failure, Outcome};
+use crate::planted;
+use std::ops::Deref;
+
+/// An open hash. A command first changes fields, then records the event, and then [saves](Hash::save) the hash.
+pub(super) struct Hash<'k>(Table<'k>);
+
+impl<'k> Deref for Hash<'k> {
+    type Target = Table<'k>;
+
+    fn deref(&self) -> &Table<'k> {
+        &self.0
+    }
+}
+
+impl<'k> Hash<'k> {
+    /// Opens the hash of a key; `None` if there is no such key.
+    ///
+    /// # Errors
+    /// The key has another type, or the store fails.
+    pub(super) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Hash<'k>>, Failure> {
+        Ok(open_table(ctx, key, false)?.map(Hash))
+    }
+
+    /// As [`open`](Self::open), for a command that only finds or lists fields.
+    pub(super) fn read(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Hash<'k>>, Failure> {
+        Ok(read_table(ctx, key)?.map(Hash))
+    }
+
+    /// Opens the hash of a key, or an empty one if there is no such key.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub(super) fn open_or_new(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Hash<'k>, Failure> {
+        Ok(Hash::open(ctx, key)?.unwrap_or_else(|| Hash::new(key)))
+    }
+
+    /// Creates an empty hash for a new key.
+    pub(super) fn new(key: &'k [u8]) -> Hash<'k> {
+        Hash(Table::new(key, Kind::Hash))
+    }
+
+    /// Calls `decide` with the cell of a field, and applies the change that it returns.
+    ///
+    /// # Errors
+    /// The store or `decide` fails.
+    #[inline]
+    pub(super) fn update<'v>(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        field: &[u8],
+        decide: impl FnOnce(Option<Cell<'_>>) -> Result<MemberChange<'v>, Failure>,
+    ) -> Outcome {
+        let (mut large, bytes_max) = (false, ctx.limit(Limit::HashBytes));
+        self.0.update(ctx, field, |old| {
+            let change = decide(old)?;
+            if let MemberChange::Put(cell) = &change {
+                large = field.len().max(cell.value.len()) as u64 > bytes_max;
+            }
+            Ok(change)
+        })?;
+        if large || self.exceeds(ctx.limit(Limit::HashFields))? {
+            self.0.set_encoding(Encoding::Raw);
+        }
+        Ok(())
+    }
+
+    /// Sets a field, and removes its expiry. Returns whether it is new.
+    ///
+    /// # Errors
+    /// The store fails.
+    #[inline]
+    pub(super) fn set(&mut self, ctx: &mut Ctx<'_>, field: &[u8], value: &[u8]) -> Result<bool, Failure> {
+        let mut new = false;
+        self.update(ctx, field, |old| {
+            new = old.is_none();
+            Ok(MemberChange::Put(Cell { value, expiry: None }))
+        })?;
+        Ok(new)
+    }
+
+    /// Removes a field. Returns whether it existed.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn remove_field(&mut self, ctx: &mut Ctx<'_>, field: &[u8]) -> Result<bool, Failure> {
+        let mut found = false;
+        self.0.update(ctx, field, |old| {
+            found = old.is_some();
+            Ok(MemberChange::Remove)
+        })?;
+        Ok(found)
+    }
+
+    /// Writes the record; an empty hash is removed.
+    ///
+    /// # Errors
+    /// The store fails, or the key is too long.
+    pub(super) fn save(self, ctx: &mut Ctx<'_>) -> Outcome {
+        self.0.save(ctx)
+    }
+}
+
+/// Returns the value of a field; `None` if the hash has no such field, or there is no hash.
+///
+/// # Errors
+/// The key has another type, or the store fails.
+pub(in crate::command) fn value_of(ctx: &mut Ctx<'_>, key: &[u8], field: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
+    match Hash::read(ctx, key)? {
+        Some(hash) => hash.find(ctx, field, |cell| cell.value.to_vec()),
+        None => Ok(None),
+    }
+}
+
+/// As [`Hash::read`].
+pub(super) fn read_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Table<'k>>, Failure> {
+    open_table(ctx, key, true)
+}
+
+/// Opens the table of a hash without its expired fields.
+fn open_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8], may_hide: bool) -> Result<Option<Table<'k>>, Failure> {
+    let Some(mut table) = Table::open(ctx, key, Kind::Hash)? else { return Ok(None) };
+    planted!(ctx, "cmd_due_field_shown" => return Ok(Some(table)));
+    if table.header().fields.is_none_or(|next| next > ctx.now_ms) {
+        return Ok(Some(table));
+    }
+    if may_hide && table.header().split.is_some() && ctx.keeps_expired() {
+        table.hide_due(ctx.now_ms);
+        return Ok(Some(table));
+    }
+    ctx.exclude_readers()?;
+    remove_due(ctx, key, table, usize::MAX)?;
+    Table::open(ctx, key, Kind::Hash)
+}
+
+/// Removes up to `limit` expired fields. Returns their number.
+fn remove_due(ctx: &mut Ctx<'_>, key: &[u8], mut table: Table<'_>, limit: usize) -> Result<usize, Failure> {
+    let removed = table.remove_due(ctx, limit)?;
+    ctx.count_expired_fields(removed);
+    ctx.note(key, Class::Hash, "hexpired");
+    table.save(ctx)?;
+    Ok(removed)
+}
+
+/// Removes up to `limit` expired fields if the key is a hash that has some. Returns their number.
+///
+/// # Errors
+/// The store fails.
+pub(in crate::command) fn remove_due_fields(ctx: &mut Ctx<'_>, key: &[u8], limit: usize) -> Result<usize, Failure> {
+    match ctx.header(key)?.and_then(|header| header.fields) {
+        Some(next) if next <= ctx.now_ms => {
+            let table = Table::open(ctx, key, Kind::Hash)?;
+            table.map_or(Ok(0), |table| remove_due(ctx, key, table, limit))
+        }
+        _ => Ok(0),
+    }
+}
+
+/// Returns the encoding of a hash for `OBJECT ENCODING`.
+pub(in crate::command) fn encoding(header: &Header) -> &'static str {
+    match (header.encoding, header.fields) {
+        (Encoding::Raw, _) => "hashtable",
+        (_, Some(_)) => "listpackex",
+        (_, None) => "listpack",
+    }
+}

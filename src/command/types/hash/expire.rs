@@ -1,0 +1,169 @@
+//! Commands that set, return and remove the expiry of fields.
+//!
+//! Source: `t_hash.c` of Redis 7.4, for the order of checks and the error texts.
+
+use super::data::Hash;
+use crate::command::db::{Class, Ctx};
+use crate::command::keyspace::expire::{Conditions, When, invalid};
+use crate::command::model::number::{integer, parse_integer};
+use crate::command::transfer::propagation::words;
+use crate::command::types::member_table::MemberChange;
+use crate::command::{Failure, Outcome};
+use crate::resp::Encoder;
+
+/// The latest possible expiry of a field, in milliseconds since 1970.
+const TIME_MAX: i64 = (1 << 46) - 1;
+
+// The replies for a field, with the numbers of Redis.
+const NO_FIELD: i64 = -2;
+const NO_TIME: i64 = -1;
+const CONDITION_NOT_MET: i64 = 0;
+const DONE: i64 = 1;
+const REMOVED: i64 = 2;
+
+/// The error for a count of fields below 1.
+pub(super) const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
+
+/// Parses `FIELDS numfields field ..` at the end of a request.
+pub(super) fn fields<'a, 'b>(
+    ctx: &Ctx<'_>,
+    args: &'b [&'a [u8]],
+    wrong_count: &'static str,
+) -> Result<&'b [&'a [u8]], Failure> {
+    let [word, count, fields @ ..] = args else {
+        return Err(Failure::Text("ERR The `numfields` parameter must match the number of arguments"));
+    };
+    // Valkey takes any word here, and passes it on.
+    if !word.eq_ignore_ascii_case(b"fields") && !ctx.is_replayed() {
+        return Err(Failure::Text("ERR Mandatory argument FIELDS is missing or not at the right position"));
+    }
+    let count = integer(count).ok().filter(|count| *count > 0).ok_or(Failure::Text(wrong_count))?;
+    if count != fields.len() as i64 {
+        return Err(Failure::Text("ERR The `numfields` parameter must match the number of arguments"));
+    }
+    Ok(fields)
+}
+
+/// Separates the conditions from `FIELDS numfields field ..`. Valkey takes several before the fields, and Redis 8 one after them.
+fn conditions<'a, 'b>(args: &'b [&'a [u8]]) -> (Conditions, &'b [&'a [u8]]) {
+    let start = args.iter().position(|word| word.eq_ignore_ascii_case(b"fields")).unwrap_or(0);
+    let count = args.get(start + 1).and_then(|count| usize::try_from(parse_integer(count)?).ok());
+    let end = count.map_or(args.len(), |count| count.saturating_add(start + 2).min(args.len()));
+    match (Conditions::parse(&[&args[..start], &args[end..]].concat()), Conditions::parse(&args[..1])) {
+        (Ok(conditions), _) => (conditions, &args[start..end]),
+        // The remaining words are no list of fields, and get the error for that.
+        (_, Ok(conditions)) => (conditions, &args[1..]),
+        _ => (Conditions::default(), args),
+    }
+}
+
+/// Parses the expiry for a field.
+pub(super) fn time(ctx: &Ctx<'_>, when: When, text: &[u8]) -> Result<u64, Failure> {
+    let time = integer(text)?;
+    if time < 0 {
+        return Err(Failure::Text("ERR invalid expire time, must be >= 0"));
+    }
+    // Valkey has no latest time.
+    let time = when.resolve(time, ctx.now_ms).filter(|time| *time <= TIME_MAX || ctx.is_replayed());
+    time.map(|time| time as u64).ok_or_else(|| invalid(ctx.command))
+}
+
+/// Logs that `fields` expire `at` a time, or never, instead of the running command.
+pub(super) fn log_expiry(ctx: &mut Ctx<'_>, key: &[u8], at: Option<u64>, fields: &[&[u8]]) {
+    let (at, count) = (at.map(|at| at.to_string()), fields.len().to_string());
+    let name: &[u8] = if at.is_some() { b"HPEXPIREAT" } else { b"HPERSIST" };
+    let front = at.iter().map(String::as_bytes).chain([b"FIELDS", count.as_bytes()]);
+    ctx.instead(&words(name, key, front.chain(fields.iter().copied())));
+}
+
+/// `HEXPIRE`, `HPEXPIRE`, `HEXPIREAT` and `HPEXPIREAT`. A time in the past removes the field.
+pub(super) fn expire(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let key = args[1];
+    let mut hash = Hash::open(ctx, key)?;
+    let (now_ms, at) = (ctx.now_ms, time(ctx, when, args[2])?);
+    let (conditions, rest) = conditions(&args[3..]);
+    let fields = fields(ctx, rest, "ERR Parameter `numFields` should be greater than 0")?;
+    out.array(fields.len());
+    let mut changed = Vec::new();
+    for field in fields {
+        let mut reply = NO_FIELD;
+        if let Some(hash) = &mut hash {
+            hash.update(ctx, field, |old| {
+                let Some(old) = old else { return Ok(MemberChange::Keep) };
+                if !conditions.allow(old.expiry, at as i64) {
+                    reply = CONDITION_NOT_MET;
+                    return Ok(MemberChange::Keep);
+                }
+                reply = if at <= now_ms { REMOVED } else { DONE };
+                Ok(if at <= now_ms { MemberChange::Remove } else { MemberChange::Expire(Some(at)) })
+            })?;
+        }
+        if reply == DONE || reply == REMOVED {
+            changed.push(*field);
+        }
+        out.integer(reply);
+    }
+    save_expiry(ctx, hash, key, Some(at), &changed)
+}
+
+/// Saves a hash whose `changed` fields have got the expiry `at`, or were removed for it. Records the event, and logs the effect.
+pub(super) fn save_expiry(
+    ctx: &mut Ctx<'_>,
+    hash: Option<Hash<'_>>,
+    key: &[u8],
+    at: Option<u64>,
+    changed: &[&[u8]],
+) -> Outcome {
+    ctx.instead_nothing();
+    let Some(hash) = hash.filter(|_| !changed.is_empty()) else { return Ok(()) };
+    if at.is_some_and(|at| at <= ctx.now_ms) {
+        ctx.note(key, Class::Hash, "hdel");
+        ctx.instead(&words(b"HDEL", key, changed.iter().copied()));
+    } else {
+        ctx.note(key, Class::Hash, if at.is_some() { "hexpire" } else { "hpersist" });
+        log_expiry(ctx, key, at, changed);
+    }
+    hash.save(ctx)
+}
+
+/// `HTTL`, `HPTTL`, `HEXPIRETIME` and `HPEXPIRETIME`.
+pub(super) fn tell(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let hash = Hash::read(ctx, args[1])?;
+    let fields = fields(ctx, &args[2..], NOT_POSITIVE)?;
+    // The base of the returned times: now, or 1970.
+    let base = when.resolve(0, ctx.now_ms).unwrap_or(0) as u64;
+    out.array(fields.len());
+    for field in fields {
+        let expiry = hash.as_ref().map_or(Ok(None), |hash| hash.find(ctx, field, |cell| cell.expiry))?;
+        out.integer(match expiry {
+            None => NO_FIELD,
+            Some(None) => NO_TIME,
+            Some(Some(expiry)) if when.in_seconds() => (expiry - base).div_ceil(1000) as i64,
+            Some(Some(expiry)) => (expiry - base) as i64,
+        });
+    }
+    Ok(())
+}
+
+/// `HPERSIST`: removes the expiry of fields.
+pub(super) fn hpersist(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let key = args[1];
+    let mut hash = Hash::open(ctx, key)?;
+    let fields = fields(ctx, &args[2..], NOT_POSITIVE)?;
+    out.array(fields.len());
+    let mut changed = Vec::new();
+    for field in fields {
+        let mut reply = NO_FIELD;
+        if let Some(hash) = &mut hash {
+            hash.update(ctx, field, |old| {
+                reply = old.map_or(NO_FIELD, |old| if old.expiry.is_some() { DONE } else { NO_TIME });
+                Ok(if reply == DONE { MemberChange::Expire(None) } else { MemberChange::Keep })
+            })?;
+        }
+        if reply == DONE {
+            changed.push(*field);
+        }
+        out.integer(reply);
+    }
+    save_expiry(ctx, hash, key, None, &changed)
+}

@@ -1,0 +1,135 @@
+//! Commands that set, return and remove fields.
+//!
+//! Source: `t_hash.c` of Redis 7.4, for the order of checks and the error texts.
+
+use super::data::Hash;
+use crate::command::db::{Class, Ctx};
+use crate::command::types::member_table::MemberChange;
+use crate::command::types::member_table::format::Cell;
+use crate::command::{Failure, Outcome};
+use crate::resp::Encoder;
+use std::ops::ControlFlow;
+
+/// `HSET` and `HMSET`. Returns the number of new fields.
+pub(super) fn set_all(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<i64, Failure> {
+    let (pairs, rest) = args[2..].as_chunks::<2>();
+    if !rest.is_empty() {
+        return Err(Failure::Message(format!("ERR wrong number of arguments for '{}' command", ctx.command)));
+    }
+    let mut hash = Hash::open_or_new(ctx, args[1])?;
+    let mut new = 0;
+    for [field, value] in pairs {
+        new += i64::from(hash.set(ctx, field, value)?);
+    }
+    ctx.note(args[1], Class::Hash, "hset");
+    hash.save(ctx)?;
+    Ok(new)
+}
+
+pub(super) fn hsetnx(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let mut hash = Hash::open_or_new(ctx, args[1])?;
+    let mut new = false;
+    hash.update(ctx, args[2], |old| {
+        new = old.is_none();
+        Ok(if new { MemberChange::Put(Cell { value: args[3], expiry: None }) } else { MemberChange::Keep })
+    })?;
+    if new {
+        ctx.note(args[1], Class::Hash, "hset");
+        hash.save(ctx)?;
+    }
+    out.integer(i64::from(new));
+    Ok(())
+}
+
+pub(super) fn hdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let mut removed = 0;
+    if let Some(mut hash) = Hash::open(ctx, args[1])? {
+        for field in &args[2..] {
+            removed += i64::from(hash.remove_field(ctx, field)?);
+        }
+        if removed > 0 {
+            ctx.note(args[1], Class::Hash, "hdel");
+            hash.save(ctx)?;
+        }
+    }
+    out.integer(removed);
+    Ok(())
+}
+
+/// Passes the value of a field to `tell`; replies with null if there is none.
+fn value(
+    ctx: &Ctx<'_>,
+    hash: Option<&Hash<'_>>,
+    field: &[u8],
+    out: &mut Encoder,
+    tell: impl FnOnce(&[u8], &mut Encoder),
+) -> Result<bool, Failure> {
+    let Some(hash) = hash else { return Ok(false) };
+    Ok(hash.find(ctx, field, |cell| tell(cell.value, out))?.is_some())
+}
+
+pub(super) fn hget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let hash = Hash::read(ctx, args[1])?;
+    if !value(ctx, hash.as_ref(), args[2], out, |value, out| out.bulk(value))? {
+        out.null();
+    }
+    Ok(())
+}
+
+pub(super) fn hmget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let hash = Hash::read(ctx, args[1])?;
+    out.array(args.len() - 2);
+    for field in &args[2..] {
+        if !value(ctx, hash.as_ref(), field, out, |value, out| out.bulk(value))? {
+            out.null();
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn hstrlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let hash = Hash::read(ctx, args[1])?;
+    if !value(ctx, hash.as_ref(), args[2], out, |value, out| out.integer(value.len() as i64))? {
+        out.integer(0);
+    }
+    Ok(())
+}
+
+pub(super) fn hexists(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let hash = Hash::read(ctx, args[1])?;
+    let found = value(ctx, hash.as_ref(), args[2], out, |_, _| ())?;
+    out.integer(i64::from(found));
+    Ok(())
+}
+
+pub(super) fn hlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let len = Hash::read(ctx, args[1])?.map_or(Ok(0), |hash| hash.shown_len(ctx))?;
+    out.integer(len as i64);
+    Ok(())
+}
+
+/// `HGETALL`, `HKEYS` and `HVALS`: replies with fields, values or both.
+pub(super) fn tell_all(
+    ctx: &mut Ctx<'_>,
+    args: &[&[u8]],
+    (fields, values): (bool, bool),
+    out: &mut Encoder,
+) -> Outcome {
+    let hash = Hash::read(ctx, args[1])?;
+    let len = hash.as_ref().map_or(Ok(0), |hash| hash.shown_len(ctx))? as usize;
+    if fields && values {
+        out.map(len)
+    } else {
+        out.array(len)
+    }
+    let Some(hash) = hash else { return Ok(()) };
+    hash.walk(ctx, 0, &mut |_, field, cell| {
+        if fields {
+            out.bulk(field);
+        }
+        if values {
+            out.bulk(cell.value);
+        }
+        ControlFlow::Continue(())
+    })
+}

@@ -1,0 +1,64 @@
+//! `HRANDFIELD`: random fields.
+//!
+//! Source: `hrandfieldCommand` of Redis 7.4, for the order of checks and the error texts.
+
+use super::data::Hash;
+use crate::command::db::Ctx;
+use crate::command::types::member_table::{Chances, check_reply, count_argument};
+use crate::command::{Failure, Outcome};
+use crate::resp::{Encoder, Protocol};
+use std::ops::ControlFlow;
+
+pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let Some(count) = args.get(2) else {
+        let mut chances = Chances::new(ctx);
+        match Hash::open(ctx, args[1])? {
+            Some(hash) => hash.draw(ctx, &mut chances, &mut |field, _| out.bulk(field))?,
+            None => out.null(),
+        }
+        return Ok(());
+    };
+    let count = count_argument(count)?;
+    let valued = match &args[3..] {
+        [] => false,
+        [word] if word.eq_ignore_ascii_case(b"withvalues") => true,
+        _ => return Err(Failure::SYNTAX),
+    };
+    if valued && count.unsigned_abs() > i64::MAX as u64 / 2 {
+        return Err(Failure::Text("ERR value is out of range"));
+    }
+    let Some(hash) = Hash::open(ctx, args[1])?.filter(|_| count != 0) else {
+        out.array(0);
+        return Ok(());
+    };
+    // With values, RESP3 returns pairs, and RESP2 one flat list.
+    let pairs = valued && out.protocol == Protocol::Resp3;
+    let tell = |field: &[u8], value: &[u8], out: &mut Encoder| {
+        if pairs {
+            out.array(2);
+        }
+        out.bulk(field);
+        if valued {
+            out.bulk(value);
+        }
+    };
+    let len = hash.len()?;
+    let told = if count < 0 { count.unsigned_abs() } else { len.min(count as u64) };
+    ctx.will_collect(told);
+    let mut chances = Chances::new(ctx);
+    out.array(told as usize * if valued && !pairs { 2 } else { 1 });
+    if count < 0 {
+        let start = out.len();
+        return hash.draw_any(ctx, &mut chances, (told, valued), &mut |field, value| {
+            tell(field, value, out);
+            check_reply(out.len() - start)
+        });
+    }
+    if told == len {
+        return hash.walk(ctx, 0, &mut |_, field, cell| {
+            tell(field, cell.value, out);
+            ControlFlow::Continue(())
+        });
+    }
+    hash.draw_distinct(ctx, &mut chances, told, &mut |field, cell| tell(field, cell.value, out))
+}

@@ -1,0 +1,54 @@
+//! Exports and imports hashes; see [`dump`](crate::command::transfer::dump).
+
+use super::data::Hash;
+use super::expire::log_expiry;
+use crate::command::transfer::dump::{Parts, Receiver};
+use crate::command::types::member_table::MemberChange;
+use crate::command::types::member_table::format::Cell;
+use crate::command::{Ctx, Failure, Outcome};
+use crate::persistence::value::{Kind, Piece, Shape};
+use std::ops::ControlFlow;
+
+/// Exports the hash of a key, or nothing if all its fields have expired.
+pub(in crate::command) fn tell(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+    let Some(hash) = Hash::open(ctx, key)? else { return Ok(()) };
+    to.begin(Shape { kind: Kind::Hash, len: hash.len()?, first_expiry: hash.header().fields });
+    let mut told = Ok(());
+    hash.walk(ctx, 0, &mut |_, name, Cell { value, expiry }| {
+        told = to.piece(Piece::Field { name, value, expiry });
+        if told.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    Ok(told?)
+}
+
+/// Logs the commands that create the hash of a key, instead of the running command.
+pub(in crate::command) fn log_fields(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+    let Some(hash) = Hash::open(ctx, key)? else { return Ok(()) };
+    let mut fields = Vec::new();
+    hash.walk(ctx, 0, &mut |_, name, Cell { value, expiry }| {
+        fields.push((name.to_vec(), value.to_vec(), expiry));
+        ControlFlow::Continue(())
+    })?;
+    for (name, value, expiry) in &fields {
+        ctx.instead(&[b"HSET", key, name, value]);
+        if expiry.is_some() {
+            log_expiry(ctx, key, *expiry, &[name]);
+        }
+    }
+    Ok(())
+}
+
+/// Adds fields to the hash of a key, which must not have them yet. Expired ones are skipped.
+pub(in crate::command) fn take(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
+    let mut hash = Hash::open_or_new(ctx, key)?;
+    for (field, value, expiry) in parts.fields() {
+        if expiry.is_some_and(|expiry| expiry <= ctx.now_ms) {
+            continue;
+        }
+        hash.update(ctx, field, |old| match old {
+            Some(_) => Err(Failure::Text("ERR a hash has a field twice")),
+            None => Ok(MemberChange::Put(Cell { value, expiry })),
+        })?;
+    }
+    hash.save(ctx)
+}

@@ -1,0 +1,191 @@
+//! Commands that set or read fields, and change their expiry or remove them in the same step: `HSETEX`, `HGETEX`, `HGETDEL`.
+//!
+//! Options may stand before or after the fields.
+//!
+//! Source: the replies of Redis 8.8, and of Valkey 9.1 for `NX` and `XX`.
+
+use super::data::Hash;
+use super::expire::{NOT_POSITIVE, fields, log_expiry, save_expiry, time};
+use crate::command::db::{Class, Ctx};
+use crate::command::keyspace::expire::When;
+use crate::command::model::number::parse_integer;
+use crate::command::transfer::propagation::words;
+use crate::command::types::member_table::MemberChange;
+use crate::command::types::member_table::format::Cell;
+use crate::command::{Failure, Outcome};
+use crate::resp::Encoder;
+use std::collections::BTreeMap;
+
+/// The effect of a command on the expiry of its fields.
+#[derive(Clone, Copy)]
+enum FieldExpiry {
+    Keep,
+    Never,
+    At(u64),
+}
+
+/// A request for `HSETEX` or `HGETEX`.
+struct Request<'r, 'a> {
+    /// The fields; for `HSETEX` each with its value.
+    items: &'r [&'a [u8]],
+    expiry: Option<FieldExpiry>,
+    /// Whether the key has to exist, or must not; and the same for all fields.
+    key_exists: Option<bool>,
+    fields_exist: Option<bool>,
+}
+
+impl<'r, 'a> Request<'r, 'a> {
+    /// Parses the arguments after the key: those of `HSETEX` if `sets`.
+    fn parse(ctx: &Ctx<'_>, mut rest: &'r [&'a [u8]], sets: bool) -> Result<Request<'r, 'a>, Failure> {
+        let mut request = Request { items: &[], expiry: None, key_exists: None, fields_exist: None };
+        let plain = if sets { "KEEPTTL" } else { "PERSIST" };
+        let only_one = |is_repeated: bool, names: &str| match is_repeated {
+            // Valkey takes the last of repeated options, and passes all of them on.
+            true if !ctx.is_replayed() => {
+                Err(Failure::Message(format!("ERR Only one of {names} arguments can be specified")))
+            }
+            _ => Ok(()),
+        };
+        while let [name, tail @ ..] = rest {
+            rest = tail;
+            let is = |wanted: &str| name.eq_ignore_ascii_case(wanted.as_bytes());
+            let when = When::from_option(name);
+            if is("fields") {
+                if !request.items.is_empty() {
+                    return Err(Failure::Text("ERR FIELDS keyword specified multiple times"));
+                }
+                if rest.is_empty() {
+                    return Err(Failure::Message(format!(
+                        "ERR wrong number of arguments for '{}' command",
+                        ctx.command
+                    )));
+                }
+                (request.items, rest) = counted(rest[0], &rest[1..], 1 + usize::from(sets))?;
+            } else if when.is_some() || is(plain) {
+                if request.expiry.is_some() {
+                    only_one(true, &format!("EX, PX, EXAT, PXAT or {plain}"))?;
+                }
+                request.expiry = Some(match (when, rest) {
+                    (None, _) if sets => FieldExpiry::Keep,
+                    (None, _) => FieldExpiry::Never,
+                    (Some(_), []) => return Err(Failure::Text("ERR missing expire time")),
+                    (Some(when), [text, tail @ ..]) => {
+                        rest = tail;
+                        FieldExpiry::At(time(ctx, when, text)?)
+                    }
+                });
+            } else if sets && (is("fnx") || is("fxx")) {
+                only_one(request.fields_exist.replace(is("fxx")).is_some(), "FXX or FNX")?;
+            } else if sets && (is("nx") || is("xx")) {
+                only_one(request.key_exists.replace(is("xx")).is_some(), "XX or NX")?;
+            } else {
+                return Err(Failure::Message(format!("ERR unknown argument: {}", String::from_utf8_lossy(name))));
+            }
+        }
+        if request.items.is_empty() { Err(Failure::Text("ERR missing FIELDS argument")) } else { Ok(request) }
+    }
+
+    /// Returns whether a hash meets the conditions of `HSETEX`.
+    fn allows(&self, ctx: &Ctx<'_>, hash: Option<&Hash<'_>>) -> Result<bool, Failure> {
+        if let Some(wanted) = self.fields_exist {
+            for field in self.items.iter().step_by(2) {
+                if hash.map_or(Ok(None), |hash| hash.find(ctx, field, |_| ()))?.is_some() != wanted {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(self.key_exists.is_none_or(|wanted| wanted == hash.is_some()))
+    }
+}
+
+/// Arguments, and those after them.
+type Divided<'r, 'a> = (&'r [&'a [u8]], &'r [&'a [u8]]);
+
+/// Parses a count, and as many items of `step` arguments.
+fn counted<'r, 'a>(count: &[u8], rest: &'r [&'a [u8]], step: usize) -> Result<Divided<'r, 'a>, Failure> {
+    const SHORT: Failure = Failure::Text("ERR wrong number of arguments");
+    let count = parse_integer(count).filter(|count| (1..=i32::MAX.into()).contains(count));
+    rest.split_at_checked(count.ok_or(Failure::Text("ERR invalid number of fields"))? as usize * step).ok_or(SHORT)
+}
+
+pub(super) fn hsetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (key, request) = (args[1], Request::parse(ctx, &args[2..], true)?);
+    let hash = Hash::open(ctx, key)?;
+    let is_allowed = request.allows(ctx, hash.as_ref())?;
+    out.integer(i64::from(is_allowed));
+    ctx.instead_nothing();
+    if !is_allowed {
+        return Ok(());
+    }
+    let mut hash = hash.unwrap_or_else(|| Hash::new(key));
+    let (pairs, mut expiring) = (request.items.as_chunks::<2>().0, BTreeMap::<u64, Vec<&[u8]>>::new());
+    let is_past = matches!(request.expiry, Some(FieldExpiry::At(at)) if at <= ctx.now_ms);
+    for [field, value] in pairs {
+        hash.update(ctx, field, |old| {
+            let expiry = match request.expiry {
+                Some(FieldExpiry::Keep) => old.and_then(|old| old.expiry),
+                Some(FieldExpiry::At(at)) => Some(at),
+                Some(FieldExpiry::Never) | None => None,
+            };
+            expiry.into_iter().for_each(|at| expiring.entry(at).or_default().push(field));
+            Ok(if is_past { MemberChange::Remove } else { MemberChange::Put(Cell { value, expiry }) })
+        })?;
+    }
+    ctx.note(key, Class::Hash, "hset");
+    if !is_past {
+        ctx.instead(&words(b"HSET", key, request.items.iter().copied()));
+    }
+    if let Some(FieldExpiry::At(at)) = request.expiry {
+        return save_expiry(ctx, Some(hash), key, Some(at), &expiring[&at]);
+    }
+    expiring.iter().for_each(|(at, fields)| log_expiry(ctx, key, Some(*at), fields));
+    hash.save(ctx)
+}
+
+pub(super) fn hgetex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let hash = Hash::open(ctx, args[1])?;
+    let request = Request::parse(ctx, &args[2..], false)?;
+    get_and_change(ctx, hash, args[1], request.items, request.expiry.unwrap_or(FieldExpiry::Keep), out)
+}
+
+pub(super) fn hgetdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let hash = Hash::open(ctx, args[1])?;
+    let fields = fields(ctx, &args[2..], NOT_POSITIVE)?;
+    get_and_change(ctx, hash, args[1], fields, FieldExpiry::At(0), out)
+}
+
+/// Replies with the values of fields, and changes their expiry. A time in the past removes them.
+fn get_and_change(
+    ctx: &mut Ctx<'_>,
+    mut hash: Option<Hash<'_>>,
+    key: &[u8],
+    fields: &[&[u8]],
+    expiry: FieldExpiry,
+    out: &mut Encoder,
+) -> Outcome {
+    let (now_ms, mut changed) = (ctx.now_ms, Vec::new());
+    out.array(fields.len());
+    for field in fields {
+        let Some(hash) = &mut hash else {
+            out.null();
+            continue;
+        };
+        hash.update(ctx, field, |old| {
+            let Some(old) = old else {
+                out.null();
+                return Ok(MemberChange::Keep);
+            };
+            out.bulk(old.value);
+            let change = match expiry {
+                FieldExpiry::At(at) if at <= now_ms => MemberChange::Remove,
+                FieldExpiry::At(at) => MemberChange::Expire(Some(at)),
+                FieldExpiry::Never if old.expiry.is_some() => MemberChange::Expire(None),
+                _ => return Ok(MemberChange::Keep),
+            };
+            changed.push(*field);
+            Ok(change)
+        })?;
+    }
+    let at = if let FieldExpiry::At(at) = expiry { Some(at) } else { None };
+    save_expiry(ctx, hash, key, at, &changed)
+}

@@ -1,0 +1,146 @@
+//! Checks the invariants of a stored list against every element. For tests and tools.
+
+use super::format::{ElementPosition, LIMITS, ListLimits, Payload, parse_count};
+use super::open_ends::OpenEnds;
+use super::span::End;
+use super::weight::{WEIGHT_EMPTY, entry_bytes};
+use crate::base::Result;
+use crate::command::model::format::{Encoding, Header, element_range};
+use crate::command::store::Store;
+use crate::command::types::packed;
+use std::collections::BTreeMap;
+
+/// Reports the errors of the list whose record has this header and payload, and of its kept elements if there are any.
+///
+/// # Errors
+/// The store fails.
+pub(in crate::command) fn check(
+    store: &dyn Store,
+    epoch: u32,
+    header: &Header,
+    payload: &[u8],
+    ends: Option<&OpenEnds>,
+    report: &mut dyn FnMut(String),
+) -> Result<()> {
+    if let Some((ends, (id, _))) = ends.zip(header.split) {
+        check_ends(store, epoch, id, ends, report)?;
+    }
+    check_with(LIMITS, store, epoch, header, payload, report)
+}
+
+/// Compares the elements in memory with the stored ones.
+fn check_ends(store: &dyn Store, epoch: u32, id: u64, ends: &OpenEnds, report: &mut dyn FnMut(String)) -> Result<()> {
+    let (mut items, (low, high)) = (Vec::<Vec<u8>>::new(), element_range(epoch, id));
+    let mut walk = store.walk(&low, &high, false)?;
+    while walk.key().is_some_and(|raw| ElementPosition::parse(raw).is_some()) {
+        items.push(walk.value()?.to_vec());
+        walk.next()?;
+    }
+    for end in [End::Left, End::Right] {
+        let kept = ends.end(end).items();
+        let is_equal = |(kept, stored): (&[u8], &Vec<u8>)| kept == stored;
+        let agrees = match end {
+            _ if kept.len() > items.len() => false,
+            End::Left => kept.zip(&items).all(is_equal),
+            End::Right => kept.zip(items.iter().rev()).all(is_equal),
+        };
+        if !agrees {
+            report(format!("memory has other elements at the {end:?} end of a list than {items:?}"));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn check_with(
+    limits: ListLimits,
+    store: &dyn Store,
+    epoch: u32,
+    header: &Header,
+    payload: &[u8],
+    report: &mut dyn FnMut(String),
+) -> Result<()> {
+    let Some((id, _)) = header.split else {
+        let items = packed::items(payload).try_fold(0, |count, item| item.map(|_| count + 1)).unwrap_or(0);
+        let small = items <= limits.items && payload.len() <= limits.bytes;
+        if items == 0 || !small || header.encoding != Encoding::ByValue {
+            report(format!("a packed list of {items} elements and {} bytes, {:?}", payload.len(), header.encoding));
+        }
+        return Ok(());
+    };
+    let Some(span) = Payload::decode(payload) else {
+        report(format!("a split list keeps {payload:?}"));
+        return Ok(());
+    };
+    if (span.weight == 0) != (header.encoding == Encoding::Raw) {
+        report(format!("{span:?} of a list that is {:?}", header.encoding));
+    }
+    let (locations, counts, weight) = entries(store, epoch, id, report)?;
+    if span.weight != 0 && span.weight != weight {
+        report(format!("{span:?} of a list that weighs {weight}"));
+    }
+    let ends =
+        (locations.first().map(|location| location.position), locations.last().map(|location| location.position));
+    if ends != (Some(span.first), Some(span.last)) || counts.len() != span.uneven as usize {
+        report(format!("elements from and to {ends:?}, {} counts, recorded {span:?}", counts.len()));
+        return Ok(());
+    }
+    check_stretches(limits, &span, &locations, counts, report);
+    Ok(())
+}
+
+/// Reads the positions of all elements, the stored counts, and the weight of the elements.
+fn entries(
+    store: &dyn Store,
+    epoch: u32,
+    id: u64,
+    report: &mut dyn FnMut(String),
+) -> Result<(Vec<ElementPosition>, BTreeMap<u64, u64>, u32)> {
+    let (mut locations, mut counts, mut weight) = (Vec::new(), BTreeMap::new(), WEIGHT_EMPTY);
+    let (low, high) = element_range(epoch, id);
+    let mut walk = store.walk(&low, &high, false)?;
+    while let Some(raw) = walk.key() {
+        match (ElementPosition::parse(raw), parse_count(raw, walk.value()?)) {
+            (Some(location), _) => {
+                locations.push(location);
+                weight += entry_bytes(walk.value()?);
+            }
+            (_, Some((stretch, count))) => drop(counts.insert(stretch, count)),
+            _ => report(format!("an unknown element of a list: {raw:?}")),
+        }
+        walk.next()?;
+    }
+    Ok((locations, counts, weight))
+}
+
+fn check_stretches(
+    limits: ListLimits,
+    span: &Payload,
+    locations: &[ElementPosition],
+    mut counts: BTreeMap<u64, u64>,
+    report: &mut dyn FnMut(String),
+) {
+    let stretch = |position: u64| position / limits.stretch;
+    let mut next = stretch(span.first);
+    for locations in locations.chunk_by(|a, b| stretch(a.position) == stretch(b.position)) {
+        let number = stretch(locations[0].position);
+        // Stretches in between have no elements, so their counts must be 0.
+        for number in next..number {
+            if counts.remove(&number) != Some(0) {
+                report(format!("stretch {number} has no elements and no count"));
+            }
+        }
+        next = number + 1;
+        let low = (number * limits.stretch).max(span.first);
+        let even = locations.iter().zip(low..).all(|(location, position)| *location == ElementPosition::at(position));
+        let full =
+            locations.last().is_some_and(|last| last.position == span.last || stretch(last.position + 1) > number);
+        match counts.remove(&number) {
+            Some(count) if count == locations.len() as u64 => {}
+            None if even && full => {}
+            count => report(format!("stretch {number} has {} elements, counted {count:?}", locations.len())),
+        }
+    }
+    if !counts.is_empty() {
+        report(format!("counts outside the list: {counts:?}"));
+    }
+}

@@ -1,0 +1,208 @@
+//! Commands on the ends of lists: push, pop, and move between lists.
+//!
+//! The blocking commands (`blocking.rs`) use [`transfer`], [`take`] and [`pop_many`] of this file.
+
+use super::end;
+use super::handle::List;
+use super::span::End;
+use crate::command::db::{Class, Ctx};
+use crate::command::model::number::parse_integer;
+use crate::command::registry::{DENYOOM, FAST, Keys, LIST, READONLY, WRITE};
+use crate::command::{Command, Failure, Outcome};
+use crate::resp::Encoder;
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("llen", llen, "key", Keys::FIRST, READONLY | FAST)
+        .docs(LIST, "1.0.0", "O(1)", "Counts the elements of a list.").key_flags(&["RO"]),
+    Command::new("lmove", lmove, "source destination LEFT|RIGHT LEFT|RIGHT", Keys::Range { first: 1, last: 2, step: 1 }, WRITE | DENYOOM)
+        .docs(LIST, "6.2.0", "O(1)", "Moves an element between the ends of two lists.")
+        .key_flags(&["RW access delete", "RW insert"]),
+    Command::new("lmpop", lmpop, "numkeys (key)+ LEFT|RIGHT [COUNT count]", Keys::Counted(1), WRITE)
+        .docs(LIST, "7.0.0", "O(keys + elements returned)", "Pops elements from the first non-empty list.")
+        .key_flags(&["RW access delete"]),
+    Command::new("lpop", |ctx, args, out| pop(ctx, End::Left, args, out), "key [count]", Keys::FIRST, WRITE | FAST)
+        .docs(LIST, "1.0.0", "O(elements returned)",
+            "Pops elements from the head of a list.").key_flags(&["RW access delete"]),
+    Command::new("lpush", |ctx, args, out| push(ctx, End::Left, false, args, out), "key (element)+", Keys::FIRST, WRITE | DENYOOM | FAST)
+        .docs(LIST, "1.0.0", "O(1) per element", "Adds elements at the head of a list.").key_flags(&["RW insert"]),
+    Command::new("lpushx", |ctx, args, out| push(ctx, End::Left, true, args, out), "key (element)+", Keys::FIRST, WRITE | DENYOOM | FAST)
+        .docs(LIST, "2.2.0", "O(1) per element",
+            "Adds elements at the head of a list, if the list exists.").key_flags(&["RW insert"]),
+    Command::new("rpop", |ctx, args, out| pop(ctx, End::Right, args, out), "key [count]", Keys::FIRST, WRITE | FAST)
+        .docs(LIST, "1.0.0", "O(elements returned)",
+            "Pops elements from the tail of a list.").key_flags(&["RW access delete"]),
+    Command::new("rpoplpush", rpoplpush, "source destination", Keys::Range { first: 1, last: 2, step: 1 }, WRITE | DENYOOM)
+        .docs(LIST, "1.2.0", "O(1)", "Moves the tail of one list to the head of another.")
+        .key_flags(&["RW access delete", "RW insert"]).deprecated("6.2.0", "LMOVE with RIGHT and LEFT"),
+    Command::new("rpush", |ctx, args, out| push(ctx, End::Right, false, args, out), "key (element)+", Keys::FIRST, WRITE | DENYOOM | FAST)
+        .docs(LIST, "1.0.0", "O(1) per element", "Adds elements at the tail of a list.").key_flags(&["RW insert"]),
+    Command::new("rpushx", |ctx, args, out| push(ctx, End::Right, true, args, out), "key (element)+", Keys::FIRST, WRITE | DENYOOM | FAST)
+        .docs(LIST, "2.2.0", "O(1) per element",
+            "Adds elements at the tail of a list, if the list exists.").key_flags(&["RW insert"]),
+];
+
+const fn push_event(end: End) -> &'static str {
+    if matches!(end, End::Left) { "lpush" } else { "rpush" }
+}
+
+const fn pop_event(end: End) -> &'static str {
+    if matches!(end, End::Left) { "lpop" } else { "rpop" }
+}
+
+fn llen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let len = List::open(ctx, args[1])?.map_or(0, |list| list.len());
+    out.integer(len as i64);
+    Ok(())
+}
+
+/// `LPUSH` and `RPUSH`; with `only_present`, `LPUSHX` and `RPUSHX`.
+fn push(ctx: &mut Ctx<'_>, end: End, only_present: bool, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let key = args[1];
+    let mut list = match List::open(ctx, key)? {
+        Some(list) => list,
+        None if only_present => {
+            out.integer(0);
+            return Ok(());
+        }
+        None => List::new(key),
+    };
+    list.push(ctx, end, &args[2..])?;
+    out.integer(list.len() as i64);
+    ctx.note(key, Class::List, push_event(end));
+    list.store(ctx)
+}
+
+/// `LPOP` and `RPOP`.
+fn pop(ctx: &mut Ctx<'_>, end: End, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    if args.len() > 3 {
+        return Err(Failure::Message(format!("ERR wrong number of arguments for '{}' command", ctx.command)));
+    }
+    let count = match args.get(2) {
+        Some(text) => Some(at_least(text, 0, "ERR value is out of range, must be positive")?),
+        None => None,
+    };
+    let Some(list) = List::open(ctx, args[1])? else {
+        if count.is_some() {
+            out.null_array();
+        } else {
+            out.null();
+        }
+        return Ok(());
+    };
+    let taken = count.unwrap_or(1).min(list.len());
+    if count.is_some() {
+        out.array(taken as usize);
+    }
+    if taken == 0 { Ok(()) } else { take(ctx, args[1], list, end, taken, out) }
+}
+
+/// Replies with elements from an end, and removes them. The list must not be empty.
+pub(super) fn take(
+    ctx: &mut Ctx<'_>,
+    key: &[u8],
+    mut list: List<'_>,
+    end: End,
+    count: u64,
+    out: &mut Encoder,
+) -> Outcome {
+    ctx.will_collect(count);
+    list.pop(ctx, end, count, &mut |item| out.bulk(item))?;
+    ctx.note(key, Class::List, pop_event(end));
+    list.store(ctx)
+}
+
+/// Parses a number that is at least `least`.
+fn at_least(text: &[u8], least: i64, error: &'static str) -> Result<u64, Failure> {
+    let number = parse_integer(text).filter(|&number| number >= least);
+    number.map(i64::unsigned_abs).ok_or(Failure::Text(error))
+}
+
+fn lmove(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (from, to) = (end(args[3])?, end(args[4])?);
+    if !transfer(ctx, (args[1], from), (args[2], to), out)? {
+        out.null();
+    }
+    Ok(())
+}
+
+fn rpoplpush(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    if !transfer(ctx, (args[1], End::Right), (args[2], End::Left), out)? {
+        out.null();
+    }
+    Ok(())
+}
+
+/// Moves an element from an end of one list to an end of another, or of the same, and replies with it. Returns false without a reply if
+/// there is none.
+pub(super) fn transfer(
+    ctx: &mut Ctx<'_>,
+    from: (&[u8], End),
+    to: (&[u8], End),
+    out: &mut Encoder,
+) -> Result<bool, Failure> {
+    let Some(mut source) = List::open(ctx, from.0)? else { return Ok(false) };
+    let mut target =
+        if from.0 == to.0 { None } else { Some(List::open(ctx, to.0)?.unwrap_or_else(|| List::new(to.0))) };
+    let mut moved = Vec::new();
+    source.pop(ctx, from.1, 1, &mut |item| moved.extend_from_slice(item))?;
+    target.as_mut().unwrap_or(&mut source).push(ctx, to.1, &[&moved])?;
+    out.bulk(&moved);
+    ctx.note(to.0, Class::List, push_event(to.1));
+    if let Some(target) = target {
+        target.store(ctx)?;
+    }
+    ctx.note(from.0, Class::List, pop_event(from.1));
+    source.store(ctx)?;
+    Ok(true)
+}
+
+fn lmpop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    if !pop_many(ctx, &args[1..], out)? {
+        out.null_array();
+    }
+    Ok(())
+}
+
+/// `LMPOP`, from the number of its keys on. Returns false without a reply if all lists are empty.
+pub(super) fn pop_many(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Result<bool, Failure> {
+    let keys = at_least(args[0], 1, "ERR numkeys should be greater than 0")?;
+    let keys = usize::try_from(keys).ok().filter(|&keys| keys < args.len() - 1).ok_or(Failure::SYNTAX)?;
+    let (keys, options) = args[1..].split_at(keys);
+    let from = end(options[0])?;
+    let count = match &options[1..] {
+        [] => 1,
+        [name, count, rest @ ..] if name.eq_ignore_ascii_case(b"count") => {
+            let count = at_least(count, 1, "ERR count should be greater than 0")?;
+            if rest.is_empty() { count } else { return Err(Failure::SYNTAX) }
+        }
+        _ => return Err(Failure::SYNTAX),
+    };
+    pop_first(ctx, keys, from, count, out)
+}
+
+/// Logs a pop from one of several keys as one from `key`, which replicas older than `LMPOP` know too.
+pub(super) fn log_pop(ctx: &mut Ctx<'_>, key: &[u8], from: End, count: u64) {
+    if ctx.is_logged() {
+        let (name, count): (&[u8], _) = (if from == End::Left { b"LPOP" } else { b"RPOP" }, count.to_string());
+        let words = [name, key, count.as_bytes()];
+        ctx.instead(if count == "1" { &words[..2] } else { &words });
+    }
+}
+
+/// Removes up to `count` elements from the first existing list, and replies with its key and the elements. Returns false without a reply if
+/// there is none.
+fn pop_first(ctx: &mut Ctx<'_>, keys: &[&[u8]], from: End, count: u64, out: &mut Encoder) -> Result<bool, Failure> {
+    for key in keys {
+        if let Some(list) = List::open(ctx, key)? {
+            let count = count.min(list.len());
+            out.array(2);
+            out.bulk(key);
+            out.array(count as usize);
+            log_pop(ctx, key, from, count);
+            take(ctx, key, list, from, count, out)?;
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}

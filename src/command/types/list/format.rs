@@ -1,0 +1,178 @@
+//! Format of a split list in the store: the positions of its elements, and the payload of its record.
+//!
+//! Small lists are `packed` in their records, first element first. Larger ones have an id, with these entries under it (zone 2 of
+//! [`command::format`](crate::command::model::format)):
+//!
+//! | part | rest of the key, big-endian | value |
+//! |---|---|---|
+//! | 1 | position u64, fraction | the element |
+//! | 2 | stretch u64: position / 256 | elements in that stretch, u32 |
+//!
+//! Payload of the record, little-endian:
+//!
+//! | offset | size | field |
+//! |---|---|---|
+//! | 0 | 8 | first: position of the first element |
+//! | 8 | 8 | last: position of the last element |
+//! | 16 | 4 | uneven: entries in part 2 |
+//! | 20 | 4 | weight: bytes that Redis would need for the list in one piece; 0 if the encoding says large |
+//!
+//! **Fractions** put elements between two neighbours: up to 16 bytes, a binary fraction without trailing zeros, empty for
+//! zero, so that keys sort as numbers do. **Validity:** a stretch without an entry in part 2 has one element at each of its
+//! positions from first to last, without fractions; the entries are of stretches between those of first and last.
+//!
+//! Example: a list of `a`, `b` with `x` inserted before `b` has elements `8000000000000000`, `8000000000000000 10` and
+//! `8000000000000001`, and an entry `0080000000000000` of 3.
+
+use crate::base::coding::{Decoder, get_u32, put_u32, put_u64};
+use crate::command::model::format::ELEMENT_PREFIX_BYTES;
+use crate::command::types::packed;
+
+/// Names of the first release.
+#[doc(hidden)]
+pub use self::ElementPosition as Place;
+
+const ELEMENTS: u8 = 1;
+const COUNTS: u8 = 2;
+
+/// The first position of a new list. It lies in the middle, so that both ends can grow without limit.
+pub(super) const POSITION_START: u64 = 1 << 63;
+
+/// Sizes that decide the form of a list. Tests lower them to cover all forms.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ListLimits {
+    /// Elements and bytes of packed lists.
+    pub(super) items: u64,
+    pub(super) bytes: usize,
+    /// Positions in a stretch.
+    pub(super) stretch: u64,
+    /// Bytes of a fraction.
+    pub(super) fraction: u32,
+    /// Up to this many elements are deleted one by one; more are deleted as a range.
+    pub(super) singles: u64,
+}
+
+/// The sizes in use.
+pub(crate) const LIMITS: ListLimits =
+    ListLimits { items: packed::ITEMS_MAX as u64, bytes: packed::BYTES_MAX, stretch: 256, fraction: 16, singles: 256 };
+
+/// The location of an element.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ElementPosition {
+    /// The position.
+    pub position: u64,
+    /// The distance towards the next position, in units of 2^-128.
+    pub fraction: u128,
+}
+
+impl ElementPosition {
+    /// Returns the location at a position.
+    pub fn at(position: u64) -> ElementPosition {
+        ElementPosition { position, fraction: 0 }
+    }
+
+    /// Appends the location to the prefix of an element's store key.
+    #[inline]
+    pub fn put(self, raw: &mut Vec<u8>) {
+        raw.push(ELEMENTS);
+        raw.extend_from_slice(&self.position.to_be_bytes());
+        let fraction = self.fraction.to_be_bytes();
+        let zeros = self.fraction.trailing_zeros() as usize / 8;
+        raw.extend_from_slice(&fraction[..fraction.len() - zeros]);
+    }
+
+    /// Reads the location from an element's store key.
+    pub fn parse(raw: &[u8]) -> Option<ElementPosition> {
+        let (&ELEMENTS, rest) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
+        let (position, rest) = rest.split_first_chunk()?;
+        let mut fraction = [0; 16];
+        fraction.get_mut(..rest.len())?.copy_from_slice(rest);
+        let canonical = rest.last() != Some(&0);
+        let location =
+            ElementPosition { position: u64::from_be_bytes(*position), fraction: u128::from_be_bytes(fraction) };
+        canonical.then_some(location)
+    }
+}
+
+/// Appends a stretch to the prefix of its count's store key.
+pub fn put_stretch(raw: &mut Vec<u8>, stretch: u64) {
+    raw.push(COUNTS);
+    raw.extend_from_slice(&stretch.to_be_bytes());
+}
+
+/// Reads stretch and count from an entry of part 2.
+pub fn parse_count(raw: &[u8], value: &[u8]) -> Option<(u64, u64)> {
+    let (&COUNTS, stretch) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
+    Some((u64::from_be_bytes(stretch.try_into().ok()?), decode_count(value)?))
+}
+
+/// Returns the bytes of a count.
+pub fn encode_count(count: u64) -> Vec<u8> {
+    let mut value = Vec::with_capacity(4);
+    put_u32(&mut value, u32::try_from(count).expect("a list is written anew long before"));
+    value
+}
+
+pub(super) fn decode_count(value: &[u8]) -> Option<u64> {
+    get_u32(value, 0).filter(|_| value.len() == 4).map(u64::from)
+}
+
+/// The payload of a split list's record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Payload {
+    /// Position of the first element.
+    pub first: u64,
+    /// Position of the last element.
+    pub last: u64,
+    /// Stretches with a stored count.
+    pub uneven: u32,
+    /// Bytes that Redis would need for the list in one piece, or 0.
+    pub weight: u32,
+}
+
+impl Payload {
+    /// Returns the bytes.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(24);
+        put_u64(&mut out, self.first);
+        put_u64(&mut out, self.last);
+        put_u32(&mut out, self.uneven);
+        put_u32(&mut out, self.weight);
+        out
+    }
+
+    /// Decodes the bytes; `None` if they are malformed.
+    pub fn decode(payload: &[u8]) -> Option<Payload> {
+        let mut decoder = Decoder::new(payload);
+        let payload =
+            Payload { first: decoder.u64()?, last: decoder.u64()?, uneven: decoder.u32()?, weight: decoder.u32()? };
+        (decoder.is_empty() && payload.first <= payload.last).then_some(payload)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn locations_round_trip_and_sort_as_their_keys(locations: [(u64, u128, u8); 2]) {
+            let locations = locations.map(|(position, fraction, shift)| ElementPosition { position: position % 3, fraction: fraction << (shift % 128) });
+            let keys = locations.map(|location| {
+                let mut raw = vec![0; ELEMENT_PREFIX_BYTES];
+                location.put(&mut raw);
+                raw
+            });
+            prop_assert_eq!(keys.each_ref().map(|key| ElementPosition::parse(key)), locations.map(Some));
+            prop_assert_eq!(keys[0].cmp(&keys[1]), locations[0].cmp(&locations[1]));
+        }
+
+        #[test]
+        fn decoders_survive_anything(bytes: Vec<u8>) {
+            ElementPosition::parse(&bytes);
+            parse_count(&bytes, &bytes);
+            Payload::decode(&bytes);
+        }
+    }
+}

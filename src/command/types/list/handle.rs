@@ -1,0 +1,471 @@
+//! [`List`]: the list at a key, in any form. Commands see elements and indexes, never positions or bytes.
+//!
+//! A command opens the list, validates its arguments, changes the list, and saves it with [`List::store`]. Every change needs that call. A
+//! list is packed in its record up to 64 elements and 2 KiB, and then split. It is packed again only when it is rewritten, once less than a
+//! quarter of its positions are filled.
+//!
+//! **Cost** of a split list, in reads and writes of the store: a push takes 1 and 2, a pop 2 and 2, an element 2 reads. A range takes one
+//! read and one scan of its elements.
+
+use super::format::{ElementPosition, LIMITS, ListLimits, Payload};
+use super::open_ends::{ITEMS_MAX, OpenEnds};
+use super::span::{End, Span};
+use super::weight::Weight;
+use crate::base::coding::varint_len;
+use crate::command::Failure;
+use crate::command::db::{Class, Ctx, damaged};
+use crate::command::model::format::{Encoding, Header, Kind};
+use crate::command::types::packed;
+use std::ops::ControlFlow;
+
+/// Receives each element, and returns whether to continue.
+pub(in crate::command) type OnItem<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow<()>;
+
+/// The list at a key; see the module.
+pub(in crate::command) struct List<'k> {
+    key: &'k [u8],
+    expiry: Option<u64>,
+    form: Form,
+    weight: Weight,
+    limits: ListLimits,
+}
+
+enum Form {
+    /// The number of elements, and the payload with them.
+    Packed(u64, Vec<u8>),
+    Split(Span),
+}
+
+impl<'k> List<'k> {
+    /// Opens the list at `key`, if there is one.
+    ///
+    /// # Errors
+    /// The key has another type, or the store fails.
+    pub(in crate::command) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<List<'k>>, Failure> {
+        List::open_with(ctx, key, LIMITS)
+    }
+
+    /// Creates an empty list for a new key.
+    pub(in crate::command) fn new(key: &'k [u8]) -> List<'k> {
+        List::new_with(key, LIMITS)
+    }
+
+    pub(super) fn new_with(key: &'k [u8], limits: ListLimits) -> List<'k> {
+        List { key, expiry: None, form: Form::Packed(0, Vec::new()), weight: Weight::EMPTY, limits }
+    }
+
+    pub(super) fn open_with(ctx: &mut Ctx<'_>, key: &'k [u8], limits: ListLimits) -> Result<Option<List<'k>>, Failure> {
+        let Some((header, payload)) = ctx.collection(key, Kind::List)? else { return Ok(None) };
+        let (form, weight) = match header.split {
+            Some(split) => {
+                let payload = Payload::decode(&payload).ok_or_else(|| damaged("an unknown kind of list"))?;
+                (Form::Split(Span::open(split, &payload, limits)), Weight::stored(payload.weight))
+            }
+            None => {
+                let mut len = 0;
+                for item in packed::items(&payload) {
+                    item?;
+                    len += 1;
+                }
+                (Form::Packed(len, payload), Weight::EMPTY)
+            }
+        };
+        Ok(Some(List { key, expiry: header.expiry, form, weight, limits }))
+    }
+
+    /// Returns the number of elements.
+    pub(in crate::command) fn len(&self) -> u64 {
+        match &self.form {
+            Form::Packed(len, _) => *len,
+            Form::Split(span) => span.len,
+        }
+    }
+
+    /// Saves the list, or removes its key if it is empty.
+    ///
+    /// # Errors
+    /// The store fails, or the key is too long.
+    pub(in crate::command) fn store(mut self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
+        if self.len() == 0 {
+            ctx.remove_record(self.key)?;
+            ctx.note(self.key, Class::Generic, "del");
+            return Ok(());
+        }
+        if matches!(&self.form, Form::Split(span) if span.is_worn()) {
+            self.rewrite(ctx)?;
+        }
+        let header = Header { expiry: self.expiry, ..Header::new(Kind::List) };
+        match &self.form {
+            Form::Packed(_, payload) => ctx.put(self.key, header, &[payload]),
+            Form::Split(span) => {
+                let encoding = if self.weight.is_counted() { Encoding::ByValue } else { Encoding::Raw };
+                let payload = Payload { weight: self.weight.to_store(), ..Payload::from(span) };
+                let header = Header { split: Some((span.id, span.len)), encoding, ..header };
+                ctx.put(self.key, header, &[&payload.encode()])
+            }
+        }
+    }
+
+    // --- reading ------------------------------------------------------------------------------------------------------
+
+    /// Visits the elements from an index on, until `each` breaks off. The index must exist. They come in order, or in reverse if `from` is
+    /// the right end.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn walk(
+        &self,
+        ctx: &Ctx<'_>,
+        index: u64,
+        from: End,
+        each: OnItem<'_>,
+    ) -> Result<(), Failure> {
+        match &self.form {
+            Form::Split(span) => span.walk(ctx, index, from, &mut |_, item| each(item)),
+            Form::Packed(_, payload) => {
+                let mut items = packed::items(payload).collect::<Result<Vec<_>, _>>()?;
+                if from == End::Right {
+                    items.truncate(index as usize + 1);
+                    items.reverse();
+                } else {
+                    items.drain(..index as usize);
+                }
+                let _ = items.into_iter().try_for_each(each);
+                Ok(())
+            }
+        }
+    }
+
+    /// Visits `count` elements from an index on, which must all exist.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn range(
+        &self,
+        ctx: &Ctx<'_>,
+        index: u64,
+        count: u64,
+        from: End,
+        each: &mut dyn FnMut(&[u8]),
+    ) -> Result<(), Failure> {
+        if let (Form::Split(span), 1) = (&self.form, count) {
+            each(&span.get(ctx, index)?.1);
+            return Ok(());
+        }
+        let mut left = count;
+        if left > 0 {
+            self.walk(ctx, index, from, &mut |item| {
+                each(item);
+                left -= 1;
+                if left == 0 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+            })?;
+        }
+        if left == 0 { Ok(()) } else { Err(damaged("a list has fewer elements than it counts").into()) }
+    }
+
+    /// As [`range`](Self::range) from the left, for a client that may read the same elements again: on disk it keeps those at an end in memory.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn range_again(
+        &self,
+        ctx: &mut Ctx<'_>,
+        index: u64,
+        count: u64,
+        each: &mut dyn FnMut(&[u8]),
+    ) -> Result<(), Failure> {
+        let behind = self.len() - index - count;
+        let (end, outside) = if index <= behind { (End::Left, index) } else { (End::Right, behind) };
+        let id = match &self.form {
+            Form::Split(span) if outside + count <= ITEMS_MAX as u64 && !ctx.is_in_place() => span.id,
+            _ => return self.range(ctx, index, count, End::Left, each),
+        };
+        let mut ends = OpenEnds::take(ctx, id).unwrap_or_default();
+        let (from, to) = (outside as usize, (outside + count) as usize);
+        if ends.end(end).items().len() >= to {
+            let known = ends.end(end).items();
+            match end {
+                End::Left => known.take(to).skip(from).for_each(each),
+                End::Right => known.take(to).skip(from).rev().for_each(each),
+            }
+        } else if outside > 0 {
+            self.range(ctx, index, count, End::Left, each)?;
+        } else {
+            let mut items = Vec::with_capacity(to);
+            self.range(ctx, index, count, End::Left, &mut |item| {
+                each(item);
+                items.push(Box::from(item));
+            })?;
+            if end == End::Left {
+                items.reverse();
+            }
+            ends.end_mut(end).fill(items);
+        }
+        ends.keep(ctx, id);
+        Ok(())
+    }
+
+    // --- changing -----------------------------------------------------------------------------------------------------
+
+    /// Adds elements at an end, one after the other.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn push(&mut self, ctx: &mut Ctx<'_>, end: End, items: &[&[u8]]) -> Result<(), Failure> {
+        let bytes: usize = items.iter().map(|item| varint_len(item.len() as u64) + item.len()).sum();
+        if let Form::Packed(len, payload) = &mut self.form {
+            if *len + items.len() as u64 <= self.limits.items && payload.len() + bytes <= self.limits.bytes {
+                let mut added = Vec::with_capacity(bytes + payload.len());
+                match end {
+                    End::Left => {
+                        items.iter().rev().for_each(|item| packed::put(&mut added, item));
+                        added.extend_from_slice(payload);
+                        *payload = added;
+                    }
+                    End::Right => items.iter().for_each(|item| packed::put(payload, item)),
+                }
+                *len += items.len() as u64;
+                return Ok(());
+            }
+            self.split(ctx)?;
+        }
+        let Form::Split(span) = &mut self.form else { unreachable!("it was split above") };
+        self.weight.add(items.iter().copied());
+        OpenEnds::change(ctx, span.id, |ends| items.iter().for_each(|item| ends.end_mut(end).push((*item).into())));
+        items.iter().try_for_each(|item| span.push(ctx, end, item))
+    }
+
+    /// Visits `count` elements from an end, and removes them.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn pop(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        end: End,
+        count: u64,
+        each: &mut dyn FnMut(&[u8]),
+    ) -> Result<(), Failure> {
+        let index = if end == End::Left { 0 } else { self.len() - 1 };
+        let mut weight = self.weight;
+        let mut each = |item: &[u8]| {
+            weight.remove(item, 1);
+            each(item);
+        };
+        let mut is_known = false;
+        if let Form::Split(span) = &self.form {
+            OpenEnds::change(ctx, span.id, |ends| {
+                let known = ends.end(end).items();
+                is_known = known.len() as u64 >= count;
+                known.take(if is_known { count as usize } else { 0 }).for_each(&mut each);
+            });
+        }
+        if !is_known {
+            self.range(ctx, index, count, end, &mut each)?;
+        }
+        self.weight = weight;
+        self.cut(ctx, end, count)
+    }
+
+    /// Removes all elements except those in a range of existing indexes.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn keep(&mut self, ctx: &mut Ctx<'_>, from: u64, to: u64) -> Result<(), Failure> {
+        let behind = self.len() - to;
+        if self.weight.is_counted() && matches!(self.form, Form::Split(_)) {
+            let mut weight = self.weight;
+            self.range(ctx, 0, from, End::Left, &mut |item| weight.remove(item, 1))?;
+            if behind > 0 {
+                self.range(ctx, to, behind, End::Left, &mut |item| weight.remove(item, 1))?;
+            }
+            self.weight = weight;
+        }
+        self.cut(ctx, End::Right, behind)?;
+        self.cut(ctx, End::Left, from.min(self.len()))
+    }
+
+    /// Removes elements from an end. The caller has already subtracted their weight.
+    fn cut(&mut self, ctx: &mut Ctx<'_>, end: End, count: u64) -> Result<(), Failure> {
+        match &mut self.form {
+            Form::Packed(len, payload) => {
+                let border = if end == End::Left { count } else { *len - count };
+                let at = offset(payload, border)?;
+                match end {
+                    End::Left => drop(payload.drain(..at)),
+                    End::Right => payload.truncate(at),
+                }
+                *len -= count;
+                Ok(())
+            }
+            Form::Split(span) => {
+                OpenEnds::change(ctx, span.id, |ends| ends.cut(end, count, span.len - count));
+                if count < span.len { span.cut(ctx, end, count) } else { span.clear(ctx) }
+            }
+        }
+    }
+
+    /// Replaces the element at `index`.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn set(&mut self, ctx: &mut Ctx<'_>, index: u64, item: &[u8]) -> Result<(), Failure> {
+        match &mut self.form {
+            Form::Packed(_, payload) => {
+                let (from, to) = (offset(payload, index)?, offset(payload, index + 1)?);
+                replace(payload, from..to, item);
+                self.split_if_large(ctx)
+            }
+            Form::Split(span) => {
+                OpenEnds::forget(ctx, span.id);
+                let location = if self.weight.is_counted() {
+                    let (location, old) = span.get(ctx, index)?;
+                    self.weight.add([item].into_iter());
+                    self.weight.remove(&old, 1);
+                    location
+                } else {
+                    span.locate(ctx, index)?.location
+                };
+                let raw = span.key(ctx, location);
+                ctx.put_element(&raw, item.to_vec());
+                Ok(())
+            }
+        }
+    }
+
+    /// Inserts an element beside the one at `pivot`: before it, or after it if `side` is the right.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn insert(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        pivot: u64,
+        side: End,
+        item: &[u8],
+    ) -> Result<(), Failure> {
+        let index = pivot + u64::from(side == End::Right);
+        if let Form::Split(span) = &self.form {
+            OpenEnds::forget(ctx, span.id);
+        }
+        match &mut self.form {
+            Form::Packed(len, payload) => {
+                let at = offset(payload, index)?;
+                replace(payload, at..at, item);
+                *len += 1;
+                return self.split_if_large(ctx);
+            }
+            Form::Split(span) if index == 0 => span.push(ctx, End::Left, item)?,
+            Form::Split(span) if index == span.len => span.push(ctx, End::Right, item)?,
+            // The pivot is the neighbour on the other side.
+            Form::Split(span) => span.insert(ctx, index, side.other(), item.to_vec())?,
+        }
+        self.weight.add([item].into_iter());
+        Ok(())
+    }
+
+    /// Removes the first `count` elements equal to `item`, counted from an end. Returns their number.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn remove(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        item: &[u8],
+        from: End,
+        count: u64,
+    ) -> Result<u64, Failure> {
+        let last = self.len() - 1;
+        let start = if from == End::Left { 0 } else { last };
+        let mut index = start;
+        let mut found: Vec<(u64, ElementPosition)> = Vec::new();
+        let each = &mut |location: ElementPosition, other: &[u8]| {
+            if other == item {
+                found.push((index, location));
+            }
+            index = if from == End::Left { index + 1 } else { index.wrapping_sub(1) };
+            if found.len() as u64 == count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        };
+        match &self.form {
+            Form::Split(span) => span.walk(ctx, start, from, each)?,
+            Form::Packed(..) => self.walk(ctx, start, from, &mut |other| each(ElementPosition::at(0), other))?,
+        }
+        if from == End::Right {
+            found.reverse();
+        }
+        self.weight.remove(item, found.len() as u64);
+        self.remove_found(ctx, &found)?;
+        Ok(found.len() as u64)
+    }
+
+    /// Removes elements by index and location, in ascending order. Elements at the ends are cut off, so that they leave no holes.
+    fn remove_found(&mut self, ctx: &mut Ctx<'_>, found: &[(u64, ElementPosition)]) -> Result<(), Failure> {
+        let len = self.len();
+        let left = (0..).zip(found).take_while(|(number, (index, _))| number == index).count();
+        let rest = &found[left..];
+        let right = (1..).zip(rest.iter().rev()).take_while(|(number, (index, _))| len - number == *index).count();
+        let middle = &rest[..rest.len() - right];
+        match &mut self.form {
+            Form::Split(span) => {
+                OpenEnds::forget(ctx, span.id);
+                span.punch(ctx, &middle.iter().map(|(_, location)| *location).collect::<Vec<_>>())?;
+            }
+            Form::Packed(len, payload) => {
+                for (index, _) in middle.iter().rev() {
+                    payload.drain(offset(payload, *index)?..offset(payload, index + 1)?);
+                    *len -= 1;
+                }
+            }
+        }
+        self.cut(ctx, End::Right, right as u64)?;
+        self.cut(ctx, End::Left, left as u64)
+    }
+
+    // --- forms --------------------------------------------------------------------------------------------------------
+
+    fn split_if_large(&mut self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
+        match &self.form {
+            Form::Packed(len, payload) if *len > self.limits.items || payload.len() > self.limits.bytes => {
+                self.split(ctx)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Converts a packed list to the split form.
+    fn split(&mut self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
+        let Form::Packed(_, payload) = &self.form else { return Ok(()) };
+        let mut span = Span::empty(ctx.new_id(self.key)?, self.limits);
+        self.weight = Weight::EMPTY;
+        for item in packed::items(payload) {
+            let item = item?;
+            self.weight.add([item].into_iter());
+            span.push(ctx, End::Right, item)?;
+        }
+        self.form = Form::Split(span);
+        Ok(())
+    }
+
+    /// Rewrites a split list, packed if it is small. The old elements are deleted with their id.
+    fn rewrite(&mut self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
+        let (count, mut items) = (self.len(), Vec::new());
+        self.range(ctx, 0, count, End::Left, &mut |item| items.push(item.to_vec()))?;
+        *self = List { expiry: self.expiry, ..List::new_with(self.key, self.limits) };
+        self.push(ctx, End::Right, &items.iter().map(Vec::as_slice).collect::<Vec<_>>())
+    }
+}
+
+/// Returns the offset of the element at `index` in a packed list.
+fn offset(payload: &[u8], index: u64) -> Result<usize, Failure> {
+    let mut items = packed::items(payload);
+    for _ in 0..index {
+        items.next().ok_or_else(|| damaged("a packed list is cut short"))??;
+    }
+    Ok(items.position())
+}
+
+fn replace(payload: &mut Vec<u8>, range: std::ops::Range<usize>, item: &[u8]) {
+    let mut packed = Vec::with_capacity(item.len() + 2);
+    packed::put(&mut packed, item);
+    payload.splice(range, packed);
+}

@@ -1,0 +1,218 @@
+//! Commands on elements by index or by value.
+//!
+//! A lookup by index adds to the first position, or adds up counts if the list has holes. A lookup by value compares one element after the
+//! other.
+
+use super::handle::List;
+use super::span::End;
+use super::{from_start, within};
+use crate::command::db::{Class, Ctx};
+use crate::command::model::number::{integer, parse_integer};
+use crate::command::registry::{DENYOOM, Keys, LIST, READONLY, WRITE};
+use crate::command::{Command, Failure, Outcome};
+use crate::resp::Encoder;
+use std::ops::ControlFlow;
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("lindex", lindex, "key index", Keys::FIRST, READONLY)
+        .docs(LIST, "1.0.0", "O(1), more after edits in the middle", "Returns the list element at an index."),
+    Command::new("linsert", linsert, "key BEFORE|AFTER pivot element", Keys::FIRST, WRITE | DENYOOM)
+        .docs(LIST, "2.2.0", "O(elements up to the pivot)",
+            "Inserts a list element next to a pivot element.").key_flags(&["RW insert"]),
+    Command::new("lpos", lpos, "key element [RANK rank] [COUNT num-matches:integer] [MAXLEN len]", Keys::FIRST, READONLY)
+        .docs(LIST, "6.0.6", "O(elements compared)", "Returns the indexes at which a list holds a value."),
+    Command::new("lrange", lrange, "key start stop", Keys::FIRST, READONLY)
+        .docs(LIST, "1.0.0", "O(elements returned)", "Returns the list elements between two indexes."),
+    Command::new("lrem", lrem, "key count element", Keys::FIRST, WRITE)
+        .docs(LIST, "1.0.0", "O(elements compared)",
+            "Removes occurrences of a value from a list.").key_flags(&["RW delete"]),
+    Command::new("lset", lset, "key index element", Keys::FIRST, WRITE | DENYOOM)
+        .docs(LIST, "1.0.0", "O(1), more after edits in the middle", "Replaces the list element at an index."),
+    Command::new("ltrim", ltrim, "key start stop", Keys::FIRST, WRITE)
+        .docs(LIST, "1.0.0", "O(1)", "Keeps only the list elements between two indexes.").key_flags(&["RW delete"]),
+];
+
+fn lrange(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (start, stop) = (integer(args[2])?, integer(args[3])?);
+    let list = List::open(ctx, args[1])?;
+    let found = list.as_ref().and_then(|list| Some((list, within(start, stop, list.len())?)));
+    let Some((list, (from, to))) = found else {
+        out.array(0);
+        return Ok(());
+    };
+    out.array((to - from) as usize);
+    list.range_again(ctx, from, to - from, &mut |item| out.bulk(item))
+}
+
+fn lindex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let Some(list) = List::open(ctx, args[1])? else {
+        out.null();
+        return Ok(());
+    };
+    match from_start(integer(args[2])?, list.len()).filter(|&index| index < list.len()) {
+        Some(index) => list.range(ctx, index, 1, End::Left, &mut |item| out.bulk(item)),
+        None => {
+            out.null();
+            Ok(())
+        }
+    }
+}
+
+fn lset(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let mut list = List::open(ctx, args[1])?.ok_or(Failure::NO_KEY)?;
+    let index = from_start(integer(args[2])?, list.len()).filter(|&index| index < list.len());
+    list.set(ctx, index.ok_or(Failure::Text("ERR index out of range"))?, args[3])?;
+    out.ok();
+    ctx.note(args[1], Class::List, "lset");
+    list.store(ctx)
+}
+
+fn linsert(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let side = match args[2] {
+        word if word.eq_ignore_ascii_case(b"before") => End::Left,
+        word if word.eq_ignore_ascii_case(b"after") => End::Right,
+        _ => return Err(Failure::SYNTAX),
+    };
+    let Some(mut list) = List::open(ctx, args[1])? else {
+        out.integer(0);
+        return Ok(());
+    };
+    let (mut index, mut pivot) = (0, None);
+    list.walk(ctx, 0, End::Left, &mut |item| {
+        if item == args[3] {
+            pivot = Some(index);
+            return ControlFlow::Break(());
+        }
+        index += 1;
+        ControlFlow::Continue(())
+    })?;
+    let Some(pivot) = pivot else {
+        out.integer(-1);
+        return Ok(());
+    };
+    list.insert(ctx, pivot, side, args[4])?;
+    out.integer(list.len() as i64);
+    ctx.note(args[1], Class::List, "linsert");
+    list.store(ctx)
+}
+
+/// Parses a number that can be negated.
+fn signed(text: &[u8]) -> Result<i64, Failure> {
+    let number = integer(text)?;
+    if number == i64::MIN {
+        let range = format!("ERR value is out of range, value must between {} and {}", -i64::MAX, i64::MAX);
+        return Err(Failure::Message(range));
+    }
+    Ok(number)
+}
+
+fn lrem(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let count = signed(args[2])?;
+    let Some(mut list) = List::open(ctx, args[1])? else {
+        out.integer(0);
+        return Ok(());
+    };
+    let from = if count < 0 { End::Right } else { End::Left };
+    let most = if count == 0 { u64::MAX } else { count.unsigned_abs() };
+    let removed = list.remove(ctx, args[3], from, most)?;
+    out.integer(removed as i64);
+    if removed == 0 {
+        return Ok(());
+    }
+    ctx.note(args[1], Class::List, "lrem");
+    list.store(ctx)
+}
+
+fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (start, stop) = (integer(args[2])?, integer(args[3])?);
+    out.ok();
+    let Some(mut list) = List::open(ctx, args[1])? else { return Ok(()) };
+    let (from, to) = within(start, stop, list.len()).unwrap_or((0, 0));
+    ctx.note(args[1], Class::List, "ltrim");
+    if (from, to) == (0, list.len()) {
+        return Ok(());
+    }
+    list.keep(ctx, from, to)?;
+    list.store(ctx)
+}
+
+/// Options of `LPOS`.
+struct Search {
+    /// The number of matches to skip, and the end to begin at.
+    skip: u64,
+    from: End,
+    /// The number of matches to return, 0 for all; without it the reply is a single number.
+    count: Option<u64>,
+    /// The number of elements to compare, 0 for all.
+    most: u64,
+}
+
+impl Search {
+    fn parse(args: &[&[u8]]) -> Result<Search, Failure> {
+        let mut search = Search { skip: 0, from: End::Left, count: None, most: 0 };
+        let positive = |text: &[u8], error| {
+            let number = parse_integer(text).filter(|&number| number >= 0);
+            number.map(i64::unsigned_abs).ok_or(Failure::Text(error))
+        };
+        for option in args.chunks(2) {
+            let [name, value] = option else { return Err(Failure::SYNTAX) };
+            if name.eq_ignore_ascii_case(b"rank") {
+                let rank = signed(value)?;
+                if rank == 0 {
+                    return Err(Failure::Text(RANK_ZERO));
+                }
+                search.from = if rank < 0 { End::Right } else { End::Left };
+                search.skip = rank.unsigned_abs() - 1;
+            } else if name.eq_ignore_ascii_case(b"count") {
+                search.count = Some(positive(value, "ERR COUNT can't be negative")?);
+            } else if name.eq_ignore_ascii_case(b"maxlen") {
+                search.most = positive(value, "ERR MAXLEN can't be negative")?;
+            } else {
+                return Err(Failure::SYNTAX);
+            }
+        }
+        Ok(search)
+    }
+
+    /// Lists the requested indexes.
+    fn run(&self, ctx: &Ctx<'_>, list: &List<'_>, wanted: &[u8]) -> Result<Vec<u64>, Failure> {
+        let (len, mut found, mut skip, mut compared) = (list.len(), Vec::new(), self.skip, 0);
+        let count = self.count.unwrap_or(1);
+        let start = if self.from == End::Left { 0 } else { len - 1 };
+        list.walk(ctx, start, self.from, &mut |item| {
+            if item == wanted {
+                if skip > 0 {
+                    skip -= 1;
+                } else {
+                    found.push(if self.from == End::Left { compared } else { len - 1 - compared });
+                }
+            }
+            compared += 1;
+            let done = found.len() as u64 == count && count > 0 || compared == self.most;
+            if done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        Ok(found)
+    }
+}
+
+const RANK_ZERO: &str = "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use \
+    negative to start from the end of the list";
+
+fn lpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let search = Search::parse(&args[3..])?;
+    let found = match List::open(ctx, args[1])? {
+        Some(list) => search.run(ctx, &list, args[2])?,
+        None => Vec::new(),
+    };
+    if search.count.is_some() {
+        out.array(found.len());
+        found.iter().for_each(|&index| out.integer(index as i64));
+    } else {
+        match found.first() {
+            Some(&index) => out.integer(index as i64),
+            None => out.null(),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,70 @@
+//! The list commands. Clients decide the order of a list, and mostly use its ends.
+//!
+//! | module | content |
+//! |---|---|
+//! | `ends` | commands that push, pop and move |
+//! | `blocking` | blocking commands |
+//! | `inside` | commands on elements by index or value |
+//! | `handle` | the list at a key; packed lists |
+//! | `span`, `counts` | split lists: positions, uneven stretches |
+//! | `open_ends` | the outermost elements, in memory |
+//! | `weight` | the reply of `OBJECT ENCODING` |
+//! | `transfer` | lists in dumps and files |
+//! | [`format`](mod@format) | the format |
+//! | `check` | checks the stored invariants |
+//!
+//! A command opens the list, validates, changes the list, and saves it.
+//!
+//! Source: `t_list.c` of Redis 7.0, for the order of checks and the error texts.
+
+mod blocking;
+mod check;
+mod counts;
+mod ends;
+pub mod format;
+mod handle;
+mod inside;
+mod open_ends;
+mod span;
+#[cfg(test)]
+mod tests;
+mod transfer;
+mod weight;
+
+pub(in crate::command) use blocking::COMMANDS as BLOCKING;
+pub(in crate::command) use check::check;
+pub(in crate::command) use ends::COMMANDS as ENDS;
+pub(in crate::command) use handle::List;
+pub(in crate::command) use inside::COMMANDS as INSIDE;
+pub(in crate::command) use open_ends::OpenEnds;
+pub(in crate::command) use span::End;
+pub(in crate::command) use transfer::{take, tell};
+
+use crate::command::Failure;
+use crate::command::model::format::Encoding;
+
+/// Returns the encoding of a list for `OBJECT ENCODING`.
+pub(in crate::command) fn encoding(encoding: Encoding) -> &'static str {
+    if encoding == Encoding::ByValue { "listpack" } else { "quicklist" }
+}
+
+/// Parses `LEFT` or `RIGHT`.
+fn end(word: &[u8]) -> Result<End, Failure> {
+    match word {
+        _ if word.eq_ignore_ascii_case(b"left") => Ok(End::Left),
+        _ if word.eq_ignore_ascii_case(b"right") => Ok(End::Right),
+        _ => Err(Failure::SYNTAX),
+    }
+}
+
+/// Converts an index that may count from the end into one from the beginning; `None` if it lies before the beginning.
+fn from_start(index: i64, len: u64) -> Option<u64> {
+    if index < 0 { len.checked_sub(index.unsigned_abs()) } else { Some(index as u64) }
+}
+
+/// Returns the part of a list in a range of indexes, both inclusive: its first index, and the exclusive end.
+fn within(start: i64, stop: i64, len: u64) -> Option<(u64, u64)> {
+    let from = from_start(start, len).unwrap_or(0);
+    let to = from_start(stop, len)?.saturating_add(1).min(len);
+    (from < to).then_some((from, to))
+}

@@ -1,0 +1,96 @@
+//! Chooses the `OBJECT ENCODING` of a list: `listpack` while Redis would keep it in one piece, and `quicklist` after that.
+//!
+//! Redis counts the bytes of that piece, and small integers take fewer bytes than their text. So this module counts the same bytes while
+//! the list is below the limit. Above the limit it stops counting, and a list becomes small again only when it is rewritten.
+//!
+//! Source: the format described in Redis' `listpack.md`, the limit of `list-max-listpack-size -2`.
+
+use crate::command::model::number::parse_integer;
+
+/// The most bytes of a list in one piece.
+const WEIGHT_MAX: u64 = 8192;
+/// Bytes around the elements.
+pub(super) const WEIGHT_EMPTY: u32 = 7;
+
+/// The bytes of a list in one piece; `None` if it is too large for that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Weight(Option<u32>);
+
+impl Weight {
+    pub(super) const EMPTY: Weight = Weight(Some(WEIGHT_EMPTY));
+
+    /// Decodes the weight in a record.
+    pub(super) fn stored(weight: u32) -> Weight {
+        Weight(Some(weight).filter(|&weight| weight != 0))
+    }
+
+    /// Encodes the weight for a record: 0 for large lists.
+    pub(super) fn to_store(self) -> u32 {
+        self.0.unwrap_or(0)
+    }
+
+    pub(super) fn is_counted(self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Adds elements. The limit applies to the length of their text, as in Redis.
+    pub(super) fn add<'a>(&mut self, items: impl Iterator<Item = &'a [u8]> + Clone) {
+        let Some(weight) = self.0 else { return };
+        let text: u64 = items.clone().map(|item| item.len() as u64).sum();
+        self.0 = (u64::from(weight) + text <= WEIGHT_MAX).then(|| weight + items.map(entry_bytes).sum::<u32>());
+    }
+
+    /// Subtracts `count` elements equal to `item`.
+    pub(super) fn remove(&mut self, item: &[u8], count: u64) {
+        if let Some(weight) = &mut self.0 {
+            *weight = weight.saturating_sub(entry_bytes(item).saturating_mul(count as u32)).max(WEIGHT_EMPTY);
+        }
+    }
+}
+
+/// Returns the bytes of one element: its head, its content, and its length again for scans from the end.
+pub(super) fn entry_bytes(item: &[u8]) -> u32 {
+    let len = item.len() as u32;
+    let entry = match parse_integer(item) {
+        Some(0..=127) => 1,
+        Some(-4096..=4095) => 2,
+        Some(-0x8000..=0x7fff) => 3,
+        Some(-0x80_0000..=0x7f_ffff) => 4,
+        Some(-0x8000_0000..=0x7fff_ffff) => 5,
+        Some(_) => 9,
+        None if len < 64 => 1 + len,
+        None if len < 4096 => 2 + len,
+        None => 5 + len,
+    };
+    entry
+        + if entry <= 127 {
+            1
+        } else if entry < 16_383 {
+            2
+        } else {
+            3
+        }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn elements_weigh_what_redis_needs() {
+        for (item, bytes) in
+            [("7", 2), ("-1", 3), ("5000", 4), ("70000", 5), ("hello", 7), ("", 2), ("99999999999", 10)]
+        {
+            assert_eq!(entry_bytes(item.as_bytes()), bytes, "{item}");
+        }
+        let mut weight = Weight::EMPTY;
+        let long = vec![b'x'; 4000];
+        weight.add([&long[..]].into_iter());
+        assert_eq!(weight.to_store(), 7 + 4000 + 4);
+        weight.add([&long[..]].into_iter());
+        weight.remove(&long, 1);
+        assert_eq!(weight.to_store(), 4011);
+        weight.add([&long[..], &long[..]].into_iter());
+        assert!(!weight.is_counted());
+    }
+}

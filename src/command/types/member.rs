@@ -1,0 +1,57 @@
+//! Encodes members of collections in store keys, which must be short.
+//!
+//! | member | in the key |
+//! |---|---|
+//! | up to 1,023 bytes | unchanged |
+//! | longer | its first 992 bytes, then its SHA-256: 1,024 bytes in all |
+//!
+//! The member is always the last part of a key, so the length tells both forms apart. The element's value has the full long member. Keys of
+//! long members with the same beginning are ordered by digest.
+
+use sha2::{Digest, Sha256};
+
+/// The length from which members are shortened in keys, and the length of the shortened form.
+pub(super) const LONG_BYTES_MIN: usize = 1024;
+/// The number of a long member's first bytes that its key contains.
+pub(super) const KEPT_BYTES: usize = LONG_BYTES_MIN - 32;
+
+/// Returns whether a member is shortened in keys, with its full form in the value.
+#[inline]
+pub(super) fn is_long(member: &[u8]) -> bool {
+    member.len() >= LONG_BYTES_MIN
+}
+
+/// Appends a member to a store key.
+#[inline]
+pub(super) fn put(raw: &mut Vec<u8>, member: &[u8]) {
+    if is_long(member) {
+        raw.extend_from_slice(&member[..KEPT_BYTES]);
+        raw.extend_from_slice(&Sha256::digest(member));
+    } else {
+        raw.extend_from_slice(member);
+    }
+}
+
+/// Returns the 32-bit hash that orders the members of hashes and sets.
+#[inline]
+pub(super) fn hash(member: &[u8]) -> u32 {
+    (crate::command::model::format::key_hash(member) >> 32) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_members_that_differ_late_have_different_keys() {
+        let key = |member: &[u8]| {
+            let mut raw = Vec::new();
+            put(&mut raw, member);
+            raw
+        };
+        let (short, long) = (vec![b'a'; LONG_BYTES_MIN - 1], vec![b'a'; 5000]);
+        assert_eq!(key(&short), short);
+        assert_eq!(key(&long).len(), LONG_BYTES_MIN);
+        assert_ne!(key(&long), key(&[&long[..4999], b"b"].concat()));
+    }
+}

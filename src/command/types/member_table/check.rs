@@ -1,0 +1,126 @@
+//! Checks the invariants of hashes and sets; part of [`Databases::check`](crate::command::Databases::check).
+
+use super::format::{self, Cell, SORT_KEY_AT, decode_element};
+use super::{PackedMember, Sample, Table};
+use crate::base::Result;
+use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Encoding, Header, Kind, element_range};
+use crate::command::model::number::parse_integer;
+use crate::command::store::Store;
+use crate::command::types::packed::{BYTES_MAX, ITEMS_MAX};
+use std::collections::BTreeSet;
+
+/// Checks the hash or set with this record, and its cached sample if there is one. Reports errors.
+///
+/// # Errors
+/// The store fails.
+pub(in crate::command) fn check(
+    store: &dyn Store,
+    epoch: u32,
+    header: &Header,
+    payload: &[u8],
+    sample: Option<&Sample>,
+    report: &mut dyn FnMut(String),
+) -> Result<()> {
+    let mut seen = Seen { integers: true, ..Seen::default() };
+    match header.split {
+        Some((id, _)) => seen.elements(store, element_range(epoch, id), header.kind, payload, report)?,
+        None => seen.packed(header, payload, report),
+    }
+    let kept =
+        sample.zip(format::decode_removed(payload)).into_iter().flat_map(|(sample, removed)| sample.members(removed));
+    for member in kept.filter(|member| !seen.has(member)) {
+        report(format!("{member:?} is in memory, and not in {header:?}"));
+    }
+    if seen.times.first().map(|(time, _)| *time) != header.fields {
+        report(format!("next field expiry is {:?} in {header:?}", seen.times.first()));
+    }
+    if header.kind == Kind::Set && header.encoding == Encoding::ByValue && !seen.integers {
+        report(format!("text among the integers of {header:?}"));
+    }
+    Ok(())
+}
+
+/// Totals over the members of a table.
+#[derive(Default)]
+struct Seen {
+    members: BTreeSet<Vec<u8>>,
+    integers: bool,
+    /// The expiry times of fields, with their positions.
+    times: BTreeSet<(u64, Vec<u8>)>,
+}
+
+impl Seen {
+    fn member(&mut self, member: &[u8], cell: Cell<'_>) {
+        let mut sort_key = Vec::new();
+        format::put_sort_key(&mut sort_key, member);
+        self.integers &= parse_integer(member).is_some();
+        self.times.extend(cell.expiry.map(|expiry| (expiry, sort_key.clone())));
+        self.members.insert(sort_key);
+    }
+
+    fn has(&self, member: &[u8]) -> bool {
+        let mut sort_key = Vec::new();
+        format::put_sort_key(&mut sort_key, member);
+        self.members.contains(&sort_key)
+    }
+
+    fn packed(&mut self, header: &Header, payload: &[u8], report: &mut dyn FnMut(String)) {
+        let table = Table {
+            key: &[],
+            header: *header,
+            payload: payload.to_vec(),
+            removed: 0,
+            changed: false,
+            hidden_until: None,
+        };
+        let mut len = 0;
+        for entry in table.entries() {
+            match entry {
+                Ok(PackedMember { member, cell, .. }) => self.member(member, cell),
+                Err(failure) => report(format!("{} in {header:?}", failure.text())),
+            }
+            len += 1;
+        }
+        if len != self.members.len() || len == 0 || len > ITEMS_MAX || payload.len() > BYTES_MAX {
+            report(format!("{len} packed members, {} of them different, of {header:?}", self.members.len()));
+        }
+    }
+
+    fn elements(
+        &mut self,
+        store: &dyn Store,
+        (low, high): (Vec<u8>, Vec<u8>),
+        kind: Kind,
+        payload: &[u8],
+        report: &mut dyn FnMut(String),
+    ) -> Result<()> {
+        if format::decode_removed(payload).is_none() {
+            report(format!("unknown payload {payload:?}"));
+        }
+        let mut listed = BTreeSet::new();
+        let mut walk = store.walk(&low, &high, false)?;
+        while let Some(raw) = walk.key() {
+            let rest = &raw[ELEMENT_PREFIX_BYTES..];
+            if rest.first() == Some(&format::MEMBERS) {
+                let sort_key = &raw[SORT_KEY_AT..];
+                match decode_element(kind, sort_key, walk.value()?) {
+                    Some((member, cell)) => self.member(member, cell),
+                    None => report(format!("unknown element {raw:?}")),
+                }
+                if !self.members.contains(sort_key) {
+                    report(format!("member at a sort key that is not its own: {raw:?}"));
+                }
+            } else {
+                match format::parse_time(rest) {
+                    Some((time, sort_key)) => drop(listed.insert((time, sort_key.to_vec()))),
+                    None => report(format!("unknown element {raw:?}")),
+                }
+            }
+            walk.next()?;
+        }
+        if listed != self.times {
+            report(format!("times listed: {listed:?}, times of fields: {:?}", self.times));
+        }
+        Ok(())
+    }
+}

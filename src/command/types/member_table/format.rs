@@ -1,0 +1,179 @@
+//! Format of hashes and sets in the store.
+//!
+//! Both are tables from members (fields) to [`Cell`]s, which are empty in sets. A small table is the payload of its record: a `packed` list
+//! of items, in the order of insertion.
+//!
+//! | table | items for each member |
+//! |---|---|
+//! | set | member |
+//! | hash | field, value |
+//! | hash whose record has a next field expiry | field, value, expiry: empty or u64 |
+//!
+//! A large table is split into elements under its id. Members are ordered by their hash (u32, big-endian in keys), then by name. The keys
+//! have shortened forms of long members, see `member`, and the values have the full ones.
+//!
+//! | part: rest of the key | value |
+//! |---|---|
+//! | 1: hash, member | of a set: the member if it is long |
+//! | | of a hash: flags u8 (1 EXPIRY), [expiry u64], [varint length and field if it is long], value |
+//! | 2: expiry u64 (big-endian), hash, field | empty |
+//!
+//! The payload of the record is then the number of elements removed since the table was last written whole (u32, saturating). Other
+//! integers are little-endian; other flags are reserved, zero, and refused. Times are milliseconds since 1970.
+//!
+//! Example: field `a` = `x` that expires at 5 lies at `.. 01 | hash | 61` as `01 | 05 00 00 00 00 00 00 00 | 78`.
+
+use crate::base::coding::{Decoder, get_u32, get_u64, put_slice, put_u64};
+use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Kind};
+use crate::command::types::{member, packed};
+
+/// Names of the first release.
+#[doc(hidden)]
+pub use self::put_sort_key as put_place;
+
+/// The part of the elements that holds the members.
+pub const MEMBERS: u8 = 1;
+/// The part that lists fields by their expiry.
+pub const TIMES: u8 = 2;
+/// The offset of a member's hash in its store key.
+pub(super) const SORT_KEY_AT: usize = ELEMENT_PREFIX_BYTES + 1;
+const HASH_BYTES: usize = 4;
+const EXPIRY: u8 = 1;
+
+/// The data of a member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Cell<'a> {
+    /// The value of a field; empty in sets.
+    pub value: &'a [u8],
+    /// The expiry of the field.
+    pub expiry: Option<u64>,
+}
+
+/// Appends the position of a member among the elements: its hash, and its name.
+#[inline]
+pub fn put_sort_key(raw: &mut Vec<u8>, member: &[u8]) {
+    raw.extend_from_slice(&member::hash(member).to_be_bytes());
+    member::put(raw, member);
+}
+
+/// Completes the store key of a member, which begins with the table's id.
+#[inline]
+pub fn put_member_key(raw: &mut Vec<u8>, member: &[u8]) {
+    raw.push(MEMBERS);
+    put_sort_key(raw, member);
+}
+
+/// Completes the store key that lists a member's position under its expiry.
+pub fn put_time_key(raw: &mut Vec<u8>, expiry: u64, sort_key: &[u8]) {
+    raw.push(TIMES);
+    raw.extend_from_slice(&expiry.to_be_bytes());
+    raw.extend_from_slice(sort_key);
+}
+
+/// Reads expiry and position from the part of a store key in [`TIMES`] that follows the id.
+pub(super) fn parse_time(rest: &[u8]) -> Option<(u64, &[u8])> {
+    let (time, sort_key) = rest.strip_prefix(&[TIMES])?.split_first_chunk()?;
+    Some((u64::from_be_bytes(*time), sort_key))
+}
+
+/// Completes the store key of the first member whose hash is `hash` or greater.
+pub(super) fn put_hash_key(raw: &mut Vec<u8>, hash: u32) {
+    raw.push(MEMBERS);
+    raw.extend_from_slice(&hash.to_be_bytes());
+}
+
+/// Returns the hash in a member's position.
+pub(super) fn hash_of(sort_key: &[u8]) -> u32 {
+    sort_key.first_chunk().map_or(0, |hash| u32::from_be_bytes(*hash))
+}
+
+/// Encodes the value of a member's element.
+#[inline]
+pub fn encode_element(kind: Kind, member: &[u8], cell: Cell<'_>) -> Vec<u8> {
+    let long = if member::is_long(member) { member } else { &[] };
+    if kind == Kind::Set {
+        return long.to_vec();
+    }
+    let mut out = Vec::with_capacity(1 + cell.value.len() + if long.is_empty() { 0 } else { 10 + long.len() });
+    out.push(if cell.expiry.is_some() { EXPIRY } else { 0 });
+    cell.expiry.iter().for_each(|&expiry| put_u64(&mut out, expiry));
+    if !long.is_empty() {
+        put_slice(&mut out, long);
+    }
+    out.extend_from_slice(cell.value);
+    out
+}
+
+/// Reads the element at `sort_key`: member and cell. Returns `None` if it is malformed.
+#[inline]
+pub fn decode_element<'a>(kind: Kind, sort_key: &'a [u8], stored: &'a [u8]) -> Option<(&'a [u8], Cell<'a>)> {
+    let short = sort_key.get(HASH_BYTES..)?;
+    let is_long = member::is_long(short);
+    if kind == Kind::Set {
+        return (is_long != stored.is_empty()).then_some((if is_long { stored } else { short }, Cell::default()));
+    }
+    let mut decoder = Decoder::new(stored);
+    let expiry = match decoder.u8()? {
+        0 => None,
+        EXPIRY => Some(decoder.u64()?),
+        _ => return None,
+    };
+    let member = if is_long { decoder.slice()? } else { short };
+    Some((member, Cell { value: decoder.rest(), expiry }))
+}
+
+/// Appends a member to a packed table; `timed` states whether its fields have expiry items.
+pub fn put_packed(out: &mut Vec<u8>, kind: Kind, timed: bool, member: &[u8], cell: Cell<'_>) {
+    packed::put(out, member);
+    if kind == Kind::Hash {
+        packed::put(out, cell.value);
+    }
+    if timed {
+        packed::put(out, cell.expiry.map(u64::to_le_bytes).as_ref().map_or(&[], |time| &time[..]));
+    }
+}
+
+/// Reads the expiry item of a packed field.
+pub(super) fn decode_packed_time(item: &[u8]) -> Option<Option<u64>> {
+    match item.len() {
+        0 => Some(None),
+        8 => get_u64(item, 0).map(Some),
+        _ => None,
+    }
+}
+
+/// Encodes the payload of a split table's record.
+pub fn encode_removed(removed: u32) -> [u8; 4] {
+    removed.to_le_bytes()
+}
+
+/// Decodes the payload of a split table's record.
+pub fn decode_removed(payload: &[u8]) -> Option<u32> {
+    get_u32(payload, 0).filter(|_| payload.len() == 4)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    proptest! {
+        #[test]
+        fn elements_come_back(member in prop_oneof![prop::collection::vec(any::<u8>(), 0..9), prop::collection::vec(any::<u8>(), 1020..1030)], value: Vec<u8>, expiry: Option<u64>) {
+            let mut sort_key = Vec::new();
+            put_sort_key(&mut sort_key, &member);
+            let cell = Cell { value: &value, expiry };
+            let stored = encode_element(Kind::Hash, &member, cell);
+            prop_assert_eq!(decode_element(Kind::Hash, &sort_key, &stored), Some((&member[..], cell)));
+            let stored = encode_element(Kind::Set, &member, cell);
+            prop_assert_eq!(decode_element(Kind::Set, &sort_key, &stored), Some((&member[..], Cell::default())));
+        }
+
+        #[test]
+        fn decoders_survive_anything(sort_key: Vec<u8>, stored: Vec<u8>) {
+            decode_element(Kind::Hash, &sort_key, &stored);
+            decode_element(Kind::Set, &sort_key, &stored);
+            parse_time(&sort_key);
+        }
+    }
+}

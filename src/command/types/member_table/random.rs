@@ -1,0 +1,202 @@
+//! Random members with equal probability. Choosing a few does not scan the table.
+//!
+//! In a split table, a draw reads a window of the hash space. The window begins at a random hash, and its length holds eight members on
+//! average. The draw picks a random number below 16, and takes the member with that number in the window. If there is none, it draws again.
+//! So every member has the same probability, however the hashes are distributed. The exception are members with 16 others right before
+//! them: one in a hundred is drawn a few percent less often. A larger number would correct that, but twice as many draws would fail.
+
+use super::Table;
+use super::format::{self, Cell, SORT_KEY_AT};
+use super::{Found, element};
+use crate::command::db::{Ctx, damaged};
+use crate::command::model::number::integer;
+use crate::command::{Failure, Outcome};
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+/// The number of possible hashes.
+pub(super) const HASHES: u64 = 1 << 32;
+/// The members of a window, on average.
+pub(super) const WINDOW_MEMBERS: u64 = 8;
+const NUMBERS: u64 = 16;
+/// Every second draw fails. After this many failures the hashes are not evenly distributed, and the table is scanned.
+pub(super) const DRAWS_MAX: usize = 200;
+/// A draw costs as much as scanning this many members.
+const DRAW_STEPS: u64 = 64;
+/// The longest reply that may repeat members.
+const REPLY_BYTES_MAX: usize = 1 << 30;
+
+/// A generator of random numbers.
+pub(in crate::command) struct Chances(u64);
+
+impl Chances {
+    /// Creates one, with a random number of the command as its seed.
+    pub(in crate::command) fn new(ctx: &mut Ctx<'_>) -> Chances {
+        Chances(ctx.random())
+    }
+
+    /// Returns a random number below `end`, which must not be 0.
+    pub(in crate::command) fn below(&mut self, end: u64) -> u64 {
+        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.0 ^ self.0 >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (mixed ^ mixed >> 31) % end
+    }
+}
+
+/// Parses the number of members to return. A negative number allows duplicates.
+///
+/// # Errors
+/// It is not a number, or cannot be negated.
+pub(in crate::command) fn count_argument(text: &[u8]) -> Result<i64, Failure> {
+    let count = integer(text)?;
+    if count == i64::MIN {
+        let (min, max) = (-i64::MAX, i64::MAX);
+        return Err(Failure::Message(format!("ERR value is out of range, value must between {min} and {max}")));
+    }
+    Ok(count)
+}
+
+/// Limits the length of a reply that otherwise depends only on the client's number.
+///
+/// # Errors
+/// The reply is too long.
+pub(in crate::command) fn check_reply(len: usize) -> Outcome {
+    if len > REPLY_BYTES_MAX {
+        return Err(Failure::Text("ERR reply is longer than 1 GiB, ask for fewer"));
+    }
+    Ok(())
+}
+
+/// Receives a member and its cell.
+type Take<'t> = dyn FnMut(&[u8], Cell<'_>) + 't;
+
+impl Table<'_> {
+    /// Visits a random member of a table, which must not be empty.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn draw(&self, ctx: &Ctx<'_>, chances: &mut Chances, take: &mut Take<'_>) -> Outcome {
+        let len = self.len()?;
+        let Some((id, _)) = self.header.split else { return self.take_nth(ctx, chances.below(len), take) };
+        for _ in 0..DRAWS_MAX {
+            let (low, high) = window(ctx, id, (len, WINDOW_MEMBERS), chances);
+            let mut number = chances.below(NUMBERS);
+            let mut walk = ctx.elements(&low, &high, false)?;
+            while let Some((raw, stored)) = walk.next()? {
+                if number == 0 {
+                    let (member, cell) = element(self.header.kind, &raw[SORT_KEY_AT..], stored)?;
+                    take(member, cell);
+                    return Ok(());
+                }
+                number -= 1;
+            }
+        }
+        self.take_nth(ctx, chances.below(len), take)
+    }
+
+    pub(super) fn take_nth(&self, ctx: &Ctx<'_>, mut number: u64, take: &mut Take<'_>) -> Outcome {
+        let mut taken = false;
+        self.walk(ctx, 0, &mut |_, member, cell| {
+            if number > 0 {
+                number -= 1;
+                return ControlFlow::Continue(());
+            }
+            take(member, cell);
+            taken = true;
+            ControlFlow::Break(())
+        })?;
+        if taken { Ok(()) } else { Err(damaged("a hash or set has fewer members than it says").into()) }
+    }
+
+    /// Returns whether `count` draws cost less than a scan of the table.
+    pub(super) fn is_large_for(&self, count: u64) -> Result<bool, Failure> {
+        Ok(self.header.split.is_some() && self.len()? > count.saturating_mul(DRAW_STEPS))
+    }
+
+    /// Visits `count` different random members. The table must have more.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn draw_distinct(
+        &self,
+        ctx: &Ctx<'_>,
+        chances: &mut Chances,
+        count: u64,
+        take: &mut Take<'_>,
+    ) -> Outcome {
+        let mut left = self.len()?;
+        let mut wanted = count;
+        if self.is_large_for(count)? {
+            let mut seen = BTreeSet::new();
+            while (seen.len() as u64) < count {
+                self.draw(ctx, chances, &mut |member, cell| {
+                    if seen.insert(member.to_vec()) {
+                        take(member, cell);
+                    }
+                })?;
+            }
+            return Ok(());
+        }
+        self.walk(ctx, 0, &mut |_, member, cell| {
+            if wanted == 0 {
+                return ControlFlow::Break(());
+            }
+            if chances.below(left.max(1)) < wanted {
+                take(member, cell);
+                wanted -= 1;
+            }
+            left -= u64::from(left > 0);
+            ControlFlow::Continue(())
+        })
+    }
+
+    /// Visits `count` random members, with duplicates. If the table has at most `count` members, it is read into memory first, with the
+    /// values if `valued`.
+    ///
+    /// # Errors
+    /// The store or `take` fails.
+    pub(in crate::command) fn draw_any(
+        &self,
+        ctx: &Ctx<'_>,
+        chances: &mut Chances,
+        (count, valued): (u64, bool),
+        take: &mut dyn FnMut(&[u8], &[u8]) -> Outcome,
+    ) -> Outcome {
+        if self.header.split.is_some() && self.len()? > count {
+            for _ in 0..count {
+                let mut taken = Ok(());
+                self.draw(ctx, chances, &mut |member, cell| taken = take(member, cell.value))?;
+                taken?;
+            }
+            return Ok(());
+        }
+        let mut all = Found::default();
+        self.walk(ctx, 0, &mut |_, member, cell| {
+            all.push(member);
+            all.push(if valued { cell.value } else { &[] });
+            ControlFlow::Continue(())
+        })?;
+        for _ in 0..count {
+            let at = chances.below(all.len() as u64 / 2) as usize * 2;
+            take(all.get(at), all.get(at + 1))?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the range of the store keys in a random window of hashes, which holds `members` of the `len` members on average.
+pub(super) fn window(ctx: &Ctx<'_>, id: u64, (len, members): (u64, u64), chances: &mut Chances) -> (Vec<u8>, Vec<u8>) {
+    // Windows may extend beyond both edges, so that each hash is in the same number of windows.
+    let window = (HASHES * members / len).clamp(1, HASHES);
+    let edge = |hash: u64| {
+        let mut raw = ctx.element_key(id);
+        match u32::try_from(hash) {
+            Ok(hash) => format::put_hash_key(&mut raw, hash),
+            Err(_) => raw.push(format::TIMES),
+        }
+        raw
+    };
+    let end = 1 + chances.below(HASHES + window - 1);
+    (edge(end.saturating_sub(window)), edge(end.min(HASHES)))
+}

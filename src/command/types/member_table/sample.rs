@@ -1,0 +1,189 @@
+//! [`Sample`]: members of a large set that the next random draws take. Commands that draw often read the store once for many draws.
+//!
+//! A sample holds all members in a stretch of hashes, each until a draw takes it. When half of them are taken, the next draw reads another
+//! stretch, so that a shrinking set loses members everywhere. A stretch begins at a random hash, and is refused with a probability that
+//! falls with the number of its members. So every member has the same chance, however the hashes are distributed.
+//!
+//! The first stretch is short, and costs as much as a single draw. Each further one is twice as long, up to [`MEMBERS_MAX`] members on
+//! average.
+//!
+//! **Invariant:** the members of a sample are in the set while `removed` equals that of the table (`check`). Every removal raises it, so a
+//! command that removes members need not know of samples. New members wait for the next stretch.
+
+use super::random::{Chances, DRAWS_MAX, WINDOW_MEMBERS, window};
+use super::{Found, Table, element};
+use crate::command::db::{Companion, Ctx};
+use crate::command::types::member_table::format::SORT_KEY_AT;
+use crate::command::{Failure, Outcome};
+use crate::planted;
+use std::collections::BTreeSet;
+
+/// The members of a long stretch, on average.
+const MEMBERS_MAX: u64 = 256;
+/// Larger samples are not kept. A stretch becomes longer only if the sample then probably stays below this size.
+const BYTES_MAX: usize = 64 << 10;
+
+/// Members for the next draws; see the module.
+#[derive(Debug, Default)]
+pub(in crate::command) struct Sample {
+    members: Found,
+    /// The indexes of members that no draw has taken.
+    left: Vec<u32>,
+    /// The table's number of removed members for which the sample is valid.
+    removed: u32,
+    /// The average number of members in a stretch as long as the last one; 0 before the first.
+    width: u64,
+}
+
+impl Sample {
+    /// Returns the approximate memory in bytes.
+    pub(in crate::command) fn bytes(&self) -> usize {
+        self.members.bytes() + self.left.capacity() * size_of::<u32>() + size_of::<Sample>()
+    }
+
+    /// Lists the members that no draw has taken, if the sample is valid for a table with this number of removed members.
+    pub(super) fn members(&self, removed: u32) -> impl Iterator<Item = &[u8]> {
+        let left = if self.removed == removed { &self.left[..] } else { &[] };
+        left.iter().map(|at| self.members.get(*at as usize))
+    }
+
+    fn is_used_up(&self) -> bool {
+        self.left.len() * 2 <= self.members.len()
+    }
+
+    /// Takes a random member, of which there must be one.
+    fn take(&mut self, chances: &mut Chances) -> &[u8] {
+        let at = self.left.swap_remove(chances.below(self.left.len() as u64) as usize);
+        self.members.get(at as usize)
+    }
+}
+
+impl Table<'_> {
+    /// Visits a random member, which must exist. Cheaper than [`draw`](Self::draw) for a client that draws again and again.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn draw_again(
+        &self,
+        ctx: &mut Ctx<'_>,
+        chances: &mut Chances,
+        take: &mut dyn FnMut(&[u8]),
+    ) -> Outcome {
+        let Some((id, _)) = self.header.split else { return self.draw(ctx, chances, &mut |member, _| take(member)) };
+        let mut sample = self.sample(ctx, id, chances)?;
+        take(sample.take(chances));
+        self.keep(ctx, id, sample);
+        Ok(())
+    }
+
+    /// Removes a random member, which must exist and have no expiry, and adds it to `popped`.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn pop(&mut self, ctx: &mut Ctx<'_>, chances: &mut Chances, popped: &mut Found) -> Outcome {
+        let Some((id, _)) = self.header.split else {
+            self.draw(ctx, chances, &mut |member, _| popped.push(member))?;
+            return self.remove_known(ctx, popped.get(popped.len() - 1));
+        };
+        let mut sample = self.sample(ctx, id, chances)?;
+        popped.push(sample.take(chances));
+        self.remove_known(ctx, popped.get(popped.len() - 1))?;
+        self.keep(ctx, id, sample);
+        Ok(())
+    }
+
+    /// Visits `count` different random members. The table must have more.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn draw_several(
+        &self,
+        ctx: &mut Ctx<'_>,
+        chances: &mut Chances,
+        count: u64,
+        take: &mut dyn FnMut(&[u8]),
+    ) -> Outcome {
+        if !self.is_large_for(count)? {
+            return self.draw_distinct(ctx, chances, count, &mut |member, _| take(member));
+        }
+        let mut seen = BTreeSet::new();
+        while (seen.len() as u64) < count {
+            self.draw_again(ctx, chances, &mut |member| {
+                if seen.insert(member.to_vec()) {
+                    take(member);
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Removes `count` random members, and adds them to `popped`. The table must have more, and none with an expiry.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn pop_several(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        chances: &mut Chances,
+        count: u64,
+        popped: &mut Found,
+    ) -> Outcome {
+        if self.is_large_for(count)? {
+            return (0..count).try_for_each(|_| self.pop(ctx, chances, popped));
+        }
+        self.draw_distinct(ctx, chances, count, &mut |member, _| popped.push(member))?;
+        popped.iter().try_for_each(|member| self.remove_known(ctx, member))
+    }
+
+    /// Returns a sample with at least one member.
+    fn sample(&self, ctx: &mut Ctx<'_>, id: u64, chances: &mut Chances) -> Result<Box<Sample>, Failure> {
+        let is_valid = |sample: &Sample, ctx: &Ctx<'_>| {
+            planted!(ctx, "cmd_sample_stale" => return true);
+            // The counter stops at its maximum, and says nothing there.
+            sample.removed == self.removed && self.removed < u32::MAX
+        };
+        let mut sample = match ctx.take_companion(id) {
+            Some(Companion::Sample(sample)) if is_valid(&sample, ctx) => sample,
+            _ => Box::default(),
+        };
+        if sample.is_used_up() {
+            self.read_sample(ctx, id, chances, &mut sample)?;
+        }
+        Ok(sample)
+    }
+
+    fn keep(&self, ctx: &mut Ctx<'_>, id: u64, mut sample: Box<Sample>) {
+        if sample.bytes() <= BYTES_MAX && self.header.split.is_some_and(|(_, size)| size > 0) {
+            sample.removed = self.removed;
+            ctx.keep_companion(id, Companion::Sample(sample), true);
+        }
+    }
+
+    /// Reads the members of another stretch.
+    fn read_sample(&self, ctx: &Ctx<'_>, id: u64, chances: &mut Chances, sample: &mut Sample) -> Outcome {
+        let len = self.len()?;
+        sample.width = match sample.width {
+            0 => WINDOW_MEMBERS,
+            width if width < MEMBERS_MAX && sample.bytes() * 2 <= BYTES_MAX => width * 2,
+            width => width,
+        };
+        for _ in 0..DRAWS_MAX {
+            let (low, high) = window(ctx, id, (len, sample.width), chances);
+            sample.members.clear();
+            let mut walk = ctx.elements(&low, &high, false)?;
+            while let Some((raw, stored)) = walk.next()? {
+                sample.members.push(element(self.header.kind, &raw[SORT_KEY_AT..], stored)?.0);
+            }
+            // No stretch has more members than the table, and hardly one more than twice the average.
+            if chances.below(len.min(2 * sample.width)) < sample.members.len() as u64 {
+                sample.left = (0..sample.members.len() as u32).collect();
+                return Ok(());
+            }
+        }
+        // The hashes are not evenly distributed.
+        sample.members.clear();
+        self.take_nth(ctx, chances.below(len), &mut |member, _| sample.members.push(member))?;
+        sample.left = vec![0];
+        Ok(())
+    }
+}

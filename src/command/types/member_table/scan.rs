@@ -1,0 +1,112 @@
+//! `HSCAN` and `SSCAN`: a cursor is the hash at which the next call begins, so it never becomes invalid.
+//!
+//! The hash of a member never changes, so a scan returns every member that exists from the first call to the last. It returns a packed
+//! table at once, and all members with the same hash together.
+//!
+//! Source: `scanGenericCommand` of Redis 7.4, for options and error texts.
+
+use super::{Found, Table};
+use crate::command::db::Ctx;
+use crate::command::model::format::Kind;
+use crate::command::model::glob;
+use crate::command::model::number::{integer, parse_cursor};
+use crate::command::{Failure, Outcome};
+use crate::resp::Encoder;
+use std::ops::ControlFlow;
+
+/// Replies to a scan of a key whose table `open` finds.
+///
+/// # Errors
+/// The cursor or the options are invalid, or `open` or the store fails.
+pub(in crate::command) fn scan<'k>(
+    ctx: &mut Ctx<'_>,
+    args: &[&'k [u8]],
+    out: &mut Encoder,
+    open: impl FnOnce(&mut Ctx<'_>, &'k [u8]) -> Result<Option<Table<'k>>, Failure>,
+) -> Outcome {
+    let cursor = parse_cursor(args[2]).ok_or(Failure::Text("ERR invalid cursor"))?;
+    let (mut next, mut found) = (0, Found::default());
+    if let Some(table) = open(ctx, args[1])? {
+        let options = Options::parse(&args[3..], table.header().kind)?;
+        if let Ok(cursor) = u32::try_from(cursor) {
+            next = options.collect(ctx, &table, cursor, &mut found)?;
+        }
+    }
+    out.array(2);
+    out.bulk_integer(next);
+    out.array(found.len());
+    found.reply(out);
+    Ok(())
+}
+
+/// Options for scanning members of any type.
+pub(in crate::command) struct Options<'a> {
+    /// The number of members to read.
+    pub(in crate::command) count: i64,
+    /// The pattern for members.
+    pub(in crate::command) pattern: Option<&'a [u8]>,
+    /// Whether each member comes with its value or score.
+    pub(in crate::command) values: bool,
+}
+
+impl<'a> Options<'a> {
+    /// Parses the options after the cursor.
+    ///
+    /// # Errors
+    /// The options are invalid.
+    pub(in crate::command) fn parse(mut args: &[&'a [u8]], kind: Kind) -> Result<Options<'a>, Failure> {
+        let mut options = Options { count: 10, pattern: None, values: kind != Kind::Set };
+        while let [name, rest @ ..] = args {
+            args = match (&name.to_ascii_lowercase()[..], rest) {
+                (b"count", [count, rest @ ..]) => {
+                    options.count = integer(count)?;
+                    if options.count < 1 {
+                        return Err(Failure::SYNTAX);
+                    }
+                    rest
+                }
+                (b"match", [pattern, rest @ ..]) => {
+                    options.pattern = Some(*pattern).filter(|&pattern| pattern != b"*");
+                    rest
+                }
+                (b"novalues", _) if kind != Kind::Hash => {
+                    return Err(Failure::Text("ERR NOVALUES option can only be used in HSCAN"));
+                }
+                (b"noscores", _) if kind != Kind::Zset => {
+                    return Err(Failure::Text("ERR NOSCORES option can only be used in ZSCAN"));
+                }
+                (b"novalues" | b"noscores", rest) => {
+                    options.values = false;
+                    rest
+                }
+                _ => return Err(Failure::SYNTAX),
+            };
+        }
+        Ok(options)
+    }
+
+    /// Collects members from `cursor` on. Returns the next cursor; 0 at the end.
+    fn collect(&self, ctx: &Ctx<'_>, table: &Table<'_>, cursor: u32, found: &mut Found) -> Result<i64, Failure> {
+        let split = table.header().split.is_some();
+        let end = table.scan_end(ctx, cursor, self.count)?;
+        let (mut next, mut last, mut examined) = (end.map_or(0, i64::from), cursor, 0);
+        let bytes_max = ctx.collected().scan_bytes_max();
+        table.walk_below(ctx, cursor, end, &mut |hash, member, cell| {
+            let is_full = examined >= self.count || (examined > 0 && found.bytes() >= bytes_max);
+            if split && is_full && hash != last {
+                next = i64::from(hash);
+                return ControlFlow::Break(());
+            }
+            examined += 1;
+            last = hash;
+            if table.shows(&cell) && self.pattern.is_none_or(|pattern| glob::matches(pattern, member)) {
+                found.push(member);
+                if self.values {
+                    found.push(cell.value);
+                }
+            }
+            ControlFlow::Continue(())
+        })?;
+        Ok(next)
+    }
+}

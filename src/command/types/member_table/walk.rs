@@ -1,0 +1,252 @@
+//! Iterates over the members of tables in order: of one table, or of several in parallel.
+
+use super::format::{self, Cell, SORT_KEY_AT};
+use super::{PackedMember, Table, element};
+use crate::command::db::{Ctx, Merged};
+use crate::command::model::format::{Encoding, Kind};
+use crate::command::model::number::parse_integer;
+use crate::command::{Failure, Outcome};
+use crate::resp::Encoder;
+use std::ops::ControlFlow;
+
+/// The number of steps that a walk tries before it seeks.
+const STEPS_MAX: usize = 8;
+
+/// Visits a member: its hash, its name, its cell.
+pub(in crate::command) type Visit<'v> = dyn FnMut(u32, &[u8], Cell<'_>) -> ControlFlow<()> + 'v;
+
+impl Table<'_> {
+    /// Visits the members whose hash is `from` or greater, until `visit` breaks off. The members of a split table come in the order of
+    /// their hashes, those of a packed one in the order of insertion. Packed integers come in numeric order.
+    ///
+    /// # Errors
+    /// The store fails. Earlier members were visited.
+    pub(in crate::command) fn walk(&self, ctx: &Ctx<'_>, from: u32, visit: &mut Visit<'_>) -> Outcome {
+        self.walk_below(ctx, from, None, &mut |hash, member, cell| match self.shows(&cell) {
+            true => visit(hash, member, cell),
+            false => ControlFlow::Continue(()),
+        })
+    }
+
+    /// Returns the hash before which one call of a scan for `count` members has to end, because many tombstones lie ahead of `from`.
+    pub(super) fn scan_end(&self, ctx: &Ctx<'_>, from: u32, count: i64) -> Result<Option<u32>, Failure> {
+        let Some((id, _)) = self.header.split else { return Ok(None) };
+        let (low, high) = member_keys(ctx, id, from, None);
+        Ok(ctx.horizon(&low, &high, count)?.and_then(|raw| format::hash_of(&raw[SORT_KEY_AT..]).checked_add(1)))
+    }
+
+    /// As [`walk`](Self::walk), with hidden fields. In a split table it ends before the hash `end`.
+    pub(super) fn walk_below(&self, ctx: &Ctx<'_>, from: u32, end: Option<u32>, visit: &mut Visit<'_>) -> Outcome {
+        let Some((id, _)) = self.header.split else {
+            let mut entries = self.entries().collect::<Result<Vec<_>, _>>()?;
+            if self.header.kind == Kind::Set && self.header.encoding == Encoding::ByValue {
+                // Redis returns a small set of integers in numeric order, and some programs rely on that.
+                entries.sort_by_key(|entry| parse_integer(entry.member));
+            }
+            for entry in entries {
+                let PackedMember { member, cell, .. } = entry;
+                let hash = crate::command::types::member::hash(member);
+                if hash >= from && visit(hash, member, cell).is_break() {
+                    break;
+                }
+            }
+            return Ok(());
+        };
+        let (low, high) = member_keys(ctx, id, from, end);
+        let mut walk = ctx.elements(&low, &high, false)?;
+        while let Some((raw, stored)) = walk.next()? {
+            let sort_key = &raw[SORT_KEY_AT..];
+            let (member, cell) = element(self.header.kind, sort_key, stored)?;
+            if visit(format::hash_of(sort_key), member, cell).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Table<'_> {
+    /// Lists the members of a packed table in the order of a [`walk`](Self::walk); `None` if it is split.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn packed_members(&self, ctx: &Ctx<'_>) -> Result<Option<Vec<Vec<u8>>>, Failure> {
+        if self.header.split.is_some() {
+            return Ok(None);
+        }
+        let mut members = Vec::new();
+        self.walk(ctx, 0, &mut |_, member, _| {
+            members.push(member.to_vec());
+            ControlFlow::Continue(())
+        })?;
+        Ok(Some(members))
+    }
+}
+
+/// Returns the range of the members with hashes from `from` to below `end`.
+fn member_keys(ctx: &Ctx<'_>, id: u64, from: u32, end: Option<u32>) -> (Vec<u8>, Vec<u8>) {
+    let (mut low, mut high) = (ctx.element_key(id), ctx.element_key(id));
+    format::put_hash_key(&mut low, from);
+    match end {
+        Some(end) => format::put_hash_key(&mut high, end),
+        None => high.push(format::TIMES),
+    }
+    (low, high)
+}
+
+/// A list of collected strings.
+#[derive(Debug, Default)]
+pub(in crate::command) struct Found {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl Found {
+    /// Adds a string.
+    pub(in crate::command) fn push(&mut self, found: &[u8]) {
+        self.bytes.extend_from_slice(found);
+        self.ends.push(self.bytes.len());
+    }
+
+    /// Removes every string.
+    pub(in crate::command) fn clear(&mut self) {
+        self.bytes.clear();
+        self.ends.clear();
+    }
+
+    /// Returns the memory in bytes.
+    pub(in crate::command) fn bytes(&self) -> usize {
+        self.bytes.capacity() + self.ends.capacity() * size_of::<usize>()
+    }
+
+    /// Returns the number of strings.
+    pub(in crate::command) fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    /// Returns the string at index `at`.
+    pub(in crate::command) fn get(&self, at: usize) -> &[u8] {
+        let start = at.checked_sub(1).map_or(0, |before| self.ends[before]);
+        &self.bytes[start..self.ends[at]]
+    }
+
+    /// Lists the strings.
+    pub(in crate::command) fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        (0..self.len()).map(|at| self.get(at))
+    }
+
+    /// Replies with each string.
+    pub(in crate::command) fn reply(&self, out: &mut Encoder) {
+        self.iter().for_each(|found| out.bulk(found));
+    }
+}
+
+/// An iterator over members of sets, ordered by hash and name: of one split set, or of several packed ones together.
+pub(in crate::command) struct Ordered<'t> {
+    /// The position of the current member; empty at the end.
+    sort_key: Vec<u8>,
+    /// The current member, if it is long.
+    long: Vec<u8>,
+    source: Source<'t>,
+}
+
+enum Source<'t> {
+    Packed(std::vec::IntoIter<(Vec<u8>, &'t [u8])>),
+    Split { walk: Merged<'t>, prefix: Vec<u8> },
+}
+
+impl<'t> Ordered<'t> {
+    /// Creates iterators that together return every member of `sets`: one for each split set, and one for all packed sets.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn all(ctx: &'t Ctx<'_>, sets: &[&'t Table<'_>]) -> Result<Vec<Ordered<'t>>, Failure> {
+        let (mut walks, mut packed) = (Vec::new(), Vec::new());
+        for set in sets {
+            let Some((id, _)) = set.header.split else {
+                for entry in set.entries() {
+                    let mut sort_key = Vec::new();
+                    let member = entry?.member;
+                    format::put_sort_key(&mut sort_key, member);
+                    packed.push((sort_key, member));
+                }
+                continue;
+            };
+            let (mut prefix, mut high) = (ctx.element_key(id), ctx.element_key(id));
+            prefix.push(format::MEMBERS);
+            high.push(format::TIMES);
+            let walk = ctx.elements(&prefix, &high, false)?;
+            walks.push(Ordered::begin(Source::Split { walk, prefix })?);
+        }
+        packed.sort_unstable();
+        packed.dedup();
+        if !packed.is_empty() {
+            walks.push(Ordered::begin(Source::Packed(packed.into_iter()))?);
+        }
+        Ok(walks)
+    }
+
+    fn begin(source: Source<'t>) -> Result<Ordered<'t>, Failure> {
+        let mut walk = Ordered { sort_key: Vec::new(), long: Vec::new(), source };
+        walk.next()?;
+        Ok(walk)
+    }
+
+    /// Returns the position of the current member; `None` at the end.
+    pub(in crate::command) fn sort_key(&self) -> Option<&[u8]> {
+        (!self.sort_key.is_empty()).then_some(&self.sort_key[..])
+    }
+
+    /// Returns the current member.
+    pub(in crate::command) fn member(&self) -> &[u8] {
+        if self.long.is_empty() { &self.sort_key[4..] } else { &self.long }
+    }
+
+    /// Moves to the next member.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn next(&mut self) -> Outcome {
+        self.sort_key.clear();
+        self.long.clear();
+        let (sort_key, member) = match &mut self.source {
+            Source::Packed(members) => match members.next() {
+                Some((sort_key, member)) => {
+                    self.sort_key = sort_key;
+                    (&self.sort_key[..], member)
+                }
+                None => return Ok(()),
+            },
+            Source::Split { walk, .. } => match walk.next()? {
+                Some((raw, stored)) => {
+                    let sort_key = &raw[SORT_KEY_AT..];
+                    self.sort_key.extend_from_slice(sort_key);
+                    (sort_key, element(Kind::Set, sort_key, stored)?.0)
+                }
+                None => return Ok(()),
+            },
+        };
+        if sort_key[4..] != *member {
+            self.long.extend_from_slice(member);
+        }
+        Ok(())
+    }
+
+    /// Moves to the member at `sort_key`, or to the first one after it. Returns whether the member at `sort_key` exists.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn seek(&mut self, sort_key: &[u8]) -> Result<bool, Failure> {
+        let mut steps = 0;
+        while !self.sort_key.is_empty() && self.sort_key[..] < *sort_key {
+            if steps == STEPS_MAX
+                && let Source::Split { walk, prefix } = &mut self.source
+            {
+                walk.seek(&[prefix, sort_key].concat())?;
+            }
+            steps += 1;
+            self.next()?;
+        }
+        Ok(self.sort_key[..] == *sort_key)
+    }
+}

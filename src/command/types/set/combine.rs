@@ -1,0 +1,219 @@
+//! Intersections, unions and differences of several sets, which are returned or stored.
+//!
+//! All sets are ordered by hash, and are scanned in parallel. If one set has a gap, the others seek past it. So an intersection costs as
+//! much as scanning its smallest set, and needs memory only for the result.
+//!
+//! Source: `t_set.c` of Redis 7.4, for the order of checks and the error texts.
+
+use super::data::Set;
+use crate::command::db::{Class, Ctx};
+use crate::command::model::number::{integer, parse_integer};
+use crate::command::types::member_table::{Found, Ordered};
+use crate::command::{Failure, Outcome};
+use crate::resp::Encoder;
+use std::collections::BTreeSet;
+
+/// The operation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SetOperation {
+    /// Members of all sets.
+    Intersection,
+    /// Members of any set.
+    Union,
+    /// Members of the first set that are in no other.
+    Difference,
+}
+
+/// Visits the members of the result, until `visit` returns false.
+fn combine(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]], visit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
+    // Check the types of all keys, even if one of the sets is empty.
+    let sets = keys.iter().map(|key| Set::open(ctx, key)).collect::<Result<Vec<_>, _>>()?;
+    let is_empty = match how {
+        SetOperation::Intersection => sets.iter().any(Option::is_none),
+        SetOperation::Union => false,
+        SetOperation::Difference => sets[0].is_none() || keys[1..].contains(&keys[0]),
+    };
+    if is_empty {
+        return Ok(());
+    }
+    let mut tables: Vec<_> = sets.iter().flatten().map(|set| &**set).collect();
+    let packed = tables.iter().map(|table| table.packed_members(ctx)).collect::<Result<Option<Vec<_>>, _>>()?;
+    if let Some(packed) = packed {
+        combine_packed(how, packed, visit);
+        return Ok(());
+    }
+    match how {
+        SetOperation::Union => union(Ordered::all(ctx, &tables)?, visit),
+        SetOperation::Difference => {
+            let first = Ordered::all(ctx, &tables[..1])?;
+            difference(first, Ordered::all(ctx, &tables[1..])?, visit)
+        }
+        SetOperation::Intersection => {
+            // Scan the smallest set, and seek in the others.
+            let mut sizes = Vec::with_capacity(tables.len());
+            for table in tables.drain(..) {
+                sizes.push((table.len()?, table));
+            }
+            sizes.sort_by_key(|(size, _)| *size);
+            let walks = sizes.iter().map(|(_, table)| Ordered::all(ctx, &[table]));
+            intersection(walks.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect(), visit)
+        }
+    }
+}
+
+/// Visits the result for small sets, in the same order as Redis, since some programs rely on it.
+fn combine_packed(how: SetOperation, mut sets: Vec<Vec<Vec<u8>>>, visit: &mut dyn FnMut(&[u8]) -> bool) {
+    if how == SetOperation::Intersection {
+        sets.sort_by_key(Vec::len);
+    }
+    let rest = if how == SetOperation::Union { Vec::new() } else { sets.split_off(1) };
+    let others: Vec<BTreeSet<Vec<u8>>> = rest.into_iter().map(BTreeSet::from_iter).collect();
+    let (mut found, mut seen) = (Vec::new(), BTreeSet::new());
+    for member in sets.into_iter().flatten() {
+        let is_wanted = match how {
+            SetOperation::Union => seen.insert(member.clone()),
+            SetOperation::Intersection => others.iter().all(|other| other.contains(&member)),
+            SetOperation::Difference => !others.iter().any(|other| other.contains(&member)),
+        };
+        if is_wanted {
+            found.push(member);
+        }
+    }
+    if how != SetOperation::Intersection {
+        // Redis collects the result in a set, which has integers in numeric order until the first other member.
+        let integers = found.iter().take_while(|member| parse_integer(member).is_some()).count();
+        found[..integers].sort_by_key(|member| parse_integer(member));
+    }
+    found.iter().all(|member| visit(member));
+}
+
+fn intersection(mut walks: Vec<Ordered<'_>>, visit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
+    let (first, others) = walks.split_first_mut().expect("a command names a key");
+    'members: while let Some(sort_key) = first.sort_key() {
+        for other in &mut *others {
+            if other.seek(sort_key)? {
+                continue;
+            }
+            let Some(next) = other.sort_key() else { return Ok(()) };
+            first.seek(next)?;
+            continue 'members;
+        }
+        if !visit(first.member()) {
+            return Ok(());
+        }
+        first.next()?;
+    }
+    Ok(())
+}
+
+fn union(mut walks: Vec<Ordered<'_>>, visit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
+    let mut sort_key = Vec::new();
+    loop {
+        walks.retain(|walk| walk.sort_key().is_some());
+        let Some(next) = walks.iter().min_by_key(|walk| walk.sort_key()) else { return Ok(()) };
+        if !visit(next.member()) {
+            return Ok(());
+        }
+        sort_key.clear();
+        sort_key.extend_from_slice(next.sort_key().unwrap_or_default());
+        for walk in &mut walks {
+            if walk.sort_key() == Some(&sort_key[..]) {
+                walk.next()?;
+            }
+        }
+    }
+}
+
+fn difference(
+    mut first: Vec<Ordered<'_>>,
+    mut others: Vec<Ordered<'_>>,
+    visit: &mut dyn FnMut(&[u8]) -> bool,
+) -> Outcome {
+    let first = &mut first[0];
+    while let Some(sort_key) = first.sort_key() {
+        let mut found = false;
+        for other in &mut others {
+            found = found || other.seek(sort_key)?;
+        }
+        if !found && !visit(first.member()) {
+            return Ok(());
+        }
+        first.next()?;
+    }
+    Ok(())
+}
+
+/// Returns the members of the result, unless they take more memory than a command may.
+fn collect(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]]) -> Result<Found, Failure> {
+    let (mut found, mut counted, collected) = (Found::default(), Ok(()), ctx.collected().clone());
+    combine(ctx, how, keys, &mut |member| {
+        found.push(member);
+        counted = collected.add(member.len());
+        counted.is_ok()
+    })?;
+    counted.map_err(|error| collected.explain(ctx.command, error.into()))?;
+    Ok(found)
+}
+
+/// `SINTER`, `SUNION` and `SDIFF`.
+pub(super) fn tell(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let found = collect(ctx, how, &args[1..])?;
+    out.set(found.len());
+    found.reply(out);
+    Ok(())
+}
+
+/// `SINTERSTORE`, `SUNIONSTORE` and `SDIFFSTORE`.
+pub(super) fn store(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    ctx.reads(true);
+    let (key, found) = (args[1], collect(ctx, how, &args[2..])?);
+    ctx.reads(false);
+    let mut set = Set::new(key);
+    for member in found.iter() {
+        set.add_unknown(ctx, member)?;
+    }
+    if found.len() > 0 {
+        ctx.note(
+            key,
+            Class::Set,
+            match how {
+                SetOperation::Intersection => "sinterstore",
+                SetOperation::Union => "sunionstore",
+                SetOperation::Difference => "sdiffstore",
+            },
+        );
+        set.save(ctx)?;
+    } else {
+        set.remove(ctx)?;
+    }
+    out.integer(found.len() as i64);
+    Ok(())
+}
+
+pub(super) fn sintercard(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let count = integer(args[1]).ok().filter(|count| *count > 0);
+    let count = count.ok_or(Failure::Text("ERR numkeys should be greater than 0"))?;
+    let rest = args.len() - 2;
+    let count = usize::try_from(count).ok().filter(|count| *count <= rest);
+    let count = count.ok_or(Failure::Text("ERR Number of keys can't be greater than number of args"))?;
+    let (keys, mut options) = args[2..].split_at(count);
+    let mut limit = 0;
+    while let [name, value, rest @ ..] = options {
+        if !name.eq_ignore_ascii_case(b"limit") {
+            return Err(Failure::SYNTAX);
+        }
+        let given = integer(value).ok().filter(|limit| *limit >= 0);
+        limit = given.ok_or(Failure::Text("ERR LIMIT can't be negative"))?;
+        options = rest;
+    }
+    if !options.is_empty() {
+        return Err(Failure::SYNTAX);
+    }
+    let mut found = 0;
+    combine(ctx, SetOperation::Intersection, keys, &mut |_| {
+        found += 1;
+        found != limit
+    })?;
+    out.integer(found);
+    Ok(())
+}

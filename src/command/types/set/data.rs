@@ -1,0 +1,149 @@
+//! [`Set`]: the members of one key during a command: a [`Table`] whose cells are empty.
+
+use crate::command::db::Ctx;
+use crate::command::model::format::{Encoding, Header, Kind};
+use crate::command::model::limits::Limit;
+use crate::command::model::number::parse_integer;
+use crate::command::types::member_table::format::Cell;
+use crate::command::types::member_table::{Chances, Found, MemberChange, Table};
+use crate::command::{Failure, Outcome};
+use std::ops::Deref;
+
+/// An open set. A command first changes members, then records the event, and then [saves](Set::save) the set.
+pub(super) struct Set<'k>(Table<'k>);
+
+impl<'k> Deref for Set<'k> {
+    type Target = Table<'k>;
+
+    fn deref(&self) -> &Table<'k> {
+        &self.0
+    }
+}
+
+impl<'k> Set<'k> {
+    /// Opens the set of a key; `None` if there is no such key.
+    ///
+    /// # Errors
+    /// The key has another type, or the store fails.
+    pub(super) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Set<'k>>, Failure> {
+        Ok(open_table(ctx, key)?.map(Set))
+    }
+
+    /// Creates an empty set. Saving it replaces any value of the key.
+    pub(super) fn new(key: &'k [u8]) -> Set<'k> {
+        Set(Table::new(key, Kind::Set))
+    }
+
+    /// Returns whether `member` is in the set.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn contains(&self, ctx: &Ctx<'_>, member: &[u8]) -> Result<bool, Failure> {
+        Ok(self.find(ctx, member, |_| ())?.is_some())
+    }
+
+    /// Adds a member. Returns whether it is new.
+    ///
+    /// # Errors
+    /// The store fails.
+    #[inline]
+    pub(super) fn add(&mut self, ctx: &mut Ctx<'_>, member: &[u8]) -> Result<bool, Failure> {
+        let mut new = false;
+        self.0.update(ctx, member, |old| {
+            new = old.is_none();
+            Ok(if new { MemberChange::Put(Cell::default()) } else { MemberChange::Keep })
+        })?;
+        if new {
+            self.grown(ctx, member)?;
+        }
+        Ok(new)
+    }
+
+    /// Adds a member that is not in the set.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn add_unknown(&mut self, ctx: &mut Ctx<'_>, member: &[u8]) -> Outcome {
+        self.0.add_unknown(ctx, member)?;
+        self.grown(ctx, member)
+    }
+
+    /// Removes a member. Returns whether it existed.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn remove_member(&mut self, ctx: &mut Ctx<'_>, member: &[u8]) -> Result<bool, Failure> {
+        let mut found = false;
+        self.0.update(ctx, member, |old| {
+            found = old.is_some();
+            Ok(MemberChange::Remove)
+        })?;
+        Ok(found)
+    }
+
+    /// Removes a random member of a set, which must not be empty, and adds it to `popped`.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn pop(&mut self, ctx: &mut Ctx<'_>, chances: &mut Chances, popped: &mut Found) -> Outcome {
+        self.0.pop(ctx, chances, popped)
+    }
+
+    /// Removes `count` random members, and adds them to `popped`. The set must have more.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn pop_several(
+        &mut self,
+        ctx: &mut Ctx<'_>,
+        chances: &mut Chances,
+        count: u64,
+        popped: &mut Found,
+    ) -> Outcome {
+        self.0.pop_several(ctx, chances, count, popped)
+    }
+
+    /// Writes the record; an empty set is removed.
+    ///
+    /// # Errors
+    /// The store fails, or the key is too long.
+    pub(super) fn save(self, ctx: &mut Ctx<'_>) -> Outcome {
+        self.0.save(ctx)
+    }
+
+    /// Removes the key.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn remove(self, ctx: &mut Ctx<'_>) -> Outcome {
+        self.0.remove(ctx)
+    }
+
+    /// Updates the encoding of a set after `member` was added.
+    #[inline]
+    fn grown(&mut self, ctx: &Ctx<'_>, member: &[u8]) -> Outcome {
+        let (small, limit) = match self.header().encoding {
+            Encoding::Raw => return Ok(()),
+            Encoding::ByValue if parse_integer(member).is_some() => (Encoding::ByValue, Limit::SetIntegers),
+            _ => (Encoding::Text, Limit::SetMembers),
+        };
+        let is_long = small == Encoding::Text && member.len() as u64 > ctx.limit(Limit::SetBytes);
+        let is_large = is_long || self.exceeds(ctx.limit(limit))?;
+        self.0.set_encoding(if is_large { Encoding::Raw } else { small });
+        Ok(())
+    }
+}
+
+/// Opens the table of a set.
+pub(super) fn open_table<'k>(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Table<'k>>, Failure> {
+    Table::open(ctx, key, Kind::Set)
+}
+
+/// Returns the encoding of a set for `OBJECT ENCODING`.
+pub(in crate::command) fn encoding(header: &Header) -> &'static str {
+    match header.encoding {
+        Encoding::ByValue => "intset",
+        Encoding::Text => "listpack",
+        Encoding::Raw => "hashtable",
+    }
+}

@@ -1,0 +1,99 @@
+//! `SPOP` and `SRANDMEMBER`: random members.
+//!
+//! Source: `t_set.c` of Redis 7.4, for the order of checks and the error texts.
+
+use super::data::Set;
+use super::members::smembers;
+use crate::command::db::{Class, Ctx};
+use crate::command::model::number::integer;
+use crate::command::transfer::propagation::words;
+use crate::command::types::member_table::{Chances, Found, check_reply, count_argument};
+use crate::command::{Failure, Outcome};
+use crate::resp::Encoder;
+use std::ops::ControlFlow;
+
+pub(super) fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let key = args[1];
+    let count = match &args[2..] {
+        [] => None,
+        [count] => {
+            let count = integer(count).ok().and_then(|count| u64::try_from(count).ok());
+            Some(count.ok_or(Failure::Text("ERR value is out of range, must be positive"))?)
+        }
+        _ => return Err(Failure::SYNTAX),
+    };
+    let Some(mut set) = Set::open(ctx, key)? else {
+        if count.is_some() {
+            out.set(0)
+        } else {
+            out.null()
+        }
+        return Ok(());
+    };
+    ctx.will_collect(count.unwrap_or(1));
+    let mut popped = Found::default();
+    let mut chances = Chances::new(ctx);
+    match count {
+        None => set.pop(ctx, &mut chances, &mut popped)?,
+        Some(0) => {
+            out.set(0);
+            return Ok(());
+        }
+        Some(count) if count >= set.len()? => {
+            smembers(ctx, args, out)?;
+            ctx.note(key, Class::Set, "spop");
+            ctx.instead(&[b"DEL", key]);
+            return set.remove(ctx);
+        }
+        Some(count) => {
+            set.pop_several(ctx, &mut chances, count, &mut popped)?;
+            out.set(popped.len());
+        }
+    }
+    ctx.note(key, Class::Set, "spop");
+    if ctx.is_logged() {
+        ctx.instead(&words(b"SREM", key, popped.iter()));
+    }
+    set.save(ctx)?;
+    popped.reply(out);
+    Ok(())
+}
+
+pub(super) fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let count = match &args[2..] {
+        [] => None,
+        [count] => Some(count_argument(count)?),
+        _ => return Err(Failure::SYNTAX),
+    };
+    let Some(set) = Set::open(ctx, args[1])?.filter(|_| count != Some(0)) else {
+        if count.is_some() {
+            out.array(0)
+        } else {
+            out.null()
+        }
+        return Ok(());
+    };
+    let mut chances = Chances::new(ctx);
+    let Some(count) = count else {
+        return set.draw_again(ctx, &mut chances, &mut |member| out.bulk(member));
+    };
+    let told = count.unsigned_abs();
+    ctx.will_collect(told);
+    if count < 0 {
+        out.array(told as usize);
+        let start = out.len();
+        return set.draw_any(ctx, &mut chances, (told, false), &mut |member, _| {
+            out.bulk(member);
+            check_reply(out.len() - start)
+        });
+    }
+    let len = set.len()?;
+    out.array(told.min(len) as usize);
+    if told >= len {
+        return set.walk(ctx, 0, &mut |_, member, _| {
+            out.bulk(member);
+            ControlFlow::Continue(())
+        });
+    }
+    set.draw_several(ctx, &mut chances, told, &mut |member| out.bulk(member))
+}

@@ -1,0 +1,138 @@
+//! Checks the invariants of a stored stream against every element. For tests and tools.
+
+use super::format::{
+    self, Consumer, Group, Payload, Pending, decode_entry, parse_entry, parse_inside, parse_owned, parse_pending,
+};
+use super::id::Id;
+use crate::base::Result;
+use crate::command::model::format::{Header, element_range};
+use crate::command::store::Store;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Receives the description of an error.
+type Report<'r> = dyn FnMut(String) + 'r;
+
+/// Reports the errors of the stream whose record has this header and payload.
+///
+/// # Errors
+/// The store fails.
+pub(in crate::command) fn check(
+    store: &dyn Store,
+    epoch: u32,
+    header: &Header,
+    payload: &[u8],
+    report: &mut Report<'_>,
+) -> Result<()> {
+    let (Some((id, _)), Some(head)) = (header.split, Payload::decode(payload)) else {
+        report(format!("a stream that is {header:?} keeps {payload:?}"));
+        return Ok(());
+    };
+    let mut seen = Seen::default();
+    let (low, high) = element_range(epoch, id);
+    let mut walk = store.walk(&low, &high, false)?;
+    while let Some(raw) = walk.key() {
+        if !seen.element(raw, walk.value()?) {
+            report(format!("an unknown element of a stream: {raw:?}"));
+        }
+        walk.next()?;
+    }
+    seen.entries(&head, report);
+    seen.groups(&head, report);
+    Ok(())
+}
+
+/// The totals of a stream's elements.
+#[derive(Default)]
+struct Seen {
+    ends: Option<(Id, Id)>,
+    groups: BTreeMap<u64, Group>,
+    inside: BTreeMap<u64, Inside>,
+}
+
+/// The elements of one group.
+#[derive(Default)]
+struct Inside {
+    consumers: BTreeMap<Vec<u8>, Consumer>,
+    pending: BTreeMap<(u32, Id), Pending>,
+    owned: BTreeSet<(u32, u64, Id)>,
+}
+
+impl Seen {
+    /// Records an element. Returns false if it is malformed.
+    fn element(&mut self, raw: &[u8], value: &[u8]) -> bool {
+        if let Some(id) = parse_entry(raw) {
+            self.ends = Some((self.ends.map_or(id, |(first, _)| first), id));
+            return decode_entry(value).is_some_and(|(count, fields)| fields.count() == 2 * count);
+        }
+        if let Some((_, group)) = format::Group::parse(raw, value) {
+            return self.groups.insert(group.number, group).is_none();
+        }
+        let Some(group) = parse_inside(raw) else { return false };
+        let inside = self.inside.entry(group).or_default();
+        if let Some((name, consumer)) = Consumer::parse(raw, value) {
+            return inside.consumers.insert(name.to_vec(), consumer).is_none();
+        }
+        match (parse_pending(raw), parse_owned(raw)) {
+            (Some(location), _) => {
+                Pending::decode(value).map(|pending| inside.pending.insert(location, pending)).is_some()
+            }
+            (_, Some(location)) => value.is_empty() && inside.owned.insert(location),
+            _ => false,
+        }
+    }
+
+    fn entries(&self, head: &Payload, report: &mut Report<'_>) {
+        let first = self.ends.map_or(Id::MIN, |(first, _)| first);
+        if head.first != first || self.ends.is_some_and(|(_, last)| last > head.last) {
+            report(format!("entries from and to {:?}, recorded {head:?}", self.ends));
+        }
+    }
+
+    fn groups(&self, head: &Payload, report: &mut Report<'_>) {
+        if head.groups != self.groups.len() as u64 || self.groups.keys().any(|number| *number >= head.next_group) {
+            report(format!("groups {:?}, recorded {head:?}", self.groups));
+        }
+        for (number, inside) in &self.inside {
+            let Some(group) = self.groups.get(number) else {
+                report(format!("something lies in group {number}, which is not there"));
+                continue;
+            };
+            inside.check(group, report);
+        }
+        let empty = |group: &&Group| !self.inside.contains_key(&group.number);
+        for group in self.groups.values().filter(empty).filter(|group| (group.consumers, group.pending) != (0, 0)) {
+            report(format!("nothing lies in {group:?}"));
+        }
+    }
+}
+
+impl Inside {
+    fn check(&self, group: &Group, report: &mut Report<'_>) {
+        let counts = (self.consumers.len() as u64, self.pending.len() as u64);
+        if counts != (group.consumers, group.pending) {
+            report(format!("{counts:?} consumers and pending entries, recorded {group:?}"));
+        }
+        let (mut owned, mut counts) = (BTreeSet::new(), BTreeMap::<u64, u64>::new());
+        for (&(round, id), pending) in &self.pending {
+            if round != group.round || id > group.top {
+                report(format!("{id} is pending in round {round} of {group:?}"));
+            }
+            let Some(owner) = pending.owner() else { continue };
+            let Some(consumer) = self.consumers.get(owner) else {
+                report(format!("{id} is pending for a missing consumer: {pending:?}"));
+                continue;
+            };
+            owned.insert((round, consumer.number, id));
+            *counts.entry(consumer.number).or_default() += 1;
+        }
+        if owned != self.owned {
+            report(format!("consumers have {:?}, pending are {owned:?}", self.owned));
+        }
+        for (name, consumer) in &self.consumers {
+            let count = counts.get(&consumer.number).copied().unwrap_or_default();
+            if count != consumer.pending || consumer.number >= group.next_consumer {
+                report(format!("{count} entries are pending for {name:?}, recorded {consumer:?}"));
+            }
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! Commands that reassign pending entries to another consumer: XCLAIM by id, XAUTOCLAIM by idle time.
+//!
+//! If a claimed entry was deleted from the stream, it stops being pending.
+
+use super::entries::reply_entry;
+use super::format::Pending;
+use super::group::{Group, open};
+use super::handle::Stream;
+use super::id::Id;
+use crate::command::db::Ctx;
+use crate::command::model::number::parse_integer;
+use crate::command::registry::{FAST, Keys, STREAM, WRITE};
+use crate::command::{Command, Failure, Outcome};
+use crate::resp::Encoder;
+use std::ops::ControlFlow;
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("xautoclaim", xautoclaim, "key group consumer min-idle-time start:string [COUNT count] [JUSTID]", Keys::FIRST, WRITE | FAST)
+        .docs(STREAM, "6.2.0", "O(count)", "Finds idle pending entries and assigns them to a consumer.")
+        .key_flags(&["RW delete"]).tips(&["nondeterministic_output"]),
+    Command::new("xclaim", xclaim,
+        "key group consumer min-idle-time (id)+ [IDLE ms:integer] [TIME unix-time-milliseconds] [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]",
+        Keys::FIRST, WRITE | FAST)
+        .docs(STREAM, "5.0.0", "O(IDs)", "Assigns the given pending entries to a consumer.")
+        .tips(&["nondeterministic_output"]),
+];
+
+/// XAUTOCLAIM reads at most this many entries for each one that it may return.
+const ATTEMPTS: u64 = 10;
+/// The greatest `COUNT` of XAUTOCLAIM.
+const COUNT_MAX: i64 = i64::MAX / 16;
+
+/// The parameters of a claim.
+struct Claim<'a> {
+    consumer: &'a [u8],
+    min_idle: u64,
+    /// The delivery time to record.
+    time: u64,
+    /// The delivery count to record.
+    count: Option<u64>,
+    /// Whether to claim entries that are not pending.
+    force: bool,
+    just_ids: bool,
+}
+
+/// The result of claiming an entry.
+#[derive(PartialEq, Eq)]
+enum Claimed {
+    /// The consumer owns the entry, and the reply includes it.
+    Yes,
+    /// It is not pending, or not idle for long enough.
+    No,
+    /// It was deleted from the stream, and stops being pending.
+    Deleted,
+}
+
+impl Claim<'_> {
+    /// Returns the current time. While a log is loaded, the clock is 0 and the log has the time.
+    fn now_ms(&self, ctx: &Ctx<'_>) -> u64 {
+        ctx.now_ms.max(self.time)
+    }
+
+    /// Claims one entry and replies with it.
+    fn claim(
+        &self,
+        ctx: &mut Ctx<'_>,
+        (stream, group): (&Stream<'_>, &mut Group<'_>),
+        id: Id,
+        out: &mut Encoder,
+    ) -> Result<Claimed, Failure> {
+        let old = group.pending(ctx, id)?;
+        let Some(entry) = stream.get(ctx, id)? else {
+            let Some(old) = old else { return Ok(Claimed::No) };
+            group.release(ctx, id, &old)?;
+            return Ok(Claimed::Deleted);
+        };
+        let count = match &old {
+            Some(old) if !old.is_idle_for(self.min_idle, ctx.now_ms) => return Ok(Claimed::No),
+            Some(old) if self.just_ids => old.count,
+            Some(old) => old.next_count(),
+            None if self.force => 1 + u64::from(!self.just_ids),
+            None => return Ok(Claimed::No),
+        };
+        let new = Pending { time: self.time, count: self.count.unwrap_or(count), consumer: self.consumer.to_vec() };
+        group.hand(ctx, id, old.as_ref(), &new)?;
+        let now_ms = self.now_ms(ctx);
+        if let Some(consumer) = group.consumer(ctx, self.consumer)? {
+            consumer.active = Some(now_ms);
+        }
+        if self.just_ids {
+            id.reply(out);
+        } else {
+            reply_entry(out, id, &entry)?;
+        }
+        Ok(Claimed::Yes)
+    }
+}
+
+fn min_idle(text: &[u8], invalid: Failure) -> Result<u64, Failure> {
+    Ok(u64::try_from(parse_integer(text).ok_or(invalid)?).unwrap_or(0))
+}
+
+fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (stream, mut group) = open(ctx, args[1], args[2], "")?;
+    let min_idle = min_idle(args[4], Failure::Text("ERR Invalid min-idle-time argument for XCLAIM"))?;
+    let ids: Vec<Id> = args[5..].iter().map_while(|text| Id::parse(text, 0).ok()).collect();
+    let now_ms = ctx.now_ms;
+    let mut claim = Claim { consumer: args[3], min_idle, time: now_ms, count: None, force: false, just_ids: false };
+    let mut last = Id::MIN;
+    let mut rest = &args[5 + ids.len()..];
+    // A time in the future or before 1970 becomes the current time. While a log is loaded, the clock is 0, and every logged time is in the
+    // past.
+    let is_past = |time: &u64| *time <= now_ms || now_ms == 0;
+    let time = |millis: i64| u64::try_from(millis).ok().filter(is_past).unwrap_or(now_ms);
+    while let [name, tail @ ..] = rest {
+        rest = match (name.to_ascii_lowercase().as_slice(), tail) {
+            (b"force", tail) => {
+                claim.force = true;
+                tail
+            }
+            (b"justid", tail) => {
+                claim.just_ids = true;
+                tail
+            }
+            (b"idle", [millis, tail @ ..]) => {
+                let idle = parse_integer(millis).ok_or(Failure::Text("ERR Invalid IDLE option argument for XCLAIM"))?;
+                claim.time = time((now_ms as i64).saturating_sub(idle));
+                tail
+            }
+            (b"time", [millis, tail @ ..]) => {
+                let millis =
+                    parse_integer(millis).ok_or(Failure::Text("ERR Invalid TIME option argument for XCLAIM"))?;
+                claim.time = time(millis);
+                tail
+            }
+            (b"retrycount", [count, tail @ ..]) => {
+                let invalid = Failure::Text("ERR Invalid RETRYCOUNT option argument for XCLAIM");
+                claim.count = u64::try_from(parse_integer(count).ok_or(invalid)?).ok();
+                tail
+            }
+            (b"lastid", [id, tail @ ..]) => {
+                last = Id::parse(id, 0)?;
+                tail
+            }
+            _ => {
+                let name = String::from_utf8_lossy(name);
+                return Err(Failure::Message(format!("ERR Unrecognized XCLAIM option '{name}'")));
+            }
+        };
+    }
+    group.head.last = group.head.last.max(last);
+    let now_ms = claim.now_ms(ctx);
+    group.see_consumer(ctx, args[1], claim.consumer, now_ms)?;
+    let (start, mut told) = (out.len(), 0);
+    for id in ids {
+        told += usize::from(claim.claim(ctx, (&stream, &mut group), id, out)? == Claimed::Yes);
+    }
+    out.before(start, |out| out.array(told));
+    group.log(ctx, args[1]);
+    group.store(ctx)
+}
+
+fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let min_idle = min_idle(args[4], Failure::Text("ERR Invalid min-idle-time argument for XAUTOCLAIM"))?;
+    let from = Id::parse_start(args[5])?;
+    let (mut count, mut just_ids, mut rest) = (100, false, &args[6..]);
+    while !rest.is_empty() {
+        rest = match rest {
+            [name, number, tail @ ..] if name.eq_ignore_ascii_case(b"count") => {
+                let number = parse_integer(number).filter(|number| (1..=COUNT_MAX).contains(number));
+                count = number.ok_or(Failure::Text("ERR COUNT must be > 0"))? as u64;
+                tail
+            }
+            [name, tail @ ..] if name.eq_ignore_ascii_case(b"justid") => {
+                just_ids = true;
+                tail
+            }
+            _ => return Err(Failure::SYNTAX),
+        };
+    }
+    let (stream, mut group) = open(ctx, args[1], args[2], "")?;
+    let claim = Claim { consumer: args[3], min_idle, time: ctx.now_ms, count: None, force: false, just_ids };
+    group.see_consumer(ctx, args[1], claim.consumer, claim.time)?;
+    out.array(3);
+    let (start, mut told, mut deleted) = (out.len(), 0, Vec::new());
+    let mut candidates = Candidates { next: Some(from), attempts: count.saturating_mul(ATTEMPTS), found: Vec::new() };
+    while (told + deleted.len()) < count as usize
+        && let Some(id) = candidates.take(ctx, &group, count - (told + deleted.len()) as u64)?
+    {
+        match claim.claim(ctx, (&stream, &mut group), id, out)? {
+            Claimed::Yes => told += 1,
+            Claimed::Deleted => deleted.push(id),
+            Claimed::No => {}
+        }
+    }
+    let next = candidates.rest(ctx, &group)?;
+    out.before(start, |out| {
+        next.unwrap_or_default().reply(out);
+        out.array(told);
+    });
+    out.array(deleted.len());
+    deleted.iter().for_each(|id| id.reply(out));
+    group.log(ctx, args[1]);
+    group.store(ctx)
+}
+
+/// The pending entries that XAUTOCLAIM checks, read in small batches.
+struct Candidates {
+    /// The start of the next batch.
+    next: Option<Id>,
+    /// The number of entries that may still be checked.
+    attempts: u64,
+    /// Ids that were read, the last one first.
+    found: Vec<Id>,
+}
+
+impl Candidates {
+    /// Returns the next entry to check. Reads up to `wanted` at once.
+    fn take(&mut self, ctx: &Ctx<'_>, group: &Group<'_>, wanted: u64) -> Result<Option<Id>, Failure> {
+        if self.attempts == 0 {
+            return Ok(None);
+        }
+        self.attempts -= 1;
+        if self.found.is_empty() {
+            self.read(ctx, group, wanted.min(1000))?;
+        }
+        Ok(self.found.pop())
+    }
+
+    fn read(&mut self, ctx: &Ctx<'_>, group: &Group<'_>, wanted: u64) -> Result<(), Failure> {
+        let Some(from) = self.next else { return Ok(()) };
+        group.walk(ctx, (from, Id::MAX), &mut |id, _| {
+            self.found.push(id);
+            if self.found.len() as u64 >= wanted { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        self.next = self.found.last().and_then(|last| last.next());
+        self.found.reverse();
+        Ok(())
+    }
+
+    /// Returns the entry at which a later call continues.
+    fn rest(mut self, ctx: &Ctx<'_>, group: &Group<'_>) -> Result<Option<Id>, Failure> {
+        if self.found.is_empty() {
+            self.read(ctx, group, 1)?;
+        }
+        Ok(self.found.pop())
+    }
+}

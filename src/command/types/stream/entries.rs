@@ -1,0 +1,278 @@
+//! Commands on entries: XADD, XLEN, XRANGE, XREVRANGE, XDEL, XTRIM, XSETID.
+
+use super::format::decode_entry;
+use super::handle::Stream;
+use super::id::Id;
+use super::idempotent;
+use super::trim::Trim;
+use crate::base::limits::VALUE_BYTES_MAX;
+use crate::command::db::{Class, Ctx, damaged};
+use crate::command::model::number::integer;
+use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, STREAM, WRITE};
+use crate::command::transfer::propagation::words;
+use crate::command::{Command, Failure, Outcome};
+use crate::resp::Encoder;
+use std::ops::ControlFlow;
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("xadd", xadd, "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id (field value)+", Keys::FIRST, WRITE | DENYOOM | FAST)
+        .docs(STREAM, "5.0.0", "O(1), plus O(entries removed) to trim", "Appends an entry to a stream.")
+        .tips(&["nondeterministic_output"]),
+    Command::new("xdel", xdel, "key (id)+", Keys::FIRST, WRITE | FAST)
+        .docs(STREAM, "5.0.0", "O(IDs)", "Deletes stream entries by ID.").key_flags(&["RW delete"]),
+    Command::new("xlen", xlen, "key", Keys::FIRST, READONLY | FAST)
+        .docs(STREAM, "5.0.0", "O(1)", "Counts the entries of a stream.").key_flags(&["RO"]),
+    Command::new("xrange", |ctx, args, out| xrange(ctx, args, false, out), "key start:string end:string [COUNT count]", Keys::FIRST, READONLY)
+        .docs(STREAM, "5.0.0", "O(entries returned)", "Returns the stream entries between two IDs, oldest first."),
+    Command::new("xrevrange", |ctx, args, out| xrange(ctx, args, true, out), "key end:string start:string [COUNT count]", Keys::FIRST, READONLY)
+        .docs(STREAM, "5.0.0", "O(entries returned)", "Returns the stream entries between two IDs, newest first."),
+    Command::new("xsetid", xsetid, "key last-id [ENTRIESADDED entries-added:integer] [MAXDELETEDID max-deleted-entry-id]", Keys::FIRST, WRITE | DENYOOM | FAST)
+        .docs(STREAM, "5.0.0", "O(1)", "Sets the last ID of a stream."),
+    Command::new("xtrim", xtrim, "key (MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED])", Keys::FIRST, WRITE)
+        .docs(STREAM, "5.0.0", "O(entries removed)",
+            "Deletes the oldest entries of a stream.").key_flags(&["RW delete"])
+        .tips(&["nondeterministic_output"]),
+];
+
+/// The id of a new entry.
+#[derive(Clone, Copy)]
+enum NewId {
+    /// From the current time.
+    Now,
+    /// The next one in this millisecond.
+    Within(u64),
+    Given(Id),
+}
+
+impl NewId {
+    fn parse(text: &[u8]) -> Result<NewId, Failure> {
+        match text {
+            b"*" => Ok(NewId::Now),
+            [ms @ .., b'-', b'*'] => Id::parse(ms, 0).map(|id| NewId::Within(id.ms)),
+            text => Id::parse(text, 0).map(NewId::Given),
+        }
+    }
+
+    /// Returns the id after `last`, even if the clock has gone back.
+    fn behind(self, last: Id, now_ms: u64) -> Result<Id, Failure> {
+        let next = last
+            .next()
+            .ok_or(Failure::Text("ERR The stream has exhausted the last possible ID, unable to add more items"))?;
+        let id = match self {
+            NewId::Now => next.max(Id { ms: now_ms, seq: 0 }),
+            NewId::Within(ms) if ms == last.ms => next,
+            NewId::Within(ms) => Id { ms, seq: 0 },
+            NewId::Given(id) => id,
+        };
+        let is_within = !matches!(self, NewId::Within(ms) if ms != id.ms);
+        if id > last && is_within {
+            return Ok(id);
+        }
+        Err(Failure::Text("ERR The ID specified in XADD is equal or smaller than the target stream top item"))
+    }
+}
+
+fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (key, mut rest) = (args[1], &args[2..]);
+    let (mut trim, mut creates, mut new_id, mut is_idempotent) = (Trim::default(), true, None, false);
+    while let [word, tail @ ..] = rest {
+        if word.eq_ignore_ascii_case(b"nomkstream") {
+            (creates, rest) = (false, tail);
+        } else if let Some(tail) = trim.option(rest)? {
+            rest = tail;
+        } else if let Some(tail) = idempotent::option(ctx, rest)? {
+            (is_idempotent, rest) = (true, tail);
+        } else {
+            (new_id, rest) = (Some(NewId::parse(word)?), tail);
+            break;
+        }
+    }
+    trim.validate(ctx, false)?;
+    let new_id = new_id.filter(|_| !rest.is_empty() && rest.len() % 2 == 0);
+    let new_id = new_id.ok_or(Failure::Text("ERR wrong number of arguments for 'xadd' command"))?;
+    if matches!(new_id, NewId::Given(Id::MIN)) {
+        return Err(Failure::Text("ERR The ID specified in XADD must be greater than 0-0"));
+    }
+    let mut stream = match Stream::open(ctx, key)? {
+        // Redis passes a repeated request on without an id, and has added no entry for it.
+        Some(stream) if !is_idempotent || matches!(new_id, NewId::Given(_)) => stream,
+        None if creates => Stream::new(ctx, key)?,
+        _ => {
+            ctx.instead_nothing();
+            out.null();
+            return Ok(());
+        }
+    };
+    let id = new_id.behind(stream.head.last, ctx.now_ms)?;
+    // Each field also needs space for its length.
+    if rest.iter().map(|field| field.len() + 10).sum::<usize>() + 10 > VALUE_BYTES_MAX {
+        return Err(Failure::Text("ERR Elements are too large to be stored"));
+    }
+    stream.add(ctx, id, rest);
+    id.reply(out);
+    let logs_effect = is_idempotent || !trim.is_portable();
+    if ctx.is_logged() && logs_effect {
+        let text = id.to_string();
+        ctx.instead(&words(b"XADD", key, std::iter::once(text.as_bytes()).chain(rest.iter().copied())));
+    } else if ctx.is_logged() && !matches!(new_id, NewId::Given(_)) {
+        let (text, mut logged) = (id.to_string(), args.to_vec());
+        logged[args.len() - rest.len() - 1] = text.as_bytes();
+        ctx.instead(&logged);
+    }
+    ctx.note(key, Class::Stream, "xadd");
+    if trim.run(ctx, &mut stream, logs_effect)? > 0 {
+        ctx.note(key, Class::Stream, "xtrim");
+    }
+    stream.store(ctx)
+}
+
+fn xlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    out.integer(Stream::open(ctx, args[1])?.map_or(0, |stream| stream.len as i64));
+    Ok(())
+}
+
+/// Replies with an entry: its id, then the names and values of its fields in turn.
+pub(super) fn reply_entry(out: &mut Encoder, id: Id, value: &[u8]) -> Outcome {
+    out.array(2);
+    reply_id_and_fields(out, id, value)
+}
+
+/// Replies with the two parts of an entry, without an array around them.
+pub(super) fn reply_id_and_fields(out: &mut Encoder, id: Id, value: &[u8]) -> Outcome {
+    let (count, fields) = decode_entry(value).ok_or_else(|| damaged("an unknown kind of entry"))?;
+    id.reply(out);
+    out.array(count * 2);
+    let told = fields.take(count * 2).map(|field| out.bulk(field)).count();
+    if told == count * 2 { Ok(()) } else { Err(damaged("an entry is cut short").into()) }
+}
+
+/// Replies with an array of at most `count` entries of a range. Returns their number.
+pub(super) fn reply_range(
+    ctx: &Ctx<'_>,
+    stream: &Stream<'_>,
+    range: (Id, Id),
+    backward: bool,
+    count: Option<u64>,
+    out: &mut Encoder,
+) -> Result<usize, Failure> {
+    let (start, mut told, mut outcome) = (out.len(), 0, Ok(()));
+    stream.walk(ctx, range, backward, &mut |id, value| {
+        outcome = reply_entry(out, id, value);
+        told += 1;
+        if outcome.is_err() || count == Some(told) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    })?;
+    outcome?;
+    out.before(start, |out| out.array(told as usize));
+    Ok(told as usize)
+}
+
+fn xrange(ctx: &mut Ctx<'_>, args: &[&[u8]], backward: bool, out: &mut Encoder) -> Outcome {
+    let (start, end) = if backward { (args[3], args[2]) } else { (args[2], args[3]) };
+    let range = (Id::parse_start(start)?, Id::parse_end(end)?);
+    let mut count = None;
+    let mut rest = &args[4..];
+    while !rest.is_empty() {
+        rest = match rest {
+            [name, number, tail @ ..] if name.eq_ignore_ascii_case(b"count") => {
+                let number = integer(number)?;
+                count = Some(u64::try_from(number).unwrap_or(0));
+                tail
+            }
+            _ => return Err(Failure::SYNTAX),
+        };
+    }
+    let Some(stream) = Stream::open(ctx, args[1])? else {
+        out.array(0);
+        return Ok(());
+    };
+    if count == Some(0) {
+        out.null_array();
+        return Ok(());
+    }
+    reply_range(ctx, &stream, range, backward, count, out).map(drop)
+}
+
+fn xdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let Some(mut stream) = Stream::open(ctx, args[1])? else {
+        out.integer(0);
+        return Ok(());
+    };
+    let ids = Id::parse_all(&args[2..])?;
+    let deleted = stream.delete(ctx, &ids)?;
+    if deleted > 0 {
+        ctx.note(args[1], Class::Stream, "xdel");
+        stream.store(ctx)?;
+    }
+    out.integer(deleted as i64);
+    Ok(())
+}
+
+fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (mut trim, mut rest) = (Trim::default(), &args[2..]);
+    while !rest.is_empty() {
+        rest = trim.option(rest)?.ok_or(Failure::SYNTAX)?;
+    }
+    trim.validate(ctx, true)?;
+    if !trim.is_portable() {
+        ctx.instead_nothing();
+    }
+    let Some(mut stream) = Stream::open(ctx, args[1])? else {
+        out.integer(0);
+        return Ok(());
+    };
+    let removed = trim.run(ctx, &mut stream, !trim.is_portable())?;
+    if removed > 0 {
+        ctx.note(args[1], Class::Stream, "xtrim");
+        stream.store(ctx)?;
+    }
+    out.integer(removed as i64);
+    Ok(())
+}
+
+fn xsetid(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let last = Id::parse(args[2], 0)?;
+    let (mut added, mut deleted) = (None, Id::MIN);
+    let mut rest = &args[3..];
+    while !rest.is_empty() {
+        rest = match rest {
+            [name, number, tail @ ..] if name.eq_ignore_ascii_case(b"entriesadded") => {
+                let number = u64::try_from(integer(number)?);
+                added = Some(number.map_err(|_| Failure::Text("ERR entries_added must be positive"))?);
+                tail
+            }
+            [name, id, tail @ ..] if name.eq_ignore_ascii_case(b"maxdeletedid") => {
+                deleted = Id::parse(id, 0)?;
+                if last < deleted {
+                    return Err(Failure::Text(
+                        "ERR The ID specified in XSETID is smaller than the provided max_deleted_entry_id",
+                    ));
+                }
+                tail
+            }
+            _ => return Err(Failure::SYNTAX),
+        };
+    }
+    let mut stream = Stream::open(ctx, args[1])?.ok_or(Failure::NO_KEY)?;
+    // Redis 7.0 accepts such an id, so its replicas and its append-only files have to.
+    if last < stream.head.deleted && !ctx.is_replayed() {
+        return Err(Failure::Text("ERR The ID specified in XSETID is smaller than current max_deleted_entry_id"));
+    }
+    if stream.last(ctx)?.is_some_and(|top| last < top) {
+        return Err(Failure::Text("ERR The ID specified in XSETID is smaller than the target stream top item"));
+    }
+    if added.is_some_and(|added| added < stream.len) {
+        return Err(Failure::Text(
+            "ERR The entries_added specified in XSETID is smaller than the target stream length",
+        ));
+    }
+    stream.head.last = last;
+    stream.head.added = added.unwrap_or(stream.head.added);
+    if deleted != Id::MIN {
+        stream.head.deleted = deleted;
+    }
+    stream.store(ctx)?;
+    ctx.announce(args[1], Class::Stream, "xsetid");
+    out.ok();
+    Ok(())
+}

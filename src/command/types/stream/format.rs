@@ -1,0 +1,453 @@
+//! Format of a stream in the store: entries by id, groups with their consumers and pending entries, and the payload of the record.
+//!
+//! Every stream has an id for its elements, even if it is short or empty. Below it are these parts (zone 2 of
+//! [`command::format`](crate::command::model::format)):
+//!
+//! | part | rest of the key, big-endian | value |
+//! |---|---|---|
+//! | 1 | ms u64, seq u64 | an entry: number of fields (varint), then each name and value with its length (varint) |
+//! | 2 | name of a group | [`Group`]; behind it the name, if the key has not all of it |
+//! | 3 | group u64, 1, name of a consumer | [`Consumer`]; behind it the name, if the key has not all of it |
+//! | 3 | group u64, 2, round u32, ms u64, seq u64 | [`Pending`] |
+//! | 3 | group u64, 3, round u32, consumer u64, ms u64, seq u64 | empty: the entry is pending for this consumer |
+//!
+//! Names are encoded in keys like members of sets: those of 1,024 bytes and more as 992 bytes and a SHA-256.
+//!
+//! Values and the payload of the record are little-endian, their fields in the order of the structures below; an id is ms u64, seq u64.
+//! **Groups and consumers have numbers** that a stream and a group never reuse, so a recreated one begins empty. A **round** is one
+//! generation of a group's pending entries. When most of them were acknowledged, the remaining ones are rewritten under the next round, so
+//! that scans pass no tombstones. A pending entry that `XNACK` has returned has **no owner**: its time is 2^64 - 1, its name is empty, and no
+//! consumer lists it.
+//!
+//! **Validity:** the size in the record is the number of elements in part 1; `first` is the id of the first of them, 0-0 if
+//! there are none; `last` is not below any of them.
+//!
+//! Example: the entry `1-2` with the field `a` = `b` is key `.. 01 | 0000000000000001 | 0000000000000002`, value `01 01 61 01 62`.
+
+use super::id::Id;
+use crate::base::coding::{Decoder, put_slice, put_u32, put_u64, put_varint};
+use crate::command::model::format::ELEMENT_PREFIX_BYTES;
+use crate::command::types::member;
+
+const ENTRIES: u8 = 1;
+const GROUPS: u8 = 2;
+const INSIDE_GROUPS: u8 = 3;
+
+const CONSUMERS: u8 = 1;
+const PENDING: u8 = 2;
+const OWNED: u8 = 3;
+
+/// Marks an unknown number, or a time that never was.
+const NONE: u64 = u64::MAX;
+
+/// The payload of a stream's record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Payload {
+    /// The last id issued.
+    pub last: Id,
+    /// Id of the first entry; 0-0 if there are none.
+    pub first: Id,
+    /// The greatest id that a client has deleted.
+    pub deleted: Id,
+    /// The number of entries ever added.
+    pub added: u64,
+    /// The number of the next group.
+    pub next_group: u64,
+    /// The number of groups.
+    pub groups: u64,
+}
+
+/// A consumer group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Group {
+    /// Its number.
+    pub number: u64,
+    /// The last delivered id.
+    pub last: Id,
+    /// The number of entries of the stream read up to there, if known.
+    pub read: Option<u64>,
+    /// The greatest id that was ever pending.
+    pub top: Id,
+    /// The number of pending entries.
+    pub pending: u64,
+    /// The number of consumers.
+    pub consumers: u64,
+    /// The number of the next consumer.
+    pub next_consumer: u64,
+    /// The round of its pending entries.
+    pub round: u32,
+    /// The number of entries of this round that are no longer pending.
+    pub removed: u32,
+}
+
+/// A consumer in a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Consumer {
+    /// Its number in the group.
+    pub number: u64,
+    /// The time of its last request, in milliseconds since 1970.
+    pub seen: u64,
+    /// The time when it last received an entry.
+    pub active: Option<u64>,
+    /// The number of entries pending for it.
+    pub pending: u64,
+}
+
+/// An entry that was delivered and not acknowledged.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Pending {
+    /// The time of its last delivery, in milliseconds since 1970.
+    pub time: u64,
+    /// The number of its deliveries.
+    pub count: u64,
+    /// The name of the consumer that owns it.
+    pub consumer: Vec<u8>,
+}
+
+impl Payload {
+    /// Returns the bytes.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(72);
+        [self.last, self.first, self.deleted].into_iter().for_each(|id| put_id(&mut out, id));
+        [self.added, self.next_group, self.groups].into_iter().for_each(|number| put_u64(&mut out, number));
+        out
+    }
+
+    /// Decodes the bytes; `None` if they are malformed.
+    pub fn decode(payload: &[u8]) -> Option<Payload> {
+        let mut decoder = Decoder::new(payload);
+        let [last, first, deleted] = [id(&mut decoder)?, id(&mut decoder)?, id(&mut decoder)?];
+        let [added, next_group, groups] = [decoder.u64()?, decoder.u64()?, decoder.u64()?];
+        decoder.is_empty().then_some(Payload { last, first, deleted, added, next_group, groups })
+    }
+}
+
+impl Group {
+    /// Returns the value of group `name`.
+    pub fn encode(&self, name: &[u8]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(88);
+        put_u64(&mut out, self.number);
+        put_id(&mut out, self.last);
+        put_u64(&mut out, self.read.unwrap_or(NONE));
+        put_id(&mut out, self.top);
+        [self.pending, self.consumers, self.next_consumer].into_iter().for_each(|number| put_u64(&mut out, number));
+        [self.round, self.removed].into_iter().for_each(|number| put_u32(&mut out, number));
+        put_long_name(&mut out, name);
+        out
+    }
+
+    /// Reads name and value of a group from its element; `None` if it is malformed.
+    pub fn parse<'e>(raw: &'e [u8], value: &'e [u8]) -> Option<(&'e [u8], Group)> {
+        let (&GROUPS, name) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
+        let mut decoder = Decoder::new(value);
+        let group = Group {
+            number: decoder.u64()?,
+            last: id(&mut decoder)?,
+            read: Some(decoder.u64()?).filter(|read| *read != NONE),
+            top: id(&mut decoder)?,
+            pending: decoder.u64()?,
+            consumers: decoder.u64()?,
+            next_consumer: decoder.u64()?,
+            round: decoder.u32()?,
+            removed: decoder.u32()?,
+        };
+        Some((whole_name(name, decoder.rest())?, group))
+    }
+}
+
+impl Consumer {
+    /// Returns the value of consumer `name`.
+    pub fn encode(&self, name: &[u8]) -> Vec<u8> {
+        let mut out = Vec::with_capacity(32);
+        let numbers = [self.number, self.seen, self.active.unwrap_or(NONE), self.pending];
+        numbers.into_iter().for_each(|number| put_u64(&mut out, number));
+        put_long_name(&mut out, name);
+        out
+    }
+
+    /// Reads name and value of a consumer from its element; `None` if it is malformed.
+    pub fn parse<'e>(raw: &'e [u8], value: &'e [u8]) -> Option<(&'e [u8], Consumer)> {
+        let (CONSUMERS, name) = inside(raw)? else { return None };
+        let mut decoder = Decoder::new(value);
+        let consumer = Consumer {
+            number: decoder.u64()?,
+            seen: decoder.u64()?,
+            active: Some(decoder.u64()?).filter(|active| *active != NONE),
+            pending: decoder.u64()?,
+        };
+        Some((whole_name(name, decoder.rest())?, consumer))
+    }
+}
+
+impl Pending {
+    /// Returns the state of an entry that is pending for no consumer, after `count` deliveries.
+    pub(super) fn unowned(count: u64) -> Pending {
+        Pending { time: NONE, count, consumer: Vec::new() }
+    }
+
+    /// Returns the name of the consumer that owns the entry, if one does.
+    pub(super) fn owner(&self) -> Option<&[u8]> {
+        (self.time != NONE).then_some(&self.consumer)
+    }
+
+    /// Returns the time of the last delivery; 0 without an owner.
+    pub(super) fn delivered_ms(&self) -> u64 {
+        self.owner().map_or(0, |_| self.time)
+    }
+
+    /// Returns whether the entry has been pending for `min_idle` milliseconds. An entry without an owner always has.
+    pub(super) fn is_idle_for(&self, min_idle: u64, now_ms: u64) -> bool {
+        self.owner().is_none() || now_ms.saturating_sub(self.time) >= min_idle
+    }
+
+    /// Returns the number of deliveries after one more. Replies and requests have no greater numbers than those of an i64.
+    pub(super) fn next_count(&self) -> u64 {
+        self.count.saturating_add(1).min(i64::MAX as u64)
+    }
+
+    /// Returns the value.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(16 + self.consumer.len());
+        put_u64(&mut out, self.time);
+        put_u64(&mut out, self.count);
+        out.extend_from_slice(&self.consumer);
+        out
+    }
+
+    /// Decodes a value; `None` if it is malformed.
+    pub fn decode(value: &[u8]) -> Option<Pending> {
+        let mut decoder = Decoder::new(value);
+        let (time, count) = (decoder.u64()?, decoder.u64()?);
+        Some(Pending { time, count, consumer: decoder.rest().to_vec() })
+    }
+}
+
+/// Builds the store keys of a stream's elements. All of them begin with `prefix`.
+#[derive(Clone, Debug)]
+pub struct Keys {
+    prefix: Vec<u8>,
+}
+
+impl Keys {
+    /// Makes keys that begin with `prefix`: zone, epoch and id.
+    pub fn new(prefix: Vec<u8>) -> Keys {
+        Keys { prefix }
+    }
+
+    fn key(&self, part: u8, rest: &[&[u8]]) -> Vec<u8> {
+        let mut raw = Vec::with_capacity(self.prefix.len() + 48);
+        raw.extend_from_slice(&self.prefix);
+        raw.push(part);
+        rest.iter().for_each(|bytes| raw.extend_from_slice(bytes));
+        raw
+    }
+
+    /// Returns the key of an entry.
+    pub fn entry(&self, id: Id) -> Vec<u8> {
+        self.key(ENTRIES, &[&sorted(id)])
+    }
+
+    /// Returns the key of a group.
+    pub fn group(&self, name: &[u8]) -> Vec<u8> {
+        let mut raw = self.key(GROUPS, &[]);
+        member::put(&mut raw, name);
+        raw
+    }
+
+    /// Returns the first key of the groups, and their exclusive end.
+    pub fn groups(&self) -> (Vec<u8>, Vec<u8>) {
+        (self.key(GROUPS, &[]), self.key(GROUPS + 1, &[]))
+    }
+
+    /// Returns the first key of a group's elements, and their exclusive end.
+    pub fn inside(&self, group: u64) -> (Vec<u8>, Vec<u8>) {
+        let end = group.checked_add(1).expect("groups are counted one by one");
+        (self.key(INSIDE_GROUPS, &[&group.to_be_bytes()]), self.key(INSIDE_GROUPS, &[&end.to_be_bytes()]))
+    }
+
+    /// Returns the key of a consumer.
+    pub fn consumer(&self, group: u64, name: &[u8]) -> Vec<u8> {
+        let mut raw = self.key(INSIDE_GROUPS, &[&group.to_be_bytes(), &[CONSUMERS]]);
+        member::put(&mut raw, name);
+        raw
+    }
+
+    /// Returns the first key of a group's consumers, and their exclusive end.
+    pub fn consumers(&self, group: u64) -> (Vec<u8>, Vec<u8>) {
+        let end = |kind| self.key(INSIDE_GROUPS, &[&group.to_be_bytes(), &[kind]]);
+        (end(CONSUMERS), end(CONSUMERS + 1))
+    }
+
+    /// Returns the key of a pending entry.
+    pub fn pending(&self, group: &Group, id: Id) -> Vec<u8> {
+        let (number, round) = (group.number.to_be_bytes(), group.round.to_be_bytes());
+        self.key(INSIDE_GROUPS, &[&number, &[PENDING], &round, &sorted(id)])
+    }
+
+    /// Returns the key that lists an entry under the consumer that owns it.
+    pub fn owned(&self, group: &Group, consumer: u64, id: Id) -> Vec<u8> {
+        let (number, round) = (group.number.to_be_bytes(), group.round.to_be_bytes());
+        self.key(INSIDE_GROUPS, &[&number, &[OWNED], &round, &consumer.to_be_bytes(), &sorted(id)])
+    }
+
+    /// Returns the key ranges of the pending entries in a group's round: by id, and by consumer.
+    pub fn round(&self, group: &Group) -> [(Vec<u8>, Vec<u8>); 2] {
+        let end = group.round.checked_add(1).expect("the last round is never left");
+        let key = |kind: u8, round: u32| {
+            self.key(INSIDE_GROUPS, &[&group.number.to_be_bytes(), &[kind], &round.to_be_bytes()])
+        };
+        [PENDING, OWNED].map(|kind| (key(kind, group.round), key(kind, end)))
+    }
+}
+
+/// Returns the first key after `raw`.
+pub fn behind(mut raw: Vec<u8>) -> Vec<u8> {
+    raw.push(0);
+    raw
+}
+
+/// Reads the id from the key of an entry; `None` for other keys.
+pub fn parse_entry(raw: &[u8]) -> Option<Id> {
+    let (&ENTRIES, id) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
+    parse_sorted(id)
+}
+
+/// Reads round and id from the key of a pending entry; `None` for other keys.
+pub fn parse_pending(raw: &[u8]) -> Option<(u32, Id)> {
+    let (PENDING, rest) = inside(raw)? else { return None };
+    let (round, id) = rest.split_first_chunk()?;
+    Some((u32::from_be_bytes(*round), parse_sorted(id)?))
+}
+
+/// Reads round, consumer and id from the key that lists a pending entry under its consumer; `None` for other keys.
+pub fn parse_owned(raw: &[u8]) -> Option<(u32, u64, Id)> {
+    let (OWNED, rest) = inside(raw)? else { return None };
+    let (round, rest) = rest.split_first_chunk()?;
+    let (consumer, id) = rest.split_first_chunk()?;
+    Some((u32::from_be_bytes(*round), u64::from_be_bytes(*consumer), parse_sorted(id)?))
+}
+
+/// Reads the group's number from the key of an element in a group; `None` for other keys.
+pub fn parse_inside(raw: &[u8]) -> Option<u64> {
+    inside(raw)?;
+    Some(u64::from_be_bytes(*raw.get(ELEMENT_PREFIX_BYTES + 1..)?.first_chunk()?))
+}
+
+/// Returns the kind and the rest of the key of an element in a group.
+fn inside(raw: &[u8]) -> Option<(u8, &[u8])> {
+    let (&INSIDE_GROUPS, rest) = raw.get(ELEMENT_PREFIX_BYTES..)?.split_first()? else { return None };
+    let (kind, rest) = rest.get(8..)?.split_first()?;
+    Some((*kind, rest))
+}
+
+/// Returns the value of an entry whose fields and values follow each other in `fields`.
+pub fn encode_entry(fields: &[&[u8]]) -> Vec<u8> {
+    let mut out = Vec::with_capacity(10 + fields.iter().map(|field| field.len() + 2).sum::<usize>());
+    put_varint(&mut out, fields.len() as u64 / 2);
+    fields.iter().for_each(|field| put_slice(&mut out, field));
+    out
+}
+
+/// Returns the number of fields of an entry, and their names and values in turn; `None` if the value is malformed.
+pub fn decode_entry(value: &[u8]) -> Option<(usize, Fields<'_>)> {
+    let mut decoder = Decoder::new(value);
+    let count = usize::try_from(decoder.varint()?).ok()?;
+    Some((count, Fields { decoder }))
+}
+
+/// Names and values of an entry's fields in turn.
+#[derive(Clone, Debug)]
+pub struct Fields<'e> {
+    decoder: Decoder<'e>,
+}
+
+impl<'e> Iterator for Fields<'e> {
+    type Item = &'e [u8];
+
+    fn next(&mut self) -> Option<&'e [u8]> {
+        self.decoder.slice()
+    }
+}
+
+fn sorted(id: Id) -> [u8; 16] {
+    (u128::from(id.ms) << 64 | u128::from(id.seq)).to_be_bytes()
+}
+
+fn parse_sorted(raw: &[u8]) -> Option<Id> {
+    let number = u128::from_be_bytes(raw.try_into().ok()?);
+    Some(Id { ms: (number >> 64) as u64, seq: number as u64 })
+}
+
+fn put_id(out: &mut Vec<u8>, id: Id) {
+    put_u64(out, id.ms);
+    put_u64(out, id.seq);
+}
+
+fn id(decoder: &mut Decoder<'_>) -> Option<Id> {
+    Some(Id { ms: decoder.u64()?, seq: decoder.u64()? })
+}
+
+/// Appends a name that is shortened in the key.
+fn put_long_name(out: &mut Vec<u8>, name: &[u8]) {
+    if member::is_long(name) {
+        out.extend_from_slice(name);
+    }
+}
+
+/// Returns the full name from the key and the value.
+fn whole_name<'e>(in_key: &'e [u8], in_value: &'e [u8]) -> Option<&'e [u8]> {
+    match (member::is_long(in_key), member::is_long(in_value)) {
+        (false, false) => in_value.is_empty().then_some(in_key),
+        (true, true) => Some(in_value),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    fn keys() -> Keys {
+        Keys::new(vec![7; ELEMENT_PREFIX_BYTES])
+    }
+
+    proptest! {
+        #[test]
+        fn ids_round_trip_and_sort_as_their_keys(ids: [(u64, u64); 2]) {
+            let ids = ids.map(|(ms, seq)| Id { ms: ms % 3, seq });
+            let raw = ids.map(|id| keys().entry(id));
+            prop_assert_eq!(raw.each_ref().map(|raw| parse_entry(raw)), ids.map(Some));
+            prop_assert_eq!(raw[0].cmp(&raw[1]), ids[0].cmp(&ids[1]));
+            let group = Group { number: 3, round: 9, ..Group::default() };
+            prop_assert_eq!(parse_pending(&keys().pending(&group, ids[0])), Some((9, ids[0])));
+            prop_assert_eq!(parse_owned(&keys().owned(&group, 5, ids[0])), Some((9, 5, ids[0])));
+        }
+
+        #[test]
+        fn names_of_any_length_round_trip(len in prop_oneof![0usize..5, 1020usize..1030]) {
+            let name = vec![b'n'; len];
+            let group = Group { number: 1, read: Some(4), round: 2, ..Group::default() };
+            let (raw, value) = (keys().group(&name), group.encode(&name));
+            prop_assert_eq!(Group::parse(&raw, &value), Some((&name[..], group)));
+            let consumer = Consumer { number: 8, active: Some(5), ..Consumer::default() };
+            let (raw, value) = (keys().consumer(1, &name), consumer.encode(&name));
+            prop_assert_eq!(Consumer::parse(&raw, &value), Some((&name[..], consumer)));
+            prop_assert_eq!(parse_inside(&raw), Some(1));
+            let (low, high) = keys().consumers(1);
+            prop_assert!(low <= raw && raw < high);
+        }
+
+        #[test]
+        fn decoders_survive_anything(bytes: Vec<u8>) {
+            Payload::decode(&bytes);
+            Pending::decode(&bytes);
+            Group::parse(&bytes, &bytes);
+            Consumer::parse(&bytes, &bytes);
+            parse_entry(&bytes);
+            parse_pending(&bytes);
+            parse_owned(&bytes);
+            let _ = decode_entry(&bytes).map(|(_, fields)| fields.count());
+        }
+    }
+}

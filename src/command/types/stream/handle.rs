@@ -1,0 +1,303 @@
+//! [`Stream`]: the entries at a key. Commands see ids and fields, never bytes.
+//!
+//! A command opens it, changes it, and saves it with [`Stream::store`]. Each entry is an element under the stream's id, in order. The
+//! record has the first id, so that reading a stream which is trimmed often passes no tombstones.
+//!
+//! **Cost**, in reads and writes of the store: adding an entry takes 1 and 2. A range takes 1 read and a scan of its entries. A trim scans
+//! the removed or the remaining entries, whichever are fewer, and takes one write if it removes more than [`SINGLES_MAX`] entries.
+
+use super::format::{Group, Keys, Payload, behind, decode_entry, encode_entry, parse_entry};
+use super::id::Id;
+use crate::command::Failure;
+use crate::command::db::{Ctx, damaged};
+use crate::command::model::format::{Header, Kind};
+use crate::lsm::Value;
+use std::cmp::Ordering;
+use std::ops::ControlFlow;
+
+/// Up to this many entries are deleted one by one by a trim; more are deleted as a range.
+const SINGLES_MAX: u64 = 256;
+
+/// Receives the id and the value of an entry, and returns whether to continue.
+pub(super) type OnEntry<'a> = &'a mut dyn FnMut(Id, &[u8]) -> ControlFlow<()>;
+
+/// Returns whether an entry stays, from its number and id. All entries after it then stay too.
+type Stays<'a> = &'a dyn Fn(u64, Id) -> bool;
+
+/// The stream at a key; see the module.
+pub(super) struct Stream<'k> {
+    pub(super) key: &'k [u8],
+    expiry: Option<u64>,
+    /// The id of its elements.
+    id: u64,
+    /// The number of entries.
+    pub(super) len: u64,
+    pub(super) head: Payload,
+    pub(super) keys: Keys,
+}
+
+/// The result of a search for the end of a trim.
+struct Cut {
+    /// The number of entries to remove.
+    count: u64,
+    /// The first remaining entry.
+    first: Option<Id>,
+    /// The entries to remove, if they are few.
+    singles: Option<Vec<Id>>,
+}
+
+impl<'k> Stream<'k> {
+    /// Opens the stream at `key`, if there is one.
+    ///
+    /// # Errors
+    /// The key has another type, or the store fails.
+    pub(super) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Stream<'k>>, Failure> {
+        let Some((header, payload)) = ctx.collection(key, Kind::Stream)? else { return Ok(None) };
+        let head = Payload::decode(&payload).zip(header.split);
+        let (head, (id, len)) = head.ok_or_else(|| damaged("an unknown kind of stream"))?;
+        let keys = Keys::new(ctx.element_key(id));
+        Ok(Some(Stream { key, expiry: header.expiry, id, len, head, keys }))
+    }
+
+    /// Creates an empty stream for a new key.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn new(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Stream<'k>, Failure> {
+        let id = ctx.new_id(key)?;
+        let keys = Keys::new(ctx.element_key(id));
+        Ok(Stream { key, expiry: None, id, len: 0, head: Payload::default(), keys })
+    }
+
+    /// Saves the stream, even if it is empty.
+    ///
+    /// # Errors
+    /// The store fails, or the key is too long.
+    pub(super) fn store(&self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
+        let header = Header { expiry: self.expiry, split: Some((self.id, self.len)), ..Header::new(Kind::Stream) };
+        ctx.put(self.key, header, &[&self.head.encode()])
+    }
+
+    // --- reading ------------------------------------------------------------------------------------------------------
+
+    /// Visits the entries from `from` to `to`, both inclusive, or in reverse, until `each` breaks off.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn walk(
+        &self,
+        ctx: &Ctx<'_>,
+        (from, to): (Id, Id),
+        backward: bool,
+        each: OnEntry<'_>,
+    ) -> Result<(), Failure> {
+        let (from, to) = (from.max(self.head.first), to.min(self.head.last));
+        if self.len == 0 || from > to {
+            return Ok(());
+        }
+        let mut walk = ctx.elements(&self.keys.entry(from), &behind(self.keys.entry(to)), backward)?;
+        // Stop at the last entry, since a step beyond it might pass tombstones.
+        let end = if backward { self.head.first } else { self.head.last };
+        while let Some((raw, value)) = walk.next()? {
+            let id = parse_entry(raw).ok_or_else(|| damaged("an unknown element of a stream"))?;
+            if each(id, value).is_break() || id == end {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the first entry from `from` on.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn first_from(&self, ctx: &Ctx<'_>, from: Id) -> Result<Option<Id>, Failure> {
+        let mut found = None;
+        self.walk(ctx, (from, Id::MAX), false, &mut |id, _| {
+            found = Some(id);
+            ControlFlow::Break(())
+        })?;
+        Ok(found)
+    }
+
+    /// Returns the last entry.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn last(&self, ctx: &Ctx<'_>) -> Result<Option<Id>, Failure> {
+        let mut found = None;
+        self.walk(ctx, (Id::MIN, Id::MAX), true, &mut |id, _| {
+            found = Some(id);
+            ControlFlow::Break(())
+        })?;
+        Ok(found)
+    }
+
+    /// Returns the value of an entry.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn get(&self, ctx: &Ctx<'_>, id: Id) -> Result<Option<Value>, Failure> {
+        if self.len == 0 || id < self.head.first { Ok(None) } else { ctx.element(&self.keys.entry(id)) }
+    }
+
+    // --- changing -----------------------------------------------------------------------------------------------------
+
+    /// Appends an entry; `fields` are names and values in turn.
+    pub(super) fn add(&mut self, ctx: &mut Ctx<'_>, id: Id, fields: &[&[u8]]) {
+        assert!(id > self.head.last, "{id} is to follow {}", self.head.last);
+        self.add_value(ctx, id, encode_entry(fields));
+        self.head.added += 1;
+        self.head.last = id;
+    }
+
+    /// Appends an entry without updating the last id and the number of entries ever added.
+    pub(super) fn add_value(&mut self, ctx: &mut Ctx<'_>, id: Id, value: Vec<u8>) {
+        debug_assert!(decode_entry(&value).is_some());
+        ctx.put_element(&self.keys.entry(id), value);
+        if self.len == 0 {
+            self.head.first = id;
+        }
+        self.len += 1;
+    }
+
+    /// Removes entries by id. Returns how many existed.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn delete(&mut self, ctx: &mut Ctx<'_>, ids: &[Id]) -> Result<u64, Failure> {
+        let before = self.len;
+        let mut first_gone = false;
+        for &id in ids {
+            if self.get(ctx, id)?.is_none() {
+                continue;
+            }
+            ctx.delete_element(&self.keys.entry(id));
+            self.len -= 1;
+            self.head.deleted = self.head.deleted.max(id);
+            first_gone |= id == self.head.first;
+        }
+        if first_gone {
+            self.head.first = self.first_from(ctx, self.head.first)?.unwrap_or_default();
+        }
+        Ok(before - self.len)
+    }
+
+    /// Removes the first entries, up to one for which `stays` returns true. Returns their number.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn trim(&mut self, ctx: &mut Ctx<'_>, stays: Stays<'_>) -> Result<u64, Failure> {
+        let cut = self.cut(ctx, stays)?;
+        if cut.count == 0 {
+            return Ok(0);
+        }
+        match cut.singles {
+            Some(ids) => ids.iter().for_each(|id| ctx.delete_element(&self.keys.entry(*id))),
+            None => {
+                let end = match cut.first {
+                    Some(first) => self.keys.entry(first),
+                    None => behind(self.keys.entry(self.head.last)),
+                };
+                ctx.delete_elements(&self.keys.entry(self.head.first), &end);
+            }
+        }
+        self.len -= cut.count;
+        self.head.first = cut.first.unwrap_or_default();
+        Ok(cut.count)
+    }
+
+    /// Counts the entries before the first one that stays.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn count_leaving(&self, ctx: &Ctx<'_>, stays: Stays<'_>) -> Result<u64, Failure> {
+        Ok(self.cut(ctx, stays)?.count)
+    }
+
+    /// Finds the first entry that stays. It searches from the front, and after some entries from both ends at once.
+    fn cut(&self, ctx: &Ctx<'_>, stays: Stays<'_>) -> Result<Cut, Failure> {
+        if self.len == 0 || stays(0, self.head.first) {
+            return Ok(Cut { count: 0, first: Some(self.head.first), singles: None });
+        }
+        let (low, high) = (self.keys.entry(self.head.first), behind(self.keys.entry(self.head.last)));
+        let id_of = |raw: &[u8]| parse_entry(raw).ok_or_else(|| damaged("an unknown element of a stream"));
+        let (mut upward, mut downward) = (ctx.elements(&low, &high, false)?, None);
+        let mut singles = Vec::new();
+        let mut first = None;
+        let singles_max = ctx.internal_limit("cmd.entries_deleted", SINGLES_MAX) as usize;
+        for number in 0..self.len {
+            let Some((raw, _)) = upward.next()? else { return Err(shorter()) };
+            let id = id_of(raw)?;
+            if stays(number, id) {
+                let singles = (number as usize <= singles_max).then_some(singles);
+                return Ok(Cut { count: number, first: Some(id), singles });
+            }
+            if singles.len() < singles_max {
+                singles.push(id);
+                continue;
+            }
+            if downward.is_none() {
+                downward = Some(ctx.elements(&low, &high, true)?);
+            }
+            let last = downward.as_mut().map_or(Ok(None), |walk| walk.next())?;
+            let Some((raw, _)) = last else { return Err(shorter()) };
+            let (id, before) = (id_of(raw)?, self.len - 1 - (number - singles_max as u64));
+            if !stays(before, id) {
+                return Ok(Cut { count: before + 1, first, singles: None });
+            }
+            first = Some(id);
+        }
+        Ok(Cut { count: self.len, first: None, singles: Some(singles) })
+    }
+
+    // --- counting -----------------------------------------------------------------------------------------------------
+
+    /// Returns whether a client may have deleted an entry at or after `id`.
+    pub(super) fn has_holes_from(&self, id: Id) -> bool {
+        self.len > 0 && self.head.deleted != Id::MIN && id <= self.head.deleted
+    }
+
+    /// Returns the number of entries that a group has not read yet; `None` if deleted entries make it unknown.
+    pub(super) fn lag(&self, group: &Group) -> Option<i64> {
+        let head = &self.head;
+        if head.added == 0 || self.len == 0 {
+            return Some(0);
+        }
+        if group.last < head.first && head.deleted < head.first {
+            return Some(self.len as i64);
+        }
+        let read = group.read.filter(|_| !self.has_holes_from(group.last)).or_else(|| self.added_up_to(group.last));
+        read.map(|read| head.added as i64 - read as i64)
+    }
+
+    /// Returns how many entries were ever added up to `id`, if the counts in the record determine it.
+    ///
+    /// Source: `streamEstimateDistanceFromFirstEverEntry` in `t_stream.c` of Redis 7.4.
+    pub(super) fn added_up_to(&self, id: Id) -> Option<u64> {
+        let head = &self.head;
+        if head.added == 0 {
+            return Some(0);
+        }
+        if self.len == 0 && id <= head.last {
+            return Some(head.added);
+        }
+        if id != Id::MIN && id < head.deleted {
+            return None;
+        }
+        if id >= head.last {
+            return (id == head.last).then_some(head.added);
+        }
+        let is_whole = head.deleted == Id::MIN || head.deleted < head.first;
+        let before = head.added.saturating_sub(self.len);
+        match id.cmp(&head.first) {
+            Ordering::Less if is_whole => Some(before),
+            Ordering::Equal if is_whole => Some(before + 1),
+            _ => None,
+        }
+    }
+}
+
+fn shorter() -> Failure {
+    damaged("a stream has fewer entries than it counts").into()
+}

@@ -1,0 +1,155 @@
+//! [`Id`]: the id of an entry in a stream: a time in milliseconds and a sequence number. Also parses the forms that clients write.
+
+use crate::command::Failure;
+use crate::command::model::number::parse_cursor;
+use crate::resp::Encoder;
+use std::fmt;
+use std::io::Write;
+
+/// The longest text of an id.
+const TEXT_BYTES_MAX: usize = 127;
+const INVALID: Failure = Failure::Text("ERR Invalid stream ID specified as stream command argument");
+
+/// The id of an entry. The order of ids is that of the entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Id {
+    /// Milliseconds since 1970, or any number that the client chose.
+    pub ms: u64,
+    /// The sequence number within the millisecond.
+    pub seq: u64,
+}
+
+impl Id {
+    /// Before every entry.
+    pub const MIN: Id = Id { ms: 0, seq: 0 };
+    /// The greatest possible id.
+    pub const MAX: Id = Id { ms: u64::MAX, seq: u64::MAX };
+
+    /// Returns the next id, unless this is the last one.
+    pub fn next(self) -> Option<Id> {
+        match (self.seq.checked_add(1), self.ms.checked_add(1)) {
+            (Some(seq), _) => Some(Id { seq, ..self }),
+            (None, Some(ms)) => Some(Id { ms, seq: 0 }),
+            (None, None) => None,
+        }
+    }
+
+    /// Returns the previous id, unless this is the first one.
+    pub fn previous(self) -> Option<Id> {
+        match (self.seq.checked_sub(1), self.ms.checked_sub(1)) {
+            (Some(seq), _) => Some(Id { seq, ..self }),
+            (None, Some(ms)) => Some(Id { ms, seq: u64::MAX }),
+            (None, None) => None,
+        }
+    }
+
+    /// Replies with the id.
+    pub(super) fn reply(self, out: &mut Encoder) {
+        // Two numbers of 20 digits and a hyphen.
+        let mut text = [0; 41];
+        let mut room = &mut text[..];
+        write!(room, "{self}").expect("there is room for every id");
+        let len = 41 - room.len();
+        out.bulk(&text[..len]);
+    }
+
+    /// Parses `ms` or `ms-seq`. Without the second part, `seq` is the default.
+    ///
+    /// # Errors
+    /// The text is not an id.
+    pub(super) fn parse(text: &[u8], seq: u64) -> Result<Id, Failure> {
+        if text.len() > TEXT_BYTES_MAX {
+            return Err(INVALID);
+        }
+        let number = |text: &[u8]| parse_cursor(text).filter(|_| !text.is_empty()).ok_or(INVALID);
+        match text.iter().position(|&byte| byte == b'-') {
+            Some(hyphen) => Ok(Id { ms: number(&text[..hyphen])?, seq: number(&text[hyphen + 1..])? }),
+            None => Ok(Id { ms: number(text)?, seq }),
+        }
+    }
+
+    /// Parses several ids, whose second part is 0 by default.
+    ///
+    /// # Errors
+    /// A text is not an id.
+    pub(super) fn parse_all(texts: &[&[u8]]) -> Result<Vec<Id>, Failure> {
+        texts.iter().map(|text| Id::parse(text, 0)).collect()
+    }
+
+    /// As [`parse`](Self::parse), and accepts `-` for the first id and `+` for the last one.
+    ///
+    /// # Errors
+    /// The text is not an id.
+    pub(super) fn parse_any(text: &[u8], seq: u64) -> Result<Id, Failure> {
+        match text {
+            b"-" => Ok(Id::MIN),
+            b"+" => Ok(Id::MAX),
+            text => Id::parse(text, seq),
+        }
+    }
+
+    /// Parses the start of a range; a leading `(` excludes the id.
+    ///
+    /// # Errors
+    /// The text is not an id, or excludes the last possible one.
+    pub(super) fn parse_start(text: &[u8]) -> Result<Id, Failure> {
+        match text {
+            [b'(', id @ ..] if !id.is_empty() => {
+                Id::parse(id, 0)?.next().ok_or(Failure::Text("ERR invalid start ID for the interval"))
+            }
+            id => Id::parse_any(id, 0),
+        }
+    }
+
+    /// Parses the inclusive end of a range; a leading `(` excludes the id.
+    ///
+    /// # Errors
+    /// The text is not an id, or excludes the first possible one.
+    pub(super) fn parse_end(text: &[u8]) -> Result<Id, Failure> {
+        match text {
+            [b'(', id @ ..] if !id.is_empty() => {
+                Id::parse(id, u64::MAX)?.previous().ok_or(Failure::Text("ERR invalid end ID for the interval"))
+            }
+            id => Id::parse_any(id, u64::MAX),
+        }
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.ms, self.seq)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neighbours_cross_milliseconds_and_end_at_the_ends() {
+        let id = |ms, seq| Id { ms, seq };
+        assert_eq!([id(1, 2).next(), id(1, u64::MAX).next(), Id::MAX.next()], [Some(id(1, 3)), Some(id(2, 0)), None]);
+        assert_eq!(
+            [id(1, 2).previous(), id(1, 0).previous(), Id::MIN.previous()],
+            [Some(id(1, 1)), Some(id(0, u64::MAX)), None]
+        );
+    }
+
+    #[test]
+    fn ids_are_read_as_clients_write_them() {
+        let read = |text: &str| Id::parse(text.as_bytes(), 7).ok().map(|id| id.to_string());
+        for (text, expected) in [("5", "5-7"), ("5-6", "5-6"), ("18446744073709551615-0", "18446744073709551615-0")] {
+            assert_eq!(read(text).as_deref(), Some(expected), "{text}");
+        }
+        for text in ["", "-", "+", "-5", "5-", "x", "5-x", "5-6-7", "5-*", "18446744073709551616", &"1".repeat(128)] {
+            assert_eq!(read(text), None, "{text}");
+        }
+        let start = |text: &[u8]| Id::parse_start(text).ok().map(|id| id.to_string());
+        assert_eq!(
+            [start(b"(5"), start(b"-"), start(b"(-"), start(b"(")],
+            [Some("5-1".into()), Some("0-0".into()), None, None]
+        );
+        assert_eq!(Id::parse_end(b"(5-0").ok(), Some(Id { ms: 4, seq: u64::MAX }));
+        assert!(Id::parse_end(b"(0").is_ok() && Id::parse_end(b"(0-0").is_err());
+    }
+}

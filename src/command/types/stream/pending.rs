@@ -1,0 +1,227 @@
+//! The commands on pending entries: XACK, XNACK and XPENDING.
+
+use super::format::Pending;
+use super::group::{Group, open};
+use super::handle::Stream;
+use super::id::Id;
+use crate::command::db::{Class, Ctx};
+use crate::command::model::number::{integer, parse_integer};
+use crate::command::registry::{FAST, Keys, READONLY, STREAM, WRITE};
+use crate::command::{Command, Failure, Outcome};
+use crate::resp::Encoder;
+use std::ops::ControlFlow;
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("xack", xack, "key group (id)+", Keys::FIRST, WRITE | FAST)
+        .docs(STREAM, "5.0.0", "O(IDs)", "Acknowledges pending entries of a consumer group."),
+    Command::new("xnack", xnack, "key group SILENT|FAIL|FATAL (IDS numids:integer (id)+) [RETRYCOUNT count] [FORCE]", Keys::FIRST, WRITE | FAST)
+        .docs(STREAM, "8.8.0", "O(IDs)", "Releases pending entries, so that any consumer can claim them at once."),
+    Command::new("xpending", xpending, "key group [[IDLE min-idle-time:integer] start:string end:string count [consumer]]", Keys::FIRST, READONLY)
+        .docs(STREAM, "5.0.0", "O(entries returned)", "Lists a group's delivered but unacknowledged entries.")
+        .tips(&["nondeterministic_output"]),
+];
+
+fn xack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    ctx.reads(true);
+    let stream = Stream::open(ctx, args[1])?;
+    ctx.reads(false);
+    let group = match stream {
+        Some(stream) => Group::open(ctx, &stream, args[2])?,
+        None => None,
+    };
+    let Some(mut group) = group else {
+        out.integer(0);
+        return Ok(());
+    };
+    let ids = Id::parse_all(&args[3..])?;
+    let mut acknowledged = 0;
+    for id in ids {
+        if let Some(pending) = group.pending(ctx, id)? {
+            group.release(ctx, id, &pending)?;
+            acknowledged += 1;
+        }
+    }
+    if acknowledged > 0 {
+        group.store(ctx)?;
+    }
+    out.integer(acknowledged);
+    Ok(())
+}
+
+/// A request for `XNACK`.
+struct Returned {
+    ids: Vec<Id>,
+    /// The new number of deliveries, from the old one.
+    deliveries: fn(u64) -> u64,
+    /// The number that `RETRYCOUNT` sets instead.
+    count: Option<u64>,
+    /// Whether entries that are not pending become so.
+    force: bool,
+}
+
+impl Returned {
+    fn parse(mode: &[u8], mut rest: &[&[u8]]) -> Result<Returned, Failure> {
+        let deliveries: fn(u64) -> u64 = match mode.to_ascii_lowercase().as_slice() {
+            b"silent" => |count| count.saturating_sub(1),
+            b"fail" => |count| count,
+            b"fatal" => |_| i64::MAX as u64,
+            _ => return Err(Failure::Text("ERR mode must be SILENT, FAIL, or FATAL")),
+        };
+        let (mut ids, mut count, mut force) = (None, None, false);
+        while let [name, tail @ ..] = rest {
+            rest = match (name.to_ascii_lowercase().as_slice(), tail) {
+                (b"force", tail) => {
+                    force = true;
+                    tail
+                }
+                (b"retrycount", [number, tail @ ..]) => {
+                    let number = u64::try_from(integer(number)?);
+                    count = Some(number.map_err(|_| Failure::Text("ERR Invalid RETRYCOUNT value, must be >= 0"))?);
+                    tail
+                }
+                (b"ids", [number, tail @ ..]) => {
+                    let number = parse_integer(number).and_then(|number| usize::try_from(number).ok());
+                    let number = number
+                        .filter(|number| *number > 0)
+                        .ok_or(Failure::Text("ERR numids must be a positive integer"))?;
+                    let (given, tail) =
+                        tail.split_at_checked(number).ok_or(Failure::Text("ERR number of IDs doesn't match numids"))?;
+                    ids = Some(given);
+                    tail
+                }
+                _ => {
+                    let name = String::from_utf8_lossy(name);
+                    return Err(Failure::Message(format!("ERR Unrecognized XNACK option '{name}'")));
+                }
+            };
+        }
+        let ids = Id::parse_all(ids.ok_or(Failure::Text("ERR syntax error, expected IDS keyword"))?)?;
+        Ok(Returned { ids, deliveries, count, force })
+    }
+}
+
+fn xnack(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (stream, mut group) = open(ctx, args[1], args[2], "")?;
+    let (request, mut returned) = (Returned::parse(args[3], &args[4..])?, 0);
+    for id in request.ids {
+        let old = group.pending(ctx, id)?;
+        if old.is_some() || request.force && stream.get(ctx, id)?.is_some() {
+            let count = request.count.unwrap_or((request.deliveries)(old.as_ref().map_or(0, |old| old.count)));
+            group.hand(ctx, id, old.as_ref(), &Pending::unowned(count))?;
+            returned += 1;
+        }
+    }
+    if returned > 0 {
+        group.store(ctx)?;
+        // There is no event, but a blocked consumer may claim the entries now.
+        ctx.announce(args[1], Class::Stream, "");
+    }
+    out.integer(returned);
+    Ok(())
+}
+
+/// The requested range of pending entries.
+struct Asked<'a> {
+    min_idle: u64,
+    range: (Id, Id),
+    count: u64,
+    consumer: Option<&'a [u8]>,
+}
+
+impl<'a> Asked<'a> {
+    fn parse(args: &[&'a [u8]]) -> Result<Asked<'a>, Failure> {
+        let (min_idle, rest) = match args {
+            [name, millis, rest @ ..] if name.eq_ignore_ascii_case(b"idle") => {
+                (u64::try_from(integer(millis)?).unwrap_or(0), rest)
+            }
+            rest => (0, rest),
+        };
+        let (start, end, count, consumer) = match rest {
+            [start, end, count] => (start, end, count, None),
+            [start, end, count, consumer, ..] => (start, end, count, Some(*consumer)),
+            _ => return Err(Failure::SYNTAX),
+        };
+        let count = u64::try_from(integer(count)?).unwrap_or(0);
+        Ok(Asked { min_idle, range: (Id::parse_start(start)?, Id::parse_end(end)?), count, consumer })
+    }
+}
+
+fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    if args.len() == 3 {
+        let (_, group) = open(ctx, args[1], args[2], "")?;
+        return summary(ctx, &group, out);
+    }
+    if !(6..=9).contains(&args.len()) {
+        return Err(Failure::SYNTAX);
+    }
+    let asked = Asked::parse(&args[3..])?;
+    let (_, mut group) = open(ctx, args[1], args[2], "")?;
+    let (start, now_ms, mut told) = (out.len(), ctx.now_ms, 0);
+    let mut tell = |id: Id, pending: &Pending| {
+        if pending.is_idle_for(asked.min_idle, now_ms) {
+            out.array(4);
+            id.reply(out);
+            out.bulk(&pending.consumer);
+            out.integer(pending.owner().map_or(-1, |_| now_ms.saturating_sub(pending.time) as i64));
+            out.integer(pending.count as i64);
+            told += 1;
+        }
+        if told == asked.count { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    };
+    match asked.consumer {
+        _ if asked.count == 0 => {}
+        None => group.walk(ctx, asked.range, &mut |id, pending| tell(id, &pending))?,
+        Some(name) => {
+            if let Some(consumer) = group.consumer(ctx, name)?.copied() {
+                let mut failed = None;
+                group.walk_owned(ctx, &consumer, asked.range.0, &mut |id| {
+                    if id > asked.range.1 {
+                        return ControlFlow::Break(());
+                    }
+                    match group.pending(ctx, id) {
+                        Ok(pending) => tell(id, &pending.unwrap_or_default()),
+                        Err(failure) => {
+                            failed = Some(failure);
+                            ControlFlow::Break(())
+                        }
+                    }
+                })?;
+                failed.map_or(Ok(()), Err)?;
+            }
+        }
+    }
+    out.before(start, |out| out.array(told as usize));
+    Ok(())
+}
+
+/// Replies with the number of pending entries, the first and the last one, and the number for each consumer.
+fn summary(ctx: &Ctx<'_>, group: &Group<'_>, out: &mut Encoder) -> Outcome {
+    out.array(4);
+    out.integer(group.head.pending as i64);
+    let mut first = None;
+    group.walk(ctx, (Id::MIN, Id::MAX), &mut |id, _| {
+        first = Some(id);
+        ControlFlow::Break(())
+    })?;
+    let (Some(first), Some(last)) = (first, group.last_pending(ctx)?) else {
+        out.null();
+        out.null();
+        out.null_array();
+        return Ok(());
+    };
+    first.reply(out);
+    last.reply(out);
+    let (start, mut told) = (out.len(), 0);
+    group.walk_consumers(ctx, &mut |name, consumer| {
+        if consumer.pending > 0 {
+            out.array(2);
+            out.bulk(name);
+            out.bulk_integer(consumer.pending as i64);
+            told += 1;
+        }
+        Ok(())
+    })?;
+    out.before(start, |out| out.array(told));
+    Ok(())
+}

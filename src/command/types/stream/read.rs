@@ -1,0 +1,421 @@
+//! Commands that read the entries after an id, and block if there are none: XREAD, and XREADGROUP for the consumers of a group.
+//!
+//! A blocked client keeps the ids from its request: `$` means the end of the stream at that time. Changes to a consumer are kept even if
+//! the client blocks. If its group or key is deleted, the client gets an error.
+//!
+//! With `CLAIM` a consumer first gets the entries that have been pending for long, the oldest first. That reads all pending entries.
+//!
+//! Source: `t_stream.c` of Redis 7.4, for the order of checks and the error texts.
+
+use super::entries::{reply_entry, reply_id_and_fields, reply_range};
+use super::format::Pending;
+use super::group::{Group, open};
+use super::handle::Stream;
+use super::id::Id;
+use crate::command::db::{BlockOptions, Ctx, EmptyReply};
+use crate::command::model::number::{integer, parse_integer};
+use crate::command::registry::keys::{Begin, Find, KeySpec, OnKey};
+use crate::command::registry::{BLOCKING, Keys, READONLY, STREAM, WRITE};
+use crate::command::{Command, Failure, Outcome};
+use crate::resp::{Encoder, Protocol};
+use std::ops::ControlFlow;
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("xread", xread, "[COUNT count] [BLOCK milliseconds] (STREAMS (key)+ (id)+)", Keys::Found(keys), READONLY | BLOCKING)
+        .docs(STREAM, "5.0.0", "O(entries returned)", "Returns the stream entries after an ID. Can block for new ones.")
+        .key_specs(&[behind_streams(1)]),
+    Command::new("xreadgroup", xreadgroup, "(GROUP group consumer) [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time:integer] [NOACK] (STREAMS (key)+ (id)+)",
+        Keys::Found(keys), WRITE | BLOCKING)
+        .docs(STREAM, "5.0.0", "O(entries returned)",
+            "Delivers new or pending entries to a consumer of a group. Can block.")
+        .key_specs(&[behind_streams(4)]),
+];
+
+const fn behind_streams(from: isize) -> KeySpec {
+    let find = Find::Range { last: -1, step: 1, limit: 2 };
+    KeySpec { uses: "RO access", begin: Begin::Keyword("STREAMS", from), find }
+}
+
+/// Finds the keys of a request: the first half of the arguments after `STREAMS`.
+fn keys(args: &[&[u8]], found: OnKey<'_>) {
+    let mut at = 1;
+    while let Some(word) = args.get(at) {
+        at += match word.to_ascii_lowercase().as_slice() {
+            b"block" | b"claim" | b"count" => 2,
+            b"group" => 3,
+            b"noack" => 1,
+            b"streams" => {
+                let streams = args.len() - at - 1;
+                return (at + 1..)
+                    .take(if streams.is_multiple_of(2) { streams / 2 } else { 0 })
+                    .for_each(|at| found(at, "RO access"));
+            }
+            _ => return,
+        };
+    }
+}
+
+/// The parsed request.
+#[derive(Default)]
+struct Asked<'a> {
+    group: Option<(&'a [u8], &'a [u8])>,
+    count: Option<u64>,
+    timeout_ms: Option<u64>,
+    no_ack: bool,
+    /// The idle time from which pending entries are claimed.
+    min_idle: Option<u64>,
+    /// The position of the first id.
+    ids_at: usize,
+    keys: &'a [&'a [u8]],
+    ids: &'a [&'a [u8]],
+}
+
+impl<'a> Asked<'a> {
+    fn parse(args: &'a [&'a [u8]], of_group: bool) -> Result<Asked<'a>, Failure> {
+        let mut asked = Asked::default();
+        let mut rest = &args[1..];
+        let streams = loop {
+            let [word, tail @ ..] = rest else { return Err(Failure::SYNTAX) };
+            rest = match (word.to_ascii_lowercase().as_slice(), tail) {
+                (b"block", [millis, tail @ ..]) => {
+                    asked.timeout_ms = Some(timeout(millis)?);
+                    tail
+                }
+                (b"count", [count, tail @ ..]) => {
+                    asked.count = u64::try_from(integer(count)?).ok().filter(|count| *count > 0);
+                    tail
+                }
+                (b"streams", [_, ..]) => break tail,
+                (b"group", [_, _, ..]) | (b"noack", _) | (b"claim", [_, ..]) if !of_group => {
+                    let name = String::from_utf8_lossy(word).to_uppercase();
+                    return Err(Failure::Message(format!(
+                        "ERR The {name} option is only supported by XREADGROUP. You called XREAD instead."
+                    )));
+                }
+                (b"group", [group, consumer, tail @ ..]) => {
+                    asked.group = Some((group, consumer));
+                    tail
+                }
+                (b"claim", [millis, tail @ ..]) => {
+                    asked.min_idle = Some(min_idle(millis)?);
+                    tail
+                }
+                (b"noack", tail) => {
+                    asked.no_ack = true;
+                    tail
+                }
+                _ => return Err(Failure::SYNTAX),
+            };
+        };
+        if streams.len() % 2 != 0 {
+            let (name, id) = if of_group { ("xreadgroup", '>') } else { ("xread", '$') };
+            return Err(Failure::Message(format!(
+                "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{id}' must be specified."
+            )));
+        }
+        if of_group && asked.group.is_none() {
+            return Err(Failure::Text("ERR Missing GROUP option for XREADGROUP"));
+        }
+        (asked.keys, asked.ids) = streams.split_at(streams.len() / 2);
+        asked.ids_at = args.len() - asked.ids.len();
+        Ok(asked)
+    }
+
+    /// Replies that there is no data, or blocks the client with these options.
+    fn nothing(&self, ctx: &mut Ctx<'_>, terms: BlockOptions, out: &mut Encoder) -> Outcome {
+        let Some(timeout_ms) = self.timeout_ms else {
+            out.null_array();
+            return Ok(());
+        };
+        ctx.while_waiting(terms);
+        Err(Failure::Empty(EmptyReply { timeout_ms, first_key: false, array: true }))
+    }
+}
+
+/// Parses a timeout in milliseconds; 0 means none.
+fn timeout(text: &[u8]) -> Result<u64, Failure> {
+    let millis = parse_integer(text).ok_or(Failure::Text("ERR timeout is not an integer or out of range"))?;
+    u64::try_from(millis).map_err(|_| Failure::Text("ERR timeout is negative"))
+}
+
+fn min_idle(text: &[u8]) -> Result<u64, Failure> {
+    let millis = parse_integer(text).ok_or(Failure::Text("ERR min-idle-time is not an integer or out of range"))?;
+    u64::try_from(millis).map_err(|_| Failure::Text("ERR min-idle-time must be a positive integer"))
+}
+
+/// Collects the replies for the streams of a request.
+struct Replies<'o> {
+    out: &'o mut Encoder,
+    start: usize,
+    streams: usize,
+}
+
+impl<'o> Replies<'o> {
+    fn new(out: &'o mut Encoder) -> Replies<'o> {
+        let start = out.len();
+        Replies { out, start, streams: 0 }
+    }
+
+    /// Adds the reply that `write` produces for a stream, unless that returns false.
+    fn add(&mut self, key: &[u8], write: impl FnOnce(&mut Encoder) -> Result<bool, Failure>) -> Result<(), Failure> {
+        let start = self.out.len();
+        if self.out.protocol == Protocol::Resp2 {
+            self.out.array(2);
+        }
+        self.out.bulk(key);
+        if write(self.out)? {
+            self.streams += 1;
+        } else {
+            self.out.truncate(start);
+        }
+        Ok(())
+    }
+
+    /// Inserts the number of streams before the replies. Returns false if there are none.
+    fn finish(self) -> bool {
+        let streams = self.streams;
+        if streams > 0 {
+            let resp2 = self.out.protocol == Protocol::Resp2;
+            self.out.before(self.start, |out| if resp2 { out.array(streams) } else { out.map(streams) });
+        }
+        streams > 0
+    }
+}
+
+fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let asked = Asked::parse(args, false)?;
+    let mut streams = Vec::with_capacity(asked.keys.len());
+    let mut terms = BlockOptions::default();
+    for (number, (key, id)) in asked.keys.iter().zip(asked.ids).enumerate() {
+        let stream = Stream::open(ctx, key)?;
+        let last = stream.as_ref().map_or(Id::MIN, |stream| stream.head.last);
+        let behind = match *id {
+            b"$" => {
+                terms.args.push((asked.ids_at + number, last.to_string().into_bytes()));
+                last
+            }
+            b"+" => match &stream {
+                Some(stream) => stream.last(ctx)?.and_then(Id::previous).unwrap_or_default(),
+                None => Id::MIN,
+            },
+            b">" => {
+                return Err(Failure::Text(
+                    "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.",
+                ));
+            }
+            id => Id::parse(id, 0)?,
+        };
+        streams.extend(stream.zip(behind.next()));
+    }
+    let mut replies = Replies::new(out);
+    for (stream, from) in &streams {
+        replies.add(stream.key, |out| Ok(reply_range(ctx, stream, (*from, Id::MAX), false, asked.count, out)? > 0))?;
+    }
+    if replies.finish() { Ok(()) } else { asked.nothing(ctx, terms, out) }
+}
+
+/// The shortest pause before a blocked client looks for idle entries again.
+const RETRY_MS_MIN: u64 = 100;
+
+/// The end of the error text for a missing group.
+const WHERE: &str = " in XREADGROUP with GROUP option";
+
+/// The entries that a consumer requests from a stream.
+enum From {
+    /// Entries that no consumer of the group has received.
+    New,
+    /// Its own pending entries after an id.
+    Own(Id),
+}
+
+impl From {
+    fn parse(id: &[u8]) -> Result<From, Failure> {
+        match id {
+            b">" => Ok(From::New),
+            b"$" => Err(Failure::Text(
+                "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
+                 specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set.",
+            )),
+            b"+" => Err(Failure::Text(
+                "ERR The + ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
+                 specifying a proper ID, or use the > ID to get new messages. The + ID would just return an empty result set.",
+            )),
+            id => Id::parse(id, 0).map(From::Own),
+        }
+    }
+}
+
+fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let asked = Asked::parse(args, true)?;
+    let (group, consumer) = asked.group.unwrap_or_default();
+    let mut wanted = Vec::with_capacity(asked.keys.len());
+    for (key, id) in asked.keys.iter().zip(asked.ids) {
+        open(ctx, key, group, WHERE)?;
+        wanted.push((*key, From::parse(id)?));
+    }
+    let mut replies = Replies::new(out);
+    for (key, from) in &wanted {
+        // Open the stream again for each key, since a request may name a key twice.
+        let (stream, mut group) = open(ctx, key, group, WHERE)?;
+        let now_ms = ctx.now_ms;
+        group.see_consumer(ctx, key, consumer, now_ms)?;
+        replies.add(key, |out| match from {
+            From::New => deliver(ctx, &stream, &mut group, consumer, &asked, out),
+            From::Own(behind) => tell_own(ctx, &stream, &mut group, consumer, *behind, asked.count, out),
+        })?;
+        group.log(ctx, key);
+        group.store(ctx)?;
+    }
+    let terms = BlockOptions { fails: true, keeps: true, ..BlockOptions::default() };
+    if replies.finish() {
+        return Ok(());
+    }
+    if let Some(min_idle) = asked.min_idle.filter(|_| asked.timeout_ms.is_some() && !ctx.is_served()) {
+        let millis = until_idle(ctx, asked.keys, group, min_idle)?;
+        ctx.retry_after(millis.max(RETRY_MS_MIN));
+    }
+    asked.nothing(ctx, terms, out)
+}
+
+/// Returns the milliseconds until an entry of these streams may have been pending for `min_idle` in the group `name`.
+fn until_idle(ctx: &mut Ctx<'_>, keys: &[&[u8]], name: &[u8], min_idle: u64) -> Result<u64, Failure> {
+    let (now_ms, mut longest) = (ctx.now_ms, 0);
+    for key in keys {
+        let (_, group) = open(ctx, key, name, WHERE)?;
+        group.walk(ctx, (Id::MIN, Id::MAX), &mut |_, pending| {
+            // Idle entries were deleted from the stream, or the client would have got them.
+            if !pending.is_idle_for(min_idle, now_ms) {
+                longest = now_ms.saturating_sub(pending.time).max(longest);
+            }
+            ControlFlow::Continue(())
+        })?;
+    }
+    Ok(min_idle - longest)
+}
+
+/// Delivers new entries to a consumer. Returns false if there are none.
+fn deliver(
+    ctx: &mut Ctx<'_>,
+    stream: &Stream<'_>,
+    group: &mut Group<'_>,
+    name: &[u8],
+    asked: &Asked<'_>,
+    out: &mut Encoder,
+) -> Result<bool, Failure> {
+    let (start, count) = (out.len(), asked.count.unwrap_or(u64::MAX));
+    let claimed =
+        asked.min_idle.map_or(Ok(0), |min_idle| claim_idle(ctx, (stream, group), name, (min_idle, count), out))?;
+    let (mut ids, mut outcome) = (Vec::new(), Ok(()));
+    if let Some(from) = group.head.last.next().filter(|_| claimed < count) {
+        stream.walk(ctx, (from, Id::MAX), false, &mut |id, value| {
+            outcome = if asked.min_idle.is_some() {
+                reply_claimed(out, id, value, (0, 0))
+            } else {
+                reply_entry(out, id, value)
+            };
+            ids.push(id);
+            if outcome.is_err() || claimed + ids.len() as u64 == count {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
+            }
+        })?;
+    }
+    outcome?;
+    out.before(start, |out| out.array(claimed as usize + ids.len()));
+    let now_ms = ctx.now_ms;
+    for &id in &ids {
+        group.head.read = read_up_to(stream, group, id);
+        group.head.last = id;
+        if !asked.no_ack {
+            let old = group.pending(ctx, id)?;
+            group.hand(ctx, id, old.as_ref(), &Pending { time: now_ms, count: 1, consumer: name.to_vec() })?;
+        }
+    }
+    if (claimed > 0 || !ids.is_empty() && !asked.no_ack)
+        && let Some(consumer) = group.consumer(ctx, name)?
+    {
+        consumer.active = Some(now_ms);
+    }
+    Ok(claimed > 0 || !ids.is_empty())
+}
+
+/// Gives a consumer up to `count` entries that have been pending for `min_idle` milliseconds, and replies with each. Returns their number.
+fn claim_idle(
+    ctx: &mut Ctx<'_>,
+    (stream, group): (&Stream<'_>, &mut Group<'_>),
+    name: &[u8],
+    (min_idle, count): (u64, u64),
+    out: &mut Encoder,
+) -> Result<u64, Failure> {
+    let (now_ms, mut idle, mut claimed) = (ctx.now_ms, Vec::new(), 0);
+    group.walk(ctx, (Id::MIN, Id::MAX), &mut |id, pending| {
+        idle.extend(pending.is_idle_for(min_idle, now_ms).then_some((pending.delivered_ms(), id)));
+        ControlFlow::Continue(())
+    })?;
+    idle.sort_unstable();
+    for (delivered_ms, id) in idle {
+        let (Some(entry), Some(old)) = (stream.get(ctx, id)?, group.pending(ctx, id)?) else { continue };
+        reply_claimed(out, id, &entry, (now_ms.saturating_sub(delivered_ms), old.count))?;
+        group.hand(ctx, id, Some(&old), &Pending { time: now_ms, count: old.next_count(), consumer: name.to_vec() })?;
+        claimed += 1;
+        if claimed == count {
+            break;
+        }
+    }
+    Ok(claimed)
+}
+
+/// Replies with an entry, its idle time and the number of its earlier deliveries.
+fn reply_claimed(out: &mut Encoder, id: Id, value: &[u8], (idle_ms, deliveries): (u64, u64)) -> Outcome {
+    out.array(4);
+    reply_id_and_fields(out, id, value)?;
+    out.integer(idle_ms as i64);
+    out.integer(deliveries as i64);
+    Ok(())
+}
+
+/// Returns the number of entries that a group has read once it reaches `id`, if that is known.
+fn read_up_to(stream: &Stream<'_>, group: &Group<'_>, id: Id) -> Option<u64> {
+    let last = group.head.last;
+    match group.head.read {
+        Some(read) if last >= stream.head.first && !stream.has_holes_from(last) => Some(read.saturating_add(1)),
+        read if stream.head.added == 0 => read,
+        _ => stream.added_up_to(id),
+    }
+}
+
+/// Replies with a consumer's pending entries after an id. For deleted entries, the reply has only the ids.
+fn tell_own(
+    ctx: &mut Ctx<'_>,
+    stream: &Stream<'_>,
+    group: &mut Group<'_>,
+    name: &[u8],
+    behind: Id,
+    count: Option<u64>,
+    out: &mut Encoder,
+) -> Result<bool, Failure> {
+    let mut ids = Vec::new();
+    if let (Some(consumer), Some(from)) = (group.consumer(ctx, name)?.copied(), behind.next()) {
+        group.walk_owned(ctx, &consumer, from, &mut |id| {
+            ids.push(id);
+            if count == Some(ids.len() as u64) { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+    }
+    out.array(ids.len());
+    for id in ids {
+        let Some(entry) = stream.get(ctx, id)? else {
+            out.array(2);
+            id.reply(out);
+            out.null_array();
+            continue;
+        };
+        reply_entry(out, id, &entry)?;
+        if let Some(old) = group.pending(ctx, id)? {
+            let new = Pending { time: ctx.now_ms, count: old.next_count(), consumer: old.consumer.clone() };
+            group.hand(ctx, id, Some(&old), &new)?;
+        }
+    }
+    Ok(true)
+}

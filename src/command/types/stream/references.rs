@@ -1,0 +1,187 @@
+//! Removes entries with regard to the groups that refer to them: `XDELEX`, `XACKDEL`, and the same options of trims.
+//!
+//! A group refers to an entry that is pending there, or that it has not read yet. The effect is logged as `XDEL`, and `XACK` for each group.
+
+use super::group::{Group, walk_groups};
+use super::handle::Stream;
+use super::id::Id;
+use crate::command::db::{Class, Ctx};
+use crate::command::model::number::parse_integer;
+use crate::command::registry::{FAST, Keys, STREAM, WRITE};
+use crate::command::transfer::propagation::words;
+use crate::command::{Command, Failure, Outcome};
+use crate::resp::Encoder;
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("xackdel", |ctx, args, out| remove(ctx, args[1], Some(args[2]), &args[3..], out),
+        "key group [KEEPREF|DELREF|ACKED] (IDS numids:integer (id)+)", Keys::FIRST, WRITE | FAST)
+        .docs(STREAM, "8.2.0", "O(IDs * groups)",
+            "Acknowledges entries for a group and deletes them.").key_flags(&["RW update delete"]),
+    Command::new("xdelex", |ctx, args, out| remove(ctx, args[1], None, &args[2..], out),
+        "key [KEEPREF|DELREF|ACKED] (IDS numids:integer (id)+)", Keys::FIRST, WRITE | FAST)
+        .docs(STREAM, "8.2.0", "O(IDs * groups)",
+            "Deletes stream entries by ID, with a policy for pending ones.").key_flags(&["RW delete"]),
+];
+
+// The replies for an id, with the numbers of Redis.
+const NOT_FOUND: i64 = -1;
+const REMOVED: i64 = 1;
+const STILL_REFERRED_TO: i64 = 2;
+
+/// The treatment of the groups that refer to a removed entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum References {
+    /// `KEEPREF`: the entry stays pending.
+    Keep,
+    /// `DELREF`: the entry stops being pending.
+    Delete,
+    /// `ACKED`: the entry is removed only if no group refers to it.
+    Respect,
+}
+
+impl References {
+    pub(super) fn parse(word: &[u8]) -> Option<References> {
+        let names = [("keepref", References::Keep), ("delref", References::Delete), ("acked", References::Respect)];
+        names.into_iter().find(|(name, _)| word.eq_ignore_ascii_case(name.as_bytes())).map(|(_, found)| found)
+    }
+}
+
+/// Groups of one stream, each with whether it has changed.
+pub(super) struct Groups<'n>(Vec<(Group<'n>, bool)>);
+
+impl<'n> Groups<'n> {
+    /// Lists the names of all groups.
+    ///
+    /// # Errors
+    /// The store fails. The same holds for the methods below.
+    pub(super) fn names(ctx: &Ctx<'_>, stream: &Stream<'_>) -> Result<Vec<Vec<u8>>, Failure> {
+        let mut names = Vec::new();
+        walk_groups(ctx, stream, &mut |group| {
+            names.push(group.name.to_vec());
+            Ok(())
+        })?;
+        Ok(names)
+    }
+
+    /// Opens those of the named groups that exist.
+    pub(super) fn open(ctx: &Ctx<'_>, stream: &Stream<'_>, names: &'n [Vec<u8>]) -> Result<Groups<'n>, Failure> {
+        let mut groups = Vec::new();
+        for name in names {
+            groups.extend(Group::open(ctx, stream, name)?.map(|group| (group, false)));
+        }
+        Ok(Groups(groups))
+    }
+
+    /// Returns whether a group has yet to read entry `id`, and so all later ones.
+    pub(super) fn have_unread(&self, id: Id) -> bool {
+        self.0.iter().any(|(group, _)| group.head.last < id)
+    }
+
+    /// Returns whether entry `id` is pending in a group.
+    pub(super) fn have_pending(&self, ctx: &Ctx<'_>, id: Id) -> Result<bool, Failure> {
+        for (group, _) in &self.0 {
+            if group.pending(ctx, id)?.is_some() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Acknowledges entry `id` in the group `only`, or in all. Returns whether it was pending.
+    pub(super) fn acknowledge(&mut self, ctx: &mut Ctx<'_>, only: Option<&[u8]>, id: Id) -> Result<bool, Failure> {
+        let mut was_pending = false;
+        for (group, has_changed) in self.0.iter_mut().filter(|(group, _)| only.is_none_or(|only| only == group.name)) {
+            if let Some(pending) = group.pending(ctx, id)? {
+                group.release(ctx, id, &pending)?;
+                (*has_changed, was_pending) = (true, true);
+            }
+        }
+        Ok(was_pending)
+    }
+
+    /// Saves and logs the changed groups of the stream at `key`.
+    pub(super) fn store(self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+        self.0.into_iter().filter(|(_, has_changed)| *has_changed).try_for_each(|(mut group, _)| {
+            group.log(ctx, key);
+            group.store(ctx)
+        })
+    }
+}
+
+/// Logs the removal of entries, if there are any, instead of the running command.
+pub(super) fn log_removed(ctx: &mut Ctx<'_>, key: &[u8], ids: &[Id]) {
+    if ctx.is_logged() && !ids.is_empty() {
+        let ids: Vec<String> = ids.iter().map(Id::to_string).collect();
+        ctx.instead(&words(b"XDEL", key, ids.iter().map(String::as_bytes)));
+    }
+}
+
+/// Parses the option and `IDS numids id ..`, in any order.
+fn parse<'r, 'a>(mut rest: &'r [&'a [u8]]) -> Result<(References, &'r [&'a [u8]]), Failure> {
+    const UNCOUNTED: Failure = Failure::Text("ERR Number of IDs must be a positive integer");
+    const MISCOUNTED: Failure = Failure::Text("ERR The `numids` parameter must match the number of arguments");
+    let (mut references, mut ids) = (None, None);
+    while let [word, tail @ ..] = rest {
+        rest = match tail {
+            [count, tail @ ..] if word.eq_ignore_ascii_case(b"ids") => {
+                let count = parse_integer(count).and_then(|count| usize::try_from(count).ok());
+                let (given, tail) =
+                    tail.split_at_checked(count.filter(|count| *count > 0).ok_or(UNCOUNTED)?).ok_or(MISCOUNTED)?;
+                ids = Some(given);
+                tail
+            }
+            _ if references.is_none() => {
+                references = Some(References::parse(word).ok_or(Failure::SYNTAX)?);
+                tail
+            }
+            _ => return Err(Failure::SYNTAX),
+        };
+    }
+    Ok((references.unwrap_or(References::Keep), ids.ok_or(Failure::Text("ERR IDS option is required"))?))
+}
+
+/// `XDELEX`; and `XACKDEL`, which removes only entries that are pending in `group`.
+fn remove(ctx: &mut Ctx<'_>, key: &[u8], group: Option<&[u8]>, options: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let stream = Stream::open(ctx, key)?;
+    let (references, ids) = parse(options)?;
+    ctx.instead_nothing();
+    out.array(ids.len());
+    let mut stream = match (stream, group) {
+        (Some(stream), None) => stream,
+        (Some(stream), Some(name)) if Group::open(ctx, &stream, name)?.is_some() => stream,
+        _ => {
+            ids.iter().for_each(|_| out.integer(NOT_FOUND));
+            return Ok(());
+        }
+    };
+    let names = match references {
+        References::Keep => group.map(<[u8]>::to_vec).into_iter().collect(),
+        _ => Groups::names(ctx, &stream)?,
+    };
+    let (mut groups, mut removed) = (Groups::open(ctx, &stream, &names)?, Vec::new());
+    for id in Id::parse_all(ids)? {
+        if group.is_some() && !groups.acknowledge(ctx, group, id)? {
+            out.integer(NOT_FOUND);
+            continue;
+        }
+        match references {
+            References::Respect if groups.have_unread(id) || groups.have_pending(ctx, id)? => {
+                out.integer(STILL_REFERRED_TO);
+                continue;
+            }
+            References::Delete => _ = groups.acknowledge(ctx, None, id)?,
+            _ => {}
+        }
+        let existed = stream.delete(ctx, &[id])? > 0;
+        removed.extend(existed.then_some(id));
+        out.integer(if existed || group.is_some() { REMOVED } else { NOT_FOUND });
+    }
+    groups.store(ctx, key)?;
+    if removed.is_empty() {
+        return Ok(());
+    }
+    log_removed(ctx, key, &removed);
+    ctx.note(key, Class::Stream, "xdel");
+    stream.store(ctx)
+}

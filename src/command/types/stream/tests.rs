@@ -1,0 +1,304 @@
+//! Tests streams and groups against a model, exports and imports whole streams, and counts the store accesses of commands.
+
+use super::{Parts, tell};
+use crate::base::test_scale::scaled;
+use crate::command::testing::{Cost, Counted};
+use crate::command::transfer::dump::Receiver;
+use crate::command::{CommandFn, Ctx, Outcome};
+use crate::persistence::value::{Piece, Shape, StreamId};
+use crate::resp::Encoder;
+use proptest::prelude::*;
+use std::collections::BTreeMap;
+
+#[derive(Clone, Debug)]
+enum Step {
+    /// Adds entries, and trims the stream to a length.
+    Add(u8, Option<u8>),
+    Delete(Vec<u8>),
+    KeepLength(u8),
+    KeepFrom(u8),
+    Read(u8, u8),
+    /// Sets the group back to an earlier id.
+    Again(u8),
+    Acknowledge(Vec<u8>),
+    Claim(u8, Vec<u8>),
+    ClaimAny(u8, u8),
+    Forget(u8),
+    Rebuild,
+}
+
+/// The expected state of the stream `s` and its group `g`. Entries have the ids `1-0`, `2-0` and so on.
+#[derive(Default)]
+struct Model {
+    last: u64,
+    entries: Vec<u64>,
+    delivered: u64,
+    /// The consumer of each pending entry.
+    pending: BTreeMap<u64, u8>,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    let ids = || prop::collection::vec(any::<u8>(), 1..6);
+    prop_oneof![
+        6 => (1u8..90, prop::option::weighted(0.3, 0u8..200)).prop_map(|(count, keep)| Step::Add(count, keep)),
+        2 => ids().prop_map(Step::Delete),
+        1 => (0u8..200).prop_map(Step::KeepLength),
+        1 => any::<u8>().prop_map(Step::KeepFrom),
+        6 => (0u8..4, 1u8..90).prop_map(|(who, count)| Step::Read(who, count)),
+        1 => any::<u8>().prop_map(Step::Again),
+        4 => ids().prop_map(Step::Acknowledge),
+        2 => (0u8..4, ids()).prop_map(|(who, ids)| Step::Claim(who, ids)),
+        2 => (0u8..4, 1u8..20).prop_map(|(who, count)| Step::ClaimAny(who, count)),
+        1 => (0u8..4).prop_map(Step::Forget),
+        1 => Just(Step::Rebuild),
+    ]
+}
+
+impl Model {
+    /// Maps a number to the id of an existing or deleted entry.
+    fn id(&self, number: u8) -> u64 {
+        self.last.saturating_sub(u64::from(number)).max(1)
+    }
+
+    fn ids(&self, numbers: &[u8]) -> Vec<u64> {
+        numbers.iter().map(|number| self.id(*number)).collect()
+    }
+
+    fn act(&mut self, client: &mut Counted, step: &Step) {
+        let listed = |ids: &[u64]| ids.iter().map(|id| format!(" {id}")).collect::<String>();
+        match step {
+            Step::Add(count, keep) => {
+                for _ in 0..*count {
+                    self.last += 1;
+                    self.entries.push(self.last);
+                    let trim = keep.map_or(String::new(), |keep| format!("MAXLEN {keep} "));
+                    client.words(&format!("XADD s {trim}{} f {}", self.last, self.last));
+                    let gone = keep.map_or(0, |keep| self.entries.len().saturating_sub(keep.into()));
+                    self.entries.drain(..gone);
+                }
+            }
+            Step::Delete(numbers) => {
+                let ids = self.ids(numbers);
+                client.words(&format!("XDEL s{}", listed(&ids)));
+                self.entries.retain(|id| !ids.contains(id));
+            }
+            Step::KeepLength(keep) => {
+                client.words(&format!("XTRIM s MAXLEN {keep}"));
+                self.entries.drain(..self.entries.len().saturating_sub((*keep).into()));
+            }
+            Step::KeepFrom(number) => {
+                let first = self.id(*number);
+                client.words(&format!("XTRIM s MINID {first}"));
+                self.entries.retain(|id| *id >= first);
+            }
+            Step::Read(who, count) => {
+                client.words(&format!("XREADGROUP GROUP g c{who} COUNT {count} STREAMS s >"));
+                let new = self.entries.iter().copied().filter(|id| *id > self.delivered);
+                let new: Vec<u64> = new.take((*count).into()).collect();
+                self.delivered = new.last().copied().unwrap_or(self.delivered);
+                self.pending.extend(new.into_iter().map(|id| (id, *who)));
+            }
+            Step::Again(number) => {
+                self.delivered = self.id(*number);
+                client.words(&format!("XGROUP SETID s g {}", self.delivered));
+            }
+            Step::Acknowledge(numbers) => {
+                let ids = self.ids(numbers);
+                client.words(&format!("XACK s g{}", listed(&ids)));
+                self.pending.retain(|id, _| !ids.contains(id));
+            }
+            Step::Claim(who, numbers) => {
+                let ids = self.ids(numbers);
+                client.words(&format!("XCLAIM s g c{who} 0{} JUSTID", listed(&ids)));
+                self.claim(*who, ids.len(), &ids);
+            }
+            Step::ClaimAny(who, count) => {
+                client.words(&format!("XAUTOCLAIM s g c{who} 0 0 COUNT {count}"));
+                let ids: Vec<u64> = self.pending.keys().copied().collect();
+                self.claim(*who, (*count).into(), &ids);
+            }
+            Step::Forget(who) => {
+                client.words(&format!("XGROUP DELCONSUMER s g c{who}"));
+                self.pending.retain(|_, other| other != who);
+            }
+            Step::Rebuild => {
+                assert_eq!(client.run_as(rebuild, &[b"COPY", b"s", b"s2"]).0, b"");
+                client.words("RENAME s2 s");
+            }
+        }
+    }
+
+    /// Assigns up to `count` of these entries to a consumer. Those deleted from the stream stop being pending.
+    fn claim(&mut self, who: u8, count: usize, ids: &[u64]) {
+        for id in ids.iter().take(count) {
+            if !self.entries.contains(id) {
+                self.pending.remove(id);
+            } else if let Some(owner) = self.pending.get_mut(id) {
+                *owner = who;
+            }
+        }
+    }
+
+    fn compare(&self, client: &mut Counted) {
+        let entry = |id: &u64| {
+            let (id, value) = (format!("{id}-0"), id.to_string());
+            format!("*2\r\n${}\r\n{id}\r\n*2\r\n$1\r\nf\r\n${}\r\n{value}\r\n", id.len(), value.len())
+        };
+        let count = format!("*{}\r\n", self.entries.len());
+        let expected: String = self.entries.iter().map(entry).collect();
+        assert_eq!(client.words("XRANGE s - +").0, format!("{count}{expected}"));
+        let expected: String = self.entries.iter().rev().map(entry).collect();
+        assert_eq!(client.words("XREVRANGE s + -").0, format!("{count}{expected}"));
+        for who in [None, Some(0), Some(1), Some(2), Some(3)] {
+            let name = who.map_or(String::new(), |who| format!(" c{who}"));
+            let told = client.words(&format!("XPENDING s g - + 100000{name}")).0;
+            let owned = self.pending.iter().filter(|(_, owner)| who.is_none_or(|who| who == **owner));
+            let expected: Vec<String> = owned.map(|(id, owner)| format!("{id}-0 c{owner}")).collect();
+            let lines: Vec<&str> = told.lines().collect();
+            let found: Vec<String> = lines[1..].chunks(7).map(|lines| format!("{} {}", lines[2], lines[4])).collect();
+            assert_eq!(found, expected, "{name}");
+        }
+        client.check();
+    }
+}
+
+/// Records an exported stream as text and as pieces.
+#[derive(Default)]
+struct Told(Vec<String>, Parts);
+
+impl Receiver for Told {
+    fn begin(&mut self, shape: Shape) {
+        self.0.push(format!("{shape:?}"));
+    }
+
+    fn piece(&mut self, piece: Piece<'_>) -> crate::base::Result<()> {
+        self.0.push(format!("{piece:?}"));
+        self.1.push(piece);
+        Ok(())
+    }
+}
+
+/// Exports a stream, imports its pieces into another one, and compares both.
+fn rebuild(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
+    let (mut told, mut again) = (Told::default(), Told::default());
+    tell(ctx, args[1], &mut told)?;
+    told.1.put(ctx, args[2])?;
+    tell(ctx, args[2], &mut again)?;
+    assert_eq!(again.0, told.0);
+    Ok(())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: scaled(7, 60) as u32, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn streams_and_groups_agree_with_a_model(steps in prop::collection::vec(step(), 1..40)) {
+        let (mut client, mut model) = (Counted::new(), Model::default());
+        client.words("XGROUP CREATE s g 0 MKSTREAM");
+        for step in &steps {
+            model.act(&mut client, step);
+            model.compare(&mut client);
+        }
+    }
+}
+
+/// Returns the cost of `request`: reads, scans, their steps, writes.
+fn cost(client: &mut Counted, request: &str) -> [u64; 4] {
+    let Cost { gets, walks, steps, writes, .. } = client.words(request).1;
+    [gets, walks, steps, writes]
+}
+
+#[test]
+fn commands_cost_what_they_return_or_change() {
+    let mut client = Counted::new();
+    for number in 1..=5000 {
+        client.words(&format!("XADD s {number} f v"));
+    }
+    for (request, expected) in [
+        ("XADD s 5001 f v", [1, 0, 0, 2]),
+        ("XADD s MAXLEN 5001 5002 f v", [1, 1, 1, 3]),
+        ("XADD s MAXLEN ~ 5000 5003 f v", [1, 0, 0, 2]),
+        ("XLEN s", [1, 0, 0, 0]),
+        ("XRANGE s 2500 + COUNT 10", [1, 1, 9, 0]),
+        ("XREVRANGE s + - COUNT 10", [1, 1, 9, 0]),
+        ("XREAD COUNT 10 STREAMS s 2500", [1, 1, 9, 0]),
+        ("XREAD STREAMS s 5003", [1, 0, 0, 0]),
+        ("XDEL s 2500", [2, 0, 0, 2]),
+        // If most entries are removed or most remain, the shorter part is scanned, from both ends after the first 256.
+        ("XTRIM s MINID 1000", [1, 2, 1739, 2]),
+        ("XTRIM s MAXLEN 100", [1, 2, 456, 2]),
+        ("XTRIM s MAXLEN 0", [1, 1, 99, 101]),
+        ("XLEN s", [1, 0, 0, 0]),
+    ] {
+        assert_eq!(cost(&mut client, request), expected, "{request}");
+    }
+    client.check();
+}
+
+/// A backlog is removed in parts, and entries after a part are not read.
+#[test]
+fn an_approximate_trim_costs_what_it_may_remove() {
+    let mut client = Counted::new();
+    for number in 1..=2000 {
+        client.words(&format!("XADD s {number} f v"));
+    }
+    for _ in 0..3 {
+        assert_eq!(cost(&mut client, "XTRIM s MINID ~ 1500 LIMIT 100"), [1, 2, 201, 101]);
+    }
+    assert_eq!(client.words("XTRIM s MINID ~ 1500 LIMIT 0").0, ":1100\r\n");
+    client.check();
+}
+
+/// The clock is at 1.
+#[test]
+fn ids_go_on_when_the_clock_is_behind_them() {
+    let mut client = Counted::new();
+    let mut add = |id: &str| client.words(&format!("XADD s {id} f v")).0;
+    assert_eq!(
+        [add("*"), add("*"), add("7-7"), add("*")].concat(),
+        "$3\r\n1-0\r\n$3\r\n1-1\r\n$3\r\n7-7\r\n$3\r\n7-8\r\n"
+    );
+}
+
+/// A consumer that acknowledges its entries leaves few tombstones, at the cost of an occasional rewrite.
+#[test]
+#[ignore = "long: run with --ignored"]
+fn rounds_end_when_most_was_acknowledged() {
+    let mut client = Counted::new();
+    client.words("XGROUP CREATE s g 0 MKSTREAM");
+    let mut dear = 0;
+    for number in 1..=5000 {
+        client.words(&format!("XADD s {number} f v"));
+        client.words("XREADGROUP GROUP g c STREAMS s >");
+        if number > 10 {
+            dear += u64::from(cost(&mut client, &format!("XACK s g {number}"))[3] > 4);
+        }
+    }
+    assert_eq!(dear, 4, "a round for each 1,064 entries");
+    assert!(client.words("XPENDING s g").0.starts_with("*4\r\n:10\r\n$3\r\n1-0\r\n$4\r\n10-0\r\n"));
+    client.check();
+}
+
+#[test]
+fn pieces_that_do_not_go_together_are_refused() {
+    const ID: StreamId = StreamId { ms: 5, seq: 0 };
+    const GROUP: Piece<'_> = Piece::Group { name: b"g", last: ID, read: None };
+    const CONSUMER: Piece<'_> = Piece::Consumer { name: b"c", seen_ms: 1, active_ms: None };
+    const CASES: &[(&[Piece<'_>], &str)] = &[
+        (&[Piece::Entry(StreamId { ms: 0, seq: 0 }, &[])], "an entry of a stream has no id"),
+        (&[GROUP, GROUP], "a stream has a group twice"),
+        (&[GROUP, CONSUMER, CONSUMER], "a group has a consumer twice"),
+        (&[CONSUMER], "a stream has consumers without a group"),
+    ];
+    let run: CommandFn = |ctx, args, _| {
+        let mut parts = Parts::default();
+        CASES[args[1].len()].0.iter().for_each(|piece| parts.push(*piece));
+        parts.put(ctx, b"k")
+    };
+    let mut client = Counted::new();
+    for (number, (_, expected)) in CASES.iter().enumerate() {
+        let reply = client.run_as(run, &[b"COPY", &vec![b'x'; number], b"k"]).0;
+        assert_eq!(String::from_utf8_lossy(&reply), format!("-ERR {expected}\r\n"));
+    }
+    client.check();
+}

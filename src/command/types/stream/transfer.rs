@@ -1,0 +1,193 @@
+//! Exports and imports streams; see [`dump`](crate::command::transfer::dump).
+
+use super::format::{self, Pending, decode_entry, encode_entry};
+use super::group::{Group, walk_groups};
+use super::handle::Stream;
+use super::id::Id;
+use crate::command::db::damaged;
+use crate::command::transfer::dump::Receiver;
+use crate::command::{Ctx, Failure, Outcome};
+use crate::persistence::value::{Kind, Piece, Shape, StreamId, StreamState};
+use std::ops::ControlFlow;
+
+impl From<StreamId> for Id {
+    fn from(id: StreamId) -> Id {
+        Id { ms: id.ms, seq: id.seq }
+    }
+}
+
+impl From<Id> for StreamId {
+    fn from(id: Id) -> StreamId {
+        StreamId { ms: id.ms, seq: id.seq }
+    }
+}
+
+/// Runs a scan whose steps may fail. The first failure ends it.
+fn each_step(walk: impl FnOnce(&mut dyn FnMut(Outcome) -> ControlFlow<()>) -> Outcome) -> Outcome {
+    let mut told = Ok(());
+    walk(&mut |step| {
+        told = step;
+        if told.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    told
+}
+
+/// Exports the stream of a key with its groups.
+pub(in crate::command) fn tell(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+    let Some(stream) = Stream::open(ctx, key)? else { return Ok(()) };
+    to.begin(Shape { kind: Kind::Stream, len: stream.len, first_expiry: None });
+    each_step(|step| {
+        stream.walk(ctx, (Id::MIN, Id::MAX), false, &mut |id, value| {
+            let Some((_, parts)) = decode_entry(value) else {
+                return step(Err(damaged("an unknown kind of entry").into()));
+            };
+            let fields: Vec<&[u8]> = parts.collect();
+            step(to.piece(Piece::Entry(id.into(), &fields)).map_err(Failure::from))
+        })
+    })?;
+    let format::Payload { last, deleted, added, .. } = stream.head;
+    to.piece(Piece::Stream(StreamState { last: last.into(), max_deleted: deleted.into(), added }))?;
+    walk_groups(ctx, &stream, &mut |group| tell_group(ctx, group, to))
+}
+
+fn tell_group(ctx: &Ctx<'_>, group: &Group<'_>, to: &mut dyn Receiver) -> Outcome {
+    to.piece(Piece::Group { name: group.name, last: group.head.last.into(), read: group.head.read })?;
+    let mut owned = 0;
+    group.walk_consumers(ctx, &mut |_, consumer| {
+        owned += consumer.pending;
+        Ok(())
+    })?;
+    if owned < group.head.pending {
+        each_step(|step| {
+            group.walk(ctx, (Id::MIN, Id::MAX), &mut |id, pending| {
+                let piece = Piece::Pending { id: id.into(), delivered_ms: 0, count: pending.count };
+                step(if pending.owner().is_none() { to.piece(piece).map_err(Failure::from) } else { Ok(()) })
+            })
+        })?;
+    }
+    group.walk_consumers(ctx, &mut |name, consumer| {
+        to.piece(Piece::Consumer { name, seen_ms: consumer.seen, active_ms: consumer.active })?;
+        each_step(|step| {
+            group.walk_owned(ctx, consumer, Id::MIN, &mut |id| {
+                let pending = group.pending(ctx, id).and_then(|pending| {
+                    let Pending { time, count, .. } =
+                        pending.ok_or_else(|| damaged("a consumer has an entry that is not pending"))?;
+                    Ok(to.piece(Piece::Pending { id: id.into(), delivered_ms: time, count })?)
+                });
+                step(pending)
+            })
+        })
+    })
+}
+
+/// A collected piece.
+#[derive(Debug)]
+enum Part {
+    Entry(Id, Vec<u8>),
+    State(StreamState),
+    Group { name: Vec<u8>, last: Id, read: Option<u64> },
+    Consumer { name: Vec<u8>, seen: u64, active: Option<u64> },
+    Pending { id: Id, time: u64, count: u64 },
+}
+
+/// Collected pieces of a stream, which is imported in several steps.
+#[derive(Debug, Default)]
+pub(in crate::command) struct Parts {
+    parts: Vec<Part>,
+    bytes: usize,
+    /// The group and the consumer of the next pieces.
+    group: Option<Vec<u8>>,
+    consumer: Option<Vec<u8>>,
+}
+
+impl Parts {
+    /// Adds a piece of a stream.
+    pub(in crate::command) fn push(&mut self, piece: Piece<'_>) {
+        let part = match piece {
+            Piece::Entry(id, fields) => Part::Entry(id.into(), encode_entry(fields)),
+            Piece::Stream(state) => Part::State(state),
+            Piece::Group { name, last, read } => Part::Group { name: name.to_vec(), last: last.into(), read },
+            Piece::Consumer { name, seen_ms, active_ms } => {
+                Part::Consumer { name: name.to_vec(), seen: seen_ms, active: active_ms }
+            }
+            Piece::Pending { id, delivered_ms, count } => Part::Pending { id: id.into(), time: delivered_ms, count },
+            other => unreachable!("{other:?} is no piece of a stream"),
+        };
+        self.bytes += size_of::<Part>() + if let Part::Entry(_, value) = &part { value.len() } else { 0 };
+        self.parts.push(part);
+    }
+
+    /// Returns the size of the collected pieces.
+    pub(in crate::command) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Appends the collected pieces to the stream of a key.
+    pub(in crate::command) fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+        self.bytes = 0;
+        let (parts, before) = (std::mem::take(&mut self.parts), std::mem::take(&mut self.group));
+        let mut stream = match Stream::open(ctx, key)? {
+            Some(stream) => stream,
+            None => Stream::new(ctx, key)?,
+        };
+        let mut group = before.as_ref().map_or(Ok(None), |name| Group::open(ctx, &stream, name))?;
+        for part in &parts {
+            match part {
+                Part::Entry(id, value) => {
+                    if *id == Id::MIN {
+                        return Err(Failure::Text("ERR an entry of a stream has no id"));
+                    }
+                    stream.add_value(ctx, *id, value.clone());
+                    stream.head.last = *id;
+                }
+                Part::State(state) => {
+                    (stream.head.last, stream.head.deleted) = (state.last.into(), state.max_deleted.into());
+                    stream.head.added = state.added;
+                }
+                Part::Group { name, last, read } => {
+                    if let Some(group) = group.take() {
+                        group.store(ctx)?;
+                    }
+                    if Group::open(ctx, &stream, name)?.is_some() {
+                        return Err(Failure::Text("ERR a stream has a group twice"));
+                    }
+                    group = Some(Group::new(&mut stream, name, *last, *read));
+                    self.consumer = None;
+                }
+                part => self.put_pending(ctx, group.as_mut().ok_or(GROUPLESS)?, part)?,
+            }
+        }
+        if let Some(group) = group {
+            self.group = Some(group.name.to_vec());
+            group.store(ctx)?;
+        }
+        stream.store(ctx)
+    }
+
+    /// Adds a consumer, or a pending entry of the last one, to a group.
+    fn put_pending(&mut self, ctx: &mut Ctx<'_>, group: &mut Group<'_>, part: &Part) -> Outcome {
+        match part {
+            Part::Consumer { name, seen, active } => {
+                if group.consumer(ctx, name)?.is_some() {
+                    return Err(Failure::Text("ERR a group has a consumer twice"));
+                }
+                group.add_consumer(name, *seen);
+                if let Some(consumer) = group.consumer(ctx, name)? {
+                    consumer.active = *active;
+                }
+                self.consumer = Some(name.clone());
+                Ok(())
+            }
+            Part::Pending { id, time, count } => {
+                let pending = match self.consumer.clone() {
+                    Some(consumer) => Pending { time: (*time).min(i64::MAX as u64), count: *count, consumer },
+                    None => Pending::unowned(*count),
+                };
+                group.hand(ctx, *id, None, &pending)
+            }
+            _ => Err(GROUPLESS),
+        }
+    }
+}
+
+const GROUPLESS: Failure = Failure::Text("ERR a stream has consumers without a group");

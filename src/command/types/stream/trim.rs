@@ -1,0 +1,219 @@
+//! The trimming options of `XADD` and `XTRIM`.
+//!
+//! With `~`, a server removes only whole nodes. Here each entry is stored separately. A node is a group of [`node_entries`] entries,
+//! counted from the first. So clients see the same lengths as with Redis, and most calls remove nothing.
+//!
+//! The nodes of another server begin at other entries. So the log has only exact trims, without the options that Redis 7.4 lacks.
+
+use super::handle::Stream;
+use super::id::Id;
+use super::references::{Groups, References, log_removed};
+use crate::command::model::limits::Limit;
+use crate::command::model::number::integer;
+use crate::command::{Ctx, Failure};
+use std::ops::ControlFlow;
+
+/// The most nodes that an approximate trim removes without `LIMIT`, and the most entries.
+const NODES_MAX: u64 = 100;
+const LIMIT_MAX: u64 = 1_000_000;
+
+/// Returns how many entries an approximate trim removes together: `stream-node-max-entries`.
+pub(super) fn node_entries(ctx: &Ctx<'_>) -> u64 {
+    match ctx.limit(Limit::StreamNode) {
+        0 => u64::MAX,
+        entries => entries,
+    }
+}
+
+/// The part of a stream to keep.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Keep {
+    /// This many entries.
+    Length(u64),
+    /// Entries from this id on.
+    From(Id),
+}
+
+impl Keep {
+    /// Returns whether entry `id` stays, if the stream has `len` entries with it.
+    fn includes(self, len: u64, id: Id) -> bool {
+        match self {
+            Keep::Length(length) => len <= length,
+            Keep::From(first) => id >= first,
+        }
+    }
+}
+
+/// The entries that a trim with `DELREF` or `ACKED` removes.
+#[derive(Default)]
+struct Leaving {
+    /// The number of those at the start of the stream.
+    front: u64,
+    /// Those after an entry that stays.
+    later: Vec<Id>,
+    /// Those that are pending.
+    pending: Vec<Id>,
+}
+
+/// The parsed options.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Trim {
+    keep: Option<Keep>,
+    approximate: bool,
+    limit: Option<u64>,
+    references: Option<References>,
+}
+
+impl Trim {
+    /// Parses one option. Returns the remaining arguments, or `None` if the word is not such an option.
+    ///
+    /// # Errors
+    /// The value is not a number or an id, or both ways of trimming were given.
+    pub(super) fn option<'r, 'a>(&mut self, args: &'r [&'a [u8]]) -> Result<Option<&'r [&'a [u8]]>, Failure> {
+        let [name, rest @ ..] = args else { return Ok(None) };
+        if let Some(references) = References::parse(name).filter(|_| self.references.is_none()) {
+            self.references = Some(references);
+            return Ok(Some(rest));
+        }
+        let by_length = name.eq_ignore_ascii_case(b"maxlen");
+        if rest.is_empty() || !(by_length || name.eq_ignore_ascii_case(b"minid")) {
+            return self.limit(args);
+        }
+        if self.keep.is_some() {
+            return Err(Failure::Text(
+                "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+            ));
+        }
+        let (approximate, rest) = match rest {
+            [b"~", rest @ ..] if !rest.is_empty() => (true, rest),
+            [b"=", rest @ ..] if !rest.is_empty() => (false, rest),
+            rest => (false, rest),
+        };
+        self.approximate = approximate;
+        self.keep = Some(if by_length {
+            let length = integer(rest[0])?;
+            Keep::Length(u64::try_from(length).map_err(|_| Failure::Text("ERR The MAXLEN argument must be >= 0."))?)
+        } else {
+            Keep::From(Id::parse(rest[0], 0)?)
+        });
+        Ok(Some(&rest[1..]))
+    }
+
+    fn limit<'r, 'a>(&mut self, args: &'r [&'a [u8]]) -> Result<Option<&'r [&'a [u8]]>, Failure> {
+        match args {
+            [name, limit, rest @ ..] if name.eq_ignore_ascii_case(b"limit") => {
+                let limit = integer(limit)?;
+                let limit = u64::try_from(limit).map_err(|_| Failure::Text("ERR The LIMIT argument must be >= 0."))?;
+                self.limit = Some(limit);
+                Ok(Some(rest))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Checks the combination of options. `must` means that a way of trimming is required.
+    ///
+    /// # Errors
+    /// The combination is invalid.
+    pub(super) fn validate(&self, ctx: &Ctx<'_>, must: bool) -> Result<(), Failure> {
+        let limits = self.limit.is_some();
+        if self.keep.is_none() && self.limit.is_some_and(|limit| limit > 0) {
+            return Err(Failure::Text("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy"));
+        }
+        if self.keep.is_none() && must {
+            return Err(Failure::Text("ERR syntax error, XTRIM must be called with a trimming strategy"));
+        }
+        // A master replaces `~` by `=` and the length that its trim has left. It passes `LIMIT` on, which has no effect then.
+        if limits && !self.approximate && !ctx.is_replayed() {
+            return Err(Failure::Text("ERR syntax error, LIMIT cannot be used without the special ~ option"));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the options have the same effect on every server.
+    pub(super) fn is_portable(&self) -> bool {
+        !self.approximate && self.limit.is_none() && self.references.is_none()
+    }
+
+    /// Trims the stream, and logs the removals if `logs_effect`. Returns the number of removed entries.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn run(&self, ctx: &mut Ctx<'_>, stream: &mut Stream<'_>, logs_effect: bool) -> Result<u64, Failure> {
+        let Some(keep) = self.keep else { return Ok(0) };
+        let (len, mut later) = (stream.len, Vec::new());
+        let front = if self.references.is_some_and(|references| references != References::Keep) {
+            let names = Groups::names(ctx, stream)?;
+            let mut groups = Groups::open(ctx, stream, &names)?;
+            let leaving = self.find_leaving(ctx, stream, keep, &groups)?;
+            leaving.pending.iter().try_for_each(|id| groups.acknowledge(ctx, None, *id).map(drop))?;
+            groups.store(ctx, stream.key)?;
+            later = leaving.later;
+            stream.trim(ctx, &|number, _| number >= leaving.front)?
+        } else if self.approximate {
+            let leaving = self.whole_nodes(ctx, stream, keep)?;
+            stream.trim(ctx, &|number, _| number >= leaving)?
+        } else {
+            stream.trim(ctx, &|number, id| keep.includes(len - number, id))?
+        };
+        if front > 0 && logs_effect {
+            ctx.instead(&[b"XTRIM", stream.key, b"MAXLEN", stream.len.to_string().as_bytes()]);
+        }
+        log_removed(ctx, stream.key, &later);
+        Ok(front + stream.delete(ctx, &later)?)
+    }
+
+    /// Returns the most entries that may be removed.
+    fn removed_max(&self, ctx: &Ctx<'_>) -> u64 {
+        let node = node_entries(ctx);
+        let default = if node == u64::MAX { 10_000 } else { node.saturating_mul(NODES_MAX).min(LIMIT_MAX) };
+        match self.limit.unwrap_or(default) {
+            limit if self.approximate && limit > 0 => limit,
+            _ => u64::MAX,
+        }
+    }
+
+    /// Returns the number of entries that an approximate trim removes.
+    fn whole_nodes(&self, ctx: &Ctx<'_>, stream: &Stream<'_>, keep: Keep) -> Result<u64, Failure> {
+        let (len, node, limit) = (stream.len, node_entries(ctx), self.removed_max(ctx));
+        let leaving = match keep {
+            Keep::Length(length) => len.saturating_sub(length),
+            // Stop counting at the limit, since the entries beyond it stay in any case.
+            Keep::From(first) => stream.count_leaving(ctx, &|number, id| id >= first || number > limit)?,
+        };
+        // The last node may have fewer entries. It is removed if all of its entries are.
+        Ok(if leaving == len && len <= limit { len } else { leaving.min(limit) / node * node })
+    }
+
+    /// Finds the entries to remove one by one, since each may be pending. As in Redis, `~` only limits their number.
+    fn find_leaving(
+        &self,
+        ctx: &Ctx<'_>,
+        stream: &Stream<'_>,
+        keep: Keep,
+        groups: &Groups<'_>,
+    ) -> Result<Leaving, Failure> {
+        let (respects, limit) = (self.references == Some(References::Respect), self.removed_max(ctx));
+        let (mut leaving, mut has_skipped, mut failure) = (Leaving::default(), false, None);
+        stream.walk(ctx, (Id::MIN, Id::MAX), false, &mut |id, _| {
+            let removed = leaving.front + leaving.later.len() as u64;
+            if keep.includes(stream.len - removed, id) || removed == limit || respects && groups.have_unread(id) {
+                return ControlFlow::Break(());
+            }
+            match groups.have_pending(ctx, id) {
+                Ok(true) if respects => has_skipped = true,
+                Ok(_) if has_skipped => leaving.later.push(id),
+                Ok(is_pending) => {
+                    leaving.front += 1;
+                    leaving.pending.extend(is_pending.then_some(id));
+                }
+                Err(why) => {
+                    failure = Some(why);
+                    return ControlFlow::Break(());
+                }
+            }
+            ControlFlow::Continue(())
+        })?;
+        failure.map_or(Ok(leaving), Err)
+    }
+}

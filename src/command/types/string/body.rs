@@ -1,0 +1,155 @@
+//! [`Body`]: access to parts of the string at a key.
+//!
+//! A short string is read whole from its record. For a long one, commands read and write only the pieces that they need.
+//! [`save`](Body::save) completes the changes, and a command validates before it changes anything.
+//!
+//! **Invariant:** a string is split into pieces before it grows beyond its record.
+
+use super::format::WHOLE_BYTES_MAX;
+use super::pieces::{OnPart, Pieces, Text};
+use crate::command::db::Ctx;
+use crate::command::model::format::{Encoding, Header};
+use crate::command::{Failure, Outcome};
+use std::ops::ControlFlow;
+
+/// A string that can be read and changed in part; see the module.
+pub(in crate::command) struct Body<'k> {
+    key: &'k [u8],
+    /// The header of the key; `None` if there is no such key.
+    stored: Option<Header>,
+    form: Form,
+}
+
+enum Form {
+    Whole(Vec<u8>),
+    Pieces(Pieces),
+}
+
+impl<'k> Body<'k> {
+    /// Opens the string of a key; `None` if there is no such key.
+    ///
+    /// # Errors
+    /// The key has another type, or the store fails.
+    pub(in crate::command) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Body<'k>>, Failure> {
+        let Some(object) = ctx.get(key)? else { return Ok(None) };
+        let form = match Text::of(&object)? {
+            Text::Whole(bytes) => Form::Whole(bytes.to_vec()),
+            Text::Pieces(pieces) => Form::Pieces(pieces),
+        };
+        Ok(Some(Body { key, stored: Some(*object.header()), form }))
+    }
+
+    /// Opens the string of a key, or an empty one if there is no such key.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub(in crate::command) fn open_or_new(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Body<'k>, Failure> {
+        Ok(Body::open(ctx, key)?.unwrap_or(Body { key, stored: None, form: Form::Whole(Vec::new()) }))
+    }
+
+    /// Returns whether the key exists.
+    pub(in crate::command) fn exists(&self) -> bool {
+        self.stored.is_some()
+    }
+
+    /// Returns the expiry of the key.
+    pub(in crate::command) fn expiry(&self) -> Option<u64> {
+        self.stored.and_then(|stored| stored.expiry)
+    }
+
+    /// Returns the number of bytes.
+    pub(in crate::command) fn len(&self) -> u64 {
+        match &self.form {
+            Form::Whole(bytes) => bytes.len() as u64,
+            Form::Pieces(pieces) => pieces.len(),
+        }
+    }
+
+    /// Visits the existing bytes from `from` to below `to`, part by part, until `each` breaks off.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn visit(&self, ctx: &Ctx<'_>, from: u64, to: u64, each: OnPart<'_>) -> Outcome {
+        let to = to.min(self.len());
+        match &self.form {
+            Form::Whole(bytes) => {
+                if from < to {
+                    let _ = each(&bytes[from as usize..to as usize]);
+                }
+                Ok(())
+            }
+            Form::Pieces(pieces) => pieces.visit(ctx, from, to, each),
+        }
+    }
+
+    /// Reads the bytes at a position. Bytes beyond the end are zeros.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn read(&self, ctx: &Ctx<'_>, at: u64, into: &mut [u8]) -> Outcome {
+        into.fill(0);
+        let mut filled = 0;
+        self.visit(ctx, at, at + into.len() as u64, &mut |part| {
+            into[filled..filled + part.len()].copy_from_slice(part);
+            filled += part.len();
+            ControlFlow::Continue(())
+        })
+    }
+
+    /// Extends the string to at least `len` bytes, filled with zeros.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn reach(&mut self, ctx: &mut Ctx<'_>, len: u64) -> Outcome {
+        if let Form::Whole(bytes) = &mut self.form {
+            if len.max(bytes.len() as u64) <= WHOLE_BYTES_MAX as u64 {
+                bytes.resize(bytes.len().max(len as usize), 0);
+                return Ok(());
+            }
+            let mut pieces = Pieces::new(ctx, self.key)?;
+            pieces.write(ctx, 0, bytes)?;
+            self.form = Form::Pieces(pieces);
+        }
+        if let Form::Pieces(pieces) = &mut self.form {
+            pieces.reach(len);
+        }
+        Ok(())
+    }
+
+    /// Writes bytes at a position, which may lie beyond the end.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn write(&mut self, ctx: &mut Ctx<'_>, at: u64, part: &[u8]) -> Outcome {
+        let end = at + part.len() as u64;
+        if matches!(self.form, Form::Whole(_)) {
+            self.reach(ctx, end)?;
+        }
+        match &mut self.form {
+            Form::Whole(bytes) => bytes[at as usize..end as usize].copy_from_slice(part),
+            Form::Pieces(pieces) => pieces.write(ctx, at, part)?,
+        }
+        Ok(())
+    }
+
+    /// Saves the string in its key, which keeps its expiry.
+    ///
+    /// # Errors
+    /// The store fails, or the key is too long.
+    pub(in crate::command) fn save(&self, ctx: &mut Ctx<'_>) -> Outcome {
+        let header = Header::string(Encoding::Raw, self.expiry());
+        match &self.form {
+            Form::Whole(bytes) => ctx.put(self.key, header, &[bytes]),
+            Form::Pieces(pieces) => pieces.store(ctx, self.key, header),
+        }
+    }
+
+    /// Saves the string if its `OBJECT ENCODING` has changed. Redis updates the encoding before it changes a string.
+    ///
+    /// # Errors
+    /// As [`save`](Self::save).
+    pub(in crate::command) fn save_encoding(&self, ctx: &mut Ctx<'_>) -> Outcome {
+        let is_raw = self.stored.is_some_and(|stored| stored.encoding == Encoding::Raw || stored.split.is_some());
+        if is_raw { Ok(()) } else { self.save(ctx) }
+    }
+}

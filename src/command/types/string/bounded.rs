@@ -1,0 +1,239 @@
+//! `INCREX`: adds to a number within bounds, and sets its expiry.
+//!
+//! A sum beyond a bound changes nothing, or stops at the bound with `SATURATE`. The reply has the number and the applied increment.
+//!
+//! Source: the replies of Redis 8.8.
+
+use super::pieces::Text;
+use super::whole::{NewExpiry, log_set};
+use crate::command::db::{Class, Ctx};
+use crate::command::keyspace::expire::{self, When};
+use crate::command::model::format::Encoding;
+use crate::command::model::long_double::LongDouble;
+use crate::command::model::number::{integer, parse_integer};
+use crate::command::registry::{DENYOOM, FAST, Keys, STRING, WRITE};
+use crate::command::{Command, Failure, Outcome};
+use crate::resp::{Encoder, Protocol};
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("increx", increx, "key [BYFLOAT increment:double | BYINT increment] [SATURATE] [LBOUND bound] [UBOUND bound] [EX seconds | \
+        PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]", Keys::FIRST, WRITE | DENYOOM | FAST)
+        .docs(STRING, "8.8.0", "O(1)",
+            "Adds to a key's number, with optional bounds and expiry.").key_flags(&["RW access update"]),
+];
+
+/// The arithmetic of integers, or of numbers with a fraction.
+trait Number: Copy {
+    /// The end of the error text for an argument that is no such number.
+    const INVALID: &str;
+    const EVENT: &str;
+    const ENCODING: Encoding;
+
+    fn parse(text: &[u8]) -> Option<Self>;
+    /// Parses the value of a key.
+    fn stored(text: &[u8]) -> Result<Self, Failure>;
+    /// Returns the least and the greatest number.
+    fn limits() -> (Self, Self);
+    fn is_below(self, other: Self) -> bool;
+    fn checked_add(self, other: Self) -> Option<Self>;
+    fn checked_sub(self, other: Self) -> Option<Self>;
+    fn text(self) -> String;
+    fn reply(self, out: &mut Encoder);
+}
+
+impl Number for i64 {
+    const INVALID: &str = "is not an integer or out of range";
+    const EVENT: &str = "incrby";
+    const ENCODING: Encoding = Encoding::ByValue;
+
+    fn parse(text: &[u8]) -> Option<i64> {
+        parse_integer(text)
+    }
+
+    fn stored(text: &[u8]) -> Result<i64, Failure> {
+        integer(text)
+    }
+
+    fn limits() -> (i64, i64) {
+        (i64::MIN, i64::MAX)
+    }
+
+    fn is_below(self, other: i64) -> bool {
+        self < other
+    }
+
+    fn checked_add(self, other: i64) -> Option<i64> {
+        self.checked_add(other)
+    }
+
+    fn checked_sub(self, other: i64) -> Option<i64> {
+        self.checked_sub(other)
+    }
+
+    fn text(self) -> String {
+        self.to_string()
+    }
+
+    fn reply(self, out: &mut Encoder) {
+        out.integer(self);
+    }
+}
+
+impl Number for LongDouble {
+    const INVALID: &str = "is not a valid float";
+    const EVENT: &str = "incrbyfloat";
+    const ENCODING: Encoding = Encoding::Text;
+
+    fn parse(text: &[u8]) -> Option<LongDouble> {
+        LongDouble::parse(text)
+    }
+
+    fn stored(text: &[u8]) -> Result<LongDouble, Failure> {
+        let value = LongDouble::parse(text).ok_or(Failure::NOT_FLOAT)?;
+        if value.is_infinite() { Err(Failure::Text("ERR value cannot be Infinity")) } else { Ok(value) }
+    }
+
+    fn limits() -> (LongDouble, LongDouble) {
+        (LongDouble::greatest().negated(), LongDouble::greatest())
+    }
+
+    fn is_below(self, other: LongDouble) -> bool {
+        self.is_below(other)
+    }
+
+    fn checked_add(self, other: LongDouble) -> Option<LongDouble> {
+        self.checked_add(other)
+    }
+
+    fn checked_sub(self, other: LongDouble) -> Option<LongDouble> {
+        self.checked_add(other.negated())
+    }
+
+    fn text(self) -> String {
+        self.format()
+    }
+
+    fn reply(self, out: &mut Encoder) {
+        match out.protocol {
+            Protocol::Resp2 => out.bulk(self.format().as_bytes()),
+            Protocol::Resp3 => out.raw(format!(",{}\r\n", self.format()).as_bytes()),
+        }
+    }
+}
+
+/// The options of a request. Each may be given once.
+#[derive(Default)]
+struct Options<'a> {
+    increment: Option<&'a [u8]>,
+    has_fraction: bool,
+    saturates: bool,
+    low: Option<&'a [u8]>,
+    high: Option<&'a [u8]>,
+    expiry: Option<(When, &'a [u8])>,
+    persists: bool,
+    /// `ENX`: a key that expires already keeps its time.
+    only_first_expiry: bool,
+}
+
+impl<'a> Options<'a> {
+    fn parse(mut rest: &[&'a [u8]]) -> Result<Options<'a>, Failure> {
+        let mut options = Options::default();
+        let set = |flag: &mut bool| std::mem::replace(flag, true);
+        while let [name, tail @ ..] = rest {
+            let is_repeated;
+            (is_repeated, rest) = match (name.to_ascii_lowercase().as_slice(), tail) {
+                (b"saturate", _) => (set(&mut options.saturates), tail),
+                (b"persist", _) => (set(&mut options.persists), tail),
+                (b"enx", _) => (set(&mut options.only_first_expiry), tail),
+                (b"lbound", [bound, tail @ ..]) => (options.low.replace(bound).is_some(), tail),
+                (b"ubound", [bound, tail @ ..]) => (options.high.replace(bound).is_some(), tail),
+                (by @ (b"byint" | b"byfloat"), [increment, tail @ ..]) => {
+                    options.has_fraction = by == b"byfloat";
+                    (options.increment.replace(increment).is_some(), tail)
+                }
+                (_, [time, tail @ ..]) => {
+                    let when = When::from_option(name).ok_or(Failure::SYNTAX)?;
+                    (options.expiry.replace((when, time)).is_some(), tail)
+                }
+                _ => return Err(Failure::SYNTAX),
+            };
+            if is_repeated || options.persists && (options.expiry.is_some() || options.only_first_expiry) {
+                return Err(Failure::SYNTAX);
+            }
+        }
+        if options.only_first_expiry && options.expiry.is_none() {
+            return Err(Failure::Text("ERR ENX flag requires an expiration"));
+        }
+        Ok(options)
+    }
+}
+
+fn increx(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let options = Options::parse(&args[2..])?;
+    if !options.has_fraction {
+        return add::<i64>(ctx, args[1], &options, out);
+    }
+    if options.increment.and_then(LongDouble::parse).is_some_and(LongDouble::is_infinite) {
+        return Err(Failure::Text("ERR BYFLOAT increment cannot be Infinity"));
+    }
+    add::<LongDouble>(ctx, args[1], &options, out)
+}
+
+fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mut Encoder) -> Outcome {
+    let parse = |name: &str, text| N::parse(text).ok_or_else(|| Failure::Message(format!("ERR {name} {}", N::INVALID)));
+    let (increment, zero) = (parse("Increment", options.increment.unwrap_or(b"1"))?, N::stored(b"0")?);
+    let (least, greatest) = N::limits();
+    let low = options.low.map_or(Ok(least), |text| parse("LBOUND", text))?;
+    let high = options.high.map_or(Ok(greatest), |text| parse("UBOUND", text))?;
+    if high.is_below(low) {
+        return Err(Failure::Text("ERR LBOUND can't be greater than UBOUND"));
+    }
+    let at =
+        options.expiry.map(|(when, text)| expire::parse_option(when, text, ctx.now_ms, ctx.command)).transpose()?;
+    let (value, expiry) = match ctx.get(key)? {
+        Some(object) => (N::stored(Text::of(&object)?.digits())?, object.header().expiry),
+        None => (zero, None),
+    };
+    out.array(2);
+    let sum = match value.checked_add(increment) {
+        Some(sum) if !sum.is_below(low) && !high.is_below(sum) => sum,
+        _ if !options.saturates => {
+            ctx.instead_nothing();
+            [value, zero].into_iter().for_each(|number| number.reply(out));
+            return Ok(());
+        }
+        Some(sum) if sum.is_below(low) => low,
+        None if increment.is_below(zero) => low,
+        _ => high,
+    };
+    let applied = sum.checked_sub(value).ok_or(Failure::Text("ERR applied increment would overflow"))?;
+    [sum, applied].into_iter().for_each(|number| number.reply(out));
+    let new_expiry = match at {
+        Some(at) if expiry.is_none() || !options.only_first_expiry => NewExpiry::At(at),
+        _ if options.persists => NewExpiry::None,
+        _ => NewExpiry::Keep,
+    };
+    store(ctx, key, sum, expiry, new_expiry)
+}
+
+/// Sets a key to a number. `old` is the expiry that the key has.
+fn store<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], number: N, old: Option<u64>, new: NewExpiry) -> Outcome {
+    let (expiry, event) = match new {
+        NewExpiry::At(at) if at <= ctx.now_ms => {
+            ctx.instead_nothing();
+            return if ctx.header(key)?.is_some() { expire::expire_at(ctx, key, 0) } else { Ok(()) };
+        }
+        NewExpiry::At(at) => (Some(at), Some("expire")),
+        NewExpiry::None => (None, old.map(|_| "persist")),
+        NewExpiry::Keep => (old, None),
+    };
+    let text = number.text();
+    ctx.put_string(key, N::ENCODING, expiry, &[text.as_bytes()])?;
+    ctx.note(key, Class::String, N::EVENT);
+    if let Some(event) = event {
+        ctx.note(key, Class::Generic, event);
+    }
+    log_set(ctx, key, text.as_bytes(), new);
+    Ok(())
+}

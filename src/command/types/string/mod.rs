@@ -1,0 +1,59 @@
+//! The string commands.
+//!
+//! | module | content |
+//! |---|---|
+//! | `whole` | set and get strings, also several at once |
+//! | `compare` | conditions on the value of a string; digests |
+//! | `part` | lengths, ranges, appending |
+//! | `number` | strings that are numbers |
+//! | `bounded` | `INCREX`: a number with bounds and an expiry |
+//! | `body` | access to parts of a string |
+//! | `pieces` | long strings, stored in pieces |
+//! | `transfer` | strings in dumps and files |
+//! | [`format`](mod@format) | the format |
+//!
+//! The dispatcher calls the function of a command with a checked number of arguments. The function reads and validates everything before it
+//! changes anything.
+//!
+//! Source: `t_string.c` of Redis 7.0, for the order of checks and the error texts.
+
+mod body;
+mod bounded;
+mod compare;
+pub mod format;
+mod number;
+mod part;
+mod pieces;
+#[cfg(test)]
+mod tests;
+mod transfer;
+mod whole;
+
+pub(in crate::command) use body::Body;
+pub(in crate::command) use bounded::COMMANDS as BOUNDED;
+pub(in crate::command) use compare::COMMANDS as COMPARE;
+pub(in crate::command) use number::COMMANDS as NUMBERS;
+pub(in crate::command) use part::COMMANDS as PARTS;
+pub(in crate::command) use pieces::{Text, forget, put};
+pub(in crate::command) use transfer::tell;
+pub(in crate::command) use whole::{COMMANDS as WHOLE, counted_pairs};
+
+use crate::command::db::Object;
+use crate::command::model::format::Encoding;
+use crate::command::model::number::parse_integer;
+
+/// The longest string: the setting `proto-max-bulk-len`.
+pub(in crate::command) const STRING_BYTES_MAX: u64 = 512 * 1024 * 1024;
+
+/// Returns the encoding of a string for `OBJECT ENCODING`.
+pub(in crate::command) fn encoding(object: &Object<'_>) -> &'static str {
+    const EMBEDDED_BYTES_MAX: usize = 44;
+    let value = object.payload();
+    match object.header().encoding {
+        _ if object.header().split.is_some() => "raw",
+        Encoding::Raw => "raw",
+        Encoding::ByValue if parse_integer(value).is_some() => "int",
+        _ if value.len() <= EMBEDDED_BYTES_MAX => "embstr",
+        _ => "raw",
+    }
+}

@@ -1,0 +1,101 @@
+//! Commands on parts of strings. Their cost depends only on the part, not on the length of the string.
+
+use super::STRING_BYTES_MAX;
+use super::body::Body;
+use super::pieces::Text;
+use crate::command::db::{Class, Ctx};
+use crate::command::model::format::{Encoding, Header};
+use crate::command::model::number::integer;
+use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, STRING, WRITE};
+use crate::command::{Command, Failure, Outcome};
+use crate::resp::Encoder;
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("append", append, "key value", Keys::FIRST, WRITE | DENYOOM | FAST)
+        .docs(STRING, "2.0.0", "O(1)", "Appends bytes to a string.").key_flags(&["RW insert"]),
+    Command::new("getrange", getrange, "key start end", Keys::FIRST, READONLY)
+        .docs(STRING, "2.4.0", "O(bytes returned)", "Returns the bytes of a string between two offsets."),
+    Command::new("setrange", setrange, "key offset value", Keys::FIRST, WRITE | DENYOOM)
+        .docs(STRING, "2.2.0", "O(bytes written)", "Writes bytes into a string at an offset."),
+    Command::new("strlen", strlen, "key", Keys::FIRST, READONLY | FAST)
+        .docs(STRING, "2.2.0", "O(1)", "Returns the size of a string in bytes.").key_flags(&["RO"]),
+    Command::new("substr", getrange, "key start end", Keys::FIRST, READONLY)
+        .docs(STRING, "1.0.0", "O(bytes returned)", "Alias of GETRANGE.").deprecated("2.0.0", "GETRANGE"),
+];
+
+fn strlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let len = match ctx.get(args[1])? {
+        Some(object) => Text::of(&object)?.len(),
+        None => 0,
+    };
+    out.integer(len as i64);
+    Ok(())
+}
+
+fn check_length(start: u64, added: usize) -> Outcome {
+    if start.saturating_add(added as u64) > STRING_BYTES_MAX {
+        return Err(Failure::Text("ERR string exceeds maximum allowed size (proto-max-bulk-len)"));
+    }
+    Ok(())
+}
+
+fn append(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (key, added) = (args[1], args[2]);
+    let Some(object) = ctx.get(key)? else {
+        ctx.put_string(key, Encoding::ByValue, None, &[added])?;
+        ctx.note(key, Class::String, "append");
+        out.integer(added.len() as i64);
+        return Ok(());
+    };
+    let (text, expiry) = (Text::of(&object)?, object.header().expiry);
+    let len = text.len();
+    check_length(len, added.len())?;
+    match text {
+        Text::Whole(old) => {
+            let value = [old, added].concat();
+            ctx.put_string(key, Encoding::Raw, expiry, &[&value])?;
+        }
+        Text::Pieces(mut pieces) => {
+            pieces.write(ctx, len, added)?;
+            pieces.store(ctx, key, Header::string(Encoding::Raw, expiry))?;
+        }
+    }
+    ctx.note(key, Class::String, "append");
+    out.integer((len + added.len() as u64) as i64);
+    Ok(())
+}
+
+fn setrange(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (key, part) = (args[1], args[3]);
+    let start = u64::try_from(integer(args[2])?).map_err(|_| Failure::Text("ERR offset is out of range"))?;
+    let mut body = Body::open_or_new(ctx, key)?;
+    if !part.is_empty() {
+        check_length(start, part.len())?;
+        body.write(ctx, start, part)?;
+        body.save(ctx)?;
+        ctx.note(key, Class::String, "setrange");
+    }
+    out.integer(body.len() as i64);
+    Ok(())
+}
+
+/// `GETRANGE` and `SUBSTR`.
+fn getrange(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (start, end) = (integer(args[2])?, integer(args[3])?);
+    let Some(object) = ctx.get(args[1])? else {
+        out.bulk(b"");
+        return Ok(());
+    };
+    let text = Text::of(&object)?;
+    let len = text.len() as i64;
+    let from_end = |at: i64| if at < 0 { (len + at).max(0) } else { at };
+    let (from, to) = (from_end(start), from_end(end).min(len - 1));
+    let backwards = start < 0 && end < 0 && start > end;
+    match text {
+        _ if backwards || from > to => out.bulk(b""),
+        Text::Whole(value) => out.bulk(&value[from as usize..=to as usize]),
+        Text::Pieces(pieces) => return pieces.reply(ctx, from as u64, to as u64 + 1, out),
+    }
+    Ok(())
+}

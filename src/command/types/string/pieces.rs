@@ -1,0 +1,235 @@
+//! [`Pieces`]: a long string. Commands read and write only the pieces that they need.
+//!
+//! [`put`] writes every string that is too long for its record. [`Ctx::put`] calls it for all commands.
+
+use super::format::{PIECE_BYTES, parse_number, put_number};
+use crate::command::db::{Ctx, Object, damaged};
+use crate::command::model::format::{Header, Kind};
+use crate::command::{Failure, Outcome};
+use crate::lsm::Value;
+use crate::resp::Encoder;
+use std::ops::ControlFlow;
+
+/// Receives the next bytes of a string, and returns whether to continue.
+pub(in crate::command) type OnPart<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow<()>;
+
+/// Up to this many pieces are deleted one by one; more are deleted as a range.
+const SINGLE_DELETES_MAX: u64 = 64;
+
+/// The bytes of a string.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::command) enum Text<'o> {
+    /// All bytes.
+    Whole(&'o [u8]),
+    /// The pieces with the bytes.
+    Pieces(Pieces),
+}
+
+impl<'o> Text<'o> {
+    /// Returns the string of a record.
+    ///
+    /// # Errors
+    /// The key has another type.
+    #[inline]
+    pub(in crate::command) fn of(object: &'o Object<'_>) -> Result<Text<'o>, Failure> {
+        match object.header() {
+            Header { kind: Kind::String, split: None, .. } => Ok(Text::Whole(object.payload())),
+            Header { kind: Kind::String, split: Some((id, len)), .. } => {
+                Ok(Text::Pieces(Pieces { id: *id, len: *len }))
+            }
+            _ => Err(Failure::WRONG_TYPE),
+        }
+    }
+
+    /// Returns the number of bytes.
+    pub(super) fn len(self) -> u64 {
+        match self {
+            Text::Whole(bytes) => bytes.len() as u64,
+            Text::Pieces(pieces) => pieces.len,
+        }
+    }
+
+    /// Returns the bytes of a short string, which may be a number. A long one is never a number, and gives an empty slice.
+    #[inline]
+    pub(super) fn digits(self) -> &'o [u8] {
+        match self {
+            Text::Whole(bytes) => bytes,
+            Text::Pieces(_) => b"",
+        }
+    }
+}
+
+/// A string in pieces; see the module.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::command) struct Pieces {
+    id: u64,
+    len: u64,
+}
+
+/// Returns the number of the piece with a byte, and the offset in it.
+fn split(at: u64) -> (u32, usize) {
+    let number = u32::try_from(at / PIECE_BYTES as u64).expect("strings are shorter than that");
+    (number, (at % PIECE_BYTES as u64) as usize)
+}
+
+impl Pieces {
+    /// Creates an empty string in pieces at `key`.
+    pub(super) fn new(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Pieces, Failure> {
+        Ok(Pieces { id: ctx.new_id(key)?, len: 0 })
+    }
+
+    /// Returns the number of bytes.
+    pub(super) fn len(&self) -> u64 {
+        self.len
+    }
+
+    /// Saves the string in the record of `key`.
+    pub(super) fn store(&self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
+        ctx.put(key, Header { split: Some((self.id, self.len)), ..header }, &[])
+    }
+
+    fn key(&self, ctx: &Ctx<'_>, number: u32) -> Vec<u8> {
+        let mut raw = ctx.element_key(self.id);
+        put_number(&mut raw, number);
+        raw
+    }
+
+    /// Replies with the bytes from `from` to below `to`, which must exist.
+    pub(super) fn reply(&self, ctx: &Ctx<'_>, from: u64, to: u64, out: &mut Encoder) -> Outcome {
+        out.bulk_in_parts((to - from) as usize, |out| self.read(ctx, from, to, &mut |bytes| out.raw(bytes)))
+    }
+
+    /// Reads the whole string.
+    pub(in crate::command) fn to_vec(self, ctx: &Ctx<'_>) -> Result<Vec<u8>, Failure> {
+        let mut bytes = Vec::with_capacity(self.len as usize);
+        self.read(ctx, 0, self.len, &mut |piece| bytes.extend_from_slice(piece))?;
+        Ok(bytes)
+    }
+
+    /// Visits the bytes from `from` to below `to`, part by part.
+    fn read(&self, ctx: &Ctx<'_>, from: u64, to: u64, each: &mut dyn FnMut(&[u8])) -> Outcome {
+        self.visit(ctx, from, to, &mut |part| {
+            each(part);
+            ControlFlow::Continue(())
+        })
+    }
+
+    /// Visits the bytes from `from` to below `to`, part by part, until `each` breaks off. The bytes must exist.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn visit(&self, ctx: &Ctx<'_>, from: u64, to: u64, each: OnPart<'_>) -> Outcome {
+        if from >= to {
+            return Ok(());
+        }
+        let (first, last) = (split(from).0, split(to - 1).0);
+        let mut at = from;
+        let mut tell = |number: u32, piece: &[u8]| {
+            let start = u64::from(number) * PIECE_BYTES as u64;
+            zeros(at, start, each)?;
+            at = at.max(start);
+            let end = to.min(start + piece.len() as u64);
+            if at < end {
+                each(&piece[(at - start) as usize..(end - start) as usize])?;
+                at = end;
+            }
+            ControlFlow::Continue(())
+        };
+        if first == last {
+            if tell(first, &ctx.element(&self.key(ctx, first))?.unwrap_or_default()).is_break() {
+                return Ok(());
+            }
+        } else {
+            let mut walk = ctx.elements(&self.key(ctx, first), &self.key(ctx, last + 1), false)?;
+            while let Some((raw, piece)) = walk.next()? {
+                let number = parse_number(raw).ok_or_else(|| damaged("an unknown piece of a string"))?;
+                if tell(number, piece).is_break() {
+                    return Ok(());
+                }
+            }
+        }
+        let _ = zeros(at, to, each);
+        Ok(())
+    }
+
+    /// Writes bytes at a position, which may lie beyond the end.
+    pub(super) fn write(&mut self, ctx: &mut Ctx<'_>, mut at: u64, mut bytes: &[u8]) -> Outcome {
+        while !bytes.is_empty() {
+            let (number, offset) = split(at);
+            let (part, rest) = bytes.split_at(bytes.len().min(PIECE_BYTES - offset));
+            let raw = self.key(ctx, number);
+            let is_new = at - offset as u64 >= self.len;
+            let is_covered = part.len() == PIECE_BYTES || at + part.len() as u64 >= self.len;
+            if offset == 0 && is_covered {
+                ctx.set_element(&raw, Some(part));
+            } else {
+                let mut piece =
+                    if is_new { Vec::new() } else { ctx.element(&raw)?.map_or_else(Vec::new, Value::into_vec) };
+                let end = offset + part.len();
+                piece.resize(piece.len().max(end), 0);
+                piece[offset..end].copy_from_slice(part);
+                ctx.put_element(&raw, piece);
+            }
+            at += part.len() as u64;
+            self.len = self.len.max(at);
+            bytes = rest;
+        }
+        Ok(())
+    }
+
+    /// Extends the string to at least `len` bytes, filled with zeros.
+    pub(super) fn reach(&mut self, len: u64) {
+        self.len = self.len.max(len);
+    }
+
+    /// Deletes the pieces from number `from` to below `to`.
+    fn delete(&self, ctx: &mut Ctx<'_>, from: u32, to: u32) {
+        if u64::from(to.saturating_sub(from)) > ctx.internal_limit("cmd.pieces_deleted", SINGLE_DELETES_MAX) {
+            let (low, high) = (self.key(ctx, from), self.key(ctx, to));
+            ctx.delete_elements(&low, &high);
+        } else {
+            for number in from..to {
+                let raw = self.key(ctx, number);
+                ctx.delete_element(&raw);
+            }
+        }
+    }
+}
+
+/// Visits zeros for the bytes from `at` to below `to`.
+fn zeros(at: u64, to: u64, each: OnPart<'_>) -> ControlFlow<()> {
+    let mut left = to.saturating_sub(at) as usize;
+    while left > 0 {
+        let now = left.min(PIECE_BYTES);
+        each(&[0; PIECE_BYTES][..now])?;
+        left -= now;
+    }
+    ControlFlow::Continue(())
+}
+
+/// Returns the number of pieces in a string of `len` bytes.
+fn count(len: u64) -> u32 {
+    if len == 0 { 0 } else { split(len - 1).0 + 1 }
+}
+
+/// Sets a key to a long string, given in parts. Its pieces replace those of the old value.
+///
+/// # Errors
+/// The store fails.
+pub(in crate::command) fn put(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]]) -> Outcome {
+    let old = ctx.header(key)?.filter(|old| old.kind == Kind::String).and_then(|old| old.split);
+    let (mut pieces, old_len) = match old {
+        Some((id, len)) => (Pieces { id, len: 0 }, len),
+        None => (Pieces::new(ctx, key)?, 0),
+    };
+    for part in parts {
+        pieces.write(ctx, pieces.len, part)?;
+    }
+    pieces.delete(ctx, count(pieces.len), count(old_len));
+    pieces.store(ctx, key, header)
+}
+
+/// Deletes the pieces of a string.
+pub(in crate::command) fn forget(ctx: &mut Ctx<'_>, id: u64, len: u64) {
+    Pieces { id, len }.delete(ctx, 0, count(len));
+}

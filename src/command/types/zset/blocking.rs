@@ -1,0 +1,54 @@
+//! Blocking commands on the ends of sorted sets: BZPOPMIN, BZPOPMAX, BZMPOP.
+//!
+//! As for lists, a command returns [`Failure::Empty`] if there is nothing, and a change that fills a set serves the blocked clients.
+
+use super::remove::{log_pop, pop, pop_many};
+use crate::command::db::EmptyReply;
+use crate::command::model::number::timeout_ms;
+use crate::command::registry::{BLOCKING, FAST, Keys, NOSCRIPT, SORTED_SET, WRITE};
+use crate::command::{Command, Ctx, Failure, Outcome};
+use crate::resp::Encoder;
+
+const BUT_LAST: Keys = Keys::Range { first: 1, last: -2, step: 1 };
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("bzmpop", bzmpop, "timeout:double numkeys (key)+ MIN|MAX [COUNT count]", Keys::Counted(2), WRITE | BLOCKING)
+        .docs(SORTED_SET, "7.0.0", "O(keys + log(N) per member)",
+            "Pops members from the first non-empty sorted set, or blocks until it can.")
+        .key_flags(&["RW access delete"]),
+    Command::new("bzpopmax", |ctx, args, out| first(ctx, args, true, out), "(key)+ timeout:double", BUT_LAST, WRITE | NOSCRIPT | BLOCKING | FAST)
+        .docs(SORTED_SET, "5.0.0", "O(log(N))",
+            "Pops the highest member of the first non-empty sorted set, or blocks until it can.")
+        .key_flags(&["RW access delete"]),
+    Command::new("bzpopmin", |ctx, args, out| first(ctx, args, false, out), "(key)+ timeout:double", BUT_LAST, WRITE | NOSCRIPT | BLOCKING | FAST)
+        .docs(SORTED_SET, "5.0.0", "O(log(N))",
+            "Pops the lowest member of the first non-empty sorted set, or blocks until it can.")
+        .key_flags(&["RW access delete"]),
+];
+
+fn first(ctx: &mut Ctx<'_>, args: &[&[u8]], from_end: bool, out: &mut Encoder) -> Outcome {
+    let [keys @ .., timeout] = &args[1..] else { unreachable!("the row wants two arguments") };
+    let timeout_ms = timeout_ms(timeout)?;
+    for key in keys {
+        if let Some(popped) = pop(ctx, key, from_end, 1)? {
+            log_pop(ctx, key, from_end, 1);
+            for (score, name) in popped {
+                out.array(3);
+                out.bulk(key);
+                out.bulk(&name);
+                out.double(score);
+            }
+            return Ok(());
+        }
+    }
+    Err(Failure::Empty(EmptyReply { timeout_ms, first_key: false, array: true }))
+}
+
+fn bzmpop(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let timeout_ms = timeout_ms(args[1])?;
+    if pop_many(ctx, &args[2..], out)? {
+        return Ok(());
+    }
+    Err(Failure::Empty(EmptyReply { timeout_ms, first_key: false, array: true }))
+}

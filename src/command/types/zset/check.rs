@@ -1,0 +1,132 @@
+//! Checks the invariants of a stored sorted set, independently of the code that writes it.
+
+use super::directory::Directory;
+use super::format::{self, LAST, Page, Part, RANKED_PAGE};
+use super::pages::{LIVE_MAX, WORN};
+use crate::base::Result;
+use crate::command::model::format::{Header, element_range};
+use crate::command::store::Store;
+use crate::command::types::packed;
+use std::collections::BTreeMap;
+
+/// Checks one set, and its cached directory `idle` if there is one. Reports errors.
+///
+/// # Errors
+/// The store fails.
+pub(in crate::command) fn check(
+    store: &dyn Store,
+    epoch: u32,
+    (header, payload): (&Header, &[u8]),
+    idle: Option<&Directory>,
+    report: &mut dyn FnMut(String),
+) -> Result<()> {
+    let Some((id, size)) = header.split else {
+        check_packed(payload, report);
+        return Ok(());
+    };
+    let Stored { mut members, mut entries, fences } = read(store, epoch, id, report)?;
+    if members.len() as u64 != size {
+        report(format!("{} members, the record says {size}", members.len()));
+    }
+    let Some(next_page) = format::parse_split_payload(payload) else {
+        let expected = members.into_iter().map(|(sort_key, name)| ((RANKED_PAGE, sort_key), name));
+        if !payload.is_empty() || !fences.is_empty() || !expected.eq(entries) {
+            report("the entries of a set without pages are not those of its members".to_owned());
+        }
+        return Ok(());
+    };
+    let mut from = Vec::new();
+    for (end, page) in &fences {
+        let here: Vec<_> = entries.range((page.number, from.clone())..(page.number, end.clone())).collect();
+        if idle.is_some_and(|idle| !agrees(idle, page.number, here.iter().map(|((_, sort_key), _)| sort_key))) {
+            report(format!("{page:?} is not what is kept of it in memory"));
+        }
+        let is_worn = page.dead > LIVE_MAX + WORN;
+        if here.len() != page.live as usize || page.live > LIVE_MAX || is_worn || page.number >= next_page {
+            report(format!("{page:?} up to {end:?} holds {} entries", here.len()));
+        }
+        if page.live == 0 && end != LAST {
+            report(format!("{page:?} is empty and not the last"));
+        }
+        for ((_, sort_key), name) in &here {
+            if members.remove(sort_key).as_ref() != Some(name) {
+                report(format!("an entry of no member: {name:?}"));
+            }
+        }
+        let sort_keys: Vec<_> = here.into_iter().map(|(at, _)| at.clone()).collect();
+        sort_keys.iter().for_each(|at| drop(entries.remove(at)));
+        from.clone_from(end);
+    }
+    if !members.is_empty() || !entries.is_empty() || from != LAST {
+        report(format!("members without entry {members:?}, entries outside pages {entries:?}, last end {from:?}"));
+    }
+    if let Some(idle) = idle {
+        check_directory(idle, size, &fences, report);
+    }
+    Ok(())
+}
+
+/// The elements of a split set.
+struct Stored {
+    /// Names by sort key.
+    members: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// Names by page and sort key.
+    entries: BTreeMap<(u32, Vec<u8>), Vec<u8>>,
+    fences: Vec<(Vec<u8>, Page)>,
+}
+
+fn read(store: &dyn Store, epoch: u32, id: u64, report: &mut dyn FnMut(String)) -> Result<Stored> {
+    let (low, high) = element_range(epoch, id);
+    let (mut members, mut entries, mut fences) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+    let mut walk = store.walk(&low, &high, false)?;
+    while let Some(key) = walk.key() {
+        let value = walk.value()?;
+        let known = match format::part_of(key) {
+            Some(Part::Member) => format::parse_member(key, value).map(|(_, name, score)| {
+                members.insert(format::sort_key(score, name), name.to_vec());
+            }),
+            Some(Part::Entry) => format::parse_entry(key, value).map(|(page, _, name)| {
+                entries.insert((page, format::sort_key_of(key).to_vec()), name.to_vec());
+            }),
+            Some(Part::Fence) => format::parse_fence(key, value).map(|(end, page)| fences.push((end.to_vec(), page))),
+            None => None,
+        };
+        if known.is_none() {
+            report(format!("unknown element {key:?}"));
+        }
+        walk.next()?;
+    }
+    Ok(Stored { members, entries, fences })
+}
+
+/// Compares the directory in memory with the stored `size` and `fences`.
+fn check_directory(idle: &Directory, size: u64, fences: &[(Vec<u8>, Page)], report: &mut dyn FnMut(String)) {
+    let is_stored = |number| fences.iter().any(|(_, page)| page.number == number);
+    if idle.live() != size || !idle.open().all(|open| is_stored(open.number())) {
+        report("memory has other pages, or counts other entries".to_owned());
+    }
+    if !idle.fences().eq(fences.iter().map(|(end, page)| (&end[..], *page))) {
+        report("the directory differs from the stored fences".to_owned());
+    }
+}
+
+/// Returns whether the cached entries of a page, if there are any, have these sort keys.
+fn agrees<'p>(idle: &Directory, number: u32, sort_keys: impl Iterator<Item = &'p Vec<u8>> + Clone) -> bool {
+    let kept = idle.open().filter(|open| open.number() == number).filter_map(|open| open.entries());
+    kept.into_iter().all(|kept| kept.iter().map(|(sort_key, _)| sort_key).eq(sort_keys.clone()))
+}
+
+fn check_packed(payload: &[u8], report: &mut dyn FnMut(String)) {
+    let items: Vec<&[u8]> = packed::items(payload).map_while(|item| item.ok()).collect();
+    let (pairs, odd) = items.as_chunks::<2>();
+    let scores = pairs.iter().map_while(|[name, score]| Some(format::sort_key(format::member_score(score)?, name)));
+    let sort_keys: Vec<Vec<u8>> = scores.collect();
+    let in_order = sort_keys.windows(2).all(|pair| pair[0] < pair[1]);
+    let mut names: Vec<&[u8]> = pairs.iter().map(|[name, _]| *name).collect();
+    names.sort_unstable();
+    names.dedup();
+    let fits = (1..=packed::ITEMS_MAX).contains(&pairs.len()) && payload.len() <= packed::BYTES_MAX;
+    if !odd.is_empty() || sort_keys.len() != pairs.len() || !in_order || names.len() != pairs.len() || !fits {
+        report(format!("a packed sorted set is none: {payload:?}"));
+    }
+}

@@ -1,0 +1,311 @@
+//! Commands on several sets: `ZUNION`, `ZINTER`, `ZDIFF`, whose results are returned, stored or counted. Plain sets are allowed, with a
+//! score of 1 for each member.
+//!
+//! The inputs are processed in sequence. A union collects all entries. The other two start with the entries of one set, the smallest or the
+//! first, and look them up in the others.
+//!
+//! Source: `zunionInterDiffGenericCommand` of Redis 7, for options, error texts and the handling of infinities.
+
+use super::bounds::parse_score;
+use super::handle::{ScoredMember, Zset};
+use super::range::{entries_len, reply_entry, store};
+use super::span::Span;
+use crate::command::model::format::Kind;
+use crate::command::model::number::integer;
+use crate::command::registry::{DENYOOM, Keys, READONLY, SORTED_SET, WRITE};
+use crate::command::transfer::propagation::words;
+use crate::command::types::member_table::Table;
+use crate::command::{Command, Ctx, Failure, Outcome};
+use crate::resp::{Encoder, spell};
+use std::ops::ControlFlow;
+
+const STORING: &[&str] = &["OW update", "RO access"];
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("zdiff", |ctx, args, out| tell(ctx, ZsetOperation::Difference, args, out), "numkeys (key)+ [WITHSCORES]", Keys::Counted(1), READONLY)
+        .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
+            "Returns the members that only the first sorted set contains."),
+    Command::new("zdiffstore", |ctx, args, out| keep(ctx, ZsetOperation::Difference, args, "zdiffstore", out), "destination numkeys (key)+",
+        Keys::FirstAndCounted(2), WRITE | DENYOOM)
+        .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
+            "Stores the members that only the first sorted set contains.")
+        .key_flags(STORING),
+    Command::new("zinter", |ctx, args, out| tell(ctx, ZsetOperation::Intersection, args, out),
+        "numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]", Keys::Counted(1), READONLY)
+        .docs(SORTED_SET, "6.2.0", "O(members of the smallest set * sets)",
+            "Returns the members common to all given sorted sets."),
+    Command::new("zintercard", zintercard, "numkeys (key)+ [LIMIT limit]", Keys::Counted(1), READONLY)
+        .docs(SORTED_SET, "7.0.0", "O(members of the smallest set * sets)",
+            "Counts the members common to all given sorted sets."),
+    Command::new("zinterstore", |ctx, args, out| keep(ctx, ZsetOperation::Intersection, args, "zinterstore", out),
+        "destination numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT]", Keys::FirstAndCounted(2), WRITE | DENYOOM)
+        .docs(SORTED_SET, "2.0.0", "O(members of the smallest set * sets)",
+            "Stores the members common to all given sorted sets.")
+        .key_flags(STORING),
+    Command::new("zunion", |ctx, args, out| tell(ctx, ZsetOperation::Union, args, out),
+        "numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]", Keys::Counted(1), READONLY)
+        .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
+            "Returns the members found in any of the given sorted sets."),
+    Command::new("zunionstore", |ctx, args, out| keep(ctx, ZsetOperation::Union, args, "zunionstore", out),
+        "destination numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT]", Keys::FirstAndCounted(2), WRITE | DENYOOM)
+        .docs(SORTED_SET, "2.0.0", "O(members of all sets * log(N))",
+            "Stores the members found in any of the given sorted sets.")
+        .key_flags(STORING),
+];
+
+/// The operation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ZsetOperation {
+    Union,
+    Intersection,
+    Difference,
+}
+
+/// The function that combines a member's scores in several sets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Aggregate {
+    Sum,
+    /// The sum of the weights alone.
+    Count,
+    Min,
+    Max,
+}
+
+/// Looks up the score of a member in another set.
+type Find<'f> = dyn Fn(&[u8]) -> Result<Option<f64>, Failure> + 'f;
+
+impl Aggregate {
+    fn join(self, score: f64, other: f64) -> f64 {
+        match self {
+            Aggregate::Sum | Aggregate::Count => number_or_zero(score + other),
+            Aggregate::Min if other < score => other,
+            Aggregate::Max if other > score => other,
+            _ => score,
+        }
+    }
+}
+
+/// Replaces a result that is not a number, such as infinity minus infinity, with 0.
+fn number_or_zero(score: f64) -> f64 {
+    if score.is_nan() { 0.0 } else { score }
+}
+
+/// One of the sets.
+#[derive(Clone, Copy)]
+struct Input<'a> {
+    key: &'a [u8],
+    kind: Option<Kind>,
+    len: u64,
+    weight: f64,
+    /// Whether each member has the score 1.
+    is_counted: bool,
+}
+
+impl<'a> Input<'a> {
+    fn new(ctx: &mut Ctx<'_>, key: &'a [u8]) -> Result<Input<'a>, Failure> {
+        ctx.reads(true);
+        let kind = ctx.header(key)?.map(|header| header.kind);
+        ctx.reads(false);
+        let len = match kind {
+            None => 0,
+            Some(Kind::Zset) => Zset::open(ctx, key)?.map_or(0, |zset| zset.len()),
+            Some(Kind::Set) => Table::open(ctx, key, Kind::Set)?.map_or(Ok(0), |table| table.len())?,
+            Some(_) => return Err(Failure::WRONG_TYPE),
+        };
+        Ok(Input { key, kind, len, weight: 1.0, is_counted: false })
+    }
+
+    fn weighted(&self, score: f64) -> f64 {
+        if self.is_counted { self.weight } else { score * self.weight }
+    }
+
+    /// Returns its members with their weighted scores.
+    fn entries(&self, ctx: &mut Ctx<'_>) -> Result<Vec<ScoredMember>, Failure> {
+        let mut found = Vec::new();
+        if self.kind == Some(Kind::Set) {
+            if let Some(table) = Table::open(ctx, self.key, Kind::Set)? {
+                table.walk(ctx, 0, &mut |_, name, _| {
+                    found.push((number_or_zero(self.weight), name.to_vec()));
+                    ControlFlow::Continue(())
+                })?;
+            }
+        } else if let Some(mut zset) = Zset::open(ctx, self.key)? {
+            zset.walk(Span::ALL, &mut |score, name| {
+                found.push((number_or_zero(self.weighted(score)), name.to_vec()));
+            })?;
+        }
+        Ok(found)
+    }
+
+    /// Keeps the entries for which `decide` returns a score. It gets the weighted score of the member in this set, if it has one.
+    fn filter(
+        &self,
+        ctx: &mut Ctx<'_>,
+        entries: &mut Vec<ScoredMember>,
+        decide: impl Fn(f64, Option<f64>) -> Option<f64>,
+    ) -> Outcome {
+        let mut failure = None;
+        let mut retain = |find: &Find<'_>| {
+            entries.retain_mut(|(score, name)| match find(name) {
+                Ok(other) => decide(*score, other.map(|other| self.weighted(other))).map(|new| *score = new).is_some(),
+                Err(why) => {
+                    failure = Some(why);
+                    false
+                }
+            });
+        };
+        if self.kind == Some(Kind::Set) {
+            if let Some(table) = Table::open(ctx, self.key, Kind::Set)? {
+                retain(&|name| table.find(ctx, name, |_| 1.0));
+            }
+        } else {
+            let zset = Zset::open(ctx, self.key)?;
+            retain(&|name| zset.as_ref().map_or(Ok(None), |zset| zset.score(name)));
+        }
+        failure.map_or(Ok(()), Err)
+    }
+}
+
+/// The parsed request.
+struct Request<'a> {
+    inputs: Vec<Input<'a>>,
+    aggregate: Aggregate,
+    with_scores: bool,
+    limit: u64,
+}
+
+/// The options that a command allows.
+#[derive(Clone, Copy)]
+struct Allowed {
+    weights: bool,
+    scores: bool,
+    limit: bool,
+}
+
+/// Parses `numkeys key.. [options]`.
+fn parse<'a>(ctx: &mut Ctx<'_>, args: &[&'a [u8]], allowed: Allowed) -> Result<Request<'a>, Failure> {
+    let keys = integer(args[0])?;
+    if keys < 1 {
+        let text = format!("ERR at least 1 input key is needed for '{}' command", ctx.command);
+        return Err(Failure::Message(text));
+    }
+    let keys = usize::try_from(keys).ok().filter(|keys| *keys < args.len()).ok_or(Failure::SYNTAX)?;
+    let (keys, mut rest) = args[1..].split_at(keys);
+    let inputs = keys.iter().map(|key| Input::new(ctx, key)).collect::<Result<Vec<_>, _>>()?;
+    let mut request = Request { inputs, aggregate: Aggregate::Sum, with_scores: false, limit: 0 };
+    while let [name, more @ ..] = rest {
+        rest = match (&name.to_ascii_lowercase()[..], more) {
+            (b"weights", more) if allowed.weights && more.len() >= keys.len() => {
+                let (weights, more) = more.split_at(keys.len());
+                for (input, weight) in request.inputs.iter_mut().zip(weights) {
+                    input.weight = parse_score(weight).ok_or(Failure::Text("ERR weight value is not a float"))?;
+                }
+                more
+            }
+            (b"aggregate", [how, more @ ..]) if allowed.weights => {
+                request.aggregate = match &how.to_ascii_lowercase()[..] {
+                    b"sum" => Aggregate::Sum,
+                    b"count" => Aggregate::Count,
+                    b"min" => Aggregate::Min,
+                    b"max" => Aggregate::Max,
+                    _ => return Err(Failure::SYNTAX),
+                };
+                more
+            }
+            (b"withscores", more) if allowed.scores => {
+                request.with_scores = true;
+                more
+            }
+            (b"limit", [limit, more @ ..]) if allowed.limit => {
+                let limit = integer(limit).ok().and_then(|limit| u64::try_from(limit).ok());
+                request.limit = limit.ok_or(Failure::Text("ERR LIMIT can't be negative"))?;
+                more
+            }
+            _ => return Err(Failure::SYNTAX),
+        };
+    }
+    Ok(request)
+}
+
+/// Computes the result, in order.
+fn combine(ctx: &mut Ctx<'_>, how: ZsetOperation, mut request: Request<'_>) -> Result<Vec<ScoredMember>, Failure> {
+    let aggregate = request.aggregate;
+    request.inputs.iter_mut().for_each(|input| input.is_counted = aggregate == Aggregate::Count);
+    if how != ZsetOperation::Difference {
+        // Add up the scores in the order of Redis, since sums are rounded.
+        request.inputs.sort_by_key(|input| input.len);
+    }
+    let (first, others) = request.inputs.split_first().expect("a command names a key");
+    let mut found = first.entries(ctx)?;
+    for other in others {
+        match how {
+            ZsetOperation::Union => found.extend(other.entries(ctx)?),
+            ZsetOperation::Intersection => {
+                other.filter(ctx, &mut found, |score, other| other.map(|other| aggregate.join(score, other)))?;
+            }
+            ZsetOperation::Difference => {
+                other.filter(ctx, &mut found, |score, other| other.is_none().then_some(score))?
+            }
+        }
+    }
+    if how == ZsetOperation::Union {
+        // The sort is stable, so the scores of a member stay in the order of their sets.
+        found.sort_by(|a, b| a.1.cmp(&b.1));
+        found.dedup_by(|next, kept| {
+            let same = next.1 == kept.1;
+            if same {
+                kept.0 = aggregate.join(kept.0, next.0);
+            }
+            same
+        });
+    }
+    found.sort_by(|a, b| a.0.partial_cmp(&b.0).expect("no score is NaN").then_with(|| a.1.cmp(&b.1)));
+    Ok(found)
+}
+
+/// `ZUNION`, `ZINTER` and `ZDIFF`.
+fn tell(ctx: &mut Ctx<'_>, how: ZsetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let request =
+        parse(ctx, &args[1..], Allowed { weights: how != ZsetOperation::Difference, scores: true, limit: false })?;
+    let with_scores = request.with_scores;
+    let found = combine(ctx, how, request)?;
+    out.array(entries_len(found.len(), with_scores, out.protocol));
+    found.iter().for_each(|(score, name)| reply_entry(*score, name, with_scores, out));
+    Ok(())
+}
+
+/// `ZUNIONSTORE`, `ZINTERSTORE` and `ZDIFFSTORE`.
+fn keep(ctx: &mut Ctx<'_>, how: ZsetOperation, args: &[&[u8]], event: &'static str, out: &mut Encoder) -> Outcome {
+    let request =
+        parse(ctx, &args[2..], Allowed { weights: how != ZsetOperation::Difference, scores: false, limit: false })?;
+    let found = combine(ctx, how, request)?;
+    // Redis 7.4 lacks `COUNT`, also where a later option overrides it.
+    if ctx.is_logged() && args.windows(2).any(|pair| is_count(pair[0], pair[1])) {
+        log_result(ctx, args[1], &found);
+    }
+    store(ctx, args[1], &found, event, out)
+}
+
+fn is_count(option: &[u8], value: &[u8]) -> bool {
+    option.eq_ignore_ascii_case(b"aggregate") && value.eq_ignore_ascii_case(b"count")
+}
+
+/// Logs the commands that replace `key` by these entries, instead of the running command.
+fn log_result(ctx: &mut Ctx<'_>, key: &[u8], entries: &[ScoredMember]) {
+    const ENTRIES_MAX: usize = 1024;
+    ctx.instead(&[b"DEL", key]);
+    for entries in entries.chunks(ENTRIES_MAX) {
+        let scores: Vec<String> = entries.iter().map(|(score, _)| spell(*score)).collect();
+        let pairs = scores.iter().zip(entries).flat_map(|(score, (_, name))| [score.as_bytes(), name]);
+        ctx.instead(&words(b"ZADD", key, pairs));
+    }
+}
+
+fn zintercard(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let request = parse(ctx, &args[1..], Allowed { weights: false, scores: false, limit: true })?;
+    let limit = if request.limit == 0 { u64::MAX } else { request.limit };
+    let found = combine(ctx, ZsetOperation::Intersection, request)?;
+    out.integer((found.len() as u64).min(limit) as i64);
+    Ok(())
+}

@@ -1,0 +1,296 @@
+//! Format of a sorted set in its record and in the store.
+//!
+//! **Packed** sets lie in the record, in ascending order of score and member. Each pair has two items (`packed`): the member, and the score
+//! as 8 bytes of a little-endian f64.
+//!
+//! **Split** sets have the number of the next new page (u32, little-endian) as the payload of the record, and these elements in the store:
+//!
+//! | part | rest of the key | value |
+//! |---|---|---|
+//! | 1 members | hash u32, member | score f64; a long member whole |
+//! | 2 entries | page u32, sort key | empty; a long member whole |
+//! | 3 fences | end | page, live, dead: u32 each |
+//!
+//! A **sort key** gives the position of an entry in the order: its score as 8 bytes that sort like the number, then the member. So sort
+//! keys and their bytes have the same order, and -0 is 0. A page holds the sort keys from the end of the previous page to below its own
+//! **end**, which is any string of bytes. The end of the last page is `LAST`, above every sort key. Integers in keys are big-endian, in
+//! values little-endian. `member` describes the keys of long members; those with the same beginning are ordered by their digests.
+//!
+//! A **ranked** set has no payload and no fences, and page 0 in the keys of all its entries. Only storage in memory has such sets, so no
+//! file contains one.
+//!
+//! Example: score 1 is the code `bff0000000000000`, -1 is `400fffffffffffff`.
+
+use crate::base::coding::{Decoder, get_u32, put_u32, put_u64};
+use crate::command::Ctx;
+use crate::command::model::format::ELEMENT_PREFIX_BYTES;
+use crate::command::types::member;
+
+/// Names of the first release.
+#[doc(hidden)]
+pub use self::sort_key as place;
+
+/// Below every sort key.
+pub(super) const FIRST: &[u8] = &[];
+/// Above every sort key: the end of the last page.
+pub(super) const LAST: &[u8] = &[0xff; 8];
+
+/// The page of all entries of a ranked set.
+pub(super) const RANKED_PAGE: u32 = 0;
+
+const MEMBERS: u8 = 1;
+const ENTRIES: u8 = 2;
+const FENCES: u8 = 3;
+const SIGN: u64 = 1 << 63;
+/// The offset of the sort key in an entry's key, after the part and the page number.
+const ENTRY_SORT_KEY_AT: usize = ELEMENT_PREFIX_BYTES + 1 + 4;
+const FENCE_END_AT: usize = ELEMENT_PREFIX_BYTES + 1;
+const CODE_BYTES: usize = 8;
+
+/// The data of a fence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Page {
+    /// The page's number, which is unique in the set.
+    pub number: u32,
+    /// The number of its entries.
+    pub live: u32,
+    /// The number of entries removed from it.
+    pub dead: u32,
+}
+
+/// Converts a score to an integer with the same order.
+fn code(score: f64) -> u64 {
+    let bits = if score == 0.0 { 0 } else { score.to_bits() };
+    if bits & SIGN == 0 { bits | SIGN } else { !bits }
+}
+
+fn score(code: u64) -> f64 {
+    f64::from_bits(if code & SIGN == 0 { !code } else { code & !SIGN })
+}
+
+/// Returns the first possible sort key of a score.
+pub(super) fn from_score(score: f64) -> Vec<u8> {
+    code(score).to_be_bytes().to_vec()
+}
+
+/// Returns the exclusive end of the sort keys of a score.
+pub(super) fn past_score(score: f64) -> Vec<u8> {
+    (code(score) + 1).to_be_bytes().to_vec()
+}
+
+/// Returns the sort key of an entry.
+pub fn sort_key(score: f64, name: &[u8]) -> Vec<u8> {
+    let mut sort_key = Vec::with_capacity(CODE_BYTES + name.len().min(member::LONG_BYTES_MIN) + 1);
+    sort_key.extend_from_slice(&code(score).to_be_bytes());
+    member::put(&mut sort_key, name);
+    sort_key
+}
+
+/// Compares an entry with a sort key, or with the end of a page.
+pub(super) fn is_before(score: f64, name: &[u8], sort_key: &[u8]) -> bool {
+    let (head, tail) = sort_key.split_at(sort_key.len().min(CODE_BYTES));
+    (&code(score).to_be_bytes()[..], name) < (head, tail)
+}
+
+/// Returns the shortest end that is above `below`, and not above `above`.
+pub(super) fn end_between(below: &[u8], above: &[u8]) -> Vec<u8> {
+    let common = below.iter().zip(above).take_while(|(a, b)| a == b).count();
+    above[..=common].to_vec()
+}
+
+/// Builds the store keys of one set.
+#[derive(Debug)]
+pub struct Keys {
+    prefix: [u8; ELEMENT_PREFIX_BYTES],
+}
+
+impl Keys {
+    /// Takes the common prefix of all keys.
+    ///
+    /// # Panics
+    /// The prefix does not have the length of zone, epoch and id.
+    pub fn new(prefix: Vec<u8>) -> Keys {
+        Keys { prefix: prefix.try_into().expect("zone, epoch and id") }
+    }
+
+    /// Returns the keys of set `id` in the selected database.
+    pub(super) fn of(ctx: &Ctx<'_>, id: u64) -> Keys {
+        Keys { prefix: ctx.element_prefix(id) }
+    }
+
+    #[inline]
+    fn key(&self, part: u8, first: &[u8], rest: usize) -> Vec<u8> {
+        let mut key = Vec::with_capacity(self.prefix.len() + 1 + first.len() + rest);
+        key.extend_from_slice(&self.prefix);
+        key.push(part);
+        key.extend_from_slice(first);
+        key
+    }
+
+    /// Returns the key of a member.
+    pub fn member(&self, name: &[u8]) -> Vec<u8> {
+        let mut key = self.members_from(member::hash(name), name.len());
+        member::put(&mut key, name);
+        key
+    }
+
+    /// Begins the key of the first member whose hash is `hash` or greater.
+    pub(super) fn members_from(&self, hash: u32, rest: usize) -> Vec<u8> {
+        self.key(MEMBERS, &hash.to_be_bytes(), rest)
+    }
+
+    pub(super) fn members_end(&self) -> Vec<u8> {
+        self.key(ENTRIES, &[], 0)
+    }
+
+    /// Returns the key of an entry, or the first possible key at or after a sort key in its page.
+    pub fn entry(&self, page: u32, sort_key: &[u8]) -> Vec<u8> {
+        let mut key = self.key(ENTRIES, &page.to_be_bytes(), sort_key.len());
+        key.extend_from_slice(sort_key);
+        key
+    }
+
+    /// As [`entry`](Self::entry), for the sort key of a score and a member.
+    pub(super) fn scored_entry(&self, page: u32, score: f64, name: &[u8]) -> Vec<u8> {
+        let mut key = self.key(ENTRIES, &page.to_be_bytes(), CODE_BYTES + name.len().min(member::LONG_BYTES_MIN));
+        key.extend_from_slice(&code(score).to_be_bytes());
+        member::put(&mut key, name);
+        key
+    }
+
+    /// Returns the key of the fence with this end.
+    pub fn fence(&self, end: &[u8]) -> Vec<u8> {
+        self.key(FENCES, end, 0)
+    }
+
+    pub(super) fn fences_end(&self) -> Vec<u8> {
+        self.key(FENCES + 1, &[], 0)
+    }
+}
+
+/// Returns the value of a member. -0 becomes 0, as in places.
+pub fn member_value(score: f64, name: &[u8]) -> Vec<u8> {
+    let mut value = Vec::with_capacity(8);
+    put_u64(&mut value, (score + 0.0).to_bits());
+    value.extend_from_slice(long(name));
+    value
+}
+
+/// Returns the value of an entry.
+pub(super) fn long(name: &[u8]) -> &[u8] {
+    if member::is_long(name) { name } else { &[] }
+}
+
+/// Reads the score of a member.
+pub(super) fn member_score(value: &[u8]) -> Option<f64> {
+    Decoder::new(value).u64().map(f64::from_bits)
+}
+
+/// Reads hash, member and score.
+pub fn parse_member<'k>(key: &'k [u8], value: &'k [u8]) -> Option<(u32, &'k [u8], f64)> {
+    let (hash, name) = key.get(ELEMENT_PREFIX_BYTES + 1..)?.split_first_chunk()?;
+    let whole = if name.len() == member::LONG_BYTES_MIN { value.get(8..)? } else { name };
+    Some((u32::from_be_bytes(*hash), whole, member_score(value)?))
+}
+
+/// Returns the hash in the key of a member.
+pub(super) fn member_hash(key: &[u8]) -> Option<u32> {
+    Some(u32::from_be_bytes(*key.get(ELEMENT_PREFIX_BYTES + 1..)?.first_chunk()?))
+}
+
+/// Returns the sort key of an entry's key.
+pub(super) fn sort_key_of(key: &[u8]) -> &[u8] {
+    &key[ENTRY_SORT_KEY_AT..]
+}
+
+/// Reads page, score and member of an entry.
+pub fn parse_entry<'k>(key: &'k [u8], value: &'k [u8]) -> Option<(u32, f64, &'k [u8])> {
+    let (page, sort_key) = key.get(ELEMENT_PREFIX_BYTES + 1..)?.split_first_chunk()?;
+    let (score, name) = read_sort_key(sort_key, value)?;
+    Some((u32::from_be_bytes(*page), score, name))
+}
+
+/// Reads score and member of an entry whose page is known.
+pub(super) fn read_sort_key<'k>(sort_key: &'k [u8], value: &'k [u8]) -> Option<(f64, &'k [u8])> {
+    let (code, name) = sort_key.split_first_chunk()?;
+    let whole = if name.len() == member::LONG_BYTES_MIN { value } else { name };
+    Some((score(u64::from_be_bytes(*code)), whole))
+}
+
+/// Returns the value of a fence.
+pub fn fence_value(page: Page) -> Vec<u8> {
+    let mut value = Vec::with_capacity(12);
+    [page.number, page.live, page.dead].into_iter().for_each(|number| put_u32(&mut value, number));
+    value
+}
+
+/// Reads the end of a page and the data of its fence.
+pub fn parse_fence<'k>(key: &'k [u8], value: &[u8]) -> Option<(&'k [u8], Page)> {
+    let mut numbers = Decoder::new(value);
+    let page = Page { number: numbers.u32()?, live: numbers.u32()?, dead: numbers.u32()? };
+    numbers.is_empty().then_some((key.get(FENCE_END_AT..)?, page))
+}
+
+/// Returns the payload of a split set's record.
+pub fn split_payload(next_page: u32) -> Vec<u8> {
+    let mut payload = Vec::with_capacity(8);
+    put_u32(&mut payload, next_page);
+    payload
+}
+
+/// Reads the payload of a split set's record.
+pub fn parse_split_payload(payload: &[u8]) -> Option<u32> {
+    get_u32(payload, 0).filter(|_| payload.len() == 4)
+}
+
+/// The part of a set that an element belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Part {
+    Member,
+    Entry,
+    Fence,
+}
+
+/// Returns the part in a store key.
+pub(super) fn part_of(key: &[u8]) -> Option<Part> {
+    match *key.get(ELEMENT_PREFIX_BYTES)? {
+        MEMBERS => Some(Part::Member),
+        ENTRIES => Some(Part::Entry),
+        FENCES => Some(Part::Fence),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn codes_of_the_scores_that_are_special() {
+        let scores = [f64::NEG_INFINITY, f64::MIN, -1.0, -f64::MIN_POSITIVE, 0.0, 5e-324, 1.0, f64::MAX, f64::INFINITY];
+        assert!(scores.windows(2).all(|pair| sort_key(pair[0], b"z") < sort_key(pair[1], b"a")));
+        assert!(scores.iter().all(|&each| score(code(each)) == each));
+        assert_eq!(sort_key(-0.0, b"a"), sort_key(0.0, b"a"));
+        assert!(sort_key(f64::INFINITY, &[0xff; 9])[..] < *LAST && *FIRST < sort_key(f64::NEG_INFINITY, b"")[..]);
+        assert_eq!(sort_key(1.0, b"a"), b"\xbf\xf0\0\0\0\0\0\0a");
+    }
+
+    proptest! {
+        #[test]
+        fn places_sort_as_score_and_member(a: (f64, Vec<u8>), b: (f64, Vec<u8>)) {
+            prop_assume!(!a.0.is_nan() && !b.0.is_nan());
+            let order = a.0.partial_cmp(&b.0).expect("no NaN").then_with(|| a.1.cmp(&b.1));
+            prop_assert_eq!(sort_key(a.0, &a.1).cmp(&sort_key(b.0, &b.1)), order);
+            prop_assert_eq!(is_before(a.0, &a.1, &sort_key(b.0, &b.1)), order.is_lt());
+            prop_assert!(sort_key(a.0, &a.1) < past_score(a.0) && sort_key(a.0, &a.1) >= from_score(a.0));
+        }
+
+        #[test]
+        fn an_end_lies_between(a: Vec<u8>, b: Vec<u8>) {
+            prop_assume!(a < b);
+            let end = end_between(&a, &b);
+            prop_assert!(a < end && end <= b);
+        }
+    }
+}

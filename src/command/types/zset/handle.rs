@@ -1,0 +1,333 @@
+//! [`Zset`]: the sorted set at a key. It hides whether the set is packed, split into pages, or ranked by the store.
+//!
+//! An open set reads on demand, and applies changes at once. [`save`](Zset::save) writes the record, or removes the key if the set is
+//! empty. Dropping the set returns its directory to the cache for the next command.
+//!
+//! **Invariants:** an empty set is never stored. -0 is stored as 0, so that equal scores have equal bytes.
+
+use super::format;
+use super::long::is_in_run;
+use super::members;
+use super::packed::Packed;
+use super::pages::Pages;
+use super::ranked::Ranked;
+use super::span::Span;
+use crate::command::Failure;
+use crate::command::db::{Class, Ctx, damaged};
+use crate::command::model::format::{Encoding, Header, Kind};
+use crate::command::model::limits::Limit;
+use crate::command::types::packed;
+use std::ops::ControlFlow;
+
+/// A score and its member.
+pub(in crate::command) type ScoredMember = (f64, Vec<u8>);
+
+/// Receives an entry, and returns whether to continue.
+pub(in crate::command) type Visit<'v> = dyn FnMut(f64, &[u8]) -> ControlFlow<()> + 'v;
+
+/// Receives a member during a scan: its hash if the set is large, its score, and its name.
+pub(super) type Scan<'v> = dyn FnMut(Option<u32>, f64, &[u8]) -> ControlFlow<()> + 'v;
+
+enum Body {
+    Packed(Packed),
+    Pages(Pages, u64),
+    Ranked(Ranked, u64),
+}
+
+/// An open sorted set; see the module.
+pub(in crate::command) struct Zset<'a, 'c> {
+    ctx: &'a mut Ctx<'c>,
+    key: &'a [u8],
+    header: Header,
+    body: Body,
+}
+
+impl Drop for Zset<'_, '_> {
+    fn drop(&mut self) {
+        if let Body::Pages(pages, _) = &mut self.body {
+            pages.release(self.ctx);
+        }
+    }
+}
+
+impl<'a, 'c> Zset<'a, 'c> {
+    /// Opens the set at `key`; `None` if there is none.
+    ///
+    /// # Errors
+    /// The key has another type, or the store fails.
+    pub(in crate::command) fn open(ctx: &'a mut Ctx<'c>, key: &'a [u8]) -> Result<Option<Zset<'a, 'c>>, Failure> {
+        match ctx.collection(key, Kind::Zset)? {
+            Some((header, payload)) => Zset::read(ctx, key, header, payload).map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Opens the set at `key`, or an empty one.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub(in crate::command) fn open_or_new(ctx: &'a mut Ctx<'c>, key: &'a [u8]) -> Result<Zset<'a, 'c>, Failure> {
+        let (header, payload) = ctx.collection(key, Kind::Zset)?.unwrap_or((Header::new(Kind::Zset), Vec::new()));
+        Zset::read(ctx, key, header, payload)
+    }
+
+    fn read(ctx: &'a mut Ctx<'c>, key: &'a [u8], header: Header, payload: Vec<u8>) -> Result<Zset<'a, 'c>, Failure> {
+        let body = match header.split {
+            None => Body::Packed(Packed::new(payload)?),
+            Some((id, size)) if payload.is_empty() => Body::Ranked(Ranked::new(ctx, id), size),
+            Some((id, size)) => {
+                let next_page = format::parse_split_payload(&payload).ok_or_else(|| damaged("unknown sorted set"))?;
+                Body::Pages(Pages::new(ctx, id, next_page), size)
+            }
+        };
+        Ok(Zset { ctx, key, header, body })
+    }
+
+    /// Replaces the value at `key` with a set of these entries, which must be in order and not empty.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(super) fn store(
+        ctx: &'a mut Ctx<'c>,
+        key: &'a [u8],
+        entries: &[(f64, &[u8])],
+        event: &'static str,
+    ) -> Result<(), Failure> {
+        let mut zset = Zset { ctx, key, header: Header::new(Kind::Zset), body: Body::Packed(Packed::default()) };
+        zset.fill(entries)?;
+        zset.save(event)
+    }
+
+    pub(in crate::command) fn len(&self) -> u64 {
+        match &self.body {
+            Body::Packed(packed) => packed.len() as u64,
+            Body::Pages(_, size) | Body::Ranked(_, size) => *size,
+        }
+    }
+
+    /// Returns the score of a member.
+    ///
+    /// # Errors
+    /// The store fails. The same holds for the methods below.
+    pub(in crate::command) fn score(&self, name: &[u8]) -> Result<Option<f64>, Failure> {
+        match &self.body {
+            Body::Packed(packed) => packed.score(name),
+            // The last members of an emptied set stay in the store until it is saved.
+            Body::Pages(_, 0) | Body::Ranked(_, 0) => Ok(None),
+            Body::Pages(Pages { keys, .. }, _) | Body::Ranked(Ranked { keys, .. }, _) => {
+                members::score(self.ctx, keys, name)
+            }
+        }
+    }
+
+    /// Counts the entries before a sort key.
+    pub(super) fn count_before(&mut self, sort_key: &[u8]) -> Result<u64, Failure> {
+        match &mut self.body {
+            Body::Packed(packed) => packed.count_before(sort_key),
+            Body::Pages(pages, _) => pages.count_before(self.ctx, sort_key),
+            Body::Ranked(ranked, _) => ranked.count_before(self.ctx, sort_key),
+        }
+    }
+
+    /// Visits the entries of a span.
+    pub(super) fn walk(&mut self, span: Span<'_>, visit: &mut dyn FnMut(f64, &[u8])) -> Result<(), Failure> {
+        self.visit(span, &mut |score, name| {
+            visit(score, name);
+            ControlFlow::Continue(())
+        })
+    }
+
+    /// Visits the entries with scores from `from` to below `to`, in order, until `visit` breaks off.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn visit_scores(
+        &mut self,
+        from: f64,
+        to: f64,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Failure> {
+        let (low, high) = (format::from_score(from), format::from_score(to));
+        self.visit(Span { low: &low, high: &high, ..Span::ALL }, visit)
+    }
+
+    /// Visits `limit` entries from a rank on, until `visit` breaks off. The rank counts from the end at which the visit begins.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub(in crate::command) fn visit_ranks(
+        &mut self,
+        start: u64,
+        limit: u64,
+        backward: bool,
+        visit: &mut Visit<'_>,
+    ) -> Result<(), Failure> {
+        self.visit(Span::ranks(start, limit, backward), visit)
+    }
+
+    /// Visits the entries of a span in the order of the store. There, long members with the same beginning are out of order.
+    pub(super) fn visit_stored(&mut self, span: Span<'_>, visit: &mut Visit<'_>) -> Result<(), Failure> {
+        if span.low >= span.high {
+            return Ok(());
+        }
+        match &mut self.body {
+            Body::Packed(packed) => packed.walk(span, visit),
+            Body::Pages(pages, _) => pages.walk(self.ctx, span, visit),
+            Body::Ranked(ranked, _) => ranked.walk(self.ctx, span, visit),
+        }
+    }
+
+    /// Returns the entries of a span.
+    pub(super) fn entries(&mut self, span: Span<'_>) -> Result<Vec<ScoredMember>, Failure> {
+        let mut found = Vec::new();
+        self.walk(span, &mut |score, name| found.push((score, name.to_vec())))?;
+        Ok(found)
+    }
+
+    /// Returns up to `count` entries from one end, the outermost first.
+    pub(super) fn outermost(&mut self, count: u64, from_end: bool) -> Result<Vec<ScoredMember>, Failure> {
+        if let Body::Pages(pages, _) = &mut self.body {
+            let found = pages.outermost(self.ctx, count, from_end)?;
+            if !found.iter().any(|(_, name)| is_in_run(name)) {
+                return Ok(found);
+            }
+        }
+        self.entries(Span::ranks(0, count, from_end))
+    }
+
+    /// Sets the score of a member; `old` is its current score, if it exists.
+    pub(super) fn set(&mut self, name: &[u8], old: Option<f64>, score: f64) -> Result<(), Failure> {
+        match &mut self.body {
+            Body::Packed(packed) => {
+                if old.is_some() {
+                    packed.remove(name)?;
+                }
+                packed.insert(score, name)?;
+            }
+            Body::Pages(pages, size) => {
+                match old {
+                    Some(old) => pages.remove(self.ctx, &[(old, name.to_vec())])?,
+                    None => *size += 1,
+                }
+                pages.insert(self.ctx, score, name)?;
+            }
+            Body::Ranked(ranked, size) => {
+                ranked.set(self.ctx, name, old, score);
+                *size += u64::from(old.is_none());
+            }
+        }
+        if old.is_none() {
+            self.grow(name.len());
+        }
+        if let Body::Packed(packed) = &self.body
+            && packed.is_large()
+        {
+            let entries = self.entries(Span::ALL)?;
+            self.write(&entries.iter().map(|(score, name)| (*score, &name[..])).collect::<Vec<_>>())?;
+        }
+        Ok(())
+    }
+
+    /// Records that Redis would now store the set in its large form.
+    fn grow(&mut self, member_bytes: usize) {
+        if member_bytes as u64 > self.ctx.limit(Limit::ZsetBytes) || self.len() > self.ctx.limit(Limit::ZsetMembers) {
+            self.header.encoding = Encoding::Raw;
+        }
+    }
+
+    /// Replaces the content with these entries, which are in order, and chooses the form.
+    fn write(&mut self, entries: &[(f64, &[u8])]) -> Result<(), Failure> {
+        let bytes: usize = entries.iter().map(|(_, name)| name.len() + 10).sum();
+        if entries.len() <= packed::ITEMS_MAX && bytes <= packed::BYTES_MAX {
+            let mut packed = Packed::default();
+            entries.iter().try_for_each(|(score, name)| packed.insert(*score, name))?;
+            self.body = Body::Packed(packed);
+            return Ok(());
+        }
+        let (id, size) = (self.ctx.new_id(self.key)?, entries.len() as u64);
+        self.body = if self.ctx.is_in_place() {
+            let ranked = Ranked::new(self.ctx, id);
+            entries.iter().for_each(|(score, name)| ranked.set(self.ctx, name, None, *score));
+            Body::Ranked(ranked, size)
+        } else {
+            Body::Pages(Pages::write(self.ctx, id, entries), size)
+        };
+        Ok(())
+    }
+
+    /// Removes all entries.
+    pub(super) fn clear(&mut self) {
+        match &mut self.body {
+            Body::Packed(packed) => *packed = Packed::default(),
+            Body::Pages(_, size) | Body::Ranked(_, size) => *size = 0,
+        }
+    }
+
+    /// Visits the members of a large set whose hash is `from` or greater, in the order of their hashes. A small set is visited whole.
+    /// `visit` receives hash and score of each, and returns whether to continue. Returns the next cursor of a scan for `count` members.
+    pub(super) fn scan(&self, from: u32, count: i64, visit: &mut Scan<'_>) -> Result<u32, Failure> {
+        match &self.body {
+            Body::Packed(packed) => packed.walk(Span::ALL, &mut |score, name| visit(None, score, name)).map(|()| 0),
+            Body::Pages(Pages { keys, .. }, _) | Body::Ranked(Ranked { keys, .. }, _) => {
+                members::scan(self.ctx, keys, from, count, visit)
+            }
+        }
+    }
+
+    /// Removes members, given with their scores in order.
+    pub(super) fn remove(&mut self, entries: &[ScoredMember]) -> Result<(), Failure> {
+        let left = self.len().checked_sub(entries.len() as u64).ok_or_else(|| damaged("more entries than members"))?;
+        match &mut self.body {
+            Body::Packed(packed) => entries.iter().try_for_each(|(_, name)| packed.remove(name))?,
+            // If the set becomes empty, its elements are deleted as a range instead.
+            Body::Pages(_, size) | Body::Ranked(_, size) if left == 0 => *size = 0,
+            Body::Pages(pages, size) => {
+                *size = left;
+                pages.remove(self.ctx, entries)?;
+            }
+            Body::Ranked(ranked, size) => {
+                *size = left;
+                ranked.remove(self.ctx, entries);
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds these entries, which are in order, to an empty set.
+    pub(super) fn fill(&mut self, entries: &[(f64, &[u8])]) -> Result<(), Failure> {
+        self.write(entries)?;
+        entries.iter().for_each(|(_, name)| self.grow(name.len()));
+        Ok(())
+    }
+
+    /// Writes the record if it has changed, or removes the key if the set is empty, and records the event.
+    pub(super) fn save(self, event: &'static str) -> Result<(), Failure> {
+        self.ctx.note(self.key, Class::Zset, event);
+        if self.len() == 0 {
+            self.ctx.note(self.key, Class::Generic, "del");
+            if let Body::Pages(Pages { id, .. }, _) | Body::Ranked(Ranked { id, .. }, _) = self.body {
+                self.ctx.delete_collection(id);
+            }
+            return self.ctx.remove_record(self.key);
+        }
+        self.put()
+    }
+
+    /// Writes the record if it has changed. The set must not be empty.
+    pub(super) fn put(self) -> Result<(), Failure> {
+        match &self.body {
+            Body::Packed(packed) => self.ctx.put(self.key, self.header, &[packed.payload()]),
+            Body::Pages(pages, size) => {
+                let header = Header { split: Some((pages.id, *size)), ..self.header };
+                if header.split == self.header.split && pages.next_page == pages.stored_next_page {
+                    return Ok(());
+                }
+                self.ctx.put(self.key, header, &[&format::split_payload(pages.next_page)])
+            }
+            Body::Ranked(ranked, size) => {
+                let header = Header { split: Some((ranked.id, *size)), ..self.header };
+                if header.split == self.header.split { Ok(()) } else { self.ctx.put(self.key, header, &[]) }
+            }
+        }
+    }
+}

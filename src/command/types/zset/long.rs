@@ -1,0 +1,102 @@
+//! Sorts long members. Store keys must be short, so long members with the same beginning are ordered by digest in the store.
+//!
+//! All members with the same score and the same first 992 bytes are adjacent in the store. They form a *run*. A walk returns the members of
+//! a run in the order of all their bytes. It uses the order of the store until it reaches a run, which it then reads whole and sorts.
+
+use super::bounds::Part;
+use super::format::{LAST, from_score, sort_key};
+use super::handle::{ScoredMember, Visit, Zset};
+use super::span::Span;
+use crate::command::types::member::KEPT_BYTES;
+use crate::command::{Failure, Outcome};
+use std::ops::ControlFlow;
+
+/// Returns whether a member may be part of a run.
+pub(super) fn is_in_run(name: &[u8]) -> bool {
+    name.len() >= KEPT_BYTES
+}
+
+/// Returns the first possible sort key in a member's run.
+fn run_of(score: f64, name: &[u8]) -> Vec<u8> {
+    [&from_score(score), &name[..KEPT_BYTES]].concat()
+}
+
+impl Zset<'_, '_> {
+    /// Visits the entries of a span, until `visit` breaks off.
+    pub(super) fn visit(&mut self, mut span: Span<'_>, visit: &mut Visit<'_>) -> Outcome {
+        loop {
+            let (mut told, mut run) = (0, None);
+            self.visit_stored(span, &mut |score, name| {
+                if is_in_run(name) {
+                    run = Some(run_of(score, name));
+                    return ControlFlow::Break(());
+                }
+                told += 1;
+                visit(score, name)
+            })?;
+            let Some(run) = run else { return Ok(()) };
+            (span.skip, span.limit) = (span.skip + told, span.limit - told);
+            let told = self.visit_run(span, &run, visit)?;
+            let Some(told) = told.filter(|told| *told < span.limit) else { return Ok(()) };
+            (span.skip, span.limit) = (span.skip + told, span.limit - told);
+        }
+    }
+
+    /// Visits the part of a span that lies in the current run. Returns the number of entries, or `None` if `visit` broke off.
+    fn visit_run(&mut self, span: Span<'_>, run: &[u8], visit: &mut Visit<'_>) -> Result<Option<u64>, Failure> {
+        let (entries, start) = (self.run(run)?, self.count_before(run)?);
+        let (low, high) = (self.count_before(span.low)?, self.count_before(span.high)?);
+        let end = start + entries.len() as u64;
+        let (from, to) = if span.backward { (low, high - span.skip) } else { (low + span.skip, high) };
+        let wanted = &entries[(from.max(start) - start) as usize..(to.min(end) - start) as usize];
+        let limit = usize::try_from(span.limit).unwrap_or(usize::MAX).min(wanted.len());
+        let mut see = |(score, name): &ScoredMember| visit(*score, name).is_continue();
+        let goes_on = match span.backward {
+            true => wanted.iter().rev().take(limit).all(&mut see),
+            false => wanted.iter().take(limit).all(&mut see),
+        };
+        Ok(goes_on.then_some(limit as u64))
+    }
+
+    /// Returns the entries of a run, sorted.
+    fn run(&mut self, run: &[u8]) -> Result<Vec<ScoredMember>, Failure> {
+        let mut found: Vec<ScoredMember> = Vec::new();
+        self.visit_stored(Span { low: run, high: LAST, ..Span::ALL }, &mut |score, name| {
+            if !is_in_run(name) || run_of(score, name) != run {
+                return ControlFlow::Break(());
+            }
+            found.push((score, name.to_vec()));
+            ControlFlow::Continue(())
+        })?;
+        found.sort_unstable_by(|a, b| a.1.cmp(&b.1));
+        Ok(found)
+    }
+
+    /// Counts the entries before a member, which may be absent.
+    pub(super) fn rank(&mut self, score: f64, name: &[u8]) -> Result<u64, Failure> {
+        if !is_in_run(name) {
+            return self.count_before(&sort_key(score, name));
+        }
+        let run = run_of(score, name);
+        let before = self.run(&run)?.partition_point(|entry| entry.1[..] < *name);
+        Ok(self.count_before(&run)? + before as u64)
+    }
+
+    /// Visits some entries of a part, in the requested order.
+    pub(super) fn walk_part(
+        &mut self,
+        part: &Part,
+        (skip, limit): (u64, u64),
+        backward: bool,
+        visit: &mut dyn FnMut(f64, &[u8]),
+    ) -> Outcome {
+        match part {
+            Part::SortKeys(low, high) => self.walk(Span { low, high, skip, limit, backward }, visit),
+            Part::Ranks(start, end) => {
+                let left = end.saturating_sub(*start).saturating_sub(skip);
+                let first = if backward { self.len() - end + skip } else { start + skip };
+                if left == 0 { Ok(()) } else { self.walk(Span::ranks(first, limit.min(left), backward), visit) }
+            }
+        }
+    }
+}

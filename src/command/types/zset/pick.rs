@@ -1,0 +1,139 @@
+//! `ZRANDMEMBER`, which chooses members by random ranks with equal probability, and `ZSCAN`.
+//!
+//! A large set is scanned in the order of its members' hashes. A cursor is the hash at which the next call begins, so it never becomes
+//! invalid, and a scan returns every member that exists from the first call to the last. A small set is returned whole.
+//!
+//! Source: `t_zset.c` and `scanGenericCommand` of Redis 7, for options and error texts.
+
+use super::handle::Zset;
+use super::range::{entries_len, reply_entry};
+use super::span::Span;
+use crate::command::model::format::Kind;
+use crate::command::model::glob;
+use crate::command::model::number::parse_cursor;
+use crate::command::registry::{Keys, READONLY, SORTED_SET};
+use crate::command::types::member_table::{Chances, ScanOptions, check_reply, count_argument};
+use crate::command::{Command, Ctx, Failure, Outcome};
+use crate::resp::{Encoder, Protocol};
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+
+#[rustfmt::skip]
+pub(in crate::command) const COMMANDS: &[Command] = &[
+    Command::new("zrandmember", zrandmember, "key [count [WITHSCORES]]", Keys::FIRST, READONLY)
+        .docs(SORTED_SET, "6.2.0", "O(log(N)) per member", "Returns random members of a sorted set.")
+        .tips(&["nondeterministic_output"]),
+    Command::new("zscan", zscan, "key cursor [MATCH pattern] [COUNT count] [NOSCORES]", Keys::FIRST, READONLY)
+        .docs(SORTED_SET, "2.8.0", "O(1) per call", "Returns the next page of a sorted set's members and scores.")
+        .tips(&["nondeterministic_output"]),
+];
+
+/// Finding a member by its rank costs as much as scanning this many members.
+const PICK_STEPS: u64 = 64;
+
+fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let (count, with_scores) = match &args[2..] {
+        [] => (None, false),
+        [count] => (Some(count_argument(count)?), false),
+        [count, option, more @ ..] => {
+            let count = count_argument(count)?;
+            if !more.is_empty() || !option.eq_ignore_ascii_case(b"withscores") {
+                return Err(Failure::SYNTAX);
+            }
+            if count.unsigned_abs() > i64::MAX as u64 / 2 {
+                return Err(Failure::Text("ERR value is out of range"));
+            }
+            (Some(count), true)
+        }
+    };
+    ctx.will_collect(count.map_or(1, i64::unsigned_abs));
+    let mut chances = Chances::new(ctx);
+    let Some(mut zset) = Zset::open(ctx, args[1])?.filter(|_| count != Some(0)) else {
+        if count.is_some() {
+            out.array(0)
+        } else {
+            out.null()
+        }
+        return Ok(());
+    };
+    let len = zset.len();
+    let Some(count) = count else {
+        return zset.walk(Span::ranks(chances.below(len), 1, false), &mut |_, name| out.bulk(name));
+    };
+    let told = count.unsigned_abs();
+    if count < 0 {
+        out.array(entries_len(told as usize, with_scores, out.protocol));
+        let start = out.len();
+        for _ in 0..told {
+            let span = Span::ranks(chances.below(len), 1, false);
+            zset.walk(span, &mut |score, name| reply_entry(score, name, with_scores, out))?;
+            check_reply(out.len() - start)?;
+        }
+        return Ok(());
+    }
+    out.array(entries_len(told.min(len) as usize, with_scores, out.protocol));
+    if told >= len {
+        return zset.walk(Span::ALL, &mut |score, name| reply_entry(score, name, with_scores, out));
+    }
+    let ranks = distinct(&mut chances, told, len);
+    if told > len / PICK_STEPS {
+        let (mut rank, mut wanted) = (0, ranks.iter().copied().peekable());
+        return zset.walk(Span::ALL, &mut |score, name| {
+            if wanted.next_if_eq(&rank).is_some() {
+                reply_entry(score, name, with_scores, out);
+            }
+            rank += 1;
+        });
+    }
+    ranks.into_iter().try_for_each(|rank| {
+        zset.walk(Span::ranks(rank, 1, false), &mut |score, name| reply_entry(score, name, with_scores, out))
+    })
+}
+
+/// Draws `count` different numbers below `end`. All combinations have the same probability.
+///
+/// Source: Bentley and Floyd, "A sample of brilliance", 1987.
+fn distinct(chances: &mut Chances, count: u64, end: u64) -> BTreeSet<u64> {
+    let mut drawn = BTreeSet::new();
+    for last in end - count..end {
+        let number = chances.below(last + 1);
+        if !drawn.insert(number) {
+            drawn.insert(last);
+        }
+    }
+    drawn
+}
+
+fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+    let cursor = parse_cursor(args[2]).ok_or(Failure::Text("ERR invalid cursor"))?;
+    // Scores are strings here in both protocols.
+    let (mut next, mut count, mut found) = (0, 0, Encoder::new(Protocol::Resp2));
+    let bytes_max = ctx.collected().scan_bytes_max();
+    if let Some(zset) = Zset::open(ctx, args[1])? {
+        let options = ScanOptions::parse(&args[3..], Kind::Zset)?;
+        let (mut last, mut examined) = (None, 0);
+        let mut visit = |hash: Option<u32>, score: f64, name: &[u8]| {
+            if hash.is_some() && (examined >= options.count || found.len() >= bytes_max) && hash != last {
+                return ControlFlow::Break(());
+            }
+            examined += 1;
+            last = hash;
+            if options.pattern.is_none_or(|pattern| glob::matches(pattern, name)) {
+                count += 1 + usize::from(options.values);
+                found.bulk(name);
+                if options.values {
+                    found.double(score);
+                }
+            }
+            ControlFlow::Continue(())
+        };
+        if let Ok(cursor) = u32::try_from(cursor) {
+            next = i64::from(zset.scan(cursor, options.count, &mut visit)?);
+        }
+    }
+    out.array(2);
+    out.bulk_integer(next);
+    out.array(count);
+    out.raw(found.bytes());
+    Ok(())
+}

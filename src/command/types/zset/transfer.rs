@@ -1,0 +1,45 @@
+//! Exports and imports sorted sets; see [`dump`](crate::command::transfer::dump).
+
+use super::handle::Zset;
+use super::span::Span;
+use crate::command::transfer::dump::{Parts, Receiver};
+use crate::command::{Ctx, Failure, Outcome};
+use crate::persistence::value::{Kind, Piece, Shape};
+
+/// Exports the sorted set of a key, in order.
+pub(in crate::command) fn tell(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+    let Some(mut zset) = Zset::open(ctx, key)? else { return Ok(()) };
+    to.begin(Shape { kind: Kind::Zset, len: zset.len(), first_expiry: None });
+    let mut told = Ok(());
+    zset.walk(Span::ALL, &mut |score, member| {
+        if told.is_ok() {
+            told = to.piece(Piece::Scored(score, member));
+        }
+    })?;
+    Ok(told?)
+}
+
+/// Adds members to the sorted set of a key, which must not have them yet.
+pub(in crate::command) fn take(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
+    let mut zset = Zset::open_or_new(ctx, key)?;
+    if zset.len() > 0 {
+        for (score, member) in parts.scored() {
+            if zset.score(member)?.is_some() {
+                return Err(TWICE);
+            }
+            zset.set(member, None, score)?;
+        }
+        return zset.put();
+    }
+    // The first part is written whole, in order. Adding 0 turns -0 into 0, so that equal numbers have equal bytes.
+    let mut entries: Vec<(f64, &[u8])> = parts.scored().map(|(score, member)| (score + 0.0, member)).collect();
+    entries.sort_unstable_by(|a, b| a.1.cmp(b.1));
+    if entries.windows(2).any(|pair| pair[0].1 == pair[1].1) {
+        return Err(TWICE);
+    }
+    entries.sort_by(|a, b| a.0.total_cmp(&b.0));
+    zset.fill(&entries)?;
+    zset.put()
+}
+
+const TWICE: Failure = Failure::Text("ERR a sorted set has a member twice");
