@@ -121,8 +121,8 @@ fn layers(source: &Source, layers: &[Layer]) -> Vec<String> {
     offences
 }
 
-/// Returns the rows of the table of layers in the server's README, each as the names of its modules.
-fn server_rows(document: &str) -> Vec<Vec<&str>> {
+/// Returns the rows of a table of layers, each as the names of its modules.
+fn layer_rows(document: &str) -> Vec<Vec<&str>> {
     let cells = document.lines().filter_map(|line| line.strip_prefix("| `")?.split("` |").next());
     cells.map(|cell| cell.split("`, `").collect()).collect()
 }
@@ -133,14 +133,35 @@ fn server_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
     if path == "mod.rs" || path.ends_with("tests.rs") {
         return Vec::new();
     }
+    inner_layers(source, "server", rows, |_| "commands")
+}
+
+/// A module of the commands uses only those in the `rows` above its own. Aliases for released programs may name any.
+fn command_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
+    let path = source.path.trim_start_matches("src/command/");
+    if path == "mod.rs" || path.contains("test") || path.ends_with("former_names.rs") {
+        return Vec::new();
+    }
+    // The root passes these names on. All its others need every layer.
+    let home = |name: &str| match name {
+        "Failure" | "Outcome" | "HAS_HANDLER_BUGS" => "model",
+        "Class" | "Command" | "CommandFn" | "Context" | "Ctx" | "Databases" | "Plan" => "db",
+        _ => "transfer",
+    };
+    inner_layers(source, "command", rows, home)
+}
+
+/// Finds uses of the own row of `rows`, or of a later one, within the module `top`. `home` names the module of an item at its root.
+fn inner_layers(source: &Source, top: &str, rows: &[Vec<&str>], home: fn(&str) -> &'static str) -> Vec<String> {
+    let (path, root) = (&source.path[format!("src/{top}/").len()..], format!("crate::{top}::"));
     let row_of = |module: &str| rows.iter().position(|row| row.contains(&module));
     let module = path.split(['/', '.']).next().unwrap_or_default();
-    let Some(own) = row_of(module) else { return vec![format!("src/server/README.md: {module} has no layer")] };
+    let Some(own) = row_of(module) else { return vec![format!("src/{top}: {module} has no layer")] };
     let upwards = "super::".repeat(path.matches('/').count() + usize::from(!path.ends_with("mod.rs")));
     let product = source.text.split("\nmod tests {").next().unwrap();
     let mut offences = Vec::new();
     for (number, line) in product.lines().enumerate().filter(|(_, line)| !is_comment(line)) {
-        for rest in ["crate::server::", &upwards].into_iter().flat_map(|root| line.split(root).skip(1)) {
+        for rest in [&root, &upwards].into_iter().flat_map(|root| line.split(root.as_str()).skip(1)) {
             // A list in braces names several.
             let items = rest.strip_prefix('{').map_or(vec![rest], |list| list.split(", ").collect());
             for named in
@@ -148,7 +169,7 @@ fn server_layers(source: &Source, rows: &[Vec<&str>]) -> Vec<String> {
             {
                 let is_allowed = match row_of(named) {
                     Some(row) => named == module || row < own,
-                    None => row_of("commands") <= Some(own),
+                    None => row_of(home(named)) <= Some(own),
                 };
                 if !is_allowed {
                     offences.push(format!("{}:{}: {module} may not use {named}", source.path, number + 1));
@@ -389,7 +410,9 @@ fn rules_without_bugs(code: &str) -> Vec<String> {
 /// Finds a `format.rs` whose module the fuzz targets, with their `code`, do not import.
 fn unfuzzed(source: &Source, code: &str) -> Vec<String> {
     let module = source.path.strip_prefix("src/").and_then(|path| path.strip_suffix("/format.rs"));
-    let import = module.map(|module| format!("use aidb::{}::format", module.replace('/', "::")));
+    // The layers of the commands are no part of their public paths.
+    let public = |module: &str| module.replace("/types/", "/").replace("/model", "").replace('/', "::");
+    let import = module.map(|module| format!("use aidb::{}::format", public(module)));
     let missing = import.filter(|import| !code.contains(import));
     missing.map(|import| format!("{}: no fuzz target has `{import}`", source.path)).into_iter().collect()
 }
@@ -426,7 +449,13 @@ fn layers_are_kept() {
 #[test]
 fn the_layers_of_the_server_are_kept() {
     let document = fs::read_to_string(root().join("src/server/README.md")).unwrap();
-    hold(&["src/server"], |source| server_layers(source, &server_rows(&document)));
+    hold(&["src/server"], |source| server_layers(source, &layer_rows(&document)));
+}
+
+#[test]
+fn the_commands_keep_their_layers() {
+    let opening = fs::read_to_string(root().join("src/command/mod.rs")).unwrap().replace("//! ", "");
+    hold(&["src/command"], |source| command_layers(source, &layer_rows(&opening)));
 }
 
 #[test]
@@ -584,12 +613,15 @@ fn rules_bite() {
     assert_eq!(layers("src/lsm/x.rs", "use crate::base::Error;\nuse crate::lsm::Group;\nuse crate::env::Disk;"), 0);
     assert_eq!(layers("src/lsm/x.rs", "use aidb_sim::World;"), 1);
     assert_eq!(layers("src/lsm/mod.rs", "//! Layer 2: the engine."), 1);
-    let rows = server_rows("| `host`, `os` | low |\n| `storage` | data |\n| `commands` | high |");
+    let rows = layer_rows("| `host`, `os` | low |\n| `storage` | data |\n| `commands` | high |");
     let within = |path: &str, text: &str| server_layers(&planted(path, text), &rows).len();
     assert_eq!(within("src/server/storage/x.rs", "use crate::server::host::A;\nuse super::y::B;"), 0);
     assert_eq!(within("src/server/storage/mod.rs", "use super::{Server, commands::A, os};"), 2);
     assert_eq!(within("src/server/host.rs", "use crate::server::os::A;"), 1);
     assert_eq!(within("src/server/new.rs", ""), 1);
+    let rows = layer_rows("| `model` | a |\n| `db` | b |\n| `types` | c |\n| `transfer` | d |");
+    let upwards = planted("src/command/db/x.rs", "use crate::command::{Ctx, list, types};");
+    assert_eq!(command_layers(&upwards, &rows).len(), 2);
     let forms = "planted!(env, \"a\" => return);\nif !env.planted(\"b\") {\nlet c = planted!(env, \"c\" => 1);";
     assert_eq!(planted_forms(&planted("src/x.rs", forms)).len(), 2);
     assert_eq!(openings(&planted("src/x.rs", "fn main() {}")).len(), 1);

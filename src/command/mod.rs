@@ -30,9 +30,12 @@ pub use transfer::replay::Replayer;
 pub use transfer::{append_only, dump, replica};
 pub use types::{hyperloglog, list, member_table, stream, string, zset};
 
+use crate::base::Result;
+use crate::env::Env;
 use crate::resp::Encoder;
-use keyspace::{database, expire, keys, memory, scan, sort};
-use types::{bit, geo, hash, lcs, set};
+use registry::{Registry, Spec};
+use std::ops::Range;
+use std::sync::{Arc, LazyLock};
 
 /// Names of the first release.
 #[doc(hidden)]
@@ -48,44 +51,55 @@ pub type CommandFn = fn(&mut Ctx<'_>, &[&[u8]], &mut Encoder) -> Outcome;
 type Command = registry::Command<CommandFn>;
 
 /// Every data command, family by family.
-pub const COMMANDS: &[&[Command]] = &[
-    string::WHOLE,
-    string::PARTS,
-    string::NUMBERS,
-    string::BOUNDED,
-    string::COMPARE,
-    lcs::COMMANDS,
-    bit::COMMANDS,
-    geo::COMMANDS,
-    hyperloglog::COMMANDS,
-    list::BLOCKING,
-    list::ENDS,
-    list::INSIDE,
-    keys::COMMANDS,
-    memory::COMMANDS,
-    expire::COMMANDS,
-    scan::COMMANDS,
-    database::COMMANDS,
-    dump::COMMANDS,
-    zset::ADD,
-    zset::BLOCKING,
-    zset::READ,
-    zset::RANGE,
-    hash::COMMANDS,
-    set::COMMANDS,
-    sort::COMMANDS,
-    zset::REMOVE,
-    zset::PICK,
-    zset::COMBINE,
-    stream::ENTRIES,
-    stream::READ,
-    stream::GROUPS,
-    stream::PENDING,
-    stream::CLAIM,
-    stream::INFO,
-    stream::REFERENCES,
-    stream::IDEMPOTENT,
-];
+pub const COMMANDS: &[&[Command]] = &{
+    const fn part(at: usize) -> &'static [&'static [Command]] {
+        match at {
+            0 => keyspace::COMMANDS,
+            1 => &[dump::COMMANDS],
+            _ if at - 2 < types::ALL.len() => types::ALL[at - 2].commands,
+            _ => &[],
+        }
+    }
+    const fn count(from: usize) -> usize {
+        if part(from).is_empty() { 0 } else { part(from).len() + count(from + 1) }
+    }
+    let (mut all, mut at): ([&[Command]; count(0)], _) = ([&[]; _], 0);
+    while !part(at).is_empty() {
+        all.split_at_mut(count(0) - count(at)).1.split_at_mut(part(at).len()).0.copy_from_slice(part(at));
+        at += 1;
+    }
+    all
+};
+
+/// Finds a command among [`COMMANDS`]: see [`db::FindCommand`].
+pub fn find_command(args: &[&[u8]]) -> Option<(CommandFn, &'static Spec)> {
+    static REGISTRY: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(COMMANDS));
+    let command = REGISTRY.get(args[0])?.called(args).ok()?;
+    Some((command.run, command))
+}
+
+impl<E: Env> Databases<E> {
+    /// Opens `count` databases over `store`. Further databases in the store are kept, but are not accessible.
+    ///
+    /// # Errors
+    /// The store fails, or contains other data.
+    pub fn open(store: Arc<dyn Store>, count: usize) -> Result<Databases<E>> {
+        Databases::open_part(store, count, Arc::default(), 0..slot::SLOTS)
+    }
+
+    /// As [`open`](Self::open), for the keys of some slots only. Other databases have the rest.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub fn open_part(
+        store: Arc<dyn Store>,
+        count: usize,
+        common: Arc<db::Common>,
+        slots: Range<u16>,
+    ) -> Result<Databases<E>> {
+        Databases::open_with(|kind| &types::of(kind).upkeep, store, count, common, slots)
+    }
+}
 
 /// Bugs of this layer that the simulator can switch on and must find, each with its effect. Others are in `tests/planted.rs`
 /// and in kept cases.

@@ -8,7 +8,7 @@ use super::catalog::Inventory;
 use super::format::{BackupManifest, DAMAGED, PieceId, StoredPiece, manifest_key};
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::DatabaseSnapshot;
-use crate::command::dump::{Loaded, load_from, tell_all};
+use crate::command::dump::{Loaded, export_all, load_from};
 use crate::command::store::SliceStore;
 use crate::command::{Context, Databases};
 use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode};

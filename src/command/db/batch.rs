@@ -4,13 +4,13 @@
 //! command leaves no changes in the batch. If the commit fails, none of the changes took effect, so every reply since the first change is
 //! wrong. [`CommitFailure::rewrite`] replaces those replies with the error.
 
-use super::blocked::{BlockOptions, BlockedClient, EmptyReply};
+use super::blocked::{BlockOptions, BlockedClient};
 use super::changes::{Called, Change, Class, Message, Notice};
 use super::ctx::Ctx;
 use super::format::{self, LAYOUT_KEY, Layout};
 use super::locking::{KeyLocks, Scope};
 use super::overlay::{BatchOverlay, Delta, KeyState, Refusal, TouchedKey};
-use super::{Context, Databases, Db, Plan, State, only_reads};
+use super::{Context, Databases, Db, EmptyReply, Plan, State, only_reads};
 use crate::base::{Error, ErrorKind};
 use crate::command::CommandFn;
 use crate::command::Failure;

@@ -11,6 +11,7 @@
 //! **Invariants:** a waiter is served at most once, and never after it has left. A waiter's command may write to further keys. Every batch
 //! that may serve it holds their locks ([`Batch::begin`]).
 
+use super::EmptyReply;
 use super::batch::Batch;
 use super::changes::Class;
 use super::rights::Rights;
@@ -24,24 +25,6 @@ use crate::resp::{Encoder, Protocol};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-
-/// The options of a blocking command that found nothing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EmptyReply {
-    /// The timeout in milliseconds; 0 means none.
-    pub timeout_ms: u64,
-    /// Whether the client waits only for its first key, and changes the others.
-    pub first_key: bool,
-    /// Whether the reply for no data is a null array instead of a null value.
-    pub array: bool,
-}
-
-impl EmptyReply {
-    /// Writes the reply of a command that does not block, or whose time is over.
-    pub fn reply(&self, out: &mut Encoder) {
-        if self.array { out.null_array() } else { out.null() }
-    }
-}
 
 /// The options for blocking a client; see [`Ctx::while_waiting`].
 #[derive(Debug, Default)]

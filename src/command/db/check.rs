@@ -1,16 +1,12 @@
 //! Checks everything the databases store besides the records: counters, times, elements, layout. For tests and tools.
 
-use super::collection_cache::Companion;
 use super::format::{LAYOUT_KEY, Layout, parse_copy_key};
-use super::{Databases, Db, read_counts, records};
+use super::{Databases, Db, Report, StoredValue, read_counts, records};
 use crate::base::Result;
-use crate::command::model::format::{Header, Kind, Zone};
-use crate::command::types::{list, member_table, stream, string, zset};
+use crate::command::model::format::{Header, Zone};
 use crate::env::Env;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-/// Receives the description of an error.
-type Report<'r> = dyn FnMut(String) + 'r;
 /// The times of records: zone, milliseconds, position, key.
 type Times = BTreeSet<(u8, u64, u64, Vec<u8>)>;
 
@@ -45,7 +41,7 @@ impl<E: Env> Databases<E> {
 
     fn check_db(&self, db: &Db, report: &mut Report<'_>) -> Result<()> {
         let (mut keys, mut expiring, mut times) = (0u64, 0u64, Times::new());
-        let mut split: BTreeMap<u64, Header> = BTreeMap::new();
+        let mut split = BTreeSet::new();
         let (low, high) = records::epoch_range(Zone::Record, db.epoch);
         let mut walk = self.store.walk(&low, &high, false)?;
         while let Some(raw) = walk.key() {
@@ -60,23 +56,16 @@ impl<E: Env> Databases<E> {
             if position != records::position(key, records::key_hash(key)) {
                 report(format!("{key:?} lies at position {position}"));
             }
-            if header.kind == Kind::Zset {
-                self.check_zset(db.epoch, key, (&header, &walk.value()?[header.payload_at..]), report)?;
-            }
             for (zone, time) in [(Zone::Expiry, header.expiry), (Zone::Fields, header.fields)] {
                 times.extend(time.map(|time| (zone as u8, time, position, key.to_vec())));
             }
-            if header.kind == Kind::List {
-                self.check_list(db.epoch, (&header, &walk.value()?[header.payload_at..]), report)?;
-            }
-            if matches!(header.kind, Kind::Hash | Kind::Set) {
-                self.check_table(db.epoch, (&header, &walk.value()?[header.payload_at..]), report)?;
-            }
-            if header.kind == Kind::Stream {
-                stream::check(&*self.store, db.epoch, &header, &walk.value()?[header.payload_at..], report)?;
-            }
+            let payload = &walk.value()?[header.payload_at..];
+            self.companions.look(header.split.map_or(0, |(id, _)| id), |companion| {
+                let value = StoredValue { store: &*self.store, epoch: db.epoch, header: &header, payload, companion };
+                ((self.upkeep_of)(header.kind).check)(&value, &mut |what| report(format!("{key:?}: {what}")))
+            })?;
             if let Some((id, _)) = header.split
-                && split.insert(id, header).is_some()
+                && !split.insert(id)
             {
                 report(format!("{key:?} shares its elements with another key"));
             }
@@ -94,36 +83,6 @@ impl<E: Env> Databases<E> {
         }
         self.check_times(db, times, report)?;
         self.check_elements(db, &split, report)
-    }
-
-    fn check_zset(&self, epoch: u32, key: &[u8], record: (&Header, &[u8]), report: &mut Report<'_>) -> Result<()> {
-        self.companions.look(record.0.split.map_or(0, |(id, _)| id), |companion| {
-            let directory = match companion {
-                Some(Companion::Directory(directory)) => Some(&**directory),
-                _ => None,
-            };
-            zset::check(&*self.store, epoch, record, directory, &mut |what| report(format!("{key:?}: {what}")))
-        })
-    }
-
-    fn check_list(&self, epoch: u32, (header, payload): (&Header, &[u8]), report: &mut Report<'_>) -> Result<()> {
-        self.companions.look(header.split.map_or(0, |(id, _)| id), |companion| {
-            let ends = match companion {
-                Some(Companion::OpenEnds(ends)) => Some(&**ends),
-                _ => None,
-            };
-            list::check(&*self.store, epoch, header, payload, ends, report)
-        })
-    }
-
-    fn check_table(&self, epoch: u32, (header, payload): (&Header, &[u8]), report: &mut Report<'_>) -> Result<()> {
-        self.companions.look(header.split.map_or(0, |(id, _)| id), |companion| {
-            let sample = match companion {
-                Some(Companion::Sample(sample)) => Some(&**sample),
-                _ => None,
-            };
-            member_table::check(&*self.store, epoch, header, payload, sample, report)
-        })
     }
 
     fn check_times(&self, db: &Db, mut times: Times, report: &mut Report<'_>) -> Result<()> {
@@ -146,33 +105,18 @@ impl<E: Env> Databases<E> {
         Ok(())
     }
 
-    /// Checks that elements belong to records with the right count, and that pieces of strings lie within the string's length.
-    fn check_elements(&self, db: &Db, split: &BTreeMap<u64, Header>, report: &mut Report<'_>) -> Result<()> {
+    /// Checks that each element belongs to a record, or to the mark of a copy.
+    fn check_elements(&self, db: &Db, split: &BTreeSet<u64>, report: &mut Report<'_>) -> Result<()> {
         let (low, high) = records::epoch_range(Zone::Element, db.epoch);
-        let whole = |header: &Header| header.split.filter(|_| header.kind == Kind::String).map_or(0, |(_, len)| len);
-        let mut sizes: BTreeMap<u64, u64> = split.iter().map(|(id, header)| (*id, whole(header))).collect();
         let marks: Vec<_> = self.copy_marks()?.iter().filter_map(|(mark, _)| parse_copy_key(mark)).collect();
         let is_marked = |id: u64| marks.contains(&(db.epoch, id));
-        split.keys().filter(|id| is_marked(**id)).for_each(|id| report(format!("the complete copy {id} has a mark")));
+        split.iter().filter(|id| is_marked(**id)).for_each(|id| report(format!("the complete copy {id} has a mark")));
         let mut walk = self.store.walk(&low, &high, false)?;
         while let Some(raw) = walk.key() {
-            match records::id_of(raw).and_then(|id| Some((sizes.get_mut(&id)?, split.get(&id)?))) {
-                Some((len, header)) if header.kind == Kind::String => {
-                    if !string::format::is_piece(raw, walk.value()?, *len) {
-                        report(format!("a piece of no string of {len} bytes: {raw:?}"));
-                    }
-                }
-                Some((size, _)) if raw.get(records::ELEMENT_PREFIX_BYTES) == Some(&1) => *size += 1,
-                Some(_) => {}
-                None if records::id_of(raw).is_some_and(is_marked) => {}
-                None => report(format!("element of no key: {raw:?}")),
+            if !records::id_of(raw).is_some_and(|id| split.contains(&id) || is_marked(id)) {
+                report(format!("element of no key: {raw:?}"));
             }
             walk.next()?;
-        }
-        for (id, header) in split {
-            if header.split != Some((*id, sizes[id])) {
-                report(format!("{} elements of {header:?}", sizes[id]));
-            }
         }
         Ok(())
     }

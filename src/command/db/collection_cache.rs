@@ -10,41 +10,24 @@
 
 use crate::base::hash::Map;
 use crate::command::store::Store;
-use crate::command::types::list::OpenEnds;
-use crate::command::types::member_table::Sample;
-use crate::command::types::zset::Directory;
 use crate::env::{Env, Mutex};
+use std::any::Any;
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 
 /// Small in tests, so that companions get evicted.
 const BYTES_MAX: u64 = if cfg!(test) { 4 << 10 } else { 64 << 20 };
 
-/// The state in memory beside a collection. The type of the collection determines the variant.
-#[derive(Debug)]
-pub(in crate::command) enum Companion {
-    /// The fences of a sorted set.
-    Directory(Box<Directory>),
-    /// The outermost elements of a list.
-    OpenEnds(Box<OpenEnds>),
-    /// Members of a set, for the next random draws.
-    Sample(Box<Sample>),
-}
-
-impl Companion {
+/// The state in memory beside a collection, such as the outermost elements of a list.
+pub(in crate::command) trait Companion: Any + Debug + Send + Sync {
     /// Returns the approximate memory in bytes.
-    fn bytes(&self) -> usize {
-        match self {
-            Companion::Directory(directory) => directory.bytes(),
-            Companion::OpenEnds(ends) => ends.bytes(),
-            Companion::Sample(sample) => sample.bytes(),
-        }
-    }
+    fn bytes(&self) -> usize;
 }
 
 /// The companions of one batch, by the id of the collection.
 #[derive(Debug, Default)]
 pub(super) struct Taken {
-    companions: Map<u64, Companion>,
+    companions: Map<u64, Box<dyn Companion>>,
     /// The companions changed by the running command.
     changed: Vec<u64>,
 }
@@ -79,11 +62,11 @@ impl Taken {
         }
     }
 
-    pub(super) fn take(&mut self, id: u64) -> Option<Companion> {
+    pub(super) fn take(&mut self, id: u64) -> Option<Box<dyn Companion>> {
         self.companions.remove(&id)
     }
 
-    pub(super) fn keep(&mut self, id: u64, companion: Companion, changed: bool) {
+    pub(super) fn keep(&mut self, id: u64, companion: Box<dyn Companion>, changed: bool) {
         if changed {
             self.changed.push(id);
         }
@@ -94,7 +77,7 @@ impl Taken {
 /// The companions that no batch has taken, in the order of their last use.
 #[derive(Default)]
 struct Idle {
-    companions: Map<u64, (u64, Companion)>,
+    companions: Map<u64, (u64, Box<dyn Companion>)>,
     /// Maps the time of the last use to the id.
     order: BTreeMap<u64, u64>,
     clock: u64,
@@ -102,7 +85,7 @@ struct Idle {
 }
 
 impl Idle {
-    fn take(&mut self, id: u64) -> Option<Companion> {
+    fn take(&mut self, id: u64) -> Option<Box<dyn Companion>> {
         let (used, companion) = self.companions.remove(&id)?;
         self.order.remove(&used);
         self.bytes -= companion.bytes();
@@ -110,7 +93,7 @@ impl Idle {
     }
 
     /// Adds a companion. Returns the evicted ones, which the caller drops outside of the lock.
-    fn put(&mut self, id: u64, companion: Companion, bytes_max: usize) -> Vec<Companion> {
+    fn put(&mut self, id: u64, companion: Box<dyn Companion>, bytes_max: usize) -> Vec<Box<dyn Companion>> {
         let mut gone: Vec<_> = self.take(id).into_iter().collect();
         self.clock += 1;
         self.bytes += companion.bytes();
@@ -140,13 +123,13 @@ impl<E: Env> CollectionCache<E> {
     }
 
     /// Takes the companion of a collection. The caller holds the key's lock.
-    pub(super) fn take(&self, id: u64) -> Option<Companion> {
+    pub(super) fn take(&self, id: u64) -> Option<Box<dyn Companion>> {
         self.idle.lock().take(id)
     }
 
     /// Calls `look` with the companion of a collection, if it is cached.
-    pub(super) fn look<R>(&self, id: u64, look: impl FnOnce(Option<&Companion>) -> R) -> R {
-        look(self.idle.lock().companions.get(&id).map(|(_, companion)| companion))
+    pub(super) fn look<R>(&self, id: u64, look: impl FnOnce(Option<&dyn Companion>) -> R) -> R {
+        look(self.idle.lock().companions.get(&id).map(|(_, companion)| &**companion))
     }
 
     /// Drops all companions.
@@ -171,8 +154,17 @@ mod tests {
     use crate::command::store::MemoryStore;
     use crate::env::StdEnv;
 
-    fn of_pages(pages: u32) -> Companion {
-        Companion::Directory(Directory::of_empty_pages(pages))
+    #[derive(Debug)]
+    struct Pages(usize);
+
+    impl Companion for Pages {
+        fn bytes(&self) -> usize {
+            self.0 * 64
+        }
+    }
+
+    fn of_pages(pages: usize) -> Box<Pages> {
+        Box::new(Pages(pages))
     }
 
     #[test]

@@ -18,16 +18,15 @@ use super::last_use::LastUses;
 use super::locking::Reach;
 use super::overlay::{BatchOverlay, Key, KeyState, Memo, Refusal};
 use super::rights::Rights;
-use super::{Context, State, damaged};
+use super::{Context, State, Upkeep, damaged};
 use crate::base::Result;
 use crate::base::hash::scatter;
 use crate::command::Failure;
 use crate::command::model::eviction::Uses;
-use crate::command::model::format::{self, Encoding, Header, Kind, USER_KEY_BYTES_MAX, Zone};
+use crate::command::model::format::{self, Header, Kind, USER_KEY_BYTES_MAX, Zone};
 use crate::command::model::limits::{Limit, Limits};
 use crate::command::model::slot::SLOTS;
 use crate::command::store::{Edit, ElementTrees, Store};
-use crate::command::types::string::{self, format::WHOLE_BYTES_MAX};
 use crate::lsm::Value;
 use crate::planted;
 use std::any::Any;
@@ -43,13 +42,17 @@ pub(super) trait BatchServices: Sync {
     /// Returns a new number for a collection.
     fn new_number(&self) -> Result<u64>;
     /// Takes the companion of a collection. The caller holds the key's lock.
-    fn take_companion(&self, id: u64) -> Option<Companion>;
+    fn take_companion(&self, id: u64) -> Option<Box<dyn Companion>>;
     /// Returns the data attached by the layer above.
     fn attached(&self) -> Option<&(dyn Any + Send + Sync)>;
     /// Returns the limits for small collections.
     fn limits(&self) -> &Limits;
     /// Returns the table of last uses, if the store does not keep them.
     fn last_uses(&self) -> Option<&LastUses>;
+    /// Returns the functions of a type. A reader of a snapshot needs none of them.
+    fn upkeep(&self, _kind: Kind) -> &'static Upkeep {
+        &Upkeep::PLAIN
+    }
     /// Returns whether a large copy is written ahead of its batch.
     fn copies_in_parts(&self) -> bool {
         false
@@ -367,21 +370,6 @@ impl<'c> Ctx<'c> {
         Ok(())
     }
 
-    /// Sets a key to a string, given in parts.
-    ///
-    /// # Errors
-    /// The store fails, or the key is too long.
-    #[inline]
-    pub fn put_string(
-        &mut self,
-        key: &[u8],
-        encoding: Encoding,
-        expiry: Option<u64>,
-        parts: &[&[u8]],
-    ) -> Result<(), Failure> {
-        self.put(key, Header::string(encoding, expiry), parts)
-    }
-
     /// Sets a key to a record: header, then the payload in parts. If it replaces a value, that value's elements are deleted. A long string
     /// is split into elements, so that records stay small.
     ///
@@ -389,14 +377,7 @@ impl<'c> Ctx<'c> {
     /// The store fails, or the key is too long.
     #[inline]
     pub fn put(&mut self, key: &[u8], header: Header, payload: &[&[u8]]) -> Result<(), Failure> {
-        if key.len() > USER_KEY_BYTES_MAX {
-            return Err(Failure::Message(format!("ERR key is longer than {USER_KEY_BYTES_MAX} bytes")));
-        }
-        let is_long = payload.iter().map(|part| part.len()).sum::<usize>() > WHOLE_BYTES_MAX;
-        if is_long && header.kind == Kind::String {
-            return string::put(self, key, header, payload);
-        }
-        self.put_record(key, header, payload)
+        (self.shared.upkeep(header.kind).put)(self, key, header, payload)
     }
 
     /// Sets a key to a record of any length.
@@ -407,6 +388,9 @@ impl<'c> Ctx<'c> {
         header: Header,
         payload: &[&[u8]],
     ) -> Result<(), Failure> {
+        if key.len() > USER_KEY_BYTES_MAX {
+            return Err(Failure::Message(format!("ERR key is longer than {USER_KEY_BYTES_MAX} bytes")));
+        }
         let header = header.with_payload_offset();
         let mut record = self.work.buffer();
         record.reserve(header.payload_at + payload.iter().map(|part| part.len()).sum::<usize>());
@@ -426,6 +410,25 @@ impl<'c> Ctx<'c> {
     pub fn set_expiry(&mut self, key: &[u8], expiry: Option<u64>) -> Result<(), Failure> {
         let (header, payload) = self.record(key)?.expect("the caller has seen the key");
         self.put(key, Header { expiry, ..header }, &[&payload])
+    }
+
+    /// Sets the expiry of an existing key, and logs that. A time in the past removes the key.
+    pub(in crate::command) fn expire_at(&mut self, key: &[u8], at: i64) -> Result<(), Failure> {
+        match u64::try_from(at) {
+            Ok(at) if at > self.now_ms => {
+                self.set_expiry(key, Some(at))?;
+                self.note(key, Class::Generic, "expire");
+                if self.is_logged() {
+                    self.instead(&[b"PEXPIREAT", key, at.to_string().as_bytes()]);
+                }
+            }
+            _ => {
+                self.remove(key)?;
+                self.note(key, Class::Generic, "del");
+                self.instead(&[b"DEL", key]);
+            }
+        }
+        Ok(())
     }
 
     /// Removes a key with all its elements. Returns whether it existed.
@@ -516,6 +519,16 @@ impl<'c> Ctx<'c> {
             self.work.layout.get_or_insert_with(|| self.state.layout()).epochs.swap(a, b);
             self.work.changed = true;
             self.select(self.db);
+        }
+    }
+
+    /// Removes a key if it has expired, and otherwise up to `limit` of its expired fields. Returns the number of fields.
+    pub(super) fn remove_due_fields(&mut self, key: &[u8], limit: usize) -> Result<usize, Failure> {
+        match self.header(key)? {
+            Some(Header { kind, fields: Some(next), .. }) if next <= self.now_ms => {
+                (self.shared.upkeep(kind).remove_due_fields)(self, key, limit)
+            }
+            _ => Ok(0),
         }
     }
 
@@ -615,27 +628,19 @@ impl<'c> Ctx<'c> {
     }
 
     /// Takes the companion of collection `id`; `None` if none is cached.
-    pub(in crate::command) fn take_companion(&mut self, id: u64) -> Option<Companion> {
-        self.work.companions.take(id).or_else(|| self.shared.take_companion(id))
+    pub(in crate::command) fn take_companion<C: Companion>(&mut self, id: u64) -> Option<Box<C>> {
+        let taken: Box<dyn Any> = self.work.companions.take(id).or_else(|| self.shared.take_companion(id))?;
+        taken.downcast().ok()
     }
 
     /// Keeps a companion for the next command. If it was changed, an undo of this command drops it.
-    pub(in crate::command) fn keep_companion(&mut self, id: u64, companion: Companion, changed: bool) {
+    pub(in crate::command) fn keep_companion(&mut self, id: u64, companion: Box<dyn Companion>, changed: bool) {
         self.work.companions.keep(id, companion, changed);
     }
 
-    /// Deletes the elements of the record with `header`.
-    fn drop_elements(&mut self, header: &Header) -> Result<(), Failure> {
-        let Some((id, size)) = header.split else { return Ok(()) };
-        if header.kind == Kind::String {
-            string::forget(self, id, size);
-            return Ok(());
-        }
-        // Delete a range, since many tombstones of a long queue may lie before the elements of a short list. A stream has groups besides
-        // its entries.
-        if matches!(header.kind, Kind::List | Kind::Stream)
-            || size > self.internal_limit("cmd.elements_deleted", SINGLE_DELETES_MAX)
-        {
+    /// Removes all elements of a collection of `size` members: one by one if they are few.
+    pub(in crate::command) fn delete_members(&mut self, id: u64, size: u64) -> Result<(), Failure> {
+        if size > self.internal_limit("cmd.elements_deleted", SINGLE_DELETES_MAX) {
             self.delete_collection(id);
             return Ok(());
         }
@@ -772,7 +777,9 @@ impl<'c> Ctx<'c> {
         };
         let old = self.stage_record(key, now)?;
         match old {
-            Some(old) if old.split.is_some_and(|(id, _)| Some(id) != kept) => self.drop_elements(&old),
+            Some(Header { kind, split: Some((id, size)), .. }) if Some(id) != kept => {
+                (self.shared.upkeep(kind).delete_elements)(self, id, size)
+            }
             _ => Ok(()),
         }
     }

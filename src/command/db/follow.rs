@@ -16,26 +16,24 @@
 //!   an earlier term are dropped. The lock of the term is taken after all others, and held during the write.
 
 use super::batch::Batch;
-use super::format::{encode_library, function_key, function_keys};
+use super::functions::put_functions;
 use super::overlay::Refusal;
 use super::stream::put_records;
 use super::{Context, Databases, Executed, Plan};
 use crate::base::{Error, Result};
 use crate::command::model::number::parse_integer;
-use crate::command::registry::{Registry, Spec};
+use crate::command::model::propagation;
+use crate::command::registry::Spec;
 use crate::command::store::Store;
-use crate::command::transfer::{dump, propagation};
-use crate::command::{COMMANDS, CommandFn, Failure};
+use crate::command::{CommandFn, Failure};
 use crate::env::Env;
 use crate::lsm::WriteBatch;
-use crate::persistence::rdb;
 use crate::planted;
 use crate::replication::position::{HISTORY_KEY, ORDER_KEY, POSITION_KEY, decode_order, encode_order};
 use crate::replication::{History, ReplicationId, StreamPosition};
 use crate::resp::{Encoder, Protocol};
 use std::ops::Range;
 use std::path::Path;
-use std::sync::LazyLock;
 use std::sync::atomic::Ordering;
 
 /// A time before every expiry.
@@ -45,13 +43,6 @@ const BYTES_KEPT: usize = 4 << 20;
 
 /// Finds the function of a request. Returns `None` if there is no such data command, or the number of arguments is wrong.
 pub type FindCommand = fn(&[&[u8]]) -> Option<(CommandFn, &'static Spec)>;
-
-/// Finds a command among [`COMMANDS`]: see [`FindCommand`].
-pub fn find_command(args: &[&[u8]]) -> Option<(CommandFn, &'static Spec)> {
-    static REGISTRY: LazyLock<Registry<CommandFn>> = LazyLock::new(|| Registry::new(COMMANDS));
-    let command = REGISTRY.get(args[0])?.called(args).ok()?;
-    Some((command.run, command))
-}
 
 /// A command that has failed here, although the master has executed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,7 +93,7 @@ pub struct Follower<'d, E: Env> {
 
 impl<'d, E: Env> Follower<'d, E> {
     /// Applies commands to `databases` during `term`, from a position on at which the stream has selected `database`. `find` returns the
-    /// functions of commands, such as [`find_command`].
+    /// functions of commands, such as [`find_command`](crate::command::find_command).
     pub fn new(env: E, databases: &'d Databases<E>, term: u64, database: u32, find: FindCommand) -> Follower<'d, E> {
         Follower {
             env,
@@ -290,40 +281,6 @@ fn stream_history(store: &dyn Store) -> Result<Option<History>> {
 pub(super) fn stream_state(store: &dyn Store) -> Result<Option<(StreamPosition, History)>> {
     let position = store.get(POSITION_KEY)?.and_then(|bytes| StreamPosition::decode(&bytes));
     Ok(position.zip(stream_history(store)?))
-}
-
-/// Adds a change of the libraries of functions. Repeating it has the same effect.
-///
-/// # Errors
-/// The request is malformed, or no library can be read from it.
-pub(in crate::command) fn put_functions(writes: &mut WriteBatch, args: &[&[u8]]) -> Result<(), String> {
-    let put = |writes: &mut WriteBatch, code: &[u8]| {
-        let name = dump::library_name(code).ok_or("a library of functions without a name")?;
-        writes.put(function_key(name), encode_library(code));
-        Ok::<_, String>(())
-    };
-    let forget = |writes: &mut WriteBatch| {
-        let (low, high) = function_keys();
-        writes.delete_range(low..high);
-    };
-    let subcommand = args.get(1).map(|name| name.to_ascii_lowercase()).unwrap_or_default();
-    match (subcommand.as_slice(), args.get(2..).unwrap_or_default()) {
-        (b"load", [.., code]) => put(writes, code)?,
-        (b"delete", [name]) => writes.delete(function_key(name)),
-        (b"flush", _) => forget(writes),
-        (b"restore", [payload, policy @ ..]) => {
-            if !rdb::is_whole(payload) {
-                return Err("a damaged payload of functions".to_owned());
-            }
-            if policy.first().is_some_and(|policy| policy.eq_ignore_ascii_case(b"flush")) {
-                forget(writes);
-            }
-            let libraries = rdb::read_libraries(payload).map_err(|error| error.to_string())?;
-            libraries.iter().try_for_each(|code| put(writes, code))?;
-        }
-        (other, _) => return Err(format!("unknown command 'FUNCTION {}'", String::from_utf8_lossy(other))),
-    }
-    Ok(())
 }
 
 impl<E: Env> Batch<'_, E> {

@@ -7,6 +7,8 @@ use crate::command::Failure;
 use crate::env::Env;
 use std::time::Duration;
 
+pub use crate::command::find_command;
+
 /// Runs `work`, and reports the changes of its batches after their locks are released.
 fn reporting<R>(report: &mut dyn FnMut(&Change<'_>), work: impl FnOnce(&mut dyn FnMut(&Plan)) -> R) -> R {
     let mut all = Changes::default();

@@ -10,7 +10,9 @@ use super::ctx::BatchServices;
 use super::damaged;
 use super::format::{IDS_KEY, decode_bound, encode_bound};
 use super::last_use::LastUses;
+use super::upkeep::Upkeep;
 use crate::base::Result;
+use crate::command::model::format::Kind;
 use crate::command::model::limits::Limits;
 use crate::command::store::Store;
 use crate::env::{Env, Mutex};
@@ -46,6 +48,10 @@ impl<E: Env> Ids<E> {
 }
 
 impl<E: Env> BatchServices for Databases<E> {
+    fn upkeep(&self, kind: Kind) -> &'static Upkeep {
+        (self.upkeep_of)(kind)
+    }
+
     fn new_number(&self) -> Result<u64> {
         let mut numbers = self.ids.0.lock();
         if numbers.next == numbers.bound {
@@ -67,7 +73,7 @@ impl<E: Env> BatchServices for Databases<E> {
         self.stands_still(now_ms)
     }
 
-    fn take_companion(&self, id: u64) -> Option<Companion> {
+    fn take_companion(&self, id: u64) -> Option<Box<dyn Companion>> {
         self.companions.take(id)
     }
 

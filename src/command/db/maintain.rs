@@ -8,7 +8,6 @@ use super::{Batch, Context, Databases, Plan, records};
 use crate::base::Result;
 use crate::command::Failure;
 use crate::command::model::format::Zone;
-use crate::command::types::hash;
 use crate::env::Env;
 use crate::planted;
 
@@ -88,7 +87,7 @@ impl<E: Env> Databases<E> {
                 // Reading an expired key removes it.
                 let exists = ctx.header(key).map_err(Failure::into_error)?.is_some();
                 if exists && zone == Zone::Fields {
-                    hash::remove_due_fields(&mut ctx, key, limit).map_err(Failure::into_error)?;
+                    ctx.remove_due_fields(key, limit).map_err(Failure::into_error)?;
                 }
             }
         }
@@ -143,7 +142,7 @@ impl<E: Env> Databases<E> {
                 // The key has another expiry since the search, or the index entry has no record.
                 batch.delete_raw(raw);
             } else if look.zone == Zone::Fields {
-                fields += hash::remove_due_fields(&mut ctx, &key, look.limit).map_err(Failure::into_error)?;
+                fields += ctx.remove_due_fields(&key, look.limit).map_err(Failure::into_error)?;
             }
         }
         // A consumer blocked on the key gets an error when the key is gone.

@@ -49,6 +49,7 @@ pub(super) mod features;
 mod follow;
 pub mod format;
 mod former_names;
+mod functions;
 mod ids;
 mod in_place;
 mod inline_key;
@@ -70,16 +71,21 @@ mod reopen;
 mod rights;
 mod snapshot;
 mod stream;
+mod upkeep;
 mod watchers;
 
+pub use super::model::failure::EmptyReply;
+pub(super) use super::model::failure::damaged;
 pub use batch::{Batch, Commit, CommitFailure, Executed};
-pub use blocked::{BlockOptions, BlockedClient, EmptyReply, ReplyCallback, Request};
+pub use blocked::{BlockOptions, BlockedClient, ReplyCallback, Request};
 pub use changes::{Called, Change, Class, Message, Notice};
 pub(in crate::command) use collection_cache::Companion;
 pub use ctx::{Ctx, Object};
 pub use elements::Merged;
-pub(in crate::command) use follow::put_functions;
-pub use follow::{Diverged, FindCommand, Follower, find_command};
+pub use follow::{Diverged, FindCommand, Follower};
+#[doc(hidden)]
+pub use former_names::find_command;
+pub(in crate::command) use functions::{library_name, put_functions};
 pub use keys::VisitKey;
 pub use loading::Loading;
 pub use locking::{KeyLocks, Ticket};
@@ -89,6 +95,7 @@ pub use overlay::UndoPoint;
 pub use rights::Rights;
 pub use snapshot::{DatabaseSnapshot, VisitKeyOf};
 pub use stream::ReplicaCopy;
+pub(in crate::command) use upkeep::{Report, StoredValue, Upkeep};
 pub use watchers::{WatchFlag, WatchedKey};
 
 use self::collection_cache::CollectionCache;
@@ -96,10 +103,9 @@ use self::format::{LAYOUT_KEY, Layout};
 use self::ids::Ids;
 use self::last_use::LastUses;
 use self::overlay::{BatchOverlay, Delta, Refusal};
-use crate::base::{Error, ErrorKind, Result};
+use crate::base::{ErrorKind, Result};
 use crate::command::model::format::{self as records, Zone};
 use crate::command::model::limits::Limits;
-use crate::command::model::slot::SLOTS;
 use crate::command::registry::{BLOCKING, EXCLUSIVE, REACHES, READONLY, Spec};
 use crate::command::store::{ElementTrees, Position, Store};
 use crate::env::{Env, Mutex, RwLock};
@@ -113,16 +119,17 @@ use maxmemory::MemoryLimit;
 use next_expiry::NextExpiry;
 use std::any::Any;
 use std::ops::Range;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use upkeep::UpkeepOf;
 use watchers::KeyWatchers;
 
 /// Names of the first release.
 #[doc(hidden)]
 pub use self::{
+    EmptyReply as Empty,
     batch::Executed as Came,
-    blocked::{BlockOptions as Terms, BlockedClient as Waiter, EmptyReply as Empty, ReplyCallback as Deliver},
+    blocked::{BlockOptions as Terms, BlockedClient as Waiter, ReplyCallback as Deliver},
     locking::KeyLocks as Held,
     maxmemory::Eviction as Made,
     overlay::UndoPoint as Mark,
@@ -149,6 +156,7 @@ impl Context {
 /// Numbered databases over a store. Shared by reference between sessions.
 pub struct Databases<E: Env> {
     store: Arc<dyn Store>,
+    upkeep_of: UpkeepOf,
     locks: Arc<LockTable<E>>,
     counts: Counts<E>,
     state: RwLock<E, State>,
@@ -370,25 +378,10 @@ fn only_reads(spec: &Spec) -> bool {
     spec.flags & (READONLY | BLOCKING) == READONLY && spec.name != "pfcount"
 }
 
-/// Returns the error for a stored record or system entry that no version of this program wrote.
-pub(super) fn damaged(what: &str) -> Error {
-    Error::corruption(Path::new("database"), 0, what)
-}
-
 impl<E: Env> Databases<E> {
-    /// Opens `count` databases over `store`. Further databases in the store are kept, but are not accessible.
-    ///
-    /// # Errors
-    /// The store fails, or contains other data.
-    pub fn open(store: Arc<dyn Store>, count: usize) -> Result<Databases<E>> {
-        Databases::open_part(store, count, Arc::default(), 0..SLOTS)
-    }
-
-    /// As [`open`](Self::open), for the keys of some slots only. Other databases have the rest.
-    ///
-    /// # Errors
-    /// As [`open`](Self::open).
-    pub fn open_part(
+    /// Opens databases whose values `upkeep_of` maintains.
+    pub(super) fn open_with(
+        upkeep_of: UpkeepOf,
         store: Arc<dyn Store>,
         count: usize,
         common: Arc<Common>,
@@ -404,6 +397,7 @@ impl<E: Env> Databases<E> {
             room: MemoryLimit::default(),
             companions: CollectionCache::of(&*store),
             store,
+            upkeep_of,
             locks: Arc::new(LockTable::new(slots.len())),
             counts: Counts::new(stored.counts),
             sizes: Mutex::<E, _>::new(stored.state.dbs.clone()),

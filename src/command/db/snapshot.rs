@@ -42,7 +42,7 @@ impl BatchServices for Unwritten {
         Ok(self.0.fetch_add(1, Ordering::Relaxed))
     }
 
-    fn take_companion(&self, _: u64) -> Option<Companion> {
+    fn take_companion(&self, _: u64) -> Option<Box<dyn Companion>> {
         None
     }
 

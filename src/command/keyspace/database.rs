@@ -12,7 +12,7 @@ use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("dbsize", dbsize, "", Keys::NONE, READONLY | FAST | WHOLE)
         .docs(SERVER, "1.0.0", "O(1)", "Counts the keys in the selected database.").categories(acl::KEYSPACE)
         .tips(&["request_policy:all_shards", "response_policy:agg_sum"]),

@@ -5,15 +5,15 @@
 //! Source: `db.c` and `object.c` of Redis 7.0, for the order of checks and the error texts.
 
 use crate::command::db::{Class, Ctx, Object};
-use crate::command::model::format::{Encoding, Kind};
+use crate::command::model::format::Encoding;
 use crate::command::model::number::{integer_32, parse_integer};
 use crate::command::registry::{DENYOOM, FAST, GENERIC, Keys, LOADING, READONLY, STALE, WRITE, help};
-use crate::command::types::{hash, list, set, string, zset};
+use crate::command::types;
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("copy", copy, "source destination [DB destination-db] [REPLACE]",
         Keys::Range { first: 1, last: 2, step: 1 }, WRITE | DENYOOM)
         .docs(GENERIC, "6.2.0", "O(bytes of the value)", "Copies a value to another key.")
@@ -206,14 +206,7 @@ fn object(ctx: &mut Ctx<'_>, key: &[u8], out: &mut Encoder, tell: impl Fn(&Objec
 
 /// Returns the encoding that Redis would choose.
 fn encoding(object: &Object<'_>) -> &'static str {
-    match object.header().kind {
-        Kind::String => string::encoding(object),
-        Kind::List => list::encoding(object.header().encoding),
-        Kind::Zset => zset::encoding(object.header()),
-        Kind::Hash => hash::encoding(object.header()),
-        Kind::Set => set::encoding(object.header()),
-        kind => kind.name(),
-    }
+    (types::of(object.header().kind).encoding)(object)
 }
 
 fn object_encoding(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {

@@ -2,10 +2,9 @@
 //!
 //! The size of a record is exact. For a large collection, the size of its first elements gives an estimate for the rest.
 
-use crate::command::model::format::Kind;
 use crate::command::model::number::integer;
 use crate::command::registry::{Keys, READONLY, SERVER};
-use crate::command::types::stream;
+use crate::command::types::{self, SizeQuery};
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
 
@@ -13,7 +12,7 @@ use crate::resp::Encoder;
 const SAMPLES: u64 = 5;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::container("memory", MEMORY)
         .docs(SERVER, "4.0.0", "", "Reports memory usage."),
 ];
@@ -42,32 +41,13 @@ fn usage(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let record = (key.len() + header.payload_at + object.payload().len()) as u64;
     let elements = match header.split {
         None => 0,
-        Some((_, bytes)) if header.kind == Kind::String => bytes,
-        Some((id, len)) if header.kind == Kind::Stream && samples > 0 => {
-            ctx.reads(false);
-            elements(ctx, id, len, samples.min(len))? + stream::group_bytes(ctx, key)?
-        }
         Some((id, len)) => {
-            // A sorted set stores each member twice: by name and by score.
-            let entries = if header.kind == Kind::Zset { 2 * len } else { len };
-            elements(ctx, id, entries, if samples == 0 { u64::MAX } else { samples })?
+            let samples = if samples == 0 { u64::MAX } else { samples };
+            (types::of(header.kind).element_bytes)(ctx, SizeQuery { key, id, len, samples })?
         }
     };
     out.integer((record + elements) as i64);
     Ok(())
-}
-
-/// Estimates the bytes of a collection with `len` elements from the first `samples`.
-fn elements(ctx: &Ctx<'_>, id: u64, len: u64, samples: u64) -> Result<u64, Failure> {
-    let low = ctx.element_key(id);
-    let high = [&low[..], &[0xff]].concat();
-    let (mut walk, mut seen, mut bytes) = (ctx.elements(&low, &high, false)?, 0, 0);
-    while seen < samples {
-        let Some((raw, value)) = walk.next()? else { return Ok(bytes) };
-        bytes += (raw.len() + value.len()) as u64;
-        seen += 1;
-    }
-    Ok(bytes * len.max(seen) / seen.max(1))
 }
 
 #[cfg(test)]

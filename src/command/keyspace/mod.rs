@@ -1,8 +1,13 @@
 //! The commands on keys of any type and on whole databases, one family in a file.
 
-pub(super) mod database;
-pub(super) mod expire;
-pub(super) mod keys;
-pub(super) mod memory;
-pub(super) mod scan;
-pub(super) mod sort;
+mod database;
+mod expire;
+mod keys;
+mod memory;
+mod scan;
+mod sort;
+
+use super::Command;
+
+pub(super) const COMMANDS: &[&[Command]] =
+    &[keys::COMMANDS, memory::COMMANDS, expire::COMMANDS, scan::COMMANDS, database::COMMANDS, sort::COMMANDS];

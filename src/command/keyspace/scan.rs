@@ -19,7 +19,7 @@ use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("keys", keys, "pattern", Keys::NONE, READONLY | WHOLE)
         .docs(GENERIC, "1.0.0", "O(keys in the database)",
             "Returns every key that matches a glob pattern, in one reply.")

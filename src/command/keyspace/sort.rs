@@ -28,7 +28,7 @@ const REACHED: KeySpec = KeySpec { uses: "RO access", begin: Begin::Unknown, fin
 const STORED: KeySpec = KeySpec { uses: "OW update", begin: Begin::Unknown, find: Find::Unknown };
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("sort", |ctx, args, out| sort(ctx, args, true, out),
         "key [BY pattern] [LIMIT offset count] [GET pattern]+ [ASC|DESC] [ALPHA] [STORE destination]",
         Keys::Found(|args, found| keys(args, true, found)), WRITE | DENYOOM | REACHES)

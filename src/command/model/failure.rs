@@ -1,8 +1,9 @@
 //! The errors of commands, with the texts that clients know.
 
 use crate::base::Error;
-use crate::command::db::{EmptyReply, damaged};
+use crate::resp::Encoder;
 use std::borrow::Cow;
+use std::path::Path;
 
 /// Begins the error reply of a command whose store has failed.
 const STORE_PREFIX: &str = "ERR storage: ";
@@ -105,6 +106,29 @@ impl Failure {
             Failure::Empty(_) => Cow::Borrowed("ERR there is nothing to wait for here"),
         }
     }
+}
+
+/// The options of a blocking command that found nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EmptyReply {
+    /// The timeout in milliseconds; 0 means none.
+    pub timeout_ms: u64,
+    /// Whether the client waits only for its first key, and changes the others.
+    pub first_key: bool,
+    /// Whether the reply for no data is a null array instead of a null value.
+    pub array: bool,
+}
+
+impl EmptyReply {
+    /// Writes the reply of a command that does not block, or whose time is over.
+    pub fn reply(&self, out: &mut Encoder) {
+        if self.array { out.null_array() } else { out.null() }
+    }
+}
+
+/// Returns the error for a stored record or system entry that no version of this program wrote.
+pub(in crate::command) fn damaged(what: &str) -> Error {
+    Error::corruption(Path::new("database"), 0, what)
 }
 
 impl From<Error> for Failure {

@@ -1,10 +1,12 @@
 //! The terms of the data model: keys and records, slots, numbers, patterns, limits and errors. Nothing here reads or writes data.
 
 pub mod eviction;
+pub(super) mod expiry;
 pub(super) mod failure;
 pub mod format;
 pub mod glob;
 pub mod limits;
 pub mod long_double;
 pub mod number;
+pub(super) mod propagation;
 pub mod slot;

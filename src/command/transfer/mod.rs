@@ -9,6 +9,5 @@
 
 pub mod append_only;
 pub mod dump;
-pub(super) mod propagation;
 pub(super) mod replay;
 pub mod replica;

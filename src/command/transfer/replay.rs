@@ -5,10 +5,11 @@
 //!
 //! A command that this server does not know, or cannot parse, ends the load.
 
-use super::{dump, propagation};
+use super::dump;
 use crate::base::Result;
 use crate::command::db::{Context, Databases, Executed, Plan, put_functions};
 use crate::command::model::number::parse_integer;
+use crate::command::model::propagation;
 use crate::command::registry::{Registered, Registry};
 use crate::command::{COMMANDS, CommandFn, Failure};
 use crate::env::Env;

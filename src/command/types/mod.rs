@@ -1,15 +1,82 @@
-//! The types of values, each in a folder with its format and its commands.
+//! The types of values. A type is a folder with its format and its commands, a number in [`Kind`], and a line in [`ALL`].
+//!
+//! | module | content |
+//! |---|---|
+//! | `bit`, `hyperloglog` | further commands on strings |
+//! | `geo` | further commands on sorted sets |
+//! | `member_table` | the table behind hashes and sets |
+//! | `member`, `packed` | members in store keys; small collections in records |
+//! | `transfer` | the form in which every type exports and imports its values |
 
-pub(super) mod bit;
-pub(super) mod geo;
+mod bit;
+mod geo;
 pub(super) mod hash;
 pub mod hyperloglog;
-pub(super) mod lcs;
 pub mod list;
 mod member;
 pub mod member_table;
 mod packed;
-pub(super) mod set;
+mod set;
 pub mod stream;
 pub mod string;
+pub(super) mod transfer;
 pub mod zset;
+
+use super::db::{Object, Upkeep};
+use super::model::format::Kind;
+use super::{Command, Ctx, Failure, Outcome};
+use crate::persistence::value;
+use transfer::{Importer, Receiver};
+
+/// The registry of types, in the order of their numbers.
+#[rustfmt::skip]
+pub(super) const ALL: &[ValueType] = &[
+    string::TYPE,
+    list::TYPE,
+    set::TYPE,
+    zset::TYPE,
+    hash::TYPE,
+    stream::TYPE,
+];
+
+/// Everything that the other layers need of a type.
+pub(super) struct ValueType {
+    /// The type in files and payloads.
+    pub(super) file_kind: value::Kind,
+    pub(super) commands: &'static [&'static [Command]],
+    pub(super) upkeep: Upkeep,
+    /// Returns the encoding that Redis would choose.
+    pub(super) encoding: fn(&Object<'_>) -> &'static str,
+    /// Estimates the bytes of a value outside its record.
+    pub(super) element_bytes: fn(&mut Ctx<'_>, SizeQuery<'_>) -> Result<u64, Failure>,
+    pub(super) export: fn(&mut Ctx<'_>, key: &[u8], &mut dyn Receiver) -> Outcome,
+    pub(super) importer: fn() -> Box<dyn Importer>,
+}
+
+/// Returns the type of a record.
+pub(super) fn of(kind: Kind) -> &'static ValueType {
+    &ALL[kind as usize - 1]
+}
+
+/// Asks for the size of a value with elements.
+#[derive(Clone, Copy)]
+pub(super) struct SizeQuery<'k> {
+    pub(super) key: &'k [u8],
+    pub(super) id: u64,
+    pub(super) len: u64,
+    /// The most elements that may be read.
+    pub(super) samples: u64,
+}
+
+/// Estimates the bytes of a collection with `len` elements from the first `samples`.
+fn sampled_bytes(ctx: &mut Ctx<'_>, SizeQuery { id, len, samples, .. }: SizeQuery<'_>) -> Result<u64, Failure> {
+    let low = ctx.element_key(id);
+    let high = [&low[..], &[0xff]].concat();
+    let (mut walk, mut seen, mut bytes) = (ctx.elements(&low, &high, false)?, 0, 0);
+    while seen < samples {
+        let Some((raw, value)) = walk.next()? else { return Ok(bytes) };
+        bytes += (raw.len() + value.len()) as u64;
+        seen += 1;
+    }
+    Ok(bytes * len.max(seen) / seen.max(1))
+}

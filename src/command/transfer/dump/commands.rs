@@ -1,6 +1,6 @@
 //! Writes a snapshot of all databases as commands that create it: the base of a command log without an RDB file.
 
-use super::{Receiver, tell};
+use super::{Receiver, export};
 use crate::base::Result;
 use crate::command::Failure;
 use crate::command::db::DatabaseSnapshot;
@@ -45,7 +45,7 @@ pub fn save_commands<E: Env>(env: &E, snapshot: &DatabaseSnapshot, path: &Path) 
             if std::mem::take(&mut is_first) {
                 file.command(&[b"SELECT", db.to_string().as_bytes()])?;
             }
-            tell(ctx, key, header.kind, &mut Writer { file: &mut file, key, expiry: header.expiry })?;
+            export(ctx, key, header.kind, &mut Writer { file: &mut file, key, expiry: header.expiry })?;
             Ok(file.end_key()?)
         });
         visited.map_err(Failure::into_error)?;

@@ -1,6 +1,6 @@
 //! Passes all databases on as the content of a file, without the file.
 
-use super::{Receiver, tell};
+use super::{Receiver, export};
 use crate::base::{Error, Result};
 use crate::command::Failure;
 use crate::command::db::{DatabaseSnapshot, VisitKeyOf};
@@ -43,7 +43,7 @@ fn accepted(result: PieceResult) -> Result<()> {
 ///
 /// # Errors
 /// The store fails, or `content` refuses something.
-pub(crate) fn tell_all(
+pub(crate) fn export_all(
     snapshots: &[DatabaseSnapshot],
     content: &mut dyn Content,
     progress: &mut dyn FnMut(u64, u64),
@@ -60,7 +60,7 @@ pub(crate) fn tell_all(
         let visit: &mut VisitKeyOf<'_> = &mut |ctx, name| {
             let Some(header) = ctx.header(name)? else { return Ok(()) };
             let mut key = Key { content: &mut *content, db: db as u64, name, expiry: header.expiry, begun: None };
-            tell(ctx, name, header.kind, &mut key)?;
+            export(ctx, name, header.kind, &mut key)?;
             if let Some(begun) = key.begun {
                 accepted(begun)?;
                 accepted(content.end_key())?;

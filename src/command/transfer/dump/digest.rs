@@ -3,7 +3,7 @@
 //! The order counts for elements of lists and entries of streams, but not for members of sets, sorted sets and hashes. The last
 //! contact of a consumer does not count, since replicas do not learn of it.
 
-use super::{Receiver, tell};
+use super::{Receiver, export};
 use crate::base::Result;
 use crate::command::db::{Ctx, DatabaseSnapshot};
 use crate::command::{Context, Databases, Failure, Plan};
@@ -53,7 +53,7 @@ fn add(sum: &mut Digest, more: Digest) {
 fn value(ctx: &mut Ctx<'_>, key: &[u8]) -> std::result::Result<Digest, Failure> {
     let Some(header) = ctx.header(key)? else { return Ok(Digest::default()) };
     let mut value = Value::default();
-    tell(ctx, key, header.kind, &mut value)?;
+    export(ctx, key, header.kind, &mut value)?;
     let has_expiry = [u8::from(header.expiry.is_some())];
     let in_order = value.in_order.finalize();
     Ok(of(&[header.kind.name().as_bytes(), &has_expiry, &in_order, &value.in_any_order]))

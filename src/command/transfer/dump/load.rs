@@ -1,11 +1,11 @@
 //! Loads all databases from a file. They replace the current ones only after the whole file was read.
 
 use super::ValueBuilder;
+use super::export_all;
 use super::payload::refusal;
 use super::seen::SeenKeys;
-use super::tell_all;
 use crate::base::{Error, ErrorKind, Result};
-use crate::command::db::{Context, DatabaseSnapshot, Databases, Loading};
+use crate::command::db::{Context, DatabaseSnapshot, Databases, Loading, library_name};
 use crate::command::model::format::key_hash;
 use crate::command::model::number::parse_integer;
 use crate::command::model::slot::{part_of, slot};
@@ -127,7 +127,7 @@ pub fn load_parts<'d, E: Env>(
 ) -> Result<Loaded> {
     load_from(groups, context, |loader| match source {
         Source::File(path) => read_whole(env, loader, path, progress),
-        Source::Databases(snapshot) => tell_all(std::slice::from_ref(snapshot), loader, progress),
+        Source::Databases(snapshot) => export_all(std::slice::from_ref(snapshot), loader, progress),
     })
 }
 
@@ -325,12 +325,6 @@ impl<'d, E: Env> Loader<'d, E> {
     }
 }
 
-/// Returns the name in the first line of a library: `#!lua name=..`.
-pub(in crate::command) fn library_name(code: &[u8]) -> Option<&[u8]> {
-    let line = code.strip_prefix(b"#!")?.split(|&byte| byte == b'\n').next()?;
-    line.split(|&byte| byte == b' ').find_map(|word| word.strip_prefix(b"name=")).filter(|name| !name.is_empty())
-}
-
 impl<E: Env> Loader<'_, E> {
     /// Returns whether a planted bug is switched on.
     #[inline(always)]
@@ -420,23 +414,23 @@ impl<E: Env> Content for Loader<'_, E> {
     }
 
     fn piece(&mut self, piece: Piece<'_>) -> PieceResult {
-        if !self.key.as_mut().is_some_and(|(.., taker)| taker.gather(piece)) {
+        if !self.key.as_mut().is_some_and(|(.., builder)| builder.gather(piece)) {
             return Ok(());
         }
-        let Some((part, db, key, mut taker)) = self.key.take() else { return Ok(()) };
-        self.gathered += taker.gathered();
-        self.with_part(part, |loading| taker.put(&mut loading.ctx(db), &key).map_err(refusal))?;
-        self.key = self.parts[part].is_some().then_some((part, db, key, taker));
+        let Some((part, db, key, mut builder)) = self.key.take() else { return Ok(()) };
+        self.gathered += builder.gathered();
+        self.with_part(part, |loading| builder.put(&mut loading.ctx(db), &key).map_err(refusal))?;
+        self.key = self.parts[part].is_some().then_some((part, db, key, builder));
         self.settle()
     }
 
     fn end_key(&mut self) -> PieceResult {
         let KeyUse { idle_seconds, frequency } = std::mem::take(&mut self.used);
-        let Some((part, db, key, taker)) = self.key.take() else { return Ok(()) };
-        self.gathered += taker.gathered();
+        let Some((part, db, key, builder)) = self.key.take() else { return Ok(()) };
+        self.gathered += builder.gathered();
         let exists = self.with_part(part, |loading| {
             let ctx = &mut loading.ctx(db);
-            ctx.set_use(&key, idle_seconds, frequency).and_then(|()| taker.end(ctx, &key)).map_err(refusal)
+            ctx.set_use(&key, idle_seconds, frequency).and_then(|()| builder.end(ctx, &key)).map_err(refusal)
         })?;
         self.loaded.keys += u64::from(exists);
         self.settle()

@@ -2,12 +2,12 @@
 //!
 //! Source: `cluster.c` of Redis 7.0, for the order of checks and the error texts.
 
-use super::{Receiver, ValueBuilder, tell};
+use super::{Receiver, ValueBuilder, export};
 use crate::base::{ErrorKind, Result};
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::model::number::parse_integer;
+use crate::command::model::propagation::words;
 use crate::command::registry::{DENYOOM, GENERIC, Keys, READONLY, WRITE, acl};
-use crate::command::transfer::propagation::words;
 use crate::command::types::hash;
 use crate::command::{Command, Failure, Outcome};
 use crate::persistence::rdb::{self, format::VERSION_CHECKED};
@@ -46,7 +46,7 @@ impl Receiver for Payload {
 fn payload_of(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
     let Some(header) = ctx.header(key)? else { return Ok(None) };
     let mut payload = Payload::default();
-    tell(ctx, key, header.kind, &mut payload)?;
+    export(ctx, key, header.kind, &mut payload)?;
     // Without a body, the last fields of the hash have just expired.
     let Some(body) = payload.body else { return Ok(None) };
     if !body.end(&mut payload.out) {
@@ -174,10 +174,10 @@ const BAD_DATA: Failure = Failure::Text("ERR Bad data format");
 
 /// Creates a key from a payload. Returns whether the value has any content.
 fn take(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>) -> Result<bool, Failure> {
-    let mut taker = ValueBuilder::new(rdb::payload_kind(payload).ok_or(BAD_DATA)?, expiry);
+    let mut builder = ValueBuilder::new(rdb::payload_kind(payload).ok_or(BAD_DATA)?, expiry);
     let read = rdb::read_payload(payload, &mut |piece| {
-        if taker.gather(piece) {
-            taker.put(ctx, key).map_err(refusal)?;
+        if builder.gather(piece) {
+            builder.put(ctx, key).map_err(refusal)?;
         }
         Ok(())
     });
@@ -185,7 +185,7 @@ fn take(ctx: &mut Ctx<'_>, key: &[u8], payload: &[u8], expiry: Option<u64>) -> R
         Err(error) if matches!(error.kind(), ErrorKind::Persistence { .. }) => Err(BAD_DATA),
         read => read.map_err(Failure::from),
     }?;
-    taker.end(ctx, key).map_err(|failure| match failure {
+    builder.end(ctx, key).map_err(|failure| match failure {
         Failure::Text(_) => BAD_DATA,
         failure => failure,
     })

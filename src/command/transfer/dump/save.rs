@@ -1,6 +1,6 @@
 //! Writes a snapshot of all databases to a file, or passes it to a replica.
 
-use super::{Receiver, tell};
+use super::{Receiver, export};
 use crate::base::Result;
 use crate::command::Failure;
 use crate::command::db::{DatabaseSnapshot, damaged};
@@ -333,7 +333,7 @@ fn write_keys<E: Env>(
             begin(saver);
         }
         let mut writer = Writer { saver, key, expiry: header.expiry, used: ctx.saved_use(key)?, body: None };
-        tell(ctx, key, header.kind, &mut writer)?;
+        export(ctx, key, header.kind, &mut writer)?;
         let Some(body) = writer.body else { return Ok(()) };
         if !body.end(&mut saver.out) {
             return Err(damaged("a value has other elements than it counts").into());

@@ -24,7 +24,7 @@ use crate::command::registry::{BITMAP, DENYOOM, FAST, Keys, READONLY, WRITE};
 use crate::command::{Command, Failure};
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("bitcount", range::bitcount, "key [start end [BYTE|BIT]]", Keys::FIRST, READONLY)
         .docs(BITMAP, "2.6.0", "O(bytes of the range)", "Counts the 1 bits in a string, or in a range of it."),
     Command::new("bitfield", field::bitfield,

@@ -29,7 +29,7 @@ const POINT_KEYS: &[KeySpec] = &storing_at(6);
 const MEMBER_KEYS: &[KeySpec] = &storing_at(5);
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("geoadd", points::geoadd, "key [NX|XX] [CH] (longitude latitude member)+", Keys::FIRST, WRITE | DENYOOM)
         .docs(GEO, "3.2.0", "O(log(N)) per member", "Adds members with coordinates to a geo set, or moves them."),
     Command::new("geodist", points::geodist, "key member1 member2 [M|KM|FT|MI]", Keys::FIRST, READONLY)

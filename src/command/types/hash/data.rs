@@ -157,13 +157,7 @@ fn remove_due(ctx: &mut Ctx<'_>, key: &[u8], mut table: Table<'_>, limit: usize)
 /// # Errors
 /// The store fails.
 pub(in crate::command) fn remove_due_fields(ctx: &mut Ctx<'_>, key: &[u8], limit: usize) -> Result<usize, Failure> {
-    match ctx.header(key)?.and_then(|header| header.fields) {
-        Some(next) if next <= ctx.now_ms => {
-            let table = Table::open(ctx, key, Kind::Hash)?;
-            table.map_or(Ok(0), |table| remove_due(ctx, key, table, limit))
-        }
-        _ => Ok(0),
-    }
+    Table::open(ctx, key, Kind::Hash)?.map_or(Ok(0), |table| remove_due(ctx, key, table, limit))
 }
 
 /// Returns the encoding of a hash for `OBJECT ENCODING`.

@@ -4,9 +4,9 @@
 
 use super::data::Hash;
 use crate::command::db::{Class, Ctx};
-use crate::command::keyspace::expire::{Conditions, When, invalid};
+use crate::command::model::expiry::{Conditions, When, invalid};
 use crate::command::model::number::{integer, parse_integer};
-use crate::command::transfer::propagation::words;
+use crate::command::model::propagation::words;
 use crate::command::types::member_table::MemberChange;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;

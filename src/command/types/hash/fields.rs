@@ -109,7 +109,7 @@ pub(super) fn hlen(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
 }
 
 /// `HGETALL`, `HKEYS` and `HVALS`: replies with fields, values or both.
-pub(super) fn tell_all(
+pub(super) fn reply_all(
     ctx: &mut Ctx<'_>,
     args: &[&[u8]],
     (fields, values): (bool, bool),

@@ -18,16 +18,35 @@ mod random;
 mod transfer;
 mod with_expiry;
 
-pub(in crate::command) use data::{encoding, remove_due_fields, value_of};
-pub(in crate::command) use transfer::{log_fields, take, tell};
+pub(in crate::command) use data::value_of;
+pub(in crate::command) use transfer::log_fields;
 
+use super::ValueType;
 use super::member_table;
+use super::transfer::Parts;
 use crate::command::Command;
-use crate::command::keyspace::expire::When;
+use crate::command::db::Upkeep;
+use crate::command::model::expiry::When;
 use crate::command::registry::{DENYOOM, FAST, HASH, Keys, READONLY, WRITE};
+use crate::persistence::value::Kind;
+
+pub(super) const TYPE: ValueType = ValueType {
+    file_kind: Kind::Hash,
+    commands: &[COMMANDS],
+    upkeep: Upkeep {
+        delete_elements: |ctx, id, size| ctx.delete_members(id, size),
+        remove_due_fields: data::remove_due_fields,
+        check: member_table::check,
+        ..Upkeep::PLAIN
+    },
+    encoding: |object| data::encoding(object.header()),
+    element_bytes: super::sampled_bytes,
+    export: transfer::export,
+    importer: || Parts::importer(transfer::import),
+};
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+const COMMANDS: &[Command] = &[
     Command::new("hdel", fields::hdel, "key (field)+", Keys::FIRST, WRITE | FAST)
         .docs(HASH, "2.0.0", "O(fields)", "Deletes fields from a hash.").key_flags(&["RW delete"]),
     Command::new("hexists", fields::hexists, "key field", Keys::FIRST, READONLY | FAST)
@@ -40,7 +59,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
         .docs(HASH, "7.4.0", "O(fields)", "Returns the Unix times in seconds at which hash fields expire."),
     Command::new("hget", fields::hget, "key field", Keys::FIRST, READONLY | FAST)
         .docs(HASH, "2.0.0", "O(1)", "Returns the value of one hash field."),
-    Command::new("hgetall", |ctx, args, out| fields::tell_all(ctx, args, (true, true), out), "key", Keys::FIRST, READONLY)
+    Command::new("hgetall", |ctx, args, out| fields::reply_all(ctx, args, (true, true), out), "key", Keys::FIRST, READONLY)
         .docs(HASH, "2.0.0", "O(fields of the hash)",
             "Returns every field of a hash with its value.").tips(&["nondeterministic_output_order"]),
     Command::new("hgetdel", with_expiry::hgetdel, "key (FIELDS numfields:integer (field)+)", Keys::FIRST, WRITE | FAST)
@@ -54,7 +73,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
         .docs(HASH, "2.0.0", "O(1)", "Adds an integer to a hash field.").key_flags(&["RW access update"]),
     Command::new("hincrbyfloat", numbers::hincrbyfloat, "key field increment:double", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(HASH, "2.6.0", "O(1)", "Adds a floating-point number to a hash field.").key_flags(&["RW access update"]),
-    Command::new("hkeys", |ctx, args, out| fields::tell_all(ctx, args, (true, false), out), "key", Keys::FIRST, READONLY)
+    Command::new("hkeys", |ctx, args, out| fields::reply_all(ctx, args, (true, false), out), "key", Keys::FIRST, READONLY)
         .docs(HASH, "2.0.0", "O(fields of the hash)",
             "Returns the field names of a hash.").tips(&["nondeterministic_output_order"]),
     Command::new("hlen", fields::hlen, "key", Keys::FIRST, READONLY | FAST)
@@ -93,7 +112,7 @@ pub(in crate::command) const COMMANDS: &[Command] = &[
     Command::new("httl", |ctx, args, out| expire::tell(ctx, When::InSeconds, args, out), "key (FIELDS numfields:integer (field)+)", Keys::FIRST, READONLY | FAST)
         .docs(HASH, "7.4.0", "O(fields)",
             "Returns the remaining time to live of hash fields in seconds.").tips(&["nondeterministic_output"]),
-    Command::new("hvals", |ctx, args, out| fields::tell_all(ctx, args, (false, true), out), "key", Keys::FIRST, READONLY)
+    Command::new("hvals", |ctx, args, out| fields::reply_all(ctx, args, (false, true), out), "key", Keys::FIRST, READONLY)
         .docs(HASH, "2.0.0", "O(fields of the hash)",
             "Returns the value of every field of a hash.").tips(&["nondeterministic_output_order"]),
 ];

@@ -1,24 +1,24 @@
-//! Exports and imports hashes; see [`dump`](crate::command::transfer::dump).
+//! Exports and imports hashes.
 
 use super::data::Hash;
 use super::expire::log_expiry;
-use crate::command::transfer::dump::{Parts, Receiver};
 use crate::command::types::member_table::MemberChange;
 use crate::command::types::member_table::format::Cell;
+use crate::command::types::transfer::{Parts, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
 use std::ops::ControlFlow;
 
 /// Exports the hash of a key, or nothing if all its fields have expired.
-pub(in crate::command) fn tell(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(hash) = Hash::open(ctx, key)? else { return Ok(()) };
     to.begin(Shape { kind: Kind::Hash, len: hash.len()?, first_expiry: hash.header().fields });
-    let mut told = Ok(());
+    let mut exported = Ok(());
     hash.walk(ctx, 0, &mut |_, name, Cell { value, expiry }| {
-        told = to.piece(Piece::Field { name, value, expiry });
-        if told.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        exported = to.piece(Piece::Field { name, value, expiry });
+        if exported.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    Ok(told?)
+    Ok(exported?)
 }
 
 /// Logs the commands that create the hash of a key, instead of the running command.
@@ -39,7 +39,7 @@ pub(in crate::command) fn log_fields(ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
 }
 
 /// Adds fields to the hash of a key, which must not have them yet. Expired ones are skipped.
-pub(in crate::command) fn take(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
+pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     let mut hash = Hash::open_or_new(ctx, key)?;
     for (field, value, expiry) in parts.fields() {
         if expiry.is_some_and(|expiry| expiry <= ctx.now_ms) {

@@ -7,9 +7,9 @@
 use super::data::Hash;
 use super::expire::{NOT_POSITIVE, fields, log_expiry, save_expiry, time};
 use crate::command::db::{Class, Ctx};
-use crate::command::keyspace::expire::When;
+use crate::command::model::expiry::When;
 use crate::command::model::number::parse_integer;
-use crate::command::transfer::propagation::words;
+use crate::command::model::propagation::words;
 use crate::command::types::member_table::MemberChange;
 use crate::command::types::member_table::format::Cell;
 use crate::command::{Failure, Outcome};

@@ -26,7 +26,7 @@ use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("pfadd", pfadd, "key [element]+", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(HYPERLOGLOG, "2.8.9", "O(elements)", "Records elements in a HyperLogLog.").key_flags(&["RW insert"]),
     Command::new("pfcount", pfcount, "(key)+", Keys::ALL, READONLY)

@@ -19,7 +19,7 @@ const BUT_LAST: Keys = Keys::Range { first: 1, last: -2, step: 1 };
 const TWO: Keys = Keys::Range { first: 1, last: 2, step: 1 };
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("blmove", blmove, "source destination LEFT|RIGHT LEFT|RIGHT timeout", TWO, WRITE | DENYOOM | NOSCRIPT | BLOCKING)
         .docs(LIST, "6.2.0", "O(1)", "Moves an element between the ends of two lists, or blocks until it can.")
         .key_flags(&["RW access delete", "RW insert"]),

@@ -5,23 +5,17 @@ use super::open_ends::OpenEnds;
 use super::span::End;
 use super::weight::{WEIGHT_EMPTY, entry_bytes};
 use crate::base::Result;
+use crate::command::db::{Report, StoredValue};
 use crate::command::model::format::{Encoding, Header, element_range};
 use crate::command::store::Store;
 use crate::command::types::packed;
 use std::collections::BTreeMap;
 
-/// Reports the errors of the list whose record has this header and payload, and of its kept elements if there are any.
-///
-/// # Errors
-/// The store fails.
-pub(in crate::command) fn check(
-    store: &dyn Store,
-    epoch: u32,
-    header: &Header,
-    payload: &[u8],
-    ends: Option<&OpenEnds>,
-    report: &mut dyn FnMut(String),
-) -> Result<()> {
+/// Reports the broken invariants of a value, and of its companion.
+pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
+    let StoredValue { store, epoch, header, payload, .. } = *value;
+    let ends = value.companion::<OpenEnds>();
+    value.check_count(report)?;
     if let Some((ends, (id, _))) = ends.zip(header.split) {
         check_ends(store, epoch, id, ends, report)?;
     }

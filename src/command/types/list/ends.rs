@@ -12,7 +12,7 @@ use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("llen", llen, "key", Keys::FIRST, READONLY | FAST)
         .docs(LIST, "1.0.0", "O(1)", "Counts the elements of a list.").key_flags(&["RO"]),
     Command::new("lmove", lmove, "source destination LEFT|RIGHT LEFT|RIGHT", Keys::Range { first: 1, last: 2, step: 1 }, WRITE | DENYOOM)

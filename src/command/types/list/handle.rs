@@ -96,12 +96,12 @@ impl<'k> List<'k> {
         }
         let header = Header { expiry: self.expiry, ..Header::new(Kind::List) };
         match &self.form {
-            Form::Packed(_, payload) => ctx.put(self.key, header, &[payload]),
+            Form::Packed(_, payload) => ctx.put_record(self.key, header, &[payload]),
             Form::Split(span) => {
                 let encoding = if self.weight.is_counted() { Encoding::ByValue } else { Encoding::Raw };
                 let payload = Payload { weight: self.weight.to_store(), ..Payload::from(span) };
                 let header = Header { split: Some((span.id, span.len)), encoding, ..header };
-                ctx.put(self.key, header, &[&payload.encode()])
+                ctx.put_record(self.key, header, &[&payload.encode()])
             }
         }
     }

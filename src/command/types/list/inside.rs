@@ -14,7 +14,7 @@ use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("lindex", lindex, "key index", Keys::FIRST, READONLY)
         .docs(LIST, "1.0.0", "O(1), more after edits in the middle", "Returns the list element at an index."),
     Command::new("linsert", linsert, "key BEFORE|AFTER pivot element", Keys::FIRST, WRITE | DENYOOM)

@@ -31,22 +31,26 @@ mod tests;
 mod transfer;
 mod weight;
 
-pub(in crate::command) use blocking::COMMANDS as BLOCKING;
-pub(in crate::command) use check::check;
-pub(in crate::command) use ends::COMMANDS as ENDS;
 pub(in crate::command) use handle::List;
-pub(in crate::command) use inside::COMMANDS as INSIDE;
-pub(in crate::command) use open_ends::OpenEnds;
 pub(in crate::command) use span::End;
-pub(in crate::command) use transfer::{take, tell};
 
+use super::ValueType;
+use super::transfer::Parts;
 use crate::command::Failure;
+use crate::command::db::Upkeep;
 use crate::command::model::format::Encoding;
+use crate::persistence::value::Kind;
 
-/// Returns the encoding of a list for `OBJECT ENCODING`.
-pub(in crate::command) fn encoding(encoding: Encoding) -> &'static str {
-    if encoding == Encoding::ByValue { "listpack" } else { "quicklist" }
-}
+pub(super) const TYPE: ValueType = ValueType {
+    file_kind: Kind::List,
+    commands: &[blocking::COMMANDS, ends::COMMANDS, inside::COMMANDS],
+    // Even a short list is deleted as a range, since the tombstones of a long queue may lie before it.
+    upkeep: Upkeep { check: check::check, ..Upkeep::PLAIN },
+    encoding: |object| if object.header().encoding == Encoding::ByValue { "listpack" } else { "quicklist" },
+    element_bytes: super::sampled_bytes,
+    export: transfer::export,
+    importer: || Parts::importer(transfer::import),
+};
 
 /// Parses `LEFT` or `RIGHT`.
 fn end(word: &[u8]) -> Result<End, Failure> {

@@ -27,18 +27,21 @@ pub(super) struct OpenEnd {
     bytes: usize,
 }
 
+impl Companion for OpenEnds {
+    fn bytes(&self) -> usize {
+        size_of::<OpenEnds>() + self.0.iter().map(|end| end.bytes).sum::<usize>()
+    }
+}
+
 impl OpenEnds {
     /// Takes the kept elements of list `id`. The caller must [`keep`](Self::keep) them again.
     pub(super) fn take(ctx: &mut Ctx<'_>, id: u64) -> Option<Box<OpenEnds>> {
-        match ctx.take_companion(id)? {
-            Companion::OpenEnds(ends) => Some(ends),
-            _ => None,
-        }
+        ctx.take_companion(id)
     }
 
     /// Keeps elements for the next command. An undo of this one drops them.
     pub(super) fn keep(self: Box<Self>, ctx: &mut Ctx<'_>, id: u64) {
-        ctx.keep_companion(id, Companion::OpenEnds(self), true);
+        ctx.keep_companion(id, self, true);
     }
 
     /// Changes the kept elements of list `id`, if there are any.
@@ -54,12 +57,7 @@ impl OpenEnds {
     /// Drops the kept elements of list `id`, because others are about to change.
     pub(super) fn forget(ctx: &mut Ctx<'_>, id: u64) {
         planted!(ctx, "cmd_list_end_stale" => return);
-        drop(ctx.take_companion(id));
-    }
-
-    /// Returns the approximate memory in bytes.
-    pub(in crate::command) fn bytes(&self) -> usize {
-        size_of::<OpenEnds>() + self.0.iter().map(|end| end.bytes).sum::<usize>()
+        drop(OpenEnds::take(ctx, id));
     }
 
     pub(super) fn end(&self, end: End) -> &OpenEnd {

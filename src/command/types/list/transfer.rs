@@ -1,26 +1,26 @@
-//! Exports and imports lists; see [`dump`](crate::command::transfer::dump).
+//! Exports and imports lists.
 
 use super::handle::List;
 use super::span::End;
-use crate::command::transfer::dump::{Parts, Receiver};
+use crate::command::types::transfer::{Parts, Receiver};
 use crate::command::{Ctx, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
 use std::ops::ControlFlow;
 
 /// Exports the list of a key.
-pub(in crate::command) fn tell(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(list) = List::open(ctx, key)? else { return Ok(()) };
     to.begin(Shape { kind: Kind::List, len: list.len(), first_expiry: None });
-    let mut told = Ok(());
+    let mut exported = Ok(());
     list.walk(ctx, 0, End::Left, &mut |item| {
-        told = to.piece(Piece::Item(item));
-        if told.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        exported = to.piece(Piece::Item(item));
+        if exported.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    Ok(told?)
+    Ok(exported?)
 }
 
 /// Appends elements to the list of a key.
-pub(in crate::command) fn take(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
+pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     let mut list = List::open(ctx, key)?.unwrap_or_else(|| List::new(key));
     list.push(ctx, End::Right, &parts.items().collect::<Vec<_>>())?;
     list.store(ctx)

@@ -3,24 +3,18 @@
 use super::format::{self, Cell, SORT_KEY_AT, decode_element};
 use super::{PackedMember, Sample, Table};
 use crate::base::Result;
+use crate::command::db::{Report, StoredValue};
 use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Encoding, Header, Kind, element_range};
 use crate::command::model::number::parse_integer;
 use crate::command::store::Store;
 use crate::command::types::packed::{BYTES_MAX, ITEMS_MAX};
 use std::collections::BTreeSet;
 
-/// Checks the hash or set with this record, and its cached sample if there is one. Reports errors.
-///
-/// # Errors
-/// The store fails.
-pub(in crate::command) fn check(
-    store: &dyn Store,
-    epoch: u32,
-    header: &Header,
-    payload: &[u8],
-    sample: Option<&Sample>,
-    report: &mut dyn FnMut(String),
-) -> Result<()> {
+/// Reports the broken invariants of a value, and of its companion.
+pub(in crate::command) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
+    let StoredValue { store, epoch, header, payload, .. } = *value;
+    let sample = value.companion::<Sample>();
+    value.check_count(report)?;
     let mut seen = Seen { integers: true, ..Seen::default() };
     match header.split {
         Some((id, _)) => seen.elements(store, element_range(epoch, id), header.kind, payload, report)?,

@@ -34,7 +34,7 @@ use self::format::{Cell, SORT_KEY_AT, decode_element, encode_element};
 use super::packed::{self, BYTES_MAX, ITEMS_MAX};
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
-use crate::command::transfer::propagation::words;
+use crate::command::model::propagation::words;
 use crate::command::{Failure, Outcome};
 use std::ops::Range;
 
@@ -212,7 +212,7 @@ impl<'k> Table<'k> {
             return if self.payload.is_empty() {
                 self.remove(ctx)
             } else {
-                ctx.put(self.key, self.header, &[&self.payload])
+                ctx.put_record(self.key, self.header, &[&self.payload])
             };
         };
         if size == 0 {
@@ -225,7 +225,7 @@ impl<'k> Table<'k> {
         }
         let removed = format::encode_removed(self.removed);
         let payload = if self.header.split.is_some() { &removed[..] } else { &self.payload };
-        ctx.put(self.key, self.header, &[payload])
+        ctx.put_record(self.key, self.header, &[payload])
     }
 
     /// Removes the key with all its members.
@@ -422,7 +422,7 @@ impl<'k> Table<'k> {
         self.removed = 0;
         if payload.len() > ANEW_BYTES_MAX {
             // The counter begins again under the same id, so a sample could be taken for valid later.
-            let sample = self.header.split.and_then(|(id, _)| ctx.take_companion(id));
+            let sample = self.header.split.and_then(|(id, _)| ctx.take_companion::<Sample>(id));
             drop(sample);
             return Ok(());
         }

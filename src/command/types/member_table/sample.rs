@@ -35,12 +35,13 @@ pub(in crate::command) struct Sample {
     width: u64,
 }
 
-impl Sample {
-    /// Returns the approximate memory in bytes.
-    pub(in crate::command) fn bytes(&self) -> usize {
+impl Companion for Sample {
+    fn bytes(&self) -> usize {
         self.members.bytes() + self.left.capacity() * size_of::<u32>() + size_of::<Sample>()
     }
+}
 
+impl Sample {
     /// Lists the members that no draw has taken, if the sample is valid for a table with this number of removed members.
     pub(super) fn members(&self, removed: u32) -> impl Iterator<Item = &[u8]> {
         let left = if self.removed == removed { &self.left[..] } else { &[] };
@@ -142,8 +143,8 @@ impl Table<'_> {
             // The counter stops at its maximum, and says nothing there.
             sample.removed == self.removed && self.removed < u32::MAX
         };
-        let mut sample = match ctx.take_companion(id) {
-            Some(Companion::Sample(sample)) if is_valid(&sample, ctx) => sample,
+        let mut sample = match ctx.take_companion::<Sample>(id) {
+            Some(sample) if is_valid(&sample, ctx) => sample,
             _ => Box::default(),
         };
         if sample.is_used_up() {
@@ -155,7 +156,7 @@ impl Table<'_> {
     fn keep(&self, ctx: &mut Ctx<'_>, id: u64, mut sample: Box<Sample>) {
         if sample.bytes() <= BYTES_MAX && self.header.split.is_some_and(|(_, size)| size > 0) {
             sample.removed = self.removed;
-            ctx.keep_companion(id, Companion::Sample(sample), true);
+            ctx.keep_companion(id, sample, true);
         }
     }
 

@@ -14,18 +14,33 @@ mod members;
 mod random;
 mod transfer;
 
-pub(in crate::command) use data::encoding;
-pub(in crate::command) use transfer::{take, tell};
-
+use super::ValueType;
 use super::member_table;
+use super::transfer::Parts;
 use crate::command::Command;
+use crate::command::db::Upkeep;
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, SET, WRITE};
+use crate::persistence::value::Kind;
 use combine::SetOperation;
+
+pub(super) const TYPE: ValueType = ValueType {
+    file_kind: Kind::Set,
+    commands: &[COMMANDS],
+    upkeep: Upkeep {
+        delete_elements: |ctx, id, size| ctx.delete_members(id, size),
+        check: member_table::check,
+        ..Upkeep::PLAIN
+    },
+    encoding: |object| data::encoding(object.header()),
+    element_bytes: super::sampled_bytes,
+    export: transfer::export,
+    importer: || Parts::importer(transfer::import),
+};
 
 const TWO: Keys = Keys::Range { first: 1, last: 2, step: 1 };
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+const COMMANDS: &[Command] = &[
     Command::new("sadd", members::sadd, "key (member)+", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(SET, "1.0.0", "O(members)", "Adds members to a set.").key_flags(&["RW insert"]),
     Command::new("scard", members::scard, "key", Keys::FIRST, READONLY | FAST)

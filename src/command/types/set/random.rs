@@ -6,7 +6,7 @@ use super::data::Set;
 use super::members::smembers;
 use crate::command::db::{Class, Ctx};
 use crate::command::model::number::integer;
-use crate::command::transfer::propagation::words;
+use crate::command::model::propagation::words;
 use crate::command::types::member_table::{Chances, Found, check_reply, count_argument};
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;

@@ -1,25 +1,25 @@
-//! Exports and imports sets; see [`dump`](crate::command::transfer::dump).
+//! Exports and imports sets.
 
 use super::data::Set;
-use crate::command::transfer::dump::{Parts, Receiver};
+use crate::command::types::transfer::{Parts, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
 use std::ops::ControlFlow;
 
 /// Exports the set of a key.
-pub(in crate::command) fn tell(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(set) = Set::open(ctx, key)? else { return Ok(()) };
     to.begin(Shape { kind: Kind::Set, len: set.len()?, first_expiry: None });
-    let mut told = Ok(());
+    let mut exported = Ok(());
     set.walk(ctx, 0, &mut |_, member, _| {
-        told = to.piece(Piece::Item(member));
-        if told.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        exported = to.piece(Piece::Item(member));
+        if exported.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    Ok(told?)
+    Ok(exported?)
 }
 
 /// Adds members to the set of a key, which must not have them yet.
-pub(in crate::command) fn take(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
+pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     let mut set = Set::open(ctx, key)?.unwrap_or_else(|| Set::new(key));
     for member in parts.items() {
         if !set.add(ctx, member)? {

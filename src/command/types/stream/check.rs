@@ -5,24 +5,14 @@ use super::format::{
 };
 use super::id::Id;
 use crate::base::Result;
-use crate::command::model::format::{Header, element_range};
-use crate::command::store::Store;
+use crate::command::db::{Report, StoredValue};
+use crate::command::model::format::element_range;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Receives the description of an error.
-type Report<'r> = dyn FnMut(String) + 'r;
-
-/// Reports the errors of the stream whose record has this header and payload.
-///
-/// # Errors
-/// The store fails.
-pub(in crate::command) fn check(
-    store: &dyn Store,
-    epoch: u32,
-    header: &Header,
-    payload: &[u8],
-    report: &mut Report<'_>,
-) -> Result<()> {
+/// Reports the broken invariants of a value.
+pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
+    let StoredValue { store, epoch, header, payload, .. } = *value;
+    value.check_count(report)?;
     let (Some((id, _)), Some(head)) = (header.split, Payload::decode(payload)) else {
         report(format!("a stream that is {header:?} keeps {payload:?}"));
         return Ok(());

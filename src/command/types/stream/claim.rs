@@ -15,7 +15,7 @@ use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("xautoclaim", xautoclaim, "key group consumer min-idle-time start:string [COUNT count] [JUSTID]", Keys::FIRST, WRITE | FAST)
         .docs(STREAM, "6.2.0", "O(count)", "Finds idle pending entries and assigns them to a consumer.")
         .key_flags(&["RW delete"]).tips(&["nondeterministic_output"]),

@@ -8,14 +8,14 @@ use super::trim::Trim;
 use crate::base::limits::VALUE_BYTES_MAX;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::model::number::integer;
+use crate::command::model::propagation::words;
 use crate::command::registry::{DENYOOM, FAST, Keys, READONLY, STREAM, WRITE};
-use crate::command::transfer::propagation::words;
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("xadd", xadd, "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id (field value)+", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(STREAM, "5.0.0", "O(1), plus O(entries removed) to trim", "Appends an entry to a stream.")
         .tips(&["nondeterministic_output"]),

@@ -10,7 +10,7 @@ use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::container("xgroup", XGROUP)
         .docs(STREAM, "5.0.0", "", "Manages the consumer groups of a stream."),
 ];

@@ -75,7 +75,7 @@ impl<'k> Stream<'k> {
     /// The store fails, or the key is too long.
     pub(super) fn store(&self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
         let header = Header { expiry: self.expiry, split: Some((self.id, self.len)), ..Header::new(Kind::Stream) };
-        ctx.put(self.key, header, &[&self.head.encode()])
+        ctx.put_record(self.key, header, &[&self.head.encode()])
     }
 
     // --- reading ------------------------------------------------------------------------------------------------------

@@ -10,7 +10,7 @@ use crate::resp::Encoder;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("xcfgset", ignored, "key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]", Keys::FIRST, WRITE | FAST | SYSCMD)
         .docs(STREAM, "8.6.0", "O(1)", "Has no effect; only a master may send it."),
     Command::new("xidmprecord", ignored, "key producer request id", Keys::FIRST, WRITE | DENYOOM | FAST | SYSCMD)

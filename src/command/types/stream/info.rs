@@ -15,7 +15,7 @@ use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::container("xinfo", XINFO)
         .docs(STREAM, "5.0.0", "", "Inspects streams and their consumer groups."),
 ];
@@ -117,7 +117,7 @@ fn stream(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     number(out, "entries-added", stream.head.added);
     id(out, "recorded-first-entry-id", stream.head.first);
     if let Some(count) = full {
-        return tell_all(ctx, &stream, Some(count).filter(|count| *count > 0), out);
+        return export_all(ctx, &stream, Some(count).filter(|count| *count > 0), out);
     }
     number(out, "groups", stream.head.groups);
     for (name, backward) in [("first-entry", false), ("last-entry", true)] {
@@ -136,7 +136,7 @@ fn stream(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 /// Replies with up to `count` entries, and with as many pending ones for each group and consumer.
-fn tell_all(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut Encoder) -> Outcome {
+fn export_all(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut Encoder) -> Outcome {
     out.bulk(b"entries");
     reply_range(ctx, stream, (Id::MIN, Id::MAX), false, count, out)?;
     out.bulk(b"groups");

@@ -39,14 +39,35 @@ mod tests;
 mod transfer;
 mod trim;
 
-pub(in crate::command) use check::check;
-pub(in crate::command) use claim::COMMANDS as CLAIM;
-pub(in crate::command) use entries::COMMANDS as ENTRIES;
-pub(in crate::command) use group::group_bytes;
-pub(in crate::command) use groups::COMMANDS as GROUPS;
-pub(in crate::command) use idempotent::COMMANDS as IDEMPOTENT;
-pub(in crate::command) use info::COMMANDS as INFO;
-pub(in crate::command) use pending::COMMANDS as PENDING;
-pub(in crate::command) use read::COMMANDS as READ;
-pub(in crate::command) use references::COMMANDS as REFERENCES;
-pub(in crate::command) use transfer::{Parts, tell};
+use super::{SizeQuery, ValueType};
+use crate::command::db::Upkeep;
+use crate::command::{Ctx, Failure};
+use crate::persistence::value::Kind;
+
+pub(super) const TYPE: ValueType = ValueType {
+    file_kind: Kind::Stream,
+    commands: &[
+        entries::COMMANDS,
+        read::COMMANDS,
+        groups::COMMANDS,
+        pending::COMMANDS,
+        claim::COMMANDS,
+        info::COMMANDS,
+        references::COMMANDS,
+        idempotent::COMMANDS,
+    ],
+    upkeep: Upkeep { check: check::check, ..Upkeep::PLAIN },
+    encoding: |_| "stream",
+    element_bytes,
+    export: transfer::export,
+    importer: || Box::<transfer::Parts>::default(),
+};
+
+fn element_bytes(ctx: &mut Ctx<'_>, query: SizeQuery<'_>) -> Result<u64, Failure> {
+    if query.samples == u64::MAX {
+        return super::sampled_bytes(ctx, query);
+    }
+    ctx.reads(false);
+    let entries = super::sampled_bytes(ctx, SizeQuery { samples: query.samples.min(query.len), ..query })?;
+    Ok(entries + group::group_bytes(ctx, query.key)?)
+}

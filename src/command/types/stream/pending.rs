@@ -12,7 +12,7 @@ use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("xack", xack, "key group (id)+", Keys::FIRST, WRITE | FAST)
         .docs(STREAM, "5.0.0", "O(IDs)", "Acknowledges pending entries of a consumer group."),
     Command::new("xnack", xnack, "key group SILENT|FAIL|FATAL (IDS numids:integer (id)+) [RETRYCOUNT count] [FORCE]", Keys::FIRST, WRITE | FAST)

@@ -7,13 +7,13 @@ use super::handle::Stream;
 use super::id::Id;
 use crate::command::db::{Class, Ctx};
 use crate::command::model::number::parse_integer;
+use crate::command::model::propagation::words;
 use crate::command::registry::{FAST, Keys, STREAM, WRITE};
-use crate::command::transfer::propagation::words;
 use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("xackdel", |ctx, args, out| remove(ctx, args[1], Some(args[2]), &args[3..], out),
         "key group [KEEPREF|DELREF|ACKED] (IDS numids:integer (id)+)", Keys::FIRST, WRITE | FAST)
         .docs(STREAM, "8.2.0", "O(IDs * groups)",

@@ -1,9 +1,9 @@
 //! Tests streams and groups against a model, exports and imports whole streams, and counts the store accesses of commands.
 
-use super::{Parts, tell};
+use super::transfer::{Parts, export};
 use crate::base::test_scale::scaled;
 use crate::command::testing::{Cost, Counted};
-use crate::command::transfer::dump::Receiver;
+use crate::command::types::transfer::{Importer, Receiver};
 use crate::command::{CommandFn, Ctx, Outcome};
 use crate::persistence::value::{Piece, Shape, StreamId};
 use crate::resp::Encoder;
@@ -173,7 +173,7 @@ impl Receiver for Told {
 
     fn piece(&mut self, piece: Piece<'_>) -> crate::base::Result<()> {
         self.0.push(format!("{piece:?}"));
-        self.1.push(piece);
+        self.1.gather(piece);
         Ok(())
     }
 }
@@ -181,9 +181,9 @@ impl Receiver for Told {
 /// Exports a stream, imports its pieces into another one, and compares both.
 fn rebuild(ctx: &mut Ctx<'_>, args: &[&[u8]], _: &mut Encoder) -> Outcome {
     let (mut told, mut again) = (Told::default(), Told::default());
-    tell(ctx, args[1], &mut told)?;
+    export(ctx, args[1], &mut told)?;
     told.1.put(ctx, args[2])?;
-    tell(ctx, args[2], &mut again)?;
+    export(ctx, args[2], &mut again)?;
     assert_eq!(again.0, told.0);
     Ok(())
 }
@@ -292,7 +292,7 @@ fn pieces_that_do_not_go_together_are_refused() {
     ];
     let run: CommandFn = |ctx, args, _| {
         let mut parts = Parts::default();
-        CASES[args[1].len()].0.iter().for_each(|piece| parts.push(*piece));
+        CASES[args[1].len()].0.iter().for_each(|piece| _ = parts.gather(*piece));
         parts.put(ctx, b"k")
     };
     let mut client = Counted::new();

@@ -1,11 +1,11 @@
-//! Exports and imports streams; see [`dump`](crate::command::transfer::dump).
+//! Exports and imports streams.
 
 use super::format::{self, Pending, decode_entry, encode_entry};
 use super::group::{Group, walk_groups};
 use super::handle::Stream;
 use super::id::Id;
 use crate::command::db::damaged;
-use crate::command::transfer::dump::Receiver;
+use crate::command::types::transfer::{GATHERED_BYTES_MAX, Importer, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape, StreamId, StreamState};
 use std::ops::ControlFlow;
@@ -24,16 +24,16 @@ impl From<Id> for StreamId {
 
 /// Runs a scan whose steps may fail. The first failure ends it.
 fn each_step(walk: impl FnOnce(&mut dyn FnMut(Outcome) -> ControlFlow<()>) -> Outcome) -> Outcome {
-    let mut told = Ok(());
+    let mut exported = Ok(());
     walk(&mut |step| {
-        told = step;
-        if told.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        exported = step;
+        if exported.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    told
+    exported
 }
 
 /// Exports the stream of a key with its groups.
-pub(in crate::command) fn tell(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(stream) = Stream::open(ctx, key)? else { return Ok(()) };
     to.begin(Shape { kind: Kind::Stream, len: stream.len, first_expiry: None });
     each_step(|step| {
@@ -47,10 +47,10 @@ pub(in crate::command) fn tell(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Recei
     })?;
     let format::Payload { last, deleted, added, .. } = stream.head;
     to.piece(Piece::Stream(StreamState { last: last.into(), max_deleted: deleted.into(), added }))?;
-    walk_groups(ctx, &stream, &mut |group| tell_group(ctx, group, to))
+    walk_groups(ctx, &stream, &mut |group| export_group(ctx, group, to))
 }
 
-fn tell_group(ctx: &Ctx<'_>, group: &Group<'_>, to: &mut dyn Receiver) -> Outcome {
+fn export_group(ctx: &Ctx<'_>, group: &Group<'_>, to: &mut dyn Receiver) -> Outcome {
     to.piece(Piece::Group { name: group.name, last: group.head.last.into(), read: group.head.read })?;
     let mut owned = 0;
     group.walk_consumers(ctx, &mut |_, consumer| {
@@ -92,7 +92,7 @@ enum Part {
 
 /// Collected pieces of a stream, which is imported in several steps.
 #[derive(Debug, Default)]
-pub(in crate::command) struct Parts {
+pub(super) struct Parts {
     parts: Vec<Part>,
     bytes: usize,
     /// The group and the consumer of the next pieces.
@@ -100,9 +100,8 @@ pub(in crate::command) struct Parts {
     consumer: Option<Vec<u8>>,
 }
 
-impl Parts {
-    /// Adds a piece of a stream.
-    pub(in crate::command) fn push(&mut self, piece: Piece<'_>) {
+impl Importer for Parts {
+    fn gather(&mut self, piece: Piece<'_>) -> bool {
         let part = match piece {
             Piece::Entry(id, fields) => Part::Entry(id.into(), encode_entry(fields)),
             Piece::Stream(state) => Part::State(state),
@@ -115,15 +114,14 @@ impl Parts {
         };
         self.bytes += size_of::<Part>() + if let Part::Entry(_, value) = &part { value.len() } else { 0 };
         self.parts.push(part);
+        self.bytes >= GATHERED_BYTES_MAX
     }
 
-    /// Returns the size of the collected pieces.
-    pub(in crate::command) fn bytes(&self) -> usize {
+    fn gathered(&self) -> usize {
         self.bytes
     }
 
-    /// Appends the collected pieces to the stream of a key.
-    pub(in crate::command) fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+    fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
         self.bytes = 0;
         let (parts, before) = (std::mem::take(&mut self.parts), std::mem::take(&mut self.group));
         let mut stream = match Stream::open(ctx, key)? {
@@ -163,7 +161,9 @@ impl Parts {
         }
         stream.store(ctx)
     }
+}
 
+impl Parts {
     /// Adds a consumer, or a pending entry of the last one, to a group.
     fn put_pending(&mut self, ctx: &mut Ctx<'_>, group: &mut Group<'_>, part: &Part) -> Outcome {
         match part {

@@ -7,7 +7,7 @@
 use super::pieces::Text;
 use super::whole::{NewExpiry, log_set};
 use crate::command::db::{Class, Ctx};
-use crate::command::keyspace::expire::{self, When};
+use crate::command::model::expiry::{self, When};
 use crate::command::model::format::Encoding;
 use crate::command::model::long_double::LongDouble;
 use crate::command::model::number::{integer, parse_integer};
@@ -16,7 +16,7 @@ use crate::command::{Command, Failure, Outcome};
 use crate::resp::{Encoder, Protocol};
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("increx", increx, "key [BYFLOAT increment:double | BYINT increment] [SATURATE] [LBOUND bound] [UBOUND bound] [EX seconds | \
         PX milliseconds | EXAT unix-time-seconds | PXAT unix-time-milliseconds | PERSIST] [ENX]", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(STRING, "8.8.0", "O(1)",
@@ -190,7 +190,7 @@ fn add<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>, out: &mu
         return Err(Failure::Text("ERR LBOUND can't be greater than UBOUND"));
     }
     let at =
-        options.expiry.map(|(when, text)| expire::parse_option(when, text, ctx.now_ms, ctx.command)).transpose()?;
+        options.expiry.map(|(when, text)| expiry::parse_option(when, text, ctx.now_ms, ctx.command)).transpose()?;
     let (value, expiry) = match ctx.get(key)? {
         Some(object) => (N::stored(Text::of(&object)?.digits())?, object.header().expiry),
         None => (zero, None),
@@ -222,7 +222,7 @@ fn store<N: Number>(ctx: &mut Ctx<'_>, key: &[u8], number: N, old: Option<u64>, 
     let (expiry, event) = match new {
         NewExpiry::At(at) if at <= ctx.now_ms => {
             ctx.instead_nothing();
-            return if ctx.header(key)?.is_some() { expire::expire_at(ctx, key, 0) } else { Ok(()) };
+            return if ctx.header(key)?.is_some() { ctx.expire_at(key, 0) } else { Ok(()) };
         }
         NewExpiry::At(at) => (Some(at), Some("expire")),
         NewExpiry::None => (None, old.map(|_| "persist")),

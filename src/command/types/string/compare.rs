@@ -14,7 +14,7 @@ use std::ops::ControlFlow;
 use xxhash_rust::xxh3::Xxh3Default;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("delex", delex, "key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]", Keys::FIRST, WRITE | FAST)
         .docs(STRING, "8.4.0", "O(bytes of the string)", "Deletes a key if its value or digest meets a condition.")
         .key_flags(&["RW delete variable_flags"]).key_flags_by(|args| if args.len() > 2 { "RW delete" } else { "RM delete" }),

@@ -21,6 +21,7 @@ mod body;
 mod bounded;
 mod compare;
 pub mod format;
+mod lcs;
 mod number;
 mod part;
 mod pieces;
@@ -30,23 +31,39 @@ mod transfer;
 mod whole;
 
 pub(in crate::command) use body::Body;
-pub(in crate::command) use bounded::COMMANDS as BOUNDED;
-pub(in crate::command) use compare::COMMANDS as COMPARE;
-pub(in crate::command) use number::COMMANDS as NUMBERS;
-pub(in crate::command) use part::COMMANDS as PARTS;
-pub(in crate::command) use pieces::{Text, forget, put};
-pub(in crate::command) use transfer::tell;
-pub(in crate::command) use whole::{COMMANDS as WHOLE, counted_pairs};
+pub(in crate::command) use pieces::{Text, UPKEEP};
+pub(in crate::command) use whole::counted_pairs;
 
+use super::ValueType;
 use crate::command::db::Object;
 use crate::command::model::format::Encoding;
 use crate::command::model::number::parse_integer;
+use crate::persistence::value::Kind;
+
+pub(super) const TYPE: ValueType = ValueType {
+    file_kind: Kind::String,
+    commands: &[
+        whole::COMMANDS,
+        part::COMMANDS,
+        number::COMMANDS,
+        bounded::COMMANDS,
+        compare::COMMANDS,
+        lcs::COMMANDS,
+        super::bit::COMMANDS,
+        super::hyperloglog::COMMANDS,
+    ],
+    upkeep: UPKEEP,
+    encoding,
+    element_bytes: |_, query| Ok(query.len),
+    export: transfer::export,
+    importer: || Box::<transfer::TextImporter>::default(),
+};
 
 /// The longest string: the setting `proto-max-bulk-len`.
 pub(in crate::command) const STRING_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
 /// Returns the encoding of a string for `OBJECT ENCODING`.
-pub(in crate::command) fn encoding(object: &Object<'_>) -> &'static str {
+fn encoding(object: &Object<'_>) -> &'static str {
     const EMBEDDED_BYTES_MAX: usize = 44;
     let value = object.payload();
     match object.header().encoding {

@@ -10,7 +10,7 @@ use crate::command::{Command, Failure, Outcome};
 use crate::resp::{Encoder, decimal};
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("decr", |ctx, args, out| add(ctx, args[1], -1, out), "key", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(STRING, "1.0.0", "O(1)", "Subtracts 1 from the integer at a key.").key_flags(&["RW access update"]),
     Command::new("decrby", decrby, "key decrement", Keys::FIRST, WRITE | DENYOOM | FAST)

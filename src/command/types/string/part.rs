@@ -11,7 +11,7 @@ use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("append", append, "key value", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(STRING, "2.0.0", "O(1)", "Appends bytes to a string.").key_flags(&["RW insert"]),
     Command::new("getrange", getrange, "key start end", Keys::FIRST, READONLY)

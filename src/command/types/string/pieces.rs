@@ -2,9 +2,9 @@
 //!
 //! [`put`] writes every string that is too long for its record. [`Ctx::put`] calls it for all commands.
 
-use super::format::{PIECE_BYTES, parse_number, put_number};
-use crate::command::db::{Ctx, Object, damaged};
-use crate::command::model::format::{Header, Kind};
+use super::format::{PIECE_BYTES, WHOLE_BYTES_MAX, is_piece, parse_number, put_number};
+use crate::command::db::{Ctx, Object, Upkeep, damaged};
+use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::{Failure, Outcome};
 use crate::lsm::Value;
 use crate::resp::Encoder;
@@ -85,7 +85,7 @@ impl Pieces {
 
     /// Saves the string in the record of `key`.
     pub(super) fn store(&self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
-        ctx.put(key, Header { split: Some((self.id, self.len)), ..header }, &[])
+        ctx.put_record(key, Header { split: Some((self.id, self.len)), ..header }, &[])
     }
 
     fn key(&self, ctx: &Ctx<'_>, number: u32) -> Vec<u8> {
@@ -213,11 +213,8 @@ fn count(len: u64) -> u32 {
 }
 
 /// Sets a key to a long string, given in parts. Its pieces replace those of the old value.
-///
-/// # Errors
-/// The store fails.
-pub(in crate::command) fn put(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]]) -> Outcome {
-    let old = ctx.header(key)?.filter(|old| old.kind == Kind::String).and_then(|old| old.split);
+fn put_pieces(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]]) -> Outcome {
+    let old = ctx.header(key)?.filter(|old| old.kind == header.kind).and_then(|old| old.split);
     let (mut pieces, old_len) = match old {
         Some((id, len)) => (Pieces { id, len: 0 }, len),
         None => (Pieces::new(ctx, key)?, 0),
@@ -229,7 +226,44 @@ pub(in crate::command) fn put(ctx: &mut Ctx<'_>, key: &[u8], header: Header, par
     pieces.store(ctx, key, header)
 }
 
-/// Deletes the pieces of a string.
-pub(in crate::command) fn forget(ctx: &mut Ctx<'_>, id: u64, len: u64) {
-    Pieces { id, len }.delete(ctx, 0, count(len));
+/// Sets a key to a string, given in parts: in its record if it is short.
+#[inline]
+fn put(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]]) -> Outcome {
+    let is_long = parts.iter().map(|part| part.len()).sum::<usize>() > WHOLE_BYTES_MAX;
+    if is_long { put_pieces(ctx, key, header, parts) } else { ctx.put_record(key, header, parts) }
+}
+
+/// The upkeep of every type whose values are stored as strings.
+pub(in crate::command) const UPKEEP: Upkeep = Upkeep {
+    put,
+    delete_elements: |ctx, id, len| {
+        Pieces { id, len }.delete(ctx, 0, count(len));
+        Ok(())
+    },
+    check: |value, report| {
+        let len = value.header.split.map_or(0, |(_, len)| len);
+        value.visit_elements(|raw, piece| {
+            if !is_piece(raw, piece, len) {
+                report(format!("a piece of no string of {len} bytes: {raw:?}"));
+            }
+        })
+    },
+    ..Upkeep::PLAIN
+};
+
+impl Ctx<'_> {
+    /// Sets a key to a string, given in parts.
+    ///
+    /// # Errors
+    /// The store fails, or the key is too long.
+    #[inline]
+    pub fn put_string(
+        &mut self,
+        key: &[u8],
+        encoding: Encoding,
+        expiry: Option<u64>,
+        parts: &[&[u8]],
+    ) -> Result<(), Failure> {
+        put(self, key, Header::string(encoding, expiry), parts)
+    }
 }

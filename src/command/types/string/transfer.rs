@@ -1,12 +1,13 @@
-//! Exports strings; see [`dump`](crate::command::transfer::dump).
+//! Exports strings.
 
 use super::pieces::Text;
-use crate::command::transfer::dump::Receiver;
+use crate::command::model::format::Encoding;
+use crate::command::types::transfer::{Importer, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
 
 /// Exports the string of a key.
-pub(in crate::command) fn tell(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(object) = ctx.get(key)? else { return Ok(()) };
     let text = Text::of(&object)?;
     to.begin(Shape { kind: Kind::String, len: text.len(), first_expiry: None });
@@ -17,5 +18,29 @@ pub(in crate::command) fn tell(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Recei
             let whole = pieces.to_vec(ctx)?;
             to.piece(Piece::Text(&whole)).map_err(Failure::from)
         }
+    }
+}
+
+/// The bytes of a string, which is written at once.
+#[derive(Default)]
+pub(super) struct TextImporter(Vec<u8>);
+
+impl Importer for TextImporter {
+    fn gather(&mut self, piece: Piece<'_>) -> bool {
+        let Piece::Text(text) = piece else { unreachable!("{piece:?} is no piece of a string") };
+        self.0.extend_from_slice(text);
+        false
+    }
+
+    fn gathered(&self) -> usize {
+        self.0.len()
+    }
+
+    fn put(&mut self, ctx: &mut Ctx<'_>, key: &[u8]) -> Outcome {
+        self.end(ctx, key, None).map(drop)
+    }
+
+    fn end(&mut self, ctx: &mut Ctx<'_>, key: &[u8], expiry: Option<u64>) -> Result<bool, Failure> {
+        ctx.put_string(key, Encoding::ByValue, expiry, &[&self.0]).map(|()| true)
     }
 }

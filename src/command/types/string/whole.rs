@@ -3,7 +3,7 @@
 use super::compare::Comparison;
 use super::pieces::Text;
 use crate::command::db::{Class, Ctx};
-use crate::command::keyspace::expire::{self, When};
+use crate::command::model::expiry::{self, When};
 use crate::command::model::format::Encoding;
 use crate::command::model::number::parse_integer;
 use crate::command::registry::keys::{Begin, Find, KeySpec, OnKey};
@@ -13,7 +13,7 @@ use crate::planted;
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("get", get, "key", Keys::FIRST, READONLY | FAST)
         .docs(STRING, "1.0.0", "O(1)", "Returns the value of a key."),
     Command::new("getdel", getdel, "key", Keys::FIRST, WRITE | FAST)
@@ -151,7 +151,7 @@ impl<'a> Options<'a> {
     /// Returns the expiry that `SET` or `MSETEX` gives a key.
     fn new_expiry(&self, ctx: &Ctx<'_>) -> Result<NewExpiry, Failure> {
         Ok(match self.expiry {
-            Some((when, text)) => NewExpiry::At(expire::parse_option(when, text, ctx.now_ms, ctx.command)?),
+            Some((when, text)) => NewExpiry::At(expiry::parse_option(when, text, ctx.now_ms, ctx.command)?),
             None if self.keep_ttl => NewExpiry::Keep,
             None => NewExpiry::None,
         })
@@ -255,7 +255,7 @@ fn setnx(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 
 /// `SETEX` and `PSETEX`.
 fn setex(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let at = expire::parse_option(when, args[2], ctx.now_ms, ctx.command)?;
+    let at = expiry::parse_option(when, args[2], ctx.now_ms, ctx.command)?;
     put(ctx, args[1], args[3], NewExpiry::At(at))?;
     log_set(ctx, args[1], args[3], NewExpiry::At(at));
     out.ok();
@@ -283,8 +283,8 @@ fn getex(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         return Ok(());
     }
     if let Some((when, text)) = options.expiry {
-        let at = expire::parse_option(when, text, ctx.now_ms, "getex")?;
-        expire::expire_at(ctx, key, i64::try_from(at).unwrap_or(i64::MAX))?;
+        let at = expiry::parse_option(when, text, ctx.now_ms, "getex")?;
+        ctx.expire_at(key, i64::try_from(at).unwrap_or(i64::MAX))?;
     } else if options.persist && ctx.header(key)?.is_some_and(|header| header.expiry.is_some()) {
         ctx.set_expiry(key, None)?;
         ctx.note(key, Class::Generic, "persist");

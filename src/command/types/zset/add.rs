@@ -7,7 +7,7 @@ use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("zadd", |ctx, args, out| zadd(ctx, args, false, out),
         "key [NX|XX] [GT|LT] [CH] [INCR] (score member)+", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(SORTED_SET, "1.2.0", "O(log(N)) per member", "Sets the scores of sorted set members, adding new ones."),

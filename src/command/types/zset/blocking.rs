@@ -12,7 +12,7 @@ use crate::resp::Encoder;
 const BUT_LAST: Keys = Keys::Range { first: 1, last: -2, step: 1 };
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("bzmpop", bzmpop, "timeout:double numkeys (key)+ MIN|MAX [COUNT count]", Keys::Counted(2), WRITE | BLOCKING)
         .docs(SORTED_SET, "7.0.0", "O(keys + log(N) per member)",
             "Pops members from the first non-empty sorted set, or blocks until it can.")

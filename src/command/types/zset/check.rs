@@ -4,22 +4,17 @@ use super::directory::Directory;
 use super::format::{self, LAST, Page, Part, RANKED_PAGE};
 use super::pages::{LIVE_MAX, WORN};
 use crate::base::Result;
-use crate::command::model::format::{Header, element_range};
+use crate::command::db::{Report, StoredValue};
+use crate::command::model::format::element_range;
 use crate::command::store::Store;
 use crate::command::types::packed;
 use std::collections::BTreeMap;
 
-/// Checks one set, and its cached directory `idle` if there is one. Reports errors.
-///
-/// # Errors
-/// The store fails.
-pub(in crate::command) fn check(
-    store: &dyn Store,
-    epoch: u32,
-    (header, payload): (&Header, &[u8]),
-    idle: Option<&Directory>,
-    report: &mut dyn FnMut(String),
-) -> Result<()> {
+/// Reports the broken invariants of a value, and of its companion.
+pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
+    let StoredValue { store, epoch, header, payload, .. } = *value;
+    let idle = value.companion::<Directory>();
+    value.check_count(report)?;
     let Some((id, size)) = header.split else {
         check_packed(payload, report);
         return Ok(());

@@ -12,8 +12,8 @@ use super::range::{entries_len, reply_entry, store};
 use super::span::Span;
 use crate::command::model::format::Kind;
 use crate::command::model::number::integer;
+use crate::command::model::propagation::words;
 use crate::command::registry::{DENYOOM, Keys, READONLY, SORTED_SET, WRITE};
-use crate::command::transfer::propagation::words;
 use crate::command::types::member_table::Table;
 use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::{Encoder, spell};
@@ -22,7 +22,7 @@ use std::ops::ControlFlow;
 const STORING: &[&str] = &["OW update", "RO access"];
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("zdiff", |ctx, args, out| tell(ctx, ZsetOperation::Difference, args, out), "numkeys (key)+ [WITHSCORES]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
             "Returns the members that only the first sorted set contains."),

@@ -7,6 +7,7 @@
 
 use super::format::{FIRST, LAST, Page};
 use super::open::{OpenPage, PageEntry};
+use crate::command::db::Companion;
 
 /// The most fences of a group. A larger one is split.
 const GROUP_MAX: usize = if cfg!(test) { 4 } else { 256 };
@@ -41,6 +42,12 @@ pub(in crate::command) struct Directory {
     open: [Option<OpenPage>; 2],
 }
 
+impl Companion for Directory {
+    fn bytes(&self) -> usize {
+        self.bytes + self.open().map(OpenPage::bytes).sum::<usize>()
+    }
+}
+
 impl Directory {
     /// Creates a directory from fences in ascending order; `None` if they are out of order, or the last page is missing.
     pub(super) fn new(fences: impl IntoIterator<Item = (Vec<u8>, Page)>) -> Option<Directory> {
@@ -60,19 +67,6 @@ impl Directory {
             before = Some(end);
         }
         (before.as_deref() == Some(LAST)).then_some(directory)
-    }
-
-    /// Creates a directory for tests of the cache.
-    #[cfg(test)]
-    pub(in crate::command) fn of_empty_pages(pages: u32) -> Box<Directory> {
-        let ends = (1..pages).map(|page| format!("{page:08}").into_bytes()).chain([LAST.to_vec()]);
-        let fences = ends.zip(0..).map(|(end, number)| (end, Page { number, live: 0, dead: 0 }));
-        Box::new(Directory::new(fences).expect("ends ascend"))
-    }
-
-    /// Returns the approximate memory in bytes.
-    pub(in crate::command) fn bytes(&self) -> usize {
-        self.bytes + self.open().map(OpenPage::bytes).sum::<usize>()
     }
 
     /// Lists the cached pages.

@@ -316,17 +316,17 @@ impl<'a, 'c> Zset<'a, 'c> {
     /// Writes the record if it has changed. The set must not be empty.
     pub(super) fn put(self) -> Result<(), Failure> {
         match &self.body {
-            Body::Packed(packed) => self.ctx.put(self.key, self.header, &[packed.payload()]),
+            Body::Packed(packed) => self.ctx.put_record(self.key, self.header, &[packed.payload()]),
             Body::Pages(pages, size) => {
                 let header = Header { split: Some((pages.id, *size)), ..self.header };
                 if header.split == self.header.split && pages.next_page == pages.stored_next_page {
                     return Ok(());
                 }
-                self.ctx.put(self.key, header, &[&format::split_payload(pages.next_page)])
+                self.ctx.put_record(self.key, header, &[&format::split_payload(pages.next_page)])
             }
             Body::Ranked(ranked, size) => {
                 let header = Header { split: Some((ranked.id, *size)), ..self.header };
-                if header.split == self.header.split { Ok(()) } else { self.ctx.put(self.key, header, &[]) }
+                if header.split == self.header.split { Ok(()) } else { self.ctx.put_record(self.key, header, &[]) }
             }
         }
     }

@@ -35,22 +35,37 @@ mod remove;
 mod span;
 mod transfer;
 
-pub(in crate::command) use add::{COMMANDS as ADD, Options as AddOptions, add};
-pub(in crate::command) use blocking::COMMANDS as BLOCKING;
+pub(in crate::command) use add::{Options as AddOptions, add};
 pub(in crate::command) use bounds::parse_score;
-pub(in crate::command) use check::check;
-pub(in crate::command) use combine::COMMANDS as COMBINE;
-pub(in crate::command) use directory::Directory;
 pub(in crate::command) use handle::{ScoredMember, Zset};
-pub(in crate::command) use pick::COMMANDS as PICK;
-pub(in crate::command) use range::{COMMANDS as RANGE, store};
-pub(in crate::command) use read::COMMANDS as READ;
-pub(in crate::command) use remove::COMMANDS as REMOVE;
-pub(in crate::command) use transfer::{take, tell};
+pub(in crate::command) use range::store;
 
-use crate::command::model::format::{Encoding, Header};
+use super::transfer::Parts;
+use super::{SizeQuery, ValueType};
+use crate::command::db::Upkeep;
+use crate::command::model::format::Encoding;
+use crate::persistence::value::Kind;
 
-/// Returns the encoding that Redis would choose.
-pub(in crate::command) fn encoding(header: &Header) -> &'static str {
-    if header.encoding == Encoding::ByValue { "listpack" } else { "skiplist" }
-}
+pub(super) const TYPE: ValueType = ValueType {
+    file_kind: Kind::Zset,
+    commands: &[
+        add::COMMANDS,
+        blocking::COMMANDS,
+        read::COMMANDS,
+        range::COMMANDS,
+        remove::COMMANDS,
+        pick::COMMANDS,
+        combine::COMMANDS,
+        super::geo::COMMANDS,
+    ],
+    upkeep: Upkeep {
+        delete_elements: |ctx, id, size| ctx.delete_members(id, size),
+        check: check::check,
+        ..Upkeep::PLAIN
+    },
+    encoding: |object| if object.header().encoding == Encoding::ByValue { "listpack" } else { "skiplist" },
+    // Each member is stored twice: by name and by score.
+    element_bytes: |ctx, query| super::sampled_bytes(ctx, SizeQuery { len: 2 * query.len, ..query }),
+    export: transfer::export,
+    importer: || Parts::importer(transfer::import),
+};

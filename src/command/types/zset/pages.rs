@@ -25,7 +25,7 @@ use super::long::is_in_run;
 use super::members;
 use super::open::{OpenPage, PageEntry};
 use super::span::Span;
-use crate::command::db::{Companion, damaged};
+use crate::command::db::damaged;
 use crate::command::{Ctx, Failure};
 use crate::planted;
 use std::cmp::{max, min};
@@ -99,7 +99,7 @@ impl Pages {
     /// Returns the directory to the batch.
     pub(super) fn release(&mut self, ctx: &mut Ctx<'_>) {
         if let Some(directory) = self.directory.take() {
-            ctx.keep_companion(self.id, Companion::Directory(directory), self.changed);
+            ctx.keep_companion(self.id, directory, self.changed);
         }
     }
 
@@ -109,7 +109,7 @@ impl Pages {
             // A second reader would have to read all fences.
             ctx.exclude_readers()?;
             let taken = match ctx.take_companion(self.id) {
-                Some(Companion::Directory(directory)) => directory,
+                Some(directory) => directory,
                 _ => Box::new(self.read_fences(ctx)?),
             };
             self.directory = Some(taken);

@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("zrandmember", zrandmember, "key [count [WITHSCORES]]", Keys::FIRST, READONLY)
         .docs(SORTED_SET, "6.2.0", "O(log(N)) per member", "Returns random members of a sorted set.")
         .tips(&["nondeterministic_output"]),

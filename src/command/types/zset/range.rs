@@ -11,7 +11,7 @@ use crate::command::{Class, Command, Ctx, Failure, Outcome};
 use crate::resp::{Encoder, Protocol};
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("zrange", |ctx, args, out| range(ctx, args, None, None, out),
         "key start:string stop:string [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]", Keys::FIRST, READONLY)
         .docs(SORTED_SET, "1.2.0", "O(log(N) + members returned)",

@@ -7,7 +7,7 @@ use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("zcard", zcard, "key", Keys::FIRST, READONLY | FAST)
         .docs(SORTED_SET, "1.2.0", "O(1)", "Counts the members of a sorted set.").key_flags(&["RO"]),
     Command::new("zcount", |ctx, args, out| count(ctx, args, Bounds::scores(args[2], args[3])?, out), "key min:double max:double", Keys::FIRST, READONLY | FAST)

@@ -9,7 +9,7 @@ use crate::command::{Command, Ctx, Failure, Outcome};
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("zmpop", zmpop, "numkeys (key)+ MIN|MAX [COUNT count]", Keys::Counted(1), WRITE)
         .docs(SORTED_SET, "7.0.0", "O(keys + log(N) per member)", "Pops members from the first non-empty sorted set.")
         .key_flags(&["RW access delete"]),

@@ -1,26 +1,26 @@
-//! Exports and imports sorted sets; see [`dump`](crate::command::transfer::dump).
+//! Exports and imports sorted sets.
 
 use super::handle::Zset;
 use super::span::Span;
-use crate::command::transfer::dump::{Parts, Receiver};
+use crate::command::types::transfer::{Parts, Receiver};
 use crate::command::{Ctx, Failure, Outcome};
 use crate::persistence::value::{Kind, Piece, Shape};
 
 /// Exports the sorted set of a key, in order.
-pub(in crate::command) fn tell(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
+pub(super) fn export(ctx: &mut Ctx<'_>, key: &[u8], to: &mut dyn Receiver) -> Outcome {
     let Some(mut zset) = Zset::open(ctx, key)? else { return Ok(()) };
     to.begin(Shape { kind: Kind::Zset, len: zset.len(), first_expiry: None });
-    let mut told = Ok(());
+    let mut exported = Ok(());
     zset.walk(Span::ALL, &mut |score, member| {
-        if told.is_ok() {
-            told = to.piece(Piece::Scored(score, member));
+        if exported.is_ok() {
+            exported = to.piece(Piece::Scored(score, member));
         }
     })?;
-    Ok(told?)
+    Ok(exported?)
 }
 
 /// Adds members to the sorted set of a key, which must not have them yet.
-pub(in crate::command) fn take(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
+pub(super) fn import(ctx: &mut Ctx<'_>, key: &[u8], parts: &Parts) -> Outcome {
     let mut zset = Zset::open_or_new(ctx, key)?;
     if zset.len() > 0 {
         for (score, member) in parts.scored() {

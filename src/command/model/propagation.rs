@@ -15,8 +15,8 @@
 //!
 //! Malformed requests stay unchanged, since they fail in any case.
 
-use crate::command::keyspace::expire::When;
-use crate::command::model::number::parse_integer;
+use super::expiry::When;
+use super::number::parse_integer;
 use std::borrow::Cow;
 use std::ops::Range;
 

@@ -6,7 +6,7 @@
 //!
 //! Source: `lcsCommand` of Redis 7.0, also for the choice among several longest subsequences, and for the division into ranges.
 
-use super::string::{STRING_BYTES_MAX, Text};
+use super::{STRING_BYTES_MAX, Text};
 use crate::command::db::Ctx;
 use crate::command::model::number::integer;
 use crate::command::registry::{Keys, READONLY, STRING};
@@ -14,7 +14,7 @@ use crate::command::{Command, Failure, Outcome};
 use crate::resp::Encoder;
 
 #[rustfmt::skip]
-pub(in crate::command) const COMMANDS: &[Command] = &[
+pub(super) const COMMANDS: &[Command] = &[
     Command::new("lcs", lcs, "key1 key2 [LEN] [IDX] [MINMATCHLEN len] [WITHMATCHLEN]",
         Keys::Range { first: 1, last: 2, step: 1 }, READONLY)
         .docs(STRING, "7.0.0", "O(N*M) for strings of N and M bytes",
