@@ -141,7 +141,7 @@ impl<E: Env> OpenBackup<E> {
         let engine = Engine::open_read_only_in(self.repository.env.clone(), dir, options)?;
         // The receiver decides which keys have expired.
         let snapshot = |slice| DatabaseSnapshot::of(Arc::new(SliceStore::new(&engine, slice)), 0);
-        tell_all(&self.manifest.slices.iter().map(snapshot).collect::<Result<Vec<_>>>()?, content, progress)
+        export_all(&self.manifest.slices.iter().map(snapshot).collect::<Result<Vec<_>>>()?, content, progress)
     }
 
     fn read_dump(&self, content: &mut dyn Content, progress: &mut dyn FnMut(u64)) -> Result<()> {

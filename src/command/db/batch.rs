@@ -5,18 +5,19 @@
 //! wrong. [`CommitFailure::rewrite`] replaces those replies with the error.
 
 use super::blocked::{BlockOptions, BlockedClient};
+use super::changed_records::{Delta, KeyState, TouchedKey};
 use super::changes::{Called, Change, Class, Message, Notice};
-use super::ctx::Ctx;
+use super::ctx::{BatchServices, Ctx};
 use super::format::{self, LAYOUT_KEY, Layout};
 use super::locking::{KeyLocks, Scope};
-use super::overlay::{BatchOverlay, Delta, KeyState, Refusal, TouchedKey};
+use super::overlay::{BatchOverlay, CommandsRun, Refusal};
 use super::{Context, Databases, Db, EmptyReply, Plan, State, only_reads};
 use crate::base::{Error, ErrorKind};
 use crate::command::CommandFn;
 use crate::command::Failure;
 use crate::command::model::format::{self as keys, Header, Zone};
 use crate::command::model::slot::{SLOTS, slot};
-use crate::command::registry::{REACHES, READONLY, Spec, WRITE};
+use crate::command::registry::{REACHES, READONLY, Spec};
 use crate::command::store::{ElementTrees, Position};
 use crate::env::Env;
 use crate::lsm::WriteBatch;
@@ -42,7 +43,7 @@ pub struct Batch<'d, E: Env> {
     /// Blocked clients that this batch has served, with their replies.
     pub(super) served: Vec<(Arc<BlockedClient<E>>, Vec<u8>)>,
     /// The options for blocking the client of the last command.
-    pub(super) terms: BlockOptions,
+    pub(super) block_options: BlockOptions,
     pub(super) retry_ms: Option<u64>,
     /// Databases that the batch has flushed or swapped, even if a later command has swapped them back.
     exchanged: Vec<usize>,
@@ -131,15 +132,15 @@ impl<'d, E: Env> Batch<'d, E> {
         context: Context,
     ) -> Batch<'d, E> {
         plan.work.reset();
-        plan.work.reads.reset(plan.notes_reads);
+        plan.work.output.reads.reset(plan.notes_reads);
         // Read this first: when databases stop to follow a master, their own stream is on already.
         plan.work.refusal = databases.refusal();
-        plan.work.logged.on = databases.is_logged.load(Ordering::Relaxed) || databases.stream.is_on();
-        plan.work.changes.all = databases.common.tells_all.load(Ordering::Relaxed);
+        plan.work.logged.on = databases.replication.is_logged.load(Ordering::Relaxed) || databases.stream().is_on();
+        plan.work.output.changes.all = databases.common.records_all_events.load(Ordering::Relaxed);
         plan.work.collected.bytes_max = databases.common.collected_bytes_max.load(Ordering::Relaxed);
-        plan.work.changes.may_merge = databases.common.has_no_events.load(Ordering::Relaxed);
+        plan.work.output.changes.may_merge = databases.common.has_no_events.load(Ordering::Relaxed);
         let (served, exchanged) = (Vec::new(), Vec::new());
-        let (terms, is_limited) = (BlockOptions::default(), databases.is_limited());
+        let (block_options, is_limited) = (BlockOptions::default(), databases.is_limited());
         Batch {
             databases,
             trees: databases.element_trees(),
@@ -148,7 +149,7 @@ impl<'d, E: Env> Batch<'d, E> {
             context,
             micros: 0,
             served,
-            terms,
+            block_options,
             retry_ms: None,
             exchanged,
             is_limited,
@@ -159,13 +160,13 @@ impl<'d, E: Env> Batch<'d, E> {
 
     /// Returns the number of changes so far.
     pub fn changes(&self) -> usize {
-        self.plan.work.changes.len()
+        self.plan.work.output.changes.len()
     }
 
     /// Returns whether a write has run. One that changes nothing, or is undone by another, still rests on the writes of others.
     #[doc(hidden)]
-    pub fn has_write(&self) -> bool {
-        self.plan.work.writes_data || self.changes() > 0
+    pub fn ran_write_command(&self) -> bool {
+        self.plan.work.ran == CommandsRun::Write || self.changes() > 0
     }
 
     /// Runs one command in database `db`, and appends its reply or error to `out`.
@@ -194,47 +195,46 @@ impl<'d, E: Env> Batch<'d, E> {
             ctx.slots = named_slot(spec, args);
         }
         ctx.command = spec.name;
-        ctx.work.has_run = true;
-        ctx.work.writes_data |= spec.has(WRITE);
         let result = ctx.run(run, spec, args, out);
-        ctx.work.reads.note(spec, args);
+        ctx.work.output.reads.note(spec, args);
         if shares && !ctx.shares {
             self.plan.locks.raise(Scope::Keys);
         }
-        let mut came = Executed::Done;
+        let mut outcome = Executed::Done;
         if let Err(failure) = result {
-            (self.terms, self.retry_ms) = (std::mem::take(&mut self.plan.work.terms), self.plan.work.retry_ms);
-            if !(self.terms.keeps && matches!(failure, Failure::Empty(_))) {
+            (self.block_options, self.retry_ms) =
+                (std::mem::take(&mut self.plan.work.output.block_options), self.plan.work.output.retry_ms);
+            if !(self.block_options.keeps && matches!(failure, Failure::Empty(_))) {
                 self.undo();
             }
             out.truncate(start);
             match failure {
                 Failure::Empty(empty) => {
                     empty.reply(out);
-                    came = Executed::Empty(empty);
+                    outcome = Executed::Empty(empty);
                 }
                 Failure::Unlocked => {
-                    self.plan.work.called.clear();
+                    self.plan.work.output.called.clear();
                     return Executed::Unlocked;
                 }
                 failure => out.error(failure.text().as_bytes()),
             }
         }
         if self.plan.work.changed {
-            self.plan.work.replies.push((start, out.len()));
+            self.plan.work.output.replies.push((start, out.len()));
         }
-        came
+        outcome
     }
 
     /// Takes the calls made by the last command.
     pub fn take_called(&mut self) -> Vec<Called> {
-        std::mem::take(&mut self.plan.work.called)
+        std::mem::take(&mut self.plan.work.output.called)
     }
 
     /// Adds a message to those of the commands so far.
     #[doc(hidden)]
     pub fn publish(&mut self, message: Message) {
-        self.plan.work.changes.publish(message);
+        self.plan.work.output.changes.publish(message);
     }
 
     /// Reverts the changes of the running command.
@@ -255,7 +255,7 @@ impl<'d, E: Env> Batch<'d, E> {
             exclusive: self.plan.locks.scope == Scope::Layout,
             slots: databases.slots.clone(),
             uses: databases.uses(self.context.now_ms),
-            looks: self.plan.looks,
+            no_touch: self.plan.no_touch,
             rights: self.plan.rights.as_deref(),
             micros: self.micros,
             ..Ctx::unlocked(&*databases.store, databases, state, &mut self.plan.work, self.context, db)
@@ -300,42 +300,37 @@ impl<'d, E: Env> Batch<'d, E> {
     /// # Errors
     /// The store refused the write, and no change of the batch took effect.
     pub fn commit(self) -> Result<Commit, CommitFailure> {
-        self.commit_telling(|_| ())
+        self.commit_and_notify(|_| ())
     }
 
-    /// Commits, and calls `tell` with the changes before any blocked client gets its reply. `tell` runs under the locks.
+    /// Commits, and calls `notify` with the changes before any blocked client gets its reply. `notify` runs under the locks.
     ///
     /// # Errors
-    /// As [`commit`](Self::commit); `tell` is not called then.
-    pub fn commit_telling(mut self, tell: impl FnOnce(&Plan)) -> Result<Commit, CommitFailure> {
+    /// As [`commit`](Self::commit); `notify` is not called then.
+    pub fn commit_and_notify(mut self, notify: impl FnOnce(&Plan)) -> Result<Commit, CommitFailure> {
         let written = self.write()?;
         self.databases.companions.give_back(&mut self.plan.work.companions);
-        tell(self.plan);
+        notify(self.plan);
         self.deliver(None);
         Ok(written)
     }
 
     fn write(&mut self) -> Result<Commit, CommitFailure> {
-        let tally = std::mem::take(&mut self.plan.work.tally);
+        let tally = std::mem::take(&mut self.plan.work.output.tally);
         let stats = &self.databases.common.stats;
         for (counter, events) in [(&stats.keyspace_hits, tally.hits), (&stats.keyspace_misses, tally.misses)] {
             if events > 0 {
                 counter.fetch_add(events, Ordering::Relaxed);
             }
         }
+        let is_dropped = self.plan.work.changed && self.must_keep_expired();
         let work = &mut self.plan.work;
-        let is_still = || work.has_run && !work.writes_data && self.databases.stands_still(self.context.now_ms);
-        // Neither a read nor maintenance of a replica may remove an expired key.
-        let is_foreign = work.refusal == Refusal::Follows;
-        planted!(self.databases, "repl_read_expires" => let is_foreign = is_foreign && !work.has_run);
-        planted!(self.databases, "repl_maintains" => let is_foreign = is_foreign && work.has_run);
-        if work.changed && (is_foreign || self.stream_position.is_none() && is_still()) {
-            // Keep the expired keys in the store: this batch removed them only for its own reads.
+        if is_dropped {
             (work.changed, work.layout) = (false, None);
-            work.changes.drop_modifying();
+            work.output.changes.drop_modifying();
         }
         if !work.changed {
-            self.tell();
+            self.raise_watches();
             return Ok(Commit::default());
         }
         self.databases.begin_uses(self.context.now_ms);
@@ -343,7 +338,7 @@ impl<'d, E: Env> Batch<'d, E> {
         if self.plan.work.writes.is_empty() && self.plan.work.layout.is_none() {
             // A later command, or a served client, has removed the new data again.
             stats.changes.fetch_add(tally.changed, Ordering::Relaxed);
-            self.tell();
+            self.raise_watches();
             return Ok(Commit::default());
         }
         self.put_position();
@@ -362,23 +357,35 @@ impl<'d, E: Env> Batch<'d, E> {
                 if tally.expired_fields > 0 {
                     stats.expired_fields.fetch_add(tally.expired_fields, Ordering::Relaxed);
                 }
-                if !self.plan.work.expired.is_empty() {
-                    stats.expired_keys.fetch_add(self.plan.work.expired.len() as u64, Ordering::Relaxed);
+                if !self.plan.work.records.expired.is_empty() {
+                    stats.expired_keys.fetch_add(self.plan.work.records.expired.len() as u64, Ordering::Relaxed);
                 }
                 self.databases.due.sooner(collected.due);
                 self.databases.apply_touches(&mut self.plan.work);
-                self.tell();
+                self.raise_watches();
                 Ok(Commit { position: Some(position) })
             }
             Err(error) => Err(self.fail(error)),
         }
     }
 
+    /// Returns whether the batch has removed expired keys only for its own reads, so that they stay in the store.
+    fn must_keep_expired(&self) -> bool {
+        let only_reads = self.plan.work.ran == CommandsRun::OnlyReads;
+        if self.plan.work.refusal == Refusal::Follows {
+            planted!(self.databases, "repl_read_expires" => return !only_reads);
+            planted!(self.databases, "repl_maintains" => return only_reads);
+            // The master removes them.
+            return true;
+        }
+        only_reads && self.stream_position.is_none() && self.databases.is_expiry_paused(self.context.now_ms)
+    }
+
     /// Withdraws the events and replies of a batch that the store has refused.
     #[cold]
     fn fail(&mut self, error: Error) -> CommitFailure {
-        self.plan.work.changes.clear();
-        let replies = std::mem::take(&mut self.plan.work.replies);
+        self.plan.work.output.changes.clear();
+        let replies = std::mem::take(&mut self.plan.work.output.replies);
         planted!(self.databases, "cmd_refusal_untold" => let replies = Default::default());
         let failure = CommitFailure { error, replies };
         self.deliver(Some(&failure.to_string()));
@@ -398,7 +405,7 @@ impl<'d, E: Env> Batch<'d, E> {
     }
 
     /// Notifies watchers of the changes, which are in the store by then.
-    fn tell(&mut self) {
+    fn raise_watches(&mut self) {
         let databases = self.databases;
         if databases.watchers.is_empty() {
             return;
@@ -410,12 +417,12 @@ impl<'d, E: Env> Batch<'d, E> {
             databases.watchers.raise(databases.lock_of(change.key), change.db, change.key, expired);
         }
         for db in std::mem::take(&mut self.exchanged) {
-            self.tell_exchanged(db);
+            self.raise_exchanged(db);
         }
     }
 
     /// Raises the watches of a flushed or swapped database, for all keys that existed before or exist after it.
-    fn tell_exchanged(&mut self, db: usize) {
+    fn raise_exchanged(&mut self, db: usize) {
         let (store, now_ms, epoch) =
             (&self.databases.store, self.context.now_ms, self.locks.access.state().dbs[db].epoch);
         let mut changed = |existed: bool, key: &[u8]| {
@@ -438,7 +445,7 @@ impl<'d, E: Env> Batch<'d, E> {
             work.writes.put(format::function_key(name), format::encode_library(text));
         }
         work.layout = Some(Layout { epochs, ..self.locks.access.state().layout() });
-        work.deltas = counts;
+        work.records.deltas = counts;
         work.changed = true;
     }
 
@@ -446,10 +453,10 @@ impl<'d, E: Env> Batch<'d, E> {
     fn write_counted(&mut self) -> Result<Position, Error> {
         let work = &mut self.plan.work;
         let state = self.locks.access.state();
-        work.deltas.retain(|delta| (delta.keys, delta.expires) != (0, 0));
+        work.records.deltas.retain(|delta| (delta.keys, delta.expires) != (0, 0));
         let is_live = |epoch| state.of_epoch(epoch).is_some();
         let position = write_counts(self.databases, self.locks.keys.last_lock(), &is_live, work)?;
-        for delta in &work.deltas {
+        for delta in &work.records.deltas {
             state.of_epoch(delta.epoch).expect("a batch without flush writes to live epochs").add(*delta);
         }
         Ok(position)
@@ -461,7 +468,7 @@ impl<'d, E: Env> Batch<'d, E> {
         let work = &mut self.plan.work;
         // These deletions come last, since the batch may have written to a database before it flushed it.
         let made = (state.next_epoch..layout.next_epoch)
-            .filter(|epoch| work.entries.iter().any(|entry| entry.epoch == *epoch));
+            .filter(|epoch| work.records.entries.iter().any(|entry| entry.epoch == *epoch));
         for epoch in state.dbs.iter().map(|db| db.epoch).chain(made) {
             planted!(self.databases, "cmd_flush_keeps_range" => continue);
             if !layout.epochs.contains(&epoch) {
@@ -469,15 +476,17 @@ impl<'d, E: Env> Batch<'d, E> {
             }
         }
         work.writes.put(LAYOUT_KEY, layout.encode());
-        work.deltas.retain(|delta| layout.epochs.contains(&delta.epoch) && (delta.keys, delta.expires) != (0, 0));
+        work.records
+            .deltas
+            .retain(|delta| layout.epochs.contains(&delta.epoch) && (delta.keys, delta.expires) != (0, 0));
         let position = write_counts(self.databases, 0, &|epoch| layout.epochs.contains(&epoch), work)?;
         let mut dbs = Vec::with_capacity(layout.epochs.len());
         for &epoch in &layout.epochs {
             let db = Db::new(epoch, state.of_epoch(epoch).map_or((0, 0), Db::counts));
-            work.deltas.iter().filter(|delta| delta.epoch == epoch).for_each(|delta| db.add(*delta));
+            work.records.deltas.iter().filter(|delta| delta.epoch == epoch).for_each(|delta| db.add(*delta));
             dbs.push(Arc::new(db));
         }
-        work.exchanged = state.dbs.iter().zip(&dbs).any(|(old, new)| old.epoch != new.epoch);
+        work.output.exchanged = state.dbs.iter().zip(&dbs).any(|(old, new)| old.epoch != new.epoch);
         *self.databases.sizes.lock() = dbs.clone();
         *state = State { dbs, next_epoch: layout.next_epoch };
         Ok(position)
@@ -508,15 +517,15 @@ pub(super) struct Totals {
 
 /// Converts changed keys and elements into store operations.
 pub(super) fn collect<E: Env>(databases: &Databases<E>, work: &mut BatchOverlay) -> Totals {
-    let BatchOverlay { entries, keys: names, elements, in_place, writes, raw, .. } = work;
+    let BatchOverlay { records, elements, in_place, writes, raw, .. } = work;
     // Range deletions come first, so that they hide no new data of this batch.
     elements.write_to(writes);
     planted!(databases, "cmd_range_last" => elements.write_ranges_to(writes));
     planted!(databases, "cmd_elements_written_first" => _ = databases.store.write(writes));
     in_place.write_to(writes, raw);
     let mut collected = Totals { changes: 0, due: u64::MAX };
-    for entry in entries {
-        let key = entry.key(names);
+    for entry in &records.entries {
+        let key = entry.key(&records.keys);
         let now = entry.header();
         if matches!(entry.now, KeyState::Unchanged) || (entry.before.is_none() && now.is_none()) {
             continue;
@@ -571,7 +580,8 @@ fn write_counts<E: Env>(
     is_live: &dyn Fn(u32) -> bool,
     work: &mut BatchOverlay,
 ) -> Result<Position, Error> {
-    let BatchOverlay { deltas, writes, logged, .. } = work;
+    let BatchOverlay { records, writes, logged, .. } = work;
+    let deltas = &mut records.deltas;
     if deltas.is_empty() || !databases.store.persistent() {
         return databases.write(writes, logged);
     }
@@ -593,22 +603,22 @@ pub(super) fn delete_epoch(writes: &mut WriteBatch, epoch: u32) {
 impl Plan {
     /// Lists the changes of the last batch, in order. The list is empty if its commit failed.
     pub fn changes(&self) -> impl Iterator<Item = Change<'_>> {
-        self.work.changes.iter()
+        self.work.output.changes.iter()
     }
 
     /// Returns whether the last batch has flushed or swapped a database. No single change reports that.
     pub fn exchanged(&self) -> bool {
-        self.work.exchanged
+        self.work.output.exchanged
     }
 
     /// Lists the messages published in the last batch, in order. The list is empty if its commit failed.
     pub fn messages(&self) -> &[Message] {
-        self.work.changes.messages()
+        self.work.output.changes.messages()
     }
 
     /// Lists the changes and the messages of the last batch, in the order of their commands.
     #[doc(hidden)]
     pub fn notices(&self) -> impl Iterator<Item = Notice<'_>> {
-        self.work.changes.notices()
+        self.work.output.changes.notices()
     }
 }

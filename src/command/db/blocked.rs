@@ -39,13 +39,13 @@ pub struct BlockOptions {
 
 impl Ctx<'_> {
     /// Sets the options for blocking the client. The command must then fail with [`Failure::Empty`](crate::command::Failure).
-    pub fn while_waiting(&mut self, terms: BlockOptions) {
-        self.work.terms = terms;
+    pub fn while_waiting(&mut self, block_options: BlockOptions) {
+        self.work.output.block_options = block_options;
     }
 
     /// Asks that a blocked client repeats the running command after `millis`, even if none of its keys changes.
     pub(in crate::command) fn retry_after(&mut self, millis: u64) {
-        self.work.retry_ms = Some(millis);
+        self.work.output.retry_ms = Some(millis);
     }
 }
 
@@ -170,9 +170,9 @@ impl<E: Env> Batch<'_, E> {
         if empty.first_key {
             targets = keys.drain(1..).map(|at| key_hash(request.args[at])).collect();
         }
-        let terms = std::mem::take(&mut self.terms);
+        let block_options = std::mem::take(&mut self.block_options);
         let mut args: Vec<Vec<u8>> = request.args.iter().map(|arg| arg.to_vec()).collect();
-        terms.args.into_iter().for_each(|(at, arg)| args[at] = arg);
+        block_options.args.into_iter().for_each(|(at, arg)| args[at] = arg);
         let waiter = Arc::new(BlockedClient {
             db: request.db,
             run: request.run,
@@ -181,7 +181,7 @@ impl<E: Env> Batch<'_, E> {
             keys,
             targets,
             protocol: request.protocol,
-            fails: terms.fails,
+            fails: block_options.fails,
             retry_ms: self.retry_ms.take(),
             rights,
             deliver: request.deliver,
@@ -224,7 +224,7 @@ impl<E: Env> Batch<'_, E> {
 
     /// Serves the clients blocked on the key of change number `at`. Returns false if there is no such change.
     fn serve_change(&mut self, at: usize) -> bool {
-        let Some(change) = self.plan.work.changes.get(at) else { return false };
+        let Some(change) = self.plan.work.output.changes.get(at) else { return false };
         if !matches!(change.class, Class::New | Class::Missed) {
             let (db, key) = (change.db, change.key.to_vec());
             self.serve_key(db, &key);

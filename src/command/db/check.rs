@@ -25,7 +25,7 @@ impl<E: Env> Databases<E> {
             wrong.push(format!("stored layout {layout:?} is not {:?}", state.layout()));
         }
         let mut strange = super::strange_epochs(&*self.store, &state.layout())?;
-        strange.retain(|epoch| !self.leftovers.lock().contains(&(self.openings(), *epoch)));
+        strange.retain(|epoch| !self.leftovers.epochs.lock().contains(&(self.openings(), *epoch)));
         // A batch may have flushed a database, and copied to its new epoch.
         let marks = self.copy_marks()?;
         strange.retain(|epoch| !marks.iter().any(|(mark, _)| parse_copy_key(mark).is_some_and(|(of, _)| of == *epoch)));

@@ -5,7 +5,7 @@
 //!
 //! **Invariant:** a batch holds its stripe during its write, so the store gets the values of a stripe in order.
 
-use super::overlay::Delta;
+use super::changed_records::Delta;
 use super::{damaged, format};
 use crate::base::Result;
 use crate::command::store::{Position, Store};

@@ -11,12 +11,13 @@
 //! **Invariants:** a key is accessed only under its lock (asserted). If the record of elements is deleted or gets another id, the same
 //! batch deletes those elements.
 
+use super::changed_records::{Key, KeyState};
 use super::changes::Class;
 use super::collection_cache::Companion;
 use super::elements::Merged;
 use super::last_use::LastUses;
 use super::locking::Reach;
-use super::overlay::{BatchOverlay, Key, KeyState, Memo, Refusal};
+use super::overlay::{BatchOverlay, Memo, Refusal};
 use super::rights::Rights;
 use super::{Context, State, Upkeep, damaged};
 use crate::base::Result;
@@ -85,7 +86,7 @@ pub struct Ctx<'c> {
     pub(super) slots: Range<u16>,
     /// Updates a key's touch when it is used; and whether the command leaves touches alone.
     pub(super) uses: Option<Uses>,
-    pub(super) looks: bool,
+    pub(super) no_touch: bool,
     /// Whether a script called the running command.
     pub(super) is_called: bool,
     /// Whether the command runs again for a blocked client.
@@ -157,7 +158,7 @@ impl<'c> Ctx<'c> {
             reaches: false,
             slots: 0..SLOTS,
             uses: None,
-            looks: true,
+            no_touch: true,
             is_called: false,
             is_served: false,
             is_full: false,
@@ -186,7 +187,7 @@ impl<'c> Ctx<'c> {
     /// # Errors
     /// Another batch reads one of them.
     pub(in crate::command) fn exclude_readers(&mut self) -> Result<(), Failure> {
-        if self.shares && self.locks.as_mut().is_some_and(|locks| !locks.upgrade(&mut self.work.lacked)) {
+        if self.shares && self.locks.as_mut().is_some_and(|locks| !locks.upgrade(&mut self.work.locks.lacked)) {
             return Err(Failure::Unlocked);
         }
         self.shares = false;
@@ -240,12 +241,12 @@ impl<'c> Ctx<'c> {
 
     /// Records that the command has changed `key`, for notifications.
     pub fn note(&mut self, key: &[u8], class: Class, event: &'static str) {
-        self.work.changes.note(self.db, key, (class, event), true);
+        self.work.output.changes.note(self.db, key, (class, event), true);
     }
 
     /// Counts expired fields of a hash.
     pub fn count_expired_fields(&mut self, count: usize) {
-        self.work.tally.expired_fields += count as u64;
+        self.work.output.tally.expired_fields += count as u64;
     }
 
     /// Returns whether a script called the running command.
@@ -276,12 +277,12 @@ impl<'c> Ctx<'c> {
 
     /// Records an event that does not modify `key` for watchers and clients that cache it.
     pub fn announce(&mut self, key: &[u8], class: Class, event: &'static str) {
-        self.work.changes.note(self.db, key, (class, event), false);
+        self.work.output.changes.note(self.db, key, (class, event), false);
     }
 
     /// Records a modification of `key` for watchers and clients that cache it, without an event.
     pub fn modified(&mut self, key: &[u8]) {
-        self.work.changes.note(self.db, key, (Class::Generic, ""), true);
+        self.work.output.changes.note(self.db, key, (Class::Generic, ""), true);
     }
 
     // --- keys ---------------------------------------------------------------------------------------------------------
@@ -299,7 +300,7 @@ impl<'c> Ctx<'c> {
         let key = self.key(key)?;
         let changed = self.find(&key);
         let (value, header) = match changed {
-            Some(at) => (None, self.work.entries[at].header()),
+            Some(at) => (None, self.work.records.entries[at].header()),
             None => match self.load(&key)? {
                 Some((value, header)) => (Some(value), Some(header)),
                 None => (None, None),
@@ -313,17 +314,18 @@ impl<'c> Ctx<'c> {
             header => header,
         };
         if counts {
-            let counter = if header.is_some() { &mut self.work.tally.hits } else { &mut self.work.tally.misses };
+            let counter =
+                if header.is_some() { &mut self.work.output.tally.hits } else { &mut self.work.output.tally.misses };
             *counter += 1;
             // `OBJECT` reports no missed key.
-            if header.is_none() && self.work.changes.all && !self.command.starts_with("object|") {
+            if header.is_none() && self.work.output.changes.all && !self.command.starts_with("object|") {
                 self.announce(key.bytes, Class::Missed, "keymiss");
             }
         }
         let Some(header) = header else { return Ok(None) };
         let bytes = match (value, changed) {
             (Some(value), _) => Bytes::Store(value),
-            (None, Some(at)) => match &self.work.entries[at].now {
+            (None, Some(at)) => match &self.work.records.entries[at].now {
                 KeyState::Present { record, .. } => Bytes::Batch(record),
                 _ => unreachable!("a changed key with a header has a record"),
             },
@@ -392,7 +394,7 @@ impl<'c> Ctx<'c> {
             return Err(Failure::Message(format!("ERR key is longer than {USER_KEY_BYTES_MAX} bytes")));
         }
         let header = header.with_payload_offset();
-        let mut record = self.work.buffer();
+        let mut record = self.work.records.buffer();
         record.reserve(header.payload_at + payload.iter().map(|part| part.len()).sum::<usize>());
         header.encode(&mut record);
         payload.iter().for_each(|part| record.extend_from_slice(part));
@@ -466,7 +468,7 @@ impl<'c> Ctx<'c> {
     /// Puts the record of `from` at `to` of database `to_db`. With `copies` it gets elements of its own.
     fn put_elsewhere(&mut self, from: &[u8], to: &[u8], to_db: usize, copies: bool) -> Result<(), Failure> {
         let (header, payload) = self.record(from)?.expect("the caller has seen the key");
-        self.work.changes.replaces = true;
+        self.work.output.changes.replaces = true;
         let (db, epoch) = (self.db, self.epoch);
         self.select(to_db);
         let split = match header.split {
@@ -492,7 +494,8 @@ impl<'c> Ctx<'c> {
     /// Returns the number of keys.
     pub fn size(&self) -> u64 {
         let stored = self.state.of_epoch(self.epoch).map_or(0, |db| db.counts().0);
-        let delta = self.work.deltas.iter().find(|delta| delta.epoch == self.epoch).map_or(0, |delta| delta.keys);
+        let delta =
+            self.work.records.deltas.iter().find(|delta| delta.epoch == self.epoch).map_or(0, |delta| delta.keys);
         stored.checked_add_signed(delta).expect("a database has no fewer keys than none")
     }
 
@@ -501,7 +504,7 @@ impl<'c> Ctx<'c> {
         assert!(self.exclusive, "flush without the exclusive lock");
         if self.size() == 0 {
             // Caching clients are notified of every flush, even of an empty database.
-            self.work.exchanged = true;
+            self.work.output.exchanged = true;
             return;
         }
         let layout = self.work.layout.get_or_insert_with(|| self.state.layout());
@@ -663,7 +666,7 @@ impl<'c> Ctx<'c> {
         let known = (self.work.memo.address, self.work.memo.len) == (address, bytes.len());
         // A name that the command has built may reuse the address of an earlier one, so hash it again.
         if !known || self.reaches {
-            let planned = self.work.planned.find(bytes);
+            let planned = self.work.locks.planned.find(bytes);
             let Key { hash, position, .. } = planned.unwrap_or_else(|| Key::of(bytes));
             if !self.slots.contains(&((position >> 32) as u16)) {
                 return Err(Failure::CROSS_SLOT);
@@ -684,13 +687,16 @@ impl<'c> Ctx<'c> {
     fn reach(&mut self, hash: u64) -> bool {
         let Some(locks) = self.locks.as_mut().filter(|locks| !locks.holds(hash)) else { return true };
         assert!(self.reaches, "{} touches a key that was not planned for", self.command);
-        locks.reach(hash, &mut self.work.lacked)
+        locks.reach(hash, &mut self.work.locks.lacked)
     }
 
     /// Finds the entry of a key in the batch.
     #[inline]
     fn find(&self, key: &Key<'_>) -> Option<usize> {
-        self.work.find(self.epoch, key).filter(|&at| !matches!(self.work.entries[at].now, KeyState::Unchanged))
+        self.work
+            .records
+            .find(self.epoch, key)
+            .filter(|&at| !matches!(self.work.records.entries[at].now, KeyState::Unchanged))
     }
 
     #[inline]
@@ -709,13 +715,13 @@ impl<'c> Ctx<'c> {
 
     /// Removes the expired key of an entry.
     pub(super) fn remove_expired(&mut self, at: usize, key: &[u8]) {
-        let split = self.work.entries[at].header().and_then(|header| header.split);
+        let split = self.work.records.entries[at].header().and_then(|header| header.split);
         planted!(self, "cmd_expired_keeps_elements" => let split = None);
         if let Some((id, _)) = split {
             self.delete_collection(id);
         }
         self.note(key, Class::Expired, "expired");
-        self.work.expired.push(at);
+        self.work.records.expired.push(at);
         self.work.set(at, KeyState::Absent);
         planted!(self, "cmd_expiry_unlogged" => return);
         self.also(&[b"DEL", key]);
@@ -729,14 +735,14 @@ impl<'c> Ctx<'c> {
         }
         self.work.raw.clear();
         format::put_record_key(&mut self.work.raw, self.epoch, key.position, key.bytes);
-        let found = match self.uses.filter(|_| !self.looks) {
+        let found = match self.uses.filter(|_| !self.no_touch) {
             Some(uses) => {
                 let chance = self.seed ^ key.hash;
                 self.store.get_touched(&self.work.raw, &|touch| uses.again(touch, scatter(chance)))?
             }
             None => self.store.get(&self.work.raw)?,
         };
-        if !self.looks
+        if !self.no_touch
             && let Some(uses) = self.shared.last_uses()
         {
             uses.note(key.hash, self.now_ms);
@@ -758,14 +764,14 @@ impl<'c> Ctx<'c> {
     /// Returns the entry of a key, and creates it if the batch has none.
     #[inline]
     fn entry(&mut self, key: &Key<'_>) -> Result<usize, Failure> {
-        if let Some(at) = self.work.find(self.epoch, key) {
+        if let Some(at) = self.work.records.find(self.epoch, key) {
             return Ok(at);
         }
         let before = match self.work.memo.seen {
             Some(seen) => seen,
             None => self.load(key)?.map(|(_, header)| header),
         };
-        Ok(self.work.insert(self.epoch, key, before))
+        Ok(self.work.records.insert(self.epoch, key, before))
     }
 
     /// Changes a key in the batch. Elements of the old record that the new one does not have are deleted.
@@ -789,12 +795,12 @@ impl<'c> Ctx<'c> {
     fn stage_record(&mut self, key: &Key<'_>, now: KeyState) -> Result<Option<Header>, Failure> {
         assert!(!self.shares, "{} writes under a shared lock", self.command);
         let at = self.entry(key)?;
-        let mut old = self.work.entries[at].header();
+        let mut old = self.work.records.entries[at].header();
         if old.is_some_and(|old| self.has_expired(&old)) {
             self.expire(key)?;
             old = None;
         }
-        let changes = &mut self.work.changes;
+        let changes = &mut self.work.output.changes;
         if changes.all && (old.is_none() || changes.replaces) && matches!(now, KeyState::Present { .. }) {
             changes.note_new(self.db, key.bytes);
         }

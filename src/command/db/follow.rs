@@ -115,7 +115,7 @@ impl<'d, E: Env> Follower<'d, E> {
 
     /// Takes the bytes of the commands, which replicas of these databases get unchanged.
     pub fn relay(&mut self, bytes: &[u8]) {
-        if !self.databases.stream.is_on() {
+        if !self.databases.stream().is_on() {
             return;
         }
         planted!(self.env, "repl_reframed" => return self.relayed.extend(bytes.iter().map(u8::to_ascii_lowercase)));
@@ -194,12 +194,12 @@ impl<'d, E: Env> Follower<'d, E> {
         }
     }
 
-    /// Writes the collected commands in one batch, with their end in the stream, `offset`. Calls `tell` with the changes before any blocked
+    /// Writes the collected commands in one batch, with their end in the stream, `offset`. Calls `notify` with the changes before any blocked
     /// client gets its reply. Returns `None` if the term is over, and a command if that has failed. In both cases nothing was applied.
     ///
     /// # Errors
     /// The store fails, and nothing was applied.
-    pub fn commit(&mut self, offset: u64, tell: &mut dyn FnMut(&Plan)) -> Result<Option<Vec<Diverged>>> {
+    pub fn commit(&mut self, offset: u64, notify: &mut dyn FnMut(&Plan)) -> Result<Option<Vec<Diverged>>> {
         let starts = std::iter::once(0).chain(self.ends.iter().copied());
         let args: Vec<&[u8]> = starts.zip(&self.ends).map(|(start, end)| &self.bytes[start..*end]).collect();
         let position = StreamPosition { offset, database: self.db as u32 };
@@ -215,15 +215,16 @@ impl<'d, E: Env> Follower<'d, E> {
                     return Ok((self.databases.term() == self.term).then_some(diverged));
                 }
                 batch.put_functions(&self.functions, &self.function_requests);
-                let changes = self.databases.term.lock();
+                let changes = self.databases.replication.term.lock();
                 if self.databases.term_after(*changes) != self.term {
                     return Ok(None);
                 }
-                let (stream, databases) = (&self.databases.stream, self.databases);
+                let (stream, databases) = (self.databases.stream(), self.databases);
                 let mut turn = stream.turn();
                 let relayed = stream.is_on().then(|| turn.pass_on(&self.relayed, position.database));
                 assert!(relayed.is_none_or(|relayed| relayed == position), "replicas get the bytes of the master");
-                let committed = batch.commit_telling(|plan| tell(plan)).map_err(|failure| failure.error().clone())?;
+                let committed =
+                    batch.commit_and_notify(|plan| notify(plan)).map_err(|failure| failure.error().clone())?;
                 if committed.position.is_none() {
                     databases.write_position(position)?;
                 }
@@ -288,7 +289,7 @@ impl<E: Env> Batch<'_, E> {
     fn follow(&mut self, position: StreamPosition) {
         self.stream_position = Some(position);
         self.plan.work.logged.relayed = Some(position);
-        self.plan.work.logged.on = self.databases.is_logged.load(Ordering::Relaxed);
+        self.plan.work.logged.on = self.databases.replication.is_logged.load(Ordering::Relaxed);
         self.plan.work.refusal = Refusal::None;
         self.plan.work.collected.bytes_max = 0;
         self.admit_all();
@@ -313,19 +314,19 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails, and nothing has changed.
     pub fn follow(&self, master: Option<(String, u16)>, id: ReplicationId) -> Result<u64> {
-        let mut changes = self.term.lock();
+        let mut changes = self.replication.term.lock();
         let follows = master.is_some();
         match master {
             Some(_) => {
-                let turn = self.stream.turn();
+                let turn = self.stream().turn();
                 let history = self.stream_history()?.unwrap_or_else(|| History::new(id));
                 self.write_records(&turn, Some(&History { master, ..history }), None)?;
             }
             // Commands that write are still refused, so no write is under way.
             None if self.stream_state()?.is_some() => self.take_over_stream(id)?,
-            None => self.write_records(&self.stream.turn(), None, None)?,
+            None => self.write_records(&self.stream().turn(), None, None)?,
         }
-        self.follows.store(follows, Ordering::Release);
+        self.replication.follows.store(follows, Ordering::Release);
         *changes += 1;
         Ok(self.term_after(*changes))
     }
@@ -339,7 +340,7 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails, and nothing has changed.
     pub fn obey(&self, term: u64, number: u64, master: Option<&(String, u16)>) -> Result<Option<u64>> {
-        let (_opening, mut changes) = (self.state.read(), self.term.lock());
+        let (_opening, mut changes) = (self.state.read(), self.replication.term.lock());
         let is_current = self.term_after(*changes) == term;
         let obeyed = self.store.get(ORDER_KEY)?.and_then(|bytes| decode_order(&bytes)).unwrap_or(0);
         if !is_current || obeyed >= number {
@@ -354,15 +355,15 @@ impl<E: Env> Databases<E> {
         writes.put(ORDER_KEY, encode_order(number));
         put_records(&mut writes, history.as_ref(), None);
         self.store.write(&mut writes)?;
-        self.follows.store(master.is_some(), Ordering::Release);
+        self.replication.follows.store(master.is_some(), Ordering::Release);
         *changes += u64::from(is_other);
         Ok(Some(term + u64::from(is_other)))
     }
 
     /// Ends the term of a group whose leader changes. The caller holds the exclusive lock.
     pub(super) fn end_following(&self) {
-        self.openings.fetch_add(1, Ordering::AcqRel);
-        self.follows.store(false, Ordering::Release);
+        self.replication.openings.fetch_add(1, Ordering::AcqRel);
+        self.replication.follows.store(false, Ordering::Release);
     }
 
     /// Lets a group follow the master that its data names, if there is one. A new leader calls it before it serves clients.
@@ -371,14 +372,14 @@ impl<E: Env> Databases<E> {
     /// The store fails.
     pub fn resume_following(&self) -> Result<()> {
         let follows = self.stream_history()?.is_some_and(|history| history.master.is_some());
-        self.follows.store(follows, Ordering::Release);
+        self.replication.follows.store(follows, Ordering::Release);
         Ok(())
     }
 
     /// Returns how often the databases were reopened.
     #[doc(hidden)]
     pub fn openings(&self) -> u64 {
-        self.openings.load(Ordering::Acquire)
+        self.replication.openings.load(Ordering::Acquire)
     }
 
     /// Returns the term after this many changes of the master. The caller holds their lock.
@@ -388,7 +389,7 @@ impl<E: Env> Databases<E> {
 
     /// Begins a new term with the same master, unless `term` is over. Batches and snapshots of earlier links are dropped from now on.
     pub fn next_term(&self, term: u64) -> Option<u64> {
-        let mut changes = self.term.lock();
+        let mut changes = self.replication.term.lock();
         (self.term_after(*changes) == term).then(|| {
             *changes += 1;
             term + 1
@@ -398,7 +399,7 @@ impl<E: Env> Databases<E> {
     /// Returns whether the databases follow a master.
     #[inline]
     pub fn follows(&self) -> bool {
-        self.follows.load(Ordering::Acquire)
+        self.replication.follows.load(Ordering::Acquire)
     }
 
     /// Returns why commands that write are refused.
@@ -429,7 +430,7 @@ impl<E: Env> Databases<E> {
 
     /// Returns the current term, which is over once the databases follow another master, or are reopened.
     pub fn term(&self) -> u64 {
-        self.term_after(*self.term.lock())
+        self.term_after(*self.replication.term.lock())
     }
 
     /// Changes the history of the stream, unless `term` is over.
@@ -437,10 +438,10 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails, and nothing has changed.
     pub fn set_stream_history(&self, term: u64, history: &History) -> Result<()> {
-        let (_opening, changes) = (self.state.read(), self.term.lock());
+        let (_opening, changes) = (self.state.read(), self.replication.term.lock());
         if self.term_after(*changes) != term {
             return Ok(());
         }
-        self.write_records(&self.stream.turn(), Some(history), None)
+        self.write_records(&self.stream().turn(), Some(history), None)
     }
 }

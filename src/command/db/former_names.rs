@@ -1,7 +1,9 @@
 //! Methods of earlier releases, on top of the present ones. Every command may take long now, so none has to ask for time.
 
 use super::changes::Changes;
-use super::{Batch, Change, Context, Ctx, Databases, Eviction, KeyLocks, Maintained, Message, Plan};
+use super::{
+    Batch, Change, Commit, CommitFailure, Context, Ctx, Databases, Eviction, KeyLocks, Maintained, Message, Plan,
+};
 use crate::base::Result;
 use crate::command::Failure;
 use crate::env::Env;
@@ -21,6 +23,18 @@ fn reporting<R>(report: &mut dyn FnMut(&Change<'_>), work: impl FnOnce(&mut dyn 
 
 #[doc(hidden)]
 impl<E: Env> Databases<E> {
+    pub fn tell_all(&self, all: bool) {
+        self.record_all_events(all);
+    }
+
+    pub fn tell<A: AsRef<[u8]>>(&self, command: &[A]) -> Result<()> {
+        self.propagate(command)
+    }
+
+    pub fn stand_still(&self, until_ms: u64) {
+        self.pause_expiry(until_ms);
+    }
+
     pub fn is_busy(&self) -> bool {
         false
     }
@@ -42,9 +56,9 @@ impl<E: Env> Databases<E> {
         plan: &mut Plan,
         context: Context,
         limit: usize,
-        tell: &mut dyn FnMut(&Change<'_>),
+        report: &mut dyn FnMut(&Change<'_>),
     ) -> Result<Maintained> {
-        reporting(tell, |notify| self.remove_expired(plan, context, limit, notify))
+        reporting(report, |notify| self.remove_expired(plan, context, limit, notify))
     }
 
     pub fn has_room(&self, coming: u64) -> bool {
@@ -56,9 +70,9 @@ impl<E: Env> Databases<E> {
         context: Context,
         coming: u64,
         bytes_max: u64,
-        tell: &mut dyn FnMut(&Change<'_>),
+        report: &mut dyn FnMut(&Change<'_>),
     ) -> Result<Eviction> {
-        self.evict_to_fit(context, coming, bytes_max, tell)
+        self.evict_to_fit(context, coming, bytes_max, report)
     }
 
     pub fn evict_to_fit(
@@ -66,14 +80,22 @@ impl<E: Env> Databases<E> {
         context: Context,
         coming: u64,
         bytes_max: u64,
-        tell: &mut dyn FnMut(&Change<'_>),
+        report: &mut dyn FnMut(&Change<'_>),
     ) -> Result<Eviction> {
-        reporting(tell, |notify| self.evict(context, coming, bytes_max, notify))
+        reporting(report, |notify| self.evict(context, coming, bytes_max, notify))
     }
 }
 
 #[doc(hidden)]
 impl<E: Env> Batch<'_, E> {
+    pub fn has_write(&self) -> bool {
+        self.ran_write_command()
+    }
+
+    pub fn commit_telling(self, notify: impl FnOnce(&Plan)) -> Result<Commit, CommitFailure> {
+        self.commit_and_notify(notify)
+    }
+
     pub fn serve_after(&mut self, from: usize, took: Duration) {
         if !self.databases.watchers.is_empty() {
             self.context.now_ms += took.as_millis() as u64;
@@ -82,12 +104,16 @@ impl<E: Env> Batch<'_, E> {
     }
 
     pub fn take_messages(&mut self) -> Vec<Message> {
-        self.plan.work.changes.take_messages()
+        self.plan.work.output.changes.take_messages()
     }
 }
 
 #[doc(hidden)]
 impl Plan {
+    pub fn only_looks(&mut self, no_touch: bool) {
+        self.set_no_touch(no_touch);
+    }
+
     pub fn has_time(&self) -> bool {
         false
     }
@@ -95,6 +121,10 @@ impl Plan {
 
 #[doc(hidden)]
 impl Ctx<'_> {
+    pub fn only_looks(&mut self) {
+        self.no_touch();
+    }
+
     pub fn has_time(&self) -> bool {
         true
     }

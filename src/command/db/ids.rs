@@ -70,7 +70,7 @@ impl<E: Env> BatchServices for Databases<E> {
     }
 
     fn is_expiry_paused(&self, now_ms: u64) -> bool {
-        self.stands_still(now_ms)
+        now_ms < self.common.expiry_paused_until_ms.load(Ordering::Relaxed)
     }
 
     fn take_companion(&self, id: u64) -> Option<Box<dyn Companion>> {
@@ -95,6 +95,6 @@ impl<E: Env> BatchServices for Databases<E> {
     }
 
     fn note_copy_mark(&self) {
-        self.may_have_copy_marks.store(true, Ordering::Release);
+        self.leftovers.may_have_copy_marks.store(true, Ordering::Release);
     }
 }

@@ -2,7 +2,6 @@
 
 use super::ctx::records_from;
 use super::damaged;
-use super::overlay::{BatchOverlay, KeyState};
 use super::{Context, Ctx, Databases, Plan};
 use crate::command::Failure;
 use crate::command::model::format::{self, Header, POSITION_END};
@@ -73,7 +72,12 @@ impl Ctx<'_> {
         };
         let (low, high) = records_from(self.epoch, from);
         let high = end.map_or(high, |end| records_from(self.epoch, end).0);
-        let mut changed = self.work.changed_records(self.epoch, from).take_while(|(raw, _)| *raw < high).peekable();
+        let mut changed = self
+            .work
+            .records
+            .listed_from(records_from(self.epoch, from).0)
+            .take_while(|(raw, _)| *raw < high)
+            .peekable();
         let mut stored = self.store.walk(&low, &high, false)?;
         loop {
             let changed_first = match (stored.key(), changed.peek()) {
@@ -99,20 +103,5 @@ impl Ctx<'_> {
                 return Ok(());
             }
         }
-    }
-}
-
-impl BatchOverlay {
-    /// Lists the changed keys from a position of an epoch on, in store order, with their new headers.
-    fn changed_records(&mut self, epoch: u32, from: u64) -> impl Iterator<Item = (Vec<u8>, Option<Header>)> {
-        for (at, entry) in self.entries.iter().enumerate().skip(self.ordered.len()) {
-            let mut raw = Vec::new();
-            format::put_record_key(&mut raw, entry.epoch, entry.position, entry.key(&self.keys));
-            self.ordered.insert(raw, at);
-        }
-        let entries = self.ordered.range(records_from(epoch, from).0..).map(|(raw, at)| (raw, &self.entries[*at]));
-        entries
-            .filter(|(_, entry)| !matches!(entry.now, KeyState::Unchanged))
-            .map(|(raw, entry)| (raw.clone(), entry.header()))
     }
 }

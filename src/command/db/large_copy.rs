@@ -66,7 +66,7 @@ impl<E: Env> Databases<E> {
 
     /// Deletes the elements of copies that no batch has completed. After a failure the next call tries again.
     pub(super) fn delete_abandoned_copies(&self, plan: &mut Plan) -> Result<()> {
-        if !self.may_have_copy_marks.swap(false, Ordering::AcqRel) {
+        if !self.leftovers.may_have_copy_marks.swap(false, Ordering::AcqRel) {
             return Ok(());
         }
         let delete = |(mark, key): (Vec<u8>, Vec<u8>)| {
@@ -83,6 +83,6 @@ impl<E: Env> Databases<E> {
             self.store.write(&mut writes).map(drop)
         };
         let deleted = self.copy_marks().and_then(|marks| marks.into_iter().try_for_each(delete));
-        deleted.inspect_err(|_| self.may_have_copy_marks.store(true, Ordering::Release))
+        deleted.inspect_err(|_| self.leftovers.may_have_copy_marks.store(true, Ordering::Release))
     }
 }

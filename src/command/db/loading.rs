@@ -10,8 +10,9 @@
 //! When a group of a cluster gets another leader, its databases are [reopened](Databases::reopen), and may issue the same epochs again. A
 //! load writes nothing from then on.
 
+use super::changed_records::Delta;
 use super::locking::Scope;
-use super::overlay::{BatchOverlay, Delta, Refusal};
+use super::overlay::{BatchOverlay, Refusal};
 use super::stream::put_records;
 use super::{Context, Ctx, Databases, Db, LAYOUT_KEY, Layout, Plan, State, batch};
 use crate::base::{Error, ErrorKind, Result};
@@ -142,7 +143,7 @@ impl<E: Env> Loading<'_, E> {
             write_in_opening(self.databases, self.opening, &mut self.work.writes)?;
         }
         self.due = self.due.min(collected.due);
-        self.work.deltas.iter().for_each(|delta| _ = delta.add_to(&mut self.counts));
+        self.work.records.deltas.iter().for_each(|delta| _ = delta.add_to(&mut self.counts));
         self.databases.apply_touches(&mut self.work);
         self.databases.companions.give_back(&mut self.work.companions);
         self.work.reset();
@@ -170,7 +171,7 @@ impl<E: Env> Loading<'_, E> {
         let mut plan = Plan::new();
         plan.locks.raise(Scope::Layout);
         let mut batch = self.databases.begin(&mut plan, self.context);
-        let changes = self.databases.term.lock();
+        let changes = self.databases.replication.term.lock();
         let is_over = self.stream.as_ref().is_some_and(|(term, ..)| *term != self.databases.term_after(*changes));
         if !still() || is_over || self.opening != self.databases.openings() {
             return Ok(false);
@@ -194,7 +195,7 @@ impl<E: Env> Loading<'_, E> {
         let outdates_log = self.differs || history.is_some() && self.databases.follows();
         planted!(self.databases, "repl_log_outlives_copy" => let is_annotated = false);
         planted!(self.databases, "repl_log_outlives_copy" => let outdates_log = self.differs);
-        let committed = batch.commit_telling(|_| {
+        let committed = batch.commit_and_notify(|_| {
             if is_annotated {
                 self.databases.log_annotations([Annotation::Replaced]);
             }
@@ -235,15 +236,15 @@ fn delete_epochs<E: Env>(databases: &Databases<E>, opening: u64, epochs: impl It
 impl<E: Env> Databases<E> {
     /// Tries again to delete the data of unfinished loads. A failure was logged when the load ended.
     pub(super) fn delete_leftovers(&self) {
-        if !self.has_leftovers.swap(false, Ordering::AcqRel) {
+        if !self.leftovers.has_epochs.swap(false, Ordering::AcqRel) {
             return;
         }
-        let leftovers = self.leftovers.lock().clone();
+        let leftovers = self.leftovers.epochs.lock().clone();
         for leftover @ (opening, epoch) in leftovers {
             if delete_epochs(self, opening, std::iter::once(epoch)).is_err() {
-                return self.has_leftovers.store(true, Ordering::Release);
+                return self.leftovers.has_epochs.store(true, Ordering::Release);
             }
-            self.leftovers.lock().retain(|other| *other != leftover);
+            self.leftovers.epochs.lock().retain(|other| *other != leftover);
         }
     }
 }
@@ -255,8 +256,8 @@ impl<E: Env> Drop for Loading<'_, E> {
         if !self.finished
             && let Err(error) = delete_epochs(self.databases, self.opening, epochs())
         {
-            self.databases.leftovers.lock().extend(epochs().map(|epoch| (self.opening, epoch)));
-            self.databases.has_leftovers.store(true, Ordering::Release);
+            self.databases.leftovers.epochs.lock().extend(epochs().map(|epoch| (self.opening, epoch)));
+            self.databases.leftovers.has_epochs.store(true, Ordering::Release);
             tracing::warn!("the data of an unfinished load is deleted later: {error}");
         }
     }

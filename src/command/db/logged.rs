@@ -13,7 +13,7 @@
 
 use super::change_count::changes;
 use super::format::LAYOUT_KEY;
-use super::overlay::Refusal;
+use super::overlay::{CommandsRun, Refusal};
 use super::{Batch, Ctx, DatabaseSnapshot, Databases};
 use crate::base::Result;
 use crate::command::registry::{Spec, WRITE};
@@ -152,20 +152,21 @@ impl Ctx<'_> {
     /// The errors of the command. Then nothing is logged, and the caller undoes the command.
     #[inline]
     pub(super) fn run(&mut self, run: CommandFn, spec: &Spec, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+        self.work.ran = self.work.ran.max(if spec.has(WRITE) { CommandsRun::Write } else { CommandsRun::OnlyReads });
         if self.work.refusal != Refusal::None
             && spec.has(WRITE)
             && let Some(failure) = self.work.refusal.failure()
         {
             return Err(failure);
         }
-        let (start, counted) = (out.len(), self.work.tally.changed);
+        let (start, counted) = (out.len(), self.work.output.tally.changed);
         let outer_changed = std::mem::replace(&mut self.work.changed, false);
         let outer_replaced = std::mem::replace(&mut self.work.logged.replaced, false);
         self.work.collected.begin(spec.has(WRITE));
         let result = run(self, args, out).map_err(|failure| self.work.collected.explain(spec.name, failure));
         let changed = self.work.changed;
-        if changed && result.is_ok() && self.work.tally.changed == counted {
-            self.work.tally.changed += changes(spec.name, args, &out.bytes()[start..]);
+        if changed && result.is_ok() && self.work.output.tally.changed == counted {
+            self.work.output.tally.changed += changes(spec.name, args, &out.bytes()[start..]);
         }
         self.work.changed |= outer_changed;
         if result.is_err() {
@@ -197,7 +198,7 @@ impl<E: Env> Batch<'_, E> {
 impl<E: Env> Databases<E> {
     /// Returns the command log, if there is one.
     pub fn command_log(&self) -> Option<Arc<CommandLog<E>>> {
-        if self.is_logged.load(Ordering::Relaxed) { self.log.read().clone() } else { None }
+        if self.replication.is_logged.load(Ordering::Relaxed) { self.replication.log.read().clone() } else { None }
     }
 
     /// Logs a command that has changed data outside of the databases. Repeating it must have the same effect.
@@ -213,10 +214,10 @@ impl<E: Env> Databases<E> {
     /// The caller holds the locks of the batch and its turn in the stream, so that the log has the order of both. It writes to the store
     /// afterwards, since the log may refuse a write, and a store in memory never does.
     pub(super) fn log_batch(&self, logged: &Logged, position: Option<StreamPosition>) -> Result<()> {
-        if !self.is_logged.load(Ordering::Relaxed) {
+        if !self.replication.is_logged.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let Some(log) = &*self.log.read() else { return Ok(()) };
+        let Some(log) = &*self.replication.log.read() else { return Ok(()) };
         planted!(log, "repl_place_unlogged" => if position.is_some() && logged.is_empty() { return Ok(()) });
         match position {
             None => log.append(logged.entries()),
@@ -293,7 +294,7 @@ impl<E: Env> Databases<E> {
     ) -> Result<(R, DatabaseSnapshot)> {
         let alone = self.lock_exclusive();
         // Bytes without data move the position during a turn alone.
-        let _turn = self.stream.turn();
+        let _turn = self.stream().turn();
         let snapshot = self.snapshot_of(alone.access.state(), now_ms)?;
         let (history, position) = (self.stream_history()?, self.stream_state()?.map(|(position, _)| position));
         let changed = self.change_log_alone(change)?;
@@ -305,9 +306,9 @@ impl<E: Env> Databases<E> {
     }
 
     fn change_log_alone<R>(&self, change: impl FnOnce(&mut Option<Arc<CommandLog<E>>>) -> R) -> R {
-        let mut log = self.log.write();
+        let mut log = self.replication.log.write();
         let changed = change(&mut log);
-        self.is_logged.store(log.is_some(), Ordering::Relaxed);
+        self.replication.is_logged.store(log.is_some(), Ordering::Relaxed);
         changed
     }
 }

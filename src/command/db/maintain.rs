@@ -147,7 +147,7 @@ impl<E: Env> Databases<E> {
         }
         // A consumer blocked on the key gets an error when the key is gone.
         batch.serve(0);
-        batch.commit_telling(notify).map_err(|failure| failure.error().clone())?;
+        batch.commit_and_notify(notify).map_err(|failure| failure.error().clone())?;
         let has_more = fields >= look.limit;
         planted!(self, "cmd_due_fields_forgotten" => let has_more = false);
         if has_more {

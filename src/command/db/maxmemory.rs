@@ -119,33 +119,33 @@ impl<E: Env> Databases<E> {
         let Frequency { log_factor, decay_minutes } = settings.frequency;
         let frequency = BY_FREQUENCY | u64::from(log_factor.min(i32::MAX as u32)) << 32 | u64::from(decay_minutes);
         let is_by_frequency = settings.policy.by == By::Frequency;
-        self.room.frequency.store(if is_by_frequency { frequency } else { 0 }, Ordering::Relaxed);
-        *self.room.settings.lock() = settings;
-        *self.room.pool.lock() = Pool::default();
-        self.room.limit.store(settings.bytes, Ordering::Relaxed);
+        self.memory_limit.frequency.store(if is_by_frequency { frequency } else { 0 }, Ordering::Relaxed);
+        *self.memory_limit.settings.lock() = settings;
+        *self.memory_limit.pool.lock() = Pool::default();
+        self.memory_limit.limit.store(settings.bytes, Ordering::Relaxed);
     }
 
     /// Sets the memory in use besides the data.
     pub fn set_bytes_beside(&self, bytes: u64) {
-        self.room.beside.store(bytes, Ordering::Relaxed);
+        self.memory_limit.beside.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns the memory in use besides the data.
     #[doc(hidden)]
     pub fn bytes_beside(&self) -> u64 {
-        self.room.beside.load(Ordering::Relaxed)
+        self.memory_limit.beside.load(Ordering::Relaxed)
     }
 
     /// Returns whether there is a limit.
     #[inline]
     pub fn is_limited(&self) -> bool {
-        self.room.limit.load(Ordering::Relaxed) > 0
+        self.memory_limit.limit.load(Ordering::Relaxed) > 0
     }
 
     /// Returns whether the policy evicts keys.
     #[doc(hidden)]
     pub fn evicts(&self) -> bool {
-        self.room.settings.lock().policy.by != By::Nothing
+        self.memory_limit.settings.lock().policy.by != By::Nothing
     }
 
     /// Returns the counted memory in bytes: the data, and the rest in use.
@@ -157,7 +157,7 @@ impl<E: Env> Databases<E> {
     /// Returns whether `coming` more bytes are within the limit.
     #[inline]
     pub fn fits_memory(&self, coming: u64) -> bool {
-        let limit = self.room.limit.load(Ordering::Relaxed);
+        let limit = self.memory_limit.limit.load(Ordering::Relaxed);
         limit == 0 || self.counted_bytes().saturating_add(coming) <= limit
     }
 
@@ -182,7 +182,7 @@ impl<E: Env> Databases<E> {
                 None => {}
             }
             context = context.next();
-            let (settings, mut plan) = (*self.room.settings.lock(), Plan::new());
+            let (settings, mut plan) = (*self.memory_limit.settings.lock(), Plan::new());
             let chosen = self.choose(&settings, context, self.group(coming))?;
             chosen.iter().for_each(|candidate| plan.add_key(&candidate.key));
             let batch = self.begin(&mut plan, context);
@@ -206,13 +206,13 @@ impl<E: Env> Databases<E> {
         if self.follows() || self.fits_memory(coming) {
             return Ok(Some(Eviction::Enough));
         }
-        if coming > self.room.limit.load(Ordering::Relaxed) {
+        if coming > self.memory_limit.limit.load(Ordering::Relaxed) {
             return Ok(Some(Eviction::Nothing));
         }
         let (enough, mut in_vain) = (self.counted_bytes().saturating_sub(bytes_max.saturating_add(SPARE_BYTES)), 0);
         while !self.fits_memory(coming) {
             context = context.next();
-            let (settings, mut plan) = (*self.room.settings.lock(), Plan::new());
+            let (settings, mut plan) = (*self.memory_limit.settings.lock(), Plan::new());
             let mut chosen = self.choose(&settings, context, self.group(coming))?;
             if chosen.is_empty() {
                 return Ok(Some(Eviction::Nothing));
@@ -239,7 +239,7 @@ impl<E: Env> Databases<E> {
     /// Returns the number of keys to evict next: half of the estimate from the average size, since the evicted keys may be larger.
     fn group(&self, coming: u64) -> usize {
         let counted = self.counted_bytes();
-        let excess = (counted + coming).saturating_sub(self.room.limit.load(Ordering::Relaxed));
+        let excess = (counted + coming).saturating_sub(self.memory_limit.limit.load(Ordering::Relaxed));
         let keys: u64 = self.sizes.lock().iter().map(|db| db.counts().0).sum();
         let average = (counted / keys.max(1)).max(1);
         (excess / average / 2 + 1).min(GROUP_MAX) as usize
@@ -257,7 +257,7 @@ impl<E: Env> Databases<E> {
                 chosen.len() < count
             }),
             By::LastUse | By::Frequency => {
-                let (pool, mut drawn) = (&mut *self.room.pool.lock(), 0);
+                let (pool, mut drawn) = (&mut *self.memory_limit.pool.lock(), 0);
                 self.draw(memory, settings.policy, context, &mut |candidate| {
                     pool.offer(candidate);
                     drawn += 1;
@@ -341,7 +341,7 @@ impl<E: Env> Databases<E> {
         for Candidate { db, key, touch, .. } in chosen {
             batch.begin_command();
             let mut ctx = batch.ctx(*db);
-            ctx.only_looks();
+            ctx.no_touch();
             let header = ctx.header(key).map_err(Failure::into_error)?;
             let is_by_use = matches!(policy.by, By::LastUse | By::Frequency);
             let is_unused = !is_by_use || ctx.touch(key).map_err(Failure::into_error)? == Some(*touch);
@@ -354,7 +354,7 @@ impl<E: Env> Databases<E> {
         }
         // A consumer blocked on the key gets an error when the key is gone.
         batch.serve(0);
-        batch.commit_telling(notify).map_err(|failure| failure.error().clone())?;
+        batch.commit_and_notify(notify).map_err(|failure| failure.error().clone())?;
         self.common.stats.evicted_keys.fetch_add(gone, Ordering::Relaxed);
         Ok(gone)
     }
@@ -365,7 +365,7 @@ impl<E: Env> Databases<E> {
         if self.is_on_disk || now_ms == 0 {
             return None;
         }
-        let packed = self.room.frequency.load(Ordering::Relaxed);
+        let packed = self.memory_limit.frequency.load(Ordering::Relaxed);
         let frequency =
             || Frequency { log_factor: ((packed ^ BY_FREQUENCY) >> 32) as u32, decay_minutes: packed as u32 };
         Some(Uses::new(now_ms, (packed > 0).then(frequency)))
@@ -374,13 +374,13 @@ impl<E: Env> Databases<E> {
     /// As [`uses`](Self::uses) for the touches in an RDB file, which has them only if the policy evicts by them. Snapshots and loads
     /// without a time go by that of the last write or maintenance.
     pub(super) fn saved_uses(&self, now_ms: u64) -> Option<Uses> {
-        let uses = self.uses(now_ms.max(self.room.used_seconds.load(Ordering::Relaxed) * 1000))?;
-        matches!(self.room.settings.lock().policy.by, By::LastUse | By::Frequency).then_some(uses)
+        let uses = self.uses(now_ms.max(self.memory_limit.used_seconds.load(Ordering::Relaxed) * 1000))?;
+        matches!(self.memory_limit.settings.lock().policy.by, By::LastUse | By::Frequency).then_some(uses)
     }
 
     /// Gives the written records of a batch the touches that its commands have set.
     pub(super) fn apply_touches(&self, work: &mut BatchOverlay) {
-        for (raw, touch) in work.touches.drain(..) {
+        for (raw, touch) in work.records.touches.drain(..) {
             // A lost touch does no harm, and in memory this cannot fail.
             let _ = self.store.get_touched(&raw, &|_| touch);
         }
@@ -393,8 +393,8 @@ impl<E: Env> Databases<E> {
             && let Some(memory) = self.store.in_memory()
         {
             memory.begin_touch(uses.first());
-            if self.room.used_seconds.load(Ordering::Relaxed) != now_ms / 1000 {
-                self.room.used_seconds.store(now_ms / 1000, Ordering::Relaxed);
+            if self.memory_limit.used_seconds.load(Ordering::Relaxed) != now_ms / 1000 {
+                self.memory_limit.used_seconds.store(now_ms / 1000, Ordering::Relaxed);
             }
         }
     }
@@ -425,13 +425,13 @@ pub fn bytes_of(args: &[&[u8]]) -> u64 {
 
 impl Ctx<'_> {
     /// Keeps the last use of keys unchanged while the running command reads them.
-    pub fn only_looks(&mut self) {
-        self.looks = true;
+    pub fn no_touch(&mut self) {
+        self.no_touch = true;
     }
 
     /// Counts reads of the running command as uses, although its client leaves no trace.
     pub fn uses_keys(&mut self) {
-        self.looks = false;
+        self.no_touch = false;
     }
 
     /// Returns the store key of a key's record.
@@ -459,7 +459,7 @@ impl Ctx<'_> {
         };
         if let Some(touch) = touch {
             let raw = self.record_key(key)?;
-            self.work.touches.push((raw, touch));
+            self.work.records.touches.push((raw, touch));
         }
         Ok(())
     }

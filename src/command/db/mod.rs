@@ -38,6 +38,7 @@
 mod batch;
 mod blocked;
 mod change_count;
+mod changed_records;
 mod changes;
 mod check;
 mod collected;
@@ -64,6 +65,7 @@ mod maintain;
 mod maxmemory;
 mod nested;
 mod next_expiry;
+mod output;
 mod overlay;
 mod planned;
 mod reads;
@@ -98,11 +100,12 @@ pub use stream::ReplicaCopy;
 pub(in crate::command) use upkeep::{Report, StoredValue, Upkeep};
 pub use watchers::{WatchFlag, WatchedKey};
 
+use self::changed_records::Delta;
 use self::collection_cache::CollectionCache;
 use self::format::{LAYOUT_KEY, Layout};
 use self::ids::Ids;
 use self::last_use::LastUses;
-use self::overlay::{BatchOverlay, Delta, Refusal};
+use self::overlay::{BatchOverlay, Refusal};
 use crate::base::{ErrorKind, Result};
 use crate::command::model::format::{self as records, Zone};
 use crate::command::model::limits::Limits;
@@ -166,28 +169,38 @@ pub struct Databases<E: Env> {
     due: NextExpiry,
     watchers: KeyWatchers<E>,
     companions: CollectionCache<E>,
-    /// The log of commands that change data, if any. It changes only while no batch runs.
-    log: RwLock<E, Option<Arc<CommandLog<E>>>>,
-    is_logged: AtomicBool,
     is_on_disk: bool,
     last_uses: Option<LastUses>,
-    room: MemoryLimit<E>,
+    memory_limit: MemoryLimit<E>,
     common: Arc<Common>,
     /// The hash slots that belong here.
     slots: Range<u16>,
-    /// Counts the changes of the master that the databases follow; see [`Follower`].
+    replication: ReplicationState<E>,
+    leftovers: Leftovers<E>,
+}
+
+/// The master that the databases follow, and the log and the stream that get their commands.
+struct ReplicationState<E: Env> {
+    /// Whether the data follows a master.
+    follows: AtomicBool,
+    /// Counts the changes of that master; see [`Follower`].
     term: Mutex<E, u64>,
     /// How often the databases were reopened. It changes under the exclusive lock, and counts towards the term.
     openings: AtomicU64,
-    /// The epochs of unfinished loads that the store has refused to delete, each with its opening. The flag spares the lock.
-    leftovers: Mutex<E, Vec<(u64, u32)>>,
-    has_leftovers: AtomicBool,
-    /// Whether the store may have marks of copies that maintenance has not seen.
-    may_have_copy_marks: AtomicBool,
-    /// Whether the data follows a master.
-    follows: AtomicBool,
     /// The commands for replicas. It begins and ends only while no batch runs.
     stream: Arc<Stream<E>>,
+    /// The log of commands that change data, if any. It changes only while no batch runs.
+    log: RwLock<E, Option<Arc<CommandLog<E>>>>,
+    is_logged: AtomicBool,
+}
+
+/// Data of unfinished loads and copies, which maintenance deletes.
+struct Leftovers<E: Env> {
+    /// The epochs that the store has refused to delete, each with its opening. The flag spares the lock.
+    epochs: Mutex<E, Vec<(u64, u32)>>,
+    has_epochs: AtomicBool,
+    /// Whether the store may have marks of copies that maintenance has not seen.
+    may_have_copy_marks: AtomicBool,
 }
 
 /// State shared by all databases of a process.
@@ -201,11 +214,11 @@ pub struct Common {
     /// The keys that clients are blocked on, and those among them whose removal ends a wait.
     awaited_keys: [AtomicU64; 2],
     /// Whether to record events for new and missed keys.
-    tells_all: AtomicBool,
+    records_all_events: AtomicBool,
     /// Whether no client gets keyspace events, so that one change of each key is enough.
     has_no_events: AtomicBool,
     /// The time until which expired keys stay, in milliseconds since 1970.
-    still_until_ms: AtomicU64,
+    expiry_paused_until_ms: AtomicU64,
     /// The most memory for the elements of one command; 0 for any amount.
     collected_bytes_max: AtomicU64,
     attached: OnceLock<Arc<dyn Any + Send + Sync>>,
@@ -301,7 +314,7 @@ impl Stats {
 pub struct Plan {
     locks: LockSet,
     notes_reads: bool,
-    looks: bool,
+    no_touch: bool,
     rights: Option<Arc<dyn Rights>>,
     work: BatchOverlay,
 }
@@ -315,14 +328,14 @@ impl Plan {
     /// Removes every request.
     pub fn clear(&mut self) {
         self.locks.clear();
-        self.work.planned.clear();
+        self.work.locks.planned.clear();
         self.notes_reads = false;
         self.rights = None;
     }
 
     /// Adds the locks that the last batch lacked ([`Executed::Unlocked`]), or all locks if that happens repeatedly.
     pub fn widen(&mut self) {
-        self.locks.widen(&mut self.work.lacked);
+        self.locks.widen(&mut self.work.locks.lacked);
     }
 
     /// Removes every request, and lets the next ones share the locks of the keys that they only read. A read may then be
@@ -334,8 +347,8 @@ impl Plan {
     }
 
     /// Sets whether the client's commands leave the last use of keys unchanged.
-    pub fn only_looks(&mut self, looks: bool) {
-        self.looks = looks;
+    pub fn set_no_touch(&mut self, no_touch: bool) {
+        self.no_touch = no_touch;
     }
 
     /// Sets the rights that scripts and `SORT` have to observe. Without them they may do everything.
@@ -357,7 +370,7 @@ impl Plan {
     pub fn add(&mut self, spec: &Spec, args: &[&[u8]]) {
         let hashes = if only_reads(spec) { &mut self.locks.read } else { &mut self.locks.written };
         spec.key_positions(args, &mut |at| {
-            let hash = self.work.planned.add(args[at]);
+            let hash = self.work.locks.planned.add(args[at]);
             hashes.extend((hashes.last() != Some(&hash)).then_some(hash));
         });
         if spec.flags & (EXCLUSIVE | REACHES) != 0 {
@@ -368,7 +381,7 @@ impl Plan {
     /// Adds the exclusive lock of a key.
     #[doc(hidden)]
     pub fn add_key(&mut self, key: &[u8]) {
-        self.locks.written.push(self.work.planned.add(key));
+        self.locks.written.push(self.work.locks.planned.add(key));
     }
 }
 
@@ -394,7 +407,7 @@ impl<E: Env> Databases<E> {
             ids: Ids::open(&*store)?,
             is_on_disk: store.in_memory().is_none(),
             last_uses: store.in_memory().is_none().then(LastUses::default),
-            room: MemoryLimit::default(),
+            memory_limit: MemoryLimit::default(),
             companions: CollectionCache::of(&*store),
             store,
             upkeep_of,
@@ -404,17 +417,21 @@ impl<E: Env> Databases<E> {
             state: RwLock::<E, _>::new(stored.state),
             due: NextExpiry::default(),
             watchers: KeyWatchers::default(),
-            log: RwLock::<E, _>::new(None),
-            is_logged: AtomicBool::new(false),
             common,
             slots,
-            term: Mutex::<E, _>::new(0),
-            openings: AtomicU64::new(0),
-            leftovers: Mutex::<E, _>::default(),
-            has_leftovers: AtomicBool::new(false),
-            may_have_copy_marks,
-            follows: AtomicBool::new(false),
-            stream: Arc::new(Stream::new(move |name| planted.planted(name))),
+            replication: ReplicationState {
+                follows: AtomicBool::new(false),
+                term: Mutex::<E, _>::new(0),
+                openings: AtomicU64::new(0),
+                stream: Arc::new(Stream::new(move |name| planted.planted(name))),
+                log: RwLock::<E, _>::new(None),
+                is_logged: AtomicBool::new(false),
+            },
+            leftovers: Leftovers {
+                epochs: Mutex::<E, _>::default(),
+                has_epochs: AtomicBool::new(false),
+                may_have_copy_marks,
+            },
         })
     }
 
@@ -446,8 +463,8 @@ impl<E: Env> Databases<E> {
     }
 
     /// Sets whether [`Plan::changes`] includes new and missed keys.
-    pub fn tell_all(&self, all: bool) {
-        self.common.tells_all.store(all, Ordering::Relaxed);
+    pub fn record_all_events(&self, all: bool) {
+        self.common.records_all_events.store(all, Ordering::Relaxed);
     }
 
     /// Sets whether clients get keyspace events. If not, [`Plan::changes`] may leave out repeated changes of a key by one script.
@@ -457,12 +474,8 @@ impl<E: Env> Databases<E> {
     }
 
     /// Keeps expired keys in the store until `until_ms`: reads do not remove them.
-    pub fn stand_still(&self, until_ms: u64) {
-        self.common.still_until_ms.store(until_ms, Ordering::Relaxed);
-    }
-
-    fn stands_still(&self, now_ms: u64) -> bool {
-        now_ms < self.common.still_until_ms.load(Ordering::Relaxed)
+    pub fn pause_expiry(&self, until_ms: u64) {
+        self.common.expiry_paused_until_ms.store(until_ms, Ordering::Relaxed);
     }
 
     /// Returns the lock of a key.
@@ -522,11 +535,11 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// As [`sync_to`](Self::sync_to).
     pub fn sync(&self) -> Result<()> {
-        let written = self.stream.written();
-        self.stream.sync_disk();
+        let written = self.stream().written();
+        self.stream().sync_disk();
         self.store.sync()?;
         self.sync_log()?;
-        self.stream.note_synced(written);
+        self.stream().note_synced(written);
         Ok(())
     }
 }

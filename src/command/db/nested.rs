@@ -8,7 +8,7 @@ use super::ctx::{Ctx, epoch_of};
 use super::locking::Scope;
 use super::overlay::{Lasting, Memo, UndoPoint};
 use crate::command::model::slot::SLOTS;
-use crate::command::registry::{DENYOOM, EXCLUSIVE, READONLY, Spec, WHOLE, WRITE};
+use crate::command::registry::{DENYOOM, EXCLUSIVE, READONLY, Spec, WHOLE};
 use crate::command::{CommandFn, Failure, Outcome};
 use crate::resp::Encoder;
 use std::any::Any;
@@ -24,10 +24,10 @@ impl Ctx<'_> {
             return Err(Failure::ALL_SLOTS);
         }
         if spec.has(EXCLUSIVE) && !self.exclusive {
-            self.work.lacked.raise(Scope::Layout);
+            self.work.locks.lacked.raise(Scope::Layout);
             return Err(Failure::Unlocked);
         }
-        if spec.has(WHOLE) && self.locks.as_mut().is_some_and(|locks| !locks.reach_all(&mut self.work.lacked)) {
+        if spec.has(WHOLE) && self.locks.as_mut().is_some_and(|locks| !locks.reach_all(&mut self.work.locks.lacked)) {
             return Err(Failure::Unlocked);
         }
         // Once a command has changed something, finish it.
@@ -35,21 +35,20 @@ impl Ctx<'_> {
             return Err(Failure::OUT_OF_MEMORY);
         }
         let (start, mark) = (out.len(), self.work.mark());
-        let outer = (self.command, self.reading, self.looks);
+        let outer = (self.command, self.reading, self.no_touch);
         (self.command, self.reading, self.is_called) = (spec.name, spec.has(READONLY), true);
         // The arguments of another call may have had the same addresses.
         self.work.memo = Memo::default();
-        self.work.changes.begin_call();
-        self.work.writes_data |= spec.has(WRITE);
+        self.work.output.changes.begin_call();
         let result = self.run(run, spec, args, out);
-        self.work.reads.note(spec, args);
+        self.work.output.reads.note(spec, args);
         self.work.memo = Memo::default();
-        (self.command, self.reading, self.looks) = outer;
+        (self.command, self.reading, self.no_touch) = outer;
         self.is_called = false;
         result.or_else(|failure| {
             out.truncate(start);
-            let terms = std::mem::take(&mut self.work.terms);
-            if !(terms.keeps && matches!(failure, Failure::Empty(_))) {
+            let block_options = std::mem::take(&mut self.work.output.block_options);
+            if !(block_options.keeps && matches!(failure, Failure::Empty(_))) {
                 self.undo_to(mark);
             }
             match failure {
@@ -72,15 +71,15 @@ impl Ctx<'_> {
         let (db, Lasting { expired, missed }) = (self.db, self.work.undo_to(self.trees, mark));
         // An expiry time or a swap of databases may be undone too, so judge each key again.
         for at in expired {
-            let entry = &self.work.entries[at];
+            let entry = &self.work.records.entries[at];
             let home = (0..self.db_count()).find(|db| epoch_of(self.state, self.work, *db) == entry.epoch);
             if let Some(home) = home.filter(|_| entry.header().is_some_and(|header| header.expired(self.now_ms))) {
-                let key = entry.key(&self.work.keys).to_vec();
+                let key = entry.key(&self.work.records.keys).to_vec();
                 self.select(home);
                 self.remove_expired(at, &key);
             }
         }
-        self.work.changes.restore(missed);
+        self.work.output.changes.restore(missed);
         self.select(db);
     }
 
@@ -92,12 +91,12 @@ impl Ctx<'_> {
 
     /// Publishes a message once the batch is in the store.
     pub fn publish(&mut self, message: Message) {
-        self.work.changes.publish(message);
+        self.work.output.changes.publish(message);
     }
 
     /// Records a call by the running command, for monitoring.
     pub fn note_call(&mut self, called: Called) {
-        self.work.called.push(called);
+        self.work.output.called.push(called);
     }
 }
 

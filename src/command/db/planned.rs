@@ -6,7 +6,7 @@
 //!
 //! **Invariant:** the plan has the lock of each of these keys. The list may lack keys, and commands then hash those themselves.
 
-use super::overlay::Key;
+use super::changed_records::Key;
 use super::{Batch, records};
 use crate::env::Env;
 use std::ops::Range;
@@ -80,11 +80,11 @@ impl<E: Env> Batch<'_, E> {
     /// Prepares the lookups of the planned keys in database `db`. It changes nothing.
     #[doc(hidden)]
     pub fn warm(&mut self, db: usize) {
-        if self.plan.work.planned.keys.len() < KEYS_MIN {
+        if self.plan.work.locks.planned.keys.len() < KEYS_MIN {
             return;
         }
         let epoch = self.ctx(db).epoch;
-        let PlannedKeys { keys, bytes, .. } = &mut self.plan.work.planned;
+        let PlannedKeys { keys, bytes, .. } = &mut self.plan.work.locks.planned;
         for keys in keys.chunks(TOGETHER) {
             keys.iter().for_each(|key| records::set_epoch(&mut bytes[key.raw.clone()], epoch));
             let mut raw: [&[u8]; TOGETHER] = [&[]; TOGETHER];

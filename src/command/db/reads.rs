@@ -45,12 +45,12 @@ impl Plan {
 impl<E: Env> Batch<'_, E> {
     /// Takes the keys of the last command, which blocks. It reads them again when its client is served.
     pub fn take_awaited(&mut self) -> Vec<Vec<u8>> {
-        let reads = &mut self.plan.work.reads;
+        let reads = &mut self.plan.work.output.reads;
         reads.keys.split_off(reads.kept)
     }
 
     /// Takes the keys read so far, in order.
     pub fn take_reads(&mut self) -> Vec<Vec<u8>> {
-        std::mem::take(&mut self.plan.work.reads.keys)
+        std::mem::take(&mut self.plan.work.output.reads.keys)
     }
 }

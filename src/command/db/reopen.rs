@@ -27,7 +27,7 @@ impl<E: Env> Databases<E> {
         self.counts.replace(counts);
         (0..count).for_each(|db| self.watchers.raise_all(db, &mut |_, _| true));
         self.companions.forget();
-        self.may_have_copy_marks.store(true, Ordering::Release);
+        self.leftovers.may_have_copy_marks.store(true, Ordering::Release);
         self.due.sooner(0);
         *self.sizes.lock() = fresh.dbs.clone();
         *state = fresh;

@@ -91,7 +91,7 @@ impl<E: Env> Databases<E> {
 
     pub(super) fn snapshot_of(&self, state: &State, now_ms: u64) -> Result<DatabaseSnapshot> {
         let uses = self.saved_uses(now_ms);
-        let now_ms = if self.stream.is_on() || self.follows() { 0 } else { now_ms };
+        let now_ms = if self.stream().is_on() || self.follows() { 0 } else { now_ms };
         let store = self.store.freeze()?;
         let dbs = state.dbs.iter().map(|db| Arc::new(Db::new(db.epoch, db.counts()))).collect();
         Ok(DatabaseSnapshot { store, state: State { dbs, next_epoch: state.next_epoch }, now_ms, uses })

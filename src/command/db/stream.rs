@@ -72,14 +72,14 @@ pub(super) fn put_records(writes: &mut WriteBatch, history: Option<&History>, po
 impl<E: Env> Databases<E> {
     /// Suspends the stream for a write that replaces all data. The caller has exclusive access.
     pub(super) fn suspend_stream(&self) -> SuspendedStream<'_, E> {
-        let turn = self.stream.turn();
-        let (is_on, (history, position)) = (self.stream.is_on(), turn.state());
-        self.stream.end();
+        let turn = self.stream().turn();
+        let (is_on, (history, position)) = (self.stream().is_on(), turn.state());
+        self.stream().end();
         if is_on || self.has_stream().unwrap_or(true) {
-            self.stream.prepare(0, None);
+            self.stream().prepare(0, None);
         }
         let state = is_on.then_some((turn, history, position));
-        SuspendedStream { stream: &self.stream, state }
+        SuspendedStream { stream: self.stream(), state }
     }
 
     /// Passes the stream of the master on to other replicas, from the position of the data. Batches of a [`Follower`](super::Follower) then
@@ -88,10 +88,10 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails.
     pub fn relay(&self) -> Result<()> {
-        let _turn = self.stream.turn();
+        let _turn = self.stream().turn();
         if let Some((position, history)) = self.stream_state()? {
-            self.stream.prepare(position.offset, Some(&history));
-            self.stream.begin(history, position);
+            self.stream().prepare(position.offset, Some(&history));
+            self.stream().begin(history, position);
         }
         Ok(())
     }
@@ -126,13 +126,13 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails, and nothing has changed.
     pub(super) fn take_over_stream(&self, id: ReplicationId) -> Result<()> {
-        let turn = self.stream.turn();
+        let turn = self.stream().turn();
         let known = self.stream_state()?.filter(|(position, _)| position.offset > 0);
         let offset = known.as_ref().map_or(FIRST_OFFSET, |(position, _)| position.offset);
-        self.stream.prepare(offset, known.as_ref().map(|(_, history)| history));
+        self.stream().prepare(offset, known.as_ref().map(|(_, history)| history));
         let (position, history) = self.next_stream(known, id);
         self.write_records(&turn, Some(&history), Some(position))?;
-        self.stream.begin(history, position);
+        self.stream().begin(history, position);
         Ok(())
     }
 
@@ -154,13 +154,13 @@ impl<E: Env> Databases<E> {
 
     /// Begins the stream of data that was just replaced.
     pub(super) fn begin_stream(&self, position: StreamPosition, history: History) {
-        self.stream.prepare(position.offset, Some(&history));
-        self.stream.begin(history, position);
+        self.stream().prepare(position.offset, Some(&history));
+        self.stream().begin(history, position);
     }
 
     /// Returns the stream of changes for replicas.
     pub fn stream(&self) -> &Arc<Stream<E>> {
-        &self.stream
+        &self.replication.stream
     }
 
     /// Writes a batch, and adds its commands to the stream and the command log, if there are any.
@@ -171,11 +171,11 @@ impl<E: Env> Databases<E> {
         if logged.on {
             writes.accepted()?;
         }
-        if !self.stream.is_on() || logged.is_empty() || logged.relayed.is_some() {
+        if !self.stream().is_on() || logged.is_empty() || logged.relayed.is_some() {
             self.log_batch(logged, logged.relayed)?;
             return self.store.write(writes);
         }
-        let mut turn = self.stream.turn();
+        let mut turn = self.stream().turn();
         let position = turn.append(logged.stream_commands());
         self.log_batch(logged, Some(position))?;
         writes.put(POSITION_KEY, position.encode());
@@ -190,14 +190,14 @@ impl<E: Env> Databases<E> {
     /// The storage failed or is full, or the databases follow a master.
     pub fn write_aside(&self, writes: &mut WriteBatch, commands: &[Vec<&[u8]>]) -> Result<()> {
         // A load that replaces all data holds this lock, and sees the count of changes.
-        let _term = self.term.lock();
+        let _term = self.replication.term.lock();
         // Take a turn in any case: a stream that begins now copies data with this write, or has its commands.
-        let mut turn = self.stream.turn();
+        let mut turn = self.stream().turn();
         if self.follows() {
             return Err(Error::read_only());
         }
         let logged = Logged::aside(commands);
-        let position = self.stream.is_on().then(|| turn.append_bytes(logged.bytes()));
+        let position = self.stream().is_on().then(|| turn.append_bytes(logged.bytes()));
         self.log_batch(&logged, position)?;
         position.iter().for_each(|position| writes.put(POSITION_KEY, position.encode()));
         self.store.write(writes)?;
@@ -211,14 +211,14 @@ impl<E: Env> Databases<E> {
     ///
     /// # Errors
     /// The storage failed or is full, and replicas do not get the command.
-    pub fn tell<A: AsRef<[u8]>>(&self, command: &[A]) -> Result<()> {
-        if !self.stream.is_on() || self.follows() {
+    pub fn propagate<A: AsRef<[u8]>>(&self, command: &[A]) -> Result<()> {
+        if !self.stream().is_on() || self.follows() {
             return Ok(());
         }
         let mut bytes = Vec::new();
         put_command(&mut bytes, command);
-        let mut turn = self.stream.turn();
-        if !self.stream.is_on() || self.follows() {
+        let mut turn = self.stream().turn();
+        if !self.stream().is_on() || self.follows() {
             return Ok(());
         }
         self.write_position(turn.append_bytes(&bytes))?;
@@ -232,12 +232,12 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails, and there is no stream.
     pub fn lead(&self, id: ReplicationId) -> Result<()> {
-        if self.stream.is_on() {
+        if self.stream().is_on() {
             return Ok(());
         }
         // Batches collect their commands from the beginning, so none may be under way.
         let _alone = self.lock_exclusive();
-        if self.stream.is_on() || self.follows() { Ok(()) } else { self.take_over_stream(id) }
+        if self.stream().is_on() || self.follows() { Ok(()) } else { self.take_over_stream(id) }
     }
 
     /// Ends the stream. Replicas that come later copy all data.
@@ -246,13 +246,13 @@ impl<E: Env> Databases<E> {
     /// The store fails, and the stream goes on.
     pub fn end_stream(&self) -> Result<()> {
         let _alone = self.lock_exclusive();
-        let turn = self.stream.turn();
-        if !self.stream.is_on() || self.follows() {
+        let turn = self.stream().turn();
+        if !self.stream().is_on() || self.follows() {
             return Ok(());
         }
         self.write_records(&turn, None, None)?;
-        self.stream.end();
-        self.stream.prepare(0, None);
+        self.stream().end();
+        self.stream().prepare(0, None);
         Ok(())
     }
 
@@ -279,12 +279,12 @@ impl<E: Env> Databases<E> {
 
     /// Calls `snapshot` while no writer has the stream, and adds the position.
     fn copy_in_turn(&self, snapshot: impl FnOnce() -> Result<DatabaseSnapshot>) -> Result<ReplicaCopy<E>> {
-        let turn = self.stream.turn();
-        if !self.stream.is_on() {
+        let turn = self.stream().turn();
+        if !self.stream().is_on() {
             return Err(Error::closed());
         }
         let snapshot = snapshot()?;
         let (history, position) = turn.state();
-        Ok(ReplicaCopy { moment: snapshot, id: history.id, position, reader: turn.reader(&self.stream) })
+        Ok(ReplicaCopy { moment: snapshot, id: history.id, position, reader: turn.reader(self.stream()) })
     }
 }

@@ -83,7 +83,7 @@ fn exists(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     if ctx.command == "touch" {
         ctx.uses_keys();
     } else {
-        ctx.only_looks();
+        ctx.no_touch();
     }
     for key in &args[1..] {
         found += i64::from(ctx.header(key)?.is_some());
@@ -93,7 +93,7 @@ fn exists(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
 }
 
 fn kind(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    ctx.only_looks();
+    ctx.no_touch();
     out.simple(ctx.header(args[1])?.map_or("none", |header| header.kind.name()));
     Ok(())
 }
@@ -194,11 +194,11 @@ fn move_to(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     Ok(())
 }
 
-/// Calls `tell` with the value of a key to write the reply. This does not count as a use of the key.
-fn object(ctx: &mut Ctx<'_>, key: &[u8], out: &mut Encoder, tell: impl Fn(&Object<'_>, &mut Encoder)) -> Outcome {
-    ctx.only_looks();
+/// Calls `answer` with the value of a key to write the reply. This does not count as a use of the key.
+fn object(ctx: &mut Ctx<'_>, key: &[u8], out: &mut Encoder, answer: impl Fn(&Object<'_>, &mut Encoder)) -> Outcome {
+    ctx.no_touch();
     match ctx.get(key)? {
-        Some(object) => tell(&object, out),
+        Some(object) => answer(&object, out),
         None => out.null(),
     }
     Ok(())
@@ -238,14 +238,14 @@ const FREQUENCY_ON_DISK: Failure = Failure::Text(
 );
 
 fn object_idletime(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
-    let tell = |ctx: &mut Ctx<'_>| ctx.idle_seconds(args[2])?.ok_or(IDLE_UNKNOWN);
-    object_use(ctx, args[2], out, tell)
+    let answer = |ctx: &mut Ctx<'_>| ctx.idle_seconds(args[2])?.ok_or(IDLE_UNKNOWN);
+    object_use(ctx, args[2], out, answer)
 }
 
 fn object_freq(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let unknown = |ctx: &Ctx<'_>| if ctx.lacks_frequency() { FREQUENCY_ON_DISK } else { FREQUENCY_UNKNOWN };
-    let tell = |ctx: &mut Ctx<'_>| ctx.use_frequency(args[2])?.ok_or_else(|| unknown(ctx));
-    object_use(ctx, args[2], out, tell)
+    let answer = |ctx: &mut Ctx<'_>| ctx.use_frequency(args[2])?.ok_or_else(|| unknown(ctx));
+    object_use(ctx, args[2], out, answer)
 }
 
 /// Replies with a number about the uses of a key.
@@ -253,11 +253,11 @@ fn object_use(
     ctx: &mut Ctx<'_>,
     key: &[u8],
     out: &mut Encoder,
-    tell: impl Fn(&mut Ctx<'_>) -> Result<u32, Failure>,
+    answer: impl Fn(&mut Ctx<'_>) -> Result<u32, Failure>,
 ) -> Outcome {
-    ctx.only_looks();
+    ctx.no_touch();
     if ctx.get(key)?.is_some() {
-        out.integer(i64::from(tell(ctx)?));
+        out.integer(i64::from(answer(ctx)?));
     } else {
         out.null();
     }

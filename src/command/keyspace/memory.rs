@@ -32,7 +32,7 @@ fn usage(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         }
         _ => return Err(Failure::SYNTAX),
     };
-    ctx.only_looks();
+    ctx.no_touch();
     let Some(object) = ctx.get(key)? else {
         out.null();
         return Ok(());

@@ -37,7 +37,7 @@ fn events_and_changes_are_those_of_redis() {
     let script = include_str!("../../../corpus/scripts/events.txt");
     let databases =
         Databases::open(Arc::new(MemoryStore::<StdEnv>::new().in_place()), DATABASES).expect("memory works");
-    databases.tell_all(true);
+    databases.record_all_events(true);
     let (mut plan, mut context) = (Plan::new(), Context { now_ms: START_MS, seed: 1 });
     let mut wrong = Vec::new();
     for part in script.split("> ").skip(1) {

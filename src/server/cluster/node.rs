@@ -326,7 +326,7 @@ impl Cluster {
     }
 
     /// Tells the clients that a change of leaders or connections concerns.
-    pub(super) fn tell_clients(&self) {
+    pub(super) fn notify_clients(&self) {
         let Parts { clients, notifier, .. } = &self.parts;
         let now: Vec<_> = (0..self.groups()).map(|group| (self.lead(group), self.node.term(group))).collect();
         if std::mem::replace(&mut *self.seen.lock(), now.clone()) != now {

@@ -42,7 +42,7 @@ impl Service<HostEnv> for Cluster {
     }
 
     fn changed(&self) {
-        self.tell_clients();
+        self.notify_clients();
     }
 
     fn tick(&self) {

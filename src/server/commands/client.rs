@@ -126,13 +126,13 @@ fn pause(server: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let until = Mono(server.env.now().0.saturating_add(millis.saturating_mul(1_000_000)));
     server.pause.begin(&server.env, whom, until);
     let rest = server.pause.rest(&server.env).as_millis() as u64;
-    server.backend.databases().stand_still(server.now_ms().saturating_add(rest));
+    server.backend.databases().pause_expiry(server.now_ms().saturating_add(rest));
     state.ok()
 }
 
 fn unpause(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
     server.pause.end();
-    server.backend.databases().stand_still(0);
+    server.backend.databases().pause_expiry(0);
     state.ok()
 }
 
@@ -182,7 +182,7 @@ fn no_evict(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
 
 fn no_touch(_: &Server, state: &mut SessionState, args: &[&[u8]]) -> Flow {
     let flow = switch(state, args[2], |client, on| client.notes(|notes| notes.no_touch = on));
-    state.only_looks = state.client.notes(|notes| notes.no_touch);
+    state.no_touch = state.client.notes(|notes| notes.no_touch);
     flow
 }
 

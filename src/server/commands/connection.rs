@@ -66,7 +66,7 @@ fn reset(server: &Server, state: &mut SessionState, _: &[&[u8]]) -> Flow {
         notes.no_touch = false;
         notes.monitors = false;
     });
-    state.only_looks = false;
+    state.no_touch = false;
     state.queue = None;
     transaction::forget(server, state);
     subscribe::leave_all(server, state);

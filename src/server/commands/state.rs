@@ -50,7 +50,7 @@ pub(crate) struct SessionState {
     /// Where the reply to the running command begins in `out`. Messages go in front of it.
     pub(crate) reply_at: usize,
     /// Whether its commands leave the access time of keys unchanged (`CLIENT NO-TOUCH`).
-    pub(crate) only_looks: bool,
+    pub(crate) no_touch: bool,
     /// Requests queued by MULTI.
     pub(crate) queue: Option<Queue>,
     /// Keys that the next EXEC depends on.
@@ -116,7 +116,7 @@ impl SessionState {
             replies: Replies::On,
             out: Encoder::new(Protocol::Resp2),
             reply_at: 0,
-            only_looks: false,
+            no_touch: false,
             queue: None,
             watching: Watching::default(),
             subscriptions: Subscriptions::default(),

@@ -237,7 +237,7 @@ fn add_locks(plan: &mut Plan, state: &SessionState, requests: &[(&'static Regist
 fn execute(server: &Server, state: &mut SessionState, queue: &Queue) -> Flow {
     let (requests, mut plan): (Vec<_>, _) = (queue.requests().collect(), Plan::new());
     plan.note_reads(state.tracks.notes_reads());
-    plan.only_looks(state.only_looks);
+    plan.set_no_touch(state.no_touch);
     plan.guard(state.principal.clone());
     add_locks(&mut plan, state, &requests);
     if let Some(refusal) = server.backend.groups()[state.group].write_refusal()
@@ -322,18 +322,23 @@ fn attempt(
     batch.read_clock(false, &|| server.now_us());
     batch.serve(0);
     server.tracking.read(state.client.id, batch.take_reads());
-    let has_write = batch.has_write();
-    let committed = batch.commit_telling(|plan| server.publisher.announce(state.group, plan, state.client.id));
-    conclude(server, state, committed, has_write);
+    let ran_write_command = batch.ran_write_command();
+    let committed = batch.commit_and_notify(|plan| server.publisher.announce(state.group, plan, state.client.id));
+    conclude(server, state, committed, ran_write_command);
     Some(flow)
 }
 
 /// Records the write of a transaction, or replaces its reply by the error.
-fn conclude(server: &Server, state: &mut SessionState, committed: Result<Commit, CommitFailure>, has_write: bool) {
+fn conclude(
+    server: &Server,
+    state: &mut SessionState,
+    committed: Result<Commit, CommitFailure>,
+    ran_write_command: bool,
+) {
     state.messages = None;
     match committed {
         Ok(commit) => {
-            state.syncs |= has_write && server.settings.syncs_always();
+            state.syncs |= ran_write_command && server.settings.syncs_always();
             if commit.position.is_some() {
                 state.wrote = true;
                 server.backend.write_succeeded();

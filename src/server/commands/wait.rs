@@ -116,7 +116,7 @@ fn count_copies(server: &Server, state: &mut SessionState, wanted: Wanted) -> Fl
     // The first replica may have connected a moment ago, before the stream begins.
     let has_replicas = databases.stream().is_on() || !server.replication.replicas.is_empty();
     if copies < wanted.copies && may_wait && has_replicas {
-        if let Err(error) = databases.tell(&["REPLCONF", "GETACK", "*"]) {
+        if let Err(error) = databases.propagate(&["REPLCONF", "GETACK", "*"]) {
             server.backend.write_failed(&error);
         }
         return Flow::Copy(wanted);

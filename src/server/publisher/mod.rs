@@ -84,7 +84,7 @@ impl Publisher {
             cluster.spread(channel, text);
         }
         let command: &[u8] = if kind == ChannelKind::Shard { b"SPUBLISH" } else { b"PUBLISH" };
-        if let Err(error) = self.backend.databases().tell(&[command, channel, text]) {
+        if let Err(error) = self.backend.databases().propagate(&[command, channel, text]) {
             self.backend.write_failed(&error);
         }
         self.sync_for_replicas();

@@ -86,7 +86,7 @@ impl Replication {
         *step = Step::WaitingForSync(plan);
         drop(step);
         // Ignore the result: without the question the replicas acknowledge within a second.
-        let _ = databases.tell(&["REPLCONF", "GETACK", "*"]);
+        let _ = databases.propagate(&["REPLCONF", "GETACK", "*"]);
         tracing::info!("failover: waiting for a replica that has all data");
         Ok(())
     }

@@ -302,10 +302,10 @@ impl Executor {
             admits_all: room.is_granted,
             principal: Some(&state.principal),
         };
-        self.plan.only_looks(state.only_looks);
+        self.plan.set_no_touch(state.no_touch);
         let mut ran = server.backend.execute(&mut self.plan, run, &mut state.out);
-        planted!(HostEnv, "server_idle_write_unsynced" => ran.has_write = false);
-        done.sync |= (ran.wrote || ran.has_write) && always;
+        planted!(HostEnv, "server_idle_write_unsynced" => ran.ran_write_command = false);
+        done.sync |= (ran.wrote || ran.ran_write_command) && always;
         self.owed.note(ran.start..state.out.len(), admitted, ran.requests, ran.wrote);
         if ran.is_locked_out {
             done.flow = Flow::Queue;

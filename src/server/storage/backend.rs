@@ -126,7 +126,7 @@ impl CommandRun<'_> {
             let (command, spec) = data_command(request);
             let args = &self.args[request.args.clone()];
             // Earlier requests are stored first if that may make room, or if this one reads all keys without their locks.
-            if ran.requests > 0 && (!batch.admits(spec, args) || spec.has(WHOLE) && batch.has_write()) {
+            if ran.requests > 0 && (!batch.admits(spec, args) || spec.has(WHOLE) && batch.ran_write_command()) {
                 break;
             }
             if ran.requests == 0 || spec.has(REACHES) {
@@ -180,7 +180,7 @@ pub(crate) struct Ran {
     /// Whether the run wrote data.
     pub(crate) wrote: bool,
     /// Whether it had a write, also one that changed nothing. Such a reply rests on the writes of others, which may not be synced yet.
-    pub(crate) has_write: bool,
+    pub(crate) ran_write_command: bool,
     /// Whether the store refused the writes. All of them are then answered with an error.
     pub(crate) is_refused: bool,
     /// Indexes of the requests that were answered with an error.
@@ -429,8 +429,8 @@ impl Backend {
             return None;
         }
         run.tracking.read(run.client, batch.take_reads());
-        ran.has_write = batch.has_write();
-        match batch.commit_telling(run.announce) {
+        ran.ran_write_command = batch.ran_write_command();
+        match batch.commit_and_notify(run.announce) {
             Ok(commit) => ran.wrote = commit.position.is_some(),
             Err(failure) => self.take_back(&failure, (run, &mut ran, noted), out),
         }
@@ -580,7 +580,7 @@ impl Backend {
     pub(crate) fn adopt(&self, config: &Config, is_loaded: bool) {
         let databases = self.databases();
         // Most servers want no events of missed and new keys.
-        databases.tell_all(config.events.has(b'm') || config.events.has(b'n'));
+        databases.record_all_events(config.events.has(b'm') || config.events.has(b'n'));
         databases.set_has_events(!config.events.is_empty());
         setting::LIMITS.iter().for_each(|(setting, limit)| databases.limits().set(*limit, config.value(*setting)));
         databases.set_max_memory(if is_loaded {

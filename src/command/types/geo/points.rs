@@ -28,19 +28,19 @@ pub(super) fn geoadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
     add(ctx, args[1], options, &members, out)
 }
 
-/// Replies for each member: `tell` formats its point, and `absent` replies for a missing one.
+/// Replies for each member: `answer` formats its point, and `absent` replies for a missing one.
 fn each(
     ctx: &mut Ctx<'_>,
     args: &[&[u8]],
     out: &mut Encoder,
     absent: fn(&mut Encoder),
-    tell: impl Fn(grid::GeoPoint, &mut Encoder),
+    answer: impl Fn(grid::GeoPoint, &mut Encoder),
 ) -> Outcome {
     let zset = Zset::open(ctx, args[1])?;
     out.array(args.len() - 2);
     for name in &args[2..] {
         match zset.as_ref().map_or(Ok(None), |zset| zset.score(name))? {
-            Some(score) => tell(grid::point_of(score), out),
+            Some(score) => answer(grid::point_of(score), out),
             None => absent(out),
         }
     }

@@ -127,7 +127,7 @@ pub(super) fn save_expiry(
 }
 
 /// `HTTL`, `HPTTL`, `HEXPIRETIME` and `HPEXPIRETIME`.
-pub(super) fn tell(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+pub(super) fn answer(ctx: &mut Ctx<'_>, when: When, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let hash = Hash::read(ctx, args[1])?;
     let fields = fields(ctx, &args[2..], NOT_POSITIVE)?;
     // The base of the returned times: now, or 1970.

@@ -56,16 +56,16 @@ pub(super) fn hdel(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outc
     Ok(())
 }
 
-/// Passes the value of a field to `tell`; replies with null if there is none.
+/// Passes the value of a field to `answer`; replies with null if there is none.
 fn value(
     ctx: &Ctx<'_>,
     hash: Option<&Hash<'_>>,
     field: &[u8],
     out: &mut Encoder,
-    tell: impl FnOnce(&[u8], &mut Encoder),
+    answer: impl FnOnce(&[u8], &mut Encoder),
 ) -> Result<bool, Failure> {
     let Some(hash) = hash else { return Ok(false) };
-    Ok(hash.find(ctx, field, |cell| tell(cell.value, out))?.is_some())
+    Ok(hash.find(ctx, field, |cell| answer(cell.value, out))?.is_some())
 }
 
 pub(super) fn hget(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {

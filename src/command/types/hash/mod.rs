@@ -55,7 +55,7 @@ const COMMANDS: &[Command] = &[
         .docs(HASH, "7.4.0", "O(fields)", "Sets the time to live of hash fields in seconds."),
     Command::new("hexpireat", |ctx, args, out| expire::expire(ctx, When::AtSeconds, args, out), "key unix-time-seconds [NX|XX|GT|LT] (FIELDS numfields:integer (field)+)", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(HASH, "7.4.0", "O(fields)", "Makes hash fields expire at a Unix time in seconds."),
-    Command::new("hexpiretime", |ctx, args, out| expire::tell(ctx, When::AtSeconds, args, out), "key (FIELDS numfields:integer (field)+)", Keys::FIRST, READONLY | FAST)
+    Command::new("hexpiretime", |ctx, args, out| expire::answer(ctx, When::AtSeconds, args, out), "key (FIELDS numfields:integer (field)+)", Keys::FIRST, READONLY | FAST)
         .docs(HASH, "7.4.0", "O(fields)", "Returns the Unix times in seconds at which hash fields expire."),
     Command::new("hget", fields::hget, "key field", Keys::FIRST, READONLY | FAST)
         .docs(HASH, "2.0.0", "O(1)", "Returns the value of one hash field."),
@@ -89,9 +89,9 @@ const COMMANDS: &[Command] = &[
         .docs(HASH, "7.4.0", "O(fields)", "Sets the time to live of hash fields in milliseconds."),
     Command::new("hpexpireat", |ctx, args, out| expire::expire(ctx, When::AtMillis, args, out), "key unix-time-milliseconds [NX|XX|GT|LT] (FIELDS numfields:integer (field)+)", Keys::FIRST, WRITE | DENYOOM | FAST)
         .docs(HASH, "7.4.0", "O(fields)", "Makes hash fields expire at a Unix time in milliseconds."),
-    Command::new("hpexpiretime", |ctx, args, out| expire::tell(ctx, When::AtMillis, args, out), "key (FIELDS numfields:integer (field)+)", Keys::FIRST, READONLY | FAST)
+    Command::new("hpexpiretime", |ctx, args, out| expire::answer(ctx, When::AtMillis, args, out), "key (FIELDS numfields:integer (field)+)", Keys::FIRST, READONLY | FAST)
         .docs(HASH, "7.4.0", "O(fields)", "Returns the Unix times in milliseconds at which hash fields expire."),
-    Command::new("hpttl", |ctx, args, out| expire::tell(ctx, When::InMillis, args, out), "key (FIELDS numfields:integer (field)+)", Keys::FIRST, READONLY | FAST)
+    Command::new("hpttl", |ctx, args, out| expire::answer(ctx, When::InMillis, args, out), "key (FIELDS numfields:integer (field)+)", Keys::FIRST, READONLY | FAST)
         .docs(HASH, "7.4.0", "O(fields)",
             "Returns the remaining time to live of hash fields in milliseconds.").tips(&["nondeterministic_output"]),
     Command::new("hrandfield", random::hrandfield, "key [count [WITHVALUES]]", Keys::FIRST, READONLY)
@@ -109,7 +109,7 @@ const COMMANDS: &[Command] = &[
         .docs(HASH, "2.0.0", "O(1)", "Sets a hash field unless it exists.").key_flags(&["RW insert"]),
     Command::new("hstrlen", fields::hstrlen, "key field", Keys::FIRST, READONLY | FAST)
         .docs(HASH, "3.2.0", "O(1)", "Returns the size of a hash field's value in bytes.").key_flags(&["RO"]),
-    Command::new("httl", |ctx, args, out| expire::tell(ctx, When::InSeconds, args, out), "key (FIELDS numfields:integer (field)+)", Keys::FIRST, READONLY | FAST)
+    Command::new("httl", |ctx, args, out| expire::answer(ctx, When::InSeconds, args, out), "key (FIELDS numfields:integer (field)+)", Keys::FIRST, READONLY | FAST)
         .docs(HASH, "7.4.0", "O(fields)",
             "Returns the remaining time to live of hash fields in seconds.").tips(&["nondeterministic_output"]),
     Command::new("hvals", |ctx, args, out| fields::reply_all(ctx, args, (false, true), out), "key", Keys::FIRST, READONLY)

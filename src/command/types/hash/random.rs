@@ -33,7 +33,7 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
     };
     // With values, RESP3 returns pairs, and RESP2 one flat list.
     let pairs = valued && out.protocol == Protocol::Resp3;
-    let tell = |field: &[u8], value: &[u8], out: &mut Encoder| {
+    let answer = |field: &[u8], value: &[u8], out: &mut Encoder| {
         if pairs {
             out.array(2);
         }
@@ -50,15 +50,15 @@ pub(super) fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -
     if count < 0 {
         let start = out.len();
         return hash.draw_any(ctx, &mut chances, (told, valued), &mut |field, value| {
-            tell(field, value, out);
+            answer(field, value, out);
             check_reply(out.len() - start)
         });
     }
     if told == len {
         return hash.walk(ctx, 0, &mut |_, field, cell| {
-            tell(field, cell.value, out);
+            answer(field, cell.value, out);
             ControlFlow::Continue(())
         });
     }
-    hash.draw_distinct(ctx, &mut chances, told, &mut |field, cell| tell(field, cell.value, out))
+    hash.draw_distinct(ctx, &mut chances, told, &mut |field, cell| answer(field, cell.value, out))
 }

@@ -156,7 +156,7 @@ fn collect(ctx: &mut Ctx<'_>, how: SetOperation, keys: &[&[u8]]) -> Result<Found
 }
 
 /// `SINTER`, `SUNION` and `SDIFF`.
-pub(super) fn tell(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+pub(super) fn answer(ctx: &mut Ctx<'_>, how: SetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let found = collect(ctx, how, &args[1..])?;
     out.set(found.len());
     found.reply(out);

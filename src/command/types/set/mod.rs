@@ -45,13 +45,13 @@ const COMMANDS: &[Command] = &[
         .docs(SET, "1.0.0", "O(members)", "Adds members to a set.").key_flags(&["RW insert"]),
     Command::new("scard", members::scard, "key", Keys::FIRST, READONLY | FAST)
         .docs(SET, "1.0.0", "O(1)", "Counts the members of a set.").key_flags(&["RO"]),
-    Command::new("sdiff", |ctx, args, out| combine::tell(ctx, SetOperation::Difference, args, out), "(key)+", Keys::ALL, READONLY)
+    Command::new("sdiff", |ctx, args, out| combine::answer(ctx, SetOperation::Difference, args, out), "(key)+", Keys::ALL, READONLY)
         .docs(SET, "1.0.0", "O(members of all sets)", "Returns the members that only the first set contains.")
         .tips(&["nondeterministic_output_order"]),
     Command::new("sdiffstore", |ctx, args, out| combine::store(ctx, SetOperation::Difference, args, out), "destination (key)+", Keys::ALL, WRITE | DENYOOM)
         .docs(SET, "1.0.0", "O(members of all sets)", "Stores the members that only the first set contains.")
         .key_flags(&["OW update", "RO access"]),
-    Command::new("sinter", |ctx, args, out| combine::tell(ctx, SetOperation::Intersection, args, out), "(key)+", Keys::ALL, READONLY)
+    Command::new("sinter", |ctx, args, out| combine::answer(ctx, SetOperation::Intersection, args, out), "(key)+", Keys::ALL, READONLY)
         .docs(SET, "1.0.0", "O(members of the smallest set * sets)", "Returns the members common to all given sets.")
         .tips(&["nondeterministic_output_order"]),
     Command::new("sintercard", combine::sintercard, "numkeys (key)+ [LIMIT limit]", Keys::Counted(1), READONLY)
@@ -80,7 +80,7 @@ const COMMANDS: &[Command] = &[
     Command::new("sscan", |ctx, args, out| member_table::scan(ctx, args, out, data::open_table), "key cursor [MATCH pattern] [COUNT count]", Keys::FIRST, READONLY)
         .docs(SET, "2.8.0", "O(1) per call",
             "Returns the next page of a set's members.").tips(&["nondeterministic_output"]),
-    Command::new("sunion", |ctx, args, out| combine::tell(ctx, SetOperation::Union, args, out), "(key)+", Keys::ALL, READONLY)
+    Command::new("sunion", |ctx, args, out| combine::answer(ctx, SetOperation::Union, args, out), "(key)+", Keys::ALL, READONLY)
         .docs(SET, "1.0.0", "O(members of all sets)", "Returns the members found in any of the given sets.")
         .tips(&["nondeterministic_output_order"]),
     Command::new("sunionstore", |ctx, args, out| combine::store(ctx, SetOperation::Union, args, out), "destination (key)+", Keys::ALL, WRITE | DENYOOM)

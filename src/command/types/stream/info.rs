@@ -161,7 +161,7 @@ fn export_all(ctx: &Ctx<'_>, stream: &Stream<'_>, count: Option<u64>, out: &mut 
         out.before(start, |out| out.array(told as usize));
         out.bulk(b"consumers");
         out.array(group.head.consumers as usize);
-        group.walk_consumers(ctx, &mut |name, consumer| tell_consumer(ctx, group, (name, consumer), count, out))
+        group.walk_consumers(ctx, &mut |name, consumer| reply_consumer(ctx, group, (name, consumer), count, out))
     })
 }
 
@@ -171,7 +171,7 @@ fn delivered(out: &mut Encoder, pending: &Pending) {
     out.integer(pending.count as i64);
 }
 
-fn tell_consumer(
+fn reply_consumer(
     ctx: &Ctx<'_>,
     group: &Group<'_>,
     (name, consumer): (&[u8], &Consumer),

@@ -158,7 +158,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let asked = Asked::parse(&args[3..])?;
     let (_, mut group) = open(ctx, args[1], args[2], "")?;
     let (start, now_ms, mut told) = (out.len(), ctx.now_ms, 0);
-    let mut tell = |id: Id, pending: &Pending| {
+    let mut answer = |id: Id, pending: &Pending| {
         if pending.is_idle_for(asked.min_idle, now_ms) {
             out.array(4);
             id.reply(out);
@@ -171,7 +171,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     };
     match asked.consumer {
         _ if asked.count == 0 => {}
-        None => group.walk(ctx, asked.range, &mut |id, pending| tell(id, &pending))?,
+        None => group.walk(ctx, asked.range, &mut |id, pending| answer(id, &pending))?,
         Some(name) => {
             if let Some(consumer) = group.consumer(ctx, name)?.copied() {
                 let mut failed = None;
@@ -180,7 +180,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
                         return ControlFlow::Break(());
                     }
                     match group.pending(ctx, id) {
-                        Ok(pending) => tell(id, &pending.unwrap_or_default()),
+                        Ok(pending) => answer(id, &pending.unwrap_or_default()),
                         Err(failure) => {
                             failed = Some(failure);
                             ControlFlow::Break(())

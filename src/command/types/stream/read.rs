@@ -123,12 +123,12 @@ impl<'a> Asked<'a> {
     }
 
     /// Replies that there is no data, or blocks the client with these options.
-    fn nothing(&self, ctx: &mut Ctx<'_>, terms: BlockOptions, out: &mut Encoder) -> Outcome {
+    fn nothing(&self, ctx: &mut Ctx<'_>, block_options: BlockOptions, out: &mut Encoder) -> Outcome {
         let Some(timeout_ms) = self.timeout_ms else {
             out.null_array();
             return Ok(());
         };
-        ctx.while_waiting(terms);
+        ctx.while_waiting(block_options);
         Err(Failure::Empty(EmptyReply { timeout_ms, first_key: false, array: true }))
     }
 }
@@ -186,13 +186,13 @@ impl<'o> Replies<'o> {
 fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let asked = Asked::parse(args, false)?;
     let mut streams = Vec::with_capacity(asked.keys.len());
-    let mut terms = BlockOptions::default();
+    let mut block_options = BlockOptions::default();
     for (number, (key, id)) in asked.keys.iter().zip(asked.ids).enumerate() {
         let stream = Stream::open(ctx, key)?;
         let last = stream.as_ref().map_or(Id::MIN, |stream| stream.head.last);
         let behind = match *id {
             b"$" => {
-                terms.args.push((asked.ids_at + number, last.to_string().into_bytes()));
+                block_options.args.push((asked.ids_at + number, last.to_string().into_bytes()));
                 last
             }
             b"+" => match &stream {
@@ -212,7 +212,7 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     for (stream, from) in &streams {
         replies.add(stream.key, |out| Ok(reply_range(ctx, stream, (*from, Id::MAX), false, asked.count, out)? > 0))?;
     }
-    if replies.finish() { Ok(()) } else { asked.nothing(ctx, terms, out) }
+    if replies.finish() { Ok(()) } else { asked.nothing(ctx, block_options, out) }
 }
 
 /// The shortest pause before a blocked client looks for idle entries again.
@@ -262,12 +262,12 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         group.see_consumer(ctx, key, consumer, now_ms)?;
         replies.add(key, |out| match from {
             From::New => deliver(ctx, &stream, &mut group, consumer, &asked, out),
-            From::Own(behind) => tell_own(ctx, &stream, &mut group, consumer, *behind, asked.count, out),
+            From::Own(behind) => reply_own(ctx, &stream, &mut group, consumer, *behind, asked.count, out),
         })?;
         group.log(ctx, key);
         group.store(ctx)?;
     }
-    let terms = BlockOptions { fails: true, keeps: true, ..BlockOptions::default() };
+    let block_options = BlockOptions { fails: true, keeps: true, ..BlockOptions::default() };
     if replies.finish() {
         return Ok(());
     }
@@ -275,7 +275,7 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         let millis = until_idle(ctx, asked.keys, group, min_idle)?;
         ctx.retry_after(millis.max(RETRY_MS_MIN));
     }
-    asked.nothing(ctx, terms, out)
+    asked.nothing(ctx, block_options, out)
 }
 
 /// Returns the milliseconds until an entry of these streams may have been pending for `min_idle` in the group `name`.
@@ -387,7 +387,7 @@ fn read_up_to(stream: &Stream<'_>, group: &Group<'_>, id: Id) -> Option<u64> {
 }
 
 /// Replies with a consumer's pending entries after an id. For deleted entries, the reply has only the ids.
-fn tell_own(
+fn reply_own(
     ctx: &mut Ctx<'_>,
     stream: &Stream<'_>,
     group: &mut Group<'_>,

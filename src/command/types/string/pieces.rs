@@ -124,7 +124,7 @@ impl Pieces {
         }
         let (first, last) = (split(from).0, split(to - 1).0);
         let mut at = from;
-        let mut tell = |number: u32, piece: &[u8]| {
+        let mut visit_piece = |number: u32, piece: &[u8]| {
             let start = u64::from(number) * PIECE_BYTES as u64;
             zeros(at, start, each)?;
             at = at.max(start);
@@ -136,14 +136,14 @@ impl Pieces {
             ControlFlow::Continue(())
         };
         if first == last {
-            if tell(first, &ctx.element(&self.key(ctx, first))?.unwrap_or_default()).is_break() {
+            if visit_piece(first, &ctx.element(&self.key(ctx, first))?.unwrap_or_default()).is_break() {
                 return Ok(());
             }
         } else {
             let mut walk = ctx.elements(&self.key(ctx, first), &self.key(ctx, last + 1), false)?;
             while let Some((raw, piece)) = walk.next()? {
                 let number = parse_number(raw).ok_or_else(|| damaged("an unknown piece of a string"))?;
-                if tell(number, piece).is_break() {
+                if visit_piece(number, piece).is_break() {
                     return Ok(());
                 }
             }

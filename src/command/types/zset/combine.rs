@@ -23,7 +23,7 @@ const STORING: &[&str] = &["OW update", "RO access"];
 
 #[rustfmt::skip]
 pub(super) const COMMANDS: &[Command] = &[
-    Command::new("zdiff", |ctx, args, out| tell(ctx, ZsetOperation::Difference, args, out), "numkeys (key)+ [WITHSCORES]", Keys::Counted(1), READONLY)
+    Command::new("zdiff", |ctx, args, out| answer(ctx, ZsetOperation::Difference, args, out), "numkeys (key)+ [WITHSCORES]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
             "Returns the members that only the first sorted set contains."),
     Command::new("zdiffstore", |ctx, args, out| keep(ctx, ZsetOperation::Difference, args, "zdiffstore", out), "destination numkeys (key)+",
@@ -31,7 +31,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
             "Stores the members that only the first sorted set contains.")
         .key_flags(STORING),
-    Command::new("zinter", |ctx, args, out| tell(ctx, ZsetOperation::Intersection, args, out),
+    Command::new("zinter", |ctx, args, out| answer(ctx, ZsetOperation::Intersection, args, out),
         "numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "6.2.0", "O(members of the smallest set * sets)",
             "Returns the members common to all given sorted sets."),
@@ -43,7 +43,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs(SORTED_SET, "2.0.0", "O(members of the smallest set * sets)",
             "Stores the members common to all given sorted sets.")
         .key_flags(STORING),
-    Command::new("zunion", |ctx, args, out| tell(ctx, ZsetOperation::Union, args, out),
+    Command::new("zunion", |ctx, args, out| answer(ctx, ZsetOperation::Union, args, out),
         "numkeys (key)+ [WEIGHTS (weight)+] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]", Keys::Counted(1), READONLY)
         .docs(SORTED_SET, "6.2.0", "O(members of all sets * log(N))",
             "Returns the members found in any of the given sorted sets."),
@@ -265,7 +265,7 @@ fn combine(ctx: &mut Ctx<'_>, how: ZsetOperation, mut request: Request<'_>) -> R
 }
 
 /// `ZUNION`, `ZINTER` and `ZDIFF`.
-fn tell(ctx: &mut Ctx<'_>, how: ZsetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
+fn answer(ctx: &mut Ctx<'_>, how: ZsetOperation, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let request =
         parse(ctx, &args[1..], Allowed { weights: how != ZsetOperation::Difference, scores: true, limit: false })?;
     let with_scores = request.with_scores;

@@ -366,7 +366,7 @@ impl Replication {
             Some(since) if ttl > 0 && self.env.now().since(since).as_secs() >= ttl => databases.end_stream(),
             Some(_) => Ok(()),
             None if second.is_multiple_of(config.value(setting::REPL_PING_REPLICA_PERIOD).max(1)) => {
-                databases.tell(&["PING"])
+                databases.propagate(&["PING"])
             }
             None => Ok(()),
         };

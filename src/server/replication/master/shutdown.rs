@@ -49,7 +49,7 @@ impl Replication {
         self.pause.begin(&self.env, Whom::Writers, until);
         pending.store(WAITS, Ordering::Release);
         // Ignore the result: without the question the replicas acknowledge within a second.
-        let _ = databases.tell(&["REPLCONF", "GETACK", "*"]);
+        let _ = databases.propagate(&["REPLCONF", "GETACK", "*"]);
         while pending.load(Ordering::Acquire) == WAITS {
             let lagging = self.replicas.lagging(databases.stream().written());
             if lagging == 0 {
