@@ -68,7 +68,7 @@ pub(super) struct Reconciler<P: Platform> {
     revision: AtomicU64,
     /// The revision at which the plan had nothing left to do, or else 0.
     complete_at: AtomicU64,
-    /// A revision since which the replicas each group should have.
+    /// For each group, the revision at which its target membership last changed.
     targets_at: Mutex<P, BTreeMap<GroupId, u64>>,
     /// The nodes that do not answer, each with the time since when.
     silent: Mutex<P, BTreeMap<NodeId, Mono>>,

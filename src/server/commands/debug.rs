@@ -245,7 +245,7 @@ fn call(server: &Server, state: &mut SessionState, group: usize, requests: &[Vec
             principal: None,
         };
         let ran = server.backend.execute(&mut plan, run, &mut out);
-        state.wrote |= ran.wrote;
+        state.wrote |= ran.stored;
         done += ran.requests;
     }
     out.bytes().to_vec()

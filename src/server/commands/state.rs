@@ -83,7 +83,7 @@ pub(crate) struct SessionState {
     pub(crate) replica: ReplicaOptions,
 }
 
-/// The next action of a session after a command.
+/// The outcome of a request: the next action of its session. Every stage returns it, from admission to the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
     /// Execute the next command.
@@ -104,6 +104,8 @@ pub(crate) enum Flow {
     Lease,
     /// Retry the request when it has got its [`Turn`].
     Queue,
+    /// Retry the request after `CLIENT PAUSE`.
+    Paused,
 }
 
 impl SessionState {
@@ -167,12 +169,12 @@ impl SessionState {
     pub(crate) fn gather(&mut self) {
         if self.client.called(call::MAIL) != 0 {
             let mail = self.client.collect().concat();
-            self.tell(|out| out.raw(&mail));
+            self.push_message(|out| out.raw(&mail));
         }
     }
 
     /// Writes a message in front of the reply to the running command, even if the client wants no replies.
-    pub(crate) fn tell(&mut self, write: impl FnOnce(&mut Encoder)) {
+    pub(crate) fn push_message(&mut self, write: impl FnOnce(&mut Encoder)) {
         let (at, len) = (self.reply_at, self.out.len());
         self.out.before(at, write);
         self.reply_at += self.out.len() - len;

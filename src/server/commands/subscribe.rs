@@ -86,7 +86,7 @@ fn confirm(state: &mut SessionState, word: &str, name: Option<&[u8]>, count: i64
         }
         out.integer(count);
     };
-    if state.replies == Replies::On { write(&mut state.out) } else { state.tell(write) }
+    if state.replies == Replies::On { write(&mut state.out) } else { state.push_message(write) }
 }
 
 fn join(server: &Server, state: &mut SessionState, kind: ChannelKind, word: &str, names: &[&[u8]]) -> Flow {

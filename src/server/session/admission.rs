@@ -1,7 +1,6 @@
 //! Decides whether a request may be executed: now ([`admit`]), and by this client on this server ([`authorize`]).
 
 use super::cluster_routing;
-use super::execute::Done;
 use crate::command::Failure;
 use crate::command::registry::NO_AUTH;
 use crate::server::Server;
@@ -19,41 +18,27 @@ pub(super) enum Unit {
     Session(&'static Registered, HandlerId),
 }
 
-/// Why the first request is not executed.
-pub(super) enum Stopped {
-    /// It is refused or queued. The session goes on in this way.
-    Answered(Flow),
-    /// It is retried after an election in this group of slots.
-    AwaitsLeader(usize),
-}
-
-/// Returns the requests that need not wait, and whether the users and functions are known to be the latest. Otherwise `done` says what
+/// Returns the requests that need not wait, and whether the users and functions are known to be the latest. Otherwise it returns what
 /// the session does first.
 #[inline]
 pub(super) fn admit<'r>(
     server: &Server,
     state: &mut SessionState,
     parsed: Requests<'r>,
-    done: &mut Done,
-) -> Option<(Requests<'r>, bool)> {
+) -> Result<(Requests<'r>, bool), Flow> {
     let free = match server.pause.is_on() {
         true => parsed.list.iter().take_while(|request| !is_held(server, state, request, parsed.args)).count(),
         false => parsed.list.len(),
     };
-    done.paused = free == 0;
+    let first = parsed.list[..free].first().ok_or(Flow::Paused)?;
     // The lease comes before the rights: a node renews it after it has taken over new users.
-    let Some(has_lease) = cluster_routing::has_lease(server, parsed.list[..free].first()?) else {
-        done.flow = Flow::Lease;
-        return None;
-    };
+    let has_lease = cluster_routing::has_lease(server, first).ok_or(Flow::Lease)?;
     state.begin_reply();
     if !state.renew_rights() {
         // The user was deleted.
-        done.flow = Flow::Close;
-        return None;
+        return Err(Flow::Close);
     }
-    done.silent = state.replies != Replies::On;
-    Some((Requests { list: &parsed.list[..free], ..parsed }, has_lease))
+    Ok((Requests { list: &parsed.list[..free], ..parsed }, has_lease))
 }
 
 /// Checks the first request, and the data commands behind it that fit into the same batch.
@@ -63,7 +48,7 @@ pub(super) fn authorize(
     state: &mut SessionState,
     requests: Requests<'_>,
     has_lease: bool,
-) -> Result<Unit, Stopped> {
+) -> Result<Unit, Flow> {
     let is_plain = has_lease
         && !state.is_stranger()
         && state.queue.is_none()
@@ -73,8 +58,7 @@ pub(super) fn authorize(
     let most = if state.replies != Replies::On || state.tracks.is_for_one() { 1 } else { usize::MAX };
     let is_next = |request: &&Request| is_plain && request.is_data() && is_permitted(state, request, requests.args);
     match requests.list.iter().take(most).take_while(is_next).count() {
-        0 => authorize_one(server, state, &requests.list[0], requests.args_of(&requests.list[0]), has_lease)
-            .map_err(Stopped::Answered),
+        0 => authorize_one(server, state, &requests.list[0], requests.args_of(&requests.list[0]), has_lease),
         count => Ok(Unit::Data(count)),
     }
 }

@@ -90,7 +90,7 @@ fn execute_in(
         admits_all: true,
         principal: None,
     };
-    server.backend.execute(plan, run, out).wrote
+    server.backend.execute(plan, run, out).stored
 }
 
 /// Chooses an index with a probability in proportion to its weight.

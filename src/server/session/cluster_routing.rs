@@ -553,16 +553,17 @@ mod tests {
 
     /// Executes some requests and then loses groups. Returns the client's output, and whether it stays connected.
     fn corrected(requests: &[(&[usize], &str, bool)], lost: &[usize]) -> (String, bool) {
-        let (mut owed, mut out) = (PendingReplies { slots: vec![7], ..PendingReplies::default() }, Encoder::default());
+        let (mut pending_replies, mut out) =
+            (PendingReplies { slots: vec![7], ..PendingReplies::default() }, Encoder::default());
         for (groups, reply, wrote) in requests {
             let start = out.len();
             out.raw(reply.as_bytes());
             let slots = if groups.len() == 1 { 0..1 } else { 0..0 };
             let reply =
                 |group: &usize| Reply { span: start..out.len(), group: *group, slots: slots.clone(), wrote: *wrote };
-            owed.replies.extend(groups.iter().map(reply));
+            pending_replies.replies.extend(groups.iter().map(reply));
         }
-        let stays = owed.correct(&mut out, lost, false, &|slot| format!("MOVED {slot}"));
+        let stays = pending_replies.correct(&mut out, lost, false, &|slot| format!("MOVED {slot}"));
         (String::from_utf8(out.bytes().to_vec()).expect("text"), stays)
     }
 

@@ -12,7 +12,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::admission::{self, Stopped, Unit};
+use super::admission::{self, Unit};
 use super::all_slots;
 use super::cluster_routing::{PendingReplies, RouteError, RoutedRequests};
 use crate::base::Error;
@@ -28,7 +28,7 @@ use crate::server::commands::task::Task;
 use crate::server::commands::{COMMANDS, Flow, SessionState};
 use crate::server::host::{HostEnv, run_blocking};
 use crate::server::metrics::stats::Calls;
-use crate::server::storage::backend::{BlockedRequest, CommandRun, Ran};
+use crate::server::storage::backend::{BlockedRequest, CommandRun, RunReport};
 use crate::server::storage::blocking::{LONG, prefetch};
 use crate::server::storage::turn::Turn;
 use crate::server::table::request::{BATCH_BYTES_MAX, Request, Requests};
@@ -36,22 +36,6 @@ use crate::server::table::{HandlerId, Registered};
 
 /// The largest argument list kept between batches: 128 KiB.
 const ARGS_KEPT_MAX: usize = 8192;
-
-/// The result of [`Executor::execute`].
-pub(super) struct Done {
-    /// The index of the first request that was not executed.
-    pub(super) next: usize,
-    /// The next action of the session.
-    pub(super) flow: Flow,
-    /// Whether a sync must precede the replies.
-    pub(super) sync: bool,
-    /// Set if the last request blocks the client on a key. Later requests wait too.
-    pub(super) waiting: Option<BlockedRequest>,
-    /// Whether the next request waits for the end of a pause.
-    pub(super) paused: bool,
-    /// Whether the last request gets no reply (`CLIENT REPLY`), even a delayed one.
-    pub(super) silent: bool,
-}
 
 /// Where authorized requests are executed.
 enum Routed {
@@ -86,8 +70,16 @@ pub(super) struct Executor {
     /// The error replies of the session that the statistics have.
     counted_errors: u64,
 
+    /// The number of requests that the last call has executed.
+    pub(super) executed: usize,
+    /// Whether the last request gets no reply (`CLIENT REPLY`), even a delayed one.
+    pub(super) reply_off: bool,
+    /// Set if the last request blocks the client on a key, until the session takes it.
+    pub(super) blocked: Option<BlockedRequest>,
+    /// Whether a sync must precede the replies.
+    pub(super) needs_sync: bool,
     /// Replies that wait for other nodes of a cluster.
-    pub(super) owed: PendingReplies,
+    pub(super) pending_replies: PendingReplies,
 }
 
 impl Executor {
@@ -100,41 +92,38 @@ impl Executor {
         parser: &Parser,
         input: &[u8],
         from: usize,
-    ) -> Done {
+    ) -> Flow {
         let mut args = recycle(std::mem::take(&mut self.spare));
         let mut requests = std::mem::take(&mut self.requests);
         for index in from..parser.len() {
             requests.push(request(server, parser.request(index, input).iter(), &mut args));
         }
         self.writes.clear();
-        let mut done = Done { next: 0, flow: Flow::Continue, sync: false, waiting: None, paused: false, silent: false };
-        while done.next < requests.len()
-            && done.flow == Flow::Continue
-            && done.waiting.is_none()
-            && !done.paused
+        (self.executed, self.reply_off, self.needs_sync, self.blocked) = Default::default();
+        let mut flow = Flow::Continue;
+        while self.executed < requests.len()
+            && flow == Flow::Continue
+            && self.blocked.is_none()
             && state.out.len() < BATCH_BYTES_MAX
         {
-            self.step(server, state, Requests { list: &requests[done.next..], args: &args }, &mut done);
-            if done.flow != Flow::Queue {
+            flow = self.step(server, state, Requests { list: &requests[self.executed..], args: &args });
+            if flow != Flow::Queue {
                 // A request that was put off or refused leaves its locks to others.
                 state.turn = Turn::None;
             }
         }
-        if let Some(command) = requests[..done.next].last().and_then(|request| request.command) {
-            self.last_command = command.name;
-        }
-        if done.next > 0 {
-            server.stats.commands.add(done.next as u64);
+        if let Some(last) = requests[..self.executed].last() {
+            self.last_command = last.command.map_or(self.last_command, |command| command.name);
+            server.stats.commands.add(self.executed as u64);
             server.stats.batches.add(1);
         }
         self.report(server, state);
-        done.next += from;
         requests.clear();
         self.requests = requests;
         if args.capacity() <= ARGS_KEPT_MAX {
             self.spare = recycle(args);
         }
-        done
+        flow
     }
 
     /// Adds the counted calls and the new error replies to the statistics.
@@ -160,37 +149,38 @@ impl Executor {
 
     /// Frees the memory that is kept for the next batch.
     pub(super) fn free_memory(&mut self) {
-        let Executor { last_command, counted_errors, owed, .. } = std::mem::take(self);
-        *self = Executor { last_command, counted_errors, owed, ..Executor::default() };
+        let Executor { last_command, counted_errors, reply_off, pending_replies, .. } = std::mem::take(self);
+        *self = Executor { last_command, counted_errors, reply_off, pending_replies, ..Executor::default() };
     }
 
     /// Takes the first of the `parsed` requests through its stages, with the following ones that fit into the same batch.
-    fn step(&mut self, server: &Server, state: &mut SessionState, parsed: Requests<'_>, done: &mut Done) {
-        let Some((requests, has_lease)) = admission::admit(server, state, parsed, done) else { return };
-        let (first, errors) = (&requests.list[0], state.out.errors());
+    fn step(&mut self, server: &Server, state: &mut SessionState, parsed: Requests<'_>) -> Flow {
+        let (requests, has_lease) = match admission::admit(server, state, parsed) {
+            Ok(admitted) => admitted,
+            Err(flow) => return flow,
+        };
+        self.reply_off = state.replies != Replies::On;
+        let (first, errors, executed) = (&requests.list[0], state.out.errors(), self.executed);
         let routed = admission::authorize(server, state, requests, has_lease)
             .and_then(|unit| self.route(server, state, requests, unit));
-        let answered = match routed {
-            Ok(Routed::Group(admitted, group)) => self.run_batch(server, state, requests, admitted, group, done),
+        let flow = match routed {
+            Ok(Routed::Group(admitted, group)) => self.run_batch(server, state, requests, admitted, group),
             Ok(Routed::Everywhere(groups)) => self.run_everywhere(server, state, requests, &groups),
-            Ok(Routed::Session(call)) => self.run_session(server, state, requests.args_of(first), call, done),
-            Err(Stopped::Answered(flow)) => {
+            Ok(Routed::Session(call)) => self.run_session(server, state, requests.args_of(first), call),
+            Err(flow @ Flow::Elect(_)) => flow,
+            Err(flow) => {
                 let refused = first.command.or_else(|| COMMANDS.get(requests.args_of(first)[0]));
                 if let Some(command) = refused.filter(|_| state.out.errors() > errors) {
                     self.calls_of(command.name).rejected += 1;
                 }
-                done.flow = flow;
-                1
-            }
-            Err(Stopped::AwaitsLeader(group)) => {
-                done.flow = Flow::Elect(group);
-                0
+                self.executed += 1;
+                flow
             }
         };
-        if answered > 0 {
-            done.next += answered;
-            self.reply(state, first, done.silent);
+        if self.executed > executed {
+            self.reply(state, first);
         }
+        flow
     }
 
     /// Finds the groups of slots in which authorized requests are executed.
@@ -200,72 +190,72 @@ impl Executor {
         state: &mut SessionState,
         requests: Requests<'_>,
         unit: Unit,
-    ) -> Result<Routed, Stopped> {
+    ) -> Result<Routed, Flow> {
         let routed = match unit {
-            Unit::Data(count) => {
-                self.owed.route(server, state, &requests.list[..count], requests.args).and_then(|admitted| {
-                    match admitted.group {
-                        Some(group) => Ok(Routed::Group(admitted, group)),
-                        None => self.owed.admit_everywhere(server, state).map(Routed::Everywhere),
-                    }
-                })
-            }
+            Unit::Data(count) => self
+                .pending_replies
+                .route(server, state, &requests.list[..count], requests.args)
+                .and_then(|admitted| match admitted.group {
+                    Some(group) => Ok(Routed::Group(admitted, group)),
+                    None => self.pending_replies.admit_everywhere(server, state).map(Routed::Everywhere),
+                }),
             Unit::Session(command, handler) => {
-                let admitted = self.owed.admit_session(server, state, command, requests.args_of(&requests.list[0]));
+                let admitted =
+                    self.pending_replies.admit_session(server, state, command, requests.args_of(&requests.list[0]));
                 admitted.map(|awaits_commit| Routed::Session(SessionCall { command, handler, awaits_commit }))
             }
         };
         routed.map_err(|refusal| match refusal {
-            RouteError::Reply(text) => Stopped::Answered(state.refuse(text)),
-            RouteError::Later(group) => Stopped::AwaitsLeader(group),
-            RouteError::Ended => Stopped::Answered(Flow::Close),
+            RouteError::Reply(text) => state.refuse(text),
+            RouteError::Later(group) => Flow::Elect(group),
+            RouteError::Ended => Flow::Close,
         })
     }
 
     /// Completes the replies of a step, or removes them if the client wants none.
-    fn reply(&mut self, state: &mut SessionState, first: &Request, is_silent: bool) {
+    fn reply(&mut self, state: &mut SessionState, first: &Request) {
         state.tracks.command_ended(first.command, state.queue.is_some());
-        if is_silent {
+        if self.reply_off {
             let start = state.reply_at;
             silence(state, start);
             self.writes.retain(|reply| reply.end <= start);
-            self.owed.silence(start);
+            self.pending_replies.silence(start);
         }
     }
 
-    /// Executes a session command. Returns 1, or 0 if it has to queue for its locks.
-    fn run_session(
-        &mut self,
-        server: &Server,
-        state: &mut SessionState,
-        args: &[&[u8]],
-        call: SessionCall,
-        done: &mut Done,
-    ) -> usize {
+    /// Executes a session command, unless it has to queue for its locks.
+    fn run_session(&mut self, server: &Server, state: &mut SessionState, args: &[&[u8]], call: SessionCall) -> Flow {
         let (errors, began) = (state.out.errors(), server.env.now());
         let flow = COMMANDS.run(call.handler, server, state, args);
-        done.flow = if state.withdraw_unknown() { Flow::Close } else { flow };
-        if flow == Flow::Queue {
+        let is_queued = flow == Flow::Queue;
+        let flow = if state.withdraw_unknown() { Flow::Close } else { flow };
+        if is_queued {
             let group = call.awaits_commit.then_some(state.group);
-            self.owed.note(0..0, RoutedRequests { requests: 1, group }, 0, false);
-            return 0;
+            self.pending_replies.note(0..0, RoutedRequests { requests: 1, group }, 0, false);
+            return flow;
         }
         let (reply, wrote) = (state.reply_at..state.out.len(), state.take_wrote(server));
         if call.awaits_commit {
-            self.owed.note(reply.clone(), RoutedRequests { requests: 1, group: Some(state.group) }, 1, wrote);
+            self.pending_replies.note(
+                reply.clone(),
+                RoutedRequests { requests: 1, group: Some(state.group) },
+                1,
+                wrote,
+            );
         }
         if std::mem::take(&mut state.syncs) || wrote && server.settings.syncs_always() {
-            done.sync = true;
+            self.needs_sync = true;
             self.writes.push(reply);
         }
-        let pause = if let Flow::Sleep(pause) = done.flow { pause } else { Duration::ZERO };
+        let pause = if let Flow::Sleep(pause) = flow { pause } else { Duration::ZERO };
         let (command, took) = (call.command, server.env.now().since(began) + pause);
         self.count(server, command.name, state.out.errors() > errors, took);
         observe::executed(server, state, &Execution { command, args, took, called: &[], waits: false });
-        1
+        self.executed += 1;
+        flow
     }
 
-    /// Executes the `admitted` data commands as one engine batch of `group`; returns how many were executed. It is none if the rights of
+    /// Executes the `admitted` data commands as one engine batch of `group`. It executes none if the rights of
     /// the client have changed meanwhile.
     fn run_batch(
         &mut self,
@@ -274,8 +264,7 @@ impl Executor {
         Requests { list, args }: Requests<'_>,
         admitted: RoutedRequests,
         group: usize,
-        done: &mut Done,
-    ) -> usize {
+    ) -> Flow {
         let (requests, context) = (&list[..admitted.requests], state.context(server));
         let planned = requests.iter().filter_map(|request| Some((&**request.command?, &args[request.args.clone()])));
         let room = server.memory.evict_before(context, planned);
@@ -303,27 +292,22 @@ impl Executor {
             principal: Some(&state.principal),
         };
         self.plan.set_no_touch(state.no_touch);
-        let mut ran = server.backend.execute(&mut self.plan, run, &mut state.out);
-        planted!(HostEnv, "server_idle_write_unsynced" => ran.ran_write_command = false);
-        done.sync |= (ran.wrote || ran.ran_write_command) && always;
-        self.owed.note(ran.start..state.out.len(), admitted, ran.requests, ran.wrote);
-        if ran.is_locked_out {
-            done.flow = Flow::Queue;
+        let mut report = server.backend.execute(&mut self.plan, run, &mut state.out);
+        planted!(HostEnv, "server_idle_write_unsynced" => report.ran_write_command = false);
+        self.needs_sync |= (report.stored || report.ran_write_command) && always;
+        self.pending_replies.note(report.start..state.out.len(), admitted, report.requests, report.stored);
+        if report.requests == 0 {
+            return if report.is_locked_out { Flow::Queue } else { Flow::Continue };
         }
-        if ran.requests == 0 {
-            return 0;
+        self.executed += report.requests;
+        self.blocked = report.waiting.take();
+        if let Some(waiting) = &mut self.blocked {
+            self.pending_replies.bind(waiting);
         }
-        done.waiting = ran.waiting.take();
-        if let Some(waiting) = &mut done.waiting {
-            self.owed.bind(waiting);
-        }
-        self.record(server, state, Requests { list: requests, args }, &mut ran, done.waiting.is_some());
-        if !ran.is_refused
-            && server.saves.has_to_save(&self.plan, requests[..ran.requests].iter().any(Request::flushes_all))
-        {
-            done.flow = Flow::Run(Task::Emptied);
-        }
-        if ran.wrote {
+        self.record(server, state, Requests { list: requests, args }, &mut report, self.blocked.is_some());
+        let saves = !report.is_refused
+            && server.saves.has_to_save(&self.plan, requests[..report.requests].iter().any(Request::flushes_all));
+        if report.stored {
             state.note_write(server);
             server.backend.write_succeeded();
             server.memory.evict_after(context, room);
@@ -332,27 +316,28 @@ impl Executor {
             // Long commands may leave much memory to free.
             run_blocking(|| self.plan = Plan::default());
         }
-        ran.requests
+        if saves { Flow::Run(Task::Emptied) } else { Flow::Continue }
     }
 
-    /// Executes the first request in `groups`, which are all that the node leads. Returns 1.
+    /// Executes the first request in `groups`, which are all that the node leads.
     fn run_everywhere(
         &mut self,
         server: &Server,
         state: &mut SessionState,
         requests: Requests<'_>,
         groups: &[usize],
-    ) -> usize {
+    ) -> Flow {
         let (request, start, errors, began) =
             (&requests.list[0], state.out.len(), state.out.errors(), server.env.now());
         let wrote = all_slots::execute(server, state, &mut self.plan, request, requests.args, groups);
-        self.owed.note_everywhere(&(start..state.out.len()), groups, wrote);
+        self.pending_replies.note_everywhere(&(start..state.out.len()), groups, wrote);
         if let Some(command) = request.command {
             let (args, took) = (requests.args_of(request), server.env.now().since(began));
             self.count(server, command.name, state.out.errors() > errors, took);
             observe::executed(server, state, &Execution { command, args, took, called: &[], waits: false });
         }
-        1
+        self.executed += 1;
+        Flow::Continue
     }
 
     /// Counts a call.
@@ -374,15 +359,15 @@ impl Executor {
         server: &Server,
         state: &mut SessionState,
         Requests { list: requests, args }: Requests<'_>,
-        ran: &mut Ran,
+        report: &mut RunReport,
         waits: bool,
     ) {
-        for (number, request) in requests[..ran.requests].iter().enumerate() {
+        for (number, request) in requests[..report.requests].iter().enumerate() {
             if let Some(command) = request.command {
                 let took = self.times[number];
-                self.count(server, command.name, ran.failed.contains(&number), took);
-                let (args, waits) = (&args[request.args.clone()], waits && number + 1 == ran.requests);
-                let called = ran.called.extract_if(.., |(by, _)| *by == number).map(|(_, one)| one);
+                self.count(server, command.name, report.failed.contains(&number), took);
+                let (args, waits) = (&args[request.args.clone()], waits && number + 1 == report.requests);
+                let called = report.called.extract_if(.., |(by, _)| *by == number).map(|(_, one)| one);
                 let called: Vec<Called> = called.collect();
                 observe::executed(server, state, &Execution { command, args, took, called: &called, waits });
             }

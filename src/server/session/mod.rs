@@ -51,7 +51,7 @@ use crate::server::host::{Host, HostEnv, Instant, Runtime, sleep_until, timeout,
 use crate::server::replication::master::sender::{self, SyncRequest};
 use crate::server::storage::backend::BlockedRequest;
 use crate::server::table::request::BATCH_BYTES_MAX;
-use execute::{Done, Executor};
+use execute::Executor;
 use upkeep::Upkeep;
 
 /// The most requests in one batch.
@@ -89,8 +89,7 @@ where
         unflushed: false,
         hold: BlockedOn::No,
         retry: None,
-        unanswered: false,
-        silent: false,
+        peer_closed: false,
         ending: false,
         sync_request: None,
         upkeep: Upkeep::default(),
@@ -156,10 +155,8 @@ struct Session {
     hold: BlockedOn,
     /// Set if the blocked request is to be repeated before its timeout.
     retry: Option<Retry>,
-    /// The blocked request gets no reply (`CLIENT REPLY`).
-    unanswered: bool,
     /// The peer has closed its side. The session ends once it has executed the remaining requests and sent their replies.
-    silent: bool,
+    peer_closed: bool,
     /// The session reads and executes no more, and ends once its output is sent.
     ending: bool,
     /// Set when the client is a replica that gets the stream of changes from now on.
@@ -211,9 +208,9 @@ impl Session {
         }
         if self.next < self.parser.len() {
             let has_waited = self.state.turn.wait(&self.server.scripts).await;
-            let done = self.executor.execute(&self.server, &mut self.state, &self.parser, &self.input, self.next);
-            let executed = done.next - std::mem::replace(&mut self.next, done.next);
-            self.finish(done, executed).await;
+            let flow = self.executor.execute(&self.server, &mut self.state, &self.parser, &self.input, self.next);
+            self.next += self.executor.executed;
+            self.finish(flow).await;
             if has_waited {
                 // The locks may be reserved for the next session now. It runs before the replies are sent, so that the queue dissolves.
                 Host::yield_now().await;
@@ -221,25 +218,26 @@ impl Session {
         }
     }
 
-    /// Completes a batch of `executed` requests: waits for its confirmations and syncs, and applies its result to the session.
-    async fn finish(&mut self, mut done: Done, executed: usize) {
-        self.unanswered = done.silent;
+    /// Completes a batch: waits for its confirmations and syncs, and applies its result to the session.
+    async fn finish(&mut self, mut flow: Flow) {
+        let (executed, mut blocked) = (self.executor.executed, self.executor.blocked.take());
         if self.server.cluster.is_some() {
-            let settled = self.executor.owed.confirm(&self.server, &mut self.state, &mut done.waiting);
+            let settled = self.executor.pending_replies.confirm(&self.server, &mut self.state, &mut blocked);
             self.ending |= !settled.await;
         }
-        if done.sync
+        if self.executor.needs_sync
             && let Err(error) = self.server.syncer.synced().await
         {
             self.executor.deny_writes(&self.server, &mut self.state, &error);
-            if matches!(done.flow, Flow::Copy(_)) {
-                done.flow = Flow::Continue;
+            if matches!(flow, Flow::Copy(_)) {
+                flow = Flow::Continue;
             }
         }
         self.executor.count_errors(&self.server, &mut self.state, false);
-        match done.flow {
+        match flow {
             Flow::Continue | Flow::Queue => {}
             Flow::Close => self.ending = true,
+            Flow::Paused => self.hold = BlockedOn::Paused,
             Flow::Sleep(pause) => self.hold = BlockedOn::Pause(Instant::now() + pause),
             Flow::Run(task) => self.carry_out(task).await,
             Flow::ReplicaLink(request) => (self.sync_request, self.ending) = (Some(request), true),
@@ -254,12 +252,9 @@ impl Session {
                 }
             }
         }
-        if done.paused && matches!(self.hold, BlockedOn::No) {
-            self.hold = BlockedOn::Paused;
-        }
-        let is_put_off = done.paused || executed == 0 && done.flow == Flow::Queue;
+        let is_put_off = flow == Flow::Paused || executed == 0 && flow == Flow::Queue;
         let repeated = if is_put_off { None } else { self.retry.take().filter(|_| executed == 1) };
-        if let Some(waiting) = done.waiting {
+        if let Some(waiting) = blocked {
             let timeout = Duration::from_millis(waiting.empty.timeout_ms);
             let deadline =
                 repeated.map_or((!timeout.is_zero()).then(|| Instant::now() + timeout), |retry| retry.deadline);
@@ -308,7 +303,7 @@ impl Session {
         match done {
             Ok(Ok(())) if matches!(task, Task::Shutdown { .. }) => self.ending = true,
             _ if task == Task::Emptied => {}
-            _ if self.unanswered => {}
+            _ if self.executor.reply_off => {}
             done => {
                 self.state.begin_reply();
                 self.state.reply(done.unwrap_or_else(|error| Err(ReplyError::because(error))));
@@ -323,7 +318,7 @@ impl Session {
     where
         IO: AsyncRead + AsyncWrite,
     {
-        if matches!(self.hold, BlockedOn::Key(..)) && (self.silent || self.state.client.called(call::DRAIN) != 0) {
+        if matches!(self.hold, BlockedOn::Key(..)) && (self.peer_closed || self.state.client.called(call::DRAIN) != 0) {
             self.leave_key().await;
             self.ending = true;
         }
@@ -334,7 +329,7 @@ impl Session {
         let drains = self.state.client.called(call::DRAIN) != 0;
         // A successor may have the data already, so this server must not execute a suspended request any more.
         let is_abandoned = drains && matches!(self.hold, BlockedOn::Paused);
-        if idle && (self.ending || is_abandoned || (drains || self.silent) && !self.more) {
+        if idle && (self.ending || is_abandoned || (drains || self.peer_closed) && !self.more) {
             return false;
         }
         if !idle {
@@ -344,12 +339,12 @@ impl Session {
                 return false;
             }
             idle = self.output.is_empty() && !self.unflushed;
-            if idle && (self.more || self.ending || drains || self.silent) {
+            if idle && (self.more || self.ending || drains || self.peer_closed) {
                 return true;
             }
         }
         let waits = matches!(self.hold, BlockedOn::Key(..));
-        let (reads, takes_mail) = (!self.ending && !self.silent, idle);
+        let (reads, takes_mail) = (!self.ending && !self.peer_closed, idle);
         planted!(HostEnv, "srv_waits_deaf" => let reads = reads && !waits);
         planted!(HostEnv, "srv_waits_without_mail" => let takes_mail = takes_mail && !waits);
         planted!(HostEnv, "srv_waits_without_mail" => waits.then(|| self.upkeep = Upkeep::default()));
@@ -426,7 +421,7 @@ impl Session {
     /// Records received bytes. Returns false if the session must end.
     fn received(&mut self, received: usize, room: usize) -> bool {
         if received == 0 {
-            self.silent = true;
+            self.peer_closed = true;
             return !matches!(self.hold, BlockedOn::Copies(_));
         }
         self.more = true;
@@ -480,14 +475,14 @@ impl Session {
         self.state.client.set_held(false);
         let waiting = match std::mem::replace(&mut self.hold, BlockedOn::No) {
             BlockedOn::Key(waiting, _) => waiting,
-            BlockedOn::Copies(_) if self.unanswered => return,
+            BlockedOn::Copies(_) if self.executor.reply_off => return,
             BlockedOn::Copies(copies) => return copies.reply(&self.server, &mut self.state.out),
             _ => return,
         };
         self.retry = None;
         self.state.begin_reply();
         self.answer(waiting, reply).await;
-        if self.unanswered {
+        if self.executor.reply_off {
             self.state.out.truncate(self.state.reply_at);
         }
         self.state.client.reply_written();
@@ -576,7 +571,7 @@ impl Session {
             None => Some("UNBLOCKED client unblocked via CLIENT UNBLOCK".to_owned()),
         };
         match text {
-            Some(text) if !self.unanswered => self.state.out.error(text),
+            Some(text) if !self.executor.reply_off => self.state.out.error(text),
             Some(_) => {}
             None => self.ending = true,
         }
@@ -604,7 +599,7 @@ impl Session {
             let text = denial.reply(&principal.user, command);
             (self.hold, self.retry) = (BlockedOn::No, None);
             self.state.client.notes(|notes| notes.blocked = false);
-            if !self.unanswered {
+            if !self.executor.reply_off {
                 self.state.out.error(text);
             }
         }

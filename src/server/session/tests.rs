@@ -36,11 +36,11 @@ impl Talk {
         let (mut parser, mut executor, mut next) = (Parser::new(Limits::default()), Executor::default(), 0);
         parser.parse(&mut input, 100, BATCH_BYTES_MAX).unwrap();
         while next < parser.len() {
-            let done = executor.execute(&self.server, &mut self.state, &parser, &input, next);
-            if done.flow == Flow::Close {
+            let flow = executor.execute(&self.server, &mut self.state, &parser, &input, next);
+            if flow == Flow::Close {
                 break;
             }
-            next = done.next;
+            next += executor.executed;
         }
         self.state.begin_reply();
         self.sent()

@@ -118,7 +118,7 @@ impl CommandRun<'_> {
     }
 
     /// Executes the requests that fit into `batch`, up to one that needs more locks.
-    fn execute(&mut self, batch: &mut Batch<'_, HostEnv>, ran: &mut Ran, out: &mut Encoder) {
+    fn execute(&mut self, batch: &mut Batch<'_, HostEnv>, report: &mut RunReport, out: &mut Encoder) {
         let mut before = HostEnv.now();
         let mut clock_read = before;
         for request in self.requests {
@@ -126,17 +126,17 @@ impl CommandRun<'_> {
             let (command, spec) = data_command(request);
             let args = &self.args[request.args.clone()];
             // Earlier requests are stored first if that may make room, or if this one reads all keys without their locks.
-            if ran.requests > 0 && (!batch.admits(spec, args) || spec.has(WHOLE) && batch.ran_write_command()) {
+            if report.requests > 0 && (!batch.admits(spec, args) || spec.has(WHOLE) && batch.ran_write_command()) {
                 break;
             }
-            if ran.requests == 0 || spec.has(REACHES) {
+            if report.requests == 0 || spec.has(REACHES) {
                 self.read_clock(batch, spec.has(REACHES));
             }
-            let came = batch.execute(self.db, command, spec, args, out);
-            if came == Executed::Unlocked {
+            let outcome = batch.execute(self.db, command, spec, args, out);
+            if outcome == Executed::Unlocked {
                 break;
             }
-            ran.called.extend(batch.take_called().into_iter().map(|called| (ran.requests, called)));
+            report.called.extend(batch.take_called().into_iter().map(|called| (report.requests, called)));
             let now = HostEnv.now();
             if now.since(clock_read) >= CLOCK_AGE_MAX {
                 self.read_clock(batch, false);
@@ -146,14 +146,14 @@ impl CommandRun<'_> {
             self.times.push(now.since(before));
             before = now;
             if out.errors() > errors {
-                ran.failed.push(ran.requests);
+                report.failed.push(report.requests);
             }
-            ran.requests += 1;
-            if let Executed::Empty(empty) = came
+            report.requests += 1;
+            if let Executed::Empty(empty) = outcome
                 && self.may_wait
             {
                 out.truncate(start);
-                ran.waiting = Some(block(self, batch, request, out.protocol, empty));
+                report.waiting = Some(block(self, batch, request, out.protocol, empty));
                 break;
             }
             if let Some(writes) = &mut self.writes
@@ -168,9 +168,9 @@ impl CommandRun<'_> {
     }
 }
 
-/// The result of a run.
+/// The figures of a run, for syncs, statistics and monitors.
 #[derive(Default)]
-pub(crate) struct Ran {
+pub(crate) struct RunReport {
     /// Where its replies begin in the output.
     pub(crate) start: usize,
     /// The number of executed requests. It is less than all when the output grew large. It is 0 if the rights have changed meanwhile.
@@ -178,7 +178,7 @@ pub(crate) struct Ran {
     /// Whether none was executed, because a key is locked.
     pub(crate) is_locked_out: bool,
     /// Whether the run wrote data.
-    pub(crate) wrote: bool,
+    pub(crate) stored: bool,
     /// Whether it had a write, also one that changed nothing. Such a reply rests on the writes of others, which may not be synced yet.
     pub(crate) ran_write_command: bool,
     /// Whether the store refused the writes. All of them are then answered with an error.
@@ -360,7 +360,7 @@ impl Backend {
     }
 
     /// Executes a run as one batch and appends its replies to `out`.
-    pub(crate) fn execute(&self, plan: &mut Plan, mut run: CommandRun<'_>, out: &mut Encoder) -> Ran {
+    pub(crate) fn execute(&self, plan: &mut Plan, mut run: CommandRun<'_>, out: &mut Encoder) -> RunReport {
         plan.clear_for_shared_reads();
         if run.locks_all {
             plan.add_all();
@@ -376,14 +376,14 @@ impl Backend {
                 plan.guard(principal.clone());
             }
         }
-        let ran = loop {
+        let report = loop {
             match self.attempt(plan, &mut run, out) {
-                Some(ran) => break ran,
+                Some(report) => break report,
                 None => plan.widen(),
             }
         };
         self.prefetcher.note(take_device_reads(), 0);
-        ran
+        report
     }
 
     /// Prefetches the records of `keys` in database `db`, while other sessions run.
@@ -403,58 +403,55 @@ impl Backend {
     }
 
     /// Executes a run. Returns `None`, with nothing changed, if its first request needs more locks.
-    fn attempt(&self, plan: &mut Plan, run: &mut CommandRun<'_>, out: &mut Encoder) -> Option<Ran> {
+    fn attempt(&self, plan: &mut Plan, run: &mut CommandRun<'_>, out: &mut Encoder) -> Option<RunReport> {
         let noted = run.writes.as_ref().map_or(0, |writes| writes.len());
-        let mut ran = Ran { start: out.len(), ..Ran::default() };
+        let mut report = RunReport { start: out.len(), ..RunReport::default() };
         let held = match self.hold(run, plan) {
             Ok(held) => held,
-            Err(LockedOut::Queued) => return Some(Ran { is_locked_out: true, ..ran }),
+            Err(LockedOut::Queued) => return Some(RunReport { is_locked_out: true, ..report }),
             Err(LockedOut::Busy(text)) => {
                 out.error(text);
                 run.times.push(Duration::ZERO);
-                return Some(Ran { requests: 1, failed: vec![0], ..ran });
+                return Some(RunReport { requests: 1, failed: vec![0], ..report });
             }
         };
-        ran.start = run.gather(out);
+        report.start = run.gather(out);
         let mut batch = self.groups[run.group].begin_with(held, plan, run.context);
         if run.principal.is_some_and(|principal| !principal.is_current()) {
-            return Some(ran);
+            return Some(report);
         }
         if run.admits_all {
             batch.admit_all();
         }
         batch.warm(run.db);
-        run.execute(&mut batch, &mut ran, out);
-        if ran.requests == 0 {
+        run.execute(&mut batch, &mut report, out);
+        if report.requests == 0 {
             return None;
         }
         run.tracking.read(run.client, batch.take_reads());
-        ran.ran_write_command = batch.ran_write_command();
+        report.ran_write_command = batch.ran_write_command();
         match batch.commit_and_notify(run.announce) {
-            Ok(commit) => ran.wrote = commit.position.is_some(),
-            Err(failure) => self.take_back(&failure, (run, &mut ran, noted), out),
+            Ok(commit) => report.stored = commit.position.is_some(),
+            Err(failure) => {
+                if let Some(writes) = &mut run.writes {
+                    // Their replies are errors, at other positions.
+                    writes.truncate(noted);
+                }
+                self.take_back(&failure, &mut report, out);
+            }
         }
-        Some(ran)
+        Some(report)
     }
 
-    /// Replaces the replies of a run that was not stored by errors. `noted` is the number of writes recorded before the run.
-    fn take_back(
-        &self,
-        failure: &CommitFailure,
-        (run, ran, noted): (&mut CommandRun<'_>, &mut Ran, usize),
-        out: &mut Encoder,
-    ) {
+    /// Replaces the replies of a run that was not stored by errors.
+    fn take_back(&self, failure: &CommitFailure, report: &mut RunReport, out: &mut Encoder) {
         failure.rewrite(out);
-        if let Some(writes) = &mut run.writes {
-            // Their replies are errors, at other positions.
-            writes.truncate(noted);
-        }
-        if let Some(waiting) = ran.waiting.take() {
+        if let Some(waiting) = report.waiting.take() {
             self.groups[waiting.group].leave(&waiting.waiter);
             out.error(failure.to_string());
         }
         self.write_failed(failure.error());
-        ran.is_refused = true;
+        report.is_refused = true;
     }
 
     /// Unblocks a client. Returns false if its reply has been or is being delivered.
