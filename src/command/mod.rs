@@ -97,7 +97,18 @@ impl<E: Env> Databases<E> {
         common: Arc<db::Common>,
         slots: Range<u16>,
     ) -> Result<Databases<E>> {
-        Databases::open_with(|kind| &types::of(kind).upkeep, store, count, common, slots)
+        Databases::open_with(types::upkeep_of, store, count, common, slots)
+    }
+}
+
+impl db::DatabaseSnapshot {
+    /// Reads the databases of a store that does not change, without the keys and fields that have expired at `now_ms`. Nothing is written.
+    ///
+    /// # Errors
+    /// The store fails, or contains other data.
+    pub fn of(store: Arc<dyn Store>, now_ms: u64) -> Result<Self> {
+        db::features::check_features(&*store, types::upkeep_of)?;
+        Self::read(store, now_ms)
     }
 }
 

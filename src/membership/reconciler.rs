@@ -17,6 +17,7 @@
 //! **Upgrade:** the meta group begins once all nodes of the list are connected, and their programs know it. Until then the cluster has no
 //! metadata, and its nodes stay the same.
 
+use super::bus::frame::own_version;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -337,6 +338,8 @@ impl<P: Platform> Membership<P> {
         self.reconciler.complete_at.store(if is_complete { metadata.revision } else { 0 }, Ordering::Release);
         let mut next = metadata.clone();
         self.note_addresses(&mut next);
+        next.version = self.common_version(metadata.version);
+        next.revision += u64::from(next.version != metadata.version);
         change.iter().for_each(|change| next.change(change));
         if next.revision == metadata.revision || self.revision() != metadata.revision {
             return false;
@@ -346,6 +349,12 @@ impl<P: Platform> Membership<P> {
             (now.revision == metadata.revision).then(|| *now = next).ok_or(Unchanged::NotLeader)
         });
         changed.await.is_ok()
+    }
+
+    /// Returns the version of the protocol that all nodes understand. A node that this one has not met counts as `assumed`.
+    fn common_version(&self, assumed: u32) -> u32 {
+        let members = self.links.members();
+        members.others().map(|node| self.links.last_version(node).unwrap_or(assumed)).fold(own_version::<P>(), u32::min)
     }
 
     /// Writes the first metadata, if this node leads its group and all nodes have recovered: those of the list, as they are. Returns
@@ -369,8 +378,12 @@ impl<P: Platform> Membership<P> {
             address: members.node(node).to_string(),
         };
         let nodes = members.all().map(member).collect();
-        let mut metadata =
-            ClusterMetadata::bootstrap(VERSION_WITH_REQUESTS, P::current().rand_u64().max(1), nodes, self.groups());
+        let mut metadata = ClusterMetadata::bootstrap(
+            self.common_version(VERSION_WITH_REQUESTS),
+            P::current().rand_u64().max(1),
+            nodes,
+            self.groups(),
+        );
         let (store, mut writes, Some(service)) = (&**self.node.store(group), WriteBatch::new(), self.service()) else {
             return false;
         };

@@ -114,7 +114,7 @@ pub struct SharedUsers {
 /// The nodes of a cluster and the target membership of its groups, see the module.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterMetadata {
-    /// The version of messages and entries that all nodes understand. It only grows.
+    /// The version of messages and entries that all nodes understand. It falls again if a node returns to an earlier release.
     pub version: u32,
     /// The random number of the cluster.
     pub cluster: u64,

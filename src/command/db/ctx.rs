@@ -54,6 +54,14 @@ pub(super) trait BatchServices: Sync {
     fn upkeep(&self, _kind: Kind) -> &'static Upkeep {
         &Upkeep::PLAIN
     }
+    /// Returns the version of the protocol that all nodes of the cluster understand.
+    fn cluster_version(&self) -> u32 {
+        u32::MAX
+    }
+    /// Returns the space for further data.
+    fn free_bytes(&self) -> u64 {
+        u64::MAX
+    }
     /// Returns whether a large copy is written ahead of its batch.
     fn copies_in_parts(&self) -> bool {
         false
@@ -262,6 +270,11 @@ impl<'c> Ctx<'c> {
     /// Returns whether the running command comes from a master or a log. Such commands run at a time before every expiry.
     pub(in crate::command) fn is_replayed(&self) -> bool {
         self.now_ms == 0
+    }
+
+    /// Returns the space that a new value may reserve. A replica has to apply what its master has executed, so it has no limit.
+    pub(in crate::command) fn free_bytes(&self) -> u64 {
+        if self.is_replayed() { u64::MAX } else { self.shared.free_bytes() }
     }
 
     /// Returns the rights that commands of the client have to observe.

@@ -52,6 +52,15 @@ impl<E: Env> BatchServices for Databases<E> {
         (self.upkeep_of)(kind)
     }
 
+    fn cluster_version(&self) -> u32 {
+        Some(self.common.cluster_version.load(Ordering::Relaxed)).filter(|version| *version > 0).unwrap_or(u32::MAX)
+    }
+
+    fn free_bytes(&self) -> u64 {
+        let free = self.common.free_bytes.get().map_or(u64::MAX, |measure| measure());
+        if self.is_limited() { free.min(self.memory_limit.limit.load(Ordering::Relaxed)) } else { free }
+    }
+
     fn new_number(&self) -> Result<u64> {
         let mut numbers = self.ids.0.lock();
         if numbers.next == numbers.bound {

@@ -47,7 +47,7 @@ const BY_FREQUENCY: u64 = 1 << 63;
 /// The memory limit and its state; see the module.
 pub(super) struct MemoryLimit<E: Env> {
     /// The limit in bytes, 0 for none.
-    limit: AtomicU64,
+    pub(super) limit: AtomicU64,
     /// Bytes of buffers and scripts.
     beside: AtomicU64,
     /// The settings of an LFU policy, which every read needs.

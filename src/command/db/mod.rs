@@ -122,7 +122,7 @@ use maxmemory::MemoryLimit;
 use next_expiry::NextExpiry;
 use std::any::Any;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use upkeep::UpkeepOf;
 use watchers::KeyWatchers;
@@ -221,6 +221,9 @@ pub struct Common {
     expiry_paused_until_ms: AtomicU64,
     /// The most memory for the elements of one command; 0 for any amount.
     collected_bytes_max: AtomicU64,
+    /// The version of the protocol that all nodes understand; 0 outside a cluster.
+    cluster_version: AtomicU32,
+    free_bytes: OnceLock<Box<dyn Fn() -> u64 + Send + Sync>>,
     attached: OnceLock<Arc<dyn Any + Send + Sync>>,
 }
 
@@ -400,7 +403,7 @@ impl<E: Env> Databases<E> {
         common: Arc<Common>,
         slots: Range<u16>,
     ) -> Result<Databases<E>> {
-        let stored = Stored::read(&*store, count)?;
+        let stored = Stored::read(&*store, count, upkeep_of)?;
         let (planted, (low, high)) = (store.clone(), format::copy_keys());
         let may_have_copy_marks = AtomicBool::new(store.walk(&low, &high, false)?.key().is_some());
         Ok(Databases {
@@ -455,6 +458,12 @@ impl<E: Env> Databases<E> {
     /// Attaches data for the commands of the layer above, which get it from [`Ctx::attached`]. Only the first call has an effect.
     pub fn attach(&self, attached: Arc<dyn Any + Send + Sync>) {
         let _ = self.common.attached.set(attached);
+    }
+
+    /// Sets the function that measures the space for further data, on the disk or in memory. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn measure_free_bytes(&self, measure: impl Fn() -> u64 + Send + Sync + 'static) {
+        let _ = self.common.free_bytes.set(Box::new(measure));
     }
 
     /// Returns the limits for small collections. They can be read and changed at any time.
@@ -552,10 +561,10 @@ struct Stored {
 
 impl Stored {
     /// Reads the layout and the counters of `count` databases, and creates missing ones. Deletes the data of unused epochs.
-    fn read(store: &dyn Store, count: usize) -> Result<Stored> {
+    fn read(store: &dyn Store, count: usize, upkeep_of: UpkeepOf) -> Result<Stored> {
         let stored = store.get(LAYOUT_KEY)?;
         if stored.is_some() {
-            features::check_features(store)?;
+            features::check_features(store, upkeep_of)?;
         }
         let mut layout = match &stored {
             Some(bytes) => Layout::decode(bytes).ok_or_else(|| damaged("unknown layout of databases"))?,

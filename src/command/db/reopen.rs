@@ -22,7 +22,7 @@ impl<E: Env> Databases<E> {
         self.end_following();
         exchange();
         let count = state.dbs.len();
-        let Stored { state: fresh, counts } = Stored::read(&*self.store, count)?;
+        let Stored { state: fresh, counts } = Stored::read(&*self.store, count, self.upkeep_of)?;
         self.ids.replace(Ids::open(&*self.store)?);
         self.counts.replace(counts);
         (0..count).for_each(|db| self.watchers.raise_all(db, &mut |_, _| true));

@@ -99,12 +99,8 @@ impl<E: Env> Databases<E> {
 }
 
 impl DatabaseSnapshot {
-    /// Reads the databases of a store that does not change, without the keys and fields that have expired at `now_ms`. Nothing is written.
-    ///
-    /// # Errors
-    /// The store fails, or contains other data.
-    pub fn of(store: Arc<dyn Store>, now_ms: u64) -> Result<DatabaseSnapshot> {
-        super::features::check_features(&*store)?;
+    /// Reads the databases of a store whose features were checked.
+    pub(in crate::command) fn read(store: Arc<dyn Store>, now_ms: u64) -> Result<DatabaseSnapshot> {
         let layout = match store.get(LAYOUT_KEY)? {
             Some(bytes) => Layout::decode(&bytes).ok_or_else(|| damaged("unknown layout of databases"))?,
             None => Layout { next_epoch: 1, epochs: vec![0] },

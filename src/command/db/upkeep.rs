@@ -1,5 +1,6 @@
 //! [`Upkeep`]: the work on a value that the databases leave to its type.
 
+use super::features::Feature;
 use super::{Companion, Ctx};
 use crate::base::Result;
 use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Header, Kind, element_range};
@@ -16,6 +17,8 @@ type Put = fn(&mut Ctx<'_>, key: &[u8], Header, payload: &[&[u8]]) -> Outcome;
 
 /// The functions of one type.
 pub(in crate::command) struct Upkeep {
+    /// Names a type that the first releases lack.
+    pub(in crate::command) feature: Option<Feature>,
     /// Writes a record, whose payload may be too long to stay in it.
     pub(in crate::command) put: Put,
     /// Deletes the elements of a value that is removed or replaced.
@@ -29,6 +32,7 @@ pub(in crate::command) struct Upkeep {
 impl Upkeep {
     /// Leaves payloads in their records, and deletes elements as one range.
     pub(in crate::command) const PLAIN: Upkeep = Upkeep {
+        feature: None,
         put: |ctx, key, header, payload| ctx.put_record(key, header, payload),
         delete_elements: |ctx, id, _| {
             ctx.delete_collection(id);

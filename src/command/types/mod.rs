@@ -58,6 +58,10 @@ pub(super) fn of(kind: Kind) -> &'static ValueType {
     &ALL[kind as usize - 1]
 }
 
+pub(super) fn upkeep_of(kind: Kind) -> &'static Upkeep {
+    &of(kind).upkeep
+}
+
 /// Asks for the size of a value with elements.
 #[derive(Clone, Copy)]
 pub(super) struct SizeQuery<'k> {

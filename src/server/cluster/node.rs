@@ -22,6 +22,7 @@ use super::view::{Parts, SENTINEL_MASTER};
 use super::{ClusterEvents, NodeDir, Sockets};
 use crate::base::{Error, ErrorKind};
 use crate::command::Databases;
+use crate::command::db::Common;
 use crate::command::slot::part_of;
 use crate::command::store::Store;
 use crate::env::NodeId;
@@ -76,6 +77,8 @@ pub(crate) struct Cluster {
     pub(super) users_revision: AtomicU64,
     /// The users of the settings whose passwords the cluster lacked at the start.
     pub(super) overridden_users: OnceLock<UserSet>,
+    /// The state that the databases of all groups share.
+    pub(super) common: Arc<Common>,
     /// The checksums of its settings at the last look.
     pub(super) checksums: Mutex<BTreeMap<String, u32>>,
 }
@@ -227,6 +230,7 @@ impl Cluster {
             lease: Lease::default(),
             users_revision: AtomicU64::new(0),
             overridden_users: OnceLock::new(),
+            common: Arc::default(),
             checksums: Mutex::default(),
         })))
     }
@@ -442,6 +446,10 @@ impl Cluster {
 }
 
 impl Replicated for Cluster {
+    fn common(&self) -> Arc<Common> {
+        self.common.clone()
+    }
+
     fn engine(&self) -> &Engine<HostEnv> {
         self.node.engine()
     }

@@ -327,13 +327,18 @@ impl Backend {
             let dir = config.data_dir.display();
             tracing::warn!("{dir} holds data on disk too, which this server does not use: see --engine aidb");
         }
-        let (count, common) = (stores.len(), Arc::<Common>::default());
+        let (count, common) = (stores.len(), cluster.map_or_else(Arc::<Common>::default, Replicated::common));
         let open = |group: usize| {
             let store = Arc::new(YieldingStore(stores[group].clone()));
             Databases::open_part(store, config.databases, common.clone(), slots_of(group, count)).map(Arc::new)
         };
         let groups: Vec<_> = (0..count).map(open).collect::<Result<_>>().map_err(explain)?;
         let databases = &groups[0];
+        let dir = engine.as_ref().map(|_| config.data_dir.clone());
+        databases.measure_free_bytes(move || match &dir {
+            Some(dir) => HostEnv.disk().free_space(dir).unwrap_or(u64::MAX),
+            None => system_memory::allowed_bytes(&HostEnv).unwrap_or(u64::MAX),
+        });
         let appending = AppendOnlyLog::new(HostEnv, config, databases.clone());
         Ok(Backend {
             groups,

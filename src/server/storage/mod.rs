@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::base::Result;
+use crate::command::db::Common;
 use crate::command::store::Store;
 use crate::lsm::Engine;
 use crate::persistence::rdb::SaveOptions;
@@ -28,6 +29,9 @@ pub(crate) type TakeView = Box<dyn FnOnce(Box<dyn FnOnce() -> Result<View> + Sen
 pub(crate) trait Replicated: Send + Sync {
     /// Returns the engine below the stores, for its statistics.
     fn engine(&self) -> &Engine<HostEnv>;
+
+    /// Returns the state that the databases of all groups share.
+    fn common(&self) -> Arc<Common>;
 
     /// Returns the store of each group of slots.
     fn stores(&self) -> Vec<Arc<dyn Store>>;
