@@ -74,11 +74,28 @@ struct Inner {
     kind: ErrorKind,
     message: String,
     source: Option<Box<dyn std::error::Error + Send + Sync>>,
+    /// The file that the device has failed to read.
+    unreadable: Option<PathBuf>,
+    /// It is damage of which other nodes have a copy.
+    is_repairable: bool,
 }
+
+impl Inner {
+    fn new(kind: ErrorKind, message: String, source: Option<Box<dyn std::error::Error + Send + Sync>>) -> Inner {
+        Inner { kind, message, source, unreadable: None, is_repairable: false }
+    }
+}
+
+/// The system's numbers for a bad sector. On Linux, a file system reports its own checksums by `EBADMSG` and `EUCLEAN`.
+const BAD_SECTOR: &[i32] = match () {
+    () if cfg!(windows) => &[23, 1117],
+    () if cfg!(target_os = "linux") => &[5, 74, 117],
+    () => &[5],
+};
 
 impl Error {
     pub(crate) fn new(kind: ErrorKind, message: String) -> Error {
-        Error(Arc::new(Inner { kind, message, source: None }))
+        Error(Arc::new(Inner::new(kind, message, None)))
     }
 
     /// Wraps an operating system error of the operation `what` (for example `"write"`) on `file`.
@@ -90,7 +107,9 @@ impl Error {
             _ => ErrorKind::Io,
         };
         let message = format!("cannot {what} {}: {source}", file.display());
-        Error(Arc::new(Inner { kind, message, source: Some(Box::new(source)) }))
+        let is_bad = what == "read" && source.raw_os_error().is_some_and(|number| BAD_SECTOR.contains(&number));
+        let unreadable = is_bad.then(|| file.to_path_buf());
+        Error(Arc::new(Inner { unreadable, ..Inner::new(kind, message, Some(Box::new(source))) }))
     }
 
     /// Reports damage at byte `offset` of `file`; `what` describes the failed check.
@@ -176,7 +195,7 @@ impl Error {
     /// Reports that `cause` made further writes unsafe until the directory is opened again.
     pub fn poisoned(cause: &Error) -> Error {
         let message = format!("writes are refused until the directory is reopened, because of: {cause}");
-        Error(Arc::new(Inner { kind: ErrorKind::Poisoned, message, source: Some(Box::new(cause.clone())) }))
+        Error(Arc::new(Inner::new(ErrorKind::Poisoned, message, Some(Box::new(cause.clone())))))
     }
 
     /// Reports that `who` has panicked with `message`.
@@ -188,7 +207,7 @@ impl Error {
     /// Wraps `source`, whose text is the message, as a failure of `kind`.
     pub fn wrap(kind: ErrorKind, source: impl std::error::Error + Send + Sync + 'static) -> Error {
         let message = source.to_string();
-        Error(Arc::new(Inner { kind, message, source: Some(Box::new(source)) }))
+        Error(Arc::new(Inner::new(kind, message, Some(Box::new(source)))))
     }
 
     /// Returns the kind of this failure.
@@ -197,7 +216,7 @@ impl Error {
     }
 
     /// Returns true if the same transaction may succeed when it runs again: [`Conflict`](ErrorKind::Conflict),
-    /// [`Deadlock`](ErrorKind::Deadlock), [`TimedOut`](ErrorKind::TimedOut).
+    /// [`Deadlock`](ErrorKind::Deadlock), [`TimedOut`](ErrorKind::TimedOut). So may a read of damaged data that other nodes replace.
     ///
     /// A refused conditional append to a log is a conflict that no repetition changes: its position is taken, or its writer is fenced.
     pub fn is_retryable(&self) -> bool {
@@ -205,7 +224,7 @@ impl Error {
             // The detail of a conditional append is its source.
             ErrorKind::Conflict => self.0.source.is_none(),
             ErrorKind::Deadlock | ErrorKind::TimedOut => true,
-            _ => false,
+            _ => self.is_repairable(),
         }
     }
 
@@ -218,6 +237,26 @@ impl Error {
     /// Returns true if space or a file descriptor was lacking. The refused operation may be retried unchanged.
     pub(crate) fn is_transient(&self) -> bool {
         self.0.kind == ErrorKind::NoSpace || self.is_out_of_descriptors()
+    }
+
+    /// Returns the file that fails its checks, or that the device cannot read.
+    #[doc(hidden)]
+    pub fn damaged_file(&self) -> Option<&Path> {
+        match &self.0.kind {
+            ErrorKind::Corruption { file, .. } => Some(file),
+            _ => self.0.unreadable.as_deref(),
+        }
+    }
+
+    /// Adds the way out to a report of damage.
+    pub(crate) fn with_way_out(&self, way_out: &str, is_repairable: bool) -> Error {
+        let inner = Inner::new(self.0.kind.clone(), format!("{self}; {way_out}"), None);
+        Error(Arc::new(Inner { unreadable: self.0.unreadable.clone(), is_repairable, ..inner }))
+    }
+
+    /// Returns true for damage of which other nodes have a copy.
+    pub(crate) fn is_repairable(&self) -> bool {
+        self.0.is_repairable
     }
 
     /// Returns true for [`ErrorKind::Corruption`].

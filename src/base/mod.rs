@@ -7,6 +7,7 @@ pub mod coding;
 pub mod error;
 pub mod exposition;
 pub mod hash;
+pub mod health;
 pub mod key;
 pub mod limits;
 pub(crate) mod panics;

@@ -218,6 +218,10 @@ pub trait DiskFile: Send + Sync + 'static {
         true
     }
 
+    /// Drops `from..to` from the system's cache where that is possible, so that the next read comes from the device.
+    #[doc(hidden)]
+    fn evict(&self, _from: u64, _to: u64) {}
+
     /// Asks the device to start writing `from..to`, without waiting. The next sync has less work, and reports the errors. Until that sync
     /// nothing is known to be durable. Consecutive ranges work best.
     fn begin_writeback(&self, _from: u64, _to: u64) {}

@@ -128,6 +128,10 @@ impl DiskFile for StdFile {
         self.file().prefetch(from, to)
     }
 
+    fn evict(&self, from: u64, to: u64) {
+        self.file().evict(from, to);
+    }
+
     fn begin_writeback(&self, from: u64, to: u64) {
         self.file().begin_writeback(from, to);
     }

@@ -26,6 +26,7 @@ mod sync;
 #[cfg_attr(windows, path = "windows.rs")]
 mod system;
 mod time;
+mod underway;
 mod wait_hook;
 mod window;
 
@@ -45,6 +46,8 @@ pub use net::{Net, NodeId};
 pub use pool::is_out_of_files;
 pub use sync::{Condvar, EnvCondvar, EnvJoin, Mutex, MutexGuard, RwLock};
 pub use time::{Mono, Wall};
+#[doc(hidden)]
+pub use underway::Underway;
 pub use wait_hook::{WaitHook, set_wait_hook, take_device_reads};
 
 use ::std::io;

@@ -471,6 +471,14 @@ impl DiskFile for SystemFile {
     }
 
     #[cfg(target_os = "linux")]
+    fn evict(&self, from: u64, to: u64) {
+        use rustix::fs::{Advice, fadvise};
+        // Ignore the result: the read then checks the cached bytes.
+        let _ =
+            self.file.with(|file: &File| Ok(fadvise(file, from, std::num::NonZero::new(to - from), Advice::DontNeed)?));
+    }
+
+    #[cfg(target_os = "linux")]
     fn begin_writeback(&self, from: u64, to: u64) {
         use std::os::fd::AsRawFd;
         // Use whole pages. A write to a page that is on its way to the device waits for the device, and the page is written twice.

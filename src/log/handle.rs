@@ -28,6 +28,7 @@ use super::notifier::Notifier;
 use super::read::SegmentReader;
 use super::recovery::{self, Recovered};
 use super::roll::{Ended, Next};
+use super::scrub::SegmentDamage;
 use super::segment::{self, SegmentFile, Segments};
 use super::types::{Append, Appended, Find, Frame, LogOptions, LogStats, Lsn, RecoveryReport, SegmentInfo};
 use crate::base::checksum::{Crc64, crc32c};
@@ -44,7 +45,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// # Durability
 /// Appended frames survive a process crash once [`write_out`](Log::write_out) has returned, and a power loss once [`sync_to`](Log::sync_to)
 /// has returned. Of later frames a prefix survives. Dropping a log neither writes nor syncs.
-pub struct Log<E: Env>(Arc<LogInner<E>>);
+pub struct Log<E: Env>(pub(super) Arc<LogInner<E>>);
 
 impl<E: Env> Clone for Log<E> {
     fn clone(&self) -> Log<E> {
@@ -67,6 +68,7 @@ pub(super) struct LogInner<E: Env> {
     pub(super) group: SyncGroup<E>,
     pub(super) poison: Mutex<E, Option<Error>>,
     pub(super) is_poisoned: AtomicBool,
+    pub(super) damage: SegmentDamage<E>,
     /// The reason why appended frames wait to be written.
     pub(super) full: Mutex<E, Option<Error>>,
     pub(super) is_full: AtomicBool,
@@ -170,6 +172,7 @@ impl<E: Env> Log<E> {
             group: SyncGroup::default(),
             poison: Mutex::<E, _>::new(None),
             is_poisoned: AtomicBool::new(false),
+            damage: SegmentDamage::default(),
             full: Mutex::<E, _>::new(None),
             is_full: AtomicBool::new(false),
             is_closed: AtomicBool::new(false),

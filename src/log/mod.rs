@@ -70,6 +70,7 @@ mod rewrite;
 mod roll;
 pub mod salvage;
 pub(crate) mod scan;
+pub(crate) mod scrub;
 pub mod sealed;
 #[cfg(test)]
 mod sealed_tests;

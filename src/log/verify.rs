@@ -209,6 +209,12 @@ pub(crate) fn verify_segment<E: Env>(
     Check { is_image, ..Check::new(env, file, &header, report) }.segment(End::At(end))
 }
 
+/// Checks a sealed segment of a log with any record numbers. Its frames end at `end`.
+pub(super) fn verify_sealed<E: Env>(env: &E, file: &dyn ReadAt, end: u64, report: &mut VerifyReport) -> Result<()> {
+    let Some(header) = check_header(file, report)? else { return Ok(()) };
+    Check { ids_contiguous: false, next_id: None, ..Check::new(env, file, &header, report) }.segment(End::At(end))
+}
+
 /// Where a segment ends.
 #[derive(Clone, Copy)]
 enum End {

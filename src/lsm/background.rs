@@ -2,8 +2,7 @@
 //! on the log, so that writes wait neither for its files nor for the disk.
 //!
 //! They sleep on `Core::work` and end when the engine closes. After a failure that does not poison the engine, a thread pauses, longer each
-//! time, and tries again, because a full disk may get space again. If an input table is damaged, compaction stops until the engine is
-//! opened again, and writes stop once level 0 is full.
+//! time, and tries again, because a full disk may get space again. If an input table is damaged, compaction stops, see `damage`.
 //!
 //! **Invariant:** no thread waits for one that has ended. A thread that panics poisons the engine, and its waiters get an error.
 
@@ -138,7 +137,7 @@ impl<E: Env> Core<E> {
 
     fn run_log(&self) {
         while self.next_log_work() {
-            if let Err(error) = self.keep_log_ahead() {
+            if let Err(error) = self.log_underway.during(self.env.now(), || self.keep_log_ahead()) {
                 // If the disk is full, the write that needs the space reports it.
                 if *error.kind() != ErrorKind::NoSpace {
                     drop(self.background_failed(&error));

@@ -9,6 +9,7 @@
 //! - Shards and hash are fixed. So evictions depend only on the sequence of calls, and a simulated run can be replayed.
 //! - Scan resistant (CLOCK-Pro, by `quick_cache`): a block read once does not displace one read often.
 
+use super::damage::DamageCount;
 use crate::base::hash::FixedHasher;
 use bytes::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle};
@@ -38,6 +39,8 @@ struct Inner {
     misses: AtomicU64,
     reads: AtomicU64,
     read_bytes: AtomicU64,
+    /// The files of an engine share nothing but its cache, so they count their damage here.
+    damage: Arc<DamageCount>,
 }
 
 #[derive(Clone)]
@@ -62,7 +65,11 @@ impl BlockCache {
         let cache = (capacity_bytes > 0)
             .then(|| Cache::with_options(options, Weigh, Default::default(), DefaultLifecycle::default()));
         let [hits, misses, reads, read_bytes] = [0; 4].map(AtomicU64::new);
-        BlockCache(Arc::new(Inner { cache, hits, misses, reads, read_bytes }))
+        BlockCache(Arc::new(Inner { cache, hits, misses, reads, read_bytes, damage: Arc::default() }))
+    }
+
+    pub(super) fn damage(&self) -> &Arc<DamageCount> {
+        &self.0.damage
     }
 
     /// Changes the capacity. Blocks beyond it go; a cache of nothing stays one.

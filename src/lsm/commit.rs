@@ -709,7 +709,7 @@ impl<E: Env> Core<E> {
     pub(super) fn has_room(&self, state: &State<E>, keyspace: u32) -> bool {
         let of = state.trees.get(&keyspace).expect("only a leader drops a keyspace");
         of.immutables.len() < self.options.immutable_memtables_max
-            && of.version.runs().len() < self.options.l0_stall_files
+            && (of.version.runs().len() < self.options.l0_stall_files || self.cache.damage().awaits_copy())
     }
 
     #[cold]

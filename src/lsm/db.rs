@@ -47,7 +47,7 @@ pub type DB = Engine<StdEnv>;
 /// db.close()?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
-pub struct Engine<E: Env>(Arc<EngineHandle<E>>);
+pub struct Engine<E: Env>(pub(super) Arc<EngineHandle<E>>);
 
 impl<E: Env> Clone for Engine<E> {
     fn clone(&self) -> Engine<E> {
@@ -101,6 +101,7 @@ impl<E: Env> Engine<E> {
         // From this point on, dropping the handle stops the started threads.
         let engine = Engine(Arc::new(EngineHandle::new(Arc::clone(&core))));
         core.start_threads()?;
+        engine.set_scrub_every(core.options.scrub_every)?;
         if !core.options.wal {
             // Flush the data of the existing log to tables, after which the log is not needed.
             core.flush_and_wait(None)?;

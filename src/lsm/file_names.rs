@@ -26,6 +26,8 @@ pub(super) const LOST_DIR: &str = "lost";
 /// Space for recovering from a full device, see `reserve`.
 pub(super) const RESERVE: &str = "RESERVE";
 
+/// The progress of the scrub, see `scrub`.
+pub(super) const SCRUB: &str = "SCRUB";
 /// An engine with a cold directory has this file in both directories; each names the other directory.
 pub(super) const COLD: &str = "COLD";
 /// Left by an interrupted replacement of [`COLD`].
@@ -49,7 +51,7 @@ pub(super) enum FileType {
 
 /// Returns whether an engine has a file or directory of this name.
 pub(crate) fn is_of_engine(name: &OsStr) -> bool {
-    !matches!(FileType::parse(name), FileType::Other) || [WAL_DIR, RESERVE].iter().any(|own| name == *own)
+    !matches!(FileType::parse(name), FileType::Other) || [WAL_DIR, RESERVE, SCRUB].iter().any(|own| name == *own)
 }
 
 impl FileType {

@@ -112,7 +112,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Returns the tables of every keyspace.
-    fn versions(&self) -> Vec<Arc<Version<E>>> {
+    pub(super) fn versions(&self) -> Vec<Arc<Version<E>>> {
         self.state.lock().trees.values().map(|of| Arc::clone(&of.version)).collect()
     }
 

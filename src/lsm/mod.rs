@@ -46,6 +46,7 @@ mod commit;
 mod compaction;
 #[doc(hidden)]
 pub mod crypt;
+mod damage;
 #[doc(hidden)]
 pub mod db;
 #[doc(hidden)]
@@ -79,6 +80,9 @@ pub mod options;
 pub mod ranges;
 mod recovery;
 mod reserve;
+mod scrub;
+#[doc(hidden)]
+pub mod set_aside;
 mod skip_ranges;
 #[doc(hidden)]
 pub mod snapshot;
@@ -109,6 +113,8 @@ mod tests;
 pub use batch::WriteBatch;
 pub use cold::ColdStorage;
 pub use compaction::{CompactionFilter, Verdict};
+#[doc(hidden)]
+pub use damage::{DamagedTable, WAY_OUT};
 pub use db::{CommitInfo, DB, Engine};
 pub use db_iter::{Cursor, DbIterator, Entry};
 pub use events::{CompactionReason, Event, Listener};
@@ -120,6 +126,7 @@ pub use ops::checkpoint::CheckpointReport;
 pub use ops::read_only::ReadOnly;
 pub use ops::repair::{Lost, RepairOptions, RepairReport, repair_in};
 pub use options::{CompactionStyle, Durability, KeyspaceOptions, Options, WriteOptions};
+pub use scrub::ScrubStatus;
 pub use snapshot::Snapshot;
 pub use stats::{KeyStatistics, LevelStatistics, Statistics};
 pub use table::Compression;

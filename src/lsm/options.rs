@@ -137,6 +137,9 @@ pub struct Options {
     /// Rate limit for flushes and compactions together, in bytes per second; flushes have priority. Default 0: no limit; else 4 KiB to 1
     /// TiB. Leaves the device to other programs. The limit is off while a writer waits for a flush or compaction.
     pub background_bytes_per_second: u64,
+    /// The time in which a background thread reads all files once, to find [damage](crate::Engine::damage) that no reader meets. Default
+    /// `None`: never; else a second or more. It reads 4 to 64 MiB a second, and continues after the next open.
+    pub scrub_every: Option<std::time::Duration>,
     /// The operator for [merges](super::Engine::merge). Default none: merges are refused. Its name is stored with the first merge, and
     /// another operator is refused from then on.
     pub merge_operator: Option<Arc<dyn MergeOperator>>,
@@ -203,6 +206,7 @@ impl Default for Options {
             background_threads: 2,
             compaction_style: CompactionStyle::Leveled,
             background_bytes_per_second: 0,
+            scrub_every: None,
             merge_operator: None,
             compaction_filter: None,
             cold: None,
@@ -242,6 +246,9 @@ impl Options {
         range("wal_bytes_max", self.wal_bytes_max, 8 << 10, 1 << 40)?;
         range("manifest_bytes_max", self.manifest_bytes_max, 1 << 10, 1 << 30)?;
         range("background_threads", self.background_threads as u64, 1, 64)?;
+        if let Some(every) = self.scrub_every {
+            range("scrub_every in seconds", every.as_secs(), 1, u32::MAX.into())?;
+        }
         if self.background_bytes_per_second > 0 {
             range("background_bytes_per_second", self.background_bytes_per_second, 4 << 10, 1 << 40)?;
         }

@@ -712,6 +712,8 @@ impl<E: Env> Parts<'_, E> {
             next_file: AtomicU64::new(next_file),
             space: self.space,
             pressure: Pressure::default(),
+            scrub: Default::default(),
+            log_underway: Default::default(),
             limiter,
             closing: AtomicBool::new(false),
             halted: AtomicBool::new(false),

@@ -15,6 +15,7 @@ use super::file_names::{table_path, value_path};
 use super::manifest::Manifest;
 use super::manifest::format::{TreeEdit, VersionEdit};
 use super::options::Options;
+use super::scrub::Scrub;
 use super::snapshot::SnapshotRegistry;
 use super::stats::Counters;
 use super::table::{Table, TableInfo};
@@ -26,7 +27,7 @@ use super::txn::LockTable;
 use super::values::ValueFile;
 use crate::base::key::SeqNum;
 use crate::base::{Error, Result, report_panic};
-use crate::env::{Condvar, Disk, Env, EnvCondvar, Mutex, MutexGuard};
+use crate::env::{Condvar, Disk, Env, EnvCondvar, Mutex, MutexGuard, Underway};
 use crate::log::{Log, Lsn};
 use crate::planted;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +61,9 @@ pub(super) struct Core<E: Env> {
     pub(super) pressure: Pressure,
     pub(super) space: SpaceMonitor<E>,
     pub(super) limiter: RateLimiter<E>,
+    pub(super) scrub: Scrub<E>,
+    /// The present work of the log's thread.
+    pub(super) log_underway: Underway,
     /// Set first by close.
     pub(super) closing: AtomicBool,
     /// Set once `State::poisoned` is.
@@ -303,6 +307,7 @@ impl<E: Env> Core<E> {
     pub(super) fn wake_all(&self) {
         self.work.notify_all();
         self.log_work.notify_all();
+        self.scrub.wake();
         self.progress.notify_all();
     }
 
@@ -331,7 +336,8 @@ impl<E: Env> Core<E> {
             index.replaced.insert(id);
         }
         index.update(id, trees.get(&id), &self.options);
-        self.pressure.bytes_per_second.store(slow_rate(index.pressure()), Ordering::Relaxed);
+        let pressure = if self.cache.damage().awaits_copy() { 0.0 } else { index.pressure() };
+        self.pressure.bytes_per_second.store(slow_rate(pressure), Ordering::Relaxed);
         self.pressure.last_memtable.store(!index.crowded.is_empty(), Ordering::Relaxed);
     }
 
@@ -576,7 +582,7 @@ impl<E: Env> Core<E> {
     ///
     /// # Errors
     /// Unless the engine is poisoned, the old one stays in force.
-    fn roll_manifest(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>) -> Result<()> {
+    pub(super) fn roll_manifest(&self, manifest: &mut MutexGuard<'_, E, Manifest<E>>) -> Result<()> {
         let file_no = self.next_file.fetch_add(1, Ordering::Relaxed);
         let edit = {
             let state = self.state.lock();

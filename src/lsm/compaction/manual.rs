@@ -47,7 +47,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Resumes background compactions after [`hold_off`](Self::hold_off).
-    fn let_on(&self) -> MutexGuard<'_, E, State<E>> {
+    pub(in crate::lsm) fn let_on(&self) -> MutexGuard<'_, E, State<E>> {
         let mut state = self.state.lock();
         state.manual = false;
         self.work.notify_all();
@@ -56,7 +56,7 @@ impl<E: Env> Core<E> {
     }
 
     /// Waits until no compaction runs, and prevents new ones.
-    fn hold_off(&self) -> Result<()> {
+    pub(in crate::lsm) fn hold_off(&self) -> Result<()> {
         let mut state = self.state.lock();
         while state.manual || state.ingesting {
             self.check_open()?;

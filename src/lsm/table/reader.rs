@@ -19,6 +19,7 @@ use crate::base::{Error, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::lsm::cache::BlockCache;
 use crate::lsm::crypt::{FileKey, FileKind, KeyHeader, KeyRing};
+use crate::lsm::damage::DamageMark;
 use crate::lsm::ranges::format as ranges;
 use crate::lsm::ranges::{RangeTombstones, set_of};
 use crate::lsm::ttl::expiries::{Expiries, Sample};
@@ -42,6 +43,7 @@ pub struct Table<E: Env> {
     parts: Parts,
     /// The sequence number of every entry of an ingested table. It replaces the stored 0.
     given: Option<SeqNum>,
+    pub(in crate::lsm) mark: DamageMark,
 }
 
 /// The parts of a table that stay in memory.
@@ -68,7 +70,18 @@ impl<E: Env> Table<E> {
         let header = read_key_header(&file, path, &footer, footer_offset)?;
         let key = header.map(|header| FileKey::open(keys, FileKind::Table, file_no, header, path)).transpose()?;
         let parts = read_parts(&file, path, &footer, footer_offset, seal_of(env, file_no, key.as_ref()))?;
-        Ok(Table { env: env.clone(), file, path: path.to_path_buf(), cache, footer_offset, key, parts, given: None })
+        let mark = DamageMark::new(&cache);
+        Ok(Table {
+            env: env.clone(),
+            file,
+            path: path.to_path_buf(),
+            cache,
+            footer_offset,
+            key,
+            parts,
+            given: None,
+            mark,
+        })
     }
 
     /// Opens the table that a MANIFEST describes as `info`.
@@ -217,6 +230,11 @@ impl<E: Env> Table<E> {
     /// # Errors
     /// The first damage, with file and offset.
     pub fn verify(&self) -> Result<TableInfo> {
+        self.verify_paced(&mut |_| Ok(()))
+    }
+
+    /// As [`verify`](Self::verify). `before` gets the end of each data block before its read, and may delay or end the check.
+    pub(in crate::lsm) fn verify_paced(&self, before: &mut dyn FnMut(u64) -> Result<()>) -> Result<TableInfo> {
         let (file, path) = (&self.file, self.path.as_path());
         let (footer, footer_offset) = read_footer(file, path, self.parts.info.file_no)?;
         let header = read_key_header(file, path, &footer, footer_offset)?;
@@ -227,6 +245,7 @@ impl<E: Env> Table<E> {
         let mut seen = Seen { info: None, last: None, values: Uses::default(), expiring: Sample::default() };
         for at in 0..parts.index.len() {
             let handle = parts.index.block(at);
+            before(handle.end())?;
             let unsealed = self.seal().unseal_owned(read(file, path, handle)?, handle.offset);
             let checked = unsealed.and_then(|bytes| seen.check_block(&parts, at, &bytes));
             checked.map_err(|damage| Error::corruption(path, handle.offset, damage))?;
@@ -318,7 +337,7 @@ impl<E: Env> Table<E> {
     /// As [`read_stored`](Self::read_stored), but reuses the buffer `stored`.
     pub(super) fn read_stored_into(&self, stretch: BlockHandle, stored: &mut Vec<u8>) -> Result<()> {
         self.cache.count_read(stretch.bytes);
-        read_into(&self.file, &self.path, stretch, stored)
+        self.mark.read(|| read_into(&self.file, &self.path, stretch, stored))
     }
 
     /// Checks and decodes block `at` from its bytes in the file, `stored`. With `fill_cache` the block is cached.
@@ -340,7 +359,7 @@ impl<E: Env> Table<E> {
 
     /// Reports damage in block `at`.
     pub(super) fn damaged(&self, at: usize, damage: Damage) -> Error {
-        Error::corruption(&self.path, self.parts.index.block(at).offset, damage)
+        self.mark.note(Error::corruption(&self.path, self.parts.index.block(at).offset, damage))
     }
 }
 

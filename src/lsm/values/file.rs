@@ -13,6 +13,7 @@ use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, insist};
 use crate::lsm::cache::BlockCache;
 use crate::lsm::crypt::{FileKey, FileKind, KeyRing};
+use crate::lsm::damage::DamageMark;
 use crate::lsm::table::Compression;
 use crate::lsm::table::format::{Damage, Seal};
 use crate::lsm::value::Value;
@@ -51,6 +52,7 @@ pub struct ValueFile<E: Env> {
     cache: BlockCache,
     info: ValueFileInfo,
     key: Option<FileKey>,
+    pub(in crate::lsm) mark: DamageMark,
 }
 
 impl<E: Env> ValueFile<E> {
@@ -70,7 +72,15 @@ impl<E: Env> ValueFile<E> {
         let file = env.disk().open(path, OpenMode::Read).map_err(|error| Error::io("open", path, error))?;
         let file_bytes = file.len().map_err(|error| Error::io("read the length of", path, error))?;
         let info = ValueFileInfo { file_no, file_bytes, records: 0 };
-        Ok(ValueFile { env: env.clone(), file, path: path.to_path_buf(), cache, info, key: None })
+        Ok(ValueFile {
+            env: env.clone(),
+            file,
+            path: path.to_path_buf(),
+            mark: DamageMark::new(&cache),
+            cache,
+            info,
+            key: None,
+        })
     }
 
     /// As [`open`](Self::open), but also opens a file whose header or footer is damaged or cannot be read, even after a retry. That error
@@ -148,14 +158,14 @@ impl<E: Env> ValueFile<E> {
         let payload = match cached {
             Some(payload) => payload,
             None => {
-                let payload = self.payload(reference)?;
+                let payload = self.mark.read(|| self.payload(reference))?;
                 if fill_cache {
                     self.cache.insert(file_no, offset, payload.clone());
                 }
                 payload
             }
         };
-        let damaged = |damage: Damage| Error::corruption(&self.path, offset, damage);
+        let damaged = |damage: Damage| self.mark.note(Error::corruption(&self.path, offset, damage));
         let (stored_key, value) = decode_payload(&payload).map_err(damaged)?;
         planted!(self.env, "value_of_another_key" => let stored_key = key);
         if stored_key != key {

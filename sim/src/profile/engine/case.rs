@@ -289,6 +289,7 @@ impl EngineOptions {
     /// Returns the engine's own type, for any engine that process `incarnation` opens in a single directory.
     pub fn options(&self, incarnation: u64) -> Options {
         Options {
+            scrub_every: None,
             create_if_missing: true,
             error_if_exists: false,
             durability: Durability::Sync,

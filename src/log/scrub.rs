@@ -1,0 +1,90 @@
+//! Damage in an open log: [`Log::scrub_segment`] finds it, and [`Log::damage`] reports it until the segment is dropped.
+//!
+//! The owner of the log repairs it: it makes the content durable elsewhere, and truncates.
+
+use super::Log;
+use super::read::ReadAt;
+use super::types::SegmentInfo;
+use super::verify::{VerifyReport, verify_sealed};
+use crate::base::{Error, Result};
+use crate::env::{Disk, DiskFile, Env, Mutex, OpenMode, insist};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+/// The latest damaged segment of a log.
+pub(super) struct SegmentDamage<E: Env> {
+    /// Its number, 0 for none.
+    number: AtomicU64,
+    error: Mutex<E, Option<Error>>,
+}
+
+impl<E: Env> Default for SegmentDamage<E> {
+    fn default() -> Self {
+        SegmentDamage { number: AtomicU64::new(0), error: Mutex::<E, _>::new(None) }
+    }
+}
+
+/// Gets the length of each read of a scrub, and may delay or end it.
+pub(crate) type Pace<'a> = &'a (dyn Fn(u64) -> Result<()> + Sync);
+
+struct Paced<'a>(&'a dyn ReadAt, Pace<'a>);
+
+impl ReadAt for Paced<'_> {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize> {
+        self.1(buffer.len() as u64)?;
+        insist(|| self.0.read_at(buffer, offset))
+    }
+
+    fn bytes(&self) -> u64 {
+        self.0.bytes()
+    }
+
+    fn name(&self) -> &Path {
+        self.0.name()
+    }
+}
+
+impl<E: Env> Log<E> {
+    /// Reads a segment from the device if it is sealed, and records damage.
+    pub(crate) fn scrub_segment(&self, segment: &SegmentInfo, pace: Pace<'_>) {
+        let Some(end) = segment.end_lsn.filter(|end| *end <= self.durable()) else { return };
+        match self.env().disk().open(&segment.path, OpenMode::Read) {
+            Ok(file) => file.evict(0, segment.file_bytes),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                return self.note_damage(segment.number, &Error::corruption(&segment.path, 0, "the file is missing"));
+            }
+            Err(_) => return,
+        }
+        let mut report = VerifyReport::default();
+        let verified = self
+            .open_segment(segment.number)
+            .and_then(|reader| verify_sealed(self.env(), &Paced(&reader, pace), end.0, &mut report));
+        let problem =
+            report.faults.first().map(|problem| Error::corruption(&segment.path, problem.offset, &problem.what));
+        problem.or(verified.err()).iter().for_each(|error| self.note_damage(segment.number, error));
+    }
+
+    fn has_segment(&self, number: u64) -> bool {
+        self.segments().first().is_some_and(|first| first.number <= number)
+    }
+
+    /// Records the error of a read of segment `number`, if it is damage. The file of a dropped segment may have been reused meanwhile.
+    pub(crate) fn note_damage(&self, number: u64, error: &Error) {
+        if error.damaged_file().is_some() && self.has_segment(number) {
+            let mut last = self.0.damage.error.lock();
+            if self.0.damage.number.fetch_max(number, Ordering::Relaxed) < number {
+                tracing::error!(
+                    "{error}; to repair that, the data is flushed to tables and this part of the log is dropped"
+                );
+                *last = Some(error.clone());
+            }
+        }
+    }
+
+    /// Returns the number and the error of a damaged segment that the log still has.
+    pub(crate) fn damage(&self) -> Option<(u64, Error)> {
+        let number = Some(self.0.damage.number.load(Ordering::Relaxed))
+            .filter(|number| *number != 0 && self.has_segment(*number))?;
+        Some((number, self.0.damage.error.lock().clone()?))
+    }
+}
