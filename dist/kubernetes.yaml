@@ -30,7 +30,7 @@ spec:
   serviceName: aikv-nodes
   replicas: 3
   podManagementPolicy: Parallel
-  # A restarted node catches up before the next one stops.
+  # Clients and leaders settle before the next node stops.
   minReadySeconds: 15
   selector: { matchLabels: { app: aikv } }
   template:
@@ -63,7 +63,7 @@ spec:
           # The port answers once the node has found its name and opened its data, and during a restore.
           startupProbe: { httpGet: { path: /healthz, port: http }, periodSeconds: 2, failureThreshold: 1800 }
           livenessProbe: { httpGet: { path: /healthz, port: http }, timeoutSeconds: 5, failureThreshold: 6 }
-          # On a full disk, clients still have to read and delete.
+          # A node passes once it has all its copies, so the next one may go. On full disks, clients still have to read and delete.
           readinessProbe: { httpGet: { path: "/readyz?reads", port: http }, periodSeconds: 2 }
           # The service stops sending clients before the node stops.
           lifecycle: { preStop: { exec: { command: [sleep, "5"] } } }

@@ -6,6 +6,10 @@ tests:
     input_series:
       - { series: 'up{job="pods"}', values: 1x30 0x30 }
       - { series: 'aidb_ready{job="pods"}', values: 1x30 0x30 }
+      - { series: 'aidb_health{job="pods",state="damaged"}', values: 0x30 1x30 }
+      - { series: 'aidb_health{job="pods",state="slow"}', values: 0x30 1x30 }
+      - { series: 'aidb_disk_failing{job="pods"}', values: 0x30 1x30 }
+      - { series: 'aidb_disk_repairs_total{job="pods"}', values: 0x30 1x30 }
       - { series: 'aidb_disk_free_bytes{job="pods"}', values: 3e10x30 1e10x30 }
       - { series: 'aidb_disk_table_bytes{job="pods"}', values: 1e11x61 }
       - { series: 'aidb_disk_sync_seconds_total{job="pods"}', values: 0+1x30 60+30x30 }
@@ -27,6 +31,10 @@ tests:
         exp_samples:
           - { labels: '{alertname="AikvDown"}', value: 1 }
           - { labels: '{alertname="AikvNotReady"}', value: 1 }
+          - { labels: '{alertname="AikvDataDamaged"}', value: 1 }
+          - { labels: '{alertname="AikvDiskFailing"}', value: 1 }
+          - { labels: '{alertname="AikvDiskUnhealthy"}', value: 1 }
+          - { labels: '{alertname="AikvDataRepaired"}', value: 1 }
           - { labels: '{alertname="AikvDiskNearlyFull"}', value: 1 }
           - { labels: '{alertname="AikvSlowSyncs"}', value: 1 }
           - { labels: '{alertname="AikvWriteStalls"}', value: 1 }

@@ -18,6 +18,24 @@ groups:
         for: 2m
         labels: { severity: critical }
         annotations: { summary: "Clients get errors. /readyz has the reason." }
+      - alert: AikvDataDamaged
+        expr: aidb_health{state="damaged"} == 1
+        for: 5m
+        labels: { severity: critical }
+        annotations: { summary: "Data is damaged, and no repair has ended. The log names the file and the way out." }
+      - alert: AikvDiskFailing
+        expr: aidb_disk_failing == 1
+        labels: { severity: critical }
+        annotations: { summary: "The disk has damaged data again soon after a repair. Replace it." }
+      - alert: AikvDiskUnhealthy
+        expr: aidb_health{state=~"slow|stalled|full"} == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations: { summary: "The disk is {{ $labels.state }}." }
+      - alert: AikvDataRepaired
+        expr: increase(aidb_disk_repairs_total[1h]) > 0
+        labels: { severity: warning }
+        annotations: { summary: "The server has replaced damaged data by a copy. Check its disk." }
       - alert: AikvDiskNearlyFull
         expr: aidb_disk_free_bytes < 2^30 or aidb_disk_free_bytes < aidb_disk_table_bytes / 5
         for: 5m

@@ -81,6 +81,9 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
         self.begin_generation(generation)?;
         // After an open or a restored snapshot, all data is in tables.
         let index = self.applied_to(generation)?.index;
+        if index > 0 {
+            self.note_filled(generation);
+        }
         *self.tabled.lock() = FlushedIndex { index, since: VecDeque::new() };
         self.on_applied.get().iter().for_each(|tell| tell(index, &[]));
         Ok(())
@@ -133,6 +136,9 @@ impl<E: Env> StateMachine for ReplicaStore<E> {
     fn apply_with(&self, mut entries: &[Entry], members: &Members) -> Result<()> {
         // When the disk was full, the caller repeats entries, and those before a cut may be applied.
         let applied = self.tabled.lock().applied();
+        if applied == 0 {
+            self.note_filled(self.generation());
+        }
         entries = &entries[entries.partition_point(|entry| entry.mark.index <= applied)..];
         let cut = |entry: &Entry| format::decode_cut(&entry.data);
         while let Some((at, id)) = entries.iter().enumerate().find_map(|(at, entry)| Some((at, cut(entry)?))) {

@@ -12,7 +12,9 @@ use crate::lsm::{Durability, Engine, Snapshot, WriteBatch, WriteOptions};
 use crate::planted;
 use crate::raft::{EntryId, Generation, GroupId, SnapshotReader};
 use ::bytes::Bytes;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
 
 /// Bytes of keys and values in a part of a snapshot. A longer value is a part by itself.
 const PART_BYTES: u64 = 1 << 20;
@@ -27,29 +29,32 @@ pub(super) struct Received {
     parts: u64,
 }
 
-/// The highest number that a generation of any group has had on this node.
-pub(super) struct Numbers(AtomicU32);
-
-impl Numbers {
-    /// Finds the highest number in `engine`, of a node with `groups` groups.
-    pub(super) fn of<E: Env>(engine: &Engine<E>, groups: usize) -> Result<Numbers> {
-        let last = engine.iter().next_back().transpose()?.and_then(|last| format::generation_of(&last.key));
-        let first = Generation::first_of(GroupId::at(groups - 1));
-        Ok(Numbers(last.map_or(first, |last| last.max(first)).0.into()))
-    }
-
-    fn next(&self) -> Generation {
-        Generation(self.0.fetch_add(1, Ordering::Relaxed) + 1)
-    }
+/// The generations of all groups on this node.
+#[derive(Clone)]
+pub(super) struct Numbers {
+    /// The highest number that any has had.
+    pub(super) highest: Generation,
+    /// Those that are current or being received. Each has true from before its first write on.
+    pub(super) live: BTreeMap<Generation, bool>,
 }
 
-/// Drops the data of all generations except `generations`: copies that never became current, or are out of date.
-pub(super) fn keep_only<E: Env>(engine: &Engine<E>, mut generations: Vec<Generation>) -> Result<()> {
-    generations.sort_unstable();
-    let ends = std::iter::once(Vec::new()).chain(generations.iter().map(|generation| format::engine_end(*generation)));
-    let begins =
-        generations.iter().map(|generation| Some(format::engine_key(*generation, b""))).chain(std::iter::once(None));
-    ends.zip(begins).try_for_each(|(from, to)| drop_keys(engine, from, to))
+impl Numbers {
+    /// Finds the highest number in the tables of `engine`, of a node with `groups` groups.
+    pub(super) fn of<E: Env>(engine: &Engine<E>, groups: usize) -> Numbers {
+        let last = engine.last_stored_key().and_then(|last| format::generation_of(&last));
+        let first = Generation::first_of(GroupId::at(groups - 1));
+        Numbers { highest: last.map_or(first, |last| last.max(first)), live: BTreeMap::new() }
+    }
+
+    /// Lists the ranges of keys between the live generations, up to the highest number.
+    pub(super) fn gaps(&self) -> impl Iterator<Item = Range<Vec<u8>>> + '_ {
+        let ends =
+            std::iter::once(Vec::new()).chain(self.live.keys().map(|generation| format::engine_end(*generation)));
+        let begins = self.live.keys().map(|generation| format::engine_key(*generation, b""));
+        ends.zip(begins.chain([format::engine_end(self.highest)]))
+            .map(|(from, to)| from..to)
+            .filter(|gap| !gap.is_empty())
+    }
 }
 
 /// A snapshot of a generation, for another node.
@@ -82,9 +87,9 @@ pub(super) fn buffered() -> WriteOptions {
     WriteOptions { durability: Some(Durability::Buffered) }
 }
 
-fn drop_keys<E: Env>(engine: &Engine<E>, from: Vec<u8>, to: Option<Vec<u8>>) -> Result<()> {
-    let range = (std::ops::Bound::Included(from), to.map_or(std::ops::Bound::Unbounded, std::ops::Bound::Excluded));
-    if engine.range(range.clone()).next().transpose()?.is_some() {
+fn drop_keys<E: Env>(engine: &Engine<E>, range: Range<Vec<u8>>) -> Result<()> {
+    // Keys that cannot be read are dropped too.
+    if engine.range(range.clone()).next().is_some() {
         let mut batch = WriteBatch::new();
         batch.delete_range(range);
         engine.write_opt(batch, buffered())?;
@@ -100,12 +105,30 @@ impl<E: Env> ReplicaStore<E> {
 
     /// Returns a generation that no group has used.
     pub(super) fn next_generation(&self) -> Generation {
-        self.numbers.next()
+        let mut numbers = self.numbers.lock();
+        let next = Generation(numbers.highest.0 + 1);
+        numbers.highest = next;
+        numbers.live.insert(next, false);
+        next
+    }
+
+    /// Records that `generation` has data, or is about to.
+    pub(super) fn note_filled(&self, generation: Generation) {
+        self.numbers.lock().live.insert(generation, true);
+    }
+
+    /// Drops the data that belongs to no group: copies that never became current, or are out of date.
+    pub(super) fn drop_dead_generations(&self) -> Result<()> {
+        let numbers = self.numbers.lock().clone();
+        numbers.gaps().try_for_each(|gap| drop_keys(&self.engine, gap))
     }
 
     /// Switches to `generation`, and drops the data of the previous one.
     pub(super) fn begin_generation(&self, generation: Generation) -> Result<()> {
-        self.numbers.0.fetch_max(generation.0, Ordering::Relaxed);
+        let mut numbers = self.numbers.lock();
+        numbers.highest = numbers.highest.max(generation);
+        numbers.live.entry(generation).or_default();
+        drop(numbers);
         let before = self.generation();
         self.generation.store(generation.0, Ordering::Release);
         planted!(self.engine.env(), "raft_old_life_applied" => self.generation.store(before.0, Ordering::Release));
@@ -122,7 +145,8 @@ impl<E: Env> ReplicaStore<E> {
     /// Drops a generation that is not current.
     pub(super) fn forget_generation(&self, generation: Generation) -> Result<()> {
         self.received.lock().remove(&generation);
-        drop_keys(&self.engine, format::engine_key(generation, b""), Some(format::engine_end(generation)))
+        self.numbers.lock().live.remove(&generation);
+        drop_keys(&self.engine, format::engine_key(generation, b"")..format::engine_end(generation))
     }
 
     /// Takes a snapshot of the current data.
@@ -149,6 +173,7 @@ impl<E: Env> ReplicaStore<E> {
         if next.is_some() && received.parts < PARTS_AT_ONCE {
             self.received.lock().insert(generation, received);
         } else {
+            self.note_filled(generation);
             self.engine.ingest(received.entries)?;
         }
         Ok(next)
@@ -196,7 +221,7 @@ mod tests {
         let (wal, durability) = (false, Durability::Buffered);
         let options = Options { wal, durability, memtable_bytes: 4 << 10, ..Options::default() };
         let engine = Engine::open_in(env.clone(), Path::new("db"), options).unwrap();
-        ReplicaStore::all(&engine, 1, 0, 3).unwrap().remove(0)
+        ReplicaStore::all(&engine, 1, 0, 3).remove(0)
     }
 
     /// Returns all data of `generation`, except its applied index.
@@ -293,7 +318,7 @@ mod tests {
         for (named, last) in [(Generation::FIRST, 149), (generation, 299)] {
             let crashed = open(&env.fork_durable());
             crashed.switch_to(named).unwrap();
-            keep_only(&crashed.engine, vec![named]).unwrap();
+            crashed.drop_dead_generations().unwrap();
             let applied = crashed.applied(named).unwrap().index;
             assert!(applied <= last && (named == Generation::FIRST || applied == last));
             assert_eq!(crashed.engine.iter().count(), keys(&crashed, named).len() + usize::from(applied > 0));

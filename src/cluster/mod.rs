@@ -15,6 +15,7 @@
 //! | `sealed` | encrypts small files of a node |
 //! | `apply` | applies committed entries to the engine |
 //! | `generations` | copies of the data: the current one, and those sent to or received from other nodes |
+//! | `repair` | finds the groups in damaged tables, and drops those once all are replaced |
 //! | [`mod@format`] | the format of entries and of the engine's keys |
 //! | [`metadata`] | the nodes of the cluster, and the replicas that each group should have |
 //!
@@ -35,6 +36,8 @@ mod frozen;
 mod generations;
 pub mod metadata;
 pub mod node;
+#[cfg(feature = "replicated")]
+pub(crate) mod repair;
 pub mod replica;
 mod stopped;
 #[cfg(test)]

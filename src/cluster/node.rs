@@ -13,7 +13,6 @@
 //! **Invariant:** suppose a caller executes something under a [`LeaderTerm`] and gets [`Confirmation::Reached`] for it. Then it has seen every write
 //! confirmed before it began, and its own writes are on the disks of a majority.
 
-use super::generations;
 use super::replica::ReplicaStore;
 use crate::base::{Error, Result, report_panic};
 use crate::command::Databases;
@@ -33,7 +32,7 @@ use crate::raft::Confirmation;
 /// Marks databases that must be reopened.
 const UNREAD: u64 = u64::MAX;
 /// The directory of the log, in that of the engine.
-pub(super) const LOG_DIR: &str = "raft";
+pub(crate) const LOG_DIR: &str = "raft";
 /// The longest time that a closing node waits for others to take over.
 const LEAVE_TIME: Duration = Duration::from_millis(500);
 
@@ -55,6 +54,8 @@ struct Group<E: Env> {
     store: Arc<ReplicaStore<E>>,
     /// The term for which the databases were opened, 0 for none.
     served: AtomicU64,
+    /// The last term in which damage has kept them from opening.
+    unopened: AtomicU64,
 }
 
 impl<E: Env> Node<E> {
@@ -92,17 +93,20 @@ impl<E: Env> Node<E> {
         let keys = options.encryption.clone();
         let options = Options { wal: false, durability: Durability::Buffered, ..options };
         let engine = Engine::open_in(env.clone(), dir, options)?;
-        let stores = ReplicaStore::all(&engine, groups + later, later, member.nodes)?;
+        let stores = ReplicaStore::all(&engine, groups + later, later, member.nodes);
         let log_dir = dir.join(LOG_DIR);
         let made = env.disk().create_dir_all(&log_dir);
         made.map_err(|error| Error::io("create", &log_dir, error))?;
         let machines = stores.iter().map(|store| store.clone() as Arc<dyn StateMachine>).collect();
         let raft = raft::Node::open_with(env.clone(), &log_dir, member, net, machines, later, keys)?;
-        generations::keep_only(&engine, stores.iter().map(|store| store.generation()).collect())?;
+        stores[0].drop_dead_generations()?;
         Ok(Node {
             env,
             engine,
-            groups: stores.into_iter().map(|store| Group { store, served: AtomicU64::new(0) }).collect(),
+            groups: stores
+                .into_iter()
+                .map(|store| Group { store, served: AtomicU64::new(0), unopened: AtomicU64::new(0) })
+                .collect(),
             raft,
             failure: Mutex::<E, _>::new(None),
             threads: Mutex::<E, _>::new(Vec::new()),
@@ -137,6 +141,13 @@ impl<E: Env> Node<E> {
     #[cfg(feature = "replicated")]
     pub(crate) fn raft(&self) -> &raft::Node<E> {
         &self.raft
+    }
+
+    /// Returns the term in which this node leads a group, if damage keeps it from serving that.
+    #[cfg(feature = "replicated")]
+    pub(super) fn unopened(&self, group: usize) -> Option<LeaderTerm> {
+        let unopened = self.groups[group].unopened.load(Ordering::Relaxed);
+        self.raft.lead(GroupId::at(group)).filter(|lead| lead.0 == unopened && self.lead(group).is_none())
     }
 
     /// Returns the engine with the data of all groups, for its statistics.
@@ -278,7 +289,7 @@ impl<E: Env> Node<E> {
     }
 
     fn follow_with(&self, group: usize, databases: Option<&Databases<E>>) -> Result<bool> {
-        let (id, Group { store, served }) = (GroupId::at(group), &self.groups[group]);
+        let (id, Group { store, served, .. }) = (GroupId::at(group), &self.groups[group]);
         let lead = self.raft.lead(id).unwrap_or_default();
         if lead.0 == served.load(Ordering::Acquire) {
             return Ok(false);
@@ -296,6 +307,8 @@ impl<E: Env> Node<E> {
         };
         match begun {
             Ok(()) => served.store(lead.0, Ordering::Release),
+            // Another node gets the leadership.
+            Err(error) if error.is_repairable() => self.groups[group].unopened.store(lead.0, Ordering::Relaxed),
             Err(error) if self.raft.lead(id) == Some(lead) => return Err(error),
             Err(_) => {}
         }

@@ -47,7 +47,7 @@ pub struct ReplicaStore<E: Env> {
     pub(super) engine: Engine<E>,
     pub(super) nodes: u64,
     pub(super) generation: AtomicU32,
-    pub(super) numbers: Arc<Numbers>,
+    pub(super) numbers: Arc<Mutex<E, Numbers>>,
     pub(super) received: Mutex<E, BTreeMap<Generation, Received>>,
     pub(super) tabled: Mutex<E, FlushedIndex>,
     /// The index of the group.
@@ -196,16 +196,8 @@ fn between<'n>(new: &'n BTreeMap<Bytes, New>, from: &[u8], to: Option<&[u8]>) ->
 impl<E: Env> ReplicaStore<E> {
     /// Creates the stores of `groups` groups on `engine`, the last `later` of which may have begun after others got snapshots. Each of `nodes`
     /// nodes has the same.
-    ///
-    /// # Errors
-    /// The engine cannot be read.
-    pub(super) fn all(
-        engine: &Engine<E>,
-        groups: usize,
-        later: usize,
-        nodes: u64,
-    ) -> Result<Vec<Arc<ReplicaStore<E>>>> {
-        let numbers = Arc::new(Numbers::of(engine, groups)?);
+    pub(super) fn all(engine: &Engine<E>, groups: usize, later: usize, nodes: u64) -> Vec<Arc<ReplicaStore<E>>> {
+        let numbers = Arc::new(Mutex::<E, _>::new(Numbers::of(engine, groups)));
         let cuts = Arc::new(Cuts::new(engine.env().clone()));
         let store = |index| ReplicaStore {
             engine: engine.clone(),
@@ -220,7 +212,7 @@ impl<E: Env> ReplicaStore<E> {
             on_applied: OnceLock::new(),
             pending: RwLock::<E, _>::new(Pending::default()),
         };
-        Ok((0..groups).map(|index| Arc::new(store(index))).collect())
+        (0..groups).map(|index| Arc::new(store(index))).collect()
     }
 
     /// Starts a leadership, or the state without one. The caller reopens the databases at the same moment.

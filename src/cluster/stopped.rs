@@ -71,7 +71,7 @@ impl<E: Env> Stopped<E> {
         let log = StoppedLog::open_encrypted(env, &dir.join(LOG_DIR), keys)?;
         let with_slots = groups_with_slots(log.groups().len());
         let (mut groups, mut cluster, mut lacks_past) = (Vec::new(), None, false);
-        let stores = ReplicaStore::all(&engine, log.groups().len(), 0, 0)?;
+        let stores = ReplicaStore::all(&engine, log.groups().len(), 0, 0);
         for (index, (store, group)) in stores.into_iter().zip(log.groups()).enumerate() {
             let applied = store.marked(group.generation())?.index;
             if group.is_empty() || applied < group.base().index && group.base() > log.first() {

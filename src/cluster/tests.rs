@@ -55,7 +55,7 @@ fn op() -> impl Strategy<Value = Op> {
 
 fn store(dir: &Path) -> Arc<ReplicaStore<StdEnv>> {
     let engine = Engine::open_in(StdEnv, dir, Options::default()).unwrap();
-    ReplicaStore::all(&engine, 1, 0, 3).unwrap().remove(0)
+    ReplicaStore::all(&engine, 1, 0, 3).remove(0)
 }
 
 fn walked(

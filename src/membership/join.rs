@@ -122,7 +122,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
     }
 
     /// Joins the cluster that the settings name, if there is one. `met` is a node that is known to have one.
-    async fn apply(&self, met: Option<ListedNode>) -> Result<Option<Admission>, Failure> {
+    pub(super) async fn apply(&self, met: Option<ListedNode>) -> Result<Option<Admission>, Failure> {
         let (must_join, names) = (met.is_some(), self.settings.program().names());
         let mut contacts: Vec<ListedNode> = met.into_iter().chain(self.settings.contacts()?).collect();
         let refusal = match self.find_own().await {
@@ -205,7 +205,7 @@ impl<'g, P: Platform> Applicant<'g, P> {
     }
 
     /// Returns the first of `contacts` that has metadata.
-    async fn find_cluster<'a>(&self, contacts: &'a [ListedNode]) -> Option<&'a ListedNode> {
+    pub(super) async fn find_cluster<'a>(&self, contacts: &'a [ListedNode]) -> Option<&'a ListedNode> {
         for contact in contacts {
             if self.has_cluster_at(contact).await == Some(true) {
                 return Some(contact);
@@ -250,6 +250,21 @@ impl<'g, P: Platform> Applicant<'g, P> {
     }
 }
 
+/// Blocks until `work` is done, or `stopping` is set.
+pub(super) fn unless_stopped<P: Platform, T>(
+    stopping: &Latch,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let done = async {
+        tokio::select! {
+            biased;
+            () = stopping.wait() => Err("told to stop".into()),
+            done = work => done,
+        }
+    };
+    run_blocking::<P, _>(|| P::Runtime::current().block_on(done))
+}
+
 /// Returns the admission of this server to an existing cluster: the one in its directory `dir`, or a new one. A server that founds a
 /// cluster has none, and neither has a node of the first list.
 ///
@@ -269,15 +284,7 @@ pub(super) fn admission<P: Platform>(
     } else if dir.has_cluster() {
         return Admission::read(dir);
     }
-    let applicant = Applicant::new(settings, guard, passwords()?);
-    let applied = async {
-        tokio::select! {
-            biased;
-            () = stopping.wait() => Err("told to stop".into()),
-            admitted = applicant.apply(met) => admitted,
-        }
-    };
-    let admitted = run_blocking::<P, _>(|| P::Runtime::current().block_on(applied))?;
+    let admitted = unless_stopped::<P, _>(stopping, Applicant::new(settings, guard, passwords()?).apply(met))?;
     admitted.iter().try_for_each(|admission| admission.write(dir))?;
     if is_replaced {
         dir.remove(NodeFile::Replaced)?;

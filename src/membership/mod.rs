@@ -11,6 +11,8 @@
 //! | `rivals` | a first node that has lost its disk, and has founded a second cluster |
 //! | `changes` | requests to the leader of the meta group: nodes are admitted and forgotten |
 //! | `reconciler` | follows the metadata, and takes the steps of the plan |
+//! | `health` | the state of this node: slow, stalled, full, damaged or catching up |
+//! | `repair`, `lost_dir` | damaged data is replaced by copies; a node with a damaged log or small file joins anew |
 //! | `addresses` | the place of a node after a restart or a move |
 //! | `bus/` | connections to the other nodes, checks of their identity, and their common clock |
 //! | `address`, `node_list`, `node_dir` | one address; the nodes with theirs; the files of this one |
@@ -38,13 +40,19 @@ pub mod bus;
 #[cfg(target_os = "linux")]
 pub mod changes;
 #[cfg(target_os = "linux")]
+mod health;
+#[cfg(target_os = "linux")]
 pub mod join;
+#[cfg(target_os = "linux")]
+mod lost_dir;
 #[cfg(target_os = "linux")]
 mod node;
 #[cfg(target_os = "linux")]
 pub mod node_list;
 #[cfg(target_os = "linux")]
 mod reconciler;
+#[cfg(target_os = "linux")]
+mod repair;
 #[cfg(target_os = "linux")]
 mod rivals;
 #[cfg(target_os = "linux")]

@@ -14,11 +14,13 @@ use super::bus::passwords::Passwords;
 use super::bus::peer_ids::PeerIdentities;
 use super::bus::transport::{Guard, Sockets};
 use super::bus::{LinkOwner, ServeClient};
+use super::health::HealthWatch;
 use super::node_dir::NodeDir;
 use super::node_list::NodeList;
 use super::reconciler::Reconciler;
+use super::repair::{Repairs, open_despite_damage};
 use super::rivals::{self, Rivals};
-use super::{Failure, NodeSettings, Service, join};
+use super::{Failure, NodeSettings, Service, join, lost_dir};
 use crate::cluster::Node;
 use crate::cluster::bus::format::{FrameKind, Hello, PassedClient, Status};
 use crate::cluster::bus::gossip::format::{Gossip, GroupView};
@@ -26,6 +28,7 @@ use crate::cluster::bus::request::format::{Outcome, RequestKind};
 use crate::command::Databases;
 use crate::env::{Mutex, NodeId};
 use crate::lsm::Options;
+use crate::lsm::set_aside::SetAside;
 use crate::raft::{Confirmation, GroupId, LeadPin, LeaderTerm, NodeConfig};
 use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, Instant, Latch, timeout, unblock};
@@ -52,13 +55,20 @@ impl Place {
     /// `stopping` ends the wait for a cluster. Call it in a task; it blocks.
     pub fn find<P: Platform>(
         settings: Arc<dyn NodeSettings>,
-        (dir, guard): (&NodeDir<P>, &Guard<P>),
+        (dir, options, guard): (&NodeDir<P>, &Options, &Guard<P>),
         passwords: impl FnOnce() -> Result<Passwords, Failure>,
         founders: impl FnOnce() -> Result<NodeList, Failure>,
         stopping: &Latch,
     ) -> Result<Place, Failure> {
         rivals::check(settings.program(), dir)?;
-        let admission = join::admission(settings.clone(), dir, guard, passwords, stopping)?;
+        let admission = match lost_dir::finding(dir) {
+            Some(finding) => {
+                let aside = SetAside::of(P::current(), &dir.0, options);
+                let applicant = join::Applicant::new(settings.clone(), guard, passwords()?);
+                Some(lost_dir::replace((dir, &aside), &finding, &settings, &applicant, stopping)?)
+            }
+            None => join::admission(settings.clone(), dir, guard, passwords, stopping)?,
+        };
         let has_joined = admission.is_some();
         let joined = admission.map(|admission| NodeAddresses::after_joining(settings.program(), admission));
         let (members, cluster) = match NodeAddresses::read(dir)?.or(joined) {
@@ -92,10 +102,14 @@ pub struct Membership<P: Platform> {
     /// The directory is marked as replaced, see `join`.
     pub(super) is_replaced: Mutex<P, bool>,
     pub(super) rivals: Rivals<P>,
+    pub(super) repairs: Repairs<P>,
+    pub(super) has_caught_up: AtomicBool,
 }
 
 impl<P: Platform> Membership<P> {
     /// Opens the data of a node in `dir`, whose log keeps `log_bytes`. It sets `stopping` when it has to stop.
+    ///
+    /// If it fails and the directory has the file `LOST`, the caller begins again with [`Place::find`].
     pub fn open(
         Place { members, cluster, has_joined }: Place,
         (dir, options, log_bytes): (NodeDir<P>, Options, u64),
@@ -107,13 +121,20 @@ impl<P: Platform> Membership<P> {
         let (number, groups, links) = (members.own, members.groups, Links::guarded(members, guard));
         links.set_cluster(cluster);
         let member = NodeConfig { number, nodes, lanes: 1, log_bytes };
-        let node = Node::open_with_later(P::current(), &dir.0, options, (groups, 1), member, links.clone())?;
+        let open = || Node::open_with_later(P::current(), &dir.0, options.clone(), (groups, 1), member, links.clone());
+        let (aside, has_copies) = (SetAside::of(P::current(), &dir.0, &options), links.members().len() > 1);
+        let node = if has_copies { open_despite_damage(&dir, &aside, open)? } else { open()? };
+        node.engine().set_has_copies(has_copies);
+        node.engine().scrub_log(node.raft().shared_log().clone());
+        node.engine().watch_damage()?;
         if groups == 1 {
             // There is nothing to spread, and a change of the leader interrupts all clients.
             node.keep_leads();
         }
         Ok(Arc::new(Membership {
             node: Arc::new(node),
+            repairs: Repairs::open(&dir, aside),
+            has_caught_up: AtomicBool::new(false),
             links,
             number,
             groups,
@@ -137,6 +158,8 @@ impl<P: Platform> Membership<P> {
         databases: Vec<Arc<Databases<P>>>,
     ) -> Result<(), Failure> {
         assert!(self.service.set(Arc::downgrade(service) as _).is_ok(), "a node starts once");
+        let mut watch = HealthWatch::default();
+        self.check_health(&mut watch);
         self.announce_state();
         let own = self.clone();
         let changed = move || own.lead_changed();
@@ -149,6 +172,8 @@ impl<P: Platform> Membership<P> {
         // A node without a replica of a group learns its leader from the reports of others.
         self.links.start(listener, known, move |message| node.receive(message), changed);
         self.links.spawn("metadata", self.clone().reconcile());
+        self.links.spawn("health", self.clone().watch_health(watch));
+        self.links.spawn("repair", self.clone().repair());
         self.links.spawn("catch-up", self.clone().catch_up());
         self.links.spawn("seek", self.clone().seek_nodes(service.settings()));
         Ok(())
@@ -169,6 +194,7 @@ impl<P: Platform> Membership<P> {
 
     /// Sets `stopping` if the node has failed, or was removed.
     pub fn check_end(&self) {
+        self.check_log();
         let (dismissal, failure) = (self.links.dismissal(), self.failure());
         if dismissal.is_none() && failure.is_none()
             || self.is_replaced()

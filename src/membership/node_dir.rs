@@ -1,4 +1,7 @@
 //! [`NodeDir`]: the directory of a node's data, with the small files beside its engine. Each of them is replaced as a whole.
+//!
+//! The first line of each file in [`CHECKED`] is `+65536`, a space, and a checksum of the rest in 16 hexadecimal digits. Earlier releases
+//! skip that line, or take it for a node that cannot exist. They never write it with its sign.
 
 use std::fmt;
 use std::io::{self, ErrorKind};
@@ -7,12 +10,14 @@ use std::path::{Path, PathBuf};
 
 use super::Failure;
 use crate::base::Error;
+use crate::base::hash::hash64;
 use crate::env::{Disk, OpenMode, read_file, write_file_atomic};
 use crate::failure;
+use crate::lsm::set_aside::DAMAGED_DIR;
 use crate::runtime::Platform;
 
 /// A file in the directory. The module that is named with it has its format.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum NodeFile {
     /// Exists once the engine does.
     Engine,
@@ -34,6 +39,28 @@ pub enum NodeFile {
     Incarnations,
     /// The users of the cluster: the server's `metadata::users`.
     Users,
+    /// The directory is damaged, and its node has to join anew: `lost_dir`.
+    Lost,
+    /// The recent repairs: `repair`.
+    Repairs,
+}
+
+/// The files by which a node knows itself and the others.
+pub const CHECKED: [NodeFile; 4] =
+    [NodeFile::Member, NodeFile::Addresses, NodeFile::Identities, NodeFile::Incarnations];
+const CHECK: &str = "+65536 ";
+
+fn check_line(content: &[u8]) -> String {
+    format!("{CHECK}{:016x}\n", hash64(content, 0))
+}
+
+/// Returns the text of a file without its checksum; none if that is wrong.
+pub(super) fn checked_text(bytes: &[u8]) -> Option<&str> {
+    let text = str::from_utf8(bytes).ok()?;
+    if !text.starts_with(CHECK) {
+        return Some(text);
+    }
+    text.strip_prefix(&check_line(text.split_once('\n')?.1.as_bytes()))
 }
 
 impl NodeFile {
@@ -49,6 +76,8 @@ impl NodeFile {
             NodeFile::Identities => "NODES",
             NodeFile::Incarnations => "STARTS",
             NodeFile::Users => "USERS",
+            NodeFile::Lost => "LOST",
+            NodeFile::Repairs => "REPAIRS",
         }
     }
 }
@@ -85,12 +114,14 @@ impl<P: Platform> NodeDir<P> {
     }
 
     pub fn has(&self, file: NodeFile) -> bool {
+        // A node that has started had an engine, even if that is lost or set aside.
         P::current().disk().open(&self.path(file), OpenMode::Read).is_ok()
+            || file == NodeFile::Engine && self.has(NodeFile::Incarnations)
     }
 
     /// Returns whether it has the data of a node, or knows its cluster.
     pub fn has_cluster(&self) -> bool {
-        [NodeFile::Engine, NodeFile::Member, NodeFile::Founder].into_iter().any(|file| self.has(file))
+        [NodeFile::Engine, NodeFile::Member, NodeFile::Founder, NodeFile::Lost].into_iter().any(|file| self.has(file))
     }
 
     /// Reads a file; none if it does not exist.
@@ -111,12 +142,13 @@ impl<P: Platform> NodeDir<P> {
                 path.display()
             )
         };
-        bytes.map(|bytes| std::str::from_utf8(&bytes).ok().and_then(parse).ok_or_else(damaged)).transpose()
+        bytes.map(|bytes| checked_text(&bytes).and_then(parse).ok_or_else(damaged)).transpose()
     }
 
     pub fn write(&self, file: NodeFile, bytes: impl AsRef<[u8]>) -> Result<(), Failure> {
         let path = self.path(file);
-        write_file_atomic(P::current().disk(), &path, bytes.as_ref())
+        let check = if CHECKED.contains(&file) { check_line(bytes.as_ref()) } else { String::new() };
+        write_file_atomic(P::current().disk(), &path, &[check.as_bytes(), bytes.as_ref()].concat())
             .map_err(|error| failure!("cannot write {}: {error}", path.display()))
     }
 
@@ -137,7 +169,7 @@ impl<P: Platform> NodeDir<P> {
             for entry in disk.list(&dir).map_err(|error| Error::io("list", &dir, error))? {
                 let path = dir.join(&entry.name);
                 if entry.is_dir {
-                    dirs.push(path);
+                    dirs.extend((entry.name != DAMAGED_DIR).then_some(path));
                 } else if entry.name != "LOCK" && kept.iter().all(|kept| entry.name != kept.name()) {
                     disk.remove(&path).map_err(|error| Error::io("remove", &path, error))?;
                 }

@@ -117,9 +117,11 @@ impl<P: Platform> Membership<P> {
     pub(crate) fn with_state(&self, status: Status) -> Status {
         // The groups know the target memberships before this shows their revision.
         let revision = self.revision();
+        let is_whole = |node: &NodeId| self.answers(*node) && self.state_of(*node).is_none_or(|state| state.is_ready());
+        let whole: Vec<NodeId> = self.links.members().all().filter(is_whole).collect();
         let led = |group| {
             let term = self.node.lead(group)?.0;
-            let copies = self.node.members(group).voters().filter(|voter| self.answers(voter.node())).count() as u8;
+            let copies = self.node.members(group).voters().filter(|voter| whole.contains(&voter.node())).count() as u8;
             Some(LedGroup { group: GroupId::at(group), term, is_settled: self.node.settled(group), copies })
         };
         let (used_bytes, free_bytes) = *self.reconciler.disk.lock();
@@ -140,7 +142,7 @@ impl<P: Platform> Membership<P> {
             }
             self.begin_meta_group();
             if let Err(error) = self.follow_metadata() {
-                tracing::error!("cannot read the metadata: {error}");
+                self.links.warn(format!("cannot read the metadata: {error}"));
             }
             let members = self.links.members();
             if members.len() == 1 {
@@ -196,6 +198,11 @@ impl<P: Platform> Membership<P> {
 
     /// Reads this node's copy of the metadata after a change, and follows it.
     fn follow_metadata(&self) -> crate::Result<()> {
+        if self.node.raft().lacks_data_of(GroupId::at(self.meta_group())) {
+            // The snapshot may have the same index.
+            self.reconciler.read_at.store(0, Ordering::Relaxed);
+            return Ok(());
+        }
         let (applied, last) = self.node.progress(self.meta_group());
         if self.reconciler.read_at.load(Ordering::Relaxed) != applied {
             run_blocking::<P, _>(|| self.read_metadata())?;

@@ -20,6 +20,8 @@
 //! | sends the entries of a group's only voter before its vote is durable | [`RaftCore::begin`] holds them back |
 //! | takes a message of term 0 for a local one, and panics on some | [`RaftCore::step`] drops it |
 //! | skips or refuses parts of a change that no leader appends | [`RaftCore::changed_by`] reports it before it is applied |
+//! | acknowledges no entry while it has requested a snapshot | [`repair`] asks in a way of its own |
+//! | panics if it cannot read an entry | the follower gets a snapshot, or [`RaftCore::check_log`] stops the node |
 //! | gives the vote of an empty replica to any candidate | [`RecoveringReplica`] ignores elections (D13) |
 //!
 //! **Invariants:** no message leaves before the state that it depends on is durable (D1). The crate makes one exception: a leader sends
@@ -32,10 +34,13 @@
 //! up: see [`RecoveringReplica`].
 //!
 //! **A node whose data ends before its log begins** has lost some data, but no vote and no log entry. It still votes and acknowledges
-//! entries. It applies none, starts no election, and requests a snapshot.
+//! entries. It applies none, and asks for a snapshot: see [`repair`].
 //!
 //! Source: Ongaro, "Consensus: Bridging Theory and Practice", 3, 6.4, 9.6 and 10.2.1.
 
+mod repair;
+
+use self::repair::Repair;
 use super::convert::{
     are_same, change_to_proto, entry_from_proto, entry_to_proto, members_to_proto, message_from_proto,
     message_to_proto, snapshot_to_proto,
@@ -45,7 +50,7 @@ use super::members::{MemberChange, Members, is_change};
 use super::recovering::{RecoveringReplica, answer, past_of};
 use super::succession::Succession;
 use super::types::{Entry, EntryId, Generation, HardState, ReplicaId};
-use super::wire::format::{Message, MessageKind};
+use super::wire::format::{Fitness, Message, MessageKind};
 use crate::base::hash::hash64;
 use crate::base::{Error, Result};
 use crate::env::{Env, NodeId};
@@ -56,6 +61,7 @@ use ::raft::{
     Config, GetEntriesContext, Progress, ProgressState, RaftState, RawNode, Ready, SnapshotStatus, StateRole, Storage,
     StorageError,
 };
+use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -97,8 +103,6 @@ pub(super) struct RaftCore<E: Env> {
     contexts: u64,
     /// The generation that the next state of the log names, once a snapshot is installed.
     next_generation: Option<Generation>,
-    /// The data ends before the log begins.
-    lacks_data: bool,
     /// The entry behind which a new cluster begins, until the log does so too. Another node has the data.
     bootstrap_offer: Option<Message>,
     newcomer: Option<RecoveringReplica>,
@@ -118,6 +122,7 @@ pub(super) struct RaftCore<E: Env> {
     owes_commit: bool,
     /// The leader announces each commit at once.
     is_prompt: bool,
+    repair: Repair,
 }
 
 /// A ready state of the crate whose frame is not durable yet.
@@ -146,6 +151,32 @@ struct Stored<E: Env> {
     /// The members as of `applied`.
     members: Members,
     applied: u64,
+    /// The data ends before the log begins.
+    lacks_data: bool,
+    /// The error of a read that the replica cannot do without.
+    failure: OnceCell<Error>,
+}
+
+impl<E: Env> Stored<E> {
+    /// Starts the crate's algorithm on this state.
+    fn start(self, own: ReplicaId) -> Result<RawNode<Stored<E>>> {
+        let config = Config {
+            id: own.0,
+            applied: self.applied,
+            heartbeat_tick: HEARTBEAT_TICKS,
+            election_tick: ELECTION_TICKS,
+            pre_vote: true,
+            check_quorum: true,
+            max_size_per_msg: 1 << 20,
+            max_inflight_msgs: 64,
+            max_committed_size_per_ready: 4 << 20,
+            // Followers learn the commit index with the next entries or heartbeat, which halves the number of messages.
+            skip_bcast_commit: true,
+            ..Config::default()
+        };
+        let node = RawNode::new(&config, self, &slog::Logger::root(slog::Discard, slog::o!()));
+        node.map_err(|error| Error::invalid_argument(format_args!("cannot begin with this log: {error}")))
+    }
 }
 
 impl<E: Env> Storage for Stored<E> {
@@ -161,11 +192,17 @@ impl<E: Env> Storage for Stored<E> {
         low: u64,
         high: u64,
         bytes_max: impl Into<Option<u64>>,
-        _: GetEntriesContext,
+        context: GetEntriesContext,
     ) -> ::raft::Result<Vec<proto::Entry>> {
-        let read = self.log.read(low, high, bytes_max.into().unwrap_or(u64::MAX));
-        let entries = read.map_err(|error| ::raft::Error::Store(StorageError::Other(Box::new(error))))?;
-        Ok(entries.into_iter().map(entry_to_proto).collect())
+        match self.log.read(low, high, bytes_max.into().unwrap_or(u64::MAX)) {
+            Ok(entries) => Ok(entries.into_iter().map(entry_to_proto).collect()),
+            // They are for a follower, and a snapshot has them too.
+            Err(_) if context.can_async() && low <= self.applied => Err(::raft::Error::Store(StorageError::Compacted)),
+            Err(error) => {
+                self.failure.get_or_init(|| error);
+                Ok(Vec::new())
+            }
+        }
     }
 
     fn term(&self, index: u64) -> ::raft::Result<u64> {
@@ -182,7 +219,7 @@ impl<E: Env> Storage for Stored<E> {
 
     /// Describes a snapshot of the current state. Followers fetch the data itself separately.
     fn snapshot(&self, index_min: u64, _: u64) -> ::raft::Result<proto::Snapshot> {
-        let term = self.log.entries().term(self.applied).filter(|_| self.applied >= index_min);
+        let term = self.log.entries().term(self.applied).filter(|_| self.applied >= index_min && !self.lacks_data);
         let term = term.ok_or(::raft::Error::Store(StorageError::SnapshotTemporarilyUnavailable))?;
         Ok(snapshot_to_proto(EntryId { index: self.applied, term }, &self.members))
     }
@@ -198,31 +235,14 @@ impl<E: Env> RaftCore<E> {
         let (first, last) = (log.entries().base().index, log.entries().last().index);
         if applied > last {
             let what = format!("the data has everything up to entry {applied}, the log ends with entry {last}");
-            return Err(Error::invalid_argument(format_args!("log and data do not belong together: {what}")));
+            return Err(log.lost_entries(format_args!("log and data do not belong together: {what}")));
         }
         let lacks_data = first > BASE.index && applied < first;
         let applied = applied.max(first);
         let initial = Members::initial(nodes);
         let newcomer = log.is_new().then(|| RecoveringReplica::new(own, initial.all(), seed));
         let is_alone = members.all().eq([own]);
-        let config = Config {
-            id: own.0,
-            applied,
-            heartbeat_tick: HEARTBEAT_TICKS,
-            election_tick: ELECTION_TICKS,
-            pre_vote: true,
-            check_quorum: true,
-            max_size_per_msg: 1 << 20,
-            max_inflight_msgs: 64,
-            max_committed_size_per_ready: 4 << 20,
-            // Followers learn the commit index with the next entries or heartbeat, which halves the number of messages.
-            skip_bcast_commit: true,
-            ..Config::default()
-        };
-        let stored = Stored { log, members, applied };
-        let node = RawNode::new(&config, stored, &slog::Logger::root(slog::Discard, slog::o!()));
-        let node =
-            node.map_err(|error| Error::invalid_argument(format_args!("cannot begin with this log: {error}")))?;
+        let node = Stored { log, members, applied, lacks_data, failure: OnceCell::new() }.start(own)?;
         let mut core = RaftCore {
             node,
             is_preferred: preferred == own.node(),
@@ -232,7 +252,6 @@ impl<E: Env> RaftCore<E> {
             full: BTreeSet::new(),
             contexts: 0,
             next_generation: None,
-            lacks_data,
             bootstrap_offer: None,
             newcomer,
             committed: VecDeque::new(),
@@ -243,6 +262,7 @@ impl<E: Env> RaftCore<E> {
             last_at_tick: None,
             owes_commit: false,
             is_prompt: false,
+            repair: Repair::default(),
         };
         // A crash may have come between the first snapshot and the state that ends the recovery. The replica may be a voter by now.
         let has_snapshot = nodes == 0 && core.members().contains(own);
@@ -259,12 +279,12 @@ impl<E: Env> RaftCore<E> {
 
     /// Sets the election timeout. The crate draws its own whenever the term or the role changes.
     fn set_timeout(&mut self) {
-        let waits = self.waits();
+        let (waits, is_preferred) = (self.waits(), self.is_preferred && self.fitness() == Fitness::Fit);
         let raft = &mut self.node.raft;
         let (term, id) = (raft.term, raft.id);
         let drawn = hash64(b"election", self.seed ^ term.rotate_left(32) ^ id);
         let others = ELECTION_TICKS as u64 - PREFERRED_TICKS;
-        let drawn = match (waits, self.is_preferred) {
+        let drawn = match (waits, is_preferred) {
             // This timeout never passes: `tick` holds the timer below it.
             (true, _) => ELECTION_TICKS as u64 - 1,
             (false, true) => drawn % PREFERRED_TICKS,
@@ -280,7 +300,7 @@ impl<E: Env> RaftCore<E> {
 
     /// Returns whether this node must not start an election.
     fn waits(&self) -> bool {
-        self.lacks_data || self.newcomer.is_some()
+        self.is_paused() || self.newcomer.is_some()
     }
 
     /// Ends recovery: the replica takes part like the others.
@@ -359,10 +379,7 @@ impl<E: Env> RaftCore<E> {
             self.patience -= 1;
             self.node.raft.election_elapsed = 0;
         }
-        if self.lacks_data {
-            // The crate refuses if there is no leader, or if the request is already pending; the next tick repeats it.
-            let _ = self.node.request_snapshot();
-        }
+        self.tick_repair();
         self.node.tick();
         self.succession.take_if(|succession| !succession.tick());
         self.take_turn();
@@ -435,10 +452,11 @@ impl<E: Env> RaftCore<E> {
             Some(false) => _ = self.full.remove(&from),
             None => {}
         }
+        self.hear_condition(&message);
         if message.kind == MessageKind::Heartbeat {
             self.be_patient(message.silent_ticks());
         }
-        if message.kind == MessageKind::TimeoutNow && self.lacks_data {
+        if message.kind == MessageKind::TimeoutNow && self.is_paused() {
             return Ok(());
         }
         let last = self.node.raft.raft_log.last_index();
@@ -448,8 +466,9 @@ impl<E: Env> RaftCore<E> {
                 "node {} knows that this one had entry {commit}, and its log ends with entry {last}",
                 from.node()
             );
-            let way_out = "its directory is an older copy, or damaged: start it with an empty one";
-            return Err(Error::invalid_argument(format_args!("data was lost here: {what}; {way_out}")));
+            return Err(self
+                .log()
+                .lost_entries(format_args!("data was lost here: {what}; its directory is an older copy, or damaged")));
         }
         if let Some(succession) = &mut self.succession
             && message.kind == MessageKind::PreVote
@@ -519,7 +538,12 @@ impl<E: Env> RaftCore<E> {
 
     /// Returns whether the data ends before the log begins.
     pub(super) fn lacks_data(&self) -> bool {
-        self.lacks_data
+        self.node.store().lacks_data
+    }
+
+    /// Fails if an entry could not be read. No message may leave then.
+    pub(super) fn check_log(&self) -> Result<()> {
+        self.node.store().failure.get().cloned().map_or(Ok(()), Err)
     }
 
     /// Returns the tick at which `replica` was last heard.
@@ -563,7 +587,10 @@ impl<E: Env> RaftCore<E> {
     /// Lists the other replicas that can lead at once after a transfer.
     pub(super) fn successors(&self) -> impl Iterator<Item = ReplicaId> + '_ {
         let can_lead = |replica: &ReplicaId| {
-            self.members().votes(*replica) && self.is_close(*replica) && !self.full.contains(replica)
+            self.members().votes(*replica)
+                && self.is_close(*replica)
+                && !self.full.contains(replica)
+                && self.applies(*replica)
         };
         self.others().filter(can_lead)
     }
@@ -754,7 +781,8 @@ impl<E: Env> RaftCore<E> {
         if !self.has_begun() {
             return false;
         }
-        let has_own = !self.greetings.is_empty() || !self.committed.is_empty() || self.owes_commit;
+        let has_own =
+            !self.greetings.is_empty() || !self.committed.is_empty() || self.owes_commit || self.is_replacing();
         has_own || self.node.has_ready() || self.node.store().log.joins()
     }
 
@@ -786,11 +814,13 @@ impl<E: Env> RaftCore<E> {
         let base = EntryId { index: snapshot.index, term: snapshot.term };
         let restored = self.next_generation.take().map(|generation| (generation, base));
         assert_eq!(restored.is_some(), base.index > 0, "snapshots come by way of `restore`");
+        if restored.is_some() {
+            self.node.mut_store().lacks_data = self.bootstrap_offer.take().is_some();
+            self.stop_asking();
+        }
+        let restored = restored.or(self.repair.replacement.take());
         match restored {
-            Some(restored) => {
-                self.log().stage_restored(frame, now, restored, entries);
-                self.lacks_data = self.bootstrap_offer.take().is_some();
-            }
+            Some(restored) => self.log().stage_restored(frame, now, restored, entries),
             None if promised.is_none() && entries.is_empty() => {}
             None => self.log().stage(frame, promised, entries),
         }
@@ -804,6 +834,7 @@ impl<E: Env> RaftCore<E> {
             message.index = self.applied_to();
             message.log_term = self.term_at(message.index).unwrap_or(message.log_term);
         }
+        self.tell_condition(&mut message);
         send(message);
     }
 
@@ -827,7 +858,7 @@ impl<E: Env> RaftCore<E> {
         let mut light = self.node.advance_append(ready);
         light.take_messages().into_iter().for_each(|message| self.send(message, send));
         committed.extend(light.take_committed_entries());
-        if self.lacks_data {
+        if self.is_paused() {
             committed.clear();
         }
         if restored.is_some() {

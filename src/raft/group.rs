@@ -15,13 +15,18 @@
 //! elected, this one goes on leading. After each transfer the preferred leader must be reachable for twice as long, so a flapping node
 //! causes few elections.
 
+mod repair;
+
+use self::repair::RepairFlags;
+#[cfg(feature = "replicated")]
+pub(crate) use self::repair::RepairOrder;
 use super::core::{Committed, PendingReady, RaftCore, ReplicaConfig};
 use super::machine::{Confirmation, LeaderTerm, OnConfirmed, StateMachine};
 use super::members::{MemberEvent, Members, TargetMembership, is_change, without_change};
 use super::pin::Pins;
 use super::snapshot::Snapshots;
 use super::types::{Entry, GroupId, ReplicaId};
-use super::wire::format::{Message, MessageKind};
+use super::wire::format::{Fitness, Message, MessageKind};
 use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Env, Mutex, NodeId};
 use crate::log::Lsn;
@@ -88,6 +93,7 @@ pub(super) struct GroupShared<E: Env> {
     pub(super) is_prompt: AtomicBool,
     /// The leadership that the next tick tries to transfer.
     pub(super) unwanted_lead: AtomicU64,
+    pub(super) repair: RepairFlags,
 }
 
 impl<E: Env> GroupShared<E> {
@@ -124,6 +130,7 @@ impl<E: Env> GroupShared<E> {
             history_bytes: AtomicU64::new(0),
             is_prompt: AtomicBool::new(false),
             unwanted_lead: AtomicU64::new(0),
+            repair: RepairFlags::new(core.lacks_data()),
         }
     }
 
@@ -245,7 +252,7 @@ impl<E: Env> GroupDriver<E> {
         planted!(group.env, "raft_replica_number_reused" => let replica = self.core.own());
         self.end();
         group.snapshots.withdraw();
-        group.snapshots.end(false);
+        group.snapshots.end(None);
         let log = self.core.log().successor(frame, replica, group.machine.new_life());
         let config = ReplicaConfig { replica, nodes: 0, members: Members::default(), preferred: self.preferred };
         let core = RaftCore::new(log, config, 0, group.env.rand_u64())?;
@@ -279,9 +286,13 @@ impl<E: Env> GroupDriver<E> {
             assert!(self.core.install_snapshot(offer, empty), "nobody was elected before all nodes have met");
         }
         let Some((offer, generation)) = self.group.snapshots.completed() else { return Ok(()) };
+        if self.core.is_replacing() || self.core.is_repaired_by(&offer) {
+            return Ok(());
+        }
         let members = self.group.machine.members(generation)?.unwrap_or_else(|| self.core.members().clone());
         if offer.receiver() != self.core.own() || !self.core.install_snapshot(offer, (generation, members)) {
-            self.group.snapshots.end(false);
+            self.group.snapshots.end(None);
+            self.core.rest();
         }
         Ok(())
     }
@@ -349,6 +360,7 @@ impl<E: Env> GroupDriver<E> {
             Some(_) => self.wait_for_leader(),
             None => self.look_for_leader(ends, keeps_lead),
         }
+        self.offer_repairs();
         self.change_members();
         Ok(())
     }
@@ -370,16 +382,21 @@ impl<E: Env> GroupDriver<E> {
         if self.lead.is_none() || self.leaving.is_some() {
             return;
         }
-        let mut ready = self.core.successors();
+        let (best, fitness_of) = (self.core.best_successor(), |replica| self.core.condition_of(replica).fitness);
         let is_full = self.group.is_full.load(Ordering::Relaxed);
         let has_vote = self.core.members().votes(self.core.own());
         let is_unwanted = self.lead == Some(LeaderTerm(self.group.unwanted_lead.swap(0, Ordering::Relaxed)));
-        let to = if ends || is_unwanted || is_full || self.core.is_of_the_past() || !has_vote {
-            ready.max_by_key(|replica| self.core.match_index(*replica))
+        let has_fitter = best.is_some_and(|best| fitness_of(best) < self.core.fitness());
+        planted!(self.group.env, "repair_unfit_leader_stays" => let has_fitter = false);
+        let to = if ends || is_unwanted || is_full || self.core.is_of_the_past() || !has_vote || has_fitter {
+            best
         } else if keeps_lead {
             None
         } else {
-            let preferred = ready.find(|replica| replica.node() == self.preferred);
+            let preferred = self
+                .core
+                .successors()
+                .find(|replica| replica.node() == self.preferred && fitness_of(*replica) == Fitness::Fit);
             self.preferred_ticks = if preferred.is_some() { self.preferred_ticks + 1 } else { 0 };
             preferred.filter(|_| self.preferred_ticks >= self.patience)
         };
@@ -394,7 +411,9 @@ impl<E: Env> GroupDriver<E> {
     /// Returns the index up to which the log can be truncated, and whether the state machine should flush. The whole log has `bytes`.
     pub(super) fn unneeded(&mut self, bytes: u64, bytes_max: u64) -> (u64, bool) {
         let (core, snapshots) = (&mut self.core, &self.group.snapshots);
-        for silent in snapshots.repeat(|replica| core.awaits_snapshot(replica)) {
+        for silent in
+            snapshots.repeat(|replica| core.awaits_snapshot(replica) || core.condition_of(replica).asks_for_snapshot)
+        {
             core.report_snapshot_failure(silent);
             self.copying.remove(&silent);
         }
@@ -402,7 +421,7 @@ impl<E: Env> GroupDriver<E> {
         let durable = self.group.machine.durable();
         planted!(self.group.env, "raft_cut_to_applied" => let durable = core.applied_to());
         // The log itself may have filled the disk, with data that is deleted by now.
-        let is_thrifty = self.thrift_ticks > 0;
+        let is_thrifty = self.thrift_ticks > 0 || core.log().is_damaged();
         let wants_flush =
             core.log().bytes_from(durable + 1) > bytes_max / 2 || is_thrifty && durable < core.applied_to();
         let lacked = core.match_index_min().filter(|_| bytes <= bytes_max && !is_thrifty);
@@ -412,7 +431,7 @@ impl<E: Env> GroupDriver<E> {
         let followed = close.chain(copied).min().filter(|_| bytes <= bytes_max * SNAPSHOT_LOGS);
         let history_bytes = self.group.history_bytes.load(Ordering::Relaxed).min(bytes_max / 2);
         let history = (history_bytes > 0 && !is_thrifty).then(|| core.log().index_before_last(history_bytes));
-        ([lacked, followed, history].into_iter().flatten().fold(durable, u64::min), wants_flush)
+        ([lacked, followed, history].into_iter().flatten().fold(durable, u64::min), wants_flush && !core.lacks_data())
     }
 
     /// Publishes the leader and the term, and notifies watchers and state machine of changes.
@@ -587,7 +606,7 @@ impl<E: Env> GroupDriver<E> {
             // The snapshot contains these entries.
             self.committed.clear();
             group.machine.switch_to(generation)?;
-            group.snapshots.end(true);
+            group.snapshots.end(Some(generation));
             self.core.applied(base.index, None);
             group.applied.store(base.index, Ordering::Relaxed);
             self.publish_members();

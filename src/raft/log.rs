@@ -19,7 +19,7 @@ use super::replay::Replays;
 use super::types::{Entry, EntryId, Generation, GroupId, HardState, ReplicaId};
 use crate::base::coding::get_u64;
 use crate::base::{Error, Result};
-use crate::env::{Env, Mutex};
+use crate::env::{Env, Mutex, insist};
 use crate::log::format::FrameKind;
 use crate::log::read::{ReadAt, SegmentReader};
 use crate::log::{Append, Appended, KeyRing, Log, LogOptions, Lsn};
@@ -51,7 +51,7 @@ const OPEN_PAUSE: Duration = Duration::from_millis(20);
 /// The log that all groups of a node share.
 pub(super) struct NodeLog<E: Env> {
     env: E,
-    log: Log<E>,
+    pub(super) log: Log<E>,
     /// For each worker, the position before which its groups need nothing.
     needed: Vec<AtomicU64>,
     ahead_bytes: usize,
@@ -88,7 +88,7 @@ pub(super) struct GroupLog<E: Env> {
     reader: Mutex<E, Option<LastRead<E>>>,
 }
 
-/// A segment, and the payload of the frame read last, if it is encrypted.
+/// A segment, and the payload of the frame read last.
 type LastRead<E> = (Arc<SegmentReader<E>>, Option<(Lsn, Bytes)>);
 
 /// Records in a frame that is not durable yet.
@@ -329,6 +329,14 @@ impl<E: Env> NodeLog<E> {
             self.was_full.store(false, Ordering::Relaxed);
             self.log.release_space();
         }
+        if self
+            .log
+            .damage()
+            .is_some_and(|(number, _)| self.log.segments().last().is_some_and(|last| last.number == number))
+        {
+            // Only sealed segments are dropped.
+            self.log.seal()?;
+        }
         if self.log.wants_spare() {
             self.log.prepare_spare()?;
         }
@@ -359,6 +367,23 @@ impl<E: Env> GroupLog<E> {
         let state = State::tombstone(replica, generation);
         format::put_state(frame, self.group, &state);
         GroupLog::new((&self.env, &self.log, &self.dir), self.group, state, EntryIndex::new(state.base))
+    }
+
+    /// Moves the log out, and leaves one without entries.
+    pub(super) fn take(&mut self) -> GroupLog<E> {
+        let empty =
+            GroupLog::new((&self.env, &self.log, &self.dir), self.group, self.state, EntryIndex::new(self.state.base));
+        std::mem::replace(self, empty)
+    }
+
+    /// Reports that the log lacks entries which it once had.
+    pub(super) fn lost_entries(&self, what: impl std::fmt::Display) -> Error {
+        Error::corruption(&self.dir, self.log.end().0, what)
+    }
+
+    /// Returns whether a segment is damaged. Truncation repairs that.
+    pub(super) fn is_damaged(&self) -> bool {
+        self.log.damage().is_some()
     }
 
     /// Asks whether a planted bug is switched on.
@@ -528,7 +553,8 @@ impl<E: Env> GroupLog<E> {
             }
             let data = match self.entries.recent(index) {
                 Some(data) => data,
-                None => self.read_at(location)?,
+                None => insist(|| self.read_at(location))
+                    .inspect_err(|error| self.log.note_damage(self.segment_of(location), error))?,
             };
             found.push(Entry { mark: EntryId { index, term: location.term }, data });
         }
@@ -546,42 +572,34 @@ impl<E: Env> GroupLog<E> {
         self.log.open_segment(number)
     }
 
-    /// Reads data from disk.
+    /// Returns the number of the segment with an entry.
+    fn segment_of(&self, location: EntryLocation) -> u64 {
+        let segments = self.log.segments();
+        segments.iter().rfind(|segment| segment.base_lsn <= location.frame).expect("what is needed is there").number
+    }
+
+    /// Reads data from disk. Checksum and encryption cover a whole frame, which often has several entries.
     fn read_at(&self, location: EntryLocation) -> Result<Bytes> {
-        let (mut last, at) = (self.reader.lock(), location.at());
-        let holds = |(reader, _): &LastRead<E>| {
-            reader.header().base_lsn <= at.0 && reader.end_lsn().is_some_and(|end| at < end)
+        let (mut last, at) = (self.reader.lock(), location.frame);
+        let holds = |(reader, read): &LastRead<E>| {
+            read.as_ref().is_some_and(|(frame, _)| *frame == at)
+                || reader.header().base_lsn <= at.0 && reader.end_lsn().is_some_and(|end| at < end)
         };
-        let (reader, mut decrypted) = match last.take().filter(holds) {
+        let (reader, read) = match last.take().filter(holds) {
             Some(last) => last,
-            None => {
-                let segments = self.log.segments();
-                let number = segments.iter().rfind(|segment| segment.base_lsn <= at).map(|segment| segment.number);
-                (self.open_segment(number.expect("what is needed is there"))?, None)
-            }
+            None => (self.open_segment(self.segment_of(location))?, None),
         };
-        let data = if reader.header().key_id == 0 {
-            let (mut data, offset) = (vec![0; location.bytes as usize], reader.offset(at));
-            if reader.read_at(&mut data, offset)? < data.len() {
-                return Err(Error::corruption(reader.name(), offset, "the segment ends within an entry"));
-            }
-            data.into()
-        } else {
-            // A frame is encrypted as a whole, and often has several entries.
-            let payload = match decrypted.take().filter(|(frame, _)| *frame == location.frame) {
-                Some((_, payload)) => payload,
-                None => self.decrypt(&reader, location.frame)?,
-            };
-            decrypted = Some((location.frame, payload.clone()));
-            let start = location.start as usize;
-            payload.slice(start..start + location.bytes as usize)
+        let payload = match read.filter(|(frame, _)| *frame == at) {
+            Some((_, payload)) => payload,
+            None => self.read_frame(&reader, at)?,
         };
-        *last = Some((reader, decrypted));
+        let data = Bytes::copy_from_slice(&payload[location.start as usize..][..location.bytes as usize]);
+        *last = Some((reader, Some((at, payload))));
         Ok(data)
     }
 
-    /// Reads the payload of an encrypted frame.
-    fn decrypt(&self, reader: &Arc<SegmentReader<E>>, frame: Lsn) -> Result<Bytes> {
+    /// Reads and checks the payload of a frame.
+    fn read_frame(&self, reader: &Arc<SegmentReader<E>>, frame: Lsn) -> Result<Bytes> {
         let end = reader.end_lsn().unwrap_or_else(|| self.log.end());
         let mut frames = reader.frames(frame.0, end.0).probing();
         match frames.advance()? {

@@ -12,6 +12,7 @@
 //! | [`members`], `reconfigure` | the replicas of a group, and how its leader changes them |
 //! | `bootstrap` | the log of the node that has the data with which a cluster begins |
 //! | `recovering` | recovery of a replica that has lost its log, or never had one |
+//! | `core/repair`, `group/repair` | a replica with damaged data gets a copy, while it goes on logging and voting |
 //! | `log`, `replay`, `entries`, [`mod@format`] | durable state: terms, votes and entries of all groups, in one log |
 //! | `stopped` | reads the log of a stopped node |
 //! | `snapshot` | sends snapshots to nodes that are too far behind for entries |
@@ -80,6 +81,8 @@ pub mod types;
 pub mod wire;
 
 pub use bootstrap::{bootstrap, first_entry};
+#[cfg(feature = "replicated")]
+pub(crate) use group::RepairOrder;
 pub(crate) use log::BASE;
 pub use machine::{Confirmation, LeaderTerm, OnConfirmed, SnapshotReader, StateMachine, not_leader};
 pub use members::{Members, TargetMembership};

@@ -23,6 +23,8 @@
 
 #[cfg(feature = "replicated")]
 mod embedded;
+#[cfg(feature = "replicated")]
+mod health;
 
 use super::core::{PendingReady, RaftCore, ReplicaConfig};
 use super::format::ENTRY_HEAD_BYTES;
@@ -36,7 +38,7 @@ use super::snapshot::Snapshots;
 use super::types::{GroupId, ReplicaId};
 use super::wire::format::{Message, MessageKind, decode_messages};
 use crate::base::{Error, ErrorKind, Result, report_panic};
-use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex, Net, NodeId};
+use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex, Net, NodeId, Underway};
 use crate::log::KeyRing;
 use crate::log::notifier::Notifier;
 use std::collections::BTreeMap;
@@ -118,6 +120,7 @@ struct Worker<E: Env> {
     inbox: Mutex<E, Inbox>,
     called: Condvar<E>,
     state: Mutex<E, WorkerState<E>>,
+    round: Underway,
 }
 
 struct WorkerState<E: Env> {
@@ -341,6 +344,7 @@ impl<E: Env> Node<E> {
             inbox: Mutex::<E, _>::new(Inbox::default()),
             called: Condvar::<E>::default(),
             state: Mutex::<E, _>::new(WorkerState { parts, unwritten: None, tick_at: now.after(TICK), asked_at: now }),
+            round: Underway::default(),
         };
         Ok(Node {
             member: NodeConfig { lanes: workers, ..member },
@@ -628,6 +632,7 @@ impl<E: Env> Node<E> {
         let (workers, ends) = (self.workers.len(), self.ends.load(Ordering::Acquire));
         let now = self.env.now();
         let ticks = now >= state.tick_at;
+        state.parts.iter_mut().filter(|_| ticks).try_for_each(GroupDriver::repair)?;
         ended.into_iter().for_each(|node| state.parts.iter_mut().for_each(|part| part.node_ended(node)));
         self.hear(state, messages, ticks)?;
         for (group, lead, answer) in asked {
@@ -797,6 +802,7 @@ impl<E: Env> Node<E> {
         let (mut frame, mut begun) = (Vec::new(), Vec::new());
         for part in parts.iter_mut() {
             part.leave();
+            part.core.check_log()?;
             if part.core.has_work() {
                 begun.push((part.group.id, part.begin(&mut frame, &mut |group, message| out.send(group, message))));
             }
@@ -860,9 +866,9 @@ impl<E: Env> Node<E> {
     }
 
     fn run_rounds(&self, worker: usize) -> Result<()> {
-        let Worker { inbox, called, .. } = &self.workers[worker];
+        let Worker { inbox, called, round, .. } = &self.workers[worker];
         loop {
-            let due = self.round(worker)?;
+            let due = round.during(self.env.now(), || self.round(worker))?;
             let is_held_up = self.workers[worker].state.lock().unwritten.is_some();
             let mut inbox = inbox.lock();
             while inbox.is_empty() || is_held_up {

@@ -20,12 +20,13 @@ use super::members::MemberEvent;
 use super::node::bear;
 use super::types::{EntryId, Generation, GroupId, ReplicaId};
 use super::wire::format::{Message, MessageKind, put_message};
-use crate::base::{Error, Result};
+use crate::base::{Error, ErrorKind, Result};
 use crate::env::{Env, Mono, Mutex, Net};
 use crate::planted;
 use ::bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The time after which an unanswered offer or request is repeated.
@@ -41,6 +42,10 @@ pub(super) struct Snapshots<E: Env> {
     machine: Arc<dyn StateMachine>,
     given: Mutex<E, BTreeMap<ReplicaId, OutgoingSnapshot>>,
     taken: Mutex<E, Option<IncomingSnapshot>>,
+    /// A read of the whole data has met damage.
+    pub(super) is_unreadable: AtomicBool,
+    /// A transfer to this node has failed for lack of space.
+    pub(super) lacks_space: AtomicBool,
 }
 
 /// A snapshot offered to a follower.
@@ -75,6 +80,8 @@ impl<E: Env> Snapshots<E> {
             machine,
             given: Mutex::<E, _>::new(BTreeMap::new()),
             taken: Mutex::<E, _>::new(None),
+            is_unreadable: AtomicBool::new(false),
+            lacks_space: AtomicBool::new(false),
         }
     }
 
@@ -114,6 +121,10 @@ impl<E: Env> Snapshots<E> {
         silent
     }
 
+    pub(super) fn is_offered(&self, to: ReplicaId) -> bool {
+        self.given.lock().contains_key(&to)
+    }
+
     /// Drops all offers when the node loses its leadership or stops.
     pub(super) fn withdraw(&self) {
         self.given.lock().clear();
@@ -125,11 +136,11 @@ impl<E: Env> Snapshots<E> {
         taken.as_ref().filter(|taken| taken.is_whole).map(|taken| (taken.offer.clone(), taken.generation))
     }
 
-    /// Ends the transfer of a [completed](Self::whole) snapshot. Unless the log names its generation, the data is dropped.
-    pub(super) fn end(&self, is_named: bool) {
+    /// Ends the transfer of a [completed](Self::whole) snapshot. Unless the log has `named` its generation, the data is dropped.
+    pub(super) fn end(&self, named: Option<Generation>) {
         let mut taken = self.taken.lock();
         if let Some(taken) = taken.take()
-            && !is_named
+            && named != Some(taken.generation)
         {
             self.forget(taken.generation);
         }
@@ -199,6 +210,7 @@ impl<E: Env> Snapshots<E> {
         planted!(self.env, "raft_snapshot_beside_index" => let data = self.machine.hold());
         match data.read(&pull.context) {
             Ok(part) => self.send(&answer(pull, MessageKind::SnapshotChunk, pull.context.clone(), part)),
+            Err(error) if error.is_repairable() => self.is_unreadable.store(true, Ordering::Relaxed),
             Err(error) => tracing::error!(%error, "cannot read what another node lacks"),
         }
     }
@@ -223,6 +235,7 @@ impl<E: Env> Snapshots<E> {
             Err(error) => {
                 let generation = current.generation;
                 *taken = None;
+                self.lacks_space.fetch_or(*error.kind() == ErrorKind::NoSpace, Ordering::Relaxed);
                 bear(error, "cannot take in the data of the leader; it is tried again")?;
                 self.forget(generation);
             }

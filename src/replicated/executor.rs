@@ -123,7 +123,11 @@ fn answer<P: Platform>(node: &Arc<MapNode<P>>, from: NodeId, body: &[u8]) {
     };
     answer.verdict = Leader::under(node, lead).execute(from, &attempt, &mut answer.replies).unwrap_or_else(|refusal| {
         answer.replies.push(encode_reply(Err(&refusal)));
-        if *refusal.kind() == ErrorKind::NotLeader { Verdict::Lost } else { Verdict::Refused }
+        if *refusal.kind() == ErrorKind::NotLeader || node.passes_on(&refusal) {
+            Verdict::Lost
+        } else {
+            Verdict::Refused
+        }
     });
     if answer.verdict == Verdict::Done && answer.replies.is_empty() {
         // The turn has gone to expired keys.

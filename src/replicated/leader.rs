@@ -225,7 +225,7 @@ impl<'n, P: Platform> Leader<'n, P> {
         let (reply, mut batch) = match applied.and_then(|reply| outdated.transpose().map(|_| reply)) {
             Ok(reply) => (reply, staging.batch),
             // The next leader runs the command again.
-            Err(_) if self.node.commands.is_closed() => return Err(not_leader()),
+            Err(error) if self.node.commands.is_closed() || self.node.passes_on(&error) => return Err(not_leader()),
             Err(error) => (encode_reply(Err(&error)), WriteBatch::new()),
         };
         state.schedule.note(staging.deadline_ms_min);

@@ -66,6 +66,8 @@ pub use view::View;
 pub use watcher::{Change, ChangeKind, Watch};
 
 #[doc(inline)]
+pub use crate::base::health::{HealthState, NodeHealth};
+#[doc(inline)]
 pub use crate::runtime::Platform;
 
 use std::fmt;
@@ -102,7 +104,8 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
 /// - [`TimedOut`](crate::ErrorKind::TimedOut): no leader was reached in time, and nothing has changed. The text names the missing nodes.
 /// - [`InvalidArgument`](crate::ErrorKind::InvalidArgument): a key has more than 65,000 bytes, or a call more than 100 MiB.
 /// - [`NoSpace`](crate::ErrorKind::NoSpace): the leader's disk is full, and it hands over; or no majority has space for a write.
-/// - Any error that has ended the node, such as damaged data or a directory that is out of date. The text names the way out.
+/// - Any error that has ended the node, such as a directory that is out of date. The text names the way out.
+/// - [`Corruption`](crate::ErrorKind::Corruption): all copies of the data are damaged, or the one that a view reads.
 ///
 /// After a failed read, write or sync, the node opens its directory again, once a second. Calls wait for that until their time is over.
 pub struct Replicated<P: Platform = StdEnv> {

@@ -96,7 +96,13 @@ impl<P: Platform> MapNode<P> {
         let guard = cluster.secret_file.as_ref().map(|file| Guard::open(Program::Library, file));
         let guard = guard.transpose().map_err(invalid)?.unwrap_or_default();
         let founders = || cluster.find_own()?.ok_or_else(|| failure!("{dir} is of a first node: use Cluster::new"));
-        let place = Place::find(cluster.clone(), (&dir, &guard), || Ok(Passwords::default()), founders, &stopping);
+        let place = Place::find(
+            cluster.clone(),
+            (&dir, &shared.options, &guard),
+            || Ok(Passwords::default()),
+            founders,
+            &stopping,
+        );
         let place = place.map_err(|why| if cluster.find_own().is_err() { invalid(why) } else { refused(why) })?;
         if guard.is_open() && !place.members.are_on_one_machine() {
             return Err(Error::invalid_argument("the first line of the secret file is `none`: nodes need a secret"));
@@ -107,8 +113,12 @@ impl<P: Platform> MapNode<P> {
             found(shared, backup, place.members.len())?;
         }
         dir.create().map_err(refused)?;
-        let data = (dir, shared.options.clone(), cluster.log_bytes);
-        let membership = Membership::open(place, data, (listener, guard), stopping)?;
+        let data = (dir.clone(), shared.options.clone(), cluster.log_bytes);
+        let is_new = !dir.has(NodeFile::Engine);
+        let membership = match Membership::open(place, data, (listener, guard), stopping.clone()) {
+            Err(_) if !is_new && dir.has(NodeFile::Lost) => return MapNode::open(shared, stopping),
+            opened => opened?,
+        };
         Ok(Arc::new(MapNode {
             committed: membership.node.raft().serve_readers(GroupId::at(GROUP), cluster.history_bytes),
             had_entries: membership.node.progress(GROUP).1 > BASE.index,
@@ -221,6 +231,11 @@ impl<P: Platform> MapNode<P> {
     /// Returns the leadership under which this node executes calls. It executes none before all first nodes have taken part.
     pub(super) fn pin_lead(&self) -> Option<(LeaderTerm, LeadPin)> {
         self.membership.pin_lead(GROUP).filter(|_| self.membership.links.cluster() != 0)
+    }
+
+    /// Returns whether `error` is damage that the next leader does not have. The call is then repeated there.
+    pub(super) fn passes_on(&self, error: &Error) -> bool {
+        error.is_repairable() && self.membership.has_healthy_peer()
     }
 
     /// Returns the index of the last entry that this node has applied.

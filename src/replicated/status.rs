@@ -11,6 +11,7 @@ use futures_core::Stream;
 
 use super::node::{GROUP, MapNode};
 use super::supervisor::Shared;
+use crate::base::health::{HealthState, NodeHealth};
 use crate::cluster::metadata::NodeState;
 use crate::env::StdEnv;
 use crate::log::notifier::WakerKey;
@@ -42,7 +43,16 @@ impl Status {
 
     /// Returns the status without the figures that change all the time.
     fn outline(&self) -> Status {
-        let nodes = self.nodes.iter().map(|node| NodeStatus { lag: node.lag.map(|_| 0), ..node.clone() }).collect();
+        let steady = |health: NodeHealth| NodeHealth { cause: String::new(), ..health };
+        let nodes = self
+            .nodes
+            .iter()
+            .map(|node| NodeStatus {
+                lag: node.lag.map(|_| 0),
+                health: node.health.clone().map(steady),
+                ..node.clone()
+            })
+            .collect();
         Status { nodes, local_age: None, ..self.clone() }
     }
 }
@@ -59,11 +69,13 @@ pub struct NodeStatus {
     pub is_leaving: bool,
     /// The entries of the log that it had not applied when it last reported, which it does twice a second. None if it is not connected.
     pub lag: Option<u64>,
+    /// The state of its disk and data. None if it is not connected, or runs a release before 0.1.1.
+    pub health: Option<NodeHealth>,
 }
 
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for NodeStatus { address, votes, is_leaving, lag } in &self.nodes {
+        for NodeStatus { address, votes, is_leaving, lag, health } in &self.nodes {
             let role = match () {
                 () if self.leader.as_ref() == Some(address) => "leads",
                 () if *is_leaving => "leaves",
@@ -71,7 +83,9 @@ impl fmt::Display for Status {
                 () => "joins",
             };
             let state = lag.map_or("not connected".to_owned(), |lag| format!("{role}, {lag} entries behind"));
-            writeln!(f, "{address}{}: {state}", if *address == self.own { " (this node)" } else { "" })?;
+            let trouble = health.as_ref().filter(|health| health.state != HealthState::Healthy);
+            let trouble = trouble.map(|health| format!("; {}: {}", health.state, health.cause)).unwrap_or_default();
+            writeln!(f, "{address}{}: {state}{trouble}", if *address == self.own { " (this node)" } else { "" })?;
         }
         Ok(())
     }
@@ -171,6 +185,7 @@ impl<P: Platform> MapNode<P> {
             votes: voters.contains(&node),
             is_leaving: standing(node).is_some_and(|standing| standing != NodeState::Active),
             lag: applied(node).map(|applied| latest.saturating_sub(applied)),
+            health: membership.links.vitals(node).map(|vitals| vitals.health),
         };
         let leader = membership.reached_leader(GROUP).and_then(|leader| members.address(leader));
         Status {

@@ -171,6 +171,7 @@ async fn serve<P: Platform>(shared: &Arc<Shared<P>>, opened: &mut Option<Promise
 /// Returns whether a failure may be over at the next opening. An earlier opening may still hold the lock.
 fn may_pass(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Poisoned | ErrorKind::Locked)
+        || error.is_repairable()
 }
 
 /// Opens the node, and runs it until it has to stop. That is no failure if its directory stands in for one that the cluster knows.

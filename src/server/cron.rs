@@ -47,6 +47,8 @@ pub(super) async fn run(server: Arc<Server>) {
                 rate.set(now.saturating_sub(before));
             }
             before = now;
+            server.health();
+            server.http.trends.sample(&server);
             if server.settings.syncs_every_second() && !leaves_disk_to_rewrite(&server) || server.syncer.is_failing() {
                 server.syncer.tick();
             }
@@ -79,6 +81,7 @@ fn run_blocking_checks(server: &Arc<Server>, tick: u64) {
     if tick.is_multiple_of(TICKS_PER_SECOND) {
         server.replication.check_replicas(tick / TICKS_PER_SECOND);
         server.backend.probe_writes();
+        server.replication.tend_repair();
         server.memory.note_memory_peak();
         server.scripts.collect_garbage();
         note_stalls(server);

@@ -28,6 +28,7 @@ pub mod config;
 mod cron;
 mod error;
 pub mod flags;
+mod health;
 mod host;
 mod http;
 mod metrics;
@@ -58,6 +59,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use crate::base::health::NodeHealth;
 use crate::env::{Env, Mono};
 use crate::membership::address::random_name;
 use auth::Users;
@@ -188,6 +190,8 @@ pub struct Server {
     replication: Arc<Replication>,
     backups: Arc<Backups>,
     http: http::HttpState,
+    /// The last health of a server outside a cluster.
+    health: Mutex<NodeHealth>,
     /// The addresses bound at start.
     addresses: Vec<SocketAddr>,
     endpoints: Endpoints,
@@ -312,6 +316,7 @@ impl Server {
             monitors: Monitors::default(),
             idle: OnceLock::new(),
             endpoints: Endpoints::default(), http: Default::default(),
+            health: Mutex::default(),
             since: HostEnv.now(),
             run_id: random_name::<HostEnv>(),
             expires_actively: AtomicBool::new(true),
@@ -430,6 +435,12 @@ impl Server {
         self.backend.adopt(config, self.loading.is_over());
         self.saves.adopt(config);
         self.replication.adopt(config, self.port());
+    }
+
+    /// Returns whether the reply to a write has to wait for its sync.
+    #[inline]
+    fn awaits_syncs(&self) -> bool {
+        self.settings.syncs_always() || self.syncer.is_overdue() && self.settings.syncs_every_second()
     }
 
     /// Returns whether protected mode refuses other machines.

@@ -123,7 +123,7 @@ async fn serve(config: Config) -> Result<(), ServerError> {
             return if is_replaced() { Ok(()) } else { outcome() };
         }
         HostEnv.reached("server.directory_replaced");
-        tracing::info!("the other nodes have a cluster already, in which another directory was here before");
+        tracing::info!("this node starts again, and joins its cluster in place of the directory that was here before");
         server.stopped().await;
     }
 }

@@ -4,7 +4,7 @@
 use std::thread;
 
 use crate::cluster::{Cluster, free_addresses, refusal, text, until};
-use crate::support::{Process, Raw, command};
+use crate::support::{Process, Raw};
 
 const OK: &str = "+OK\r\n";
 
@@ -164,8 +164,10 @@ fn a_lost_password_is_set_anew() {
     let flags = ["--port", &port, "--cluster-nodes", &list];
 
     std::fs::write(dir.join("cluster/USERS"), "damaged!damaged").expect("a file");
-    let refusal = String::from_utf8(command(&dir, &flags).output().expect("aikv starts").stderr).expect("text");
-    assert!(refusal.contains("USERS") && refusal.contains("remove it"), "{refusal}");
+    cluster.revive(0);
+    until_all(&cluster, ("default", "lost"), true);
+    until_all(&cluster, ("default", "wrong"), false);
+    assert_eq!(cluster.nodes[0].take().expect("it runs").terminate(), Some(0));
 
     let file = cluster.dir.path().join("users.acl");
     std::fs::write(&file, "user default on >found ~* &* +@all\n").expect("a file");

@@ -48,13 +48,18 @@ fn a_node_has_the_metrics_of_the_alerts_and_is_not_ready_without_a_majority() {
     let address = open_port(&mut cluster.node(0).connect());
     until(|| (get(address, "/readyz").0 == 200).then_some(()));
     let metrics = get(address, "/metrics").1;
-    let words = include_str!("../../dist/prometheus/alerts.yml").split([' ', '(', ')', '[', '\n']);
+    let words = include_str!("../../dist/prometheus/alerts.yml").split([' ', '(', ')', '[', '{', '\n']);
     words
         .filter(|word| word.starts_with("aidb_"))
         .for_each(|name| assert!(metrics.contains(&format!("TYPE {name} ")), "{name}"));
     cluster.nodes.truncate(1);
     until(|| (get(address, "/readyz?reads").0 == 503).then_some(()));
-    until(|| get(address, "/").1.contains("<li>a node does not answer").then_some(()));
+    let dead = cluster.addresses[1];
+    let page = until(|| Some(get(address, "/").1).filter(|page| page.contains(&format!("<li>{dead} does not answer"))));
+    assert!(
+        page.contains(&format!("<tr class=bad><td>{dead}</td>")) && page.contains("· needs attention · aikv</title>"),
+        "{page}"
+    );
     assert_eq!(get(address, "/healthz").0, 200);
 }
 

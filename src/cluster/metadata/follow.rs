@@ -39,7 +39,9 @@ impl<E: Env> Node<E> {
                 Some(kept) => self.renew(group, kept),
                 // A node that joins gets the metadata before its copy names it there, and one that is removed ends anyway.
                 None if group == metadata.meta_group() => {}
-                None if own.count() <= metadata.count_max && !self.members(group).is_empty() => {
+                None if own.count() <= metadata.count_max
+                    && (!self.members(group).is_empty() || self.progress(group).1 > 0) =>
+                {
                     self.renew(group, ReplicaId::new(own.node(), own.count() + 1));
                 }
                 None => {}

@@ -73,6 +73,12 @@ impl<E: Env> Stripe<'_, E> {
     }
 }
 
+/// Reads the keys of each database in a store that is not open as databases, and those with an expiry.
+pub fn stored_sizes(store: &dyn Store) -> Result<Vec<(u64, u64)>> {
+    let layout = store.get(format::LAYOUT_KEY)?.and_then(|bytes| format::Layout::decode(&bytes)).unwrap_or_default();
+    layout.epochs.iter().map(|epoch| read_counts(store, *epoch, &mut Vec::new())).collect()
+}
+
 /// Appends the stripes of an epoch to `stored`. Returns their sum: the keys, and those with an expiry.
 pub(super) fn read_counts(store: &dyn Store, epoch: u32, stored: &mut StoredCounts) -> Result<(u64, u64)> {
     let (low, high) = format::count_range(epoch);

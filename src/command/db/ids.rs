@@ -47,6 +47,16 @@ impl<E: Env> Ids<E> {
     }
 }
 
+impl<E: Env> Databases<E> {
+    /// Writes the bound again. After a full copy it is the only record in older tables that is still needed.
+    #[doc(hidden)]
+    pub fn rewrite_id_bound(&self) -> Result<()> {
+        let (numbers, mut writes) = (self.ids.0.lock(), WriteBatch::new());
+        writes.put(IDS_KEY, encode_bound(numbers.bound));
+        self.store.write(&mut writes).map(drop)
+    }
+}
+
 impl<E: Env> BatchServices for Databases<E> {
     fn upkeep(&self, kind: Kind) -> &'static Upkeep {
         (self.upkeep_of)(kind)

@@ -82,6 +82,8 @@ pub use batch::{Batch, Commit, CommitFailure, Executed};
 pub use blocked::{BlockOptions, BlockedClient, ReplyCallback, Request};
 pub use changes::{Called, Change, Class, Message, Notice};
 pub(in crate::command) use collection_cache::Companion;
+#[doc(hidden)]
+pub use counts::stored_sizes;
 pub use ctx::{Ctx, Object};
 pub use elements::Merged;
 pub use follow::{Diverged, FindCommand, Follower};

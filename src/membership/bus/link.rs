@@ -43,7 +43,7 @@ use super::transport::{Guard, Wire, broken, reason};
 use crate::cluster::bus::format::{
     BODY_BYTES_MAX, FrameKind, LedGroup, PassedClient, Purpose, Start, Status, decode_published, encode_published,
 };
-use crate::cluster::bus::gossip::format::{Gossip, GroupView};
+use crate::cluster::bus::gossip::format::{Gossip, GroupView, Vitals};
 use crate::cluster::bus::request::format::Outcome;
 use crate::env::{Mutex, Net, NodeId, RwLock};
 use crate::membership::address::ListedNode;
@@ -116,6 +116,7 @@ pub struct Links<P: Platform> {
     pub clocks: Clocks<P>,
     /// The state that this node tells others.
     own: Mutex<P, (Status, Gossip)>,
+    own_vitals: Mutex<P, Vitals>,
     /// Sends it at once, since other nodes wait for it.
     own_changed: Notify,
 
@@ -147,6 +148,8 @@ struct Peer<P: Platform> {
     is_gone: Notify,
     /// The gossip of its last report on the present connection, and the time of that report.
     gossip: Mutex<P, Option<(Gossip, Instant<P>)>>,
+    /// The vitals of that report. Earlier releases have none.
+    vitals: Mutex<P, Option<Vitals>>,
     /// The time at which the last connection broke.
     lost_at: Mutex<P, Option<Instant<P>>>,
     /// Ends the pause before the next attempt to connect.
@@ -235,6 +238,7 @@ impl<P: Platform> Links<P> {
             guard,
             clocks: Clocks::new(Reading::now::<P>()),
             own: Default::default(),
+            own_vitals: Default::default(),
             own_changed: Notify::new(),
 
             sent: Meter::default(),
@@ -330,6 +334,23 @@ impl<P: Platform> Links<P> {
         before.1.applied = own.1.applied;
         if (before.0.roster, &before.0.leads, &before.1) != (own.0.roster, &own.0.leads, &own.1) {
             self.own_changed.notify_waiters();
+        }
+    }
+
+    /// Sets the vitals of this node. The others learn of another state at once.
+    pub(crate) fn set_vitals(&self, vitals: Vitals) {
+        let state = vitals.health.state;
+        if std::mem::replace(&mut *self.own_vitals.lock(), vitals).health.state != state {
+            self.own_changed.notify_waiters();
+        }
+    }
+
+    /// Returns the vitals of this node, or those that a connected one has reported.
+    pub fn vitals(&self, node: NodeId) -> Option<Vitals> {
+        if node == self.members().own {
+            Some(self.own_vitals.lock().clone())
+        } else {
+            self.peer(node)?.vitals.lock().clone()
         }
     }
 
@@ -528,6 +549,7 @@ impl<P: Platform> Links<P> {
                 *peer.outbox.lock() = Outbox::default();
                 peer.status.lock().iter_mut().for_each(|status| status.leads.clear());
                 *peer.gossip.lock() = None;
+                *peer.vitals.lock() = None;
                 self.clocks.forget(node);
                 // The next attempt shows whether the process has ended.
                 pause = if began.elapsed() > PAUSE_MAX { Duration::ZERO } else { PAUSE_MIN };
@@ -626,6 +648,7 @@ impl<P: Platform> Links<P> {
                 FrameKind::Raft if body.is_empty() => {}
                 FrameKind::Status => {
                     let report = Gossip::decode(&body).ok_or_else(|| broken("a report that is not understood"))?;
+                    *peer.vitals.lock() = Vitals::decode(&body);
                     has_reported = true;
                     if self.note_report(node, peer, report) {
                         changed();
@@ -739,6 +762,7 @@ impl<P: Platform> Links<P> {
                 if version >= VERSION_WITH_GOSSIP {
                     let start = Start(self.renewed.load(Ordering::Relaxed));
                     Gossip { time_ms: self.clocks.agreed_ms(), start, ..gossip }.put(&mut body);
+                    self.own_vitals.lock().put(&mut body);
                 }
                 write_frame(writer, FrameKind::Status, &body).await?;
             } else {

@@ -27,7 +27,7 @@ pub struct PeerIdentities<P: Platform> {
     starts: Mutex<P, Incarnations<P>>,
 }
 
-fn parse(text: &str) -> Option<BTreeMap<u64, u64>> {
+pub(in crate::membership) fn parse(text: &str) -> Option<BTreeMap<u64, u64>> {
     let line = |line: &str| {
         let (node, identity) = line.split_once(' ')?;
         Some((node.parse().ok()?, u64::from_str_radix(identity, 16).ok()?))

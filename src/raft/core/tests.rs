@@ -119,7 +119,13 @@ fn a_node_that_lost_entries_stops_with_a_reason() {
 fn what_was_applied_counts_as_committed() {
     // The log only knows that its base is committed.
     assert_eq!(RaftCore::new(log(3).1, replica(), 3, 7).unwrap().applied_to(), 3);
-    let stored = Stored { log: log(3).1, members: Members::initial(3), applied: 0 };
+    let stored = Stored {
+        lacks_data: false,
+        failure: Default::default(),
+        log: log(3).1,
+        members: Members::initial(3),
+        applied: 0,
+    };
     let config = Config { id: 1, applied: 3, ..Config::default() };
     let crate_alone = || RawNode::new(&config, stored, &slog::Logger::root(slog::Discard, slog::o!())).map(|_| ());
     assert!(catch_unwind(AssertUnwindSafe(crate_alone)).is_err(), "the crate ends the thread");

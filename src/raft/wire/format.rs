@@ -18,6 +18,14 @@
 //! entry. The replies to a leader, APPENDED and HEARTBEAT_HEARD, need no term of the commit index. If all bits of that term are set, the
 //! sender has no space for more entries.
 //!
+//! Three messages carry data for repairs, which earlier versions ignore:
+//!
+//! | message | data |
+//! |---|---|
+//! | a reply to a leader, from a replica that is not fit | its fitness (1): 1 slow, 2 damaged, 3 unreadable, 4 empty; 1 if it asks for a snapshot (1) |
+//! | a HEARTBEAT to such a replica | the same of the leader, where 0 is fit |
+//! | a PRE_VOTE | index and term of the last applied entry, index of the last change of the members (8 each); each member: replica (8), roles (1) |
+//!
 //! **Validity.** The receiver checks all bytes of a message before it uses any. A message that it cannot parse ends the connection, and has
 //! no other effect: Raft repeats lost messages.
 //!
@@ -26,6 +34,7 @@
 use crate::base::coding::{Decoder, put_u32, put_u64};
 use crate::env::NodeId;
 use crate::raft::format::{copy, put_entry, take_entry};
+use crate::raft::members::Members;
 use crate::raft::types::{Entry, EntryId, GroupId, ReplicaId};
 use ::bytes::Bytes;
 
@@ -146,6 +155,60 @@ pub struct Message {
     pub entries: Vec<Entry>,
     /// A part of a snapshot. Only the state machine understands it.
     pub data: Bytes,
+}
+
+/// The ability of a replica to lead. A leader hands over to one that comes earlier in this list.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Fitness {
+    #[default]
+    Fit,
+    /// The disk of its node is slow.
+    Slow,
+    /// Some of its data lies in a damaged file. The damage itself may be in the data of another group.
+    Damaged,
+    /// A snapshot of its data has met the damage.
+    Unreadable,
+    /// It has only its log.
+    Empty,
+}
+
+/// The condition of a replica, as it tells another one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Condition {
+    pub(crate) fitness: Fitness,
+    pub(crate) asks_for_snapshot: bool,
+}
+
+impl Condition {
+    pub(crate) fn encode(self) -> Bytes {
+        vec![self.fitness as u8, self.asks_for_snapshot.into()].into()
+    }
+
+    pub(crate) fn decode(data: &[u8]) -> Option<Condition> {
+        let [fitness, asks] = *data.first_chunk()?;
+        let all = [Fitness::Fit, Fitness::Slow, Fitness::Damaged, Fitness::Unreadable, Fitness::Empty];
+        Some(Condition { fitness: *all.get(usize::from(fitness))?, asks_for_snapshot: asks == 1 })
+    }
+}
+
+/// Encodes the members as of the entry `applied`, for a pre-vote.
+pub(crate) fn encode_members(applied: EntryId, members: &Members) -> Bytes {
+    let mut out = Vec::new();
+    [applied.index, applied.term, members.changed_at()].into_iter().for_each(|number| put_u64(&mut out, number));
+    for (replica, roles) in members.roles() {
+        put_u64(&mut out, replica.0);
+        out.push(roles);
+    }
+    out.into()
+}
+
+pub(crate) fn decode_members(data: &[u8]) -> Option<(EntryId, Members)> {
+    let mut from = Decoder::new(data);
+    let (applied, changed_at, mut roles) = (EntryId { index: from.u64()?, term: from.u64()? }, from.u64()?, Vec::new());
+    while !from.is_empty() {
+        roles.push((ReplicaId(from.u64().filter(|replica| *replica != 0)?), from.u8()?));
+    }
+    Some((applied, Members::from_roles(roles, changed_at)?))
 }
 
 /// Marks a full disk in a reply to a leader, in place of a term.

@@ -75,6 +75,8 @@ pub(crate) struct Cluster {
     pub(super) lease: Lease,
     /// The revision of the users in force; 0 for those of the settings.
     pub(super) users_revision: AtomicU64,
+    /// Their lines. Those from the file have no checksum, so the metadata has to confirm them.
+    pub(super) users_lines: Mutex<Vec<u8>>,
     /// The users of the settings whose passwords the cluster lacked at the start.
     pub(super) overridden_users: OnceLock<UserSet>,
     /// The state that the databases of all groups share.
@@ -183,7 +185,9 @@ impl Cluster {
         let dir = NodeDir::within(&config.data_dir);
         let (secret_file, guard) = (config.value(setting::CLUSTER_SECRET_FILE), guard_of(config)?);
         let (passwords, founders) = (|| passwords_at_start(parts.users.commands, config), || founders_in(&dir, config));
-        let place = Place::find(Arc::new(config.clone()), (&dir, &guard), passwords, founders, &parts.stopping)?;
+        let options = engine_options(&env, config)?;
+        let place =
+            Place::find(Arc::new(config.clone()), (&dir, &options, &guard), passwords, founders, &parts.stopping)?;
         if !place.has_joined {
             groups_in(&dir, config)?;
         }
@@ -194,7 +198,7 @@ impl Cluster {
                 config.databases = 1;
             }
         });
-        let options = engine_options(&env, config)?;
+
         if guard.is_open() && !members.are_on_one_machine() {
             return Err(failure!(
                 "cluster-secret-file: the first line of {secret_file} is a secret if there are other machines"
@@ -209,7 +213,12 @@ impl Cluster {
         dir.create()?;
         note_groups(&dir, members.groups)?;
         let data = (dir.clone(), options, config.value(setting::CLUSTER_LOG_BYTES));
+        let is_new = !dir.has(NodeFile::Engine);
         let opened = Membership::open(place, data, (listener, guard), parts.stopping.clone());
+        if opened.is_err() && !is_new && dir.has(NodeFile::Lost) {
+            drop(node_listener);
+            return Cluster::open(parts);
+        }
         let membership = opened.map_err(|error| match error.kind() {
             ErrorKind::Locked => failure!("{dir} is in use by another process: each node needs a --dir of its own"),
             _ => failure!("cannot open the data of this node in {dir}: {error}"),
@@ -229,6 +238,7 @@ impl Cluster {
             marks: Arc::default(),
             lease: Lease::default(),
             users_revision: AtomicU64::new(0),
+            users_lines: Mutex::default(),
             overridden_users: OnceLock::new(),
             common: Arc::default(),
             checksums: Mutex::default(),

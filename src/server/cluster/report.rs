@@ -2,14 +2,16 @@
 
 use super::node::Cluster;
 use super::view::{Health, LeaseState, Peer, Report, Traffic};
+use crate::base::health::HealthState;
 use crate::cluster::bus::format::Status;
 use crate::cluster::metadata::{ClusterMetadata, NodeState};
+use crate::command::db::stored_sizes;
 use crate::env::NodeId;
 use crate::membership::bus::clock::Reading;
 use crate::membership::node_list::NodeList;
 use crate::server::config::value::EndpointType;
 use crate::server::config::{Config, setting};
-use crate::server::host::HostEnv;
+use crate::server::host::{HostEnv, run_blocking};
 
 impl Cluster {
     /// Returns the state of the cluster.
@@ -29,6 +31,17 @@ impl Cluster {
             clock_correction_ms: self.links.clocks.correction_ms(Reading::now::<HostEnv>()),
             lacks_lease: self.lease_state() != LeaseState::Held,
         }
+    }
+
+    /// Counts the keys of each database in all copies of this node, and those with an expiry. A damaged copy may count as empty.
+    pub(crate) fn stored_keys(&self) -> Vec<(u64, u64)> {
+        let of_group = |group| stored_sizes(&*self.node.store(group).applied_data()).unwrap_or_default();
+        let mut sum = Vec::new();
+        for sizes in run_blocking(|| (0..self.groups()).map(of_group).collect::<Vec<_>>()) {
+            sum.resize(sum.len().max(sizes.len()), (0, 0));
+            sum.iter_mut().zip(sizes).for_each(|(sum, (keys, expires))| *sum = (sum.0 + keys, sum.1 + expires));
+        }
+        sum
     }
 
     /// Returns the number of syncs of the Raft log, and their time.
@@ -90,6 +103,7 @@ impl Cluster {
             connected: is_own || self.links.is_up(node),
             is_behind_broken_link: self.links.is_behind_broken_link(node),
             since_ms: self.links.since_ms(node),
+            health: self.links.vitals(node).map(|vitals| (vitals.health, vitals.behind)),
         }
     }
 
@@ -172,6 +186,16 @@ impl Cluster {
         members.others().filter(|node| !self.links.is_up(*node)).map(words).collect()
     }
 
+    /// Names the connected nodes that are not healthy, each after a semicolon.
+    fn troubles_in_words(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> String {
+        let words = |node| {
+            let health = self.links.vitals(node)?.health;
+            let state = (health.state != HealthState::Healthy).then(|| format!("; {} is {}", name(node), health.state));
+            Some(state.into_iter().chain(health.is_failing.then(|| format!("; the disk of {} is failing", name(node)))))
+        };
+        members.all().filter_map(words).flatten().collect()
+    }
+
     /// Describes the state of the cluster in words; `name` formats the address of a node.
     pub(super) fn state_in_words(&self, members: &NodeList, name: &dyn Fn(NodeId) -> String) -> String {
         let leaders: Vec<Option<NodeId>> = (0..self.groups()).map(|group| self.leader(group)).collect();
@@ -179,6 +203,7 @@ impl Cluster {
         let absent = self.missing_in_words(members, name);
         let (absent_names, leaderless) = (absent.join(" and "), led_by(None));
         let missing = if absent.is_empty() { String::new() } else { format!("; missing: {absent_names}") };
+        let missing = missing + &self.troubles_in_words(members, name);
         let named = |node| format!("{}{}", name(node), if node == self.number { " (this node)" } else { "" });
         match self.metadata().filter(|metadata| self.is_changing(metadata)) {
             _ if self.node.is_new() && (absent.is_empty() || self.links.cluster() != 0) => {
@@ -202,7 +227,7 @@ impl Cluster {
             Some(metadata) => self.change_in_words(&metadata, members, name) + &missing,
             None if self.has_one_group() => {
                 let leader = members.all().find(|node| led_by(Some(*node)) > 0).map(named).unwrap_or_default();
-                format!("{leader} leads{}", if absent.is_empty() { "; all nodes are there" } else { &missing })
+                format!("{leader} leads{}", if missing.is_empty() { "; all nodes are there" } else { &missing })
             }
             None => {
                 let nodes = members.all().filter(|node| led_by(Some(*node)) > 0);

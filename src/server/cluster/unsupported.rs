@@ -74,6 +74,8 @@ impl Cluster {
         fn failure() -> Option<ServerError>;
         fn forget(&[u8]) -> Result<(), ReplyError>;
         fn groups() -> usize;
+        fn has_all_copies() -> bool;
+        fn has_healthy_peer() -> bool;
         fn has_one_group() -> bool;
         fn has_shared_users() -> bool;
         fn health() -> Health;
@@ -94,7 +96,9 @@ impl Cluster {
         fn moved(u16, bool) -> String;
         fn now_ms() -> u64;
         fn now_us() -> u64;
+        fn own_health() -> crate::base::health::NodeHealth;
         fn pin_lead(usize) -> Option<(LeaderTerm, LeadPin)>;
+        fn repairs() -> u64;
         fn report() -> Report;
         fn share_libraries(&dyn Fn() -> Result<WriteBatch, ReplyError>) -> Result<(), ReplyError>;
         fn share_setting(&str, Option<&str>) -> Result<(), ReplyError>;
@@ -102,6 +106,7 @@ impl Cluster {
         fn share_users(&[(&str, String)], impl FnMut(Option<&[u8]>) -> Result<Vec<u8>, ReplyError>) -> Result<(), ReplyError>;
         fn shared_setting(&str) -> Result<Option<String>, ServerError>;
         fn spread(&[u8], &[u8]) -> ();
+        fn stored_keys() -> Vec<(u64, u64)>;
         fn syncs() -> (u64, std::time::Duration);
         fn view_for_backup() -> Result<(View, UserSet), ServerError>;
         async fn wait_for_leaders(&[usize]) -> bool;

@@ -3,6 +3,7 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use crate::base::health::NodeHealth;
 use crate::command::slot::slots_of;
 use crate::server::auth::users::Users;
 use crate::server::clients::Clients;
@@ -143,6 +144,8 @@ pub(crate) struct Peer {
     pub(crate) is_behind_broken_link: bool,
     /// The time of the connection to it, in milliseconds since 1970.
     pub(crate) since_ms: u64,
+    /// Its health, and the entries that it is behind; none unless it reports them.
+    pub(crate) health: Option<(NodeHealth, u64)>,
 }
 
 impl Peer {

@@ -227,7 +227,11 @@ pub(crate) fn add_figures(server: &Server, report: &Report, list: &mut FigureLis
     list.gauge("cluster_stats_bytes_received", health.received.bytes, "Bytes of messages received from other nodes.");
     list.field("aidb_cluster_status", health.status);
     list.gauge("aidb_cluster_nodes_connected", connected, "Nodes that this one reaches, itself included.");
-    list.gauge("aidb_cluster_groups", report.leaders.len(), "Groups of hash slots.");
+    let ready = report.nodes.iter().filter(|node| node.connected && node.health.as_ref().is_none_or(|(health, _)| health.state.is_ready()));
+    list.gauge("aidb_cluster_nodes_ready", ready.count(), "Connected nodes that have all their copies and keep them current.");
+    let behind = report.nodes.get(report.own).and_then(|own| own.health.as_ref()).map_or(0, |(_, behind)| *behind);
+    list.gauge("aidb_cluster_entries_behind", behind, "Entries that the leaders have applied and this node has not.");
+    list.gauge("aidb_cluster_groups",  report.leaders.len(), "Groups of hash slots.");
     list.gauge("aidb_cluster_copies", health.copies, "Copies that each group should have.");
     list.gauge("aidb_cluster_copies_missing", health.copies_missing, "Copies of groups that are not available.");
     list.gauge("aidb_cluster_groups_here", health.groups_here, "Groups with a copy at this node.");

@@ -21,10 +21,8 @@ use crate::server::metrics::stats::Calls;
 use crate::server::os::{system_memory, version};
 use crate::server::table::REDIS_VERSION;
 
-mod disk;
+pub(crate) mod disk;
 mod memory;
-
-pub(crate) use memory::human;
 
 type Section = (&'static str, fn(&Server, &mut FigureList));
 
@@ -315,7 +313,10 @@ fn cpu_section(server: &Server, list: &mut FigureList) {
 }
 
 fn keyspace_section(server: &Server, list: &mut FigureList) {
-    for (index, (keys, expires)) in server.backend.keyspace().into_iter().enumerate() {
+    // With one group, a follower counts its copy as a replica does. With several, tools add up the keys that the nodes lead.
+    let follower = server.cluster.as_ref().filter(|cluster| cluster.has_one_group() && cluster.lead(0).is_none());
+    let sizes = follower.map_or_else(|| server.backend.keyspace(), |cluster| cluster.stored_keys());
+    for (index, (keys, expires)) in sizes.into_iter().enumerate() {
         if keys > 0 {
             list.field(
                 format!("db{index}"),

@@ -338,7 +338,7 @@ fn conclude(
     state.messages = None;
     match committed {
         Ok(commit) => {
-            state.syncs |= ran_write_command && server.settings.syncs_always();
+            state.syncs |= ran_write_command && server.awaits_syncs();
             if commit.position.is_some() {
                 state.wrote = true;
                 server.backend.write_succeeded();

@@ -17,6 +17,13 @@ const AGES: [(&str, u64); 5] = [("h", 1), ("d", 24), ("w", 7 * 24), ("mo", 30 * 
 #[derive(Clone, Copy)]
 pub(crate) struct Period(u32);
 
+impl Period {
+    /// Returns none for 0.
+    pub(crate) fn time(self) -> Option<std::time::Duration> {
+        (self.0 > 0).then(|| std::time::Duration::from_secs(self.0.into()))
+    }
+}
+
 impl SettingValue for Period {
     fn parse(text: &str) -> Result<Period, ServerError> {
         let text = text.to_ascii_lowercase();
@@ -65,6 +72,11 @@ impl Schedule {
     pub(crate) fn is_due(self, last_ms: Option<u64>, now_ms: u64) -> bool {
         let period = |ms: u64| ms.saturating_sub(self.offset_ms) / self.period_ms;
         last_ms.map(period) != Some(period(now_ms))
+    }
+
+    /// Returns the time until the next period begins.
+    pub(crate) fn left_ms(self, now_ms: u64) -> u64 {
+        self.period_ms - now_ms.saturating_sub(self.offset_ms) % self.period_ms
     }
 
     /// Returns whether one and a half periods have passed without a backup.

@@ -180,6 +180,8 @@ settings! {
         "file of keys that encrypt data on disk; the last key encrypts new files";
     DATA_UMASK: FileMode = storage "data-umask", Text, AtStart, "77",
         "rights that new files of data and backups lack, in octal; 27 lets the group read them";
+    SCRUB_EVERY: Period = storage "scrub-every", Text, Live, "7d",
+        "time in which all files are read once, to find damage; such as 7d or 12h; 0 = never";
     BACKUP_TARGET: String = storage "backup-target", Text, AtStart, "",
         "backup destination: a directory or s3://BUCKET/PREFIX; the same on all nodes of a cluster";
     BACKUP_EVERY: Period = storage "backup-every", Text, Live, "0",

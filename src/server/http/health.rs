@@ -1,5 +1,6 @@
-//! Health checks. They ask the state by which sessions admit commands, and wait for no key and no device.
+//! Health checks. They read the health of the server and the state by which sessions admit commands, and wait for no key and no device.
 
+use crate::base::health::HealthState;
 use crate::server::Server;
 use crate::server::cluster::view::LeaseState;
 
@@ -12,21 +13,37 @@ fn unless(is_so: bool, why: &'static str) -> Verdict {
     if is_so { Err(why) } else { Ok(()) }
 }
 
+/// Describes a state without its cause, which may name places.
+pub(super) fn describe(state: HealthState) -> &'static str {
+    match state {
+        HealthState::Healthy => "all is well",
+        HealthState::Slow => "the disk is slow",
+        HealthState::CatchingUp => "the data is catching up with that of other servers",
+        HealthState::Full => "the disk refuses writes",
+        HealthState::Stalled => "the disk is stalled",
+        _ => "data on the disk is damaged; the log names the file and the way out",
+    }
+}
+
 /// Fails only if a restart is the remedy.
 pub(super) fn is_alive(server: &Server) -> Verdict {
     unless(server.backend.needs_restart(), "the disk has failed, and writes are refused until a restart")
 }
 
-/// Checks that a new client could read any key.
+/// Checks that a new client could read, and that another server may be taken away. A full or damaged disk passes while no other
+/// server has better data.
 pub(super) fn serves_reads(server: &Server) -> Verdict {
     unless(server.stopping.is_set(), STOPPING)?;
     unless(!server.loading.is_over(), "the data is being loaded")?;
     unless(server.idle.get().is_some(), "this server waits for CLUSTER MEET")?;
     unless(server.replication.replica.hides_data(), "this replica waits for its master")?;
+    let state = server.health().state;
+    unless(state == HealthState::Stalled, describe(state))?;
     if let Some(cluster) = &server.cluster {
         unless(!cluster.leaderless().is_empty(), "some slots have no leader")?;
         unless(cluster.lease_state() != LeaseState::Held, "this node waits for a majority")?;
     }
+    unless(!state.is_ready() && server.lacks_copies(state), describe(state))?;
     unless(server.clients.len() >= server.config().maxclients, "maxclients is reached")?;
     unless(server.scripts.busy().is_some(), "a script runs for too long")?;
     unless(server.pause.holds(&server.env, || false), "clients are paused")
@@ -36,7 +53,10 @@ pub(super) fn serves_reads(server: &Server) -> Verdict {
 pub(super) fn serves_all(server: &Server) -> Verdict {
     serves_reads(server)?;
     is_alive(server)?;
-    unless(server.backend.refuses_writes() || server.syncer.is_failing(), "the disk refuses writes")?;
+    let state = server.health().state;
+    unless(!state.is_ready(), describe(state))?;
+    // In a cluster, the disks of other nodes may be full.
+    unless(server.backend.refuses_writes(), describe(HealthState::Full))?;
     if server.replication.follows() {
         return Ok(());
     }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use super::health;
 use crate::base::exposition::{Exposition, MetricKind};
+use crate::base::health::HealthState;
 use crate::server::Server;
 use crate::server::metrics::figures::{Figure, FigureList};
 use crate::server::metrics::stats::Calls;
@@ -130,6 +131,10 @@ fn show_replicas(text: &mut Exposition, fields: &FigureList) {
 
 fn show_own(text: &mut Exposition, server: &Server, fields: &FigureList) {
     text.gauge("ready", "1 if /readyz succeeds, else 0.", health::serves_all(server).is_ok().into());
+    text.head("health", "1 for the present state of the disk and the data, 0 for the others.", GAUGE);
+    for state in HealthState::ALL.map(|state| state.to_string()) {
+        text.series("health", &[("state", &state)], u8::from(state == fields.text("aidb_health")));
+    }
     text.head("build_info", "Always 1; the labels have the version and the commit of the program.", GAUGE);
     text.series("build_info", &[("version", &fields.text("aidb_version")), ("commit", &fields.text("aidb_commit"))], 1);
     text.head("certificate_expiry_seconds", "Time until a certificate expires.", GAUGE);

@@ -7,6 +7,8 @@
 mod health;
 mod metrics;
 mod page;
+mod trends;
+mod units;
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -36,9 +38,11 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(4);
 const FRESH_TIME: Duration = Duration::from_millis(500);
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// The last documents.
 #[derive(Default)]
-pub(crate) struct HttpState(Arc<tokio::sync::Mutex<Option<Arc<Documents>>>>);
+pub(crate) struct HttpState {
+    last: Arc<tokio::sync::Mutex<Option<Arc<Documents>>>>,
+    pub(crate) trends: trends::Trends,
+}
 
 struct Documents {
     made: Instant,
@@ -146,7 +150,7 @@ async fn respond(server: Arc<Server>, request: Request<Incoming>, peer: SocketAd
 }
 
 async fn documents(server: Arc<Server>) -> Result<Arc<Documents>, &'static str> {
-    let mut last = server.http.0.clone().lock_owned().await;
+    let mut last = server.http.last.clone().lock_owned().await;
     if let Some(fresh) = last.as_ref().filter(|last| Instant::now() < last.made + FRESH_TIME) {
         return Ok(fresh.clone());
     }

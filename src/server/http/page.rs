@@ -3,9 +3,12 @@
 //! **Invariant:** all text passes [`escaped`]. Texts of errors stay in the log, since they may name keys or places.
 
 use super::health;
+use super::units::{count, latency, size, time};
+use crate::base::health::HealthState;
+use crate::env::{Disk, DiskFile, Env, OpenMode};
 use crate::server::Server;
-use crate::server::cluster::view::Report;
-use crate::server::commands::info::human;
+use crate::server::cluster::view::{Peer, Report};
+
 use crate::server::config::schedule::Schedule;
 use crate::server::config::setting;
 use crate::server::metrics::figures::{FigureList, FigureValue};
@@ -20,7 +23,7 @@ const CERTIFICATE_SECONDS_MIN: u64 = 14 * 86_400;
 type Row = (&'static str, Option<String>);
 
 pub(super) fn html(server: &Server, fields: &FigureList, report: Option<&Report>) -> String {
-    let problems = problems(server, fields);
+    let problems = problems(server, fields, report);
     let banner = match problems.is_empty() {
         true => "<section class=good><h2>Nothing needs attention</h2></section>".to_owned(),
         false => format!("<section class=bad><h2>Needs attention</h2><ul>{}</ul></section>", each("li", &problems)),
@@ -32,19 +35,51 @@ pub(super) fn html(server: &Server, fields: &FigureList, report: Option<&Report>
     };
     let (port, version, uptime) =
         (fields.text("tcp_port"), fields.text("aidb_version"), time(server.uptime().as_secs()));
-    let about = escaped(&format!("{role} · port {port} · version {version} · up for {uptime}"));
-    let nodes = report.map(|report| nodes(report, fields)).unwrap_or_default();
+    let about = escaped(&format!("aikv {version} · {role} · up for {uptime}"));
+    let nodes = report.map(|report| nodes(report, server.now_ms())).unwrap_or_default();
+    let (class, state) = match server.health().state {
+        HealthState::Healthy if problems.is_empty() => ("good", "healthy".to_owned()),
+        HealthState::Healthy => ("bad", "needs attention".to_owned()),
+        state => ("bad", state.to_string()),
+    };
+    let (name, plots) = (escaped(&format!("{}:{port}", machine(server))), server.http.trends.html());
     format!(
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>\
-         <meta http-equiv=refresh content=5><title>aikv</title><style>{STYLE}</style>\
-         <h1>aikv</h1><p>{about}</p>{banner}{nodes}{}<main>{}</main>\
+         <meta http-equiv=refresh content=5><title>{name} · {state} · aikv</title><style>{STYLE}</style>\
+         <header><h1>{name} <span class={class}>{state}</span></h1><p>{about}</p></header>\
+         {banner}{nodes}{}<div class=plots>{plots}</div><main>{}</main>\
          <p><a href=metrics>metrics</a> · <a href=healthz>healthz</a> · <a href=readyz>readyz</a></p></html>",
         replicas(fields),
         cards(server, fields),
     )
 }
 
-fn problems(server: &Server, fields: &FigureList) -> Vec<String> {
+/// Returns the name of the machine where the system tells it, and otherwise the server's first address.
+fn machine(server: &Server) -> String {
+    let mut name = [0; 256];
+    let file = server.env.disk().open("/proc/sys/kernel/hostname".as_ref(), OpenMode::Read);
+    match file.and_then(|file| file.read_at(&mut name, 0)) {
+        Ok(len) => String::from_utf8_lossy(&name[..len]).trim().to_owned(),
+        Err(_) => server.addresses().first().map(|address| address.ip().to_string()).unwrap_or_default(),
+    }
+}
+
+fn address(node: &Peer) -> String {
+    format!("{}:{}", node.host.as_deref().unwrap_or(node.address()), node.port)
+}
+
+/// Returns the rest of a sentence about a node that needs attention.
+fn trouble(node: &Peer) -> Option<String> {
+    match &node.health {
+        _ if !node.connected && node.is_behind_broken_link => Some("is reached only by others".to_owned()),
+        _ if !node.connected => Some("does not answer".to_owned()),
+        Some((health, _)) if health.is_failing => Some(format!("is {}, and its disk is failing", health.state)),
+        Some((health, _)) if health.state != HealthState::Healthy => Some(format!("is {}", health.state)),
+        _ => None,
+    }
+}
+
+fn problems(server: &Server, fields: &FigureList, report: Option<&Report>) -> Vec<String> {
     let number = |name| fields.number(name).unwrap_or(0.0);
     let free_min = FREE_BYTES_MIN.max(number("aidb_disk_table_bytes") / 5.0);
     let ignores_password = fields.text("aidb_settings_without_effect").split(',').any(|name| name == "requirepass")
@@ -56,13 +91,16 @@ fn problems(server: &Server, fields: &FigureList) -> Vec<String> {
             "a password of the settings has no effect, since stored users win; see ACL LOAD and ACL SETUSER",
         ),
         (fields.number("aidb_disk_free_bytes").is_some_and(|free| free < free_min), "the disk is nearly full"),
-        (number("aidb_disk_background_errors") > 0.0, "a flush or compaction has failed; the log has the reason"),
+        (
+            number("aidb_disk_background_errors") > 0.0 && number("aidb_disk_repairs") == 0.0,
+            "a flush or compaction has failed; the log has the reason",
+        ),
         (fields.text("rdb_last_bgsave_status") == "err", "the last snapshot has failed; the log has the reason"),
         (fields.text("aidb_backup_last_status") == "err", "the last backup has failed; the log has the reason"),
         (number("aidb_backup_late") > 0.0, "a backup is late"),
         (number("aidb_backup_last_damaged_pieces") > 0.0, "the last backup has found damage in earlier ones"),
         (fields.text("master_link_status") == "down", "the link to the master is down"),
-        (number("aidb_cluster_nodes_connected") < number("cluster_known_nodes"), "a node does not answer"),
+        (number("aidb_disk_failing") > 0.0, "this disk damages data again and again: replace it"),
         (number("aidb_cluster_copies_missing") > 0.0, "copies are missing"),
         (number("aidb_cluster_settings_differing") > 0.0, "the settings of the nodes differ"),
         (number("aidb_cluster_clock_correction_ms").abs() >= 1000.0, "this node's clock differs from the others"),
@@ -70,43 +108,50 @@ fn problems(server: &Server, fields: &FigureList) -> Vec<String> {
     let found = rules.into_iter().filter_map(|(is_so, text)| is_so.then_some(text));
     let expiring = server.tls.certificates().into_iter().filter(|(.., seconds)| *seconds < CERTIFICATE_SECONDS_MIN);
     let expiring = expiring.map(|(name, _, seconds)| format!("the {name} certificate has {} left", time(seconds)));
-    health::serves_all(server).err().into_iter().chain(found).map(str::to_owned).chain(expiring).collect()
+    let nodes = report
+        .iter()
+        .flat_map(|report| &report.nodes)
+        .filter_map(|node| Some(format!("{} {}", address(node), trouble(node)?)));
+    nodes.chain(health::serves_all(server).err().into_iter().chain(found).map(str::to_owned)).chain(expiring).collect()
 }
 
-fn nodes(report: &Report, fields: &FigureList) -> String {
+fn nodes(report: &Report, now_ms: u64) -> String {
     let rows = report.nodes.iter().enumerate().map(|(at, node)| {
-        let state = match node.connected {
-            true if at == report.own => "this node",
-            true => "connected",
-            false if node.is_behind_broken_link => "reached only by others",
-            false => "does not answer",
+        let (state, behind) = match &node.health {
+            Some((health, behind)) => {
+                let (since, disk) = (
+                    time(now_ms.saturating_sub(health.since_ms) / 1000),
+                    if health.is_failing { ", failing disk" } else { "" },
+                );
+                (format!("{} for {since}{disk}", health.state), count(*behind as f64))
+            }
+            None => (trouble(node).unwrap_or("connected".to_owned()), String::new()),
         };
         let led = report.leaders.iter().filter(|leader| **leader == Some(at)).count();
-        let address = format!("{}:{}", node.host.as_deref().unwrap_or(node.address()), node.port);
-        [address, state.to_owned(), format!("{led} of {}", report.leaders.len())]
+        let name = address(node) + if at == report.own { " (this node)" } else { "" };
+        (trouble(node).is_some(), [name, state, behind, format!("{led} of {}", report.leaders.len())])
     });
-    let [copies, missing, status] =
-        ["copies", "copies_missing", "status"].map(|of| fields.text(&format!("aidb_cluster_{of}")));
-    let notes =
-        [status, format!("{copies} copies of each group, {missing} missing. The figures below are this node's.")];
-    section("Nodes", &(table(["address", "state", "groups led"], rows) + &each("p", &notes)))
+    section("Nodes", &table(["address", "state", "lag in entries", "groups led"], rows))
 }
 
 fn replicas(fields: &FigureList) -> String {
     let end = fields.number("master_repl_offset").unwrap_or(0.0) as u64;
     let row = |(_, of): (_, &FigureValue)| {
-        let behind = human(end.saturating_sub(of.count("offset")));
-        [format!("{}:{}", of.part("ip"), of.part("port")), of.part("state"), behind]
+        let behind = size(end.saturating_sub(of.count("offset")) as f64);
+        (of.part("state") != "online", [format!("{}:{}", of.part("ip"), of.part("port")), of.part("state"), behind])
     };
     let rows: Vec<_> = fields.numbered("slave").map(row).collect();
-    if rows.is_empty() { String::new() } else { section("Replicas", &table(["address", "state", "behind"], rows)) }
+    if rows.is_empty() { String::new() } else { section("Replicas", &table(["address", "state", "lag"], rows)) }
 }
 
 fn cards(server: &Server, fields: &FigureList) -> String {
-    let plain = |name| fields.number(name).map(|number| number.to_string());
-    let bytes = |name| fields.number(name).map(|bytes| human(bytes as u64));
-    let rate = |name| fields.number(name).map(|kilobytes| format!("{}/s", human((kilobytes * 1024.0) as u64)));
-    let keys: u64 = fields.numbered("db").map(|(_, of)| of.count("keys")).sum();
+    let plain = |name| fields.number(name).map(count);
+    let bytes = |name| fields.number(name).map(size);
+    let rate = |name| fields.number(name).map(|kilobytes| format!("{}/s", size(kilobytes * 1024.0)));
+    let served: u64 = fields.numbered("db").map(|(_, of)| of.count("keys")).sum();
+    let divided = server.cluster.as_ref().filter(|cluster| !cluster.has_one_group());
+    let keys = divided.map_or(served, |cluster| cluster.stored_keys().iter().map(|(keys, _)| keys).sum());
+    let scrubbed = fields.number("aidb_scrub_age_seconds").map(|seconds| format!("{} ago", time(seconds as u64)));
     let syncs =
         fields.number("aidb_disk_syncs").filter(|syncs| *syncs > 0.0).zip(fields.number("aidb_disk_sync_seconds"));
     let config = server.config();
@@ -117,13 +162,15 @@ fn cards(server: &Server, fields: &FigureList) -> String {
     };
     let traffic = [
         ("clients", plain("connected_clients")),
-        ("commands a second", plain("instantaneous_ops_per_sec")),
+        ("commands", plain("total_commands_processed")),
         ("received", rate("instantaneous_input_kbps")),
         ("sent", rate("instantaneous_output_kbps")),
         ("error replies", plain("total_error_replies")),
     ];
     let data = [
-        ("keys", Some(keys.to_string())),
+        ("keys", Some(count(keys as f64))),
+        ("of which led here", divided.map(|_| count(served as f64))),
+        ("copies of each", plain("aidb_cluster_copies")),
         ("expired", plain("expired_keys")),
         ("evicted", plain("evicted_keys")),
         ("memory in use", bytes("used_memory")),
@@ -134,10 +181,13 @@ fn cards(server: &Server, fields: &FigureList) -> String {
         ("free", bytes("aidb_disk_free_bytes")),
         ("pending compaction", bytes("aidb_disk_pending_compaction_bytes")),
         ("write stalls", plain("aidb_disk_write_stalls")),
-        ("mean sync", syncs.map(|(syncs, seconds)| format!("{:.2} ms", seconds * 1000.0 / syncs))),
+        ("mean sync", syncs.map(|(syncs, seconds)| latency(seconds * 1e6 / syncs))),
+        ("scrub", (fields.text("aidb_scrub_in_progress") == "1").then(|| "running".to_owned()).or(scrubbed)),
+        ("repairs", plain("aidb_disk_repairs")),
     ];
     let backups = [
         ("schedule", Some(schedule)),
+        ("next", Schedule::of(&config).map(|of| format!("in {}", time(of.left_ms(server.now_ms()) / 1000)))),
         ("now", (fields.text("aidb_backup_in_progress") == "1").then(|| "running".to_owned())),
         ("newest", plain("aidb_backup_number").map(|number| format!("number {number}"))),
         ("age", fields.number("aidb_backup_age_seconds").map(|seconds| time(seconds as u64))),
@@ -156,8 +206,12 @@ fn section(title: &'static str, html: &str) -> String {
     format!("<section><h2>{title}</h2>{html}</section>")
 }
 
-fn table<const N: usize>(heads: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let rows: String = rows.into_iter().map(|cells| format!("<tr>{}</tr>", each("td", &cells))).collect();
+/// Each row comes with whether it needs attention.
+fn table<const N: usize>(heads: [&str; N], rows: impl IntoIterator<Item = (bool, [String; N])>) -> String {
+    let row = |(is_bad, cells): (bool, [String; N])| {
+        format!("<tr{}>{}</tr>", if is_bad { " class=bad" } else { "" }, each("td", &cells))
+    };
+    let rows: String = rows.into_iter().map(row).collect();
     format!("<table><tr>{}</tr>{rows}</table>", each("th", &heads))
 }
 
@@ -169,13 +223,4 @@ fn each(tag: &'static str, texts: &[impl AsRef<str>]) -> String {
 /// Returns text as the content of an element.
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
-}
-
-fn time(seconds: u64) -> String {
-    match seconds {
-        0..120 => format!("{seconds} s"),
-        120..7200 => format!("{} min", seconds / 60),
-        7200..172_800 => format!("{} hours", seconds / 3600),
-        _ => format!("{} days", seconds / 86_400),
-    }
 }

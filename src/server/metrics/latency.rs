@@ -139,6 +139,11 @@ const BUCKETS: usize = 24;
 pub struct Histogram([u32; BUCKETS]);
 
 impl Histogram {
+    /// Returns the calls that were counted after `earlier`.
+    pub(crate) fn since(&self, earlier: &Histogram) -> Histogram {
+        Histogram(std::array::from_fn(|at| self.0[at].saturating_sub(earlier.0[at])))
+    }
+
     /// Counts one call.
     #[inline]
     pub(super) fn count(&mut self, took: Duration) {

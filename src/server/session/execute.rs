@@ -243,7 +243,7 @@ impl Executor {
                 wrote,
             );
         }
-        if std::mem::take(&mut state.syncs) || wrote && server.settings.syncs_always() {
+        if std::mem::take(&mut state.syncs) || wrote && server.awaits_syncs() {
             self.needs_sync = true;
             self.writes.push(reply);
         }
@@ -269,7 +269,7 @@ impl Executor {
         let planned = requests.iter().filter_map(|request| Some((&**request.command?, &args[request.args.clone()])));
         let room = server.memory.evict_before(context, planned);
         let requests = &requests[..requests.len().min(room.requests_max)];
-        let (always, client) = (server.settings.syncs_always(), state.client.id);
+        let (always, client) = (server.awaits_syncs(), state.client.id);
         self.times.clear();
         let run = CommandRun {
             requests,

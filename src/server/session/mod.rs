@@ -515,7 +515,7 @@ impl Session {
                     self.ending = true;
                     return;
                 }
-                if self.server.settings.syncs_always()
+                if self.server.awaits_syncs()
                     && let Err(error) = self.server.syncer.synced().await
                 {
                     self.server.backend.write_failed(&error);

@@ -21,13 +21,15 @@ use super::turn::{LockedOut, Turn};
 use crate::base::{Error, ErrorKind, Result};
 use crate::command::db::{self, BlockedClient, Called, CommitFailure, Common, EmptyReply, Executed, KeyLocks, Rights};
 use crate::command::eviction::MaxMemory;
+use crate::command::format::Zone;
 use crate::command::registry::{REACHES, Spec, WHOLE, WRITE};
 use crate::command::slot::{part_of, slot, slots_of};
 use crate::command::store::Store;
 use crate::command::{self, Batch, Context, Databases, EngineStore, MemoryStore, Plan};
 use crate::env::{Disk, Env, OpenMode, read_file, take_device_reads};
 use crate::lsm::crypt::KeyRing;
-use crate::lsm::{Engine, Options};
+use crate::lsm::set_aside::SetAside;
+use crate::lsm::{Engine, Options, WAY_OUT};
 use crate::planted;
 use crate::resp::{Encoder, Protocol};
 use crate::server::auth::{Access, Principal};
@@ -57,6 +59,8 @@ pub(crate) struct Backend {
     refuses_writes: AtomicBool,
     /// The time of all syncs of the syncer.
     pub(crate) sync_nanos: AtomicU64,
+    /// The damaged files of a replica, until a copy has replaced them.
+    pub(crate) aside: Mutex<Option<Arc<SetAside<HostEnv>>>>,
 }
 
 /// A command in a pipeline sees a time that is at most this old. A script always reads the clock.
@@ -236,7 +240,38 @@ fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEnv>, ServerE
     let options = engine_options(&env, config)?;
     let created = env.disk().create_dir_all(dir);
     created.map_err(|error| failure!("cannot create the directory {}: {error}", dir.display()))?;
-    Engine::open_in(env, dir, options).map_err(|error| unopened(config, &error))
+    let open = || Engine::open_in(HostEnv, dir, options.clone());
+    let opened = match config.value(setting::REPLICAOF) {
+        Some(_) => open_replica(&SetAside::of(HostEnv, dir, &options), config.databases, open),
+        None => open(),
+    };
+    opened.and_then(|engine| engine.watch_damage().map(|()| engine)).map_err(|error| unopened(config, &error))
+}
+
+/// Opens the engine of a replica. If damage would keep the server from starting, an empty engine takes its place.
+fn open_replica(
+    aside: &SetAside<HostEnv>,
+    databases: usize,
+    open: impl Fn() -> Result<Engine<HostEnv>>,
+) -> Result<Engine<HostEnv>> {
+    let checked = || {
+        let engine = open()?;
+        engine.range(..[Zone::Record as u8]).try_for_each(|entry| entry.map(drop))?;
+        let store = Arc::new(EngineStore::new(engine.clone()));
+        Databases::<HostEnv>::open_part(store, databases, Arc::default(), slots_of(0, 1))?.stream_history()?;
+        Ok(engine)
+    };
+    // A device may fail for a moment.
+    match checked().or_else(|error: Error| if error.damaged_file().is_some() { checked() } else { Err(error) }) {
+        Err(error) if error.damaged_file().is_some() => {
+            tracing::error!(
+                "{error}; to repair that, this replica moves its files to {} and copies its master",
+                aside.path().display()
+            );
+            aside.move_engine().and_then(|()| open())
+        }
+        opened => opened,
+    }
 }
 
 /// Explains why the data cannot be opened, and how to solve that.
@@ -246,6 +281,9 @@ fn unopened(config: &Config, error: &Error) -> ServerError {
         ErrorKind::Locked => failure!("{dir} is in use by another process: stop it, or choose another --dir"),
         ErrorKind::Key => {
             failure!("cannot open the data in {dir}: {error}; key-file names the file with the keys")
+        }
+        _ if error.damaged_file().is_some() && !error.to_string().contains("aidb repair") => {
+            failure!("cannot open the data in {dir}: {error}; {WAY_OUT}")
         }
         _ => failure!("cannot open the data in {dir}: {error}"),
     }
@@ -340,8 +378,11 @@ impl Backend {
             None => system_memory::allowed_bytes(&HostEnv).unwrap_or(u64::MAX),
         });
         let appending = AppendOnlyLog::new(HostEnv, config, databases.clone());
+        let aside = (engine.is_some() && cluster.is_none())
+            .then(|| SetAside::of(HostEnv, &config.data_dir, &Options::default()));
         Ok(Backend {
             groups,
+            aside: Mutex::new(aside.filter(|aside| aside.bytes().is_some()).map(Arc::new)),
             engine,
             appending,
             scripts,
@@ -592,6 +633,11 @@ impl Backend {
         });
         databases.set_collected_bytes_max(config.collected_bytes_max(system_memory::allowed_bytes(&HostEnv)));
         self.appending.adopt(config);
+        if let Some(Err(error)) =
+            self.engine().map(|engine| engine.set_scrub_every(config.value(setting::SCRUB_EVERY).time()))
+        {
+            tracing::warn!("scrub-every has no effect: {error}");
+        }
     }
 
     /// Applies the memory limits of `config` to the engine, if the data is on disk.

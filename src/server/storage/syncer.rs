@@ -2,19 +2,25 @@
 //!
 //! Under `appendfsync always`, a session that has committed writes awaits [`Syncer::synced`] before it sends the replies. Its thread is not
 //! blocked. The syncer takes all waiting sessions, runs one sync for them, and wakes them. During a sync the next group gathers. Under
-//! `everysec` the housekeeping task calls [`Syncer::tick`] each second.
+//! `everysec` the housekeeping task calls [`Syncer::tick`] each second. When those syncs are [overdue](Syncer::is_overdue), sessions wait as
+//! under `always`.
 //!
 //! **Invariants:** the sync that answers a session *began* after its request, so it covers the session's commits. After a failed sync every
 //! waiting session gets the error, and no reply claims success. [`Syncer::stop`] answers all waiting sessions first.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 
 use crate::base::{Error, Result};
-use crate::env::{Condvar, Env, EnvCondvar, EnvJoin};
+use crate::env::{Condvar, Env, EnvCondvar, EnvJoin, Underway};
+use crate::planted;
 use crate::server::host::{HostEnv, Mutex};
+
+/// The longest time for which `everysec` acknowledges writes beside older ones that are not synced.
+const UNSYNCED_MAX: Duration = Duration::from_secs(2);
 
 /// Syncs writes for sessions; see the module.
 pub(crate) struct Syncer {
@@ -25,6 +31,9 @@ pub(crate) struct Syncer {
     failures: AtomicU64,
     /// Whether the last sync failed.
     is_failing: AtomicBool,
+    underway: Underway,
+    /// The moment from which the present sync is overdue, in nanoseconds of the clock; 0 while none runs or waits.
+    deadline: AtomicU64,
 }
 
 #[derive(Default)]
@@ -47,6 +56,8 @@ impl Syncer {
             syncs: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             is_failing: AtomicBool::new(false),
+            underway: Underway::default(),
+            deadline: AtomicU64::new(0),
         });
         let worker = syncer.clone();
         let thread = env.spawn("aikv-syncer", move || worker.run(&sync))?;
@@ -87,6 +98,19 @@ impl Syncer {
         self.is_failing.load(Ordering::Relaxed)
     }
 
+    /// Returns the age of the present sync.
+    pub(crate) fn age(&self) -> Duration {
+        self.underway.age(HostEnv.now())
+    }
+
+    /// Returns whether writes may have waited for the present sync for more than [`UNSYNCED_MAX`].
+    #[inline]
+    pub(crate) fn is_overdue(&self) -> bool {
+        planted!(HostEnv, "server_everysec_unbounded" => return false);
+        let deadline = self.deadline.load(Ordering::Relaxed);
+        deadline != 0 && HostEnv.now().0 > deadline
+    }
+
     /// Answers all waiting sessions, then ends the thread.
     pub(crate) fn stop(&self) {
         self.state.lock().stop = true;
@@ -98,13 +122,17 @@ impl Syncer {
     }
 
     fn run(&self, sync: &dyn Fn() -> Result<()>) {
+        let mut began = HostEnv.now();
         let mut state = self.state.lock();
         loop {
             if !state.waiting.is_empty() || state.tick {
                 let group = std::mem::take(&mut state.waiting);
                 state.tick = false;
                 drop(state);
-                let outcome = sync();
+                // The previous sync has covered the writes before its beginning.
+                self.deadline.store(began.after(UNSYNCED_MAX).0, Ordering::Relaxed);
+                began = HostEnv.now();
+                let outcome = self.underway.during(began, sync);
                 self.syncs.fetch_add(1, Ordering::Relaxed);
                 let has_failed = self.is_failing.swap(outcome.is_err(), Ordering::Relaxed);
                 match &outcome {
@@ -126,6 +154,7 @@ impl Syncer {
             } else if state.stop {
                 return;
             } else {
+                self.deadline.store(0, Ordering::Relaxed);
                 self.changed.wait(&mut state);
             }
         }

@@ -18,12 +18,23 @@
 //! | 8 | the [`Start`] that the sender has renewed last, 0 for none |
 //! | 8 | the index of the last entry that it has applied in the first group |
 //!
-//! Later versions may append fields to both. Malformed fields count as absent.
+//! From 0.1.1 on, the sender's [`Vitals`] follow:
+//!
+//! | size | field |
+//! |---|---|
+//! | 1, 1 | its state, numbered as [`HealthState::ALL`]; 1 if its disk is failing |
+//! | 8 | the beginning of that state, in milliseconds since 1970 |
+//! | 2, ... | the cause |
+//! | 8, 8 | the microseconds of its recent syncs, 0 for none; the entries that it is behind |
+//! | 1 | number of groups; each: the applied index (8) |
+//!
+//! Later versions may append fields to both frames. Malformed fields count as absent.
 //!
 //! Example: the address `a:1` without proofs is `0300 613a31 00`.
 
 use super::super::format::{GREETED_BYTES, Start, Status, put_text, take_text};
 use crate::base::coding::{Decoder, put_u32, put_u64};
+use crate::base::health::{HealthState, NodeHealth};
 use crate::env::NodeId;
 use crate::raft::GroupId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,6 +104,46 @@ pub struct Gossip {
     pub start: Start,
     /// The index of the last entry that the sender has applied in the first group.
     pub applied: u64,
+}
+
+/// The health and the progress of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Vitals {
+    /// Its state.
+    pub health: NodeHealth,
+    /// The mean time of its recent syncs in microseconds, 0 for none.
+    pub sync_us: u64,
+    /// The entries that the leaders have applied and it has not.
+    pub behind: u64,
+    /// The applied index of each group.
+    pub applied: Vec<u64>,
+}
+
+/// A longer cause is cut.
+const CAUSE_BYTES_MAX: usize = 512;
+
+impl Vitals {
+    /// Appends the fields to the body of a STATUS with gossip.
+    pub fn put(&self, out: &mut Vec<u8>) {
+        let NodeHealth { state, cause, since_ms, is_failing } = &self.health;
+        out.extend([*state as u8, u8::from(*is_failing)]);
+        put_u64(out, *since_ms);
+        put_text(out, &cause[..cause.floor_char_boundary(CAUSE_BYTES_MAX)]);
+        put_u64(out, self.sync_us);
+        put_u64(out, self.behind);
+        put_count(out, self.applied.len());
+        self.applied.iter().for_each(|index| put_u64(out, *index));
+    }
+
+    /// Reads them from the body of a STATUS; `None` if it has none.
+    pub fn decode(body: &[u8]) -> Option<Vitals> {
+        let from = &mut Decoder::new(body);
+        Status::take(from).and_then(|_| Gossip::take(from))?;
+        let (state, is_failing) = (*HealthState::ALL.get(usize::from(from.u8()?))?, from.u8()? == 1);
+        let health = NodeHealth { state, is_failing, since_ms: from.u64()?, cause: take_text(from)? };
+        let (sync_us, behind) = (from.u64()?, from.u64()?);
+        Some(Vitals { health, sync_us, behind, applied: (0..from.u8()?).map(|_| from.u64()).collect::<Option<_>>()? })
+    }
 }
 
 fn put_count(out: &mut Vec<u8>, count: usize) {

@@ -7,7 +7,7 @@
 //!
 //! **Invariant:** a restart never brings back users that this node has given up. A node accepts clients before it has replayed the
 //! metadata, so it keeps the latest users in the file `USERS` too, and reads that first. The file has the value as the metadata stores it,
-//! [encrypted](crate::log::sealed::format) if the data is.
+//! [encrypted](crate::log::sealed::format) if the data is. If it is damaged, no client logs in until the node has the metadata.
 //!
 //! A node without a [lease](super::lease) lets clients log in by its last users, so that operators see what it waits for. They can do
 //! nothing else, and lose their connections if their user turns out to have changed.
@@ -56,9 +56,22 @@ impl Cluster {
         let Some(bytes) = self.dir.read_bytes(NodeFile::Users).map_err(|error| refusal(error.into()))? else {
             return Ok(None);
         };
-        let bytes = unseal(self.keys.as_ref(), &path, &bytes).map_err(|error| refusal(error.into()))?;
-        let kept = decode_users(&bytes).ok_or_else(|| refusal("it is cut short".into()))?;
-        let users = parse_shared(self.parts.users.commands, &kept.lines).map_err(refusal)?;
+        let bytes = match unseal(self.keys.as_ref(), &path, &bytes) {
+            Err(error) if !error.is_corruption() => return Err(refusal(error.into())),
+            unsealed => unsealed.ok(),
+        };
+        let parse = |lines: &[u8]| parse_shared(self.parts.users.commands, lines);
+        let Some((users, kept)) =
+            bytes.and_then(|bytes| decode_users(&bytes)).and_then(|kept| Some((parse(&kept.lines).ok()?, kept)))
+        else {
+            tracing::error!(
+                "{} is damaged; to repair that, this node takes the users from the metadata",
+                path.display()
+            );
+            self.users_revision.store(1, Ordering::Relaxed);
+            return parse(b"user default off").map(Some);
+        };
+        self.users_lines.lock().clone_from(&kept.lines);
         if self.keys.is_some() {
             // The file may be in the clear, or under a key that is about to be retired.
             self.write_users(&kept);
@@ -149,7 +162,9 @@ impl Cluster {
 
     /// Puts the users of `metadata` in force, unless this node has later ones. Blocks on the disk.
     pub(super) fn adopt_users(&self, shared: &SharedUsers) {
-        if shared.revision <= self.users_revision.load(Ordering::Relaxed)
+        let revision = self.users_revision.load(Ordering::Relaxed);
+        if shared.revision < revision.max(1)
+            || shared.revision == revision && shared.lines == *self.users_lines.lock()
             || self.parts.settings.value(setting::CLUSTER_IGNORE_USERS)
         {
             return;
@@ -164,6 +179,7 @@ impl Cluster {
             // The node has let clients in by users that were out of date.
             _ => self.parts.users.replace_and_log_out(users),
         }
+        self.users_lines.lock().clone_from(&shared.lines);
         self.users_revision.store(shared.revision, Ordering::Relaxed);
         self.parts.clients.recheck_rights();
         self.warn_of_protected_mode();

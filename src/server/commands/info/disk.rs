@@ -9,12 +9,42 @@ use crate::server::metrics::figures::FigureList;
 use crate::server::metrics::figures::FigureValue::{Decimal, Status};
 
 #[rustfmt::skip]
+fn add_health(server: &Server, list: &mut FigureList) {
+    let (health, seconds_since) = (server.health(), |seconds: u64| (server.env.wall().0 / 1_000_000).saturating_sub(seconds));
+    list.field("aidb_health", health.state.to_string());
+    list.field("aidb_health_cause", one_field(&health.cause));
+    list.gauge("aidb_health_seconds", seconds_since(health.since_ms / 1000), "Seconds since the state of health has changed.");
+    list.gauge("aidb_disk_failing", health.is_failing, "1 if the disk has damaged data again within an hour after a repair.");
+    let repairs = server.cluster.as_ref().map_or_else(|| server.replication.repair.count(), |cluster| cluster.repairs());
+    list.counter("aidb_disk_repairs", repairs, "Repairs from the copies of other servers that have ended.");
+    let Some(engine) = server.backend.engine() else { return };
+    let scrub = engine.scrub_status();
+    list.gauge("aidb_disk_damaged_files", engine.damage().len(), "Files of the engine that are known to be damaged.");
+    list.gauge("aidb_scrub_in_progress", scrub.is_running, "1 while a scrub reads the files.");
+    list.counter("aidb_scrub_bytes", scrub.bytes, "Bytes that scrubs have read.");
+    if let Some(ended) = scrub.ended_seconds {
+        list.gauge("aidb_scrub_age_seconds", seconds_since(ended), "Seconds since the end of the last whole scrub.");
+    }
+}
+
+/// Returns text as the value of a field. Clients split a line at each colon, and some at commas and equal signs.
+fn one_field(text: &str) -> String {
+    text.replace(':', ";").replace(|letter: char| letter.is_control() || ",=".contains(letter), " ")
+}
+
+/// Returns the number of syncs of the server's log, and their time.
+pub(crate) fn syncs(server: &Server) -> (u64, Duration) {
+    let own = || (server.syncer.counts().0, Duration::from_nanos(server.backend.sync_nanos.load(Ordering::Relaxed)));
+    server.cluster.as_ref().map_or_else(own, |cluster| cluster.syncs())
+}
+
+#[rustfmt::skip]
 pub(super) fn section(server: &Server, list: &mut FigureList) {
+    add_health(server, list);
     if let Ok(bytes) = server.env.disk().free_space(&server.config().data_dir) {
         list.gauge("aidb_disk_free_bytes", bytes, "Free bytes on the disk of the data.");
     }
-    let own = || (server.syncer.counts().0, Duration::from_nanos(server.backend.sync_nanos.load(Ordering::Relaxed)));
-    let (syncs, time) = server.cluster.as_ref().map_or_else(own, |cluster| cluster.syncs());
+    let (syncs, time) = syncs(server);
     list.counter("aidb_disk_syncs", syncs, "Syncs of the log of the server or node.");
     list.counter("aidb_disk_sync_seconds", Decimal(time.as_secs_f64(), 6), "Seconds spent on syncs of the log.");
     let Some(engine) = server.backend.engine().map(|engine| engine.statistics()) else { return };
@@ -40,9 +70,7 @@ pub(super) fn backup_section(server: &Server, list: &mut FigureList) {
     list.gauge("aidb_backup_last_status", Status(status.error.is_none(), "ok", "err"),
         "0 if the last backup has failed or is lost, else 1.");
     if let Some(error) = status.error {
-        // Clients split a line at each colon, and some at commas and equal signs.
-        let is_special = |letter: char| letter.is_control() || ",=".contains(letter);
-        list.field("aidb_backup_last_error", error.to_string().replace(':', ";").replace(is_special, " "));
+        list.field("aidb_backup_last_error", one_field(&error.to_string()));
     }
     list.gauge("aidb_backup_last_duration_seconds", Decimal(status.took.as_secs_f64(), 3),
         "Seconds that the last attempt at a backup took.");

@@ -89,7 +89,7 @@ fn scripts(server: &Server, lua: u64, list: &mut FigureList) {
 }
 
 /// Formats a number of bytes with its unit.
-pub(crate) fn human(bytes: u64) -> String {
+fn human(bytes: u64) -> String {
     let mut text = String::new();
     let (size, unit) = match bytes {
         0..1024 => return format!("{bytes}B"),

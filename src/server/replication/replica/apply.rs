@@ -106,6 +106,7 @@ impl Applier {
             return error.to_string();
         }
         self.status.lacks_space.store(true, Ordering::Relaxed);
+        self.replication.note_lack_of_space();
         match self.replication.cluster.is_some() || self.replication.flushes_before_copy() {
             true => "the disk has no space for the data of the master".to_owned(),
             false => "the disk has no space for the copy beside the old data; `CONFIG SET repl-diskless-load flush-before-load` deletes \
@@ -118,6 +119,7 @@ impl Applier {
     fn flush(&self, target: &Target<'_, HostEnv>, copy: &AnnouncedCopy) -> Result<(), Error> {
         let replication = &self.replication;
         await_end_of_pause(replication)?;
+        let damaged = replication.damaged_tables();
         let mut empty = target.databases.begin_loading(Context::default())?;
         let history = History { master: copy.history.master.clone(), ..History::new(replication.new_stream_id()) };
         empty.set_stream(target.term, StreamPosition::default(), history);
@@ -126,6 +128,7 @@ impl Applier {
             tracing::info!("the old data is deleted before the copy; see repl-diskless-load");
             replication.publisher.notifier.tracking.flushed();
             replication.backend.scripts.open(target.databases)?;
+            replication.drop_damage(damaged)?;
             replication.backend.free_deleted_space()?;
         }
         Ok(())
@@ -138,6 +141,7 @@ impl Applier {
         if replication.flushes_before_copy() {
             targets.iter().try_for_each(|target| self.flush(target, &copy))?;
         }
+        let damaged = replication.damaged_tables();
         let (all, mut parts) = (self.status.targets(replication), 0_u64);
         let mut tick = || {
             parts += 1;
@@ -156,6 +160,7 @@ impl Applier {
                 self.change_libraries(args)
             })?;
         if !targets.is_empty() {
+            replication.drop_damage(damaged).unwrap_or_else(|error| tracing::warn!("the damaged files stay: {error}"));
             self.replaced()?;
             let seconds = replication.env.now().since(began).as_secs_f64();
             tracing::info!("copied {keys} keys in {seconds:.1} s, at offset {offset}");

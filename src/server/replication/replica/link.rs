@@ -51,6 +51,7 @@ pub(crate) async fn run(replication: Arc<Replication>) {
     }
     loop {
         let (term, master) = replication.replica.current();
+        replication.own_engine().inspect(|engine| engine.set_has_copies(master.is_some()));
         let follow = async {
             let Some(master) = &master else { return std::future::pending().await };
             keep_link(&replication, &replication.replica.only_link(term, replication.env.now()), master).await
@@ -146,7 +147,8 @@ impl Link<'_> {
         if targets.is_empty() {
             return Err(NO_SLOTS.into());
         }
-        let known = replica::common_state(&mut targets)?;
+        let repairs = self.replication.repair.wants_copy.load(Ordering::Relaxed);
+        let known = if repairs { None } else { replica::common_state(&mut targets)? };
         self.status.keep(&targets);
         let known = known.filter(|_| !self.status.wants_copy.load(Ordering::Relaxed));
         known.iter().for_each(|(position, _)| self.status.set_offsets(position.offset, position.offset));
@@ -176,6 +178,7 @@ impl Link<'_> {
             }
             Outcome::Copy { id, offset, end } => {
                 self.status.begin_copy(if let SnapshotEnd::After(bytes) = end { Some(bytes) } else { None });
+                self.replication.repair.wants_copy.store(false, Ordering::Relaxed);
                 // The master must not take the old data for its own.
                 self.status.set_offsets(offset, 0);
                 self.replication.env.reached("server.full_copy");
@@ -309,6 +312,9 @@ impl Transfer<'_> {
                     let silence = replication.env.now().since(Mono(status.heard.load(Ordering::Relaxed)));
                     if silence > self.silence_max && has_space {
                         return Err(failure!("it has been silent for {} s", silence.as_secs()));
+                    }
+                    if status.state() == LinkState::Up && replication.repair.wants_copy.load(Ordering::Relaxed) {
+                        return Err("a table of this replica is damaged, so all data is copied anew".into());
                     }
                     true
                 }

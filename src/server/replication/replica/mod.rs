@@ -3,6 +3,7 @@
 mod apply;
 mod cluster;
 pub(crate) mod link;
+pub(crate) mod repair;
 mod spool;
 pub(crate) mod state;
 pub(crate) mod status;

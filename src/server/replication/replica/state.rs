@@ -25,6 +25,8 @@ use crate::server::table::Registered;
 /// A diverged replica copies all data anew, but not more often than this.
 const REPAIR_PAUSE: Duration = Duration::from_secs(3600);
 
+/// A replica is far behind with so many bytes of the stream left to apply.
+const FAR_BEHIND_BYTES: u64 = 64 << 20;
 const MASTER_DOWN: &[u8] = b"MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
 
 #[derive(Debug, Default)]
@@ -222,6 +224,24 @@ impl Replication {
         self.replica.has_master.load(Ordering::Relaxed) || self.backend.databases().follows()
     }
 
+    /// Says why a replica has to catch up. One that has only lost its link need not.
+    pub(crate) fn lag(&self) -> Option<&'static str> {
+        let following = self.replica.following.lock();
+        following.master.as_ref()?;
+        let ((link, phase), was_linked) = (following.slowest(), following.was_linked());
+        drop(following);
+        let left = link.received.load(Ordering::Relaxed).saturating_sub(link.applied.load(Ordering::Relaxed));
+        match phase.state {
+            LinkState::Copying => Some("it copies the data of its master"),
+            LinkState::Up => (left > FAR_BEHIND_BYTES).then_some("it is far behind its master"),
+            _ => (!was_linked && self.is_empty()).then_some("it has never had the data of its master"),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.backend.keyspace().iter().all(|(keys, _)| *keys == 0)
+    }
+
     /// Fails at a replica whose data may be old or incomplete.
     pub(crate) fn check_link(&self) -> Result<(), &'static str> {
         match self.replica.role() {
@@ -234,7 +254,8 @@ impl Replication {
 
     /// Returns whether the data is deleted before a full copy (`repl-diskless-load`).
     pub(super) fn flushes_before_copy(&self) -> bool {
-        self.cluster.is_none() && self.config().flushes_before_load()
+        self.cluster.is_none()
+            && (self.config().flushes_before_load() || self.repair.lacks_space.load(Ordering::Relaxed))
     }
 
     /// Returns whether a pause holds back the writes of the master. The pause of a failover waits for the link, so it holds back none.
@@ -301,6 +322,8 @@ impl Replication {
             let id = ReplicationId::random(|| self.env.rand_u64());
             let term = self.backend.databases().follow(master.clone(), id)?;
 
+            let has_aside = self.backend.aside.lock().is_some();
+            self.replica.is_emptied.store(has_aside && self.is_empty(), Ordering::Relaxed);
             self.settings.set(setting::REPLICAOF, &master);
             self.replica.begin(term, master, self.env.now());
         }

@@ -1,0 +1,106 @@
+//! [`DamageSurvey`]: the groups whose data lies in damaged tables. Those tables are dropped once all such groups have new generations.
+//!
+//! A new generation has higher keys than any table had before. So the copy grows in the same engine, the node needs no restart, and its
+//! other groups go on as before.
+//!
+//! **Invariant:** a damaged table stays while a generation that is current, or being received, has keys in its range. **Tripped by**
+//! `repair_drops_table_early`.
+
+use super::generations::buffered;
+use super::{Node, format};
+use crate::base::Result;
+use crate::base::key::SeqNum;
+use crate::env::Env;
+use crate::lsm::WriteBatch;
+use crate::planted;
+use crate::raft::{Generation, GroupId, RepairOrder};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The damage of a node's engine; see the module.
+#[derive(Default)]
+pub(crate) struct DamageSurvey {
+    /// The damaged tables, each with the highest generation when it was found. A range tombstone without an end hides nothing beyond that.
+    tables: BTreeMap<u64, Generation>,
+    /// The live generations in them.
+    pub(crate) generations: BTreeSet<Generation>,
+    /// The tables without any.
+    replaced: Vec<u64>,
+    /// Replaced tables that wait for older snapshots, with the commit that has deleted their keys.
+    deleted: Option<(Vec<u64>, SeqNum)>,
+}
+
+impl DamageSurvey {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.tables.is_empty()
+    }
+
+    /// Looks at the marks of the engine. It reads no file.
+    pub(crate) fn update<E: Env>(&mut self, node: &Node<E>) {
+        let before = std::mem::take(self);
+        self.deleted = before.deleted;
+        for table in node.engine().damaged_tables() {
+            let numbers = node.store(0).numbers.lock();
+            let highest = before.tables.get(&table.number).copied().unwrap_or(numbers.highest);
+            let is_within = |generation: Generation| {
+                let begins_before_end = table.to.as_ref().is_none_or(|to| format::engine_key(generation, b"") < *to);
+                generation <= highest && table.from < format::engine_end(generation) && begins_before_end
+            };
+            let within: Vec<_> = numbers
+                .live
+                .iter()
+                .filter(|(of, is_filled)| **is_filled && is_within(**of))
+                .map(|(of, _)| *of)
+                .collect();
+            planted!(node.engine().env(), "repair_drops_table_early" => let within = Vec::new());
+            self.replaced.extend(within.is_empty().then_some(table.number));
+            self.generations.extend(within);
+            self.tables.insert(table.number, highest);
+        }
+    }
+
+    /// Tells each replica whether it is damaged, and its next step.
+    pub(crate) fn give_order<E: Env>(&self, node: &Node<E>, order: RepairOrder) {
+        for group in 0..node.groups() {
+            let (id, damaged) = (GroupId::at(group), self.generations.get(&node.store(group).generation()).copied());
+            node.raft().set_damaged(id, damaged, order);
+            match node.unopened(group) {
+                Some(_) if damaged.is_some() => node.raft().set_unreadable(id),
+                Some(lead) => node.raft().hand_over(id, lead),
+                None => {}
+            }
+        }
+    }
+
+    /// Returns about how many bytes a copy of the damaged groups takes.
+    pub(crate) fn copy_bytes<E: Env>(&self, node: &Node<E>) -> u64 {
+        let engine = node.engine();
+        let bytes = |generation: &Generation| {
+            engine.stored_bytes(&format::engine_key(*generation, b""), &format::engine_end(*generation))
+        };
+        self.generations.iter().map(bytes).sum()
+    }
+
+    /// Drops the tables that are replaced, unless a snapshot still reads them. Blocks on the disk.
+    pub(crate) fn drop_replaced<E: Env>(&mut self, node: &Node<E>) -> Result<()> {
+        if self.deleted.is_none() && !self.replaced.is_empty() {
+            // The tombstones of earlier generations may go with the tables.
+            let mut batch = WriteBatch::new();
+            node.store(0).numbers.lock().gaps().for_each(|gap| batch.delete_range(gap));
+            node.engine().write_opt(batch, buffered())?;
+            self.deleted = Some((self.replaced.clone(), node.engine().flush_copy()?));
+        }
+        if let Some((tables, seq)) = &self.deleted
+            && node.engine().drop_damaged(tables, *seq)?
+        {
+            self.deleted = None;
+        }
+        Ok(())
+    }
+}
+
+impl<E: Env> Node<E> {
+    /// Returns the highest number that a generation has had.
+    pub(crate) fn highest_generation(&self) -> Generation {
+        self.store(0).numbers.lock().highest
+    }
+}

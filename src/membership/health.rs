@@ -1,0 +1,260 @@
+//! The health of a node: one task derives it, and all others read it. The task waits for no device, so it goes on while the disk hangs.
+//!
+//! | state | found by |
+//! |---|---|
+//! | stalled | the age of the oldest round under way. **Tripped by** `health_stall_unnoticed` |
+//! | damaged | the marks of engine and log, see `repair` |
+//! | full | the space of the log |
+//! | catching up | the members of its groups, and the applied indexes that their leaders report |
+//! | slow | the time of its syncs beside that of the fastest other node |
+//!
+//! **Invariant:** while all nodes are ready, the cluster serves without any one of them. **Tripped by** `health_ready_without_copies`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::Membership;
+use crate::base::health::{HealthState, NodeHealth, stall};
+use crate::cluster::bus::gossip::format::Vitals;
+use crate::env::{Mono, NodeId};
+use crate::planted;
+use crate::raft::GroupId;
+use crate::runtime::Platform;
+use crate::runtime::tasks::sleep;
+
+const STEP: Duration = Duration::from_millis(250);
+/// A node is far behind once it lacks entries that a leader had so long ago. It has caught up once it is within the shorter time.
+const FAR_BEHIND: Duration = Duration::from_secs(5);
+const CLOSE_BEHIND: Duration = Duration::from_secs(2);
+/// The syncs of this time form one sample.
+const SAMPLE_TIME: Duration = Duration::from_secs(1);
+/// A sample is slow if its mean is at least so long, and so many times that of another node.
+const SLOW_SYNC: Duration = Duration::from_millis(20);
+const SLOW_FACTOR: u32 = 8;
+/// So many samples in a row make a node slow, or end that. So does the time without any sample.
+const SLOW_SAMPLES: u32 = 5;
+const IDLE_TIME: Duration = Duration::from_secs(60);
+/// A node that was slow leads again after this pause.
+const SLOW_PAUSE: Duration = Duration::from_secs(300);
+
+/// The recent syncs of a node.
+#[derive(Default)]
+struct SyncWatch {
+    /// The number and time of all syncs at the last sample, and its moment.
+    totals: (u64, Duration),
+    sampled: Mono,
+    mean: Duration,
+    is_slow: bool,
+    /// The samples in a row that contradict `is_slow`.
+    streak: u32,
+    leads_from: Mono,
+}
+
+impl SyncWatch {
+    /// Takes a sample if one is due. `fastest` is the lowest mean of another node.
+    fn sample(&mut self, now: Mono, totals: (u64, Duration), fastest: Option<Duration>) {
+        let (count, age) = (totals.0 - self.totals.0, now.since(self.sampled));
+        if count > 0 && age >= SAMPLE_TIME {
+            self.mean = (totals.1 - self.totals.1) / count as u32;
+            (self.totals, self.sampled) = (totals, now);
+            let is_slow = fastest.is_some_and(|fastest| self.mean >= SLOW_SYNC.max(fastest * SLOW_FACTOR));
+            self.streak = if is_slow == self.is_slow { 0 } else { self.streak + 1 };
+            if self.streak == SLOW_SAMPLES {
+                (self.is_slow, self.streak) = (is_slow, 0);
+            }
+        } else if age >= IDLE_TIME {
+            (self.is_slow, self.streak) = (false, 0);
+        }
+        if self.is_slow {
+            self.leads_from = now.after(SLOW_PAUSE);
+        }
+    }
+}
+
+/// The state of the task.
+#[derive(Default)]
+pub(super) struct HealthWatch {
+    syncs: SyncWatch,
+    /// The applied index of each leader at some moment, until this node has reached all.
+    target: Option<(Mono, Vec<u64>)>,
+    is_close: bool,
+    /// The node has had all its copies. Further ones do not make it unready, or a change could take all nodes from their clients at once.
+    was_complete: bool,
+}
+
+impl<P: Platform> Membership<P> {
+    /// Returns the health of this node.
+    pub fn own_health(&self) -> NodeHealth {
+        self.links.vitals(self.number).unwrap_or_default().health
+    }
+
+    /// Returns the state of a node that answers. One of an earlier release counts as healthy.
+    pub(super) fn state_of(&self, node: NodeId) -> Option<HealthState> {
+        let has_reported = self.answers(node) && (node == self.number || self.links.applied(node).is_some());
+        has_reported.then(|| self.links.vitals(node).unwrap_or_default().health.state)
+    }
+
+    /// Returns whether this node has caught up in all its groups.
+    pub fn has_all_copies(&self) -> bool {
+        self.has_caught_up.load(Ordering::Relaxed)
+    }
+
+    pub(super) async fn watch_health(self: Arc<Self>, mut watch: HealthWatch) {
+        loop {
+            sleep::<P>(STEP).await;
+            self.check_health(&mut watch);
+        }
+    }
+
+    pub(super) fn check_health(&self, watch: &mut HealthWatch) {
+        let (env, raft, members) = (P::current(), self.node.raft(), self.links.members());
+        let (now, now_ms) = (env.now(), env.wall().0 / 1000);
+        self.node.engine().set_has_copies(members.len() > 1);
+        let others = members.others().filter_map(|node| self.links.vitals(node));
+        let fastest =
+            others.filter(|other| other.health.state.is_ready() && other.sync_us > 0).map(|other| other.sync_us).min();
+        watch.syncs.sample(now, self.node.syncs(), fastest.map(Duration::from_micros));
+        raft.set_slow(now < watch.syncs.leads_from);
+
+        let applied: Vec<u64> = (0..self.node.groups()).map(|group| self.node.progress(group).0).collect();
+        let leaders: Vec<Option<u64>> = (0..applied.len()).map(|group| self.applied_by_leader(group)).collect();
+        let behind = leaders
+            .iter()
+            .zip(&applied)
+            .map(|(leader, own)| leader.unwrap_or(0).saturating_sub(*own))
+            .fold(0, u64::saturating_add);
+        watch.follow(now, &applied, &leaders);
+        let lack = self
+            .lacking_copies(watch.was_complete)
+            .or_else(|| (!watch.is_close).then(|| format!("it is {behind} entries behind, or reaches no leader")));
+        watch.was_complete |= lack.is_none();
+        self.has_caught_up.store(lack.is_none(), Ordering::Relaxed);
+        planted!(env, "health_ready_without_copies" => let lack = None);
+        let stall = stall(raft.round_age());
+        planted!(env, "health_stall_unnoticed" => let stall = None);
+
+        let mean = watch.syncs.mean;
+        let findings = [
+            (HealthState::Stalled, stall),
+            (HealthState::Damaged, self.damage()),
+            (HealthState::Full, raft.is_full().then(|| "the disk has no space for more entries: free some".to_owned())),
+            (HealthState::CatchingUp, lack),
+            (
+                HealthState::Slow,
+                watch.syncs.is_slow.then(|| format!("a sync takes {} ms, so faster nodes lead", mean.as_millis())),
+            ),
+        ];
+        let (mut health, is_failing) = (self.own_health(), self.repairs.state.lock().history.is_failing(now_ms));
+        health.update(findings, is_failing, now_ms);
+        let sync_us = if watch.syncs.totals.0 == 0 { 0 } else { (mean.as_micros() as u64).max(1) };
+        self.links.set_vitals(Vitals { health, sync_us, behind, applied });
+        if self.needs_repair() {
+            self.changes.notify();
+        }
+    }
+
+    /// Returns the index that the leader of a group has applied: 0 if this node need not reach it, and none if it is unknown.
+    fn applied_by_leader(&self, group: usize) -> Option<u64> {
+        if !self.node.has_begun(group)
+            || !self.node.members(group).votes(self.node.replica(group))
+            || !self.has_replica(group)
+        {
+            return Some(0);
+        }
+        match self.reached_leader(group)? {
+            leader if leader == self.number => Some(0),
+            leader if let Some(vitals) = self.links.vitals(leader) => vitals.applied.get(group).copied(),
+            // An earlier release reports the first group at most.
+            leader => self
+                .links
+                .status(leader)
+                .map(|_| self.links.applied(leader).filter(|_| group == 0).unwrap_or(self.node.progress(group).1)),
+        }
+    }
+
+    /// Describes the copies that this node should have and has not.
+    fn lacking_copies(&self, was_complete: bool) -> Option<String> {
+        let metadata = self.metadata();
+        let lacks = |group: &usize| {
+            let is_placed = metadata.as_ref().is_none_or(|metadata| metadata.groups[*group].is_on(self.number));
+            let votes = || {
+                let members = self.node.members(*group);
+                members.votes(self.node.replica(*group)) && !members.is_joint() && !self.node.is_recovering(*group)
+            };
+            is_placed
+                && self.node.has_begun(*group)
+                && (self.node.raft().lacks_data_of(GroupId::at(*group)) || !was_complete && !votes())
+        };
+        let lacking = (0..self.node.groups()).filter(lacks).count();
+        if lacking > 0 {
+            return Some(format!("it lacks its copy of {lacking} groups"));
+        }
+        // The plan gives a new node its groups a few at a time. A silent node may hold the plan up for good.
+        let awaits_plan = !was_complete
+            && metadata.map_or(self.links.cluster() != 0, |metadata| {
+                let has_joined = self.number.0 > self.links.members().founder_count() as u64;
+                let may_get_more = metadata.copies_to_come() > 0 || metadata.staying().all(|node| self.answers(node));
+                has_joined && self.is_changing(&metadata) && may_get_more
+            });
+        awaits_plan.then(|| "the cluster still gives it copies".to_owned())
+    }
+}
+
+impl HealthWatch {
+    /// Compares the `applied` indexes with those that the leaders had before. Reports are late, so the present ones would hide a lag.
+    fn follow(&mut self, now: Mono, applied: &[u64], leaders: &[Option<u64>]) {
+        if let Some((since, target)) = &self.target {
+            let is_reached =
+                (0..applied.len()).all(|group| applied[group] >= target[group] || leaders[group] == Some(0));
+            let age = now.since(*since);
+            self.is_close =
+                if is_reached { self.is_close || age <= CLOSE_BEHIND } else { self.is_close && age < FAR_BEHIND };
+            if !is_reached {
+                return;
+            }
+        }
+        self.target = leaders.iter().copied().collect::<Option<_>>().map(|target| (now, target));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    fn second(number: u64) -> Mono {
+        Mono::default().after(Duration::from_secs(number))
+    }
+
+    /// Returns whether a node is slow after one sync a second with these times.
+    fn is_slow(own_ms: &[u32], fastest_ms: u32) -> bool {
+        let (mut watch, mut time) = (SyncWatch::default(), Duration::ZERO);
+        for (count, ms) in (1..).zip(own_ms) {
+            time += MS * *ms;
+            watch.sample(second(count), (count, time), Some(MS * fastest_ms));
+        }
+        watch.is_slow
+    }
+
+    #[test]
+    fn only_a_lasting_difference_is_slow() {
+        assert!(is_slow(&[700, 700, 700, 700, 700, 1], 1));
+        assert!(!is_slow(&[700, 700, 700, 700, 1, 700], 1), "it was fast in between");
+        assert!(!is_slow(&[700; 9], 300), "all disks are slow");
+        assert!(!is_slow(&[15; 9], 1), "an election costs more");
+        assert!(!is_slow(&[[700; 5], [1; 5]].concat(), 1));
+    }
+
+    #[test]
+    fn a_node_is_behind_by_the_age_of_the_entries_that_it_lacks() {
+        let mut watch = HealthWatch::default();
+        let steps = [(0, 0, 900), (9, 900, 1000), (10, 1000, 9000), (11, 1000, 9000), (15, 1000, 9000)];
+        let close = steps.map(|(now, own, leader)| {
+            watch.follow(second(now), &[own], &[Some(leader)]);
+            watch.is_close
+        });
+        assert_eq!(close, [false, false, true, true, false]);
+    }
+}

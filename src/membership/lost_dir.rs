@@ -1,0 +1,131 @@
+//! A node whose Raft log or small files are damaged has lost its disk: it no longer knows its votes and acknowledgements.
+//!
+//! It joins as a new node, as one with an empty directory does. Its files wait [aside](SetAside) until it has all its copies.
+//!
+//! **Invariant:** no file moves before a majority has admitted the new node. So when most directories are damaged, all stay as they are,
+//! and no empty cluster takes their place.
+//!
+//! The file `LOST` carries the finding to the next start. It begins with `for good` if no later open would notice the damage.
+
+use std::sync::Arc;
+
+use super::address::ListedNode;
+use super::bus::peer_ids;
+use super::join::{Applicant, unless_stopped};
+use super::node_dir::{CHECKED, NodeDir, NodeFile, checked_text};
+use super::node_list::Admission;
+use super::{Failure, Membership, NodeSettings};
+use crate::base::Error;
+use crate::cluster::node::LOG_DIR;
+use crate::env::{Disk, insist};
+use crate::failure;
+use crate::lsm::set_aside::SetAside;
+use crate::runtime::Platform;
+use crate::runtime::tasks::{Latch, run_blocking};
+
+const FOR_GOOD: &str = "for good: ";
+
+/// Returns whether `error` is damage of the Raft log in `dir`.
+pub(super) fn is_of_log<P: Platform>(dir: &NodeDir<P>, error: &Error) -> bool {
+    let absolute = |path| P::current().disk().absolute(path);
+    let log = dir.0.join(LOG_DIR);
+    error.damaged_file().is_some_and(|file| absolute(file).starts_with(absolute(&log)))
+}
+
+/// Returns why the directory is lost, if it is.
+pub(super) fn finding<P: Platform>(dir: &NodeDir<P>) -> Option<String> {
+    if dir.has(NodeFile::Lost) {
+        let text = dir.read(NodeFile::Lost, |text| Some(text.to_owned()));
+        return text.unwrap_or_else(|why| Some(format!("{FOR_GOOD}{why}")));
+    }
+    if !dir.has(NodeFile::Engine) || dir.has(NodeFile::Replaced) {
+        return None;
+    }
+    let log = dir.0.join(LOG_DIR);
+    let lacks_log = P::current().disk().list(&log).map_or_else(
+        |error| error.kind() == std::io::ErrorKind::NotFound,
+        |files| !files.iter().any(|file| file.name.to_string_lossy().ends_with(".log")),
+    );
+    if lacks_log && dir.has(NodeFile::Incarnations) {
+        return Some(format!("the log in {} is missing", log.display()));
+    }
+    CHECKED
+        .into_iter()
+        .find(|file| is_damaged(dir, *file))
+        .map(|file| format!("{} is damaged", dir.path(file).display()))
+}
+
+fn is_damaged<P: Platform>(dir: &NodeDir<P>, file: NodeFile) -> bool {
+    let is_valid = |text: &str| match file {
+        NodeFile::Member | NodeFile::Addresses => Admission::parse(text).is_some(),
+
+        _ => peer_ids::parse(text).is_some_and(|lines| !lines.is_empty()),
+    };
+    match insist(|| dir.read_bytes(file)) {
+        Ok(bytes) => bytes.is_some_and(|bytes| !checked_text(&bytes).is_some_and(is_valid)),
+        Err(error) => Error::io("read", &dir.path(file), error).damaged_file().is_some(),
+    }
+}
+
+/// Lists the addresses of the other nodes, as far as the directory and the settings still tell them.
+fn contacts<P: Platform>(dir: &NodeDir<P>, settings: &dyn NodeSettings) -> Result<Vec<ListedNode>, Failure> {
+    let mut contacts = settings.contacts()?;
+    for file in [NodeFile::Addresses, NodeFile::Member] {
+        let Ok(Some(Admission { own, nodes, .. })) = dir.read(file, Admission::parse) else { continue };
+        let others = nodes.iter().filter(|(node, ..)| *node != own);
+        contacts.extend(others.filter_map(|(_, address, _)| settings.program().address(address).ok()));
+    }
+    Ok(contacts)
+}
+
+/// Joins the cluster as a new node, and moves the files of the former one aside. Blocks.
+pub(super) fn replace<P: Platform>(
+    (dir, aside): (&NodeDir<P>, &SetAside<P>),
+    finding: &str,
+    settings: &Arc<dyn NodeSettings>,
+    applicant: &Applicant<'_, P>,
+    stopping: &Latch,
+) -> Result<Admission, Failure> {
+    let why = finding.trim_start_matches(FOR_GOOD);
+    let lock = P::current().disk().lock_dir(&dir.0).map_err(|error| failure!("cannot lock {dir}: {error}"))?;
+    tracing::error!("{why}; to repair that, this node joins its cluster anew");
+    let apply = async {
+        let contacts = contacts(dir, &**settings)?;
+        let met = applicant.find_cluster(&contacts).await.or(contacts.first()).ok_or("it knows no other node")?;
+        applicant.apply(Some(met.clone())).await?.ok_or_else(|| "it finds no cluster".into())
+    };
+    let admission = unless_stopped::<P, _>(stopping, apply).map_err(|refusal| {
+        if why == finding {
+            // Ignore the result: the file may not exist.
+            let _ = dir.remove(NodeFile::Lost);
+        }
+        let rescue = settings.program().names().rescue;
+        failure!(
+            "{why}, and this node cannot join anew: {refusal}. Start it again while a majority of healthy nodes runs. If there is none, \
+             restore a backup; {rescue} saves the data of a healthy node"
+        )
+    })?;
+    dir.write(NodeFile::Lost, format!("{FOR_GOOD}{why}"))?;
+    drop(lock);
+    aside.move_all(|name| [NodeFile::Lost, NodeFile::Repairs].iter().all(|kept| name != kept.name()))?;
+    admission.write(dir)?;
+    dir.remove(NodeFile::Lost)?;
+    P::current().reached("server.lost_directory_replaced");
+    Ok(admission)
+}
+
+impl<P: Platform> Membership<P> {
+    /// Makes the node join anew at its next start, if damage of its log has stopped it.
+    pub(super) fn check_log(&self) {
+        let Some(error) = self.node.failure().filter(|error| is_of_log(&self.dir, error)) else { return };
+        let mut is_replaced = self.is_replaced.lock();
+        if !*is_replaced && self.links.cluster() != 0 && self.links.members().len() > 1 {
+            // A log that has lost its end names no file, and opens as after a crash.
+            let prefix = if error.damaged_file().is_some_and(|file| file.ends_with(LOG_DIR)) { FOR_GOOD } else { "" };
+            *is_replaced = run_blocking::<P, _>(|| self.dir.write(NodeFile::Lost, format!("{prefix}{error}"))).is_ok();
+        }
+        if *is_replaced {
+            self.stopping.set();
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! The calls by which the owner of a [`Node`] watches its disk and directs its repair. None waits for a round or a device.
+
+use super::Node;
+use crate::env::Env;
+use crate::log::Log;
+use crate::raft::{Generation, GroupId, RepairOrder};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+impl<E: Env> Node<E> {
+    /// Returns the age of the oldest round under way.
+    pub(crate) fn round_age(&self) -> Duration {
+        let now = self.env.now();
+        self.workers.iter().map(|worker| worker.round.age(now)).max().unwrap_or_default()
+    }
+
+    /// Returns whether the disk has no space for more entries.
+    pub(crate) fn is_full(&self) -> bool {
+        self.groups.iter().any(|group| group.is_full.load(Relaxed))
+    }
+
+    /// Returns whether the replica of a group has only its log.
+    pub(crate) fn lacks_data_of(&self, group: GroupId) -> bool {
+        self.group(group).repair.lacks_data.load(Relaxed)
+    }
+
+    /// Returns whether a snapshot has found no space since the last call.
+    pub(crate) fn take_lack_of_space(&self) -> bool {
+        self.groups.iter().filter(|group| group.snapshots.lacks_space.swap(false, Relaxed)).count() > 0
+    }
+
+    /// Says whether faster nodes should lead.
+    pub(crate) fn set_slow(&self, is_slow: bool) {
+        self.groups.iter().for_each(|group| group.repair.is_slow.store(is_slow, Relaxed));
+    }
+
+    /// Names the generation of a group that lies in a damaged file, and gives the order for a damaged or empty replica.
+    pub(crate) fn set_damaged(&self, group: GroupId, generation: Option<Generation>, order: RepairOrder) {
+        let flags = &self.group(group).repair;
+        flags.order.store(order as u8, Relaxed);
+        flags.damaged.store(generation.map_or(0, |generation| generation.0), Relaxed);
+    }
+
+    /// Reports that the damage of a group keeps this node from serving it.
+    pub(crate) fn set_unreadable(&self, group: GroupId) {
+        self.group(group).snapshots.is_unreadable.store(true, Relaxed);
+    }
+
+    /// Returns the log of all groups, for the scrub.
+    pub(crate) fn shared_log(&self) -> &Log<E> {
+        &self.log.log
+    }
+}

@@ -1,0 +1,52 @@
+//! The [`NodeHealth`] of a server. A node of a cluster has it from `src/membership`; any other server derives it here.
+//!
+//! It waits for no device, so probes get an answer while the disk hangs.
+
+use crate::base::health::{HealthState, NodeHealth, stall};
+use crate::lsm::{Engine, WAY_OUT};
+use crate::server::Server;
+
+impl Server {
+    /// Returns the present health, and logs a change.
+    pub(super) fn health(&self) -> NodeHealth {
+        if let Some(cluster) = &self.cluster {
+            return cluster.own_health();
+        }
+        let is_full = self.backend.refuses_writes() || self.syncer.is_failing();
+        let findings = [
+            (
+                HealthState::Stalled,
+                stall(self.syncer.age().max(self.backend.engine().map(Engine::log_wait).unwrap_or_default())),
+            ),
+            (HealthState::Damaged, self.damage()),
+            (HealthState::Full, is_full.then(|| "the disk refuses writes".to_owned())),
+            (HealthState::CatchingUp, self.replication.lag().map(str::to_owned)),
+        ];
+        let (is_failing, now_ms) = (self.replication.repair.is_failing(), self.now_ms());
+        let mut health = self.health.lock();
+        health.update(findings, is_failing, now_ms);
+        health.clone()
+    }
+
+    fn damage(&self) -> Option<String> {
+        if self.backend.needs_restart() {
+            return Some("the disk has failed, and writes are refused until a restart".to_owned());
+        }
+        let aside = || {
+            self.backend.aside.lock().as_ref().map(|aside| format!("damaged files wait in {}", aside.path().display()))
+        };
+        let what = self.backend.engine()?.damage().first().map(ToString::to_string).or_else(aside)?;
+        Some(format!(
+            "{what}; {}",
+            if self.replication.follows() { "the repair copies the data of the master" } else { WAY_OUT }
+        ))
+    }
+
+    /// Returns whether other servers have data that this one lacks, so that clients should read there.
+    pub(super) fn lacks_copies(&self, state: HealthState) -> bool {
+        match &self.cluster {
+            Some(cluster) => !cluster.has_all_copies() || state == HealthState::Damaged && cluster.has_healthy_peer(),
+            None => self.replication.lag().is_some(),
+        }
+    }
+}

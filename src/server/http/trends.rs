@@ -1,0 +1,75 @@
+//! [`Trends`]: rate and latency of the last minutes, and their plots on the status page.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::units::{count, latency, time};
+use crate::env::{Env, Mono};
+use crate::server::Server;
+use crate::server::commands::info::disk::syncs;
+use crate::server::config::setting;
+use crate::server::host::Mutex;
+use crate::server::metrics::stats::Calls;
+
+/// One for each second.
+const SAMPLES_MAX: usize = 300;
+/// A title, and the words for a value.
+type Plot = (&'static str, fn(f64) -> String);
+const PLOTS: [Plot; 3] =
+    [("Commands a second", count), ("Latency of execution, p99", latency), ("Latency of a sync, mean", latency)];
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct Trends(Mutex<Samples>);
+
+#[derive(Default)]
+struct Samples {
+    /// The moment of the last sample, with all calls and syncs until then.
+    totals: Option<(Mono, Calls, (u64, Duration))>,
+    /// A value for each plot, oldest first.
+    values: VecDeque<[f64; PLOTS.len()]>,
+}
+
+impl Trends {
+    /// Takes a sample if the server has the page. Call it each second.
+    pub(crate) fn sample(&self, server: &Server) {
+        if server.settings.value(setting::HTTP_PORT) == 0 {
+            return;
+        }
+        let (now, mut calls, syncs) = (server.env.now(), Calls::default(), syncs(server));
+        server.stats.calls().into_values().for_each(|of| calls.add(of));
+        let mut samples = self.0.lock();
+        let Some((then, earlier, synced)) = samples.totals.replace((now, calls, syncs)) else { return };
+        let timed = calls.histogram.since(&earlier.histogram);
+        if samples.values.len() == SAMPLES_MAX {
+            samples.values.pop_front();
+        }
+        samples.values.push_back([
+            calls.calls.saturating_sub(earlier.calls) as f64 / now.since(then).as_secs_f64().max(0.001),
+            if timed.calls() == 0 { 0.0 } else { timed.percentile(99.0) },
+            (syncs.1 - synced.1).as_micros() as f64 / (syncs.0 - synced.0).max(1) as f64,
+        ]);
+    }
+
+    /// Returns a section for each plot. Its scale runs from zero to its peak.
+    pub(super) fn html(&self) -> String {
+        let samples = self.0.lock().values.clone();
+        let seconds = samples.len().next_multiple_of(60).max(60);
+        let plot = |(at, (title, show)): (usize, Plot)| {
+            let values = || samples.iter().map(|sample| sample[at]);
+            let (peak, first) = (values().fold(0.0, f64::max), seconds + 1 - samples.len());
+            let points: String = (first..)
+                .zip(values())
+                .map(|(x, value)| format!("{x},{:.0} ", 100.0 - 100.0 * value / peak.max(1.0)))
+                .collect();
+            let (last, peak, span) = (show(values().next_back().unwrap_or(0.0)), show(peak), time(seconds as u64));
+            format!(
+                "<section class=plot><h2>{title}<b>{last}</b></h2>\
+                 <svg viewBox='1 0 {seconds} 100' preserveAspectRatio=none role=img aria-label='{title}'>\
+                 <polygon points='{first},100 {points}{seconds},100'/><polyline points='{points}'/></svg>\
+                 <p><span>last {span}</span><span>peak {peak}</span></p></section>"
+            )
+        };
+        PLOTS.into_iter().enumerate().map(plot).collect()
+    }
+}

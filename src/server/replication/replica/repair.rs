@@ -1,0 +1,123 @@
+//! [`ReplicaRepair`]: a replica with damaged tables makes a full copy, and then drops them.
+//!
+//! A copy has epochs of its own, so it needs nothing from a table that was there before it. If it fails, the replica goes on with the
+//! stream, and tries again later: the master may be damaged too.
+//!
+//! **Invariant:** damaged data stays until a copy has replaced it. Without space for both, it goes once the master has begun to send one.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use super::status::LinkState;
+use crate::base::Result;
+use crate::base::health::RepairHistory;
+use crate::base::key::SeqNum;
+use crate::env::{Env, Mono};
+use crate::lsm::Engine;
+use crate::server::host::{HostEnv, Mutex};
+use crate::server::replication::Replication;
+
+/// The pause after a copy that has failed. It doubles, up to 64 times as much.
+const RETRY_PAUSE: Duration = Duration::from_secs(30);
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct ReplicaRepair {
+    /// The link is to end, and the next one asks for a copy.
+    pub(super) wants_copy: AtomicBool,
+    /// A copy has found no space beside the damaged data.
+    pub(super) lacks_space: AtomicBool,
+    state: Mutex<Attempts>,
+}
+
+#[derive(Default)]
+struct Attempts {
+    history: RepairHistory,
+    /// The attempts of the present repair, and the moment of the next one.
+    next: Option<(u32, Mono)>,
+    /// Tables that wait for older snapshots, with the commit that has replaced them.
+    replaced: Option<(Vec<u64>, SeqNum)>,
+    repairs: u64,
+}
+
+impl ReplicaRepair {
+    pub(crate) fn is_failing(&self) -> bool {
+        self.state.lock().history.is_failing(HostEnv.wall().0 / 1000)
+    }
+
+    /// Returns the number of repairs that have ended.
+    pub(crate) fn count(&self) -> u64 {
+        self.state.lock().repairs
+    }
+
+    fn end(&self) {
+        let mut state = self.state.lock();
+        (state.next, state.replaced, state.history.ended_ms, state.repairs) =
+            (None, None, HostEnv.wall().0 / 1000, state.repairs + 1);
+        [&self.lacks_space, &self.wants_copy].iter().for_each(|flag| flag.store(false, Ordering::Relaxed));
+        tracing::info!("the repair is complete: the damaged files are deleted");
+    }
+}
+
+impl Replication {
+    /// Returns the engine, unless a cluster repairs that.
+    pub(super) fn own_engine(&self) -> Option<&Engine<HostEnv>> {
+        self.backend.engine().filter(|_| self.cluster.is_none())
+    }
+
+    pub(super) fn damaged_tables(&self) -> Vec<u64> {
+        self.own_engine().map(Engine::damaged_tables).iter().flatten().map(|table| table.number).collect()
+    }
+
+    fn is_damaged(&self) -> bool {
+        !self.damaged_tables().is_empty() || self.backend.aside.lock().is_some()
+    }
+
+    /// Takes the next step of a repair. Call it each second; it may block.
+    pub(crate) fn tend_repair(&self) {
+        self.drop_replaced().unwrap_or_else(|error| tracing::warn!("the repair tries again: {error}"));
+        let link = self.replica.role().map(|(_, link, _)| link).filter(|_| self.is_damaged());
+        let Attempts { history, next, replaced, .. } = &mut *self.repair.state.lock();
+        if link.is_none() || replaced.is_some() {
+            *next = None;
+            return self.repair.wants_copy.store(false, Ordering::Relaxed);
+        }
+        let now = self.env.now();
+        let (count, due) = next.get_or_insert_with(|| (0, now.after(history.begin(self.env.wall().0 / 1000))));
+        if now >= *due && link != Some(LinkState::Copying) {
+            (*count, *due) = (*count + 1, now.after(RETRY_PAUSE * (1 << (*count).min(6))));
+            self.repair.wants_copy.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Records that a copy has found no space.
+    pub(super) fn note_lack_of_space(&self) {
+        if self.is_damaged() {
+            self.repair.lacks_space.store(true, Ordering::Relaxed);
+            self.repair.wants_copy.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Deletes the files that were set aside, and `tables`, which are older than the present databases.
+    pub(super) fn drop_damage(&self, tables: Vec<u64>) -> Result<()> {
+        let aside = self.backend.aside.lock().clone();
+        let Some(engine) = self.own_engine().filter(|_| !tables.is_empty() || aside.is_some()) else { return Ok(()) };
+        self.backend.databases().rewrite_id_bound()?;
+        let seq = engine.flush_copy()?;
+        aside.map_or(Ok(()), |aside| aside.remove())?;
+        *self.backend.aside.lock() = None;
+        self.repair.state.lock().replaced = Some((tables, seq));
+        self.drop_replaced()
+    }
+
+    fn drop_replaced(&self) -> Result<()> {
+        let replaced = self.repair.state.lock().replaced.clone();
+        if let Some(((tables, seq), engine)) = replaced.zip(self.own_engine())
+            && (tables.is_empty() || engine.drop_damaged(&tables, seq)?)
+            && self.repair.state.lock().replaced.take().is_some()
+        {
+            self.repair.end();
+        }
+        Ok(())
+    }
+}
