@@ -2,52 +2,56 @@
 //!
 //! Source: the manual of Lua BitOp 1.0.2.
 
-use mlua::{Lua, Table, Value, Variadic};
+use std::ffi::c_int;
 
-use super::vm::{Raised, define, number_at};
+use super::native::{Call, Native, Outcome, bad_argument};
+use super::stack::Item;
 
-type Args = Variadic<Value>;
-
-/// Creates the library.
-pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
-    let bit = lua.create_table()?;
-    define(lua, &bit, "tobit", |_, args: Args| bits(&args, 1, "tobit"))?;
-    define(lua, &bit, "bnot", |_, args: Args| Ok(!bits(&args, 1, "bnot")?))?;
-    define(lua, &bit, "bswap", |_, args: Args| Ok(bits(&args, 1, "bswap")?.swap_bytes()))?;
-    define(lua, &bit, "band", |_, args: Args| fold(&args, "band", |a, b| a & b))?;
-    define(lua, &bit, "bor", |_, args: Args| fold(&args, "bor", |a, b| a | b))?;
-    define(lua, &bit, "bxor", |_, args: Args| fold(&args, "bxor", |a, b| a ^ b))?;
-    define(lua, &bit, "lshift", |_, args: Args| shift(&args, "lshift", |bits, by| bits.wrapping_shl(by)))?;
-    define(lua, &bit, "rshift", |_, args: Args| {
-        shift(&args, "rshift", |bits, by| (bits as u32).wrapping_shr(by) as i32)
-    })?;
-    define(lua, &bit, "arshift", |_, args: Args| shift(&args, "arshift", |bits, by| bits.wrapping_shr(by)))?;
-    define(lua, &bit, "rol", |_, args: Args| shift(&args, "rol", |bits, by| bits.rotate_left(by & 31)))?;
-    define(lua, &bit, "ror", |_, args: Args| shift(&args, "ror", |bits, by| bits.rotate_right(by & 31)))?;
-    define(lua, &bit, "tohex", |_, args: Args| {
-        let value = bits(&args, 1, "tohex")? as u32;
-        let wanted = if args.len() > 1 { bits(&args, 2, "tohex")? } else { 8 };
-        let digits = wanted.unsigned_abs().min(8) as usize;
-        let text = if wanted < 0 { format!("{value:08X}") } else { format!("{value:08x}") };
-        Ok(text[8 - digits..].to_owned())
-    })?;
-    Ok(bit)
-}
+pub(super) const FUNCTIONS: &[Native] = &[
+    ("tobit", |call| push(bits(call, 1)?, call)),
+    ("bnot", |call| push(!bits(call, 1)?, call)),
+    ("bswap", |call| push(bits(call, 1)?.swap_bytes(), call)),
+    ("band", |call| fold(call, |a, b| a & b)),
+    ("bor", |call| fold(call, |a, b| a | b)),
+    ("bxor", |call| fold(call, |a, b| a ^ b)),
+    ("lshift", |call| shift(call, i32::wrapping_shl)),
+    ("rshift", |call| shift(call, |bits, by| (bits as u32).wrapping_shr(by) as i32)),
+    ("arshift", |call| shift(call, i32::wrapping_shr)),
+    ("rol", |call| shift(call, i32::rotate_left)),
+    ("ror", |call| shift(call, i32::rotate_right)),
+    ("tohex", to_hex),
+];
 
 /// Converts an argument: rounds it, and takes its lowest 32 bits.
-fn bits(args: &Args, at: usize, name: &str) -> Result<i32, Raised> {
-    if args.len() < at {
-        return Err(Raised::argument(at, name, "number expected, got no value"));
+#[inline]
+fn bits(call: &Call<'_>, at: c_int) -> Outcome<i32> {
+    if call.arguments < at {
+        return Err(bad_argument(at, call.name, "number expected, got no value"));
     }
-    let number = number_at(args, at, name)?.round_ties_even();
+    let number = call.number(at)?;
     // Beyond 2^53 a double lacks its lowest bits. NaN becomes 0.
-    Ok(number.rem_euclid(4_294_967_296.0) as u32 as i32)
+    let rounded = || number.round_ties_even().rem_euclid(4_294_967_296.0) as i64;
+    Ok(Item::Number(number).integer().unwrap_or_else(rounded) as i32)
 }
 
-fn fold(args: &Args, name: &str, join: impl Fn(i32, i32) -> i32) -> Result<i32, Raised> {
-    (2..=args.len()).try_fold(bits(args, 1, name)?, |all, at| Ok(join(all, bits(args, at, name)?)))
+fn push(bits: i32, call: &mut Call<'_>) -> Outcome {
+    call.push_number(bits.into());
+    Ok(())
 }
 
-fn shift(args: &Args, name: &str, shift: impl Fn(i32, u32) -> i32) -> Result<i32, Raised> {
-    Ok(shift(bits(args, 1, name)?, bits(args, 2, name)? as u32))
+fn fold(call: &mut Call<'_>, join: impl Fn(i32, i32) -> i32) -> Outcome {
+    let all = (2..=call.arguments).try_fold(bits(call, 1)?, |all, at| bits(call, at).map(|next| join(all, next)))?;
+    push(all, call)
+}
+
+fn shift(call: &mut Call<'_>, shift: impl Fn(i32, u32) -> i32) -> Outcome {
+    push(shift(bits(call, 1)?, bits(call, 2)? as u32), call)
+}
+
+fn to_hex(call: &mut Call<'_>) -> Outcome {
+    let (value, wanted) = (bits(call, 1)?, if call.arguments > 1 { bits(call, 2)? } else { 8 });
+    let digits = if wanted < 0 { b"0123456789ABCDEF" } else { b"0123456789abcdef" };
+    call.buffer.extend((0..wanted.unsigned_abs().min(8)).rev().map(|at| digits[(value >> (4 * at)) as usize & 15]));
+    call.push_buffer();
+    Ok(())
 }

@@ -86,8 +86,7 @@ fn with_words<R>(stack: &Stack, take: impl FnOnce(Words<'_, '_>) -> R) -> R {
         match stack.get(index) {
             Item::Text(text) => words.push(text),
             Item::Number(number) => {
-                let whole = Some(number as i64).filter(|whole| *whole < i64::MAX);
-                let whole = whole.filter(|whole| *whole as f64 == number);
+                let whole = Item::Number(number).integer();
                 numbers.push((words.len(), whole.map_or_else(|| spell(number), |whole| whole.to_string())));
                 words.push(&[]);
             }
@@ -185,7 +184,11 @@ impl HostSlot {
 
 /// # Safety
 /// `function` expects these `upvalues`.
-unsafe fn closure(lua: &Lua, function: lua_CFunction, upvalues: impl IntoLuaMulti) -> mlua::Result<Function> {
+pub(super) unsafe fn closure(
+    lua: &Lua,
+    function: lua_CFunction,
+    upvalues: impl IntoLuaMulti,
+) -> mlua::Result<Function> {
     unsafe { lua.exec_raw(upvalues, |state| ffi::lua_pushcclosure(state, function, ffi::lua_gettop(state))) }
 }
 

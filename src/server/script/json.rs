@@ -9,13 +9,14 @@
 mod read;
 mod write;
 
+use std::ffi::c_int;
 use std::sync::Arc;
 
-use mlua::{Function, Lua, Table, Value, Variadic};
+use mlua::{Lua, Table, Value, Variadic};
 
-use super::vm::{Raised, define, number_at, text_at, type_name};
+use super::native::{Call, Natives, Outcome, bad_argument};
+use super::vm::{Raised, define, number_at, type_name};
 use crate::server::host::Mutex;
-use write::Writer;
 
 type Args = Variadic<Value>;
 
@@ -64,7 +65,7 @@ impl Default for Settings {
 }
 
 /// The settings of one Lua state.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct Shared(Arc<Mutex<Settings>>);
 
 impl Shared {
@@ -74,30 +75,39 @@ impl Shared {
     }
 }
 
+/// A table on Lua's stack that is partly read or written. An object has its current key above it.
+#[derive(Clone, Copy)]
+enum Open {
+    Array { done: c_int, len: c_int },
+    Object,
+}
+
+/// The memory of the library in one Lua state.
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) settings: Shared,
+    /// Open tables are kept in a list, because the thread's stack is small.
+    open: Vec<Open>,
+}
+
+/// Starts a call of `encode` or `decode`.
+fn begin(call: &mut Call<'_>) -> Outcome<Settings> {
+    call.json.open.clear();
+    if call.arguments == 1 {
+        Ok(*call.json.settings.0.lock())
+    } else {
+        Err(bad_argument(1, call.name, "expected 1 argument"))
+    }
+}
+
 /// Creates the library.
-pub(super) fn library(lua: &Lua) -> mlua::Result<(Table, Shared)> {
-    let cjson = lua.create_table()?;
+pub(super) fn library(natives: &Natives<'_>, settings: &Shared) -> mlua::Result<Table> {
+    let cjson = natives.library(&[("encode", write::encode), ("decode", read::decode)])?;
     cjson.raw_set("_NAME", "cjson")?;
     cjson.raw_set("_VERSION", "2.1.0")?;
     cjson.raw_set("null", Value::NULL)?;
-    let settings = Shared(Arc::new(Mutex::new(Settings::default())));
-    let (shared, next) = (settings.clone(), lua.globals().raw_get::<Function>("next")?);
-    define(lua, &cjson, "encode", move |lua, args: Args| {
-        let [value] = &args[..] else { return Err(Raised::argument(1, "encode", "expected 1 argument")) };
-        let mut writer = Writer { settings: *shared.0.lock(), next: &next, out: Vec::new() };
-        writer.write(value)?;
-        Ok(lua.create_string(writer.out)?)
-    })?;
-    let shared = settings.clone();
-    define(lua, &cjson, "decode", move |lua, args: Args| {
-        if args.len() != 1 {
-            return Err(Raised::argument(1, "decode", "expected 1 argument"));
-        }
-        let settings = *shared.0.lock();
-        read::read(lua, &settings, &text_at(lua, &args, 1, "decode")?.as_bytes())
-    })?;
-    define_settings(lua, &cjson, &settings)?;
-    Ok((cjson, settings))
+    define_settings(natives.lua, &cjson, settings)?;
+    Ok(cjson)
 }
 
 fn define_settings(lua: &Lua, cjson: &Table, settings: &Shared) -> mlua::Result<()> {

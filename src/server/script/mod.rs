@@ -25,6 +25,7 @@ mod host;
 pub(crate) mod json;
 pub(crate) mod library;
 mod msgpack;
+mod native;
 mod pack;
 mod reply;
 pub(super) mod run;

@@ -5,41 +5,45 @@
 //!
 //! Source: the MessagePack specification.
 
-use mlua::{Lua, MultiValue, Table, Value, Variadic};
+use std::ffi::c_int;
 
-use super::vm::{Raised, define, number_at, text_at};
+use mlua::Table;
 
-type Args = Variadic<Value>;
+use super::native::{Call, Native, Natives, Outcome, bad_argument};
+use super::stack::{Item, Stack, TOP};
 
 const WRITE_DEPTH_MAX: usize = 16;
 const READ_DEPTH_MAX: usize = 200;
 
+const FUNCTIONS: &[Native] = &[
+    ("pack", pack),
+    ("unpack", |call| unpack(call, None, 0.0)),
+    ("unpack_one", |call| {
+        let offset = call.number_or(2, 0.0)?;
+        unpack(call, Some(1), offset)
+    }),
+    ("unpack_limit", |call| {
+        let (limit, offset) = (call.number(2)?, call.number_or(3, 0.0)?);
+        unpack(call, (limit != 0.0 || offset != 0.0).then_some(limit as usize), offset)
+    }),
+];
+
 /// Creates the library.
-pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
-    let cmsgpack = lua.create_table()?;
+pub(super) fn library(natives: &Natives<'_>) -> mlua::Result<Table> {
+    let cmsgpack = natives.library(FUNCTIONS)?;
     cmsgpack.raw_set("_NAME", "cmsgpack")?;
     cmsgpack.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
     cmsgpack.raw_set("_DESCRIPTION", "MessagePack for Lua")?;
-    define(lua, &cmsgpack, "pack", |lua, args: Args| {
-        if args.is_empty() {
-            return Err(Raised::argument(0, "pack", "MessagePack pack needs input."));
-        }
-        let mut out = Vec::new();
-        args.iter().try_for_each(|value| write(value, &mut out, 0))?;
-        Ok(lua.create_string(out)?)
-    })?;
-    define(lua, &cmsgpack, "unpack", |lua, args: Args| unpack(lua, &args, "unpack", None, 0.0))?;
-    define(lua, &cmsgpack, "unpack_one", |lua, args: Args| {
-        let offset = if args.len() > 1 { number_at(&args, 2, "unpack_one")? } else { 0.0 };
-        unpack(lua, &args, "unpack_one", Some(1), offset)
-    })?;
-    define(lua, &cmsgpack, "unpack_limit", |lua, args: Args| {
-        let limit = number_at(&args, 2, "unpack_limit")?;
-        let offset = if args.len() > 2 { number_at(&args, 3, "unpack_limit")? } else { 0.0 };
-        let all = limit == 0.0 && offset == 0.0;
-        unpack(lua, &args, "unpack_limit", (!all).then_some(limit as usize), offset)
-    })?;
     Ok(cmsgpack)
+}
+
+fn pack(call: &mut Call<'_>) -> Outcome {
+    if call.arguments == 0 {
+        return Err(bad_argument(0, "pack", "MessagePack pack needs input."));
+    }
+    (1..=call.arguments).for_each(|at| write(&mut call.stack, at, call.buffer, 0));
+    call.push_buffer();
+    Ok(())
 }
 
 /// Appends `kind` and the lowest `size` bytes of a number, in big-endian order.
@@ -48,28 +52,31 @@ fn put(out: &mut Vec<u8>, kind: u8, bits: u64, size: usize) {
     out.extend((0..size).rev().map(|at| (bits >> (8 * at)) as u8));
 }
 
-fn write(value: &Value, out: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
-    match value {
-        Value::Boolean(value) => out.push(if *value { 0xc3 } else { 0xc2 }),
-        Value::Integer(number) => write_integer(*number, out),
-        Value::Number(number) if f64::from(*number as f32) == *number => {
-            put(out, 0xca, u64::from((*number as f32).to_bits()), 4);
+fn write(stack: &mut Stack, index: c_int, out: &mut Vec<u8>, depth: usize) {
+    match stack.get(index) {
+        Item::Boolean(value) => out.push(if value { 0xc3 } else { 0xc2 }),
+        item if let Some(number) = item.integer() => write_integer(number, out),
+        Item::Number(number) if f64::from(number as f32) == number => {
+            put(out, 0xca, (number as f32).to_bits().into(), 4)
         }
-        Value::Number(number) => put(out, 0xcb, number.to_bits(), 8),
-        Value::String(text) => {
-            let text = text.as_bytes();
+        Item::Number(number) => put(out, 0xcb, number.to_bits(), 8),
+        Item::Text(text) => {
             match text.len() {
                 len @ 0..32 => out.push(0xa0 | len as u8),
                 len @ 32..256 => put(out, 0xd9, len as u64, 1),
                 len @ 256..65536 => put(out, 0xda, len as u64, 2),
                 len => put(out, 0xdb, len as u64, 4),
             }
-            out.extend_from_slice(&text);
+            out.extend_from_slice(text);
         }
-        Value::Table(table) if depth < WRITE_DEPTH_MAX => return write_table(table, out, depth + 1),
+        Item::Table if depth < WRITE_DEPTH_MAX => {
+            stack.reserve();
+            stack.push_copy(index);
+            write_table(stack, out, depth + 1);
+            stack.pop();
+        }
         _ => out.push(0xc0),
     }
-    Ok(())
 }
 
 fn write_integer(number: i64, out: &mut Vec<u8>) {
@@ -87,57 +94,50 @@ fn write_integer(number: i64, out: &mut Vec<u8>) {
     }
 }
 
-fn write_table(table: &Table, out: &mut Vec<u8>, depth: usize) -> mlua::Result<()> {
-    // Read one pair at a time, because the host can hold only a few thousand values of a Lua state.
+/// Writes the topmost table.
+fn write_table(stack: &mut Stack, out: &mut Vec<u8>, depth: usize) {
     let (mut len, mut highest) = (0, Some(0));
-    for pair in table.pairs::<Value, Value>() {
+    stack.for_each(|stack, key| {
         len += 1;
-        highest = match pair?.0 {
-            Value::Integer(key) if key > 0 => highest.map(|highest: i64| highest.max(key)),
-            _ => None,
-        };
-    }
-    if highest == Some(len as i64) {
-        match len {
-            0..16 => out.push(0x90 | len as u8),
-            16..65536 => put(out, 0xdc, len as u64, 2),
-            _ => put(out, 0xdd, len as u64, 4),
-        }
-        return (1..=len).try_for_each(|at| write(&table.raw_get(at)?, out, depth));
-    }
+        highest = highest.and_then(|highest| Some(stack.get(key).integer().filter(|key| *key > 0)?.max(highest)));
+    });
+    let is_array = highest == Some(len.into());
+    let (short, long) = if is_array { (0x90, 0xdc) } else { (0x80, 0xde) };
     match len {
-        0..16 => out.push(0x80 | len as u8),
-        16..65536 => put(out, 0xde, len as u64, 2),
-        _ => put(out, 0xdf, len as u64, 4),
+        0..16 => out.push(short | len as u8),
+        16..65536 => put(out, long, len as u64, 2),
+        _ => put(out, long + 1, len as u64, 4),
     }
-    table.pairs::<Value, Value>().try_for_each(|pair| {
-        let (key, value) = pair?;
-        write(&key, out, depth)?;
-        write(&value, out, depth)
-    })
+    if !is_array {
+        return stack.for_each(|stack, key| (key..key + 2).for_each(|index| write(stack, index, out, depth)));
+    }
+    for number in 1..=len {
+        stack.element(TOP, number);
+        write(stack, TOP, out, depth);
+        stack.pop();
+    }
 }
 
 /// Unpacks up to `limit` values from `offset` on. With a limit, the first result is the offset after them, or -1 at the end.
-fn unpack(lua: &Lua, args: &Args, name: &str, limit: Option<usize>, offset: f64) -> Result<MultiValue, Raised> {
-    let text = text_at(lua, args, 1, name)?;
-    let bytes = text.as_bytes();
+fn unpack(call: &mut Call<'_>, limit: Option<usize>, offset: f64) -> Outcome {
+    let bytes = call.text(1)?;
     let len = bytes.len();
     if offset < 0.0 {
-        return Err(Raised::here(format!("Invalid request to unpack with offset of {offset} and limit of {len}.")));
+        return Err(format!("Invalid request to unpack with offset of {offset} and limit of {len}."));
     }
     let mut reader = Reader { rest: bytes.get(offset as usize..).unwrap_or_default() };
     if offset > len as f64 {
-        return Err(Raised::here(format!("Start offset {offset} greater than input length {len}.")));
+        return Err(format!("Start offset {offset} greater than input length {len}."));
     }
-    let mut values = Vec::new();
-    while !reader.rest.is_empty() && limit.is_none_or(|limit| values.len() < limit) {
-        values.push(reader.value(lua, 0)?);
+    while !reader.rest.is_empty() && limit.is_none_or(|limit| ((call.len() - call.arguments) as usize) < limit) {
+        call.reserve();
+        reader.push_value(call, 0)?;
     }
     if limit.is_some() {
-        let next = if reader.rest.is_empty() { -1 } else { (len - reader.rest.len()) as i64 };
-        values.insert(0, Value::Integer(next));
+        call.push_number(if reader.rest.is_empty() { -1.0 } else { (len - reader.rest.len()) as f64 });
+        call.stack.insert(call.arguments + 1);
     }
-    Ok(MultiValue::from_vec(values))
+    Ok(())
 }
 
 struct Reader<'t> {
@@ -145,63 +145,63 @@ struct Reader<'t> {
 }
 
 impl<'t> Reader<'t> {
-    fn take(&mut self, len: usize) -> Result<&'t [u8], Raised> {
-        let (taken, rest) = self.rest.split_at_checked(len).ok_or_else(|| Raised::here("Missing bytes in input."))?;
+    fn take(&mut self, len: usize) -> Outcome<&'t [u8]> {
+        let (taken, rest) = self.rest.split_at_checked(len).ok_or("Missing bytes in input.")?;
         self.rest = rest;
         Ok(taken)
     }
 
-    fn number(&mut self, size: usize) -> Result<u64, Raised> {
+    fn number(&mut self, size: usize) -> Outcome<u64> {
         Ok(self.take(size)?.iter().fold(0, |number, &byte| number << 8 | u64::from(byte)))
     }
 
     /// Parses a signed number of `size` bytes.
-    fn signed(&mut self, size: usize) -> Result<i64, Raised> {
+    fn signed(&mut self, size: usize) -> Outcome<i64> {
         let unused = 64 - 8 * size;
         Ok((self.number(size)? << unused) as i64 >> unused)
     }
 
-    fn value(&mut self, lua: &Lua, depth: usize) -> Result<Value, Raised> {
+    fn push_value(&mut self, stack: &mut Stack, depth: usize) -> Outcome {
         let kind = self.take(1)?[0];
-        Ok(match kind {
-            0..0x80 | 0xe0.. => Value::Integer(i64::from(kind as i8)),
-            0xc0 => Value::Nil,
-            0xc2 | 0xc3 => Value::Boolean(kind == 0xc3),
-            0xca => Value::Number(f64::from(f32::from_bits(self.number(4)? as u32))),
-            0xcb => Value::Number(f64::from_bits(self.number(8)?)),
-            0xcc..=0xcf => Value::Number(self.number(1 << (kind - 0xcc))? as f64),
-            0xd0..=0xd3 => Value::Number(self.signed(1 << (kind - 0xd0))? as f64),
-            0xa0..0xc0 => self.text(lua, usize::from(kind & 0x1f))?,
+        match kind {
+            0..0x80 | 0xe0.. => stack.push_number((kind as i8).into()),
+            0xc0 => stack.push_nil(),
+            0xc2 | 0xc3 => stack.push_boolean(kind == 0xc3),
+            0xca => stack.push_number(f64::from(f32::from_bits(self.number(4)? as u32))),
+            0xcb => stack.push_number(f64::from_bits(self.number(8)?)),
+            0xcc..=0xcf => stack.push_number(self.number(1 << (kind - 0xcc))? as f64),
+            0xd0..=0xd3 => stack.push_number(self.signed(1 << (kind - 0xd0))? as f64),
+            0xa0..0xc0 => stack.push_text(self.take(usize::from(kind & 0x1f))?),
             0xd9..=0xdb => {
                 let len = self.number(1 << (kind - 0xd9))? as usize;
-                self.text(lua, len)?
+                stack.push_text(self.take(len)?)
             }
-            0x90..0xa0 => self.table(lua, usize::from(kind & 0xf), false, depth)?,
-            0x80..0x90 => self.table(lua, usize::from(kind & 0xf), true, depth)?,
+            0x90..0xa0 => self.push_table(stack, usize::from(kind & 0xf), false, depth)?,
+            0x80..0x90 => self.push_table(stack, usize::from(kind & 0xf), true, depth)?,
             0xdc..=0xdf => {
                 let len = self.number(if kind & 1 == 0 { 2 } else { 4 })? as usize;
-                self.table(lua, len, kind >= 0xde, depth)?
+                self.push_table(stack, len, kind >= 0xde, depth)?
             }
-            _ => return Err(Raised::here("Bad data format in input.")),
-        })
+            _ => return Err("Bad data format in input.".into()),
+        }
+        Ok(())
     }
 
-    fn text(&mut self, lua: &Lua, len: usize) -> Result<Value, Raised> {
-        Ok(Value::String(lua.create_string(self.take(len)?)?))
-    }
-
-    fn table(&mut self, lua: &Lua, len: usize, has_keys: bool, depth: usize) -> Result<Value, Raised> {
+    fn push_table(&mut self, stack: &mut Stack, len: usize, has_keys: bool, depth: usize) -> Outcome {
         if depth == READ_DEPTH_MAX {
-            return Err(Raised::here("Bad data format in input."));
+            return Err("Bad data format in input.".into());
         }
-        let table = lua.create_table()?;
-        for at in 1..=len {
-            let key = if has_keys { self.value(lua, depth + 1)? } else { Value::Integer(at as i64) };
-            let value = self.value(lua, depth + 1)?;
-            if !key.is_nil() {
-                table.raw_set(key, value)?;
+        stack.reserve();
+        stack.push_table(0);
+        for number in 1..=len {
+            self.push_value(stack, depth + 1)?;
+            if !has_keys {
+                stack.set_element(number as c_int);
+                continue;
             }
+            self.push_value(stack, depth + 1)?;
+            if matches!(stack.get(TOP - 1), Item::Nil) { stack.truncate(stack.len() - 2) } else { stack.set() }
         }
-        Ok(Value::Table(table))
+        Ok(())
     }
 }

@@ -13,34 +13,26 @@
 //!
 //! Source: the manual of struct 0.2 (Roberto Ierusalimschy).
 
-use mlua::{Lua, MultiValue, Table, Value, Variadic};
-
-use super::vm::{Raised, define, number_at, text_at};
-
-type Args = Variadic<Value>;
+use super::native::{Call, Native, Outcome, bad_argument};
+use super::stack::{self, TOP};
 
 const SIZE_MAX: usize = 32;
 const NATIVE_ALIGNMENT: usize = 8;
 
-/// Creates the library.
-pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
-    let library = lua.create_table()?;
-    define(lua, &library, "pack", pack)?;
-    define(lua, &library, "unpack", unpack)?;
-    define(lua, &library, "size", |lua, args: Args| {
-        let format = text_at(lua, &args, 1, "size")?;
-        let mut layout = Layout::new(&format.as_bytes(), "size");
-        let mut len = 0;
-        while let Some(item) = layout.next(len)? {
-            if item.kind == b's' || item.kind == b'c' && item.size == 0 {
-                let why = format!("option '{}' has no fixed size", if item.kind == b's' { "s" } else { "c0" });
-                return Err(Raised::argument(1, "size", &why));
-            }
-            len += item.padding + item.size;
+pub(super) const FUNCTIONS: &[Native] = &[("pack", pack), ("unpack", unpack), ("size", size)];
+
+fn size(call: &mut Call<'_>) -> Outcome {
+    let mut layout = Layout::of(call)?;
+    let mut len = 0;
+    while let Some(item) = layout.next(len)? {
+        if item.kind == b's' || item.kind == b'c' && item.size == 0 {
+            let why = format!("option '{}' has no fixed size", if item.kind == b's' { "s" } else { "c0" });
+            return Err(bad_argument(1, "size", &why));
         }
-        Ok(len)
-    })?;
-    Ok(library)
+        len += item.padding + item.size;
+    }
+    call.push_number(len as f64);
+    Ok(())
 }
 
 /// One item of a format.
@@ -59,31 +51,31 @@ impl Item {
 }
 
 /// Parses a format.
-struct Layout {
-    format: Vec<u8>,
+struct Layout<'c> {
+    format: &'c [u8],
     at: usize,
     alignment: usize,
     big_endian: bool,
     caller: &'static str,
 }
 
-impl Layout {
-    fn new(format: &[u8], caller: &'static str) -> Layout {
-        Layout { format: format.to_vec(), at: 0, alignment: 1, big_endian: false, caller }
+impl<'c> Layout<'c> {
+    fn of(call: &mut Call<'c>) -> Outcome<Layout<'c>> {
+        Ok(Layout { format: call.text(1)?, at: 0, alignment: 1, big_endian: false, caller: call.name })
     }
 
     /// Parses the number at this position, if there is one. It is below 2^31, so that sums of sizes cannot overflow.
-    fn number(&mut self) -> Result<Option<usize>, Raised> {
+    fn number(&mut self) -> Outcome<Option<usize>> {
         let digits = self.format[self.at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
         let text = &self.format[self.at..self.at + digits];
         self.at += digits;
         let number = text.iter().try_fold(0_i32, |all, digit| all.checked_mul(10)?.checked_add((digit - b'0').into()));
-        let number = number.ok_or_else(|| Raised::here("integral size overflow"))?;
+        let number = number.ok_or("integral size overflow")?;
         Ok((digits > 0).then_some(number as usize))
     }
 
     /// Returns the next item. `len` is the offset before its padding.
-    fn next(&mut self, len: usize) -> Result<Option<Item>, Raised> {
+    fn next(&mut self, len: usize) -> Outcome<Option<Item>> {
         while let Some(&kind) = self.format.get(self.at) {
             self.at += 1;
             let size = match kind {
@@ -97,7 +89,7 @@ impl Layout {
                     let size = self.number()?.unwrap_or(4);
                     if size > SIZE_MAX {
                         let why = format!("integral size {size} is larger than limit of {SIZE_MAX}");
-                        return Err(Raised::here(why));
+                        return Err(why);
                     }
                     size
                 }
@@ -109,13 +101,13 @@ impl Layout {
                 b'!' => {
                     self.alignment = self.number()?.unwrap_or(NATIVE_ALIGNMENT);
                     if !self.alignment.is_power_of_two() {
-                        return Err(Raised::here(format!("alignment {} is not a power of 2", self.alignment)));
+                        return Err(format!("alignment {} is not a power of 2", self.alignment));
                     }
                     continue;
                 }
                 other => {
                     let why = format!("invalid format option '{}'", char::from(other));
-                    return Err(Raised::argument(1, self.caller, &why));
+                    return Err(bad_argument(1, self.caller, &why));
                 }
             };
             let to = if kind == b'c' || size == 0 { 1 } else { size.min(self.alignment) };
@@ -126,38 +118,36 @@ impl Layout {
     }
 }
 
-fn pack(lua: &Lua, args: Args) -> Result<mlua::LuaString, Raised> {
-    let format = text_at(lua, &args, 1, "pack")?;
-    let mut layout = Layout::new(&format.as_bytes(), "pack");
-    let mut out = Vec::new();
-    let mut at = 2;
-    while let Some(item) = layout.next(out.len())? {
-        out.resize(out.len() + item.padding, 0);
+fn pack(call: &mut Call<'_>) -> Outcome {
+    let (mut layout, mut at) = (Layout::of(call)?, 2);
+    while let Some(item) = layout.next(call.buffer.len())? {
+        call.buffer.resize(call.buffer.len() + item.padding, 0);
         match item.kind {
             b'x' => {
-                out.push(0);
+                call.buffer.push(0);
                 continue;
             }
             b's' | b'c' => {
-                let text = text_at(lua, &args, at, "pack")?;
-                let text = text.as_bytes();
+                let text = call.text(at)?;
                 let len = if item.size == 0 { text.len() } else { item.size };
-                let part = text.get(..len).ok_or_else(|| Raised::argument(at + 1, "pack", "string too short"))?;
-                out.extend_from_slice(part);
-                if item.kind == b's' {
-                    out.push(0);
-                }
+                let part = text.get(..len).ok_or_else(|| bad_argument(at + 1, "pack", "string too short"))?;
+                call.buffer.extend_from_slice(part);
+                call.buffer.extend((item.kind == b's').then_some(0));
             }
-            b'f' => put(&mut out, &item, u64::from((number_at(&args, at, "pack")? as f32).to_bits())),
-            b'd' => put(&mut out, &item, number_at(&args, at, "pack")?.to_bits()),
-            _ => {
-                let number = number_at(&args, at, "pack")?;
-                put(&mut out, &item, if number < 0.0 { number as i64 as u64 } else { number as u64 });
+            kind => {
+                let bits = match (kind, call.number(at)?) {
+                    (b'f', number) => (number as f32).to_bits().into(),
+                    (b'd', number) => number.to_bits(),
+                    (_, number) if number < 0.0 => number as i64 as u64,
+                    (_, number) => number as u64,
+                };
+                put(call.buffer, &item, bits);
             }
         }
         at += 1;
     }
-    Ok(lua.create_string(out)?)
+    call.push_buffer();
+    Ok(())
 }
 
 /// Appends an integer. Bytes beyond the eighth are zero.
@@ -174,47 +164,44 @@ fn get(bytes: &[u8], big_endian: bool) -> u64 {
     if big_endian { bytes.iter().fold(0, join) } else { bytes.iter().rev().fold(0, join) }
 }
 
-fn unpack(lua: &Lua, args: Args) -> Result<MultiValue, Raised> {
-    let format = text_at(lua, &args, 1, "unpack")?;
-    let data = text_at(lua, &args, 2, "unpack")?;
-    let data = data.as_bytes();
-    let from = if args.len() > 2 { number_at(&args, 3, "unpack")? } else { 1.0 };
+fn unpack(call: &mut Call<'_>) -> Outcome {
+    let (mut layout, data, from) = (Layout::of(call)?, call.text(2)?, call.number_or(3, 1.0)?);
     let Some(mut at) = (from as usize).checked_sub(1) else {
-        return Err(Raised::argument(3, "unpack", "offset must be 1 or greater"));
+        return Err(bad_argument(3, "unpack", "offset must be 1 or greater"));
     };
-    let mut layout = Layout::new(&format.as_bytes(), "unpack");
-    let mut values = Vec::new();
     while let Some(mut item) = layout.next(at)? {
+        call.reserve();
         at = at.saturating_add(item.padding);
         if item.kind == b'c' && item.size == 0 {
-            item.size = match values.pop() {
-                Some(Value::Number(size)) if size >= 0.0 => size as usize,
-                _ => return Err(Raised::here("format 'c0' needs a previous size")),
+            item.size = match call.get(TOP) {
+                stack::Item::Number(size) if size >= 0.0 && call.len() > call.arguments => size as usize,
+                _ => return Err("format 'c0' needs a previous size".into()),
             };
+            call.pop();
         }
         let rest = data.get(at..).filter(|rest| rest.len() >= item.size);
-        let rest = rest.ok_or_else(|| Raised::argument(2, "unpack", "data string too short"))?;
+        let rest = rest.ok_or_else(|| bad_argument(2, "unpack", "data string too short"))?;
         let bytes = &rest[..item.size];
         at += item.size;
         match item.kind {
             b'x' => {}
-            b'c' => values.push(Value::String(lua.create_string(bytes)?)),
+            b'c' => call.push_text(bytes),
             b's' => {
                 let len = rest.iter().position(|&byte| byte == 0);
-                let len = len.ok_or_else(|| Raised::here("unfinished string in data"))?;
-                values.push(Value::String(lua.create_string(&rest[..len])?));
+                let len = len.ok_or("unfinished string in data")?;
+                call.push_text(&rest[..len]);
                 at += len + 1;
             }
-            b'f' => values.push(Value::Number(f64::from(f32::from_bits(get(bytes, item.big_endian) as u32)))),
-            b'd' => values.push(Value::Number(f64::from_bits(get(bytes, item.big_endian)))),
+            b'f' => call.push_number(f64::from(f32::from_bits(get(bytes, item.big_endian) as u32))),
+            b'd' => call.push_number(f64::from_bits(get(bytes, item.big_endian))),
             _ => {
                 let bits = get(bytes, item.big_endian);
                 let unused = 64_usize.saturating_sub(8 * item.size).min(63);
                 let number = if item.is_signed() { ((bits << unused) as i64 >> unused) as f64 } else { bits as f64 };
-                values.push(Value::Number(number));
+                call.push_number(number);
             }
         }
     }
-    values.push(Value::Number(at as f64 + 1.0));
-    Ok(MultiValue::from_vec(values))
+    call.push_number(at as f64 + 1.0);
+    Ok(())
 }

@@ -1,12 +1,12 @@
 //! [`Stack`]: the stack of a function that Lua calls through its C interface.
 //!
-//! `redis.call` and replies use it instead of the values of `mlua`. Each of those takes a lock, a reference and a protected call.
+//! `redis.call`, replies and libraries use it instead of the values of `mlua`. Each of those takes a lock, a reference and a protected call.
 //!
 //! **Invariant:** Lua raises its errors by `longjmp`, and so reports a lack of memory. So no frame between the function and a method of
-//! [`Stack`] owns a value with a destructor. Only [`get`](Stack::get) and [`len`](Stack::len) never raise one.
+//! [`Stack`] owns a value with a destructor. Only the methods that take `&self` never raise one.
 #![expect(unsafe_code, reason = "Lua's C interface")]
 
-use std::ffi::c_int;
+use std::ffi::{CStr, c_int};
 
 use mlua::ffi::{self, lua_State};
 
@@ -19,6 +19,15 @@ pub(super) enum Item<'s> {
     Text(&'s [u8]),
     Table,
     Other,
+}
+
+impl Item<'_> {
+    /// Returns a number that has no fraction.
+    #[inline]
+    pub(super) fn integer(self) -> Option<i64> {
+        let Item::Number(number) = self else { return None };
+        Some(number as i64).filter(|whole| *whole < i64::MAX && *whole as f64 == number)
+    }
 }
 
 /// The index of the topmost value.
@@ -59,9 +68,27 @@ impl Stack {
         }
     }
 
+    pub(super) fn type_name(&self, index: c_int) -> &'static str {
+        unsafe { CStr::from_ptr(ffi::luaL_typename(self.0, index)) }.to_str().unwrap_or_default()
+    }
+
+    /// Returns whether a value is `cjson.null`.
+    pub(super) fn is_null(&self, index: c_int) -> bool {
+        unsafe {
+            ffi::lua_type(self.0, index) == ffi::LUA_TLIGHTUSERDATA && ffi::lua_touserdata(self.0, index).is_null()
+        }
+    }
+
+    /// Returns a string. It replaces a number by its text.
+    pub(super) fn coerce_text(&mut self, index: c_int) -> Option<&[u8]> {
+        let mut len = 0;
+        let start = unsafe { ffi::lua_tolstring(self.0, index, &mut len) };
+        (!start.is_null()).then(|| unsafe { std::slice::from_raw_parts(start.cast(), len) })
+    }
+
     /// Makes space for as many values as a function has when it begins.
     pub(super) fn reserve(&mut self) {
-        unsafe { ffi::luaL_checkstack(self.0, ffi::LUA_MINSTACK, c"a reply".as_ptr()) }
+        unsafe { ffi::luaL_checkstack(self.0, ffi::LUA_MINSTACK, c"too many values".as_ptr()) }
     }
 
     pub(super) fn truncate(&mut self, len: c_int) {
@@ -74,6 +101,19 @@ impl Stack {
 
     pub(super) fn push_nil(&mut self) {
         unsafe { ffi::lua_pushnil(self.0) }
+    }
+
+    pub(super) fn push_null(&mut self) {
+        unsafe { ffi::lua_pushlightuserdata(self.0, std::ptr::null_mut()) }
+    }
+
+    pub(super) fn push_copy(&mut self, index: c_int) {
+        unsafe { ffi::lua_pushvalue(self.0, index) }
+    }
+
+    /// Moves the topmost value down to `index`.
+    pub(super) fn insert(&mut self, index: c_int) {
+        unsafe { ffi::lua_insert(self.0, index) }
     }
 
     pub(super) fn push_boolean(&mut self, value: bool) {
@@ -96,7 +136,7 @@ impl Stack {
         unsafe { ffi::lua_createtable(self.0, len, 0) };
         for at in 0..len {
             push(self, at as usize);
-            unsafe { ffi::lua_rawseti_(self.0, -2, at + 1) };
+            self.set_element(at + 1);
         }
     }
 
@@ -108,6 +148,16 @@ impl Stack {
     /// Pops a value and its key, and adds them to the table below them.
     pub(super) fn set(&mut self) {
         unsafe { ffi::lua_rawset(self.0, -3) }
+    }
+
+    /// Pops a value, and makes it element `number` of the table below it.
+    pub(super) fn set_element(&mut self, number: c_int) {
+        unsafe { ffi::lua_rawseti_(self.0, -2, number) }
+    }
+
+    /// Pops a key, and pushes the next key of the table below it, and its value. Returns false after the last one.
+    pub(super) fn next_entry(&mut self) -> bool {
+        unsafe { ffi::lua_next(self.0, -2) != 0 }
     }
 
     /// Pushes and returns a field of the table at the positive index `table`.
@@ -127,7 +177,7 @@ impl Stack {
     pub(super) fn for_each(&mut self, mut visit: impl FnMut(&mut Stack, c_int)) {
         let table = self.len();
         self.push_nil();
-        while unsafe { ffi::lua_next(self.0, table) } != 0 {
+        while self.next_entry() {
             visit(self, table + 1);
             self.pop();
         }

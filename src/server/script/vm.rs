@@ -19,6 +19,7 @@ use mlua::{FromLuaMulti, Function, HookTriggers, IntoLuaMulti, Lua, LuaOptions, 
 
 use super::host::{HostSlot, Invocation};
 use super::library::Library;
+use super::native::{Natives, bad_argument};
 use super::{api, bits, json, msgpack, pack};
 use crate::base::hash::{Map, scatter};
 use crate::env::{Env, Mono};
@@ -165,7 +166,7 @@ impl Raised {
 
     /// Creates the error for an invalid argument.
     pub(super) fn argument(at: usize, name: &str, why: &str) -> Raised {
-        Raised::Here(format!("bad argument #{at} to '{name}' ({why})"))
+        Raised::Here(bad_argument(at, name, why))
     }
 
     fn into_error(self, lua: &Lua) -> mlua::Error {
@@ -267,18 +268,6 @@ pub(super) fn number_at(args: &[Value], at: usize, name: &str) -> Result<f64, Ra
     })
 }
 
-/// Converts an argument to a string; numbers are accepted.
-pub(super) fn text_at(lua: &Lua, args: &[Value], at: usize, name: &str) -> Result<mlua::LuaString, Raised> {
-    match args.get(at - 1) {
-        Some(value @ (Value::String(_) | Value::Integer(_) | Value::Number(_))) => {
-            Ok(lua.coerce_string(value.clone())?.expect("a number has a text"))
-        }
-        other => {
-            Err(Raised::argument(at, name, &format!("string expected, got {}", type_name(other.or(Some(&Value::Nil))))))
-        }
-    }
-}
-
 /// The code of functions, by name.
 pub(super) type Functions = BTreeMap<Vec<u8>, Function>;
 
@@ -308,11 +297,11 @@ impl Vm {
         let control = Arc::new(Control::new());
         let (host, slot) = (lua.create_table()?, Arc::<HostSlot>::default());
         api::define_host(&lua, &host, &control, &slot)?;
-        host.raw_set("bit", bits::library(&lua)?)?;
-        let (cjson, settings) = json::library(&lua)?;
-        host.raw_set("cjson", cjson)?;
-        host.raw_set("cmsgpack", msgpack::library(&lua)?)?;
-        host.raw_set("struct", pack::library(&lua)?)?;
+        let (natives, settings) = Natives::new(&lua);
+        host.raw_set("bit", natives.library(bits::FUNCTIONS)?)?;
+        host.raw_set("cjson", json::library(&natives, &settings)?)?;
+        host.raw_set("cmsgpack", msgpack::library(&natives)?)?;
+        host.raw_set("struct", natives.library(pack::FUNCTIONS)?)?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=aikv");
         let made: Table = prelude.call(host)?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;

@@ -1,11 +1,11 @@
 //! Parses JSON into Lua values.
 
-use mlua::{Lua, Table, Value};
-
-use super::Settings;
-use crate::server::script::vm::Raised;
+use super::{Open, begin};
+use crate::server::script::native::{Call, Outcome};
+use crate::server::script::stack::Stack;
 
 /// The next token of a text.
+#[derive(Clone, Copy)]
 enum Token {
     ObjectBegin,
     ObjectEnd,
@@ -13,7 +13,8 @@ enum Token {
     ArrayEnd,
     Colon,
     Comma,
-    Text(Vec<u8>),
+    /// The reader has its bytes.
+    Text,
     Number(f64),
     Truth(bool),
     Null,
@@ -31,7 +32,7 @@ impl Token {
             Token::ArrayEnd => "T_ARR_END",
             Token::Colon => "T_COLON",
             Token::Comma => "T_COMMA",
-            Token::Text(_) => "T_STRING",
+            Token::Text => "T_STRING",
             Token::Number(_) => "T_NUMBER",
             Token::Truth(_) => "T_BOOLEAN",
             Token::Null => "T_NULL",
@@ -41,125 +42,99 @@ impl Token {
     }
 }
 
-/// A table that is being filled. Open tables are kept in a list, because the thread's stack is small.
-enum Open {
-    Array(Table, usize),
-    Object(Table, Value),
-}
-
 struct Reader<'t> {
     text: &'t [u8],
     at: usize,
+    /// The last string.
+    buffer: &'t mut Vec<u8>,
     /// Where the last token began, counting from 1.
     began: usize,
     invalid_numbers: bool,
 }
 
 /// Parses a text with a single value.
-pub(super) fn read(lua: &Lua, settings: &Settings, text: &[u8]) -> Result<Value, Raised> {
-    let mut reader = Reader { text, at: 0, began: 1, invalid_numbers: settings.read_invalid };
-    let mut open: Vec<Open> = Vec::new();
-    let mut token = reader.next();
+pub(super) fn decode(call: &mut Call<'_>) -> Outcome {
+    let (settings, text) = (begin(call)?, call.text(1)?);
+    let mut reader = Reader { text, at: 0, buffer: call.buffer, began: 1, invalid_numbers: settings.read_invalid };
+    let (stack, open, mut token) = (&mut call.stack, &mut call.json.open, reader.next());
     loop {
-        let mut value = match token {
+        match token {
             Token::ObjectBegin | Token::ArrayBegin => {
-                let is_object = matches!(token, Token::ObjectBegin);
-                match reader.begin(lua, settings, is_object, &mut open)? {
-                    Begun::Empty(table) => Value::Table(table),
-                    Begun::With(next) => {
-                        token = next;
-                        continue;
-                    }
+                if open.len() >= settings.read_depth {
+                    let (depth, at) = (open.len() + 1, reader.began);
+                    return Err(format!("Found too many nested data structures ({depth}) at character {at}"));
+                }
+                if let Some((table, next)) = reader.push_table(stack, token)? {
+                    open.push(table);
+                    token = next;
+                    continue;
                 }
             }
-            Token::Text(text) => Value::String(lua.create_string(text)?),
-            Token::Number(number) => Value::Number(number),
-            Token::Truth(value) => Value::Boolean(value),
-            Token::Null => Value::NULL,
-            other => return Err(reader.expected("value", &other)),
-        };
-        // Add the value to its table, and close all tables that end with it.
-        loop {
-            match open.last_mut() {
-                None => {
-                    return match reader.next() {
-                        Token::End => Ok(value),
-                        other => Err(reader.expected("the end", &other)),
-                    };
-                }
-                Some(Open::Array(table, len)) => {
-                    *len += 1;
-                    table.raw_set(*len, value)?;
-                    match reader.next() {
-                        Token::Comma => break,
-                        Token::ArrayEnd => value = Value::Table(table.clone()),
-                        other => return Err(reader.expected("comma or array end", &other)),
-                    }
-                }
-                Some(Open::Object(table, key)) => {
-                    table.raw_set(&*key, value)?;
-                    match reader.next() {
-                        Token::Comma => {
-                            let next = reader.next();
-                            *key = reader.key(lua, next)?;
-                            break;
-                        }
-                        Token::ObjectEnd => value = Value::Table(table.clone()),
-                        other => return Err(reader.expected("comma or object end", &other)),
-                    }
-                }
-            }
-            open.pop();
+            Token::Text => stack.push_text(reader.buffer),
+            Token::Number(number) => stack.push_number(number),
+            Token::Truth(value) => stack.push_boolean(value),
+            Token::Null => stack.push_null(),
+            other => return Err(reader.expected("value", other)),
+        }
+        if reader.add_value(stack, open)? {
+            return Ok(());
         }
         token = reader.next();
     }
 }
 
-/// The start of a table: it is empty, or this token follows.
-enum Begun {
-    Empty(Table),
-    With(Token),
-}
-
 impl Reader<'_> {
-    /// Starts a table after its opening bracket.
-    fn begin(
-        &mut self,
-        lua: &Lua,
-        settings: &Settings,
-        is_object: bool,
-        open: &mut Vec<Open>,
-    ) -> Result<Begun, Raised> {
-        if open.len() >= settings.read_depth {
-            let (depth, at) = (open.len() + 1, self.began);
-            return Err(Raised::here(format!("Found too many nested data structures ({depth}) at character {at}")));
-        }
-        let table = lua.create_table()?;
-        let next = self.next();
-        Ok(match (is_object, next) {
-            (true, Token::ObjectEnd) | (false, Token::ArrayEnd) => Begun::Empty(table),
-            (true, next) => {
-                let key = self.key(lua, next)?;
-                open.push(Open::Object(table, key));
-                Begun::With(self.next())
+    /// Starts a table after its opening `bracket`. Unless it is empty, returns it with the token of its first value.
+    fn push_table(&mut self, stack: &mut Stack, bracket: Token) -> Outcome<Option<(Open, Token)>> {
+        stack.reserve();
+        stack.push_table(0);
+        Ok(match (bracket, self.next()) {
+            (Token::ObjectBegin, Token::ObjectEnd) | (Token::ArrayBegin, Token::ArrayEnd) => None,
+            (Token::ObjectBegin, key) => {
+                self.push_key(stack, key)?;
+                Some((Open::Object, self.next()))
             }
-            (false, next) => {
-                open.push(Open::Array(table, 0));
-                Begun::With(next)
-            }
+            (_, next) => Some((Open::Array { done: 0, len: 0 }, next)),
         })
     }
 
-    fn expected(&self, what: &str, found: &Token) -> Raised {
-        Raised::here(format!("Expected {what} but found {} at character {}", found.name(), self.began))
+    /// Adds the topmost value to its table, and closes all tables that end with it. Returns true at the end of the text.
+    fn add_value(&mut self, stack: &mut Stack, open: &mut Vec<Open>) -> Outcome<bool> {
+        loop {
+            match open.last_mut() {
+                Some(Open::Array { done, .. }) => {
+                    *done += 1;
+                    stack.set_element(*done);
+                }
+                Some(Open::Object) => stack.set(),
+                None => {}
+            }
+            match (open.last(), self.next()) {
+                (Some(Open::Array { .. }), Token::ArrayEnd) | (Some(Open::Object), Token::ObjectEnd) => open.pop(),
+                (Some(Open::Array { .. }), Token::Comma) => return Ok(false),
+                (Some(Open::Array { .. }), other) => return Err(self.expected("comma or array end", other)),
+                (Some(Open::Object), Token::Comma) => {
+                    let key = self.next();
+                    return self.push_key(stack, key).map(|()| false);
+                }
+                (Some(Open::Object), other) => return Err(self.expected("comma or object end", other)),
+                (None, Token::End) => return Ok(true),
+                (None, other) => return Err(self.expected("the end", other)),
+            };
+        }
     }
 
-    /// Parses an object's key from `token`, and the colon after it.
-    fn key(&mut self, lua: &Lua, token: Token) -> Result<Value, Raised> {
-        let Token::Text(key) = token else { return Err(self.expected("object key string", &token)) };
+    fn expected(&self, what: &str, found: Token) -> String {
+        format!("Expected {what} but found {} at character {}", found.name(), self.began)
+    }
+
+    /// Pushes an object's key from `token`, and parses the colon after it.
+    fn push_key(&mut self, stack: &mut Stack, token: Token) -> Outcome {
+        let Token::Text = token else { return Err(self.expected("object key string", token)) };
+        stack.push_text(self.buffer);
         match self.next() {
-            Token::Colon => Ok(Value::String(lua.create_string(key)?)),
-            other => Err(self.expected("colon", &other)),
+            Token::Colon => Ok(()),
+            other => Err(self.expected("colon", other)),
         }
     }
 
@@ -207,7 +182,7 @@ impl Reader<'_> {
     }
 
     fn text(&mut self) -> Token {
-        let mut text = Vec::new();
+        self.buffer.clear();
         self.at += 1;
         loop {
             let start = self.at;
@@ -218,23 +193,23 @@ impl Reader<'_> {
                 }
                 Some(b'"') => {
                     self.at += 1;
-                    return Token::Text(text);
+                    return Token::Text;
                 }
                 Some(b'\\') => {
-                    if let Err(why) = self.escape(&mut text) {
+                    if let Err(why) = self.escape() {
                         self.began = start + 1;
                         return Token::Wrong(why);
                     }
                 }
                 Some(&byte) => {
-                    text.push(byte);
+                    self.buffer.push(byte);
                     self.at += 1;
                 }
             }
         }
     }
 
-    fn escape(&mut self, text: &mut Vec<u8>) -> Result<(), &'static str> {
+    fn escape(&mut self) -> Result<(), &'static str> {
         let escaped = self.text.get(self.at + 1).copied().unwrap_or_default();
         let byte = match escaped {
             b'"' | b'\\' | b'/' => escaped,
@@ -243,16 +218,16 @@ impl Reader<'_> {
             b'n' => b'\n',
             b'f' => 12,
             b'r' => b'\r',
-            b'u' => return self.unicode(text),
+            b'u' => return self.unicode(),
             _ => return Err("invalid escape code"),
         };
-        text.push(byte);
+        self.buffer.push(byte);
         self.at += 2;
         Ok(())
     }
 
     /// Parses `\uXXXX`, or two of them that form a surrogate pair.
-    fn unicode(&mut self, text: &mut Vec<u8>) -> Result<(), &'static str> {
+    fn unicode(&mut self) -> Result<(), &'static str> {
         const WHY: &str = "invalid unicode escape code";
         let unit = |at: usize| {
             let digits = self.text.get(at..at + 6).filter(|code| code.starts_with(b"\\u"))?;
@@ -268,7 +243,7 @@ impl Reader<'_> {
             _ => (first, 6),
         };
         let character = char::from_u32(code).ok_or(WHY)?;
-        text.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+        self.buffer.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
         self.at += len;
         Ok(())
     }

@@ -1,152 +1,132 @@
 //! Writes Lua values as JSON.
 
-use mlua::{Function, Table, Value};
+use std::ffi::c_int;
+use std::io::Write as _;
 
-use super::{Invalid, Settings};
-use crate::server::script::vm::{Raised, type_name};
+use super::{Invalid, Open, Settings, begin};
+use crate::server::script::native::{Call, Outcome};
+use crate::server::script::stack::{Item, Stack, TOP};
 
-/// A partly written table. Open tables are kept in a list, because the thread's stack is small. They are read one entry at a time, because
-/// the host can hold only a few thousand values of a Lua state.
-enum Open {
-    Array {
-        table: Table,
-        len: i64,
-        next: i64,
-    },
-    /// `last` is the key of the member written last.
-    Object {
-        table: Table,
-        last: Value,
-    },
-}
-
-/// Appends values to `out`.
-pub(super) struct Writer<'w> {
-    pub(super) settings: Settings,
-    /// Lua's function `next`.
-    pub(super) next: &'w Function,
-    pub(super) out: Vec<u8>,
-}
-
-impl Writer<'_> {
-    /// Writes a value.
-    pub(super) fn write(&mut self, value: &Value) -> Result<(), Raised> {
-        let mut open = Vec::new();
-        self.write_one(value, &mut open)?;
-        while let Some(last) = open.last_mut() {
-            let next = match last {
-                Open::Array { table, len, next } if *next <= *len => {
-                    if *next > 1 {
-                        self.out.push(b',');
-                    }
-                    *next += 1;
-                    table.raw_get::<Value>(*next - 1)?
-                }
-                Open::Array { .. } => {
-                    self.out.push(b']');
-                    open.pop();
-                    continue;
-                }
-                Open::Object { table, last } => {
-                    let (key, value): (Value, Value) = self.next.call((&*table, &*last))?;
-                    if key.is_nil() {
-                        self.out.push(b'}');
-                        open.pop();
-                        continue;
-                    }
-                    if !last.is_nil() {
-                        self.out.push(b',');
-                    }
-                    write_key(&self.settings, &key, &mut self.out)?;
-                    *last = key;
-                    value
-                }
-            };
-            self.write_one(&next, &mut open)?;
+/// Writes its argument.
+pub(super) fn encode(call: &mut Call<'_>) -> Outcome {
+    let settings = &begin(call)?;
+    let (stack, open, out) = (&mut call.stack, &mut call.json.open, &mut *call.buffer);
+    stack.push_copy(1);
+    write_value(settings, stack, open, out)?;
+    while let Some(last) = open.last_mut() {
+        let has_next = match last {
+            Open::Array { done, len } => done < len,
+            Open::Object => stack.next_entry(),
+        };
+        if !has_next {
+            out.push(if matches!(open.pop(), Some(Open::Object)) { b'}' } else { b']' });
+            stack.pop();
+            continue;
         }
-        Ok(())
-    }
-
-    fn write_one(&mut self, value: &Value, open: &mut Vec<Open>) -> Result<(), Raised> {
-        match value {
-            value if value.is_nil() || value.is_null() => self.out.extend_from_slice(b"null"),
-            Value::Boolean(value) => self.out.extend_from_slice(if *value { b"true" } else { b"false" }),
-            Value::Integer(number) => write_number(&self.settings, *number as f64, &mut self.out)?,
-            Value::Number(number) => write_number(&self.settings, *number, &mut self.out)?,
-            Value::String(text) => write_text(&text.as_bytes(), &mut self.out),
-            Value::Table(table) => {
-                if open.len() >= self.settings.write_depth {
-                    return Err(Raised::here(format!("Cannot serialise, excessive nesting ({})", open.len() + 1)));
-                }
-                let table = table.clone();
-                open.push(match array_len(&self.settings, &table)? {
-                    Some(len) => {
-                        self.out.push(b'[');
-                        Open::Array { table, len, next: 1 }
-                    }
-                    None => {
-                        self.out.push(b'{');
-                        Open::Object { table, last: Value::Nil }
-                    }
-                });
-            }
-            other => {
-                let name = type_name(Some(other));
-                return Err(Raised::here(format!("Cannot serialise {name}: type not supported")));
-            }
+        // No value ends with an opening bracket.
+        if !matches!(out.last(), Some(b'[' | b'{')) {
+            out.push(b',');
         }
-        Ok(())
+        if let Open::Array { done, .. } = last {
+            *done += 1;
+            stack.element(TOP, *done);
+        } else {
+            write_key(settings, stack, TOP - 1, out)?;
+        }
+        write_value(settings, stack, open, out)?;
     }
+    call.push_buffer();
+    Ok(())
 }
 
-/// Returns the length of a table if it is an array.
-fn array_len(settings: &Settings, table: &Table) -> Result<Option<i64>, Raised> {
+/// Writes and pops the topmost value. A table is only opened.
+fn write_value(settings: &Settings, stack: &mut Stack, open: &mut Vec<Open>, out: &mut Vec<u8>) -> Outcome {
+    match stack.get(TOP) {
+        Item::Other if !stack.is_null(TOP) => {
+            return Err(format!("Cannot serialise {}: type not supported", stack.type_name(TOP)));
+        }
+        Item::Nil | Item::Other => out.extend_from_slice(b"null"),
+        Item::Boolean(value) => out.extend_from_slice(if value { b"true" } else { b"false" }),
+        Item::Number(number) => write_number(settings, number, out)?,
+        Item::Text(text) => write_text(text, out),
+        Item::Table if open.len() >= settings.write_depth => {
+            return Err(format!("Cannot serialise, excessive nesting ({})", open.len() + 1));
+        }
+        Item::Table => {
+            stack.reserve();
+            let len = array_len(settings, stack)?;
+            if len.is_none() {
+                stack.push_nil();
+            }
+            out.push(if len.is_some() { b'[' } else { b'{' });
+            open.push(len.map_or(Open::Object, |len| Open::Array { done: 0, len }));
+            return Ok(());
+        }
+    }
+    stack.pop();
+    Ok(())
+}
+
+/// Returns the length of the topmost table if it is an array.
+fn array_len(settings: &Settings, stack: &mut Stack) -> Outcome<Option<c_int>> {
+    const SPARSE: &str = "Cannot serialise table: excessively sparse array";
     let (mut max, mut items) = (0, 0);
-    for pair in table.pairs::<Value, Value>() {
-        match pair?.0 {
-            Value::Integer(key) if key > 0 => (max, items) = (max.max(key), items + 1),
-            _ => return Ok(None),
-        }
+    stack.push_nil();
+    while stack.next_entry() {
+        stack.pop();
+        let Some(key @ 1..) = stack.get(TOP).integer() else {
+            stack.pop();
+            return Ok(None);
+        };
+        (max, items) = (key.max(max), items + 1);
     }
     let ratio = settings.sparse_ratio;
     if ratio > 0 && max > settings.sparse_safe && max > items * ratio {
         if settings.sparse_converts {
             return Ok(None);
         }
-        return Err(Raised::here("Cannot serialise table: excessively sparse array"));
+        return Err(SPARSE.into());
     }
-    Ok((max > 0).then_some(max))
+    Ok((max > 0).then_some(c_int::try_from(max).map_err(|_| SPARSE)?))
 }
 
-fn write_key(settings: &Settings, key: &Value, out: &mut Vec<u8>) -> Result<(), Raised> {
-    match key {
-        Value::String(text) => write_text(&text.as_bytes(), out),
-        Value::Integer(_) | Value::Number(_) => {
+fn write_key(settings: &Settings, stack: &Stack, key: c_int, out: &mut Vec<u8>) -> Outcome {
+    match stack.get(key) {
+        Item::Text(text) => write_text(text, out),
+        Item::Number(number) => {
             out.push(b'"');
-            let number = if let Value::Integer(number) = key { *number as f64 } else { key.as_f64().unwrap_or(0.0) };
             write_number(settings, number, out)?;
             out.push(b'"');
         }
-        other => {
-            let name = type_name(Some(other));
-            return Err(Raised::here(format!("Cannot serialise {name}: table key must be a number or string")));
+        _ => {
+            let name = stack.type_name(key);
+            return Err(format!("Cannot serialise {name}: table key must be a number or string"));
         }
     }
     out.push(b':');
     Ok(())
 }
 
-fn write_number(settings: &Settings, number: f64, out: &mut Vec<u8>) -> Result<(), Raised> {
+fn write_number(settings: &Settings, number: f64, out: &mut Vec<u8>) -> Outcome {
     if !number.is_finite() {
         match settings.write_invalid {
-            Invalid::Refused => return Err(Raised::here("Cannot serialise number: must not be NaN or Inf")),
+            Invalid::Refused => return Err("Cannot serialise number: must not be NaN or Inf".into()),
             Invalid::Null => out.extend_from_slice(b"null"),
             Invalid::Written if number.is_nan() => out.extend_from_slice(b"nan"),
             Invalid::Written => out.extend_from_slice(if number > 0.0 { b"inf" } else { b"-inf" }),
         }
         return Ok(());
     }
-    out.extend_from_slice(general(number, settings.digits).as_bytes());
+    // The shortest text of a number is also the rounded one, unless it has more digits or C would use an exponent.
+    let (start, digits) = (out.len(), settings.digits.min(f64::DIGITS as usize));
+    let written = match Item::Number(number).integer() {
+        Some(whole) if whole != 0 => write!(out, "{whole}"),
+        _ => write!(out, "{number}"),
+    };
+    if written.is_err() || out.len() - start > digits || number.abs() < 1e-4 {
+        out.truncate(start);
+        out.extend_from_slice(general(number, settings.digits).as_bytes());
+    }
     Ok(())
 }
 

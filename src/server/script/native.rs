@@ -1,0 +1,145 @@
+//! [`Call`]: a function of `bit`, `cjson`, `cmsgpack` or `struct` while Lua runs it.
+//!
+//! These functions work on Lua's [`Stack`], and keep its invariant: their buffers belong to the Lua state, and an error is returned before
+//! it is raised. **Invariant:** a function leaves its arguments on the stack, so their strings outlive the call.
+#![expect(unsafe_code, reason = "Lua's C interface")]
+
+use std::ffi::c_int;
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+use mlua::ffi::{self, lua_State};
+use mlua::{LightUserData, Lua, Table};
+
+use super::host::closure;
+use super::json;
+use super::stack::{Item, Stack};
+use crate::server::host::Mutex;
+
+/// The buffer keeps this much memory between calls.
+const KEPT_BYTES_MAX: usize = 16 << 10;
+
+/// The error is a text for the script, without its position.
+pub(super) type Outcome<T = ()> = Result<T, String>;
+
+/// A function with its name. It pushes its results.
+pub(super) type Native = (&'static str, fn(&mut Call<'_>) -> Outcome);
+
+/// The memory that all functions of one Lua state use.
+#[derive(Default)]
+struct Scratch {
+    buffer: Vec<u8>,
+    json: json::State,
+}
+
+/// Creates the libraries of one Lua state.
+pub(super) struct Natives<'l> {
+    pub(super) lua: &'l Lua,
+    scratch: *mut Scratch,
+}
+
+impl Natives<'_> {
+    /// Gives `lua` the memory of the functions. Returns the settings of `cjson` too.
+    pub(super) fn new(lua: &Lua) -> (Natives<'_>, json::Shared) {
+        let owner = Arc::new(Mutex::new(Scratch::default()));
+        let (scratch, settings) = (owner.data_ptr(), owner.lock().json.settings.clone());
+        assert!(lua.set_app_data(owner).is_none(), "earlier functions would lose their memory");
+        (Natives { lua, scratch }, settings)
+    }
+
+    pub(super) fn library(&self, functions: &'static [Native]) -> mlua::Result<Table> {
+        let library = self.lua.create_table()?;
+        for native in functions {
+            let upvalues =
+                (LightUserData(std::ptr::from_ref(native).cast_mut().cast()), LightUserData(self.scratch.cast()));
+            // SAFETY: these are the upvalues of `enter`. The state owns the second one.
+            library.raw_set(native.0, unsafe { closure(self.lua, enter, upvalues) }?)?;
+        }
+        Ok(library)
+    }
+}
+
+unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
+    // SAFETY: no function runs Lua code, so only one at a time has the scratch. The text of an error is dropped before Lua raises it.
+    unsafe {
+        let (name, run) = *ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<Native>();
+        let Scratch { buffer, json } = &mut *ffi::lua_touserdata(state, ffi::lua_upvalueindex(2)).cast();
+        buffer.clear();
+        let mut call = Call { stack: Stack::new(state), arguments: ffi::lua_gettop(state), name, buffer, json };
+        if run(&mut call).map_err(|text| *call.buffer = text.into_bytes()).is_err() {
+            call.truncate(0);
+            ffi::luaL_where(state, 1);
+            call.push_buffer();
+            ffi::lua_concat(state, 2);
+            ffi::lua_error(state);
+        }
+        call.buffer.clear();
+        call.buffer.shrink_to(KEPT_BYTES_MAX);
+        call.len() - call.arguments
+    }
+}
+
+/// See the module.
+pub(super) struct Call<'c> {
+    pub(super) stack: Stack,
+    /// The number of arguments.
+    pub(super) arguments: c_int,
+    pub(super) name: &'static str,
+    /// It is empty when the call begins.
+    pub(super) buffer: &'c mut Vec<u8>,
+    pub(super) json: &'c mut json::State,
+}
+
+impl Deref for Call<'_> {
+    type Target = Stack;
+
+    fn deref(&self) -> &Stack {
+        &self.stack
+    }
+}
+
+impl DerefMut for Call<'_> {
+    fn deref_mut(&mut self) -> &mut Stack {
+        &mut self.stack
+    }
+}
+
+/// Returns the error for an invalid argument of function `name`.
+pub(super) fn bad_argument(at: impl std::fmt::Display, name: &str, why: &str) -> String {
+    format!("bad argument #{at} to '{name}' ({why})")
+}
+
+impl<'c> Call<'c> {
+    #[cold]
+    fn expected(&self, at: c_int, wanted: &str) -> String {
+        let got = if at <= self.arguments { self.type_name(at) } else { "nil" };
+        bad_argument(at, self.name, &format!("{wanted} expected, got {got}"))
+    }
+
+    /// Converts an argument to a number; strings with a number are accepted.
+    #[inline]
+    pub(super) fn number(&self, at: c_int) -> Outcome<f64> {
+        let number = match (at <= self.arguments).then(|| self.get(at)) {
+            Some(Item::Number(number)) => Some(number),
+            Some(Item::Text(text)) => std::str::from_utf8(text).ok().and_then(|text| text.trim().parse().ok()),
+            _ => None,
+        };
+        number.ok_or_else(|| self.expected(at, "number"))
+    }
+
+    /// As [`number`](Self::number), for an optional argument.
+    pub(super) fn number_or(&self, at: c_int, default: f64) -> Outcome<f64> {
+        if at <= self.arguments { self.number(at) } else { Ok(default) }
+    }
+
+    /// Converts an argument to a string; numbers are accepted.
+    pub(super) fn text(&mut self, at: c_int) -> Outcome<&'c [u8]> {
+        let text = if at <= self.arguments { self.coerce_text(at).map(std::ptr::from_ref) } else { None };
+        // SAFETY: the invariant of the module. Lua never moves a string.
+        text.map(|text| unsafe { &*text }).ok_or_else(|| self.expected(at, "string"))
+    }
+
+    pub(super) fn push_buffer(&mut self) {
+        self.stack.push_text(self.buffer);
+    }
+}
