@@ -7,18 +7,29 @@ use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use std::ops::ControlFlow;
 
-/// Combines two bytes.
-type Combine = fn(u8, u8) -> u8;
+/// Combines the bytes of the result with as many of a string.
+type Combine = fn(&mut [u8], &[u8]);
+
+/// Makes a [`Combine`] of a function of two bytes. The compiler vectorises each such loop.
+macro_rules! bytewise {
+    ($combine:expr) => {
+        |found, part| {
+            let combine: fn(u8, u8) -> u8 = $combine;
+            found.iter_mut().zip(part).for_each(|(byte, other)| *byte = combine(*byte, *other));
+        }
+    };
+}
 
 /// Combines the result so far with the next string.
 fn combine(ctx: &Ctx<'_>, found: &mut [u8], next: &Body<'_>, combine: Combine) -> Outcome {
     let mut at = 0;
     next.visit(ctx, 0, next.len(), &mut |part| {
-        found[at..at + part.len()].iter_mut().zip(part).for_each(|(byte, other)| *byte = combine(*byte, *other));
+        combine(&mut found[at..], part);
         at += part.len();
         ControlFlow::Continue(())
     })?;
-    found[at..].iter_mut().for_each(|byte| *byte = combine(*byte, 0));
+    const ZEROS: &[u8] = &[0; 1024];
+    found[at..].chunks_mut(ZEROS.len()).for_each(|rest| combine(rest, ZEROS));
     Ok(())
 }
 
@@ -38,13 +49,13 @@ impl BitOperation {
     fn parse(name: &[u8], sources: usize) -> Result<BitOperation, Failure> {
         let name = name.to_ascii_uppercase();
         let operation = match name.as_slice() {
-            b"AND" => BitOperation::All(|a, b| a & b),
-            b"OR" => BitOperation::All(|a, b| a | b),
-            b"XOR" => BitOperation::All(|a, b| a ^ b),
+            b"AND" => BitOperation::All(bytewise!(|a, b| a & b)),
+            b"OR" => BitOperation::All(bytewise!(|a, b| a | b)),
+            b"XOR" => BitOperation::All(bytewise!(|a, b| a ^ b)),
             b"NOT" => BitOperation::Not,
-            b"DIFF" => BitOperation::First(|later, first| first & !later),
-            b"DIFF1" => BitOperation::First(|later, first| later & !first),
-            b"ANDOR" => BitOperation::First(|later, first| later & first),
+            b"DIFF" => BitOperation::First(bytewise!(|later, first| first & !later)),
+            b"DIFF1" => BitOperation::First(bytewise!(|later, first| later & !first)),
+            b"ANDOR" => BitOperation::First(bytewise!(|later, first| later & first)),
             b"ONE" => BitOperation::One,
             _ => return Err(Failure::SYNTAX),
         };
@@ -58,25 +69,26 @@ impl BitOperation {
 
     /// Computes the result into `found`, which has zeros.
     fn run(self, ctx: &Ctx<'_>, found: &mut [u8], first: &Body<'_>, later: &[Body<'_>]) -> Outcome {
-        let copied: Combine = |_, b| b;
+        let copied: Combine = bytewise!(|_, b| b);
         match self {
             BitOperation::All(operation) => {
                 combine(ctx, found, first, copied)?;
                 later.iter().try_for_each(|source| combine(ctx, found, source, operation))
             }
-            BitOperation::Not => combine(ctx, found, first, |_, b| !b),
+            BitOperation::Not => combine(ctx, found, first, bytewise!(|_, b| !b)),
             BitOperation::First(operation) => {
-                later.iter().try_for_each(|source| combine(ctx, found, source, |a, b| a | b))?;
+                later.iter().try_for_each(|source| combine(ctx, found, source, bytewise!(|a, b| a | b)))?;
                 combine(ctx, found, first, operation)
             }
             BitOperation::One => {
                 let mut seen = vec![0; found.len()];
                 std::iter::once(first).chain(later).try_for_each(|source| {
-                    let mut bytes = found.iter_mut().zip(&mut seen);
+                    let mut at = 0;
                     source.visit(ctx, 0, source.len(), &mut |part| {
-                        for (next, (once, seen)) in part.iter().zip(&mut bytes) {
+                        for (next, (once, seen)) in part.iter().zip(found[at..].iter_mut().zip(&mut seen[at..])) {
                             (*once, *seen) = (*once & !next | next & !*seen, *seen | next);
                         }
+                        at += part.len();
                         ControlFlow::Continue(())
                     })
                 })

@@ -1,5 +1,6 @@
 //! `BITCOUNT` and `BITPOS`: bits in a range of bytes or of bits. Its bounds may count from the end.
 
+use crate::base::coding::get_u64;
 use crate::command::db::Ctx;
 use crate::command::model::number::integer;
 use crate::command::types::string::Body;
@@ -83,6 +84,37 @@ fn visit(
     Ok(())
 }
 
+/// Counts set bits. Carry-save adders reduce eight words to one count, since a portable program has no instruction for it.
+///
+/// Source: Warren, "Hacker's Delight", 5-1.
+fn count_ones(bytes: &[u8]) -> i64 {
+    const LANES: usize = 4;
+    let add = |sum: &mut u64, a: u64, b: u64| {
+        let carry = a & b | *sum & (a ^ b);
+        *sum ^= a ^ b;
+        carry
+    };
+    let (blocks, rest) = bytes.as_chunks::<{ 64 * LANES }>();
+    let [mut ones, mut twos, mut fours, mut eights] = [[0; LANES]; 4];
+    for block in blocks {
+        for lane in 0..LANES {
+            let word = |at: usize| get_u64(block, 8 * (at * LANES + lane)).unwrap_or(0);
+            let [a, b, c, d] = [0, 2, 4, 6].map(|at| add(&mut ones[lane], word(at), word(at + 1)));
+            let (low, high) = (add(&mut twos[lane], a, b), add(&mut twos[lane], c, d));
+            eights[lane] += u64::from(add(&mut fours[lane], low, high).count_ones());
+        }
+    }
+    let count = |words: [u64; LANES]| words.iter().map(|word| word.count_ones()).sum::<u32>();
+    let rest: u32 = rest.iter().map(|byte| byte.count_ones()).sum();
+    8 * eights.iter().sum::<u64>() as i64 + i64::from(4 * count(fours) + 2 * count(twos) + count(ones) + rest)
+}
+
+/// Finds the first byte that differs from `passed`.
+fn first_other(bytes: &[u8], passed: u8) -> Option<usize> {
+    let start = 32 * bytes.as_chunks().0.iter().take_while(|block| **block == [passed; 32]).count();
+    Some(start + bytes[start..].iter().position(|byte| *byte != passed)?)
+}
+
 pub(super) fn bitcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     let bounds = match &args[2..] {
         [] => Bounds::ALL,
@@ -97,7 +129,7 @@ pub(super) fn bitcount(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> 
         let range = bounds.of(body.len());
         if range.start < range.end {
             visit(ctx, &body, &range, 0, &mut |_, bytes| {
-                count += bytes.iter().map(|byte| i64::from(byte.count_ones())).sum::<i64>();
+                count += count_ones(bytes);
                 ControlFlow::Continue(())
             })?;
         }
@@ -133,7 +165,7 @@ pub(super) fn bitpos(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Ou
         return Ok(());
     }
     let (passed, mut found) = (if set { 0 } else { 0xff }, None);
-    visit(ctx, &body, &range, passed, &mut |first, bytes| match bytes.iter().position(|&byte| byte != passed) {
+    visit(ctx, &body, &range, passed, &mut |first, bytes| match first_other(bytes, passed) {
         Some(at) => {
             found = Some(first + at as u64 * 8 + u64::from((bytes[at] ^ passed).leading_zeros()));
             ControlFlow::Break(())
