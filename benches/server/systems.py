@@ -6,8 +6,9 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
+from itertools import cycle, islice
 from pathlib import Path
 from typing import Literal
 
@@ -38,6 +39,8 @@ class System:
     program: str
     family: Literal["aikv", "kvrocks", "redis"]
     is_durable: bool
+    # The cores that the server may use.
+    cores: tuple[int, ...]
 
     @property
     def has_tables(self) -> bool:
@@ -46,7 +49,7 @@ class System:
     def settings(self, tuning: Tuning) -> dict[str, Word]:
         if self.family == "kvrocks":
             return {
-                "workers": os.cpu_count() or 1,
+                "workers": len(self.cores),
                 "rocksdb.block_cache_size": tuning.cache_mib,
                 "rocksdb.write_buffer_size": tuning.memtable_mib,
                 "rocksdb.compression": "lz4",
@@ -63,19 +66,32 @@ class System:
         return {**common, "engine": "memory"}
 
 
+TABLES = (".sst", ".val", ".blob")
+PORTS = cycle(range(25_100, 25_500))
+
+
+def free_port() -> int:
+    """A node of a cluster also listens 10,000 and 20,000 above its port."""
+    for port in islice(PORTS, 400):
+        with suppress(OSError), ExitStack() as bound:
+            for offset in (0, 10_000, 20_000):
+                bound.enter_context(socket.create_server(("127.0.0.1", port + offset)))
+            return port
+    raise OSError("the ports from 25,100 to 25,499 are in use")
+
+
 class Server:
     """The process of a system."""
 
-    def __init__(self, system: System, tuning: Tuning, directory: str) -> None:
-        self.system, self.directory = system, Path(directory)
-        with socket.create_server(("127.0.0.1", 0)) as unused:
-            self.port: int = unused.getsockname()[1]
-        settings = {"bind": "127.0.0.1", "port": self.port, "dir": directory, **system.settings(tuning)}
+    def __init__(self, system: System, tuning: Tuning, directory: str, port: int, more: dict[str, Word]) -> None:
+        self.system, self.directory, self.port = system, Path(directory), port
+        settings = {"bind": "127.0.0.1", "port": self.port, "dir": directory, **system.settings(tuning), **more}
         self.line = [system.program, *(word for name, value in settings.items() for word in (f"--{name}", str(value)))]
         self.spawn()
 
     def spawn(self) -> None:
-        self.process = subprocess.Popen(self.line, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        pinned = ["taskset", "-c", ",".join(map(str, self.system.cores)), *self.line]
+        self.process = subprocess.Popen(pinned, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         self.proc = Path(f"/proc/{self.process.pid}")
 
     def await_ready(self) -> None:
@@ -135,13 +151,29 @@ class Server:
     def memory_bytes(self) -> int:
         return field(self.proc / "status", "RssAnon") << 10
 
+    def allocated_bytes(self) -> int:
+        """Leaves out the pages that the allocator has yet to return. Redis renews the figure ten times a second."""
+        time.sleep(0.2)
+        return int(self.call("INFO", "memory").partition(b"allocator_allocated:")[2].split()[0])
+
     def written_bytes(self) -> int:
         return field(self.proc / "io", "write_bytes")
+
+    def read_bytes(self) -> int:
+        return field(self.proc / "io", "read_bytes")
+
+    def drop_pages(self) -> None:
+        """Drops the server's tables from the page cache."""
+        self.settle()
+        for path in self.directory.rglob("*"):
+            if path.suffix in TABLES:
+                with suppress(FileNotFoundError), path.open("rb") as file:
+                    os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
     def stored_bytes(self) -> int:
         """Leaves out the logs of the engines, which are bounded and partly preallocated."""
         files = (path for path in self.directory.rglob("*") if path.is_file())
-        return sum(path.stat().st_size for path in files if not self.system.has_tables or path.suffix == ".sst")
+        return sum(path.stat().st_size for path in files if not self.system.has_tables or path.suffix in TABLES)
 
 
 def status(process: Path) -> list[str]:
@@ -153,11 +185,17 @@ def field(file: Path, name: str) -> int:
 
 
 @contextmanager
-def running(system: System, tuning: Tuning = Tuning()) -> Iterator[Server]:
+def started(system: System, tuning: Tuning, port: int, more: dict[str, Word]) -> Iterator[Server]:
     with tempfile.TemporaryDirectory(prefix="aikv-bench-") as directory:
-        server = Server(system, tuning, directory)
+        server = Server(system, tuning, directory, port, more)
         try:
-            server.await_ready()
             yield server
         finally:
             server.kill()
+
+
+@contextmanager
+def running(system: System, tuning: Tuning = Tuning()) -> Iterator[Server]:
+    with started(system, tuning, free_port(), {}) as server:
+        server.await_ready()
+        yield server

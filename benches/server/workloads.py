@@ -4,13 +4,14 @@ import base64
 import random
 import resource
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
 
-from clients import Figure, benchmark, pipelines, send
-from systems import System, Tuning, Word, request, running
+from clients import Figure, Rows, benchmark, pipelines, send
+from locks import serial
+from nodes import cluster
+from systems import Server, System, Tuning, Word, request, running
 
-Rows = Generator[tuple[str, Figure], None, None]
 Workload = Callable[[System, float], Rows]
 
 TEXT = base64.b64encode(random.Random(1).randbytes(3 << 20))
@@ -100,6 +101,49 @@ def small(system: System, scale: float) -> Rows:
         yield from collections(system, kind, int((1_000_000 if kind == "hash" else 250_000) * scale))
 
 
+def footprint(system: System, scale: float) -> Rows:
+    """the memory of collections of numbers"""
+    count = int(1_000_000 * scale)
+    for add in ("RPUSH #", "XADD * sensor 17 value #", "HSET # #", "SADD #", "ZADD # #") if not system.is_durable else ():
+        name, *words = add.split()
+        for size in (100, count):
+            requests = (request(name, at // size, *(at if word == "#" else word for word in words)) for at in range(count))
+            with running(system) as server:
+                empty = server.allocated_bytes()
+                send(server, pipelines(requests, 100), count, clients=1)
+                held = server.allocated_bytes() - empty
+            yield f"{name}, {'100 a key' if size == 100 else 'one key'}: bytes an element", Figure(held / count)
+
+
+DOCUMENT = "{id = 7, name = 'mail', price = 12.5, tags = {'a', 'b', 'c'}, options = {attempts = 3, urgent = true}}"
+LIBRARIES = {
+    "cjson": "cjson.decode(cjson.encode(value))",
+    "cmsgpack": "cmsgpack.unpack(cmsgpack.pack(value))",
+    "struct": "struct.unpack('>I4Hs', struct.pack('>I4Hs', at, 7, 'text'))",
+    "bit": "bit.bxor(bit.lshift(at, 3), bit.band(at, 255))",
+}
+
+
+def heavy(system: System, scale: float) -> Rows:
+    """bitmaps of 1 MB, ranges of 1,000 elements, and 1,000 calls of Lua's libraries"""
+    count = max(2, int(100 * scale))
+    with running(system) as server:
+        adds = (request("XADD", "x", "*", "f", at) + request("ZADD", "z", at, at) for at in range(1000 * count + 1000))
+        send(server, pipelines(adds, 100), count)
+        rows = {
+            "ZRANDMEMBER": [request("ZRANDMEMBER", "z")] * (count if system.family == "kvrocks" else 200 * count),
+            "XTRIM": [request("XTRIM", "x", "MAXLEN", 1000 * (count - at)) for at in range(count)],
+            "ZREMRANGEBYSCORE": [request("ZREMRANGEBYSCORE", "z", 0, 1000 * at + 999) for at in range(count)],
+            "SETBIT": [request("SETBIT", "ab"[at % 2], at * 104_729 % 8_000_000, 1) for at in range(200 * count)],
+            "BITCOUNT": [request("BITCOUNT", "a")] * count,
+            "BITOP": [request("BITOP", "XOR", "c", "a", "b")] * count,
+        }
+        for name, call in LIBRARIES.items():
+            rows[name] = [request("EVAL", f"local value = {DOCUMENT} for at = 1, 1000 do {call} end", 0)] * count
+        for name, requests in rows.items():
+            yield name, send(server, pipelines(requests), len(requests), clients=1)
+
+
 def expiry(system: System, scale: float) -> Rows:
     """keys that live for half a second"""
     count = int(1_000_000 * scale)
@@ -169,6 +213,26 @@ def values(system: System, scale: float) -> Rows:
             yield f"GET {label}", benchmark(server, "GET k:#", count, 4, keys=keys, clients=8)
 
 
+def hot(system: System, scale: float) -> Rows:
+    """one key in a hundred gets all requests"""
+    count = int(600_000 * scale)
+    with running(system, Tuning(cache_mib=max(1, count * 50 >> 20), memtable_mib=4)) as server:
+        send(server, pipelines(request("SET", key(at), text(at, 100)) for at in range(count)), count)
+        for command in ("GET k:#", "SET k:# v"):
+            yield f"hot keys: {command[:3]}", benchmark(server, command, count, 16, keys=count // 100)
+
+
+def uncached(server: Server, row: str, requests: Iterable[bytes], depth: int) -> Rows:
+    """Sends requests whose data is not in the page cache."""
+    listed = list(requests)
+    server.drop_pages()
+    before = server.read_bytes()
+    figure = send(server, pipelines(listed, depth), len(listed), clients=32)
+    read = server.read_bytes() - before
+    yield f"cold {row}, {depth}", figure
+    yield f"cold {row}, {depth}: KB read", Figure(read / len(listed) / 1000)
+
+
 def cold(system: System, scale: float) -> Rows:
     """data of ten times the cache"""
     count, row = int(640_000 * scale), "ten times the cache"
@@ -178,6 +242,28 @@ def cold(system: System, scale: float) -> Rows:
             ranks = random.Random(1).choices(range(count), [(rank + 1) ** -0.99 for rank in range(count)], k=count // 2)
             yield f"{row}: skewed GET", send(server, pipelines(request("GET", key(rank * 7919 % count)) for rank in ranks), len(ranks))
             yield f"{row}: MB of memory", Figure(server.memory_bytes() / 1e6)
+            draw = random.Random(2)
+            for depth in (1, 16):
+                yield from uncached(server, "GET", (request("GET", key(at)) for at in draw.sample(range(count), count // 80)), depth)
+            writes = [request("SET", key(at), text(-at, 500)) for at in draw.sample(range(count), count)]
+            yield from uncached(server, "SET", writes[-count // 80 :], 16)
+            before = server.written_bytes()
+            yield f"{row}: overwrite", send(server, pipelines(writes), count)
+            yield f"{row}: overwrite, KB written", Figure((server.written_bytes() - before) / count / 1000)
+
+
+def members(system: System, scale: float) -> Rows:
+    """cold members of collections of 2,000"""
+    keys, draw = max(1, int(160 * scale)), random.Random(1)
+    if system.has_tables:
+        with running(system, Tuning(cache_mib=max(1, keys // 10), memtable_mib=4)) as server:
+            for add, read in [("HSET", "HGET"), ("ZADD", "ZSCORE")]:
+                pairs = [(text(at, 100), text(-at, 150)) if add == "HSET" else (at, text(at, 100)) for at in range(2000)]
+                parts = [[word for pair in pairs[first : first + 100] for word in pair] for first in range(0, 2000, 100)]
+                send(server, pipelines((request(add, f"{add}{at}", *part) for at in range(keys) for part in parts), 4), keys)
+                for depth in (1, 16):
+                    reads = (request(read, f"{add}{draw.randrange(keys)}", text(draw.randrange(2000), 100)) for _ in range(50 * keys))
+                    yield from uncached(server, read, reads, depth)
 
 
 def idle(system: System, scale: float) -> Rows:
@@ -218,6 +304,5 @@ def restart(system: System, scale: float) -> Rows:
     yield "start after a kill: processor seconds", Figure(used)
 
 
-WORKLOADS: dict[str, Workload] = {
-    workload.__name__: workload for workload in (pipelined, single, always, small, expiry, queue, values, cold, idle, restart)
-}
+GROUPS = (pipelined, single, serial, always, small, footprint, heavy, expiry, queue, values, hot, cold, members, idle, restart, cluster)
+WORKLOADS: dict[str, Workload] = {workload.__name__: workload for workload in GROUPS}
