@@ -19,6 +19,7 @@ use std::sync::{Arc, LazyLock};
 
 mod details;
 mod events;
+mod footprint;
 mod in_place;
 mod large;
 mod later;

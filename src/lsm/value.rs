@@ -1,15 +1,26 @@
 //! [`Value`]: the bytes returned by a read, cheap to clone and independent of the engine's lifetime.
 //!
 //! Large values are slices of the cached block they were read from and keep that block alive. Values shorter than
-//! [`Value::ZERO_COPY_BYTES_MIN`] are copied, so that a kept small value does not pin a block.
+//! [`Value::ZERO_COPY_BYTES_MIN`] are copied, so that a kept small value does not pin a block. The shortest ones need no allocation.
 
 use bytes::Bytes;
+use std::cmp::Ordering;
 use std::fmt;
+use std::hash::{Hash, Hasher};
 use std::ops::{Deref, RangeFrom};
 
 /// The value of one key at the time of the read. Dereferences to `[u8]`.
-#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Value(Bytes);
+#[derive(Clone)]
+pub struct Value(Stored);
+
+/// The longest value that needs no allocation.
+const INLINE_BYTES_MAX: usize = 46;
+
+#[derive(Clone)]
+enum Stored {
+    Inline(u8, [u8; INLINE_BYTES_MAX]),
+    Shared(Bytes),
+}
 
 impl Value {
     /// Values of at least this many bytes share the memory of their block; shorter ones are copied.
@@ -18,20 +29,28 @@ impl Value {
     /// Makes a value from `range` of `block`: shared if it is long, copied if it is short.
     pub(crate) fn from_block(block: &Bytes, range: std::ops::Range<usize>) -> Value {
         if range.len() >= Value::ZERO_COPY_BYTES_MIN {
-            Value(block.slice(range))
+            block.slice(range).into()
         } else {
-            Value(Bytes::copy_from_slice(&block[range]))
+            Value::copy_from_slice(&block[range])
         }
     }
 
     /// Copies `bytes`.
+    #[inline]
     pub fn copy_from_slice(bytes: &[u8]) -> Value {
-        Value(Bytes::copy_from_slice(bytes))
+        let mut inline = [0; INLINE_BYTES_MAX];
+        let Some(room) = inline.get_mut(..bytes.len()) else { return Bytes::copy_from_slice(bytes).into() };
+        room.copy_from_slice(bytes);
+        Value(Stored::Inline(bytes.len() as u8, inline))
     }
 
     /// Returns the bytes.
+    #[inline]
     pub fn as_slice(&self) -> &[u8] {
-        &self.0
+        match &self.0 {
+            Stored::Inline(len, bytes) => &bytes[..usize::from(*len)],
+            Stored::Shared(bytes) => bytes,
+        }
     }
 
     /// Returns the part of the value from byte `range.start` on, sharing its memory.
@@ -39,49 +58,89 @@ impl Value {
     /// # Panics
     /// If the start is past the end.
     pub fn slice_from(&self, range: RangeFrom<usize>) -> Value {
-        Value(self.0.slice(range))
+        match &self.0 {
+            Stored::Inline(..) => Value::copy_from_slice(&self[range]),
+            Stored::Shared(bytes) => bytes.slice(range).into(),
+        }
     }
 
-    /// Returns the bytes without a copy.
+    /// Returns the bytes. Only a few dozen are ever copied.
     pub fn into_bytes(self) -> Bytes {
-        self.0
+        match self.0 {
+            Stored::Inline(..) => Bytes::copy_from_slice(&self),
+            Stored::Shared(bytes) => bytes,
+        }
     }
 
     /// Returns the bytes as a vector; copies unless this value is the only owner of all of its memory.
     pub fn into_vec(self) -> Vec<u8> {
-        self.0.into()
+        self.into_bytes().into()
+    }
+}
+
+impl Default for Value {
+    fn default() -> Value {
+        Value::copy_from_slice(&[])
+    }
+}
+
+impl PartialEq for Value {
+    fn eq(&self, other: &Value) -> bool {
+        self[..] == other[..]
+    }
+}
+
+impl Eq for Value {}
+
+impl PartialOrd for Value {
+    fn partial_cmp(&self, other: &Value) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Value {
+    fn cmp(&self, other: &Value) -> Ordering {
+        self[..].cmp(&other[..])
+    }
+}
+
+impl Hash for Value {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self[..].hash(state);
     }
 }
 
 impl Deref for Value {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
-        &self.0
+        self.as_slice()
     }
 }
 
 impl AsRef<[u8]> for Value {
+    #[inline]
     fn as_ref(&self) -> &[u8] {
-        &self.0
+        self.as_slice()
     }
 }
 
 impl fmt::Debug for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
+        self.clone().into_bytes().fmt(f)
     }
 }
 
 impl From<Bytes> for Value {
     fn from(bytes: Bytes) -> Value {
-        Value(bytes)
+        Value(Stored::Shared(bytes))
     }
 }
 
 impl From<Vec<u8>> for Value {
     fn from(bytes: Vec<u8>) -> Value {
-        Value(bytes.into())
+        Bytes::from(bytes).into()
     }
 }
 
@@ -93,7 +152,7 @@ impl From<&[u8]> for Value {
 
 impl From<Value> for Bytes {
     fn from(value: Value) -> Bytes {
-        value.0
+        value.into_bytes()
     }
 }
 
@@ -105,31 +164,31 @@ impl From<Value> for Vec<u8> {
 
 impl PartialEq<[u8]> for Value {
     fn eq(&self, other: &[u8]) -> bool {
-        self.0 == other
+        self[..] == other[..]
     }
 }
 
 impl PartialEq<&[u8]> for Value {
     fn eq(&self, other: &&[u8]) -> bool {
-        self.0 == *other
+        self[..] == other[..]
     }
 }
 
 impl<const N: usize> PartialEq<[u8; N]> for Value {
     fn eq(&self, other: &[u8; N]) -> bool {
-        self.0 == other[..]
+        self[..] == other[..]
     }
 }
 
 impl<const N: usize> PartialEq<&[u8; N]> for Value {
     fn eq(&self, other: &&[u8; N]) -> bool {
-        self.0 == other[..]
+        self[..] == other[..]
     }
 }
 
 impl PartialEq<Vec<u8>> for Value {
     fn eq(&self, other: &Vec<u8>) -> bool {
-        self.0 == other
+        self[..] == other[..]
     }
 }
 

@@ -132,7 +132,7 @@ impl<'a> Data<'a> {
     pub fn put_with_ttl(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>, ttl: Duration) -> Result<()> {
         let key = self.count_write(key.as_ref(), value.as_ref().len())?;
         self.writes.deletes.remove(&key);
-        self.writes.puts.insert(&key, &numbered(self.now_ms.saturating_add(millis(ttl)), value.as_ref()), 0);
+        self.writes.puts.insert(&key, &numbered(self.now_ms.saturating_add(millis(ttl)), value.as_ref()));
         Ok(())
     }
 

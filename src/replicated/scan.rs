@@ -37,7 +37,7 @@ impl Hidden {
         let low = self.reaching(low).map_or_else(|| low.to_vec(), |(low, _)| low);
         let high = self.around(high).map_or_else(|| high.to_vec(), |(_, high)| high);
         self.0.remove_range(&low, Some(&high), &mut Default::default());
-        self.0.insert(&low, &high, 0);
+        self.0.insert(&low, &high);
     }
 }
 

@@ -1,4 +1,5 @@
-//! Periodic work: expires keys, enforces `maxmemory`, runs `everysec` syncs and save points, closes idle clients, and measures rates.
+//! Periodic work: expires keys, frees deleted data, enforces `maxmemory`, runs `everysec` syncs and save points,
+//! closes idle clients, and measures rates.
 //!
 //! It is one task. Work that may block on a device runs on a blocking thread. Expiry has a thread of its own, which goes on until no
 //! expired key is left: at a fixed rate, busy clients would create such keys faster than they are removed.
@@ -13,6 +14,7 @@ use crate::env::Env;
 use crate::server::Server;
 use crate::server::config::{EngineKind, setting};
 use crate::server::host::{Host, Interval, Runtime};
+use crate::server::os::allocator;
 use crate::server::publisher::SERVER;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -36,6 +38,9 @@ pub(super) async fn run(server: Arc<Server>) {
             expire(server);
             server.publisher.flush();
         });
+        if let Some(garbage) = server.backend.databases().store().take_garbage() {
+            Host::spawn_blocking("free", move || drop(garbage));
+        }
         if server.backend.databases().is_limited() {
             start_unless_running("evict", &server, &evicting, |server| server.memory.enforce_limit(server.now_ms()));
         }
@@ -82,7 +87,7 @@ fn run_blocking_checks(server: &Arc<Server>, tick: u64) {
         server.replication.check_replicas(tick / TICKS_PER_SECOND);
         server.backend.probe_writes();
         server.replication.tend_repair();
-        server.memory.note_memory_peak();
+        allocator::choose_pages(&server.config(), server.memory.note_memory_peak().data);
         server.scripts.collect_garbage();
         note_stalls(server);
         server.tls.renew(&server.settings);

@@ -17,7 +17,7 @@ use aidb::server::flags::{Invocation, parse_with_variables, without_secrets};
 
 fn main() -> ExitCode {
     #[cfg(all(feature = "jemalloc", target_os = "linux"))]
-    server::allocator::set_allocator(jemalloc::ALLOCATOR);
+    jemalloc::register();
     server::set_commit(commit::COMMIT);
     let arguments: Result<Vec<String>, _> = std::env::args_os().skip(1).map(OsString::into_string).collect();
     let arguments = match arguments {

@@ -335,7 +335,7 @@ impl<'d, E: Env> Batch<'d, E> {
         }
         self.databases.begin_uses(self.context.now_ms);
         let collected = collect(self.databases, &mut self.plan.work);
-        if self.plan.work.writes.is_empty() && self.plan.work.layout.is_none() {
+        if self.plan.work.writes.is_empty() && self.plan.work.in_place.len() == 0 && self.plan.work.layout.is_none() {
             // A later command, or a served client, has removed the new data again.
             stats.changes.fetch_add(tally.changed, Ordering::Relaxed);
             self.raise_watches();
@@ -517,12 +517,11 @@ pub(super) struct Totals {
 
 /// Converts changed keys and elements into store operations.
 pub(super) fn collect<E: Env>(databases: &Databases<E>, work: &mut BatchOverlay) -> Totals {
-    let BatchOverlay { records, elements, in_place, writes, raw, .. } = work;
+    let BatchOverlay { records, elements, writes, raw, .. } = work;
     // Range deletions come first, so that they hide no new data of this batch.
     elements.write_to(writes);
     planted!(databases, "cmd_range_last" => elements.write_ranges_to(writes));
     planted!(databases, "cmd_elements_written_first" => _ = databases.store.write(writes));
-    in_place.write_to(writes, raw);
     let mut collected = Totals { changes: 0, due: u64::MAX };
     for entry in &records.entries {
         let key = entry.key(&records.keys);
@@ -580,14 +579,14 @@ fn write_counts<E: Env>(
     is_live: &dyn Fn(u32) -> bool,
     work: &mut BatchOverlay,
 ) -> Result<Position, Error> {
-    let BatchOverlay { records, writes, logged, .. } = work;
+    let BatchOverlay { records, writes, in_place, logged, .. } = work;
     let deltas = &mut records.deltas;
     if deltas.is_empty() || !databases.store.persistent() {
-        return databases.write(writes, logged);
+        return databases.write(writes, in_place, logged);
     }
     let mut stripe = databases.counts.take(hint);
     planted!(databases, "cmd_count_outside_stripe" => stripe.number = 0);
-    stripe.write(deltas, is_live, writes, |writes| databases.write(writes, logged))
+    stripe.write(deltas, is_live, writes, |writes| databases.write(writes, in_place, logged))
 }
 
 /// Adds the deletion of all data of an epoch.

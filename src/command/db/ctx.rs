@@ -213,6 +213,10 @@ impl<'c> Ctx<'c> {
         self.shared.limits().get(limit)
     }
 
+    pub(in crate::command) fn limits(&self) -> &Limits {
+        self.shared.limits()
+    }
+
     /// Returns the number of databases.
     pub fn db_count(&self) -> usize {
         self.state.dbs.len()
@@ -597,16 +601,27 @@ impl<'c> Ctx<'c> {
         self.set_element(raw, None::<&[u8]>);
     }
 
+    /// Removes an element, and returns it. In memory that is one search.
+    #[inline]
+    pub(in crate::command) fn take_element(&mut self, raw: &[u8]) -> Result<Option<Value>, Failure> {
+        let Some(trees) = self.trees else { return self.element(raw).inspect(|_| self.delete_element(raw)) };
+        assert!(!self.shares, "{} writes under a shared lock", self.command);
+        self.work.changed = true;
+        Ok(self.work.in_place.change(trees, raw, Edit::Remove))
+    }
+
     /// Sets an element, or removes it.
     #[inline]
     pub(in crate::command) fn set_element(&mut self, raw: &[u8], value: Option<impl AsRef<[u8]> + Into<Vec<u8>>>) {
         assert!(!self.shares, "{} writes under a shared lock", self.command);
         match self.trees {
-            Some(trees) => self.work.in_place.change(
-                trees,
-                raw,
-                value.as_ref().map_or(Edit::Remove, |value| Edit::Set(value.as_ref())),
-            ),
+            Some(trees) => {
+                _ = self.work.in_place.change(
+                    trees,
+                    raw,
+                    value.as_ref().map_or(Edit::Remove, |value| Edit::Set(value.as_ref())),
+                )
+            }
             None => self.work.elements.set(raw, value.map(Into::into)),
         }
         self.work.changed = true;
@@ -615,7 +630,7 @@ impl<'c> Ctx<'c> {
     /// Removes the elements of one collection from `from` to below `to`.
     pub fn delete_elements(&mut self, from: &[u8], to: &[u8]) {
         match self.trees {
-            Some(trees) if from < to => self.work.in_place.change(trees, from, Edit::RemoveTo(to)),
+            Some(trees) if from < to => _ = self.work.in_place.change(trees, from, Edit::RemoveTo(to)),
             _ => self.work.elements.delete_range(from, to),
         }
         self.work.changed = true;

@@ -16,8 +16,8 @@
 use super::Ctx;
 use crate::base::limits::BATCH_BYTES_MAX;
 use crate::base::{Error, Result};
-use crate::command::store::{Edit, ElementTrees, LogId, Tree};
-use crate::lsm::WriteBatch;
+use crate::command::store::{Edit, ElementTrees, LogId, Position, Store, Tree};
+use crate::lsm::{Value, WriteBatch};
 use std::collections::BTreeMap;
 
 /// A longer list frees its memory after its batch.
@@ -72,16 +72,18 @@ impl InPlace {
         }
     }
 
-    /// Changes the element at `key`.
+    /// Changes the element at `key`. Returns the replaced value.
     #[inline]
-    pub(super) fn change(&mut self, trees: ElementTrees<'_>, key: &[u8], edit: Edit<'_>) {
-        let (log, replaced) = trees.0.change(&self.logs, key, edit);
+    pub(super) fn change(&mut self, trees: ElementTrees<'_>, key: &[u8], edit: Edit<'_>) -> Option<Value> {
+        let (log, old) = trees.0.change(&self.logs, key, edit);
+        let replaced = old.as_ref().map_or(0, |old| key.len() + old.len());
         let is_first_of_log = !self.logs.contains(&log);
         self.logs.extend(is_first_of_log.then_some(log));
         self.steps.push(Step { log, grown: self.grown, is_first_of_log });
         let added = if let Edit::Set(value) = edit { key.len() + value.len() } else { 0 };
         self.grown = (self.grown + added).saturating_sub(replaced);
         self.kept_bytes += replaced;
+        old
     }
 
     /// Reverts all but the first `len` changes.
@@ -104,13 +106,12 @@ impl InPlace {
         Err(Error::invalid_argument(format_args!("a batch of {} bytes (at most {BATCH_BYTES_MAX})", self.grown)))
     }
 
-    /// Adds the operations that make the changes final. `raw` is working memory.
+    /// Writes to the store, and makes the changes final with that.
     #[inline]
-    pub(super) fn write_to(&self, writes: &mut WriteBatch, raw: &mut Vec<u8>) {
-        for log in &self.logs {
-            raw.clear();
-            log.put_key(raw);
-            writes.delete(&*raw);
+    pub(super) fn commit(&self, store: &dyn Store, writes: &mut WriteBatch) -> Result<Position> {
+        match self.logs.first().and_then(|_| store.in_memory()?.element_trees()) {
+            Some(trees) => trees.0.commit(writes, &self.logs),
+            None => store.write(writes),
         }
     }
 
@@ -141,10 +142,22 @@ impl Ctx<'_> {
         skipped: u64,
     ) -> Option<Vec<u8>> {
         self.read_tree(from, |tree| {
+            if skipped == 0 {
+                return tree
+                    .nearest(if backward { to } else { from }, backward)
+                    .filter(|key| (from..to).contains(&&key[..]));
+            }
             let (mut ranks, skipped) = (tree.rank(from)..tree.rank(to), usize::try_from(skipped).ok()?);
             let rank = if backward { ranks.nth_back(skipped) } else { ranks.nth(skipped) };
-            tree.key_at(rank?).map(<[u8]>::to_vec)
+            tree.key_at(rank?)
         })
+    }
+
+    /// Prepares the lookups of a few elements of one collection, if they are in memory.
+    pub(in crate::command) fn warm_elements(&self, keys: &[Vec<u8>]) {
+        if let (Some(trees), [first, _, ..]) = (self.trees, keys) {
+            trees.0.read(first, &mut |tree| tree.warm(keys.iter().map(Vec::as_slice)));
+        }
     }
 
     /// Reads a tree, also in a snapshot.

@@ -139,7 +139,9 @@ impl<E: Env> Loading<'_, E> {
     /// The store fails, and the load has failed.
     pub fn write(&mut self) -> Result<()> {
         let collected = batch::collect(self.databases, &mut self.work);
-        if !self.work.writes.is_empty() {
+        if self.work.in_place.len() > 0 {
+            self.work.in_place.commit(&*self.databases.store, &mut self.work.writes)?;
+        } else if !self.work.writes.is_empty() {
             write_in_opening(self.databases, self.opening, &mut self.work.writes)?;
         }
         self.due = self.due.min(collected.due);

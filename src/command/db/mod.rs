@@ -526,10 +526,31 @@ impl<E: Env> Databases<E> {
 
     /// Starts to read the record of `key` in database `db`, as [`Store::prefetch`] does. It takes no lock of a key.
     pub fn prefetch(&self, db: usize, key: &[u8]) -> bool {
-        let Some(epoch) = self.sizes.lock().get(db).map(|db| db.epoch) else { return true };
-        let mut raw = Vec::new();
+        self.record_key(db, key).is_none_or(|raw| self.store.prefetch(&raw))
+    }
+
+    /// Returns the store key of a record, as far as a caller without locks can know it.
+    fn record_key(&self, db: usize, key: &[u8]) -> Option<Vec<u8>> {
+        let (epoch, mut raw) = (self.sizes.lock().get(db)?.epoch, Vec::new());
         records::put_record_key(&mut raw, epoch, records::position(key, records::key_hash(key)), key);
+        Some(raw)
+    }
+
+    /// As [`prefetch`](Self::prefetch), and then for an element of the key, whose store key `complete` finishes.
+    pub(in crate::command) fn prefetch_element(&self, db: usize, key: &[u8], complete: impl Fn(&mut Vec<u8>)) -> bool {
+        let Some(raw) = self.record_key(db, key) else { return true };
         self.store.prefetch(&raw)
+            && self.peek_element_prefix(&raw).is_none_or(|prefix| {
+                let mut raw = prefix.to_vec();
+                complete(&mut raw);
+                self.store.prefetch(&raw)
+            })
+    }
+
+    /// Returns the prefix of a record's elements, as a hint.
+    fn peek_element_prefix(&self, raw: &[u8]) -> Option<[u8; records::ELEMENT_PREFIX_BYTES]> {
+        let (id, _) = records::Header::decode(&self.store.peek(raw).ok()??)?.split?;
+        Some(records::element_prefix(records::epoch_of(raw)?, id))
     }
 
     /// Waits until everything up to `position` is durable.

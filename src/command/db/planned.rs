@@ -77,6 +77,29 @@ impl PlannedKeys {
 }
 
 impl<E: Env> Batch<'_, E> {
+    /// Prepares the lookups of some elements of `key`, if they are in memory. `complete` finishes the store key of each.
+    pub(in crate::command) fn warm_elements<T>(
+        &mut self,
+        db: usize,
+        key: &[u8],
+        elements: impl Iterator<Item = T>,
+        complete: impl Fn(&mut Vec<u8>, T),
+    ) {
+        let (databases, ctx, mut raw) = (self.databases, self.ctx(db), Vec::new());
+        if !ctx.is_in_place() {
+            return;
+        }
+        records::put_record_key(&mut raw, ctx.epoch, Key::of(key).position, key);
+        let Some(prefix) = databases.peek_element_prefix(&raw) else { return };
+        let keys = elements.take(TOGETHER).map(|element| {
+            let mut raw = Vec::with_capacity(64);
+            raw.extend_from_slice(&prefix);
+            complete(&mut raw, element);
+            raw
+        });
+        ctx.warm_elements(&keys.collect::<Vec<_>>());
+    }
+
     /// Prepares the lookups of the planned keys in database `db`. It changes nothing.
     #[doc(hidden)]
     pub fn warm(&mut self, db: usize) {

@@ -9,6 +9,7 @@
 //!
 //! The command log of data in memory gets each change of position and history as an [`Annotation`], during the same turn.
 
+use super::in_place::InPlace;
 use super::logged::Logged;
 use super::{DatabaseSnapshot, Databases};
 use crate::base::{Error, Result};
@@ -167,19 +168,19 @@ impl<E: Env> Databases<E> {
     ///
     /// # Errors
     /// The store refused the write, and replicas do not see its commands.
-    pub(super) fn write(&self, writes: &mut WriteBatch, logged: &Logged) -> Result<Position> {
+    pub(super) fn write(&self, writes: &mut WriteBatch, in_place: &InPlace, logged: &Logged) -> Result<Position> {
         if logged.on {
             writes.accepted()?;
         }
         if !self.stream().is_on() || logged.is_empty() || logged.relayed.is_some() {
             self.log_batch(logged, logged.relayed)?;
-            return self.store.write(writes);
+            return in_place.commit(&*self.store, writes);
         }
         let mut turn = self.stream().turn();
         let position = turn.append(logged.stream_commands());
         self.log_batch(logged, Some(position))?;
         writes.put(POSITION_KEY, position.encode());
-        let written = self.store.write(writes)?;
+        let written = in_place.commit(&*self.store, writes)?;
         turn.commit();
         Ok(written)
     }

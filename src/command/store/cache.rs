@@ -3,7 +3,7 @@
 //! A hit saves the searches of memtables, filters and blocks. Positions scatter the hot keys, so a block would hold few of them.
 //!
 //! **Admission.** One in [`ADMITTED_ONE_IN`] misses keeps its record, so scattered reads pay little. A write changes a cached record, and adds
-//! none: that made writes of new keys a sixth slower. **Eviction** is a clock: a hand passes the segments in order, and drops the records
+//! none: that made writes of new keys a sixth slower. **Eviction** is a clock: a hand passes the buckets in order, and drops the records
 //! without a hit since its last pass.
 //!
 //! **Why writes still go to the memtable:** its insertions are an eighth of a `SET`, no more than those into these tables. A flush would have
@@ -12,8 +12,9 @@
 //! **Invariant:** a cached record equals that of the engine, unless the lock of its key is held ([`stale_keys`](RecordCache::stale_keys)). A
 //! write changes the cache first, and a failed one empties it. So callers must read and write a record only under that lock.
 
+use super::garbage::{Garbage, GarbageQueue};
 use super::memory::{Partition, SHARDS, warm};
-use super::records::{Hand, RecordTable, RemovedRecords};
+use super::records::{Hand, RecordTable};
 use crate::base::Result;
 use crate::base::key::ValueKind;
 use crate::env::{Env, Mutex, RwLock};
@@ -21,10 +22,10 @@ use crate::lsm::{Value, WriteBatch};
 use crate::planted;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Longer records stay in their blocks, which readers share without a copy. Packed collections are shorter.
+/// Longer records stay in their blocks, which readers share without a copy.
 const RECORD_BYTES_MAX: usize = 2560;
 const ADMITTED_ONE_IN: usize = 4;
-/// The most segments that the hand passes for one admission.
+/// The most buckets that the hand passes for one admission.
 const SWEEPS_MAX: usize = 8;
 /// The touches of records.
 const UNUSED: u32 = 0;
@@ -33,6 +34,7 @@ const USED: u32 = 1;
 /// See the module.
 pub(super) struct RecordCache<E: Env> {
     env: E,
+    pub(super) garbage: GarbageQueue<E>,
     shards: Vec<RwLock<E, RecordTable>>,
     held: AtomicUsize,
     bytes_max: AtomicUsize,
@@ -47,7 +49,15 @@ impl<E: Env> RecordCache<E> {
         let seed = env.rand_u64();
         let shards = (0..SHARDS).map(|_| RwLock::<E, _>::new(RecordTable::new(seed))).collect();
         let [held, bytes_max, misses] = [0; 3].map(AtomicUsize::new);
-        RecordCache { env, shards, held, bytes_max, misses, hand: Mutex::<E, _>::default() }
+        RecordCache {
+            env,
+            garbage: GarbageQueue::new(),
+            shards,
+            held,
+            bytes_max,
+            misses,
+            hand: Mutex::<E, _>::default(),
+        }
     }
 
     /// Returns the memory of the records in bytes, including overhead.
@@ -79,6 +89,10 @@ impl<E: Env> RecordCache<E> {
             self.change(shard, |records| records.insert(key, record, UNUSED));
         }
         Ok(found)
+    }
+
+    pub(super) fn peek(&self, key: &[u8]) -> Option<Value> {
+        Some(self.shards[Partition::of(key).shard()].read().get(key)?.kept_value())
     }
 
     pub(super) fn contains(&self, key: &[u8]) -> bool {
@@ -138,8 +152,10 @@ impl<E: Env> RecordCache<E> {
         if Partition::of(from).is_behind_records() || self.held_bytes() == 0 {
             return;
         }
-        let mut removed = RemovedRecords::default();
-        (0..SHARDS).for_each(|shard| self.change(shard, |records| records.remove_range(from, to, &mut removed)));
+        let mut removed = Garbage::default();
+        (0..SHARDS)
+            .for_each(|shard| self.change(shard, |records| records.remove_range(from, to, &mut removed.records)));
+        self.garbage.dispose(removed);
     }
 
     fn admits_miss(&self) -> bool {

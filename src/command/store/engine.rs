@@ -92,6 +92,17 @@ impl<E: Env> Store for EngineStore<E> {
         self.cache.as_ref().is_some_and(|cache| cache.contains(key)) || self.engine.prefetch(key)
     }
 
+    fn peek(&self, key: &[u8]) -> Result<Option<Value>> {
+        self.cache
+            .as_ref()
+            .and_then(|cache| cache.peek(key))
+            .map_or_else(|| self.engine.get(key), |record| Ok(Some(record)))
+    }
+
+    fn take_garbage(&self) -> Option<Box<dyn Send>> {
+        self.cache.as_ref()?.garbage.take()
+    }
+
     fn warm(&self, keys: &[&[u8]]) {
         self.cache.iter().for_each(|cache| cache.warm(keys));
     }

@@ -4,8 +4,11 @@
 //! have the order of the keys. All other entries (counters, the index of expiry times) are in one more shard. Each shard has a lock, held
 //! only during an operation.
 //!
-//! **Atomicity:** a batch holds the locks of all its shards together, and a reader of several shards first takes all their locks. So no
-//! reader sees half a batch. Locks are taken in the order of the shards, which prevents deadlocks. **Walks** read clones of the shards, which
+//! **Atomicity:** a batch locks one shard at a time, and applies all its operations there. Batches of several shards share a *gate*
+//! meanwhile. A reader of several shards takes the gate alone, and then all their locks. So no walk or snapshot has half a batch. Two
+//! single reads may see one, unless they hold the locks of their keys.
+//!
+//! **Walks** read clones of the shards, which
 //! cost nothing, and hold no lock. During a walk, writers copy the nodes that they change. **Memory:** `held` is the total size of the
 //! shards, except for writes in progress ([`MemoryStore::counted_bytes`]).
 
@@ -15,8 +18,9 @@ mod shard;
 mod undo;
 mod walk;
 
+use super::garbage::{Garbage, GarbageQueue};
 use super::records::{self, RecordTable};
-use super::{InMemory, Position, Store, Walk};
+use super::{InMemory, LockedTrees, Position, Store, Walk};
 use crate::base::key::ValueKind;
 use crate::base::{Error, Result};
 use crate::env::{Env, RwLock, StdEnv};
@@ -25,7 +29,7 @@ use crate::lsm::WriteBatch;
 use crate::lsm::batch::format::Operation;
 use crate::planted;
 use partition::ShardSet;
-use shard::{Garbage, Shard, end_of};
+use shard::{Shard, end_of};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -39,6 +43,8 @@ pub struct MemoryStore<E: Env = StdEnv> {
     /// Provides limits and planted bugs.
     env: Option<E>,
     shards: Vec<RwLock<E, Shard>>,
+    gate: RwLock<E, ()>,
+    garbage: GarbageQueue<E>,
     /// The bytes of all shards.
     held: AtomicUsize,
     /// The touch of new entries.
@@ -67,15 +73,23 @@ impl<E: Env> MemoryStore<E> {
 
     fn of(env: Option<E>, shards: impl Iterator<Item = Shard>) -> MemoryStore<E> {
         let shards = shards.map(RwLock::<E, _>::new).collect();
-        let store =
-            MemoryStore { env, shards, held: AtomicUsize::new(0), touch: AtomicU32::new(0), is_in_place: false };
+        let store = MemoryStore {
+            env,
+            shards,
+            gate: RwLock::<E, _>::new(()),
+            garbage: GarbageQueue::new(),
+            held: AtomicUsize::new(0),
+            touch: AtomicU32::new(0),
+            is_in_place: false,
+        };
         store.held.store(store.counted_bytes(), Ordering::Relaxed);
         store
     }
 
     /// Returns the memory of all entries in bytes, including overhead. Nodes used only by walks do not count.
     pub fn held_bytes(&self) -> usize {
-        self.held.load(Ordering::Relaxed)
+        // A batch may subtract bytes that another one has yet to add.
+        self.held.load(Ordering::Relaxed).cast_signed().max(0).cast_unsigned()
     }
 
     /// Computes the result of [`held_bytes`](Self::held_bytes) anew. Both are equal while no thread writes.
@@ -98,34 +112,45 @@ impl<E: Env> MemoryStore<E> {
         if let [shard] = shards {
             return vec![view(&shard.read())];
         }
+        let _gate = self.gate.write();
         let locked: Vec<_> = shards.iter().map(|shard| shard.read()).collect();
         locked.into_iter().map(|shard| view(&shard)).collect()
     }
 
-    /// Applies all operations under the locks of all their shards, or none.
-    fn apply_together(&self, writes: &WriteBatch) -> Result<()> {
+    /// Applies all operations and ends the undo `logs`, or does nothing. `benches/server` finds it by its name.
+    #[inline(never)]
+    fn apply(&self, writes: &WriteBatch, logs: &[LogId]) -> Result<()> {
         writes.accepted()?;
-        let mut touched = ShardSet::default();
+        let (mut touched, mut operations) = (ShardSet::default(), Vec::with_capacity(writes.len()));
+        logs.iter().for_each(|log| touched.insert(log.shard()));
         for operation in writes.iter() {
-            shards_of(&operation)?.for_each(|shard| touched.insert(shard));
+            operations.extend(shards_of(&operation)?.map(|shard| (operation, shard)));
         }
-        // Deleted ranges are freed after the locks are released.
-        let (mut removed, touch) = (Garbage::default(), self.touch.load(Ordering::Relaxed));
-        if let Some(only) = touched.only() {
-            let mut shard = self.shards[only].write();
-            let before = shard.held_bytes();
-            writes.iter().for_each(|operation| shard.apply(&operation, touch, &mut removed));
-            self.count(before, shard.held_bytes());
-        } else {
-            let mut locked: Vec<_> = touched.iter().map(|shard| self.shards[shard].write()).collect();
-            let before = locked.iter().map(|shard| shard.held_bytes()).sum();
-            for operation in writes.iter() {
-                for shard in shards_of(&operation)? {
-                    locked[touched.index_of(shard)].apply(&operation, touch, &mut removed);
-                }
+        // The operations of each shard form a list: the index of the next one replaces the number of the shard.
+        let mut firsts = [usize::MAX; SHARDS];
+        for (at, (_, link)) in operations.iter_mut().enumerate().rev() {
+            touched.insert(*link);
+            *link = std::mem::replace(&mut firsts[*link], at);
+        }
+        let gate = touched.has_several().then(|| self.gate.read());
+        planted!(self, "cmd_shards_without_gate" => let gate = gate.filter(|_| false));
+        let (mut garbage, touch) = (Garbage::default(), self.touch.load(Ordering::Relaxed));
+        let (mut before, mut after) = (0, 0);
+        for number in touched.iter() {
+            let (mut shard, mut at) = (self.shards[number].write(), firsts[number]);
+            before += shard.held_bytes();
+            logs.iter()
+                .filter(|log| log.shard() == number)
+                .for_each(|log| shard.undo.commit(*log, &mut garbage.others));
+            while let Some((operation, next)) = operations.get(at) {
+                shard.apply(operation, touch, &mut garbage);
+                at = *next;
             }
-            self.count(before, locked.iter().map(|shard| shard.held_bytes()).sum());
+            after += shard.held_bytes();
         }
+        self.count(before, after);
+        drop(gate);
+        self.garbage.dispose(garbage);
         Ok(())
     }
 }
@@ -140,7 +165,6 @@ impl<E: Env> Default for MemoryStore<E> {
 fn shards_of(operation: &Operation<'_>) -> Result<RangeInclusive<usize>> {
     match operation.kind {
         _ if operation.keyspace != 0 => Err(Error::invalid_argument("memory storage has no keyspaces")),
-        ValueKind::Delete if let Some(log) = LogId::of_key(operation.key) => Ok(log.shard()..=log.shard()),
         ValueKind::Put | ValueKind::Delete => {
             let shard = Partition::of(operation.key).shard();
             Ok(shard..=shard)
@@ -190,9 +214,11 @@ impl<E: Env> Store for MemoryStore<E> {
     }
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
-        let written = self.apply_together(writes);
-        writes.clear();
-        written.map(|()| Position::default())
+        self.commit(writes, &[])
+    }
+
+    fn take_garbage(&self) -> Option<Box<dyn Send>> {
+        self.garbage.take()
     }
 
     fn sync_to(&self, _position: Position) -> Result<()> {

@@ -8,6 +8,7 @@
 
 mod cache;
 mod engine;
+mod garbage;
 mod memory;
 mod records;
 mod tree;
@@ -67,9 +68,22 @@ pub trait Store: Send + Sync {
         true
     }
 
+    /// As [`get`](Self::get), for a caller without the lock of the key. It caches nothing.
+    #[doc(hidden)]
+    fn peek(&self, key: &[u8]) -> Result<Option<Value>> {
+        self.get(key)
+    }
+
     /// Starts to load the records of a few store keys into the processor's cache, so that their lookups wait for memory only once.
     #[doc(hidden)]
     fn warm(&self, _keys: &[&[u8]]) {}
+
+    /// Takes the memory of large deletions, which the caller drops on a thread that no client waits for. After the first call, writes
+    /// leave such memory to the next one.
+    #[doc(hidden)]
+    fn take_garbage(&self) -> Option<Box<dyn Send>> {
+        None
+    }
 
     /// Returns the operations that only storage in memory has; `None` on a disk.
     fn in_memory(&self) -> Option<&dyn InMemory> {
@@ -196,7 +210,7 @@ impl<S: FixedStore> Store for S {
     }
 }
 
-/// Operations of storage in memory for eviction. Each entry has a *touch*, a number that encodes its last use.
+/// Operations of storage in memory for eviction. Each record has a *touch*, a number that encodes its last use. Other entries have 0.
 pub trait InMemory {
     /// Returns the memory of all entries in bytes, including overhead.
     fn held_bytes(&self) -> usize;
@@ -227,9 +241,12 @@ pub struct ElementTrees<'s>(pub(in crate::command) &'s dyn LockedTrees);
 pub(in crate::command) trait LockedTrees: Sync {
     fn read(&self, key: &[u8], read: &mut dyn FnMut(&Tree));
 
-    /// Changes an element, and notes its old state in one of the `logs` of the batch, or in a new one. Returns that log, and the bytes of a
-    /// replaced entry.
-    fn change(&self, logs: &[LogId], key: &[u8], edit: Edit<'_>) -> (LogId, usize);
+    /// Changes an element, and notes its old state in one of the `logs` of the batch, or in a new one. Returns that log, and the
+    /// replaced value.
+    fn change(&self, logs: &[LogId], key: &[u8], edit: Edit<'_>) -> (LogId, Option<Value>);
+
+    /// As [`Store::write`], and makes the changes of `logs` final at the same moment.
+    fn commit(&self, writes: &mut WriteBatch, logs: &[LogId]) -> Result<Position>;
 
     fn revert_last(&self, log: LogId);
 
@@ -265,4 +282,11 @@ pub trait Walk {
     /// # Errors
     /// As [`next`](Self::next).
     fn seek(&mut self, key: &[u8]) -> Result<()>;
+}
+
+/// Rounds a size up as jemalloc does: to one of four classes for each doubling.
+#[inline]
+fn allocated(bytes: usize) -> usize {
+    let mask = (bytes.next_power_of_two() / 8).max(16) - 1;
+    (bytes + mask) & !mask
 }

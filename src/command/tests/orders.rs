@@ -77,3 +77,42 @@ fn an_approximate_trim_removes_nodes_of_the_size_that_was_set() {
     client.words("XADD log MAXLEN ~ 35 LIMIT 20 * n 1");
     assert_eq!(client.words("XLEN log").0, ":41\r\n");
 }
+
+#[test]
+fn an_approximate_trim_removes_nodes_of_the_bytes_that_were_set() {
+    for (node_bytes, longest) in [(4096, 38), (1000, 23), (0, 119)] {
+        let mut client = Counted::new();
+        client.databases.limits().set_stream_node_bytes(node_bytes);
+        let lengths = (1..=130).map(|id| {
+            client.words(&format!("XADD log MAXLEN ~ 20 {id}-0 f {}", "x".repeat(200)));
+            client.words("XLEN log").0[1..].trim().parse::<u64>().unwrap()
+        });
+        assert_eq!(lengths.max(), Some(longest), "nodes of {node_bytes} bytes");
+    }
+}
+
+#[test]
+fn collections_have_the_order_of_redis_up_to_its_limits() {
+    for (add, scan, limit, len) in [
+        ("HSET k # v", "HSCAN k 0 NOVALUES", Limit::HashFields, 600),
+        ("SADD k #", "SSCAN k 0", Limit::SetIntegers, 512),
+        ("SADD k m#", "SSCAN k 0", Limit::SetMembers, 128),
+        ("ZADD k # #", "ZSCAN k 0 NOSCORES", Limit::ZsetMembers, 128),
+    ] {
+        let mut client = Counted::new();
+        client.databases.limits().set(limit, len);
+        let mut numbers: Vec<_> = (0..len).map(|at| at * 7 % len).collect();
+        numbers.iter().for_each(|number| drop(client.words(&add.replace('#', &number.to_string()))));
+        if matches!(limit, Limit::SetIntegers | Limit::ZsetMembers) {
+            numbers.sort_unstable();
+        }
+        let scanned = |client: &mut Counted| -> Vec<u64> {
+            client.words(scan).0.lines().skip(3).filter_map(|line| line.trim_start_matches('m').parse().ok()).collect()
+        };
+        assert_eq!(scanned(&mut client), numbers, "{add}");
+        client.check();
+        client.words(&add.replace('#', "1000"));
+        assert!(scanned(&mut client).len() < 20, "{add}: one more member splits it");
+        client.check();
+    }
+}

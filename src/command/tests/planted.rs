@@ -39,7 +39,7 @@ fn is_noticed_in_memory(bug: &'static str, story: impl Fn(&mut Client) -> bool) 
 #[cfg(debug_assertions)]
 fn a_member_in_memory_has_one_entry() {
     is_noticed_in_memory("cmd_old_score_kept", |client| {
-        client.batch(&[add("ZADD k", 100), words("ZADD k 200 m0")]);
+        client.batch(&[add("ZADD k", 150), words("ZADD k 200 m0")]);
         client.run(&["ZRANK", "k", "m50"]) == ":49\n"
     });
 }
@@ -65,7 +65,7 @@ fn a_collection_whose_time_has_come_goes_whole_although_the_command_fails() {
 #[test]
 fn fences_in_memory_go_back_with_a_command_that_fails() {
     is_noticed("cmd_directory_outlives_undo", |client, store| {
-        client.batch(&[add("ZADD k", 100)]);
+        client.batch(&[add("ZADD k", 150)]);
         // The reads of the record and the first member succeed, and that of the second one fails.
         store.fails.store(3, Ordering::Relaxed);
         let reply = client.run(&["ZADD", "k", "7", "one", "8", "two"]);
@@ -87,7 +87,7 @@ fn elements_go_back_with_a_command_that_fails() {
 #[test]
 fn a_page_in_memory_has_what_is_added_at_its_end() {
     is_noticed("cmd_open_page_stale", |client, _| {
-        client.batch(&[add("ZADD k", 100)]);
+        client.batch(&[add("ZADD k", 150)]);
         // The second time, the page is kept.
         client.batch(&[words("ZPOPMIN k"), words("ZPOPMIN k")]);
         client.run(&["ZADD", "k", "-1", "first"]);

@@ -206,6 +206,7 @@ proptest! {
 #[test]
 fn due_fields_are_removed_in_slices() {
     let mut client = memory();
+    client.databases.limits().set(crate::command::model::limits::Limit::HashFields, 64);
     client.batch(&[Act::Add(Of::Hash, 0..250, false).request(), Act::Expire(0..250, 10).request()]);
     client.context.now_ms += 10;
     let mut sizes = Vec::new();

@@ -6,6 +6,7 @@
 //! | `geo` | further commands on sorted sets |
 //! | `member_table` | the table behind hashes and sets |
 //! | `member`, `packed` | members in store keys; small collections in records |
+//! | `prefetch` | members that are loaded ahead of their requests |
 //! | `transfer` | the form in which every type exports and imports its values |
 
 mod bit;
@@ -16,6 +17,7 @@ pub mod list;
 mod member;
 pub mod member_table;
 mod packed;
+mod prefetch;
 mod set;
 pub mod stream;
 pub mod string;

@@ -1,16 +1,73 @@
 //! Format of small collections in their records: a sequence of items, each with its length (varint) and bytes.
 //!
-//! All types use it for collections of up to [`ITEMS_MAX`] items and [`BYTES_MAX`] bytes. Larger ones are split into elements of the store.
-//! The type determines the items and their order.
+//! All types use it for collections of up to [`ITEMS_MAX`] items and [`BYTES_MAX`] bytes. Hashes, sets and sorted sets stay packed beyond
+//! that while Redis would keep them small ([`fits`]). Larger ones are split into elements of the store. The type determines the items and
+//! their order. Every release reads packed collections of any size.
 
 use crate::base::coding::{Decoder, put_slice};
 use crate::command::Failure;
-use crate::command::db::damaged;
+use crate::command::db::{Ctx, damaged};
+use crate::command::model::format::Encoding;
 
-/// The most items of a packed collection; for hashes and sorted sets, the most pairs.
+/// Any collection of so many items and bytes is packed. Hashes and sorted sets count pairs.
 pub(super) const ITEMS_MAX: usize = 64;
-/// The most bytes of a packed collection.
 pub(super) const BYTES_MAX: usize = 2048;
+/// The most bytes of a collection that is small for Redis. Each change copies all of them, and on disk writes them.
+const SMALL_BYTES_MAX: u64 = 128 << 10;
+const SMALL_BYTES_MAX_ON_DISK: u64 = 16 << 10;
+
+/// Returns whether a hash, set or sorted set stays in its record. `len` counts its members.
+#[inline]
+pub(super) fn fits(ctx: &Ctx<'_>, encoding: Encoding, bytes: usize, len: impl FnOnce() -> u64) -> bool {
+    let usual = if ctx.is_in_place() { SMALL_BYTES_MAX } else { SMALL_BYTES_MAX_ON_DISK };
+    encoding != Encoding::Raw && bytes as u64 <= ctx.internal_limit("cmd.small_bytes", usual)
+        || bytes <= BYTES_MAX && len() <= ITEMS_MAX as u64
+}
+
+/// Returns whether a record of any store may hold such a collection.
+pub(super) fn may_hold(encoding: Encoding, bytes: usize, len: usize) -> bool {
+    encoding != Encoding::Raw && bytes as u64 <= SMALL_BYTES_MAX || bytes <= BYTES_MAX && len <= ITEMS_MAX
+}
+
+/// Searches a payload in which each member is followed by `further` items. Returns the offset of `wanted`, or else the number of members.
+#[inline]
+pub(super) fn search(payload: &[u8], further: usize, wanted: Option<&[u8]>) -> Result<Result<usize, u64>, Failure> {
+    let (mut rest, mut count) = (payload, 0);
+    while !rest.is_empty() {
+        let at = payload.len() - rest.len();
+        let member = take_item(&mut rest).ok_or_else(cut_short)?;
+        // Similar members mostly differ at their ends.
+        if wanted.is_some_and(|wanted| member.last() == wanted.last() && member == wanted) {
+            return Ok(Ok(at));
+        }
+        (0..further).try_for_each(|_| take_item(&mut rest).map(drop)).ok_or_else(cut_short)?;
+        count += 1;
+    }
+    Ok(Err(count))
+}
+
+/// Counts the members of such a payload.
+pub(super) fn count(payload: &[u8], further: usize) -> Result<u64, Failure> {
+    Ok(search(payload, further, None)?.expect_err("no member is wanted"))
+}
+
+#[inline(always)]
+fn take_item<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let item;
+    (item, *rest) = match *rest {
+        [len @ ..0x80, after @ ..] => after.split_at_checked(usize::from(*len))?,
+        long => {
+            let mut decoder = Decoder::new(long);
+            (decoder.slice()?, decoder.rest())
+        }
+    };
+    Some(item)
+}
+
+#[cold]
+fn cut_short() -> Failure {
+    damaged("a packed collection is cut short").into()
+}
 
 /// Appends an item.
 pub(super) fn put(out: &mut Vec<u8>, item: &[u8]) {
@@ -19,33 +76,34 @@ pub(super) fn put(out: &mut Vec<u8>, item: &[u8]) {
 
 /// Lists the items of a payload.
 pub(super) fn items(payload: &[u8]) -> Items<'_> {
-    Items { decoder: Decoder::new(payload) }
+    items_from(payload, 0)
+}
+
+/// Lists the items from an offset on.
+pub(super) fn items_from(payload: &[u8], at: usize) -> Items<'_> {
+    Items { rest: &payload[at..], end: payload.len() }
 }
 
 /// The items of a packed collection. If the bytes are malformed, the last item is an error.
 pub(super) struct Items<'a> {
-    decoder: Decoder<'a>,
+    rest: &'a [u8],
+    end: usize,
 }
 
 impl Items<'_> {
     /// Returns the offset of the next item in the payload.
     pub(super) fn position(&self) -> usize {
-        self.decoder.position()
+        self.end - self.rest.len()
     }
 }
 
 impl<'a> Iterator for Items<'a> {
     type Item = Result<&'a [u8], Failure>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
-        if self.decoder.is_empty() {
-            return None;
-        }
-        let item = self.decoder.varint().and_then(|len| self.decoder.take(usize::try_from(len).ok()?));
-        if item.is_none() {
-            self.decoder = Decoder::new(&[]);
-        }
-        Some(item.ok_or_else(|| damaged("a packed collection is cut short").into()))
+        (!self.rest.is_empty())
+            .then(|| take_item(&mut self.rest).ok_or_else(cut_short).inspect_err(|_| self.rest = &[]))
     }
 }
 

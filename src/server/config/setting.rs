@@ -253,21 +253,25 @@ settings! {
     BUSY_REPLY_THRESHOLD: u64 = compat "busy-reply-threshold", number(0, ANY), Live, "5000",
         "milliseconds that a client waits for a script's keys before it gets BUSY";
     HASH_MAX_LISTPACK_ENTRIES: u64 = compat "hash-max-listpack-entries", bytes(0, ANY), Live, "512",
-        "maximum fields of a hash that OBJECT ENCODING reports as listpack";
+        "maximum fields of a hash that is stored as listpack";
     HASH_MAX_LISTPACK_VALUE: u64 = compat "hash-max-listpack-value", bytes(0, ANY), Live, "64",
-        "maximum size of a field or value in a hash reported as listpack";
+        "maximum size of a field or value in a hash stored as listpack";
     SET_MAX_INTSET_ENTRIES: u64 = compat "set-max-intset-entries", bytes(0, ANY), Live, "512",
-        "maximum members of an integer set that OBJECT ENCODING reports as intset";
+        "maximum members of an integer set that is stored as intset";
     SET_MAX_LISTPACK_ENTRIES: u64 = compat "set-max-listpack-entries", bytes(0, ANY), Live, "128",
-        "maximum members of a set that OBJECT ENCODING reports as listpack";
+        "maximum members of a set that is stored as listpack";
     SET_MAX_LISTPACK_VALUE: u64 = compat "set-max-listpack-value", bytes(0, ANY), Live, "64",
-        "maximum size of a member in a set reported as listpack";
+        "maximum size of a member in a set stored as listpack";
     ZSET_MAX_LISTPACK_ENTRIES: u64 = compat "zset-max-listpack-entries", bytes(0, ANY), Live, "128",
-        "maximum members of a sorted set that OBJECT ENCODING reports as listpack";
+        "maximum members of a sorted set that is stored as listpack";
     ZSET_MAX_LISTPACK_VALUE: u64 = compat "zset-max-listpack-value", bytes(0, ANY), Live, "64",
-        "maximum size of a member in a sorted set reported as listpack";
+        "maximum size of a member in a sorted set stored as listpack";
     STREAM_NODE_MAX_ENTRIES: u64 = compat "stream-node-max-entries", bytes(0, ANY), Live, "100",
         "entries that XADD and XTRIM with ~ trim as one unit, 0 = any number";
+    STREAM_NODE_MAX_BYTES: u64 = compat "stream-node-max-bytes", bytes(0, ANY), Live, "4096",
+        "bytes that XADD and XTRIM with ~ trim as one unit, 0 = any size";
+    DISABLE_THP: bool = compat "disable-thp", Flag, Live, "no",
+        "never use transparent huge pages; otherwise they serve 256 MiB of data or more, unless maxmemory is set";
     DBFILENAME in dbfilename: String = compat "dbfilename", Text, Live, "dump.rdb",
         "name of the RDB file within dir; the memory engine loads it at startup";
     REPLICAOF: Option<Master> = compat "replicaof", Text, AtStart, "",

@@ -5,6 +5,11 @@
 
 use std::sync::OnceLock;
 
+use crate::server::config::{Config, setting};
+
+/// Huge pages take some megabytes more, and gain nothing while the data is small.
+const HUGE_PAGES_BYTES_MIN: u64 = 256 << 20;
+
 /// An allocator and its figures.
 #[derive(Clone, Copy, Debug)]
 pub struct Allocator {
@@ -42,4 +47,21 @@ pub(crate) fn name() -> &'static str {
 /// Returns the current figures; `None` if the allocator has none.
 pub(crate) fn figures() -> Option<Figures> {
     (ALLOCATOR.get()?.figures)()
+}
+
+static HUGE_PAGES: OnceLock<fn(bool)> = OnceLock::new();
+
+/// Registers a function that allows or forbids huge pages for the process.
+#[doc(hidden)]
+pub fn set_huge_pages_switch(allow: fn(bool)) {
+    let _ = HUGE_PAGES.set(allow);
+}
+
+/// Allows huge pages while the data in memory is large. A server with `maxmemory` gets none, since it cannot count their unused parts.
+pub(crate) fn choose_pages(config: &Config, data_bytes: u64) {
+    if let Some(allow) = HUGE_PAGES.get() {
+        allow(
+            data_bytes >= HUGE_PAGES_BYTES_MIN && config.max_memory().bytes == 0 && !config.value(setting::DISABLE_THP),
+        );
+    }
 }

@@ -61,7 +61,8 @@ pub(super) struct Executor {
     writes: Vec<Range<usize>>,
     /// An empty list, whose memory the next batch uses for its arguments.
     spare: Vec<&'static [u8]>,
-    plan: Plan,
+    /// An idle session has none.
+    plan: Option<Box<Plan>>,
     pub(super) last_command: &'static str,
     /// The execution time of each request of a run.
     times: Vec<Duration>,
@@ -291,8 +292,9 @@ impl Executor {
             admits_all: room.is_granted,
             principal: Some(&state.principal),
         };
-        self.plan.set_no_touch(state.no_touch);
-        let mut report = server.backend.execute(&mut self.plan, run, &mut state.out);
+        let plan = self.plan.get_or_insert_default();
+        plan.set_no_touch(state.no_touch);
+        let mut report = server.backend.execute(plan, run, &mut state.out);
         planted!(HostEnv, "server_idle_write_unsynced" => report.ran_write_command = false);
         self.needs_sync |= (report.stored || report.ran_write_command) && always;
         self.pending_replies.note(report.start..state.out.len(), admitted, report.requests, report.stored);
@@ -306,7 +308,10 @@ impl Executor {
         }
         self.record(server, state, Requests { list: requests, args }, &mut report, self.blocked.is_some());
         let saves = !report.is_refused
-            && server.saves.has_to_save(&self.plan, requests[..report.requests].iter().any(Request::flushes_all));
+            && server.saves.has_to_save(
+                self.plan.get_or_insert_default(),
+                requests[..report.requests].iter().any(Request::flushes_all),
+            );
         if report.stored {
             state.note_write(server);
             server.backend.write_succeeded();
@@ -314,7 +319,7 @@ impl Executor {
         }
         if self.times.iter().sum::<Duration>() >= LONG {
             // Long commands may leave much memory to free.
-            run_blocking(|| self.plan = Plan::default());
+            run_blocking(|| self.plan = None);
         }
         if saves { Flow::Run(Task::Emptied) } else { Flow::Continue }
     }
@@ -329,7 +334,8 @@ impl Executor {
     ) -> Flow {
         let (request, start, errors, began) =
             (&requests.list[0], state.out.len(), state.out.errors(), server.env.now());
-        let wrote = all_slots::execute(server, state, &mut self.plan, request, requests.args, groups);
+        let wrote =
+            all_slots::execute(server, state, self.plan.get_or_insert_default(), request, requests.args, groups);
         self.pending_replies.note_everywhere(&(start..state.out.len()), groups, wrote);
         if let Some(command) = request.command {
             let (args, took) = (requests.args_of(request), server.env.now().since(began));
@@ -398,8 +404,8 @@ pub(super) fn keys_to_prefetch<'a>(
     state: &SessionState,
     parser: &'a Parser,
     input: &'a [u8],
-) -> Vec<&'a [u8]> {
-    let (mut keys, mut args) = (Vec::new(), Vec::new());
+) -> prefetch::Wanted<'a> {
+    let (mut keys, mut members, mut args) = (Vec::new(), Vec::new(), Vec::new());
     for index in 0..parser.len() {
         args.clear();
         let request = request(server, parser.request(index, input).iter(), &mut args);
@@ -407,13 +413,14 @@ pub(super) fn keys_to_prefetch<'a>(
             request.command.filter(|_| request.is_data() && admission::is_permitted(state, &request, &args))
         {
             command.key_positions(&args, &mut |at| keys.push(args[at]));
+            members.extend(command.member(&args));
         }
         if keys.len() >= prefetch::KEYS_MAX {
             keys.truncate(prefetch::KEYS_MAX);
             break;
         }
     }
-    keys
+    prefetch::Wanted { keys, members }
 }
 
 /// Replaces the replies at `spans`, in ascending order, by the error `text`.

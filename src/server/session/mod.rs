@@ -16,6 +16,8 @@
 //! **A blocked client**, on a key ([`BlockedRequest`]) or by a pause, is still read from, and its later requests wait. The session thus
 //! notices when the client disconnects, and takes no element for it. An element that was taken before the session ends is sent.
 //!
+//! **Memory:** a task is as large as its largest state, also while it is idle. So the futures of rare work are boxed.
+//!
 //! **Invariants:**
 //! - Replies leave in the order of their requests. A message goes after all replies that were written before it, and in front of all later
 //!   ones ([`SessionState::gather`]).
@@ -56,8 +58,9 @@ use upkeep::Upkeep;
 
 /// The most requests in one batch.
 const BATCH_REQUESTS_MAX: usize = 4096;
-/// The first and the largest size of a read, in bytes. The size grows while the peer fills it.
-const READ_BYTES_MIN: usize = 16 << 10;
+/// The first, the second and the largest size of a read, in bytes. The size grows while the peer fills it.
+const READ_BYTES_MIN: usize = 512;
+const READ_BYTES_BUSY: usize = 16 << 10;
 const READ_BYTES_MAX: usize = 256 << 10;
 /// How long a peer may take to read the end of the connection.
 const CLOSE_TIME: Duration = Duration::from_secs(1);
@@ -100,7 +103,7 @@ where
         session.consume();
         let (server, state) = (&session.server, &session.state);
         let input = std::mem::take(&mut session.input);
-        sender::serve(
+        Box::pin(sender::serve(
             &server.replication,
             &state.client,
             &state.principal,
@@ -108,7 +111,7 @@ where
             request,
             input,
             (&mut reader, &mut writer),
-        )
+        ))
         .await;
     }
     session.leave();
@@ -203,7 +206,7 @@ impl Session {
             self.more = !self.parser.is_empty() || self.broken.is_some();
             if self.more && self.server.backend.prefetcher.is_on() && !self.state.is_stranger() {
                 let keys = execute::keys_to_prefetch(&self.server, &self.state, &self.parser, &self.input);
-                self.server.backend.prefetch(self.state.db, &keys).await;
+                Box::pin(self.server.backend.prefetch(self.state.db, keys)).await;
             }
         }
         if self.next < self.parser.len() {
@@ -211,6 +214,9 @@ impl Session {
             let flow = self.executor.execute(&self.server, &mut self.state, &self.parser, &self.input, self.next);
             self.next += self.executor.executed;
             self.finish(flow).await;
+            if self.next == self.parser.len() && !std::mem::replace(&mut self.upkeep.is_busy, true) {
+                self.executor.free_memory();
+            }
             if has_waited {
                 // The locks may be reserved for the next session now. It runs before the replies are sent, so that the queue dissolves.
                 Host::yield_now().await;
@@ -432,7 +438,7 @@ impl Session {
             self.state.client.notes(|notes| notes.input_bytes = input_bytes);
         }
         if received == room {
-            self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
+            self.read_bytes = (self.read_bytes * 2).clamp(READ_BYTES_BUSY, READ_BYTES_MAX);
         }
         self.server.stats.reads.add(1);
         self.server.stats.input_bytes.add(received as u64);
@@ -624,7 +630,7 @@ impl Session {
         if consumed == self.input.len() {
             self.input.clear();
             if self.input.capacity() > KEPT_BYTES_MAX {
-                self.input.shrink_to(READ_BYTES_MIN);
+                self.input.shrink_to(READ_BYTES_BUSY);
             }
         } else if consumed > 0 {
             self.input.drain(..consumed);

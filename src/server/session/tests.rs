@@ -66,10 +66,13 @@ async fn only_the_keys_of_permitted_data_commands_are_prefetched() {
     let server = server();
     let mut client = Talk::begin(&server);
     assert_eq!(client.say("ACL SETUSER u on nopass ~a* +@all\nAUTH u any"), "+OK +OK ");
-    let mut input = b"GET a1\r\nGET b\r\nWATCH a2\r\nGET\r\nNOTHING a3\r\nMSET a4 v a5 v\r\n".to_vec();
+    let mut input =
+        b"GET a1\r\nGET b\r\nWATCH a2\r\nGET\r\nNOTHING a3\r\nMSET a4 v a5 v\r\nHGET a6 f\r\nHGET b f\r\n".to_vec();
     let mut parser = Parser::new(Limits::default());
     parser.parse(&mut input, 100, BATCH_BYTES_MAX).unwrap();
-    assert_eq!(execute::keys_to_prefetch(&server, &client.state, &parser, &input), [b"a1", b"a4", b"a5"]);
+    let wanted = execute::keys_to_prefetch(&server, &client.state, &parser, &input);
+    assert_eq!(wanted.keys, [b"a1", b"a4", b"a5", b"a6"]);
+    assert_eq!(wanted.members, [(&b"a6"[..], &b"f"[..])]);
 }
 
 #[tokio::test]
@@ -201,4 +204,13 @@ async fn replies_of_all_sizes_arrive_over_tls() {
         crate::env::plant("");
         assert_eq!(lost > 0, !bug.is_empty(), "{lost} replies are lost with the bug \"{bug}\"");
     }
+}
+
+#[test]
+fn the_task_of_a_session_is_small() {
+    fn bytes<F>(_: impl Fn(Arc<Server>, Registration, tokio::io::Empty) -> F) -> usize {
+        size_of::<F>()
+    }
+    let task = bytes(crate::server::net::node::serve_client);
+    assert!(task <= 3584, "{task} bytes");
 }

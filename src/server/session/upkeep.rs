@@ -1,24 +1,25 @@
 //! [`Upkeep`]: a second after a session has worked, it frees its working memory, and checks its unsent replies against their limit.
 //!
 //! A pipeline leaves buffers and lists of several hundred kilobytes, which the next batch uses again. A busy session therefore allocates
-//! them once a second, and an idle one has none and no timer.
+//! them once a second, and an idle one has none and no timer. The first batch after a pause frees its lists at once, so that thousands
+//! of slow clients use the same memory in turn.
 
 use std::pin::Pin;
 use std::time::Duration;
 
-use super::{BlockedOn, Session};
+use super::{BlockedOn, READ_BYTES_MIN, Session};
 use crate::resp::{Limits, Parser};
 use crate::server::config::setting;
 use crate::server::host::sleep;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// The size of the first read after the upkeep.
-const READ_BYTES: usize = 2 << 10;
 
 /// The timer of a session; see the module.
 #[derive(Default)]
 pub(super) struct Upkeep {
     timer: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    /// Whether a batch has ended since the timer was due.
+    pub(super) is_busy: bool,
     /// For how many seconds the unsent replies have exceeded the soft limit.
     seconds_over_limit: u64,
 }
@@ -38,7 +39,7 @@ impl Upkeep {
             Some(timer) => timer.await,
             None => std::future::pending().await,
         }
-        self.timer = None;
+        (self.timer, self.is_busy) = (None, false);
     }
 }
 
@@ -70,7 +71,7 @@ impl Session {
         // The input of a blocked client has its request. Other input is the beginning of a request, and grows further.
         if self.input.is_empty() || !matches!(self.hold, BlockedOn::No) {
             self.input.shrink_to_fit();
-            self.read_bytes = READ_BYTES;
+            self.read_bytes = READ_BYTES_MIN;
         }
         let (input_bytes, buffer_bytes) = (self.input.len(), self.input.capacity() - self.input.len());
         self.state.client.notes(|notes| (notes.input_bytes, notes.buffer_bytes) = (input_bytes, buffer_bytes));

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::Replicated;
 use super::append_only::AppendOnlyLog;
-use super::blocking::prefetch::Prefetcher;
+use super::blocking::prefetch::{Prefetcher, Wanted};
 use super::blocking::store::YieldingStore;
 use super::leadership::{LeadPin, LeaderBinding};
 use super::syncer::Syncer;
@@ -432,9 +432,11 @@ impl Backend {
         report
     }
 
-    /// Prefetches the records of `keys` in database `db`, while other sessions run.
-    pub(crate) async fn prefetch(&self, db: usize, keys: &[&[u8]]) {
-        self.prefetcher.fetch(keys, |key| self.groups[self.group_of(key)].prefetch(db, key)).await;
+    /// Prefetches the records of keys in database `db`, and then their members, while other sessions run.
+    pub(crate) async fn prefetch(&self, db: usize, Wanted { keys, members }: Wanted<'_>) {
+        let databases = |key| &self.groups[self.group_of(key)];
+        self.prefetcher.fetch(&keys, |key| databases(key).prefetch(db, key)).await;
+        self.prefetcher.fetch(&members, |(key, member)| databases(key).prefetch_member(db, key, member)).await;
     }
 
     /// Takes the locks of a run.
@@ -470,6 +472,10 @@ impl Backend {
             batch.admit_all();
         }
         batch.warm(run.db);
+        batch.warm_members(
+            run.db,
+            run.requests.iter().map(|request| (data_command(request).1, &run.args[request.args.clone()])),
+        );
         run.execute(&mut batch, &mut report, out);
         if report.requests == 0 {
             return None;
@@ -626,6 +632,7 @@ impl Backend {
         databases.record_all_events(config.events.has(b'm') || config.events.has(b'n'));
         databases.set_has_events(!config.events.is_empty());
         setting::LIMITS.iter().for_each(|(setting, limit)| databases.limits().set(*limit, config.value(*setting)));
+        databases.limits().set_stream_node_bytes(config.value(setting::STREAM_NODE_MAX_BYTES));
         databases.set_max_memory(if is_loaded {
             config.max_memory()
         } else {

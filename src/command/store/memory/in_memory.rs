@@ -1,12 +1,14 @@
 //! Implements [`InMemory`]: eviction, and elements that are changed in place.
 
-use super::super::{ElementTrees, InMemory, LockedTrees, Tree};
+use super::super::{ElementTrees, InMemory, LockedTrees, Position, Tree};
 use super::MemoryStore;
 use super::partition::{self, Partition};
 use super::shard::Shard;
 use super::undo::{Edit, LogId, UndoLogs};
+use crate::base::Result;
 use crate::base::hash::scatter;
 use crate::env::Env;
+use crate::lsm::{Value, WriteBatch};
 use std::sync::atomic::Ordering;
 
 impl<E: Env> LockedTrees for MemoryStore<E> {
@@ -14,10 +16,16 @@ impl<E: Env> LockedTrees for MemoryStore<E> {
         read(&self.shards[Partition::of(key).shard()].read().others);
     }
 
-    fn change(&self, logs: &[LogId], key: &[u8], edit: Edit<'_>) -> (LogId, usize) {
+    fn change(&self, logs: &[LogId], key: &[u8], edit: Edit<'_>) -> (LogId, Option<Value>) {
         let shard = Partition::of(key).shard();
         let log = logs.iter().rfind(|log| log.shard() == shard).copied();
         self.change_tree(shard, |undo, tree| undo.change((shard, log), tree, key, edit))
+    }
+
+    fn commit(&self, writes: &mut WriteBatch, logs: &[LogId]) -> Result<Position> {
+        let written = self.apply(writes, logs);
+        writes.clear();
+        written.map(|()| Position::default())
     }
 
     fn revert_last(&self, log: LogId) {

@@ -107,10 +107,9 @@ impl ShardSet {
         self.0 |= 1 << shard;
     }
 
-    /// Returns the shard of a set that has exactly one.
     #[inline]
-    pub(super) fn only(self) -> Option<usize> {
-        self.0.is_power_of_two().then(|| self.0.trailing_zeros() as usize)
+    pub(super) fn has_several(self) -> bool {
+        self.0 & self.0.wrapping_sub(1) != 0
     }
 
     /// Lists the shards in ascending order, which is the order of their locks.

@@ -1,23 +1,22 @@
 //! [`Shard`]: the entries under one lock of the store. Records lie in a hash table, and all others in a tree.
 
-use super::super::records::{Entry, RecordCursor, RecordTable, RemovedRecords};
-use super::super::tree::{Cursor, Removed, Tree};
-use super::undo::{LogId, UndoLogs};
+use super::super::garbage::Garbage;
+use super::super::records::{Entry, RecordCursor, RecordTable};
+use super::super::tree::{Cursor, Tree};
+use super::undo::UndoLogs;
 use crate::base::hash::scatter;
 use crate::base::key::ValueKind;
 use crate::command::model::format::Zone;
 use crate::lsm::Value;
 use crate::lsm::batch::format::Operation;
 
-/// See the module.
+/// See the module. Its alignment keeps the locks of two shards in different cache lines.
+#[repr(align(64))]
 pub(super) struct Shard {
     pub(super) records: RecordTable,
     pub(super) others: Tree,
     pub(super) undo: UndoLogs,
 }
-
-/// The entries of deleted ranges, to drop after the locks are released.
-pub(super) type Garbage = (RemovedRecords, Removed);
 
 #[inline]
 fn is_record(key: &[u8]) -> bool {
@@ -59,32 +58,27 @@ impl Shard {
     #[inline]
     pub(super) fn get_touched(&self, key: &[u8], touch: &dyn Fn(u32) -> u32) -> Option<Value> {
         if !is_record(key) {
-            return self.others.get_touched(key, touch);
+            return self.others.get(key);
         }
         self.records.get(key).inspect(|entry| entry.update_touch(touch)).map(Entry::kept_value)
     }
 
     pub(super) fn touch_of(&self, key: &[u8]) -> Option<u32> {
-        if is_record(key) { self.records.get(key).map(Entry::touch) } else { self.others.touch_of(key) }
+        if is_record(key) { self.records.get(key).map(Entry::touch) } else { self.others.get(key).map(|_| 0) }
     }
 
-    /// Applies a put, a deletion or the deletion of a range. A new entry gets `touch`.
+    /// Applies a put, a deletion or the deletion of a range. A new record gets `touch`.
     #[inline]
     pub(super) fn apply(&mut self, operation: &Operation<'_>, touch: u32, garbage: &mut Garbage) {
         let Operation { key, value, .. } = *operation;
         match (operation.kind, is_record(key)) {
             (ValueKind::Put, true) => self.records.insert(key, value, touch),
-            (ValueKind::Put, false) => drop(self.others.insert(key, value, touch)),
+            (ValueKind::Put, false) => drop(self.others.insert(key, value)),
             (ValueKind::Delete, true) => self.records.remove(key),
-            (ValueKind::Delete, false) => {
-                if let Some(log) = LogId::of_key(key) {
-                    return self.undo.commit(log, &mut garbage.1);
-                }
-                self.others.remove(key);
-            }
+            (ValueKind::Delete, false) => drop(self.others.remove(key)),
             (ValueKind::RangeDelete, _) => {
-                self.records.remove_range(key, end_of(operation), &mut garbage.0);
-                self.others.remove_range(key, end_of(operation), &mut garbage.1);
+                self.records.remove_range(key, end_of(operation), &mut garbage.records);
+                self.others.remove_range(key, end_of(operation), &mut garbage.others);
             }
             (other, _) => unreachable!("{other:?} was refused before the first write"),
         }
@@ -98,7 +92,8 @@ impl Shard {
 
     /// Returns a random entry from `from` to below `to` with its touch; `None` if there is none.
     pub(super) fn pick(&self, from: &[u8], to: &[u8], random: u64) -> Option<(Vec<u8>, u32)> {
-        let (record, other) = (|| self.records.pick(from, to, random), || self.others.pick(from, to, random));
+        let (record, other) =
+            (|| self.records.pick(from, to, random), || Some((self.others.pick(from, to, random)?, 0)));
         let drawn = (scatter(random) as usize).checked_rem(self.len_around(from, to))?;
         if drawn < self.records.len_around(from, to) { record().or_else(other) } else { other().or_else(record) }
     }

@@ -187,3 +187,53 @@ fn memory_is_given_back() {
     store.write(&mut writes).unwrap();
     assert!(store.held_bytes() <= empty, "{} of {empty} bytes are held by nothing", store.held_bytes());
 }
+
+#[test]
+fn large_deletions_are_freed_by_the_caller_that_takes_them() {
+    let (store, mut writes) = (MemoryStore::<StdEnv>::new(), WriteBatch::new());
+    let empty = store.held_bytes();
+    for (zone, count, is_queued) in [(1, 2000, false), (1, 2000, true), (2, 2000, true), (2, 20, false)] {
+        (0..count)
+            .for_each(|number: u16| writes.put([&[zone, 0, 0, 0, 0, 7][..], &number.to_be_bytes()].concat(), [0; 100]));
+        writes.delete_range([zone]..[zone + 1]);
+        store.write(&mut writes).unwrap();
+        assert_eq!((store.take_garbage().is_some(), store.held_bytes()), (is_queued, empty), "{count} of zone {zone}");
+    }
+}
+
+#[test]
+fn a_write_beside_a_snapshot_copies_no_other_record() {
+    let (store, mut writes) = (MemoryStore::<StdEnv>::new(), WriteBatch::new());
+    let key = |number: u8| [1, 0, 0, 0, 0, 7, number];
+    (0..4).for_each(|number| writes.put(key(number), [0; 200]));
+    store.write(&mut writes).unwrap();
+    let snapshot = store.freeze().unwrap();
+    writes.put(key(0), [1; 200]);
+    store.write(&mut writes).unwrap();
+    let address = |store: &dyn Store| store.walk(&key(1), &key(2), false).unwrap().value().unwrap().as_ptr();
+    assert_eq!(address(&store), address(&*snapshot));
+    assert_eq!(snapshot.get(&key(0)).unwrap().unwrap(), [0; 200]);
+}
+
+#[test]
+#[cfg(debug_assertions)]
+fn a_batch_between_two_shards_keeps_snapshots_out_and_lets_writers_in() {
+    let keys = [[1, 0, 0, 0, 0, 0], [1, 0, 0, 0, 0, 63]];
+    for bug in ["", "cmd_shards_without_gate"] {
+        let store = Arc::new(MemoryStore::in_env(StdEnv));
+        let (second, shared) = (store.shards[63].read(), store.clone());
+        let writer = StdEnv.spawn("writer", move || {
+            crate::env::plant(bug);
+            let mut writes = WriteBatch::new();
+            keys.iter().for_each(|key| writes.put(key, b"new"));
+            shared.write(&mut writes).unwrap();
+        });
+        while store.get(&keys[0]).unwrap().is_none() {
+            std::hint::spin_loop();
+        }
+        assert!(store.shards[0].try_write().is_some() && store.gate.try_read().is_some());
+        assert_eq!(store.gate.try_write().is_none(), bug.is_empty());
+        drop(second);
+        assert!(writer.unwrap().join());
+    }
+}

@@ -3,16 +3,12 @@
 //! The logs lie under the lock of their shard, so a snapshot finds them together with the changes, and reverts those in its own clone. It
 //! need not wait for any batch, which may be an endless script.
 //!
-//! **A commit** ends its logs in the write that has its records: it deletes their [keys](LogId::put_key). So a snapshot has all of a batch or
-//! nothing.
+//! **A commit** ends its logs in the write that has its records. So a snapshot has all of a batch or nothing.
 
 use super::super::tree::{Removed, Tree};
-use crate::base::coding::{get_u64, put_u64};
 use crate::lsm::Value;
 use std::collections::BTreeSet;
 
-/// No zone begins with its first byte.
-const KEY_PREFIX: &[u8] = b"\xffundo";
 /// A longer log frees its memory when it ends.
 const KEPT_STEPS_MAX: usize = 128;
 
@@ -23,17 +19,6 @@ pub(in crate::command) struct LogId(u64);
 impl LogId {
     pub(super) fn shard(self) -> usize {
         usize::from(self.0 as u8)
-    }
-
-    /// Appends the store key whose deletion ends the log. No entry has it.
-    pub(in crate::command) fn put_key(self, raw: &mut Vec<u8>) {
-        raw.extend_from_slice(KEY_PREFIX);
-        put_u64(raw, self.0);
-    }
-
-    #[inline]
-    pub(super) fn of_key(key: &[u8]) -> Option<LogId> {
-        get_u64(key.strip_prefix(KEY_PREFIX)?, 0).map(LogId).filter(|log| log.shard() < super::SHARDS)
     }
 }
 
@@ -73,7 +58,7 @@ impl Log {
         for Step { key_at, before } in self.steps[first..].iter().rev() {
             let key = &self.keys[*key_at..end];
             match before {
-                Before::Value(Some(old)) => drop(tree.insert(key, old, 0)),
+                Before::Value(Some(old)) => drop(tree.insert(key, old)),
                 Before::Value(None) => drop(tree.remove(key)),
                 Before::Range(removed) => tree.restore(removed),
             }
@@ -111,8 +96,8 @@ impl UndoLogs {
         self.logs.iter().position(|log| log.id == id)
     }
 
-    /// Changes `tree` of shard `shard`, and notes its state in log `id`, or in a new one if that has ended. Returns the log, and the bytes
-    /// of a replaced entry.
+    /// Changes `tree` of shard `shard`, and notes its state in log `id`, or in a new one if that has ended. Returns the log, and the
+    /// replaced value.
     #[inline]
     pub(super) fn change(
         &mut self,
@@ -120,13 +105,13 @@ impl UndoLogs {
         tree: &mut Tree,
         key: &[u8],
         edit: Edit<'_>,
-    ) -> (LogId, usize) {
+    ) -> (LogId, Option<Value>) {
         let at = self.find(id).or_else(|| self.find(None)).unwrap_or_else(|| {
             self.logs.push(Log::default());
             self.logs.len() - 1
         });
         let before = match edit {
-            Edit::Set(value) => Before::Value(tree.insert(key, value, 0)),
+            Edit::Set(value) => Before::Value(tree.insert(key, value)),
             Edit::Remove => Before::Value(tree.remove(key)),
             Edit::RemoveTo(to) => {
                 let mut removed = Removed::default();
@@ -134,7 +119,7 @@ impl UndoLogs {
                 Before::Range(removed)
             }
         };
-        let replaced = if let Before::Value(Some(old)) = &before { key.len() + old.len() } else { 0 };
+        let replaced = if let Before::Value(old) = &before { old.clone() } else { None };
         let log = &mut self.logs[at];
         log.steps.push(Step { key_at: log.keys.len(), before });
         log.keys.extend_from_slice(key);

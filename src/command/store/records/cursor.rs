@@ -1,6 +1,6 @@
-//! [`RecordCursor`]: a position in a frozen [`RecordTable`]. It sorts each segment when it enters it.
+//! [`RecordCursor`]: a position in a frozen [`RecordTable`]. It sorts each bucket when it enters it.
 
-use super::{BITS, BRANCH_BITS, CHILDREN, Node, Path, RecordTable, Segment, child_of, name_of, path_below};
+use super::{BITS, BRANCH_BITS, Bucket, CHILDREN, Node, Path, RecordTable, child_of, name_of, path_below};
 use std::ops::RangeInclusive;
 
 /// The last path below a root.
@@ -9,8 +9,8 @@ const LAST: u64 = (1 << BITS) - 1;
 /// A position in the table as it was when the cursor was created. It starts at no entry.
 pub(in crate::command::store) struct RecordCursor {
     table: RecordTable,
-    segment: Segment,
-    /// The root of the segment, and the paths below it that the segment covers.
+    bucket: Bucket,
+    /// The root of the bucket, and the paths below it that the bucket covers.
     root: u64,
     paths: RangeInclusive<u64>,
     /// Path and slot of its entries, in the order of their keys.
@@ -20,11 +20,11 @@ pub(in crate::command::store) struct RecordCursor {
     key: Vec<u8>,
 }
 
-/// Finds the nearest segment with entries, from the path `below` on. `node` has `bits` of the path left.
-fn nearest(node: &Node, below: u64, bits: u32, backward: bool) -> Option<(&Segment, RangeInclusive<u64>)> {
+/// Finds the nearest bucket with entries, from the path `below` on. `node` has `bits` of the path left.
+fn nearest(node: &Node, below: u64, bits: u32, backward: bool) -> Option<(&Bucket, RangeInclusive<u64>)> {
     let start = below >> bits << bits;
     let branch = match node {
-        Node::Segment(segment) => return (segment.len() > 0).then(|| (segment, start..=start + (1 << bits) - 1)),
+        Node::Bucket(bucket) => return (bucket.len() > 0).then(|| (bucket, start..=start + (1 << bits) - 1)),
         Node::Branch(branch) => branch,
     };
     let (first, bits) = (child_of(below, bits), bits - BRANCH_BITS);
@@ -37,8 +37,8 @@ fn nearest(node: &Node, below: u64, bits: u32, backward: bool) -> Option<(&Segme
 
 impl RecordCursor {
     pub(super) fn new(table: RecordTable) -> RecordCursor {
-        let segment = Segment::default();
-        RecordCursor { table, segment, root: 0, paths: 0..=0, sorted: Vec::new(), at: None, key: Vec::new() }
+        let bucket = Bucket::default();
+        RecordCursor { table, bucket, root: 0, paths: 0..=0, sorted: Vec::new(), at: None, key: Vec::new() }
     }
 
     /// Returns the current key, if any.
@@ -53,7 +53,7 @@ impl RecordCursor {
     /// There is no current entry.
     #[inline]
     pub(in crate::command::store) fn value(&self) -> &[u8] {
-        self.segment.entry(self.sorted[self.at.expect("the cursor stands on an entry")].1).value()
+        self.bucket.entry(self.sorted[self.at.expect("the cursor stands on an entry")].1).value()
     }
 
     /// Moves to the first entry at or after `key`, if there is one.
@@ -91,11 +91,11 @@ impl RecordCursor {
         }
     }
 
-    /// Moves to an entry of the segment, or past its end to the first entry of the next one.
+    /// Moves to an entry of the bucket, or past its end to the first entry of the next one.
     fn go_to(&mut self, at: usize) {
         if let Some((_, slot)) = self.sorted.get(at) {
             self.at = Some(at);
-            return self.segment.entry(*slot).write_key(self.root, &mut self.key);
+            return self.bucket.entry(*slot).write_key(self.root, &mut self.key);
         }
         let behind = self.paths.end() + 1;
         if self.enter(Path { root: self.root + (behind >> BITS), below: behind & LAST }, false) {
@@ -105,17 +105,17 @@ impl RecordCursor {
 
     fn count_below(&self, key: &[u8]) -> usize {
         let wanted = (Path::of(key).root, (name_of(key), key.len()));
-        self.sorted.partition_point(|(_, slot)| (self.root, self.segment.entry(*slot).order()) < wanted)
+        self.sorted.partition_point(|(_, slot)| (self.root, self.bucket.entry(*slot).order()) < wanted)
     }
 
-    /// Enters the nearest segment with entries, from a path on, without a current entry. Returns false if there is none.
+    /// Enters the nearest bucket with entries, from a path on, without a current entry. Returns false if there is none.
     fn enter(&mut self, from: Path, backward: bool) -> bool {
         self.at = None;
         let roots = &self.table.roots;
         let search = |at: usize| {
             let (root, node) = (roots[at].0, &roots[at].1);
             let below = from.clamp(Path { root, below: 0 }, Path { root, below: LAST }).below;
-            nearest(node, below, BITS, backward).map(|(segment, paths)| (segment.clone(), root, paths))
+            nearest(node, below, BITS, backward).map(|(bucket, paths)| (bucket.clone(), root, paths))
         };
         let found = match (self.table.root_of(from), backward) {
             (Ok(at) | Err(at), false) => (at..roots.len()).find_map(search),
@@ -123,11 +123,11 @@ impl RecordCursor {
             (Err(at), true) => (0..at).rev().find_map(search),
         };
         let Some(found) = found else { return false };
-        (self.segment, self.root, self.paths) = found;
-        let order = |slot| self.segment.entry(slot).order();
-        self.segment.entries().for_each(|(_, entry)| entry.warm());
+        (self.bucket, self.root, self.paths) = found;
+        let order = |slot| self.bucket.entry(slot).order();
+        self.bucket.entries().for_each(|(_, entry)| entry.warm());
         self.sorted.clear();
-        self.sorted.extend(self.segment.entries().map(|(slot, entry)| (path_below(entry.name()), slot)));
+        self.sorted.extend(self.bucket.entries().map(|(slot, entry)| (path_below(entry.name()), slot)));
         self.sorted.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| order(a.1).cmp(&order(b.1))));
         true
     }

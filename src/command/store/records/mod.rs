@@ -2,28 +2,28 @@
 //!
 //! ```text
 //! store key    zone, epoch, upper half of the slot | lower half of the slot, hash |  user key
-//!              selects a root                      | four bits for each branch    |  a seeded hash finds it in the segment
+//!              selects a root                      | four bits for each branch    |  a seeded hash finds it in the bucket
 //! ```
 //!
-//! The first eleven bytes are the *path* of a key, with zeros for those that a shorter key lacks. Branches follow the path, so the segments
+//! The first eleven bytes are the *path* of a key, with zeros for those that a shorter key lacks. Branches follow the path, so the buckets
 //! lie in the order of the store. A [`RecordCursor`] sorts one at a time, and cursors of `SCAN` stay positions.
 //!
-//! A lookup misses the processor's cache for a slot and for its entry; the branches above a million keys take 400 KB. A segment grows,
-//! splits and is copied for a snapshot alone, so no step touches more than [`SEGMENT_ENTRIES_MAX`] entries. A client can choose keys with
-//! one path. They share a segment beyond that size, which is still a hash table with an unknown seed.
+//! A lookup misses the processor's cache for a slot and for its entry; the branches above a million keys take 400 KB. A bucket grows,
+//! splits and is copied for a snapshot alone, so no step touches more than [`BUCKET_ENTRIES_MAX`] entries. A client can choose keys with
+//! one path. They share a bucket beyond that size, which is still a hash table with an unknown seed.
 //!
-//! **Invariants:** an entry lies in the segment of its path; no root is empty; the sum of a branch is that of its children.
+//! **Invariants:** an entry lies in the bucket of its path; no root is empty; the sum of a branch is that of its children.
 
+mod bucket;
 mod cursor;
-mod segment;
 #[cfg(test)]
 mod tests;
 
+pub(super) use bucket::Entry;
 pub(super) use cursor::RecordCursor;
-pub(super) use segment::Entry;
 
 use crate::base::prefetch::prefetch;
-use segment::{Probe, Segment};
+use bucket::{Bucket, Probe};
 use std::sync::Arc;
 
 /// The bytes of a path that select a root, and all of them.
@@ -33,8 +33,8 @@ const PATH_BYTES: usize = 11;
 const BITS: u32 = 8 * (PATH_BYTES - ROOT_BYTES) as u32;
 const BRANCH_BITS: u32 = 4;
 const CHILDREN: usize = 1 << BRANCH_BITS;
-/// A larger segment becomes a branch. A branch with a quarter as many entries becomes a segment.
-const SEGMENT_ENTRIES_MAX: usize = if cfg!(test) { 8 } else { 128 };
+/// A larger bucket becomes a branch. A branch with a quarter as many entries becomes a bucket.
+const BUCKET_ENTRIES_MAX: usize = if cfg!(test) { 8 } else { 128 };
 
 /// The beginning of a store key as numbers, which never decrease from a key to a greater one.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,7 +75,7 @@ fn child_of(below: u64, bits: u32) -> usize {
 
 #[derive(Clone)]
 enum Node {
-    Segment(Segment),
+    Bucket(Bucket),
     Branch(Arc<Branch>),
 }
 
@@ -89,8 +89,8 @@ struct Branch {
 impl Node {
     /// Builds the node of `entries`, whose paths differ only in their last `bits`.
     fn of(entries: Vec<Entry>, bits: u32) -> Node {
-        if entries.len() <= SEGMENT_ENTRIES_MAX || bits == 0 {
-            return Node::Segment(Segment::of(entries));
+        if entries.len() <= BUCKET_ENTRIES_MAX || bits == 0 {
+            return Node::Bucket(Bucket::of(entries));
         }
         let (len, mut parts) = (entries.len(), [const { Vec::new() }; CHILDREN]);
         entries.iter().for_each(Entry::warm);
@@ -103,7 +103,7 @@ impl Node {
     #[inline]
     fn len(&self) -> usize {
         match self {
-            Node::Segment(segment) => segment.len(),
+            Node::Bucket(bucket) => bucket.len(),
             Node::Branch(branch) => branch.len,
         }
     }
@@ -111,30 +111,30 @@ impl Node {
     #[inline]
     fn held_bytes(&self) -> usize {
         match self {
-            Node::Segment(segment) => segment.held_bytes(),
+            Node::Bucket(bucket) => bucket.held_bytes(),
             Node::Branch(branch) => branch.bytes,
         }
     }
 
-    /// Returns the segment of a path below a root, and the number of bits in which its paths differ.
+    /// Returns the bucket of a path below a root, and the number of bits in which its paths differ.
     #[inline]
-    fn segment_of(&self, below: u64) -> (&Segment, u32) {
+    fn bucket_of(&self, below: u64) -> (&Bucket, u32) {
         let (mut node, mut bits) = (self, BITS);
         loop {
             match node {
-                Node::Segment(segment) => return (segment, bits),
+                Node::Bucket(bucket) => return (bucket, bits),
                 Node::Branch(branch) => node = &branch.children[child_of(below, bits)],
             }
             bits -= BRANCH_BITS;
         }
     }
 
-    /// Changes the segment of a path. It copies the nodes on the way that a clone shares.
-    fn change(&mut self, below: u64, bits: u32, change: impl FnOnce(&mut Segment)) {
+    /// Changes the bucket of a path. It copies the nodes on the way that a clone shares.
+    fn change(&mut self, below: u64, bits: u32, change: impl FnOnce(&mut Bucket)) {
         let has_wrong_form = match self {
-            Node::Segment(segment) => {
-                change(segment);
-                segment.len() > SEGMENT_ENTRIES_MAX && bits > 0
+            Node::Bucket(bucket) => {
+                change(bucket);
+                bucket.len() > BUCKET_ENTRIES_MAX && bits > 0
             }
             Node::Branch(branch) => {
                 let Branch { children, len, bytes } = Arc::make_mut(branch);
@@ -142,7 +142,7 @@ impl Node {
                 let others = (*len - child.len(), *bytes - child.held_bytes());
                 child.change(below, bits - BRANCH_BITS, change);
                 (*len, *bytes) = (others.0 + child.len(), others.1 + child.held_bytes());
-                *len <= SEGMENT_ENTRIES_MAX / 4
+                *len <= BUCKET_ENTRIES_MAX / 4
             }
         };
         if has_wrong_form {
@@ -153,7 +153,7 @@ impl Node {
     /// Takes the entries of a node that is about to be replaced.
     fn take_entries(&mut self) -> Vec<Entry> {
         match self {
-            Node::Segment(segment) => segment.take_entries(),
+            Node::Bucket(bucket) => bucket.take_entries(),
             Node::Branch(branch) => Arc::make_mut(branch).children.iter_mut().flat_map(Node::take_entries).collect(),
         }
     }
@@ -165,7 +165,7 @@ impl Node {
                 *skipped = left;
                 None
             }
-            (Node::Segment(segment), None) => segment.entries().nth(*skipped).map(|(_, entry)| entry),
+            (Node::Bucket(bucket), None) => bucket.entries().nth(*skipped).map(|(_, entry)| entry),
             (Node::Branch(branch), None) => branch.children.iter().find_map(|child| child.nth(skipped)),
         }
     }
@@ -183,6 +183,12 @@ pub(super) struct RecordTable {
 /// Records of deleted ranges. Dropping them takes time, so do it after releasing the lock.
 #[derive(Default)]
 pub(super) struct RemovedRecords(Vec<Node>);
+
+impl RemovedRecords {
+    pub(super) fn held_bytes(&self) -> usize {
+        self.0.iter().map(Node::held_bytes).sum()
+    }
+}
 
 /// The place of a clock's hand: the first path that it has not passed.
 #[derive(Clone, Copy, Default)]
@@ -205,14 +211,14 @@ pub(super) fn warm<'t>(count: usize, lookups: impl Iterator<Item = (&'t RecordTa
         }
         bits = bits.saturating_sub(BRANCH_BITS);
     }
-    let segments = || {
+    let buckets = || {
         searches.iter().filter_map(|(node, _, probe)| match node {
-            Node::Segment(segment) => Some((segment, *probe)),
+            Node::Bucket(bucket) => Some((bucket, *probe)),
             Node::Branch(_) => None,
         })
     };
-    segments().for_each(|(segment, probe)| segment.warm_slots(probe));
-    segments().for_each(|(segment, probe)| segment.warm_entry(probe));
+    buckets().for_each(|(bucket, probe)| bucket.warm_slots(probe));
+    buckets().for_each(|(bucket, probe)| bucket.warm_entry(probe));
 }
 
 impl RecordTable {
@@ -234,7 +240,7 @@ impl RecordTable {
     #[inline]
     pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
         let path = Path::of(key);
-        self.roots[self.root_of(path).ok()?].1.segment_of(path.below).0.get(Probe::new(key, self.seed))
+        self.roots[self.root_of(path).ok()?].1.bucket_of(path.below).0.get(Probe::new(key, self.seed))
     }
 
     /// Sets `key` to `value`. A new entry gets `touch`; others keep theirs.
@@ -243,38 +249,38 @@ impl RecordTable {
     /// The key has more than 65,535 bytes.
     pub(super) fn insert(&mut self, key: &[u8], value: &[u8], touch: u32) {
         let probe = Probe::new(key, self.seed);
-        self.change(Path::of(key), |segment| segment.insert(probe, value, touch));
+        self.change(Path::of(key), |bucket| bucket.insert(probe, value, touch));
     }
 
     /// Removes `key`, if it exists.
     pub(super) fn remove(&mut self, key: &[u8]) {
         let probe = Probe::new(key, self.seed);
-        self.change(Path::of(key), |segment| segment.remove(probe));
+        self.change(Path::of(key), |bucket| bucket.remove(probe));
     }
 
-    /// Moves `hand` past the next segment. It removes the entries whose touch is `unused`, and gives that touch to the others. Returns false
-    /// behind the last segment.
+    /// Moves `hand` past the next bucket. It removes the entries whose touch is `unused`, and gives that touch to the others. Returns false
+    /// behind the last bucket.
     pub(super) fn sweep(&mut self, Hand(hand): &mut Hand, unused: u32) -> bool {
         let (Ok(at) | Err(at)) = self.root_of(*hand);
         let Some((root, node)) = self.roots.get(at) else { return false };
         let path = (*hand).max(Path { root: *root, below: 0 });
-        let behind = (path.below | ((1 << node.segment_of(path.below).1) - 1)) + 1;
+        let behind = (path.below | ((1 << node.bucket_of(path.below).1) - 1)) + 1;
         *hand = Path { root: path.root + (behind >> BITS), below: behind % (1 << BITS) };
-        self.change(path, |segment| {
-            let mut entries = segment.take_entries();
+        self.change(path, |bucket| {
+            let mut entries = bucket.take_entries();
             entries.retain(|entry| entry.touch() != unused);
             entries.iter().for_each(|entry| entry.update_touch(&|_| unused));
-            *segment = Segment::of(entries);
+            *bucket = Bucket::of(entries);
         });
         true
     }
 
     #[inline]
-    fn change(&mut self, path: Path, change: impl FnOnce(&mut Segment)) {
+    fn change(&mut self, path: Path, change: impl FnOnce(&mut Bucket)) {
         let (found, roots) = (self.root_of(path), Arc::make_mut(&mut self.roots));
         let (Ok(at) | Err(at)) = found;
         if found.is_err() {
-            roots.insert(at, (path.root, Node::Segment(Segment::default())));
+            roots.insert(at, (path.root, Node::Bucket(Bucket::default())));
         }
         let root = &mut roots[at].1;
         self.bytes -= root.held_bytes();

@@ -96,12 +96,12 @@ proptest! {
 }
 
 #[test]
-fn a_write_beside_a_snapshot_copies_one_segment() {
+fn a_write_beside_a_snapshot_copies_one_bucket() {
     let key = |number: u64| [&[1, 0, 0, 0, 0, 0][..], &crate::base::hash::scatter(number).to_be_bytes()].concat();
     let mut table = RecordTable::new(7);
     (0..5000).for_each(|number| table.insert(&key(number), b"old", 0));
     let snapshot = table.clone();
     table.insert(&key(0), b"new", 0);
     let is_copied = |key: &Vec<u8>| !std::ptr::eq(table.get(key).unwrap(), snapshot.get(key).unwrap());
-    assert!((1..=SEGMENT_ENTRIES_MAX).contains(&(0..5000).map(key).filter(is_copied).count()));
+    assert!((1..=BUCKET_ENTRIES_MAX).contains(&(0..5000).map(key).filter(is_copied).count()));
 }

@@ -12,17 +12,19 @@ pub(crate) struct Cursor {
     root: Arc<Node>,
     /// Nodes from the root to a leaf, each with the index of its child or entry. The path is empty if there is no current entry.
     path: Vec<(Arc<Node>, usize)>,
+    /// The current key, which its leaf has in two parts.
+    key: Vec<u8>,
 }
 
 impl Cursor {
     pub(super) fn new(root: Arc<Node>) -> Cursor {
-        Cursor { root, path: Vec::new() }
+        Cursor { root, path: Vec::new(), key: Vec::with_capacity(64) }
     }
 
     /// Returns the current key, if any.
     #[inline]
     pub(crate) fn key(&self) -> Option<&[u8]> {
-        self.path.last().map(|(leaf, index)| leaf.page.key(*index))
+        self.path.last().map(|_| &self.key[..])
     }
 
     /// Returns the current value.
@@ -44,6 +46,7 @@ impl Cursor {
                 self.next_leaf();
             }
         }
+        self.read_key();
     }
 
     /// Moves to the last entry before `key`, if there is one.
@@ -62,6 +65,7 @@ impl Cursor {
                 self.next_leaf();
             }
         }
+        self.read_key();
     }
 
     /// Moves to the previous entry. Before the first one, there is no current entry.
@@ -71,6 +75,16 @@ impl Cursor {
             Some((_, 0)) => self.prev_leaf(),
             Some((_, index)) => *index -= 1,
             None => {}
+        }
+        self.read_key();
+    }
+
+    #[inline]
+    fn read_key(&mut self) {
+        if let Some((leaf, index)) = self.path.last() {
+            self.key.clear();
+            self.key.extend_from_slice(leaf.page.prefix());
+            self.key.extend_from_slice(leaf.page.suffix(*index));
         }
     }
 

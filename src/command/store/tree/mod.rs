@@ -6,11 +6,11 @@
 //!
 //! | part | content |
 //! |---|---|
-//! | [`page`] | a few dozen entries, packed: the unit of searches and copies |
+//! | [`page`] | up to 256 entries, packed: the unit of searches and copies |
 //! | [`node`] | leaves and inner nodes: splits, merges, ranges |
 //! | [`cursor`] | steps in order, both ways |
 //!
-//! **Memory:** about 34 bytes in addition to key and value. The entries of a leaf share one allocation. A value of
+//! **Memory:** about 5 bytes in addition to the value and the end of the key. The entries of a leaf share one allocation. A value of
 //! [`Value::ZERO_COPY_BYTES_MIN`] bytes or more has its own, and readers get it without a copy.
 
 mod cursor;
@@ -21,7 +21,7 @@ mod tests;
 
 pub(crate) use cursor::Cursor;
 
-use crate::base::hash::scatter;
+use crate::base::prefetch::prefetch;
 use crate::lsm::Value;
 use node::Node;
 use std::sync::Arc;
@@ -39,6 +39,10 @@ pub(crate) struct Removed {
 }
 
 impl Removed {
+    pub(super) fn held_bytes(&self) -> usize {
+        self.nodes.iter().map(|node| node.sum().bytes).sum()
+    }
+
     pub(crate) fn append(&mut self, mut more: Removed) {
         self.nodes.append(&mut more.nodes);
     }
@@ -58,46 +62,37 @@ impl Tree {
     /// Reads one value.
     pub(crate) fn get(&self, key: &[u8]) -> Option<Value> {
         let leaf = self.leaf_of(key);
-        leaf.page.find(key).map(|index| leaf.page.kept_value(index))
+        leaf.page.position(key).ok().map(|index| leaf.page.kept_value(index))
     }
 
-    /// Reads one value, and updates its touch.
-    pub(crate) fn get_touched(&self, key: &[u8], touch: &dyn Fn(u32) -> u32) -> Option<Value> {
-        self.leaf_of(key).page.get_touched(key, touch)
+    /// Returns a random key from `from` to below `to`; `None` if there is none. All have the same probability.
+    pub(crate) fn pick(&self, from: &[u8], to: &[u8], random: u64) -> Option<Vec<u8>> {
+        let ranks = self.rank(from)..self.rank(to);
+        self.key_at(ranks.start + (random as usize).checked_rem(ranks.len())?)
     }
 
-    /// Returns the touch of `key`, if it exists.
-    pub(crate) fn touch_of(&self, key: &[u8]) -> Option<u32> {
-        let leaf = self.leaf_of(key);
-        leaf.page.find(key).map(|index| leaf.page.touch(index))
-    }
-
-    /// Returns a random entry from `from` to below `to` with its touch; `None` if there is none. All entries have about the same
-    /// probability, and `random` is the seed.
-    pub(crate) fn pick(&self, from: &[u8], to: &[u8], random: u64) -> Option<(Vec<u8>, u32)> {
-        let (mut node, mut random) = (&self.root, random);
-        let (mut low, mut high) = (Some(from), Some(to));
-        while !node.is_leaf() {
-            let first = low.map_or(0, |key| node.child_of(key));
-            let last = high.map_or(node.children.len() - 1, |key| node.child_of(key));
-            let at = first + (random % (last - first + 1) as u64) as usize;
-            random = scatter(random);
-            // All children between the two ends lie within the range.
-            (low, high) = (low.filter(|_| at == first), high.filter(|_| at == last));
-            node = &node.children[at].node;
+    /// Starts to load the leaves of a few keys into the processor's cache. The searches take each step together, so their misses overlap.
+    pub(crate) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        let mut searches: Vec<(&Node, _)> = keys.map(|key| (&*self.root, key)).collect();
+        while searches.first().is_some_and(|(node, _)| !node.is_leaf()) {
+            for (node, key) in &mut searches {
+                *node = &node.children[node.child_of(key)].node;
+                (0..size_of::<Node>())
+                    .step_by(64)
+                    .for_each(|at| prefetch(std::ptr::from_ref(*node).wrapping_byte_add(at)));
+            }
         }
-        let index_of = |key| node.page.position(key).unwrap_or_else(|index| index);
-        let range = low.map_or(0, index_of)..high.map_or(node.page.len(), index_of);
-        if !range.is_empty() {
-            let at = range.start + (random % range.len() as u64) as usize;
-            return Some((node.page.key(at).to_vec(), node.page.touch(at)));
+        searches.iter().for_each(|(leaf, key)| leaf.page.warm(key));
+    }
+
+    /// Returns the first key at or after `key`, or if `backward` the last one before it. That costs less than a cursor.
+    pub(crate) fn nearest(&self, key: &[u8], backward: bool) -> Option<Vec<u8>> {
+        let page = &self.leaf_of(key).page;
+        let (Ok(index) | Err(index)) = page.position(key);
+        match index.checked_sub(backward.into()).filter(|index| *index < page.len()) {
+            Some(index) => Some(page.key(index)),
+            None => self.key_at(self.rank(key).checked_sub(backward.into())?),
         }
-        // The leaf at an end of the range may have no entry in it. Others may.
-        let mut cursor = self.cursor();
-        cursor.seek(from);
-        let key = cursor.key().filter(|key| *key < to)?.to_vec();
-        let touch = self.touch_of(&key)?;
-        Some((key, touch))
     }
 
     /// Counts the entries before `key`.
@@ -112,7 +107,7 @@ impl Tree {
     }
 
     /// Returns the key after `rank` others; `None` if there are fewer.
-    pub(crate) fn key_at(&self, rank: usize) -> Option<&[u8]> {
+    pub(crate) fn key_at(&self, rank: usize) -> Option<Vec<u8>> {
         let (mut node, mut left) = (&self.root, rank);
         while !node.is_leaf() {
             let mut children = node.children.iter();
@@ -127,13 +122,10 @@ impl Tree {
         (left < node.page.len()).then(|| node.page.key(left))
     }
 
-    /// Sets `key` to `value`, and returns the old value. A new entry gets `touch`; others keep theirs.
-    ///
-    /// # Panics
-    /// The key has more than 65,535 bytes.
-    pub(crate) fn insert(&mut self, key: &[u8], value: &[u8], touch: u32) -> Option<Value> {
+    /// Sets `key` to `value`, and returns the old value.
+    pub(crate) fn insert(&mut self, key: &[u8], value: &[u8]) -> Option<Value> {
         let mut old = None;
-        if let Some((separator, right)) = Node::insert(&mut self.root, key, value, touch, &mut old) {
+        if let Some((separator, right)) = Node::insert(&mut self.root, key, value, &mut old) {
             let left = std::mem::take(&mut self.root);
             self.root = Arc::new(Node::above(left, &separator, right));
         }
@@ -151,7 +143,7 @@ impl Tree {
         while let Some(node) = nodes.pop() {
             nodes.extend(node.children.iter().map(|child| &child.node));
             for index in (0..node.page.len()).filter(|_| node.is_leaf()) {
-                self.insert(node.page.key(index), node.page.value(index), node.page.touch(index));
+                self.insert(&node.page.key(index), node.page.value(index));
             }
         }
     }
@@ -159,12 +151,7 @@ impl Tree {
     /// Removes the keys from `from` to below `to`, or all from `from` on. The cost depends only on the depth of the tree, since `removed`
     /// receives whole nodes.
     pub(crate) fn remove_range(&mut self, from: &[u8], to: Option<&[u8]>, removed: &mut Removed) {
-        let mut first = self.cursor();
-        first.seek(from);
-        let any = first.key().is_some_and(|key| to.is_none_or(|to| key < to));
-        // A cursor shares the nodes, so the removal would first copy the range.
-        drop(first);
-        if any {
+        if self.nearest(from, false).is_some_and(|first| to.is_none_or(|to| *first < *to)) {
             Node::cut(&mut self.root, Some(from), to, &mut removed.nodes);
             self.lower_root();
         }

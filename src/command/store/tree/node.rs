@@ -3,13 +3,16 @@
 //! A leaf holds up to [`KEYS_MAX`] entries with up to [`LEAF_BYTES_MAX`] bytes. An inner node has up to [`KEYS_MAX`] separators. Separator
 //! `i` is above all keys of child `i`, and not above those of child `i + 1`. All leaves have the same depth.
 //!
+//! **Splits** keep prefixes long. A key at the edge of a leaf begins a new one if it would shorten the prefix much, and a full leaf splits
+//! between two collections if it can.
+//!
 //! **Copies:** a writer holds the only reference to the node's parent (or root), and calls [`Arc::make_mut`] on its way down. So a node is
 //! copied exactly if a clone of the tree shares it.
 //!
 //! **Invariants** ([`Node::check`]): keys lie between their separators; no child is empty; `below` is the sum of the children; each
 //! child has the number of its entries.
 
-use super::page::{Page, copy_with_room, reserve};
+use super::page::{Page, copy_with_room, release, reserve};
 use crate::lsm::Value;
 use crate::lsm::table::format::common_len;
 use std::ops::Range;
@@ -17,9 +20,11 @@ use std::sync::Arc;
 
 /// The most entries of a leaf, and the most separators of an inner node.
 const KEYS_MAX: usize = 128;
-/// The capacity for children grows in steps of this size.
-const CHILDREN_STEP: usize = 16;
-/// The most bytes of keys and values in a leaf, unless a single entry has more. A write copies that much while a clone exists.
+/// The most entries of a leaf that grows at its edge, as those of lists and streams do.
+const RUN_KEYS_MAX: usize = 2 * KEYS_MAX;
+/// About the memory that a further leaf takes, here and in its parent.
+const LEAF_COST_BYTES: usize = 320;
+/// A leaf with more bytes of keys and values splits. A write copies that much while a clone exists.
 const LEAF_BYTES_MAX: usize = 4096;
 /// The size of a node without its vectors: the node and the two counts of its `Arc`.
 const NODE_BYTES: usize = size_of::<Node>() + 2 * size_of::<usize>();
@@ -97,31 +102,56 @@ impl Node {
         Sum { entries, bytes: self.below.bytes + own }
     }
 
-    /// Sets `key` to `value`; a new entry gets `touch`. `old` receives the replaced value.
-    pub(super) fn insert(this: &mut Arc<Node>, key: &[u8], value: &[u8], touch: u32, old: &mut Option<Value>) -> Split {
+    /// Sets `key` to `value`. `old` receives the replaced value.
+    pub(super) fn insert(this: &mut Arc<Node>, key: &[u8], value: &[u8], old: &mut Option<Value>) -> Split {
         let node = Arc::make_mut(this);
         if node.is_leaf() {
-            let position = node.page.position(key);
-            match position {
-                Ok(index) => {
-                    *old = Some(node.page.kept_value(index));
-                    node.page.replace(index, value);
-                }
-                Err(index) => node.page.insert(index, key, value, touch),
-            }
-            return node.split_if_full(position.err());
+            let page = node.insert_entry(key, value, old)?;
+            let (before, first) = (node.page.key(node.page.len() - 1), page.key(0));
+            // The shortest key that separates the halves.
+            let separator = first[..common_len(&before, &first) + 1].into();
+            return Some((separator, Arc::new(Node { page, ..Node::default() })));
         }
         let index = node.child_of(key);
-        let (separator, right) = node.change(index, |child| Node::insert(child, key, value, touch, old))?;
+        let (separator, right) = node.change(index, |child| Node::insert(child, key, value, old))?;
         node.adopt(index, &separator, right);
-        node.split_if_full(Some(index))
+        node.split_if_full(index)
+    }
+
+    /// Sets an entry of a leaf. If the leaf splits, it returns the right half.
+    fn insert_entry(&mut self, key: &[u8], value: &[u8], old: &mut Option<Value>) -> Option<Page> {
+        let page = &mut self.page;
+        match page.position(key) {
+            Ok(index) => {
+                *old = Some(page.kept_value(index));
+                page.replace(index, key, value);
+            }
+            Err(index) if index > 0 && index < page.len() => page.insert(index, key, value),
+            Err(index) => {
+                let bytes = page.packed_bytes() + key.len().saturating_sub(page.prefix().len()) + value.len();
+                let is_full =
+                    page.len() == RUN_KEYS_MAX || page.packed_bytes() > LEAF_BYTES_MAX / 2 && bytes >= LEAF_BYTES_MAX;
+                if !is_full && page.growth_beside(key) <= LEAF_COST_BYTES {
+                    page.insert(index, key, value);
+                    return None;
+                }
+                // If keys arrive in order, this leaves full leaves behind.
+                let mut new = Page::default();
+                new.insert(0, key, value);
+                return Some(if index == 0 { std::mem::replace(page, new) } else { new });
+            }
+        }
+        let is_full = old.is_none() && page.len() > KEYS_MAX || page.packed_bytes() > LEAF_BYTES_MAX;
+        // Uneven splits may leave a leaf overfull, so they must not follow each other without end.
+        let must_halve = page.packed_bytes() > 2 * LEAF_BYTES_MAX;
+        is_full.then(|| page.split_off(if must_halve { page.middle() } else { page.best_split(LEAF_COST_BYTES) }))
     }
 
     /// Removes `key`. Returns its value, if it existed.
     pub(super) fn remove(this: &mut Arc<Node>, key: &[u8]) -> Option<Value> {
         let node = Arc::make_mut(this);
         if node.is_leaf() {
-            let index = node.page.find(key)?;
+            let index = node.page.position(key).ok()?;
             let old = node.page.kept_value(index);
             node.page.remove(index..index + 1);
             return Some(old);
@@ -175,9 +205,9 @@ impl Node {
 
     /// Adds the right half of the child at `index`.
     fn adopt(&mut self, index: usize, separator: &[u8], right: Arc<Node>) {
-        self.page.insert(index, separator, &[], 0);
+        self.page.insert(index, separator, &[]);
         self.below.add(right.sum());
-        reserve(&mut self.children, 1, CHILDREN_STEP);
+        reserve(&mut self.children, 1);
         self.children.insert(index + 1, Child { entries: right.sum().entries, node: right });
     }
 
@@ -193,30 +223,18 @@ impl Node {
         children
     }
 
-    /// Splits an overfull node; `added` is the position of a new key.
-    fn split_if_full(&mut self, added: Option<usize>) -> Split {
+    /// Splits an overfull inner node; `added` is the position of its new separator.
+    fn split_if_full(&mut self, added: usize) -> Split {
         let len = self.page.len();
-        if len <= KEYS_MAX && !(self.is_leaf() && len > 1 && self.page.packed_bytes() > LEAF_BYTES_MAX) {
+        if len <= KEYS_MAX {
             return None;
         }
         // If keys arrive in order, this leaves full nodes behind.
-        let at = match added {
-            Some(0) => 1,
-            Some(last) if last == len - 1 => last,
-            _ => self.page.middle(),
-        };
+        let at = if added == 0 || added == len - 1 { added } else { self.page.middle() }.clamp(1, len - 2);
         let mut right = Node::default();
-        if self.is_leaf() {
-            right.page = self.page.split_off(at);
-            let (before, first) = (self.page.key(at - 1), right.page.key(0));
-            // The shortest key that separates the halves.
-            let separator = first[..common_len(before, first) + 1].into();
-            return Some((separator, Arc::new(right)));
-        }
-        let at = at.min(len - 2);
         right.page = self.page.split_off(at + 1);
         right.children = self.children.split_off(at + 1);
-        self.children.shrink_to(self.children.len().next_multiple_of(CHILDREN_STEP));
+        release(&mut self.children);
         right.children.iter().for_each(|child| right.below.add(child.node.sum()));
         self.below.subtract(right.below);
         let separator = self.page.key(at).into();
@@ -231,30 +249,34 @@ impl Node {
             self.disown(index..index + 1);
             return;
         }
-        if self.children.len() == 1 || !child.fits(KEYS_MAX / 4, LEAF_BYTES_MAX / 4, None) {
+        let is_small =
+            child.page.len() <= KEYS_MAX / 4 && (!child.is_leaf() || child.page.packed_bytes() <= LEAF_BYTES_MAX / 4);
+        if self.children.len() == 1 || !is_small {
             return;
         }
         let left = if index + 1 < self.children.len() { index } else { index - 1 };
-        if self.children[left].node.fits(KEYS_MAX * 3 / 4, LEAF_BYTES_MAX * 3 / 4, Some(&self.children[left + 1].node))
-        {
-            let separator: Box<[u8]> = self.page.key(left).into();
+        if self.children[left].node.has_room_for(&self.children[left + 1].node.page) {
+            let separator = self.page.key(left);
             let right = self.disown(left + 1..left + 2).remove(0);
             self.change(left, |child| Arc::make_mut(child).append(&separator, &right));
         }
     }
 
-    /// Returns whether the node and `right` together have at most `keys` keys and, in leaves, `bytes` bytes.
-    fn fits(&self, keys: usize, bytes: usize, right: Option<&Node>) -> bool {
-        let (more_keys, more_bytes) = right.map_or((0, 0), |right| (right.page.len() + 1, right.page.packed_bytes()));
-        self.page.len() + more_keys <= keys && !(self.is_leaf() && self.page.packed_bytes() + more_bytes > bytes)
+    /// Returns whether a merge with its neighbour saves memory, and leaves the node a quarter empty.
+    fn has_room_for(&self, right: &Page) -> bool {
+        let fits_leaf = || {
+            let growth = self.page.growth_beside(right.prefix()) + right.growth_beside(self.page.prefix());
+            growth <= LEAF_COST_BYTES && self.page.packed_bytes() + right.packed_bytes() <= LEAF_BYTES_MAX * 3 / 4
+        };
+        self.page.len() + right.len() < KEYS_MAX * 3 / 4 && (!self.is_leaf() || fits_leaf())
     }
 
     fn append(&mut self, separator: &[u8], right: &Node) {
         if !self.is_leaf() {
-            self.page.insert(self.page.len(), separator, &[], 0);
+            self.page.insert(self.page.len(), separator, &[]);
         }
         self.page.append(&right.page);
-        reserve(&mut self.children, right.children.len(), CHILDREN_STEP);
+        reserve(&mut self.children, right.children.len());
         self.children.extend_from_slice(&right.children);
         self.below.add(right.below);
     }
@@ -265,12 +287,13 @@ impl Node {
     /// Asserts the invariants of the subtree, whose keys must lie from `from` to below `to`. Returns its depth.
     pub(super) fn check(&self, from: &[u8], to: Option<&[u8]>) -> usize {
         self.page.check();
-        let keys: Vec<&[u8]> = (0..self.page.len()).map(|index| self.page.key(index)).collect();
+        let keys: Vec<_> = (0..self.page.len()).map(|index| self.page.key(index)).collect();
+        let keys: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
         assert!(
             keys.iter().all(|key| *key >= from && to.is_none_or(|to| *key < to)),
             "keys lie between their separators"
         );
-        assert!(keys.len() <= KEYS_MAX);
+        assert!(keys.len() <= if self.is_leaf() { RUN_KEYS_MAX } else { KEYS_MAX });
         if self.is_leaf() {
             assert_eq!(self.below, Sum::default());
             return 1;

@@ -1,124 +1,81 @@
-//! [`Page`]: a few dozen sorted entries, packed.
+//! [`Page`]: sorted entries, packed without their common prefix.
 //!
 //! ```text
-//! slots   head 8 | at 4 | key length 2 | value length 2 | touch 4      one for each entry, in order of the keys
-//! bytes   key, value | key, value | ..                       in any order, with unused bytes between them
-//! apart   separate values of 1,024 bytes and more, in order of the keys
+//! prefix   the bytes with which all keys begin
+//! bytes    length of the suffix u8, suffix, value | ..      in order of the keys, without gaps
+//! ends     u16 for each entry: its end in `bytes`
+//! apart    entries with a long key or value, each at its index; in `bytes` they have only the length 255
 //! ```
 //!
-//! A *head* is a number: the 8 bytes of a key that follow the common prefix of the page. Heads are adjacent in memory. A search compares
-//! them, and reads a whole key only if heads are equal. The common prefix is stored in the page. Entries cost 20 bytes in addition to their
-//! keys and values, and share one allocation. Changes leave unused bytes; when these reach a quarter, the page is repacked.
+//! The elements of a collection share most of their key, so a list's element takes four bytes in addition to its value.
 //!
-//! **A search** begins at the index that a key would have if the heads were evenly spread between the first and the last one. Most keys
-//! contain a hash early, so the estimate is a few entries off at most, and a search reads two cache lines instead of seven. Where heads are
-//! uneven, it ends as a binary search. The page has copies of the two heads, which may be outdated: they decide where a search begins, never
-//! its result.
+//! **A search** compares *heads*: the first 8 bytes of suffixes, as numbers. It begins at the index that a key would have if the heads were
+//! evenly spread between the first and the last one. Most keys have a hash or a counter there, so the estimate is a few entries off at
+//! most. Where heads are uneven, it ends as a binary search.
 //!
-//! A *touch* is a number that encodes an entry's last use, for eviction. It lies where a search ends, so an update needs no other memory
-//! access. Readers change it in place: it is not part of the content, and a clone of the tree may have an older or newer one.
-//!
-//! **Invariants** ([`Page::check`]): keys ascend; `common` is a prefix of each; heads match their keys; `dead` and `apart_bytes` match the
-//! entries. **Limit:** keys of 65,535 bytes, which is also the engine's limit.
+//! **Invariants** ([`Page::check`]): keys ascend; `apart` is empty, or has a place for each entry. **Limit:** `bytes` stays below 64 KiB,
+//! which the limits of nodes ensure.
 
-use crate::base::limits::KEY_BYTES_MAX;
+use super::super::allocated;
+use crate::base::prefetch::prefetch;
 use crate::lsm::Value;
 use crate::lsm::table::format::{common_len, head_behind};
 use std::cmp::Ordering;
 use std::ops::Range;
-use std::sync::atomic::{self, AtomicU32};
+use std::sync::Arc;
 
-const _: () = assert!(KEY_BYTES_MAX <= u16::MAX as usize);
-const _: () = assert!(Value::ZERO_COPY_BYTES_MIN < APART as usize);
-const _: () = assert!(size_of::<Slot>() == 20);
+/// The longest prefix. With it a node fills a size class of the allocator.
+const PREFIX_BYTES_MAX: usize = 39;
+/// Vectors grow by at least this many bytes.
+const GROWTH_BYTES_MIN: usize = 64;
+/// The distance from the estimate at which a search makes its second comparison.
+const SEARCH_STEP: usize = 4;
+/// Marks an entry that lies apart. All other keys are shorter.
+const APART: u8 = u8::MAX;
 
-/// The longest common prefix that heads omit. The server's store keys differ soon after it.
-const COMMON_BYTES_MAX: usize = 23;
-/// The vectors grow in steps of this size. Doubling would leave a quarter of all memory unused, and the allocator reuses a few sizes
-/// better.
-const SLOTS_STEP: usize = 8;
-const BYTES_STEP: usize = 256;
-/// A search compares this many heads in a row from its estimate, and then halves the rest.
-const SEARCH_STEPS: usize = 8;
-/// The value length of an entry with a separate value.
-const APART: u16 = u16::MAX;
-
+/// An entry that clones of its page share.
 #[derive(Debug)]
-struct Slot {
-    head: Head,
-    at: u32,
-    key_len: u16,
-    value_len: u16,
-    touch: AtomicU32,
+struct Apart {
+    key: Box<[u8]>,
+    value: Value,
 }
 
-/// Eight bytes as a number, in two halves, since a `u64` would add padding to the slot.
-#[derive(Clone, Copy, Debug)]
-struct Head([u32; 2]);
-
-impl Head {
-    #[inline]
-    fn new(head: u64) -> Head {
-        Head([head as u32, (head >> 32) as u32])
+impl Apart {
+    fn is_for(key: &[u8], value: &[u8]) -> bool {
+        key.len() >= APART.into() || value.len() >= Value::ZERO_COPY_BYTES_MIN
     }
 
-    #[inline]
-    fn get(self) -> u64 {
-        u64::from(self.0[1]) << 32 | u64::from(self.0[0])
-    }
-}
-
-impl Clone for Slot {
-    fn clone(&self) -> Slot {
-        Slot { touch: AtomicU32::new(self.touch()), ..*self }
-    }
-}
-
-impl Slot {
-    #[inline]
-    fn touch(&self) -> u32 {
-        self.touch.load(atomic::Ordering::Relaxed)
-    }
-
-    fn key(&self) -> Range<usize> {
-        let at = self.at as usize;
-        at..at + usize::from(self.key_len)
-    }
-
-    fn value(&self) -> Range<usize> {
-        let at = self.key().end;
-        at..at + if self.value_len == APART { 0 } else { usize::from(self.value_len) }
-    }
-
-    /// Returns the range of key and value.
-    fn record(&self) -> Range<usize> {
-        self.key().start..self.value().end
+    fn held_bytes(&self) -> usize {
+        allocated(2 * size_of::<usize>() + size_of::<Apart>()) + allocated(self.key.len()) + allocated(self.value.len())
     }
 }
 
 /// A compact list of sorted entries.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Page {
-    slots: Vec<Slot>,
+    ends: Vec<u16>,
     bytes: Vec<u8>,
-    apart: Vec<Value>,
-    /// Bytes of the separate values.
+    apart: Vec<Option<Arc<Apart>>>,
     apart_bytes: usize,
-    /// Unused bytes in `bytes`.
-    dead: usize,
     /// A common prefix of all keys, not always the longest.
-    common: [u8; COMMON_BYTES_MAX],
-    common_len: u8,
-    /// The heads of the first and the last entry, or of earlier ones: hints for a search.
-    ends: (u64, u64),
+    prefix: [u8; PREFIX_BYTES_MAX],
+    prefix_len: u8,
+    /// The heads of the first and the last entry. They decide where a search begins, never its result.
+    outer_heads: (u64, u64),
 }
 
-/// A clone keeps the capacity, so that the next write needs no new allocation.
+impl Default for Page {
+    fn default() -> Page {
+        Page::with_prefix(&[])
+    }
+}
+
+/// A clone keeps the capacity, so that the totals of its parents stay true.
 impl Clone for Page {
     fn clone(&self) -> Page {
-        let (slots, bytes, apart) =
-            (copy_with_room(&self.slots), copy_with_room(&self.bytes), copy_with_room(&self.apart));
-        Page { slots, bytes, apart, ..*self }
+        let (ends, bytes, apart) =
+            (copy_with_room(&self.ends), copy_with_room(&self.bytes), copy_with_room(&self.apart));
+        Page { ends, bytes, apart, ..*self }
     }
 }
 
@@ -128,340 +85,335 @@ pub(super) fn copy_with_room<T: Clone>(vec: &Vec<T>) -> Vec<T> {
     copy
 }
 
-/// Reserves space for `more` elements in whole steps.
-pub(super) fn reserve<T>(vec: &mut Vec<T>, more: usize, step: usize) {
+/// Returns the capacity for `len` elements: the next size class. Doubling would leave a quarter of all memory unused.
+fn capacity_for<T>(len: usize) -> usize {
+    allocated((len * size_of::<T>()).next_multiple_of(GROWTH_BYTES_MIN)) / size_of::<T>()
+}
+
+/// Reserves space for `more` elements.
+#[inline]
+pub(super) fn reserve<T>(vec: &mut Vec<T>, more: usize) {
     if vec.capacity() - vec.len() < more {
-        vec.reserve_exact((vec.len() + more).next_multiple_of(step) - vec.len());
+        vec.reserve_exact(capacity_for::<T>(vec.len() + more) - vec.len());
+    }
+}
+
+/// Frees the unused space of a vector that is a third empty.
+#[inline]
+pub(super) fn release<T>(vec: &mut Vec<T>) {
+    if vec.capacity() > vec.len() + vec.len() / 2 + 2 * GROWTH_BYTES_MIN / size_of::<T>() {
+        vec.shrink_to(capacity_for::<T>(vec.len()));
     }
 }
 
 impl Page {
+    fn with_prefix(common: &[u8]) -> Page {
+        let (mut prefix, len) = ([0; PREFIX_BYTES_MAX], common.len().min(PREFIX_BYTES_MAX));
+        prefix[..len].copy_from_slice(&common[..len]);
+        let (ends, bytes, apart) = Default::default();
+        Page { ends, bytes, apart, apart_bytes: 0, prefix, prefix_len: len as u8, outer_heads: (0, 0) }
+    }
+
     /// Returns the number of entries.
-    pub(super) fn len(&self) -> usize {
-        self.slots.len()
-    }
-
-    /// Returns the bytes of keys and values in the page itself.
-    pub(super) fn packed_bytes(&self) -> usize {
-        self.bytes.len() - self.dead
-    }
-
-    /// Returns the memory of the page in bytes, including separate values.
-    pub(super) fn held_bytes(&self) -> usize {
-        let vecs = self.slots.capacity() * size_of::<Slot>() + self.apart.capacity() * size_of::<Value>();
-        vecs + self.bytes.capacity() + self.apart_bytes
-    }
-
-    /// Returns a key.
     #[inline]
-    pub(super) fn key(&self, index: usize) -> &[u8] {
-        &self.bytes[self.slots[index].key()]
+    pub(super) fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    /// Returns the bytes of the entries in the page itself.
+    #[inline]
+    pub(super) fn packed_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// Returns the memory of the page in bytes, including the entries that lie apart.
+    #[inline]
+    pub(super) fn held_bytes(&self) -> usize {
+        let indexes = self.ends.capacity() * size_of::<u16>() + self.apart.capacity() * size_of::<usize>();
+        indexes + self.bytes.capacity() + self.apart_bytes
+    }
+
+    #[inline]
+    pub(super) fn prefix(&self) -> &[u8] {
+        &self.prefix[..self.prefix_len.into()]
+    }
+
+    /// Returns the offset of an entry in `bytes`; for the index after the last one, their length.
+    #[inline]
+    fn start(&self, index: usize) -> usize {
+        self.ends.get(index.wrapping_sub(1)).map_or(0, |end| usize::from(*end))
+    }
+
+    #[inline]
+    fn apart(&self, index: usize) -> Option<&Arc<Apart>> {
+        self.apart.get(index)?.as_ref()
+    }
+
+    /// Returns a key without the prefix.
+    #[inline]
+    pub(super) fn suffix(&self, index: usize) -> &[u8] {
+        let start = self.start(index);
+        match self.apart(index) {
+            Some(apart) => &apart.key[self.prefix_len.into()..],
+            None => &self.bytes[start + 1..][..self.bytes[start].into()],
+        }
+    }
+
+    /// Returns a whole key.
+    pub(super) fn key(&self, index: usize) -> Vec<u8> {
+        [self.prefix(), self.suffix(index)].concat()
     }
 
     /// Returns a value.
     #[inline]
     pub(super) fn value(&self, index: usize) -> &[u8] {
-        let slot = &self.slots[index];
-        if slot.value_len == APART { &self.apart[self.apart_before(index)] } else { &self.bytes[slot.value()] }
+        let start = self.start(index);
+        match self.apart(index) {
+            Some(apart) => &apart.value,
+            None => &self.bytes[start + 1 + usize::from(self.bytes[start])..self.ends[index].into()],
+        }
     }
 
     /// Returns an owned value: copied if it is short, shared if it is long.
     #[inline]
     pub(super) fn kept_value(&self, index: usize) -> Value {
-        let slot = &self.slots[index];
-        if slot.value_len == APART {
-            self.apart[self.apart_before(index)].clone()
-        } else {
-            Value::copy_from_slice(&self.bytes[slot.value()])
-        }
+        self.apart(index).map_or_else(|| Value::copy_from_slice(self.value(index)), |apart| apart.value.clone())
     }
 
-    /// Returns the number of separate values before `index`.
-    fn apart_before(&self, index: usize) -> usize {
-        self.slots[..index].iter().filter(|slot| slot.value_len == APART).count()
+    #[inline(always)]
+    fn head(&self, index: usize) -> u64 {
+        let start = self.start(index);
+        match self.bytes[start] {
+            APART => head_behind(self.suffix(index), 0),
+            len => head_behind(&self.bytes, start + 1) & !u64::MAX.unbounded_shr(8 * u32::from(len)),
+        }
     }
 
     /// Returns the index of `key`, or the index to insert it at.
-    #[inline]
     pub(super) fn position(&self, key: &[u8]) -> Result<usize, usize> {
-        let common = &self.common[..self.common_len()];
-        match key[..key.len().min(common.len())].cmp(common) {
-            Ordering::Less => Err(0),
-            Ordering::Equal => self.search(key),
-            Ordering::Greater => Err(self.len()),
+        let (front, suffix) = key.split_at(key.len().min(self.prefix().len()));
+        match front.cmp(self.prefix()) {
+            Ordering::Less => return Err(0),
+            Ordering::Equal => {}
+            Ordering::Greater => return Err(self.len()),
         }
-    }
-
-    /// Returns the index of `key`. Unlike [`position`](Self::position), it gives no index for inserting.
-    #[inline]
-    pub(super) fn find(&self, key: &[u8]) -> Option<usize> {
-        // A key without the common prefix may have an equal head, but never an equal key.
-        if key.len() < self.common_len() { None } else { self.search(key).ok() }
-    }
-
-    /// Returns the value of `key`, and updates its touch.
-    #[inline]
-    pub(super) fn get_touched(&self, key: &[u8], touch: impl FnOnce(u32) -> u32) -> Option<Value> {
-        self.find(key).map(|index| {
-            self.set_touch(index, touch);
-            self.kept_value(index)
-        })
-    }
-
-    #[inline]
-    fn common_len(&self) -> usize {
-        usize::from(self.common_len)
-    }
-
-    #[inline]
-    fn search(&self, key: &[u8]) -> Result<usize, usize> {
-        let head = head_behind(key, self.common_len());
-        let from = self.lower_bound(head);
-        let is_tie = |slot: &Slot| slot.head.get() == head;
-        let ties = match self.slots[from..].iter().take(SEARCH_STEPS).take_while(|slot| is_tie(slot)).count() {
-            SEARCH_STEPS => self.slots[from..].partition_point(is_tie),
-            few => few,
-        };
-        let found = self.slots[from..from + ties].binary_search_by(|slot| self.bytes[slot.key()].cmp(key));
-        found.map(|index| from + index).map_err(|index| from + index)
-    }
-
-    /// Returns the index of the first entry whose head is not below `head`.
-    #[inline]
-    fn lower_bound(&self, head: u64) -> usize {
-        let is_below = |slot: &Slot| slot.head.get() < head;
-        let estimate = self.estimate(head);
-        let (before, behind) = self.slots.split_at(estimate);
-        let steps = behind.iter().take(SEARCH_STEPS).take_while(|slot| is_below(slot)).count();
-        if steps == SEARCH_STEPS {
-            return estimate + steps + behind[steps..].partition_point(is_below);
+        let head = head_behind(key, front.len());
+        let (mut low, mut high, mut at, mut step) = (0, self.len(), self.estimate(head), SEARCH_STEP);
+        while low < high {
+            match self.head(at).cmp(&head).then_with(|| self.suffix(at).cmp(suffix)) {
+                Ordering::Less => (low, at) = (at + 1, (at + step).min((at + high) / 2).max(at + 1)),
+                Ordering::Equal => return Ok(at),
+                Ordering::Greater => (high, at) = (at, at.saturating_sub(step).max((low + at) / 2)),
+            }
+            step = self.len();
         }
-        if steps > 0 {
-            return estimate + steps;
-        }
-        let steps = before.iter().rev().take(SEARCH_STEPS).take_while(|slot| !is_below(slot)).count();
-        if steps == SEARCH_STEPS { before[..estimate - steps].partition_point(is_below) } else { estimate - steps }
+        Err(low)
     }
 
-    /// Returns the index that `head` would have if the heads were evenly spread.
+    /// Returns the index that `head` would have if the heads were evenly spread, and starts to load the bytes there.
     #[inline]
     fn estimate(&self, head: u64) -> usize {
-        let (first, last) = self.ends;
-        let share = head.saturating_sub(first) as f64 / last.saturating_sub(first) as f64;
-        // Equal ends give an infinite share or none, which the conversion turns into the last index or 0.
-        ((share * self.slots.len() as f64) as usize).min(self.slots.len())
+        let (first, last) = self.outer_heads;
+        let width = last.saturating_sub(first);
+        // The share has 16 bits, and is below 1.
+        let shift = 48_u32.saturating_sub(width.leading_zeros());
+        let passed = (head.saturating_sub(first).min(width) >> shift) as u32;
+        let share = ((passed << 16) / ((width >> shift) as u32 + 1)) as usize;
+        let near = self.bytes.as_ptr().wrapping_add((share * self.bytes.len()) >> 16);
+        [-64, 0, 64].into_iter().for_each(|offset| prefetch(near.wrapping_offset(offset)));
+        (share * self.len()) >> 16
     }
 
-    fn note_ends(&mut self) {
-        if let (Some(first), Some(last)) = (self.slots.first(), self.slots.last()) {
-            self.ends = (first.head.get(), last.head.get());
+    /// Starts to load the parts that a search for `key` reads into the processor's cache.
+    #[inline]
+    pub(super) fn warm(&self, key: &[u8]) {
+        let head = head_behind(key, key.len().min(self.prefix().len()));
+        prefetch(self.ends.as_ptr().wrapping_add(self.estimate(head)));
+    }
+
+    fn note_outer_heads(&mut self) {
+        if let Some(last) = self.len().checked_sub(1) {
+            self.outer_heads = (self.head(0), self.head(last));
         }
     }
 
-    /// Returns the touch of an entry.
-    pub(super) fn touch(&self, index: usize) -> u32 {
-        self.slots[index].touch()
+    /// Returns the bytes by which the entries grow when they share their page with `key`.
+    #[inline]
+    pub(super) fn growth_beside(&self, key: &[u8]) -> usize {
+        if key.starts_with(self.prefix()) {
+            return 0;
+        }
+        self.len() * (self.prefix().len() - common_len(self.prefix(), key))
     }
 
-    /// Updates the touch of an entry.
+    /// Shortens the prefix until `key` has it.
     #[inline]
-    pub(super) fn set_touch(&self, index: usize, touch: impl FnOnce(u32) -> u32) {
-        let slot = &self.slots[index];
-        let before = slot.touch();
-        let after = touch(before);
-        // Most uses change nothing, so skip the write and leave the cache line shared.
-        if after != before {
-            slot.touch.store(after, atomic::Ordering::Relaxed);
+    fn share_prefix_with(&mut self, key: &[u8]) {
+        if self.ends.is_empty() {
+            *self = Page::with_prefix(key);
+        } else if !key.starts_with(self.prefix()) {
+            let mut page = Page::with_prefix(&key[..common_len(self.prefix(), key)]);
+            page.extend(self, 0..self.len());
+            *self = page;
         }
     }
 
     /// Adds an entry at its [`position`](Self::position).
-    pub(super) fn insert(&mut self, index: usize, key: &[u8], value: &[u8], touch: u32) {
-        assert!(key.len() <= KEY_BYTES_MAX, "a key of {} bytes", key.len());
-        debug_assert!(index == 0 || self.key(index - 1) < key);
-        debug_assert!(index == self.len() || self.key(index) > key);
-        let value_len = self.take_apart(index, value);
-        self.place(index, key, if value_len == APART { &[] } else { value }, (value_len, touch));
-    }
-
-    /// Inserts an entry's bytes and slot, without a separate value.
-    fn place(&mut self, index: usize, key: &[u8], inline: &[u8], (value_len, touch): (u16, u32)) {
-        self.make_room(key.len() + inline.len());
-        if self.slots.is_empty() {
-            let len = key.len().min(COMMON_BYTES_MAX);
-            self.common[..len].copy_from_slice(&key[..len]);
-            self.common_len = len as u8;
-        } else if index == 0 || index == self.len() {
-            // All keys between two others share the common prefix of those two.
-            self.set_common_len(self.common_len().min(common_len(self.key(0), key)));
+    pub(super) fn insert(&mut self, index: usize, key: &[u8], value: &[u8]) {
+        // A key between two others has their common prefix.
+        let is_outermost = index == 0 || index == self.len();
+        if is_outermost {
+            self.share_prefix_with(key);
         }
-        let (head, at) = (Head::new(head_behind(key, self.common_len())), self.bytes.len() as u32);
-        self.bytes.extend_from_slice(key);
-        self.bytes.extend_from_slice(inline);
-        reserve(&mut self.slots, 1, SLOTS_STEP);
-        self.slots.insert(index, Slot { head, at, key_len: key.len() as u16, value_len, touch: AtomicU32::new(touch) });
-        if index == 0 || index + 1 == self.slots.len() {
-            self.note_ends();
+        let start = self.start(index) as u16;
+        reserve(&mut self.ends, 1);
+        self.ends.insert(index, start);
+        if !self.apart.is_empty() {
+            self.apart.insert(index, None);
+        }
+        self.replace(index, key, value);
+        if is_outermost {
+            self.note_outer_heads();
         }
     }
 
-    /// Replaces the value of the entry at `index`.
-    pub(super) fn replace(&mut self, index: usize, value: &[u8]) {
-        let (room, key_len) = (self.slots[index].value(), self.slots[index].key_len);
-        self.drop_apart(index..index + 1);
-        // Until the end, this entry must not count as one with a separate value.
-        self.slots[index].value_len = 0;
-        let value_len = self.take_apart(index, value);
-        let inline = if value_len == APART { &[] } else { value };
-        if inline.len() <= room.len() {
-            self.bytes[room.start..room.start + inline.len()].copy_from_slice(inline);
-            self.dead += room.len() - inline.len();
-        } else {
-            self.dead += room.len();
-            self.make_room(usize::from(key_len) + inline.len());
-            let key = self.slots[index].key();
-            self.dead += key.len();
-            self.slots[index].at = self.bytes.len() as u32;
-            self.bytes.extend_from_within(key);
-            self.bytes.extend_from_slice(inline);
+    /// Writes the entry at `index`.
+    pub(super) fn replace(&mut self, index: usize, key: &[u8], value: &[u8]) {
+        if Apart::is_for(key, value) {
+            self.resize(index, 1)[0] = APART;
+            return self.set_apart(index, Some(Arc::new(Apart { key: key.into(), value: value.into() })));
         }
-        self.slots[index].value_len = value_len;
-        self.pack_if_worth_it();
+        let suffix = &key[self.prefix().len()..];
+        let (front, back) = self.resize(index, 1 + suffix.len() + value.len()).split_at_mut(1 + suffix.len());
+        front[0] = suffix.len() as u8;
+        front[1..].copy_from_slice(suffix);
+        back.copy_from_slice(value);
+        self.set_apart(index, None);
+    }
+
+    /// Moves the later entries so that the one at `index` has `len` bytes. Returns those.
+    #[inline]
+    fn resize(&mut self, index: usize, len: usize) -> &mut [u8] {
+        let (start, end, total) = (self.start(index), usize::from(self.ends[index]), self.bytes.len());
+        if start + len != end {
+            let new_total = total - end + start + len;
+            assert!(new_total <= u16::MAX.into(), "a page of {new_total} bytes");
+            reserve(&mut self.bytes, new_total.saturating_sub(total));
+            self.bytes.resize(total.max(new_total), 0);
+            self.bytes.copy_within(end..total, start + len);
+            self.bytes.truncate(new_total);
+            release(&mut self.bytes);
+            let moved = new_total.wrapping_sub(total) as u16;
+            self.ends[index..].iter_mut().for_each(|end| *end = end.wrapping_add(moved));
+        }
+        &mut self.bytes[start..start + len]
+    }
+
+    #[inline]
+    fn set_apart(&mut self, index: usize, new: Option<Arc<Apart>>) {
+        if new.is_some() || !self.apart.is_empty() {
+            self.apart.resize(self.len(), None);
+            self.apart_bytes += new.as_deref().map_or(0, Apart::held_bytes);
+            self.apart_bytes -= std::mem::replace(&mut self.apart[index], new).as_deref().map_or(0, Apart::held_bytes);
+        }
     }
 
     /// Removes entries.
     pub(super) fn remove(&mut self, range: Range<usize>) {
-        self.drop_apart(range.clone());
-        self.dead += self.slots.drain(range).map(|slot| slot.record().len()).sum::<usize>();
-        self.pack_if_worth_it();
+        if !self.apart.is_empty() {
+            self.apart_bytes -=
+                self.apart.drain(range.clone()).flatten().map(|apart| apart.held_bytes()).sum::<usize>();
+        }
+        let removed = self.bytes.drain(self.start(range.start)..self.start(range.end)).len() as u16;
+        self.ends[range.end..].iter_mut().for_each(|end| *end -= removed);
+        self.ends.drain(range.clone());
+        release(&mut self.bytes);
+        release(&mut self.ends);
+        if range.start == 0 || range.start == self.len() {
+            self.note_outer_heads();
+        }
     }
 
-    /// Returns a page with copies of some entries.
+    /// Returns the bytes that some entries share beyond the prefix, as far as a prefix has room for them.
+    fn shared(&self, range: Range<usize>) -> &[u8] {
+        let (first, last) = (self.suffix(range.start), self.suffix(range.end - 1));
+        let first = &first[..first.len().min(PREFIX_BYTES_MAX - self.prefix().len())];
+        &first[..common_len(first, last)]
+    }
+
+    /// Returns a page with copies of some entries, and the longest prefix.
     pub(super) fn copy_of(&self, range: Range<usize>) -> Page {
-        let mut copy = Page { common: self.common, common_len: self.common_len, ..Page::default() };
-        copy.apart = self.apart[self.apart_before(range.start)..self.apart_before(range.end)].to_vec();
-        copy.apart_bytes = copy.apart.iter().map(|value| value.len()).sum();
-        copy.slots = self.slots[range].to_vec();
-        copy.pack(&self.bytes, 0);
+        if range.is_empty() {
+            return Page::default();
+        }
+        let mut copy = Page::with_prefix(&[self.prefix(), self.shared(range.clone())].concat());
+        copy.extend(self, range);
         copy
     }
 
     /// Moves the entries from `at` on to a new page.
     pub(super) fn split_off(&mut self, at: usize) -> Page {
-        let mut right = Page { common: self.common, common_len: self.common_len, ..Page::default() };
-        right.apart = self.apart.split_off(self.apart_before(at));
-        right.apart_bytes = right.apart.iter().map(|value| value.len()).sum();
-        self.apart_bytes -= right.apart_bytes;
-        right.slots = self.slots.split_off(at);
-        // The slots still refer to the bytes of the left page.
-        right.pack(&self.bytes, 0);
-        self.dead += right.bytes.len();
-        self.pack_if_worth_it();
+        let right = self.copy_of(at..self.len());
+        *self = self.copy_of(0..at);
         right
     }
 
     /// Appends the entries of `right`, which must follow all of this page.
     pub(super) fn append(&mut self, right: &Page) {
-        self.make_room(right.packed_bytes());
-        reserve(&mut self.slots, right.len(), SLOTS_STEP);
-        for slot in &right.slots {
-            let about = (slot.value_len, slot.touch());
-            self.place(self.len(), &right.bytes[slot.key()], &right.bytes[slot.value()], about);
+        self.share_prefix_with(right.prefix());
+        self.extend(right, 0..right.len());
+    }
+
+    /// Appends entries of another page. They must have the prefix of this one.
+    fn extend(&mut self, from: &Page, range: Range<usize>) {
+        let added = from.prefix().get(self.prefix().len()..).unwrap_or_default();
+        let dropped = self.prefix().len().saturating_sub(from.prefix().len());
+        let inline = range.clone().filter(|index| from.apart(*index).is_none()).count();
+        let bytes = from.start(range.end) - from.start(range.start) + inline * added.len() - inline * dropped;
+        reserve(&mut self.bytes, bytes);
+        reserve(&mut self.ends, range.len());
+        for index in range {
+            let entry = &from.bytes[from.start(index)..from.ends[index].into()];
+            if entry[0] == APART || added.len() == dropped {
+                self.bytes.extend_from_slice(entry);
+            } else {
+                self.bytes.push(entry[0] + added.len() as u8 - dropped as u8);
+                self.bytes.extend_from_slice(added);
+                self.bytes.extend_from_slice(&entry[1 + dropped..]);
+            }
+            self.ends.push(self.bytes.len().try_into().expect("nodes limit their pages"));
+            self.set_apart(self.len() - 1, from.apart(index).cloned());
         }
-        self.apart.extend_from_slice(&right.apart);
-        self.apart_bytes += right.apart_bytes;
+        self.note_outer_heads();
     }
 
     /// Returns the entry that divides the bytes into halves. It is never the first one, nor behind the last.
     pub(super) fn middle(&self) -> usize {
-        let mut before = 0;
-        let half = self.packed_bytes() / 2;
-        let middle = self.slots.iter().position(|slot| {
-            before += slot.record().len();
-            before > half
-        });
-        middle.unwrap_or(0).clamp(1, self.len() - 1)
+        self.ends.partition_point(|end| usize::from(*end) <= self.bytes.len() / 2).clamp(1, self.len() - 1)
     }
 
-    /// Stores a long value separately, for the entry that will be at `index`. Returns the value length for its slot.
-    fn take_apart(&mut self, index: usize, value: &[u8]) -> u16 {
-        if value.len() < Value::ZERO_COPY_BYTES_MIN {
-            return value.len() as u16;
+    /// Returns the index at which a split lets longer prefixes save most, as between two collections. A split in the middle has a
+    /// head start of `bonus_bytes`.
+    pub(super) fn best_split(&self, bonus_bytes: usize) -> usize {
+        let (middle, len) = (self.middle(), self.len());
+        let saved = |range: Range<usize>| (range.len() - 1) * self.shared(range).len();
+        // No part with one end of the page shares more than the two entries at that end.
+        if len * self.shared(0..2).len().max(self.shared(len - 2..len).len()) <= bonus_bytes {
+            return middle;
         }
-        let before = self.apart_before(index);
-        reserve(&mut self.apart, 1, 1);
-        self.apart.insert(before, Value::copy_from_slice(value));
-        self.apart_bytes += value.len();
-        APART
-    }
-
-    fn drop_apart(&mut self, range: Range<usize>) {
-        if !self.apart.is_empty() {
-            let apart = self.apart_before(range.start)..self.apart_before(range.end);
-            self.apart_bytes -= self.apart.drain(apart).map(|value| value.len()).sum::<usize>();
-        }
-    }
-
-    /// Makes heads begin after `len` bytes, which must be a common prefix of all keys.
-    fn set_common_len(&mut self, len: usize) {
-        let len = len.min(COMMON_BYTES_MAX);
-        if len != self.common_len() {
-            self.common[..len].copy_from_slice(&self.bytes[self.slots[0].key()][..len]);
-            self.common_len = len as u8;
-            for slot in &mut self.slots {
-                slot.head = Head::new(head_behind(&self.bytes[slot.key()], len));
-            }
-            self.note_ends();
-        }
-    }
-
-    fn make_room(&mut self, more: usize) {
-        if self.bytes.capacity() - self.bytes.len() < more && self.dead * 8 > self.bytes.len() {
-            let bytes = std::mem::take(&mut self.bytes);
-            self.pack(&bytes, more);
-        } else {
-            reserve(&mut self.bytes, more, BYTES_STEP);
-        }
-    }
-
-    fn pack_if_worth_it(&mut self) {
-        if self.dead * 4 > self.bytes.len() {
-            let bytes = std::mem::take(&mut self.bytes);
-            self.pack(&bytes, 0);
-        }
-    }
-
-    /// Copies keys and values from `from`, at the positions in the slots, into a compact buffer with space for `more` bytes.
-    fn pack(&mut self, from: &[u8], more: usize) {
-        let live: usize = self.slots.iter().map(|slot| slot.record().len()).sum();
-        let mut bytes = Vec::with_capacity((live + more).next_multiple_of(BYTES_STEP));
-        for slot in &mut self.slots {
-            let record = slot.record();
-            slot.at = bytes.len() as u32;
-            bytes.extend_from_slice(&from[record]);
-        }
-        self.bytes = bytes;
-        self.dead = 0;
-        self.slots.shrink_to(self.slots.len().next_multiple_of(SLOTS_STEP));
-        if let (Some(first), Some(last)) = (self.slots.first(), self.slots.last()) {
-            self.set_common_len(common_len(&self.bytes[first.key()], &self.bytes[last.key()]));
-        }
-        self.note_ends();
+        let gain = |at: &usize| saved(0..*at) + saved(*at..len) + if *at == middle { bonus_bytes } else { 0 };
+        (1..len).max_by_key(gain).unwrap_or(middle)
     }
 
     /// Asserts the invariants.
     #[cfg(test)]
     pub(super) fn check(&self) {
-        assert!((1..self.len()).all(|index| self.key(index - 1) < self.key(index)), "keys ascend");
-        for (index, slot) in self.slots.iter().enumerate() {
-            assert!(self.key(index).starts_with(&self.common[..self.common_len()]), "keys begin alike");
-            assert_eq!(slot.head.get(), head_behind(self.key(index), self.common_len()), "heads are those of the keys");
-        }
-        let live: usize = self.slots.iter().map(|slot| slot.record().len()).sum();
-        assert_eq!(live, self.packed_bytes(), "what is not dead lives");
-        assert_eq!(self.apart.len(), self.apart_before(self.len()), "each value apart has its slot");
-        assert_eq!(self.apart.iter().map(|value| value.len()).sum::<usize>(), self.apart_bytes);
-        assert!(self.dead * 4 <= self.bytes.len(), "little is dead");
+        assert!((1..self.len()).all(|index| self.suffix(index - 1) < self.suffix(index)), "keys ascend");
+        assert_eq!(self.start(self.len()), self.bytes.len(), "the last entry ends the bytes");
+        assert!(self.apart.is_empty() || self.apart.len() == self.len());
+        assert!((0..self.len()).all(|index| self.apart(index).is_some() == (self.bytes[self.start(index)] == APART)));
+        assert!(self.apart.iter().flatten().all(|apart| apart.key.starts_with(self.prefix())), "keys begin alike");
+        assert_eq!(self.apart.iter().flatten().map(|apart| apart.held_bytes()).sum::<usize>(), self.apart_bytes);
     }
 }
 
@@ -472,12 +424,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_search_finds_the_same_wherever_it_begins(heads in proptest::collection::btree_set(prop_oneof![any::<u64>(), 0u64..40], 0..100), ends: (u64, u64), probe: u64) {
+        fn a_search_finds_the_same_wherever_it_begins(heads in proptest::collection::btree_set(prop_oneof![any::<u64>(), 0u64..40], 0..100), outer: (u64, u64), probe: u64) {
             let mut page = Page::default();
-            heads.iter().enumerate().for_each(|(index, head)| page.insert(index, &head.to_be_bytes(), b"", 0));
+            heads.iter().enumerate().for_each(|(index, head)| page.insert(index, &head.to_be_bytes(), b""));
             let found = |page: &Page, key: u64| page.position(&key.to_be_bytes());
-            for ends in [page.ends, ends, (0, 0), (0, u64::MAX), (u64::MAX, 0)] {
-                page.ends = ends;
+            for outer in [page.outer_heads, outer, (0, 0), (0, u64::MAX), (u64::MAX, 0)] {
+                page.outer_heads = outer;
                 heads.iter().enumerate().for_each(|(index, head)| assert_eq!(found(&page, *head), Ok(index)));
                 if !heads.contains(&probe) {
                     prop_assert_eq!(found(&page, probe), Err(heads.range(..probe).count()));

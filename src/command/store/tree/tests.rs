@@ -71,7 +71,7 @@ fn run(from: u16, stride: u16, count: u16) -> impl Iterator<Item = Vec<u8>> {
 fn apply(tree: &mut Tree, model: &mut Model, frozen: &mut Vec<(Tree, Model)>, step: Step) {
     let mut insert = |key: Vec<u8>, len: usize| {
         let value = vec![key.len() as u8 ^ len as u8; len];
-        assert_eq!(tree.insert(&key, &value, 0).map(Vec::from), model.insert(key, value));
+        assert_eq!(tree.insert(&key, &value).map(Vec::from), model.insert(key, value));
     };
     match step {
         Step::Fill { from, stride, count, value_len } => {
@@ -130,9 +130,11 @@ proptest! {
             prop_assert_eq!(tree.rank(&probe), model.range(..probe.clone()).count());
             let mut cursor = tree.cursor();
             cursor.seek(&probe);
-            prop_assert_eq!(tree.key_at(tree.rank(&probe)), cursor.key());
+            prop_assert_eq!(tree.key_at(tree.rank(&probe)), cursor.key().map(Vec::from));
+            prop_assert_eq!(tree.nearest(&probe, false), cursor.key().map(Vec::from));
             prop_assert_eq!(cursor.key(), model.range(probe.clone()..).next().map(|(key, _)| &key[..]));
             cursor.seek_below(&probe);
+            prop_assert_eq!(tree.nearest(&probe, true), cursor.key().map(Vec::from));
             prop_assert_eq!(cursor.key(), model.range(..probe).next_back().map(|(key, _)| &key[..]));
         }
         assert_same(&tree, &model);
@@ -155,7 +157,7 @@ fn filled(count: u32) -> Tree {
     for number in 0..count {
         // An odd factor maps the numbers below a power of two to a permutation.
         let number = number.wrapping_mul(0x9e37_79b1) % count.next_power_of_two();
-        tree.insert(format!("key:{number:010}").as_bytes(), &[7; 100], 0);
+        tree.insert(format!("key:{number:010}").as_bytes(), &[7; 100]);
     }
     tree
 }
@@ -170,14 +172,14 @@ fn a_write_copies_the_nodes_on_its_way_once_for_each_clone() {
     assert_eq!(nodes(&clone), before, "a clone copies nothing");
 
     let copied = |tree: &Tree| nodes(tree).difference(&before).count();
-    tree.insert(b"key:0000000100", &[8; 100], 0);
+    tree.insert(b"key:0000000100", &[8; 100]);
     assert_eq!(copied(&tree), depth);
-    tree.insert(b"key:0000000100", &[9; 100], 0);
+    tree.insert(b"key:0000000100", &[9; 100]);
     tree.remove(b"key:0000000101");
     assert_eq!(copied(&tree), depth, "what was copied is written in place");
     tree.remove_range(b"key:0000000100!", Some(b"key:0000000101"), &mut Removed::default());
     assert_eq!(copied(&tree), depth, "an empty range copies nothing");
-    tree.insert(b"key:0000016000", &[8; 100], 0);
+    tree.insert(b"key:0000016000", &[8; 100]);
     assert!(copied(&tree) < 2 * depth, "the root is there already");
     assert_eq!(nodes(&clone), before);
     assert_eq!(clone.get(b"key:0000000100").unwrap(), [7; 100]);
@@ -189,7 +191,7 @@ fn without_clones_nothing_is_copied() {
     drop(tree.clone());
     let before = nodes(&tree);
     for number in (0..1 << 12).step_by(7) {
-        tree.insert(format!("key:{number:010}").as_bytes(), &[8; 100], 0);
+        tree.insert(format!("key:{number:010}").as_bytes(), &[8; 100]);
     }
     assert_eq!(nodes(&tree), before);
 }
@@ -216,38 +218,45 @@ fn keys_in_order_leave_full_leaves() {
         let mut tree = Tree::default();
         for number in 0..10_000u32 {
             let number = if backward { 9_999 - number } else { number };
-            tree.insert(format!("key:{number:010}").as_bytes(), &[7; 20], 0);
+            tree.insert(format!("key:{number:010}").as_bytes(), &[7; 20]);
         }
         let leaves = nodes(&tree).len();
-        assert!(leaves < 10_000 / 110, "{leaves} nodes for 10,000 entries of which a leaf takes 120");
+        assert!(leaves < 10_000 / 110, "{leaves} nodes for 10,000 entries");
     }
 }
 
 #[test]
 fn long_values_are_shared_and_short_ones_copied() {
     let mut tree = Tree::default();
-    tree.insert(b"long", &[1; Value::ZERO_COPY_BYTES_MIN], 0);
-    tree.insert(b"short", &[1; Value::ZERO_COPY_BYTES_MIN - 1], 0);
+    tree.insert(b"long", &[1; Value::ZERO_COPY_BYTES_MIN]);
+    tree.insert(b"short", &[1; Value::ZERO_COPY_BYTES_MIN - 1]);
     let same = |key: &[u8]| tree.get(key).unwrap().as_ptr() == tree.get(key).unwrap().as_ptr();
     assert!(same(b"long"));
     assert!(!same(b"short"));
 }
 
 #[test]
-fn touches_stay_with_their_entries() {
-    let (mut tree, name) = (Tree::default(), |number: u32| format!("key:{:08}", number * 7 % 5000));
-    (0..5000).for_each(|number| drop(tree.insert(name(number).as_bytes(), &[7; 60], number)));
-    // Leaves merge and split, and are repacked.
-    (0..5000).filter(|number| number % 4 > 0).for_each(|number| drop(tree.remove(name(number).as_bytes())));
-    (0..5000)
-        .filter(|number| number % 4 == 1)
-        .for_each(|number| drop(tree.insert(name(number).as_bytes(), &[8; 90], number)));
-    (0..5000).step_by(8).for_each(|number| drop(tree.insert(name(number).as_bytes(), &[9; 200], 1)));
-    for number in 0..5000 {
-        let expected = (number % 4 < 2).then_some(number);
-        assert_eq!(tree.touch_of(name(number).as_bytes()), expected);
+fn collections_that_grow_in_turn_get_leaves_of_their_own() {
+    for (lists, len, bytes_max) in [(1, 20_000, 12), (20, 1000, 15), (100, 200, 22)] {
+        for step in [1, u64::MAX] {
+            let mut tree = Tree::default();
+            for (position, id) in (0..len).flat_map(|position| (0..lists).map(move |id: u64| (position, id))) {
+                let words = [2, crate::base::hash::scatter(id), step.wrapping_mul(position) ^ 1 << 63];
+                tree.insert(words.map(u64::to_be_bytes).as_flattened(), b"123456");
+            }
+            let each = tree.held_bytes() / tree.len();
+            assert!(each <= bytes_max, "{each} bytes for an element of {lists} lists");
+        }
     }
-    let key = name(4);
-    assert!(tree.get_touched(key.as_bytes(), &|touch| touch + 1).is_some());
-    assert_eq!(tree.touch_of(key.as_bytes()), Some(5));
+}
+
+#[test]
+fn the_longest_keys_fit_into_leaves_and_separators() {
+    let (mut tree, mut model) = (Tree::default(), Model::new());
+    for number in (0..400_u16).map(|number| number * 7 % 400) {
+        let key = [&[7; 65_533][..], &number.to_be_bytes()].concat();
+        tree.insert(&key, b"v");
+        model.insert(key, b"v".to_vec());
+    }
+    assert_same(&tree, &model);
 }

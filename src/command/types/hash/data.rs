@@ -61,15 +61,16 @@ impl<'k> Hash<'k> {
         field: &[u8],
         decide: impl FnOnce(Option<Cell<'_>>) -> Result<MemberChange<'v>, Failure>,
     ) -> Outcome {
-        let (mut large, bytes_max) = (false, ctx.limit(Limit::HashBytes));
+        let (mut large, mut is_new, bytes_max) = (false, false, ctx.limit(Limit::HashBytes));
         self.0.update(ctx, field, |old| {
             let change = decide(old)?;
             if let MemberChange::Put(cell) = &change {
                 large = field.len().max(cell.value.len()) as u64 > bytes_max;
+                is_new = old.is_none();
             }
             Ok(change)
         })?;
-        if large || self.exceeds(ctx.limit(Limit::HashFields))? {
+        if large || is_new && self.len()? > ctx.limit(Limit::HashFields) {
             self.0.set_encoding(Encoding::Raw);
         }
         Ok(())

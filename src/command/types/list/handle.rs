@@ -61,14 +61,7 @@ impl<'k> List<'k> {
                 let payload = Payload::decode(&payload).ok_or_else(|| damaged("an unknown kind of list"))?;
                 (Form::Split(Span::open(split, &payload, limits)), Weight::stored(payload.weight))
             }
-            None => {
-                let mut len = 0;
-                for item in packed::items(&payload) {
-                    item?;
-                    len += 1;
-                }
-                (Form::Packed(len, payload), Weight::EMPTY)
-            }
+            None => (Form::Packed(packed::count(&payload, 0)?, payload), Weight::EMPTY),
         };
         Ok(Some(List { key, expiry: header.expiry, form, weight, limits }))
     }
@@ -252,6 +245,15 @@ impl<'k> List<'k> {
             weight.remove(item, 1);
             each(item);
         };
+        if let Form::Split(span) = &mut self.form
+            && ctx.is_in_place()
+            && count == 1
+            && span.uneven == 0
+        {
+            each(&span.pop_even(ctx, end)?);
+            self.weight = weight;
+            return Ok(());
+        }
         let mut is_known = false;
         if let Form::Split(span) = &self.form {
             OpenEnds::change(ctx, span.id, |ends| {

@@ -29,7 +29,7 @@ mod span;
 #[cfg(test)]
 mod tests;
 mod transfer;
-mod weight;
+pub(super) mod weight;
 
 pub(in crate::command) use handle::List;
 pub(in crate::command) use span::End;

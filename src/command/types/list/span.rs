@@ -105,6 +105,17 @@ impl Span {
         Ok(())
     }
 
+    /// Removes and returns the element at an end. All stretches must be even.
+    pub(super) fn pop_even(&mut self, ctx: &mut Ctx<'_>, end: End) -> Result<Value, Failure> {
+        let raw = self.key(ctx, ElementPosition::at(if end == End::Left { self.first } else { self.last }));
+        match end {
+            End::Left => self.first += 1,
+            End::Right => self.last -= 1,
+        }
+        self.len -= 1;
+        Ok(ctx.take_element(&raw)?.ok_or_else(|| damaged("an element of a list is missing"))?)
+    }
+
     /// Reads the element at an index, which must exist.
     pub(super) fn get(&self, ctx: &Ctx<'_>, index: u64) -> Result<(ElementPosition, Value), Failure> {
         let location = self.locate(ctx, index)?.location;

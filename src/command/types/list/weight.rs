@@ -49,27 +49,28 @@ impl Weight {
 }
 
 /// Returns the bytes of one element: its head, its content, and its length again for scans from the end.
-pub(super) fn entry_bytes(item: &[u8]) -> u32 {
-    let len = item.len() as u32;
-    let entry = match parse_integer(item) {
-        Some(0..=127) => 1,
-        Some(-4096..=4095) => 2,
-        Some(-0x8000..=0x7fff) => 3,
-        Some(-0x80_0000..=0x7f_ffff) => 4,
-        Some(-0x8000_0000..=0x7fff_ffff) => 5,
-        Some(_) => 9,
-        None if len < 64 => 1 + len,
-        None if len < 4096 => 2 + len,
-        None => 5 + len,
+pub(in crate::command::types) fn entry_bytes(item: &[u8]) -> u32 {
+    if let Some(number) = parse_integer(item) {
+        return integer_bytes(number);
+    }
+    let entry = match item.len() as u32 {
+        len @ ..64 => 1 + len,
+        len @ 64..4096 => 2 + len,
+        len => 5 + len,
     };
-    entry
-        + if entry <= 127 {
-            1
-        } else if entry < 16_383 {
-            2
-        } else {
-            3
-        }
+    entry + 1 + u32::from(entry > 127) + u32::from(entry >= 16_383)
+}
+
+/// As [`entry_bytes`], for an integer.
+pub(in crate::command::types) fn integer_bytes(number: i64) -> u32 {
+    match number {
+        0..=127 => 2,
+        -4096..=4095 => 3,
+        -0x8000..=0x7fff => 4,
+        -0x80_0000..=0x7f_ffff => 5,
+        -0x8000_0000..=0x7fff_ffff => 6,
+        _ => 10,
+    }
 }
 
 #[cfg(test)]

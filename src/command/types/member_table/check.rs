@@ -7,7 +7,7 @@ use crate::command::db::{Report, StoredValue};
 use crate::command::model::format::{ELEMENT_PREFIX_BYTES, Encoding, Header, Kind, element_range};
 use crate::command::model::number::parse_integer;
 use crate::command::store::Store;
-use crate::command::types::packed::{BYTES_MAX, ITEMS_MAX};
+use crate::command::types::packed;
 use std::collections::BTreeSet;
 
 /// Reports the broken invariants of a value, and of its companion.
@@ -64,6 +64,7 @@ impl Seen {
             header: *header,
             payload: payload.to_vec(),
             removed: 0,
+            packed_len: None,
             changed: false,
             hidden_until: None,
         };
@@ -75,7 +76,7 @@ impl Seen {
             }
             len += 1;
         }
-        if len != self.members.len() || len == 0 || len > ITEMS_MAX || payload.len() > BYTES_MAX {
+        if len != self.members.len() || len == 0 || !packed::may_hold(header.encoding, payload.len(), len) {
             report(format!("{len} packed members, {} of them different, of {header:?}", self.members.len()));
         }
     }

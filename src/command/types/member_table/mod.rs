@@ -31,7 +31,7 @@ pub(in crate::command) use scan::{Options as ScanOptions, scan};
 pub(in crate::command) use walk::{Found, Ordered};
 
 use self::format::{Cell, SORT_KEY_AT, decode_element, encode_element};
-use super::packed::{self, BYTES_MAX, ITEMS_MAX};
+use super::packed;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::propagation::words;
@@ -81,6 +81,8 @@ pub(in crate::command) struct Table<'k> {
     key: &'k [u8],
     header: Header,
     payload: Vec<u8>,
+    /// The number of packed members, once a search has passed all of them.
+    packed_len: Option<u64>,
     /// Elements removed since the table was last written whole.
     removed: u32,
     /// The record differs from the one in the store.
@@ -92,7 +94,15 @@ pub(in crate::command) struct Table<'k> {
 impl<'k> Table<'k> {
     /// Creates an empty table, for a new key or to replace a value.
     pub(in crate::command) fn new(key: &'k [u8], kind: Kind) -> Table<'k> {
-        Table { key, header: Header::new(kind), payload: Vec::new(), removed: 0, changed: false, hidden_until: None }
+        Table {
+            key,
+            header: Header::new(kind),
+            payload: Vec::new(),
+            removed: 0,
+            packed_len: None,
+            changed: false,
+            hidden_until: None,
+        }
     }
 
     /// Opens the table of a key; `None` if there is no such key.
@@ -105,7 +115,7 @@ impl<'k> Table<'k> {
             Some(_) => format::decode_removed(&payload).ok_or_else(|| damaged("unknown payload of a hash or set"))?,
             None => 0,
         };
-        Ok(Some(Table { key, header, payload, removed, changed: false, hidden_until: None }))
+        Ok(Some(Table { key, header, payload, removed, packed_len: None, changed: false, hidden_until: None }))
     }
 
     /// Returns the header of the record, including unsaved changes.
@@ -123,17 +133,7 @@ impl<'k> Table<'k> {
     pub(in crate::command) fn len(&self) -> Result<u64, Failure> {
         match self.header.split {
             Some((_, size)) => Ok(size),
-            None => self.entries().try_fold(0, |len, entry| entry.map(|_| len + 1)),
-        }
-    }
-
-    /// Returns true if there are more than `limit` members.
-    #[inline]
-    pub(in crate::command) fn exceeds(&self, limit: u64) -> Result<bool, Failure> {
-        match self.header.split {
-            Some((_, size)) => Ok(size > limit),
-            // Counting packed members takes time, so do it only if the limit is low enough.
-            None => Ok(limit < ITEMS_MAX as u64 && self.len()? > limit),
+            None => self.packed_len.map_or_else(|| packed::count(&self.payload, self.cell_items()), Ok),
         }
     }
 
@@ -145,7 +145,7 @@ impl<'k> Table<'k> {
         read: impl FnOnce(Cell<'_>) -> R,
     ) -> Result<Option<R>, Failure> {
         let Some((id, _)) = self.header.split else {
-            let found = self.locate(member)?.0;
+            let found = self.locate(member)?.ok();
             return Ok(found.map(|entry| read(entry.cell)));
         };
         let mut raw = ctx.element_key(id);
@@ -172,13 +172,17 @@ impl<'k> Table<'k> {
         }
     }
 
-    /// Adds a member without a value. The table must not have it, which is not checked.
+    /// Adds a member to a set. The set must not have it, which is not checked.
     ///
     /// # Errors
     /// The store fails.
     pub(in crate::command) fn add_unknown(&mut self, ctx: &mut Ctx<'_>, member: &[u8]) -> Outcome {
         let cell = Cell::default();
-        let Some((id, _)) = self.header.split else { return self.update(ctx, member, |_| Ok(MemberChange::Put(cell))) };
+        let Some((id, _)) = self.header.split else {
+            (self.packed_len, self.changed) = (Some(self.len()? + 1), true);
+            packed::put(&mut self.payload, member);
+            return self.split_if_large(ctx);
+        };
         let mut raw = ctx.element_key(id);
         format::put_member_key(&mut raw, member);
         ctx.put_element(&raw, encode_element(self.header.kind, member, cell));
@@ -208,6 +212,7 @@ impl<'k> Table<'k> {
         if !self.changed {
             return Ok(());
         }
+        self.split_if_large(ctx)?;
         let Some((_, size)) = self.header.split else {
             return if self.payload.is_empty() {
                 self.remove(ctx)
@@ -245,17 +250,20 @@ impl<'k> Table<'k> {
         Entries { items: packed::items(&self.payload), kind: self.header.kind, timed: self.header.fields.is_some() }
     }
 
-    /// Finds a member of a packed table, and the number of members before it.
-    fn locate(&self, member: &[u8]) -> Result<(Option<PackedMember<'_>>, usize), Failure> {
-        let mut before = 0;
-        for entry in self.entries() {
-            let entry = entry?;
-            if entry.member == member {
-                return Ok((Some(entry), before));
-            }
-            before += 1;
+    /// Returns the number of items after each packed member.
+    fn cell_items(&self) -> usize {
+        usize::from(self.header.kind == Kind::Hash) + usize::from(self.header.fields.is_some())
+    }
+
+    /// Finds a member of a packed table, or else counts the members.
+    fn locate(&self, member: &[u8]) -> Result<Result<PackedMember<'_>, u64>, Failure> {
+        match packed::search(&self.payload, self.cell_items(), Some(member))? {
+            Ok(at) => Entries { items: packed::items_from(&self.payload, at), ..self.entries() }
+                .next()
+                .expect("the search has read it")
+                .map(Ok),
+            Err(len) => Ok(Err(len)),
         }
-        Ok((None, before))
     }
 
     fn update_packed<'v>(
@@ -264,12 +272,12 @@ impl<'k> Table<'k> {
         member: &[u8],
         decide: impl FnOnce(Option<Cell<'_>>) -> Result<MemberChange<'v>, Failure>,
     ) -> Outcome {
-        let (found, before) = self.locate(member)?;
+        let found = self.locate(member)?;
+        let (len, found) = (found.as_ref().err().copied().or(self.packed_len), found.ok());
         let (old, mut value) = (found.as_ref().map(|entry| entry.cell), Vec::new());
         let change = decide(old)?.with_value(old, &mut value);
         let mut sort_key = found.map(|entry| entry.sort_key);
-        let len = before + 1;
-        let mut new = Vec::new();
+        let (mut new, mut expiry, old_expiry) = (Vec::new(), None, old.and_then(|cell| cell.expiry));
         match change {
             MemberChange::Keep | MemberChange::Expire(_) => return Ok(()),
             MemberChange::Remove if sort_key.is_none() => return Ok(()),
@@ -278,22 +286,28 @@ impl<'k> Table<'k> {
                 if cell.expiry.is_some() && self.header.fields.is_none() {
                     // Every field gets an expiry item, so the positions change.
                     self.repack(true, |_| true)?;
-                    sort_key = self.locate(member)?.0.map(|entry| entry.sort_key);
+                    sort_key = self.locate(member)?.ok().map(|entry| entry.sort_key);
                 }
+                expiry = cell.expiry;
                 format::put_packed(&mut new, self.header.kind, self.header.fields.is_some(), member, cell);
             }
         }
         let end = self.payload.len();
-        let is_new = sort_key.is_none();
+        self.packed_len = len.map(|len| len + u64::from(sort_key.is_none()) - u64::from(new.is_empty()));
         self.payload.splice(sort_key.unwrap_or(end..end), new);
         self.changed = true;
-        if self.header.fields.is_some() {
+        if old_expiry.is_some() && old_expiry == self.header.fields {
             self.repack(false, |_| true)?;
         }
-        if self.payload.len() > BYTES_MAX || is_new && len > ITEMS_MAX {
-            self.split(ctx)?;
-        }
-        Ok(())
+        self.header.fields = self.header.fields.into_iter().chain(expiry).min();
+        self.split_if_large(ctx)
+    }
+
+    fn split_if_large(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
+        // The split reports a damaged payload.
+        let len = || self.len().unwrap_or(u64::MAX);
+        let stays = self.header.split.is_some() || packed::fits(ctx, self.header.encoding, self.payload.len(), len);
+        if stays { Ok(()) } else { self.split(ctx) }
     }
 
     /// Packs the members for which `keep` returns true. They get expiry items if any has an expiry, or if `timed` is set.
@@ -306,6 +320,7 @@ impl<'k> Table<'k> {
         for entry in &entries {
             format::put_packed(&mut payload, self.header.kind, timed, entry.member, entry.cell);
         }
+        self.packed_len = Some(entries.len() as u64);
         self.header.fields = next.or(timed.then_some(u64::MAX));
         self.payload = payload;
         Ok(())
@@ -428,7 +443,8 @@ impl<'k> Table<'k> {
         }
         self.header.split = None;
         self.payload = payload;
-        if len > ITEMS_MAX || self.payload.len() > BYTES_MAX { self.split(ctx) } else { Ok(()) }
+        self.packed_len = Some(len);
+        self.split_if_large(ctx)
     }
 
     // --- times --------------------------------------------------------------------------------------------------------

@@ -78,7 +78,11 @@ impl Table<'_> {
     /// The store fails.
     pub(in crate::command) fn draw(&self, ctx: &Ctx<'_>, chances: &mut Chances, take: &mut Take<'_>) -> Outcome {
         let len = self.len()?;
-        let Some((id, _)) = self.header.split else { return self.take_nth(ctx, chances.below(len), take) };
+        let Some((id, _)) = self.header.split else {
+            let entry = self.entries().nth(chances.below(len) as usize).expect("it was counted")?;
+            take(entry.member, entry.cell);
+            return Ok(());
+        };
         for _ in 0..DRAWS_MAX {
             let (low, high) = window(ctx, id, (len, WINDOW_MEMBERS), chances);
             let mut number = chances.below(NUMBERS);

@@ -41,7 +41,7 @@ impl Table<'_> {
             let mut entries = self.entries().collect::<Result<Vec<_>, _>>()?;
             if self.header.kind == Kind::Set && self.header.encoding == Encoding::ByValue {
                 // Redis returns a small set of integers in numeric order, and some programs rely on that.
-                entries.sort_by_key(|entry| parse_integer(entry.member));
+                entries.sort_by_cached_key(|entry| parse_integer(entry.member));
             }
             for entry in entries {
                 let PackedMember { member, cell, .. } = entry;

@@ -82,7 +82,7 @@ fn combine_packed(how: SetOperation, mut sets: Vec<Vec<Vec<u8>>>, visit: &mut dy
     if how != SetOperation::Intersection {
         // Redis collects the result in a set, which has integers in numeric order until the first other member.
         let integers = found.iter().take_while(|member| parse_integer(member).is_some()).count();
-        found[..integers].sort_by_key(|member| parse_integer(member));
+        found[..integers].sort_by_cached_key(|member| parse_integer(member));
     }
     found.iter().all(|member| visit(member));
 }

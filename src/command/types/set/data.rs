@@ -128,7 +128,7 @@ impl<'k> Set<'k> {
             _ => (Encoding::Text, Limit::SetMembers),
         };
         let is_long = small == Encoding::Text && member.len() as u64 > ctx.limit(Limit::SetBytes);
-        let is_large = is_long || self.exceeds(ctx.limit(limit))?;
+        let is_large = is_long || self.len()? > ctx.limit(limit);
         self.0.set_encoding(if is_large { Encoding::Raw } else { small });
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Checks the invariants of a stored stream against every element. For tests and tools.
 
 use super::format::{
-    self, Consumer, Group, Payload, Pending, decode_entry, parse_entry, parse_inside, parse_owned, parse_pending,
+    self, Consumer, Group, Names, Payload, Pending, decode_entry, parse_entry, parse_inside, parse_owned, parse_pending,
 };
 use super::id::Id;
 use crate::base::Result;
@@ -13,11 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<()> {
     let StoredValue { store, epoch, header, payload, .. } = *value;
     value.check_count(report)?;
-    let (Some((id, _)), Some(head)) = (header.split, Payload::decode(payload)) else {
+    let (Some((id, _)), Some((head, names))) = (header.split, Names::split_off(payload.to_vec())) else {
         report(format!("a stream that is {header:?} keeps {payload:?}"));
         return Ok(());
     };
-    let mut seen = Seen::default();
+    let mut seen = Seen { names, ..Seen::default() };
     let (low, high) = element_range(epoch, id);
     let mut walk = store.walk(&low, &high, false)?;
     while let Some(raw) = walk.key() {
@@ -34,6 +34,7 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
 /// The totals of a stream's elements.
 #[derive(Default)]
 struct Seen {
+    names: Names,
     ends: Option<(Id, Id)>,
     groups: BTreeMap<u64, Group>,
     inside: BTreeMap<u64, Inside>,
@@ -52,7 +53,8 @@ impl Seen {
     fn element(&mut self, raw: &[u8], value: &[u8]) -> bool {
         if let Some(id) = parse_entry(raw) {
             self.ends = Some((self.ends.map_or(id, |(first, _)| first), id));
-            return decode_entry(value).is_some_and(|(count, fields)| fields.count() == 2 * count);
+            return decode_entry(self.names.restore(value, &mut Vec::new()).unwrap_or(value))
+                .is_some_and(|(count, fields)| fields.count() == 2 * count);
         }
         if let Some((_, group)) = format::Group::parse(raw, value) {
             return self.groups.insert(group.number, group).is_none();

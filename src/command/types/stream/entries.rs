@@ -121,7 +121,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         ctx.instead(&logged);
     }
     ctx.note(key, Class::Stream, "xadd");
-    if trim.run(ctx, &mut stream, logs_effect)? > 0 {
+    if trim.run(ctx, &mut stream, Some(rest), logs_effect)? > 0 {
         ctx.note(key, Class::Stream, "xtrim");
     }
     stream.store(ctx)
@@ -221,7 +221,7 @@ fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
         out.integer(0);
         return Ok(());
     };
-    let removed = trim.run(ctx, &mut stream, !trim.is_portable())?;
+    let removed = trim.run(ctx, &mut stream, None, !trim.is_portable())?;
     if removed > 0 {
         ctx.note(args[1], Class::Stream, "xtrim");
         stream.store(ctx)?;

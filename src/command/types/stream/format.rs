@@ -19,6 +19,9 @@
 //! that scans pass no tombstones. A pending entry that `XNACK` has returned has **no owner**: its time is 2^64 - 1, its name is empty, and no
 //! consumer lists it.
 //!
+//! **In memory** the payload is followed by the field names of the first entry, as an entry without values. An entry with just these names
+//! has the number 0, and only its values. No file contains that form.
+//!
 //! **Validity:** the size in the record is the number of elements in part 1; `first` is the id of the first of them, 0-0 if
 //! there are none; `last` is not below any of them.
 //!
@@ -36,6 +39,10 @@ const INSIDE_GROUPS: u8 = 3;
 const CONSUMERS: u8 = 1;
 const PENDING: u8 = 2;
 const OWNED: u8 = 3;
+
+const PAYLOAD_BYTES: usize = 72;
+/// Longer names stay in their entries, since each write copies the record.
+const NAMES_BYTES_MAX: usize = 768;
 
 /// Marks an unknown number, or a time that never was.
 const NONE: u64 = u64::MAX;
@@ -107,7 +114,7 @@ pub struct Pending {
 impl Payload {
     /// Returns the bytes.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(72);
+        let mut out = Vec::with_capacity(PAYLOAD_BYTES);
         [self.last, self.first, self.deleted].into_iter().for_each(|id| put_id(&mut out, id));
         [self.added, self.next_group, self.groups].into_iter().for_each(|number| put_u64(&mut out, number));
         out
@@ -353,6 +360,50 @@ pub fn decode_entry(value: &[u8]) -> Option<(usize, Fields<'_>)> {
     let mut decoder = Decoder::new(value);
     let count = usize::try_from(decoder.varint()?).ok()?;
     Some((count, Fields { decoder }))
+}
+
+/// The field names that the entries of a stream in memory omit; empty if there are none.
+#[derive(Default)]
+pub(super) struct Names(pub(super) Vec<u8>);
+
+impl Names {
+    /// Divides the payload of a record; `None` if it is malformed.
+    pub(super) fn split_off(mut payload: Vec<u8>) -> Option<(Payload, Names)> {
+        let head = Payload::decode(payload.get(..PAYLOAD_BYTES)?)?;
+        payload.drain(..PAYLOAD_BYTES);
+        Some((head, Names(payload)))
+    }
+
+    /// Returns the names of an entry.
+    pub(super) fn of(entry: &[u8]) -> Names {
+        let Some((count @ 1.., fields)) = decode_entry(entry) else { return Names::default() };
+        let mut names = Vec::new();
+        put_varint(&mut names, count as u64);
+        fields.step_by(2).for_each(|name| put_slice(&mut names, name));
+        if names.len() <= NAMES_BYTES_MAX { Names(names) } else { Names::default() }
+    }
+
+    /// Returns an entry without its names; `None` if it has other ones.
+    pub(super) fn omit(&self, entry: &[u8]) -> Option<Vec<u8>> {
+        let ((_, names), (_, mut fields)) = (decode_entry(&self.0)?, decode_entry(entry)?);
+        let mut values = Vec::with_capacity(entry.len());
+        values.push(0);
+        for name in names {
+            fields.next().filter(|other| *other == name)?;
+            put_slice(&mut values, fields.next()?);
+        }
+        fields.next().is_none().then_some(values)
+    }
+
+    /// Writes a stored entry with its names to `entry`; `None` if it has them already.
+    pub(super) fn restore<'e>(&self, stored: &[u8], entry: &'e mut Vec<u8>) -> Option<&'e [u8]> {
+        let [0, _, ..] = stored else { return None };
+        let ((count, names), (_, values)) = (decode_entry(&self.0)?, decode_entry(stored)?);
+        entry.clear();
+        put_varint(entry, count as u64);
+        names.zip(values).flat_map(<[_; 2]>::from).for_each(|item| put_slice(entry, item));
+        Some(entry)
+    }
 }
 
 /// Names and values of an entry's fields in turn.

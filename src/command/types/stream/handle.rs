@@ -3,10 +3,10 @@
 //! A command opens it, changes it, and saves it with [`Stream::store`]. Each entry is an element under the stream's id, in order. The
 //! record has the first id, so that reading a stream which is trimmed often passes no tombstones.
 //!
-//! **Cost**, in reads and writes of the store: adding an entry takes 1 and 2. A range takes 1 read and a scan of its entries. A trim scans
+//! **Cost**, in reads and writes of the store: adding an entry takes 1 and 2. A range takes 1 read and a scan of its entries. On disk a trim scans
 //! the removed or the remaining entries, whichever are fewer, and takes one write if it removes more than [`SINGLES_MAX`] entries.
 
-use super::format::{Group, Keys, Payload, behind, decode_entry, encode_entry, parse_entry};
+use super::format::{Group, Keys, Names, Payload, behind, decode_entry, encode_entry, parse_entry};
 use super::id::Id;
 use crate::command::Failure;
 use crate::command::db::{Ctx, damaged};
@@ -21,8 +21,22 @@ const SINGLES_MAX: u64 = 256;
 /// Receives the id and the value of an entry, and returns whether to continue.
 pub(super) type OnEntry<'a> = &'a mut dyn FnMut(Id, &[u8]) -> ControlFlow<()>;
 
-/// Returns whether an entry stays, from its number and id. All entries after it then stay too.
-type Stays<'a> = &'a dyn Fn(u64, Id) -> bool;
+/// The first entry that a trim keeps: the one after `number` others, or an earlier one from `id` on.
+#[derive(Clone, Copy)]
+pub(super) struct Stays {
+    pub(super) number: u64,
+    pub(super) id: Option<Id>,
+}
+
+impl Stays {
+    pub(super) fn after(number: u64) -> Stays {
+        Stays { number, id: None }
+    }
+
+    pub(super) fn includes(self, number: u64, id: Id) -> bool {
+        number >= self.number || self.id.is_some_and(|first| id >= first)
+    }
+}
 
 /// The stream at a key; see the module.
 pub(super) struct Stream<'k> {
@@ -34,6 +48,7 @@ pub(super) struct Stream<'k> {
     pub(super) len: u64,
     pub(super) head: Payload,
     pub(super) keys: Keys,
+    names: Names,
 }
 
 /// The result of a search for the end of a trim.
@@ -53,10 +68,10 @@ impl<'k> Stream<'k> {
     /// The key has another type, or the store fails.
     pub(super) fn open(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Option<Stream<'k>>, Failure> {
         let Some((header, payload)) = ctx.collection(key, Kind::Stream)? else { return Ok(None) };
-        let head = Payload::decode(&payload).zip(header.split);
-        let (head, (id, len)) = head.ok_or_else(|| damaged("an unknown kind of stream"))?;
+        let head = Names::split_off(payload).zip(header.split);
+        let ((head, names), (id, len)) = head.ok_or_else(|| damaged("an unknown kind of stream"))?;
         let keys = Keys::new(ctx.element_key(id));
-        Ok(Some(Stream { key, expiry: header.expiry, id, len, head, keys }))
+        Ok(Some(Stream { key, expiry: header.expiry, id, len, head, keys, names }))
     }
 
     /// Creates an empty stream for a new key.
@@ -66,7 +81,7 @@ impl<'k> Stream<'k> {
     pub(super) fn new(ctx: &mut Ctx<'_>, key: &'k [u8]) -> Result<Stream<'k>, Failure> {
         let id = ctx.new_id(key)?;
         let keys = Keys::new(ctx.element_key(id));
-        Ok(Stream { key, expiry: None, id, len: 0, head: Payload::default(), keys })
+        Ok(Stream { key, expiry: None, id, len: 0, head: Payload::default(), keys, names: Names::default() })
     }
 
     /// Saves the stream, even if it is empty.
@@ -75,7 +90,7 @@ impl<'k> Stream<'k> {
     /// The store fails, or the key is too long.
     pub(super) fn store(&self, ctx: &mut Ctx<'_>) -> Result<(), Failure> {
         let header = Header { expiry: self.expiry, split: Some((self.id, self.len)), ..Header::new(Kind::Stream) };
-        ctx.put_record(self.key, header, &[&self.head.encode()])
+        ctx.put_record(self.key, header, &[&self.head.encode(), &self.names.0])
     }
 
     // --- reading ------------------------------------------------------------------------------------------------------
@@ -98,9 +113,10 @@ impl<'k> Stream<'k> {
         let mut walk = ctx.elements(&self.keys.entry(from), &behind(self.keys.entry(to)), backward)?;
         // Stop at the last entry, since a step beyond it might pass tombstones.
         let end = if backward { self.head.first } else { self.head.last };
+        let mut buffer = Vec::new();
         while let Some((raw, value)) = walk.next()? {
             let id = parse_entry(raw).ok_or_else(|| damaged("an unknown element of a stream"))?;
-            if each(id, value).is_break() || id == end {
+            if each(id, self.names.restore(value, &mut buffer).unwrap_or(value)).is_break() || id == end {
                 break;
             }
         }
@@ -138,7 +154,8 @@ impl<'k> Stream<'k> {
     /// # Errors
     /// The store fails.
     pub(super) fn get(&self, ctx: &Ctx<'_>, id: Id) -> Result<Option<Value>, Failure> {
-        if self.len == 0 || id < self.head.first { Ok(None) } else { ctx.element(&self.keys.entry(id)) }
+        let stored = if self.len == 0 || id < self.head.first { None } else { ctx.element(&self.keys.entry(id))? };
+        Ok(stored.map(|value| self.names.restore(&value, &mut Vec::new()).map_or(value, Value::from)))
     }
 
     // --- changing -----------------------------------------------------------------------------------------------------
@@ -154,10 +171,11 @@ impl<'k> Stream<'k> {
     /// Appends an entry without updating the last id and the number of entries ever added.
     pub(super) fn add_value(&mut self, ctx: &mut Ctx<'_>, id: Id, value: Vec<u8>) {
         debug_assert!(decode_entry(&value).is_some());
-        ctx.put_element(&self.keys.entry(id), value);
         if self.len == 0 {
             self.head.first = id;
+            self.names = if ctx.is_in_place() { Names::of(&value) } else { Names::default() };
         }
+        ctx.put_element(&self.keys.entry(id), self.names.omit(&value).unwrap_or(value));
         self.len += 1;
     }
 
@@ -183,11 +201,11 @@ impl<'k> Stream<'k> {
         Ok(before - self.len)
     }
 
-    /// Removes the first entries, up to one for which `stays` returns true. Returns their number.
+    /// Removes the first entries, up to the one that stays. Returns their number.
     ///
     /// # Errors
     /// The store fails.
-    pub(super) fn trim(&mut self, ctx: &mut Ctx<'_>, stays: Stays<'_>) -> Result<u64, Failure> {
+    pub(super) fn trim(&mut self, ctx: &mut Ctx<'_>, stays: Stays) -> Result<u64, Failure> {
         let cut = self.cut(ctx, stays)?;
         if cut.count == 0 {
             return Ok(0);
@@ -211,17 +229,23 @@ impl<'k> Stream<'k> {
     ///
     /// # Errors
     /// The store fails.
-    pub(super) fn count_leaving(&self, ctx: &Ctx<'_>, stays: Stays<'_>) -> Result<u64, Failure> {
+    pub(super) fn count_leaving(&self, ctx: &Ctx<'_>, stays: Stays) -> Result<u64, Failure> {
         Ok(self.cut(ctx, stays)?.count)
     }
 
-    /// Finds the first entry that stays. It searches from the front, and after some entries from both ends at once.
-    fn cut(&self, ctx: &Ctx<'_>, stays: Stays<'_>) -> Result<Cut, Failure> {
-        if self.len == 0 || stays(0, self.head.first) {
+    /// Finds the first entry that stays. On disk it searches from the front, and after some entries from both ends at once.
+    fn cut(&self, ctx: &Ctx<'_>, stays: Stays) -> Result<Cut, Failure> {
+        if self.len == 0 || stays.includes(0, self.head.first) {
             return Ok(Cut { count: 0, first: Some(self.head.first), singles: None });
         }
         let (low, high) = (self.keys.entry(self.head.first), behind(self.keys.entry(self.head.last)));
         let id_of = |raw: &[u8]| parse_entry(raw).ok_or_else(|| damaged("an unknown element of a stream"));
+        if ctx.is_in_place() {
+            let before = stays.id.and_then(|id| ctx.count_elements(&low, &self.keys.entry(id)));
+            let count = before.unwrap_or(self.len).min(stays.number);
+            let first = ctx.nth_element(&low, &high, false, count).map(|raw| id_of(&raw)).transpose()?;
+            return Ok(Cut { count, first, singles: (count == 1).then(|| vec![self.head.first]) });
+        }
         let (mut upward, mut downward) = (ctx.elements(&low, &high, false)?, None);
         let mut singles = Vec::new();
         let mut first = None;
@@ -229,7 +253,7 @@ impl<'k> Stream<'k> {
         for number in 0..self.len {
             let Some((raw, _)) = upward.next()? else { return Err(shorter()) };
             let id = id_of(raw)?;
-            if stays(number, id) {
+            if stays.includes(number, id) {
                 let singles = (number as usize <= singles_max).then_some(singles);
                 return Ok(Cut { count: number, first: Some(id), singles });
             }
@@ -243,7 +267,7 @@ impl<'k> Stream<'k> {
             let last = downward.as_mut().map_or(Ok(None), |walk| walk.next())?;
             let Some((raw, _)) = last else { return Err(shorter()) };
             let (id, before) = (id_of(raw)?, self.len - 1 - (number - singles_max as u64));
-            if !stays(before, id) {
+            if !stays.includes(before, id) {
                 return Ok(Cut { count: before + 1, first, singles: None });
             }
             first = Some(id);

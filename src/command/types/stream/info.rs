@@ -6,7 +6,7 @@ use super::group::{Group, walk_groups};
 use super::groups::{malformed, no_group};
 use super::handle::Stream;
 use super::id::Id;
-use super::trim::node_entries;
+use super::nodes;
 use crate::command::db::Ctx;
 use crate::command::model::number::integer;
 use crate::command::registry::{Keys, LOADING, READONLY, STALE, STREAM, help};
@@ -109,7 +109,7 @@ fn stream(ctx: &mut Ctx<'_>, args: &[&[u8]], out: &mut Encoder) -> Outcome {
     out.map(if full.is_some() { 9 } else { 10 });
     number(out, "length", stream.len);
     // The values for a server that stores a tree of nodes.
-    let nodes = stream.len.div_ceil(node_entries(ctx));
+    let nodes = stream.len.div_ceil(nodes::first_len(ctx, &stream, u64::MAX)?);
     number(out, "radix-tree-keys", nodes);
     number(out, "radix-tree-nodes", nodes + 1);
     id(out, "last-generated-id", stream.head.last);

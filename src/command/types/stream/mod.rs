@@ -31,6 +31,7 @@ pub mod id;
 mod idempotent;
 mod info;
 mod logged;
+mod nodes;
 mod pending;
 mod read;
 mod references;

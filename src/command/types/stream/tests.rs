@@ -235,7 +235,7 @@ fn commands_cost_what_they_return_or_change() {
     client.check();
 }
 
-/// A backlog is removed in parts, and entries after a part are not read.
+/// A backlog is removed in parts, and entries after a part are not read. One walk measures the first node.
 #[test]
 fn an_approximate_trim_costs_what_it_may_remove() {
     let mut client = Counted::new();
@@ -243,7 +243,7 @@ fn an_approximate_trim_costs_what_it_may_remove() {
         client.words(&format!("XADD s {number} f v"));
     }
     for _ in 0..3 {
-        assert_eq!(cost(&mut client, "XTRIM s MINID ~ 1500 LIMIT 100"), [1, 2, 201, 101]);
+        assert_eq!(cost(&mut client, "XTRIM s MINID ~ 1500 LIMIT 100"), [1, 3, 300, 101]);
     }
     assert_eq!(client.words("XTRIM s MINID ~ 1500 LIMIT 0").0, ":1100\r\n");
     client.check();

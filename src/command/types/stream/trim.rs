@@ -1,14 +1,13 @@
 //! The trimming options of `XADD` and `XTRIM`.
 //!
-//! With `~`, a server removes only whole nodes. Here each entry is stored separately. A node is a group of [`node_entries`] entries,
-//! counted from the first. So clients see the same lengths as with Redis, and most calls remove nothing.
+//! With `~`, a server removes only whole [`nodes`]. So clients see the same lengths as with Redis, and most calls remove nothing.
 //!
 //! The nodes of another server begin at other entries. So the log has only exact trims, without the options that Redis 7.4 lacks.
 
-use super::handle::Stream;
+use super::handle::{Stays, Stream};
 use super::id::Id;
+use super::nodes;
 use super::references::{Groups, References, log_removed};
-use crate::command::model::limits::Limit;
 use crate::command::model::number::integer;
 use crate::command::{Ctx, Failure};
 use std::ops::ControlFlow;
@@ -16,14 +15,6 @@ use std::ops::ControlFlow;
 /// The most nodes that an approximate trim removes without `LIMIT`, and the most entries.
 const NODES_MAX: u64 = 100;
 const LIMIT_MAX: u64 = 1_000_000;
-
-/// Returns how many entries an approximate trim removes together: `stream-node-max-entries`.
-pub(super) fn node_entries(ctx: &Ctx<'_>) -> u64 {
-    match ctx.limit(Limit::StreamNode) {
-        0 => u64::MAX,
-        entries => entries,
-    }
-}
 
 /// The part of a stream to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,11 +26,10 @@ enum Keep {
 }
 
 impl Keep {
-    /// Returns whether entry `id` stays, if the stream has `len` entries with it.
-    fn includes(self, len: u64, id: Id) -> bool {
+    fn stays(self, len: u64) -> Stays {
         match self {
-            Keep::Length(length) => len <= length,
-            Keep::From(first) => id >= first,
+            Keep::Length(length) => Stays::after(len.saturating_sub(length)),
+            Keep::From(first) => Stays { number: len, id: Some(first) },
         }
     }
 }
@@ -135,11 +125,18 @@ impl Trim {
         !self.approximate && self.limit.is_none() && self.references.is_none()
     }
 
-    /// Trims the stream, and logs the removals if `logs_effect`. Returns the number of removed entries.
+    /// Trims the stream, and logs the removals if `logs_effect`. `added` has the fields of a new entry. Returns the number of
+    /// removed entries.
     ///
     /// # Errors
     /// The store fails.
-    pub(super) fn run(&self, ctx: &mut Ctx<'_>, stream: &mut Stream<'_>, logs_effect: bool) -> Result<u64, Failure> {
+    pub(super) fn run(
+        &self,
+        ctx: &mut Ctx<'_>,
+        stream: &mut Stream<'_>,
+        added: Option<&[&[u8]]>,
+        logs_effect: bool,
+    ) -> Result<u64, Failure> {
         let Some(keep) = self.keep else { return Ok(0) };
         let (len, mut later) = (stream.len, Vec::new());
         let front = if self.references.is_some_and(|references| references != References::Keep) {
@@ -149,12 +146,12 @@ impl Trim {
             leaving.pending.iter().try_for_each(|id| groups.acknowledge(ctx, None, *id).map(drop))?;
             groups.store(ctx, stream.key)?;
             later = leaving.later;
-            stream.trim(ctx, &|number, _| number >= leaving.front)?
+            stream.trim(ctx, Stays::after(leaving.front))?
         } else if self.approximate {
-            let leaving = self.whole_nodes(ctx, stream, keep)?;
-            stream.trim(ctx, &|number, _| number >= leaving)?
+            let leaving = self.whole_nodes(ctx, stream, keep, added)?;
+            stream.trim(ctx, Stays::after(leaving))?
         } else {
-            stream.trim(ctx, &|number, id| keep.includes(len - number, id))?
+            stream.trim(ctx, keep.stays(len))?
         };
         if front > 0 && logs_effect {
             ctx.instead(&[b"XTRIM", stream.key, b"MAXLEN", stream.len.to_string().as_bytes()]);
@@ -165,7 +162,7 @@ impl Trim {
 
     /// Returns the most entries that may be removed.
     fn removed_max(&self, ctx: &Ctx<'_>) -> u64 {
-        let node = node_entries(ctx);
+        let node = nodes::entries_max(ctx);
         let default = if node == u64::MAX { 10_000 } else { node.saturating_mul(NODES_MAX).min(LIMIT_MAX) };
         match self.limit.unwrap_or(default) {
             limit if self.approximate && limit > 0 => limit,
@@ -174,15 +171,30 @@ impl Trim {
     }
 
     /// Returns the number of entries that an approximate trim removes.
-    fn whole_nodes(&self, ctx: &Ctx<'_>, stream: &Stream<'_>, keep: Keep) -> Result<u64, Failure> {
-        let (len, node, limit) = (stream.len, node_entries(ctx), self.removed_max(ctx));
+    fn whole_nodes(
+        &self,
+        ctx: &Ctx<'_>,
+        stream: &Stream<'_>,
+        keep: Keep,
+        added: Option<&[&[u8]]>,
+    ) -> Result<u64, Failure> {
+        let (len, limit) = (stream.len, self.removed_max(ctx));
         let leaving = match keep {
             Keep::Length(length) => len.saturating_sub(length),
             // Stop counting at the limit, since the entries beyond it stay in any case.
-            Keep::From(first) => stream.count_leaving(ctx, &|number, id| id >= first || number > limit)?,
+            Keep::From(first) => {
+                stream.count_leaving(ctx, Stays { number: limit.saturating_add(1), id: Some(first) })?
+            }
         };
         // The last node may have fewer entries. It is removed if all of its entries are.
-        Ok(if leaving == len && len <= limit { len } else { leaving.min(limit) / node * node })
+        if leaving == len && len <= limit {
+            return Ok(len);
+        }
+        let leaving = leaving.min(limit);
+        if leaving == 0 || added.is_some_and(|fields| !nodes::may_fill(ctx, leaving, fields)) {
+            return Ok(0);
+        }
+        Ok(leaving - leaving % nodes::first_len(ctx, stream, leaving + 1)?)
     }
 
     /// Finds the entries to remove one by one, since each may be pending. As in Redis, `~` only limits their number.
@@ -197,7 +209,7 @@ impl Trim {
         let (mut leaving, mut has_skipped, mut failure) = (Leaving::default(), false, None);
         stream.walk(ctx, (Id::MIN, Id::MAX), false, &mut |id, _| {
             let removed = leaving.front + leaving.later.len() as u64;
-            if keep.includes(stream.len - removed, id) || removed == limit || respects && groups.have_unread(id) {
+            if keep.stays(stream.len).includes(removed, id) || removed == limit || respects && groups.have_unread(id) {
                 return ControlFlow::Break(());
             }
             match groups.have_pending(ctx, id) {

@@ -5,6 +5,7 @@ use super::format::{self, LAST, Page, Part, RANKED_PAGE};
 use super::pages::{LIVE_MAX, WORN};
 use crate::base::Result;
 use crate::command::db::{Report, StoredValue};
+use crate::command::model::format::Encoding;
 use crate::command::model::format::element_range;
 use crate::command::store::Store;
 use crate::command::types::packed;
@@ -16,7 +17,7 @@ pub(super) fn check(value: &StoredValue<'_>, report: &mut Report<'_>) -> Result<
     let idle = value.companion::<Directory>();
     value.check_count(report)?;
     let Some((id, size)) = header.split else {
-        check_packed(payload, report);
+        check_packed(header.encoding, payload, report);
         return Ok(());
     };
     let Stored { mut members, mut entries, fences } = read(store, epoch, id, report)?;
@@ -111,7 +112,7 @@ fn agrees<'p>(idle: &Directory, number: u32, sort_keys: impl Iterator<Item = &'p
     kept.into_iter().all(|kept| kept.iter().map(|(sort_key, _)| sort_key).eq(sort_keys.clone()))
 }
 
-fn check_packed(payload: &[u8], report: &mut dyn FnMut(String)) {
+fn check_packed(encoding: Encoding, payload: &[u8], report: &mut dyn FnMut(String)) {
     let items: Vec<&[u8]> = packed::items(payload).map_while(|item| item.ok()).collect();
     let (pairs, odd) = items.as_chunks::<2>();
     let scores = pairs.iter().map_while(|[name, score]| Some(format::sort_key(format::member_score(score)?, name)));
@@ -120,7 +121,7 @@ fn check_packed(payload: &[u8], report: &mut dyn FnMut(String)) {
     let mut names: Vec<&[u8]> = pairs.iter().map(|[name, _]| *name).collect();
     names.sort_unstable();
     names.dedup();
-    let fits = (1..=packed::ITEMS_MAX).contains(&pairs.len()) && payload.len() <= packed::BYTES_MAX;
+    let fits = !pairs.is_empty() && packed::may_hold(encoding, payload.len(), pairs.len());
     if !odd.is_empty() || sort_keys.len() != pairs.len() || !in_order || names.len() != pairs.len() || !fits {
         report(format!("a packed sorted set is none: {payload:?}"));
     }

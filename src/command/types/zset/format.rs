@@ -87,9 +87,12 @@ pub fn sort_key(score: f64, name: &[u8]) -> Vec<u8> {
 }
 
 /// Compares an entry with a sort key, or with the end of a page.
+#[inline]
 pub(super) fn is_before(score: f64, name: &[u8], sort_key: &[u8]) -> bool {
-    let (head, tail) = sort_key.split_at(sort_key.len().min(CODE_BYTES));
-    (&code(score).to_be_bytes()[..], name) < (head, tail)
+    match sort_key.split_first_chunk() {
+        Some((head, tail)) => (code(score), name) < (u64::from_be_bytes(*head), tail),
+        None => code(score).to_be_bytes()[..] < *sort_key,
+    }
 }
 
 /// Returns the shortest end that is above `below`, and not above `above`.

@@ -12,11 +12,12 @@ use super::packed::Packed;
 use super::pages::Pages;
 use super::ranked::Ranked;
 use super::span::Span;
+use crate::base::coding::varint_len;
 use crate::command::Failure;
 use crate::command::db::{Class, Ctx, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::model::limits::Limit;
-use crate::command::types::packed;
+use crate::command::types::{member, packed};
 use std::ops::ControlFlow;
 
 /// A score and its member.
@@ -186,6 +187,11 @@ impl<'a, 'c> Zset<'a, 'c> {
 
     /// Returns up to `count` entries from one end, the outermost first.
     pub(super) fn outermost(&mut self, count: u64, from_end: bool) -> Result<Vec<ScoredMember>, Failure> {
+        if let (Body::Ranked(ranked, _), 1) = (&self.body, count)
+            && let Some(found) = ranked.outermost(self.ctx, from_end)
+        {
+            return Ok(vec![found]);
+        }
         if let Body::Pages(pages, _) = &mut self.body {
             let found = pages.outermost(self.ctx, count, from_end)?;
             if !found.iter().any(|(_, name)| is_in_run(name)) {
@@ -217,30 +223,39 @@ impl<'a, 'c> Zset<'a, 'c> {
             }
         }
         if old.is_none() {
-            self.grow(name.len());
+            self.grow(self.len(), name.len());
         }
         if let Body::Packed(packed) = &self.body
-            && packed.is_large()
+            && !self.fits(packed.payload().len(), self.len(), name.len())
         {
             let entries = self.entries(Span::ALL)?;
-            self.write(&entries.iter().map(|(score, name)| (*score, &name[..])).collect::<Vec<_>>())?;
+            self.fill(&entries.iter().map(|(score, name)| (*score, &name[..])).collect::<Vec<_>>())?;
         }
         Ok(())
     }
 
     /// Records that Redis would now store the set in its large form.
-    fn grow(&mut self, member_bytes: usize) {
-        if member_bytes as u64 > self.ctx.limit(Limit::ZsetBytes) || self.len() > self.ctx.limit(Limit::ZsetMembers) {
+    fn grow(&mut self, len: u64, member_bytes: usize) {
+        if member_bytes as u64 > self.ctx.limit(Limit::ZsetBytes) || len > self.ctx.limit(Limit::ZsetMembers) {
             self.header.encoding = Encoding::Raw;
         }
     }
 
+    /// Returns whether the set stays in its record with a member of this length. A packed set cannot order two long members.
+    fn fits(&self, bytes: usize, len: u64, member_bytes: usize) -> bool {
+        let encoding = if member_bytes < member::KEPT_BYTES { self.header.encoding } else { Encoding::Raw };
+        packed::fits(self.ctx, encoding, bytes, || len)
+    }
+
     /// Replaces the content with these entries, which are in order, and chooses the form.
-    fn write(&mut self, entries: &[(f64, &[u8])]) -> Result<(), Failure> {
-        let bytes: usize = entries.iter().map(|(_, name)| name.len() + 10).sum();
-        if entries.len() <= packed::ITEMS_MAX && bytes <= packed::BYTES_MAX {
+    pub(super) fn fill(&mut self, entries: &[(f64, &[u8])]) -> Result<(), Failure> {
+        let lengths = || entries.iter().map(|(_, name)| name.len());
+        let (bytes, longest) =
+            (lengths().map(|len| varint_len(len as u64) + len + 9).sum(), lengths().max().unwrap_or(0));
+        self.grow(entries.len() as u64, longest);
+        if self.fits(bytes, entries.len() as u64, longest) {
             let mut packed = Packed::default();
-            entries.iter().try_for_each(|(score, name)| packed.insert(*score, name))?;
+            entries.iter().for_each(|(score, name)| packed.push(*score, name));
             self.body = Body::Packed(packed);
             return Ok(());
         }
@@ -290,13 +305,6 @@ impl<'a, 'c> Zset<'a, 'c> {
                 ranked.remove(self.ctx, entries);
             }
         }
-        Ok(())
-    }
-
-    /// Adds these entries, which are in order, to an empty set.
-    pub(super) fn fill(&mut self, entries: &[(f64, &[u8])]) -> Result<(), Failure> {
-        self.write(entries)?;
-        entries.iter().for_each(|(_, name)| self.grow(name.len()));
         Ok(())
     }
 

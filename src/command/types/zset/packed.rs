@@ -1,7 +1,6 @@
 //! [`Packed`]: a small sorted set, stored whole in its record.
 //!
-//! It changes the payload in place; see [`format`](super::format). Each access scans all pairs, of which there are at most
-//! [`ITEMS_MAX`](packed::ITEMS_MAX).
+//! It changes the payload in place; see [`format`](super::format). Each access scans all pairs.
 
 use super::format::{self, is_before};
 use super::handle::Visit;
@@ -25,9 +24,9 @@ struct Pair<'p> {
     at: Range<usize>,
 }
 
-/// Lists the pairs of a payload.
-fn pairs(payload: &[u8]) -> impl Iterator<Item = Result<Pair<'_>, Failure>> {
-    let mut items = packed::items(payload);
+/// Lists the pairs of a payload from an offset on.
+fn pairs(payload: &[u8], at: usize) -> impl Iterator<Item = Result<Pair<'_>, Failure>> {
+    let mut items = packed::items_from(payload, at);
     std::iter::from_fn(move || {
         let from = items.position();
         let name = items.next()?;
@@ -44,12 +43,7 @@ fn pairs(payload: &[u8]) -> impl Iterator<Item = Result<Pair<'_>, Failure>> {
 impl Packed {
     /// Parses a payload.
     pub(super) fn new(payload: Vec<u8>) -> Result<Packed, Failure> {
-        let mut len = 0;
-        for pair in pairs(&payload) {
-            pair?;
-            len += 1;
-        }
-        Ok(Packed { payload, len })
+        Ok(Packed { len: packed::count(&payload, 1)? as usize, payload })
     }
 
     pub(super) fn payload(&self) -> &[u8] {
@@ -60,19 +54,8 @@ impl Packed {
         self.len
     }
 
-    /// Returns whether the set has outgrown its record.
-    pub(super) fn is_large(&self) -> bool {
-        self.len > packed::ITEMS_MAX || self.payload.len() > packed::BYTES_MAX
-    }
-
     fn find(&self, name: &[u8]) -> Result<Option<Pair<'_>>, Failure> {
-        for pair in pairs(&self.payload) {
-            let pair = pair?;
-            if pair.name == name {
-                return Ok(Some(pair));
-            }
-        }
-        Ok(None)
+        packed::search(&self.payload, 1, Some(name))?.ok().and_then(|at| pairs(&self.payload, at).next()).transpose()
     }
 
     pub(super) fn score(&self, name: &[u8]) -> Result<Option<f64>, Failure> {
@@ -83,19 +66,24 @@ impl Packed {
     pub(super) fn insert(&mut self, score: f64, name: &[u8]) -> Result<(), Failure> {
         let sort_key = format::sort_key(score, name);
         let mut at = self.payload.len();
-        for pair in pairs(&self.payload) {
+        for pair in pairs(&self.payload, 0) {
             let pair = pair?;
-            if !is_before(pair.score, pair.name, &sort_key) {
+            if pair.score >= score && !is_before(pair.score, pair.name, &sort_key) {
                 at = pair.at.start;
                 break;
             }
         }
-        let mut new = Vec::with_capacity(name.len() + 12);
-        packed::put(&mut new, name);
-        packed::put(&mut new, &format::member_value(score, &[]));
-        self.payload.splice(at..at, new);
-        self.len += 1;
+        let end = self.payload.len();
+        self.push(score, name);
+        self.payload[at..].rotate_left(end - at);
         Ok(())
+    }
+
+    /// Adds a new member that follows all others.
+    pub(super) fn push(&mut self, score: f64, name: &[u8]) {
+        packed::put(&mut self.payload, name);
+        packed::put(&mut self.payload, &format::member_value(score, &[]));
+        self.len += 1;
     }
 
     /// Removes an existing member.
@@ -109,7 +97,7 @@ impl Packed {
     /// Counts the entries before a sort key.
     pub(super) fn count_before(&self, sort_key: &[u8]) -> Result<u64, Failure> {
         let mut count = 0;
-        for pair in pairs(&self.payload) {
+        for pair in pairs(&self.payload, 0) {
             let pair = pair?;
             if !is_before(pair.score, pair.name, sort_key) {
                 break;
@@ -121,17 +109,22 @@ impl Packed {
 
     /// Visits the entries of a span.
     pub(super) fn walk(&self, span: Span<'_>, visit: &mut Visit<'_>) -> Result<(), Failure> {
+        let (skip, limit) = (span.skip as usize, usize::try_from(span.limit).unwrap_or(usize::MAX));
         let mut found = Vec::with_capacity(self.len);
-        for pair in pairs(&self.payload) {
+        for pair in pairs(&self.payload, 0) {
             let pair = pair?;
-            if !is_before(pair.score, pair.name, span.low) && is_before(pair.score, pair.name, span.high) {
+            if !is_before(pair.score, pair.name, span.high)
+                || !span.backward && found.len() >= skip.saturating_add(limit)
+            {
+                break;
+            }
+            if !found.is_empty() || !is_before(pair.score, pair.name, span.low) {
                 found.push(pair);
             }
         }
         if span.backward {
             found.reverse();
         }
-        let (skip, limit) = (span.skip as usize, usize::try_from(span.limit).unwrap_or(usize::MAX));
         let _ = found.iter().skip(skip).take(limit).try_for_each(|pair| visit(pair.score, pair.name));
         Ok(())
     }

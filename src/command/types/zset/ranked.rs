@@ -2,13 +2,19 @@
 //!
 //! **Invariant:** each member has one entry, and one element with its score (`check`).
 
-use super::format::{self, FIRST, Keys, RANKED_PAGE};
+use super::format::{self, FIRST, Keys, LAST, RANKED_PAGE};
 use super::handle::{ScoredMember, Visit};
+use super::long::is_in_run;
 use super::members;
 use super::span::Span;
 use crate::command::db::damaged;
 use crate::command::{Ctx, Failure, Outcome};
 use crate::planted;
+
+/// The members whose lookups begin together.
+const TOGETHER: usize = 32;
+/// Fewer entries are deleted one by one.
+const RANGE_MIN: usize = 8;
 
 /// A split set during a command; see the module.
 #[derive(Debug)]
@@ -56,11 +62,32 @@ impl Ranked {
         members::put(ctx, &self.keys, score, name);
     }
 
-    /// Removes members, given with their scores.
+    /// Returns the entry at one end, unless its member is long.
+    pub(super) fn outermost(&self, ctx: &Ctx<'_>, from_end: bool) -> Option<ScoredMember> {
+        let key =
+            ctx.nth_element(&self.keys.entry(RANKED_PAGE, FIRST), &self.keys.entry(RANKED_PAGE, LAST), from_end, 0)?;
+        let (_, score, name) = format::parse_entry(&key, &[]).filter(|_| !is_in_run(&key))?;
+        Some((score, name.to_vec()))
+    }
+
+    /// Removes members, given with their scores in order.
     pub(super) fn remove(&self, ctx: &mut Ctx<'_>, entries: &[ScoredMember]) {
-        for (score, name) in entries {
-            ctx.delete_element(&self.keys.scored_entry(RANKED_PAGE, *score, name));
-            ctx.delete_element(&self.keys.member(name));
+        let key_of = |(score, name): &ScoredMember| self.keys.scored_entry(RANKED_PAGE, *score, name);
+        if let [first, .., last] = entries
+            && entries.len() >= RANGE_MIN
+            && !is_in_run(&first.1)
+            && !is_in_run(&last.1)
+            && let (from, to) = (key_of(first), [key_of(last), vec![0]].concat())
+            && ctx.count_elements(&from, &to) == Some(entries.len() as u64)
+        {
+            ctx.delete_elements(&from, &to);
+        } else {
+            entries.iter().for_each(|entry| ctx.delete_element(&key_of(entry)));
+        }
+        for entries in entries.chunks(TOGETHER) {
+            let members: Vec<_> = entries.iter().map(|(_, name)| self.keys.member(name)).collect();
+            ctx.warm_elements(&members);
+            members.iter().for_each(|member| ctx.delete_element(member));
         }
     }
 }

@@ -126,7 +126,7 @@ fn the_file_of_a_package_is_taken_whole() {
     assert_eq!(get("auto-aof-rewrite-min-size"), "67108864");
     let limits = "normal 0 0 0 slave 268435456 67108864 60 pubsub 33554432 8388608 60";
     assert_eq!((get("client-output-buffer-limit"), get("slave-priority")), (limits.into(), "100".into()));
-    assert!(config.without_effect().any(|name| name == "disable-thp"));
+    assert!(config.without_effect().any(|name| name == "lazyfree-lazy-expire"));
     assert_eq!(file.changed(&[]), DEBIAN, "nothing has changed, so nothing is written otherwise");
 }
 

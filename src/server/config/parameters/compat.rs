@@ -90,7 +90,6 @@ pub(super) const KEPT: &[Parameter] = &[
     // The layout of small values in Redis. The layout of AiDb does not depend on their size.
     kept("list-max-listpack-size", number(MIN, MAX), "-2"),
     kept("list-compress-depth", number(0, MAX), "0"),
-    kept("stream-node-max-bytes", bytes(0, ANY), "4096"),
     kept("hll-sparse-max-bytes", bytes(0, ANY), "3000"),
     kept("sanitize-dump-payload", SettingKind::Word(&["no", "yes", "clients"]), "no"),
     // Background work and memory.
@@ -186,7 +185,6 @@ pub(super) const KEPT: &[Parameter] = &[
     kept("server-cpulist", SettingKind::Text, ""),
     kept("crash-log-enabled", SettingKind::Flag, "yes"),
     kept("crash-memcheck-enabled", SettingKind::Flag, "yes"),
-    kept("disable-thp", SettingKind::Flag, "yes"),
     kept("ignore-warnings", SettingKind::Text, ""),
     kept("io-threads", number(1, 128), "1"),
     kept("io-threads-do-reads", SettingKind::Flag, "no"),

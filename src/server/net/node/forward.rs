@@ -66,10 +66,24 @@ where
     if !cluster.has_one_group() || route.is_at_node {
         return session::serve(server, registration, io).await;
     }
+    // The other sessions must not pay for the size of this future.
+    Box::pin(serve_at_leader(server, cluster, registration, io, route.has_tls)).await;
+}
+
+async fn serve_at_leader<IO>(
+    server: Arc<Server>,
+    cluster: Arc<Cluster>,
+    registration: Registration,
+    io: IO,
+    has_tls: bool,
+) where
+    IO: AsyncRead + AsyncWrite + Send + Unpin,
+{
+    let client = registration.client.clone();
     let Some((first, mut io)) = first_bytes(&client, io).await else { return };
     let Some(local) = local_with_user(&client) else { return };
     let peer = client.peer.clone();
-    let passed = PassedClient { has_tls: route.has_tls, peer, local, may_detour: false };
+    let passed = PassedClient { has_tls, peer, local, may_detour: false };
     let until = Instant::now() + server.config().value(setting::CLUSTER_WAIT);
     let found = tokio::select! {
         biased;

@@ -12,7 +12,7 @@
 //!
 //! The page cache holds the reads in flight, so they need neither io_uring, which many containers forbid, nor buffers of their own.
 //!
-//! **Limits:** the first [`KEYS_MAX`] keys of a batch. Elements of large collections are read by their commands.
+//! **Limits:** the first [`KEYS_MAX`] keys of a batch. Of a large hash, set or sorted set, one member for each request.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -28,6 +28,13 @@ const CREDIT_OF_READ: u32 = 32;
 pub(crate) const KEYS_MAX: usize = 1024;
 /// The most keys in one turn. Starting a read takes some microseconds.
 const KEYS_OF_TURN: usize = 64;
+
+/// The data that some requests will read.
+pub(crate) struct Wanted<'a> {
+    pub(crate) keys: Vec<&'a [u8]>,
+    /// Each with its key.
+    pub(crate) members: Vec<(&'a [u8], &'a [u8])>,
+}
 
 /// Decides whether sessions prefetch; see the module.
 #[derive(Debug, Default)]

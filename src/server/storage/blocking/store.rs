@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use super::LONG;
 use crate::base::Result;
-use crate::base::key::ValueKind;
 use crate::command::store::{InMemory, Position, Store, Walk};
 use crate::env::{Env, Mono};
 use crate::lsm::{Value, WriteBatch};
@@ -17,7 +16,7 @@ use crate::server::host::{Host, HostEnv, Runtime, run_blocking};
 /// Entries between two checks of the clock.
 const STEPS: u32 = 256;
 /// Size from which a write takes long, in bytes.
-const MANY_BYTES: usize = 256 << 10;
+const MANY_BYTES: usize = 1 << 20;
 /// Size from which processing a value takes long, in bytes.
 const VALUE_BYTES: usize = 1 << 20;
 
@@ -81,14 +80,6 @@ fn check_value(value: &Option<Value>) {
     }
 }
 
-impl YieldingStore {
-    /// Returns true if a write takes long: a large batch, or in memory a range deletion, which may free many entries.
-    fn takes_long(&self, writes: &WriteBatch) -> bool {
-        let frees = || writes.iter().any(|operation| operation.kind == ValueKind::RangeDelete);
-        writes.bytes() >= MANY_BYTES || self.0.in_memory().is_some() && frees()
-    }
-}
-
 impl Store for YieldingStore {
     fn get(&self, key: &[u8]) -> Result<Option<Value>> {
         self.0.get(key).inspect(check_value)
@@ -100,6 +91,14 @@ impl Store for YieldingStore {
 
     fn prefetch(&self, key: &[u8]) -> bool {
         self.0.prefetch(key)
+    }
+
+    fn peek(&self, key: &[u8]) -> Result<Option<Value>> {
+        self.0.peek(key)
+    }
+
+    fn take_garbage(&self) -> Option<Box<dyn Send>> {
+        self.0.take_garbage()
     }
 
     fn warm(&self, keys: &[&[u8]]) {
@@ -119,7 +118,7 @@ impl Store for YieldingStore {
     }
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
-        if self.takes_long(writes) { run_blocking(|| self.0.write(writes)) } else { self.0.write(writes) }
+        if writes.bytes() >= MANY_BYTES { run_blocking(|| self.0.write(writes)) } else { self.0.write(writes) }
     }
 
     fn sync_to(&self, position: Position) -> Result<()> {

@@ -1,17 +1,19 @@
-//! [`Segment`]: a small hash table with linear probing. Clones share it until one of them writes.
+//! [`Bucket`]: a small hash table with linear probing. Clones share it until one of them writes.
 //!
-//! A slot has 24 bytes, and a growing segment uses 60 to 88% of them. Key and record share one allocation. A record of
-//! [`Value::ZERO_COPY_BYTES_MIN`] bytes or more has its own, which readers and clones share.
+//! A slot has 24 bytes, and a growing bucket uses 60 to 88% of them. Key and record share one allocation. Clones of a bucket share those
+//! of [`SHARED_BYTES_MIN`] bytes or more, so a write beside a snapshot copies little more than the slots.
 //!
 //! A *touch* is a number that encodes an entry's last use, for eviction. Readers change it in place: it is not part of the content, and a
 //! clone may have an older or newer one.
 //!
-//! **Invariants:** no free slot lies between an entry and its home. A segment with slots has a free one.
+//! **Invariants:** no free slot lies between an entry and its home. A bucket with slots has a free one.
 
+use super::super::allocated;
 use super::{ROOT_BYTES, name_of};
 use crate::base::coding::{Decoder, put_u16};
 use crate::base::prefetch::prefetch;
 use crate::lsm::Value;
+use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -19,74 +21,91 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const _: () = assert!(size_of::<Entry>() <= 24);
 /// The length of the key stands in front of its name.
 const LENGTH_BYTES: usize = 2;
+/// Shorter entries save the counts of an `Arc`, and are copied instead.
+const SHARED_BYTES_MIN: usize = 128;
+const COUNTS_BYTES: usize = 2 * size_of::<usize>();
+
+/// A part of a key's hash. It leaves one byte of a slot for the variant.
+type Tag = [u8; 3];
 /// The tag of a free slot.
-const FREE: u32 = 0;
+const FREE: Tag = [0; 3];
 
 /// A key that is looked up.
 #[derive(Clone, Copy)]
 pub(super) struct Probe<'k> {
     key: &'k [u8],
-    tag: u32,
+    tag: Tag,
 }
 
 impl Probe<'_> {
     #[inline]
     pub(super) fn new(key: &[u8], seed: u64) -> Probe<'_> {
-        Probe { key, tag: xxh3_64_with_seed(key, seed) as u32 | 1 }
+        let hash = xxh3_64_with_seed(key, seed) | 1;
+        Probe { key, tag: [0, 8, 16].map(|shift| (hash >> shift) as u8) }
     }
 }
 
-/// The length of a key, its name, and its record.
-#[derive(Clone)]
-enum Stored {
-    Together(Box<[u8]>),
-    Apart(Box<(Box<[u8]>, Value)>),
+/// A key with its record, or a free slot. Its bytes are the length of the key, its name, and the record.
+pub(in crate::command::store) enum Entry {
+    Owned(Tag, AtomicU32, Box<[u8]>),
+    Shared(Tag, AtomicU32, Arc<[u8]>),
 }
 
-impl Stored {
-    #[inline]
-    fn new(key: &[u8], value: &[u8]) -> Stored {
-        let length = u16::try_from(key.len()).expect("a batch has no longer key");
-        let with = |value: &[u8]| {
-            let mut bytes = Vec::with_capacity(LENGTH_BYTES + name_of(key).len() + value.len());
-            put_u16(&mut bytes, length);
-            bytes.extend_from_slice(name_of(key));
-            bytes.extend_from_slice(value);
-            bytes.into_boxed_slice()
-        };
-        match value.len() < Value::ZERO_COPY_BYTES_MIN {
-            true => Stored::Together(with(value)),
-            false => Stored::Apart(Box::new((with(&[]), Value::copy_from_slice(value)))),
-        }
+impl Default for Entry {
+    fn default() -> Entry {
+        Entry::Owned(FREE, 0.into(), Box::default())
     }
-}
-
-impl Default for Stored {
-    fn default() -> Stored {
-        Stored::Together(Box::default())
-    }
-}
-
-/// A key with its record, or a free slot.
-#[derive(Default)]
-pub(in crate::command::store) struct Entry {
-    tag: u32,
-    touch: AtomicU32,
-    stored: Stored,
 }
 
 impl Clone for Entry {
     fn clone(&self) -> Entry {
-        Entry { tag: self.tag, touch: self.touch().into(), stored: self.stored.clone() }
+        match self {
+            Entry::Owned(tag, _, bytes) => Entry::Owned(*tag, self.touch().into(), bytes.clone()),
+            Entry::Shared(tag, _, bytes) => Entry::Shared(*tag, self.touch().into(), bytes.clone()),
+        }
     }
 }
 
 impl Entry {
     #[inline]
+    fn new(Probe { key, tag }: Probe<'_>, value: &[u8], touch: u32) -> Entry {
+        let length = u16::try_from(key.len()).expect("a batch has no longer key");
+        let mut bytes = Vec::with_capacity(LENGTH_BYTES + name_of(key).len() + value.len());
+        put_u16(&mut bytes, length);
+        bytes.extend_from_slice(name_of(key));
+        bytes.extend_from_slice(value);
+        match bytes.len() < SHARED_BYTES_MIN {
+            true => Entry::Owned(tag, touch.into(), bytes.into()),
+            false => Entry::Shared(tag, touch.into(), bytes.into()),
+        }
+    }
+
+    #[inline]
+    fn tag(&self) -> Tag {
+        let (Entry::Owned(tag, ..) | Entry::Shared(tag, ..)) = self;
+        *tag
+    }
+
+    #[inline]
+    fn touch_cell(&self) -> &AtomicU32 {
+        let (Entry::Owned(_, touch, _) | Entry::Shared(_, touch, _)) = self;
+        touch
+    }
+
+    #[inline]
     fn bytes(&self) -> &[u8] {
-        match &self.stored {
-            Stored::Together(bytes) => bytes,
-            Stored::Apart(apart) => &apart.0,
+        match self {
+            Entry::Owned(.., bytes) => bytes,
+            Entry::Shared(.., bytes) => bytes,
+        }
+    }
+
+    /// Returns the bytes, unless a clone or a reader shares them.
+    #[inline]
+    fn bytes_mut(&mut self) -> Option<&mut [u8]> {
+        match self {
+            Entry::Owned(.., bytes) => Some(bytes),
+            Entry::Shared(.., bytes) => Arc::get_mut(bytes),
         }
     }
 
@@ -117,24 +136,23 @@ impl Entry {
 
     #[inline]
     pub(super) fn value(&self) -> &[u8] {
-        match &self.stored {
-            Stored::Together(bytes) => &bytes[LENGTH_BYTES + self.name().len()..],
-            Stored::Apart(apart) => &apart.1,
-        }
+        &self.bytes()[LENGTH_BYTES + self.name().len()..]
     }
 
     /// Returns an owned value: copied if it is short, shared if it is long.
     #[inline]
     pub(in crate::command::store) fn kept_value(&self) -> Value {
-        match &self.stored {
-            Stored::Together(_) => Value::copy_from_slice(self.value()),
-            Stored::Apart(apart) => apart.1.clone(),
+        match (self, self.value()) {
+            (Entry::Shared(.., bytes), value) if value.len() >= Value::ZERO_COPY_BYTES_MIN => {
+                Bytes::from_owner(bytes.clone()).split_off(bytes.len() - value.len()).into()
+            }
+            (_, value) => Value::copy_from_slice(value),
         }
     }
 
     #[inline]
     pub(in crate::command::store) fn touch(&self) -> u32 {
-        self.touch.load(Ordering::Relaxed)
+        self.touch_cell().load(Ordering::Relaxed)
     }
 
     #[inline]
@@ -142,39 +160,27 @@ impl Entry {
         let (before, after) = (self.touch(), update(self.touch()));
         // Most uses change nothing, so skip the write and leave the cache line shared.
         if after != before {
-            self.touch.store(after, Ordering::Relaxed);
+            self.touch_cell().store(after, Ordering::Relaxed);
         }
     }
 
     /// Starts to load the key into the processor's cache.
     #[inline]
     pub(super) fn warm(&self) {
-        match &self.stored {
-            Stored::Together(bytes) => [0, bytes.len() - 1].iter().for_each(|at| prefetch(&bytes[*at])),
-            Stored::Apart(apart) => prefetch(&**apart),
-        }
+        let bytes = self.bytes();
+        [0, bytes.len() - 1].iter().for_each(|at| prefetch(&bytes[*at]));
     }
 
     /// Returns its memory beside the slot.
     #[inline]
     fn held_bytes(&self) -> usize {
-        match &self.stored {
-            Stored::Together(bytes) => allocated(bytes.len()),
-            Stored::Apart(apart) => size_of_val(&**apart) + allocated(apart.0.len()) + apart.1.len(),
-        }
+        allocated(self.bytes().len() + if matches!(self, Entry::Shared(..)) { COUNTS_BYTES } else { 0 })
     }
-}
-
-/// Rounds a size up as jemalloc does: to one of four classes for each doubling.
-#[inline]
-fn allocated(bytes: usize) -> usize {
-    let mask = (bytes.next_power_of_two() / 8).max(16) - 1;
-    (bytes + mask) & !mask
 }
 
 /// See the module.
 #[derive(Clone, Default)]
-pub(super) struct Segment {
+pub(super) struct Bucket {
     slots: Arc<[Entry]>,
     len: usize,
     /// The memory of the entries beside their slots.
@@ -182,8 +188,9 @@ pub(super) struct Segment {
 }
 
 #[inline]
-fn home(tag: u32, slots: usize) -> usize {
-    ((u64::from(tag) * slots as u64) >> 32) as usize
+fn home(tag: Tag, slots: usize) -> usize {
+    let hash = tag.iter().rfold(0, |hash, byte| hash << 8 | u64::from(*byte));
+    ((hash * slots as u64) >> 24) as usize
 }
 
 #[inline]
@@ -194,20 +201,20 @@ fn next(at: usize, slots: usize) -> usize {
 /// Puts a new entry into the first free slot from its home on.
 #[inline]
 fn place(slots: &mut [Entry], entry: Entry) {
-    let mut at = home(entry.tag, slots.len());
-    while slots[at].tag != FREE {
+    let mut at = home(entry.tag(), slots.len());
+    while slots[at].tag() != FREE {
         at = next(at, slots.len());
     }
     slots[at] = entry;
 }
 
-impl Segment {
-    pub(super) fn of(entries: Vec<Entry>) -> Segment {
+impl Bucket {
+    pub(super) fn of(entries: Vec<Entry>) -> Bucket {
         let (len, bytes) = (entries.len(), entries.iter().map(Entry::held_bytes).sum());
         let mut slots: Arc<[Entry]> = (0..len + len / 2 + 2).map(|_| Entry::default()).collect();
         let free = Arc::make_mut(&mut slots);
         entries.into_iter().for_each(|entry| place(free, entry));
-        Segment { slots, len, bytes }
+        Bucket { slots, len, bytes }
     }
 
     #[inline]
@@ -222,7 +229,7 @@ impl Segment {
 
     /// Lists the entries with their slots.
     pub(super) fn entries(&self) -> impl Iterator<Item = (usize, &Entry)> {
-        self.slots.iter().enumerate().filter(|(_, entry)| entry.tag != FREE)
+        self.slots.iter().enumerate().filter(|(_, entry)| entry.tag() != FREE)
     }
 
     #[inline]
@@ -230,20 +237,20 @@ impl Segment {
         &self.slots[slot]
     }
 
-    /// Empties the segment.
+    /// Empties the bucket.
     pub(super) fn take_entries(&mut self) -> Vec<Entry> {
         let (mut entries, mut slots) = (Vec::with_capacity(self.len), std::mem::take(self).slots);
-        entries.extend(Arc::make_mut(&mut slots).iter_mut().filter(|entry| entry.tag != FREE).map(std::mem::take));
+        entries.extend(Arc::make_mut(&mut slots).iter_mut().filter(|entry| entry.tag() != FREE).map(std::mem::take));
         entries
     }
 
     /// Returns the first slot with `tag` whose entry `is_wanted`.
     #[inline]
-    fn search(&self, tag: u32, is_wanted: impl Fn(&Entry) -> bool) -> Option<usize> {
+    fn search(&self, tag: Tag, is_wanted: impl Fn(&Entry) -> bool) -> Option<usize> {
         let mut at = home(tag, self.slots.len());
         loop {
-            let entry = self.slots.get(at).filter(|entry| entry.tag != FREE)?;
-            if entry.tag == tag && is_wanted(entry) {
+            let entry = self.slots.get(at).filter(|entry| entry.tag() != FREE)?;
+            if entry.tag() == tag && is_wanted(entry) {
                 return Some(at);
             }
             at = next(at, self.slots.len());
@@ -280,21 +287,21 @@ impl Segment {
     pub(super) fn insert(&mut self, probe: Probe<'_>, value: &[u8], touch: u32) {
         if let Some(at) = self.find(probe) {
             let entry = &mut Arc::make_mut(&mut self.slots)[at];
-            if let Stored::Together(bytes) = &mut entry.stored
+            if let Some(bytes) = entry.bytes_mut()
                 && let old = &mut bytes[LENGTH_BYTES + name_of(probe.key).len()..]
                 && old.len() == value.len()
             {
                 return old.copy_from_slice(value);
             }
             self.bytes -= entry.held_bytes();
-            entry.stored = Stored::new(probe.key, value);
+            *entry = Entry::new(probe, value, entry.touch());
             self.bytes += entry.held_bytes();
             return;
         }
         if (self.len + 1) * 8 > self.slots.len() * 7 {
-            *self = Segment::of(self.take_entries());
+            *self = Bucket::of(self.take_entries());
         }
-        let entry = Entry { tag: probe.tag, touch: touch.into(), stored: Stored::new(probe.key, value) };
+        let entry = Entry::new(probe, value, touch);
         (self.len, self.bytes) = (self.len + 1, self.bytes + entry.held_bytes());
         place(Arc::make_mut(&mut self.slots), entry);
     }
@@ -305,16 +312,16 @@ impl Segment {
         (self.len, self.bytes) = (self.len - 1, self.bytes - std::mem::take(&mut slots[hole]).held_bytes());
         // Later entries move up, unless that takes them before their home.
         let mut at = next(hole, count);
-        while slots[at].tag != FREE {
+        while slots[at].tag() != FREE {
             let steps_from = |from: usize| if at >= from { at - from } else { at + count - from };
-            if steps_from(home(slots[at].tag, count)) >= steps_from(hole) {
+            if steps_from(home(slots[at].tag(), count)) >= steps_from(hole) {
                 slots.swap(hole, at);
                 hole = at;
             }
             at = next(at, count);
         }
         if count > 3 * self.len + 2 {
-            *self = Segment::of(self.take_entries());
+            *self = Bucket::of(self.take_entries());
         }
     }
 }

@@ -1,0 +1,48 @@
+//! Loads the members that requests will look up: from the device, or into the processor's cache. These hints change no reply.
+//!
+//! Hashes, sets and sorted sets build the store key of a member in the same way.
+
+use super::member_table::format::put_member_key;
+use crate::command::db::{Batch, Databases};
+use crate::command::registry::Spec;
+use crate::env::Env;
+
+/// Warming fewer members is not worth it.
+const MEMBERS_MIN: usize = 4;
+
+impl Spec {
+    /// Returns the key of a request, and one member that the request looks up there.
+    #[doc(hidden)]
+    pub fn member<'a>(&self, args: &[&'a [u8]]) -> Option<(&'a [u8], &'a [u8])> {
+        let member = match self.name {
+            "hdel" | "hexists" | "hget" | "hincrby" | "hincrbyfloat" | "hmget" | "hmset" | "hset" | "hsetnx"
+            | "hstrlen" => args.get(2),
+            "sadd" | "sismember" | "smismember" | "srem" => args.get(2),
+            "zmscore" | "zrank" | "zrem" | "zrevrank" | "zscore" => args.get(2),
+            "zadd" | "zincrby" => args.last(),
+            _ => None,
+        };
+        Some((args.get(1)?, member?))
+    }
+}
+
+impl<E: Env> Databases<E> {
+    /// As [`prefetch`](Self::prefetch), and then for a member of the collection.
+    #[doc(hidden)]
+    pub fn prefetch_member(&self, db: usize, key: &[u8], member: &[u8]) -> bool {
+        self.prefetch_element(db, key, |raw| put_member_key(raw, member))
+    }
+}
+
+impl<E: Env> Batch<'_, E> {
+    /// Prepares the lookups of members, if the first `requests` are for one collection in memory.
+    #[doc(hidden)]
+    pub fn warm_members<'a>(&mut self, db: usize, requests: impl Iterator<Item = (&'a Spec, &'a [&'a [u8]])> + Clone) {
+        let wanted = requests.map_while(|(spec, args)| spec.member(args));
+        let Some((key, _)) = wanted.clone().next() else { return };
+        let members = wanted.map_while(|(other, member)| (other == key).then_some(member));
+        if members.clone().nth(MEMBERS_MIN - 1).is_some() {
+            self.warm_elements(db, key, members, put_member_key);
+        }
+    }
+}

@@ -1,0 +1,69 @@
+//! The nodes that Redis would divide a stream into. An approximate trim removes only whole ones.
+//!
+//! A node ends after `stream-node-max-entries` entries, or before its listpack reaches `stream-node-max-bytes`. Here each entry is stored
+//! separately, so only the first node is measured, and the later ones count as equally long.
+//!
+//! Source: the layout described at `streamAppendItem` in `t_stream.c` of Redis 7.4.
+
+use super::format::decode_entry;
+use super::handle::Stream;
+use super::id::Id;
+use crate::command::model::limits::Limit;
+use crate::command::types::list::weight::{entry_bytes, integer_bytes};
+use crate::command::{Ctx, Failure};
+use std::ops::ControlFlow;
+
+/// The bytes of a node without names and entries: the frame of a listpack, and four small numbers.
+const NODE_BYTES: u64 = 15;
+/// The bytes of an entry without id and fields, and the usual ones of an id.
+const ENTRY_BYTES: u64 = 4;
+const ID_BYTES: u64 = 5;
+/// `XADD` measures the first node after so many entries at the latest, since older entries may be larger than new ones.
+const MEASURED_EVERY: u64 = 32;
+
+/// Returns the most entries of a node.
+pub(super) fn entries_max(ctx: &Ctx<'_>) -> u64 {
+    Some(ctx.limit(Limit::StreamNode)).filter(|entries| *entries > 0).unwrap_or(u64::MAX)
+}
+
+fn bytes_max(ctx: &Ctx<'_>) -> u64 {
+    Some(ctx.limits().stream_node_bytes()).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX)
+}
+
+fn packed_bytes<'i>(items: impl Iterator<Item = &'i [u8]>) -> u64 {
+    items.map(|item| u64::from(entry_bytes(item))).sum()
+}
+
+/// Returns whether the first `count` entries may fill a node, to judge by the `fields` of a new one. It reads nothing.
+pub(super) fn may_fill(ctx: &Ctx<'_>, count: u64, fields: &[&[u8]]) -> bool {
+    let [names, values] = [0, 1].map(|first| packed_bytes(fields[first..].iter().copied().step_by(2)));
+    let text: u64 = fields.iter().map(|item| item.len() as u64).sum();
+    let bytes = (ENTRY_BYTES + ID_BYTES + values).saturating_mul(count).saturating_add(NODE_BYTES + names + text);
+    bytes >= bytes_max(ctx) || count >= entries_max(ctx) || count.is_multiple_of(MEASURED_EVERY)
+}
+
+/// Counts the entries of the first node, up to `count_max`.
+pub(super) fn first_len(ctx: &Ctx<'_>, stream: &Stream<'_>, count_max: u64) -> Result<u64, Failure> {
+    let (count_max, bytes_max, first) = (count_max.min(entries_max(ctx)), bytes_max(ctx), stream.head.first);
+    if bytes_max == u64::MAX {
+        return Ok(count_max);
+    }
+    let (mut count, mut bytes, mut first_names) = (0, NODE_BYTES, Vec::new());
+    stream.walk(ctx, (Id::MIN, Id::MAX), false, &mut |id, value| {
+        let Some((_, fields)) = decode_entry(value) else { return ControlFlow::Break(()) };
+        let names = || fields.clone().step_by(2);
+        if count == 0 {
+            first_names.extend(names().map(<[u8]>::to_vec));
+            bytes += packed_bytes(names());
+        } else if bytes + fields.clone().map(|item| item.len() as u64).sum::<u64>() >= bytes_max {
+            return ControlFlow::Break(());
+        } else if names().ne(&first_names) {
+            bytes += u64::from(integer_bytes(names().count() as i64)) + packed_bytes(names());
+        }
+        let id_bytes = integer_bytes((id.ms - first.ms) as i64) + integer_bytes(id.seq.wrapping_sub(first.seq) as i64);
+        bytes += ENTRY_BYTES + u64::from(id_bytes) + packed_bytes(fields.skip(1).step_by(2));
+        count += 1;
+        if count < count_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    Ok(count.max(1))
+}
