@@ -10,6 +10,8 @@
 //! 3. It is flushed together with all older ones of its keyspace, to one table, without the entries it covers. That table overwrites the
 //!    reserve. So recovery needs no more space if nearly all data was deleted.
 //! 4. Log segments that are not needed are deleted instead of being kept for reuse.
+//! 5. An older table in which a few entries survive must be rewritten before it frees anything. So the first output of a compaction among
+//!    range tombstones overwrites the reserve too.
 //!
 //! **Limit:** a failing flush takes the remaining space while it runs. A concurrent range delete may then be refused, and must be repeated.
 //!
@@ -23,6 +25,7 @@ use super::manifest::Manifest;
 use super::memtable::AnyMemtable;
 use super::reserve::{LOAN_BYTES, Reserve};
 use super::state::{Core, State};
+use super::table::{TableBuilder, TableOptions};
 use super::tree::{ImmutableMemtable, TreeState};
 use super::version::Version;
 use crate::base::{ErrorKind, Result};
@@ -94,11 +97,31 @@ impl<E: Env> SpaceMonitor<E> {
 
 impl<E: Env> Core<E> {
     /// Ensures space for an edit of the MANIFEST, before its table takes the rest of the reserve.
-    pub(super) fn make_room_in_manifest(&self) -> Result<()> {
+    fn make_room_in_manifest(&self) -> Result<()> {
         let mut manifest = self.manifest.lock();
         let has_room =
             |manifest: &mut Manifest<E>| if manifest.is_spoilt() { Ok(()) } else { manifest.make_room(EDIT_BYTES) };
         self.space.with_reserve(|| has_room(&mut manifest))
+    }
+
+    /// Creates table `number` at `path`. If the device is full and the table `frees_space`, it overwrites the reserve.
+    pub(super) fn create_table(
+        &self,
+        (path, number): (&Path, u64),
+        options: TableOptions,
+        frees_space: bool,
+    ) -> Result<TableBuilder<E>> {
+        if frees_space && self.space.is_full() {
+            match self.make_room_in_manifest() {
+                // The table may leave enough of the reserve.
+                Err(error) if *error.kind() == ErrorKind::NoSpace => {}
+                made => made?,
+            }
+            if self.space.reserve.give(path) {
+                return TableBuilder::reuse(&self.env, path, number, options);
+            }
+        }
+        TableBuilder::create(&self.env, path, number, options)
     }
 
     /// Returns true if the memtable of `keyspace` must be flushed even if there are already too many full ones.

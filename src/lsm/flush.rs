@@ -56,7 +56,6 @@ impl<E: Env> Core<E> {
         self.check_log_result(self.log.sync_to(end.lsn))?;
         if full.len() > 1 {
             self.env.reached("lsm.flush_together");
-            self.make_room_in_manifest()?;
         }
         planted!(self.env, "immutable_dropped_before_install" => {
             let mut state = self.state.lock();
@@ -141,11 +140,7 @@ impl<E: Env> Core<E> {
         let mut rewrite = Rewrite::new(&self.env, readers, ranges, tree.merger(), None, Arc::default())
             .between(|key, run| below.expiry(key, run), |key| current.is_in_memory(key, full));
         let mut hidden = Hidden::under(&current.version, 0);
-        let mut builder = if !sets.is_empty() && self.space.is_full() && self.space.reserve.give(path) {
-            TableBuilder::reuse(&self.env, path, number, options)?
-        } else {
-            TableBuilder::create(&self.env, path, number, options)?
-        };
+        let mut builder = self.create_table((path, number), options, !sets.is_empty())?;
         builder.set_keyspace(tree.id, &tree.name);
         builder.warm(&self.cache);
         let mut iter = match full {

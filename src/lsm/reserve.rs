@@ -6,7 +6,7 @@
 //! - [`lend`](Reserve::lend) shortens it for a write to the log or MANIFEST that found no space. The write is repeated at once.
 //! - [`give`](Reserve::give) turns it into the file of a table, which overwrites it. So concurrent writers cannot take this space while the
 //!   table is written. This part is never lent.
-//! - [`fill`](Reserve::fill) restores its length, once the engine is open and after each flush that lacked space.
+//! - [`fill`](Reserve::fill) restores its length, once the engine is open, after each flush that lacked space, and when tables are removed.
 //!
 //! Each open writes a new MANIFEST before it removes the old one. So the reserve [grows](Reserve::cover) with a large MANIFEST.
 //!

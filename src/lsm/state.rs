@@ -630,6 +630,9 @@ impl<E: Env> Core<E> {
         tables.iter().for_each(|table| table.forget_blocks());
         let tables: BTreeSet<u64> = tables.into_iter().map(|table| table.info().file_no).collect();
         let mut removed = self.remove_files(&unused);
+        if !removed.is_empty() {
+            self.space.reserve.fill();
+        }
         removed.retain(|number| tables.contains(number));
         removed.into_iter().for_each(|number| self.events.tell(|| Event::TableDeleted { number }));
     }

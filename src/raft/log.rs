@@ -11,6 +11,8 @@
 //! appends the states of its groups with their new bases, and syncs them. Then everything before the remaining entries and those states can
 //! be deleted. So an idle group never keeps old files. Whole files are deleted, so the log can begin anywhere.
 //!
+//! **A full disk.** The last file may hold most of the log. When no worker needs its entries, the log begins another one.
+//!
 //! **Limits:** opening reads the whole log.
 
 use super::entries::{EntryIndex, EntryLocation};
@@ -57,6 +59,8 @@ pub(super) struct NodeLog<E: Env> {
     ahead_bytes: usize,
     /// The disk has refused space since the last file was dropped.
     was_full: AtomicBool,
+    /// The disk is full, and the entries of the last file are not needed.
+    wants_roll: AtomicBool,
     /// The number of waits for a sync, and their nanoseconds.
     syncs: [AtomicU64; 2],
 }
@@ -155,8 +159,15 @@ impl<E: Env> NodeLog<E> {
         let mut groups: Vec<GroupLog<E>> = found.into_iter().enumerate().map(group).collect();
         let needed = (0..log_config.workers).map(|_| AtomicU64::new(0)).collect();
         let ahead_bytes = (options.segment_bytes / AHEAD_PART).min(AHEAD_BYTES_MAX) as usize;
-        let log =
-            NodeLog { env: env.clone(), log, needed, ahead_bytes, was_full: false.into(), syncs: Default::default() };
+        let log = NodeLog {
+            env: env.clone(),
+            log,
+            needed,
+            ahead_bytes,
+            was_full: false.into(),
+            wants_roll: false.into(),
+            syncs: Default::default(),
+        };
         if is_new {
             let mut frame = Vec::new();
             let begun = groups.iter_mut().filter(|group| group.has_begun);
@@ -289,7 +300,12 @@ impl<E: Env> NodeLog<E> {
             |(group, index): &(&mut GroupLog<E>, u64)| group.location(group.entries.base().index.max(*index) + 1);
         let needed = groups.iter().map(location).min().unwrap_or(0);
         // The file that contains the first position still needed.
-        let begin = self.log.segments().iter().skip(1).map(|file| file.base_lsn.0).rfind(|base| *base <= needed);
+        let files = self.log.segments();
+        let begin = files.iter().skip(1).map(|file| file.base_lsn.0).rfind(|base| *base <= needed);
+        let unneeded_of_last = files.last().map_or(0, |last| needed.saturating_sub(last.base_lsn.0));
+        if unneeded_of_last > 2 * self.ahead_bytes as u64 && self.was_full.load(Ordering::Relaxed) {
+            self.wants_roll.store(true, Ordering::Relaxed);
+        }
         if begin.is_none_or(|begin| begin <= self.needed[worker].load(Ordering::Acquire)) {
             return Ok(());
         }
@@ -335,6 +351,11 @@ impl<E: Env> NodeLog<E> {
             .is_some_and(|(number, _)| self.log.segments().last().is_some_and(|last| last.number == number))
         {
             // Only sealed segments are dropped.
+            self.log.seal()?;
+        }
+        if self.wants_roll.swap(false, Ordering::Relaxed) && self.log.seal().is_err() {
+            // The space that the last file has ahead is enough for the next one.
+            self.log.release_space();
             self.log.seal()?;
         }
         if self.log.wants_spare() {

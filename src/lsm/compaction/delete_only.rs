@@ -24,6 +24,10 @@ use std::sync::Arc;
 
 /// Maximal number of key ranges under range tombstones that are checked for a table or memtable. With more of them, each is small.
 const STRETCHES_MAX: usize = 64;
+/// A table is rewritten once this much of it is covered.
+const MOSTLY_PERCENT: u64 = 50;
+/// Such tables go first: on a full disk they make room for the others.
+const NEARLY_ALL_PERCENT: u64 = 95;
 
 /// Picks tables of one level to drop. `oldest` is the read point that every reader has reached.
 pub(super) fn pick<E: Env>(
@@ -84,7 +88,9 @@ pub(super) fn pick_mostly<E: Env>(
     busy: &RunningCompactions<E>,
     oldest: ReadPoint,
 ) -> Option<Compaction<E>> {
-    let (level, tables) = under_ranges(of, busy, |above, under| is_mostly_covered(above, under, oldest))?;
+    let covered = |percent| under_ranges(of, busy, |above, under| covered_percent(above, under, oldest) >= percent);
+    let mostly = covered(MOSTLY_PERCENT)?;
+    let (level, tables) = covered(NEARLY_ALL_PERCENT).unwrap_or(mostly);
     Some(in_place(of, level, tables.get(..1)?, busy)?.because(CompactionReason::Dirty))
 }
 
@@ -113,15 +119,15 @@ fn under_ranges<E: Env>(
     })
 }
 
-/// Returns true if range tombstones of `above` cover half of `table`, in blocks without other keys.
-fn is_mostly_covered<E: Env>(above: &[Arc<Table<E>>], table: &Arc<Table<E>>, oldest: ReadPoint) -> bool {
+/// Returns how much of `table` the range tombstones of `above` cover, in blocks without other keys.
+fn covered_percent<E: Env>(above: &[Arc<Table<E>>], table: &Arc<Table<E>>, oldest: ReadPoint) -> u64 {
     let info = table.info();
     let sets = overlapping(above, info.low(), info.high()).iter().filter_map(|over| over.ranges());
     let covered: u64 = sets
         .flat_map(|set| set.covered_between(info.low(), info.high(), info.seq_max, oldest.seq).take(STRETCHES_MAX))
         .map(|(begin, end)| table.bytes_between(begin, end))
         .sum();
-    covered * 2 >= info.file_bytes
+    covered * 100 / info.file_bytes
 }
 
 /// Returns the approximate number of bytes in tables that can go once the range tombstones of the newer `memtable` are in a table.

@@ -113,6 +113,9 @@ impl<E: Env> Core<E> {
             Ok(filtered_after) => filtered_after,
             Err(error) => {
                 drop(done);
+                if let Some(first) = numbers.first().filter(|_| !is_cold && self.space.is_full()) {
+                    self.space.reserve.take_back(&table_path(&self.dir, *first));
+                }
                 self.remove_unused_files(&[values.abandon(), numbers].concat());
                 return Err(error);
             }
@@ -215,10 +218,8 @@ impl<'a, E: Env> Outputs<'a, E> {
     /// Writes all outputs. If the filter removed or changed an entry, returns the sequence number after which it filters.
     fn write(&mut self) -> Result<Option<SeqNum>> {
         let written = self.write_all().and_then(|filtered_after| self.values.finish().map(|()| filtered_after));
-        if let (Err(_), Some(builder)) = (&written, self.builder.take()) {
-            // Dropping the outputs removes the file with its number.
-            let _ = builder.abandon();
-        }
+        // Close the file of an unfinished table, which is removed by its number.
+        self.builder = None;
         written
     }
 
@@ -324,7 +325,8 @@ impl<'a, E: Env> Outputs<'a, E> {
             self.numbers.push(number);
             let options = table_options(&self.options, self.compaction.output_level);
             let path = table_path(core.table_dir(self.is_cold), number);
-            let mut builder = TableBuilder::create(&core.env, &path, number, options)?;
+            let frees_space = self.done.is_empty() && !self.is_cold && self.compaction.version.has_ranges();
+            let mut builder = core.create_table((&path, number), options, frees_space)?;
             builder.set_keyspace(self.compaction.tree.id, &self.compaction.tree.name);
             builder.warm(&core.cache);
             self.builder = Some(builder);
