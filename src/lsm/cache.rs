@@ -10,6 +10,7 @@
 //! - Scan resistant (CLOCK-Pro, by `quick_cache`): a block read once does not displace one read often.
 
 use super::damage::DamageCount;
+use super::striped::StripedCounter;
 use crate::base::hash::FixedHasher;
 use bytes::Bytes;
 use quick_cache::sync::{Cache, DefaultLifecycle};
@@ -35,8 +36,8 @@ pub struct BlockCache(Arc<Inner>);
 struct Inner {
     /// `None` if the capacity is zero.
     cache: Option<Cache<Key, Bytes, Weigh, BuildHasherDefault<FixedHasher>>>,
-    hits: AtomicU64,
-    misses: AtomicU64,
+    hits: StripedCounter,
+    misses: StripedCounter,
     reads: AtomicU64,
     read_bytes: AtomicU64,
     /// The files of an engine share nothing but its cache, so they count their damage here.
@@ -64,7 +65,7 @@ impl BlockCache {
             .expect("both capacities are set");
         let cache = (capacity_bytes > 0)
             .then(|| Cache::with_options(options, Weigh, Default::default(), DefaultLifecycle::default()));
-        let [hits, misses, reads, read_bytes] = [0; 4].map(AtomicU64::new);
+        let (hits, misses, reads, read_bytes) = Default::default();
         BlockCache(Arc::new(Inner { cache, hits, misses, reads, read_bytes, damage: Arc::default() }))
     }
 
@@ -81,9 +82,14 @@ impl BlockCache {
 
     /// Returns the block at `offset` of file `file_no` if it is cached, and counts the lookup.
     pub fn get(&self, file_no: u64, offset: u64) -> Option<Bytes> {
+        self.get_on(0, file_no, offset)
+    }
+
+    /// As [`get`](Self::get), for a thread with the shard hint `lane`.
+    pub(super) fn get_on(&self, lane: usize, file_no: u64, offset: u64) -> Option<Bytes> {
         let found = self.0.cache.as_ref()?.get(&(file_no, offset));
         let counter = if found.is_some() { &self.0.hits } else { &self.0.misses };
-        counter.fetch_add(1, Ordering::Relaxed);
+        counter.add(lane, 1);
         found
     }
 
@@ -118,12 +124,12 @@ impl BlockCache {
 
     /// Returns the number of lookups that found their block.
     pub fn hits(&self) -> u64 {
-        self.0.hits.load(Ordering::Relaxed)
+        self.0.hits.get()
     }
 
     /// Returns the number of lookups that did not find their block.
     pub fn misses(&self) -> u64 {
-        self.0.misses.load(Ordering::Relaxed)
+        self.0.misses.get()
     }
 
     /// Counts a read of `bytes` of data blocks from a file.

@@ -500,6 +500,18 @@ impl<E: Env> Engine<E> {
 }
 
 /// A write in two steps, so that one thread can apply many writes before it waits for one sync.
+#[cfg(feature = "command")]
+impl<E: Env> Engine<E> {
+    /// Starts to load the filters for gets of `keys` that follow soon, so that their cache misses overlap.
+    pub(crate) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        let core = self.core();
+        if core.check_open().is_ok() {
+            let current = core.tree.load(&core.env);
+            keys.for_each(|key| current.warm(key));
+        }
+    }
+}
+
 #[cfg(feature = "async")]
 impl<E: Env> Engine<E> {
     /// Makes `batch`, which must not be empty unless it is invalid, visible to readers.

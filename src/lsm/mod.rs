@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `db`, `keyspace` | the handles, and most public calls |
 //! | `ends`, `lifetime`, `in_memory` | first and last entry of each view; remaining time of a value; databases in memory |
-//! | `options`, `stats`, `timings`, `events`, `integrity`, `snapshot` | options, counters, reports and views |
+//! | `options`, `stats`, `striped`, `timings`, `events`, `integrity`, `snapshot` | options, counters, reports and views |
 //! | `batch`, `commit` | write batches, and how they become visible and durable |
 //! | `txn` | transactions: their own writes, the keys they read, and the validation of these reads |
 //! | `memtable`, `flush` | entries in memory, and writing them to tables |
@@ -89,6 +89,7 @@ pub mod snapshot;
 mod state;
 #[doc(hidden)]
 pub mod stats;
+mod striped;
 mod swap_cell;
 #[doc(hidden)]
 pub mod table;

@@ -49,9 +49,10 @@ impl<'k> Many<'k> {
     fn ask<E: Env>(&mut self, table: &Table<E>, keys: (usize, usize), seq: SeqNum, counters: &Counters) -> Result<()> {
         let Many { open, found } = self;
         let covered = || open[keys.0..keys.1].iter().filter(|sought| table.info().covers(sought.key));
+        open[keys.0..keys.1].iter().for_each(|sought| table.warm_filter(sought.hash));
         let passed: Vec<LookupKey<'k>> =
             covered().filter(|sought| table.may_contain_hash(sought.hash)).copied().collect();
-        counters.filter_hits.add((covered().count() - passed.len()) as u64);
+        counters.filter_hits.add(table.lane(), (covered().count() - passed.len()) as u64);
         let mut misses = passed.len() as u64;
         table.get_many(&passed, seq, |index, entry| {
             found[index] = Some(entry);

@@ -8,6 +8,7 @@ mod text;
 use super::compaction::picker;
 use super::options::LEVELS_MAX;
 use super::state::Core;
+use super::striped::StripedCounter;
 use super::timings::Latencies;
 use super::version::SuperVersion;
 use crate::base::exposition::{Exposition, MetricKind};
@@ -80,7 +81,7 @@ pub(super) struct Counters {
     pub(super) compaction_bytes_written: Counter,
     pub(super) compaction_entries_dropped: Counter,
     pub(super) background_errors: Counter,
-    pub(super) filter_hits: Counter,
+    pub(super) filter_hits: StripedCounter,
     pub(super) filter_misses: Counter,
     pub(super) files_deleted: Counter,
     /// By output level.

@@ -265,7 +265,7 @@ fn lookup_entry<E: Env>(
     counters: &Counters,
 ) -> Result<Option<(Tag, Value)>> {
     if !table.may_contain_hash(hash) {
-        counters.filter_hits.add(1);
+        counters.filter_hits.add(table.lane(), 1);
         return Ok(None);
     }
     let found = table.get_hashed(key, hash, seq)?;
@@ -411,6 +411,18 @@ impl<E: Env> SuperVersion<E> {
     pub(super) fn prefetch(&self, key: &[u8]) -> bool {
         let first = || self.version.covering(key).find_map(|table| Some((table, table.block_of(key)?)));
         self.is_in_memory(key, &[]) || first().is_none_or(|(table, block)| table.prefetch(block))
+    }
+
+    /// Starts to load the parts of all filters for `key` into the processor's cache.
+    #[cfg(feature = "command")]
+    pub(super) fn warm(&self, key: &[u8]) {
+        self.memtables().for_each(|memtable| memtable.expect(key));
+        let hash = hash64(key, 0);
+        for sorted in &self.version.sorted {
+            // The last table needs no comparison, and most runs have only one.
+            let at = sorted[..sorted.len() - 1].partition_point(|table| !table.info().reaches(key));
+            sorted[at].warm_filter(hash);
+        }
     }
 
     /// Returns the memtables, newest first.

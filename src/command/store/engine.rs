@@ -105,6 +105,7 @@ impl<E: Env> Store for EngineStore<E> {
 
     fn warm(&self, keys: &[&[u8]]) {
         self.cache.iter().for_each(|cache| cache.warm(keys));
+        self.engine.warm(keys.iter().copied());
     }
 
     fn walk<'s>(&'s self, from: &[u8], to: &[u8], backward: bool) -> Result<Box<dyn Walk + 's>> {

@@ -10,6 +10,7 @@
 
 use super::format::Damage;
 use crate::base::coding::{get_u32, put_u32};
+use crate::base::prefetch::prefetch;
 use bytes::Bytes;
 
 const BLOCK_BYTES: usize = 256;
@@ -136,6 +137,13 @@ impl Filter {
         let at = HEADER_BYTES + block_of(hash, self.blocks) * BLOCK_BYTES;
         let block: &[u8; BLOCK_BYTES] = self.bytes[at..].first_chunk().expect("decode checked the length");
         probe(hash, self.probes, |bit| (block[bit / 8] >> (bit % 8)) & 1 == 1)
+    }
+
+    /// Starts to load the block of `hash` into the processor's cache. A block is not aligned, so it may touch five cache lines.
+    #[inline]
+    pub(super) fn warm(&self, hash: u64) {
+        let block = self.bytes.as_ptr().wrapping_add(HEADER_BYTES + block_of(hash, self.blocks) * BLOCK_BYTES);
+        [0, 64, 128, 192, BLOCK_BYTES - 1].into_iter().for_each(|at| prefetch(block.wrapping_add(at)));
     }
 
     /// Returns the filter's memory in bytes.

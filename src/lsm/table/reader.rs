@@ -179,6 +179,18 @@ impl<E: Env> Table<E> {
         self.parts.filter.as_ref().is_none_or(|filter| filter.may_contain(hash))
     }
 
+    /// Starts to load the part of the filter for `hash` into the processor's cache.
+    #[inline]
+    pub(in crate::lsm) fn warm_filter(&self, hash: u64) {
+        self.parts.filter.iter().for_each(|filter| filter.warm(hash));
+    }
+
+    /// Returns the shard hint of the calling thread.
+    #[inline]
+    pub(in crate::lsm) fn lane(&self) -> usize {
+        self.env.lane()
+    }
+
     /// Returns a cursor. With `fill_cache` it offers the blocks that it reads to the cache.
     pub fn iter(self: &Arc<Self>, fill_cache: bool) -> TableIterator<E> {
         TableIterator::new(self.clone(), fill_cache)
@@ -312,7 +324,11 @@ impl<E: Env> Table<E> {
 
     pub(super) fn cached(&self, handle: BlockHandle, fill_cache: bool) -> Option<Bytes> {
         let file_no = self.parts.info.file_no;
-        if fill_cache { self.cache.get(file_no, handle.offset) } else { self.cache.peek(file_no, handle.offset) }
+        if fill_cache {
+            self.cache.get_on(self.lane(), file_no, handle.offset)
+        } else {
+            self.cache.peek(file_no, handle.offset)
+        }
     }
 
     /// Removes the table's blocks from the cache, since the table will not be read again.

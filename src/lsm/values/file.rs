@@ -154,7 +154,11 @@ impl<E: Env> ValueFile<E> {
     pub fn get(&self, reference: Reference, key: &[u8], fill_cache: bool) -> Result<Value> {
         let Reference { file_no, offset, .. } = reference;
         assert_eq!(file_no, self.info.file_no, "a reference to another file");
-        let cached = if fill_cache { self.cache.get(file_no, offset) } else { self.cache.peek(file_no, offset) };
+        let cached = if fill_cache {
+            self.cache.get_on(self.env.lane(), file_no, offset)
+        } else {
+            self.cache.peek(file_no, offset)
+        };
         let payload = match cached {
             Some(payload) => payload,
             None => {
