@@ -7,10 +7,12 @@
 //! **Invariant:** no thread waits for one that has ended. A thread that panics poisons the engine, and its waiters get an error.
 
 use super::compaction::plan::Compaction;
+use super::compaction::read_debt::Balance;
 use super::compaction::{RunningCompactions, picker};
 use super::events::Event;
 use super::state::{Core, State};
 use super::tree::{ImmutableMemtable, Tree, TreeState};
+use super::version::Version;
 use crate::base::{Error, ErrorKind, Result, report_panic};
 use crate::env::{Env, EnvCondvar, MutexGuard};
 use crate::planted;
@@ -235,6 +237,7 @@ impl<E: Env> Core<E> {
                         wait = Some(wait.map_or(LONG_IDLE, |wait| wait.min(LONG_IDLE)));
                     }
                 }
+                due = due.or_else(|| self.pick_for_readers(&mut state, &mut wait));
             }
             if let Some(compaction) = due {
                 self.reserve_inputs(&mut state, &compaction);
@@ -253,6 +256,31 @@ impl<E: Env> Core<E> {
                 None if self.visible() == seen => rested,
                 None => Duration::ZERO,
             };
+        }
+    }
+
+    /// Picks a compaction that a read debt pays for. Shortens `wait` to the time at which a price falls.
+    fn pick_for_readers(&self, state: &mut State<E>, wait: &mut Option<Duration>) -> Option<Compaction<E>> {
+        let (State { trees, index, busy, .. }, mut due) = (state, None);
+        index.indebted.retain(|id| {
+            let Some(of) = trees.get(id) else { return false };
+            let pick = || picker::pick_for_readers(&picker::PickerInput::new(&self.env, &of.tree, &of.version), busy);
+            match of.version.debt().balance(self.env.now()) {
+                Balance::Due => due = due.take().or_else(pick),
+                Balance::CheaperIn(left) => *wait = Some(wait.map_or(left, |wait| wait.min(left)).max(IDLE)),
+                Balance::Low => return false,
+            }
+            true
+        });
+        due.inspect(|_| self.env.reached("lsm.compaction_reads"))
+    }
+
+    /// Wakes the compactions if the debt of `version` needs them. Called for each read of `tree`.
+    #[inline]
+    pub(super) fn report_debt(&self, tree: &Tree<E>, version: &Version<E>) {
+        if version.debt().take_alarm() {
+            self.state.lock().index.indebted.insert(tree.id);
+            self.work.notify_all();
         }
     }
 

@@ -19,7 +19,7 @@ use super::timings::Timed;
 use super::tree::{Tree, TreeState};
 use super::ttl::ReadPoint;
 use super::value::Value;
-use super::version::SuperSource;
+use super::version::{SuperSource, SuperVersion};
 use crate::base::Result;
 use crate::base::key::{SeqNum, ValueKind};
 use crate::env::{Env, EnvCondvar, EnvJoin, StdEnv};
@@ -549,6 +549,7 @@ impl<E: Env> Core<E> {
             Some(held) => (SwapGuard::Counted(held.current(tree)), held.at().seq),
             None => self.newest(tree, || tree.load(&self.env)),
         };
+        self.report_debt(tree, &current.version);
         match current.get(key, seq, &self.counters)? {
             None => Ok(None),
             Some((tag, value)) if tag.kind() == ValueKind::Put => Ok(Some(value)),
@@ -587,6 +588,7 @@ impl<E: Env> Core<E> {
             Some(held) => (held.current(tree), held.at().seq),
             None => self.newest(tree, || tree.current()),
         };
+        self.report_debt(tree, &current.version);
         let Some(found) = current.get(key, seq, &self.counters)? else { return Ok(false) };
         let time = at.map_or_else(|| self.clock.now(&self.env), |at| at.time);
         current.holds(key, found, &ReadView::at(ReadPoint { seq, time }, tree.merger()))
@@ -600,7 +602,9 @@ impl<E: Env> Core<E> {
         }
         // Read this first, because later commits may be in a memtable that `current` lacks.
         let sees = held.map_or_else(|| self.visible(), |held| held.at().seq);
-        let open = |current, at| {
+        let open = |current: Arc<SuperVersion<E>>, at| {
+            current.version.count_scan(&bounds);
+            self.report_debt(tree, &current.version);
             let view = ReadView { notes: tree.notes(sees), ..ReadView::at(at, tree.merger()) };
             DbIterator::new(Box::new(SuperSource(current)), view, bounds)
         };

@@ -41,6 +41,8 @@ pub enum CompactionReason {
     Asked,
     /// Many small tables are neighbours in a level.
     Small,
+    /// Scans and gets have passed many runs of level 0.
+    Reads,
 }
 
 /// An event of an engine; see [`Listener`]. Sizes are those of files.

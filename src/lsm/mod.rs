@@ -159,6 +159,7 @@ pub const MARKS: &[&str] = &[
     "lsm.compaction_idle",
     "lsm.compaction_move",
     "lsm.compaction_range",
+    "lsm.compaction_reads",
     "lsm.flush",
     "lsm.flush_failed",
     "lsm.flush_for_log",

@@ -15,7 +15,7 @@ use super::table::{LookupKey, Table};
 use super::tree::Tree;
 use super::ttl::ReadPoint;
 use super::value::Value;
-use super::version::{SuperVersion, lookup_in_memory, under};
+use super::version::{Misses, SuperVersion, lookup_in_memory, under};
 use crate::base::Result;
 use crate::base::hash::hash64;
 use crate::base::key::{SeqNum, Tag, ValueKind};
@@ -46,25 +46,23 @@ impl<'k> Many<'k> {
     }
 
     /// Searches `table` for the undecided keys `from..to`, as far as it covers them.
-    fn ask<E: Env>(&mut self, table: &Table<E>, keys: (usize, usize), seq: SeqNum, counters: &Counters) -> Result<()> {
+    fn ask<E: Env>(&mut self, table: &Table<E>, keys: (usize, usize), seq: SeqNum) -> Result<Misses> {
         let Many { open, found } = self;
         let covered = || open[keys.0..keys.1].iter().filter(|sought| table.info().covers(sought.key));
         open[keys.0..keys.1].iter().for_each(|sought| table.warm_filter(sought.hash));
         let passed: Vec<LookupKey<'k>> =
             covered().filter(|sought| table.may_contain_hash(sought.hash)).copied().collect();
-        counters.filter_hits.add(table.lane(), (covered().count() - passed.len()) as u64);
-        let mut misses = passed.len() as u64;
+        let mut misses = Misses { in_filter: (covered().count() - passed.len()) as u64, in_block: passed.len() as u64 };
         table.get_many(&passed, seq, |index, entry| {
             found[index] = Some(entry);
-            misses -= 1;
+            misses.in_block -= 1;
         })?;
-        counters.filter_misses.add(misses);
         if table.ranges().is_some() {
             for sought in covered() {
                 found[sought.index] = under(table.cover(sought.key, seq), found[sought.index].take());
             }
         }
-        Ok(())
+        Ok(misses)
     }
 }
 
@@ -84,13 +82,13 @@ impl<E: Env> SuperVersion<E> {
             }
             many.close();
         }
-        for level in self.version.sorted_tables() {
+        for (index, level) in self.version.sorted_tables().iter().enumerate() {
             let mut from = 0;
             while let Some(first) = many.open.get(from) {
                 let at = level.partition_point(|table| !table.info().reaches(first.key));
                 let Some(table) = level.get(at) else { break };
                 let to = from + many.open[from..].partition_point(|sought| table.info().reaches(sought.key));
-                many.ask(table, (from, to), seq, counters)?;
+                self.version.count_misses(index, table.lane(), many.ask(table, (from, to), seq)?, counters);
                 from = to;
             }
             many.close();
@@ -126,6 +124,7 @@ impl<E: Env> Core<E> {
             Some(held) => (SwapGuard::Counted(held.current(tree)), held.at().seq),
             None => self.newest(tree, || tree.load(&self.env)),
         };
+        self.report_debt(tree, &current.version);
         let view = || {
             let time = at.map_or_else(|| self.clock.now(&self.env), |at| at.time);
             ReadView::at(ReadPoint { seq, time }, tree.merger())

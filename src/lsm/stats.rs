@@ -81,11 +81,19 @@ pub(super) struct Counters {
     pub(super) compaction_bytes_written: Counter,
     pub(super) compaction_entries_dropped: Counter,
     pub(super) background_errors: Counter,
-    pub(super) filter_hits: StripedCounter,
+    /// In level 0, and in the other levels.
+    pub(super) filter_hits_on_top: StripedCounter,
+    pub(super) filter_hits_below: StripedCounter,
     pub(super) filter_misses: Counter,
     pub(super) files_deleted: Counter,
     /// By output level.
     pub(super) levels: [LevelCounters; LEVELS_MAX],
+}
+
+impl Counters {
+    pub(super) fn filter_hits(&self) -> u64 {
+        self.filter_hits_on_top.get() + self.filter_hits_below.get()
+    }
 }
 
 /// One level of the tree.
@@ -509,7 +517,7 @@ impl<E: Env> Core<E> {
             gets: self.timings.gets(),
             table_reads: self.cache.reads(),
             table_read_bytes: self.cache.read_bytes(),
-            filter_hits: counters.filter_hits.get(),
+            filter_hits: counters.filter_hits(),
             filter_misses: counters.filter_misses.get(),
             value_files,
             value_bytes,

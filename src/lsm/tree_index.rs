@@ -24,6 +24,8 @@ pub(super) struct TreeIndex {
     pub(super) crowded: BTreeSet<u32>,
     /// Trees that may need a compaction; optional ones for an idle engine do not count.
     pub(super) to_compact: BTreeSet<u32>,
+    /// Trees whose [read debt](super::compaction::read_debt) is due, or may be so later without a further read.
+    pub(super) indebted: BTreeSet<u32>,
     /// Trees that slow writes down, each with its [`pressure`].
     pressures: BTreeMap<u32, f64>,
     /// Trees whose readers may still hold replaced super-versions.

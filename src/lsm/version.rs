@@ -11,6 +11,7 @@
 //!
 //! The first two rules are asserted whenever a version is made.
 
+use super::compaction::read_debt::{PRICE_MIN, ReadDebt};
 use super::db_iter::{Bounds, Cursor, ReadView, Source};
 use super::internal_iterator::{InternalIterator, MergingIterator};
 use super::manifest::format::{TreeEdit, VersionEdit};
@@ -44,6 +45,7 @@ pub(super) struct Version<E: Env> {
     has_ranges: bool,
     /// The files with the values that the tables refer to.
     values: Arc<ValueFiles<E>>,
+    debt: ReadDebt,
 }
 
 impl<E: Env> Version<E> {
@@ -78,7 +80,14 @@ impl<E: Env> Version<E> {
     /// Returns the version without tables.
     pub(super) fn empty(levels: usize) -> Version<E> {
         let levels = (0..levels).map(|_| Vec::new()).collect();
-        Version { levels, sorted: Vec::new(), runs: 0, has_ranges: false, values: Arc::default() }
+        Version {
+            levels,
+            sorted: Vec::new(),
+            runs: 0,
+            has_ranges: false,
+            values: Arc::default(),
+            debt: ReadDebt::default(),
+        }
     }
 
     /// Makes a version of tables in any order, without the values they refer to. The caller checks for [`overlap`](Version::overlap).
@@ -93,7 +102,8 @@ impl<E: Env> Version<E> {
         let mut sorted: Vec<Sorted<E>> = runs_of(&levels[0]).into_iter().map(Arc::from).collect();
         let runs = sorted.len();
         sorted.extend(levels[1..].iter().filter(|level| !level.is_empty()).map(|level| Arc::from(&level[..])));
-        Version { levels, sorted, runs, has_ranges, values: Arc::default() }
+        let price = price_of_top(&sorted, runs).map_or(0, |price| price.max(env.limit("lsm.read_price", PRICE_MIN)));
+        Version { levels, sorted, runs, has_ranges, values: Arc::default(), debt: ReadDebt::new(price) }
     }
 
     /// Adds the files that have its tables' values; `files` may include others.
@@ -159,20 +169,56 @@ impl<E: Env> Version<E> {
     /// Returns the newest entry of `key` at or below `seq`, or that of a range tombstone over it.
     pub(super) fn get(&self, key: &[u8], seq: SeqNum, counters: &Counters) -> Result<Option<(Tag, Value)>> {
         let hash = hash64(key, 0);
-        for table in self.covering(key).filter(|table| table.info().seq_min <= seq) {
-            if let Some(found) = lookup(table, (key, hash), seq, counters)? {
+        for (at, table) in self.covering(key).filter(|(_, table)| table.info().seq_min <= seq) {
+            let passes = table.may_contain_hash(hash);
+            let found = if passes { table.get_hashed(key, hash, seq)? } else { None };
+            if found.is_none() {
+                let misses = Misses { in_filter: u64::from(!passes), in_block: u64::from(passes) };
+                self.count_misses(at, table.lane(), misses, counters);
+            }
+            if let Some(found) = under(table.cover(key, seq), found) {
                 return Ok(Some(found));
             }
         }
         Ok(None)
     }
 
-    /// Lists the tables whose range contains `key`, newest first.
+    /// Counts lookups that found nothing in the [sorted tables](Self::sorted_tables) `at`, by a thread with the shard hint `lane`.
     #[inline]
-    fn covering(&self, key: &[u8]) -> impl Iterator<Item = &Arc<Table<E>>> {
+    pub(super) fn count_misses(&self, at: usize, lane: usize, misses: Misses, counters: &Counters) {
+        if misses.in_block > 0 {
+            counters.filter_misses.add(misses.in_block);
+        }
+        if at < self.runs {
+            self.debt.charge_probes(counters.filter_hits_on_top.add(lane, misses.in_filter), misses.in_filter);
+            self.debt.charge_seeks(misses.in_block);
+        } else {
+            counters.filter_hits_below.add(lane, misses.in_filter);
+        }
+    }
+
+    /// Charges a scan within `bounds` for the seeks that a compaction of level 0 would save.
+    pub(super) fn count_scan(&self, bounds: &Bounds) {
+        if self.debt.is_kept() {
+            let is_met = |sorted: &&Sorted<E>| !overlapping(sorted, bounds.low(), bounds.edge()).is_empty();
+            let met = self.sorted.iter().take(self.runs + 1).filter(is_met).count();
+            self.debt.charge_seeks(met.saturating_sub(1) as u64);
+        }
+    }
+
+    /// Returns the work that readers have wasted on level 0.
+    #[inline]
+    pub(super) fn debt(&self) -> &ReadDebt {
+        &self.debt
+    }
+
+    /// Lists the tables whose range contains `key`, newest first, each with its index among the sorted tables.
+    #[inline]
+    fn covering(&self, key: &[u8]) -> impl Iterator<Item = (usize, &Arc<Table<E>>)> {
         let reaching = |sorted: &[Arc<Table<E>>]| sorted.partition_point(|table| !table.info().reaches(key));
-        let tables = self.sorted.iter().filter_map(move |sorted| sorted.get(reaching(sorted)));
-        tables.filter(move |table| table.info().covers(key))
+        let tables =
+            self.sorted.iter().enumerate().filter_map(move |(at, sorted)| Some((at, sorted.get(reaching(sorted))?)));
+        tables.filter(move |(_, table)| table.info().covers(key))
     }
 
     /// Counts the tables of each level.
@@ -227,16 +273,20 @@ fn runs_of<E: Env>(newest_first: &[Arc<Table<E>>]) -> Vec<Vec<Arc<Table<E>>>> {
     oldest_first
 }
 
-/// Searches for a key, given with its `hash64`.
-fn lookup<E: Env>(
-    table: &Table<E>,
-    (key, hash): (&[u8], u64),
-    seq: SeqNum,
-    counters: &Counters,
-) -> Result<Option<(Tag, Value)>> {
-    let cover = table.cover(key, seq);
-    let found = lookup_entry(table, (key, hash), seq, counters)?;
-    Ok(under(cover, found))
+/// Returns the bytes that a compaction of the first `runs` of `sorted` rewrites; `None` if it would merge nothing.
+fn price_of_top<E: Env>(sorted: &[Sorted<E>], runs: usize) -> Option<u64> {
+    let top = || sorted[..runs].iter().flat_map(|run| run.iter());
+    let next = sorted.get(runs).into_iter().flat_map(|level| level.iter());
+    let below = next.filter(|table| top().any(|above| above.info().meets(table.info())));
+    let bytes = |table: &Arc<Table<E>>| table.info().file_bytes;
+    let below: u64 = below.map(bytes).sum();
+    (runs > 1 || below > 0).then(|| below + top().map(bytes).sum::<u64>())
+}
+
+/// Lookups that found nothing in a table, by the place where they ended.
+pub(super) struct Misses {
+    pub(super) in_filter: u64,
+    pub(super) in_block: u64,
 }
 
 /// Returns the entry by which one source decides about a key. This is the source's newest entry, or the range tombstone `cover`, if there
@@ -256,23 +306,6 @@ pub(super) fn under(cover: SeqNum, found: Option<(Tag, Value)>) -> Option<(Tag, 
 pub(super) fn lookup_in_memory(memtable: &AnyMemtable, key: &[u8], seq: SeqNum) -> Option<(Tag, Value)> {
     let cover = memtable.cover(key, seq);
     under(cover, memtable.get(key, seq).map(|(tag, value)| (tag, Value::copy_from_slice(value))))
-}
-
-fn lookup_entry<E: Env>(
-    table: &Table<E>,
-    (key, hash): (&[u8], u64),
-    seq: SeqNum,
-    counters: &Counters,
-) -> Result<Option<(Tag, Value)>> {
-    if !table.may_contain_hash(hash) {
-        counters.filter_hits.add(table.lane(), 1);
-        return Ok(None);
-    }
-    let found = table.get_hashed(key, hash, seq)?;
-    if found.is_none() {
-        counters.filter_misses.add(1);
-    }
-    Ok(found)
 }
 
 /// Tables by file number, with their level.
@@ -409,7 +442,7 @@ impl<E: Env> SuperVersion<E> {
 
     /// Starts to read the first block that a lookup of `key` needs. Returns false while the lookup would wait for it.
     pub(super) fn prefetch(&self, key: &[u8]) -> bool {
-        let first = || self.version.covering(key).find_map(|table| Some((table, table.block_of(key)?)));
+        let first = || self.version.covering(key).find_map(|(_, table)| Some((table, table.block_of(key)?)));
         self.is_in_memory(key, &[]) || first().is_none_or(|(table, block)| table.prefetch(block))
     }
 

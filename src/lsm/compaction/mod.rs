@@ -15,6 +15,7 @@ mod manual;
 pub(super) mod picker;
 pub(super) mod plan;
 mod rate_limiter;
+pub(super) mod read_debt;
 mod rewrite;
 mod running;
 mod small_tables;

@@ -8,6 +8,7 @@
 //! 3. Tables that mostly consist of tombstones or expired values.
 //! 4. Tables that refer to files of values which are mostly garbage.
 //! 5. Many small neighbours ([`small_tables`]).
+//! 6. Level 0, if readers have wasted enough on it ([`read_debt`](super::read_debt)).
 //!
 //! In an idle engine, level 0 and tables with fewer tombstones, or with range tombstones, are compacted too. This frees space without
 //! further writes, and later scans read one run instead of several. A level 0 that frees little waits for a long pause. Otherwise each
@@ -115,6 +116,14 @@ pub(in crate::lsm) fn pick_idle<E: Env>(
     let top = |of| Some(part_of_top(of, busy, cheap)?.because(CompactionReason::Idle));
     let below = |of| with_tombstones(of, busy, oldest, IDLE_PERCENT).or_else(|| with_garbage(of, busy, Urgency::Spare));
     trees.iter().find_map(|of| top(of).or_else(|| below(of)))
+}
+
+/// Picks the part of level 0 with the most tables, for a tree whose read debt is due.
+pub(in crate::lsm) fn pick_for_readers<E: Env>(
+    of: &PickerInput<'_, E>,
+    busy: &RunningCompactions<E>,
+) -> Option<Compaction<E>> {
+    Some(part_of_top(of, busy, |_| true)?.because(CompactionReason::Reads))
 }
 
 /// Returns whether a table does more than add values, or replace them by others of about their size.

@@ -378,7 +378,7 @@ impl<E: Env> ReadOnly<E> {
             value_files,
             value_bytes,
             value_garbage_bytes,
-            filter_hits: counters.filter_hits.get(),
+            filter_hits: counters.filter_hits(),
             filter_misses: counters.filter_misses.get(),
             ..Statistics::default()
         }

@@ -109,3 +109,30 @@ fn a_table_that_goes_down_is_compressed_as_is_wanted_there() {
     let packed = bytes_below(vec![None, None, Zstd]);
     assert!(packed > 0 && packed < plain * 2 / 3, "{packed} bytes instead of {plain}");
 }
+
+#[test]
+fn reads_of_each_kind_get_level_0_compacted_beside_writes() {
+    let reads: [fn(&DB); 4] = [
+        |db| assert!(db.range(key(20)..).next().is_some()),
+        |db| assert!(db.get(key(1)).unwrap().is_none()),
+        |db| assert!(!db.contains_key(key(1)).unwrap()),
+        |db| assert_eq!(db.multi_get([key(1), key(2)]).unwrap(), [None, None]),
+    ];
+    for read in reads {
+        let dir = TempDir::new().unwrap();
+        let still = Options { l0_compaction_files: 64, l0_stall_files: 65, memtable_bytes: 1 << 20, ..tiny() };
+        let db = DB::open(dir.path(), still).unwrap();
+        for round in 0..7 {
+            db.put(key(0), "").unwrap();
+            flush_keys(&db, 20..30, round);
+        }
+        (0..100).for_each(|_| read(&db));
+        assert_eq!(runs(&db).len(), 7, "a few reads pay for nothing");
+        let is_compacted = (0..2000).any(|_| {
+            db.put("heartbeat", "").unwrap();
+            (0..500).for_each(|_| read(&db));
+            runs(&db).is_empty()
+        });
+        assert!(is_compacted);
+    }
+}

@@ -739,6 +739,8 @@ impl<E: Env> Transaction<E> {
         let tombstones = self.writes.tombstones(tree.id, &bounds).map(Arc::new);
         let source =
             MergedSource { current: self.snapshot.current(tree), writes: writes.unwrap_or_default(), tombstones };
+        source.current.version.count_scan(&bounds);
+        core.report_debt(tree, &source.current.version);
         DbIterator::new(Box::new(source), view, bounds)
     }
 

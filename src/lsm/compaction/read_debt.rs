@@ -1,0 +1,127 @@
+//! [`ReadDebt`]: the work that readers have wasted on the runs of level 0. Enough of it pays for their compaction.
+//!
+//! Readers on any thread charge the version that they read. The unit is the time in which a compaction rewrites one byte, and the price is
+//! the number of bytes that it would rewrite. So a compaction for readers costs about as much as they have lost already, and without readers
+//! there is none.
+//!
+//! Each version begins without debt. While flushes follow each other quickly, a compaction would help only briefly, and the debt seldom
+//! reaches the price. A version that has been read for a minute is likely to stay, so its price falls.
+//!
+//! Source: LevelDB `allowed_seeks`.
+
+use crate::env::Mono;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// The cost of a search in a block, and of a probe of a filter.
+const SEEK_BYTES: u64 = 1 << 10;
+const PROBE_BYTES: u64 = 16;
+/// A thread charges its probes in lots of this size, so that gets seldom write to the shared debt.
+const PROBES_PER_CHARGE: u64 = 64;
+/// The least price, for the syncs of a compaction.
+pub(in crate::lsm) const PRICE_MIN: u64 = 1 << 20;
+/// The price falls to this part after this time.
+const LASTING_PART: u64 = 32;
+const LASTING: Duration = Duration::from_secs(60);
+
+/// The debt of one version.
+#[derive(Default)]
+pub(in crate::lsm) struct ReadDebt {
+    /// 0 if a compaction of level 0 would save readers nothing.
+    price: u64,
+    debt: AtomicU64,
+    /// Above this debt a reader wakes the compactions.
+    alarm: AtomicU64,
+    /// When the compactions first saw a debt.
+    noticed: OnceLock<Mono>,
+}
+
+/// The state of a debt.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::lsm) enum Balance {
+    /// It pays for a compaction.
+    Due,
+    /// It does not, but the price falls after this time.
+    CheaperIn(Duration),
+    /// Only further reads make it due.
+    Low,
+}
+
+impl ReadDebt {
+    pub(in crate::lsm) fn new(price: u64) -> ReadDebt {
+        ReadDebt { price, ..ReadDebt::default() }
+    }
+
+    /// Returns false if readers need not count.
+    #[inline]
+    pub(in crate::lsm) fn is_kept(&self) -> bool {
+        self.price > 0
+    }
+
+    /// Charges searches in blocks.
+    pub(in crate::lsm) fn charge_seeks(&self, seeks: u64) {
+        self.charge(seeks * SEEK_BYTES);
+    }
+
+    /// Charges probes of filters by a thread that has made `before` others.
+    #[inline]
+    pub(in crate::lsm) fn charge_probes(&self, before: u64, probes: u64) {
+        self.charge((before % PROBES_PER_CHARGE + probes) / PROBES_PER_CHARGE * PROBES_PER_CHARGE * PROBE_BYTES);
+    }
+
+    #[inline]
+    fn charge(&self, bytes: u64) {
+        if bytes > 0 && self.is_kept() {
+            self.debt.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns true for one reader when the compactions should look at the [`balance`](Self::balance).
+    #[inline]
+    pub(in crate::lsm) fn take_alarm(&self) -> bool {
+        self.debt.load(Ordering::Relaxed) > self.alarm.load(Ordering::Relaxed)
+            && self.alarm.swap(u64::MAX, Ordering::Relaxed) != u64::MAX
+    }
+
+    /// Compares the debt with the price at `now`, and sets the next alarm.
+    pub(in crate::lsm) fn balance(&self, now: Mono) -> Balance {
+        let debt = self.debt.load(Ordering::Relaxed);
+        if debt == 0 {
+            return Balance::Low;
+        }
+        let left = self.noticed.get_or_init(|| now).after(LASTING).since(now);
+        let price = if left.is_zero() { self.price / LASTING_PART } else { self.price };
+        if debt > price {
+            return Balance::Due;
+        }
+        self.alarm.store(price, Ordering::Relaxed);
+        if left.is_zero() { Balance::Low } else { Balance::CheaperIn(left) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readers_wake_the_compactions_at_the_first_charge_and_at_the_price() {
+        let debt = ReadDebt::new(100 * SEEK_BYTES);
+        let alarm = |seeks| {
+            debt.charge_seeks(1);
+            debt.take_alarm().then(|| (seeks, debt.balance(Mono(0))))
+        };
+        let alarms: Vec<_> = (1..200).filter_map(alarm).collect();
+        assert_eq!(alarms, [(1, Balance::CheaperIn(LASTING)), (101, Balance::Due)]);
+    }
+
+    #[test]
+    fn few_reads_are_enough_for_a_version_that_lasts() {
+        let (debt, later) = (ReadDebt::new(100 * SEEK_BYTES), Mono(0).after(LASTING));
+        debt.charge_seeks(1);
+        assert_eq!((debt.balance(Mono(0)), debt.balance(later)), (Balance::CheaperIn(LASTING), Balance::Low));
+        (0..200).for_each(|before| debt.charge_probes(before, 1));
+        assert!(debt.take_alarm());
+        assert_eq!(debt.balance(later), Balance::Due);
+    }
+}
