@@ -128,6 +128,7 @@ impl<E: Env> Core<E> {
     }
 
     fn when_idle(&self) {
+        self.chunks.trim();
         self.flush_range_deletes();
         self.switch_laggards();
         // A failure poisons the log, and the next write returns it.

@@ -694,6 +694,7 @@ impl<E: Env> Core<E> {
     ) {
         let writing = leader.trees.get_mut(&keyspace).expect("the leader writes it");
         let memtable = ActiveMemtable::new(&self.env, self.options.memtable, writing.bytes_max);
+        memtable.entries.use_pool(&self.chunks);
         let full = std::mem::replace(&mut writing.memtable, memtable.clone());
         let changed = state.trees.get_mut(&keyspace).expect("the leader writes what is there");
         assert!(full.entries.is(&changed.memtable.entries), "the leader writes what readers see");

@@ -646,6 +646,7 @@ impl<E: Env> Core<E> {
             let filled: Vec<u32> = filled.map(|(of, _)| *of).collect();
             filled.into_iter().try_for_each(|of| self.switch_memtable(leader, of))
         })?;
+        self.chunks.release();
         self.wait_for_flushes(keyspace)
     }
 
@@ -706,6 +707,7 @@ impl<E: Env> Core<E> {
         }
         drop(state);
         self.purge_obsolete();
+        self.chunks.release();
         let kept = self.keep_clock();
         // Ignore the result: a lack of space is harmless here, and closing the log reports other failures.
         let _ = self.trim_idle_log();

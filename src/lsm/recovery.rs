@@ -701,6 +701,7 @@ impl<E: Env> Parts<'_, E> {
             log: self.log,
             unlogged: self.unlogged,
             cache: self.cache,
+            chunks: Arc::default(),
             counters: Counters::default(),
             timings: Timings::new(),
             events: self.events,

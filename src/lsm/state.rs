@@ -14,6 +14,7 @@ use super::events::{Event, Events};
 use super::file_names::{table_path, value_path};
 use super::manifest::Manifest;
 use super::manifest::format::{TreeEdit, VersionEdit};
+use super::memtable::ChunkPool;
 use super::options::Options;
 use super::scrub::Scrub;
 use super::snapshot::SnapshotRegistry;
@@ -47,6 +48,7 @@ pub(super) struct Core<E: Env> {
     /// Without a log: the position after which the log is empty. `None` with a log.
     pub(super) unlogged: Option<Lsn>,
     pub(super) cache: BlockCache,
+    pub(super) chunks: Arc<ChunkPool>,
     pub(super) counters: Counters,
     pub(super) timings: Timings<E>,
     pub(super) events: Events<E>,

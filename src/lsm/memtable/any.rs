@@ -6,7 +6,7 @@
 
 use super::super::internal_iterator::InternalIterator;
 use super::filter::MemtableFilter;
-use super::{Memtable, SkipList, SortedBatch, WideTable};
+use super::{ChunkPool, Memtable, SkipList, SortedBatch, WideTable};
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::Env;
 use crate::lsm::ranges::{MemoryRanges, RangeTombstones, Rewritten};
@@ -76,6 +76,13 @@ impl AnyMemtable {
     pub(in crate::lsm) fn of_batch<E: Env>(batch: Arc<SortedBatch>) -> AnyMemtable {
         let ranges = Arc::new(MemoryRanges::new::<E>());
         AnyMemtable { entries: Entries::Sorted(batch), ranges, planted: Planted::default() }
+    }
+
+    /// Lets a wide memtable take its memory from `pool`, and return it there.
+    pub(in crate::lsm) fn use_pool(&self, pool: &Arc<ChunkPool>) {
+        if let Entries::Wide(table) = &self.entries {
+            table.use_pool(pool);
+        }
     }
 
     /// Returns false if the memtable was created from a batch.

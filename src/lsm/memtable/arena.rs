@@ -7,7 +7,7 @@
 //! - Chunks double from 4 KiB to 1 MiB, so that a tiny memtable takes little memory. An allocation of more than a quarter of a chunk gets a
 //!   chunk of its own, without waste.
 //! - Large chunks are mapped, so that dropping the arena returns them to the system. An allocator might keep them, which can amount to a
-//!   whole memtable or more.
+//!   whole memtable or more. While writes are fast, a [`ChunkPool`] passes them on instead.
 //! - A [`ArenaRef`] names an allocation in 4 bytes instead of 8, by the number of its chunk and the offset there in units of 8 bytes. A
 //!   directory maps chunk numbers to chunks. A full directory is replaced by one twice as long. The old ones stay, because a reader may
 //!   still use them.
@@ -19,15 +19,15 @@
 //! Limit: 32,767 chunks, each of at least a quarter of 1 MiB once the first few are full.
 //!
 //! Both memtables test the arena, differentially and with concurrent readers.
-//!
-//! Tested through the two memtables, differentially and with concurrent readers.
 #![expect(unsafe_code, reason = "a leaf type: memory whose lifetime is the arena's, not a single owner's")]
 
+use super::ChunkPool;
 use memmap2::{MmapMut, MmapRaw};
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::cell::UnsafeCell;
 use std::ptr::{NonNull, null_mut};
 use std::sync::atomic::{AtomicPtr, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 const CHUNK_BYTES_MIN: usize = 4 * 1024;
 const CHUNK_BYTES_MAX: usize = 1024 * 1024;
@@ -55,6 +55,7 @@ pub(super) struct Arena {
     directory: AtomicPtr<*mut u8>,
     chunks: UnsafeCell<Chunks>,
     bytes: AtomicUsize,
+    pool: OnceLock<Arc<ChunkPool>>,
 }
 
 struct Chunks {
@@ -90,7 +91,17 @@ impl Arena {
             free_bytes: 0,
             next_chunk_bytes: CHUNK_BYTES_MIN,
         };
-        Arena { directory: AtomicPtr::new(null_mut()), chunks: UnsafeCell::new(chunks), bytes: AtomicUsize::new(0) }
+        Arena {
+            directory: AtomicPtr::new(null_mut()),
+            chunks: UnsafeCell::new(chunks),
+            bytes: AtomicUsize::new(0),
+            pool: OnceLock::new(),
+        }
+    }
+
+    /// Takes further chunks of full size from `pool`, and returns all of them there in the end.
+    pub(super) fn use_pool(&self, pool: &Arc<ChunkPool>) {
+        self.pool.get_or_init(|| Arc::clone(pool));
     }
 
     /// Returns the number of allocated bytes.
@@ -157,7 +168,8 @@ impl Arena {
 
     fn new_chunk(&self, chunks: &mut Chunks, bytes: usize) -> (u32, NonNull<u8>) {
         assert!(bytes > 0);
-        let memory = Memory::new(bytes);
+        let used = self.pool.get().filter(|_| bytes == CHUNK_BYTES_MAX).and_then(|pool| pool.take());
+        let memory = used.map_or_else(|| Memory::new(bytes), Memory::Mapped);
         let chunk = memory.start();
         chunks.all.push(memory);
         let number = chunks.all.len();
@@ -187,9 +199,21 @@ impl Arena {
     }
 }
 
+impl Drop for Arena {
+    fn drop(&mut self) {
+        let Some(pool) = self.pool.get() else { return };
+        for memory in self.chunks.get_mut().all.drain(..) {
+            match memory {
+                Memory::Mapped(chunk) if chunk.len() == CHUNK_BYTES_MAX => pool.put(chunk),
+                _ => {}
+            }
+        }
+    }
+}
+
 /// A piece of memory aligned to [`ALIGN_MAX`], freed on drop.
 enum Memory {
-    Allocated(NonNull<u8>, Layout),
+    Allocated(Allocation),
     Mapped(MmapRaw),
 }
 
@@ -201,25 +225,28 @@ impl Memory {
             MmapMut::map_anon(bytes).ok().map(|map| Memory::Mapped(map.into()))
         } else {
             // SAFETY: the layout's size is not zero: callers ask for at least one byte.
-            NonNull::new(unsafe { alloc(layout) }).map(|start| Memory::Allocated(start, layout))
+            NonNull::new(unsafe { alloc(layout) }).map(|start| Memory::Allocated(Allocation { start, layout }))
         };
         memory.unwrap_or_else(|| handle_alloc_error(layout))
     }
 
     fn start(&self) -> NonNull<u8> {
         match self {
-            Memory::Allocated(start, _) => *start,
+            Memory::Allocated(allocation) => allocation.start,
             Memory::Mapped(map) => NonNull::new(map.as_mut_ptr()).expect("nothing is mapped at null"),
         }
     }
 }
 
-impl Drop for Memory {
+struct Allocation {
+    start: NonNull<u8>,
+    layout: Layout,
+}
+
+impl Drop for Allocation {
     fn drop(&mut self) {
-        if let Memory::Allocated(start, layout) = self {
-            // SAFETY: it came from `alloc` with this layout and is freed once, here.
-            unsafe { dealloc(start.as_ptr(), *layout) };
-        }
+        // SAFETY: it came from `alloc` with this layout and is freed once, here.
+        unsafe { dealloc(self.start.as_ptr(), self.layout) };
     }
 }
 
@@ -250,6 +277,25 @@ mod tests {
             assert!(bytes.iter().all(|byte| *byte == fill));
         }
         assert!(arena.bytes() >= 4 * (3 << 20));
+    }
+
+    #[test]
+    fn chunks_are_reused_until_no_writer_asks_for_them() {
+        let pool = Arc::new(ChunkPool::default());
+        let count_use = || {
+            let arena = Arena::new();
+            arena.use_pool(&pool);
+            // SAFETY: one thread. The chunk is mapped, so its first byte is initialised.
+            let uses = unsafe { arena.alloc(CHUNK_BYTES_MAX).as_mut() };
+            *uses += 1;
+            *uses
+        };
+        assert_eq!([count_use(), count_use()], [1, 2]);
+        pool.trim();
+        assert_eq!(count_use(), 3);
+        pool.trim();
+        pool.trim();
+        assert_eq!(count_use(), 1);
     }
 
     #[test]

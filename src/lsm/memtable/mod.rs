@@ -13,12 +13,14 @@
 mod any;
 mod arena;
 mod filter;
+mod pool;
 mod skiplist;
 mod sorted;
 mod sync;
 mod wide;
 
 pub use any::{AnyMemtable, MemtableKind};
+pub(super) use pool::ChunkPool;
 pub use skiplist::{SkipList, SkipListIterator};
 pub(super) use sorted::SortedBatch;
 pub use wide::{WideIterator, WideTable};

@@ -13,7 +13,7 @@
 
 use super::super::file_writer::{WRITE_BUFFER_BYTES, write_out};
 use super::block::{BlockBuilder, entry_bytes_max};
-use super::compress::Compression;
+use super::compress::{Backoff, Compression};
 use super::filter::FilterBuilder;
 use super::format::{BlockHandle, FOOTER_BYTES, Footer, Properties, Seal};
 use super::index::{IndexBuilder, separator, sole_tag};
@@ -76,6 +76,7 @@ pub struct TableBuilder<E: Env> {
     values: Uses,
     hidden_bytes: u64,
     last_expired: u64,
+    backoff: Backoff,
 }
 
 impl<E: Env> TableBuilder<E> {
@@ -137,6 +138,7 @@ impl<E: Env> TableBuilder<E> {
             values: Uses::default(),
             hidden_bytes: 0,
             last_expired: 0,
+            backoff: Backoff::default(),
         })
     }
 
@@ -361,7 +363,8 @@ impl<E: Env> TableBuilder<E> {
         assert!(self.unindexed_end.is_none(), "the block before has its separator");
         let offset = self.offset();
         let seal = Seal::new(self.file_no, self.key.as_ref());
-        seal.seal(&mut self.buffer, offset, self.options.compression, &self.payload);
+        seal.seal(&mut self.buffer, offset, self.backoff.choose(self.options.compression), &self.payload);
+        self.backoff.note(self.payload.len(), self.offset() - offset);
         self.unindexed_end = Some(self.offset());
         // Free the memory of a jumbo value, which the rest of the table does not need.
         self.payload.shrink_to(WRITE_BUFFER_BYTES);

@@ -42,6 +42,30 @@ impl Compression {
     }
 }
 
+/// After this many incompressible blocks in a row, only one of [`RETRY_EVERY`] is tried.
+const FAILURES_MAX: u64 = 8;
+const RETRY_EVERY: u64 = 16;
+
+/// Pauses LZ4 while the blocks of a file do not shrink. The other codecs are chosen for size, and try every block.
+#[derive(Default)]
+pub(in crate::lsm) struct Backoff {
+    /// Blocks in a row that were stored as they are.
+    plain: u64,
+}
+
+impl Backoff {
+    /// Returns the compression to try on the next block.
+    pub(in crate::lsm) fn choose(&self, wanted: Compression) -> Compression {
+        let pauses = self.plain >= FAILURES_MAX && !self.plain.is_multiple_of(RETRY_EVERY);
+        if pauses && wanted == Compression::Lz4 { Compression::None } else { wanted }
+    }
+
+    /// Records that a block of `raw_len` bytes takes `stored_bytes` in its file.
+    pub(in crate::lsm) fn note(&mut self, raw_len: usize, stored_bytes: u64) {
+        self.plain = if stored_bytes < raw_len as u64 { 0 } else { self.plain + 1 };
+    }
+}
+
 /// Returns the maximal decompressed length of `stored_len` bytes.
 pub(super) fn raw_len_max(compression: Compression, stored_len: usize) -> usize {
     match compression {
@@ -130,6 +154,20 @@ mod tests {
             assert_eq!(compress(compression, &[7; 4096], &mut out), compression);
             assert!(out.len() < 400 && raw_len_max(compression, out.len()) >= 4096);
         }
+    }
+
+    #[test]
+    fn lz4_pauses_among_incompressible_blocks_and_resumes_after_them() {
+        let mut backoff = Backoff::default();
+        let mut tried_of_1000 = |compressed_bytes| {
+            let tries = |_: &u32| {
+                let tries = backoff.choose(Compression::Lz4) == Compression::Lz4;
+                backoff.note(4096, if tries { compressed_bytes } else { 4096 });
+                tries
+            };
+            (0..1000).filter(tries).count()
+        };
+        assert_eq!([2000, 4096, 2000].map(&mut tried_of_1000), [1000, 70, 992]);
     }
 
     #[test]

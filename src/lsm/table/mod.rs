@@ -17,6 +17,7 @@ mod seal;
 mod zstandard;
 
 pub use builder::TableBuilder;
+pub(super) use compress::Backoff;
 pub use compress::Compression;
 pub use iterator::TableIterator;
 pub(super) use multi_get::LookupKey;

@@ -14,8 +14,8 @@ use crate::env::{Disk, DiskFile, Env, OpenMode, SyncKind, insist};
 use crate::lsm::cache::BlockCache;
 use crate::lsm::crypt::{FileKey, FileKind, KeyRing};
 use crate::lsm::damage::DamageMark;
-use crate::lsm::table::Compression;
 use crate::lsm::table::format::{Damage, Seal};
+use crate::lsm::table::{Backoff, Compression};
 use crate::lsm::value::Value;
 use crate::planted;
 use bytes::Bytes;
@@ -262,6 +262,7 @@ pub struct ValueFileWriter<E: Env> {
     file_no: u64,
     key: Option<FileKey>,
     compression: Compression,
+    backoff: Backoff,
     buffer: Vec<u8>,
     /// The file offset of the buffer.
     buffer_offset: u64,
@@ -286,8 +287,20 @@ impl<E: Env> ValueFileWriter<E> {
         let mut buffer = Vec::new();
         put_header(&mut buffer, file_no, key.as_ref().map(FileKey::header));
         let (env, path, payload) = (env.clone(), path.to_path_buf(), Vec::new());
-        let (buffer_offset, records) = (0, 0);
-        Ok(ValueFileWriter { env, file, path, file_no, key, compression, buffer, buffer_offset, payload, records })
+        let (backoff, buffer_offset, records) = (Backoff::default(), 0, 0);
+        Ok(ValueFileWriter {
+            env,
+            file,
+            path,
+            file_no,
+            key,
+            compression,
+            backoff,
+            buffer,
+            buffer_offset,
+            payload,
+            records,
+        })
     }
 
     /// Returns the current length of the file.
@@ -301,7 +314,9 @@ impl<E: Env> ValueFileWriter<E> {
     /// The file cannot be written. The caller must abandon it.
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<Reference> {
         let position = (Seal::new(self.file_no, self.key.as_ref()), self.bytes());
-        let reference = put_record(&mut self.buffer, position, self.compression, (key, value), &mut self.payload);
+        let compression = self.backoff.choose(self.compression);
+        let reference = put_record(&mut self.buffer, position, compression, (key, value), &mut self.payload);
+        self.backoff.note(self.payload.len(), reference.bytes);
         self.records += 1;
         // Free the memory of a huge value, which the rest of the file does not need.
         self.payload.shrink_to(WRITE_BUFFER_BYTES);

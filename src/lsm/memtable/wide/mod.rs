@@ -50,7 +50,7 @@ pub use cursor::WideIterator;
 use super::any::Planted;
 use super::filter::MemtableFilter;
 use super::sync::{AtomicU64, Ordering};
-use super::{EXPECTED_TOGETHER_MAX, Memtable};
+use super::{ChunkPool, EXPECTED_TOGETHER_MAX, Memtable};
 use crate::base::key::{SeqNum, Tag};
 use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use node::{Count, EntryRef, Inner, Keys, Leaf, Ref, Store, Target, head};
@@ -106,6 +106,10 @@ impl WideTable {
             writing: AtomicBool::new(false),
             tail: AtomicU32::new(root.address()),
         }
+    }
+
+    pub(super) fn use_pool(&self, pool: &Arc<ChunkPool>) {
+        self.store.arena.use_pool(pool);
     }
 
     /// Descends from the root to a leaf through the children that `choose` returns.

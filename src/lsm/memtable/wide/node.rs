@@ -331,7 +331,7 @@ impl Inner {
 
 /// The memory for the nodes and entries of one table.
 pub(super) struct Store {
-    arena: Arena,
+    pub(super) arena: Arena,
 }
 
 impl Store {

@@ -1,0 +1,49 @@
+//! [`ChunkPool`]: passes the memory of flushed memtables on to the next ones. New memory costs a page fault for every 4 KiB, which is a
+//! quarter of the time of a large write.
+//!
+//! The writer of a memtable takes chunks, and its last reader returns them. The lock is never held during an `Env` operation.
+//!
+//! Chunks are mapped only while the pool is empty, so it never raises the peak of their memory. It keeps nothing while writes are slow.
+
+use memmap2::MmapRaw;
+use parking_lot::Mutex;
+
+/// Unused chunks of one size.
+#[derive(Default)]
+pub(in crate::lsm) struct ChunkPool(Mutex<Chunks>);
+
+#[derive(Default)]
+struct Chunks {
+    /// `None` until a writer asks for a chunk.
+    free: Option<Vec<MmapRaw>>,
+    /// A writer has asked since the last [`trim`](ChunkPool::trim).
+    is_used: bool,
+}
+
+impl ChunkPool {
+    pub(super) fn take(&self) -> Option<MmapRaw> {
+        let mut chunks = self.0.lock();
+        chunks.is_used = true;
+        chunks.free.get_or_insert_default().pop()
+    }
+
+    pub(super) fn put(&self, chunk: MmapRaw) {
+        if let Some(free) = &mut self.0.lock().free {
+            free.push(chunk);
+        }
+    }
+
+    /// [Releases](Self::release) the chunks, unless a writer has asked for one since the last call.
+    pub(in crate::lsm) fn trim(&self) {
+        if !std::mem::take(&mut self.0.lock().is_used) {
+            self.release();
+        }
+    }
+
+    /// Returns all chunks to the system, and also those that arrive before a writer asks again.
+    pub(in crate::lsm) fn release(&self) {
+        let free = self.0.lock().free.take();
+        // Unmap them without the lock.
+        drop(free);
+    }
+}
