@@ -292,7 +292,7 @@ fn newer_options(random: &mut Salted) -> EngineOptions {
     let mut pick = |choices: &[u64]| choices[random.below(choices.len() as u64) as usize];
     let twin_memtable_bytes = pick(&[0, 0, 4 << 10, 64 << 10]) as usize;
     let wal_bytes_max = pick(&[16 << 10, 1 << 30]);
-    let memtable = pick(&[0, 1, 1]) as u8;
+    let memtable = pick(&[0, 1, 1, 1, 1, 1, 1, 1, 1, 1]) as u8;
     let cold = pick(&[0, 0, 1, 2]) as u8;
     let background_bytes_per_second = pick(&[0, 0, 0, 64 << 10, 1 << 20]);
     let tiered = pick(&[0, 0, 0, 1, 2]) as u8;
