@@ -7,10 +7,11 @@
 //! queue, and wakes its group. Afterwards each writer that requested durability waits for the sync of the log, outside every lock, so that
 //! one sync serves all waiting writers.
 //!
+//! While writers compete, the leader passes leadership on before the inserts, and its group goes through the [`pipeline`](super::pipeline).
+//!
 //! - Sequence numbers, log order and memtable order are the same order.
 //! - A reader sees a whole group or nothing of it: the visible number changes once, after the last insert.
-//! - Only the leader inserts entries and switches memtables. The operations of a group for one keyspace go into one memtable, whatever
-//!   their size.
+//! - Only the leader switches memtables. The operations of a group for one keyspace go into one memtable, whatever their size.
 //! - A commit may have a check of its preconditions. The check runs under the leader's lock and includes the earlier commits of its group.
 //!   If it fails, nothing of the commit is written.
 //! - A batch of at least half a memtable's size becomes a memtable itself. Its writer sorts it before it waits for the leader, and it is
@@ -29,6 +30,7 @@ use super::events::Event;
 use super::manifest::format::{TreeEdit, VersionEdit};
 use super::memtable::{AnyMemtable, EXPECTED_TOGETHER_MAX, SortedBatch};
 use super::options::Durability;
+use super::pipeline::Ticket;
 use super::state::{Core, State, slow_rate};
 use super::timings::Timed;
 use super::tree::{ActiveMemtable, CommitPosition, Tree, TreeState};
@@ -51,6 +53,11 @@ const GROUP_BYTES_MAX: usize = 1 << 20;
 const EXPECTED_MAX: usize = 64;
 /// In a group with at least this many operations, the searches of the memtable are prefetched together.
 const EXPECTED_TOGETHER_MIN: u64 = 4;
+/// After writers have met, this many groups go through the pipeline. A lone writer is faster without it.
+const CONTENDED_GROUPS: u32 = 64;
+/// In the pipeline, a waiting writer inserts its own batch from this size on. The leader inserts a smaller one faster than that writer wakes.
+const OWN_INSERT_OPERATIONS: u64 = 4;
+const OWN_INSERT_BYTES: usize = 8 << 10;
 /// The name of the leader in errors.
 const LEADER: &str = "the writer that led the others";
 /// Bytes of log between two wake-ups of the log's thread.
@@ -105,7 +112,7 @@ pub(crate) struct VisibleCommit {
 struct Waiter<E: Env> {
     /// `None` requests leadership without a group.
     commit: Option<PendingCommit<E>>,
-    turn: Mutex<E, Turn>,
+    turn: Mutex<E, Turn<E>>,
     wake: Condvar<E>,
     /// The writer's turn has come; read without the lock.
     told: AtomicBool,
@@ -122,10 +129,21 @@ impl<E: Env> Drop for Group<E> {
     }
 }
 
-enum Turn {
+enum Turn<E: Env> {
     Waiting,
     Lead,
+    /// The log has the batch after this sequence number and up to this position, and its writer inserts it.
+    Insert(Ticket<E>, SeqNum, Lsn),
     Done(Result<CommitInfo>),
+}
+
+/// A group that the log has.
+struct Appended<E: Env> {
+    /// The sequence number before it, and the end of its record.
+    before: SeqNum,
+    lsn: Lsn,
+    /// `None` if it is visible already.
+    ticket: Option<Ticket<E>>,
 }
 
 impl<E: Env> Waiter<E> {
@@ -137,23 +155,20 @@ impl<E: Env> Waiter<E> {
         self.brought().map(|batch| &**batch)
     }
 
-    fn set(&self, turn: Turn) {
+    fn set(&self, turn: Turn<E>) {
         *self.turn.lock() = turn;
         self.told.store(true, Ordering::Release);
         self.wake.notify_one();
     }
 
-    /// Blocks until this writer is the leader (`None`) or another leader has committed its batch.
-    fn wait(&self, env: &E) -> Option<Result<CommitInfo>> {
+    /// Blocks until this writer is the leader, or another leader has taken its batch.
+    fn wait(&self, env: &E) -> Turn<E> {
         env.spin(|| self.told.load(Ordering::Acquire));
         let mut turn = self.turn.lock();
-        loop {
-            match &*turn {
-                Turn::Waiting => self.wake.wait(&mut turn),
-                Turn::Lead => return None,
-                Turn::Done(result) => return Some(result.clone()),
-            }
+        while matches!(*turn, Turn::Waiting) {
+            self.wake.wait(&mut turn);
         }
+        std::mem::replace(&mut turn, Turn::Waiting)
     }
 }
 
@@ -169,6 +184,8 @@ pub(super) struct Leader<E: Env> {
     pub(super) told: Lsn,
     /// The MANIFEST records the outcome of the last ingest.
     pub(super) is_settled: bool,
+    /// The groups that are left of [`CONTENDED_GROUPS`].
+    pub(super) contended_groups: u32,
 }
 
 /// The memtable of a keyspace, as the leader uses it.
@@ -215,14 +232,18 @@ impl<E: Env> Core<E> {
             self.persist(durability)?;
             return Ok(CommitInfo { seq: self.visible(), lsn: self.log.end() });
         }
-        self.finish_commit(self.begin_commit(commit)?)
+        self.finish_commit(self.begin_commit(commit, None)?)
     }
 
     /// Commits a batch that is not empty, without waiting for its sync.
     #[inline]
-    pub(super) fn begin_commit(&self, commit: PendingCommit<E>) -> Result<VisibleCommit> {
+    pub(super) fn begin_commit(
+        &self,
+        commit: PendingCommit<E>,
+        ordered: Option<&mut dyn FnMut()>,
+    ) -> Result<VisibleCommit> {
         let (durability, begun) = (commit.durability, self.timings.begin_commit(&self.env));
-        Ok(VisibleCommit { info: self.make_visible(commit)?, durability, begun })
+        Ok(VisibleCommit { info: self.make_visible(commit, ordered)?, durability, begun })
     }
 
     /// Waits until `commit` is as durable as requested.
@@ -233,8 +254,13 @@ impl<E: Env> Core<E> {
         Ok(commit.info)
     }
 
-    /// Commits a batch that is not empty, and returns once every reader sees it.
-    pub(super) fn make_visible(&self, mut commit: PendingCommit<E>) -> Result<CommitInfo> {
+    /// Commits a batch that is not empty, and returns once every reader sees it. If the batch goes through the pipeline, `ordered` may be
+    /// called before: the log then has it, and only a panic can still fail it.
+    pub(super) fn make_visible(
+        &self,
+        mut commit: PendingCommit<E>,
+        ordered: Option<&mut dyn FnMut()>,
+    ) -> Result<CommitInfo> {
         commit.batch.check(&self.identity)?;
         self.options.check_durability(commit.durability)?;
         self.check_caller()?;
@@ -272,14 +298,21 @@ impl<E: Env> Core<E> {
         if queue.leading {
             let waiter = enqueue(&mut queue, Some(commit));
             drop(queue);
+            let commit = waiter.commit.as_ref().expect("it came with a batch");
             match waiter.wait(&self.env) {
-                Some(result) => result,
-                None => self.lead(waiter.commit.as_ref().expect("it came with a batch")),
+                Turn::Waiting => unreachable!("the wait has ended"),
+                Turn::Lead => self.lead(commit, true, ordered),
+                Turn::Insert(ticket, before, lsn) => {
+                    self.insert_share(&ticket, std::iter::once((before, &*commit.batch)), ordered)?;
+                    Ok(CommitInfo { seq: last_of(&commit.batch, before), lsn })
+                }
+                Turn::Done(result) => result,
             }
         } else {
             queue.leading = true;
             drop(queue);
-            self.lead(&commit)
+            // A caller that asks for `ordered` holds up other writers by a lock of its own.
+            self.lead(&commit, ordered.is_some(), ordered)
         }
     }
 
@@ -311,11 +344,12 @@ impl<E: Env> Core<E> {
         if queue.leading {
             let waiter = enqueue(&mut queue, None);
             drop(queue);
-            assert!(waiter.wait(&self.env).is_none(), "a writer without a batch joined a group");
+            assert!(matches!(waiter.wait(&self.env), Turn::Lead), "a writer without a batch joined a group");
         } else {
             queue.leading = true;
             drop(queue);
         }
+        self.pipeline.drain(&self.env);
         self.leading(|| action(&mut self.leader.lock()))
     }
 
@@ -336,34 +370,55 @@ impl<E: Env> Core<E> {
         if was_leading {
             return None;
         }
+        self.pipeline.drain(&self.env);
         Some(self.leading(|| action(&mut self.leader.lock())))
     }
 
     /// Commits a group that begins with `own`.
-    fn lead(&self, own: &PendingCommit<E>) -> Result<CommitInfo> {
-        let (group, committed) = self.leading(|| self.lead_group(own));
-        let (mut seq, lsn) = match committed {
-            Ok((before, lsn)) => (before, lsn),
-            Err(error) => {
-                group.0.iter().for_each(|waiter| waiter.set(Turn::Done(Err(error.clone()))));
-                return Err(error);
+    fn lead(
+        &self,
+        own: &PendingCommit<E>,
+        is_contended: bool,
+        ordered: Option<&mut dyn FnMut()>,
+    ) -> Result<CommitInfo> {
+        let (group, appended) = self.leading(|| self.lead_group(own, is_contended));
+        let Appended { before, lsn, ticket } = appended.inspect_err(|error| {
+            group.0.iter().for_each(|waiter| waiter.set(Turn::Done(Err(error.clone()))));
+        })?;
+        let seq = last_of(&own.batch, before);
+        let others = group.0.iter().scan(seq, |seq, waiter| {
+            let batch = waiter.batch().expect("a group is of batches");
+            Some((waiter, std::mem::replace(seq, last_of(batch, *seq)), batch))
+        });
+        let untold = others.clone().filter(|(waiter, ..)| !waiter.told.load(Ordering::Relaxed));
+        let inserted = ticket.map_or(Ok(()), |ticket| {
+            for (waiter, before, _) in others.filter(|(.., batch)| self.is_inserted_by_its_writer(batch)) {
+                waiter.set(Turn::Insert(ticket.clone(), before, lsn));
             }
-        };
-        let mut info = |batch: &WriteBatch| {
-            seq.0 += batch.len() as u64;
-            CommitInfo { seq, lsn }
-        };
-        let own_info = info(&own.batch);
-        for waiter in &group.0 {
-            let done = info(waiter.batch().expect("a group is of batches"));
-            waiter.set(Turn::Done(Ok(done)));
+            let small = untold.clone().map(|(_, before, batch)| (before, batch));
+            self.insert_share(&ticket, std::iter::once((before, &*own.batch)).chain(small), ordered)
+        });
+        for (waiter, before, batch) in untold {
+            waiter.set(Turn::Done(inserted.clone().map(|()| CommitInfo { seq: last_of(batch, before), lsn })));
         }
-        Ok(own_info)
+        inserted.map(|()| CommitInfo { seq, lsn })
+    }
+
+    fn is_inserted_by_its_writer(&self, batch: &WriteBatch) -> bool {
+        batch.len() as u64 >= self.env.limit("lsm.own_insert", OWN_INSERT_OPERATIONS)
+            || batch.bytes() >= OWN_INSERT_BYTES
     }
 
     /// Returns the other writers of the group, and the result of [`commit_group`](Self::commit_group).
-    fn lead_group(&self, own: &PendingCommit<E>) -> (Group<E>, Result<(SeqNum, Lsn)>) {
+    ///
+    /// This is all the work under the commit lock, so profiles name it.
+    #[inline(never)]
+    fn lead_group(&self, own: &PendingCommit<E>, is_contended: bool) -> (Group<E>, Result<Appended<E>>) {
         let mut leader = self.leader.lock();
+        leader.contended_groups = match is_contended || !self.pipeline.is_empty() {
+            true => CONTENDED_GROUPS,
+            false => leader.contended_groups.saturating_sub(1),
+        };
         let check = own.check.as_ref().map_or(Ok(()), |check| check.run_last(self, &leader.recent));
         let checked = leader.check(&own.batch).and(check);
         if let Err(error) = checked.and_then(|()| self.note_operators(&leader, &own.batch)) {
@@ -452,61 +507,79 @@ impl<E: Env> Core<E> {
         }
     }
 
-    /// Returns the sequence number before the group, and the end of its log record.
+    /// Appends a group to the log. Then inserts and publishes it, or adds it to the pipeline.
     fn commit_group(
         &self,
         leader: &mut Leader<E>,
         own: &PendingCommit<E>,
         group: &[Arc<Waiter<E>>],
-    ) -> Result<(SeqNum, Lsn)> {
+    ) -> Result<Appended<E>> {
         let commits = || std::iter::once(own).chain(group.iter().filter_map(|waiter| waiter.commit.as_ref()));
         let batches = || commits().map(|commit| &*commit.batch);
         let operations: u64 = batches().map(|batch| batch.len() as u64).sum();
         let bytes: u64 = batches().map(|batch| batch.bytes() as u64).sum();
         let before = leader.last_seq;
-        let first = SeqNum(before.0 + 1);
-        if before.0 + operations >= SeqNum::MAX.0 {
+        let (first, last) = (SeqNum(before.0 + 1), SeqNum(before.0 + operations));
+        if last >= SeqNum::MAX {
             return Err(Error::invalid_argument("sequence numbers are used up"));
         }
         self.resolve_last_ingest(leader)?;
-        // The memtables prefetch these keys while the log is written.
-        for operation in batches().flat_map(WriteBatch::iter).take(EXPECTED_MAX) {
-            if let Some(writing) = leader.trees.get(&operation.keyspace) {
-                writing.memtable.entries.expect(operation.key);
+        let is_plain = |commit: &PendingCommit<E>| commit.check.is_none() && matches!(commit.batch, Batch::Small(_));
+        let is_shared = leader.contended_groups > 0 && commits().all(is_plain);
+        let ticket = if is_shared { Ticket::new(leader, batches(), last) } else { None };
+        if ticket.is_none() {
+            self.pipeline.drain(&self.env);
+            self.check_running()?;
+            // The memtables prefetch these keys while the log is written.
+            for operation in batches().flat_map(WriteBatch::iter).take(EXPECTED_MAX) {
+                if let Some(writing) = leader.trees.get(&operation.keyspace) {
+                    writing.memtable.entries.expect(operation.key);
+                }
             }
         }
         let through = commits().any(|commit| commit.durability == Durability::Os);
         let (begin, lsn) = self.append_record((first, operations), &own.batch, group, through)?;
         self.tell_log_thread(leader, lsn);
-        planted!(self.env, "visible_before_batch_complete" => {
-            self.visible.store(before.0 + operations, Ordering::Release);
-        });
+        planted!(self.env, "visible_before_batch_complete" => self.visible.store(last.0, Ordering::Release));
         let position = CommitPosition { lsn: begin, seq: before };
-        // Without a log and without space, a large batch joins the memtable that could not be switched.
-        let is_empty = |keyspace| leader.trees.get(&keyspace).is_some_and(|of| of.memtable.entries.is_empty());
-        let seq = match &own.batch {
-            Batch::Large(sorted) if is_empty(sorted.keyspace()) => self.take_in(leader, position, sorted),
-            _ => self.insert_all(leader, position, operations, batches().flat_map(WriteBatch::iter)),
-        };
-        assert_eq!(seq.0, before.0 + operations, "every operation of the group has its number");
-        leader.last_seq = seq;
-        self.visible.store(seq.0, Ordering::Release);
-        self.stir();
+        if let Some(ticket) = &ticket {
+            ticket.announce(leader, position, bytes as usize);
+        } else {
+            // Without a log and without space, a large batch joins the memtable that could not be switched.
+            let is_empty = |keyspace| leader.trees.get(&keyspace).is_some_and(|of| of.memtable.entries.is_empty());
+            let seq = match &own.batch {
+                Batch::Large(sorted) if is_empty(sorted.keyspace()) => self.take_in(leader, position, sorted),
+                _ => self.insert_all(leader, position, operations, batches().flat_map(WriteBatch::iter)),
+            };
+            assert_eq!(seq, last, "every operation of the group has its number");
+            self.visible.store(last.0, Ordering::Release);
+            self.stir();
+        }
+        leader.last_seq = last;
         if self.checking.load(Ordering::Acquire) == 0 {
-            leader.recent.forget(seq);
+            leader.recent.forget(last);
         } else {
             leader.recent.note(before, batches().flat_map(WriteBatch::iter));
         }
+        self.count_group(leader, 1 + group.len() as u64, operations, bytes);
+        if let Some(ticket) = &ticket {
+            // This comes last: after a panic of the leader, nobody would insert the group.
+            let others = batches().skip(1).filter(|batch| self.is_inserted_by_its_writer(batch)).count();
+            self.pipeline.enter(ticket, 1 + others);
+        }
+        Ok(Appended { before, lsn, ticket })
+    }
+
+    fn count_group(&self, leader: &mut Leader<E>, batches: u64, operations: u64, bytes: u64) {
         let rate = self.rate(leader);
         leader.pace.note(bytes, rate);
         self.counters.write_groups.add_alone(1);
-        self.counters.write_batches.add_alone(1 + group.len() as u64);
+        self.counters.write_batches.add_alone(batches);
         self.counters.write_operations.add_alone(operations);
         self.counters.write_bytes.add_alone(bytes);
-        if !group.is_empty() {
+        if batches > 1 {
             self.env.reached("lsm.commit_group");
         }
-        Ok((before, lsn))
     }
 
     /// Wakes the log's thread from time to time, as the log grows to `end`.
@@ -625,6 +698,7 @@ impl<E: Env> Core<E> {
         if leader.full.is_empty() {
             return Ok(());
         }
+        self.pipeline.drain(&self.env);
         self.find_laggards(leader);
         while let Some(keyspace) = leader.full.last().copied() {
             if leader.trees.get(&keyspace).is_some_and(|writing| !writing.memtable.entries.is_empty()) {
@@ -754,6 +828,11 @@ impl<E: Env> Core<E> {
         self.events.tell(|| Event::StallEnded { duration: stopped });
         result.map(|()| state)
     }
+}
+
+/// Returns the sequence number of the last operation of `batch`, which follows `before`.
+fn last_of(batch: &WriteBatch, before: SeqNum) -> SeqNum {
+    SeqNum(before.0 + batch.len() as u64)
 }
 
 /// Returns true if `batch` deletes ranges, which frees space later.

@@ -502,6 +502,18 @@ impl<E: Env> Engine<E> {
 /// A write in two steps, so that one thread can apply many writes before it waits for one sync.
 #[cfg(feature = "command")]
 impl<E: Env> Engine<E> {
+    /// Commits a batch that is not empty, with [`Durability::Os`]. May call `ordered` before the batch is visible: the log then has it, and
+    /// later commits follow it. `ordered` must not wait for one of them.
+    pub(crate) fn write_in_order(&self, batch: WriteBatch, ordered: &mut dyn FnMut()) -> Result<CommitInfo> {
+        let commit = PendingCommit { batch: Batch::Small(batch), durability: Durability::Os, check: None };
+        self.core().finish_commit(self.core().begin_commit(commit, Some(ordered))?)
+    }
+
+    /// Waits until the batches that were [ordered](Self::write_in_order) so far are visible.
+    pub(crate) fn await_ordered(&self) {
+        self.core().pipeline.drain(self.env());
+    }
+
     /// Starts to load the filters for gets of `keys` that follow soon, so that their cache misses overlap.
     pub(crate) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let core = self.core();
@@ -517,11 +529,8 @@ impl<E: Env> Engine<E> {
     /// Makes `batch`, which must not be empty unless it is invalid, visible to readers.
     pub(crate) fn begin_write(&self, batch: WriteBatch) -> Result<super::commit::VisibleCommit> {
         let core = self.core();
-        core.begin_commit(PendingCommit {
-            batch: Batch::Small(batch),
-            durability: core.options.durability,
-            check: None,
-        })
+        let commit = PendingCommit { batch: Batch::Small(batch), durability: core.options.durability, check: None };
+        core.begin_commit(commit, None)
     }
 
     /// Waits until the write is as durable as the options demand.

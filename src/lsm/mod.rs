@@ -8,7 +8,7 @@
 //! | `db`, `keyspace` | the handles, and most public calls |
 //! | `ends`, `lifetime`, `in_memory` | first and last entry of each view; remaining time of a value; databases in memory |
 //! | `options`, `stats`, `striped`, `timings`, `events`, `integrity`, `snapshot` | options, counters, reports and views |
-//! | `batch`, `commit` | write batches, and how they become visible and durable |
+//! | `batch`, `commit`, `pipeline` | write batches, and how they become visible and durable |
 //! | `txn` | transactions: their own writes, the keys they read, and the validation of these reads |
 //! | `memtable`, `flush` | entries in memory, and writing them to tables |
 //! | `table`, `cache`, `value` | immutable sorted files, their blocks in memory, values returned by reads |
@@ -33,7 +33,7 @@
 //! 3. File numbers are never reused (`recovery`).
 //! 4. The log keeps its own rules of order (`aof`).
 //! 5. The recovered state is a prefix in commit order (`flush`, `recovery`).
-//! 6. A reader never sees half a batch (`commit`).
+//! 6. A reader never sees half a batch (`commit`, `pipeline`).
 
 mod background;
 #[doc(hidden)]
@@ -76,6 +76,7 @@ mod multi_get;
 pub mod ops;
 #[doc(hidden)]
 pub mod options;
+mod pipeline;
 #[doc(hidden)]
 pub mod ranges;
 mod recovery;
@@ -164,6 +165,7 @@ pub const MARKS: &[&str] = &[
     "lsm.flush_failed",
     "lsm.flush_for_log",
     "lsm.ingest",
+    "lsm.insert_overtakes",
     "lsm.keyspace_created",
     "lsm.large_batch",
     "lsm.key_rotated",
@@ -213,6 +215,14 @@ pub const BEHIND_PLANTED_BUGS: &[(&str, &str)] = &[
 #[doc(hidden)]
 pub const FILTER_PLANTED_BUGS: &[(&str, &str)] =
     &[("filter_under_snapshot", "a filter takes what a snapshot sees that was made while the compaction ran")];
+
+/// Bugs that need several busy writers, which a scenario has: name and effect.
+#[doc(hidden)]
+pub const PIPELINE_PLANTED_BUGS: &[(&str, &str)] = &[
+    ("visible_before_earlier_group", "a writer publishes its commit while an earlier one is still being inserted"),
+    ("commit_returns_before_visible", "a commit returns while it still waits for the inserts of an earlier one"),
+    ("leader_beside_inserts", "the leader publishes commits and switches memtables while other writers still insert"),
+];
 
 /// Bugs that show only if the disk is full at a certain point, which scenarios cause: name and effect.
 #[doc(hidden)]

@@ -30,6 +30,7 @@ use super::keyspace::no_log_for_keyspaces;
 use super::manifest::format::VersionEdit;
 use super::manifest::{Manifest, read_current, read_manifest};
 use super::options::Options;
+use super::pipeline::Pipeline;
 use super::snapshot::SnapshotRegistry;
 use super::state::{Core, Pressure, State, whole};
 use super::stats::Counters;
@@ -669,7 +670,7 @@ impl<E: Env> Parts<'_, E> {
         let told = self.log.end();
         // The edit that settles ingests replaces an inherited MANIFEST before the log goes on.
         let (full, pace, is_settled) = (Vec::new(), WriteThrottle::default(), self.manifest.orphans().is_none());
-        let leader = Leader { trees: writing, full, last_seq, recent, pace, told, is_settled };
+        let leader = Leader { trees: writing, full, last_seq, recent, pace, told, is_settled, contended_groups: 0 };
         let tree = Arc::clone(&self.trees.get(&DEFAULT_KEYSPACE).expect("it is always there").tree);
         let mut index = TreeIndex::default();
         self.trees.values().for_each(|of| index.add(of, &self.options));
@@ -723,6 +724,7 @@ impl<E: Env> Parts<'_, E> {
             tree,
             queue: Mutex::<E, _>::new(CommitQueue::default()),
             leader: Mutex::<E, _>::new(leader),
+            pipeline: Pipeline::default(),
             manifest: Mutex::<E, _>::new(self.manifest),
             state: Mutex::<E, _>::new(state),
             work: Condvar::<E>::default(),

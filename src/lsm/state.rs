@@ -16,6 +16,7 @@ use super::manifest::Manifest;
 use super::manifest::format::{TreeEdit, VersionEdit};
 use super::memtable::ChunkPool;
 use super::options::Options;
+use super::pipeline::Pipeline;
 use super::scrub::Scrub;
 use super::snapshot::SnapshotRegistry;
 use super::stats::Counters;
@@ -78,6 +79,7 @@ pub(super) struct Core<E: Env> {
     pub(super) tree: Arc<Tree<E>>,
     pub(super) queue: Mutex<E, CommitQueue<E>>,
     pub(super) leader: Mutex<E, Leader<E>>,
+    pub(super) pipeline: Pipeline<E>,
     pub(super) manifest: Mutex<E, Manifest<E>>,
     pub(super) state: Mutex<E, State<E>>,
     /// There may be work for a thread that flushes or compacts.

@@ -32,6 +32,7 @@ pub use stream::{CutOff, Reader, Stream, StreamReport, Turn};
 
 /// Bugs of this layer that the simulator can switch on and must find, each with its effect.
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
+    ("repl_copy_before_insert", "a copy for a replica lacks a write that has ended its turn and is not visible yet"),
     ("repl_copy_beside_place", "a copy for a replica is taken while others write, and names another position"),
     ("repl_cut_under_feed", "the backlog drops bytes that a replica has not read yet"),
     ("repl_id_kept", "a master that starts again goes on under its old id, although replicas may have more than it"),

@@ -3,7 +3,7 @@
 //! ```text
 //! turn()                 one writer at a time
 //!   append(commands)     the backlog has them, replicas do not see them yet; returns the position that the data has to include
-//!   (the store writes data and position)
+//!   (the store logs data and position; it may show them only after the turn)
 //!   commit()             replicas see them; dropping the turn instead takes them back
 //! reader.read(..)        each replica reads at its own pace
 //! ```
@@ -17,7 +17,7 @@
 //! - R1: data has exactly the commands before its position. One write has both.
 //! - R2: a replica sees only bytes whose data is in the store; with [`set_shows_synced`](Stream::set_shows_synced) only those that survive a
 //!   power loss.
-//! - R4: a copy is taken during a turn, so that it is of the position that it names.
+//! - R4: a copy is taken during a turn, once the store shows all earlier writes, so that it is of the position that it names.
 //! - R7: the backlog keeps every byte that a reader still needs, unless the reader lags by more than its limit: that of the backlog on
 //!   disk if there is one, and otherwise that of [`set_limits`](Stream::set_limits). Such a reader is cut off.
 

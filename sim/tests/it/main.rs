@@ -22,6 +22,7 @@ mod ingest_scenarios;
 mod metamorphic;
 mod nodes;
 mod page;
+mod pipeline_scenarios;
 mod programs;
 mod redis;
 mod repair_scenarios;

@@ -71,6 +71,14 @@ pub(super) fn put_records(writes: &mut WriteBatch, history: Option<&History>, po
 }
 
 impl<E: Env> Databases<E> {
+    /// Takes a turn in which the store shows the writes of all earlier turns.
+    fn turn_to_read(&self) -> Turn<'_, E> {
+        let turn = self.stream().turn();
+        planted!(self, "repl_copy_before_insert" => return turn);
+        self.store.await_ordered();
+        turn
+    }
+
     /// Suspends the stream for a write that replaces all data. The caller has exclusive access.
     pub(super) fn suspend_stream(&self) -> SuspendedStream<'_, E> {
         let turn = self.stream().turn();
@@ -89,7 +97,7 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails.
     pub fn relay(&self) -> Result<()> {
-        let _turn = self.stream().turn();
+        let _turn = self.turn_to_read();
         if let Some((position, history)) = self.stream_state()? {
             self.stream().prepare(position.offset, Some(&history));
             self.stream().begin(history, position);
@@ -127,7 +135,7 @@ impl<E: Env> Databases<E> {
     /// # Errors
     /// The store fails, and nothing has changed.
     pub(super) fn take_over_stream(&self, id: ReplicationId) -> Result<()> {
-        let turn = self.stream().turn();
+        let turn = self.turn_to_read();
         let known = self.stream_state()?.filter(|(position, _)| position.offset > 0);
         let offset = known.as_ref().map_or(FIRST_OFFSET, |(position, _)| position.offset);
         self.stream().prepare(offset, known.as_ref().map(|(_, history)| history));
@@ -180,8 +188,14 @@ impl<E: Env> Databases<E> {
         let position = turn.append(logged.stream_commands());
         self.log_batch(logged, Some(position))?;
         writes.put(POSITION_KEY, position.encode());
-        let written = in_place.commit(&*self.store, writes)?;
-        turn.commit();
+        // The turn ends once the order is fixed, so that the next writer need not wait for the memtable.
+        let mut turn = Some(turn);
+        let mut end_turn = || turn.take().into_iter().for_each(Turn::commit);
+        let written = match self.store.in_memory() {
+            Some(_) => in_place.commit(&*self.store, writes)?,
+            None => self.store.write_in_order(writes, &mut end_turn)?,
+        };
+        end_turn();
         Ok(written)
     }
 
@@ -280,7 +294,7 @@ impl<E: Env> Databases<E> {
 
     /// Calls `snapshot` while no writer has the stream, and adds the position.
     fn copy_in_turn(&self, snapshot: impl FnOnce() -> Result<DatabaseSnapshot>) -> Result<ReplicaCopy<E>> {
-        let turn = self.stream().turn();
+        let turn = self.turn_to_read();
         if !self.stream().is_on() {
             return Err(Error::closed());
         }

@@ -72,6 +72,24 @@ impl<E: Env> EngineStore<E> {
         }
     }
 
+    /// Applies `writes` to the cache, and by `commit` to the engine.
+    fn write_by(
+        &self,
+        writes: &mut WriteBatch,
+        commit: impl FnOnce(WriteBatch) -> Result<CommitInfo>,
+    ) -> Result<Position> {
+        let next = WriteBatch::with_capacity(writes.bytes().min(SPARE_BYTES_MAX).next_power_of_two());
+        if let Some(cache) = &self.cache {
+            cache.apply(writes);
+            self.lend(cache);
+        }
+        let written = commit(std::mem::replace(writes, next));
+        let outdated = self.cache.as_ref().filter(|_| written.is_err());
+        planted!(self.engine.env(), "cmd_refused_record_cached" => let outdated = outdated.filter(|_| false));
+        outdated.into_iter().for_each(RecordCache::clear);
+        Ok(Position(written?.lsn.0))
+    }
+
     /// Returns the engine, for its statistics.
     pub fn engine(&self) -> &Engine<E> {
         &self.engine
@@ -118,16 +136,18 @@ impl<E: Env> Store for EngineStore<E> {
 
     fn write(&self, writes: &mut WriteBatch) -> Result<Position> {
         let options = WriteOptions { durability: Some(Durability::Os) };
-        let next = WriteBatch::with_capacity(writes.bytes().min(SPARE_BYTES_MAX).next_power_of_two());
-        if let Some(cache) = &self.cache {
-            cache.apply(writes);
-            self.lend(cache);
+        self.write_by(writes, |batch| self.engine.write_opt(batch, options))
+    }
+
+    fn write_in_order(&self, writes: &mut WriteBatch, ordered: &mut dyn FnMut()) -> Result<Position> {
+        if writes.is_empty() {
+            return self.write(writes);
         }
-        let written = self.engine.write_opt(std::mem::replace(writes, next), options);
-        let outdated = self.cache.as_ref().filter(|_| written.is_err());
-        planted!(self.engine.env(), "cmd_refused_record_cached" => let outdated = outdated.filter(|_| false));
-        outdated.into_iter().for_each(RecordCache::clear);
-        Ok(Position(written?.lsn.0))
+        self.write_by(writes, |batch| self.engine.write_in_order(batch, ordered))
+    }
+
+    fn await_ordered(&self) {
+        self.engine.await_ordered();
     }
 
     fn stale_keys(&self) -> Result<Vec<Vec<u8>>> {

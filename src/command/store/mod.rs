@@ -116,6 +116,17 @@ pub trait Store: Send + Sync {
     /// No operation was applied.
     fn write(&self, writes: &mut WriteBatch) -> Result<Position>;
 
+    /// As [`write`](Self::write). A store may call `ordered` before reads see the write: it then survives the end of the process, and later
+    /// writes follow it.
+    #[doc(hidden)]
+    fn write_in_order(&self, writes: &mut WriteBatch, _ordered: &mut dyn FnMut()) -> Result<Position> {
+        self.write(writes)
+    }
+
+    /// Waits until reads see all writes that were [ordered](Self::write_in_order) so far.
+    #[doc(hidden)]
+    fn await_ordered(&self) {}
+
     /// Waits until everything up to `position` is durable.
     ///
     /// # Errors

@@ -6,7 +6,7 @@
 
 use super::super::internal_iterator::InternalIterator;
 use super::filter::MemtableFilter;
-use super::{ChunkPool, Memtable, SkipList, SortedBatch, WideTable};
+use super::{ChunkPool, Memtable, NewEntry, SkipList, SortedBatch, WideTable};
 use crate::base::key::{SeqNum, Tag, ValueKind};
 use crate::env::Env;
 use crate::lsm::ranges::{MemoryRanges, RangeTombstones, Rewritten};
@@ -36,6 +36,9 @@ pub(super) struct Planted {
     /// A reader takes a child without checking the order again; only under the model checker.
     #[cfg_attr(not(all(loom, test)), expect(dead_code, reason = "its race is between two instructions"))]
     pub(super) chooses_once: bool,
+    /// Other writers add to a new leaf before its split is complete; only under the model checker.
+    #[cfg(all(loom, test))]
+    pub(super) new_leaves_open: bool,
     /// Backward iteration returns entries that range tombstones cover.
     pub(super) covered_shown_backward: bool,
 }
@@ -100,7 +103,7 @@ impl AnyMemtable {
         }
     }
 
-    /// As [`expect`](Self::expect) for several keys, and for the nodes on their paths. Only the writer may call it.
+    /// As [`expect`](Self::expect) for several keys, and for the nodes on their paths.
     pub(in crate::lsm) fn expect_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         if let Entries::Wide(table) = &self.entries {
             table.expect_all(keys);
@@ -122,6 +125,18 @@ impl AnyMemtable {
             Entries::SkipList(list) => insert(list, &list.filter, (key, tag, value)),
             Entries::Sorted(_) => unreachable!("a batch is full: the leader puts another memtable in its place first"),
         }
+    }
+
+    /// Returns true if the memtable takes [shared inserts](Self::insert_shared) from now on.
+    pub(in crate::lsm) fn is_sharable(&self) -> bool {
+        matches!(&self.entries, Entries::Wide(table) if table.filter.as_ref().is_none_or(MemtableFilter::is_filled))
+    }
+
+    /// Adds a few entries, which are no range tombstones. Other threads may do so meanwhile, but must not call [`insert`](Self::insert).
+    pub(in crate::lsm) fn insert_shared(&self, entries: &[NewEntry<'_>], relax: &dyn Fn()) {
+        let Entries::Wide(table) = &self.entries else { unreachable!("the leader has checked the memtable") };
+        entries.iter().for_each(|(key, ..)| self.ranges.before_entry(key));
+        table.insert_shared(entries, relax);
     }
 
     /// Returns the newest entry of `key` with a sequence number of at most `seq`, tombstones included.

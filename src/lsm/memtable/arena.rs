@@ -54,10 +54,16 @@ pub(super) struct Arena {
     /// Start of each chunk by number; number 0 is unused.
     directory: AtomicPtr<*mut u8>,
     chunks: UnsafeCell<Chunks>,
-    bytes: AtomicUsize,
+    bytes: Allocated,
     pool: OnceLock<Arc<ChunkPool>>,
 }
 
+/// Each allocation changes this and the [`Chunks`]. So both have cache lines apart from the directory, which every reader loads.
+#[derive(Default)]
+#[repr(align(64))]
+struct Allocated(AtomicUsize);
+
+#[repr(align(64))]
 struct Chunks {
     all: Vec<Memory>,
     /// The newest directory and the older ones that it replaced.
@@ -94,7 +100,7 @@ impl Arena {
         Arena {
             directory: AtomicPtr::new(null_mut()),
             chunks: UnsafeCell::new(chunks),
-            bytes: AtomicUsize::new(0),
+            bytes: Allocated::default(),
             pool: OnceLock::new(),
         }
     }
@@ -106,7 +112,7 @@ impl Arena {
 
     /// Returns the number of allocated bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
+        self.bytes.0.load(Ordering::Relaxed)
     }
 
     /// Returns `bytes` bytes, uninitialised, aligned to [`ALIGN`], valid until the arena is dropped and disjoint from all
@@ -134,14 +140,14 @@ impl Arena {
             chunks.next_chunk_bytes = (2 * chunk_bytes).min(CHUNK_BYTES_MAX);
             if bytes > chunk_bytes / 4 {
                 let (number, start) = self.new_chunk(chunks, bytes);
-                self.bytes.store(self.bytes() + bytes, Ordering::Relaxed);
+                self.bytes.0.store(self.bytes() + bytes, Ordering::Relaxed);
                 return (number << OFFSET_BITS, start);
             }
             let (number, start) = self.new_chunk(chunks, chunk_bytes);
             (chunks.shared, chunks.shared_start) = (number, start.as_ptr());
             (chunks.free, chunks.free_bytes, gap) = (start.as_ptr(), chunk_bytes, 0);
         }
-        self.bytes.store(self.bytes() + gap + bytes, Ordering::Relaxed);
+        self.bytes.0.store(self.bytes() + gap + bytes, Ordering::Relaxed);
         // SAFETY: `gap + bytes` is at most `free_bytes`, so both sums stay within the chunk or one past its end.
         let start = unsafe { chunks.free.add(gap) };
         // SAFETY: as above.

@@ -28,7 +28,7 @@ const SEED: u64 = 0x6d65_6d74_6162_6c65;
 #[repr(align(64))]
 struct Block([AtomicU64; WORDS_PER_BLOCK]);
 
-/// One writer, any number of readers.
+/// The filter of one memtable.
 pub(super) struct MemtableFilter {
     blocks: OnceLock<Box<[Block]>>,
     /// The number of blocks, once there are any.
@@ -77,6 +77,23 @@ impl MemtableFilter {
     pub(super) fn insert(&self, key: &[u8]) {
         if let Some(blocks) = self.blocks.get() {
             set(blocks, key);
+        }
+    }
+
+    /// Returns false while the filter is deferred.
+    pub(super) fn is_filled(&self) -> bool {
+        self.blocks.get().is_some()
+    }
+
+    /// Adds `key` to a filled filter, beside other threads that do so.
+    #[inline]
+    pub(super) fn insert_shared(&self, key: &[u8]) {
+        let hash = hash64(key, SEED);
+        let block = block(self.blocks.get().expect("a lone writer has filled the filter"), hash);
+        for (word, bit) in probes(hash) {
+            if block.0[word].load(Ordering::Relaxed) & bit == 0 {
+                block.0[word].fetch_or(bit, Ordering::Relaxed);
+            }
         }
     }
 

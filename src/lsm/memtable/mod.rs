@@ -1,7 +1,7 @@
 //! The memtable: entries that are written but not flushed yet, in internal key order.
 //!
-//! The commit leader inserts, one at a time. Any number of readers look up and iterate meanwhile without waiting. The flush iterates after
-//! the last insert.
+//! The commit leader inserts, or several writers at once in a wide memtable. Any number of readers look up and iterate meanwhile without
+//! waiting. The flush iterates after the last insert.
 //!
 //! - A reader sees an entry completely or not at all. It sees every entry whose `insert` returned before the read began.
 //! - Entries are never moved, changed or removed before the whole memtable is dropped.
@@ -31,6 +31,9 @@ use std::sync::Arc;
 
 /// The most keys whose searches are prefetched together. A processor overlaps about as many cache misses.
 pub(super) const EXPECTED_TOGETHER_MAX: usize = 16;
+
+/// Key, tag and value.
+pub(super) type NewEntry<'a> = (&'a [u8], Tag, &'a [u8]);
 
 /// An ordered map of internal keys with one writer and any number of readers.
 pub trait Memtable: Send + Sync + 'static {

@@ -77,3 +77,26 @@ fn a_panic_of_the_program_closes_its_engine() {
     assert!(catch_unwind(AssertUnwindSafe(worker)).is_err());
     assert_eq!(DB::open(dir.path(), tiny()).unwrap().get("job").unwrap().unwrap(), b"half done");
 }
+
+#[test]
+#[cfg(feature = "command")]
+fn a_writer_that_panics_before_its_insert_fails_the_commits_after_it() {
+    let dir = TempDir::new().unwrap();
+    let db = DB::open(dir.path(), tiny()).unwrap();
+    db.put("first", "").unwrap();
+    let mut batch = crate::WriteBatch::new();
+    batch.put("second", "");
+    std::thread::scope(|scope| {
+        let mut later = None;
+        let mut overtaken = || {
+            later = Some(scope.spawn(|| db.put("third", "")));
+            while db.core().tree.current().memtable.len() < 2 {
+                std::thread::yield_now();
+            }
+            panic!("a bug");
+        };
+        assert!(catch_unwind(AssertUnwindSafe(|| db.write_in_order(batch, &mut overtaken))).is_err());
+        assert_eq!(*later.unwrap().join().unwrap().unwrap_err().kind(), ErrorKind::Poisoned);
+    });
+    assert_eq!(db.iter().count(), 1);
+}

@@ -548,11 +548,11 @@ impl<E: Env> Transaction<E> {
         let batch = writes.into_batch(&core.identity)?;
         planted!(core.env, "txn_lock_released_early" => {
             drop(holdings);
-            let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check })?;
+            let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check }, None)?;
             drop((checking, snapshot));
             return core.make_durable(info, durability).map(|()| info);
         });
-        let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check })?;
+        let info = core.make_visible(PendingCommit { batch: Batch::Small(batch), durability, check }, None)?;
         drop((checking, holdings, snapshot));
         core.make_durable(info, durability)?;
         core.env.reached("txn.commit");

@@ -78,6 +78,7 @@ impl<E: Env> Validation<E> {
 
     /// Fails if a read has changed since the last check. The leader calls this, so the result is final.
     pub(in crate::lsm) fn run_last(&self, core: &Core<E>, recent: &RecentCommits) -> Result<()> {
+        core.pipeline.drain(&core.env);
         self.check_there()?;
         planted!(core.env, "txn_validation_skipped" => return Ok(()));
         planted!(core.env, "txn_second_check_skipped" => return Ok(()));

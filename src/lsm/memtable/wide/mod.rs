@@ -1,4 +1,4 @@
-//! [`WideTable`]: the fast memtable, a B+tree of wide nodes in an arena with one writer and wait-free readers.
+//! [`WideTable`]: the fast memtable, a B+tree of wide nodes in an arena with wait-free readers.
 //!
 //! ```text
 //! root (address, height)     inner:  c0 | s1 c1 | s2 c2 ...   c(i) holds what is >= s(i) and < s(i+1)
@@ -28,8 +28,8 @@
 //! **End of a leaf.** The first entry at or after a target may be in the next leaf. The reader compares whole keys there, since the target
 //! lies before that leaf's range. It skips smaller entries, which are being inserted meanwhile.
 //!
-//! **Writer.** There is one at a time; a flag ensures this and panics on a second one. See `writer`. Entries in ascending order are
-//! appended to the last leaf without a search, and fill the leaves completely.
+//! **Writers.** `insert` is for a lone writer, and panics on a second one; see `writer`. It appends entries in ascending order to the last
+//! leaf without a search, and fills the leaves completely. The engine also lets several threads insert at once; see `shared`.
 //!
 //! **Tests** compare with a sorted vector and the skip list, and run readers beside the writer. Others run under loom with nodes of three
 //! entries: `RUSTFLAGS="--cfg loom" cargo test --release -p aidb --no-default-features --lib lsm::memtable::wide::model`.
@@ -37,10 +37,12 @@
 //! A split leaves an unused node of 192 bytes behind, for about seven entries. This is the cost of readers without retries.
 
 mod cursor;
+mod latch;
 #[cfg(all(loom, test))]
 mod model;
 mod node;
 mod order;
+mod shared;
 #[cfg(all(not(loom), test))]
 mod tests;
 mod writer;
@@ -57,13 +59,12 @@ use node::{Count, EntryRef, Inner, Keys, Leaf, Ref, Store, Target, head};
 use order::Permutation;
 use std::cmp::Ordering as Order;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize};
-use writer::Writer;
+use writer::{Writer, Writing};
 
 const _: () = assert!(KEY_BYTES_MAX <= u32::MAX as usize);
 const _: () = assert!(VALUE_BYTES_MAX <= u32::MAX as usize);
 
-/// A B+tree of wide nodes in an arena: one writer, wait-free readers.
+/// A B+tree of wide nodes in an arena, with wait-free readers.
 pub struct WideTable {
     store: Store,
     /// Rules out most absent keys; `None` in a table without a filter.
@@ -71,10 +72,7 @@ pub struct WideTable {
     planted: Planted,
     /// Low half: the root's address. High half: the number of levels of inner nodes.
     root: AtomicU64,
-    len: AtomicUsize,
-    writing: AtomicBool,
-    /// Address of the last leaf; only the writer uses it.
-    tail: AtomicU32,
+    writing: Writing,
 }
 
 impl Default for WideTable {
@@ -97,15 +95,7 @@ impl WideTable {
     pub(super) fn build(filter: Option<MemtableFilter>, planted: Planted) -> WideTable {
         let store = Store::new();
         let root = writer::first_leaf(&store);
-        WideTable {
-            store,
-            filter,
-            planted,
-            root: AtomicU64::new(pack(root.address(), 0)),
-            len: AtomicUsize::new(0),
-            writing: AtomicBool::new(false),
-            tail: AtomicU32::new(root.address()),
-        }
+        WideTable { store, filter, planted, root: AtomicU64::new(pack(root.address(), 0)), writing: Writing::new(root) }
     }
 
     pub(super) fn use_pool(&self, pool: &Arc<ChunkPool>) {
@@ -138,7 +128,7 @@ impl WideTable {
     }
 
     /// Prefetches the nodes for inserts of `keys` that follow soon. The searches descend together, so that their cache misses overlap.
-    /// Only the writer may call it: no node splits meanwhile.
+    /// If a node splits meanwhile, a search may go astray, which costs only its prefetch.
     pub(super) fn expect_all<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let (root, height) = unpack(self.root.load(Ordering::Acquire));
         let (mut searches, mut len) = ([(root, &[][..]); EXPECTED_TOGETHER_MAX], 0);
@@ -167,6 +157,17 @@ impl WideTable {
     #[inline]
     fn rank(&self, leaf: &Leaf, order: Permutation, target: &Target<'_>, count: Count) -> usize {
         leaf.keys.rank(&self.store, order, head(target.key, leaf.skip), target, count)
+    }
+
+    /// Returns the position in `leaf` for a new entry, whose head is `head`.
+    #[inline]
+    fn position_for(&self, leaf: &Leaf, order: Permutation, head: u64, target: &Target<'_>) -> usize {
+        let position = leaf.keys.rank(&self.store, order, head, target, Count::Before);
+        let twice = position < order.len()
+            && leaf.keys.head(order, position) == head
+            && self.entry(&leaf.keys, order, position).compare(target) == Order::Equal;
+        assert!(!twice, "internal key inserted twice");
+        position
     }
 
     /// Finds the first entry at or after the target.
@@ -255,14 +256,11 @@ impl Memtable for WideTable {
     }
 
     fn insert(&self, key: &[u8], tag: Tag, value: &[u8]) {
-        assert!(key.len() <= KEY_BYTES_MAX && value.len() <= VALUE_BYTES_MAX, "entry over the limits");
         if let Some(filter) = &self.filter {
             // Update the filter before the entry is published, and so before a reader can look for it.
             filter.insert(key);
         }
-        let writer = Writer::begin(self);
-        writer.insert(&Target { key, tag }, value);
-        writer.end();
+        Writer::begin(self).insert(&Target { key, tag }, value);
     }
 
     fn get(&self, key: &[u8], seq: SeqNum) -> Option<(Tag, &[u8])> {
@@ -283,6 +281,6 @@ impl Memtable for WideTable {
     }
 
     fn len(&self) -> usize {
-        self.len.load(std::sync::atomic::Ordering::Relaxed)
+        self.writing.len.load(std::sync::atomic::Ordering::Relaxed)
     }
 }

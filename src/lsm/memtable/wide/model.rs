@@ -2,14 +2,15 @@
 //!
 //! `RUSTFLAGS="--cfg loom" cargo test --release -p aidb --no-default-features --lib lsm::memtable::wide::model`. Each model fills a table
 //! without readers, then runs one writer beside one reader in every relevant interleaving. The reader first loads which inserts have
-//! returned. It must find all of those, in order and complete, and may find others. Two planted bugs prove that the models detect errors.
-//! The whole run takes seconds.
+//! returned. It must find all of those, in order and complete, and may find others. Planted bugs prove that the models detect errors.
+//! Further models run two writers. The whole run takes seconds.
 
 use super::*;
 use crate::base::key::ValueKind;
 use crate::lsm::internal_iterator::InternalIterator;
 use crate::lsm::memtable::any::Planted;
 use loom::sync::atomic::AtomicUsize as Counter;
+use std::sync::atomic::AtomicUsize;
 
 /// Reads the table. It must find at least the given keys.
 type Reader = fn(&Arc<WideTable>, &[&str]);
@@ -144,4 +145,42 @@ fn an_inner_node_is_split() {
 fn the_last_inner_node_gets_a_neighbour() {
     const FILLED: &[&str] = &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
     ALL.iter().for_each(|read| check(FILLED, &["m"], *read));
+}
+
+/// Runs two writers with one key each. The second one then reads: it must find its own key, however far the first one is.
+fn two_writers(planted: Planted, before: &'static [&str], keys: [&'static str; 2]) {
+    let mut model = loom::model::Builder::new();
+    (model.max_branches, model.preemption_bound) = (20_000, Some(3));
+    model.check(move || {
+        let table = Arc::new(WideTable::build(None, planted));
+        before.iter().enumerate().for_each(|(seq, key)| insert(&table, key, seq));
+        let add = |table: &WideTable, key: &str| {
+            let entry = (key.as_bytes(), Tag::new(SeqNum(99), ValueKind::Put), key.as_bytes());
+            table.insert_shared(&[entry], &loom::thread::yield_now);
+        };
+        let theirs = table.clone();
+        let first = loom::thread::spawn(move || add(&theirs, keys[0]));
+        add(&table, keys[1]);
+        walk_forwards(&table, &[before, &keys[1..]].concat());
+        first.join().unwrap();
+        ALL.iter().for_each(|read| read(&table, &[before, &keys].concat()));
+    });
+}
+
+/// The leaves are a b | c d e | g h.
+const MIDDLE_IS_FULL: &[&str] = &["a", "c", "g", "b", "h", "d", "e"];
+
+#[test]
+fn two_writers_fill_and_split_leaves() {
+    two_writers(Planted::default(), &["c"], ["a", "b"]);
+    two_writers(Planted::default(), &["b", "d"], ["a", "c"]);
+    two_writers(Planted::default(), &["a", "b", "c"], ["d", "e"]);
+    two_writers(Planted::default(), MIDDLE_IS_FULL, ["da", "db"]);
+    two_writers(Planted::default(), &["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"], ["m", "ka"]);
+}
+
+#[test]
+#[should_panic(expected = "\"db\"] in")]
+fn an_insert_into_a_leaf_of_an_unfinished_split_is_missed() {
+    two_writers(Planted { new_leaves_open: true, ..Planted::default() }, MIDDLE_IS_FULL, ["da", "db"]);
 }

@@ -8,17 +8,19 @@
 //! | `Keys::heads` | 14 x 8 | 8 bytes of each key behind the node's prefix, as numbers in key order |
 //! | `Keys::entries` | 14 x 4 | the entries; in an inner node, the first entry of each child except the first |
 //! | `skip` | 4 | length of the common prefix of all keys in the node's range; fixed when the node is created |
-//! | `Leaf::next` | 4 | the next leaf. A leaf takes 192 bytes, three cache lines |
+//! | `Leaf::next` | 4 | the next leaf |
+//! | `Leaf::latch` | 4 | excludes other writers. A leaf takes 192 bytes, three cache lines |
 //! | `Inner::children` | 15 x 4 | one before the first separator, then one for each slot. 256 bytes, four lines |
 //!
 //! - A slot is written once, before the order that contains it is stored with `Release`. A reader that loads an order with `Acquire` may
 //!   therefore read the slots below its length, without atomics and without a second check.
 //! - An entry is written once, before the first slot that refers to it is published.
 //! - The target of a reference is written before the reference is stored with `Release`.
-#![expect(unsafe_code, reason = "a leaf module: nodes in an arena, read while one thread writes")]
+#![expect(unsafe_code, reason = "a leaf module: nodes in an arena, read while other threads write")]
 
 use super::super::arena::{ALIGN, Arena, ArenaRef};
 use super::super::sync::{AtomicU32, AtomicU64, Ordering, Slot};
+use super::latch::Latch;
 use super::order::{Permutation, SLOTS_MAX};
 use crate::base::key::{Tag, compare};
 use crate::base::prefetch::prefetch;
@@ -26,6 +28,7 @@ use crate::lsm::table::format::head_behind;
 use std::array::from_fn;
 use std::cmp::Ordering as Order;
 use std::marker::PhantomData;
+use std::ptr::NonNull;
 
 /// Maximal number of entries in a leaf, and of separators in an inner node. It is small under the model checker, so that splits occur.
 pub(super) const WIDTH: usize = if cfg!(all(loom, test)) { 3 } else { SLOTS_MAX };
@@ -132,6 +135,31 @@ impl<'s> EntryRef<'s> {
     }
 }
 
+/// The memory for an entry, which only its owner can reach.
+pub(super) struct BlankEntry<'s> {
+    address: ArenaRef,
+    start: NonNull<u8>,
+    bytes: usize,
+    store: PhantomData<&'s Store>,
+}
+
+impl BlankEntry<'_> {
+    /// Writes the entry. The caller publishes it afterwards.
+    #[inline]
+    pub(super) fn fill(self, target: &Target<'_>, value: &[u8]) -> Ref<Header> {
+        assert!(target.key.len() + value.len() == self.bytes);
+        let (key_len, value_len) = (target.key.len() as u32, value.len() as u32);
+        // SAFETY: all writes stay within the allocation, which no other thread can reach. The header is aligned because the allocation is.
+        unsafe {
+            self.start.cast::<Header>().write(Header { tag: target.tag, key_len, value_len });
+            let key_at = self.start.add(size_of::<Header>()).as_ptr();
+            key_at.copy_from_nonoverlapping(target.key.as_ptr(), target.key.len());
+            key_at.add(target.key.len()).copy_from_nonoverlapping(value.as_ptr(), value.len());
+            Ref::from_address(self.address)
+        }
+    }
+}
+
 /// The internal key to search for.
 #[derive(Clone, Copy)]
 pub(super) struct Target<'t> {
@@ -221,7 +249,7 @@ impl Keys {
     /// Writes the next free slot, which `order.with(..)` then adds.
     ///
     /// # Safety
-    /// The caller is the only writer, and `order` is the order that it stored last.
+    /// The caller is the only writer of this node, and `order` is its latest order.
     unsafe fn fill(&self, order: Permutation, head: u64, entry: Ref<Header>) -> usize {
         let slot = order.len();
         // SAFETY: readers access only slots below the length of an order, and no order contains this slot yet.
@@ -245,6 +273,7 @@ pub(super) struct Leaf {
     pub(super) skip: u32,
     /// Address of the next leaf; 0 if there is none.
     next: AtomicU32,
+    pub(super) latch: Latch,
 }
 
 /// An inner node: the children of one range, and their separators.
@@ -260,7 +289,7 @@ const _: () = assert!(size_of::<Leaf>() == 3 * CACHE_LINE && size_of::<Inner>() 
 
 impl Leaf {
     pub(super) fn new(skip: u32, items: &[(u64, Ref<Header>)], next: Option<Ref<Leaf>>) -> Leaf {
-        Leaf { keys: Keys::new(items), skip, next: AtomicU32::new(next.map_or(0, Ref::address)) }
+        Leaf { keys: Keys::new(items), skip, next: AtomicU32::new(next.map_or(0, Ref::address)), latch: Latch::new() }
     }
 
     /// Returns the next leaf.
@@ -279,7 +308,7 @@ impl Leaf {
     /// Adds an entry at position `at`.
     ///
     /// # Safety
-    /// The caller is the only writer, and `order` is the order that it stored last.
+    /// The caller is the only writer of this leaf, and `order` is its latest order.
     pub(super) unsafe fn insert(&self, order: Permutation, at: usize, head: u64, entry: Ref<Header>) {
         // SAFETY: the caller promises this.
         unsafe { self.keys.fill(order, head, entry) };
@@ -361,23 +390,15 @@ impl Store {
         unsafe { &*self.arena.at(at.address).cast::<Inner>() }
     }
 
-    /// Writes an entry that is not published yet.
+    /// Allocates an entry whose key and value have `bytes` together.
     ///
     /// # Safety
     /// The caller is the only writer.
-    pub(super) unsafe fn new_entry(&self, target: &Target<'_>, value: &[u8]) -> Ref<Header> {
-        let bytes = size_of::<Header>() + target.key.len() + value.len();
-        // SAFETY: the caller is the only writer. All writes stay within the allocated `bytes`, which no other thread can reach. The header
-        // is aligned because the allocation is.
-        unsafe {
-            let (address, start) = self.arena.alloc_at(bytes, ALIGN);
-            let (key_len, value_len) = (target.key.len() as u32, value.len() as u32);
-            start.cast::<Header>().write(Header { tag: target.tag, key_len, value_len });
-            let key_at = start.add(size_of::<Header>()).as_ptr();
-            key_at.copy_from_nonoverlapping(target.key.as_ptr(), target.key.len());
-            key_at.add(target.key.len()).copy_from_nonoverlapping(value.as_ptr(), value.len());
-            Ref::from_address(address)
-        }
+    #[inline]
+    pub(super) unsafe fn new_entry(&self, bytes: usize) -> BlankEntry<'_> {
+        // SAFETY: the caller promises this.
+        let (address, start) = unsafe { self.arena.alloc_at(size_of::<Header>() + bytes, ALIGN) };
+        BlankEntry { address, start, bytes, store: PhantomData }
     }
 
     /// Moves a node into the store. The caller publishes it afterwards.

@@ -5,7 +5,7 @@ use crate::base::hash::hash64;
 use crate::base::key::{ValueKind, compare};
 use crate::lsm::internal_iterator::InternalIterator;
 use crate::lsm::memtable::SkipList;
-use std::sync::atomic::Ordering as Plain;
+use std::sync::atomic::{AtomicUsize, Ordering as Plain};
 
 fn put(seq: u64) -> Tag {
     Tag::new(SeqNum(seq), ValueKind::Put)
@@ -273,4 +273,30 @@ fn readers_miss_nothing_while_one_writes() {
         inserted.store(number as usize + 1, Plain::Release);
     }
     readers.into_iter().for_each(|reader| reader.join().unwrap());
+}
+
+#[test]
+#[allow(clippy::disallowed_methods, reason = "a test of real threads")]
+fn several_writers_lose_no_entry() {
+    for shape in SHAPES {
+        let (table, mut draw) = (Arc::new(WideTable::with_filter(1 << 16)), Draw(7));
+        let keys: Vec<_> = (0..6000).map(|inserted| shape.key(&mut draw, inserted)).collect();
+        let mut entries: Vec<_> = keys.iter().zip(1..).map(|(key, seq)| (&key[..], put(seq), &key[..])).collect();
+        let next = AtomicUsize::new(0);
+        let write = || {
+            while let Some(lot) = entries.chunks(5).nth(next.fetch_add(1, Plain::Relaxed)) {
+                table.insert_shared(lot, &std::thread::yield_now);
+                assert!(lot.iter().all(|(key, tag, value)| table.get(key, tag.seq()) == Some((*tag, *value))));
+            }
+        };
+        std::thread::scope(|scope| (0..4).for_each(|_| drop(scope.spawn(write))));
+        entries.sort_by(|a, b| compare((a.0, a.1), (b.0, b.1)));
+        let mut iter = table.iter();
+        iter.seek_to_first().unwrap();
+        for entry in &entries {
+            assert_eq!((iter.key(), iter.tag(), iter.value()), *entry, "{shape:?}");
+            iter.next().unwrap();
+        }
+        assert!(!iter.valid() && table.len() == entries.len());
+    }
 }

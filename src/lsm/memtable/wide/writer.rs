@@ -1,6 +1,6 @@
 //! [`Writer`]: inserts entries into the wide memtable and splits its nodes.
 //!
-//! Runs on the thread of the commit leader, one at a time. The module above states the guarantees for readers. [`Writer::split_leaf`] and
+//! One committing thread at a time is the writer. The module above states the guarantees for readers. [`Writer::split_leaf`] and
 //! [`Writer::hand_up`] implement its two orderings.
 //!
 //! - A full leaf is split into halves, including the new entry. If the new entry follows all others in the last leaf, that leaf stays full
@@ -11,11 +11,13 @@
 //! - Nodes at the edges of the tree have a range that is open on one side, so they skip nothing.
 #![expect(unsafe_code, reason = "calls what is safe for the only writer alone")]
 
-use super::node::{Count, EntryRef, Header, Inner, Leaf, Ref, Store, Target, WIDTH, head, shared};
+use super::latch::{Held, Latch};
+use super::node::{BlankEntry, Count, EntryRef, Header, Inner, Leaf, Ref, Store, Target, WIDTH, head, shared};
 use super::order::Permutation;
 use super::{Order, Ordering, WideTable, pack, unpack};
+use crate::base::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::lsm::memtable::arena::ArenaRef;
-use std::sync::atomic::Ordering as Plain;
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering as Plain};
 
 /// Maximal number of levels of inner nodes. With at least seven children each, this suits more entries than an arena holds.
 const HEIGHT_MAX: usize = 16;
@@ -25,10 +27,26 @@ const SKIP_GAIN_MIN: u32 = 4;
 /// A head and its entry.
 type Item = (u64, Ref<Header>);
 
-/// The only writer of a table, until [`end`](Writer::end). If a writer panics, the table stays readable, but accepts no further writer.
+/// The fields of a table that its writer changes. They have a cache line apart from those that every search reads.
+#[repr(align(64))]
+pub(super) struct Writing {
+    latch: Latch,
+    pub(super) len: AtomicUsize,
+    /// Address of the last leaf.
+    tail: AtomicU32,
+}
+
+impl Writing {
+    pub(super) fn new(first: Ref<Leaf>) -> Writing {
+        Writing { latch: Latch::new(), len: AtomicUsize::new(0), tail: AtomicU32::new(first.address()) }
+    }
+}
+
+/// The only thread that allocates in a table and splits its nodes, until this is dropped.
 pub(super) struct Writer<'t> {
     table: &'t WideTable,
     store: &'t Store,
+    _held: Held<'t>,
 }
 
 /// The inner nodes from the root down to a leaf, each with the number of separators before the chosen child.
@@ -75,15 +93,40 @@ pub(super) fn leaf_at(address: ArenaRef) -> Ref<Leaf> {
 
 impl<'t> Writer<'t> {
     pub(super) fn begin(table: &'t WideTable) -> Writer<'t> {
-        assert!(!table.writing.swap(true, Plain::Acquire), "two writers in one memtable");
-        Writer { table, store: &table.store }
+        Writer {
+            table,
+            store: &table.store,
+            _held: table.writing.latch.try_lock().expect("two writers in one memtable"),
+        }
     }
 
-    pub(super) fn end(self) {
-        self.table.len.store(self.table.len.load(Plain::Relaxed) + 1, Plain::Relaxed);
-        self.table.writing.store(false, Plain::Release);
+    /// As [`begin`](Self::begin), but waits for another writer.
+    pub(super) fn wait(table: &'t WideTable, relax: &dyn Fn()) -> Writer<'t> {
+        Writer { table, store: &table.store, _held: table.writing.latch.lock(relax) }
     }
 
+    /// Allocates and counts an entry.
+    #[inline]
+    pub(super) fn allocate(&self, key: &[u8], value: &[u8]) -> BlankEntry<'t> {
+        assert!(key.len() <= KEY_BYTES_MAX && value.len() <= VALUE_BYTES_MAX, "entry over the limits");
+        let len = &self.table.writing.len;
+        len.store(len.load(Plain::Relaxed) + 1, Plain::Relaxed);
+        // SAFETY: this is the only writer.
+        unsafe { self.store.new_entry(key.len() + value.len()) }
+    }
+
+    /// Adds `entry` by a split of its leaf. Returns false if the leaf has room, because another writer has just made it.
+    pub(super) fn split_for(&self, target: &Target<'_>, entry: Ref<Header>) -> bool {
+        let (path, at) = self.descend(target);
+        let leaf = self.store.leaf(at);
+        let (order, head) = (leaf.keys.order(), head(target.key, leaf.skip));
+        if order.len() == WIDTH {
+            self.split_leaf(&path, at, self.table.position_for(leaf, order, head, target), (head, entry));
+        }
+        order.len() == WIDTH
+    }
+
+    /// Adds an entry while no other thread adds any.
     pub(super) fn insert(&self, target: &Target<'_>, value: &[u8]) {
         if self.append(target, value) {
             return;
@@ -92,13 +135,8 @@ impl<'t> Writer<'t> {
         let leaf = self.store.leaf(at);
         let order = leaf.keys.order();
         let head = head(target.key, leaf.skip);
-        let position = leaf.keys.rank(self.store, order, head, target, Count::Before);
-        let twice = position < order.len()
-            && leaf.keys.head(order, position) == head
-            && self.entry(leaf.keys.entry(order, position)).compare(target) == Order::Equal;
-        assert!(!twice, "internal key inserted twice");
-        // SAFETY: this is the only writer.
-        let entry = unsafe { self.store.new_entry(target, value) };
+        let position = self.table.position_for(leaf, order, head, target);
+        let entry = self.allocate(target.key, value).fill(target, value);
         if order.len() < WIDTH {
             // SAFETY: this is the only writer, and nothing was stored since `order` was loaded.
             unsafe { leaf.insert(order, position, head, entry) };
@@ -109,7 +147,7 @@ impl<'t> Writer<'t> {
 
     /// Appends the target as the last entry. Returns false if it does not belong there, or if the last leaf is full.
     fn append(&self, target: &Target<'_>, value: &[u8]) -> bool {
-        let leaf = self.store.leaf(leaf_at(self.table.tail.load(Plain::Relaxed)));
+        let leaf = self.store.leaf(leaf_at(self.table.writing.tail.load(Plain::Relaxed)));
         let order = leaf.keys.order();
         if order.len() == WIDTH || order.len() == 0 {
             return false;
@@ -122,7 +160,7 @@ impl<'t> Writer<'t> {
         };
         if behind {
             // SAFETY: this is the only writer, and nothing was stored since `order` was loaded.
-            unsafe { leaf.insert(order, order.len(), head, self.store.new_entry(target, value)) };
+            unsafe { leaf.insert(order, order.len(), head, self.allocate(target.key, value).fill(target, value)) };
         }
         behind
     }
@@ -212,10 +250,9 @@ impl<'t> Writer<'t> {
         let (left_items, right_items) = items.split_at_mut(cut);
         self.rebase(left_items, leaf.skip, left_skip);
         self.rebase(right_items, leaf.skip, right_skip);
-        // SAFETY: this is the only writer.
-        let right = unsafe { self.store.new_node(Leaf::new(right_skip, right_items, next)) };
+        let (right, _held) = self.new_leaf(Leaf::new(right_skip, right_items, next));
         if is_last {
-            self.table.tail.store(right.address(), Plain::Relaxed);
+            self.table.writing.tail.store(right.address(), Plain::Relaxed);
         }
         if cut == WIDTH && left_skip == leaf.skip {
             leaf.set_next(right);
@@ -223,13 +260,24 @@ impl<'t> Writer<'t> {
             return;
         }
         let before = self.leaf_before(path);
-        // SAFETY: this is the only writer.
-        let left = unsafe { self.store.new_node(Leaf::new(left_skip, left_items, Some(right))) };
+        let (left, _held) = self.new_leaf(Leaf::new(left_skip, left_items, Some(right)));
         self.hand_up(path, Split { left: Some(left.address()), separator, right: right.address() });
         if let Some(before) = before {
             self.store.leaf(before).set_next(left);
         }
         leaf.mark_replaced();
+    }
+
+    /// Moves a leaf into the store, and takes its latch.
+    #[inline]
+    fn new_leaf(&self, leaf: Leaf) -> (Ref<Leaf>, Held<'t>) {
+        // SAFETY: this is the only writer.
+        let at = unsafe { self.store.new_node(leaf) };
+        #[cfg(all(loom, test))]
+        if self.table.planted.new_leaves_open {
+            return (at, Box::leak(Box::new(Latch::new())).lock_new());
+        }
+        (at, self.store.leaf(at).latch.lock_new())
     }
 
     /// Returns the items of a full node, with the new one at `position`.

@@ -121,6 +121,17 @@ impl Store for YieldingStore {
         if writes.bytes() >= MANY_BYTES { run_blocking(|| self.0.write(writes)) } else { self.0.write(writes) }
     }
 
+    fn write_in_order(&self, writes: &mut WriteBatch, ordered: &mut dyn FnMut()) -> Result<Position> {
+        match writes.bytes() >= MANY_BYTES {
+            true => run_blocking(|| self.0.write_in_order(writes, ordered)),
+            false => self.0.write_in_order(writes, ordered),
+        }
+    }
+
+    fn await_ordered(&self) {
+        self.0.await_ordered();
+    }
+
     fn sync_to(&self, position: Position) -> Result<()> {
         self.0.sync_to(position)
     }
