@@ -1,7 +1,10 @@
 //! One cell, in a separate process: loads a store, runs one workload, and prints its cost and the remaining files.
 
-use super::data::{KEY_BYTES, Values};
-use super::store::{Settings, System};
+use super::client::Target;
+use super::data::{Ledger, Values};
+use super::meter::Progress;
+use super::store::Scan;
+use super::system::{KEY_BYTES, Settings, System};
 use super::work::{Measured, Work};
 use super::workload::Workload;
 use crate::Result;
@@ -47,8 +50,10 @@ impl Run {
 pub fn measure(system: System, run: &Run, dir: &Path) -> Result<()> {
     let settings = Settings { dir, cache_bytes: run.cache_bytes(), sync: run.workload.syncs() };
     let store = system.open(&settings)?;
-    let values = Values::new(run.value_bytes);
-    let work = Work { store: &*store, values: &values, run };
+    let inserts = if run.workload == Workload::Ycsb('e') { run.workload.operations(run.num) } else { 0 };
+    let (values, ledger) = (&Values::new(run.value_bytes as u32, 42), &Ledger::new(run.num + inserts));
+    let target = Target { store: &*store, key_bytes: KEY_BYTES as u32, values, ledger, generation: 2 };
+    let work = Work { target, run, progress: Progress::default() };
     if !run.workload.fills() {
         work.load()?;
     }
@@ -73,23 +78,21 @@ pub fn measure(system: System, run: &Run, dir: &Path) -> Result<()> {
     rustix::fs::sync();
     println!("rss {}", process::peak_bytes()?);
     if run.workload.writes() {
-        println!("write {}", (process::written_bytes()? - before) as f64 / measured.bytes_written.max(1) as f64);
+        println!("write {}", (process::written_bytes()? - before) as f64 / measured.outcome.bytes.max(1) as f64);
+        println!("space {}", process::disk_bytes(dir)? as f64 / (ledger.present() * run.entry_bytes()) as f64);
     }
-    if let Some(entries) = measured.entries {
-        println!("space {}", process::disk_bytes(dir)? as f64 / (entries * run.entry_bytes()) as f64);
-        work.count(entries)?;
-    }
+    work.scan(Scan::All)?;
     store.close()
 }
 
 fn print(measured: &Measured) {
     const MICROS: f64 = 1e3;
-    println!("records {}\nseconds {}", measured.records, measured.seconds);
-    println!("cpu {}", measured.cpu.as_secs_f64() * 1e6 / measured.records.max(1) as f64);
+    println!("records {}\nseconds {}", measured.outcome.operations, measured.seconds);
+    println!("cpu {}", measured.cpu.as_secs_f64() * 1e6 / measured.outcome.operations.max(1) as f64);
     for (name, part) in [("p50", 0.5), ("p99", 0.99), ("p999", 0.999), ("max", 1.0)] {
-        println!("{name} {}", measured.nanos.value_at_quantile(part) as f64 / MICROS);
+        println!("{name} {}", measured.outcome.latency.value_at_quantile(part) as f64 / MICROS);
     }
-    if let Some((records, seconds)) = measured.beside {
-        println!("beside {}", records as f64 / seconds.max(1e-9));
+    if let Some(rate) = measured.beside {
+        println!("beside {rate}");
     }
 }

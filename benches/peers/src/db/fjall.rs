@@ -5,7 +5,8 @@
 //! reaches the operating system before it returns. In the synced fills each write is a batch with `PersistMode::SyncData`.
 
 use super::data::Batch;
-use super::store::{BLOCK_BYTES, FILTER_BITS, MEMTABLE_BYTES, Reader, Scan, Settings, Store};
+use super::store::{Reader, Scan, Store};
+use super::system::{BLOCK_BYTES, FILTER_BITS, MEMTABLE_BYTES, Settings, Subject};
 use crate::Result;
 use fjall::config::{BlockSizePolicy, BloomConstructionPolicy, CompressionPolicy, FilterPolicy, FilterPolicyEntry};
 use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode};
@@ -22,7 +23,7 @@ fn text(error: fjall::Error) -> String {
 }
 
 /// Opens an empty store.
-pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Store>> {
+pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Subject>> {
     let db = Database::builder(settings.dir).cache_size(settings.cache_bytes as u64).open().map_err(text)?;
     let filter = FilterPolicyEntry::Bloom(BloomConstructionPolicy::BitsPerKey(f32::from(FILTER_BITS)));
     let options = || {
@@ -56,7 +57,7 @@ impl Store for Fjall {
     fn write(&self, batch: &Batch) -> Result<()> {
         let mut own = self.batch();
         for (key, value) in batch.iter() {
-            own.insert(&self.entries, &key[..], value);
+            own.insert(&self.entries, key, value);
         }
         own.commit().map_err(text)
     }
@@ -68,7 +69,9 @@ impl Store for Fjall {
     fn reader(&self) -> Result<Box<dyn Reader + '_>> {
         Ok(Box::new(&self.entries))
     }
+}
 
+impl Subject for Fjall {
     fn settle(&self) -> Result<()> {
         self.entries.rotate_memtable_and_wait().map_err(text)?;
         while self.db.outstanding_flushes() > 0 || self.db.active_compactions() > 0 {
@@ -83,7 +86,7 @@ impl Store for Fjall {
 }
 
 impl Reader for &Keyspace {
-    fn get(&mut self, key: &[u8], check: &mut dyn FnMut(&[u8]) -> bool) -> Result<Option<bool>> {
+    fn get(&mut self, key: &[u8], check: &mut dyn FnMut(&[u8])) -> Result<Option<()>> {
         Ok(Keyspace::get(self, key).map_err(text)?.map(|value| check(&value)))
     }
 

@@ -6,7 +6,8 @@
 //! the same thread writes. A reader keeps its transaction until the next commit.
 
 use super::data::Batch;
-use super::store::{Reader, Scan, Settings, Store};
+use super::store::{Reader, Scan, Store};
+use super::system::{Settings, Subject};
 use crate::Result;
 use heed::types::Bytes;
 use heed::{Database, Env, EnvFlags, EnvOpenOptions, RoTxn, RwTxn, WithoutTls};
@@ -26,7 +27,7 @@ fn text(error: heed::Error) -> String {
 }
 
 /// Opens an empty store.
-pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Store>> {
+pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Subject>> {
     let mut options = EnvOpenOptions::new().read_txn_without_tls();
     options.map_size(MAP_BYTES);
     if !settings.sync {
@@ -68,7 +69,9 @@ impl Store for Lmdb {
         let at = self.commits.load(Ordering::Acquire);
         Ok(Box::new(LmdbReader { store: self, at, transaction: self.env.read_txn().map_err(text)? }))
     }
+}
 
+impl Subject for Lmdb {
     fn settle(&self) -> Result<()> {
         self.env.force_sync().map_err(text)
     }
@@ -96,7 +99,7 @@ impl LmdbReader<'_> {
 }
 
 impl Reader for LmdbReader<'_> {
-    fn get(&mut self, key: &[u8], check: &mut dyn FnMut(&[u8]) -> bool) -> Result<Option<bool>> {
+    fn get(&mut self, key: &[u8], check: &mut dyn FnMut(&[u8])) -> Result<Option<()>> {
         self.renew()?;
         Ok(self.store.entries.get(&self.transaction, key).map_err(text)?.map(check))
     }

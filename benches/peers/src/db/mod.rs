@@ -8,8 +8,8 @@
 //!
 //! [`workload`] describes the workloads. Except for the fills, a workload uses a database that its child has loaded in random order and
 //! settled. Before a read workload, the child reads an entry of each block. `readrandom-fresh` begins without both. Only the workload is
-//! timed. Amplification is counted after the store has settled, and then the entries must be those that were written. Every answer is
-//! checked (presence, length, first and last byte, number of entries); a wrong one fails the cell.
+//! timed. Amplification is counted after the store has settled, and then the entries must be those that were written. Data, operations and
+//! the check of every answer are those of `aidb bench`; a wrong answer fails the cell.
 //!
 //! | figure | meaning |
 //! |---|---|
@@ -23,11 +23,11 @@
 #[cfg(not(feature = "engines"))]
 mod absent;
 mod child;
-mod data;
 #[cfg(feature = "engines")]
 mod fjall;
 #[cfg(feature = "engines")]
 mod lmdb;
+mod order;
 mod ours;
 #[cfg(feature = "engines")]
 mod redb;
@@ -35,9 +35,20 @@ mod report;
 #[cfg(feature = "engines")]
 mod rocks;
 mod run;
-mod store;
+mod system;
 mod work;
 mod workload;
+
+#[path = "../../../../src/bin/aidb/bench/client.rs"]
+mod client;
+#[allow(dead_code, reason = "`aidb bench` uses the rest")]
+#[path = "../../../../src/bin/aidb/bench/data.rs"]
+mod data;
+#[allow(dead_code, reason = "`aidb bench` uses the rest")]
+#[path = "../../../../src/bin/aidb/bench/meter.rs"]
+mod meter;
+#[path = "../../../../src/bin/aidb/bench/store.rs"]
+mod store;
 
 #[cfg(not(feature = "engines"))]
 use absent::{self as fjall, self as lmdb, self as redb, self as rocks};
@@ -45,7 +56,7 @@ use absent::{self as fjall, self as lmdb, self as redb, self as rocks};
 use crate::Result;
 use crate::arguments::Arguments;
 use std::path::{Path, PathBuf};
-use store::System;
+use system::System;
 use workload::Workload;
 
 /// The usage of `peers db`.
@@ -53,9 +64,9 @@ pub const HELP: &str = "\
 peers db [--quick] [--rounds N] [--num N] [--value BYTES] [--cache MIB] [--ms N] [--only SYSTEM,..] [--workloads W,..]
          [--dir DIR]
     Compares engines. SYSTEM: aidb, rocksdb, fjall, redb, lmdb; all but aidb need a build with --features engines.
-    W: fillseq, fillrandom, fillpaced, fillbatch, fillsync-x1, fillsync-x8, fillsync-x32, overwrite, readrandom,
-    readrandom-cold, readrandom-fresh, readmissing, seekrandom, readseq, readreverse, readwhilewriting,
-    deletes-then-scan, ycsb-a, -b, -c, -e, -f.
+    W: fillseq, fillrandom, -x2, -x8, fillpaced, fillbatch, -x2, -x8, fillsync-x1, -x8, -x32, overwrite, readrandom,
+    readrandom-cold, readrandom-fresh, readmissing, seekrandom, seekrandom-later, readseq, readreverse,
+    readwhilewriting, deletes-then-scan, ycsb-a, -b, -c, -e, -f.
     --num entries [2000000] of 16 B keys and --value B values [100], a block cache of --cache MiB [256], --rounds [3];
     synced fills run for --ms each [2000]. --quick: 200000 entries, 1 round, 500 ms.";
 

@@ -4,19 +4,13 @@
 //! the default. Its defaults are memtables of 64 MiB, LZ4 on every level, blocks of 4 KiB and two background threads. A get borrows its
 //! value from the block or memtable, or copies a short one. A scan is a cursor.
 
-use super::data::Batch;
-use super::store::{BLOCK_BYTES, FILTER_BITS, MEMTABLE_BYTES, Reader, Scan, Settings, Store};
+use super::store::{Aidb, text};
+use super::system::{BLOCK_BYTES, FILTER_BITS, MEMTABLE_BYTES, Settings, Subject};
 use crate::Result;
-use aidb::{Compression, DB, Durability, Options, WriteBatch};
-
-struct Ours(DB);
-
-fn text(error: aidb::Error) -> String {
-    format!("aidb: {error}")
-}
+use aidb::{Compression, DB, Durability, Options, WriteOptions};
 
 /// Opens an empty store.
-pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Store>> {
+pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Subject>> {
     let options = Options {
         durability: if settings.sync { Durability::Sync } else { Durability::Os },
         memtable_bytes: MEMTABLE_BYTES,
@@ -26,30 +20,10 @@ pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Store>> {
         filter_bits_per_key: FILTER_BITS,
         ..Options::default()
     };
-    Ok(Box::new(Ours(DB::open(settings.dir, options).map_err(text)?)))
+    Ok(Box::new(Aidb(DB::open(settings.dir, options).map_err(text)?, WriteOptions::default())))
 }
 
-impl Store for Ours {
-    fn put(&self, key: &[u8], value: &[u8]) -> Result<()> {
-        self.0.put(key, value).map_err(text)
-    }
-
-    fn write(&self, batch: &Batch) -> Result<()> {
-        let mut own = WriteBatch::new();
-        for (key, value) in batch.iter() {
-            own.put(key, value);
-        }
-        self.0.write(own).map(drop).map_err(text)
-    }
-
-    fn delete(&self, key: &[u8]) -> Result<()> {
-        self.0.delete(key).map_err(text)
-    }
-
-    fn reader(&self) -> Result<Box<dyn Reader + '_>> {
-        Ok(Box::new(&self.0))
-    }
-
+impl Subject for Aidb {
     fn settle(&self) -> Result<()> {
         // The engine decides which compactions are due. They are done when the process is idle.
         self.0.flush().map_err(text)
@@ -63,25 +37,5 @@ impl Store for Ours {
 
     fn close(self: Box<Self>) -> Result<()> {
         self.0.close().map_err(text)
-    }
-}
-
-impl Reader for &DB {
-    fn get(&mut self, key: &[u8], check: &mut dyn FnMut(&[u8]) -> bool) -> Result<Option<bool>> {
-        Ok(DB::get(self, key).map_err(text)?.map(|value| check(&value)))
-    }
-
-    fn scan(&mut self, scan: Scan<'_>, take: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<()> {
-        let mut cursor = self.iter().into_cursor().map_err(text)?;
-        match scan {
-            Scan::All => cursor.seek_to_first(),
-            Scan::From(key) => cursor.seek(key),
-            Scan::Back => cursor.seek_to_last(),
-        }
-        .map_err(text)?;
-        while cursor.valid() && take(cursor.key(), cursor.value().map_err(text)?) {
-            if let Scan::Back = scan { cursor.prev() } else { cursor.next() }.map_err(text)?;
-        }
-        Ok(())
     }
 }

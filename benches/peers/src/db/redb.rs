@@ -5,7 +5,8 @@
 //! store settles. A reader keeps its read transaction until the next commit.
 
 use super::data::Batch;
-use super::store::{Reader, Scan, Settings, Store};
+use super::store::{Reader, Scan, Store};
+use super::system::{Settings, Subject};
 use crate::Result;
 use redb::{Builder, Database, Durability, ReadOnlyTable, ReadableDatabase, ReadableTable, Table, TableDefinition};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +26,7 @@ fn text(error: impl std::fmt::Display) -> String {
 }
 
 /// Opens an empty store.
-pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Store>> {
+pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Subject>> {
     let db = Builder::new().set_cache_size(settings.cache_bytes).create(settings.dir.join("redb")).map_err(text)?;
     let durability = if settings.sync { Durability::Immediate } else { Durability::None };
     let store = Redb { db, durability, commits: AtomicU64::new(0) };
@@ -59,7 +60,7 @@ impl Store for Redb {
 
     fn write(&self, batch: &Batch) -> Result<()> {
         self.transact(self.durability, |table| {
-            batch.iter().try_for_each(|(key, value)| table.insert(&key[..], value).map(drop).map_err(text))
+            batch.iter().try_for_each(|(key, value)| table.insert(key, value).map(drop).map_err(text))
         })
     }
 
@@ -71,7 +72,9 @@ impl Store for Redb {
         let at = self.commits.load(Ordering::Acquire);
         Ok(Box::new(RedbReader { store: self, at, entries: self.entries()? }))
     }
+}
 
+impl Subject for Redb {
     fn settle(&self) -> Result<()> {
         self.transact(Durability::Immediate, |_| Ok(()))
     }
@@ -99,7 +102,7 @@ impl RedbReader<'_> {
 }
 
 impl Reader for RedbReader<'_> {
-    fn get(&mut self, key: &[u8], check: &mut dyn FnMut(&[u8]) -> bool) -> Result<Option<bool>> {
+    fn get(&mut self, key: &[u8], check: &mut dyn FnMut(&[u8])) -> Result<Option<()>> {
         self.renew()?;
         Ok(self.entries.get(key).map_err(text)?.map(|value| check(value.value())))
     }

@@ -1,8 +1,7 @@
 //! The tables, in Markdown: rates with ratios, processor time, latencies, amplification, memory, and the goals.
 
-use super::data::KEY_BYTES;
 use super::run::Plan;
-use super::store::System;
+use super::system::{KEY_BYTES, System};
 use super::workload::Workload;
 use crate::Result;
 use crate::figures::{Figures, GOALS_HEAD, Goal, median, number, or_dash, size};
@@ -194,7 +193,7 @@ fn goals(plan: &Plan, results: &Results) {
     rate_goals(plan, results);
     sync_goal(results);
     let best = best_rival(plan);
-    for workload in [FillSeq, FillRandom, FillPaced, FillBatch, Overwrite] {
+    for workload in [FillSeq, FillRandom(1), FillPaced, FillBatch(1), Overwrite] {
         let name = workload.name();
         let share = |figure| results.share(workload, RIVALS, figure);
         at_most(format!("{name}: p99.9 against {best}"), share("p999"), 1.0);
@@ -202,9 +201,11 @@ fn goals(plan: &Plan, results: &Results) {
         let rocks = |figure| results.share(workload, &[System::Rocksdb], figure);
         at_most(format!("{name}: write amplification against rocksdb"), rocks("write"), 1.0);
     }
-    let slowest = results.figure(Workload::FillRandom, System::Aidb, "max");
+    let slowest = results.figure(Workload::FillRandom(1), System::Aidb, "max");
     at_most("fillrandom: slowest put, ms".into(), slowest.map(|micros| micros / 1e3), 20.0);
-    for (workload, bound) in [(Workload::FillRandom, 1.2), (Workload::FillRandom, 1.5), (Workload::Overwrite, 1.5)] {
+    for (workload, bound) in
+        [(Workload::FillRandom(1), 1.2), (Workload::FillRandom(1), 1.5), (Workload::Overwrite, 1.5)]
+    {
         let space = results.figure(workload, System::Aidb, "space");
         at_most(format!("{}: space amplification", workload.name()), space, bound);
     }
@@ -222,7 +223,7 @@ fn rate_goals(plan: &Plan, results: &Results) {
     use Workload::*;
     let against = format!("against {}", best_rival(plan));
     for workload in
-        [FillSeq, FillRandom, FillBatch, FillSync(1), FillSync(8), Overwrite, ReadMissing, ReadSeq, ReadReverse]
+        [FillSeq, FillRandom(1), FillBatch(1), FillSync(1), FillSync(8), Overwrite, ReadMissing, ReadSeq, ReadReverse]
     {
         at_least(format!("{}: {against}", workload.name()), results.ratio(workload, RIVALS, main_rate), 1.3);
     }
@@ -233,6 +234,11 @@ fn rate_goals(plan: &Plan, results: &Results) {
     for workload in [ReadRandom, SeekRandom] {
         at_least(format!("{}: {against}", workload.name()), results.ratio(workload, RIVALS, main_rate), 1.5);
     }
+    at_least(
+        "seekrandom-later: against fjall".into(),
+        results.ratio(SeekRandomLater, &[System::Fjall], main_rate),
+        3.0,
+    );
     for other in [System::Lmdb, System::Redb] {
         let ratio = results.ratio(ReadRandom, &[other], main_rate);
         at_least(format!("readrandom: against {}", other.name()), ratio, 1.0 / 1.5);
@@ -269,8 +275,8 @@ fn absolute_goals(plan: &Plan, results: &Results) {
     if plan.value_bytes >= 1000 {
         let megabytes = |workload| rate(workload).map(|rate| rate * (KEY_BYTES + plan.value_bytes) as f64 / 1e6);
         at_least("fillseq: MB/s".into(), megabytes(Workload::FillSeq), 500.0);
-        at_least("fillbatch: MB/s".into(), megabytes(Workload::FillBatch), 800.0);
-        at_least("fillrandom: MB/s".into(), megabytes(Workload::FillRandom), 100.0);
+        at_least("fillbatch: MB/s".into(), megabytes(Workload::FillBatch(1)), 800.0);
+        at_least("fillrandom: MB/s".into(), megabytes(Workload::FillRandom(1)), 100.0);
     }
     at_least("readrandom: reads/s".into(), rate(Workload::ReadRandom), 100e3);
     let filter = results.figure(Workload::ReadMissing, System::Aidb, "filter");

@@ -6,7 +6,8 @@
 //! filters are stored outside the cache, which is its default and faster. Reads are pinned, and scans use raw iterators.
 
 use super::data::Batch;
-use super::store::{BLOCK_BYTES, FILTER_BITS, MEMTABLE_BYTES, Reader, Scan, Settings, Store};
+use super::store::{Reader, Scan, Store};
+use super::system::{BLOCK_BYTES, FILTER_BITS, MEMTABLE_BYTES, Settings, Subject};
 use crate::Result;
 use rocksdb::{
     BlockBasedOptions, Cache, DB, DBCompressionType, Options, WaitForCompactOptions, WriteBatch, WriteOptions,
@@ -22,7 +23,7 @@ fn text(error: rocksdb::Error) -> String {
 }
 
 /// Opens an empty store.
-pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Store>> {
+pub fn open(settings: &Settings<'_>) -> Result<Box<dyn Subject>> {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(&Cache::new_lru_cache(settings.cache_bytes));
     table.set_bloom_filter(f64::from(FILTER_BITS), false);
@@ -61,7 +62,9 @@ impl Store for Rocks {
     fn reader(&self) -> Result<Box<dyn Reader + '_>> {
         Ok(Box::new(&self.db))
     }
+}
 
+impl Subject for Rocks {
     fn settle(&self) -> Result<()> {
         let mut wait = WaitForCompactOptions::default();
         wait.set_flush(true);
@@ -74,7 +77,7 @@ impl Store for Rocks {
 }
 
 impl Reader for &DB {
-    fn get(&mut self, key: &[u8], check: &mut dyn FnMut(&[u8]) -> bool) -> Result<Option<bool>> {
+    fn get(&mut self, key: &[u8], check: &mut dyn FnMut(&[u8])) -> Result<Option<()>> {
         Ok(self.get_pinned(key).map_err(text)?.map(|value| check(&value)))
     }
 

@@ -1,7 +1,7 @@
 //! The parent: runs every cell of every round in a child process and passes the figures to the report.
 
 use super::report::{self, Results};
-use super::store::System;
+use super::system::System;
 use super::workload::Workload;
 use crate::Result;
 use crate::children::{Scratch, child};

@@ -5,12 +5,12 @@
 pub enum Workload {
     /// Puts in the order of the keys.
     FillSeq,
-    /// Puts every key once, in a pseudorandom order.
-    FillRandom,
-    /// The same at [`PACE`], to compare the latencies of systems that do the same work in the same time.
+    /// This many threads put every key once, in a pseudorandom order.
+    FillRandom(u32),
+    /// One thread does so at [`PACE`], to compare the latencies of systems that do the same work in the same time.
     FillPaced,
-    /// The same in batches of 100.
-    FillBatch,
+    /// This many threads do so in batches of 100.
+    FillBatch(u32),
     /// This many threads put random keys, each durable before the next.
     FillSync(usize),
     /// Puts random existing keys.
@@ -25,6 +25,8 @@ pub enum Workload {
     ReadMissing,
     /// Seeks random keys and reads 10 more entries from each.
     SeekRandom,
+    /// The same after five seconds of such reads.
+    SeekRandomLater,
     /// Scans the whole database forwards.
     ReadSeq,
     /// Scans the whole database backwards.
@@ -47,9 +49,10 @@ impl Workload {
     /// All of them, in the order of the tables.
     pub fn all() -> Vec<Workload> {
         use Workload::*;
-        let mut all = vec![FillSeq, FillRandom, FillPaced, FillBatch];
+        let mut all = vec![FillSeq, FillRandom(1), FillRandom(2), FillRandom(8), FillPaced];
+        all.extend([1, 2, 8].map(FillBatch));
         all.extend(SYNC_THREADS.map(FillSync));
-        all.extend([Overwrite, ReadRandom, ReadRandomCold, ReadRandomFresh, ReadMissing, SeekRandom]);
+        all.extend([Overwrite, ReadRandom, ReadRandomCold, ReadRandomFresh, ReadMissing, SeekRandom, SeekRandomLater]);
         all.extend([ReadSeq, ReadReverse, ReadWhileWriting, DeletesThenScan]);
         all.extend(['a', 'b', 'c', 'e', 'f'].map(Ycsb));
         all
@@ -58,6 +61,11 @@ impl Workload {
     /// Returns the name in tables and on the command line.
     pub fn name(self) -> String {
         match self {
+            Workload::FillRandom(1) => "fillrandom".into(),
+            Workload::FillRandom(threads) => format!("fillrandom-x{threads}"),
+            Workload::FillBatch(1) => "fillbatch".into(),
+            Workload::FillBatch(threads) => format!("fillbatch-x{threads}"),
+            Workload::SeekRandomLater => "seekrandom-later".into(),
             Workload::FillSync(threads) => format!("fillsync-x{threads}"),
             Workload::ReadRandomCold => "readrandom-cold".into(),
             Workload::ReadRandomFresh => "readrandom-fresh".into(),
@@ -84,7 +92,7 @@ impl Workload {
     /// Returns whether it starts with an empty database.
     pub fn fills(self) -> bool {
         use Workload::*;
-        matches!(self, FillSeq | FillRandom | FillPaced | FillBatch | FillSync(_))
+        matches!(self, FillSeq | FillRandom(_) | FillPaced | FillBatch(_) | FillSync(_))
     }
 
     /// Returns whether each put is durable before the next.
@@ -102,7 +110,10 @@ impl Workload {
     /// Returns the number of its operations on `num` entries; a synced fill ends by time instead.
     pub fn operations(self, num: u64) -> u64 {
         let part = match self {
-            Workload::ReadRandomFresh | Workload::SeekRandom | Workload::ReadWhileWriting => 4,
+            Workload::ReadRandomFresh
+            | Workload::SeekRandom
+            | Workload::SeekRandomLater
+            | Workload::ReadWhileWriting => 4,
             Workload::Ycsb('e') => 20,
             Workload::Ycsb(_) => 2,
             _ => 1,

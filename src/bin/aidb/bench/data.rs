@@ -28,34 +28,38 @@ impl Random {
         word ^ word >> 31
     }
 
+    /// Draws numbers below `bound` without end.
+    pub(super) fn all_below(mut self, bound: u64) -> impl Iterator<Item = u64> {
+        std::iter::repeat_with(move || self.below(bound))
+    }
+
     /// Draws a number below `bound`.
     pub(super) fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.next()) * u128::from(bound)) >> 64) as u64
     }
 }
 
-/// A reusable key buffer: only its digits change.
+/// A reusable key buffer: only its digits change. A dot follows them.
 pub(super) struct Key(Vec<u8>);
 
 impl Key {
     pub(super) fn new(key_bytes: u32) -> Key {
-        Key(vec![b'0'; key_bytes as usize])
+        Key([vec![b'0'; key_bytes as usize], vec![b'.']].concat())
     }
 
     /// Sets the buffer to the key of `number`.
     pub(super) fn set(&mut self, mut number: u64) -> &[u8] {
-        for digit in self.0.iter_mut().rev().take(U64_DIGITS) {
+        for digit in self.0.iter_mut().rev().skip(1).take(U64_DIGITS) {
             *digit = b'0' + (number % 10) as u8;
             number /= 10;
         }
-        &self.0
+        &self.0[..self.0.len() - 1]
     }
 
     /// Sets the buffer to a key that is never written and sorts directly after the key of `number`.
-    pub(super) fn set_missing(&mut self, number: u64) -> Vec<u8> {
-        let mut key = self.set(number).to_vec();
-        key.push(b'.');
-        key
+    pub(super) fn set_missing(&mut self, number: u64) -> &[u8] {
+        self.set(number);
+        &self.0
     }
 }
 
@@ -73,7 +77,7 @@ pub(super) fn number_of(key: &[u8], key_bytes: u32) -> Option<u64> {
 /// The source of values.
 pub(super) struct Values {
     pool: Vec<u8>,
-    value_bytes: usize,
+    pub value_bytes: usize,
     seed: u64,
 }
 
@@ -110,6 +114,31 @@ impl Values {
     }
 }
 
+/// Entries of one size that are written together.
+#[derive(Default)]
+pub(super) struct Batch {
+    entries: Vec<u8>,
+    key_bytes: usize,
+    value_bytes: usize,
+}
+
+impl Batch {
+    pub(super) fn clear(&mut self) {
+        self.entries.clear();
+    }
+
+    pub(super) fn push(&mut self, key: &[u8], value: &[u8]) {
+        (self.key_bytes, self.value_bytes) = (key.len(), value.len());
+        self.entries.extend_from_slice(key);
+        self.entries.extend_from_slice(value);
+    }
+
+    /// Lists keys and values. There must be some.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.entries.chunks_exact(self.key_bytes + self.value_bytes).map(|entry| entry.split_at(self.key_bytes))
+    }
+}
+
 /// The expected state of each key: absent, or of a generation.
 pub(super) struct Ledger {
     generations: Vec<AtomicU8>,
@@ -143,6 +172,11 @@ impl Ledger {
         self.generations[number as usize].store(generation, Ordering::Relaxed);
     }
 
+    /// Returns the number of keys, present or not.
+    pub(super) fn keys(&self) -> u64 {
+        self.generations.len() as u64
+    }
+
     /// Returns the number of present keys.
     pub(super) fn present(&self) -> u64 {
         self.generations.iter().filter(|generation| generation.load(Ordering::Relaxed) != 0).count() as u64
@@ -150,7 +184,7 @@ impl Ledger {
 
     /// Returns the first present key at or after `number`.
     pub(super) fn at_or_after(&self, number: u64) -> Option<u64> {
-        (number..self.generations.len() as u64).find(|&number| self.get(number) != 0)
+        (number..self.keys()).find(|&number| self.get(number) != 0)
     }
 
     /// Returns the last present key before `number`.
@@ -171,7 +205,7 @@ mod tests {
         assert_eq!(number_of(key.set(99), 16), Some(99));
         assert_eq!(number_of(b"000000000000000x", 16), None);
         assert_eq!(number_of(b"7", 16), None);
-        let missing = key.set_missing(7);
+        let missing = key.set_missing(7).to_vec();
         assert!(*key.set(7) < *missing && *missing < *key.set(8));
     }
 

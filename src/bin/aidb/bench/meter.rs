@@ -56,7 +56,8 @@ pub(super) struct Meter<'a> {
     entries_per_sample: u64,
     since_sample: u64,
     since_progress: u64,
-    last: Instant,
+    /// The start of the current sample.
+    pub last: Instant,
     outcome: Outcome,
 }
 

@@ -4,29 +4,34 @@
 //! calling thread waits and draws a progress bar. After a workload that writes, it waits for flushes and compactions outside the timing, so
 //! that amplification counts all of the work.
 //!
+//! `benches/peers` compiles `client`, `data`, `meter` and `store` too, and runs them on other engines.
+//!
 //! Source: `db_bench.cc` of LevelDB and RocksDB, for the definition of each workload.
 
+mod client;
 mod data;
 mod dir;
 mod meter;
 mod options;
 mod report;
+mod store;
 mod work;
 mod workload;
 
 pub(crate) use options::{HELP, Options};
 
-use aidb::{DB, Statistics};
+use aidb::{DB, Durability, Statistics, WriteOptions};
+use client::{Target, shares};
 use data::{Ledger, Values};
 use dir::BenchDir;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use meter::{Outcome, Progress};
 use report::Row;
 use std::io::{IsTerminal, Write};
-use std::ops::Range;
 use std::path::Path;
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
+use store::Aidb;
 use work::Job;
 use workload::Workload;
 
@@ -120,14 +125,13 @@ impl<'a> Bench<'a> {
             ledger.last = generation;
         }
         let progress = Progress::default();
-        let job = Job {
-            db: &db,
-            options: self.options,
-            values: &self.values,
-            ledger: &ledger,
-            generation,
-            progress: &progress,
-        };
+        let store = &Aidb(
+            db.clone(),
+            WriteOptions { durability: (workload == Workload::FillSync).then_some(Durability::Sync) },
+        );
+        let target =
+            Target { store, key_bytes: self.options.key_bytes, values: &self.values, ledger: &ledger, generation };
+        let job = Job { db: &db, options: self.options, target, progress: &progress };
         let before = db.statistics();
         let mut row = self.measure(workload, &job)?;
         if workload.writes() {
@@ -194,12 +198,6 @@ fn stopping(job: &Job<'_>, outcome: Result<Outcome, String>) -> Result<Outcome, 
 
 fn joined(thread: ScopedJoinHandle<'_, Result<Outcome, String>>) -> Result<Outcome, String> {
     thread.join().unwrap_or_else(|_| Err("a thread of the workload panicked".into()))
-}
-
-/// Splits `operations` into one contiguous range a thread.
-fn shares(operations: u64, threads: u32) -> impl Iterator<Item = Range<u64>> {
-    let at = move |thread: u32| (u128::from(operations) * u128::from(thread) / u128::from(threads)) as u64;
-    (0..threads).map(move |thread| at(thread)..at(thread + 1))
 }
 
 /// Flushes and waits until no compaction is due, or for [`SETTLE_TIME_MAX`].

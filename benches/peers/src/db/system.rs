@@ -1,9 +1,9 @@
-//! The interface of every compared engine, [`Store`] and [`Reader`], and the list of engines.
+//! The list of engines, and their common settings.
 //!
 //! The child process that measures a store opens it, empty. The opening of each system's file lists its settings. Systems other than this
 //! repository's exist only with the feature `engines`.
 
-use super::data::Batch;
+use super::store::Store;
 use super::{fjall, lmdb, ours, redb, rocks};
 use crate::Result;
 use std::path::Path;
@@ -19,6 +19,8 @@ pub struct Settings<'a> {
     pub sync: bool,
 }
 
+/// Bytes of a key.
+pub const KEY_BYTES: usize = 16;
 /// Bytes of a memtable, for all systems.
 pub const MEMTABLE_BYTES: usize = 64 << 20;
 /// Bytes of a block, for all systems.
@@ -26,20 +28,8 @@ pub const BLOCK_BYTES: usize = 4 << 10;
 /// Filter bits for each key, for all systems.
 pub const FILTER_BITS: u8 = 10;
 
-/// An open store, which several threads use.
-pub trait Store: Sync {
-    /// Writes an entry.
-    fn put(&self, key: &[u8], value: &[u8]) -> Result<()>;
-
-    /// Writes the entries of `batch` at once.
-    fn write(&self, batch: &Batch) -> Result<()>;
-
-    /// Deletes a key.
-    fn delete(&self, key: &[u8]) -> Result<()>;
-
-    /// Returns a reader for one thread. It sees every write that returned before the read began.
-    fn reader(&self) -> Result<Box<dyn Reader + '_>>;
-
+/// A store, with the calls around a workload.
+pub trait Subject: Store {
     /// Flushes the data in memory and waits for the compactions that the system reports as due.
     fn settle(&self) -> Result<()>;
 
@@ -50,26 +40,6 @@ pub trait Store: Sync {
 
     /// Closes the store.
     fn close(self: Box<Self>) -> Result<()>;
-}
-
-/// The start and direction of a scan.
-#[derive(Clone, Copy, Debug)]
-pub enum Scan<'a> {
-    /// At the first entry, forwards.
-    All,
-    /// At a key or the first one after it, forwards.
-    From(&'a [u8]),
-    /// At the last entry, backwards.
-    Back,
-}
-
-/// Reads for one thread.
-pub trait Reader {
-    /// Calls `check` with the value and returns its result; `None` if the key is absent.
-    fn get(&mut self, key: &[u8], check: &mut dyn FnMut(&[u8]) -> bool) -> Result<Option<bool>>;
-
-    /// Calls `take` with each entry, key and value, until it returns false or there are no more.
-    fn scan(&mut self, scan: Scan<'_>, take: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<()>;
 }
 
 /// The systems.
@@ -113,7 +83,7 @@ impl System {
     }
 
     /// Opens an empty store.
-    pub fn open(self, settings: &Settings<'_>) -> Result<Box<dyn Store>> {
+    pub fn open(self, settings: &Settings<'_>) -> Result<Box<dyn Subject>> {
         match self {
             System::Aidb => ours::open(settings),
             System::Rocksdb => rocks::open(settings),

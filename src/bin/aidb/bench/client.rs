@@ -1,0 +1,194 @@
+//! [`Client`]: the operations of one thread on any [`Store`], and the check of every answer.
+//!
+//! Each operation returns the bytes of the keys and values that it has written or read.
+
+use super::data::{Batch, Key, Ledger, Values, number_of};
+use super::meter::{Meter, Outcome};
+use super::store::{Reader, Scan, Store};
+use std::ops::Range;
+
+/// The state that the threads of a workload share.
+#[derive(Clone, Copy)]
+pub(super) struct Target<'a> {
+    pub store: &'a dyn Store,
+    pub key_bytes: u32,
+    pub values: &'a Values,
+    pub ledger: &'a Ledger,
+    /// The generation of this workload's writes; 0 if it only reads.
+    pub generation: u8,
+}
+
+pub(super) struct Client<'a> {
+    target: Target<'a>,
+    reader: LazyReader<'a>,
+    key: Key,
+    value: Vec<u8>,
+}
+
+/// A reader that is opened by the first read. In some engines it holds a snapshot, which would slow a thread that only writes.
+struct LazyReader<'a>(&'a dyn Store, Option<Box<dyn Reader + 'a>>);
+
+impl LazyReader<'_> {
+    fn open(&mut self) -> Result<&mut dyn Reader, String> {
+        let reader = self.1.take().map_or_else(|| self.0.reader(), Ok)?;
+        Ok(&mut **self.1.insert(reader))
+    }
+}
+
+impl<'a> Target<'a> {
+    pub(super) fn client(self) -> Client<'a> {
+        Client { target: self, reader: LazyReader(self.store, None), key: Key::new(self.key_bytes), value: Vec::new() }
+    }
+
+    /// Times `operation` for each of the key `numbers`.
+    pub(super) fn each(
+        self,
+        mut meter: Meter<'_>,
+        numbers: impl Iterator<Item = u64>,
+        mut operation: impl FnMut(&mut Client<'a>, u64) -> Result<u64, String>,
+    ) -> Result<Outcome, String> {
+        let mut client = self.client();
+        for number in numbers {
+            if !meter.tick(1, operation(&mut client, number)?) {
+                break;
+            }
+        }
+        Ok(meter.finish())
+    }
+
+    /// Times writes of the keys of `numbers`, in batches of `size`.
+    pub(super) fn batches(
+        self,
+        mut meter: Meter<'_>,
+        mut numbers: impl Iterator<Item = u64>,
+        size: u32,
+    ) -> Result<Outcome, String> {
+        let (mut key, mut value, mut batch) = (Key::new(self.key_bytes), Vec::new(), Batch::default());
+        while let Some(first) = numbers.next() {
+            let taken: Vec<u64> = std::iter::once(first).chain(numbers.by_ref().take(size as usize - 1)).collect();
+            batch.clear();
+            for number in &taken {
+                self.values.write(*number, self.generation, &mut value);
+                batch.push(key.set(*number), &value);
+            }
+            self.store.write(&batch)?;
+            taken.iter().for_each(|number| self.ledger.set(*number, self.generation));
+            if !meter.tick(taken.len() as u64, taken.len() as u64 * self.entry_bytes()) {
+                break;
+            }
+        }
+        Ok(meter.finish())
+    }
+
+    /// Times a scan of at most `entries_max` entries from one end.
+    pub(super) fn scan(self, mut meter: Meter<'_>, scan: Scan<'_>, entries_max: u64) -> Result<Outcome, String> {
+        let first =
+            if let Scan::Back = scan { self.ledger.before(self.ledger.keys()) } else { self.ledger.at_or_after(0) };
+        self.walk(&mut *self.store.reader()?, (scan, first), entries_max, || meter.tick(1, self.entry_bytes()))?;
+        Ok(meter.finish())
+    }
+
+    /// Checks at most `entries_max` entries of a scan that must begin at `expected`, as long as `goes_on` returns true. Returns their number.
+    fn walk(
+        &self,
+        reader: &mut dyn Reader,
+        (scan, mut expected): (Scan<'_>, Option<u64>),
+        entries_max: u64,
+        mut goes_on: impl FnMut() -> bool,
+    ) -> Result<u64, String> {
+        let (mut seen, mut wants_more, mut checked) = (0, entries_max > 0, Ok(()));
+        reader.scan(scan, &mut |key, value| {
+            let found = number_of(key, self.key_bytes).ok_or_else(|| "wrong answer: a key never written".to_string());
+            checked = found.and_then(|found| {
+                check_position(Some(found), expected)?;
+                expected =
+                    if let Scan::Back = scan { self.ledger.before(found) } else { self.ledger.at_or_after(found + 1) };
+                self.check(found, self.ledger.get(found), Some(value))
+            });
+            seen += 1;
+            wants_more = wants_more && checked.is_ok() && goes_on() && seen < entries_max;
+            wants_more
+        })?;
+        if wants_more { check_position(None, expected) } else { checked }.map(|()| seen)
+    }
+
+    pub(super) fn entry_bytes(&self) -> u64 {
+        u64::from(self.key_bytes) + self.values.value_bytes as u64
+    }
+
+    /// Checks the value read for `number`, whose generation was `before` when the read began.
+    pub(super) fn check(&self, number: u64, before: u8, value: Option<&[u8]>) -> Result<(), String> {
+        let found = match value {
+            None => 0,
+            Some(value) => self.values.generation_of(number, value).ok_or_else(|| {
+                format!("wrong answer: key {number} has a value of {} bytes that is not its own", value.len())
+            })?,
+        };
+        // While another thread writes, both the old and the new generation are right. Without such a thread, the generation is 0.
+        if found == before || found != 0 && found == self.generation {
+            return Ok(());
+        }
+        Err(match (found, before) {
+            (0, _) => format!("wrong answer: key {number} was written but is not there"),
+            (_, 0) => format!("wrong answer: key {number} was deleted or never written, but is there"),
+            _ => format!("wrong answer: key {number} has the value of fill {found} instead of {before}"),
+        })
+    }
+}
+
+impl Client<'_> {
+    pub(super) fn put(&mut self, number: u64) -> Result<u64, String> {
+        let Target { store, values, ledger, generation, .. } = self.target;
+        values.write(number, generation, &mut self.value);
+        store.put(self.key.set(number), &self.value)?;
+        ledger.set(number, generation);
+        Ok(self.target.entry_bytes())
+    }
+
+    pub(super) fn delete(&mut self, number: u64) -> Result<u64, String> {
+        self.target.store.delete(self.key.set(number))?;
+        self.target.ledger.set(number, 0);
+        Ok(self.target.key_bytes.into())
+    }
+
+    pub(super) fn get(&mut self, number: u64) -> Result<u64, String> {
+        let (target, before, mut checked) = (&self.target, self.target.ledger.get(number), Ok(()));
+        match self
+            .reader
+            .open()?
+            .get(self.key.set(number), &mut |value| checked = target.check(number, before, Some(value)))?
+        {
+            Some(()) => checked.map(|()| target.entry_bytes()),
+            None => target.check(number, before, None).map(|()| 0),
+        }
+    }
+
+    /// Looks for an absent key directly after that of `number`.
+    pub(super) fn get_missing(&mut self, number: u64) -> Result<u64, String> {
+        match self.reader.open()?.get(self.key.set_missing(number), &mut |_| {})? {
+            Some(()) => Err(format!("wrong answer: key {number} with a dot was never written, but is there")),
+            None => Ok(0),
+        }
+    }
+
+    /// Reads `entries` entries from the key of `number` on, or as many as exist.
+    pub(super) fn seek(&mut self, number: u64, entries: u64) -> Result<u64, String> {
+        let start = (Scan::From(self.key.set(number)), self.target.ledger.at_or_after(number));
+        Ok(self.target.walk(self.reader.open()?, start, entries, || true)? * self.target.entry_bytes())
+    }
+}
+
+/// Checks that a cursor is at the expected key; `None` stands for the end.
+fn check_position(found: Option<u64>, expected: Option<u64>) -> Result<(), String> {
+    if found == expected {
+        return Ok(());
+    }
+    let name = |number: Option<u64>| number.map_or("the end".to_string(), |number| format!("key {number}"));
+    Err(format!("wrong answer: the cursor is at {} and should be at {}", name(found), name(expected)))
+}
+
+/// Splits `operations` into one contiguous range a thread.
+pub(super) fn shares(operations: u64, threads: u32) -> impl Iterator<Item = Range<u64>> {
+    let at = move |thread: u32| (u128::from(operations) * u128::from(thread) / u128::from(threads)) as u64;
+    (0..threads).map(move |thread| at(thread)..at(thread + 1))
+}
