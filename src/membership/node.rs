@@ -30,8 +30,8 @@ use crate::env::{Mutex, NodeId};
 use crate::lsm::Options;
 use crate::lsm::set_aside::SetAside;
 use crate::raft::{Confirmation, GroupId, LeadPin, LeaderTerm, NodeConfig};
-use crate::runtime::Platform;
 use crate::runtime::tasks::{Changes, Instant, Latch, timeout, unblock};
+use crate::runtime::{Platform, Runtime};
 use crate::{failure, planted};
 
 /// After this time, the outcome of a write counts as unknown.
@@ -40,6 +40,9 @@ const OUTCOME_TIME: Duration = Duration::from_secs(5);
 const OUTCOME_BYTES: u64 = 4 << 20;
 /// The pause between two checks whether a pending write still can commit.
 const OUTCOME_PAUSE: Duration = Duration::from_millis(50);
+/// A node has a Raft worker for this many threads of its runtime, up to a limit. Each further worker makes the frames and packets smaller.
+const THREADS_PER_WORKER: u64 = 4;
+const WORKERS_MAX: usize = 4;
 
 /// The place of a node in its cluster, as its start finds it.
 pub struct Place {
@@ -120,7 +123,9 @@ impl<P: Platform> Membership<P> {
         let nodes = if has_joined { 0 } else { members.founder_count() as u64 };
         let (number, groups, links) = (members.own, members.groups, Links::guarded(members, guard));
         links.set_cluster(cluster);
-        let member = NodeConfig { number, nodes, lanes: 1, log_bytes };
+        let workers =
+            P::Runtime::threads() / P::current().limit("cluster.threads_per_worker", THREADS_PER_WORKER) as usize;
+        let member = NodeConfig { number, nodes, lanes: workers.min(WORKERS_MAX).min(groups).max(1), log_bytes };
         let open = || Node::open_with_later(P::current(), &dir.0, options.clone(), (groups, 1), member, links.clone());
         let (aside, has_copies) = (SetAside::of(P::current(), &dir.0, &options), links.members().len() > 1);
         let node = if has_copies { open_despite_damage(&dir, &aside, open)? } else { open()? };
@@ -161,6 +166,10 @@ impl<P: Platform> Membership<P> {
         let mut watch = HealthWatch::default();
         self.check_health(&mut watch);
         self.announce_state();
+        let follower = Arc::downgrade(self);
+        self.node.store(self.meta_group()).on_applied.get_or_init(|| {
+            Box::new(move |_, _| follower.upgrade().iter().for_each(|follower| follower.changes.notify()))
+        });
         let own = self.clone();
         let changed = move || own.lead_changed();
         self.node.start(databases, changed.clone()).map_err(|error| failure!("cannot start a thread: {error}"))?;

@@ -41,12 +41,13 @@ use crate::lsm::WriteBatch;
 use crate::planted;
 use crate::raft::GroupId;
 use crate::runtime::Platform;
-use crate::runtime::tasks::{run_blocking, sleep};
+use crate::runtime::tasks::{run_blocking, sleep, timeout};
 
 /// The setting for the seconds of silence after which the copies of a node are made anew.
 const REPLACE_AFTER: &str = "cluster-replace-after";
-/// The pause while there is nothing to do.
+/// The pause while a change is awaited, and the longest one otherwise.
 const STEP: Duration = Duration::from_millis(100);
+const REST: Duration = Duration::from_millis(500);
 /// The interval at which a node measures its disk, and consults the plan although nothing has changed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for a revision that another node has, before it fetches that.
@@ -158,8 +159,22 @@ impl<P: Platform> Membership<P> {
                 Some(metadata) => (looks || self.is_changing(&metadata)) && self.follow_plan(&metadata).await,
             };
             if !goes_on {
-                sleep::<P>(STEP).await;
+                self.pause().await;
             }
+        }
+    }
+
+    /// Sleeps until the next step is due.
+    async fn pause(&self) {
+        let is_settled = || {
+            let is_read = self.reconciler.read_at.load(Ordering::Relaxed) == self.node.progress(self.meta_group()).1;
+            is_read && self.is_complete() && self.links.members().others().all(|node| self.links.is_up(node))
+        };
+        // The nodes of a single group compare their applied indexes, which each step announces.
+        if self.groups() > 1 && is_settled() {
+            let _ = timeout::<P, _>(REST, self.changes.until(|| !is_settled())).await;
+        } else {
+            sleep::<P>(STEP).await;
         }
     }
 

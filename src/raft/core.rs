@@ -386,6 +386,21 @@ impl<E: Env> RaftCore<E> {
         self.set_timeout();
     }
 
+    /// Makes a leader send its heartbeats in the same ticks as the other groups of its worker, so that they share their packets. Call it
+    /// after each tick, with the worker's count of them.
+    pub(super) fn align_heartbeats(&mut self, ticks: usize) {
+        while ticks.is_multiple_of(HEARTBEAT_TICKS) && self.is_leader() && self.node.raft.heartbeat_elapsed() > 0 {
+            let election_elapsed = std::mem::take(&mut self.node.raft.election_elapsed);
+            self.node.tick();
+            self.node.raft.election_elapsed = election_elapsed;
+        }
+    }
+
+    /// Is [patient](Self::be_patient) for the next tick at least.
+    pub(super) fn skip_timeout(&mut self) {
+        self.patience = self.patience.max(1);
+    }
+
     /// Keeps the durable commit index up to date, so that a restart applies the entries without a leader. Call it at each tick. The index
     /// goes into each frame with entries, and gets a frame of its own after a tick without any.
     pub(super) fn record_commit(&mut self) {

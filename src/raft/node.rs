@@ -25,6 +25,7 @@
 mod embedded;
 #[cfg(feature = "replicated")]
 mod health;
+mod inbox;
 
 use super::core::{PendingReady, RaftCore, ReplicaConfig};
 use super::format::ENTRY_HEAD_BYTES;
@@ -41,6 +42,7 @@ use crate::base::{Error, ErrorKind, Result, report_panic};
 use crate::env::{Condvar, Env, EnvCondvar, Mono, Mutex, Net, NodeId, Underway};
 use crate::log::KeyRing;
 use crate::log::notifier::Notifier;
+use inbox::Inbox;
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
@@ -91,30 +93,6 @@ impl NodeConfig {
     }
 }
 
-/// Input for the next round of a worker.
-#[derive(Default)]
-struct Inbox {
-    messages: Vec<(GroupId, Message)>,
-    bytes: usize,
-    asked: Vec<(GroupId, LeaderTerm, OnConfirmed)>,
-    targets: Vec<(GroupId, u64, TargetMembership)>,
-    begins: Vec<GroupId>,
-    /// Other nodes whose processes have ended.
-    ended: Vec<NodeId>,
-    /// The replicas that take the place of the present ones.
-    renewals: BTreeMap<GroupId, ReplicaId>,
-    /// There is other work.
-    is_called: bool,
-    closed: bool,
-}
-
-impl Inbox {
-    /// Returns whether the worker's thread may sleep. A caller that adds to a non-empty inbox need not wake it.
-    fn is_empty(&self) -> bool {
-        self.messages.is_empty() && self.asked.is_empty() && !self.is_called
-    }
-}
-
 /// Groups that share their rounds.
 struct Worker<E: Env> {
     inbox: Mutex<E, Inbox>,
@@ -123,12 +101,25 @@ struct Worker<E: Env> {
     round: Underway,
 }
 
+impl<E: Env> Worker<E> {
+    fn new(parts: Vec<GroupDriver<E>>, now: Mono) -> Worker<E> {
+        let state = WorkerState { parts, unwritten: None, tick_at: now.after(TICK), ticks: 0, asked_at: now };
+        Worker {
+            inbox: Default::default(),
+            called: Default::default(),
+            state: Mutex::<E, _>::new(state),
+            round: Underway::default(),
+        }
+    }
+}
+
 struct WorkerState<E: Env> {
     /// The groups of a worker: every n-th group of the node, with n workers.
     parts: Vec<GroupDriver<E>>,
     /// The frame of the last round, while the disk is full.
     unwritten: Option<Unwritten>,
     tick_at: Mono,
+    ticks: usize,
     /// When a round last handled requests.
     asked_at: Mono,
 }
@@ -340,19 +331,13 @@ impl<E: Env> Node<E> {
             tracing::warn!("{dir}: the data ends before the log begins, and is copied anew (groups: {lacking})");
         }
         let now = env.now();
-        let worker = |parts| Worker {
-            inbox: Mutex::<E, _>::new(Inbox::default()),
-            called: Condvar::<E>::default(),
-            state: Mutex::<E, _>::new(WorkerState { parts, unwritten: None, tick_at: now.after(TICK), asked_at: now }),
-            round: Underway::default(),
-        };
         Ok(Node {
             member: NodeConfig { lanes: workers, ..member },
             net,
             log,
             groups,
             later,
-            workers: parts.into_iter().map(worker).collect(),
+            workers: parts.into_iter().map(|parts| Worker::new(parts, now)).collect(),
             aside: Mutex::<E, _>::new(BackgroundQueue::default()),
             aside_called: Condvar::<E>::default(),
             watch,
@@ -582,11 +567,11 @@ impl<E: Env> Node<E> {
             let own: Vec<_> = messages.extract_if(.., is_own).collect();
             let mut inbox = worker.inbox.lock();
             if inbox.bytes < INBOX_BYTES_MAX && !own.is_empty() {
-                let may_wait = inbox.is_empty();
+                let may_wait = inbox.may_sleep();
                 inbox.bytes += message.len();
-                inbox.messages.extend(own);
-                drop(inbox);
-                if may_wait {
+                inbox.add(own);
+                if may_wait && !inbox.may_sleep() {
+                    drop(inbox);
                     worker.called.notify_one();
                 }
             }
@@ -607,7 +592,7 @@ impl<E: Env> Node<E> {
             drop(inbox);
             return answer(Confirmation::Lost);
         }
-        let may_wait = inbox.is_empty();
+        let may_wait = inbox.may_sleep();
         inbox.asked.push((group, lead, answer));
         drop(inbox);
         if may_wait {
@@ -624,17 +609,14 @@ impl<E: Env> Node<E> {
         if !self.write_unwritten(state)? {
             return Ok(self.env.now().after(SPACE_PAUSE));
         }
-        let Inbox { messages, asked, targets, begins, ended, renewals, .. } = {
-            let mut inbox = self.workers[worker].inbox.lock();
-            let closed = inbox.closed;
-            std::mem::replace(&mut *inbox, Inbox { closed, ..Inbox::default() })
-        };
         let (workers, ends) = (self.workers.len(), self.ends.load(Ordering::Acquire));
         let now = self.env.now();
         let ticks = now >= state.tick_at;
+        let Inbox { messages, asked, targets, begins, ended, renewals, .. } =
+            self.workers[worker].inbox.lock().take(ticks);
         state.parts.iter_mut().filter(|_| ticks).try_for_each(GroupDriver::repair)?;
-        ended.into_iter().for_each(|node| state.parts.iter_mut().for_each(|part| part.node_ended(node)));
         self.hear(state, messages, ticks)?;
+        ended.into_iter().for_each(|node| state.parts.iter_mut().for_each(|part| part.node_ended(node)));
         for (group, lead, answer) in asked {
             state.parts[group.index() / workers].ask(lead, answer);
         }
@@ -646,7 +628,10 @@ impl<E: Env> Node<E> {
             // Time in which the process was suspended does not count, since it received no messages.
             state.tick_at = now.after(TICK);
             let keeps_lead = self.keeps_leads.load(Ordering::Relaxed);
+            self.wait_for_large_entries(state, now);
             state.parts.iter_mut().try_for_each(|part| part.tick(ends, keeps_lead))?;
+            state.ticks = state.ticks.wrapping_add(1);
+            state.parts.iter_mut().for_each(|part| part.core.align_heartbeats(state.ticks));
             self.cut_log(worker, state)?;
         }
         let gathers = !ticks && !ends && state.gathers(now);
@@ -748,6 +733,13 @@ impl<E: Env> Node<E> {
             self.large_bytes.store(bytes, Ordering::Relaxed);
             self.large_until.store(until.0, Ordering::Relaxed);
             self.announce_again();
+        }
+    }
+
+    /// Keeps the groups of a worker from timing out in this tick, while the large entries of another one hold up links and logs.
+    fn wait_for_large_entries(&self, state: &mut WorkerState<E>, now: Mono) {
+        if self.workers.len() > 1 && now.0 < self.large_until.load(Ordering::Relaxed) {
+            state.parts.iter_mut().for_each(|part| part.core.skip_timeout());
         }
     }
 
@@ -871,7 +863,7 @@ impl<E: Env> Node<E> {
             let due = round.during(self.env.now(), || self.round(worker))?;
             let is_held_up = self.workers[worker].state.lock().unwritten.is_some();
             let mut inbox = inbox.lock();
-            while inbox.is_empty() || is_held_up {
+            while inbox.may_sleep() || is_held_up {
                 let left = due.since(self.env.now());
                 if inbox.closed {
                     return Ok(());

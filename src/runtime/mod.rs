@@ -75,6 +75,11 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     /// Returns the runtime of the calling task.
     fn current() -> Self;
 
+    /// Returns the number of threads that run the tasks of the caller's runtime.
+    fn threads() -> usize {
+        1
+    }
+
     /// Runs `work` on a plain thread as if a task had called it.
     fn enter<T>(&self, work: impl FnOnce() -> T) -> T;
 

@@ -63,6 +63,10 @@ impl Runtime for Tokio {
         Tokio(Handle::current())
     }
 
+    fn threads() -> usize {
+        Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers())
+    }
+
     fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
         let _entered = self.0.enter();
         work()

@@ -3,6 +3,7 @@
 //!
 //! It is one task. Work that may block on a device runs on a blocking thread. Expiry has a thread of its own, which goes on until no
 //! expired key is left: at a fixed rate, busy clients would create such keys faster than they are removed.
+//! An idle server wakes those threads only once a second.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,18 +34,23 @@ pub(super) async fn run(server: Arc<Server>) {
             () = server.stopping.wait() => return,
             () = timer.tick() => {}
         }
-        start_unless_running("maintain", &server, &looking, move |server| run_blocking_checks(server, tick));
-        start_unless_running("expire", &server, &expiring, |server| {
-            expire(server);
-            server.publisher.flush();
-        });
-        if let Some(garbage) = server.backend.databases().store().take_garbage() {
+        let (is_second, databases) = (tick % TICKS_PER_SECOND == 0, server.backend.databases());
+        if is_second || databases.stream().is_on() || databases.follows() {
+            start_unless_running("maintain", &server, &looking, move |server| run_blocking_checks(server, tick));
+        }
+        if is_second || server.backend.may_have_expired(server.now_ms()) || server.publisher.has_unsent() {
+            start_unless_running("expire", &server, &expiring, |server| {
+                expire(server);
+                server.publisher.flush();
+            });
+        }
+        if let Some(garbage) = databases.store().take_garbage() {
             Host::spawn_blocking("free", move || drop(garbage));
         }
-        if server.backend.databases().is_limited() {
+        if databases.is_limited() {
             start_unless_running("evict", &server, &evicting, |server| server.memory.enforce_limit(server.now_ms()));
         }
-        if tick % TICKS_PER_SECOND == 0 {
+        if is_second {
             let stats = &server.stats;
             let now = [&stats.commands, &stats.input_bytes, &stats.output_bytes].map(|counter| counter.get());
             let rates = [&stats.commands_per_second, &stats.input_bytes_per_second, &stats.output_bytes_per_second];

@@ -71,6 +71,11 @@ impl Runtime for Fibers {
         Fibers
     }
 
+    /// A node has one Raft worker then, and several in a world with low limits.
+    fn threads() -> usize {
+        4
+    }
+
     fn enter<T>(&self, work: impl FnOnce() -> T) -> T {
         work()
     }

@@ -75,6 +75,12 @@ impl<E: Env> Databases<E> {
         Ok(done)
     }
 
+    /// Returns false if no key or field has expired at `now_ms`. Never waits.
+    #[doc(hidden)]
+    pub fn may_have_expired(&self, now_ms: u64) -> bool {
+        self.due.has_come(now_ms)
+    }
+
     /// Removes everything that has expired, in a batch with the exclusive lock.
     pub(super) fn remove_all_due(&self, batch: &mut Batch<'_, E>) -> Result<()> {
         let (now_ms, limit) = (batch.context.now_ms, usize::MAX);

@@ -23,10 +23,15 @@ impl NextExpiry {
         self.0.load(Ordering::Acquire)
     }
 
+    /// Returns whether something may have expired at `now_ms`.
+    pub(super) fn has_come(&self, now_ms: u64) -> bool {
+        self.0.load(Ordering::Acquire) <= now_ms
+    }
+
     /// Starts a search if something may have expired at `now_ms`. The caller reports the earliest time that it leaves with
     /// [`sooner`](Self::sooner).
     pub(super) fn begin_look(&self, now_ms: u64) -> Option<u64> {
-        if self.0.load(Ordering::Acquire) > now_ms {
+        if !self.has_come(now_ms) {
             return None;
         }
         Some(self.0.swap(u64::MAX, Ordering::AcqRel))

@@ -155,6 +155,11 @@ impl Publisher {
         lost
     }
 
+    /// Returns whether messages wait for a [`flush`](Self::flush), or for their session.
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.outbox.lock().last().is_some()
+    }
+
     /// Confirms and sends the messages that no session waits for, such as those of expiries. It blocks meanwhile.
     pub(crate) fn flush(&self) {
         let Some(cluster) = &self.cluster else { return };

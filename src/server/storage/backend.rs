@@ -620,6 +620,11 @@ impl Backend {
         Ok(more)
     }
 
+    /// Returns false if no key or field of any group has expired at `now_ms`.
+    pub(crate) fn may_have_expired(&self, now_ms: u64) -> bool {
+        self.groups.iter().any(|databases| databases.may_have_expired(now_ms))
+    }
+
     /// Returns the event counters of the command layer.
     pub(crate) fn stats(&self) -> &crate::command::db::Stats {
         self.databases().stats()

@@ -1,0 +1,80 @@
+//! [`Inbox`]: the input that other threads leave for a Raft worker.
+//!
+//! In an idle cluster, waking a thread costs more than its work. So plain heartbeats and their replies wait there for the worker's next tick.
+//! A round hears them before it ticks, so no timeout comes sooner.
+
+use crate::env::NodeId;
+use crate::raft::machine::{LeaderTerm, OnConfirmed};
+use crate::raft::members::TargetMembership;
+use crate::raft::types::{GroupId, ReplicaId};
+use crate::raft::wire::format::{Message, MessageKind};
+use std::collections::BTreeMap;
+
+/// A worker is idle after this many ticks with nothing but heartbeats.
+const IDLE_TICKS: u32 = 10;
+
+/// Input for the next round of a worker.
+#[derive(Default)]
+pub(super) struct Inbox {
+    pub(super) messages: Vec<(GroupId, Message)>,
+    pub(super) bytes: usize,
+    pub(super) asked: Vec<(GroupId, LeaderTerm, OnConfirmed)>,
+    pub(super) targets: Vec<(GroupId, u64, TargetMembership)>,
+    pub(super) begins: Vec<GroupId>,
+    /// Other nodes whose processes have ended.
+    pub(super) ended: Vec<NodeId>,
+    /// The replicas that take the place of the present ones.
+    pub(super) renewals: BTreeMap<GroupId, ReplicaId>,
+    /// A message or other work cannot wait for the next tick.
+    pub(super) is_called: bool,
+    pub(super) closed: bool,
+    /// Ticks since the last message that was no heartbeat.
+    quiet_ticks: u32,
+}
+
+impl Inbox {
+    /// Returns whether the worker's thread may sleep. Otherwise a caller that adds input need not wake it.
+    pub(super) fn may_sleep(&self) -> bool {
+        self.asked.is_empty() && !self.is_called
+    }
+
+    pub(super) fn add(&mut self, messages: Vec<(GroupId, Message)>) {
+        for (_, message) in &messages {
+            if !matches!(message.kind, MessageKind::Heartbeat | MessageKind::HeartbeatReply) {
+                self.quiet_ticks = 0;
+            }
+            // A read waits for a heartbeat with a context.
+            self.is_called |= self.quiet_ticks < IDLE_TICKS || !message.context.is_empty();
+        }
+        self.messages.extend(messages);
+    }
+
+    /// Takes the input for a round.
+    pub(super) fn take(&mut self, ticks: bool) -> Inbox {
+        let quiet_ticks = self.quiet_ticks.saturating_add(ticks.into());
+        std::mem::replace(self, Inbox { closed: self.closed, quiet_ticks, ..Inbox::default() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn wakes(inbox: &mut Inbox, kind: MessageKind, context: &'static str) -> bool {
+        inbox.add(vec![(
+            GroupId(1),
+            Message { context: context.into(), ..Message::new(kind, NodeId(1), NodeId(2), 1) },
+        )]);
+        let wakes = !inbox.may_sleep();
+        assert_eq!(inbox.take(true).messages.len(), 1);
+        wakes
+    }
+
+    #[test]
+    fn only_plain_heartbeats_of_an_idle_worker_wait_for_its_tick() {
+        let inbox = &mut Inbox::default();
+        assert_eq!((0..30).filter(|_| wakes(inbox, MessageKind::Heartbeat, "")).count(), IDLE_TICKS as usize);
+        assert!(wakes(inbox, MessageKind::Heartbeat, "a read") && !wakes(inbox, MessageKind::HeartbeatReply, ""));
+        assert!(wakes(inbox, MessageKind::AppendEntries, "") && wakes(inbox, MessageKind::HeartbeatReply, ""));
+    }
+}
