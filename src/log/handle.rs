@@ -482,6 +482,12 @@ impl<E: Env> Log<E> {
         }
     }
 
+    /// Fails while the disk has no space for the reserve that the open has used.
+    #[cfg(feature = "cluster")]
+    pub(crate) fn check_reserve(&self) -> Result<()> {
+        self.0.check_reserve()
+    }
+
     /// Returns the reason why appended frames wait to be written, if they do.
     pub(crate) fn stall_reason(&self) -> Option<Error> {
         if self.0.is_full.load(Ordering::Acquire) { self.0.full.lock().clone() } else { None }

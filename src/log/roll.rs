@@ -109,9 +109,7 @@ impl<E: Env> LogInner<E> {
         }
         self.env.reached("aof.roll");
         // First do the steps that may run out of space. The reserve comes before a segment that no spare could hold.
-        if !self.restore_reserve() {
-            return Err(Error::io("make the reserve in", &self.dir, std::io::ErrorKind::StorageFull.into()));
-        }
+        self.check_reserve()?;
         let (blank, first_no) = {
             let mut segments = self.segments.lock();
             (segments.blank_with_space()?, segments.first_no())

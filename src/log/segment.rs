@@ -618,6 +618,8 @@ impl<E: Env> Segments<E> {
         // The reserve is kept in addition to the spares.
         let wanted = self.spares.len() < self.spares_max + RESERVES && file_bytes <= 2 * self.segment_bytes;
         let wanted = wanted && !(self.encrypts() && oldest.header.key_id == 0);
+        // A long file would keep all its space as a part of the reserve.
+        let wanted = wanted && (file_bytes <= 2 * self.reserve_bytes() || !self.is_short_of_reserve());
         if self.may_recycle(number) && wanted {
             self.env.reached("aof.recycle");
             let spare = (self.spare_next, file_bytes);

@@ -282,6 +282,14 @@ impl<E: Env> LogInner<E> {
         !segments.is_short_of_reserve()
     }
 
+    /// As [`restore_reserve`](Self::restore_reserve), with an error while it is incomplete.
+    pub(super) fn check_reserve(&self) -> Result<()> {
+        match self.restore_reserve() {
+            true => Ok(()),
+            false => Err(Error::io("make the reserve in", &self.dir, std::io::ErrorKind::StorageFull.into())),
+        }
+    }
+
     /// Frees the space that was allocated ahead: all but a small part of the active segment, or all of it if the log is closed, and the
     /// spares except the reserve. A failure costs only space.
     pub(super) fn trim(&self) {

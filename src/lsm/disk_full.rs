@@ -2,7 +2,7 @@
 //!
 //! A delete in a memtable frees no space, because the data it hides is removed only after a table holds the delete. So the flush thread
 //! regularly checks memtables with range tombstones, and all memtables when there are no writes. It flushes those that free more space than
-//! they need. When the device is full:
+//! they need. The device counts as full once a write has failed, or a memtable with range tombstones would not fit. Then:
 //!
 //! 1. A write to the log or MANIFEST that finds no space is repeated with space lent by the [`Reserve`]. For the log this applies only to
 //!    writes with range deletes.
@@ -13,7 +13,8 @@
 //! 5. An older table in which a few entries survive must be rewritten before it frees anything. So the first output of a compaction among
 //!    range tombstones overwrites the reserve too.
 //!
-//! **Limit:** a failing flush takes the remaining space while it runs. A concurrent range delete may then be refused, and must be repeated.
+//! **Limits:** a failing flush takes the remaining space while it runs. A concurrent range delete may then be refused, and must be repeated.
+//! The entries that survive in the flushed memtables must fit into the remaining space.
 //!
 //! **Invariant:** memtables that are flushed together are adjacent in commit order, and the MANIFEST adds all of them in one edit.
 //!
@@ -29,7 +30,7 @@ use super::table::{TableBuilder, TableOptions};
 use super::tree::{ImmutableMemtable, TreeState};
 use super::version::Version;
 use crate::base::{ErrorKind, Result};
-use crate::env::Env;
+use crate::env::{Disk, Env};
 use crate::log::Log;
 use std::path::Path;
 use std::sync::Arc;
@@ -132,8 +133,8 @@ impl<E: Env> Core<E> {
     /// Switches memtables that free space once they are in a table. Called by the flush thread, which does not wait for a commit leader but
     /// tries again later.
     pub(super) fn flush_range_deletes(&self) {
-        let (is_full, visible) = (self.space.is_full(), self.visible().0);
-        if self.space.looked.load(Ordering::Relaxed) == visible && !is_full {
+        let visible = self.visible().0;
+        if self.space.looked.load(Ordering::Relaxed) == visible && !self.space.is_full() {
             return;
         }
         // All entries are examined only once between two writes.
@@ -144,9 +145,15 @@ impl<E: Env> Core<E> {
             looked_at.map(|of| (of.tree.id, of.memtable.entries.clone(), Arc::clone(&of.version))).collect()
         };
         let worth_bytes = self.env.limit("lsm.space_worth", WORTH_BYTES);
+        let bytes = deleting.iter().map(|(_, memtable, _)| memtable).filter(|memtable| memtable.has_ranges());
+        let bytes = bytes.map(|memtable| memtable.bytes() as u64).max().filter(|bytes| *bytes >= WORTH_BYTES);
+        // Otherwise later writes would take the last space, and join the table that has to fit into the reserve.
+        if bytes.is_some_and(|bytes| self.env.disk().free_space(&self.dir).is_ok_and(|free| free < bytes)) {
+            self.space.is_full.store(true, Ordering::Release);
+        }
         let is_worth = |memtable: &AnyMemtable, version: &Version<E>| {
             let least = worth_bytes.max(memtable.bytes() as u64);
-            (is_full && memtable.has_ranges())
+            (self.space.is_full() && memtable.has_ranges())
                 || hidden_bytes(version, memtable) >= least
                 || (is_idle && hidden_by(version, memtable) >= least)
         };

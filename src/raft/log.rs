@@ -11,7 +11,7 @@
 //! appends the states of its groups with their new bases, and syncs them. Then everything before the remaining entries and those states can
 //! be deleted. So an idle group never keeps old files. Whole files are deleted, so the log can begin anywhere.
 //!
-//! **A full disk.** The last file may hold most of the log. When no worker needs its entries, the log begins another one.
+//! **A full disk.** The last file may hold most of the log. When its entries are not needed, the log begins another one.
 //!
 //! **Limits:** opening reads the whole log.
 
@@ -224,7 +224,9 @@ impl<E: Env> NodeLog<E> {
         let promises_bytes = self.ahead_bytes / PROMISES_PART;
         let promises_bytes =
             if bytes <= SHORT_BYTES { promises_bytes.min(SHORT_PROMISES_BYTES) } else { promises_bytes };
-        match self.log.reserve(bytes + self.ahead_bytes).inspect_err(|_| self.was_full.store(true, Ordering::Relaxed)) {
+        // After a start on a full disk, the log runs in its reserve.
+        let ahead = self.log.check_reserve().and_then(|()| self.log.reserve(bytes + self.ahead_bytes));
+        match ahead.inspect_err(|_| self.was_full.store(true, Ordering::Relaxed)) {
             Ok(()) => Ok(Room::Enough),
             Err(error) if error.is_transient() => match self.log.reserve(bytes + promises_bytes) {
                 Ok(()) => Ok(Room::Last(error)),
