@@ -129,6 +129,10 @@ impl<E: Env> Core<E> {
 
     fn when_idle(&self) {
         self.chunks.trim();
+        if !self.options.wal {
+            // The caller frees its own log some time after the flush that took the reserve.
+            self.space.reserve.fill();
+        }
         self.flush_range_deletes();
         self.switch_laggards();
         // A failure poisons the log, and the next write returns it.

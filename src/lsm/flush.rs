@@ -140,7 +140,10 @@ impl<E: Env> Core<E> {
         let mut rewrite = Rewrite::new(&self.env, readers, ranges, tree.merger(), None, Arc::default())
             .between(|key, run| below.expiry(key, run), |key| current.is_in_memory(key, full));
         let mut hidden = Hidden::under(&current.version, 0);
-        let mut builder = self.create_table((path, number), options, !sets.is_empty())?;
+        // A few entries may hold back all of the caller's own log.
+        let is_short = || self.space.reserve.can_spare(full.iter().map(|full| full.memtable.bytes() as u64).sum());
+        let frees_space = !sets.is_empty() || !self.options.wal && self.space.is_full() && is_short();
+        let mut builder = self.create_table((path, number), options, frees_space)?;
         builder.set_keyspace(tree.id, &tree.name);
         builder.warm(&self.cache);
         let mut iter = match full {

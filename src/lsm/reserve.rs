@@ -6,7 +6,7 @@
 //! - [`lend`](Reserve::lend) shortens it for a write to the log or MANIFEST that found no space. The write is repeated at once.
 //! - [`give`](Reserve::give) turns it into the file of a table, which overwrites it. So concurrent writers cannot take this space while the
 //!   table is written. This part is never lent.
-//! - [`fill`](Reserve::fill) restores its length, once the engine is open, after each flush that lacked space, and when tables are removed.
+//! - [`fill`](Reserve::fill) restores its length, once the engine is open, after each flush that lacked space, and when space is freed.
 //!
 //! Each open writes a new MANIFEST before it removes the old one. So the reserve [grows](Reserve::cover) with a large MANIFEST.
 //!
@@ -94,6 +94,11 @@ impl<E: Env> Reserve<E> {
             *bytes = left;
         }
         shortened.is_ok()
+    }
+
+    /// Returns true if a table of `table_bytes` would leave the part for another one, and a loan.
+    pub(super) fn can_spare(&self, table_bytes: u64) -> bool {
+        *self.bytes.lock() >= table_bytes + TABLE_BYTES + LOAN_BYTES
     }
 
     /// Renames the reserve to the file at `path`, which must not exist. Returns false if there is no reserve.

@@ -44,7 +44,7 @@ const PATIENCE_MIN: u32 = 20;
 const PATIENCE_MAX: u32 = 1200;
 /// Ticks between two attempts to apply committed entries when the disk is full.
 const APPLY_AGAIN_TICKS: u32 = 10;
-/// Ticks for which a replica with readers keeps its log short after the disk has refused it space.
+/// Ticks for which a node with readers keeps its log short after the disk has refused it space.
 const THRIFT_TICKS: u32 = 50;
 /// Ticks in which a transfer must commit the work in flight.
 const HAND_OVER_TICKS: u32 = 10;
@@ -87,6 +87,8 @@ pub(super) struct GroupShared<E: Env> {
     pub(super) settled: AtomicU64,
     /// The program reads this replica even without a leader.
     pub(super) has_readers: AtomicBool,
+    /// The group keeps its log short on a full disk. That frees a file only if all groups of the node do so.
+    pub(super) has_thrift: AtomicBool,
     /// The bytes of log that stay for those readers, unless the disk is full.
     pub(super) history_bytes: AtomicU64,
     /// Readers wait at a follower. So the leader announces each commit, and followers apply it at once.
@@ -127,6 +129,7 @@ impl<E: Env> GroupShared<E> {
             target_number: AtomicU64::new(0),
             settled: AtomicU64::new(0),
             has_readers: AtomicBool::new(false),
+            has_thrift: AtomicBool::new(false),
             history_bytes: AtomicU64::new(0),
             is_prompt: AtomicBool::new(false),
             unwanted_lead: AtomicU64::new(0),
@@ -335,7 +338,7 @@ impl<E: Env> GroupDriver<E> {
     /// Records whether the node has space for more entries, and tells the state machine whether writes can commit.
     pub(super) fn look_at_room(&mut self, full: Option<&Error>) {
         self.group.is_full.store(full.is_some(), Ordering::Relaxed);
-        if full.is_some() && self.group.has_readers.load(Ordering::Relaxed) {
+        if full.is_some() && self.group.has_thrift.load(Ordering::Relaxed) {
             self.thrift_ticks = THRIFT_TICKS;
         }
         let without = if self.core.is_leader() { self.core.without_room(full.is_some()) } else { None };

@@ -18,6 +18,7 @@ impl<E: Env> Node<E> {
     /// rounds apply the entries up to it without a leader.
     pub(crate) fn serve_readers(&self, group: GroupId, history_bytes: u64) -> u64 {
         self.group(group).has_readers.store(true, Ordering::Relaxed);
+        self.groups.iter().for_each(|group| group.has_thrift.store(true, Ordering::Relaxed));
         self.group(group).history_bytes.store(history_bytes, Ordering::Relaxed);
         self.with_core(group, |core| core.durable_commit())
     }
