@@ -271,7 +271,6 @@ fn free_a_full_disk(memtable_bytes: usize, delete: fn(&Map, u8) -> Result<()>) {
 }
 
 #[test]
-#[ignore = "fails: a range delete frees no space on a full disk of 3 MiB"]
 fn a_range_delete_frees_a_full_disk_after_a_restart() {
     for memtable_bytes in [64 << 20, 1 << 20, 64 << 10] {
         free_a_full_disk(memtable_bytes, |db, last| {
@@ -280,6 +279,29 @@ fn a_range_delete_frees_a_full_disk_after_a_restart() {
             db.write(batch)
         });
     }
+}
+
+#[test]
+fn a_range_delete_frees_a_disk_that_one_file_of_the_log_has_filled() {
+    scenario_on(Some(4 << 20), 1, |node, _: &()| {
+        let value = noise(&node.env(), 100_000);
+        let open = || Replicated::open_in(node.env(), "/db", Cluster::over(node.net()), Options::default());
+        let fill = |db: &Map| (0..=255).take_while(|key| db.put([*key], &value).is_ok()).count();
+        let mut db = open()?;
+        let written = fill(&db);
+        for restarts in [true, false] {
+            if restarts {
+                drop(db);
+                db = open()?;
+            }
+            let mut batch = WriteBatch::new();
+            batch.delete_range::<&[u8]>(..);
+            db.write(batch)?;
+            node.env().sleep(5 * SECOND);
+            assert!(fill(&db) > written / 2, "restarts: {restarts}");
+        }
+        Ok(())
+    });
 }
 
 #[test]
