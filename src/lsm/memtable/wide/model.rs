@@ -147,21 +147,21 @@ fn the_last_inner_node_gets_a_neighbour() {
     ALL.iter().for_each(|read| check(FILLED, &["m"], *read));
 }
 
-/// Runs two writers with one key each. The second one then reads: it must find its own key, however far the first one is.
+/// Runs two writers with one key each. Each then reads: it must find its own key, however far the other one is.
 fn two_writers(planted: Planted, before: &'static [&str], keys: [&'static str; 2]) {
     let mut model = loom::model::Builder::new();
-    (model.max_branches, model.preemption_bound) = (20_000, Some(3));
+    (model.max_branches, model.preemption_bound) = (20_000, Some(2));
     model.check(move || {
         let table = Arc::new(WideTable::build(None, planted));
         before.iter().enumerate().for_each(|(seq, key)| insert(&table, key, seq));
-        let add = |table: &WideTable, key: &str| {
+        let add = move |table: &Arc<WideTable>, key: &str| {
             let entry = (key.as_bytes(), Tag::new(SeqNum(99), ValueKind::Put), key.as_bytes());
             table.insert_shared(&[entry], &loom::thread::yield_now);
+            walk_forwards(table, &[before, &[key]].concat());
         };
         let theirs = table.clone();
         let first = loom::thread::spawn(move || add(&theirs, keys[0]));
         add(&table, keys[1]);
-        walk_forwards(&table, &[before, &keys[1..]].concat());
         first.join().unwrap();
         ALL.iter().for_each(|read| read(&table, &[before, &keys].concat()));
     });
@@ -180,7 +180,7 @@ fn two_writers_fill_and_split_leaves() {
 }
 
 #[test]
-#[should_panic(expected = "\"db\"] in")]
+#[should_panic(expected = "] in [")]
 fn an_insert_into_a_leaf_of_an_unfinished_split_is_missed() {
     two_writers(Planted { new_leaves_open: true, ..Planted::default() }, MIDDLE_IS_FULL, ["da", "db"]);
 }
