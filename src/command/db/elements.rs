@@ -163,6 +163,9 @@ impl Elements {
     /// Adds every change to a store write.
     pub(super) fn write_to(&self, writes: &mut WriteBatch) {
         self.write_ranges_to(writes);
+        // Growing step by step would copy long values several times. The extra eighth is for lengths and records.
+        let bytes: usize = self.entries.iter().map(|(key, new)| key.len() + new.as_ref().map_or(0, Vec::len)).sum();
+        writes.reserve(bytes + bytes / 8);
         for (key, new) in &self.entries {
             match new {
                 Some(value) => writes.put(&**key, value),

@@ -28,8 +28,10 @@ pub(in crate::command) struct Feature {
 impl Feature {
     /// Pending entries of a stream that have no consumer, as `XNACK` leaves them.
     pub(in crate::command) const XNACK: Feature = Feature::new("stream-xnack", 0);
+    /// Strings in pieces of 32 KiB.
+    pub(in crate::command) const WIDE_PIECES: Feature = Feature::new("wide-pieces", 7);
     /// The features besides whole [types](super::Upkeep::feature).
-    const KNOWN: &[Feature] = &[Feature::XNACK];
+    const KNOWN: &[Feature] = &[Feature::XNACK, Feature::WIDE_PIECES];
 
     pub(in crate::command) const fn new(name: &'static str, cluster_version: u32) -> Feature {
         Feature { name, cluster_version }

@@ -54,6 +54,12 @@ impl WriteBatch {
         WriteBatch { operations: Vec::with_capacity(bytes), ..WriteBatch::default() }
     }
 
+    /// Makes room for operations of `bytes` more bytes.
+    #[cfg(feature = "command")]
+    pub(crate) fn reserve(&mut self, bytes: usize) {
+        self.operations.reserve(bytes);
+    }
+
     /// Sets `key` to `value`.
     pub fn put(&mut self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) {
         self.push(Operation { keyspace: 0, kind: ValueKind::Put, key: key.as_ref(), value: value.as_ref() });

@@ -232,7 +232,9 @@ pub(crate) fn keys(env: &HostEnv, file: &Path) -> Result<Option<KeyRing>, Server
 pub(crate) fn engine_options(env: &HostEnv, config: &Config) -> Result<Options, ServerError> {
     let (memtable_bytes, block_cache_bytes) = config.engine_bytes(system_memory::allowed_bytes(env));
     let encryption = keys(env, &config.key_file)?;
-    Ok(Options { memtable_bytes, block_cache_bytes, encryption, ..Options::default() })
+    // Wide pieces of strings go to value files. Records stay in the tables, since scans read them all.
+    let separated_value_bytes_min = Some(command::string::format::WHOLE_BYTES_MAX + 64);
+    Ok(Options { memtable_bytes, block_cache_bytes, encryption, separated_value_bytes_min, ..Options::default() })
 }
 
 fn open_engine(env: HostEnv, config: &Config) -> Result<Engine<HostEnv>, ServerError> {

@@ -201,8 +201,8 @@ fn execute(ctx: &mut Ctx<'_>, key: &[u8], operations: &[Operation], out: &mut En
                 (new, new)
             }
         };
-        if let Some(new) = new {
-            changed |= grows || new != old;
+        if let Some(new) = new.filter(|new| grows || *new != old) {
+            changed = true;
             operation.write(ctx, &mut body, new)?;
         }
         match reply {

@@ -111,12 +111,12 @@ impl<'k> Body<'k> {
             self.form = Form::Pieces(pieces);
         }
         if let Form::Pieces(pieces) = &mut self.form {
-            pieces.reach(len);
+            pieces.reach(ctx, len)?;
         }
         Ok(())
     }
 
-    /// Writes bytes at a position, which may lie beyond the end.
+    /// Writes bytes at a position, which may lie beyond the end. The caller must [`save`](Self::save), since the form may change.
     ///
     /// # Errors
     /// The store fails.

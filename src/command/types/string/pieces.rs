@@ -2,7 +2,10 @@
 //!
 //! [`put`] writes every string that is too long for its record. [`Ctx::put`] calls it for all commands.
 
-use super::format::{PIECE_BYTES, WHOLE_BYTES_MAX, is_piece, parse_number, put_number};
+use super::format::{
+    PIECE_BYTES, WHOLE_BYTES_MAX, WIDE, WIDE_STRING_BYTES_MAX, is_piece, parse_number, parse_width, put_number,
+};
+use crate::command::db::features::Feature;
 use crate::command::db::{Ctx, Object, Upkeep, damaged};
 use crate::command::model::format::{Encoding, Header, Kind};
 use crate::command::{Failure, Outcome};
@@ -35,7 +38,8 @@ impl<'o> Text<'o> {
         match object.header() {
             Header { kind: Kind::String, split: None, .. } => Ok(Text::Whole(object.payload())),
             Header { kind: Kind::String, split: Some((id, len)), .. } => {
-                Ok(Text::Pieces(Pieces { id: *id, len: *len }))
+                let width = parse_width(object.payload()).ok_or_else(|| damaged("an unknown kind of string"))?;
+                Ok(Text::Pieces(Pieces { id: *id, len: *len, width }))
             }
             _ => Err(Failure::WRONG_TYPE),
         }
@@ -64,18 +68,14 @@ impl<'o> Text<'o> {
 pub(in crate::command) struct Pieces {
     id: u64,
     len: u64,
-}
-
-/// Returns the number of the piece with a byte, and the offset in it.
-fn split(at: u64) -> (u32, usize) {
-    let number = u32::try_from(at / PIECE_BYTES as u64).expect("strings are shorter than that");
-    (number, (at % PIECE_BYTES as u64) as usize)
+    /// The numbers that each piece covers.
+    width: u8,
 }
 
 impl Pieces {
     /// Creates an empty string in pieces at `key`.
     pub(super) fn new(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<Pieces, Failure> {
-        Ok(Pieces { id: ctx.new_id(key)?, len: 0 })
+        Ok(Pieces { id: ctx.new_id(key)?, len: 0, width: 1 })
     }
 
     /// Returns the number of bytes.
@@ -85,7 +85,26 @@ impl Pieces {
 
     /// Saves the string in the record of `key`.
     pub(super) fn store(&self, ctx: &mut Ctx<'_>, key: &[u8], header: Header) -> Outcome {
-        ctx.put_record(key, Header { split: Some((self.id, self.len)), ..header }, &[])
+        ctx.put_record(
+            key,
+            Header { split: Some((self.id, self.len)), ..header },
+            if self.width == WIDE { &[&[WIDE]] } else { &[] },
+        )
+    }
+
+    fn piece_bytes(&self) -> usize {
+        PIECE_BYTES * usize::from(self.width)
+    }
+
+    /// Returns the number of the piece with a byte, and the offset in it.
+    fn split(&self, at: u64) -> (u32, usize) {
+        let offset = at % self.piece_bytes() as u64;
+        (u32::try_from((at - offset) / PIECE_BYTES as u64).expect("strings are shorter than that"), offset as usize)
+    }
+
+    /// Returns the number after those of the last piece.
+    fn end(&self) -> u32 {
+        self.split(self.len.next_multiple_of(self.piece_bytes() as u64)).0
     }
 
     fn key(&self, ctx: &Ctx<'_>, number: u32) -> Vec<u8> {
@@ -122,7 +141,7 @@ impl Pieces {
         if from >= to {
             return Ok(());
         }
-        let (first, last) = (split(from).0, split(to - 1).0);
+        let (first, last) = (self.split(from).0, self.split(to - 1).0);
         let mut at = from;
         let mut visit_piece = |number: u32, piece: &[u8]| {
             let start = u64::from(number) * PIECE_BYTES as u64;
@@ -153,13 +172,28 @@ impl Pieces {
     }
 
     /// Writes bytes at a position, which may lie beyond the end.
-    pub(super) fn write(&mut self, ctx: &mut Ctx<'_>, mut at: u64, mut bytes: &[u8]) -> Outcome {
+    pub(super) fn write(&mut self, ctx: &mut Ctx<'_>, at: u64, bytes: &[u8]) -> Outcome {
+        self.narrow(ctx)?;
+        self.write_pieces(ctx, at, bytes)
+    }
+
+    /// Divides wide pieces.
+    fn narrow(&mut self, ctx: &mut Ctx<'_>) -> Outcome {
+        if self.width == 1 {
+            return Ok(());
+        }
+        let whole = self.to_vec(ctx)?;
+        self.width = 1;
+        self.write_pieces(ctx, 0, &whole)
+    }
+
+    fn write_pieces(&mut self, ctx: &mut Ctx<'_>, mut at: u64, mut bytes: &[u8]) -> Outcome {
         while !bytes.is_empty() {
-            let (number, offset) = split(at);
-            let (part, rest) = bytes.split_at(bytes.len().min(PIECE_BYTES - offset));
+            let (number, offset) = self.split(at);
+            let (part, rest) = bytes.split_at(bytes.len().min(self.piece_bytes() - offset));
             let raw = self.key(ctx, number);
             let is_new = at - offset as u64 >= self.len;
-            let is_covered = part.len() == PIECE_BYTES || at + part.len() as u64 >= self.len;
+            let is_covered = part.len() == self.piece_bytes() || at + part.len() as u64 >= self.len;
             if offset == 0 && is_covered {
                 ctx.set_element(&raw, Some(part));
             } else {
@@ -178,8 +212,12 @@ impl Pieces {
     }
 
     /// Extends the string to at least `len` bytes, filled with zeros.
-    pub(super) fn reach(&mut self, len: u64) {
-        self.len = self.len.max(len);
+    pub(super) fn reach(&mut self, ctx: &mut Ctx<'_>, len: u64) -> Outcome {
+        if len > self.len {
+            self.narrow(ctx)?;
+            self.len = len;
+        }
+        Ok(())
     }
 
     /// Deletes the pieces from number `from` to below `to`.
@@ -188,7 +226,7 @@ impl Pieces {
             let (low, high) = (self.key(ctx, from), self.key(ctx, to));
             ctx.delete_elements(&low, &high);
         } else {
-            for number in from..to {
+            for number in (from..to).step_by(self.width.into()) {
                 let raw = self.key(ctx, number);
                 ctx.delete_element(&raw);
             }
@@ -207,43 +245,43 @@ fn zeros(at: u64, to: u64, each: OnPart<'_>) -> ControlFlow<()> {
     ControlFlow::Continue(())
 }
 
-/// Returns the number of pieces in a string of `len` bytes.
-fn count(len: u64) -> u32 {
-    if len == 0 { 0 } else { split(len - 1).0 + 1 }
-}
-
 /// Sets a key to a long string, given in parts. Its pieces replace those of the old value.
-fn put_pieces(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]]) -> Outcome {
-    let old = ctx.header(key)?.filter(|old| old.kind == header.kind).and_then(|old| old.split);
-    let (mut pieces, old_len) = match old {
-        Some((id, len)) => (Pieces { id, len: 0 }, len),
-        None => (Pieces::new(ctx, key)?, 0),
-    };
-    for part in parts {
-        pieces.write(ctx, pieces.len, part)?;
+fn put_pieces(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]], len: usize) -> Outcome {
+    let is_wide = len <= WIDE_STRING_BYTES_MAX && Feature::WIDE_PIECES.is_usable(ctx);
+    if is_wide {
+        Feature::WIDE_PIECES.mark(ctx)?;
     }
-    pieces.delete(ctx, count(pieces.len), count(old_len));
+    let width = if is_wide { WIDE } else { 1 };
+    let old = ctx.get(key)?.filter(|old| old.header().kind == header.kind && parse_width(old.payload()) == Some(width));
+    let (id, old_len) = old.and_then(|old| old.header().split).map_or_else(|| ctx.new_id(key).map(|id| (id, 0)), Ok)?;
+    let mut pieces = Pieces { id, len: 0, width };
+    for part in parts {
+        pieces.write_pieces(ctx, pieces.len, part)?;
+    }
+    pieces.delete(ctx, pieces.end(), Pieces { len: old_len, ..pieces }.end());
     pieces.store(ctx, key, header)
 }
 
 /// Sets a key to a string, given in parts: in its record if it is short.
 #[inline]
 fn put(ctx: &mut Ctx<'_>, key: &[u8], header: Header, parts: &[&[u8]]) -> Outcome {
-    let is_long = parts.iter().map(|part| part.len()).sum::<usize>() > WHOLE_BYTES_MAX;
-    if is_long { put_pieces(ctx, key, header, parts) } else { ctx.put_record(key, header, parts) }
+    let len = parts.iter().map(|part| part.len()).sum();
+    if len > WHOLE_BYTES_MAX { put_pieces(ctx, key, header, parts, len) } else { ctx.put_record(key, header, parts) }
 }
 
 /// The upkeep of every type whose values are stored as strings.
 pub(in crate::command) const UPKEEP: Upkeep = Upkeep {
     put,
     delete_elements: |ctx, id, len| {
-        Pieces { id, len }.delete(ctx, 0, count(len));
+        // The numbers of wide pieces are among these.
+        let pieces = Pieces { id, len, width: 1 };
+        pieces.delete(ctx, 0, pieces.end());
         Ok(())
     },
     check: |value, report| {
         let len = value.header.split.map_or(0, |(_, len)| len);
         value.visit_elements(|raw, piece| {
-            if !is_piece(raw, piece, len) {
+            if !parse_width(value.payload).is_some_and(|width| is_piece(raw, piece, len, width)) {
                 report(format!("a piece of no string of {len} bytes: {raw:?}"));
             }
         })

@@ -2,12 +2,14 @@
 
 use super::format::{PIECE_BYTES, WHOLE_BYTES_MAX};
 use crate::base::test_scale::scaled;
-use crate::command::db::Ctx;
+use crate::command::db::{Common, Ctx, Databases};
 use crate::command::model::format::{Encoding, Header};
+use crate::command::model::slot::SLOTS;
 use crate::command::testing::Counted;
 use crate::command::{Failure, Outcome};
 use crate::resp::Encoder;
 use proptest::prelude::*;
+use std::sync::Arc;
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -23,7 +25,7 @@ enum Step {
 /// Lengths near the limits of pieces and of unsplit strings.
 fn length() -> impl Strategy<Value = usize> {
     let borders = prop::sample::select(vec![0, 1, PIECE_BYTES, WHOLE_BYTES_MAX, 2 * WHOLE_BYTES_MAX]);
-    prop_oneof![(borders, 0usize..3).prop_map(|(border, more)| (border + more).saturating_sub(1)), 0usize..40_000]
+    prop_oneof![(borders, 0usize..3).prop_map(|(border, more)| (border + more).saturating_sub(1)), 0usize..70_000]
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -162,4 +164,25 @@ fn long_strings_are_no_numbers() {
     {
         assert_eq!(client.run(&request).0, format!("-{}\r\n", error.text()).into_bytes());
     }
+}
+
+#[test]
+fn pieces_are_wide_once_all_nodes_know_that_and_until_a_part_changes() {
+    let (mut client, mut value) = (Counted::new(), bytes(100_000, 0));
+    let common = Arc::<Common>::default();
+    client.databases = Databases::open_part(client.store.clone(), 2, common.clone(), 0..SLOTS).unwrap();
+    for (version, pieces) in [(6, 25), (7, 4)] {
+        common.set_cluster_version(version);
+        client.run(&[b"SET", b"k", &value]);
+        let (reply, cost) = client.run(&[b"GET", b"k"]);
+        assert!(reply == bulk(&value) && cost.steps == pieces, "version {version}: {cost:?}");
+        client.check();
+    }
+    client.words(&format!("BITFIELD k SET u8 #50000 {}", value[50_000]));
+    client.check();
+    client.words("SETRANGE k 50000 a");
+    assert!(client.words("SETRANGE k 70000 b").1.bytes < 4400);
+    (value[50_000], value[70_000]) = (b'a', b'b');
+    assert_eq!(client.run(&[b"GET", b"k"]).0, bulk(&value));
+    client.check();
 }
