@@ -152,9 +152,9 @@ class Server:
         return field(self.proc / "status", "RssAnon") << 10
 
     def allocated_bytes(self) -> int:
-        """Leaves out the pages that the allocator has yet to return. Redis renews the figure ten times a second."""
-        time.sleep(0.2)
-        return int(self.call("INFO", "memory").partition(b"allocator_allocated:")[2].split()[0])
+        """Leaves out the pages that the allocator has yet to return."""
+        name = b"allocator_allocated:" if self.system.family == "aikv" else b"used_memory:"
+        return int(self.call("INFO", "memory").partition(name)[2].split()[0])
 
     def written_bytes(self) -> int:
         return field(self.proc / "io", "write_bytes")

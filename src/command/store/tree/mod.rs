@@ -26,6 +26,9 @@ use crate::lsm::Value;
 use node::Node;
 use std::sync::Arc;
 
+/// A smaller tree stays in the processor's cache while it is in use.
+const WARMED_BYTES_MIN: usize = 512 << 10;
+
 /// An ordered map from byte strings to byte strings.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tree {
@@ -73,6 +76,9 @@ impl Tree {
 
     /// Starts to load the leaves of a few keys into the processor's cache. The searches take each step together, so their misses overlap.
     pub(crate) fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        if self.held_bytes() < WARMED_BYTES_MIN {
+            return;
+        }
         let mut searches: Vec<(&Node, _)> = keys.map(|key| (&*self.root, key)).collect();
         while searches.first().is_some_and(|(node, _)| !node.is_leaf()) {
             for (node, key) in &mut searches {

@@ -28,7 +28,7 @@ use std::sync::Arc;
 const PREFIX_BYTES_MAX: usize = 39;
 /// Vectors grow by at least this many bytes.
 const GROWTH_BYTES_MIN: usize = 64;
-/// The distance from the estimate at which a search makes its second comparison.
+/// The distance from the estimate at which a search makes its second comparison. Later steps grow by this factor, up to half of the rest.
 const SEARCH_STEP: usize = 4;
 /// Marks an entry that lies apart. All other keys are shorter.
 const APART: u8 = u8::MAX;
@@ -205,7 +205,7 @@ impl Page {
                 Ordering::Equal => return Ok(at),
                 Ordering::Greater => (high, at) = (at, at.saturating_sub(step).max((low + at) / 2)),
             }
-            step = self.len();
+            step = self.len().min(step * SEARCH_STEP);
         }
         Err(low)
     }
