@@ -51,7 +51,10 @@ pub fn measure(system: System, run: &Run, dir: &Path) -> Result<()> {
     let settings = Settings { dir, cache_bytes: run.cache_bytes(), sync: run.workload.syncs() };
     let store = system.open(&settings)?;
     let inserts = if run.workload == Workload::Ycsb('e') { run.workload.operations(run.num) } else { 0 };
-    let (values, ledger) = (&Values::new(run.value_bytes as u32, 42), &Ledger::new(run.num + inserts));
+    let mut values = Values::new(run.value_bytes as u32, 42);
+    // Comparing all bytes would take a quarter of a fast scan, and level the ratios. So one value in 16 is compared.
+    values.unchecked_bits = 15;
+    let (values, ledger) = (&values, &Ledger::new(run.num + inserts));
     let target = Target { store: &*store, key_bytes: KEY_BYTES as u32, values, ledger, generation: 2 };
     let work = Work { target, run, progress: Progress::default() };
     if !run.workload.fills() {

@@ -79,6 +79,8 @@ pub(super) struct Values {
     pool: Vec<u8>,
     pub value_bytes: usize,
     seed: u64,
+    /// If a key number has one of these bits, only length and generation of its value are checked.
+    pub unchecked_bits: u64,
 }
 
 impl Values {
@@ -91,7 +93,7 @@ impl Values {
             pool.extend_from_slice(&piece);
             pool.extend_from_slice(&piece);
         }
-        Values { pool, value_bytes, seed }
+        Values { pool, value_bytes, seed, unchecked_bits: 0 }
     }
 
     fn rest(&self, number: u64, generation: u8) -> &[u8] {
@@ -110,6 +112,9 @@ impl Values {
     /// Returns the generation of `value` if it is whole and belongs to `number`.
     pub(super) fn generation_of(&self, number: u64, value: &[u8]) -> Option<u8> {
         let (&generation, rest) = value.split_first()?;
+        if number & self.unchecked_bits != 0 {
+            return (value.len() == self.value_bytes).then_some(generation);
+        }
         (rest == self.rest(number, generation)).then_some(generation)
     }
 }
