@@ -85,6 +85,40 @@ impl Case {
         self.profile.parse()
     }
 
+    /// Returns the case itself for `number` 0, and otherwise the same steps under another seed and schedule. Every second variant also
+    /// moves its listed disk faults, since a change of the code may add or remove operations before them.
+    #[doc(hidden)]
+    pub fn variant(&self, number: u64) -> Case {
+        let mut case = self.clone();
+        let (world, draw) = (&mut case.world, |site, count| crate::roll(number, site, 0) % count);
+        world.seed = world.seed.wrapping_add(number);
+        if number > 0 && draw("schedule", 2) == 0 {
+            world.schedule = crate::Schedule::BySeed;
+        }
+        if let crate::FaultPlan::Explicit(events) = &mut world.plan
+            && number % 2 == 1
+        {
+            let kept = draw("kept", events.len().max(1) as u64) as usize;
+            for event in events.iter_mut().skip(kept) {
+                if let crate::At::Io(at) = &mut event.at {
+                    *at = (*at + draw("shift", 17)).saturating_sub(8);
+                }
+            }
+        }
+        case
+    }
+
+    /// Returns the first of `count` [variants](Self::variant) that fails in the stated way under the bugs that the case names.
+    #[doc(hidden)]
+    pub fn biting_variant(&self, count: u64) -> Option<Case> {
+        let kind = &self.violation.as_ref()?.kind;
+        (0..count).map(|number| self.variant(number)).find(|variant| {
+            let mut case = variant.clone();
+            case.world.planted = self.bites.iter().cloned().collect();
+            case.workload.profile().run(&case).outcome.violation.is_some_and(|violation| violation.kind == *kind)
+        })
+    }
+
     /// Reads a `.simcase` file.
     ///
     /// # Errors
