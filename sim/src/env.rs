@@ -318,6 +318,7 @@ impl Env for SimEnv {
             core.marks.insert(mark);
             core.event_named(Event::Mark, hash64(mark.as_bytes(), 0), 0, || mark.to_owned());
         }
+        self.observe(&mark);
     }
 
     fn observe(&self, event: &dyn std::any::Any) {

@@ -170,7 +170,7 @@ impl<E: Env> ReplicaStore<E> {
         let mut received = self.received.lock().remove(&generation).unwrap_or_default();
         received.entries.append(&mut entries);
         received.parts += 1;
-        if next.is_some() && received.parts < PARTS_AT_ONCE {
+        if next.is_some() && received.parts < self.engine.env().limit("cluster.parts_at_once", PARTS_AT_ONCE) {
             self.received.lock().insert(generation, received);
         } else {
             self.note_filled(generation);

@@ -212,7 +212,9 @@ impl<E: Env> ReplicaStore<E> {
             on_applied: OnceLock::new(),
             pending: RwLock::<E, _>::new(Pending::default()),
         };
-        (0..groups).map(|index| Arc::new(store(index))).collect()
+        let stores: Vec<_> = (0..groups).map(|index| Arc::new(store(index))).collect();
+        engine.env().observe(&stores);
+        stores
     }
 
     /// Starts a leadership, or the state without one. The caller reopens the databases at the same moment.
@@ -301,12 +303,14 @@ impl<E: Env> ReplicaStore<E> {
     /// As [`Store::write`], only under `lead`. If it succeeds, all reads since that leadership began have seen its data.
     #[cfg(feature = "replicated")]
     pub(crate) fn write_under(&self, lead: LeaderTerm, writes: &mut WriteBatch) -> Result<()> {
+        planted!(self.engine.env(), "replicated_writes_under_later_lead" => return self.stage(None, writes).map(drop));
         self.stage(Some(lead), writes).map(drop)
     }
 
     /// Fails unless the node still has `lead`. If it has, all reads since that leadership began have seen its data.
     #[cfg(feature = "replicated")]
     pub(crate) fn check_lead(&self, lead: LeaderTerm) -> Result<()> {
+        planted!(self.engine.env(), "replicated_writes_under_later_lead" => if self.is_leading() { return Ok(()) });
         if self.pending.read().phase == Phase::Leading(lead) { Ok(()) } else { Err(not_leader()) }
     }
 

@@ -305,6 +305,7 @@ impl<E: Env> GroupDriver<E> {
         if message.receiver() != self.core.own() {
             return Ok(());
         }
+        self.group.env.observe(&self.group.id);
         self.has_heard = true;
         self.core.step(message)
     }

@@ -190,7 +190,12 @@ impl<E: Env> Snapshots<E> {
         if taken.as_ref().is_some_and(|taken| taken.is_whole || position(&taken.offer) >= position(&offer)) {
             return;
         }
+        planted!(self.env, "raft_snapshot_keeps_unfinished" => if let Some(older) = taken.as_mut() {
+            (older.offer, older.next) = (offer, Bytes::new());
+            return self.ask(older);
+        });
         if let Some(older) = taken.take() {
+            self.env.reached("raft.snapshot_given_up");
             self.forget(older.generation);
         }
         let (generation, now) = (self.machine.new_life(), self.env.now());
@@ -229,6 +234,7 @@ impl<E: Env> Snapshots<E> {
                 current.is_whole = true;
             }
             Ok(Some(next)) => {
+                self.env.reached("raft.snapshot_part_stored");
                 current.next = next;
                 self.ask(current);
             }

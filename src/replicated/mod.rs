@@ -95,6 +95,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("replicated_expiry_early", "a key expires before its deadline"),
     ("replicated_schedule_not_loaded", "a leader lets no key of an earlier one expire"),
     ("replicated_time_not_stored", "the time of a new leader may lie before that of the last write"),
+    ("replicated_writes_under_later_lead", "a command writes what it has computed under an earlier leadership"),
 ];
 
 /// This process's node of a replicated map; see the [module](self). Threads share it by reference.

@@ -124,37 +124,89 @@ pub use self::{NodeList as Members, PeerIdentities as Known};
 /// Those that only a case in `corpus/sim/node` finds in time are named there.
 #[doc(hidden)]
 pub const PLANTED_BUGS: &[(&str, &str)] = &[
+    ("acl_exec_free", "EXEC runs a command whose right was revoked after it was queued"),
+    ("acl_old_rights", "a session keeps the rights that its user had at the login"),
+    ("acl_reader_writes", "a user with %R~ may run a command that reads and writes"),
+    ("acl_script_free", "a script may call commands that its user may not"),
     ("cluster_acknowledged_before_leases", "a node behind a broken link runs a function that has been replaced"),
     ("cluster_departure_drops_replies", "a forgotten node's clients lose the replies to their committed commands"),
     ("cluster_empty_node_stays", "an empty node that starts before the others waits for its data for ever"),
     ("cluster_event_before_commit", "subscribers get the event of a write that is not committed"),
     ("cluster_forget_trusts_leader", "a dead node is removed although its group has just lost its majority"),
     ("cluster_handover_unpinned", "a transfer of the leadership loses the reply to a committed command"),
+    ("cluster_messages_by_session", "each session sends its own messages after the commit, in any order"),
     ("cluster_newcomer_refused", "a node that was away refuses the nodes that have joined meanwhile"),
     ("cluster_open_outcome_refused", "a change of the metadata that may still commit is reported as refused"),
     ("cluster_own_clock", "keys expire by the leader's own clock"),
     ("cluster_passed_on_late", "a client that was passed on is served by a node that has lost the lead"),
+    ("cluster_read_unconfirmed", "a leader answers a read without confirming that it still leads"),
     ("cluster_serves_without_lease", "a node acts on users or functions that have been replaced"),
+    ("cluster_short_write_dropped", "a node that forwards a connection drops bytes after a short write"),
     ("cluster_start_never_renewed", "a copy of a running node is put back unnoticed, and undoes acknowledged writes"),
+    ("raft_snapshot_keeps_unfinished", "a second snapshot for a follower keeps keys of an unfinished first one"),
+    ("server_clock_before_locks", "a command sees a time from before it had its locks"),
+    ("server_expiry_untracked", "a client that tracks a key is not told of its expiry"),
     ("server_forgets_backup_target", "a backup goes to the mount point of a share that is not mounted"),
     ("server_replica_reloads", "a replica goes on with the stream of its master on other data"),
     ("server_settings_unlocked", "two changes of settings at the same time undo each other"),
     ("server_stream_unsynced", "under appendfsync always, replicas get nothing until a client writes"),
+    ("server_sync_answers_late_write", "a sync answers a write that arrived after it began"),
+    ("server_wait_counts_loading", "WAIT counts a replica that has not loaded its copy"),
 ];
 
 /// The recovery paths of the server that simulated runs have to reach.
 #[doc(hidden)]
 pub const MARKS: &[&str] = &[
+    "cmd.batch_refused",
+    "cmd.data_replaced",
+    "cmd.evicted",
+    "cmd.expired_kept",
+    "cmd.expiry_due",
+    "cmd.expiry_overtaken",
+    "cmd.lacked_lock",
+    "cmd.load_overtaken",
+    "cmd.log_switched",
+    "cmd.out_of_memory",
+    "cmd.stored_before_stream",
+    "cmd.waiter_served",
+    "cmd.watch_expired",
+    "cmd.watch_raised",
+    "cmdlog.base_written",
+    "cmdlog.manifest_replaced",
+    "cmdlog.truncated",
+    "raft.snapshot_given_up",
+    "raft.snapshot_part_stored",
     "server.append_only_loaded",
+    "server.append_only_torn",
+    "server.append_only_written",
     "server.backed_up",
+    "server.confirming",
+    "server.copy_outrun",
+    "server.copy_sent",
     "server.directory_replaced",
+    "server.element_in_doubt",
     "server.failed_over",
     "server.full_copy",
     "server.joined",
     "server.queued_for_locks",
+    "server.read_withdrawn",
+    "server.replying",
+    "server.served_at_timeout",
     "server.stream_resumed",
+    "server.syncing",
+    "server.transaction_repeated",
+    "server.waiter_lost_rights",
+    "server.write_in_doubt",
     "server.writes_again",
+    "server.writes_denied",
 ];
+
+/// Lists the commands and subcommands that a request can call, for the simulator.
+#[doc(hidden)]
+pub fn command_specs() -> Vec<&'static crate::command::registry::Spec> {
+    let all = COMMANDS.all().iter().flat_map(|command| command.subcommands.iter().chain([command]));
+    all.filter(|command| command.subcommands.is_empty()).map(|command| &**command).collect()
+}
 
 /// How long the shutdown waits for peers that do not read their replies.
 const DRAIN_SECONDS_MAX: u64 = 5;
@@ -352,6 +404,7 @@ impl Server {
         if self.cluster.is_none() {
             password_history::write(&config);
         }
+        self.backend.groups().iter().for_each(|databases| databases.show(crate::command::db::Occasion::Start));
         self.backend.appending().begin_if_missing()?;
         net::node::start(self)?;
         self.replication.resume()?;

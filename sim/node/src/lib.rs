@@ -18,11 +18,35 @@ pub mod server;
 
 use aidb_sim::profile::node::Program;
 use server::flags::{Invocation, parse};
+use server::parameters::{Effect, PARAMETERS, SettingKind};
 
-/// Lets the profiles `node` and `replica` run in this process. Later calls do nothing.
+/// Lets profile `node` and its parts run in this process. Later calls do nothing.
 pub fn install() {
     logs::install();
-    Program { main, planted_bugs: server::PLANTED_BUGS, marks: server::MARKS }.install();
+    Program {
+        main,
+        planted_bugs: server::PLANTED_BUGS,
+        marks: server::MARKS,
+        commands: server::command_specs,
+        settings,
+    }
+    .install();
+}
+
+/// See [`Program::settings`]. Numbers are near their lower limits, so that little data reaches them.
+fn settings(only_live: bool) -> Vec<(&'static str, String)> {
+    let values = |kind| match kind {
+        SettingKind::Flag => Some("yes no".to_owned()),
+        SettingKind::Word(words) => Some(words.join(" ")),
+        SettingKind::Number { min, max } | SettingKind::Bytes { min, max } => {
+            Some([0, 1, 2, 200].map(|more| max.min(min + more).to_string()).join(" "))
+        }
+        SettingKind::Text => None,
+    };
+    let all = PARAMETERS
+        .iter()
+        .filter(|setting| setting.effect == Effect::Live || setting.effect == Effect::AtStart && !only_live);
+    all.filter_map(|setting| Some((setting.name, values(setting.kind)?))).collect()
 }
 
 /// Runs `aikv` with these arguments until it ends.

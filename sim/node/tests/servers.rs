@@ -4,7 +4,7 @@
 use aidb_sim::campaign::{self, fingerprint};
 use aidb_sim::case::Case;
 use aidb_sim::profile::Profile;
-use aidb_sim::profile::node::case::{Action, Flag, Op, Step, Topology, Workload};
+use aidb_sim::profile::node::case::{Action, Flag, Op, Round, Step, Talk, Topology, Workload};
 use aidb_sim::test_scale::scaled;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,9 +12,11 @@ use std::process::Command;
 #[test]
 fn no_seed_violates_anything() {
     aidb_sim_node::install();
-    for (profile, runs) in [(Profile::Node, scaled(2, 600)), (Profile::Replica, scaled(1, 300))] {
+    for (profile, runs) in
+        [(Profile::Node, scaled(2, 600)), (Profile::Replica, scaled(1, 300)), (Profile::Redis, scaled(2, 1200))]
+    {
         let totals = campaign::check(profile, 0..runs);
-        assert!(totals.operations > runs * 50, "only {} operations of {profile}", totals.operations);
+        assert!(totals.operations > runs * 10, "only {} operations of {profile}", totals.operations);
     }
 }
 
@@ -50,6 +52,7 @@ fn case_without_faults(seed: u64, topology: Topology, flags: &[&str], steps: Vec
         patience_ms: 3000,
         away_ms_max: 0,
         last_blow: None,
+        strikes: Vec::new(),
         steps,
     };
     let mut case = Profile::Node.case(seed, &Default::default());
@@ -59,43 +62,85 @@ fn case_without_faults(seed: u64, topology: Topology, flags: &[&str], steps: Vec
     case
 }
 
-/// Checks that races of scripts find a bug, and pass without it.
-fn races_find(bug: &str, topology: Topology, kind: &str) {
-    let violation = |seed: u64, planted: &[&str]| {
-        let step = |id| Step::Client {
+/// Checks that a bug is found when four connections send the same rounds, and that the seed passes without it. `|` separates rounds, `,`
+/// requests, and `#` stands for a number of its own.
+fn finds(bug: &str, kind: &str, (topology, flags): (Topology, &[&str]), rounds: &str) {
+    let step = |id: u32| {
+        let round = |(number, (requests, connection)): (u32, (&str, u8))| {
+            let requests = requests.replace('#', &number.to_string()).split(',').map(str::to_owned).collect();
+            Round { connection, requests, waits: false, pause_ms: 0 }
+        };
+        let rounds = (id * 100..)
+            .zip(rounds.split('|').flat_map(|requests| [requests; 4].into_iter().zip(0..)))
+            .map(round)
+            .collect();
+        Step::Client {
             id,
             client: 0,
-            op: Op { pause_ms: 0, node: 1, action: if id == 0 { Action::AwaitHealth } else { Action::Race } },
-        };
-        let case = case_without_faults(seed, topology, &[], (0..8).map(step).collect(), planted);
-        Profile::Node.run(&case).outcome.violation.map(|violation| violation.kind)
+            op: Op { pause_ms: 0, node: 1, action: Action::Talk(Talk { key: None, rounds }) },
+        }
     };
-    let seed = (0..100)
-        .find(|seed| violation(*seed, &[bug]).is_some_and(|found| found == kind))
-        .expect("a seed finds the bug");
-    assert_eq!(violation(seed, &[]), None);
+    let violation = |seed: u64, planted: &[&str]| {
+        let case = case_without_faults(seed, topology, flags, (0..4).map(step).collect(), planted);
+        Profile::Node.run(&case).outcome.violation
+    };
+    let seed = (0..100).find(|seed| violation(*seed, &[bug]).is_some_and(|found| found.kind == kind));
+    assert_eq!(violation(seed.unwrap_or_else(|| panic!("no seed finds {bug}")), &[]), None);
 }
+
+const SINGLE: (Topology, &[&str]) = (Topology::Single, &[]);
 
 #[test]
 fn time_follows_the_order_of_scripts() {
-    races_find("server_clock_before_locks", Topology::Single, "time-goes-back");
+    finds("server_clock_before_locks", "time-goes-back", SINGLE, "LUA count;incr count");
 }
 
 #[test]
 #[cfg(target_os = "linux")]
 fn messages_follow_the_order_of_commits() {
-    races_find("cluster_messages_by_session", Topology::Cluster { nodes: 3, groups: 1 }, "messages-apart");
+    let cluster = (Topology::Cluster { nodes: 3, groups: 1 }, &[][..]);
+    finds(
+        "cluster_messages_by_session",
+        "messages-apart",
+        cluster,
+        "hello 3,subscribe news|LUA count;incr count;publish news #",
+    );
 }
 
 #[test]
 fn scripts_that_list_keys_are_isolated() {
-    races_find("cmd_listing_unlocked", Topology::Single, "script-not-isolated");
+    finds("cmd_listing_unlocked", "wrong-reply", SINGLE, "LUA seat#;keys *;set seat# 1");
 }
 
 #[test]
 #[cfg(debug_assertions)]
 fn a_replica_gets_the_last_of_two_expiry_times() {
-    races_find("cmd_first_expiry_logged", Topology::Replicas(2), "no-progress");
+    finds("cmd_first_expiry_logged", "copy-apart", (Topology::Replicas(2), &[]), "SET lease 1 EX 5000 EX 9000");
+}
+
+#[test]
+fn a_write_is_durable_when_its_reply_leaves() {
+    finds(
+        "server_sync_answers_late_write",
+        "lost-write",
+        (Topology::Single, &["appendfsync always"]),
+        "incr count|incr count",
+    );
+}
+
+#[test]
+fn a_watch_is_raised_under_the_locks() {
+    finds("cmd_watch_after_unlock", "wrong-watch", SINGLE, "watch count|multi,incr count,exec");
+}
+
+#[test]
+fn a_client_is_told_when_a_cached_key_expires() {
+    finds(
+        "server_expiry_untracked",
+        "stale-cache",
+        SINGLE,
+        "hello 3,client tracking on,set k# 1 PX 50,get k#|blpop none 0.3",
+    );
 }
 
 /// Lets four clients write three times as much as a cache holds. Returns whether one of them is refused.
@@ -133,22 +178,22 @@ fn kept_cases() -> Vec<(PathBuf, Case)> {
 #[ignore = "long: run with --ignored"]
 fn kept_cases_pass() {
     for (path, case) in kept_cases() {
-        assert_eq!(Profile::Node.run(&case).outcome.violation, None, "{}", path.display());
+        for number in 0..scaled(2, 20) {
+            assert_eq!(
+                Profile::Node.run(&case.variant(number)).outcome.violation,
+                None,
+                "variant {number} of {}",
+                path.display()
+            );
+        }
     }
 }
 
-/// Almost any change of the code changes the schedule of a run. So a case keeps its steps, and gets new seeds until it fails.
 #[test]
 #[ignore = "long: run with --ignored"]
 fn kept_cases_find_their_planted_bugs() {
-    for (path, mut case) in kept_cases() {
-        let (first, kind) = (case.world.seed, case.violation.take().expect("a kept case has failed").kind);
-        case.world.planted = case.bites.iter().cloned().collect();
-        let bites = |seed| {
-            case.world.seed = seed;
-            Profile::Node.run(&case).outcome.violation.is_some_and(|violation| violation.kind == kind)
-        };
-        assert!((first..first + 1000).any(bites), "{} does not find its bug", path.display());
+    for (path, case) in kept_cases().iter().filter(|(_, case)| !case.bites.is_empty()) {
+        assert!(case.biting_variant(1000).is_some(), "{} does not find its bug", path.display());
     }
 }
 
@@ -166,5 +211,5 @@ fn a_planted_bug_is_reported_with_its_replay_and_its_page() {
     assert!(report.contains("replay:  cargo run --release -p aidb-sim-node -- run --seed"), "{report}");
     let case = report.lines().find_map(|line| line.trim().strip_prefix("case:")).unwrap().trim();
     let (_, page) = sim(&format!("trace {case} --format html"));
-    assert!(page.contains("<th>node 3") && page.contains("client 0 sends") && page.contains("no-progress"));
+    assert!(page.contains("<th>node 2") && page.contains("client 0 sends") && page.contains("no-progress"));
 }

@@ -132,6 +132,11 @@ type SearchState = (usize, Set, Set, Option<String>);
 /// # Errors
 /// There is no such order; the text says how far the best one reaches.
 pub fn check(history: &[Operation]) -> Result<(), String> {
+    verdict(history).map(drop)
+}
+
+/// As [`check`]. Returns false if the search has reached its limit.
+pub(crate) fn verdict(history: &[Operation]) -> Result<bool, String> {
     let mut history: Vec<Operation> = history.to_vec();
     let returned = |operation: &Operation| operation.answer.as_ref().map_or(Time::MAX, |(returned, _)| *returned);
     history.sort_by_key(|operation| (returned(operation), operation.called));
@@ -146,7 +151,7 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
         let (best, seen) = ((0, none.clone(), None), Map::default());
         let mut search = Search { history: &history, answered, plausible, seen, states: 0, best };
         if search.run(&none) {
-            return Ok(());
+            return Ok(search.best.0 == answered);
         }
         let (count, done, value) = &search.best;
         let next = (0..answered).filter(|at| !done.has(*at)).take(3).map(|at| history[at].to_string());

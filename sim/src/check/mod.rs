@@ -34,13 +34,6 @@
 //! | counter | `profile/txn/counter.rs` | `lost-increment` |
 //! | own writes, conflicts | `profile/txn/attempt.rs` | `own-write`, `conflict-without-cause` |
 //!
-//! Profile `redis`:
-//!
-//! | checker | file | kinds of violation |
-//! |---|---|---|
-//! | model of the commands | `redis/judge.rs` | `wrong-reply`, `wrong-watch`, `wrong-wait`, `lost-batch`, `batches-apart` |
-//! | the databases' own | `profile/redis/process.rs` | `databases-apart` |
-//!
 //! Profile `cluster`:
 //!
 //! | checker | file | kinds of violation |
@@ -52,7 +45,7 @@
 //! | liveness | `profile/cluster/drive.rs` | `no-progress` |
 //! | the databases' own | `profile/cluster/process.rs` | `databases-apart` |
 //!
-//! Profiles `node` and `replica` have their table in `profile/node/mod.rs`.
+//! Profile `node` has its tables in `server/mod.rs` and `profile/node/mod.rs`.
 //! Quiescence, errors and asserts apply to all profiles.
 
 pub mod aof_history;
@@ -67,13 +60,13 @@ pub mod errors;
 pub mod events;
 pub mod evidence;
 pub mod history;
-pub(crate) mod lineage;
+
 pub mod linear;
 pub mod locks;
 pub mod model;
 #[cfg(target_os = "linux")]
 pub mod promise;
-pub(crate) mod queue;
+
 pub mod quiescence;
 pub mod redis;
 pub(crate) mod register;
@@ -81,6 +74,7 @@ pub mod replicas;
 pub mod scrub;
 pub mod secrets;
 pub mod serial;
+pub(crate) mod server;
 pub mod txn_history;
 
 /// Returns the checker that reports violations of this kind.
@@ -101,17 +95,19 @@ pub fn checker(kind: &str) -> &'static str {
         "cycle" => "dependency cycles",
         "two-holders" | "refused-lock" | "deadlock-missed" | "lock-left" => "locks",
         "own-write" | "conflict-without-cause" => "transaction's client",
-        "wrong-reply" | "wrong-watch" | "wrong-wait" | "lost-batch" | "batches-apart" => "model of the commands",
+        "wrong-reply" | "wrong-watch" | "wrong-wait" | "lost-key" | "time-goes-back" | "starved" => {
+            "model of the commands"
+        }
         "databases-apart" => "databases' own check",
         "not-linearizable" => "linearizability",
         "unproved-reply" | "unsaved-reply" => "replies",
         "backup-gap" => "cut of a backup",
         "broken-promise" => "promises",
         "two-leaders" | "replicas-apart" | "copy-dropped" | "empty-voter" => "replicas",
-        "copy-apart" | "wait-broken" => "lineage",
-        "lost-job" => "queue",
-        "lost-message" => "subscribers",
-        "lost-lease" | "late-lease" => "leases",
+        "copy-apart" | "wait-broken" => "history of writes",
+        "lost-reply" | "stale-cache" | "wrong-rights" => "model of the sessions",
+        "lost-message" | "messages-apart" => "subscribers",
+        "lost-lease" => "leases",
         "stale-metadata" | "lost-setting" => "registers",
         "false-refusal" => "members",
         "no-progress" => "liveness",

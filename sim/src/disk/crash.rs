@@ -67,6 +67,7 @@ fn grow(durable: &mut Vec<u8>, change: &Change, partly: bool, salted: &mut Salte
 impl DiskState {
     /// Cuts the power; returns how many pending changes survived in whole or in part.
     pub(crate) fn lose_power(&mut self, loss: Loss) -> u64 {
+        self.losses += 1;
         let mut order: Vec<(u64, usize, usize)> = Vec::new();
         for (inode, node) in self.nodes.iter().enumerate() {
             match node {
@@ -129,6 +130,7 @@ impl DiskState {
 
     /// Fails the sync of `inode` that began at `until`. A file's pages are then clean but lost; a directory's changes remain pending.
     pub(super) fn fail_sync(&mut self, inode: u32, until: u64, salt: u64) {
+        self.losses += 1;
         let mut salted = Salted::new(salt);
         let (evict, in_order) = (salted.below(2) == 0, self.grows_in_order);
         match &mut self.nodes[inode as usize] {

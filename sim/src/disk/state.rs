@@ -63,7 +63,9 @@ pub(super) enum Node {
 #[derive(Clone, Debug)]
 pub(crate) struct DiskState {
     pub(super) nodes: Vec<Node>,
-    seq: u64,
+    pub(crate) seq: u64,
+    /// Counts power losses and failed syncs.
+    pub(crate) losses: u64,
     used: u64,
     incarnation: u64,
     locks: BTreeMap<u32, u64>,
@@ -90,6 +92,7 @@ impl DiskState {
         DiskState {
             nodes: vec![Node::Dir(DirNode::default())],
             seq: 0,
+            losses: 0,
             used: 0,
             incarnation: 0,
             locks: BTreeMap::new(),
@@ -108,6 +111,20 @@ impl DiskState {
         match &self.nodes[self.find(path).ok()? as usize] {
             Node::File(file) => Some(file.seen.clone()),
             _ => None,
+        }
+    }
+
+    /// Returns whether a file whose path `is_it` has a change up to `seq` that is not durable.
+    pub(crate) fn has_unsynced(&self, seq: u64, is_it: impl Fn(&str) -> bool) -> bool {
+        let is_behind = |node: &Node| matches!(node, Node::File(file) if file.links > 0 && file.pending.first().is_some_and(|first| first.seq <= seq));
+        (0..).zip(&self.nodes).any(|(inode, node)| is_behind(node) && is_it(&self.path_of(inode)))
+    }
+
+    /// Shortens a file durably, as an operator does.
+    pub(crate) fn cut_off(&mut self, path: &Path, bytes: u64) {
+        if let Ok(inode) = self.find(path) {
+            self.truncate(inode, bytes);
+            self.sync(inode, self.seq);
         }
     }
 

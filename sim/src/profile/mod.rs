@@ -20,8 +20,7 @@ mod drive;
 pub mod engine;
 mod focus;
 pub mod node;
-pub mod redis;
-pub mod replica;
+
 mod shared;
 pub mod steps;
 pub mod txn;
@@ -36,6 +35,22 @@ use std::ops::Range;
 use std::str::FromStr;
 use steps::Work;
 
+/// Keeps the functions of a released profile that has become a part of [`node`].
+macro_rules! part_of_node {
+    ($module:ident, $profile:ident) => {
+        #[doc(hidden)]
+        pub mod $module {
+            pub use super::node::run;
+
+            pub fn case(seed: u64, planted: &super::BTreeSet<String>) -> super::Case {
+                super::Profile::$profile.case(seed, planted)
+            }
+        }
+    };
+}
+part_of_node!(redis, Redis);
+part_of_node!(replica, Replica);
+
 /// The part of AiDb to simulate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Profile {
@@ -46,11 +61,11 @@ pub enum Profile {
     Aof,
     /// Concurrent transactions on the engine.
     Txn,
-    /// The commands of the Redis-compatible server, over the engine.
+    /// The part of [`Node`](Profile::Node) with one server.
     Redis,
     /// Several nodes that hold the same data: crashes, disk faults, and a network with faults.
     Cluster,
-    /// A master and its replicas: broken links, crashes, disk faults, new roles.
+    /// The part of [`Node`](Profile::Node) with a master and its replicas.
     Replica,
     /// The whole server with clients and operators: alone, with replicas, or as a cluster.
     Node,
@@ -82,7 +97,12 @@ impl Profile {
     }
 
     pub(crate) fn runs_server(self) -> bool {
-        matches!(self, Profile::Replica | Profile::Node)
+        self == Profile::Node || self.is_part()
+    }
+
+    /// Returns whether another profile has all its kinds of runs.
+    pub(crate) fn is_part(self) -> bool {
+        matches!(self, Profile::Redis | Profile::Replica)
     }
 
     /// Returns whether this program can run the profile. The server is compiled into `sim-node` alone.
@@ -105,10 +125,8 @@ impl Profile {
             Profile::Engine => engine::case(seed, planted),
             Profile::Aof => aof::case(seed, planted),
             Profile::Txn => txn::case(seed, planted),
-            Profile::Redis => redis::case(seed, planted),
             Profile::Cluster => cluster::case(seed, planted),
-            Profile::Replica => replica::case(seed, planted),
-            Profile::Node => node::case(seed, planted),
+            Profile::Redis | Profile::Replica | Profile::Node => node::case_of(self, seed, planted),
         }
     }
 
@@ -118,10 +136,8 @@ impl Profile {
             Profile::Engine => engine::run(case),
             Profile::Aof => aof::run(case),
             Profile::Txn => txn::run(case),
-            Profile::Redis => redis::run(case),
             Profile::Cluster => cluster::run(case),
-            Profile::Replica => replica::run(case),
-            Profile::Node => node::run(case),
+            Profile::Redis | Profile::Replica | Profile::Node => node::run(case),
         }
     }
 
@@ -131,13 +147,8 @@ impl Profile {
             Profile::Engine => [log_bugs(), aidb::lsm::PLANTED_BUGS.to_vec()].concat(),
             Profile::Aof => [log_bugs(), aidb::aof::STORE_PLANTED_BUGS.to_vec()].concat(),
             Profile::Txn => aidb::lsm::TXN_PLANTED_BUGS.to_vec(),
-            Profile::Redis => {
-                let handlers = if aidb::command::HAS_HANDLER_BUGS { aidb::command::HANDLER_PLANTED_BUGS } else { &[] };
-                [aidb::command::PLANTED_BUGS, handlers, aidb::persistence::PLANTED_BUGS].concat()
-            }
             Profile::Cluster => cluster::planted_bugs(),
-            Profile::Replica => replica::planted_bugs(),
-            Profile::Node => node::planted_bugs(),
+            Profile::Redis | Profile::Replica | Profile::Node => node::planted_bugs(self),
         }
     }
 
@@ -187,12 +198,8 @@ pub enum Workload {
     Aof(aof::case::Workload),
     /// Of [`Profile::Txn`].
     Txn(txn::case::Workload),
-    /// Of [`Profile::Redis`].
-    Redis(redis::case::Workload),
     /// Of [`Profile::Cluster`].
     Cluster(cluster::case::Workload),
-    /// Of [`Profile::Replica`].
-    Replica(replica::case::Workload),
     /// Of [`Profile::Node`].
     Node(node::case::Workload),
 }
@@ -204,9 +211,7 @@ macro_rules! with {
             Workload::Engine($workload) => $body,
             Workload::Aof($workload) => $body,
             Workload::Txn($workload) => $body,
-            Workload::Redis($workload) => $body,
             Workload::Cluster($workload) => $body,
-            Workload::Replica($workload) => $body,
             Workload::Node($workload) => $body,
         }
     };
@@ -230,21 +235,9 @@ impl From<txn::case::Workload> for Workload {
     }
 }
 
-impl From<redis::case::Workload> for Workload {
-    fn from(workload: redis::case::Workload) -> Workload {
-        Workload::Redis(workload)
-    }
-}
-
 impl From<cluster::case::Workload> for Workload {
     fn from(workload: cluster::case::Workload) -> Workload {
         Workload::Cluster(workload)
-    }
-}
-
-impl From<replica::case::Workload> for Workload {
-    fn from(workload: replica::case::Workload) -> Workload {
-        Workload::Replica(workload)
     }
 }
 
@@ -264,10 +257,8 @@ impl Workload {
             Profile::Engine => serde_json::from_value(value).map(Workload::Engine),
             Profile::Aof => serde_json::from_value(value).map(Workload::Aof),
             Profile::Txn => serde_json::from_value(value).map(Workload::Txn),
-            Profile::Redis => serde_json::from_value(value).map(Workload::Redis),
             Profile::Cluster => serde_json::from_value(value).map(Workload::Cluster),
-            Profile::Replica => serde_json::from_value(value).map(Workload::Replica),
-            Profile::Node => serde_json::from_value(value).map(Workload::Node),
+            Profile::Redis | Profile::Replica | Profile::Node => serde_json::from_value(value).map(Workload::Node),
         };
         read.map_err(|error| format!("not a workload of profile {profile}: {error}"))
     }
@@ -278,18 +269,8 @@ impl Workload {
             Workload::Engine(_) => Profile::Engine,
             Workload::Aof(_) => Profile::Aof,
             Workload::Txn(_) => Profile::Txn,
-            Workload::Redis(_) => Profile::Redis,
             Workload::Cluster(_) => Profile::Cluster,
-            Workload::Replica(_) => Profile::Replica,
             Workload::Node(_) => Profile::Node,
-        }
-    }
-
-    /// Returns whether this program can run it; see [`Profile::can_run`].
-    pub(crate) fn can_run(&self) -> bool {
-        match self {
-            Workload::Cluster(workload) if workload.needs_server() => Profile::Node.can_run(),
-            other => other.profile().can_run(),
         }
     }
 
@@ -339,6 +320,8 @@ impl Workload {
 pub struct Counts {
     /// Operations of clients.
     pub operations: u64,
+    /// Those of them on which no checker has given a verdict.
+    pub unjudged: u64,
     /// Recoveries that were checked.
     pub recoveries: u64,
 }

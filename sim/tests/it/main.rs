@@ -24,7 +24,6 @@ mod nodes;
 mod page;
 mod pipeline_scenarios;
 mod programs;
-mod redis;
 mod repair_scenarios;
 #[cfg(target_os = "linux")]
 mod replicated;

@@ -25,6 +25,8 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// The first nodes. One more may join.
@@ -34,6 +36,7 @@ const CLIENTS: usize = 2;
 const STEPS: u32 = 14;
 /// With the shortest timeout these attempts take half a minute.
 const VIEW_ATTEMPTS: usize = 40;
+const STALL: Duration = Duration::from_secs(9);
 const FORGET_PAUSE: Duration = Duration::from_millis(100);
 /// The keys that are only appended to, and the one that is overwritten.
 const TEXTS: [&str; 2] = ["left", "right"];
@@ -47,6 +50,9 @@ struct Plan {
     /// Sessions expire within the run, and so `call_once` promises nothing.
     is_forgetful: bool,
     pause_ms_max: u64,
+    /// Leaders hand over again and again, and one command outlasts several of them.
+    is_restless: bool,
+    has_stalled: Arc<AtomicBool>,
     /// The node that loses its directory.
     wiped: Option<u8>,
     /// The node that forgets one, and that one.
@@ -82,6 +88,21 @@ fn append(data: &mut Data, argument: &[u8]) -> Result<Vec<u8>> {
     let text = [data.get(key)?.as_deref().unwrap_or_default(), number].concat();
     data.put(key, &text)?;
     Ok(format!(":{}\r\n", text.len()).into())
+}
+
+fn stall_once(has_stalled: Option<&AtomicBool>) {
+    if has_stalled.is_some_and(|has_stalled| !has_stalled.swap(true, Ordering::Relaxed)) {
+        SimEnv::default().sleep(STALL);
+    }
+}
+
+/// Hands over whenever the node leads, until a stalled command is about to end.
+fn keep_handing_over(env: &SimEnv, db: &Map) {
+    let until = env.now().after(STALL);
+    while env.now() < until {
+        env.sleep(STALL / 10);
+        _ = db.hand_over();
+    }
 }
 
 /// Returns a value as the checker of linearizability expects it.
@@ -245,6 +266,8 @@ fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
         timeout: Duration::from_millis(one_of(&[700, 10_000, 10_000])),
         is_forgetful: one_of(&[0, 0, 1]) == 1,
         pause_ms_max: one_of(&[5, 300, 1000]),
+        is_restless: one_of(&[0, 0, 1]) == 1,
+        has_stalled: Arc::default(),
         wiped: Some(one_of(&[0, 0, 0, 0, 0, 1, 2, 3]) as u8).filter(|node| *node != 0 && !grows),
         forgetting: grows.then(|| (any_node(), any_node())),
     };
@@ -255,7 +278,11 @@ fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
         // It asks a node that stays.
         _ => Cluster::join(&addresses[at], &addresses[usize::from(plan.forgetting.unwrap().1 % NODES)]),
     };
-    let cluster = cluster.command("append", append).timeout(plan.timeout).log_bytes(1 << 20);
+    let has_stalled = Some(plan.has_stalled.clone()).filter(|_| plan.is_restless);
+    let append =
+        move |data: &mut Data, argument: &[u8]| append(data, argument).inspect(|_| stall_once(has_stalled.as_deref()));
+    let cluster =
+        cluster.command("append", append).command_timeout(10 * STALL).timeout(plan.timeout).log_bytes(1 << 20);
     let cluster = if plan.is_forgetful { cluster.remember(Duration::from_millis(200)) } else { cluster };
     evidence.nodes.borrow_mut()[at].cluster = Some(cluster);
 
@@ -271,6 +298,9 @@ fn work(node: &SimNode, evidence: &Rc<Evidence>) -> Result<()> {
         })
     };
     let clients: Vec<_> = (0..CLIENTS).map(client).collect();
+    if plan.is_restless {
+        keep_handing_over(&env, &db);
+    }
     if let Some((_, leaving)) = plan.forgetting.filter(|(by, _)| *by == node.number()) {
         evidence.leaving.set(Some(leaving));
         forget(&env, &db, &addresses[usize::from(leaving) - 1])
@@ -356,4 +386,10 @@ fn the_checkers_find_each_planted_bug() {
         println!("{bug}: {}", said.lines().take(2).collect::<String>());
         assert!(said.contains(finding), "{bug}: {said}");
     }
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn a_command_that_outlasts_its_leadership_writes_nothing() {
+    finds("replicated_writes_under_later_lead", "call", |test| test.nodes(NODES).run(program, check));
 }

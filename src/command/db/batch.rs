@@ -10,6 +10,7 @@ use super::changes::{Called, Change, Class, Message, Notice};
 use super::ctx::{BatchServices, Ctx};
 use super::format::{self, LAYOUT_KEY, Layout};
 use super::locking::{KeyLocks, Scope};
+use super::observed::{Observed, ObservedCommit, Occasion};
 use super::overlay::{BatchOverlay, CommandsRun, Refusal};
 use super::{Context, Databases, Db, EmptyReply, Plan, State, only_reads};
 use crate::base::{Error, ErrorKind};
@@ -47,6 +48,8 @@ pub struct Batch<'d, E: Env> {
     pub(super) retry_ms: Option<u64>,
     /// Databases that the batch has flushed or swapped, even if a later command has swapped them back.
     exchanged: Vec<usize>,
+    /// Whether it ends a load.
+    is_load: bool,
     /// Whether the memory limit applies to commands, and the bytes of arguments executed so far.
     pub(super) is_limited: bool,
     pub(super) taken: u64,
@@ -131,6 +134,7 @@ impl<'d, E: Env> Batch<'d, E> {
         plan: &'d mut Plan,
         context: Context,
     ) -> Batch<'d, E> {
+        databases.observe(|| Observed::Began);
         plan.work.reset();
         plan.work.output.reads.reset(plan.notes_reads);
         // Read this first: when databases stop to follow a master, their own stream is on already.
@@ -152,6 +156,7 @@ impl<'d, E: Env> Batch<'d, E> {
             block_options,
             retry_ms: None,
             exchanged,
+            is_load: false,
             is_limited,
             taken: 0,
             stream_position: None,
@@ -180,6 +185,7 @@ impl<'d, E: Env> Batch<'d, E> {
         self.begin_command();
         if self.is_limited {
             if !self.admits(spec, args) {
+                self.databases.reached("cmd.out_of_memory");
                 out.error(Failure::OUT_OF_MEMORY.text().as_bytes());
                 return Executed::Done;
             }
@@ -214,6 +220,7 @@ impl<'d, E: Env> Batch<'d, E> {
                     outcome = Executed::Empty(empty);
                 }
                 Failure::Unlocked => {
+                    self.databases.reached("cmd.lacked_lock");
                     self.plan.work.output.called.clear();
                     return Executed::Unlocked;
                 }
@@ -223,6 +230,7 @@ impl<'d, E: Env> Batch<'d, E> {
         if self.plan.work.changed {
             self.plan.work.output.replies.push((start, out.len()));
         }
+        self.databases.observe(|| Observed::Ran(self.ran(db, args, &out.bytes()[start..], out.protocol)));
         outcome
     }
 
@@ -311,8 +319,18 @@ impl<'d, E: Env> Batch<'d, E> {
         let written = self.write()?;
         self.databases.companions.give_back(&mut self.plan.work.companions);
         notify(self.plan);
+        self.observe_end(Observed::Committed { has_written: written.position.is_some() });
         self.deliver(None);
+        planted!(self.databases, "cmd_watch_after_unlock" => self.raise_watches_unlocked());
         Ok(written)
+    }
+
+    #[inline(always)]
+    fn observe_end(&self, event: Observed<'_>) {
+        self.databases.observe(|| event);
+        if self.is_load {
+            self.databases.show_locked(Occasion::Replacement, self.locks.access.state());
+        }
     }
 
     fn write(&mut self) -> Result<Commit, CommitFailure> {
@@ -326,10 +344,12 @@ impl<'d, E: Env> Batch<'d, E> {
         let is_dropped = self.plan.work.changed && self.must_keep_expired();
         let work = &mut self.plan.work;
         if is_dropped {
+            self.databases.reached("cmd.expired_kept");
             (work.changed, work.layout) = (false, None);
             work.output.changes.drop_modifying();
         }
-        if !work.changed {
+        self.databases.observe(|| Observed::Committing(ObservedCommit::of(self.plan, self.context.now_ms)));
+        if !self.plan.work.changed {
             self.raise_watches();
             return Ok(Commit::default());
         }
@@ -384,6 +404,8 @@ impl<'d, E: Env> Batch<'d, E> {
     /// Withdraws the events and replies of a batch that the store has refused.
     #[cold]
     fn fail(&mut self, error: Error) -> CommitFailure {
+        self.observe_end(Observed::Refused);
+        self.databases.reached("cmd.batch_refused");
         self.plan.work.output.changes.clear();
         let replies = std::mem::take(&mut self.plan.work.output.replies);
         planted!(self.databases, "cmd_refusal_untold" => let replies = Default::default());
@@ -410,8 +432,9 @@ impl<'d, E: Env> Batch<'d, E> {
         if databases.watchers.is_empty() {
             return;
         }
-        planted!(databases, "cmd_watch_after_unlock" => self.locks.keys.interrupt());
+
         for change in self.plan.changes().filter(|change| change.modifies) {
+            planted!(databases, "cmd_watch_after_unlock" => break);
             let expired = change.class == Class::Expired;
             planted!(databases, "cmd_watch_raises_itself" => let expired = false);
             databases.watchers.raise(databases.lock_of(change.key), change.db, change.key, expired);
@@ -438,6 +461,7 @@ impl<'d, E: Env> Batch<'d, E> {
     /// Switches the databases to other epochs at the commit. These epochs already have keys, and `counts` has their numbers. `libraries`
     /// replaces all libraries of functions.
     pub(super) fn exchange(&mut self, epochs: Vec<u32>, counts: Vec<Delta>, libraries: &BTreeMap<Vec<u8>, Vec<u8>>) {
+        self.is_load = true;
         let work = &mut self.plan.work;
         let (low, high) = format::function_keys();
         work.writes.delete_range(low..high);

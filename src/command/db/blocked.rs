@@ -14,6 +14,7 @@
 use super::EmptyReply;
 use super::batch::Batch;
 use super::changes::Class;
+use super::observed::{Observed, ObservedCommand};
 use super::rights::Rights;
 use super::{Ctx, Databases};
 use crate::command::model::format::key_hash;
@@ -141,6 +142,7 @@ impl<E: Env> Databases<E> {
     pub fn leave(&self, waiter: &Arc<BlockedClient<E>>) -> bool {
         let mut waits = waiter.waits.lock();
         let waited = std::mem::take(&mut *waits);
+        self.observe(|| Observed::Left { waiter: Arc::as_ptr(waiter).addr() });
         planted!(self, "cmd_leaver_served" => *waits = true);
         drop(waits);
         for &at in &waiter.keys {
@@ -187,8 +189,13 @@ impl<E: Env> Batch<'_, E> {
             deliver: request.deliver,
             waits: Mutex::<E, _>::new(true),
         });
-        planted!(self.databases, "cmd_waiter_lost" => self.locks.keys.interrupt());
+        self.databases.observe(|| Observed::Blocked {
+            waiter: Arc::as_ptr(&waiter).addr(),
+            args: &waiter.args,
+            keys: &waiter.keys,
+        });
         for (number, &at) in waiter.keys.iter().enumerate() {
+            planted!(self.databases, "cmd_waiter_lost" => if number > 0 { break });
             let key = &waiter.args[at];
             if waiter.keys[..number].iter().any(|&earlier| waiter.args[earlier] == *key) {
                 continue;
@@ -243,24 +250,24 @@ impl<E: Env> Batch<'_, E> {
             let mut ctx = self.ctx(db);
             ctx.command = waiter.spec.name;
             ctx.is_served = true;
-            match ctx.run(waiter.run, waiter.spec, &waiter.args_for(key), &mut out) {
-                Ok(()) => {
-                    *waits = false;
-                    drop(waits);
-                    self.served.push((waiter, out.bytes().to_vec()));
+            let args = waiter.args_for(key);
+            // After a failure this client has found nothing, or the key has another type.
+            if let Err(failure) = ctx.run(waiter.run, waiter.spec, &args, &mut out) {
+                self.undo();
+                if !waiter.fails || matches!(failure, Failure::Empty(_)) {
+                    continue;
                 }
-                // This client finds nothing, or the key has another type.
-                Err(failure) => {
-                    self.undo();
-                    if waiter.fails && !matches!(failure, Failure::Empty(_)) {
-                        *waits = false;
-                        drop(waits);
-                        out.truncate(0);
-                        out.error(failure.text().as_bytes());
-                        self.served.push((waiter, out.bytes().to_vec()));
-                    }
-                }
+                out.truncate(0);
+                out.error(failure.text().as_bytes());
             }
+            *waits = false;
+            let id = Some(Arc::as_ptr(&waiter).addr());
+            self.databases.observe(|| {
+                Observed::Ran(ObservedCommand { waiter: id, ..self.ran(db, &args, out.bytes(), out.protocol) })
+            });
+            drop(waits);
+            self.databases.reached("cmd.waiter_served");
+            self.served.push((waiter, out.bytes().to_vec()));
         }
     }
 

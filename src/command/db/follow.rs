@@ -17,6 +17,7 @@
 
 use super::batch::Batch;
 use super::functions::put_functions;
+use super::observed::{Observed, ObservedCommand};
 use super::overlay::Refusal;
 use super::stream::put_records;
 use super::{Context, Databases, Executed, Plan};
@@ -298,7 +299,11 @@ impl<E: Env> Batch<'_, E> {
     /// Adds changes of the libraries of functions.
     fn put_functions(&mut self, functions: &WriteBatch, requests: &[Vec<Vec<u8>>]) {
         if !functions.is_empty() {
-            requests.iter().for_each(|request| self.plan.work.logged.push(0, request));
+            for request in requests {
+                let args: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
+                self.plan.work.logged.push(0, &args);
+                self.databases.observe(|| Observed::Ran(ObservedCommand::aside(&args)));
+            }
             self.plan.work.writes.append(functions);
             self.plan.work.changed = true;
         }

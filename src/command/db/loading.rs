@@ -12,6 +12,7 @@
 
 use super::changed_records::Delta;
 use super::locking::Scope;
+use super::observed::Observed;
 use super::overlay::{BatchOverlay, Refusal};
 use super::stream::put_records;
 use super::{Context, Ctx, Databases, Db, LAYOUT_KEY, Layout, Plan, State, batch};
@@ -176,6 +177,7 @@ impl<E: Env> Loading<'_, E> {
         let changes = self.databases.replication.term.lock();
         let is_over = self.stream.as_ref().is_some_and(|(term, ..)| *term != self.databases.term_after(*changes));
         if !still() || is_over || self.opening != self.databases.openings() {
+            self.databases.reached("cmd.load_overtaken");
             return Ok(false);
         }
         batch.plan.work.refusal = Refusal::None;
@@ -197,7 +199,9 @@ impl<E: Env> Loading<'_, E> {
         let outdates_log = self.differs || history.is_some() && self.databases.follows();
         planted!(self.databases, "repl_log_outlives_copy" => let is_annotated = false);
         planted!(self.databases, "repl_log_outlives_copy" => let outdates_log = self.differs);
+        self.databases.observe(|| Observed::Replacing { may_differ: self.differs || self.databases.follows() });
         let committed = batch.commit_and_notify(|_| {
+            self.databases.reached("cmd.data_replaced");
             if is_annotated {
                 self.databases.log_annotations([Annotation::Replaced]);
             }

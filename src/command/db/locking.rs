@@ -14,7 +14,7 @@
 
 use super::lock_table::{Claim, LockTable, RequestId, WHOLE};
 use super::{Batch, Databases, Plan, State};
-use crate::env::{Condvar, Env, EnvCondvar, Mutex};
+use crate::env::Env;
 use crate::planted;
 use lock_api::{RwLockReadGuard, RwLockWriteGuard};
 use std::collections::BTreeSet;
@@ -22,7 +22,6 @@ use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 /// After so many attempts that lacked a lock, the next one locks all keys.
 const ATTEMPTS_MAX: u32 = 4;
@@ -195,13 +194,6 @@ impl<'d, E: Env> HeldKeys<'d, E> {
             .filter(|claim| !claim.is_shared())
             .for_each(|claim| watchers.put_targets(claim.lock(), hashes));
         self.try_add_keys(hashes, from)
-    }
-
-    /// Lets other batches have the keys for a moment. Only planted bugs do that.
-    pub(super) fn interrupt(&self) {
-        self.databases.locks.release(&self.claims[1..]);
-        Condvar::<E>::default().wait_for(&mut Mutex::<E, _>::new(()).lock(), Duration::from_millis(1));
-        self.databases.locks.acquire(&self.claims[1..], &mut || true);
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) struct Logged {
     replaced: bool,
     /// The current group. The commands of a transaction form one.
     group: u32,
-    is_transaction: bool,
+    pub(super) is_transaction: bool,
     /// The position behind a batch that comes from a master, whose bytes are in the stream already.
     pub(super) relayed: Option<StreamPosition>,
 }
@@ -298,6 +298,7 @@ impl<E: Env> Databases<E> {
         let snapshot = self.snapshot_of(alone.access.state(), now_ms)?;
         let (history, position) = (self.stream_history()?, self.stream_state()?.map(|(position, _)| position));
         let changed = self.change_log_alone(change)?;
+        self.reached("cmd.log_switched");
         if let Some(log) = self.command_log().filter(|_| history.is_some()) {
             let annotations = [Annotation::History(history)].into_iter().chain(position.map(Annotation::Reached));
             log.defer_annotations(|out| annotations.for_each(|annotation| annotation.put(out)));

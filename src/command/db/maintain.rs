@@ -59,6 +59,7 @@ impl<E: Env> Databases<E> {
         // The epochs are read once, because a swap may move one to a database that was searched already.
         let epochs = self.state.read().layout().epochs;
         for (db, zone) in (0..self.count()).flat_map(|db| [(db, Zone::Expiry), (db, Zone::Fields)]) {
+            self.reached("cmd.expiry_due");
             let epoch = epochs[db];
             planted!(self, "cmd_due_swapped_away" => let epoch = self.state.read().dbs[db].epoch);
             match self.remove_due(plan, context, DueScan { zone, db, epoch, from, limit }, notify) {
@@ -133,6 +134,7 @@ impl<E: Env> Databases<E> {
         let mut batch = self.begin(plan, context);
         if batch.ctx(look.db).epoch != look.epoch {
             // The database was flushed or swapped since the search.
+            self.reached("cmd.expiry_overtaken");
             self.due.sooner(look.from);
             return Ok(0);
         }

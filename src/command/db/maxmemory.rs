@@ -29,6 +29,7 @@ use crate::command::registry::{DENYOOM, Spec};
 use crate::command::store::InMemory;
 use crate::env::{Env, Mutex};
 use crate::persistence::value::KeyUse;
+use crate::planted;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The size of the pool of candidates for eviction.
@@ -347,9 +348,11 @@ impl<E: Env> Databases<E> {
             let is_unused = !is_by_use || ctx.touch(key).map_err(Failure::into_error)? == Some(*touch);
             if header.is_some_and(|header| header.expiry.is_some() || !policy.volatile) && is_unused {
                 ctx.remove(key).map_err(Failure::into_error)?;
-                ctx.also(&[b"DEL", key]);
                 ctx.note(key, Class::Evicted, "evicted");
                 gone += 1;
+                self.reached("cmd.evicted");
+                planted!(self, "cmd_eviction_unlogged" => continue);
+                ctx.also(&[b"DEL", key]);
             }
         }
         // A consumer blocked on the key gets an error when the key is gone.

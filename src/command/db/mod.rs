@@ -65,6 +65,7 @@ mod maintain;
 mod maxmemory;
 mod nested;
 mod next_expiry;
+mod observed;
 mod output;
 mod overlay;
 mod planned;
@@ -95,6 +96,8 @@ pub use loading::Loading;
 pub use locking::{KeyLocks, Ticket};
 pub use maintain::Maintained;
 pub use maxmemory::{Eviction, bytes_of};
+#[doc(hidden)]
+pub use observed::{Observed, ObservedCommand, ObservedCommit, Occasion};
 pub use overlay::UndoPoint;
 pub use rights::Rights;
 pub use snapshot::{DatabaseSnapshot, VisitKeyOf};
@@ -179,6 +182,7 @@ pub struct Databases<E: Env> {
     slots: Range<u16>,
     replication: ReplicationState<E>,
     leftovers: Leftovers<E>,
+    observer: OnceLock<observed::Observer<E>>,
 }
 
 /// The master that the databases follow, and the log and the stream that get their commands.
@@ -422,6 +426,7 @@ impl<E: Env> Databases<E> {
             state: RwLock::<E, _>::new(stored.state),
             due: NextExpiry::default(),
             watchers: KeyWatchers::default(),
+            observer: OnceLock::new(),
             common,
             slots,
             replication: ReplicationState {

@@ -4,7 +4,7 @@
 //! meanwhile.
 
 use super::ids::Ids;
-use super::{Databases, Stored};
+use super::{Databases, Occasion, Stored};
 use crate::base::Result;
 use crate::env::Env;
 use std::sync::atomic::Ordering;
@@ -31,6 +31,7 @@ impl<E: Env> Databases<E> {
         self.due.sooner(0);
         *self.sizes.lock() = fresh.dbs.clone();
         *state = fresh;
+        self.show_locked(Occasion::Replacement, state);
         Ok(())
     }
 }

@@ -195,6 +195,7 @@ impl<E: Env> Databases<E> {
             Some(_) => in_place.commit(&*self.store, writes)?,
             None => self.store.write_in_order(writes, &mut end_turn)?,
         };
+        self.reached("cmd.stored_before_stream");
         end_turn();
         Ok(written)
     }
@@ -213,9 +214,8 @@ impl<E: Env> Databases<E> {
         }
         let logged = Logged::aside(commands);
         let position = self.stream().is_on().then(|| turn.append_bytes(logged.bytes()));
-        self.log_batch(&logged, position)?;
         position.iter().for_each(|position| writes.put(POSITION_KEY, position.encode()));
-        self.store.write(writes)?;
+        self.observe_aside(commands, || self.log_batch(&logged, position).and_then(|()| self.store.write(writes)))?;
         turn.commit();
         planted!(self, "server_functions_uncounted" => return Ok(()));
         self.common.stats.changes.fetch_add(1, Ordering::Relaxed);

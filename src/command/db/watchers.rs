@@ -9,13 +9,16 @@
 
 use super::batch::Batch;
 use super::blocked::BlockedClient;
+use super::observed::Observed;
 use super::{Context, Databases, Plan};
 use crate::base::Result;
 use crate::command::Failure;
-use crate::env::{Env, Mutex};
+use crate::env::{Condvar, Env, EnvCondvar, Mutex};
+use crate::planted;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 const SHARDS: usize = 64;
 
@@ -211,12 +214,31 @@ impl<E: Env> Batch<'_, E> {
             Err(_) => None,
         };
         self.databases.change_watchers(db, key, &mut |key| key.watches.push((watch.clone(), header.is_some())));
+        self.databases.observe(|| Observed::Watched { db, key, now_ms: self.context.now_ms });
         Ok(WatchedKey { db, key: key.to_vec(), expiry: header.and_then(|header| header.expiry) })
     }
 
     /// Returns true if none of the watched keys has changed or expired. The plan must include them.
     pub fn unchanged(&self, keys: &[WatchedKey], watch: &WatchFlag) -> bool {
         let now_ms = self.context.now_ms;
-        !watch.is_raised() && !keys.iter().any(|key| key.expiry.is_some_and(|expiry| expiry <= now_ms))
+        let has_expired = keys.iter().any(|key| key.expiry.is_some_and(|expiry| expiry <= now_ms));
+        planted!(self.databases, "cmd_watch_ignores_expiry" => let has_expired = false);
+        let is_changed = has_expired || watch.is_raised();
+        if is_changed {
+            self.databases.observe(|| Observed::Aborted { now_ms });
+            self.databases.reached(if has_expired { "cmd.watch_expired" } else { "cmd.watch_raised" });
+        }
+        !is_changed
+    }
+
+    /// Releases the locks, and raises the watches a moment later. Only a planted bug does that.
+    pub(super) fn raise_watches_unlocked(self) {
+        let changes = self.plan.changes().filter(|change| change.modifies);
+        let keys: Vec<_> =
+            changes.map(|change| (change.db, change.key.to_vec(), change.class == super::Class::Expired)).collect();
+        let databases = self.databases;
+        drop(self);
+        Condvar::<E>::default().wait_for(&mut Mutex::<E, _>::new(()).lock(), Duration::from_millis(1));
+        keys.iter().for_each(|(db, key, expired)| databases.watchers.raise(databases.lock_of(key), *db, key, *expired));
     }
 }

@@ -112,6 +112,7 @@ impl<E: Env> MemoryStore<E> {
         if let [shard] = shards {
             return vec![view(&shard.read())];
         }
+        planted!(self, "cmd_snapshot_half_batch" => return shards.iter().map(|shard| view(&shard.read())).collect());
         let _gate = self.gate.write();
         let locked: Vec<_> = shards.iter().map(|shard| shard.read()).collect();
         locked.into_iter().map(|shard| view(&shard)).collect()

@@ -123,8 +123,13 @@ impl<E: Env> AppendFile<E> {
 
 /// Truncates the file to `bytes`, durably; see the module.
 fn cut<E: Env>(env: &E, file: &<E::Disk as Disk>::File, bytes: u64) -> io::Result<()> {
-    planted!(env, "cmdlog_cut_before_sync" => return file.truncate(bytes).and_then(|()| file.sync(SyncKind::All)));
+    planted!(env, "cmdlog_cut_before_sync" => return truncate(env, file, bytes));
     file.sync(SyncKind::Data)?;
+    truncate(env, file, bytes)
+}
+
+fn truncate<E: Env>(env: &E, file: &<E::Disk as Disk>::File, bytes: u64) -> io::Result<()> {
     file.truncate(bytes)?;
+    env.reached("cmdlog.truncated");
     file.sync(SyncKind::All)
 }

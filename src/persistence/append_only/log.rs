@@ -420,6 +420,7 @@ impl<E: Env> CommandLog<E> {
         planted!(self.env, "cmdlog_manifest_first" => {
             write_manifest(&self.env, &self.paths, &Manifest { base: Some(base.clone()), ..manifest.clone() })?;
         });
+        self.env.reached("cmdlog.base_written");
         disk.rename(&switched.base, &to).map_err(|error| Error::io("name", &to, error))?;
         let mut next = Manifest { base: Some(base), ..Manifest::default() };
         for part in manifest.base.iter().chain(&manifest.history) {
@@ -440,6 +441,7 @@ impl<E: Env> CommandLog<E> {
         disk.sync_dir(&dir).map_err(|error| Error::io("sync directory", &dir, error))?;
         write_manifest(&self.env, &self.paths, &next)?;
         self.earlier_bytes.store(len(disk, &to)?.unwrap_or(0), Ordering::Relaxed);
+        self.env.reached("cmdlog.manifest_replaced");
         // If a file cannot be removed, the next open tries again.
         next.history.retain(|part| remove(&self.env, &dir.join(&part.name)).is_err());
         *manifest = next;

@@ -10,6 +10,9 @@
 //! **Limits:** the table holds `tracking-table-max-keys` keys. Beyond that, keys are evicted and their readers notified as if the keys had
 //! changed.
 
+use crate::env::Env;
+use crate::planted;
+use crate::server::host::HostEnv;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
@@ -163,6 +166,7 @@ impl Tracking {
     #[inline]
     pub(crate) fn committed(&self, plan: &Plan, author: u64) {
         if self.is_on() {
+            planted!(HostEnv, "server_expiry_untracked" => if plan.changes().any(|change| change.event == "expired") { return });
             self.changed(Some(author), plan.changes().filter(|change| change.modifies).map(|change| change.key));
             if plan.exchanged() {
                 self.flushed();

@@ -301,6 +301,7 @@ fn attempt(
             Dispatch::Data(run) => {
                 if batch.execute(state.db, run, command, args, &mut state.out) == Executed::Unlocked {
                     state.out.truncate(state.reply_at);
+                    HostEnv.reached("server.transaction_repeated");
                     (state.db, state.messages) = (db, None);
                     return None;
                 }

@@ -447,13 +447,18 @@ impl PendingReplies {
         waiting: &mut Option<BlockedRequest>,
     ) -> bool {
         let Some(cluster) = &server.cluster else { return true };
+        planted!(HostEnv, "cluster_read_unconfirmed" => self.replies.retain(|reply| reply.wrote));
         let lost = if self.replies.is_empty() {
             Vec::new()
         } else {
+            HostEnv.reached("server.confirming");
             server.publisher.confirm(cluster, &self.leads, state.client.id).await
         };
         self.pins.clear();
         let is_unknown = self.replies.iter().any(|reply| reply.wrote && lost.contains(&reply.group));
+        if !lost.is_empty() {
+            HostEnv.reached(if is_unknown { "server.write_in_doubt" } else { "server.read_withdrawn" });
+        }
         let ends = cluster.has_one_group();
         if !lost.is_empty() && !is_unknown && !ends {
             // Wait for the new leader, which the replies name.

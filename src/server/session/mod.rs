@@ -30,6 +30,7 @@ mod cluster_routing;
 mod execute;
 mod upkeep;
 
+use crate::command::db::Observed;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
@@ -74,6 +75,7 @@ pub(crate) async fn serve<IO>(server: Arc<Server>, registration: Registration, i
 where
     IO: AsyncRead + AsyncWrite + Unpin,
 {
+    server.backend.databases().observe(|| Observed::Connected { peer: &registration.client.peer });
     let seed = server.env.rand_u64();
     let principal = Principal::new(&server.users, registration.client.clone()).certified();
     let state = SessionState::new(registration.client.clone(), principal, seed);
@@ -234,6 +236,7 @@ impl Session {
         if self.executor.needs_sync
             && let Err(error) = self.server.syncer.synced().await
         {
+            HostEnv.reached("server.writes_denied");
             self.executor.deny_writes(&self.server, &mut self.state, &error);
             if matches!(flow, Flow::Copy(_)) {
                 flow = Flow::Continue;
@@ -400,6 +403,10 @@ impl Session {
             self.state.begin_reply();
         }
         std::mem::swap(&mut self.output, self.state.out.buffer());
+        if !self.output.is_empty() {
+            self.server.backend.databases().observe(|| Observed::Sent(&self.output));
+            HostEnv.reached("server.replying");
+        }
     }
 
     /// Sends as many replies as the stream takes without waiting.
@@ -504,6 +511,7 @@ impl Session {
         let reply = match reply {
             Some(reply) => Some(reply),
             None if served => {
+                HostEnv.reached("server.served_at_timeout");
                 let reply = (&mut waiting.reply).await.ok();
                 self.state.gather();
                 reply
@@ -518,6 +526,7 @@ impl Session {
                     && !binding.holds(cluster).await
                 {
                     // The element served to the client may be lost, so close the connection.
+                    HostEnv.reached("server.element_in_doubt");
                     self.ending = true;
                     return;
                 }
@@ -601,6 +610,7 @@ impl Session {
         if let Some((command, denial)) = denied
             && self.server.backend.leave(waiting)
         {
+            HostEnv.reached("server.waiter_lost_rights");
             principal.note(denial, "toplevel", command, &args);
             let text = denial.reply(&principal.user, command);
             (self.hold, self.retry) = (BlockedOn::No, None);

@@ -172,6 +172,7 @@ impl AppendOnlyLog {
             return Ok(());
         };
         if let Some((path, at)) = &files.torn {
+            HostEnv.reached("server.append_only_torn");
             let path = path.display();
             tracing::warn!("{path} ends within a command or a transaction: what begins at offset {at} is cut off");
         }
@@ -317,6 +318,7 @@ impl AppendOnlyLog {
             match done {
                 Ok(bytes) => {
                     work.failed = None;
+                    HostEnv.reached("server.append_only_written");
                     work.bytes_then = bytes;
                     if took.is_some() {
                         work.report = Report { last: took, count: work.report.count + 1, ..Report::default() };

@@ -373,6 +373,7 @@ impl Backend {
             Databases::open_part(store, config.databases, common.clone(), slots_of(group, count)).map(Arc::new)
         };
         let groups: Vec<_> = (0..count).map(open).collect::<Result<_>>().map_err(explain)?;
+        groups.iter().for_each(|databases| HostEnv.observe(databases));
         let databases = &groups[0];
         let dir = engine.as_ref().map(|_| config.data_dir.clone());
         databases.measure_free_bytes(move || match &dir {

@@ -132,7 +132,9 @@ impl Syncer {
                 // The previous sync has covered the writes before its beginning.
                 self.deadline.store(began.after(UNSYNCED_MAX).0, Ordering::Relaxed);
                 began = HostEnv.now();
+                HostEnv.reached("server.syncing");
                 let outcome = self.underway.during(began, sync);
+                planted!(HostEnv, "server_sync_answers_late_write" => let group = group.into_iter().chain(self.state.lock().waiting.drain(..)).collect());
                 self.syncs.fetch_add(1, Ordering::Relaxed);
                 let has_failed = self.is_failing.swap(outcome.is_err(), Ordering::Relaxed);
                 match &outcome {

@@ -4,6 +4,9 @@ use super::commands::CommandSet;
 use super::pattern::Pattern;
 use super::rules::RuleError;
 use crate::command::registry::{NO_AUTH, Spec};
+use crate::env::Env;
+use crate::planted;
+use crate::server::host::HostEnv;
 use crate::server::table::CommandTable;
 
 /// The uses of a key by a request, as bits.
@@ -207,6 +210,7 @@ fn uses_of(words: &str) -> Option<Uses> {
 
 #[inline]
 fn permits_key(patterns: &[(Uses, Pattern)], key: &[u8], uses: Uses) -> bool {
+    planted!(HostEnv, "acl_reader_writes" => let uses = if uses == READS | WRITES { READS } else { uses });
     patterns.iter().any(|(permitted, pattern)| permitted & uses == uses && pattern.matches(key))
 }
 

@@ -1,6 +1,6 @@
 //! Hashes in the model: one map each, with expiry times of fields.
 //!
-//! A hash whose last field has expired exists until a command reads it or active expiry removes it; see [`faded`](super::model::faded).
+//! A hash whose last field has expired exists until a command reads it or active expiry removes it.
 
 use super::model::{Call, Code, Collection, Db, ERR, Outcome, Value, number};
 use super::reply::Reply;
@@ -53,11 +53,6 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
             let field = Field { value: new.to_string().into_bytes(), expiry: old.and_then(|old| old.expiry) };
             hash.insert(call.args[2].clone(), field);
             Ok(Reply::Integer(new))
-        },
-        // The reply has all fields, because the count exceeds the length of every hash.
-        "hscan" => |hash, call| {
-            let given = call.given.elements().get(1).unwrap_or(&Reply::Null);
-            Ok(Reply::Array(vec![Reply::Bulk(b"0".to_vec()), all(hash, Call { given, ..call })?]))
         },
         "hpexpire" => expire,
         "hpersist" => |hash, call| {

@@ -19,12 +19,6 @@ pub(super) fn run(model: &mut Model, at: usize, name: &str, call: Call<'_>) -> O
         "rename" | "renamenx" => rename(db, name == "renamenx", call),
         "copy" => copy(model, at, call),
         "move" => move_to(model, at, call),
-        "dbsize" => {
-            // Expired keys count until they are removed.
-            let (count, most) = (db.keys.len() as i64, (db.keys.len() + db.expired) as i64);
-            let given = if let Reply::Integer(given) = call.given { *given } else { count };
-            Ok(Reply::Integer(given.clamp(count, most)))
-        }
         "keys" => Ok(Reply::bulks(db.keys.keys()).in_any_order()),
         "flushdb" => {
             *db = Db::default();

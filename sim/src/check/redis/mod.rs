@@ -1,11 +1,8 @@
-//! The databases' checkers: a model of the commands, and the judgement of replies and recoveries by this model.
+//! A model of the data commands that shares no code with the product. `check/server` puts it behind whole servers.
 
 mod bits;
-mod content;
 mod geo;
 pub mod hash;
-pub mod history;
-pub mod judge;
 mod keys;
 mod list;
 pub mod model;
@@ -14,5 +11,4 @@ mod set;
 pub mod sketch;
 pub mod stream;
 mod string;
-mod touched;
 mod zset;

@@ -1,10 +1,7 @@
 //! The model: numbered databases as plain maps. It is written from the documented behaviour of the commands, and shares no code with the
 //! product.
 //!
-//! Time never decreases here ([`history`](super::history)), so an expired key is simply removed.
-//!
-//! **Limits:** it implements the commands and options that the profile's generator draws. All others panic, so that a command without a
-//! model is noticed.
+//! **Limits:** it implements the common forms of the common commands; `known_form` tells them from the others.
 
 use super::reply::Reply;
 use super::stream::Stream;
@@ -45,8 +42,6 @@ pub struct Entry {
 pub struct Db {
     /// Its keys. Several contents share equal entries.
     pub keys: BTreeMap<Vec<u8>, Rc<Entry>>,
-    /// The number of keys that have expired since the database was last empty: some may not be removed yet, and still count.
-    pub expired: usize,
 }
 
 /// All databases.
@@ -156,51 +151,66 @@ pub fn run(model: &mut Model, db: usize, call: Call<'_>) -> Reply {
     done.unwrap_or_else(|| panic!("the model does not know {name}")).unwrap_or_else(|code| Reply::Error(code.into()))
 }
 
-/// Removes the keys and hash fields that have expired by `now_ms`.
+/// Removes the keys and hash fields that have expired by `now_ms`. A hash without fields stays until a command reads it.
 pub fn expire(model: &mut Model, now_ms: u64) {
-    expire_keys(model, now_ms);
-    expire_fields(model, now_ms);
-}
-
-/// Removes keys that have expired by `now_ms`.
-pub fn expire_keys(model: &mut Model, now_ms: u64) {
+    let is_alive = |expiry: Option<u64>| expiry.is_none_or(|expiry| expiry > now_ms);
     for db in model {
-        let before = db.keys.len();
-        db.keys.retain(|_, entry| entry.expiry.is_none_or(|expiry| expiry > now_ms));
-        db.expired += before - db.keys.len();
+        db.keys.retain(|_, entry| is_alive(entry.expiry));
+        for entry in db.keys.values_mut().filter(|entry| matches!(entry.value, Value::Hash(_))) {
+            hash::Hash::of(&mut Rc::make_mut(entry).value)
+                .into_iter()
+                .for_each(|hash| hash.retain(|_, field| is_alive(field.expiry)));
+        }
     }
 }
 
-/// Removes fields that have expired by `now_ms`; returns the keys of their hashes.
-pub fn expire_fields(model: &mut Model, now_ms: u64) -> Vec<Vec<u8>> {
-    let mut changed = Vec::new();
-    for (key, entry) in model.iter_mut().flat_map(|db| &mut db.keys) {
-        let Value::Hash(hash) = &entry.value else { continue };
-        if hash.values().any(|field| field.expiry.is_some_and(|expiry| expiry <= now_ms)) {
-            changed.push(key.clone());
-            if let Value::Hash(hash) = &mut Rc::make_mut(entry).value {
-                hash.retain(|_, field| field.expiry.is_none_or(|expiry| expiry > now_ms));
+/// The commands of the model, each with the options that it knows.
+const KNOWN: &str = "get set:NX:XX:GET:PX:KEEPTTL getex:PX:PERSIST getset getdel append strlen incrby incr decr getrange setrange mget mset \
+    msetnx lpush rpush lpushx rpushx lpop rpop llen lrange ltrim lindex lset lrem linsert:BEFORE:AFTER lmove:LEFT:RIGHT blmove:LEFT:RIGHT \
+    blpop brpop hset hsetnx hdel hget hmget hexists hlen hstrlen hkeys hvals hgetall hincrby hpexpire:NX:XX:GT:LT:FIELDS hpersist:FIELDS \
+    hpttl:FIELDS hpexpiretime:FIELDS sadd srem smembers scard sismember smismember srandmember spop smove sinter sunion sdiff sinterstore \
+    sunionstore sdiffstore bzpopmin bzpopmax zadd:NX:XX:GT:LT:CH zincrby zrem zpopmin zpopmax zcard zscore zcount zrank zrevrank \
+    zrange:WITHSCORES zrevrange:WITHSCORES zrangebyscore:WITHSCORES setbit getbit bitcount:BYTE:BIT bitpos:BYTE:BIT bitop:AND:OR:XOR:NOT \
+    xadd:NOMKSTREAM:MAXLEN:MINID xlen xrange:COUNT xrevrange:COUNT xdel xtrim:MAXLEN:MINID xread:COUNT:BLOCK:STREAMS xgroup:MKSTREAM \
+    xreadgroup:GROUP:COUNT:BLOCK:NOACK:STREAMS xack xpending xclaim xautoclaim:COUNT geoadd geopos geodist geosearch:FROMLONLAT:BYRADIUS:KM \
+    pfadd pfcount pfmerge del unlink exists type pexpire:NX:XX:GT:LT persist pttl pexpiretime rename renamenx copy:DB:REPLACE move keys \
+    flushdb:SYNC:ASYNC flushall:SYNC:ASYNC swapdb";
+
+/// Returns a valid request as the model takes it, with times in milliseconds from now; `None` if the model lacks its command or an option.
+/// The name must be in lower case, and the options in capitals.
+pub(crate) fn known_form(args: &[Vec<u8>], now_ms: u64) -> Option<Vec<Vec<u8>>> {
+    let mut args = args.to_vec();
+    for at in 0..args.len() {
+        let (unit, is_absolute, becomes) = match &args[at][..] {
+            b"EX" | b"EXAT" | b"PXAT" => (if args[at][0] == b'E' { 1000 } else { 1 }, args[at].len() == 4, "PX"),
+            b"expire" | b"expireat" | b"pexpireat" => {
+                (if args[at][0] == b'e' { 1000 } else { 1 }, args[at].ends_with(b"at"), "pexpire")
             }
-        }
+            b"hexpire" | b"hexpireat" | b"hpexpireat" => {
+                (if args[at][1] == b'e' { 1000 } else { 1 }, args[at].ends_with(b"at"), "hpexpire")
+            }
+            _ => continue,
+        };
+        let time = args.get_mut((at + 1).max(2))?;
+        *time = (number(time).ok()? * unit - if is_absolute { now_ms as i64 } else { 0 }).max(0).to_string().into();
+        args[at] = becomes.into();
     }
-    changed
-}
-
-/// Lists the hashes whose last field has expired. It is unknown whether the product has removed them yet.
-pub fn faded(model: &Model) -> Vec<(usize, Vec<u8>)> {
-    let keys = model.iter().enumerate().flat_map(|(db, of)| of.keys.iter().map(move |(key, entry)| (db, key, entry)));
-    let faded = keys.filter(|(_, _, entry)| matches!(&entry.value, Value::Hash(hash) if hash.is_empty()));
-    faded.map(|(db, key, _)| (db, key.clone())).collect()
-}
-
-/// Removes deleted stream entries from the pending lists.
-pub fn forget_deleted(model: &mut Model) {
-    for entry in model.iter_mut().flat_map(|db| db.keys.values_mut()) {
-        if matches!(entry.value, Value::Stream(_))
-            && let Value::Stream(stream) = &mut Rc::make_mut(entry).value
-        {
-            let Stream { entries, groups, .. } = stream;
-            groups.values_mut().for_each(|group| group.pending.retain(|id, _| entries.contains_key(id)));
-        }
+    let known = KNOWN.split(' ').find(|known| known.split(':').next().map(str::as_bytes) == Some(&args[0]))?;
+    let is_plain = match &args[0][..] {
+        b"zpopmin" | b"zpopmax" => args.len() == 3,
+        b"copy" => args.len() > 4,
+        b"keys" => args[1] == b"*",
+        b"xreadgroup" => args[args.len() - 3] == b"STREAMS",
+        b"xpending" => args.len() <= 6,
+        b"xautoclaim" | b"geosearch" => args.len() == 8,
+        _ => true,
+    };
+    for option in args
+        .iter_mut()
+        .filter(|arg| arg.first().is_some_and(|first| first.is_ascii_uppercase() || b"=~".contains(first)))
+    {
+        known.split(':').find(|known| known.as_bytes() == *option)?;
+        option.make_ascii_lowercase();
     }
+    is_plain.then_some(args)
 }

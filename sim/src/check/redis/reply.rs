@@ -51,24 +51,27 @@ impl Reply {
         }
     }
 
-    /// Reads one reply of RESP2 from the front of `bytes`; `None` if there is none.
+    /// Reads one reply from the front of `bytes`, with the types of RESP3 as their nearest ones; `None` if there is none.
     pub fn read(bytes: &mut &[u8]) -> Option<Reply> {
         let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
-        let (kind, line) = (*bytes.first()?, std::str::from_utf8(bytes.get(1..end)?).ok()?.to_owned());
+        let (kind, line) = (*bytes.first()?, String::from_utf8_lossy(bytes.get(1..end)?).into_owned());
         *bytes = &bytes[end + 2..];
         match kind {
             b'+' => Some(Reply::Simple(line)),
             b'-' => Some(Reply::Error(line)),
             b':' => line.parse().ok().map(Reply::Integer),
             b'$' | b'*' if line == "-1" => Some(Reply::Null),
-            b'$' => {
+            b'_' => Some(Reply::Null),
+            b',' | b'#' | b'(' => Some(Reply::Bulk(line.into())),
+            b'$' | b'=' => {
                 let length: usize = line.parse().ok()?;
                 let value = bytes.get(..length)?.to_vec();
                 *bytes = bytes[length..].strip_prefix(b"\r\n")?;
                 Some(Reply::Bulk(value))
             }
-            b'*' => {
-                (0..line.parse::<usize>().ok()?).map(|_| Reply::read(bytes)).collect::<Option<_>>().map(Reply::Array)
+            b'*' | b'~' | b'>' | b'%' => {
+                let count = line.parse::<usize>().ok()? * if kind == b'%' { 2 } else { 1 };
+                (0..count).map(|_| Reply::read(bytes)).collect::<Option<_>>().map(Reply::Array)
             }
             _ => None,
         }
@@ -90,14 +93,26 @@ impl Reply {
         }
     }
 
+    /// Returns the text of an error.
+    pub(crate) fn error(&self) -> Option<&str> {
+        if let Reply::Error(text) = self { Some(text) } else { None }
+    }
+
+    /// Returns whether two replies are equal after their way through a script, which rounds large numbers and may reword errors.
+    pub(crate) fn is_like(&self, other: &Reply) -> bool {
+        match (self, other) {
+            (Reply::Error(own), Reply::Error(other)) => own.split(' ').next() == other.split(' ').next(),
+            (Reply::Integer(own), Reply::Integer(other)) => *own as f64 == *other as f64,
+            (Reply::Array(own), Reply::Array(other)) => {
+                own.len() == other.len() && own.iter().zip(other).all(|(own, other)| own.is_like(other))
+            }
+            _ => self == other,
+        }
+    }
+
     /// Returns whether the store failed during the command, which then had no effect.
     pub fn is_storage_error(&self) -> bool {
         matches!(self, Reply::Error(text) if text.starts_with("ERR storage: "))
-    }
-
-    /// Returns whether the store refused the batch, so that there is no true reply.
-    pub fn is_refusal(&self) -> bool {
-        matches!(self, Reply::Error(text) if text.starts_with("MISCONF "))
     }
 
     /// Returns whether `given` matches the model's reply.
@@ -113,7 +128,7 @@ impl Reply {
                     |one: &Reply| left.iter().position(|given| one.allows(given)).map(|at| left.swap_remove(at));
                 all.len() == given.len() && all.iter().all(|one| take(one).is_some())
             }
-            (expected, given) => expected == given,
+            (expected, given) => expected.is_like(given),
         }
     }
 }

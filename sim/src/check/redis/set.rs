@@ -39,8 +39,6 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
             }
             Ok(picked)
         },
-        // The reply has all members, because the count exceeds the size of every set.
-        "sscan" => |set, _| Ok(Reply::Array(vec![Reply::Bulk(b"0".to_vec()), Reply::bulks(set.iter()).in_any_order()])),
         "smove" => return Some(smove(db, call)),
         "sinter" | "sunion" | "sdiff" => {
             return Some(combine(db, name, &call.args[1..]).map(|set| Reply::bulks(set).in_any_order()));

@@ -56,6 +56,7 @@ pub fn read(bytes: &[u8]) -> Option<Sketch> {
         at += count;
     };
     match head.strip_prefix(b"HYLL")?[0] {
+        0 if rest.len() != REGISTERS as usize * 6 / 8 => return None,
         0 => (0..REGISTERS as usize).for_each(|register| {
             let (byte, bit) = (register * 6 / 8, register * 6 % 8);
             let two = u16::from(rest[byte]) | u16::from(rest.get(byte + 1).copied().unwrap_or(0)) << 8;
@@ -72,7 +73,7 @@ pub fn read(bytes: &[u8]) -> Option<Sketch> {
             }
         }
     }
-    Some(sketch)
+    (at == REGISTERS as usize).then_some(sketch)
 }
 
 impl Db {

@@ -75,15 +75,6 @@ fn entry(id: Id, fields: &[Vec<u8>]) -> Reply {
     Reply::Array(vec![told(id), Reply::bulks(fields)])
 }
 
-/// Returns the last id that a stream has had, as text.
-pub(super) fn last(db: &Db, key: &[u8]) -> Vec<u8> {
-    let (ms, seq) = match db.keys.get(key).map(|entry| &entry.value) {
-        Some(Value::Stream(stream)) => stream.last,
-        _ => (0, 0),
-    };
-    format!("{ms}-{seq}").into_bytes()
-}
-
 /// Returns the number after the word `name`.
 fn option(call: Call<'_>, name: &str) -> Result<Option<usize>, Code> {
     let at = (1..call.args.len()).find(|at| call.word(*at) == name);
@@ -144,7 +135,8 @@ fn add(db: &mut Db, call: Call<'_>) -> Outcome {
     let (key, args) = (&call.args[1], call.args);
     let mut at = 2 + usize::from(call.word(2) == "nomkstream");
     at += if ["maxlen", "minid"].contains(&call.word(at).as_str()) { 2 } else { 0 };
-    let given = if args[at] == b"*" { None } else { Some(id(&args[at], 0).ok_or(ERR)?) };
+    let least_ms = args[at].strip_suffix(b"-*").and_then(|ms| id(ms, 0)).map_or(call.now_ms, |id| id.0);
+    let given = if args[at].ends_with(b"*") { None } else { Some(id(&args[at], 0).ok_or(ERR)?) };
     if given == Some((0, 0)) {
         return Err(ERR);
     }
@@ -153,7 +145,7 @@ fn add(db: &mut Db, call: Call<'_>) -> Outcome {
         None if call.word(2) == "nomkstream" => return Ok(Reply::Null),
         None => (0, 0),
     };
-    let new = given.unwrap_or_else(|| next(last).max((call.now_ms, 0)));
+    let new = given.unwrap_or_else(|| next(last).max((least_ms, 0)));
     if new <= last {
         return Err(ERR);
     }
@@ -303,7 +295,7 @@ fn pending(db: &mut Db, call: Call<'_>) -> Outcome {
     if call.args.len() > 3 {
         let (start, end) = (bound(&call.args[3], 0)?, bound(&call.args[4], u64::MAX)?);
         let tell = |(id, of): (&Id, &Pending)| {
-            let idle = (call.now_ms - of.at_ms) as i64;
+            let idle = call.now_ms.saturating_sub(of.at_ms) as i64;
             let parts = [told(*id), Reply::Bulk(of.consumer.clone()), Reply::Integer(idle), Reply::Integer(of.count)];
             Reply::Array(parts.to_vec())
         };
@@ -331,7 +323,7 @@ fn take(
         group.pending.remove(&id);
         return None;
     };
-    let old = group.pending.get_mut(&id).filter(|old| call.now_ms - old.at_ms >= idle_ms)?;
+    let old = group.pending.get_mut(&id).filter(|old| call.now_ms.saturating_sub(old.at_ms) >= idle_ms)?;
     *old = Pending { consumer: consumer.to_vec(), at_ms: call.now_ms, count: old.count + 1 };
     Some(entry(id, fields))
 }
@@ -365,37 +357,4 @@ fn claim_any(db: &mut Db, call: Call<'_>) -> Outcome {
         }
     }
     Ok(Reply::Array(vec![told(ids.next().unwrap_or_default()), Reply::Array(found), Reply::Array(gone)]))
-}
-
-impl Stream {
-    /// Parses the reply of `XINFO STREAM key FULL COUNT 0`.
-    pub fn read(info: &Reply) -> Option<Stream> {
-        let id_of = |reply: &Reply| id(reply.bytes()?, 0);
-        let mut stream = Stream { last: id_of(field(info, "last-generated-id")?)?, ..Stream::default() };
-        for entry in field(info, "entries")?.elements() {
-            let [id, fields] = entry.elements() else { return None };
-            let fields = fields.elements().iter().map(|field| field.bytes().map(<[u8]>::to_vec));
-            stream.entries.insert(id_of(id)?, fields.collect::<Option<_>>()?);
-        }
-        for group in field(info, "groups")?.elements() {
-            let mut new = Group { last: id_of(field(group, "last-delivered-id")?)?, ..Group::default() };
-            for consumer in field(group, "consumers")?.elements() {
-                new.consumers.insert(field(consumer, "name")?.bytes()?.to_vec());
-            }
-            for pending in field(group, "pending")?.elements() {
-                let [id, consumer, Reply::Integer(at_ms), Reply::Integer(count)] = pending.elements() else {
-                    return None;
-                };
-                let consumer = consumer.bytes()?.to_vec();
-                new.pending.insert(id_of(id)?, Pending { consumer, at_ms: *at_ms as u64, count: *count });
-            }
-            stream.groups.insert(field(group, "name")?.bytes()?.to_vec(), new);
-        }
-        Some(stream)
-    }
-}
-
-/// Returns the value after a name, in a list of names and values.
-fn field<'r>(of: &'r Reply, name: &str) -> Option<&'r Reply> {
-    of.elements().chunks(2).find(|pair| pair[0].bytes() == Some(name.as_bytes())).and_then(|pair| pair.get(1))
 }

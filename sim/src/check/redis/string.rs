@@ -31,6 +31,10 @@ pub(super) fn run(db: &mut Db, name: &str, call: Call<'_>) -> Option<Outcome> {
     Some(match name {
         "get" => db.string(&args[1]).map(Reply::maybe),
         "set" => set(db, call),
+        "getex" => db.string(&args[1]).map(Reply::maybe).inspect(|_| {
+            let expiry = args.get(3).and_then(|ms| number(ms).ok()).map(|ms| call.now_ms + ms as u64);
+            db.entry_mut(&args[1]).into_iter().filter(|_| args.len() > 2).for_each(|entry| entry.expiry = expiry);
+        }),
         "getset" => db.string(&args[1]).map(Reply::maybe).inspect(|_| db.set(&args[1], args[2].clone(), None)),
         "getdel" => db.string(&args[1]).map(Reply::maybe).inspect(|_| drop(db.keys.remove(&args[1]))),
         "append" => db.string(&args[1]).map(|old| [old.map_or(&[][..], |old| old), &args[2]].concat()).map(|new| {

@@ -17,7 +17,7 @@ use crate::check::checker;
 use crate::profile::Profile;
 use crate::shrink::Size;
 use clap::Args;
-use plan::{Finding, Job, Plan, Small, Trial};
+use plan::{Coverage, Finding, Job, Plan, Small, Trial};
 use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
 use std::ops::Range;
@@ -96,7 +96,7 @@ impl Command {
         }
         let turns: Vec<(Profile, Range<u64>)> = match &self.profile[..] {
             [] => {
-                let runnable = Profile::ALL.iter().filter(|profile| profile.can_run());
+                let runnable = Profile::ALL.iter().filter(|profile| profile.can_run() && !profile.is_part());
                 runnable.map(|profile| (*profile, self.seeds.clone())).collect()
             }
             turns => {
@@ -176,6 +176,15 @@ impl Command {
         println!();
         for share in &plan.shares {
             println!("{:8} {:>8} seeds, {} violations", share.profile.name(), share.done, share.violations);
+            let Some(Coverage { operations, unjudged, marks }) = plan.coverage.get(&share.profile) else { continue };
+            println!(
+                "  {:.1}% of {operations} operations judged",
+                100.0 - 100.0 * *unjudged as f64 / (*operations).max(1) as f64
+            );
+            let missed: Vec<_> = share.profile.marks().into_iter().filter(|mark| !marks.contains(*mark)).collect();
+            if !missed.is_empty() {
+                println!("  never reached: {}", missed.join(", "));
+            }
         }
         let seconds = took.as_secs_f64();
         println!("{} causes of violations in {seconds:.0} s", plan.findings.len());
@@ -291,7 +300,12 @@ impl Sweep {
         match job {
             Job::Run(trial) => {
                 let met = match answer {
-                    Ok(Answer::Ran(violation)) => violation.map(|violation| (violation, Small::Waiting)),
+                    Ok(Answer::Ran(violation, own)) => {
+                        let sum = plan.coverage.entry(trial.profile).or_default();
+                        (sum.operations, sum.unjudged) = (sum.operations + own.operations, sum.unjudged + own.unjudged);
+                        sum.marks.extend(own.marks);
+                        violation.map(|violation| (violation, Small::Waiting))
+                    }
                     Ok(_) => unreachable!("a run was asked for"),
                     Err(died) => Some((died, Small::Impossible("each try would end its process".into()))),
                 };
@@ -304,7 +318,7 @@ impl Sweep {
                 let small = match answer {
                     Ok(Answer::Small { case, runs }) => Small::Done { case: bitten(case), runs },
                     Ok(Answer::Impossible(why)) => Small::Impossible(why),
-                    Ok(Answer::Ran(_)) => unreachable!("a small case was asked for"),
+                    Ok(Answer::Ran(..)) => unreachable!("a small case was asked for"),
                     Err(died) => Small::Impossible(format!("shrinking it {died}")),
                 };
                 plan.shrunk(number, took, small);

@@ -25,6 +25,14 @@ pub(super) struct Share {
     spent: Duration,
 }
 
+/// The operations that runs have made and judged, and the marks that they have reached.
+#[derive(Debug, Default, serde::Serialize, serde::Deserialize)]
+pub(super) struct Coverage {
+    pub(super) operations: u64,
+    pub(super) unjudged: u64,
+    pub(super) marks: BTreeSet<String>,
+}
+
 /// A seed of a profile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Trial {
@@ -66,6 +74,7 @@ pub(super) enum Job {
 pub(super) struct Plan {
     pub(super) shares: Vec<Share>,
     pub(super) findings: Vec<Finding>,
+    pub(super) coverage: BTreeMap<Profile, Coverage>,
     signatures: BTreeMap<String, usize>,
     shrink_max: Duration,
     /// Time that was spent on shrinking, or may still be.
@@ -88,6 +97,7 @@ impl Plan {
         Plan {
             shares: turns.into_iter().map(share).collect(),
             findings: Vec::new(),
+            coverage: BTreeMap::new(),
             signatures: BTreeMap::new(),
             shrink_max,
             shrinking: Duration::ZERO,

@@ -3,7 +3,7 @@
 //! The sweep starts this program again for each core and sends it one run after another: a line of JSON each way. A worker exits when a run
 //! takes too long, and when the sweep has ended.
 
-use super::plan::{Job, Trial};
+use super::plan::{Coverage, Job, Trial};
 use crate::Violation;
 use crate::case::Case;
 use crate::shrink::shrink_for;
@@ -38,7 +38,7 @@ pub(super) struct Question {
 /// The response.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Answer {
-    Ran(Option<Violation>),
+    Ran(Option<Violation>, Coverage),
     Small { case: Box<Case>, runs: u64 },
     Impossible(String),
 }
@@ -63,7 +63,13 @@ impl Question {
         let profile: crate::profile::Profile = self.profile.parse()?;
         let case = profile.case(self.seed, &self.planted);
         Ok(match self.shrink_ms {
-            None => Answer::Ran(profile.run(&case).outcome.violation),
+            None => {
+                let crate::profile::Run { outcome, counts, .. } = profile.run(&case);
+                Answer::Ran(
+                    outcome.violation,
+                    Coverage { operations: counts.operations, unjudged: counts.unjudged, marks: outcome.marks },
+                )
+            }
             Some(time) => match shrink_for(&case, Duration::from_millis(time)) {
                 Ok((case, runs)) => Answer::Small { case: Box::new(case), runs },
                 Err(message) => Answer::Impossible(message),
@@ -187,7 +193,7 @@ mod tests {
 
     #[test]
     fn a_worker_that_dies_says_how() {
-        assert!(matches!(ask("read line; echo '{\"Ran\":null}'"), Ok(Answer::Ran(None))));
+        assert!(matches!(ask("read line; echo '{\"Ran\":[null,[0,0,[]]]}'"), Ok(Answer::Ran(None, _))));
         assert_eq!(ask("read line; exit 86").unwrap_err().kind, Violation::HANGS);
         let killed = ask("read line; kill -9 $$").unwrap_err();
         assert_eq!((&*killed.kind, killed.message.contains("signal: 9")), (Violation::DIES, true), "{killed}");

@@ -32,15 +32,19 @@ pub(super) fn run(world: &WorldConfig, workload: &Workload) -> Run {
         harness.run_process(move |env| outside(&env, &mine, seed));
     });
     shared.with(|state| {
-        let judged = || {
-            let histories = state.histories.iter().map(|(key, history)| (key, linear::check(history)));
-            histories.filter_map(|(key, judged)| Some(format!("key {key}: {}", judged.err()?))).next()
-        };
         if outcome.violation.is_none() {
             outcome.violation = errors::check(&state.complaints, &outcome, false);
         }
-        if outcome.violation.is_none() {
-            outcome.violation = judged().map(|message| Violation { kind: "not-linearizable".into(), message });
+        for (key, history) in &state.histories {
+            match linear::verdict(history) {
+                Ok(is_judged) => state.counts.unjudged += if is_judged { 0 } else { history.len() as u64 },
+                Err(why) => {
+                    _ = outcome.violation.get_or_insert(Violation {
+                        kind: "not-linearizable".into(),
+                        message: format!("key {key}: {why}"),
+                    })
+                }
+            }
         }
         Run { outcome, counts: state.counts, unavailable: false }
     })

@@ -6,8 +6,7 @@
 //! which must work without the others: each key must be readable and writable within ten simulated seconds. When all nodes are back, they
 //! must reach the same content as soon.
 //!
-//! Changes of the members and backups are steps of the server, so profile [`node`](super::node) draws them. A case of this profile that has
-//! any runs on its servers.
+//! Changes of the members and backups are steps of the server, so profile [`node`](super::node) draws them.
 //!
 //! | file | holds |
 //! |---|---|
@@ -16,7 +15,6 @@
 //! | `shared.rs` | state that survives the nodes |
 //! | `process.rs` | one process of a node |
 //! | `client.rs` | one client |
-//! | `requests.rs` | from a workload with changes or backups to one of whole servers |
 //! | `drive.rs` | the run |
 //!
 //! **Limits:** data at rest is never damaged. It runs on Linux only, like the cluster itself.
@@ -29,7 +27,7 @@ mod drive;
 mod generate;
 #[cfg(target_os = "linux")]
 mod process;
-mod requests;
+
 #[cfg(target_os = "linux")]
 mod shared;
 
@@ -45,13 +43,9 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
 /// Runs a case.
 ///
 /// # Panics
-/// The case belongs to another profile, or this system does not support clusters. With changes or backups, as
-/// [`node::run`](super::node::run).
+/// The case belongs to another profile, or this system does not support clusters.
 pub fn run(case: &Case) -> Run {
     let Workload::Cluster(workload) = &case.workload else { panic!("a case of profile {}", case.profile) };
-    if workload.needs_server() {
-        return super::node::run_workload(&case.world, &requests::of(workload));
-    }
     #[cfg(target_os = "linux")]
     return drive::run(&case.world, workload);
     #[cfg(not(target_os = "linux"))]

@@ -14,6 +14,7 @@ use super::data::{COUNTERS, counter_key};
 use super::shared::{Shared, State, world};
 use crate::check::cut::{self, Backup};
 use crate::check::evidence::Time;
+use crate::check::server::read_content;
 use crate::{Harness, SimEnv};
 use aidb::command::db::find_command;
 use aidb::command::{Context, Databases, MemoryStore, Plan, dump};
@@ -126,7 +127,7 @@ impl Client {
     pub(super) fn ask_readiness(&mut self, node: u8) -> Result<(), String> {
         let (until, mut response) = (deadline(self.patience_ms), String::new());
         if let Ok(mut connection) = Connection::open((node, HTTP_PORT), until) {
-            let _ = connection.write_text("GET /readyz HTTP/1.1\r\n\r\n", until);
+            let _ = connection.write_bytes(b"GET /readyz HTTP/1.1\r\n\r\n", until);
             while let Ok(bytes) = connection.fill(until) {
                 response = String::from_utf8_lossy(bytes).into_owned();
             }
@@ -146,7 +147,7 @@ pub(super) fn judge(harness: &mut Harness, shared: &Shared) {
     let (env, mut acknowledged) = (harness.env(), BTreeMap::new());
     let (files, targets) =
         shared.with(|state| (std::mem::take(&mut state.backups), std::mem::take(&mut state.targets)));
-    for (began, file) in files.iter().filter(|_| !shared.may_have_lost()) {
+    for (began, file) in &files {
         let (databases, path) = (empty_databases(&env), Path::new("/backup.rdb"));
         write_file_atomic(env.disk(), path, file).expect("the body of a run meets no faults");
         let loaded = dump::load(&env, &databases, path, CONTEXT, &mut |_, _| {});
@@ -192,11 +193,9 @@ fn judge_target(
         };
         // A replica may lag.
         let began = target.requested.filter(|_| number == newest && !is_replaced && !shared.topology().has_replicas());
-        if !shared.may_have_lost() {
-            check_cut(shared, &groups[0], began.unwrap_or(0)).map_err(|why| ("backup-gap", why))?;
-            let judged = began.map(|began| check_metadata(shared, &groups[0], &backup.users, began));
-            judged.transpose().map_err(|why| ("backup-gap", why))?;
-        }
+        check_cut(shared, &groups[0], began.unwrap_or(0)).map_err(|why| ("backup-gap", why))?;
+        let judged = began.map(|began| check_metadata(shared, &groups[0], &backup.users, began));
+        judged.transpose().map_err(|why| ("backup-gap", why))?;
     }
     Ok(())
 }
@@ -206,6 +205,12 @@ fn empty_databases(env: &SimEnv) -> Databases<SimEnv> {
 }
 
 fn check_cut(shared: &Shared, databases: &Databases<SimEnv>, began: Time) -> Result<(), String> {
+    let content = read_content(&databases.freeze(0).expect("memory has no faults"))
+        .map_err(|failure| failure.text().into_owned())?;
+    // The model judges each group by itself, and the counters show whether the groups fit together.
+    if shared.with(|state| state.model.judge_backup(content, began).map(|()| state.model.groups == 1))? {
+        return Ok(());
+    }
     let read = |counter: u8| {
         let key = counter_key(counter);
         let words = [b"INCRBY", key.as_bytes(), b"0"];
@@ -227,8 +232,8 @@ fn check_metadata(shared: &Shared, databases: &Databases<SimEnv>, users: &[u8], 
     }
     let allowed = |register| shared.with(|state| state.registers.entry(register).or_default().allowed(began));
     let libraries = databases.freeze(0).and_then(|data| data.libraries()).expect("memory has no faults").concat();
-    let version = String::from_utf8_lossy(&libraries).split(' ').find_map(|word| word.parse().ok());
-    if !allowed((Metadata::Library, 0)).contains(&version) {
+    let version = super::metadata::version_of(&libraries);
+    if shared.topology().is_cluster() && !allowed((Metadata::Library, 0)).contains(&version) {
         return Err(format!("a backup has an old library; it is that of step {version:?}"));
     }
     let needs_user = !allowed((Metadata::User, (!shared.topology().is_cluster()).into())).contains(&None);

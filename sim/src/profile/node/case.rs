@@ -101,7 +101,7 @@ pub enum Action {
     Calls(u8, Vec<Call>, Form),
     /// Increments these counters, one after the other. They lie in different groups.
     Count(Vec<u8>),
-    /// Appends to the text whose lineage is checked; if true, waits for the replicas and reads them.
+    /// Appends to a text, and counts that, in one transaction; if true, waits for the replicas.
     Extend(bool),
     /// Reads that text.
     Trace,
@@ -117,8 +117,10 @@ pub enum Action {
     Ballast(u32),
     /// Sends requests on a connection of their own. Blanks separate their words, and replies are not judged.
     Send(Vec<String>),
-    /// Sends scripts on several connections at once.
-    Race,
+    /// Sends requests on several connections.
+    Talk(Talk),
+    /// Compares the data of the node with the model.
+    Inspect,
     /// Gives metadata a new value.
     Change(Metadata),
     /// Uses metadata.
@@ -186,6 +188,56 @@ impl Action {
     }
 }
 
+/// Requests on several connections to one node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Talk {
+    /// If there is a key, the talk goes to the node that takes writes for it.
+    pub key: Option<String>,
+    /// The requests.
+    pub rounds: Vec<Round>,
+}
+
+/// Requests that are sent together, once their connection has all earlier replies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Round {
+    /// The number of the connection.
+    pub connection: u8,
+    /// Blanks separate words. `v*300` stands for about 300 bytes, `PAYLOAD` for a result of `DUMP`, and `LUA key;get a;get b` for a script.
+    pub requests: Vec<String>,
+    /// Whether the next round waits for the replies.
+    pub waits: bool,
+    /// The pause before the requests.
+    pub pause_ms: u32,
+}
+
+/// A fault at a mark of the code. Unlike a fault at a counted operation, it keeps its place when other code changes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Strike {
+    /// The name of the mark.
+    pub mark: String,
+    /// The visit of the mark, counted from 1 over all nodes.
+    pub visit: u32,
+    /// The node that it hits, as in [`Op::node`]; `None` for the one at the mark.
+    pub node: Option<u8>,
+    /// The fault.
+    pub blow: Blow,
+}
+
+/// The fault of a [`Strike`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Blow {
+    /// SIGKILL.
+    Kill,
+    /// The node loses power.
+    PowerLoss,
+    /// All nodes lose power.
+    Outage,
+    /// The node is cut off from the others for so many milliseconds.
+    Isolate(u32),
+    /// The thread at the mark sleeps for so many milliseconds.
+    Delay(u32),
+}
+
 /// A fault of a `backup-target`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TargetFault {
@@ -231,6 +283,9 @@ pub struct Workload {
     pub away_ms_max: u32,
     /// The node that loses power when all is healed; a cluster must do without it. Outside a cluster all nodes are killed.
     pub last_blow: Option<u8>,
+    /// The faults at marks.
+    #[serde(default)]
+    pub strikes: Vec<Strike>,
     /// The steps.
     pub steps: Vec<Step>,
 }
@@ -252,11 +307,19 @@ impl Work for Workload {
         let shorter = |op: &mut Op| match &mut op.action {
             Action::Calls(_, calls, _) => calls.truncate(1),
             Action::Send(requests) => requests.truncate(requests.len().div_ceil(2)),
+            Action::Talk(talk) => talk.rounds.truncate(talk.rounds.len().div_ceil(2)),
             Action::Push(count) | Action::Tune(count) => *count = count.div_ceil(2),
             Action::Beside(first, ..) => op.action = (**first).clone(),
             _ => {}
         };
-        vec![change(shorter), change(|op| op.pause_ms = 0), change(|op| op.pause_ms /= 2)]
+        let mut all = vec![change(shorter), change(|op| op.pause_ms = 0), change(|op| op.pause_ms /= 2)];
+        if let Step::Client { op: Op { action: Action::Talk(talk), .. }, .. } = &self.steps[at] {
+            all.extend((0..talk.rounds.len()).map(|round| {
+                let rounds = [&talk.rounds[..round], &talk.rounds[round + 1..]].concat();
+                self.with_op(at, |op| op.action = Action::Talk(Talk { key: talk.key.clone(), rounds }))
+            }));
+        }
+        all
     }
 
     fn plainer(&self) -> Vec<Workload> {
@@ -269,7 +332,8 @@ impl Work for Workload {
             self.with(|of| of.away_ms_max = 0),
             self.with(|of| of.last_blow = None),
         ];
-        others.into_iter().chain(without_flag).collect()
+        let without_strike = (0..self.strikes.len()).map(|at| self.with(|of| drop(of.strikes.remove(at))));
+        others.into_iter().chain(without_flag).chain(without_strike).collect()
     }
 
     fn subject(&self) -> String {

@@ -3,6 +3,7 @@
 //! **Invariant:** a request counts as refused only if the server has said so, or never got it. While nothing abrupt has happened, a
 //! connection that ends without a reply counts as a refusal too: no orderly stop may cost the reply to a committed command.
 
+use super::observe::{current, report};
 use super::shared::{Shared, has_disk_failed, world};
 use super::supervisor::PORT;
 use crate::SimEnv;
@@ -21,7 +22,9 @@ const NODE_PORT: u16 = PORT + 20_000;
 /// The most redirects that a request follows.
 const REDIRECTS_MAX: usize = 5;
 /// The beginnings of errors that say that a command was not executed.
-const REFUSALS: [&str; 10] = [
+const REFUSALS: [&str; 12] = [
+    "OOM",
+    "BUSY",
     "MOVED",
     "CLUSTERDOWN",
     "TRYAGAIN",
@@ -38,12 +41,28 @@ const AFTER_LOAD: &str = "it lacks the data that was loaded last";
 /// Errors that are results of commands.
 const RESULTS: [&str; 3] = ["ERR value is not an integer", "ERR Function not found", "WRONGPASS"];
 
-/// The words of one command.
+/// The words of one command. Each character stands for one byte.
 pub(super) type Command = Vec<String>;
 
 /// Splits a line at its blanks.
 pub(super) fn command(line: impl AsRef<str>) -> Command {
     line.as_ref().split(' ').map(str::to_owned).collect()
+}
+
+fn bytes_of(words: &Command) -> Vec<Vec<u8>> {
+    words
+        .iter()
+        .map(|word| if word.is_ascii() { word.clone().into() } else { word.chars().map(|byte| byte as u8).collect() })
+        .collect()
+}
+
+pub(super) fn encode(commands: &[Command]) -> Vec<u8> {
+    let mut out = aidb::resp::Encoder::new(aidb::resp::Protocol::Resp2);
+    for words in commands {
+        out.array(words.len());
+        bytes_of(words).iter().for_each(|word| out.bulk(word));
+    }
+    out.bytes().to_vec()
 }
 
 /// Puts commands between `MULTI` and `EXEC`.
@@ -116,14 +135,29 @@ impl Connection {
         Ok(Connection { stream: until(deadline_ns, Stream::connect(address))?, input: Vec::new() })
     }
 
+    /// Sends requests, whose replies the model judges.
     pub(super) fn write(&self, commands: &[Command], deadline_ns: u64) -> io::Result<()> {
-        let bulk = |word: &String| format!("${}\r\n{word}\r\n", word.len());
-        let array = |words: &Command| format!("*{}\r\n{}", words.len(), words.iter().map(bulk).collect::<String>());
-        self.write_text(&commands.iter().map(array).collect::<String>(), deadline_ns)
+        if let Some(shared) = current() {
+            commands
+                .iter()
+                .for_each(|words| shared.with(|state| state.model.note_request(self.port(), bytes_of(words))));
+        }
+        self.write_bytes(&encode(commands), deadline_ns)
     }
 
-    pub(super) fn write_text(&self, text: &str, deadline_ns: u64) -> io::Result<()> {
-        let mut rest = text.as_bytes();
+    fn port(&self) -> u16 {
+        self.stream.address().port()
+    }
+
+    /// Reads until each request has its reply.
+    pub(super) fn await_replies(&mut self, deadline_ns: u64) -> io::Result<()> {
+        while current().is_some_and(|shared| !shared.with(|state| state.model.is_answered(self.port()))) {
+            self.fill(deadline_ns)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn write_bytes(&self, mut rest: &[u8], deadline_ns: u64) -> io::Result<()> {
         while !rest.is_empty() {
             rest = &rest[until(deadline_ns, poll_fn(|context| self.stream.poll_write(context, rest)))?..];
         }
@@ -133,10 +167,17 @@ impl Connection {
     /// Waits for more bytes, and returns all that are not parsed yet.
     pub(super) fn fill(&mut self, deadline_ns: u64) -> io::Result<&[u8]> {
         let mut buffer = [0; 4096];
-        match until(deadline_ns, poll_fn(|context| self.stream.poll_read(context, &mut buffer)))? {
-            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-            count => self.input.extend_from_slice(&buffer[..count]),
+        let read = until(deadline_ns, poll_fn(|context| self.stream.poll_read(context, &mut buffer)));
+        let read = read
+            .and_then(|count| if count == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(&buffer[..count]) });
+        match (&read, current()) {
+            (Ok(bytes), Some(shared)) => report(shared.with(|state| state.model.judge_received(self.port(), bytes))),
+            (Err(error), Some(shared)) if error.kind() != io::ErrorKind::TimedOut && !shared.is_rough() => {
+                report(shared.with(|state| state.model.judge_closed(self.port())))
+            }
+            _ => {}
         }
+        self.input.extend_from_slice(read?);
         Ok(&self.input)
     }
 
@@ -169,7 +210,6 @@ pub(super) struct Client {
     pub(super) last_node: u8,
     /// Whether its requests stay out of the trace.
     pub(super) is_quiet: bool,
-    pub(super) connections_opened: u64,
     /// The nodes at which its change of a setting has no reply.
     pub(super) open_tunings: BTreeSet<u8>,
     connections: BTreeMap<(u8, u16), Connection>,
@@ -185,7 +225,6 @@ impl Client {
             patience_ms,
             last_node: 1,
             is_quiet: false,
-            connections_opened: 0,
             open_tunings: BTreeSet::new(),
             connections,
         }
@@ -206,13 +245,11 @@ impl Client {
     pub(super) fn send(&mut self, to: (u8, u16), commands: &[Command]) -> Vec<Outcome> {
         let deadline_ns = deadline(self.patience_ms);
         let kept = self.connections.remove(&to).filter(Connection::is_idle);
-        self.connections_opened += u64::from(kept.is_none());
         let mut connection = match kept.map_or_else(|| Connection::open(to, deadline_ns), Ok) {
             Ok(connection) => connection,
             Err(error) => return vec![Outcome::Refused(format!("no connection: {error}")); commands.len()],
         };
         self.last_node = to.0;
-        self.shared.with(|state| state.counts.operations += 1);
         self.tell(to.0, || {
             format!("sends {}", commands.iter().map(|words| words.join(" ")).collect::<Vec<_>>().join("; "))
         });

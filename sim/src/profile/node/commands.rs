@@ -1,24 +1,11 @@
-//! Requests whose replies are not judged. They must not panic, hang, leave a replica with other data, or disturb the judged requests.
+//! Requests of operators, whose replies are not judged. They must not panic, hang, leave a replica with other data, or disturb the judged requests.
 //!
 //! A row is sent on one connection. `;` separates its requests, `_` stands for a blank within a word, and `#` for the number of the step.
 //! No reply may depend on the real process, as `INFO server` and addresses in Lua do: the run would not repeat.
 
 /// Requests for any server.
 pub(super) const ANYWHERE: &[&str] = &[
-    "SADD {n}set # a#;SPOP {n}set;SUNIONSTORE {n}all {n}set {n}all;SRANDMEMBER {n}all 2",
-    "HINCRBY hash field 1;HPEXPIRE hash 60 FIELDS 1 field;HGETALL hash;HINCRBYFLOAT hash real 0.1",
-    "SET due 1 PX 3;INCR due;SET due2 # PX 150;PERSIST due2;GETEX due PX 40",
-    "ZADD {n}rank # m#;ZINCRBY {n}rank 1 m;BZPOPMIN {n}rank 0.05;BZPOPMAX {n}none 0.05",
-    "XADD {n}log * n #;XGROUP CREATE {n}log g 0;XREADGROUP GROUP g c BLOCK 50 STREAMS {n}log >;XAUTOCLAIM {n}log g d 0 0",
-    "XREAD BLOCK 300 STREAMS {n}log $",
-    "RPUSH {n}list # # #;SORT {n}list STORE {n}sorted;LMPOP 1 {n}list LEFT;COPY {n}list {n}copy REPLACE;RENAME {n}copy {n}moved",
-    "WATCH {n}watched;GET {n}watched;MULTI;INCR {n}watched;PUBLISH news #;EXEC;WATCH {n}watched;UNWATCH;MULTI;DISCARD",
-    "DBSIZE;KEYS lease*;SCAN 0 COUNT 5;RANDOMKEY;OBJECT ENCODING key0;MEMORY USAGE key0;DUMP key0",
-    "HELLO 3;CLIENT TRACKING on;GET key0;GET key1;CLIENT TRACKINGINFO;BLPOP {n}none 0.3;CLIENT TRACKING off",
-    "HELLO 3;CLIENT TRACKING on BCAST PREFIX key NOLOOP;BLPOP {n}none 0.3;CLIENT GETREDIR;RESET",
-    "HELLO 3 SETNAME optin;CLIENT TRACKING on OPTIN;CLIENT CACHING yes;GET due;SET due 2",
-    "HELLO 3;SUBSCRIBE news;PSUBSCRIBE n*;SSUBSCRIBE shard;BLPOP {n}none 0.3;UNSUBSCRIBE;PUNSUBSCRIBE;SUNSUBSCRIBE",
-    "PUBLISH news #;SPUBLISH shard #;PUBSUB CHANNELS;PUBSUB NUMSUB news;PUBSUB NUMPAT;PUBSUB SHARDCHANNELS",
+    "PUBSUB CHANNELS;PUBSUB NUMSUB news;PUBSUB NUMPAT;PUBSUB SHARDCHANNELS",
     "MONITOR;DEBUG SLEEP 0.1",
     "CLIENT SETNAME c#;CLIENT GETNAME;CLIENT ID;CLIENT INFO;CLIENT LIST;CLIENT SETINFO lib-name x;CLIENT NO-EVICT on;CLIENT NO-TOUCH on",
     "CLIENT REPLY SKIP;PING;CLIENT REPLY OFF;PING;CLIENT REPLY ON;CLIENT KILL USER guest;CLIENT UNBLOCK 999999;ECHO #;TIME;QUIT",
@@ -34,11 +21,9 @@ pub(super) const ANYWHERE: &[&str] = &[
     "ACL WHOAMI;ACL USERS;ACL LIST;ACL GETUSER guest;ACL CAT read;ACL DRYRUN guest GET key0;ACL LOG 2;ACL LOG RESET;ACL DELUSER guest",
     "EVAL return_cjson.decode(cjson.encode({a={1,2.5,'x',true},b=ARGV[1]})).b 0 #;EVAL return_cjson.decode('{') 0",
     "EVAL return_{cmsgpack.unpack(cmsgpack.pack(#,{1,'a'},{k=1.5})),struct.unpack('>Is',struct.pack('>Is',#,'a')),bit.band(#,7)} 0",
-    "EVAL redis.call('incr',KEYS[1])_error('no') 1 {n}undone;EVAL redis.setresp(3)_return_redis.call('hgetall',KEYS[1]) 1 hash",
-    "EVAL redis.call('spop',KEYS[1])_return_redis.sha1hex(redis.call('time')[1]) 1 {n}set",
+    "EVAL redis.setresp(3)_return_{redis.call('ping'),redis.sha1hex(redis.call('time')[1])} 0",
     "SCRIPT LOAD return_1;EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0;SCRIPT EXISTS 0;SCRIPT FLUSH;SCRIPT KILL",
     "FUNCTION LIST WITHCODE;FUNCTION DUMP;FUNCTION DELETE none;FUNCTION LOAD broken;FUNCTION KILL",
-    "BGREWRITEAOF;SET {n}synced #;WAITAOF 1 0 100;WAIT 1 100",
 ];
 
 /// Requests for the nodes of a cluster.
@@ -50,10 +35,5 @@ pub(super) const IN_CLUSTER: &[&str] = &[
 ];
 
 /// Requests for a server outside a cluster.
-pub(super) const OUTSIDE_CLUSTER: &[&str] = &[
-    "SELECT 1;INCR other;APPEND text #;SWAPDB 1 2;MOVE other 3;DBSIZE",
-    "SELECT 2;SET other #;FLUSHDB;SET other # EX 100;RANDOMKEY",
-    "DEBUG DIGEST;DEBUG OBJECT key0;DEBUG DIGEST-VALUE key0;DEBUG SET-ACTIVE-EXPIRE 1;DEBUG JMAP",
-    "CONFIG SET repl-backlog-size 1;CONFIG SET aof-use-rdb-preamble no;BGREWRITEAOF;BGSAVE SCHEDULE",
-    "CONFIG SET maxmemory 1gb maxmemory-policy volatile-lru;CONFIG SET maxmemory 0",
-];
+pub(super) const OUTSIDE_CLUSTER: &[&str] =
+    &["DEBUG DIGEST;DEBUG OBJECT key0;DEBUG DIGEST-VALUE key0;DEBUG SET-ACTIVE-EXPIRE 1;DEBUG JMAP", "BGSAVE SCHEDULE"];

@@ -2,15 +2,14 @@
 
 use super::backups::{self, TargetCopy};
 use super::case::{Action, Op, Step, Workload};
-use super::client::Client;
+use super::client::{Client, command};
 use super::operator::saved_file;
 use super::shared::{Origin, Shared, ns_after, world};
 use super::supervisor::{add_node, prepare_disk};
-use crate::check::linear::{self, Operation};
 use crate::host::OUTSIDE;
 use crate::profile::Run;
 use crate::profile::steps::{StepId, segments};
-use crate::{Harness, SimEnv, SimJoin, WorldConfig, roll};
+use crate::{SimEnv, SimJoin, WorldConfig, roll};
 use aidb::env::{Condvar, Env, EnvCondvar, EnvJoin, Mutex};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -71,14 +70,11 @@ pub(in crate::profile) fn run(config: &WorldConfig, workload: &Workload) -> Run 
         prepare_disk(&shared);
         let mine = shared.clone();
         harness.run_process(move |env| outside(&env, &mine));
-        if !harness.violated() && !shared.may_have_lost() {
-            judge(harness, &shared);
-        }
         if !harness.violated() {
             backups::judge(harness, &shared);
         }
     });
-    Run { outcome, counts: shared.with(|state| state.counts), unavailable: false }
+    Run { outcome, counts: shared.with(|state| state.model.counts()), unavailable: false }
 }
 
 /// Runs outside the nodes, from the first start to the last end.
@@ -86,8 +82,7 @@ fn outside(env: &SimEnv, shared: &Shared) {
     let workload = shared.workload();
     world().machines.borrow_mut().are_apart = workload.has_names;
     world().tcp.borrow_mut().segment_bytes_max = workload.segment_bytes_max;
-    #[cfg(target_os = "linux")]
-    watch_members(env);
+    super::observe::install(shared.clone());
     world().machines.borrow_mut().get(OUTSIDE).is_on = true;
     (0..workload.topology.nodes()).for_each(|_| add_node(env, shared, Origin::Initial));
     let (mut operator, pace) = (Client::new(env, shared, u8::MAX), Rc::new(Pace::of(workload)));
@@ -120,47 +115,33 @@ fn outside(env: &SimEnv, shared: &Shared) {
     env.crash_nodes(None, None);
 }
 
-/// Checks that a replica has data from the moment it votes until it is removed.
-#[cfg(target_os = "linux")]
-fn watch_members(env: &SimEnv) {
-    use crate::check::replicas::Replicas;
-    use aidb::raft::{GroupId, members::MemberEvent};
-
-    let (env, groups) = (env.clone(), std::cell::RefCell::new(BTreeMap::<_, Replicas>::new()));
-    let observer = move |event: &dyn std::any::Any| {
-        let Some((group, event)) = event.downcast_ref::<(GroupId, MemberEvent)>() else { return };
-        let mut groups = groups.borrow_mut();
-        let replicas = groups.entry(*group).or_default();
-        let (kind, judged) = match event {
-            MemberEvent::Restored(replica) => return replicas.has_data(*replica),
-            MemberEvent::Applied(members) => ("empty-voter", replicas.applied(members)),
-            MemberEvent::Renewed(replica) => ("copy-dropped", replicas.runs(*replica)),
-        };
-        drop(groups);
-        super::shared::insist(&env, kind, judged);
-    };
-    assert!(world().observer.set(Box::new(observer)).is_ok(), "a run has one observer");
-}
-
 fn step(client: &mut Client, pace: &Pace, id: StepId, op: &Op) {
     pace.await_turn(&client.env, id, op);
     let node = client.shared.pick(op.node);
     act(client, (id, node), &op.action);
 }
 
-fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
+fn act(client: &mut Client, at @ (id, node): (StepId, u8), action: &Action) {
     match action {
-        Action::Calls(key, calls, form) => _ = client.calls(at, *key, calls, *form),
+        Action::Calls(key, calls, form) => client.calls(node, *key, calls, *form),
         Action::Count(counters) => counters.iter().for_each(|counter| client.count(node, *counter)),
         Action::Extend(waits) => client.extend(at, *waits),
-        Action::Trace => _ = client.trace(node),
-        Action::Push(count) => client.push(at, *count),
+        Action::Trace => _ = client.ask(node, &[command("mget {text}numbers {text}count")]),
+        Action::Push(count) => {
+            _ = client.ask(
+                node,
+                &[command((0..*count).fold("lpush {jobs}waiting".to_owned(), |line, at| format!("{line} {id}.{at}")))],
+            )
+        }
         Action::Pop(wait_ms, moves) => client.pop(node, *wait_ms, *moves),
-        Action::Lease(is_short) => client.lease(at, *is_short),
+        Action::Lease(is_short) => {
+            _ = client.ask(node, &[command(format!("set lease{id} 1 PX {}", if *is_short { 100 } else { 3_600_000 }))])
+        }
         Action::Listen(ms) => client.listen(node, *ms),
         Action::Ballast(bytes) => client.ballast(at, *bytes),
         Action::Send(requests) => client.send_unjudged(node, requests),
-        Action::Race => _ = client.race(at),
+        Action::Talk(talk) => client.talk(node, talk),
+        Action::Inspect => _ = client.inspect(node),
         Action::Change(what) => client.change(at, *what),
         Action::Probe(what) => client.probe(at, *what),
         Action::Tune(count) => client.tune(at, *count),
@@ -192,24 +173,4 @@ fn act(client: &mut Client, at @ (_, node): (StepId, u8), action: &Action) {
             _ = later.join();
         }
     }
-}
-
-/// Judges the histories of the keys.
-fn judge(harness: &mut Harness, shared: &Shared) {
-    // Outside a cluster a read may see a write before its sync, so only replies to writes are promises.
-    let trusts_reads = shared.topology().is_cluster() || !shared.has_lost_unsynced();
-    shared.with(|state| {
-        for (key, history) in &mut state.histories {
-            history.retain(|operation| trusts_reads || operation.step == StepId::MAX || may_have_written(operation));
-            if let Err(why) = linear::check(history) {
-                harness.violation("not-linearizable", format!("key {key}: {why}"));
-            }
-        }
-    });
-}
-
-fn may_have_written(operation: &Operation) -> bool {
-    let Some((_, replies)) = &operation.answer else { return true };
-    // `INCR`, `APPEND` and `DEL` return a number above 0 if they write, and `SET` a status.
-    replies.lines().any(|line| line.starts_with([':', '+']) && line != ":0")
 }

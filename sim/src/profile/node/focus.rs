@@ -1,4 +1,4 @@
-//! The focus of a seed. Half of the seeds mix everything. The others repeat one kind of operation beside the application that it endangers,
+//! The focus of a cluster. Half of the seeds mix everything. The others repeat one kind of operation beside the application that it endangers,
 //! since a mix rarely brings both together within milliseconds.
 
 use super::case::{FOLLOWER, MASTER};
@@ -57,8 +57,11 @@ const DEPARTURES: Focus = Focus { nodes: &[4, 5], operations: &[3], ..ANY };
 /// A move to new machines: some join, and old ones are stopped and forgotten.
 const MOVES: Focus = Focus { groups: [3, 1], operations: &[3], role: Some(FOLLOWER), overlaps: false, ..ANY };
 
-pub(super) const ALL: [&Focus; 9] =
-    [&HANDOVERS, &FORWARDERS, &BACKUPS, &CUT_LEADERS, &METADATA, &CLOCKS, &LOST_DISKS, &DEPARTURES, &MOVES];
+/// Copies for new nodes, whose leader fails meanwhile.
+const COPIES: Focus = Focus { groups: [1, 0], requests: &[13], operations: &[2], ..ANY };
+
+pub(super) const ALL: [&Focus; 10] =
+    [&COPIES, &HANDOVERS, &FORWARDERS, &BACKUPS, &CUT_LEADERS, &METADATA, &CLOCKS, &LOST_DISKS, &DEPARTURES, &MOVES];
 
 /// Returns how often each kind is in a list.
 pub(super) fn weights<const N: usize>(kinds: &[usize]) -> [u64; N] {

@@ -3,12 +3,18 @@
 //! A quarter of the runs are gentle. They have no faults, and one operator who stops nodes in an orderly way and waits in between.
 
 use super::backups;
-use super::case::{Action, FOLLOWER, Flag, Form, MASTER, Metadata, Op, Step, Stop, TargetFault, Topology, Workload};
+use super::case::{
+    Action, Blow, FOLLOWER, Flag, Form, MASTER, Metadata, Op, Step, Stop, Strike, TargetFault, Topology, Workload,
+};
 use super::commands::{ANYWHERE, IN_CLUSTER, OUTSIDE_CLUSTER};
 use super::data::COUNTERS;
+use super::draw::Draw;
 use super::focus::{self, Focus};
+use super::talk::{self, Topic};
 use crate::check::linear::Call;
+use crate::check::server::DATABASES;
 use crate::chooser::Salted;
+use crate::profile::Profile;
 use crate::profile::engine::case::End;
 use crate::{FaultConfig, Rate, Schedule, WorldConfig};
 use std::collections::BTreeSet;
@@ -28,6 +34,11 @@ const ALL_NODES: std::ops::RangeInclusive<u8> = 1..=crate::scheduler::NODES_MAX 
 const APPLICATIONS: [&[usize]; 8] =
     [&[0], &[1], &[2, 2, 3, 8, 9], &[4, 5], &[4, 5, 5, 5], &[6, 6, 6, 7], &[10, 11, 11], &[10, 12]];
 
+/// The seeds of one server, of a master with replicas, and of a cluster. With these weights each takes about a third of the time.
+const TOPOLOGIES: [u64; 3] = [12, 6, 1];
+/// The arm of [`Generator::request`] that draws a talk.
+const TALK: usize = 13;
+
 /// The choices of a seed.
 struct Generator {
     random: Salted,
@@ -36,45 +47,64 @@ struct Generator {
     focus: Option<&'static Focus>,
     /// The longest time of a segment on its way.
     latency_ns_max: u64,
+    draw: Draw,
+    topics: Vec<Topic>,
 }
 
 /// Builds the world and the workload of `seed`, with these planted bugs.
-pub(super) fn case(seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, Workload) {
+pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (WorldConfig, Workload) {
     let mut random = Salted::new(seed ^ 0x6e6f_6465);
-    let focus = focus::ALL.get(random.below(2 * focus::ALL.len() as u64) as usize).copied();
-    let focus = focus.filter(|_| cfg!(target_os = "linux"));
-    let kind = random.weighted(&focus.map_or([3, 4, 4, 4], |focus| [0, 0, focus.groups[0], focus.groups[1]]));
-    let is_gentle = focus.map_or(random.below(4) == 0, |focus| focus.is_gentle);
-    let mut generator = Generator { random, topology: Topology::Single, is_gentle, focus, latency_ns_max: 0 };
-    generator.latency_ns_max = generator.one_of(&[100_000, 2_000_000, 10_000_000]);
-    generator.topology = match kind {
-        1 => Topology::Replicas(generator.one_of(&[2, 3])),
-        2 | 3 if cfg!(target_os = "linux") => {
-            let groups = if kind == 2 { 1 } else { generator.one_of(&[2, 3, 3, 4]) };
-            Topology::Cluster { nodes: generator.one_of(focus.map_or(&[3, 3, 3, 4, 5], |focus| focus.nodes)), groups }
-        }
-        _ => Topology::Single,
+    let kind = match profile {
+        Profile::Redis => 0,
+        Profile::Replica => 1,
+        _ => random.weighted(&TOPOLOGIES[..if cfg!(target_os = "linux") { 3 } else { 2 }]),
     };
+    let focus = focus::ALL.get(random.below(2 * focus::ALL.len() as u64) as usize).copied().filter(|_| kind == 2);
+    let is_divided = kind == 2 && random.weighted(&focus.map_or([1, 1], |focus| focus.groups)) == 1;
+    let topology = match kind {
+        0 => Topology::Single,
+        1 => Topology::Replicas(random.pick(&[2, 2, 3])),
+        _ => Topology::Cluster {
+            nodes: random.pick(focus.map_or(&[3, 3, 3, 3, 4, 5], |focus| focus.nodes)),
+            groups: if is_divided { random.pick(&[2, 2, 3, 4]) } else { 1 },
+        },
+    };
+    let is_gentle = focus.map_or(random.one_in(4), |focus| focus.is_gentle);
+    // The counters that judge the backups of several groups must stay.
+    let draw =
+        Draw::new(random.bits(), if is_divided { 1 } else { random.pick(&[1, 1, 2, DATABASES as u64]) }, !is_divided);
+    let (latency_ns_max, topics) =
+        (random.pick(&[1_000, 100_000, 2_000_000, 10_000_000]), topics(&mut random, topology));
+    let mut generator = Generator { random, topology, is_gentle, focus, latency_ns_max, draw, topics };
     let mut workload = generator.workload();
     let (faults, schedule) = (generator.faults(seed), generator.one_of(&[0, 0, 2, 10, 100]));
-    if generator.one_in(3) {
+    if generator.one_in(if kind == 2 { 3 } else { 6 }) {
         generator.add_backups(&mut workload);
     }
-    if generator.one_in(3) {
-        generator.add_races(&mut workload);
-    }
+
     let world = WorldConfig { seed, faults, planted: planted.clone(), steps_max: STEPS_MAX, ..WorldConfig::default() };
     let schedule = if schedule == 0 { Schedule::BySeed } else { Schedule::Random { one_in: schedule } };
     (WorldConfig { schedule, ..world }, workload)
 }
 
+/// Chooses the topics of a seed's talks. A cluster has more of them, since it has few seeds.
+fn topics(random: &mut Salted, topology: Topology) -> Vec<Topic> {
+    use Topic::{Ballast, Block, Cache, Messages, Pipeline, Script, Transaction, Upkeep, User, Wait, Watch};
+    let mut topics = vec![Pipeline; 2];
+    for topic in [Transaction, Script, Watch, Block, Wait, Cache, Messages, User, Upkeep] {
+        topics.extend(vec![topic; random.pick(if topology.is_cluster() { &[0, 1, 1][..] } else { &[0, 0, 0, 1, 2] })]);
+    }
+    topics.extend(random.one_in(8).then_some(Ballast));
+    topics
+}
+
 impl Generator {
     fn one_of<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.random.below(choices.len() as u64) as usize]
+        self.random.pick(choices)
     }
 
     fn one_in(&mut self, count: u64) -> bool {
-        self.random.below(count) == 0
+        self.random.one_in(count)
     }
 
     fn below(&mut self, count: u32) -> u32 {
@@ -92,7 +122,9 @@ impl Generator {
     }
 
     fn workload(&mut self) -> Workload {
-        let (length_ms, clients) = (self.one_of(&[500, 2000, 5000]), self.one_of(&[2, 3, 4, 6]));
+        // The shortest runs are dense: their clients hardly pause.
+        let lengths_ms = if self.topology.is_cluster() { [50, 500, 2000, 5000] } else { [5, 50, 500, 2000] };
+        let (length_ms, clients) = (self.one_of(&lengths_ms), self.one_of(&[2, 3, 4, 6]));
         let (mut ops, operations) = (self.requests(length_ms, clients), self.operations(length_ms, clients));
         let (count, parts) = (ops.len(), operations.len() + 1);
         for (at, operation) in operations.into_iter().enumerate().rev() {
@@ -108,26 +140,55 @@ impl Generator {
             has_names: self.one_in(5),
             old_nodes: self.old_nodes(),
             flags: self.flags(),
-            segment_bytes_max: (!self.topology.is_cluster() && self.one_in(4)).then_some(200),
+            segment_bytes_max: self.one_in(4).then(|| {
+                if self.topics.contains(&Topic::Ballast) || self.topology.is_cluster() {
+                    300
+                } else {
+                    self.one_of(&[30, 200])
+                }
+            }),
             is_hasty: !self.is_gentle && self.one_in(5),
             patience_ms: self.one_of(&[300, 1500, 5000]),
             away_ms_max: self.one_of(&[20, 500, 4000]),
-            last_blow: self.one_in(3).then(|| self.node()),
+            last_blow: (self.one_in(3) == self.topology.is_cluster()).then(|| self.node()),
+            strikes: self.strikes(),
             steps,
         }
     }
 
-    /// Puts a race after some steps of the applications.
-    fn add_races(&mut self, workload: &mut Workload) {
-        for at in (0..workload.steps.len()).rev() {
-            if let Step::Client { client, op, .. } = &workload.steps[at]
-                && !op.action.is_of_operator()
-                && self.one_in(15)
-            {
-                let (id, op) = (workload.steps.len() as u32, Op { pause_ms: 0, node: op.node, action: Action::Race });
-                workload.steps.insert(at + 1, Step::Client { id, client: *client, op });
-            }
+    /// Draws faults at marks. A run reaches only some of them.
+    fn strikes(&mut self) -> Vec<Strike> {
+        if self.focus.is_some_and(|focus| focus.requests == [TALK]) {
+            return vec![Strike {
+                mark: "raft.snapshot_part_stored".to_owned(),
+                visit: 2 + self.below(4),
+                node: Some(MASTER),
+                blow: Blow::Kill,
+            }];
         }
+        let count = if self.is_gentle { 0 } else { self.one_of(&[0, 4, 12]) };
+        let frequent =
+            vec!["server.replying", if self.topology.is_cluster() { "server.confirming" } else { "server.syncing" }];
+        let lists = [super::marks(), super::marks(), frequent, [aidb::aof::MARKS, aidb::lsm::MARKS].concat()];
+        let strike = |at: usize| {
+            let visits = if at % 4 == 2 { 100 } else { self.one_of(&[1, 3, 10]) };
+            let blows = [
+                Blow::Kill,
+                Blow::PowerLoss,
+                Blow::Outage,
+                Blow::Isolate(2500),
+                Blow::Isolate(2500),
+                Blow::Delay(3),
+                Blow::Delay(150),
+            ];
+            Strike {
+                mark: self.one_of(&lists[at % 4]).to_owned(),
+                visit: 1 + self.below(visits),
+                node: None,
+                blow: self.one_of(&blows),
+            }
+        };
+        (0..count).map(strike).collect()
     }
 
     /// Gives the servers a target and an HTTP port. Backups run beside the steps of operators, or in place of snapshots.
@@ -160,14 +221,16 @@ impl Generator {
 
     /// Returns the steps of the applications, each with its client.
     fn requests(&mut self, length_ms: u32, clients: u32) -> Vec<(u8, Op)> {
-        let mut kinds = self.subset([10, 4, 6, 4, 5, 6, 4, 1, 3, 6, 4, 6, 2]);
+        let mut kinds = self.subset([10, 4, 6, 4, 5, 6, 4, 1, 3, 6, 4, 6, 2, 1, 2]);
+        kinds[TALK] = kinds.iter().sum();
         if let Some(focus) = self.focus {
             kinds = focus::weights(focus.requests);
-        } else if self.one_in(2) {
+        } else if self.one_in(6) {
             // One application alone meets its rare states more often.
             kinds = focus::weights(self.one_of(&APPLICATIONS));
         }
-        let (keys, count) = (self.one_of(&[1, 2, 4]), 20 + self.below(100));
+        let (keys, count) =
+            (self.one_of(&[1, 2, 4]), if kinds[TALK] > 0 { 10 + self.below(30) } else { 20 + self.below(100) });
         let role = self.focus.and_then(|focus| focus.role).filter(|_| self.one_in(2));
         let request = |id| {
             // Half of the requests follow the one before at once.
@@ -274,6 +337,7 @@ impl Generator {
             6 => Action::Lease(self.one_in(3)),
             7 => Action::Listen(self.one_of(&[300, 2000])),
             8 => Action::Ballast(self.one_of(&[2_000, 40_000])),
+            9 if self.one_in(3) => Action::Send(vec![self.draw.inquiry(), self.draw.inquiry()]),
             9 => {
                 let own = if self.topology.is_cluster() { IN_CLUSTER } else { OUTSIDE_CLUSTER };
                 let row = self.one_of(&[ANYWHERE, own].concat()).replace('#', &id.to_string());
@@ -281,7 +345,14 @@ impl Generator {
             }
             10 => Action::Change(self.one_of(&metadata)),
             11 => Action::Probe(self.one_of(&metadata)),
-            _ => Action::Tune(self.one_of(&[1, 8])),
+            12 => Action::Tune(self.one_of(&[1, 8])),
+            TALK => {
+                if self.topology.is_cluster() && !self.topology.has_one_group() {
+                    self.draw.tag = self.one_of(&["{a}", "{b}"]);
+                }
+                Action::Talk(talk::draw(&mut self.draw, &self.topics, id))
+            }
+            _ => Action::Inspect,
         }
     }
 
@@ -345,6 +416,7 @@ impl Generator {
         };
         add(None, self.one_of(&["memtable-bytes 65536", "memtable-bytes 1048576"]));
         add(None, if self.focus.is_none() && self.one_in(2) { "" } else { "notify-keyspace-events EA" });
+        (0..self.one_of(&[0, 4, 12])).for_each(|_| add(None, &self.draw.setting(false)));
         if let Topology::Cluster { nodes, .. } = self.topology {
             add(None, self.one_of(&["", "cluster-log-bytes 1048576"]));
             add(None, self.one_of(&["", "", "cluster-keyspace-events all"]));
@@ -352,15 +424,29 @@ impl Generator {
             add(None, if nodes > 3 { self.one_of(&["", "cluster-replace-after 2"]) } else { "" });
             return flags;
         }
-        add(None, self.one_of(&["", "appendfsync always", "appendfsync always"]));
+        add(None, self.one_of(&["", "", "appendfsync no", "appendfsync always", "appendfsync always"]));
         add(None, self.one_of(&["repl-timeout 5;repl-ping-replica-period 1", "repl-timeout 15"]));
         for node in (1..=self.topology.nodes()).map(Some) {
-            let in_memory = "engine memory;appendonly yes;save ";
+            let storages = [
+                "engine memory;appendonly yes;save ",
+                "engine memory;appendonly yes;save 1 5;aof-use-rdb-preamble no",
+                if self.topology == Topology::Single { "engine memory;save 1 5" } else { "" },
+                "",
+                "",
+            ];
+            let is_cache = self.topics.contains(&Topic::Ballast) && !self.one_in(4);
+            add(node, self.one_of(&storages[..if is_cache { 2 } else { 5 }]));
+            if is_cache {
+                let policy = self.random.word(
+                    "allkeys-lru allkeys-lfu allkeys-random volatile-lru volatile-random volatile-ttl noeviction",
+                );
+                add(node, &format!("maxmemory {}kb;maxmemory-policy {policy}", self.one_of(&[150, 300, 600])));
+            }
             add(
                 node,
-                self.one_of(&["", "", in_memory, "engine memory;appendonly yes;save 1 5;aof-use-rdb-preamble no"]),
+                self.one_of(&["", "", "repl-backlog-size 200", "repl-backlog-size 200;repl-backlog-disk-size 0"]),
             );
-            add(node, self.one_of(&["", "", "repl-backlog-size 16384;repl-backlog-disk-size 0"]));
+            add(node, self.one_of(&["", "", "", "client-output-buffer-limit replica 300 0 0"]));
         }
         flags
     }

@@ -1,15 +1,14 @@
 //! The end of a run: the faults stop, the nodes must become well, and all that was acknowledged must be there.
 
 use super::backups::FLAGS;
-use super::case::{Action, Form, MASTER, Metadata, Op, Step, Stop, Topology};
+use super::case::{MASTER, Metadata, Stop, Topology};
 use super::client::{Client, Connection, Outcome, command, deadline, field};
-use super::data::{QUEUE, SHORT_LEASE_MS, number};
+use super::metadata::version_of;
 use super::operator::LOOK;
-use super::shared::{Origin, State, has_disk_failed, has_fired, insist, now_ns, ns_after, world};
+use super::shared::{Origin, State, has_disk_failed, has_fired, now_ns, ns_after, world};
 use super::supervisor::PORT;
 use crate::Fault;
-use crate::check::linear::Call;
-use crate::profile::steps::StepId;
+use crate::check::server::SYNCED_NS;
 use aidb::env::Env;
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -90,11 +89,16 @@ impl Client {
 
     /// Repeats `attempt` until it succeeds; a violation if that takes longer than [`HEALED`].
     fn persist<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, String>) -> T {
+        self.persist_as(|client| attempt(client).map_err(|why| ("no-progress", why)))
+    }
+
+    /// As [`persist`](Self::persist), for an attempt that names the kind of its violation.
+    fn persist_as<T>(&mut self, mut attempt: impl FnMut(&mut Client) -> Result<T, (&'static str, String)>) -> T {
         let until_ns = ns_after(HEALED);
         loop {
             match attempt(self) {
                 Ok(done) => return done,
-                Err(why) if now_ns() > until_ns => self.env.violation("no-progress", why),
+                Err((kind, why)) if now_ns() > until_ns => self.env.violation(kind, why),
                 Err(_) => self.env.sleep(LOOK),
             }
         }
@@ -115,6 +119,7 @@ impl Client {
     pub(super) fn heal(&mut self, subscribers: Vec<(u8, Connection)>) {
         self.env.tell(|| "the faults end".to_owned());
         self.env.end_faults(1);
+        self.shared.with(|state| state.is_healing = true);
         self.patience_ms = PATIENCE_MS;
         world().tcp.borrow_mut().cuts.clear();
         self.shared.with(|state| state.nodes.iter_mut().for_each(|of| of.down_until_ns = 0));
@@ -143,8 +148,9 @@ impl Client {
             let members = self.shared.with(|state| state.members());
             self.stop(members[usize::from(node) % members.len()], Stop::PowerLoss, u64::MAX);
         } else {
-            self.restart_replicas_first();
+            self.restart_replicas_first(node.is_multiple_of(2));
             self.settle();
+            self.check_metadata();
         }
         self.check_data();
     }
@@ -152,7 +158,7 @@ impl Client {
     /// Waits until all nodes are well, forgotten ones have ended, and replicas have the data of their master.
     fn settle(&mut self) {
         self.persist(|client| {
-            if client.shared.topology().has_replicas() && client.shared.may_have_lost() {
+            if client.shared.topology().has_replicas() && client.shared.is_rough() {
                 let unassigned =
                     client.shared.with(|state| state.members()).into_iter().find(|node| !client.assign_role(*node));
                 unassigned.map_or(Ok(()), |node| Err(format!("REPLICAOF gets no reply; node {node}")))?;
@@ -166,28 +172,22 @@ impl Client {
             }
         });
         if let Topology::Replicas(nodes) = self.shared.topology() {
-            self.drop_consumers();
             self.persist(|client| {
-                let states: Vec<_> = (1..=nodes).map(|node| client.replicated_state(node)).collect();
-                let differs = states.iter().any(|state| state.is_none() || *state != states[0]);
-                if differs {
-                    Err(format!(
-                        "replicas differ from their master; offset, digest and library of each node: {states:?}"
-                    ))
-                } else {
+                let offset = |node| {
+                    Some(field(&client.ask_node(node, "INFO replication").text()?, "master_repl_offset").to_owned())
+                };
+                let offsets: Vec<_> = (1..=nodes).map(offset).collect();
+                let are_equal = offsets.iter().all(|offset| offset.is_some() && *offset == offsets[0]);
+                if are_equal {
                     Ok(())
+                } else {
+                    Err(format!("replicas stay behind their master; the offsets are {offsets:?}"))
                 }
             });
         }
-    }
-
-    /// Removes the group of the stream if a node may have rewritten its log as commands. Those lack the times of idle consumers, as in Redis.
-    fn drop_consumers(&mut self) {
-        const AS_COMMANDS: &str = "aof-use-rdb-preamble no";
-        let workload = self.shared.workload();
-        let sets_it = |step: &Step| matches!(step, Step::Client { op: Op { action: Action::Send(all), .. }, .. } if all.iter().any(|request| request.contains(AS_COMMANDS)));
-        if workload.flags.iter().any(|flag| flag.text == AS_COMMANDS) || workload.steps.iter().any(sets_it) {
-            self.ask_node(self.shared.pick(MASTER), "XGROUP DESTROY {n}log g");
+        if !self.shared.topology().is_cluster() {
+            let master = self.shared.pick(MASTER);
+            self.persist_as(|client| client.shared.with(|state| state.model.judge_settled(master)));
         }
     }
 
@@ -214,12 +214,17 @@ impl Client {
     }
 
     /// Kills all servers. Each replica must start at the offset that it had, although its master is still down.
-    fn restart_replicas_first(&mut self) {
+    /// With `power_loss` the master loses power, once `everysec` must have synced.
+    fn restart_replicas_first(&mut self, power_loss: bool) {
         let replicas = self.shared.with(|state| state.nodes_where(|of| of.master.is_some()));
         let before: Vec<u64> = replicas.iter().map(|node| self.await_offset(*node, 0)).collect();
         let master = self.shared.pick(MASTER);
         self.shared.node(master, |of| of.down_until_ns = u64::MAX);
-        self.kill(None, replicas.is_empty() && self.shared.syncs_always());
+        if power_loss {
+            self.env.sleep(Duration::from_nanos(SYNCED_NS));
+            self.kill(Some(master), true);
+        }
+        self.kill(None, false);
         for (node, offset) in replicas.into_iter().zip(before) {
             self.await_offset(node, offset);
         }
@@ -241,67 +246,28 @@ impl Client {
         })
     }
 
-    fn replicated_state(&mut self, node: u8) -> Option<(String, String, Option<u32>)> {
-        let offset = field(&self.ask_node(node, "INFO replication").text()?, "master_repl_offset").to_owned();
-        Some((offset, self.ask_node(node, "DEBUG DIGEST").reply()?.to_string(), self.library(node, 0)?))
-    }
-
+    /// Checks that each group takes a write, and that each node has the data of the model.
     fn check_data(&mut self) {
-        let keys: Vec<u8> = self.shared.with(|state| state.histories.keys().copied().collect());
-        // Some keys without a history reach the other groups.
-        for key in keys.into_iter().chain(u8::MAX - 5..=u8::MAX) {
-            let calls = if key > u8::MAX - 6 { Call::Incr } else { Call::Get };
-            self.insist("a key", |client, node| {
-                client.calls((StepId::MAX, node), key, &[calls], Form::Pipeline).then_some(())
+        let is_cluster = self.shared.topology().is_cluster();
+        for key in 250..if is_cluster { 256 } else { 251 } {
+            self.insist("a key", |client, node| match client.ask(node, &[command(format!("INCR key{key}"))]) {
+                Outcome::Refused(text) if text.starts_with("OOM") => Some(()),
+                outcome => outcome.reply().map(drop),
             });
         }
-        let numbers = self.insist("the text", Client::trace);
-        let lists = QUEUE.map(|list| command(format!("LRANGE {list} 0 -1")));
-        let lists = self.insist("the queue", |client, node| client.at_master(node, lists.clone()).reply());
-        if self.shared.may_have_lost() {
-            return;
+        for node in self.shared.with(|state| state.members()) {
+            self.persist_as(|client| client.inspect(node));
         }
-        if let Some(step) =
-            self.shared.with(|state| state.extensions.iter().copied().find(|step| !numbers.contains(step)))
-        {
-            self.env.violation("lost-write", format!("the text lacks the acknowledged step {step}"));
-        }
-        let jobs: Vec<u32> =
-            lists.elements().iter().flat_map(|list| list.elements().iter().filter_map(number)).collect();
-        insist(&self.env, "lost-job", self.shared.with(|state| state.queue.check(&jobs)));
-        self.check_leases();
-    }
-
-    fn check_leases(&mut self) {
-        let (long, short) = self.shared.with(|state| (state.leases.clone(), state.short_leases.clone()));
-        let is_cluster = self.shared.topology().is_cluster();
         // A cluster outvotes one wrong clock, unless its node has restarted with it.
         let is_outvoted = |state: &mut State| {
             let stepped = state.stepped.clone();
-            stepped.len() <= usize::from(is_cluster)
-                && stepped.iter().all(|(node, starts)| state.node(*node).starts == *starts)
+            stepped.len() <= 1 && stepped.iter().all(|(node, starts)| state.node(*node).starts == *starts)
         };
-        if !self.shared.with(is_outvoted) {
-            return;
+        let error_ms = self.shared.with(|state| if is_outvoted(state) { state.model.clock_error_us / 1000 } else { 0 });
+        // Its nodes agree on the time only roughly.
+        if error_ms > if self.shared.is_rough() { 1_800_000 } else { 1000 } {
+            self.env.violation("lost-lease", format!("keys expire by a wrong clock; it is off by {error_ms} ms"));
         }
-        for step in long {
-            if !self.exists(format!("lease{step}")) {
-                self.env.violation("lost-lease", format!("the key of step {step} is gone long before its time"));
-            }
-        }
-        if !short.is_empty() && !has_fired(|fault| matches!(fault, Fault::Clock { .. } | Fault::WallStep { .. })) {
-            // The nodes of a cluster agree on the time only roughly.
-            self.env.sleep(Duration::from_millis(u64::from(SHORT_LEASE_MS) + if is_cluster { 1000 } else { 10 }));
-            if let Some(step) = short.into_iter().find(|step| self.exists(format!("short{step}"))) {
-                self.env.violation("late-lease", format!("the key of step {step} is there long after its time"));
-            }
-        }
-    }
-
-    fn exists(&mut self, key: String) -> bool {
-        let reply =
-            self.insist("a lease", |client, node| client.at_master(node, [command(format!("EXISTS {key}"))]).reply());
-        reply.elements().first().and_then(number) == Some(1)
     }
 
     /// Checks that all nodes have the same library, and in a cluster the same users and settings.
@@ -318,7 +284,9 @@ impl Client {
                 ))
             };
             let states: Vec<_> = members.iter().map(&mut state_of).collect();
-            let same = states[0].filter(|_| states.iter().all(|state| *state == states[0]));
+            let stored = client.shared.with(|state| state.model.library(members[0]).and_then(version_of));
+            let same = states[0]
+                .filter(|first| states.iter().all(|state| *state == states[0]) && (is_cluster || first.0 == stored));
             same.ok_or_else(|| format!("the nodes do not agree on library, user and setting; they have {states:?}"))
         });
         self.judge(Metadata::Library, (members[0], called), library);

@@ -15,16 +15,21 @@ use crate::profile::steps::StepId;
 const COMMON: &str = "cluster-replace-after";
 const COMMON_OFFSET: u32 = 10_000;
 /// Settings of a node, one for each client.
-const TUNED: [&str; 8] = [
+pub(super) const TUNED: [&str; 8] = [
     "slowlog-max-len",
     "maxclients",
     "acllog-max-len",
-    "tracking-table-max-keys",
+    "lfu-log-factor",
     "lfu-decay-time",
     "repl-backlog-ttl",
     "tcp-keepalive",
-    "stream-node-max-entries",
+    "replica-priority",
 ];
+
+/// Returns the step that has written the code of a library.
+pub(super) fn version_of(code: &[u8]) -> Option<u32> {
+    String::from_utf8_lossy(code).split(' ').find_map(|word| word.parse().ok())
+}
 
 impl Client {
     fn register(&self, what: Metadata, node: u8) -> (Metadata, u8) {
@@ -69,7 +74,7 @@ impl Client {
         match what {
             Metadata::Library => {
                 let version = self.library(node, step);
-                if let Some(version) = version.filter(|_| !self.shared.topology().has_replicas()) {
+                if let Some(version) = version {
                     self.judge(what, (node, called), version);
                 }
             }
@@ -84,7 +89,11 @@ impl Client {
         let allowed = self.allowed(what, node, called);
         // Nodes of the last release have no leases.
         let is_upgrading = !self.shared.workload().old_nodes.is_empty() && !self.shared.with(|state| state.is_healed);
-        if !(allowed.contains(&value) || is_upgrading || what == Metadata::Library && self.shared.may_have_lost()) {
+        // Outside a cluster the library is data, whose writes the model judges.
+        if !(allowed.contains(&value)
+            || is_upgrading
+            || what == Metadata::Library && !self.shared.topology().is_cluster())
+        {
             let message = format!(
                 "a node acts on an old {what:?}; node {node} has that of step {value:?}, and not one of {allowed:?}"
             );

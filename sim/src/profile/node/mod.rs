@@ -1,16 +1,18 @@
 //! Profile `node`: the shipped server, whole, with clients and operators that speak RESP over simulated TCP.
 //!
-//! A seed chooses a single server, a master with replicas, or a cluster of one or several groups. Clients use counters, queues, leases,
-//! scripts and users. Operators stop, add, forget and replace nodes meanwhile, and the world adds its faults. Then the faults end: the nodes
-//! must serve within 30 simulated seconds, have all their copies, and agree. The checkers see replies, exit statuses, saved files,
-//! and the members of each group.
+//! A seed chooses a single server, a master with replicas, or a cluster of one or several groups. Clients send requests
+//! from the table of commands. Operators stop, add, forget and replace nodes meanwhile, and the world adds its faults. The model of
+//! `check/server` judges each reply and each copy at once. Then the faults end: the nodes must serve within 30 simulated seconds, have all
+//! their copies, and agree.
 //!
 //! The server is compiled into the crate `aidb-sim-node`, which installs it here.
 //!
 //! | file | holds |
 //! |---|---|
 //! | `case.rs` | the workload as plain data |
-//! | `generate.rs`, `focus.rs`, `commands.rs` | from a seed to a workload and a world; requests whose replies are not judged |
+//! | `generate.rs`, `focus.rs` | from a seed to a workload and a world |
+//! | `draw.rs`, `talk.rs`, `commands.rs` | requests and settings from the tables; their rounds; requests whose replies are not judged |
+//! | `observe.rs` | events for the model, and faults at marks |
 //! | `shared.rs` | the state of the nodes, and the evidence |
 //! | `supervisor.rs` | starts of a node, and its exits |
 //! | `client.rs` | connections, redirects, and the outcome of a request |
@@ -22,13 +24,11 @@
 //!
 //! | checker | file | kinds of violation |
 //! |---|---|---|
-//! | linearizability, cut of a backup | `check/linear.rs`, `check/cut.rs` | `not-linearizable`, `backup-gap` |
+//! | cut of a backup | `check/cut.rs` | `backup-gap` |
 //! | restores | `backups.rs` | `lost-backup` |
-//! | lineage | `check/lineage.rs`, `data.rs` | `copy-apart`, `wait-broken` |
-//! | queue | `check/queue.rs` | `lost-job` |
 //! | registers | `check/register.rs`, `metadata.rs` | `stale-metadata`, `lost-setting` |
 //! | members, replicas | `supervisor.rs`, `check/replicas.rs` | `false-refusal`, `copy-dropped`, `empty-voter` |
-//! | leases, subscribers, liveness | `healing.rs` | `lost-lease`, `late-lease`, `lost-message`, `lost-write`, `no-progress` |
+//! | clocks, subscribers, liveness | `healing.rs` | `lost-lease`,  `lost-message`, `databases-apart`, `no-progress` |
 //!
 //! **Limits:** only backups are damaged at rest. The worker threads of tokio, the kernel's TCP, Unix sockets and the TLS port are left to
 //! `tests/it`.
@@ -38,21 +38,22 @@ pub mod case;
 mod client;
 mod commands;
 mod data;
+mod draw;
 mod drive;
 mod focus;
 mod generate;
 mod healing;
 mod metadata;
+mod observe;
 mod operator;
-mod race;
 mod shared;
 mod supervisor;
+mod talk;
 
-pub(super) use drive::run as run_workload;
-
-use super::{Run, Workload, cluster};
+use super::{Profile, Run, Workload, cluster};
 use crate::case::Case;
-use std::collections::BTreeSet;
+use aidb::command::registry::Spec;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
 
 /// The server, compiled for the simulator.
@@ -65,6 +66,10 @@ pub struct Program {
     pub planted_bugs: &'static [(&'static str, &'static str)],
     /// Its coverage marks.
     pub marks: &'static [&'static str],
+    /// Lists its commands.
+    pub commands: fn() -> Vec<&'static Spec>,
+    /// Lists its settings, each with some values that blanks separate; if true, only those that `CONFIG SET` takes.
+    pub settings: fn(bool) -> Vec<(&'static str, String)>,
 }
 
 static PROGRAM: OnceLock<Program> = OnceLock::new();
@@ -82,8 +87,19 @@ impl Program {
 
 /// Builds the case of `seed`.
 pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
-    let (world, workload) = generate::case(seed, planted);
-    Case::new(world, Workload::Node(workload))
+    case_of(Profile::Node, seed, planted)
+}
+
+pub(super) fn case_of(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> Case {
+    let (world, workload) = generate::case(profile, seed, planted);
+    Case { profile: profile.name().to_owned(), ..Case::new(world, Workload::Node(workload)) }
+}
+
+/// Returns the commands of the server by name.
+pub(crate) fn specs() -> &'static BTreeMap<&'static str, &'static Spec> {
+    static SPECS: OnceLock<BTreeMap<&str, &Spec>> = OnceLock::new();
+    let program = || Program::installed().expect("this profile runs in the program sim-node");
+    SPECS.get_or_init(|| (program().commands)().into_iter().map(|spec| (spec.name, spec)).collect())
 }
 
 /// Runs a case.
@@ -92,23 +108,28 @@ pub fn case(seed: u64, planted: &BTreeSet<String>) -> Case {
 /// The case belongs to another profile, or this program lacks the server; see [`Profile::can_run`](super::Profile::can_run).
 pub fn run(case: &Case) -> Run {
     let Workload::Node(workload) = &case.workload else { panic!("a case of profile {}", case.profile) };
-    run_workload(&case.world, workload)
+    drive::run(&case.world, workload)
 }
 
 /// Bugs of the Raft layer that show in replies.
 const FOUND_BELOW: [&str; 2] = ["raft_ack_before_sync", "raft_reply_before_commit"];
 
 /// Returns the bugs that can be planted.
-pub(super) fn planted_bugs() -> Vec<(&'static str, &'static str)> {
-    let is_found = |bug: &&str| FOUND_BELOW.contains(bug) || cluster::BY_SERVERS.contains(bug);
-    let below = cluster::all_planted_bugs().into_iter().filter(|(bug, _)| is_found(bug));
-    Program::installed()
-        .iter()
-        .flat_map(|program| program.planted_bugs)
-        .chain(aidb::repository::PLANTED_BUGS)
-        .copied()
-        .chain(below)
-        .collect()
+pub(super) fn planted_bugs(profile: Profile) -> Vec<(&'static str, &'static str)> {
+    use aidb::{command, persistence, replication, repository};
+    let handlers = if command::HAS_HANDLER_BUGS { command::HANDLER_PLANTED_BUGS } else { &[] };
+    let single = [command::PLANTED_BUGS, handlers, persistence::PLANTED_BUGS].concat();
+    let replicas = [replication::PLANTED_BUGS, command::FOLLOW_PLANTED_BUGS].concat();
+    let server = Program::installed().map_or(&[][..], |program| program.planted_bugs);
+    let mut below = cluster::all_planted_bugs();
+    below.retain(|(bug, _)| FOUND_BELOW.contains(bug) || cluster::BY_SERVERS.contains(bug));
+    match profile {
+        Profile::Redis => single,
+        Profile::Replica => {
+            replicas.iter().chain(server.iter().filter(|(bug, _)| *bug == "server_stream_unsynced")).copied().collect()
+        }
+        _ => [server, &single, &replicas, repository::PLANTED_BUGS, &below].concat(),
+    }
 }
 
 /// Returns the declared coverage marks.

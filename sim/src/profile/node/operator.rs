@@ -51,7 +51,6 @@ impl Client {
     pub(super) fn kill(&self, node: Option<u8>, power_loss: bool) {
         self.roughen();
         let loss: Option<Loss> = power_loss.then(|| self.env.loss(roll(world().seed(), "loss", now_ns())));
-        self.shared.with(|state| state.has_cut_power |= power_loss);
         self.env.crash_nodes(node, loss);
     }
 
@@ -222,7 +221,6 @@ impl Client {
                 return false;
             }
             (state.is_replacing, state.is_well, state.removals) = (true, false, state.removals + 1);
-            state.may_have_lost |= !is_cluster;
             state.registers.remove(&(Metadata::User, node));
             let first_ones = state.nodes_where(|of| of.origin == Origin::Initial && !of.is_forgotten && !of.is_retired);
             let is_last_listed = is_cluster && first_ones == [node];
@@ -275,7 +273,7 @@ impl Client {
     }
 
     pub(super) fn reload(&mut self, node: u8, goes_back: bool) {
-        self.shared.with(|state| state.may_have_lost |= goes_back);
+        self.shared.with(|state| state.model.may_discard |= goes_back);
         self.ask_node(node, if goes_back { "DEBUG RELOAD NOSAVE" } else { "DEBUG RELOAD" });
     }
 
@@ -285,7 +283,7 @@ impl Client {
         let Some(master) = masters.first().copied().filter(|_| self.shared.topology().has_replicas()) else { return };
         self.shared.with(|state| {
             state.is_rough |= !state.is_well;
-            (state.has_failed_over, state.is_well) = (true, false);
+            state.is_well = false;
         });
         self.ask_node(master, "FAILOVER TIMEOUT 2000");
         let until_ns = ns_after(PATIENCE_MS);
@@ -309,7 +307,7 @@ impl Client {
     /// Makes the first node of `order` the master. The others follow it, or each other in a chain.
     pub(super) fn arrange(&mut self, order: &[u8], is_chain: bool) {
         self.shared.with(|state| {
-            (state.may_have_lost, state.is_rough) = (true, true);
+            state.is_rough = true;
             for (at, node) in order.iter().enumerate() {
                 state.node(*node).master = at.checked_sub(1).map(|before| order[if is_chain { before } else { 0 }]);
             }

@@ -3,20 +3,19 @@
 //! It belongs to the one OS thread of the world, and is never borrowed across an operation of the environment.
 
 use super::backups::TargetCopy;
-use super::case::{FOLLOWER, Flag, MASTER, Metadata, Topology, Workload};
+use super::case::{FOLLOWER, MASTER, Metadata, Topology, Workload};
 use crate::check::cut::Increment;
 use crate::check::evidence::Time;
-use crate::check::lineage::Lineage;
-use crate::check::linear::Operation;
-use crate::check::queue::Queue;
 use crate::check::register::Register;
+use crate::check::server::ServerModel;
 use crate::disk::DiskState;
 pub(super) use crate::host::world;
-use crate::profile::Counts;
 use crate::{Fault, FaultEvent, SimEnv};
+use aidb::command::{Databases, Store};
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::{Arc, Weak};
 
 /// The plan and the state of a run.
 #[derive(Clone)]
@@ -69,7 +68,12 @@ pub(super) struct NodeState {
     pub(super) master: Option<u8>,
     /// The error of its last start, for the report.
     pub(super) last_error: Option<String>,
+    /// The databases of its process, and the data that it has applied for each group of a cluster.
+    pub(super) databases: Vec<Weak<Databases<SimEnv>>>,
+    pub(super) applied: Vec<Rc<AppliedData>>,
 }
+
+type AppliedData = dyn Fn() -> Option<Arc<dyn Store>>;
 
 /// The mutable state of a run.
 #[derive(Default)]
@@ -78,15 +82,8 @@ pub(super) struct State {
     pub(super) nodes: Vec<NodeState>,
     /// A disk with the operator's files, and without data.
     pub(super) blank_disk: Option<DiskState>,
-    /// Counts calls and replies.
-    clock: Time,
     /// Whether an operator has done more than orderly stops of one node at a time, and changes of members.
     pub(super) is_rough: bool,
-    /// Whether the settings and events so far allow acknowledged writes to be lost.
-    pub(super) may_have_lost: bool,
-    pub(super) has_cut_power: bool,
-    /// Whether a master has been asked for a failover.
-    pub(super) has_failed_over: bool,
     /// Whether all nodes were seen to be well since an operator last stopped, forgot or replaced one.
     pub(super) is_well: bool,
     /// Whether a replaced directory may still lack data.
@@ -98,23 +95,22 @@ pub(super) struct State {
     /// Whether the nodes have become well after the last fault.
     pub(super) is_healed: bool,
     pub(super) is_over: bool,
-    pub(super) counts: Counts,
+    /// Whether the faults have ended.
+    pub(super) is_healing: bool,
+    /// Counts the visits of each mark, and the power losses that have tested a promise.
+    pub(super) visits: BTreeMap<&'static str, u32>,
+    pub(super) probes: u32,
 
-    /// By key.
-    pub(super) histories: BTreeMap<u8, Vec<Operation>>,
+    pub(super) model: ServerModel,
+    /// By group.
+    #[cfg(target_os = "linux")]
+    pub(super) replicas: BTreeMap<u32, crate::check::replicas::Replicas>,
     pub(super) increments: Vec<Increment>,
     /// Saved files, each with the time of its request.
     pub(super) backups: Vec<(Time, Vec<u8>)>,
     pub(super) targets: Vec<TargetCopy>,
     /// The requests `BACKUP ANEW` that may still arrive.
     pub(super) open_anews: u32,
-    pub(super) lineage: Lineage,
-    /// The acknowledged numbers of that text.
-    pub(super) extensions: BTreeSet<u32>,
-    pub(super) queue: Queue,
-    /// The leases that were acknowledged or announced: the long ones, and the short ones.
-    pub(super) leases: BTreeSet<u32>,
-    pub(super) short_leases: BTreeSet<u32>,
     /// By kind and node; node 0 if all nodes share it.
     pub(super) registers: BTreeMap<(Metadata, u8), Register>,
 }
@@ -122,8 +118,7 @@ pub(super) struct State {
 impl State {
     /// Returns the next moment in the order of calls and replies.
     pub(super) fn tick(&mut self) -> Time {
-        self.clock += 1;
-        self.clock
+        self.model.tick()
     }
 
     pub(super) fn node(&mut self, node: u8) -> &mut NodeState {
@@ -157,7 +152,10 @@ impl State {
 
 impl Shared {
     pub(super) fn new(workload: &Workload) -> Shared {
-        Shared(Rc::new((workload.clone(), RefCell::default())))
+        let (mut state, topology) = (State::default(), workload.topology);
+        let groups = if let Topology::Cluster { groups, .. } = topology { Some(groups.into()) } else { None };
+        state.model.configure(groups, topology.has_replicas());
+        Shared(Rc::new((workload.clone(), RefCell::new(state))))
     }
 
     pub(super) fn workload(&self) -> &Workload {
@@ -197,26 +195,6 @@ impl Shared {
         self.with(|state| state.is_rough)
             || has_fired(|fault| !matches!(fault, Fault::ReadShort { .. } | Fault::Behind { .. }))
     }
-
-    /// Returns whether acknowledged writes may be gone without a fault of the server.
-    pub(super) fn may_have_lost(&self) -> bool {
-        // A failover that is interrupted may leave two masters.
-        self.with(|state| state.may_have_lost)
-            || self.with(|state| state.has_failed_over) && self.is_rough()
-            || !self.syncs_always() && self.has_lost_unsynced()
-    }
-
-    /// Returns whether a disk may have lost data that was not synced.
-    pub(super) fn has_lost_unsynced(&self) -> bool {
-        let is_power_loss = |fault: &Fault| matches!(fault, Fault::Crash { power: true, .. } | Fault::Outage { .. });
-        self.with(|state| state.has_cut_power) || has_fired(is_power_loss) || has_disk_failed()
-    }
-
-    /// Returns whether every node syncs a write before its reply.
-    pub(super) fn syncs_always(&self) -> bool {
-        let is_for_all = |flag: &Flag| flag.node.is_none() && flag.text == "appendfsync always";
-        self.topology().is_cluster() || self.workload().flags.iter().any(is_for_all)
-    }
 }
 
 /// Returns the time of the world.
@@ -241,11 +219,4 @@ pub(super) fn has_disk_failed() -> bool {
             Fault::SyncFail { .. } | Fault::WriteFail { .. } | Fault::NoSpace { .. } | Fault::ReadError { .. }
         )
     })
-}
-
-/// Reports a checker's error as a violation of `kind`.
-pub(super) fn insist(env: &SimEnv, kind: &str, judged: Result<(), String>) {
-    if let Err(message) = judged {
-        env.violation(kind, message);
-    }
 }

@@ -2,10 +2,10 @@
 
 use super::Program;
 use super::case::{Action, Step, Topology};
-use super::shared::{NodeState, Origin, Shared, has_disk_failed, now_ns, ns_after, world};
+use super::shared::{NodeState, Origin, Shared, has_disk_failed, has_fired, now_ns, ns_after, world};
 use crate::host::name_of;
 use crate::scheduler::Process;
-use crate::{Exit, SimEnv, roll};
+use crate::{Exit, Fault, SimEnv, roll};
 use aidb::env::{Disk, Env, write_file_atomic};
 use std::cell::RefCell;
 use std::path::Path;
@@ -62,6 +62,9 @@ pub(super) fn add_node(env: &SimEnv, shared: &Shared, origin: Origin) {
     if let Topology::Cluster { groups: groups @ 2.., .. } = shared.topology() {
         machines.borrow_mut().get(node).limits.insert("cluster_groups", groups.into());
     }
+    if shared.workload().strikes.iter().any(|strike| strike.mark == "raft.snapshot_part_stored") {
+        machines.borrow_mut().get(node).limits.extend([("cluster.part_bytes", 300), ("cluster.parts_at_once", 1)]);
+    }
     let (mine, shared) = (env.clone(), shared.clone());
     env.spawn_local(format!("supervisor of node {node}"), move || supervise(&mine, &shared, node));
 }
@@ -117,7 +120,11 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
             continue;
         }
         let disk = &world().disks[usize::from(node)];
+        if shared.node(node, |of| of.next_disk.is_some()) {
+            shared.with(|state| state.model.excuse_disk(node));
+        }
         let starts = shared.node(node, |of| {
+            (of.databases, of.applied) = Default::default();
             match of.next_disk.take() {
                 Some(mut next) => {
                     // A copy has the files, and not the passing faults of its backup-target.
@@ -133,6 +140,8 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
         world().machines.borrow_mut().get(node).limits.insert("cluster_version", version);
         let (arguments, status) = (arguments(shared, node), Rc::new(RefCell::new(None)));
         env.tell(|| format!("node {node}: starts as {} with {}", host_of(shared, node), arguments[8..].join(" ")));
+        let settings = arguments.chunks(2).map(|pair| (pair[0][2..].to_owned(), pair[1].clone())).collect();
+        shared.with(|state| state.model.start_node(node, settings));
         let own_status = status.clone();
         let exit = env.run_node(node, move |env| {
             *own_status.borrow_mut() = Some(main(&arguments));
@@ -141,6 +150,7 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
         });
         let away_ms = roll(world().seed(), "away", starts << 8 | u64::from(node))
             % (u64::from(shared.workload().away_ms_max) + 1);
+        shared.with(|state| state.model.end_node(node, *status.borrow() == Some(Ok(())), is_punctual()));
         let pause_ms = match status.take() {
             Some(Ok(())) => ended(env, shared, node),
             Some(Err(why)) => failed(env, shared, node, why),
@@ -150,9 +160,14 @@ fn supervise(env: &SimEnv, shared: &Shared, node: u8) {
                 away_ms as u32
             }
         };
-        shared.with(|state| state.counts.recoveries += 1);
+        shared.with(|state| state.model.counts.recoveries += 1);
         shared.node(node, |of| (of.is_running, of.down_until_ns) = (false, of.down_until_ns.max(ns_after(pause_ms))));
     }
+}
+
+/// Returns whether nothing has failed or held up a sync so far.
+fn is_punctual() -> bool {
+    !has_disk_failed() && !has_fired(|fault| matches!(fault, Fault::Stall { .. } | Fault::Pause { .. }))
 }
 
 /// Judges an exit with status 0. Returns the milliseconds until the next start.
@@ -183,10 +198,12 @@ fn failed(env: &SimEnv, shared: &Shared, node: u8, why: String) -> u32 {
     } else if is_restored && why.to_lowercase().contains("start it with an empty") {
         wipe();
     } else if has_disk_failed() {
-        // After a failed sync an append-only file may lack earlier appends and have later ones.
-        if why.contains("appendonly") && !why.contains("os error") {
-            shared.with(|state| state.may_have_lost = true);
-            wipe();
+        // After a failed sync an append-only file may lack earlier appends and have later ones. The operator cuts those off.
+        let place = why
+            .split_once("cannot load ")
+            .and_then(|(_, rest)| rest.split_once(':')?.0.split_once(".incr.aof, at offset "));
+        if let Some((stem, Ok(offset))) = place.map(|(stem, offset)| (stem, offset.parse())) {
+            world().disks[usize::from(node)].borrow_mut().cut_off(format!("{stem}.incr.aof").as_ref(), offset);
         }
     } else if !may_fail {
         env.violation("error-without-cause", format!("node {node} has ended, and no fault explains it: {why}"));

@@ -74,7 +74,7 @@ pub(super) struct ReplicaLink {
     address: String,
     phase: AtomicU8,
     /// The offset that it has acknowledged, and the one that survives a power loss there. Both are 0 until it has loaded its copy.
-    acked: AtomicU64,
+    pub(super) acked: AtomicU64,
     synced: AtomicU64,
     /// When it last sent something.
     pub(super) heard: AtomicU64,

@@ -16,6 +16,7 @@
 //! One task receives acknowledgements and sends at the same time. A replica without `capa eof` gets the stream at once. Others look for the
 //! mark behind the snapshot in their last read, so the stream waits for their first acknowledgement.
 
+use crate::planted;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -209,6 +210,11 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
             on_thread(move || databases.copy_for_replica()).await?;
         let reader = (!self.options.wants_snapshot_only).then_some(reader);
         self.send_snapshot(request, snapshot, (id, position), reader.as_ref()).await?;
+        HostEnv.reached("server.copy_sent");
+        planted!(HostEnv, "server_wait_counts_loading" => {
+            self.link.set_phase(SyncPhase::Online);
+            self.link.acked.store(position.offset, Ordering::Relaxed);
+        });
         if reader.is_some() && self.options.takes_eof {
             // It sends empty lines while it loads the snapshot.
             while timeout(BEAT, self.replication.replicas.first_ack(self.link)).await.is_err() {
@@ -254,6 +260,7 @@ impl<IO: AsyncWrite> Sender<'_, IO> {
         let written = unblock("snapshot", move || write(Box::new(sink)));
         while let Some(piece) = received.recv().await {
             if reader.is_some_and(Reader::is_cut_off) {
+                HostEnv.reached("server.copy_outrun");
                 return Err("the backlog cannot keep the writes during its copy; see repl-backlog-disk-size and client-output-buffer-limit".into());
             }
             if !was_refusing && replication.backend.refuses_writes() {

@@ -1,0 +1,280 @@
+//! A [`Talk`]: drawn requests on a few connections to one node. The model judges every reply, so a talk only sends and waits.
+//!
+//! Connection 0 has all rights, and speaks RESP2. The others may log in as the talk's own user, subscribe, and cache keys.
+
+use super::case::{Round, Talk};
+use super::client::{Client, Command, Connection, command, deadline};
+use super::draw::Draw;
+use super::supervisor::PORT;
+use crate::check::server::SCRIPT;
+use aidb::command::registry::{BLOCKING, READONLY, WRITE};
+use aidb::env::Env;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The kinds of rounds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Topic {
+    Pipeline,
+    Transaction,
+    Script,
+    Watch,
+    Block,
+    Wait,
+    Cache,
+    Messages,
+    User,
+    Upkeep,
+    Ballast,
+}
+
+const CONNECTIONS: u64 = 4;
+const CHANNELS: &str = "news news night day";
+const PATTERNS: &str = "n* n?ws __keyevent*";
+
+/// Draws a talk of step `id`, with each topic as often as it is in the list.
+pub(super) fn draw(draw: &mut Draw, topics: &[Topic], id: u32) -> Talk {
+    let mut talk = Talker { draw, topics, id, rounds: Vec::new() };
+    if topics.contains(&Topic::User) {
+        talk.change_user();
+    }
+    for connection in 1..CONNECTIONS as u8 {
+        let mut requests = Vec::new();
+        let is_pushed = topics.contains(&Topic::Cache) || topics.contains(&Topic::Messages);
+        requests.extend((is_pushed || talk.draw.random.one_in(8)).then(|| "hello 3".to_owned()));
+        requests.extend(topics.contains(&Topic::Cache).then(|| talk.tracking()));
+        requests.extend((topics.contains(&Topic::User) && connection > 1).then(|| format!("auth user{id} one")));
+        requests.extend(topics.contains(&Topic::Messages).then(|| talk.subscription("")));
+        talk.rounds.extend((!requests.is_empty()).then_some(Round { connection, requests, waits: false, pause_ms: 0 }));
+    }
+    (0..talk.draw.random.pick(&[3, 8, 20])).for_each(|_| talk.round());
+    let key = (!talk.draw.random.one_in(6)).then(|| format!("{}nothing", talk.draw.tag));
+    Talk { key, rounds: talk.rounds }
+}
+
+struct Talker<'t> {
+    draw: &'t mut Draw,
+    topics: &'t [Topic],
+    id: u32,
+    rounds: Vec<Round>,
+}
+
+impl Talker<'_> {
+    fn push(&mut self, connection: u8, requests: Vec<String>) {
+        let pause_ms = if self.draw.random.one_in(8) { self.draw.random.pick(&[1, 5, 50]) } else { 0 };
+        self.rounds.push(Round { connection, requests, waits: self.draw.random.one_in(3), pause_ms });
+    }
+
+    /// Returns true at times, if the talk has a topic.
+    fn adds(&mut self, topic: Topic, one_in: u64) -> bool {
+        self.topics.contains(&topic) && self.draw.random.one_in(one_in)
+    }
+
+    fn round(&mut self) {
+        let (connection, topic) = (self.draw.random.below(CONNECTIONS) as u8, self.draw.random.pick(self.topics));
+        let requests = match topic {
+            Topic::Transaction | Topic::Watch => return self.transaction(connection, topic == Topic::Watch),
+            Topic::User if connection == 0 => return self.change_user(),
+            Topic::User if self.draw.random.one_in(4) => {
+                vec![format!("auth user{} {}", self.id, self.draw.random.word("one one two"))]
+            }
+            Topic::Script => vec![self.script()],
+            Topic::Block => vec![self.draw.request(BLOCKING)],
+            Topic::Wait => {
+                if self.draw.random.one_in(2) {
+                    self.transaction(connection, false);
+                } else {
+                    let write = self.draw.request(WRITE);
+                    self.push(connection, vec![write]);
+                }
+                let wait = [
+                    "wait 1 50",
+                    "wait 2 50",
+                    "wait 1 1100",
+                    "wait 0 1",
+                    "waitaof 1 0 50",
+                    "waitaof 1 0 50",
+                    "waitaof 0 1 1100",
+                ];
+                vec![self.draw.random.pick(&wait).to_owned()]
+            }
+            Topic::Cache if connection > 0 => match self.draw.random.below(6) {
+                0 => vec!["client tracking off".to_owned(), self.tracking()],
+                1 | 2 => {
+                    vec![format!("client caching {}", self.draw.random.word("yes no")), self.draw.request(READONLY)]
+                }
+                _ => vec![self.draw.request(READONLY)],
+            },
+            Topic::Messages if connection > 0 => {
+                let negation = self.draw.random.pick(&["", "un"]);
+                vec![self.subscription(negation)]
+            }
+            Topic::Upkeep if self.draw.random.one_in(3) => vec![format!("config set {}", self.draw.setting(true))],
+            Topic::Upkeep if self.draw.random.one_in(2) => {
+                let upkeep = [
+                    "bgrewriteaof",
+                    "bgrewriteaof",
+                    "save",
+                    "bgsave",
+                    "client kill type replica",
+                    "client pause 20 write",
+                ];
+                vec![self.draw.random.pick(&upkeep).to_owned()]
+            }
+            Topic::Ballast => vec![format!(
+                "set {}big{} b*30000{}",
+                self.draw.tag,
+                self.draw.random.below(40),
+                self.draw.random.pick(&["", " EX 9000"])
+            )],
+            _ => self.requests(true),
+        };
+        self.push(connection, requests);
+    }
+
+    fn requests(&mut self, may_nest: bool) -> Vec<String> {
+        let count = self.draw.random.pick(&[1, 1, 2, 3, 6]);
+        let request = |_| {
+            self.draw.serial += 1;
+            match () {
+                () if self.draw.databases > 1 && self.draw.random.one_in(8) => {
+                    format!("select {}", self.draw.random.below(self.draw.databases))
+                }
+                () if may_nest && self.adds(Topic::Script, 5) => self.script(),
+                () if self.adds(Topic::Messages, 12) => {
+                    format!("spublish {}news text{}", self.draw.tag, self.draw.serial)
+                }
+                () if self.adds(Topic::Messages, 3) => {
+                    format!("publish {} text{}", self.draw.random.word(CHANNELS), self.draw.serial)
+                }
+                () => self.draw.request(0),
+            }
+        };
+        (0..count).map(request).collect()
+    }
+
+    fn script(&mut self) -> String {
+        let mut calls = self.requests(false);
+        for (call, one_in) in [("fail", 6), ("spin", 12), ("keys *", 12)] {
+            if self.draw.random.one_in(one_in) {
+                calls.insert(self.draw.random.below(calls.len() as u64 + 1) as usize, call.to_owned());
+            }
+        }
+        format!("LUA {};{}", self.draw.key("generic"), calls.join(";"))
+    }
+
+    /// Adds a transaction. Another connection may write, or change the user, before its end.
+    fn transaction(&mut self, connection: u8, watches: bool) {
+        if watches {
+            let key = self.draw.key("generic");
+            let expiry =
+                self.draw.random.one_in(4).then(|| format!("pexpire {key} {}", self.draw.random.word("1 4 20")));
+            let other = self.draw.random.one_in(3).then(|| format!("watch {}", self.draw.key("generic")));
+            self.push(connection, expiry.into_iter().chain([format!("watch {key}")]).chain(other).collect());
+        }
+        let mut requests = [vec!["multi".to_owned()], self.requests(true)].concat();
+        if connection > 0 && self.draw.random.one_in(2) {
+            self.push(connection, std::mem::take(&mut requests));
+            let write = self.draw.request(WRITE);
+            if self.adds(Topic::User, 2) { self.change_user() } else { self.push(0, vec![write]) }
+        }
+        requests.push(if self.draw.random.one_in(12) { "discard" } else { "exec" }.to_owned());
+        self.push(connection, requests);
+    }
+
+    fn tracking(&mut self) -> String {
+        let prefix = format!(" BCAST PREFIX {} PREFIX big", self.draw.key("generic"));
+        format!(
+            "client tracking on{}",
+            self.draw.random.pick(&["", "", "", " OPTIN", " OPTOUT", " BCAST", " BCAST NOLOOP", &prefix])
+        )
+    }
+
+    fn subscription(&mut self, negation: &str) -> String {
+        match self.draw.random.below(6) {
+            0 if negation.is_empty() => format!("ssubscribe {}news", self.draw.tag),
+            1 | 2 => format!("p{negation}subscribe {}", self.draw.random.word(PATTERNS)),
+            _ => format!("{negation}subscribe {}", self.draw.random.word(CHANNELS)),
+        }
+    }
+
+    fn selector(&mut self) -> String {
+        let name = self.draw.request(0).split(' ').next().unwrap_or_default().to_lowercase();
+        let (granted, revoked, random) = (format!("+@pubsub +{name}"), format!("+@all -{name}"), &mut self.draw.random);
+        let commands =
+            random.pick(&["+@all", "+@all", "+@all", "+@all -@write", "+@read +@scripting", &granted, &revoked]);
+        let keys = random.pick(&["~*", "~*0", "%R~*", "%W~*", "%R~* ~*0", "%W~*1 %R~*0", "%R~*0 %W~*0", "%R~* %W~*0"]);
+        format!("{commands} {keys} {}", random.pick(&["&*", "&n*", "&news &day"]))
+    }
+
+    fn change_user(&mut self) {
+        let (is_first, id) = (self.rounds.is_empty(), self.id);
+        let login = if is_first {
+            "on >one"
+        } else {
+            self.draw.random.pick(&["on >one", "on >one >two", "on >two", "off >one"])
+        };
+        let further = if self.draw.random.one_in(4) { format!(" ({})", self.selector()) } else { String::new() };
+        let request = match !is_first && self.draw.random.one_in(5) {
+            true => format!("acl deluser user{id}"),
+            false => {
+                format!("acl setuser user{id} reset {login} {} +@transaction +@connection{further}", self.selector())
+            }
+        };
+        self.push(0, vec![request]);
+        self.rounds[0].waits = true;
+    }
+}
+
+/// Expands the notations of [`Round::requests`].
+fn expand(request: &str) -> Command {
+    let word = |word: &str| match word.split_once('*').map(|(unit, length)| (unit, length.parse::<usize>())) {
+        Some((unit, Ok(length))) if unit.starts_with(char::is_alphabetic) => unit.repeat(length.div_ceil(unit.len())),
+        _ if word == "PAYLOAD" && !request.starts_with("LUA") => {
+            let mut payload = b"\0\x017".to_vec();
+            aidb::persistence::rdb::end_payload(&mut payload);
+            payload.into_iter().map(char::from).collect()
+        }
+        _ => word.to_owned(),
+    };
+    let words = |line: &str| line.split_ascii_whitespace().map(word).collect::<Vec<_>>();
+    let Some(script) = request.strip_prefix("LUA ") else { return words(request) };
+    ["eval", SCRIPT, "1"]
+        .map(str::to_owned)
+        .into_iter()
+        .chain(script.split(';').map(|call| words(call).join(" ")))
+        .collect()
+}
+
+impl Client {
+    /// Sends the rounds of a talk. A connection that has failed takes no further request.
+    pub(super) fn talk(&mut self, node: u8, Talk { key, rounds }: &Talk) {
+        self.last_node = node;
+        key.iter().for_each(|key| drop(self.route(node, &[command(format!("DEL {key}"))])));
+        let (node, patience_ms, mut connections) = (self.last_node, self.patience_ms + 1200, BTreeMap::new());
+        // All connections reach the same process, which has the talk's user.
+        let starts = self.shared.node(node, |of| of.starts);
+        for round in rounds {
+            connections
+                .entry(round.connection)
+                .or_insert_with(|| Connection::open((node, PORT), deadline(self.patience_ms)).ok());
+        }
+        for Round { connection: number, requests, waits, pause_ms } in
+            rounds.iter().take_while(|_| self.shared.node(node, |of| of.starts) == starts)
+        {
+            let (slot, until) = (connections.entry(*number).or_default(), deadline(patience_ms + pause_ms));
+            *slot = slot.take().and_then(|mut connection| {
+                connection.await_replies(until).ok()?;
+                (*pause_ms > 0).then(|| self.env.sleep(Duration::from_millis((*pause_ms).into())));
+                self.tell(node, || format!("sends on connection {number}: {}", requests.join("; ")));
+                connection.write(&Vec::from_iter(requests.iter().map(|request| expand(request))), until).ok()?;
+                (!waits || connection.await_replies(until).is_ok()).then_some(connection)
+            });
+        }
+        // The reply to a last request comes after all messages that are owed.
+        let until = deadline(patience_ms);
+        connections.values_mut().flatten().for_each(|connection| _ = connection.await_replies(until));
+        connections.values().flatten().for_each(|connection| _ = connection.write(&[command("ping")], until));
+        connections.values_mut().flatten().for_each(|connection| _ = connection.await_replies(until));
+    }
+}
