@@ -146,6 +146,7 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("raft_snapshot_keeps_unfinished", "a second snapshot for a follower keeps keys of an unfinished first one"),
     ("server_clock_before_locks", "a command sees a time from before it had its locks"),
     ("server_expiry_untracked", "a client that tracks a key is not told of its expiry"),
+    ("server_failover_taken_back", "a failover times out after the replica has become the master"),
     ("server_forgets_backup_target", "a backup goes to the mount point of a share that is not mounted"),
     ("server_replica_reloads", "a replica goes on with the stream of its master on other data"),
     ("server_settings_unlocked", "two changes of settings at the same time undo each other"),

@@ -13,8 +13,9 @@ use std::time::Duration;
 use super::Replication;
 use super::replica::status::LinkState;
 use crate::env::{Env, Mono};
+use crate::planted;
 use crate::server::clients::pause::Whom;
-use crate::server::host::Mutex;
+use crate::server::host::{HostEnv, Mutex};
 
 /// Writers wait this long without `TIMEOUT`.
 const PATIENCE: Duration = Duration::from_secs(24 * 3600);
@@ -25,6 +26,8 @@ enum Step {
     None,
     WaitingForSync(FailoverPlan),
     InProgress(FailoverPlan),
+    /// The replica is the master, so a timeout takes nothing back.
+    Accepted(FailoverPlan),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,7 +49,16 @@ impl Failover {
         match *self.0.lock() {
             Step::None => "no-failover",
             Step::WaitingForSync(_) => "waiting-for-sync",
-            Step::InProgress(_) => "failover-in-progress",
+            Step::InProgress(_) | Step::Accepted(_) => "failover-in-progress",
+        }
+    }
+
+    /// Notes that the followed server has become the master.
+    pub(super) fn note_accepted(&self) {
+        planted!(HostEnv, "server_failover_taken_back" => return);
+        let mut step = self.0.lock();
+        if let Step::InProgress(plan) = &*step {
+            *step = Step::Accepted(plan.clone());
         }
     }
 
@@ -97,7 +109,7 @@ impl Replication {
         if step == Step::None {
             return false;
         }
-        if matches!(step, Step::InProgress(_))
+        if matches!(step, Step::InProgress(_) | Step::Accepted(_))
             && let Err(error) = self.follow(None)
         {
             tracing::error!("this server stays a replica: {error}");
@@ -111,6 +123,11 @@ impl Replication {
     pub(crate) fn advance_failover(&self) {
         let step = self.failover.0.lock().clone();
         let is_late = |plan: &FailoverPlan| plan.until.is_some_and(|until| self.env.now() >= until);
+        let is_up = || self.replica.role().is_some_and(|(_, link, _)| link == LinkState::Up);
+        let end = || {
+            *self.failover.0.lock() = Step::None;
+            self.pause.end();
+        };
         match step {
             Step::None => {}
             Step::WaitingForSync(plan) => {
@@ -131,14 +148,12 @@ impl Replication {
                     self.abort_failover("no replica has got all data in time");
                 }
             }
-            Step::InProgress(_) if self.replica.role().is_some_and(|(_, link, _)| link == LinkState::Up) => {
-                *self.failover.0.lock() = Step::None;
-                self.pause.end();
-            }
+            Step::InProgress(_) | Step::Accepted(_) if is_up() => end(),
+            Step::Accepted(plan) if is_late(&plan) => end(),
             Step::InProgress(plan) if is_late(&plan) && !plan.forces => {
                 self.abort_failover("the replica has not become the master in time");
             }
-            Step::InProgress(_) => {}
+            Step::InProgress(_) | Step::Accepted(_) => {}
         }
     }
 }

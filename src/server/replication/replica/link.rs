@@ -272,6 +272,9 @@ impl Link<'_> {
             let (consumed, outcome) = handshake.receive(input)?;
             input.drain(..consumed);
             if let Some(outcome) = outcome {
+                if promotes {
+                    self.replication.failover.note_accepted();
+                }
                 return Ok(outcome);
             }
         }
