@@ -9,6 +9,7 @@ mod capacity;
 mod cluster;
 mod cluster_users;
 mod commands;
+mod damage;
 mod db_tool;
 mod differential;
 mod draw;

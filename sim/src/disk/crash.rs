@@ -180,7 +180,7 @@ impl DiskState {
         }
     }
 
-    fn durable_bytes(&self, inode: u32) -> u64 {
+    pub(super) fn durable_bytes(&self, inode: u32) -> u64 {
         match &self.nodes[inode as usize] {
             Node::File(file) => file.durable.len() as u64,
             _ => 0,
@@ -227,7 +227,7 @@ impl DiskState {
     }
 
     /// Replaces both durable and cached bytes; returns false if they were equal.
-    fn overlay(&mut self, (path, inode): (&str, u32), offset: u64, content: &[u8], what: &str) -> bool {
+    pub(super) fn overlay(&mut self, (path, inode): (&str, u32), offset: u64, content: &[u8], what: &str) -> bool {
         let file = self.file_mut(inode);
         let from = offset as usize;
         if content.is_empty() || file.durable[from..from + content.len()] == *content {

@@ -17,12 +17,14 @@
 //! Sources: Pillai et al., "All File Systems Are Not Created Equal"; Rebello et al., "Can Applications Recover from fsync
 //! Failures?"; SQLite's "Atomic Commit" on powersafe overwrite; TigerBeetle's `testing/storage.zig`.
 
+mod ailments;
 mod change;
 mod crash;
 mod state;
 #[cfg(test)]
 mod tests;
 
+pub use ailments::Harm;
 pub(crate) use state::DiskState;
 pub use state::FileContent;
 
@@ -445,6 +447,7 @@ impl DiskFile for SimFile {
             self.process,
             |world, me| {
                 let begun = world.disk(self.process).borrow_mut().begin_sync(self.inode);
+                world.delay_sync(self.process, me);
                 others_meanwhile(world, me);
                 Ok((self.inode, begun))
             },

@@ -81,6 +81,7 @@ pub(crate) struct DiskState {
     pub(crate) unmounted: Option<&'static str>,
     /// A directory whose files cannot be removed.
     pub(crate) undeletable: Option<&'static str>,
+    pub(crate) ailments: super::ailments::Ailments,
 }
 
 fn kind(kind: io::ErrorKind) -> io::Error {
@@ -103,6 +104,7 @@ impl DiskState {
             quota: None,
             unmounted: None,
             undeletable: None,
+            ailments: Default::default(),
         }
     }
 

@@ -9,6 +9,7 @@
 //!
 //! `REPLICATED_SEEDS=FROM..TO` runs other seeds.
 
+mod disks;
 mod examples;
 mod leases;
 mod scenarios;

@@ -1,0 +1,340 @@
+//! Damaged, slow and hanging disks: one story for each rule of the repair, and seeds with all other faults beside them.
+
+use super::{Map, current_view, said, seeds};
+use aidb::env::{Disk, DiskFile, Env, OpenMode};
+use aidb::replicated::{Cluster, HealthState, NodeHealth, Replicated};
+use aidb::{Error, Options, Result};
+use aidb_sim::test_scale::scaled;
+use aidb_sim::{FaultConfig, Harm, SimEnv, SimNode, Test, roll};
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);
+/// These keys fill several tables, and the log drops the first ones.
+const KEYS: u64 = 24;
+const TABLE: &str = ".sst";
+
+fn value(key: u64) -> Vec<u8> {
+    (0..1000).flat_map(|at| roll(key, "", at).to_le_bytes()).collect()
+}
+
+fn options() -> Options {
+    Options { memtable_bytes: 64 << 10, block_cache_bytes: 0, scrub_every: Some(2 * SECOND), ..Options::default() }
+}
+
+fn cluster(node: &SimNode) -> Cluster {
+    Cluster::over(node.net()).log_bytes(1 << 20).history_bytes(0)
+}
+
+fn health(db: &Map) -> Option<NodeHealth> {
+    let status = db.status().ok()?;
+    status.nodes.into_iter().rfind(|node| node.address == status.own)?.health
+}
+
+fn is_healed(env: &SimEnv, node: u8, db: &Map) -> bool {
+    env.harmed_files(node).is_empty() && health(db).is_some_and(|health| health.state == HealthState::Healthy)
+}
+
+/// Three nodes, which one thread directs.
+struct Stage {
+    env: SimEnv,
+    places: BTreeMap<u8, (SimEnv, Cluster)>,
+    options: Options,
+    nodes: BTreeMap<u8, Map>,
+}
+
+impl Stage {
+    fn open(&mut self, node: u8) -> Result<()> {
+        let (env, cluster) = self.places[&node].clone();
+        Replicated::open_in(env, "/db", cluster, self.options.clone()).map(|db| drop(self.nodes.insert(node, db)))
+    }
+
+    fn until(&self, what: &str, holds: impl Fn() -> bool) {
+        assert!(
+            (0..400).inspect(|_| self.env.sleep(SECOND / 10)).any(|_| holds()),
+            "not in time: {what}: {:?}",
+            self.nodes.values().map(health).collect::<Vec<_>>()
+        );
+    }
+
+    fn is(&self, node: u8, state: HealthState) -> bool {
+        health(&self.nodes[&node]).is_some_and(|health| health.state == state)
+    }
+
+    fn leads(&self, node: u8) -> bool {
+        self.nodes[&node].status().is_ok_and(|status| status.is_leader())
+    }
+
+    fn harm(&self, node: u8, part: &str, harm: Harm) {
+        assert!(
+            self.env.harm(node, part, harm, if part.starts_with('.') { 400 } else { 0 }),
+            "node {node} has no {part}"
+        );
+    }
+
+    /// Waits until no damage is left, and reads the copy of each node.
+    fn heals(&self) -> Result<()> {
+        self.until("all are healed", || self.nodes.iter().all(|(node, db)| is_healed(&self.env, *node, db)));
+        self.nodes.values().try_for_each(|db| has_keys(db, KEYS))
+    }
+}
+
+fn has_keys(db: &Map, count: u64) -> Result<()> {
+    let view = current_view(db)?;
+    (0..count).try_for_each(|key| {
+        view.get(key.to_string()).map(|found| assert!(found.as_deref() == Some(&value(key)), "key {key} is lost"))
+    })
+}
+
+/// Gets the stage with its keys, and the nodes, the leader first.
+type Story = fn(&mut Stage, [u8; 3]) -> Result<()>;
+
+fn play_with(test: Test, options: Options, story: Story) {
+    let test = test.faults(|_| FaultConfig { capacity_bytes: Some(8 << 20), ..FaultConfig::default() });
+    let note = |node: &SimNode, clusters: &RefCell<BTreeMap<u8, Cluster>>| {
+        clusters.borrow_mut().insert(node.number(), cluster(node));
+        Ok(())
+    };
+    test.shrink_runs(0).nodes(3).run(note, move |disks, clusters| {
+        let places = (1..).zip(disks.iter().cloned().zip(clusters.take().into_values())).collect();
+        let mut stage = Stage { env: SimEnv::default(), places, options: options.clone(), nodes: BTreeMap::new() };
+        (1..=3).try_for_each(|node| stage.open(node))?;
+        (0..KEYS).try_for_each(|key| stage.nodes[&1].put(key.to_string(), value(key)))?;
+        stage.env.sleep(2 * SECOND);
+        let mut order = [1, 2, 3];
+        order.sort_by_key(|node| !stage.leads(*node));
+        story(&mut stage, order)
+    });
+}
+
+fn play(story: Story) {
+    play_with(aidb_sim::test(0..scaled(1, 10)), options(), story);
+}
+
+fn damaged_leader(stage: &mut Stage, [leader, other, _]: [u8; 3]) -> Result<()> {
+    stage.harm(leader, if stage.options.separated_value_bytes_min.is_some() { ".val" } else { TABLE }, Harm::Flip);
+    for key in 0..KEYS {
+        assert!(stage.nodes[&other].get(key.to_string())?.as_deref() == Some(&value(key)), "key {key} is lost");
+    }
+    stage.heals()
+}
+
+#[test]
+fn no_call_fails_at_a_damaged_table_of_the_leader() {
+    play_with(aidb_sim::test(0..1), Options { scrub_every: None, ..options() }, damaged_leader);
+}
+
+#[test]
+fn a_value_file_is_repaired() {
+    play_with(aidb_sim::test(0..1), Options { separated_value_bytes_min: Some(1024), ..options() }, damaged_leader);
+}
+
+/// A copy needs many more syncs than a write.
+fn two_damaged(stage: &mut Stage, [leader, first, second]: [u8; 3]) -> Result<()> {
+    for (node, harm) in [(first, Harm::Cut), (second, Harm::BadSector)] {
+        stage.harm(node, TABLE, harm);
+        stage.env.delay_syncs(node, SECOND / 5, 9 * SECOND);
+    }
+    let calls = stage.nodes[&leader].to_async().with_timeout(SECOND * 4 / 5);
+    for _ in 0..25 {
+        calls.put("key", "value").wait().expect("a majority logs");
+    }
+    stage.heals()
+}
+
+#[test]
+fn two_damaged_nodes_log_during_their_copies() {
+    play(two_damaged);
+}
+
+fn healthy_node_lags(stage: &mut Stage, [leader, other, lagging]: [u8; 3]) -> Result<()> {
+    stage.nodes.remove(&lagging);
+    stage.nodes[&leader].put("last", "write")?;
+    stage.nodes.clear();
+    [leader, other].into_iter().for_each(|node| stage.harm(node, "MANIFEST", Harm::Flip));
+    (1..=3).try_for_each(|node| stage.open(node))?;
+    stage.heals()?;
+    assert_eq!(stage.nodes[&lagging].get("last")?.unwrap(), b"write");
+    Ok(())
+}
+
+#[test]
+fn nodes_without_tables_pass_their_last_entries_on() {
+    play(healthy_node_lags);
+}
+
+fn all_damaged(stage: &mut Stage, nodes: [u8; 3]) -> Result<()> {
+    nodes.into_iter().for_each(|node| stage.harm(node, TABLE, Harm::Flip));
+    stage.env.sleep(8 * SECOND);
+    assert!(nodes.iter().all(|node| stage.env.harmed_files(*node).len() == 1), "a damaged copy is deleted");
+    assert!(nodes.iter().all(|node| stage.is(*node, HealthState::Damaged)));
+    let errors: Vec<Error> =
+        (0..KEYS).filter_map(|key| stage.nodes[&1].get(key.to_string()).map(Option::unwrap).err()).collect();
+    assert!(!errors.is_empty() && errors.len() < 3 && errors[0].to_string().contains(TABLE), "{errors:?}");
+    stage.nodes[&1].put("key", "value")
+}
+
+#[test]
+fn when_all_copies_are_damaged_they_stay_and_serve_the_rest() {
+    play(all_damaged);
+}
+
+#[test]
+fn a_node_that_does_not_open_gets_the_data_anew() {
+    play(|stage, [leader, first, second]| {
+        for (node, part) in [(first, "CURRENT"), (second, "NODES"), (leader, "raft/0")] {
+            stage.nodes.remove(&node);
+            stage.harm(node, part, Harm::Flip);
+            stage.open(node)?;
+            stage.heals()?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_lost_directory_stays_without_a_majority() {
+    play(|stage, [node, ..]| {
+        stage.nodes.clear();
+        stage.harm(node, "NODES", Harm::Cut);
+        assert!(stage.open(node).unwrap_err().to_string().contains("NODES is damaged, and this node cannot join anew"));
+        assert_eq!(stage.env.harmed_files(node), ["/db/node/NODES"]);
+        Ok(())
+    });
+}
+
+#[test]
+fn without_space_for_both_the_damage_goes_only_beside_a_healthy_majority() {
+    play(|stage, [_, node, other]| {
+        let disk = stage.places[&node].0.disk();
+        let free = disk.free_space("/db".as_ref()).unwrap();
+        disk.open("/ballast".as_ref(), OpenMode::CreateNew).and_then(|file| file.truncate(free - (120 << 10))).unwrap();
+        stage.nodes.remove(&other);
+        stage.harm(node, TABLE, Harm::Flip);
+        stage.until("the copy fails", || {
+            health(&stage.nodes[&node]).is_some_and(|health| health.cause.contains("lacks space"))
+        });
+        stage.env.sleep(2 * SECOND);
+        assert_eq!(stage.env.harmed_files(node).len(), 1);
+        stage.open(other)?;
+        stage.heals()
+    });
+}
+
+#[test]
+fn a_disk_that_damages_data_again_is_failing() {
+    play(|stage, [_, node, _]| {
+        for is_failing in [false, true] {
+            stage.harm(node, TABLE, Harm::Flip);
+            stage.heals()?;
+            assert_eq!(health(&stage.nodes[&node]).unwrap().is_failing, is_failing);
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_view_keeps_its_errors_through_a_repair() {
+    play(|stage, [_, node, _]| {
+        let view = stage.nodes[&node].local();
+        stage.harm(node, TABLE, Harm::Flip);
+        stage.env.sleep(5 * SECOND);
+        has_keys(&stage.nodes[&node], KEYS)?;
+        let errors: Vec<Error> =
+            (0..KEYS).filter_map(|key| view.get(key.to_string()).map(Option::unwrap).err()).collect();
+        assert!(errors[0].is_retryable());
+        drop(view);
+        stage.heals()
+    });
+}
+
+#[test]
+fn the_scrub_drops_a_damaged_segment_of_the_log() {
+    play_with(aidb_sim::test(0..1), Options { memtable_bytes: 8 << 20, ..options() }, |stage, [leader, ..]| {
+        assert!(stage.env.harm(leader, "raft/00000000000000000002", Harm::Flip, 400));
+        stage.until("the segment is dropped", || {
+            stage.env.harmed_files(leader).iter().all(|path| !path.ends_with("2.log"))
+        });
+        stage.nodes.remove(&leader);
+        stage.open(leader)?;
+        has_keys(&stage.nodes[&leader], KEYS)
+    });
+}
+
+fn slow_and_hanging(stage: &mut Stage, [leader, other, _]: [u8; 3]) -> Result<()> {
+    let writes = || stage.nodes[&other].put("key", "value").is_ok();
+    stage.env.delay_syncs(leader, SECOND / 4, 1000 * SECOND);
+    stage.until("it hands over", || writes() && stage.is(leader, HealthState::Slow) && !stage.leads(leader));
+    stage.env.delay_syncs(leader, 5 * SECOND, 5 * SECOND);
+    stage.until("others see the stall", || {
+        writes() && stage.nodes[&other].status().is_ok_and(|status| status.to_string().contains("stalled"))
+    });
+    Ok(())
+}
+
+#[test]
+fn a_slow_leader_hands_over_and_a_stall_shows_everywhere() {
+    play(slow_and_hanging);
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn the_stories_find_each_planted_bug() {
+    for (bug, story, finding) in [
+        ("repair_drops_table_early", all_damaged as Story, "a damaged copy is deleted"),
+        ("repair_discards_last_copy", all_damaged, "a damaged copy is deleted"),
+        ("repair_stops_logging", two_damaged, "a majority logs"),
+        ("repair_keeps_last_entries", healthy_node_lags, "all are healed"),
+        ("repair_unfit_leader_stays", slow_and_hanging, "it hands over"),
+        ("health_stall_unnoticed", slow_and_hanging, "others see the stall"),
+    ] {
+        let said = said(|| play_with(aidb_sim::test(0..3).plant(bug), options(), story));
+        assert!(said.contains(finding), "{bug}: {said}");
+    }
+}
+
+#[derive(Default)]
+struct Ward {
+    clusters: RefCell<BTreeMap<u8, Cluster>>,
+    acknowledged: Cell<u64>,
+    /// At most two nodes get a fault.
+    patients: RefCell<Vec<u8>>,
+}
+
+fn write_and_ail(node: &SimNode, ward: &Ward) -> Result<()> {
+    let (env, number) = (node.env(), node.number());
+    ward.clusters.borrow_mut().insert(number, cluster(node));
+    let db = Replicated::open_in(env.clone(), "/db", cluster(node), options())?;
+    while ward.acknowledged.get() < KEYS || !is_healed(&env, number, &db) {
+        let (next, harm) = (ward.acknowledged.get(), [Harm::Flip, Harm::Cut, Harm::BadSector][env.below(3) as usize]);
+        if next < KEYS && db.put(next.to_string(), value(next)).is_ok() {
+            ward.acknowledged.set(ward.acknowledged.get().max(next + 1));
+        }
+        let key = env.below(next + 1);
+        if let Ok(found) = db.get(key.to_string()) {
+            assert!(key == next || found.as_deref() == Some(&value(key)), "key {key} is lost");
+        }
+        if next > KEYS / 2 && ward.patients.borrow().len() < 2 && !ward.patients.borrow().contains(&number) {
+            ward.patients.borrow_mut().push(number);
+            match env.below(6) {
+                0 => env.delay_syncs(number, [SECOND / 3, 6 * SECOND][env.below(2) as usize], 6 * SECOND),
+                1 if env.harm(number, "MANIFEST", harm, 0) => return Err(Error::not_found("it restarts")),
+                _ => _ = env.harm(number, TABLE, harm, env.below(1000) as u16),
+            }
+        }
+        env.sleep(SECOND / 3);
+    }
+    node.done();
+    Ok(())
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn disks_heal_beside_crashes_and_partitions() {
+    aidb_sim::test(seeds(0..scaled(2, 300))).shrink_runs(0).nodes(3).run(write_and_ail, |disks, ward| {
+        let open = |(env, cluster): (&SimEnv, Cluster)| Replicated::open_in(env.clone(), "/db", cluster, options());
+        let nodes: Vec<Map> = disks.iter().zip(ward.clusters.take().into_values()).map(open).collect::<Result<_>>()?;
+        nodes.iter().try_for_each(|db| has_keys(db, KEYS))
+    });
+}
