@@ -192,11 +192,12 @@ impl<E: Env> Core<E> {
                     self.purge_obsolete();
                 }
                 Err(error) => {
+                    // Set it under this lock: a repair may drop the damaged input at once, and clear the error.
+                    state.compaction_error = Some(error.clone());
                     drop(compaction);
                     drop(state);
                     self.env.reached("lsm.compaction_failed");
-                    let mut state = self.background_failed(&error);
-                    state.compaction_error = Some(error);
+                    let state = self.background_failed(&error);
                     self.progress.notify_all();
                     self.pause(state, &mut pause, |state| state.compaction_error.is_none());
                 }

@@ -77,7 +77,7 @@ impl<E: Env> Default for Scrub<E> {
 
 impl<E: Env> Scrub<E> {
     pub(super) fn wake(&self) {
-        self.changed.get().iter().for_each(|changed| _ = changed.notify_all());
+        self.changed.get().iter().for_each(|changed| changed.notify_all());
     }
 }
 

@@ -6,10 +6,11 @@
 //! | damaged | the marks of engine and log, see `repair` |
 //! | full | the space of the log |
 //! | catching up | the members of its groups, and the applied indexes that their leaders report |
-//! | slow | the time of its syncs beside that of the fastest other node |
+//! | slow | the time of its syncs beside that of the fastest other voter |
 //!
 //! **Invariant:** while all nodes are ready, the cluster serves without any one of them. **Tripped by** `health_ready_without_copies`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -111,7 +112,9 @@ impl<P: Platform> Membership<P> {
         let (env, raft, members) = (P::current(), self.node.raft(), self.links.members());
         let (now, now_ms) = (env.now(), env.wall().0 / 1000);
         self.node.engine().set_has_copies(members.len() > 1);
-        let others = members.others().filter_map(|node| self.links.vitals(node));
+        // The syncs of a node without these groups have far less to write.
+        let voters: BTreeSet<NodeId> = (0..self.groups()).flat_map(|group| self.own_voters(group)).flatten().collect();
+        let others = members.others().filter(|node| voters.contains(node)).filter_map(|node| self.links.vitals(node));
         let fastest =
             others.filter(|other| other.health.state.is_ready() && other.sync_us > 0).map(|other| other.sync_us).min();
         watch.syncs.sample(now, self.node.syncs(), fastest.map(Duration::from_micros));

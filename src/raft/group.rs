@@ -394,6 +394,10 @@ impl<E: Env> GroupDriver<E> {
         planted!(self.group.env, "repair_unfit_leader_stays" => let has_fitter = false);
         let to = if ends || is_unwanted || is_full || self.core.is_of_the_past() || !has_vote || has_fitter {
             best
+        } else if self.core.strands_follower() {
+            // Another damaged replica may still have the entries.
+            self.preferred_ticks += 1;
+            best.filter(|_| self.preferred_ticks >= self.patience)
         } else if keeps_lead {
             None
         } else {
@@ -435,7 +439,13 @@ impl<E: Env> GroupDriver<E> {
         let followed = close.chain(copied).min().filter(|_| bytes <= bytes_max * SNAPSHOT_LOGS);
         let history_bytes = self.group.history_bytes.load(Ordering::Relaxed).min(bytes_max / 2);
         let history = (history_bytes > 0 && !is_thrifty).then(|| core.log().index_before_last(history_bytes));
-        ([lacked, followed, history].into_iter().flatten().fold(durable, u64::min), wants_flush && !core.lacks_data())
+        // A damaged replica may be unable to give a snapshot, so the last healthy one may need all its entries.
+        let spare =
+            (core.fitness() >= Fitness::Damaged && !is_thrifty && bytes <= bytes_max * SNAPSHOT_LOGS).then_some(0);
+        (
+            [lacked, followed, history, spare].into_iter().flatten().fold(durable, u64::min),
+            wants_flush && !core.lacks_data(),
+        )
     }
 
     /// Publishes the leader and the term, and notifies watchers and state machine of changes.

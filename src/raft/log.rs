@@ -711,6 +711,18 @@ mod tests {
     }
 
     #[test]
+    fn a_damaged_entry_is_not_read() {
+        let env = TestEnv::below();
+        let mut log = open(&env, 2).unwrap();
+        log.save(None, &(2..20).map(|index| entry(index, 2)).collect::<Vec<_>>());
+        env.damage(&log.log.segments()[0].path, |bytes| {
+            let at = bytes.windows(8).position(|text| text == b"entry 2 ").unwrap();
+            bytes[at] ^= 1;
+        });
+        assert!(log.read(2, 3, 0).unwrap_err().is_corruption() && log.is_damaged());
+    }
+
+    #[test]
     fn what_was_saved_survives_a_power_loss_and_is_read_from_the_disk() {
         let env = TestEnv::below();
         let mut log = open(&env, 2).unwrap();

@@ -95,6 +95,9 @@ pub const PLANTED_BUGS: &[(&str, &str)] = &[
     ("replicated_expiry_early", "a key expires before its deadline"),
     ("replicated_schedule_not_loaded", "a leader lets no key of an earlier one expire"),
     ("replicated_time_not_stored", "the time of a new leader may lie before that of the last write"),
+    ("repair_discards_last_copy", "damaged data is deleted although no healthy majority has it"),
+    ("repair_keeps_last_entries", "a node without tables never passes on the entries that only its log has"),
+    ("repair_stops_logging", "a damaged node acknowledges no entry during its copy"),
     ("replicated_writes_under_later_lead", "a command writes what it has computed under an earlier leadership"),
 ];
 

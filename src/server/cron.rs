@@ -133,6 +133,8 @@ fn expire(server: &Arc<Server>) {
             Ok(_) => return,
             // The orderly shutdown may have closed the data meanwhile.
             Err(error) if error.kind() == &ErrorKind::Closed => return,
+            // The health reports damage, and other writes go on.
+            Err(error) if error.is_corruption() => return,
             Err(error) => return server.backend.write_failed(&error),
         }
     }

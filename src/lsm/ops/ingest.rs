@@ -160,7 +160,10 @@ impl<E: Env> Core<E> {
         let mut state = self.state.lock();
         while state.trees.contains_key(&tree.id) && !self.has_room(&state, tree.id) {
             self.check_open()?;
-            let error = [&state.poisoned, &state.flush_error, &state.compaction_error].into_iter().flatten().next();
+            let error = [&state.poisoned, &state.flush_error, &state.compaction_error]
+                .into_iter()
+                .flatten()
+                .find(|error| !error.is_repairable());
             if let Some(error) = error {
                 return Err(error.clone());
             }

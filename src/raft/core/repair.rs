@@ -103,6 +103,12 @@ impl<E: Env> RaftCore<E> {
             .max_by_key(|replica| (Reverse(self.condition_of(*replica).fitness), self.match_index(*replica)))
     }
 
+    /// Returns whether a follower waits for a snapshot that this leader cannot read.
+    pub(in crate::raft) fn strands_follower(&self) -> bool {
+        self.fitness() == Fitness::Unreadable
+            && self.others().any(|other| self.awaits_snapshot(other) && self.is_there(other))
+    }
+
     /// Returns the last applied entry.
     pub(in crate::raft) fn applied_entry(&self) -> EntryId {
         EntryId { index: self.applied_to(), term: self.term_at(self.applied_to()).unwrap_or(0) }
