@@ -1,10 +1,11 @@
 //! Whole servers under simulation, in amounts that fit plain `cargo test`; `sim-node sweep` runs them without a limit.
 #![allow(clippy::disallowed_methods, reason = "reads the corpus, not a database")]
 
+use aidb_sim::Harm;
 use aidb_sim::campaign::{self, fingerprint};
 use aidb_sim::case::Case;
 use aidb_sim::profile::Profile;
-use aidb_sim::profile::node::case::{Action, Flag, Op, Round, Step, Talk, Topology, Workload};
+use aidb_sim::profile::node::case::{Action, DiskFault, Flag, Op, Round, Step, Talk, Topology, Workload};
 use aidb_sim::test_scale::scaled;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -141,6 +142,32 @@ fn a_client_is_told_when_a_cached_key_expires() {
         SINGLE,
         "hello 3,client tracking on,set k# 1 PX 50,get k#|blpop none 0.3",
     );
+}
+
+#[test]
+#[ignore = "long: run with --ignored"]
+fn faults_of_disks_show_planted_bugs() {
+    let cluster = Topology::Cluster { nodes: 3, groups: 1 };
+    let flags = ["scrub-every 2s", "memtable-bytes 65536", "http-port 9121"];
+    let mut missed = vec![
+        ("server_everysec_unbounded", Topology::Single, DiskFault::Hang),
+        ("health_stall_unnoticed", cluster, DiskFault::Hang),
+        ("health_ready_without_copies", cluster, DiskFault::Replaced),
+        ("repair_drops_table_early", cluster, DiskFault::Table(Harm::Flip, 500, false)),
+        ("repair_unfit_leader_stays", cluster, DiskFault::Slow),
+    ];
+    missed.retain(|(bug, topology, fault)| {
+        let violation = |seed: u64, planted: &[&str]| {
+            let op = Op { pause_ms: 0, node: seed as u8 % topology.nodes() + 1, action: Action::Ail(fault.clone()) };
+            let case =
+                case_without_faults(seed, *topology, &flags, vec![Step::Client { id: 0, client: 0, op }], planted);
+            let violation = Profile::Node.run(&case).outcome.violation;
+            println!("{fault:?}, seed {seed}, {planted:?}: {violation:?}");
+            violation
+        };
+        (0..6).find(|seed| violation(*seed, &[bug]).is_some()).is_none_or(|seed| violation(seed, &[]).is_some())
+    });
+    assert_eq!(missed, []);
 }
 
 /// Lets four clients write three times as much as a cache holds. Returns whether one of them is refused.

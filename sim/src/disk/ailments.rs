@@ -26,6 +26,13 @@ pub(crate) struct Ailments {
     /// Each sync takes so long, but ends by that time of the world.
     sync_ns: u64,
     until_ns: u64,
+    delayed_syncs: u64,
+}
+
+impl Ailments {
+    pub(crate) fn has_harmed(&self) -> bool {
+        !self.harmed.is_empty()
+    }
 }
 
 impl World {
@@ -33,6 +40,7 @@ impl World {
         let Ailments { sync_ns, until_ns, .. } = self.disk(process).borrow().ailments;
         let ns = sync_ns.min(until_ns.saturating_sub(self.core.borrow().now_ns));
         if let Some(me) = me.filter(|_| ns > 0) {
+            self.disk(process).borrow_mut().ailments.delayed_syncs += 1;
             self.block_for(me, ns, Reason::Disk);
         }
     }
@@ -40,12 +48,15 @@ impl World {
 
 #[doc(hidden)]
 impl SimEnv {
-    /// Damages the largest durable file of a node whose path has `part`, at so many thousandths of its length. Returns whether there is one.
+    /// Damages the largest durable file of a node whose path has `part`, in which `*` stands for any text. The position is at so many
+    /// thousandths of its length. Returns whether there is such a file.
     pub fn harm(&self, node: u8, part: &str, harm: Harm, thousandths: u16) -> bool {
         let world = world();
         let mut disk = world.disks[usize::from(node)].borrow_mut();
         let is_chosen = |(path, inode): &(String, u32)| {
-            path.contains(part) && !path.contains("/damaged/") && disk.durable_bytes(*inode) > 0
+            part.split('*').all(|piece| path.contains(piece))
+                && !path.contains("/damaged/")
+                && disk.durable_bytes(*inode) > 0
         };
         let files = disk.all_paths().into_iter().filter(is_chosen);
         let Some((path, inode)) = files.max_by_key(|(_, inode)| disk.durable_bytes(*inode)) else { return false };
@@ -77,6 +88,10 @@ impl SimEnv {
             .filter(|(_, inode)| disk.ailments.harmed.contains(inode))
             .map(|(path, _)| path)
             .collect()
+    }
+
+    pub(crate) fn delayed_syncs(&self, node: u8) -> u64 {
+        world().disks[usize::from(node)].borrow().ailments.delayed_syncs
     }
 
     /// Lets each sync of a node's files take `each`, until `time` is over.

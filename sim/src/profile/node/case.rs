@@ -1,5 +1,6 @@
 //! The workload of whole nodes. It is plain data, so all of it can shrink.
 
+use crate::Harm;
 use crate::check::linear::Call;
 use crate::profile::engine::case::End;
 use crate::profile::steps::{self, Work};
@@ -156,6 +157,8 @@ pub enum Action {
     Backup(Option<u32>),
     /// `BACKUP`, and again after a fault of its target.
     HarmTarget(TargetFault),
+    /// Waits until all is well, and gives the node's disk a fault.
+    Ail(DiskFault),
     /// `DEBUG RELOAD`; if true with `NOSAVE`, which goes back to the saved file.
     Reload(bool),
     /// Asks the master for a `FAILOVER`.
@@ -184,7 +187,10 @@ impl Action {
                 | Move(_)
                 | Backup(_)
                 | HarmTarget(_)
-        ) || matches!(self, RollBack | StepClock(_) | Save(_) | Reload(_) | Failover | Arrange(..) | Beside(..))
+        ) || matches!(
+            self,
+            Action::Ail(_) | RollBack | StepClock(_) | Save(_) | Reload(_) | Failover | Arrange(..) | Beside(..)
+        )
     }
 }
 
@@ -236,6 +242,21 @@ pub enum Blow {
     Isolate(u32),
     /// The thread at the mark sleeps for so many milliseconds.
     Delay(u32),
+}
+
+/// A fault of a node's disk.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DiskFault {
+    /// A table is damaged, at so many thousandths of its length; if true, also at the next node.
+    Table(Harm, u16, bool),
+    /// The start of the file with this name is damaged, and the node is killed.
+    File(String, Harm),
+    /// Syncs crawl.
+    Slow,
+    /// Syncs hang.
+    Hang,
+    /// An empty and slow disk takes its place. The next node is stopped as soon as this one is ready.
+    Replaced,
 }
 
 /// A fault of a `backup-target`.

@@ -82,6 +82,9 @@ pub(super) fn case(profile: Profile, seed: u64, planted: &BTreeSet<String>) -> (
         generator.add_backups(&mut workload);
     }
 
+    if focus.is_none() && generator.one_in(if kind == 2 { 3 } else { 16 }) {
+        super::disks::add_faults(&mut workload, &mut generator.random);
+    }
     let world = WorldConfig { seed, faults, planted: planted.clone(), steps_max: STEPS_MAX, ..WorldConfig::default() };
     let schedule = if schedule == 0 { Schedule::BySeed } else { Schedule::Random { one_in: schedule } };
     (WorldConfig { schedule, ..world }, workload)

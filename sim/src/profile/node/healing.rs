@@ -38,6 +38,7 @@ impl Client {
         let judged: Vec<_> = members.iter().map(|node| self.health_of(*node, members.len())).collect();
         self.is_quiet = was_quiet;
         judged.into_iter().collect::<Result<(), _>>()?;
+        members.iter().try_for_each(|node| self.check_tables(*node))?;
         let is_up =
             |node: &u8| self.shared.node(*node, |of| of.is_running && !of.is_stopping && of.next_disk.is_none());
         if changes(self) != before || !members.iter().all(is_up) {

@@ -19,18 +19,20 @@
 //! | `data.rs`, `metadata.rs` | the steps of applications: on keys; on libraries, users and settings |
 //! | `operator.rs` | the steps of operators |
 //! | `backups.rs` | backups and health checks |
+//! | `disks.rs` | damaged, slow and hanging disks; nodes that go as soon as the last one is ready |
 //! | `healing.rs` | the checks after the last fault |
 //! | `drive.rs` | the run |
 //!
 //! | checker | file | kinds of violation |
 //! |---|---|---|
 //! | cut of a backup | `check/cut.rs` | `backup-gap` |
+//! | probes, the bound of `everysec` | `disks.rs` | `false-readiness`, `unsynced-too-long` |
 //! | restores | `backups.rs` | `lost-backup` |
 //! | registers | `check/register.rs`, `metadata.rs` | `stale-metadata`, `lost-setting` |
 //! | members, replicas | `supervisor.rs`, `check/replicas.rs` | `false-refusal`, `copy-dropped`, `empty-voter` |
 //! | clocks, subscribers, liveness | `healing.rs` | `lost-lease`,  `lost-message`, `databases-apart`, `no-progress` |
 //!
-//! **Limits:** only backups are damaged at rest. The worker threads of tokio, the kernel's TCP, Unix sockets and the TLS port are left to
+//! **Limits:** the worker threads of tokio, the kernel's TCP, Unix sockets and the TLS port are left to
 //! `tests/it`.
 
 mod backups;
@@ -38,6 +40,7 @@ pub mod case;
 mod client;
 mod commands;
 mod data;
+mod disks;
 mod draw;
 mod drive;
 mod focus;

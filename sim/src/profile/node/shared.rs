@@ -213,10 +213,11 @@ pub(super) fn has_fired(is_it: impl Fn(&Fault) -> bool) -> bool {
 
 /// Returns whether an operation of any disk has failed so far.
 pub(super) fn has_disk_failed() -> bool {
-    has_fired(|fault| {
-        matches!(
-            fault,
-            Fault::SyncFail { .. } | Fault::WriteFail { .. } | Fault::NoSpace { .. } | Fault::ReadError { .. }
-        )
-    })
+    world().disks.iter().any(|disk| disk.borrow().ailments.has_harmed())
+        || has_fired(|fault| {
+            matches!(
+                fault,
+                Fault::SyncFail { .. } | Fault::WriteFail { .. } | Fault::NoSpace { .. } | Fault::ReadError { .. }
+            )
+        })
 }
