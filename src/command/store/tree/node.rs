@@ -231,9 +231,8 @@ impl Node {
         }
         // If keys arrive in order, this leaves full nodes behind.
         let at = if added == 0 || added == len - 1 { added } else { self.page.middle() }.clamp(1, len - 2);
-        let mut right = Node::default();
-        right.page = self.page.split_off(at + 1);
-        right.children = self.children.split_off(at + 1);
+        let (page, children) = (self.page.split_off(at + 1), self.children.split_off(at + 1));
+        let mut right = Node { page, children, below: Sum::default() };
         release(&mut self.children);
         right.children.iter().for_each(|child| right.below.add(child.node.sum()));
         self.below.subtract(right.below);
